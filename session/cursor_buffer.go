@@ -12,29 +12,29 @@ import (
 )
 
 // PostgreSQL computes all rows of a cursor that is declared WITH HOLD outside a transaction before
-// it answers. Django declares one for each QuerySet.iterator(). If the query is a read and its result
-// is small, the proxy runs it like any read, keeps the rows, and answers FETCH and CLOSE itself. Such
-// a cursor needs no connection, and survives the loss of the follower.
+// it responds. Django declares one for each QuerySet.iterator(). If the query is a read and its
+// result is small, the proxy runs it like any read, buffers the rows, and responds to FETCH and
+// CLOSE itself. Such a cursor needs no connection, and survives the loss of the follower.
 //
-// Reads cannot see a cursor, so they go on as usual. Before any other batch the cursor is declared on
-// the leader, over the rows that the proxy has, and moved to its position. From then on it is an
+// Reads cannot access a cursor, so they run as usual. Before any other batch, the cursor is
+// declared on the leader over the buffered rows and moved to its position. From then on it is an
 // ordinary cursor, which pins the session. So a buffered cursor never exists in a transaction.
 
 const (
 	maxCursorRows  = 10_000
-	maxCursorBytes = 1 << 20 // of all buffered cursors of a session
+	maxCursorBytes = 1 << 20 // total for all buffered cursors of a session
 	maxCursors     = 16
 )
 
-// bufferedCursor is a holdable cursor whose rows the proxy has.
+// bufferedCursor is a WITH HOLD cursor whose rows are stored in the proxy.
 type bufferedCursor struct {
 	name        string
-	declaration string        // DECLARE up to its query
+	declaration string        // text of the DECLARE command before the query
 	description []byte        // the RowDescription message
 	rows        [][]byte      // DataRow messages
-	size        int           // of those messages
+	size        int           // total size of rows in bytes
 	position    int           // rows fetched, plus 1 once FETCH has gone past the last one
-	route       routeDecision // of its query
+	route       routeDecision // how the cursor's query was routed
 }
 
 // mayUseBufferedCursor reports whether the batch has to go through serveBufferedCursor.
@@ -42,8 +42,9 @@ func (s *session) mayUseBufferedCursor(b *batch) bool {
 	return (len(s.cursors) > 0 || b.class.Opens) && s.capture == nil
 }
 
-// serveBufferedCursor answers a batch that declares, reads or closes a buffered cursor. Otherwise it
-// returns false, after it has moved the cursors to the leader if the batch could see them.
+// serveBufferedCursor responds to a batch that declares, describes, fetches from or closes a
+// buffered cursor. For any other batch it returns false, after moving the cursors to the leader if
+// the batch could use them.
 func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 	s.startRequestTimer()
 	if c := s.describedCursor(); c != nil {
@@ -105,17 +106,17 @@ func (s *session) describedCursor() *bufferedCursor {
 	return nil
 }
 
-// parseCursorRequest is a batch that runs one cursor command, with its result in text format.
+// cursorRequest is a batch that runs one cursor command, with its result in text format.
 type cursorRequest struct {
 	route.CursorCommand
 	text             []byte
-	stmt             *statement // the unnamed one; nil for a Query
+	stmt             *statement // the unnamed statement; nil for a Query
 	paramTypes       []byte     // the rest of Parse after the text
 	bindTail         []byte     // the rest of Bind after the names
 	wantsDescription bool       // the client expects a RowDescription
 }
 
-// parseCursorRequest recognizes the gathered batch as one.
+// parseCursorRequest parses the current batch as a cursorRequest, and reports whether it is one.
 func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
 	if b.class.Reason != route.ReasonCursor || s.syntax != defaultSyntax {
 		return r, false
@@ -159,7 +160,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 	for _, c := range s.cursors {
 		bytesLeft -= c.size
 	}
-	query := slices.Concat(r.text[:r.Start], r.text[r.Query:]) // a leading comment may hold a hint
+	query := slices.Concat(r.text[:r.Start], r.text[r.Query:]) // keep a leading comment, which may contain a hint
 	class := route.Classify(query, true, s.db.Catalog())
 	if s.db.Catalog().ApplyParameterTypes(&class, r.paramTypes); class.Kind != route.Read || !s.mayBufferCursor(b) {
 		return false, nil
@@ -174,10 +175,10 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 		return false, err
 	case result.err != nil && s.cancelled:
 		return false, result.err
-	case result.err != nil: // the leader decides: statement_timeout, for one, does not limit a holdable cursor
+	case result.err != nil: // let the leader try: statement_timeout, for example, does not limit a holdable cursor
 		return false, nil
 	case !result.complete || !isRestorable(result.description):
-		s.noCursorBuffering = true // so that it does not run each of its large queries twice
+		s.noCursorBuffering = true // avoid running each of the session's large queries twice
 		return false, nil
 	}
 	s.cursors = append(s.cursors, &bufferedCursor{
@@ -209,9 +210,10 @@ func (s *session) fetchBufferedCursor(c *bufferedCursor, r *cursorRequest) error
 	return s.respondToCursorRequest(r, c.description, rows, "FETCH "+itoa(len(rows)))
 }
 
-// respondToCursorRequest answers as the server would. description is nil if the command returns no rows.
+// respondToCursorRequest sends the response that a server would send. description is nil if the
+// command returns no rows.
 func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, rows [][]byte, tag string) error {
-	s.rememberStatement("", r.stmt) // a Query ends the unnamed statement
+	s.rememberStatement("", r.stmt) // a Query drops the unnamed statement, and a Parse replaces it
 	return s.sendCursorResponse(func(p []byte) []byte {
 		if r.stmt != nil {
 			p = wire.AppendEmpty(wire.AppendEmpty(p, wire.ParseComplete), wire.BindComplete)

@@ -6,25 +6,26 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// capturedResponse receives the answer to a batch that the proxy runs as if the client had sent it.
+// capturedResponse collects the response to a batch that the proxy runs as if the client had sent
+// it.
 type capturedResponse struct {
 	description []byte   // the RowDescription message
 	rows        [][]byte // DataRow messages
-	size        int      // of those
-	complete    bool     // the statement has run to its end, and no row was dropped
+	size        int      // total size of rows in bytes
+	complete    bool     // the statement completed, and no message was dropped
 	notices     []byte   // NoticeResponse messages
 	err         *wire.Error
 
-	limit         int    // of size, and of the notices
-	dropped       bool   // a message did not fit
-	asyncMessages []byte // messages about the session, which the client gets in any case
-	partial       []byte // the beginning of a message
+	limit         int    // maximum bytes of rows, and separately of notices
+	dropped       bool   // a message exceeded the limit
+	asyncMessages []byte // ParameterStatus and NotificationResponse messages, always sent to the client
+	partial       []byte // an incomplete message from the previous write
 	bytesToSkip   int    // bytes of a dropped message that are still to come
 }
 
-// runCaptured serves a complete batch of the proxy's own like one of the client's, with routing,
-// retries and pins, and returns its answer. The client's gathered batch waits. The session must be
-// outside a transaction.
+// runCaptured serves a complete internal batch like a client's batch, with routing, retries and
+// pins, and returns its response. The client's current batch is saved and restored. The session
+// must be outside a transaction.
 func (s *session) runCaptured(request []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
 	in, savedCycle, unnamed := s.clientIn, s.cycle, s.unnamed
@@ -39,13 +40,13 @@ func (s *session) runCaptured(request []byte, limit int) (*capturedResponse, err
 	return result, s.serveNextBatch()
 }
 
-// write takes the next bytes of the answer.
+// write consumes the next bytes of the response, which may end in the middle of a message.
 func (c *capturedResponse) write(data []byte) {
 	skipped := min(c.bytesToSkip, len(data))
 	c.bytesToSkip -= skipped
 	data = append(c.partial, data[skipped:]...)
 	for {
-		typ, size, ok, _ := wire.Header(data) // scan has checked the framing
+		typ, size, ok, _ := wire.Header(data) // scanServerMessages has checked the framing
 		switch {
 		case ok && (typ == wire.DataRow && c.size+size > c.limit || typ == wire.NoticeResponse && len(c.notices)+size > c.limit):
 			c.dropped, c.bytesToSkip = true, max(size-len(data), 0)

@@ -49,7 +49,8 @@ func isRestorable(description []byte) bool {
 	})
 }
 
-// cutValues cuts a list of values as Bind and DataRow have it off the front of data. NULL is nil.
+// cutValues parses a list of values in the format of Bind and DataRow from the front of data. A
+// NULL value is returned as nil.
 func cutValues(data []byte) (values [][]byte, rest []byte, ok bool) {
 	if len(data) < 2 {
 		return nil, nil, false

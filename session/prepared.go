@@ -11,39 +11,38 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// preparedStatements are a session's statements, as the client knows them.
+// preparedStatements holds a session's prepared statements under the client's names.
 type preparedStatements struct {
-	statements     map[string]*statement // by name
-	parsedAt       map[string]uint64     // the backend.Tick of each one's Parse (resolution.go)
+	statements     map[string]*statement // keyed by the client's name
+	parsedAt       map[string]uint64     // backend.Tick of each statement's Parse (see isPreparedOnConn)
 	unnamed        *statement
-	unnamedTooLong bool            // the unnamed statement was too long to be remembered: conn has it
-	explainPortals map[string]bool // the portals that are an EXPLAIN (LSNPROXY)
+	unnamedTooLong bool            // the unnamed statement is too long to store; only the held connection has it
+	explainPortals map[string]bool // names of the portals that run EXPLAIN (LSNPROXY)
 }
 
-// step is one message that a server answers, or that we answer in its place.
-// A cycle's steps form the queue of answers due: the first is always the one
-// the next message from the server belongs to.
+// step is one message that awaits a response, from the server or from the proxy. A cycle's steps
+// form a queue: the server's next message always belongs to the first pending step.
 type step struct {
 	typ        byte
 	action     stepAction
-	off        int // where the client's message is in the buffer, while it is there
+	off        int // offset in the client's buffer; valid until the batch is consumed
 	size       int
-	stmt       *statement // Parse, Bind, Describe and Close of a statement
-	name       string     // what the client calls the statement
+	stmt       *statement // the statement that a Parse, Bind, Describe or Close refers to
+	name       string     // the client's name for the statement
 	targetType byte       // 'S' or 'P' for Describe and Close: statement or portal
 	form       messageForm
 	purpose    stepPurpose
 	nameChange nameChange
 
-	applied             bool // Parse whose statement the session now knows
+	applied             bool // the Parse or Close is already recorded in the session
 	rejectedAsMalformed bool // the server may have rejected the message as unreadable, without any effect
-	suspended           bool // Execute that has not come to the end of its portal
-	setsUnnamed         bool // changes what the connection's unnamed slot holds, to slot
+	suspended           bool // the Execute ended with PortalSuspended
+	setsUnnamed         bool // replaces the connection's unnamed statement with unnamedID
 	unnamedID           uint64
 
-	portal *portal // Bind, Execute and Close of one, in a transaction on a follower
+	portal *portal // the portal of a Bind, Execute or Close, while a transcript is recorded
 
-	errorOverride []byte // the error that the client gets for a statement that must not or cannot be run
+	errorOverride []byte // ErrorResponse to send to the client in place of the server's
 }
 
 // messageForm says why a client message needs special handling, if it does.
@@ -86,38 +85,40 @@ const (
 	nameRemoved               // a Close removed the step's name
 )
 
-// stepBody returns the body of the client's message that a step is about, while it is in the buffer.
+// stepBody returns the body of a step's client message. The message must still be in the client's
+// buffer.
 func (s *session) stepBody(st *step) []byte {
 	return wire.Body(s.clientIn.Bytes()[st.off : st.off+st.size])
 }
 
-// stepAction says who learns of the answer to a step.
+// stepAction says how the response to a step is handled.
 type stepAction uint8
 
 const (
-	actionForward stepAction = iota // the server's answer goes to the client
-	actionConsume                   // we asked; the client does not hear of it
-	actionRespond                   // the server is not asked: we answer
+	actionForward stepAction = iota // forward the server's response to the client
+	actionConsume                   // internal message: the proxy consumes the response
+	actionRespond                   // not sent to the server: the proxy responds itself
 )
 
-// statement is a prepared statement as the client knows it.
+// statement is a prepared statement. Sessions on different event loops may share a named statement,
+// so its caches are atomic, and refs changes only under statementRegistry.mu.
 type statement struct {
 	id      uint64
-	name    string         // on the servers; empty for an unnamed one
-	body    []byte         // of the Parse message after the name: text and parameter types
-	textLen int            // of the text in it
-	hint    *variable.Hint // in the text, for the proxy
+	name    string         // name on the servers; empty for an unnamed statement
+	body    []byte         // Parse body after the name: text and parameter types
+	textLen int            // length of the SQL text at the start of body
+	hint    *variable.Hint // routing hint in the text, or nil
 
 	class            atomic.Pointer[cachedClass]
-	resultType       atomic.Pointer[string] // its result type when it was first prepared (replan.go); nil: not known
-	paramDescription atomic.Pointer[string] // the server's ParameterDescription, if there was no result
+	resultType       atomic.Pointer[string] // result type at the first Parse; nil if unknown
+	paramDescription atomic.Pointer[string] // the server's ParameterDescription; stored only if there are no result rows
 	accepted         atomic.Pointer[parseAcceptance]
-	parseContext     string            // of the settings it was prepared under
-	settings         *backend.Settings // these
-	refs             int               // sessions that know it; under the database's lock
-	hadConflict      atomic.Bool       // a follower has cancelled it for its replay's sake
+	parseContext     string            // identifies the settings that affect parsing
+	settings         *backend.Settings // the session's settings at the first Parse
+	refs             int               // number of references from sessions; guarded by statementRegistry.mu
+	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
-	ddlCount         uint64 // count of schema changes when it was first prepared
+	ddlCount         uint64 // the database's DDL count at the first Parse
 	shared           bool
 }
 
@@ -126,14 +127,15 @@ func (st *statement) text() []byte { return st.body[:st.textLen] }
 // parameterTypes returns the rest of the Parse message after the text.
 func (st *statement) parameterTypes() []byte { return st.body[min(st.textLen+1, len(st.body)):] }
 
-// cachedClass is a statement's class by one catalog.
+// cachedClass is a statement's class according to one catalog.
 type cachedClass struct {
-	catalogID    uint64 // its ID: a pointer would keep an old catalog in memory
+	catalogID    uint64 // an ID, because a pointer would keep an old catalog in memory
 	class        route.Class
-	isSimpleRead bool // it is a mere read, and says nothing to the proxy
+	isSimpleRead bool // only reads, and is not an EXPLAIN (LSNPROXY)
 }
 
-// classFor returns the statement's class, worked out once per catalog.
+// classFor returns the statement's class according to catalog c. The result is cached until the
+// catalog changes.
 func (st *statement) classFor(c *route.Catalog) *cachedClass {
 	if k := st.class.Load(); k != nil && k.catalogID == c.ID() {
 		return k
@@ -145,36 +147,36 @@ func (st *statement) classFor(c *route.Catalog) *cachedClass {
 	return k
 }
 
-// parseAcceptance says that a server has accepted a statement, from a session with these
-// login data, and that no definition has changed since.
+// parseAcceptance records that a server accepted a statement's Parse. It is valid only for the same
+// login fingerprint and catalog generation.
 type parseAcceptance struct {
 	fingerprint string
 	generation  uint64
 }
 
-// isParseAccepted reports whether a server has accepted the statement from a session like this one. A Parse
-// of it is answered without a server if no connection is free. The server then sees it
-// with the first Bind. Clients count on that: pgbench prepares the statements of
-// one connection while transactions of others, which it has to go on with
-// itself, hold all server connections.
+// isParseAccepted reports whether a server has accepted the statement for an equivalent login, with
+// no DDL since. If no connection is free, the proxy then responds to the Parse itself, and the
+// server sees the statement at the first Bind. pgbench needs this: it blocks on a Parse while its
+// other connections' open transactions hold all server connections.
 func (s *session) isParseAccepted(st *statement) bool {
 	p := st.accepted.Load()
 	return p != nil && p.fingerprint == s.connSpec.fingerprint && p.generation == s.db.Generation() && st.shared
 }
 
-// markParseAccepted notes that the server of this session has accepted the statement.
+// markParseAccepted records that a server accepted a shared statement, unless the session is pinned
+// or in a transaction.
 func (s *session) markParseAccepted(st *statement) {
 	if st.shared && s.pins == route.PinNone && s.txnStatus == wire.Idle && !s.isParseAccepted(st) {
 		st.accepted.Store(&parseAcceptance{fingerprint: s.connSpec.fingerprint, generation: s.db.Generation()})
 	}
 }
 
-// nameCache are those of statements that were bound lately: clients bind the same ones again and
-// again, and a name that is here is not made anew.
+// nameCache interns recently bound statement names. Clients bind the same names repeatedly, so this
+// avoids allocating a string for each Bind.
 type nameCache [64]string
 
 func (n *nameCache) intern(name []byte) string {
-	if len(name) == 0 || len(name) > 64 { // or the longest that came would stay
+	if len(name) == 0 || len(name) > 64 { // do not keep long names in memory
 		return string(name)
 	}
 	known := &n[int(name[len(name)-1])%len(n)] // most names end in a number
@@ -184,26 +186,25 @@ func (n *nameCache) intern(name []byte) string {
 	return *known
 }
 
-// statementPrefix begins the names of statements on the servers. No client
-// statement is named so by accident.
+// statementPrefix is the prefix of the proxy's statement names on the servers. Clients are unlikely
+// to use it by accident.
 const statementPrefix = "lsnproxy:"
 
 var lastStatementID atomic.Uint64
 
 func init() { lastStatementID.Store(sentinelStatement.id) }
 
-// statementRegistry is what the sessions of a database have prepared: sessions that
-// prepare the same text share one entry, and so share what is prepared on the
-// server connections.
+// statementRegistry holds the named statements of all sessions of a database. Sessions that prepare
+// the same text share one entry, and therefore its prepared copies on server connections. It is
+// safe for concurrent use.
 type statementRegistry struct {
 	mu     sync.Mutex
 	byBody map[string]*statement
 }
 
-// acquire returns the entry for a Parse body, with one more reference. Two sessions
-// share an entry only if preparing it twice would have come to the same: no
-// definition has changed in between, their settings give it the same meaning, and nothing in the text is evaluated when
-// it is prepared.
+// acquire returns the statement for a Parse body and increments its reference count. Sessions share
+// a statement only if preparing it again would give the same result: no DDL has run in between, the
+// parse contexts are equal, and the text has no constant that is evaluated at parse time.
 func (s *statementRegistry) acquire(parseContext string, settings *backend.Settings, body []byte, ddlCount uint64) *statement {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -226,7 +227,8 @@ func (s *statementRegistry) shareLocked(st *statement) {
 	s.byBody[st.parseContext+string(st.body)] = st
 }
 
-// release gives a reference back.
+// release decrements the statement's reference count, and removes the statement from the registry
+// at zero.
 func (s *statementRegistry) release(st *statement) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -235,8 +237,8 @@ func (s *statementRegistry) release(st *statement) {
 	}
 }
 
-// unshare keeps later sessions from using this entry: what was prepared of it
-// is out of date.
+// unshare removes the statement from the registry, so that a later Parse of the same text creates a
+// new one. Sessions that have the statement keep it.
 func (s *statementRegistry) unshare(st *statement) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -250,10 +252,9 @@ func (s *statementRegistry) unshareLocked(st *statement) {
 	st.shared = false
 }
 
-// hasParseTimeConstant reports whether a text may hold a constant whose value depends
-// on when it is prepared: the special dates and times ("Date/Time Input" in the
-// manual: 'now', 'today' ...), or the name of an object that stands for its
-// number ('t'::regclass).
+// hasParseTimeConstant reports whether the text may contain a constant whose value depends on when
+// it is parsed: a special date or time such as 'now' or 'today' ("Date/Time Input" in the manual),
+// or an object name that is converted to an OID ('t'::regclass).
 func hasParseTimeConstant(body []byte) bool {
 	text, _, _ := wire.CString(body)
 	if bytes.IndexByte(text, '\'') < 0 {
@@ -268,7 +269,7 @@ func hasParseTimeConstant(body []byte) bool {
 	return false
 }
 
-// newUnnamedStatement makes the entry of an unnamed statement, which is not shared.
+// newUnnamedStatement creates an unnamed statement. Unnamed statements are never shared.
 func newUnnamedStatement(parseContext string, body []byte) *statement {
 	st := newStatement(parseContext, body)
 	st.unnamed = true
@@ -286,19 +287,20 @@ func newStatement(parseContext string, body []byte) *statement {
 	return &statement{id: lastStatementID.Add(1), body: append([]byte(nil), body...), textLen: len(text), hint: variable.ParseHint(text), parseContext: parseContext}
 }
 
-// unnamedStatementFor returns the entry for a Parse of the unnamed statement. Many clients send one text
-// again and again, each time to be prepared anew: that is the last entry under another number.
+// unnamedStatementFor returns the statement for a Parse of the unnamed statement. Many clients
+// parse the same text repeatedly. In that case the previous struct is reused with a new ID.
 func (s *session) unnamedStatementFor(parseContext string, body []byte) *statement {
 	st := s.unnamed
 	if st == nil || s.txnStatus != wire.Idle || len(s.cycle.steps) > 0 || st.parseContext != parseContext || !bytes.Equal(st.body, body) {
-		return newUnnamedStatement(parseContext, body) // others may still look at that one
+		return newUnnamedStatement(parseContext, body) // steps or portals may still refer to the old statement
 	}
 	st.id = lastStatementID.Add(1)
 	st.hadConflict.Store(false)
 	return st
 }
 
-// rememberStatement makes name stand for st, which the session has a reference of.
+// rememberStatement stores st under the client's name. The session takes over the caller's
+// reference to st.
 func (s *session) rememberStatement(name string, st *statement) {
 	if name == "" {
 		s.unnamed, s.unnamedTooLong = st, false
@@ -307,11 +309,11 @@ func (s *session) rememberStatement(name string, st *statement) {
 	if s.statements == nil {
 		s.statements = make(map[string]*statement)
 	}
-	s.forgetStatement(name) // what SQL has deallocated
+	s.forgetStatement(name) // releases a previous statement that SQL has deallocated
 	s.statements[name] = st
 }
 
-// forgetStatement makes name stand for nothing.
+// forgetStatement removes the statement with this name from the session and releases it.
 func (s *session) forgetStatement(name string) {
 	if name == "" {
 		s.unnamed = nil
@@ -324,9 +326,8 @@ func (s *session) forgetStatement(name string) {
 	}
 }
 
-// forgetNamedStatements drops all of the session's statements that have names: nothing but
-// another, or a Query, ends the one that has none (DropAllPreparedStatements in
-// commands/prepare.c).
+// forgetNamedStatements removes all of the session's named statements. The unnamed statement stays,
+// as in DropAllPreparedStatements in commands/prepare.c.
 func (s *session) forgetNamedStatements() {
 	for _, st := range s.statements {
 		s.db.statements.release(st)

@@ -15,6 +15,6 @@ func TestBoundNames(t *testing.T) {
 	if each := testing.AllocsPerRun(10, of); each != 0 {
 		t.Errorf("%v allocations", each)
 	}
-	bound[0] = []byte("Q0_1") // in the place of P0_1
+	bound[0] = []byte("Q0_1") // uses the same cache slot as P0_1
 	of()
 }

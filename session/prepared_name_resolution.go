@@ -19,7 +19,7 @@ func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
 	return s.serverConn.Statements.HasSince(stmt.id, s.parsedAt[name])
 }
 
-// recordParse notes the time of the client's Parse of a named statement.
+// recordParse records the time of the client's Parse of a named statement.
 func (s *session) recordParse(name string, at uint64) {
 	if s.parsedAt == nil {
 		s.parsedAt = make(map[string]uint64)
@@ -48,8 +48,8 @@ func changesParseContext(class *route.Class) bool {
 	return class.Local || class.Sets != "" || class.Schema || class.Temporary
 }
 
-// queueParse prepares stmt on conn, in place of an older copy. st is the step of the Parse. It also
-// asks for the result type if the client has sent the Parse or a copy is replaced.
+// queueParse queues a Parse of st.stmt on conn, after closing an older copy if there is one. It
+// also queues a Describe for the result type if the Parse is the client's or replaces a copy.
 func (s *session) queueParse(conn *backend.Conn, st step) {
 	stmt := st.stmt
 	replaces := conn.Statements.Has(stmt.id)
@@ -67,10 +67,11 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 	}
 }
 
-// splitSharedStatement handles a copy of a shared statement whose result type is not the known one:
-// DDL has run that the proxy has not seen. Sessions that have the statement must not use that copy,
-// and compare the type at their next use (replan.go). If this session's Parse has made the copy,
-// under name, the session gets a statement of its own with the new type.
+// splitSharedStatement handles a copy of a shared statement whose result type differs from the
+// recorded one, which means that DDL has run without the proxy seeing it. Sessions that have the
+// statement must not use that copy, and compare the type at their next use (see checkResultTypes).
+// If this session's Parse of name created the copy, the session gets a new statement with the new
+// type.
 func (s *session) splitSharedStatement(stmt *statement, name, result string) {
 	s.serverConn.Statements.Expire(stmt.id)
 	s.db.statements.unshare(stmt)

@@ -5,22 +5,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A prepared statement keeps the result type that it had when it was prepared:
-// when a change of definitions would give it another, PostgreSQL refuses to run
-// it (RevalidateCachedQuery in utils/cache/plancache.c), since the client may
-// rely on what it was told. A connection that comes to prepare the statement only
-// after the change does not know of it. So the type is remembered, and compared
-// before such a connection runs the statement.
+// A prepared statement must keep its original result type, because the client may rely on it. If
+// DDL changes the type, PostgreSQL refuses to run the statement (RevalidateCachedQuery in
+// utils/cache/plancache.c). A connection that first prepares the statement after the DDL cannot
+// detect the change. So the proxy records the type, and compares it before such a connection runs
+// the statement.
 
-// missingStatementName is a statement that no connection has: ids begin at 1.
+// missingStatementName is a statement name that exists on no connection, because IDs begin at 1.
 const missingStatementName = statementPrefix + "0"
 
-// resultTypeChangedResponse is PostgreSQL's ErrorResponse. pgjdbc and Rails recognize it by the routine's name, and prepare the statement again.
+// resultTypeChangedResponse is PostgreSQL's ErrorResponse for a changed result type. pgjdbc and
+// Rails recognize it by the routine name, and prepare the statement again.
 var resultTypeChangedResponse = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
-// checkResultTypes looks for statements among the steps to be sent that conn would have to
-// prepare anew in spite of a change of definitions, and finds out which of them
-// it may not run.
+// checkResultTypes prepares each of the batch's statements that the connection lacks and that DDL
+// may have affected. If a statement's result type has changed, its step is marked to fail.
 func (s *session) checkResultTypes() error {
 	c := &s.cycle
 	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
@@ -45,9 +44,8 @@ func (s *session) checkResultTypes() error {
 	return nil
 }
 
-// prepareAndCompareResult prepares a statement on the session's connection and compares its
-// result type with the one it had before. What it returns is the error that the
-// client gets instead of an answer, if it must not be run.
+// prepareAndCompareResult prepares stmt on the held connection and compares its result type with
+// oldType. If the statement must not run, it returns the ErrorResponse for the client.
 func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string) (errResponse []byte, err error) {
 	var newType string
 	err = s.queryBeforeBatch(func() error {
@@ -59,7 +57,7 @@ func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string)
 		return err
 	})
 	switch {
-	case err != nil || errResponse != nil && s.txnStatus == wire.Idle: // it will fail the same way once more
+	case err != nil || errResponse != nil && s.txnStatus == wire.Idle: // outside a transaction, the batch will get the same error itself
 		return nil, err
 	case errResponse != nil || newType == oldType:
 		return errResponse, nil
@@ -74,8 +72,8 @@ func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string)
 	return resultTypeChangedResponse, err
 }
 
-// queueFailingMessage has the server fail a message about a statement that must not be run:
-// by its rules for the rest of the batch and the transaction.
+// queueFailingMessage replaces a Bind or Describe with one for a statement that does not exist. The
+// server then skips the rest of the batch and aborts the transaction, as for any error.
 func (s *session) queueFailingMessage(st *step, msg []byte) {
 	if st.typ == wire.Describe {
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
@@ -86,15 +84,15 @@ func (s *session) queueFailingMessage(st *step, msg []byte) {
 	s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, missingStatementName, len(rest)), rest...)
 }
 
-// queueDescribe asks for the result type of a statement, after its Parse. name is the client's name for
-// it if that Parse is the client's.
+// queueDescribe queues an internal Describe to get the result type of stmt. name is the client's
+// name for the statement if the client sent the preceding Parse.
 func (s *session) queueDescribe(stmt *statement, name string) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, stmt.name)
 	s.cycle.addInternalStep(step{typ: wire.Describe, targetType: 'S', stmt: stmt, name: name})
 }
 
-// recordResultType takes the result type of a statement from the server's answer to our
-// Describe: RowDescription or NoData.
+// recordResultType stores a statement's result type from the RowDescription or NoData that responds
+// to an internal Describe.
 func (s *session) recordResultType(st *step, msg []byte) {
 	result := parseResultType(msg)
 	s.cycle.resultType = result
@@ -108,9 +106,9 @@ func (s *session) recordResultType(st *step, msg []byte) {
 	}
 }
 
-// parseResultType is what a RowDescription says of a result type, as far as a prepared
-// statement must keep it (equalTupleDescs in access/common/tupdesc.c): names,
-// types and their modifiers, but not which table the columns are from.
+// parseResultType extracts from a RowDescription the parts that must not change for a prepared
+// statement (equalTupleDescs in access/common/tupdesc.c): column names, types and type modifiers,
+// but not the source tables.
 func parseResultType(msg []byte) string {
 	var kept []byte
 	body := wire.Body(msg)
@@ -123,8 +121,8 @@ func parseResultType(msg []byte) string {
 			return string(kept)
 		}
 		kept = append(append(kept, name...), 0)
-		kept = append(kept, rest[6:10]...)  // type
-		kept = append(kept, rest[12:16]...) // its modifier
+		kept = append(kept, rest[6:10]...)  // type OID
+		kept = append(kept, rest[12:16]...) // type modifier
 		body = rest[18:]
 	}
 }

@@ -5,14 +5,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// What a statement means is settled when it is prepared: how its strings are read, the values of
-// its constants, who may use the schemas that it names. SET changes none of that later, other
-// than by search_path (RevalidateCachedQuery in utils/cache/plancache.c). So a connection that
-// comes to prepare a statement of the session's after SET prepares it under the settings that
-// it was first prepared under.
+// The settings at parse time determine how a statement's string literals are read, the values of
+// its constants, and the privilege checks on its schemas. A later SET changes none of these, except
+// for search_path (RevalidateCachedQuery in utils/cache/plancache.c). So when a connection must
+// prepare a session's statement after a SET, it does so under the statement's original settings.
 
-// originalSettingsCommands are the commands that lead from the session's settings to those that the
-// statement was first prepared under, as far as they count.
+// originalSettingsCommands returns the commands that change the session's parser settings, other
+// than search_path, to those under which stmt was first prepared.
 func (s *clientSettings) originalSettingsCommands(stmt *statement) []string {
 	if stmt.settings == s.settings || stmt.settings == nil {
 		return nil
@@ -32,8 +31,8 @@ func (s *clientSettings) originalSettingsCommands(stmt *statement) []string {
 	return setting.Diff(current, original).Commands
 }
 
-// prepareWithOriginalSettings prepares what the gathered batch runs that the connection does not know and
-// was prepared under other settings.
+// prepareWithOriginalSettings prepares each of the batch's statements that the connection lacks and
+// that was first prepared under different settings.
 func (s *session) prepareWithOriginalSettings() error {
 	c := &s.cycle
 	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
@@ -58,8 +57,9 @@ func (s *session) prepareWithOriginalSettings() error {
 	return nil
 }
 
-// prepareWithSettings prepares a statement under other settings, in a transaction that is rolled back:
-// the statement stays. If it cannot be prepared any more the client is told when it is run.
+// prepareWithSettings runs commands and then prepare in a transaction or savepoint, which it rolls
+// back. The prepared statement survives the rollback. If the Parse fails, the client gets the error
+// when it runs the statement.
 func (s *session) prepareWithSettings(commands []string, prepare func()) error {
 	begin, end := "BEGIN", []string{"ROLLBACK"}
 	if s.txnStatus == wire.InTx {
@@ -78,9 +78,10 @@ func (s *session) prepareWithSettings(commands []string, prepare func()) error {
 	return s.awaitInternalResponses()
 }
 
-// prepareDescribedStatements prepares what the gathered batch describes and the connection does not know,
-// by itself, front before it: to describe a statement takes no snapshot, behind which the characteristics of
-// the transaction could not be set any more, and to prepare it does. What is left of front is returned.
+// prepareDescribedStatements prepares, in a separate round trip, the statements that the batch
+// describes and the connection lacks. A Parse takes a snapshot and a Describe does not, so a Parse
+// added to the batch would prevent a later SET TRANSACTION. If anything is prepared, preQueries run
+// first. It returns the preQueries that have not run.
 func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]string, error) {
 	if s.txnStatus != wire.Idle || b.complete && !s.cycle.class.Multi {
 		return preQueries, nil
@@ -89,7 +90,7 @@ func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]s
 	for i := c.nextUnsent; i < len(c.steps); i++ {
 		st := &c.steps[i]
 		switch {
-		case st.typ == wire.Parse: // which takes one
+		case st.typ == wire.Parse: // the client's own Parse takes a snapshot anyway
 			return preQueries, nil
 		case st.form == formMalformed || st.typ != wire.Describe || st.stmt == nil || connStmts.Own != nil:
 			continue

@@ -10,24 +10,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Servers know the statements of the protocol as lsnproxy:N, so that sessions can
-// share them. SQL has names for statements, too: PREPARE, EXECUTE, DEALLOCATE and
-// pg_prepared_statements mean the names that the client has given. A session that
-// uses these holds its connection, and has its statements there under its own
-// names, for as long as SQL's own statements are there.
+// Protocol-level statements are named lsnproxy:N on the servers, so that sessions can share them.
+// But PREPARE, EXECUTE, DEALLOCATE and pg_prepared_statements use the client's names. A session
+// that uses these is pinned, and its statements are prepared on that connection under the client's
+// names.
 //
-// When SQL's own statements are gone the connection is wiped, and names are translated again.
-// For DEALLOCATE alone an empty statement under the client's name stands in for the shared one.
-// A function that is not known yet may run DEALLOCATE ALL: a statement of nothing is prepared in
-// front of it, and looked for behind it (checkSentinel).
+// When no statement created by PREPARE remains, all statements on the connection are deallocated,
+// and names are translated again. For a single DEALLOCATE, an empty placeholder is prepared under
+// the client's name instead. An unknown function may run DEALLOCATE ALL, so an empty sentinel
+// statement is prepared before the call and looked up afterwards (checkSentinel).
 
-// prepareNamesUsedInSQL makes sure that the batch finds the statements which it names in
-// SQL. It is called before the batch is translated.
+// prepareNamesUsedInSQL makes the statements that the batch names in SQL available on the
+// connection under the client's names. It is called before the batch is translated.
 func (s *session) prepareNamesUsedInSQL() error {
 	if s.cycle.class.Prepared == route.PreparedNone || s.txnStatus == wire.Failed {
 		return nil
 	}
-	class := s.cycle.class // a copy: while the server is asked, the cycle is another
+	class := s.cycle.class // a copy, because internal queries replace s.cycle
 	clientNames := s.serverConn.Statements.Own
 	_, known := s.statements[class.Name]
 	switch _, onConn := clientNames[class.Name]; {
@@ -64,9 +63,9 @@ func (s *session) prepareNamesUsedInSQL() error {
 	return s.prepareForSQLExecute(class.Name)
 }
 
-// prepareForSQLExecute prepares a statement that could not be prepared when the names were exposed,
-// and sees to it that EXECUTE, if it still cannot, fails for the reason why: not for want of the
-// statement, which a server that has prepared it once only plans anew.
+// prepareForSQLExecute tries again to prepare a statement that failed during the switch to the
+// client's names. If it still fails, EXECUTE reports that error rather than a missing statement, as
+// it would on a direct connection.
 func (s *session) prepareForSQLExecute(name string) error {
 	stmt := s.statements[name]
 	if _, onConn := s.serverConn.Statements.Own[name]; onConn || stmt == nil {
@@ -91,8 +90,8 @@ func (s *session) prepareForSQLExecute(name string) error {
 	return err
 }
 
-// mergeExecutedClasses adds to the class of a statement that executes others, which were
-// prepared by the protocol, what those do: they may be any command.
+// mergeExecutedClasses adds to c the effects of the protocol-level statements that it may run with
+// EXECUTE. Those statements can be any SQL command.
 func (s *session) mergeExecutedClasses(c *route.Class) {
 	switch c.Prepared {
 	case route.PreparedExecute:
@@ -106,9 +105,9 @@ func (s *session) mergeExecutedClasses(c *route.Class) {
 	}
 }
 
-// mergeExecutedClass adds what a prepared statement does to the class of one that executes it.
+// mergeExecutedClass adds the effects of st to c, the class of a statement that executes st.
 func (s *session) mergeExecutedClass(c *route.Class, st *statement) {
-	executed := unreadableClass // one that executes others in turn
+	executed := unreadableClass // assumed if st cannot be classified or is itself an EXECUTE
 	if s.syntax == defaultSyntax {
 		if k := st.classFor(s.db.CatalogOrBuiltin()).class; k.Prepared != route.PreparedExecute {
 			executed = k
@@ -116,13 +115,13 @@ func (s *session) mergeExecutedClass(c *route.Class, st *statement) {
 	}
 	single := !c.Multi && executed.Pin|executed.Frees == route.PinNone && !executed.CopyIn && !executed.Schema && !executed.Drop && executed.Sets == "" && executed.Prepared == route.PreparedNone &&
 		executed.Reason != route.ReasonTransaction && executed.Reason != route.ReasonSavepoint
-	if *c = c.Running(executed); single { // its success or failure tells all, as of any command
+	if *c = c.Running(executed); single { // like any single command, it succeeds or fails as a whole
 		c.Multi = false
 	}
 }
 
-// preparePlaceholder prepares something under the client's name, for DEALLOCATE to drop:
-// nothing at all, because that cannot fail.
+// preparePlaceholder prepares an empty statement under the client's name, for DEALLOCATE to drop.
+// Parsing an empty statement cannot fail.
 func (s *session) preparePlaceholder(name string) error {
 	s.ensureServerOut()
 	s.serverOut = wire.AppendParse(s.serverOut, name, []byte{0, 0, 0})
@@ -131,10 +130,9 @@ func (s *session) preparePlaceholder(name string) error {
 	return s.awaitInternalResponses()
 }
 
-// switchToClientNames prepares all statements of the session on the held connection anew,
-// under the names that the client has given them, in the place of those that
-// sessions share. One that cannot be prepared any more is tried again when it is
-// used.
+// switchToClientNames replaces the shared statements on the held connection with all of the
+// session's statements under the client's names. A statement that can no longer be prepared is
+// tried again when it is used.
 func (s *session) switchToClientNames() error {
 	return s.queryBeforeBatch(func() error {
 		err := s.queryIgnoringErrors(func() { s.queueClientNames(s.queueSync) })
@@ -145,7 +143,7 @@ func (s *session) switchToClientNames() error {
 			switch prepare, commands := func() { s.queueParseWithClientName(s.serverConn, name, stmt) }, s.originalSettingsCommands(stmt); {
 			case len(commands) > 0:
 				err = s.prepareWithSettings(commands, prepare)
-			case s.txnStatus == wire.InTx: // one that fails makes the others behind it fail
+			case s.txnStatus == wire.InTx: // in a transaction, one failed Parse makes the later ones fail
 				err = s.queryIgnoringErrors(prepare)
 			}
 		}
@@ -153,7 +151,8 @@ func (s *session) switchToClientNames() error {
 	})
 }
 
-// queryIgnoringErrors asks what may fail without harm to the client's transaction.
+// queryIgnoringErrors runs the internal messages that queue appends. In a transaction it uses a
+// savepoint, so that an error does not abort the client's transaction.
 func (s *session) queryIgnoringErrors(queue func()) error {
 	s.ensureServerOut()
 	if s.txnStatus == wire.InTx {
@@ -173,9 +172,9 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 	return err
 }
 
-// queueClientNames closes what is prepared for all and prepares what the session has,
-// calling sync after each. In the middle of a pipeline, where there is no sync, a
-// statement that cannot be prepared any more fails it.
+// queueClientNames queues messages that close the shared statements and prepare the session's
+// statements under the client's names. It calls sync after each Parse. In the middle of a pipeline
+// sync does nothing, so a statement that can no longer be prepared fails the pipeline.
 func (s *session) queueClientNames(sync func()) {
 	stmts := s.statementsWithPending()
 	s.setPins(s.pins | route.PinPrepared)
@@ -191,14 +190,16 @@ func (s *session) queueClientNames(sync func()) {
 		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
 	}
 	for name, stmt := range stmts {
-		if _, onConn := s.serverConn.Statements.Own[name]; !onConn && !(s.cycle.internal && len(s.originalSettingsCommands(stmt)) > 0) { // that has its turn behind the others
+		// switchToClientNames later prepares the statements that need their original settings.
+		if _, onConn := s.serverConn.Statements.Own[name]; !onConn && !(s.cycle.internal && len(s.originalSettingsCommands(stmt)) > 0) {
 			s.queueParseWithClientName(s.serverConn, name, stmt)
 			sync()
 		}
 	}
 }
 
-// statementsWithPending is what the session has prepared, those statements included whose answers are due.
+// statementsWithPending returns the session's named statements as they will be after the pending
+// Parse and Close messages.
 func (s *session) statementsWithPending() map[string]*statement {
 	pending := s.cycle.steps[s.cycle.nextPending:]
 	if len(pending) == 0 {
@@ -220,15 +221,15 @@ func (s *session) statementsWithPending() map[string]*statement {
 	return all
 }
 
-// queueParseWithClientName prepares a statement under the client's name.
+// queueParseWithClientName queues an internal Parse of stmt under the client's name.
 func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt *statement) {
 	s.serverOut = wire.AppendParse(s.serverOut, name, stmt.body)
 	s.cycle.addInternalStep(step{typ: wire.Parse, name: name, stmt: stmt})
 	conn.Statements.Own[name] = struct{}{}
 }
 
-// translateWithClientNames is translate on a connection where statements have the client's own
-// names: the server decides what a name stands for.
+// translateWithClientNames is the variant of translateStep for a connection that uses the client's
+// statement names. The message is forwarded unchanged, and the server resolves the name.
 func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []byte) {
 	connStmts := &conn.Statements
 	usesStatement := st.typ == wire.Bind || st.typ == wire.Describe && st.targetType == 'S'
@@ -237,7 +238,7 @@ func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []b
 	case st.typ == wire.Parse && st.stmt.unnamed:
 		st.setsUnnamed, st.unnamedID = true, st.stmt.id
 	case st.typ == wire.Parse:
-		if st.form == formDuplicateName { // it may have been deallocated
+		if st.form == formDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
 			st.stmt, st.form = s.db.statements.acquire(s.currentParseContext(), s.settings, body, s.db.ChangeCount()), formNormal
 		}
@@ -250,7 +251,7 @@ func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []b
 		if _, exists := connStmts.Own[st.name]; exists {
 			st.nameChange = nameRemoved
 		}
-		delete(connStmts.Own, st.name) // here, and not when it is answered: a Parse of the name may follow
+		delete(connStmts.Own, st.name) // do not wait for the response: a Parse of the same name may follow
 	case usesStatement && st.stmt == nil:
 		s.closeForeignStatement(conn, []byte(st.name))
 	case usesStatement && st.stmt.unnamed:
@@ -263,16 +264,16 @@ func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []b
 	s.serverOut = append(s.serverOut, msg...)
 }
 
-// sentinelStatement is a statement of nothing at all, which cannot fail. Where it is gone, DEALLOCATE
-// ALL was run.
+// sentinelStatement is an empty statement, so preparing it cannot fail. If it disappears from a
+// connection, DEALLOCATE ALL has run there.
 var sentinelStatement = &statement{id: 1, name: statementName(1), body: []byte{0, 0, 0}}
 
 // batchMayDeallocate reports whether the batch runs code that may deallocate statements without the
 // class showing it.
 func (s *session) batchMayDeallocate() bool { return s.batchHasUnresolved() || s.cycle.class.Dynamic }
 
-// prepareSentinel sees to it that the connection has the witness, in front of a function that is
-// not known and may deallocate what there is.
+// prepareSentinel prepares the sentinel statement on conn before a batch that may deallocate
+// statements. It does nothing if there are no statements to lose.
 func (s *session) prepareSentinel(conn *backend.Conn) {
 	if _, hasShared := conn.Statements.Oldest(0); conn.Statements.Own == nil && (hasShared || len(s.statements) > 0) {
 		s.ensurePrepared(conn, sentinelStatement, "")
@@ -280,8 +281,8 @@ func (s *session) prepareSentinel(conn *backend.Conn) {
 	}
 }
 
-// checkSentinel forgets all statements, those that sessions share on the connection and the
-// session's own, if a function has deallocated them.
+// checkSentinel checks whether the sentinel statement still exists. If not, a function has run
+// DEALLOCATE ALL, and the proxy forgets the connection's statements and the session's.
 func (s *session) checkSentinel() error {
 	s.sentinelPending = false
 	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(sentinelStatement.id) || s.unnamedTooLong {
@@ -299,8 +300,8 @@ func (s *session) checkSentinel() error {
 	return err
 }
 
-// switchToSharedNames makes the connection one that others can use. The session forgets the
-// statements that SQL has deallocated.
+// switchToSharedNames deallocates the client-named statements on the connection, so that other
+// sessions can use it. The session forgets the statements that SQL had already deallocated.
 func (s *session) switchToSharedNames() error {
 	const names = "SELECT pg_catalog.string_agg(pg_catalog.encode(pg_catalog.convert_to(name, pg_catalog.pg_client_encoding()), 'hex'), ' ')" +
 		" FROM pg_catalog.pg_prepared_statements"
@@ -311,7 +312,7 @@ func (s *session) switchToSharedNames() error {
 		}
 		return err
 	})
-	if err != nil || s.serverConn == nil { // lost
+	if err != nil || s.serverConn == nil { // the query failed or the connection was lost
 		return err
 	}
 	clientNames := s.serverConn.Statements.Own
@@ -320,7 +321,7 @@ func (s *session) switchToSharedNames() error {
 		b, _ := hex.DecodeString(name)
 		delete(clientNames, string(b))
 	}
-	for name := range clientNames { // not there any more
+	for name := range clientNames { // the remaining names were deallocated by SQL
 		s.forgetStatement(name)
 	}
 	return nil

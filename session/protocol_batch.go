@@ -15,48 +15,50 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A batch is what a client sends before it waits for an answer: a Query, or the extended
-// protocol's messages up to a Sync. Each message becomes a step. What a statement is
-// (route.Classify) is kept with a prepared statement, so that to execute it again costs nothing.
-// A batch that is not complete when it is sent on, because of a Flush or because it is too long
-// to hold, goes to the leader.
+// A batch is the messages that a client sends before it waits for a response: a Query, or
+// extended-protocol messages up to a Sync. Each message becomes a step. A prepared statement caches
+// its class (route.Classify), so executing it again needs no classification. A batch that is
+// forwarded before it is complete, because of a Flush or because it is too long to buffer, goes to
+// the leader.
 
 const (
-	// BufferSize is the size of the engine's buffers that sessions expect.
+	// BufferSize is the buffer size that sessions expect the I/O engine to use.
 	BufferSize = 16 << 10
-	// maxHeldBytes is how much of a batch or of an answer is kept back at most, so
-	// that it can be sent again, elsewhere.
+	// maxHeldBytes limits how much of a batch or a response is held back so that the batch can be
+	// retried on another connection.
 	maxHeldBytes = 256 << 10
-	// maxQueryLen is the longest statement text that is read to the end before it
-	// is sent on. A longer one goes to the leader unread.
+	// maxQueryLen is the longest Query message that is buffered and classified. A longer one is
+	// streamed to the leader without classification.
 	maxQueryLen = 4 << 20
-	// maxParseLen is maxQueryLen for a Parse. It is larger because a statement that is not kept pins
-	// its session to the one connection that has it.
+	// maxParseLen is the longest Parse message that is buffered. It exceeds maxQueryLen because a
+	// statement that is too long to store pins its session to the connection that prepared it.
 	maxParseLen = 32 << 20
 )
 
-// batch is what is sent to a server in one go: a Query, a FunctionCall, or the
-// extended protocol's messages up to a Sync.
+// batch describes one request of a client: a Query, a FunctionCall, or extended-protocol messages
+// up to a Sync or Flush.
 type batch struct {
-	size           int              // bytes at the front of the client's buffer
-	class          route.Class      // of all its statements together
-	numStatements  int              // statements looked at
-	soleStmt       *statement       // that all of these are, if they are one that is prepared
-	needsServer    bool             // a server has something to do
-	complete       bool             // ends in what the server answers with ReadyForQuery
-	mixesProtocols bool             // an error in front of the Query at its end leaves it open
-	endsWithFlush  bool             // ends in a Flush, or in front of what may be a copy's data
-	leadingBegin   bool             // is only a BEGIN at the start of what the client has sent (control.go)
-	numReads       uint64           // statements that it runs which are reads
-	lastKind       route.Kind       // of the statement that was merged last
-	shownVariables []string         // variables of ours that SHOW asks for: their values have to be in place
-	hints          []*variable.Hint // of its statements
-	hasUnhinted    bool             // one of them has none
-	setsPolicy     bool             // its policy is that of its transaction from then on
+	size          int         // length in bytes, at the front of the client's buffer
+	class         route.Class // combined class of all statements
+	numStatements int         // number of statement classes merged into class
+	soleStmt      *statement  // set if all messages refer to this one prepared statement
+	needsServer   bool        // the proxy cannot respond without a server
+	complete      bool        // ends with a Query, FunctionCall or Sync
+	// mixesProtocols is set if a Query or FunctionCall follows extended-protocol messages without a
+	// Sync. After an error in those messages, the server still waits for a Sync.
+	mixesProtocols bool
+	endsWithFlush  bool             // ends with a Flush, or before possible COPY data
+	leadingBegin   bool             // is a BEGIN split off the front of a request (endsWithBegin)
+	numReads       uint64           // number of reads that the batch executes
+	lastKind       route.Kind       // kind of the most recently merged statement
+	shownVariables []string         // proxy variables that the batch reads with SHOW
+	hints          []*variable.Hint // routing hints in the statements' comments
+	hasUnhinted    bool             // at least one statement has no hint
+	setsPolicy     bool             // the batch's policy applies to the rest of its transaction
 }
 
-// readBatch reads until a whole batch is in the buffer, or as much of one as is
-// looked at before it is sent on. It appends the batch's steps to the cycle.
+// readBatch reads from the client until the buffer holds a complete batch, or the part of a batch
+// that must be forwarded now. It appends the batch's steps to the cycle.
 func (s *session) readBatch() (batch, error) {
 	b := batch{}
 	for {
@@ -71,7 +73,9 @@ func (s *session) readBatch() (batch, error) {
 		}
 		data := s.clientIn.Bytes()[b.size:]
 		typ, size, ok, err := s.parseClientHeader(data)
-		if (err != nil || ok && isCopyMessage(typ)) && b.size > 0 { // a copy that the batch begins may want it, and an error ends all
+		// Send the earlier messages first. The batch may start a COPY that needs this data, and a
+		// protocol error ends the session.
+		if (err != nil || ok && isCopyMessage(typ)) && b.size > 0 {
 			b.endsWithFlush = true
 			return b, nil
 		}
@@ -105,16 +109,17 @@ func (s *session) readBatch() (batch, error) {
 		if err := s.growAndReadClient(b.size + max(size, wire.HeaderLen)); err != nil {
 			return b, err
 		}
-		s.cancelled = false // it came before there was anything to cancel
+		s.cancelled = false // the cancel request arrived before there was a query to cancel
 	}
 }
 
-// partialBatchTimeout is how long the rest of a batch is waited for before its beginning is
-// sent on. It is longer than a network takes for the next packet.
+// partialBatchTimeout is how long the proxy waits for the rest of a batch before it forwards the
+// first part. It exceeds the usual network delay between two packets.
 const partialBatchTimeout = 250 * time.Millisecond
 
-// clientStalled reports whether the client has stopped in the middle of a batch. It may
-// wait for an error: a server tells of one at once, and not with the Sync.
+// clientStalled reports whether the client sends nothing for partialBatchTimeout in the middle of a
+// batch. The client may be waiting for an error, which a server reports without waiting for the
+// Sync.
 func (s *session) clientStalled() bool {
 	if s.client.Readable() {
 		return false
@@ -130,7 +135,8 @@ func (s *session) clientStalled() bool {
 	}
 }
 
-// maxBufferedLen is how long a message may be to be read whole before it is sent on.
+// maxBufferedLen returns the maximum length of a message of type typ that is buffered whole. A
+// longer message is streamed to the server.
 func maxBufferedLen(typ byte) int {
 	switch typ {
 	case wire.Query:
@@ -141,7 +147,8 @@ func maxBufferedLen(typ byte) int {
 	return maxHeldBytes
 }
 
-// growAndReadClient reads more from the client, making room for need bytes.
+// growAndReadClient grows the client's input buffer to hold at least need bytes, and then reads
+// from the client.
 func (s *session) growAndReadClient(need int) error {
 	if s.clientIn.Attached() && need > s.clientIn.Cap() {
 		s.releaseBuffer(s.clientIn.Swap(make([]byte, roundUpBufferSize(need))))
@@ -152,7 +159,7 @@ func (s *session) growAndReadClient(need int) error {
 	return s.readClient()
 }
 
-// roundUpBufferSize returns the next power of two, at least twice BufferSize.
+// roundUpBufferSize rounds n up to a power of two that is at least twice BufferSize.
 func roundUpBufferSize(n int) int {
 	size := 2 * BufferSize
 	for size < n {
@@ -161,16 +168,16 @@ func roundUpBufferSize(n int) int {
 	return size
 }
 
-// releaseBuffer returns memory to the loop if it was borrowed there; larger memory
-// is left to the garbage collector.
+// releaseBuffer returns a standard-size buffer to the event loop's pool. Larger buffers are left to
+// the garbage collector.
 func (s *session) releaseBuffer(mem []byte) {
 	if cap(mem) == BufferSize {
 		s.loop.Return(mem)
 	}
 }
 
-// addMessage takes one whole message into the batch. A message that belongs to no
-// request is dropped or refused as PostgresMain (tcop/postgres.c) does.
+// addMessage adds one complete client message to the batch. It ignores COPY messages outside a
+// COPY, as PostgresMain in tcop/postgres.c does, and returns errSessionEnded for Terminate.
 func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 	st := step{typ: typ, off: b.size, size: len(msg)}
 	b.size += len(msg)
@@ -190,7 +197,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 		} else {
 			b.mergeClass(malformedClass)
 		}
-		if (s.unnamed != nil || s.unnamedTooLong || b.mixesProtocols) && !s.isWellFormedQuery(wire.Body(msg)) { // it matters to an unnamed statement
+		if (s.unnamed != nil || s.unnamedTooLong || b.mixesProtocols) && !s.isWellFormedQuery(wire.Body(msg)) { // a malformed Query does not drop the unnamed statement
 			st.form = formMaybeUnreadable
 		}
 		b.needsServer, b.complete = true, true
@@ -202,7 +209,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 	case wire.Sync:
 		b.complete = true
 		b.needsServer = b.needsServer || len(msg) != wire.HeaderLen
-	case wire.Flush: // with a body, which it must not have
+	case wire.Flush: // a Flush gets here only if it has a body, which is invalid
 		return s.addMalformed(b, st)
 	case wire.Parse:
 		return s.addParse(b, st, msg)
@@ -220,7 +227,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 			st.purpose = purposeExplain
 		}
 	case wire.CopyData, wire.CopyDone, wire.CopyFail:
-		return nil // the rest of a copy that has failed
+		return nil // leftover messages of a failed COPY
 	case wire.Terminate:
 		return errSessionEnded
 	}
@@ -228,7 +235,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 	return nil
 }
 
-// addParse looks up or makes the statement that a Parse is about.
+// addParse adds a Parse message to the batch, and looks up or creates its statement.
 func (s *session) addParse(b *batch, st step, msg []byte) error {
 	name, body, ok := wire.CString(wire.Body(msg))
 	if !ok {
@@ -245,7 +252,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		st.name = string(name)
 		if existing := s.lookupStatement(name); existing != nil {
 			st.stmt, st.form = existing, formDuplicateName
-			b.mergeClass(s.classifyText(text)) // SQL may have deallocated what has taken the name
+			b.mergeClass(s.classifyText(text)) // the Parse succeeds if SQL has deallocated the old statement
 		} else {
 			parseContext := s.currentParseContext()
 			if changesParseContext(&b.class) || changesParseContext(&s.cycle.class) {
@@ -276,7 +283,7 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 			s.markExplainPortal(portal, st.stmt.isProxyExplain())
 		}
 	} else {
-		b.mergeClass(route.Class{}) // the server will say that it does not exist
+		b.mergeClass(route.Class{}) // the server will report that the statement does not exist
 	}
 	b.needsServer, s.cycle.hasBind = true, true
 	s.cycle.unexecutedPortals++
@@ -308,27 +315,28 @@ func (s *session) addDescribeOrClose(b *batch, st step, msg []byte) error {
 	return nil
 }
 
-// classifyFunctionCall is the class of a FunctionCall: what it calls is known by number
-// only, so it is a write, and unless it is a function on large objects it may
-// have taken or let go of a lock, and changed settings.
+// classifyFunctionCall returns the class of a FunctionCall message. Only the function's OID is
+// known, so the call counts as a write. Except for the large-object functions and set_config, it
+// may also acquire or release locks, change settings and call nextval.
 func classifyFunctionCall(body []byte) route.Class {
 	if len(body) >= 4 {
 		switch binary.BigEndian.Uint32(body) {
-		// lo_creat, lo_create, lo_open, lo_close, loread, lowrite, lo_lseek,
-		// lo_tell, lo_truncate, their twins for 64 bits, and lo_unlink (pg_proc.dat)
+		// lo_creat, lo_create, lo_open, lo_close, loread, lowrite, lo_lseek, lo_tell, lo_truncate,
+		// their 64-bit variants, and lo_unlink (pg_proc.dat)
 		case 957, 715, 952, 953, 954, 955, 956, 958, 1004, 3170, 3171, 3172, 964:
 			return route.Class{}
-		case 2078: // set_config: which one is not looked at
+		case 2078: // set_config; its arguments are not inspected
 			return route.Class{Pin: route.PinSetting}
 		}
 	}
 	return route.Class{Pin: route.PinLock, Frees: route.PinLock, Sets: route.AnySetting, Nextval: true}
 }
 
-// malformedClass is the class of a message that the server will refuse.
+// malformedClass is the class of a malformed message, which the server will reject.
 var malformedClass = route.Class{Reason: route.ReasonUnreadable}
 
-// addMalformed takes in a malformed message as it is: the server says what is wrong.
+// addMalformed adds a malformed message to the batch unchanged, so that the server reports the
+// error.
 func (s *session) addMalformed(b *batch, st step) error {
 	st.form = formMalformed
 	b.mergeClass(malformedClass)
@@ -337,8 +345,8 @@ func (s *session) addMalformed(b *batch, st step) error {
 	return nil
 }
 
-// lookupStatement finds what a statement name stands for at this place in the stream:
-// messages whose answers are still due count.
+// lookupStatement returns the statement that name refers to at this point in the client's message
+// stream, or nil. It takes into account Parse and Close messages whose responses are pending.
 func (s *session) lookupStatement(name []byte) *statement {
 	for i := len(s.cycle.steps) - 1; i >= s.cycle.nextPending; i-- {
 		st := &s.cycle.steps[i]
@@ -360,14 +368,15 @@ func (s *session) lookupStatement(name []byte) *statement {
 	return s.statements[string(name)]
 }
 
-// unreadableClass is the class of a text that cannot be read: it may do and leave anything.
+// unreadableClass is the class of SQL text that the proxy cannot scan. Such a statement may have
+// any effect and create any session state.
 var unreadableClass = route.Class{
 	Reason: route.ReasonUnreadable, Pin: route.PinUnread, CopyIn: true, Prepared: route.PreparedAny, Currval: true, Nextval: true,
 }
 
-// classifyText reads a statement's text. In an encoding whose characters may
-// contain ASCII bytes it cannot be read, unless it has no other bytes: all such
-// characters begin with one that is not ASCII.
+// classifyText returns the class of SQL text. It returns unreadableClass if the client encoding
+// allows ASCII bytes inside multibyte characters and the text is not pure ASCII. Pure ASCII is
+// safe, because every multibyte character begins with a non-ASCII byte.
 func (s *session) classifyText(text []byte) route.Class {
 	if !s.syntax.asciiSafe && bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		return unreadableClass
@@ -390,24 +399,24 @@ func (s *session) classifyStatement(st *statement) route.Class {
 	return c
 }
 
-// addSessionEffects adds to the class of a text what depends on the session.
+// addSessionEffects adds to c the effects of the text that depend on the session's state.
 func (s *session) addSessionEffects(c *route.Class, text []byte, names *route.Catalog) {
 	s.markUnknownEffects(c, text, names)
 	s.mergeExecutedClasses(c)
-	if c.Dynamic { // the server is asked what it has left
+	if c.Dynamic { // dynamic SQL may change any setting, so query them afterwards
 		c.Sets = route.Union(c.Sets, route.AnySetting)
 	}
 }
 
-// markUnknownEffects says that a statement may leave in the session anything that the server
-// can be asked for, if a function is called that is not known, or while nothing
-// is known of the triggers and views of what it names. That is looked up meanwhile.
-// names is what it was read by: a load may have ended since, and then that one tells.
+// markUnknownEffects marks a statement as possibly changing any setting if it calls an unknown
+// function, or if the triggers and views of its relations are unknown. It starts loading missing
+// relations, and records the statement as unresolved if a newer catalog may classify it. names is
+// the catalog that produced c; a newer one may have been loaded since.
 func (s *session) markUnknownEffects(c *route.Class, text []byte, names *route.Catalog) {
 	if c.Unseen != "" {
 		s.db.LoadRelations(c)
 	} else if c.Reason == route.ReasonUnknownRelation && s.pins&route.PinTemporary == 0 && s.db.Catalog() != nil {
-		s.db.ReloadForRelation() // it may have been made past this proxy
+		s.db.ReloadForRelation() // the relation may have been created bypassing this proxy
 	}
 	if !c.Unknown() && !s.lacksRelationInfo(c) {
 		return
@@ -421,8 +430,8 @@ func (s *session) markUnknownEffects(c *route.Class, text []byte, names *route.C
 	c.Sets = route.Union(c.Sets, route.AnySetting)
 }
 
-// lacksRelationInfo reports whether nothing is known of the triggers and views of what a
-// statement names.
+// lacksRelationInfo reports whether the catalog may lack the triggers and views of the relations
+// that a statement uses.
 func (s *session) lacksRelationInfo(c *route.Class) bool {
 	switch {
 	case c.Bare, c.Reason == route.ReasonTransaction, c.Reason == route.ReasonSavepoint, c.Reason == route.ReasonSetting:
@@ -431,8 +440,8 @@ func (s *session) lacksRelationInfo(c *route.Class) bool {
 	return c.Kind == route.Write && (c.Unseen != "" || s.db.Catalog() == nil) || s.ranDDL && (c.Kind == route.Write || c.Kind == route.Read)
 }
 
-// mergeClass takes one more statement's class into the batch's. One statement keeps its class, and
-// several reads are a read.
+// mergeClass merges one more statement's class into the batch's class. A batch of one statement has
+// that statement's class, and a batch of only reads is a read.
 func (b *batch) mergeClass(c route.Class) {
 	b.numStatements++
 	b.soleStmt, b.lastKind = nil, c.Kind
@@ -445,7 +454,7 @@ func (b *batch) mergeClass(c route.Class) {
 	switch before := b.class; {
 	case b.numStatements == 1:
 		b.class = c
-	case before == c: // Parse and Bind of one statement, most of all
+	case before == c: // usually the Parse and Bind of one statement
 	case isReadKind(before.Kind) && isReadKind(c.Kind):
 		b.class = route.Join(before, c)
 		b.class.Kind, b.class.Reason, b.class.Multi = route.Read, route.ReasonRead, false
@@ -454,8 +463,8 @@ func (b *batch) mergeClass(c route.Class) {
 	}
 }
 
-// mergeStatement is merge for a message about a prepared statement. Most batches are about one, with
-// several messages.
+// mergeStatement merges a prepared statement's class and hint into the batch. Most batches have
+// several messages for a single statement, which is then classified only once.
 func (s *session) mergeStatement(b *batch, st *statement) {
 	if b.soleStmt == st {
 		b.numStatements++
@@ -463,13 +472,13 @@ func (s *session) mergeStatement(b *batch, st *statement) {
 	}
 	b.mergeClass(s.classifyStatement(st))
 	b.addHint(st.hint)
-	if b.numStatements == 1 && b.class.Prepared == route.PreparedNone { // else it may mean another thing the next time
+	if b.numStatements == 1 && b.class.Prepared == route.PreparedNone { // EXECUTE or DEALLOCATE may refer to another statement next time
 		b.soleStmt = st
 	}
 }
 
-// countRead counts the statement that was merged last, if it is a read. Empty statements, which pools
-// send as health checks, and SHOW of the proxy's variables are not.
+// countRead increments numReads if the most recently merged statement is a read. Empty statements,
+// which client pools send as health checks, and SHOW of the proxy's variables do not count.
 func (b *batch) countRead() {
 	if b.lastKind == route.Read {
 		b.numReads++

@@ -8,9 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// forwardClientInput takes one step in carrying the client's messages of a cycle that
-// is under way: a copy's data, a message too long for the buffer, or what
-// follows in a batch that was not complete when it was sent on.
+// forwardClientInput forwards the next piece of client input during a cycle: COPY data, part of a
+// message that is too long to buffer, or more messages of a batch that was sent incomplete.
 func (s *session) forwardClientInput() error {
 	c := &s.cycle
 	if s.clientIn.Len() == 0 || s.hasPartialMessage() {
@@ -37,8 +36,9 @@ func (s *session) forwardClientInput() error {
 	}
 }
 
-// clientBytesNeeded returns how much of the message at the front must be there before it
-// can be dealt with: all of it, or of a long one the names at its beginning.
+// clientBytesNeeded returns how many bytes of the client's next message must be buffered before it
+// can be processed: the whole message, the prefix of a long message, or only the header of streamed
+// data.
 func (s *session) clientBytesNeeded() int {
 	typ, size, ok, _ := wire.Header(s.clientIn.Bytes())
 	switch {
@@ -50,17 +50,18 @@ func (s *session) clientBytesNeeded() int {
 	return size
 }
 
-// longMessagePrefix is how much of a long message is read before it is sent on.
+// longMessagePrefix is how many bytes of a long message are buffered before the message is
+// streamed.
 const longMessagePrefix = BufferSize / 2
 
-// discardSkippedInput drops what has come of a message that nobody wants any more.
+// discardSkippedInput drops the buffered bytes of a client message that is being skipped.
 func (s *session) discardSkippedInput() {
 	n := min(s.clientBytesToSkip, s.clientIn.Len())
 	s.clientIn.Consume(n)
 	s.clientBytesToSkip -= n
 }
 
-// forwardOpenBatch sends on what has come of a batch that is still open.
+// forwardOpenBatch forwards the newly buffered messages of a batch whose Sync has not arrived yet.
 func (s *session) forwardOpenBatch() error {
 	var b batch
 	flush := false
@@ -68,7 +69,7 @@ func (s *session) forwardOpenBatch() error {
 		data := s.clientIn.Bytes()[b.size:]
 		typ, size, ok, err := s.parseClientHeader(data)
 		if (err != nil || ok && isCopyMessage(typ)) && s.cycle.input != inputSkip && s.cycle.nextPending < len(s.cycle.steps) {
-			flush = true // what is before it is answered first, and the server says whether it wants a copy's data
+			flush = true // get the pending responses first: they show whether a COPY has begun
 			break
 		}
 		if err != nil {
@@ -88,7 +89,7 @@ func (s *session) forwardOpenBatch() error {
 		switch {
 		case s.cycle.input == inputSkip && typ != wire.Sync && typ != wire.Terminate:
 			b.size += size
-			s.clientIn.Consume(b.size) // the server would ignore it as well
+			s.clientIn.Consume(b.size) // after an error, the server would ignore the message too
 			b.size = 0
 		case typ == wire.Flush && size == wire.HeaderLen:
 			b.size += size
@@ -111,9 +112,9 @@ func (s *session) forwardOpenBatch() error {
 	return s.flushToClient()
 }
 
-// parseClientHeader reads the header of a client's message and refuses what PostgreSQL
-// refuses (SocketBackend in tcop/postgres.c), whether it will look at the message or
-// skip it: a type that there is not, and a length that is too much for its type.
+// parseClientHeader parses the header of a client message. Like SocketBackend in tcop/postgres.c,
+// it rejects an unknown message type and a length that is too large for the type, even if the
+// message would be skipped.
 func (s *session) parseClientHeader(data []byte) (typ byte, size int, ok bool, err error) {
 	typ, size, ok, err = wire.Header(data)
 	if !ok || err != nil {
@@ -131,9 +132,9 @@ func (s *session) parseClientHeader(data []byte) (typ byte, size int, ok bool, e
 	return typ, size, ok, nil
 }
 
-// forwardLongMessage sends on a message that is too long to be looked at whole. What it
-// does is unknown, so it goes to the leader, and if it names a statement the
-// session keeps the connection that knows it.
+// forwardLongMessage starts streaming a message that is too long to buffer to the held connection.
+// A long Query, Parse or FunctionCall is not classified and counts as a write. A long Parse also
+// pins the session, because only this connection has the statement.
 func (s *session) forwardLongMessage(typ byte, size int) error {
 	data := s.clientIn.Bytes()
 	st := step{typ: typ}
@@ -184,8 +185,8 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	return nil
 }
 
-// mergeCycleClass takes the class of statements that came after the batch was routed
-// into what is known of the cycle.
+// mergeCycleClass merges into the cycle's class the class of statements that arrived after the
+// batch was routed.
 func (s *session) mergeCycleClass(c route.Class, texts int) {
 	if texts == 0 {
 		return
@@ -196,9 +197,9 @@ func (s *session) mergeCycleClass(c route.Class, texts int) {
 	s.markUserCode()
 }
 
-// discardRestOfBatch drops the rest of a batch whose error the client has been told,
-// up to its Sync, or to the end of the Query. A Sync that is malformed is left, for the
-// server to say so: false, because the batch is not over then.
+// discardRestOfBatch discards the rest of a batch after the client has been sent an error, up to
+// the Sync or the end of the Query. A malformed Sync stays in the buffer so that the server can
+// report it, and done is then false.
 func (s *session) discardRestOfBatch() (done bool, err error) {
 	c := &s.cycle
 	s.clientIn.Consume(c.batchLen)
@@ -236,8 +237,8 @@ func (s *session) discardRestOfBatch() (done bool, err error) {
 	return true, nil
 }
 
-// sendErrorAndReady answers the batch with an error of ours; status is the transaction
-// state the client is left in.
+// sendErrorAndReady responds to the batch with an error from the proxy, followed by ReadyForQuery
+// with the given transaction status.
 func (s *session) sendErrorAndReady(e *wire.Error, status byte) error {
 	if s.optimistic {
 		status = wire.Failed
@@ -257,15 +258,16 @@ func (s *session) sendErrorAndReady(e *wire.Error, status byte) error {
 	return s.sendReadyForQuery(status)
 }
 
-// sendReadyForQuery ends the answer to a batch.
+// sendReadyForQuery records the transaction status and ends the response to a batch with
+// ReadyForQuery.
 func (s *session) sendReadyForQuery(status byte) error {
 	s.txnStatus = status
 	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, status) })
 	return s.flushToClient()
 }
 
-// asNonFatalError returns the error to tell the client, if err is one that leaves the
-// session alive.
+// asNonFatalError returns err as a client error, and reports whether it is one that does not end
+// the session.
 func asNonFatalError(err error) (*wire.Error, bool) {
 	e, ok := errors.AsType[*wire.Error](err)
 	return e, ok && e.Severity != "FATAL"

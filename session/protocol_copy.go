@@ -7,15 +7,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// isCopyMessage reports whether a message outside a copy is the rest of one that
-// has failed, which PostgreSQL ignores.
+// isCopyMessage reports whether typ is CopyData, CopyDone or CopyFail. Outside a COPY, PostgreSQL
+// ignores these messages as leftovers of a failed COPY.
 func isCopyMessage(typ byte) bool {
 	return typ == wire.CopyData || typ == wire.CopyDone || typ == wire.CopyFail
 }
 
-// beginCopyIn starts passing the client's copy data. A Sync that was sent behind
-// the statement is ignored by the server in copy-in mode ("COPY Operations" in
-// the manual): the one that counts is still to come.
+// beginCopyIn starts forwarding the client's COPY data. In copy-in mode the server ignores a Sync
+// that was sent after the statement ("COPY Operations" in the manual), so the cycle waits for
+// another Sync.
 func (s *session) beginCopyIn(st *step) {
 	c := &s.cycle
 	c.input, c.responseHeld = inputCopy, false
@@ -35,17 +35,18 @@ func (s *session) beginCopyIn(st *step) {
 	c.awaitingSync = true
 }
 
-// abortCopyIn deals with a message of the client's that may not follow a copy: the server
-// fails the copy on its type, and ends the session since it cannot tell where the next
-// one begins (CopyGetData in commands/copyfromparse.c). What it has got in its place may be
-// of another type, or nothing at all.
+// abortCopyIn handles a client message of a type that is not allowed during COPY. The server fails
+// the COPY and ends the session, because it has lost the message boundaries (CopyGetData in
+// commands/copyfromparse.c). The proxy may have translated that message to another type or to
+// nothing, so abortCopyIn sends an empty message of the original type.
 func (s *session) abortCopyIn(typ byte) {
 	s.cycle.copyAbortType = typ
 	s.ensureServerOut()
 	s.serverOut = wire.AppendEmpty(s.serverOut, typ)
 }
 
-// replaceMessageTypeInError is an error about a message in a copy as it is about one of the given type.
+// replaceMessageTypeInError returns the ErrorResponse msg with the message type in its text, such
+// as 0x43, replaced by typ.
 func replaceMessageTypeInError(typ byte, msg []byte) []byte {
 	return wire.ReplaceField(msg, 'M', func(m string) string {
 		return messageTypePattern.ReplaceAllLiteralString(m, fmt.Sprintf("0x%02X", typ))
@@ -54,7 +55,7 @@ func replaceMessageTypeInError(typ byte, msg []byte) []byte {
 
 var messageTypePattern = regexp.MustCompile("0x[0-9A-F]{2}")
 
-// forwardCopyData passes on the client's messages in copy-in mode, as they are.
+// forwardCopyData forwards the client's messages unchanged while the server is in copy-in mode.
 func (s *session) forwardCopyData() error {
 	c := &s.cycle
 	for c.input == inputCopy && c.clientBytesLeft == 0 {

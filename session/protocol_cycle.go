@@ -10,12 +10,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// cycle is one exchange with a server: from a batch's first message to the
-// ReadyForQuery that answers its last. The struct is kept for the next one.
+// cycle is the state of one exchange with a server, from the first message of a batch to the last
+// ReadyForQuery. The struct is reused for the next batch.
 type cycle struct {
 	steps       []step
-	nextPending int // first step whose answer is due
-	nextUnsent  int // first step not translated yet
+	nextPending int // index of the first step that awaits its response
+	nextUnsent  int // index of the first step not yet queued for the server
 
 	batchInfo
 	internalResults
@@ -25,25 +25,26 @@ type cycle struct {
 	cycleOutcome
 	commitTracking
 
-	internal         bool // nothing in it is the client's
-	forwardParams    bool // what the server reports of settings is passed on, though we have asked
-	needsClientNames bool // what comes next names statements in SQL
+	internal         bool // the cycle contains only the proxy's own messages
+	forwardParams    bool // forward ParameterStatus messages even from internal queries
+	needsClientNames bool // the next messages refer to prepared statements by name in SQL
 
-	// A read of an optimistic transaction runs on the leader inside a READ ONLY block of ours. If it
-	// wrote after all, the write would otherwise be committed at once.
+	// inReadOnlyBlock is set while a read of an optimistic transaction runs on the leader, inside a
+	// READ ONLY block that the proxy adds. Without the block, an unexpected write would be
+	// committed at once.
 	inReadOnlyBlock bool
 }
 
-// framingState is where the exchange is in the messages of both sides.
+// framingState tracks the cycle's position in the client's and the server's message streams.
 type framingState struct {
-	awaitingSync      bool // the client's Sync is still to come
-	endsWithProxySync bool // the client has stopped at a Flush: we send the Sync
+	awaitingSync      bool // the client has not sent its Sync yet
+	endsWithProxySync bool // the batch ends with a Flush, and the proxy adds a Sync
 	input             inputMode
-	copyAbortType     byte // what the client has sent behind a copy instead of its data
-	clientBytesLeft   int  // bytes of a client's message still to be carried to the server
-	serverBytesLeft   int  // bytes of a server's message still to be passed to the client
+	copyAbortType     byte // type of the message that the client sent instead of COPY data
+	clientBytesLeft   int  // bytes of a client message still to forward to the server
+	serverBytesLeft   int  // bytes of a server message still to forward to the client
 
-	longQuery *route.LongText // of the Query that is being carried
+	longQuery *route.LongText // scans the long Query that is being streamed, if any
 }
 
 // inputMode is how the server treats the client's next messages.
@@ -55,85 +56,85 @@ const (
 	inputSkip             // after an error, the server ignores every message before the next Sync
 )
 
-// settingsSyncState is how the connection is brought in line with the session.
+// settingsSyncState describes how the session's settings are being applied to the connection.
 type settingsSyncState struct {
-	previousSettings map[string]string // what was set on it before
-	resetsConn       bool              // the connection is reset first
-	syncInClientTxn  bool              // that happens in the transaction of the client's statement
+	previousSettings map[string]string // the connection's settings before the sync
+	resetsConn       bool              // the connection is reset before the sync
+	syncInClientTxn  bool              // the sync runs in the transaction of the client's statement
 }
 
-// retryState is whether the cycle may be run again, and has to be.
+// retryState says whether the batch can be retried on another connection, and whether it must be.
 type retryState struct {
-	responseHeld  bool   // nothing has gone to the client: it may
-	retryable     bool   // the answer is held for more than what brings the connection in line
-	retrySQLState string // SQLSTATE of a follower's refusal: run again on the leader
+	responseHeld  bool   // no response has reached the client, so a retry is possible
+	retryable     bool   // keep holding the response after the settings sync has succeeded
+	retrySQLState string // SQLSTATE of a follower's error that requires a retry
 }
 
-// cycleOutcome is what has become of the cycle so far.
+// cycleOutcome records what has happened in the cycle so far.
 type cycleOutcome struct {
-	sentToServer    bool        // bytes went to the server
-	stmtCompleted   bool        // a statement of the client's was executed to its end
-	failed          bool        // an error went to the client
-	paramReported   bool        // the server has reported a parameter to the client
-	mustDiscardConn bool        // the connection is not what it is believed to be: destroy it
-	readyStatus     byte        // ReadyForQuery's status, once it came
-	readyForwarded  bool        // ... and it has been passed on already
-	internalStatus  byte        // the status after the last query of ours
-	fatalErr        *wire.Error // the server's last words
+	sentToServer    bool        // at least one byte was written to the server
+	stmtCompleted   bool        // a client statement ran to completion
+	failed          bool        // an error was forwarded to the client
+	paramReported   bool        // the server sent a ParameterStatus for the client
+	mustDiscardConn bool        // the connection's state is in doubt, so it must be closed
+	readyStatus     byte        // status in the client's ReadyForQuery; 0 until it arrives
+	readyForwarded  bool        // that ReadyForQuery was already forwarded to the client
+	internalStatus  byte        // transaction status after the last internal query
+	fatalErr        *wire.Error // the FATAL error that the server sent, if any
 	block           blockState
 	commit          commitState
 }
 
-// failedWithoutEffect reports whether the batch has failed before any of its statements was executed to its
-// end: what those leave may outlast the failure.
+// failedWithoutEffect reports whether the batch failed before any of its statements completed. A
+// completed statement may leave session state that survives the failure.
 func (o *cycleOutcome) failedWithoutEffect() bool { return o.failed && !o.stmtCompleted }
 
-// commitTracking is how the position of what was written is learnt.
+// commitTracking is the state for finding the LSN of the batch's commit.
 type commitTracking struct {
-	mayCommit          bool             // once idle, it is needed
-	writeSentAt        topology.Instant // before what writes was sent
-	lsnQueued          bool             // it is asked for behind the batch
-	snapshotPrefetched bool             // which transactions are over is asked last, and the client needs not wait for that
+	mayCommit          bool             // the commit LSN is needed once the session is idle
+	writeSentAt        topology.Instant // taken just before the write was sent
+	lsnQueued          bool             // a call that returns an LSN is queued after the batch
+	snapshotPrefetched bool             // the last step fetches a snapshot; the client does not wait for it
 }
 
-// batchInfo is what is known of a batch before it is sent. It stays when the batch is run again.
+// batchInfo is what is known about a batch before it is sent. It is kept across retries.
 type batchInfo struct {
-	class             route.Class // of the batch and all that followed in the cycle
-	batchLen          int         // bytes at the front of the client's buffer that are the batch
-	hasBind           bool        // a statement is bound, not only prepared
-	unexecutedPortals int         // portals that were bound and not executed
-	hasExecute        bool        // and executed
+	class             route.Class // combined class of the batch and of later messages in the cycle
+	batchLen          int         // length of the batch at the front of the client's buffer
+	hasBind           bool        // the batch has a Bind, Query or FunctionCall
+	unexecutedPortals int         // number of Bind messages minus number of Execute messages
+	hasExecute        bool        // the batch has an Execute, Query or FunctionCall
 
 	parsedAt uint64 // the backend.Tick of the last Parse of a named statement
 
-	unresolved    map[string]unresolvedInfo // statements of which a catalog to come tells what they leave behind
-	resolvingLoad uint64                    // the load of that catalog, if it is known
+	unresolved    map[string]unresolvedInfo // statements, by text, whose effects a later catalog will show
+	resolvingLoad uint64                    // number of the catalog load that resolves them, if known
 }
 
-// internalResults are what the server has said to questions of ours.
+// internalResults holds the server's responses to internal queries.
 type internalResults struct {
 	resultValue      []byte
 	snapshot         topology.Snapshot
-	settingsRow      []byte // of the question about settings
-	resultType       string // the result type, of our Describe
-	paramDescription string // and the parameters
-	errorResponse    []byte // the error that messages of ours were answered
+	settingsRow      []byte // result of the query for the session's settings
+	resultType       string // result type from an internal Describe
+	paramDescription string // ParameterDescription from an internal Describe
+	errorResponse    []byte // ErrorResponse to an internal message, if any
 }
 
-// reset readies the cycle for the next batch.
+// reset clears the cycle for the next batch, and keeps the capacity of its step slice.
 func (c *cycle) reset() {
 	*c = cycle{steps: c.steps[:0]}
 }
 
-// initialStepCap is room for a usual batch: the messages of the extended protocol and questions
-// of ours. maxPooledStepCap is what is kept for another batch.
+// Limits for step slices. initialStepCap fits a typical extended-protocol batch with its internal
+// queries. A slice with a capacity above maxPooledStepCap is not reused.
 const (
-	initialStepCap    = 9 // and so 1 KB, with what the allocator puts in front
+	initialStepCap    = 9 // 1 KB, including the allocator's header
 	maxPooledStepCap  = 64
-	maxFreeStepSlices = 64 // of those that a loop keeps
+	maxFreeStepSlices = 64 // per event loop
 )
 
-// getStepSlice returns room for the steps of a cycle.
+// getStepSlice returns an empty step slice, from the loop's free list if possible.
 func (ls *loopState) getStepSlice() []step {
 	last := len(ls.freeStepSlices) - 1
 	if last < 0 {
@@ -144,7 +145,8 @@ func (ls *loopState) getStepSlice() []step {
 	return steps
 }
 
-// putStepSlice takes it back. Like endCycle it clears what was used: that points to statements.
+// putStepSlice returns a step slice to the loop's free list. Like endCycle, it clears the used
+// steps so that they do not keep statements in memory.
 func (ls *loopState) putStepSlice(steps []step) {
 	if n := cap(steps); n >= initialStepCap && n <= maxPooledStepCap && len(ls.freeStepSlices) < cap(ls.freeStepSlices) {
 		clear(steps)
@@ -152,13 +154,14 @@ func (ls *loopState) putStepSlice(steps []step) {
 	}
 }
 
-// releaseBuffers lets go of memory that an idle session should not hold.
+// releaseBuffers frees the cycle's memory when the session goes idle.
 func (c *cycle) releaseBuffers(ls *loopState) {
 	ls.putStepSlice(c.steps)
 	c.steps, c.unresolved = nil, nil
 }
 
-// resetForRetry readies the cycle for the same batch on another connection.
+// resetForRetry prepares the cycle to run the same batch on another connection. It drops the steps
+// that the proxy added.
 func (c *cycle) resetForRetry() {
 	kept := c.steps[:0]
 	for _, st := range c.steps {
@@ -170,7 +173,7 @@ func (c *cycle) resetForRetry() {
 	*c = cycle{steps: kept, batchInfo: c.batchInfo}
 }
 
-// pendingStep returns the step that the server's next message belongs to, nil if none.
+// pendingStep returns the step that the server's next message responds to, or nil if there is none.
 func (c *cycle) pendingStep() *step {
 	if c.nextPending < len(c.steps) {
 		return &c.steps[c.nextPending]
@@ -178,21 +181,21 @@ func (c *cycle) pendingStep() *step {
 	return nil
 }
 
-// clientStepsDone reports whether nothing is due any more that counts for the client.
+// clientStepsDone reports whether all steps that the client must wait for have their responses.
 func (c *cycle) clientStepsDone() bool {
 	return c.nextPending == len(c.steps) || c.snapshotPrefetched && c.nextPending == len(c.steps)-1
 }
 
-// addInternalStep appends a step of our own that the client does not hear of.
+// addInternalStep appends a step for a message of the proxy's own. Its response is not forwarded to
+// the client.
 func (c *cycle) addInternalStep(st step) {
 	st.action, st.setsUnnamed = actionConsume, st.setsUnnamed || st.typ == wire.Query
 	c.steps = append(c.steps, st)
 }
 
-// queueSteps translates the gathered steps to the messages that go to conn, which
-// it appends to s.up. What of a statement is prepared where is settled here: a
-// statement is prepared first unless conn has a copy that the session may use
-// (resolution.go). front is queries of our own that go first.
+// queueSteps translates the unsent steps into messages for conn, and appends them to s.serverOut
+// after the internal queries in preQueries. It adds a Parse for each statement of which conn has no
+// copy that the session may use (see prepared_name_resolution.go).
 func (s *session) queueSteps(conn *backend.Conn, preQueries []string) {
 	c := &s.cycle
 	needsSentinel := s.batchMayDeallocate() && s.txnStatus != wire.Failed && c.input != inputSkip
@@ -205,8 +208,9 @@ func (s *session) queueSteps(conn *backend.Conn, preQueries []string) {
 	s.queueTranslatedSteps(conn, preQueries, needsSentinel)
 }
 
-// tryPassThrough reports whether the gathered steps may go to conn as they lie in the client's buffer, in
-// one piece, and notes what they do to its unnamed slot. So it is as long as they name no statement.
+// tryPassThrough reports whether the unsent steps can be copied unchanged and in one piece from the
+// client's buffer to conn. That requires that they use no named statement. It also records how each
+// step changes the connection's unnamed statement.
 func (s *session) tryPassThrough(conn *backend.Conn) bool {
 	steps := s.cycle.steps[s.cycle.nextUnsent:]
 	if len(steps) == 0 || conn.Statements.Own != nil {
@@ -221,7 +225,7 @@ func (s *session) tryPassThrough(conn *backend.Conn) bool {
 		next += st.size
 		switch st.typ {
 		case wire.Query:
-			st.setsUnnamed, unnamedID = true, 0 // it ends the unnamed statement (exec_simple_query in tcop/postgres.c)
+			st.setsUnnamed, unnamedID = true, 0 // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 		case wire.Parse:
 			if !st.stmt.unnamed {
 				return false
@@ -243,7 +247,8 @@ func (s *session) tryPassThrough(conn *backend.Conn) bool {
 	return true
 }
 
-// queueTranslatedSteps is splice for steps that have to be translated, or have something in front.
+// queueTranslatedSteps is the slow path of queueSteps, for steps that need translation or internal
+// messages before them.
 func (s *session) queueTranslatedSteps(conn *backend.Conn, preQueries []string, needsSentinel bool) {
 	c := &s.cycle
 	var buf [8]step
@@ -268,9 +273,9 @@ func (s *session) queueTranslatedSteps(conn *backend.Conn, preQueries []string, 
 	c.nextUnsent = len(c.steps)
 }
 
-// expectedUnnamedID returns what the connection's unnamed slot will hold when all that was sent has
-// been carried out. It is read off the steps that are due, so that what the server skips after an
-// error changes nothing.
+// expectedUnnamedID returns the ID of the unnamed statement that the connection will have after all
+// queued messages have run. It is computed from the pending steps, so messages that the server
+// skips after an error do not affect it.
 func (s *session) expectedUnnamedID() uint64 {
 	c := &s.cycle
 	for i := len(c.steps) - 1; i >= c.nextPending; i-- {
@@ -281,7 +286,8 @@ func (s *session) expectedUnnamedID() uint64 {
 	return s.serverConn.Statements.Unnamed
 }
 
-// translateStep sends one of the client's messages on.
+// translateStep queues one client message for conn. It replaces the client's statement name with
+// the shared name, and prepares the statement first if necessary.
 func (s *session) translateStep(conn *backend.Conn, st step) {
 	msg := s.clientIn.Bytes()[st.off : st.off+st.size]
 	connStmts := &conn.Statements
@@ -294,7 +300,7 @@ func (s *session) translateStep(conn *backend.Conn, st step) {
 		s.serverOut = append(s.serverOut, msg...)
 		st.setsUnnamed, st.unnamedID = true, st.stmt.id
 	case st.typ == wire.Parse && st.form == formDuplicateName:
-		_, body, _ := wire.CString(wire.Body(msg)) // it is analysed before its name is found to be taken (exec_parse_message)
+		_, body, _ := wire.CString(wire.Body(msg)) // the server analyzes the text before it checks the name (exec_parse_message)
 		if s.txnStatus == wire.Failed {
 			s.queueDuplicateParse(&st, body)
 			break
@@ -307,7 +313,7 @@ func (s *session) translateStep(conn *backend.Conn, st step) {
 	case st.errorOverride != nil:
 		s.queueFailingMessage(&st, msg)
 	case st.typ == wire.Bind && st.stmt != nil:
-		if c := &s.cycle.class; c.Temporary && c.Multi { // an earlier statement of the batch may have hidden a name
+		if c := &s.cycle.class; c.Temporary && c.Multi { // a temporary object created earlier in the batch may shadow a name
 			connStmts.Expire(st.stmt.id)
 		}
 		s.ensurePrepared(conn, st.stmt, st.name)
@@ -319,7 +325,9 @@ func (s *session) translateStep(conn *backend.Conn, st step) {
 		_, rest, _ = wire.CString(rest)
 		s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, st.stmt.name, len(rest)), rest...)
 	case st.typ == wire.Describe && st.stmt != nil && s.txnStatus == wire.Failed && !s.isPreparedOnConn(st.stmt, st.name) && st.stmt.paramDescription.Load() != nil:
-		st.action = actionRespond // the server would, and cannot prepare it now (exec_describe_statement_message)
+		// In a failed transaction the server describes a statement that returns no rows
+		// (exec_describe_statement_message), but cannot prepare it. So the proxy responds.
+		st.action = actionRespond
 	case st.typ == wire.Describe && st.stmt != nil:
 		s.ensurePrepared(conn, st.stmt, st.name)
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, st.stmt.name)
@@ -331,23 +339,24 @@ func (s *session) translateStep(conn *backend.Conn, st step) {
 	default:
 		s.serverOut = append(s.serverOut, msg...)
 	}
-	st.setsUnnamed = st.setsUnnamed || st.typ == wire.Query // which ends the unnamed statement (exec_simple_query in tcop/postgres.c)
+	st.setsUnnamed = st.setsUnnamed || st.typ == wire.Query // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 	s.cycle.steps = append(s.cycle.steps, st)
 }
 
-// scratchStatement is what takes a name in a failed transaction.
+// scratchStatement provides the name for statements that are parsed but never executed.
 var scratchStatement = &statement{name: statementPrefix + "taken"}
 
-// queueDuplicateParse has the server answer a Parse of a name that is taken in a failed
-// transaction: what has taken the name may not be there, and cannot be prepared. If
-// the text can, because it ends the transaction, it takes the name itself.
+// queueDuplicateParse makes the server respond to a Parse of a name that is already in use, in a
+// failed transaction. The connection may lack the existing statement, which cannot be prepared now.
+// So the new text is parsed twice under the scratch name. If the text ends the transaction, the
+// second Parse fails as a duplicate; otherwise the first one fails.
 func (s *session) queueDuplicateParse(st *step, body []byte) {
 	s.queueScratchParse(body)
 	s.serverOut = wire.AppendParse(s.serverOut, scratchStatement.name, body)
 	st.stmt = scratchStatement
 }
 
-// queueScratchParse has the server parse a statement that will not be run.
+// queueScratchParse queues a Parse of body under the scratch name. The statement is never executed.
 func (s *session) queueScratchParse(body []byte) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, scratchStatement.name)
 	s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S'})
@@ -355,9 +364,9 @@ func (s *session) queueScratchParse(body []byte) {
 	s.cycle.addInternalStep(step{typ: wire.Parse})
 }
 
-// closeForeignStatement sees to it that a statement which the session does not know is not found
-// among those that others have left on conn. What it prepared itself, and was
-// too long to be remembered, is on the connection it keeps.
+// closeForeignStatement closes a statement that another session may have left on conn under name,
+// so that this session cannot use it. It keeps the session's own unnamed statement that was too
+// long to store.
 func (s *session) closeForeignStatement(conn *backend.Conn, name []byte) {
 	switch {
 	case len(name) == 0 && !s.unnamedTooLong && !s.cycle.hasPendingLongParse() && s.expectedUnnamedID() != 0:
@@ -376,8 +385,8 @@ func (s *session) closeForeignStatement(conn *backend.Conn, name []byte) {
 	}
 }
 
-// hasPendingLongParse reports whether a Parse of the unnamed statement that is too long
-// to be remembered is on its way.
+// hasPendingLongParse reports whether a Parse of an unnamed statement that is too long to store
+// awaits its response.
 func (c *cycle) hasPendingLongParse() bool {
 	for _, st := range c.steps[c.nextPending:] {
 		if st.form == formLongParse && st.name == "" {
@@ -387,7 +396,8 @@ func (c *cycle) hasPendingLongParse() bool {
 	return false
 }
 
-// ensurePrepared makes conn know a statement, which the client calls name, in front of the message that uses it.
+// ensurePrepared queues a Parse of stmt unless conn already has a usable copy. name is the client's
+// name for the statement.
 func (s *session) ensurePrepared(conn *backend.Conn, stmt *statement, name string) {
 	switch {
 	case stmt.unnamed && s.expectedUnnamedID() != stmt.id:
@@ -398,7 +408,8 @@ func (s *session) ensurePrepared(conn *backend.Conn, stmt *statement, name strin
 	}
 }
 
-// evictOldestStatement makes room for one more statement on conn.
+// evictOldestStatement closes conn's oldest prepared statement if conn has reached its statement
+// limit.
 func (s *session) evictOldestStatement(conn *backend.Conn) {
 	id, ok := conn.Statements.Oldest(s.srv.options().Statements - 1)
 	if !ok {
@@ -411,7 +422,8 @@ func (s *session) evictOldestStatement(conn *backend.Conn) {
 
 func statementName(id uint64) string { return statementPrefix + itoa(int(id)) }
 
-// undoStep takes back what a step that was never carried out was going to change.
+// undoStep reverts the changes to the connection's statement records for a step that the server did
+// not execute.
 func (s *session) undoStep(st *step) {
 	if s.serverConn == nil {
 		return
@@ -432,11 +444,12 @@ func (s *session) undoStep(st *step) {
 		}
 	case st.typ == wire.Close && st.action == actionConsume:
 		connStmts.Add(st.stmt.id)
-		connStmts.Expire(st.stmt.id) // when it was prepared is not known any more
+		connStmts.Expire(st.stmt.id) // the time of its Parse is no longer known
 	}
 }
 
-// endCycle gives back the references of statements that were not prepared after all.
+// endCycle counts the cycle's steps in the traffic statistics, releases the statements whose Parse
+// did not succeed, and resets the cycle.
 func (s *session) endCycle() {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
@@ -449,8 +462,8 @@ func (s *session) endCycle() {
 	s.cycle.reset()
 }
 
-// forgetUnreportedParses forgets the statements of which the client will not hear that they were
-// prepared: the answer was kept back and is dropped.
+// forgetUnreportedParses forgets the named statements that this batch prepared. It is used when the
+// held-back response is dropped, so that the client never sees their ParseComplete.
 func (s *session) forgetUnreportedParses() {
 	for i := range s.cycle.steps {
 		if st := &s.cycle.steps[i]; st.typ == wire.Parse && st.applied && st.name != "" {
@@ -459,7 +472,7 @@ func (s *session) forgetUnreportedParses() {
 	}
 }
 
-// abandonSteps undoes all steps that are due, up to the one before end, last first.
+// abandonSteps drops the pending steps before index end, and undoes their effects in reverse order.
 func (s *session) abandonSteps(end int) {
 	for i := end - 1; i >= s.cycle.nextPending; i-- {
 		s.undoStep(&s.cycle.steps[i])

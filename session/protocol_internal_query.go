@@ -9,30 +9,33 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Questions of the proxy's own to the server of the held connection. What may be asked when:
+// This file runs internal queries on the held connection. The wrapper to use depends on the state
+// of the client's batch:
 //
-//   - The client's batch is gathered and not sent yet: queryQuietly. What the server says of
-//     itself meanwhile (notices, parameters) is dropped, so the question may be repeated elsewhere.
-//   - Nothing of the client's is under way: queryBeforeBatch. What the server says of itself goes
-//     to the client, in the order in which it was said.
-//   - The client's batch has been answered: queryAfterBatch. If the connection is lost, the
-//     session ends as on a direct connection, provided that it held something there.
+//   - queryQuietly: the batch has been read but not sent. Notices and parameter reports are
+//     dropped, so the query can be repeated on another connection.
+//   - queryBeforeBatch: no client message awaits a response. The server's asynchronous messages are
+//     forwarded to the client in order.
+//   - queryAfterBatch: the batch has its response. If the connection is lost and held session
+//     state, the session ends, as it would on a direct connection.
 //
-// Inside of these: queryValue for a query, call and probe for a function by its number, which is the
-// cheapest way to one value, queryTxnStatus for the state of the transaction. What rides on the client's
-// own batch (attempt) is sent by ask, queueLSNCall and queueSnapshotCall, and answered with it.
+// Inside a wrapper, queryValue runs SQL, and callFunction and queryLSN call a function by OID,
+// which is the cheapest way to get one value. queryTxnStatus returns the resulting transaction
+// status. queueQuery, queueLSNCall and queueSnapshotCall only append messages, so they can be sent
+// together with the client's batch (see runBatch).
 //
-// In a transaction a question goes by the extended protocol, under a name of its own: a Query
-// would end the client's portal that has no name.
+// In a transaction, an internal query uses the extended protocol and its own name, because a Query
+// would drop the client's unnamed portal.
 
-// Functions called by number over the fast path (pg_proc.dat).
+// OIDs of the functions that the proxy calls with FunctionCall messages (pg_proc.dat).
 const (
 	oidInsertLSN = 2852 // pg_current_wal_insert_lsn()
 	oidReplayLSN = 3821 // pg_last_wal_replay_lsn()
 	oidSnapshot  = 5061 // pg_current_snapshot()
 )
 
-// queryQuietly runs questions of ours while the gathered batch waits.
+// queryQuietly calls run to execute internal queries while the client's batch waits. All output for
+// the client is discarded.
 func (s *session) queryQuietly(run func() error) error {
 	saved := s.cycle
 	s.cycle = cycle{steps: s.loopState.getStepSlice()}
@@ -48,8 +51,8 @@ func (s *session) queryQuietly(run func() error) error {
 	return err
 }
 
-// queryBeforeBatch asks the server questions of ours while no answer is due to the client.
-// What the server says unasked goes to the client.
+// queryBeforeBatch calls run to execute internal queries while no client message awaits a response.
+// It applies pending settings first, and forwards the server's asynchronous messages to the client.
 func (s *session) queryBeforeBatch(run func() error) error {
 	saved := s.cycle
 	s.cycle = cycle{internal: true}
@@ -67,8 +70,9 @@ func (s *session) queryBeforeBatch(run func() error) error {
 	return s.flushToClient()
 }
 
-// queryAfterBatch is queryBeforeBatch behind one. If the connection is lost then, what it held is
-// lost with it, and the session ends as on a direct connection.
+// queryAfterBatch is like queryBeforeBatch, but runs after the response to a batch. If the
+// connection is lost together with session state, or was terminated on purpose, it returns a FATAL
+// error, as a direct connection would.
 func (s *session) queryAfterBatch(run func() error) error {
 	err := s.queryBeforeBatch(run)
 	var lost *connLostError
@@ -76,7 +80,7 @@ func (s *session) queryAfterBatch(run func() error) error {
 		return err
 	}
 	s.clientOut.discard(s.serverConn)
-	if hadState := s.discardLostConn(); !hadState && !lost.endsSession { // it may have held something, but is not known to have
+	if hadState := s.discardLostConn(); !hadState && !lost.endsSession { // no session state is known to be lost
 		return nil
 	}
 	clientErr := connLossError(lost.cause, s.cycle.fatalErr)
@@ -84,8 +88,8 @@ func (s *session) queryAfterBatch(run func() error) error {
 	return clientErr
 }
 
-// queryTxnStatus asks on the held connection and returns the transaction state that it
-// leaves.
+// queryTxnStatus runs the internal queries that queue appends, and returns the transaction status
+// after them.
 func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 	err = s.queryBeforeBatch(func() error {
 		s.ensureServerOut()
@@ -97,7 +101,7 @@ func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 	return status, err
 }
 
-// queryValue runs a query of ours and returns the last value it gave.
+// queryValue runs an internal query and returns the first column of its last row.
 func (s *session) queryValue(sql string) (string, error) {
 	s.ensureServerOut()
 	s.queueQuery(sql)
@@ -105,8 +109,8 @@ func (s *session) queryValue(sql string) (string, error) {
 	return string(s.cycle.resultValue), err
 }
 
-// callFunction calls a function by number and returns its value; nil if the server
-// refused.
+// callFunction calls the function with the given OID and returns its result, or nil if the server
+// returned an error.
 func (s *session) callFunction(oid uint32) ([]byte, error) {
 	s.ensureServerOut()
 	s.queueLSNCall(oid)
@@ -115,14 +119,14 @@ func (s *session) callFunction(oid uint32) ([]byte, error) {
 	return s.cycle.resultValue, err
 }
 
-// queryLSN asks the server for a position now and returns it; 0 if it would not
-// tell.
+// queryLSN calls the function with the given OID and returns its result as an LSN, or 0 if the
+// server returned none.
 func (s *session) queryLSN(oid uint32) (lsn.LSN, error) {
 	_, err := s.callFunction(oid)
 	return s.cycle.resultLSN(), err
 }
 
-// resultLSN returns the position that the server has told; 0 if it would not.
+// resultLSN returns the result of the last function call as an LSN, or 0 if there is none.
 func (c *cycle) resultLSN() lsn.LSN {
 	if len(c.resultValue) != 8 {
 		return 0
@@ -130,19 +134,19 @@ func (c *cycle) resultLSN() lsn.LSN {
 	return lsn.LSN(binary.BigEndian.Uint64(c.resultValue))
 }
 
-// awaitInternalResponses runs what we have asked to its end while nothing of the client's is under
-// way.
+// awaitInternalResponses sends the queued internal messages and waits for all their responses. No
+// client message may be pending.
 func (s *session) awaitInternalResponses() error {
 	s.cycle.nextUnsent = len(s.cycle.steps)
 	ready := s.cycle.readyStatus
-	s.cycle.readyStatus = wire.Idle // nothing of the client's is due
+	s.cycle.readyStatus = wire.Idle // so that relayCycle does not wait for a client's ReadyForQuery
 	err := s.relayCycle()
 	s.cycle.readyStatus = ready
 	return err
 }
 
-// queueQuery sends a query of our own. In a transaction it is not sent as a Query, which would
-// end the client's portal and statement that have no names (exec_simple_query in
+// queueQuery queues an internal query. In a transaction it uses the extended protocol, because a
+// Query would drop the client's unnamed portal and statement (exec_simple_query in
 // tcop/postgres.c).
 func (s *session) queueQuery(sql string) {
 	if s.txnStatus == wire.InTx {
@@ -157,16 +161,17 @@ func (s *session) queueSimpleQuery(sql string) {
 	s.cycle.addInternalStep(step{typ: wire.Query})
 }
 
-// internalQueryName is the name of the statement and the portal of a query of ours.
+// internalQueryName is the statement name and portal name that internal queries use.
 const internalQueryName = statementPrefix + "asking"
 
-// queueExtendedQuery sends a query by the extended protocol.
+// queueExtendedQuery queues an internal query that uses the extended protocol.
 func (s *session) queueExtendedQuery(sql string) {
 	s.queuePortalQuery(internalQueryName, append([]byte(sql), 0, 0, 0), make([]byte, 6))
 }
 
-// queuePortalQuery sends a query by a portal, which it leaves there if it is the client's. The
-// statement is closed in front, too, because one that has failed is still there.
+// queuePortalQuery queues an internal query that runs in the given portal. A portal with a client's
+// name stays open. The internal statement is also closed beforehand, because a failed query leaves
+// it prepared.
 func (s *session) queuePortalQuery(portal string, parse, bind []byte) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, parse)
@@ -180,26 +185,26 @@ func (s *session) queuePortalQuery(portal string, parse, bind []byte) {
 	}
 }
 
-// sendSyncAndWait ends a batch of messages of ours.
+// sendSyncAndWait ends the queued internal messages with a Sync and waits for their responses.
 func (s *session) sendSyncAndWait() error {
 	s.queueSync()
 	return s.awaitInternalResponses()
 }
 
-// queueSync ends messages of our own in the extended protocol.
+// queueSync queues an internal Sync message.
 func (s *session) queueSync() {
 	s.serverOut = wire.AppendEmpty(s.serverOut, wire.Sync)
 	s.cycle.addInternalStep(step{typ: wire.Sync})
 }
 
-// queueLSNCall calls a function that returns a position, behind what is on its
-// way already.
+// queueLSNCall queues a call of a function that returns an LSN, after the messages already queued.
 func (s *session) queueLSNCall(oid uint32) {
 	s.queueFunctionCall(oid)
 	s.cycle.lsnQueued, s.cycle.resultValue = true, nil
 }
 
-// queueSnapshotCall asks, behind what is on its way already, which transactions are over.
+// queueSnapshotCall queues a call of pg_current_snapshot, which shows which transactions have
+// finished on the server.
 func (s *session) queueSnapshotCall() {
 	s.queueFunctionCall(oidSnapshot)
 	s.cycle.snapshot = topology.Snapshot{}

@@ -2,18 +2,21 @@ package session
 
 import "github.com/lsnproxy/lsnproxy/route"
 
-// A Query longer than maxQueryLen is passed on without being classified. The session keeps its
-// connection only for the state that the query has left: the server is asked for what it can list,
-// and route.LongText finds the rest in the text as it passes. No other client gets that connection.
+// A Query longer than maxQueryLen is forwarded without being classified. The session stays pinned
+// only if the query has created session state. The proxy queries the server for the state that it
+// can list, and route.LongText detects the rest while the text is streamed. No other client gets
+// that connection.
 
-// beginLongQuery is called with the first bytes of the query's text.
+// beginLongQuery starts scanning a long Query, given the first bytes of its text, and marks the
+// connection as not reusable.
 func (s *session) beginLongQuery(text []byte) {
 	s.serverConn.Unfit = true
 	s.cycle.longQuery = route.NewLongText(s.db.LastLoad().Catalog)
 	s.continueLongQuery(text)
 }
 
-// continueLongQuery is called with each further piece of a long message, after cycle.carry is updated.
+// continueLongQuery scans the next piece of a long Query, and merges its class after the last
+// piece. The caller must update cycle.clientBytesLeft first.
 func (s *session) continueLongQuery(piece []byte) {
 	c := &s.cycle
 	if c.longQuery == nil {

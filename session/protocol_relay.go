@@ -7,29 +7,29 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// The server's bytes come in runs. Headers are scanned across the whole buffer, and what may
-// pass is written to the client from where it lies: rows are never looked into.
+// Server messages are relayed in bulk. The proxy scans the message headers in the buffer and writes
+// to the client directly from that buffer. It never parses the rows that it forwards.
 
-// connLostError says that the server connection is gone or beyond use.
+// connLostError reports that the server connection is closed or unusable.
 type connLostError struct {
 	cause       error
-	endsSession bool // the server was told to end this session, which ends with it
+	endsSession bool // the backend was terminated on purpose, so the session ends too
 }
 
 func (e *connLostError) Error() string { return "server connection lost: " + e.cause.Error() }
 
-// relayCycle carries the cycle's messages both ways until the server has
-// answered all of them. A connLostError means that the connection is gone.
+// relayCycle relays the cycle's messages in both directions until the server has responded to all
+// of them. It returns a connLostError if the connection is lost.
 //
-// The four directions are tried in turn and the task parks only when none can
-// move: a server that is blocked sending to us, because we are blocked sending
-// to it, would otherwise wait forever. Writing to the client parks right here,
-// so a client that does not read stops us reading its server.
+// It tries reading and writing on both sockets in turn, and parks the task only when none can
+// proceed. Otherwise the proxy and the server could deadlock, each blocked writing to the other. A
+// write to the client does block, so a client that does not read stops the proxy from reading its
+// server.
 func (s *session) relayCycle() error {
 	c, server := &s.cycle, s.serverConn.Net
 	s.respondToLocalSteps()
 	if !c.responseHeld && c.awaitingSync {
-		if err := s.flushToClient(); err != nil { // it may be what the client waits for
+		if err := s.flushToClient(); err != nil { // the client may be waiting for this output
 			return err
 		}
 	}
@@ -72,7 +72,8 @@ func (s *session) relayCycle() error {
 	}
 }
 
-// awaitIO parks until one of the directions that matter can move, or the client is gone.
+// awaitIO parks the task until a socket that the cycle needs is ready. It returns an error if the
+// client has disconnected or the proxy is shutting down.
 func (s *session) awaitIO() (err error) {
 	server, recheckAt := s.serverConn.Net, noDeadline
 	if s.client.HungUp() {
@@ -95,9 +96,9 @@ func (s *session) awaitIO() (err error) {
 	return nil
 }
 
-// padAbortedCopyData completes a message of which the server has got the beginning and wants
-// no more: the rest of a copy that has failed, which it ignores (PostgresMain in
-// tcop/postgres.c). The client's own rest is dropped when it comes.
+// padAbortedCopyData completes a partly sent CopyData message with zeros after the COPY has failed.
+// The server ignores that message (PostgresMain in tcop/postgres.c). The client's remaining bytes
+// are discarded when they arrive.
 func (s *session) padAbortedCopyData() {
 	n := min(s.cycle.clientBytesLeft, BufferSize)
 	s.ensureServerOut()
@@ -106,7 +107,7 @@ func (s *session) padAbortedCopyData() {
 	s.clientBytesToSkip += n
 }
 
-// readServer reads once from the server and deals with what has come.
+// readServer reads once from the server connection and processes the messages received.
 func (s *session) readServer() error {
 	in := &s.serverConn.In
 	space := in.Space()
@@ -136,8 +137,9 @@ func (s *session) readServer() error {
 	return &connLostError{cause: err, endsSession: s.terminated}
 }
 
-// growServerBuffer makes room in a buffer full of what is kept back or of one
-// message that has to be whole. What is kept back beyond maxHeldBytes is let go.
+// growServerBuffer makes room when the server's buffer is full of a held-back response, or of one
+// message that must be read whole. A held-back response of maxHeldBytes or more is flushed to the
+// client instead.
 func (s *session) growServerBuffer() error {
 	in := &s.serverConn.In
 	if s.clientOut.scanned > 0 && in.Len() >= maxHeldBytes {
@@ -151,22 +153,24 @@ func (s *session) growServerBuffer() error {
 	return nil
 }
 
-// flushUnlessHeld passes on what may go to the client now.
+// flushUnlessHeld writes the pending output to the client, unless the response must still be held
+// back.
 func (s *session) flushUnlessHeld() error {
 	c := &s.cycle
 	if c.responseHeld && c.retrySQLState == "" && c.readyStatus != 0 && c.clientStepsDone() {
 		c.responseHeld = false
 	}
 	if c.responseHeld || c.lsnQueued && c.readyStatus != 0 && c.nextPending < len(c.steps) {
-		return nil // to be taken back, or on its way with the token in a moment
+		return nil // the batch may be retried, or the commit LSN is about to arrive
 	}
 	if c.readyStatus != 0 && (!c.readyForwarded || c.nextPending == len(c.steps)) {
-		return nil // the end of the answer goes with what writeTokenAndReady adds
+		return nil // writeTokenAndReady sends the end of the response
 	}
 	return s.flushToClient()
 }
 
-// flushToClient writes to the client what has been passed.
+// flushToClient writes the pending output to the client, or to s.capture if that is set. A commit
+// that the output reports is recorded first.
 func (s *session) flushToClient() error {
 	if s.recordReportedCommit(); s.ackAfter != 0 {
 		s.awaitProxyAnnounced()
@@ -190,15 +194,15 @@ func (s *session) flushToClient() error {
 	return nil
 }
 
-// expectsClientInput reports whether the client's messages belong to this cycle still.
+// expectsClientInput reports whether the client's next bytes belong to the current cycle.
 func (s *session) expectsClientInput() bool {
 	c := &s.cycle
 	return c.clientBytesLeft > 0 || c.input == inputCopy || c.awaitingSync && !s.mustDeferClientInput()
 }
 
-// mustDeferClientInput reports whether what the client says next has to wait until all before it is
-// answered: data for a copy of which the server has not said yet that it wants it, or
-// that there is none; or what ends the session.
+// mustDeferClientInput reports whether the client's next message must wait for all pending
+// responses. This applies to COPY data before the server has confirmed the COPY, and to an invalid
+// message, which ends the session.
 func (s *session) mustDeferClientInput() bool {
 	c := &s.cycle
 	if c.nextPending == len(c.steps) || c.input == inputSkip || s.clientIn.Len() == 0 {
@@ -208,8 +212,8 @@ func (s *session) mustDeferClientInput() bool {
 	return err != nil || ok && isCopyMessage(typ)
 }
 
-// hasPartialMessage reports whether what is in the client's buffer is only the beginning of
-// a message that has to be whole.
+// hasPartialMessage reports whether more of the client's next message must be read before it can be
+// processed.
 func (s *session) hasPartialMessage() bool {
 	if s.cycle.clientBytesLeft > 0 {
 		return false
@@ -218,7 +222,7 @@ func (s *session) hasPartialMessage() bool {
 	return err == nil && (!ok || s.clientIn.Len() < s.clientBytesNeeded())
 }
 
-// releaseServerOut returns the memory of what was sent to the server.
+// releaseServerOut drops the output for the server and returns its buffer to the event loop.
 func (s *session) releaseServerOut() {
 	if s.serverOutBuf != nil {
 		s.releaseBuffer(s.serverOutBuf)
@@ -226,7 +230,8 @@ func (s *session) releaseServerOut() {
 	s.serverOut, s.serverOutBuf = nil, nil
 }
 
-// ensureServerOut borrows memory for what is to be sent to the server.
+// ensureServerOut takes a buffer for output to the server from the event loop, unless the session
+// has one.
 func (s *session) ensureServerOut() {
 	if s.serverOutBuf == nil {
 		s.serverOutBuf = s.loop.Borrow()

@@ -7,15 +7,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// runBatch runs the batch on the connection that the session holds. If it is repeatable, what
-// the server answers is kept back at first, so that the batch can still be run elsewhere.
+// runBatch runs the batch on the held connection. If retryable is set, the response is held back at
+// first, so that the batch can be retried on another connection.
 //
-// Up to send everything is a question of ours, answered before the next: the batch waits, and
-// nothing of it has been done if one fails. From send on the batch is on its way, and what is
-// asked behind it comes with its answer.
+// Before queueBatch only internal queries run, one after another. If one of them fails, no part of
+// the batch has run. Follow-up queries are sent together with the batch, and their results arrive
+// with its response.
 func (s *session) runBatch(b *batch, retryable bool) error {
 	c := &s.cycle
-	if s.cancelled { // while it was on its way to a connection
+	if s.cancelled { // cancelled while waiting for a connection
 		return errCancelled
 	}
 	if s.onLeader && !s.mayContinueOnLeader() {
@@ -44,7 +44,8 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	return s.relayCycle()
 }
 
-// prepareOtherConns has others make room for what the batch does to them.
+// prepareOtherConns prepares the pool's other connections for a batch that affects them: one that
+// needs a database to have no connections, or one that signals other backends.
 func (s *session) prepareOtherConns(class *route.Class) {
 	if class.Empties != "" {
 		s.srv.pool.Vacate(s.serverConn.Node, class.Empties)
@@ -54,17 +55,20 @@ func (s *session) prepareOtherConns(class *route.Class) {
 	}
 }
 
-// prepareConnForBatch puts in place what the batch has to find on the connection, and returns the
-// queries that go right in front of it. The order counts:
+// prepareConnForBatch sets up the connection state that the batch needs, and returns the queries to
+// send directly before the batch. The order matters:
 //
-//  1. What a failed transaction keeps from being done is done beyond its end. Libraries are loaded.
-//  2. The client's own names of statements. Where they are, the server does 3 and 4 by itself.
-//  3. Statements whose result type may have changed are prepared, and the types compared. What
-//     a connection has prepared already is taken to be right, so this goes before 4.
-//  4. Statements from before a SET are prepared under the settings of then.
-//  5. What others have left of their sequences is to go, by a query in front of the batch.
-//  6. What the batch only describes is prepared, behind that query. That takes a snapshot, which
-//     the batch itself must not take before it can set the characteristics of its transaction.
+//  1. In a failed transaction, do the setup that the statements after the rollback need. Load
+//     libraries.
+//  2. Switch to the client's statement names if SQL uses them. The server then handles 3 and 4
+//     itself.
+//  3. Prepare statements whose result type may have changed, and compare the types. A statement
+//     that is already prepared on the connection is trusted, so this must precede 4.
+//  4. Prepare statements that predate a SET under their original settings.
+//  5. Add a query that discards other sessions' sequence state.
+//  6. After that query, prepare statements that the batch only describes. Preparing takes a
+//     snapshot, which inside the batch would prevent it from setting its transaction's
+//     characteristics.
 func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
 	if err = s.prepareInFailedTxn(b); err != nil {
 		return nil, err
@@ -84,7 +88,8 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 	return s.prepareDescribedStatements(b, s.sequenceResetForBatch(b))
 }
 
-// queueBatch translates the batch and what goes around it to messages for the held connection.
+// queueBatch queues the batch for the held connection, with the internal queries that go before and
+// after it.
 func (s *session) queueBatch(b *batch, preQueries []string) {
 	c := &s.cycle
 	c.responseHeld = c.retryable || s.pendingSettings != nil
@@ -105,20 +110,21 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 		if b.endsWithFlush {
 			s.serverOut = wire.AppendEmpty(s.serverOut, wire.Flush)
 		}
-		c.mayCommit = s.onLeader && !s.srv.options().IgnorePositions // what is still to come may write
+		c.mayCommit = s.onLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
 		s.clientIn.Consume(c.batchLen)
 		c.batchLen = 0
 	}
 	s.queueVariableResets(b, shown)
 }
 
-// queueVariableResets takes the values away again that SHOW has found.
+// queueVariableResets queues a RESET of each proxy variable that was set on the connection for a
+// SHOW.
 func (s *session) queueVariableResets(b *batch, shown []string) {
 	if s.txnStatus == wire.Failed {
 		return
 	}
 	for _, name := range shown {
-		if b.mixesProtocols { // and so perhaps skipped, which a Sync would end
+		if b.mixesProtocols { // an extended query's Sync would stop the server from skipping after an error
 			s.queueSimpleQuery("RESET " + variable.Prefix + name)
 		} else {
 			s.queueQuery("RESET " + variable.Prefix + name)
@@ -127,8 +133,8 @@ func (s *session) queueVariableResets(b *batch, shown []string) {
 	}
 }
 
-// queueFollowUpQueries asks what has to be known of the batch's outcome, as far as it is known now that
-// it will be: so the answers come with the batch's own.
+// queueFollowUpQueries queues the internal queries that are known to be needed after the batch:
+// changed settings, the commit LSN and a snapshot. This saves a round trip.
 func (s *session) queueFollowUpQueries(b *batch) {
 	c := &s.cycle
 	if names := s.settingsToQueryAfter(b); len(names) > 0 {
@@ -140,16 +146,16 @@ func (s *session) queueFollowUpQueries(b *batch) {
 			s.queueSnapshotCall()
 		}
 	}
-	if b.complete && s.shouldPrefetchSnapshot(&c.class) { // last, for the client does not wait for it
-		s.followerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch) // a later one is no matter of its
+	if b.complete && s.shouldPrefetchSnapshot(&c.class) { // must be last, because the client does not wait for it
+		s.followerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch) // the snapshot does not apply to later epochs
 		s.queueSnapshotCall()
 		c.snapshotPrefetched = true
 	}
 }
 
-// needsCommitLSN reports whether a statement of this class may have changed something
-// once the session is idle again, so that its position is needed. A read in no
-// transaction has not, nor LISTEN; what else the leader was asked may have.
+// needsCommitLSN reports whether a statement of this class may commit a change, so that the commit
+// LSN is needed once the session is idle. That is assumed for everything on the leader except
+// ROLLBACK, SET, and a read or LISTEN outside a transaction.
 func (s *session) needsCommitLSN(class *route.Class) bool {
 	return s.onLeader && !s.srv.options().IgnorePositions && !(s.txnStatus == wire.Idle && writesNothing(class)) &&
 		class.Kind != route.Rollback && class.Reason != route.ReasonSetting && !(class.Listen && s.txnStatus == wire.Idle)
@@ -161,9 +167,9 @@ func writesNothing(class *route.Class) bool {
 	return isReadKind(class.Kind) || class.SetsOnly || class.Reason == route.ReasonCursor
 }
 
-// commitsAndEndsIdle reports whether the session will be idle after a statement of this
-// class, and the server ready for a FunctionCall right behind it. In copy-in
-// mode that would be an error.
+// commitsAndEndsIdle reports whether a statement of this class commits and leaves the session idle,
+// so that a FunctionCall can be sent directly after it. In copy-in mode a FunctionCall would be an
+// error.
 func (t *txnState) commitsAndEndsIdle(class *route.Class) bool {
 	return t.endsIdle(class) && class.Kind != route.Rollback
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// scanServerMessages deals with the messages in the server's buffer: headers are read across
-// the whole of it, and what may pass is passed as one run. A message that is
-// still incomplete waits for the rest, unless it needs not be whole.
+// scanServerMessages processes the messages in the server's buffer, and adds those for the client
+// to the pending output. It leaves an incomplete message in the buffer, unless the message can be
+// streamed.
 func (s *session) scanServerMessages() error {
 	in, c := &s.serverConn.In, &s.cycle
 	for {
@@ -47,7 +47,7 @@ func (s *session) scanServerMessages() error {
 				return nil
 			}
 			c.responseHeld = false
-			if !isStreamable(typ) { // an error or notice of megabytes: its beginning tells enough
+			if !isStreamable(typ) { // an error or notice of several megabytes: its prefix has the fields needed
 				lo := s.clientOut.scanned
 				s.clientOut.scanned += len(data)
 				c.serverBytesLeft = size - len(data)
@@ -67,17 +67,19 @@ func (s *session) scanServerMessages() error {
 	}
 }
 
-// isStreamable reports whether a message is never looked into.
+// isStreamable reports whether a message of this type can be forwarded in pieces, without being
+// parsed.
 func isStreamable(typ byte) bool { return typ == wire.DataRow || typ == wire.CopyData }
 
-// interceptsNextMessage reports whether the server's next message answers one of ours, or is
-// replaced by one of ours.
+// interceptsNextMessage reports whether the proxy consumes or replaces the server's next message
+// instead of forwarding it.
 func (s *session) interceptsNextMessage() bool {
 	st := s.cycle.pendingStep()
 	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain)
 }
 
-// handleServerMessage deals with one whole message from the server, which lies at lo.
+// handleServerMessage processes one message from the server. offset is the message's position in
+// the server's buffer.
 func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	c := &s.cycle
 	st := c.pendingStep()
@@ -139,10 +141,10 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		s.beginCopyIn(st)
 	case wire.ParameterStatus:
 		name, value := parseParameterStatus(msg)
-		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) { // which node serves is our business, and we have set what the client knows
+		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) { // hide the node's role, and values that the client already has
 			return nil
 		}
-		if !forward && !c.forwardParams { // we have set what the client knows
+		if !forward && !c.forwardParams { // the proxy has set a value that the client already has
 			break
 		}
 		if len(s.reportedParams) >= maxReportedParams {
@@ -152,9 +154,9 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		s.recordParameterStatus(name, value)
 	case wire.NoticeResponse:
 		switch prepares := st != nil && st.typ == wire.Parse && st.stmt != nil; {
-		case forward && prepares: // others have to be told, too
+		case forward && prepares: // do not share the statement: other sessions must get the notice too
 			s.db.statements.unshare(st.stmt)
-		case !forward: // what the client is not to hear is about what nobody has asked for, or was said when it was first prepared
+		case !forward: // hide notices from settings queries and from preparing a statement again
 			forward = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares
 		}
 	case wire.NotificationResponse:
@@ -172,8 +174,8 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	return nil
 }
 
-// isAsyncMessage reports whether a server may say such a message at any time
-// ("Asynchronous Operations" in the manual), or to end the session.
+// isAsyncMessage reports whether a server may send a message of this type at any time
+// ("Asynchronous Operations" in the manual). This includes the ErrorResponse that ends a session.
 func isAsyncMessage(typ byte) bool {
 	switch typ {
 	case wire.NoticeResponse, wire.ParameterStatus, wire.NotificationResponse, wire.ErrorResponse:
@@ -182,8 +184,8 @@ func isAsyncMessage(typ byte) bool {
 	return false
 }
 
-// maxReportedParams is more than a server reports (GUC_REPORT in utils/misc/guc.c): a
-// dozen, and those of extensions.
+// maxReportedParams limits the number of distinct parameters that a server may report. PostgreSQL
+// reports about a dozen (GUC_REPORT in utils/misc/guc.c), and extensions add a few.
 const maxReportedParams = 200
 
 func parseParameterStatus(msg []byte) (name, value string) {
@@ -192,7 +194,8 @@ func parseParameterStatus(msg []byte) (name, value string) {
 	return string(n), string(v)
 }
 
-// completeStep takes the step that has been answered off the queue.
+// completeStep removes the first pending step from the queue after its response, and records its
+// effect on prepared statements.
 func (s *session) completeStep() {
 	st := s.cycle.pendingStep()
 	if st == nil {
@@ -207,15 +210,15 @@ func (s *session) completeStep() {
 	case st.typ == wire.Parse:
 		s.completeParse(st)
 		s.markParseAccepted(st.stmt)
-	case st.typ == wire.Close && st.targetType == 'S': // under its own name
+	case st.typ == wire.Close && st.targetType == 'S': // forwarded because the connection uses the client's statement names
 		s.forgetStatement(st.name)
 	}
 	s.respondToLocalSteps()
 }
 
-// completeParse makes the session know a statement that has been prepared.
+// completeParse records the statement of a successful Parse in the session.
 func (s *session) completeParse(st *step) {
-	if st.applied { // at the first try
+	if st.applied { // already recorded by an earlier attempt
 		return
 	}
 	st.applied = true
@@ -229,8 +232,8 @@ func (s *session) completeParse(st *step) {
 	}
 }
 
-// respondToLocalSteps answers the steps that no server was asked about, as far as their
-// turn has come.
+// respondToLocalSteps generates the responses for the steps at the front of the queue that were not
+// sent to the server.
 func (s *session) respondToLocalSteps() {
 	for st := s.cycle.pendingStep(); st != nil && st.action == actionRespond; st = s.cycle.pendingStep() {
 		s.cycle.nextPending++
@@ -253,11 +256,12 @@ func (s *session) respondToLocalSteps() {
 	}
 }
 
-// handleReadyForQuery ends a Query, a Sync or a FunctionCall.
+// handleReadyForQuery completes the pending Query, Sync or FunctionCall step and records the
+// transaction status.
 func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	c := &s.cycle
 	st := c.pendingStep()
-	if st == nil && c.input == inputSkip { // a Sync that came among the data of a copy that had failed already
+	if st == nil && c.input == inputSkip { // responds to a Sync that was forwarded among the data of a failed COPY
 		c.steps = append(c.steps, step{typ: wire.Sync})
 		c.awaitingSync = false
 		st = c.pendingStep()
@@ -284,11 +288,11 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 		return nil
 	}
 	if st.typ == wire.Query && !(st.rejectedAsMalformed && st.form == formMaybeUnreadable) {
-		s.unnamed, s.unnamedTooLong = nil, false // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
+		s.unnamed, s.unnamedTooLong = nil, false // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 	}
 	c.readyStatus = wire.Body(msg)[0]
 	if c.inReadOnlyBlock {
-		c.readyStatus = wire.Idle // after our COMMIT
+		c.readyStatus = wire.Idle // the status after the COMMIT that the proxy has queued
 	}
 	if s.canForwardReady() {
 		s.clientOut.forward(s.serverConn, offset, offset+len(msg))
@@ -314,12 +318,13 @@ func (s *session) canForwardReady() bool {
 	return !s.inForbiddenBlock()
 }
 
-// handleErrorResponse deals with an ErrorResponse: what follows in the batch will not be
-// carried out.
+// handleErrorResponse processes an ErrorResponse and drops the steps that the server will skip. The
+// error is forwarded, rewritten, hidden, or recorded as a reason to retry. A FATAL error is
+// returned as a connLostError, unless the client's messages caused it.
 func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	c := &s.cycle
 	if severity := wire.Field(msg, 'V'); bytes.Equal(severity, []byte("FATAL")) || bytes.Equal(severity, []byte("PANIC")) {
-		if string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation { // the client's own messages are to blame
+		if string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation { // caused by the client's own messages
 			s.clientOut.forward(s.serverConn, offset, offset+len(msg))
 			c.responseHeld = false
 			if err := s.flushToClient(); err != nil {
@@ -331,13 +336,15 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 			Code: string(wire.Field(msg, 'C')), Message: string(wire.Field(msg, 'M')),
 			Detail: string(wire.Field(msg, 'D')), Hint: string(wire.Field(msg, 'H')),
 		}
-		return &connLostError{cause: c.fatalErr, endsSession: s.serverEndedSession(c.fatalErr)} // nothing but the end follows; how the client is told depends on what was under way
+		// The server closes the connection next. The caller chooses the client's error, which
+		// depends on what was running.
+		return &connLostError{cause: c.fatalErr, endsSession: s.serverEndedSession(c.fatalErr)}
 	}
 	st := c.pendingStep()
 	if st == nil {
 		return &connLostError{cause: errors.New("unexpected ErrorResponse")}
 	}
-	if st.purpose == purposeSetApplicationName { // it was cancelled, say
+	if st.purpose == purposeSetApplicationName { // for example, the SET was cancelled
 		c.mustDiscardConn = true
 		return nil
 	}
@@ -355,9 +362,9 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	st.rejectedAsMalformed = st.form == formMalformed || isMalformedMessageCode(string(wire.Field(msg, 'C')))
 	switch {
 	case !st.setsUnnamed:
-	case st.rejectedAsMalformed: // or what was run has failed like that
+	case st.rejectedAsMalformed: // the statement itself may have raised the same SQLSTATE
 		s.serverConn.Statements.Unnamed = backend.Unknown
-	case st.typ == wire.Parse: // it ends the one before it before it can fail (exec_parse_message)
+	case st.typ == wire.Parse: // even a failed Parse drops the old unnamed statement (exec_parse_message)
 		s.serverConn.Statements.Unnamed = 0
 	}
 	copyAborted := c.input == inputCopy && c.copyAbortType != 0
@@ -366,14 +373,14 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	simple := st.typ == wire.Query || st.typ == wire.FunctionCall
 	if simple && st.action == actionConsume {
-		return nil // a prelude or probe that failed: its ReadyForQuery follows
+		return nil // an internal query failed; its ReadyForQuery follows
 	}
 	if c.internal {
 		c.errorResponse = append([]byte(nil), msg...)
 		s.skipToSync()
 		return nil
 	}
-	if st.purpose == purposeInternalQuery { // behind a statement that has failed
+	if st.purpose == purposeInternalQuery { // a follow-up query fails if the client's statement has failed
 		s.skipToSync()
 		return nil
 	}
@@ -409,7 +416,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		s.db.statements.unshare(stmt)
 	}
 	if stmt != nil && !stmt.unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
-		c.mustDiscardConn = true // somebody has deallocated what others rely on
+		c.mustDiscardConn = true // a shared statement was deallocated on this connection
 	}
 	if stmt != nil && !stmt.unnamed && c.serverBytesLeft == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(stmt.name)) {
 		msg = wire.ReplaceField(msg, 'M', func(m string) string { return strings.ReplaceAll(m, stmt.name, st.name) })
@@ -420,13 +427,13 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	return nil
 }
 
-// isStalePlanError reports whether an error says that a statement has to be prepared
-// anew (RevalidateCachedQuery in utils/cache/plancache.c).
+// isStalePlanError reports whether msg is the error "cached plan must not change result type"
+// (RevalidateCachedQuery in utils/cache/plancache.c).
 func isStalePlanError(msg []byte) bool {
 	return string(wire.Field(msg, 'C')) == sqlstate.FeatureNotSupported && string(wire.Field(msg, 'R')) == "RevalidateCachedQuery"
 }
 
-// skipToSync drops the steps that the server skips after an error.
+// skipToSync drops the steps up to the next Sync, which the server skips after an error.
 func (s *session) skipToSync() {
 	c := &s.cycle
 	for i := c.nextPending; i < len(c.steps); i++ {
@@ -436,12 +443,12 @@ func (s *session) skipToSync() {
 		}
 	}
 	s.abandonSteps(len(c.steps))
-	s.clientIn.Consume(c.batchLen) // what the client says next is behind it
+	s.clientIn.Consume(c.batchLen) // the client's next messages follow the batch in the buffer
 	c.batchLen = 0
 	c.input, c.awaitingSync, c.responseHeld = inputSkip, true, false
 }
 
-// handleFunctionResult takes the value of a function that was called for the proxy itself.
+// handleFunctionResult stores the result of an internal function call in the cycle.
 func (s *session) handleFunctionResult(msg []byte) error {
 	value, err := wire.FunctionResult(msg)
 	if err != nil {
@@ -455,16 +462,17 @@ func (s *session) handleFunctionResult(msg []byte) error {
 	return nil
 }
 
-// followerRefusalCodes are the SQLSTATEs with which a follower may refuse what a leader would
-// take: read-only transaction, features a standby lacks, functions that need a leader,
-// XIDs or OIDs that cannot be assigned, a conflict with recovery, which can be a
-// deadlock with it (CheckRecoveryConflictDeadlock in storage/ipc/standby.c).
+// followerRefusalCodes are the SQLSTATEs with which a follower may reject a statement that the
+// leader would accept: a read-only transaction, a feature that standbys lack, a function that needs
+// a primary, an XID or OID that cannot be assigned, and a recovery conflict, which may be reported
+// as a deadlock (CheckRecoveryConflictDeadlock in storage/ipc/standby.c).
 var followerRefusalCodes = [...]string{
 	sqlstate.ReadOnlyTransaction, sqlstate.FeatureNotSupported, sqlstate.ObjectNotInPrerequisiteState,
 	sqlstate.InternalError, sqlstate.SerializationFailure, sqlstate.DeadlockDetected,
 }
 
-// isFollowerRefusal reports whether an error may come from where a read ran, and not from the read itself.
+// isFollowerRefusal reports whether an error with this SQLSTATE may be due to running the read on a
+// follower, or in the proxy's READ ONLY block, rather than to the read itself.
 func (s *session) isFollowerRefusal(code string) bool {
 	if s.cycle.inReadOnlyBlock {
 		return code == sqlstate.ReadOnlyTransaction
@@ -472,7 +480,8 @@ func (s *session) isFollowerRefusal(code string) bool {
 	return !s.onLeader && !s.readOnly && slices.Contains(followerRefusalCodes[:], code)
 }
 
-// firstColumn copies the first column out of a whole DataRow.
+// firstColumn returns a copy of the first column of a complete DataRow, or nil if it is NULL or
+// missing.
 func firstColumn(msg []byte) []byte {
 	b := wire.Body(msg)
 	if len(b) < 6 {

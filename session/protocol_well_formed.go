@@ -9,12 +9,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A server may fail to read a message: it has no end, or bytes that are no characters
-// (pq_getmsgstring and pq_getmsgend in libpq/pqformat.c). Then it has done nothing, not
-// even ended the unnamed statement. What it runs may fail with the same SQLSTATEs, so the
-// message itself has to be looked at.
+// A server rejects a message that is badly terminated or has an invalid byte sequence
+// (pq_getmsgstring and pq_getmsgend in libpq/pqformat.c). Such a message has no effect, and does
+// not even drop the unnamed statement. A statement can fail with the same SQLSTATEs while it runs,
+// so the proxy checks the message itself to tell the two cases apart.
 
-// isMalformedMessageCode reports whether a server fails to read messages with this SQLSTATE.
+// isMalformedMessageCode reports whether code is a SQLSTATE with which a server rejects a malformed
+// message.
 func isMalformedMessageCode(code string) bool {
 	switch code {
 	case sqlstate.ProtocolViolation, sqlstate.CharacterNotInRepertoire, sqlstate.UntranslatableCharacter:
@@ -23,22 +24,22 @@ func isMalformedMessageCode(code string) bool {
 	return false
 }
 
-// isWellFormedQuery reports whether a server can read the body of a Query, as far as that can be
-// told from here.
+// isWellFormedQuery reports whether the body of a Query is known to be correctly terminated and
+// validly encoded.
 func (s *clientSettings) isWellFormedQuery(body []byte) bool {
 	text, rest, ok := wire.CString(body)
 	return ok && len(rest) == 0 && s.isValidlyEncoded(text)
 }
 
-// isWellFormedParse is the same of the body of a Parse behind the name: the text, and a list of
-// types.
+// isWellFormedParse reports whether the body of a Parse after the name is known to be well formed:
+// validly encoded text followed by a list of parameter types.
 func (s *clientSettings) isWellFormedParse(body []byte) bool {
 	text, rest, ok := wire.CString(body)
 	return ok && len(rest) >= 2 && len(rest) == 2+4*int(binary.BigEndian.Uint16(rest)) && s.isValidlyEncoded(text)
 }
 
-// isValidlyEncoded reports whether a text is one in the client's encoding: what is not ASCII can be told
-// in UTF8 only, and only if the server does not convert it.
+// isValidlyEncoded reports whether text is known to be valid in the client's encoding. Non-ASCII
+// text can be checked only if the server's encoding is UTF8 and no conversion applies.
 func (s *clientSettings) isValidlyEncoded(text []byte) bool {
 	if !bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		return true

@@ -7,10 +7,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The proxy answers the transaction commands of an optimistic transaction itself. It does so only for
-// messages that a server would certainly accept. Anything else goes to a server, which reports the error.
+// The proxy responds to the transaction commands of an optimistic transaction itself, but only to
+// messages that a server would certainly accept. Anything else goes to a server, which reports any
+// error.
 
-// parseTxnControl returns the gathered batch's BEGIN, COMMIT or ROLLBACK, if the proxy can answer it.
+// parseTxnControl returns the current batch's BEGIN, COMMIT or ROLLBACK, if the proxy can respond
+// to it without a server.
 func (s *session) parseTxnControl(b *batch) (route.Control, bool) {
 	if !s.isPlainCommand(b) {
 		return route.Control{}, false
@@ -18,8 +20,8 @@ func (s *session) parseTxnControl(b *batch) (route.Control, bool) {
 	return route.ParseControl([]byte(s.batchText()))
 }
 
-// isPlainCommand reports whether the gathered batch runs one statement once, in ASCII and without
-// parameters. Close messages may come before it.
+// isPlainCommand reports whether the current batch runs one statement once, in ASCII and without
+// parameters. Close messages may precede the statement.
 func (s *session) isPlainCommand(b *batch) bool {
 	steps := s.cycle.steps
 	if b.mixesProtocols || b.class.Multi || !b.complete && !b.leadingBegin {
@@ -82,8 +84,9 @@ func isASCII(text []byte) bool {
 	return true
 }
 
-// endsWithBegin reports whether the messages gathered so far are a BEGIN that can be answered before
-// the rest of the batch is read. Drivers send it with the first query, which is then placed by itself.
+// endsWithBegin reports whether the messages read so far are a BEGIN that the proxy can respond to
+// before it reads the rest of the request, and sets b.leadingBegin accordingly. Drivers send BEGIN
+// together with the first query, which can then be routed separately.
 func (s *session) endsWithBegin(b *batch) bool {
 	if b.class.Reason != route.ReasonTransaction || !s.cycle.hasExecute || !s.mayDeferBegin(&b.class) || s.sessionPolicy.Advise ||
 		len(s.cursors) > 0 || b.class.Kind == route.Begin && !s.sessionPolicy.Optimistic {
@@ -94,7 +97,8 @@ func (s *session) endsWithBegin(b *batch) bool {
 	return b.leadingBegin
 }
 
-// respondToTxnControl answers a batch that isPlainCommand has accepted, and leaves the transaction in status.
+// respondToTxnControl generates the response to a batch that isPlainCommand has accepted, and sets
+// the transaction status to status.
 func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 	c := &s.cycle
 	if status == wire.Idle {
@@ -121,7 +125,7 @@ func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 		case wire.Describe:
 			reply(wire.NoData)
 		case wire.Query:
-			s.unnamed = nil // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
+			s.unnamed = nil // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 			fallthrough
 		case wire.Execute:
 			s.clientOut.appendMessage(nil, func(p []byte) []byte { return wire.AppendCommandComplete(p, tag) })

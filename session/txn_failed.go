@@ -5,21 +5,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// In a failed transaction nothing can be prepared, discarded or taken to another server; but
-// a batch may begin with what ends it, or goes back to a savepoint, and have more behind that.
-// What has to be in place for the rest is done first then: behind a statement of ours that
-// does what the batch begins with, and in front of one that fails, so that the batch finds
-// the transaction as it was.
+// In a failed transaction the proxy cannot prepare statements, discard state or move to another
+// server. But a batch may begin with ROLLBACK, COMMIT or ROLLBACK TO SAVEPOINT and continue with
+// statements that need such setup. The proxy then rolls back itself, does the setup, and makes the
+// transaction fail again, so that the batch finds the transaction status that the client expects.
 
-// leadingTxnExit returns the statement that the gathered batch begins with, if it is one that is run in
-// a failed transaction, and nothing if it is not.
+// leadingTxnExit returns the batch's first statement if it is a COMMIT, ROLLBACK or savepoint
+// command that the server will run. Otherwise text is nil.
 func (s *session) leadingTxnExit(b *batch) (text []byte, class route.Class, err error) {
 	if s.syntax.asciiSafe && b.complete && s.executesFirstStatement() {
 		all := []byte(s.batchText())
 		text = route.First(all, s.syntax.standardStrings)
 		class = route.Classify(text, s.syntax.standardStrings, nil)
 		exits := class.Kind == route.Commit || class.Kind == route.Rollback || class.Reason == route.ReasonSavepoint
-		if exits && len(text) < len(all) { // nothing of it is run if it cannot be read to its end
+		if exits && len(text) < len(all) { // a syntax error anywhere in the string prevents all of it from running
 			exits, err = s.checkSyntax(all)
 		}
 		if exits {
@@ -29,8 +28,8 @@ func (s *session) leadingTxnExit(b *batch) (text []byte, class route.Class, err 
 	return nil, route.Class{}, err
 }
 
-// executesFirstStatement reports whether the gathered batch runs its first statement before anything that
-// could fail.
+// executesFirstStatement reports whether the current batch executes its first statement before any
+// other message could fail.
 func (s *session) executesFirstStatement() bool {
 	steps := s.cycle.steps
 	if steps[0].typ == wire.Query {
@@ -50,15 +49,16 @@ func (s *session) executesFirstStatement() bool {
 	return steps[execute].typ == wire.Execute && s.portalName(&steps[i]) == s.portalName(&steps[execute])
 }
 
-// portalName returns the name of the portal that a Bind or Execute is about.
+// portalName returns the portal name in a Bind or Execute step.
 func (s *session) portalName(st *step) string {
 	name, _, _ := wire.CString(s.stepBody(st))
 	return string(name)
 }
 
-// checkSyntax reports whether a string of several statements is one, by asking to prepare it: that
-// it cannot be, because there are several, is found first, but for its grammar (exec_parse_message
-// in tcop/postgres.c). If the client prepares it, several are an error.
+// checkSyntax reports whether the server would accept a string that may contain several statements,
+// by sending it in a Parse. The server checks the grammar first and only then rejects multiple
+// statements (exec_parse_message in tcop/postgres.c). That second error counts only if the client
+// also sent the string in a Parse.
 func (s *session) checkSyntax(text []byte) (ok bool, err error) {
 	query := s.cycle.steps[0].typ == wire.Query
 	err = s.queryBeforeBatch(func() error {
@@ -74,7 +74,8 @@ func (s *session) checkSyntax(text []byte) (ok bool, err error) {
 	return ok, err
 }
 
-// needsSetupAfterRollback reports whether a batch in a failed transaction may need what cannot be put in place there.
+// needsSetupAfterRollback reports whether a batch may need connection setup, such as preparing a
+// statement, that a failed transaction does not allow.
 func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	if !class.Multi || !s.cycle.hasExecute {
 		return false
@@ -93,8 +94,8 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	return false
 }
 
-// prepareInFailedTxn puts in place what the batch needs behind the end of a failed transaction on the
-// leader.
+// prepareInFailedTxn does the setup for the statements that follow the rollback of a failed
+// transaction on the leader. It leaves the transaction failed.
 func (s *session) prepareInFailedTxn(b *batch) error {
 	if s.txnStatus != wire.Failed || !s.onLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
 		return nil
@@ -129,8 +130,8 @@ func (s *session) prepareInFailedTxn(b *batch) error {
 	return err
 }
 
-// recoverFailedTxn runs what takes a failed transaction back to where it may go on. The client is told
-// what that does to its settings.
+// recoverFailedTxn runs text, a ROLLBACK TO SAVEPOINT or ROLLBACK AND CHAIN, to make a failed
+// transaction usable again. The resulting parameter changes are reported to the client.
 func (s *session) recoverFailedTxn(text string) (err error) {
 	s.txnStatus, err = s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
@@ -140,8 +141,8 @@ func (s *session) recoverFailedTxn(text string) (err error) {
 	return err
 }
 
-// moveFailedTxnToLeader takes a batch that may be for the leader away from a follower, where the
-// transaction has failed: to a failed one there.
+// moveFailedTxnToLeader replaces a failed transaction on a follower with a failed transaction on
+// the leader, because the batch may need the leader after it rolls back.
 func (s *session) moveFailedTxnToLeader(b *batch) error {
 	if !b.class.Multi {
 		s.rollBackFailedFollowerTxn()
@@ -151,7 +152,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	switch {
 	case err != nil || text == nil:
 		return err
-	case class.Reason != route.ReasonSavepoint: // it has lost its characteristics with its failure (AbortTransaction in access/transam/xact.c)
+	case class.Reason != route.ReasonSavepoint: // a failed transaction has lost its characteristics (AbortTransaction in access/transam/xact.c)
 		s.rollBackFailedFollowerTxn()
 		return nil
 	}

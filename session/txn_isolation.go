@@ -7,18 +7,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A BEGIN without an isolation level gets default_transaction_isolation, which the leader's
-// configuration, the database or the role may set. Servers do not report it, so the proxy asks the
-// leader before it runs a transaction's reads outside a block. Sessions with the same login share the answer.
+// A BEGIN without an isolation level uses default_transaction_isolation, which the leader's
+// configuration, the database or the role may set. Servers do not report this setting, so the proxy
+// queries the leader before it runs a transaction's reads outside a transaction block. Sessions
+// with the same login share the result.
 
-// isolationTTL is how long an answer is used. A server applies a reloaded configuration with a
-// similar delay.
+// isolationTTL is how long a default isolation level is cached. A server applies a reloaded
+// configuration with a similar delay.
 const isolationTTL = 100 * time.Millisecond
 
 // maxIsolationDefaults bounds the cache. It is emptied when it is full.
 const maxIsolationDefaults = 10_000
 
-// isolationCache caches the answers. Any goroutine may use it.
+// isolationCache caches the default isolation level per database and login. It is safe for
+// concurrent use.
 type isolationCache struct {
 	mu      sync.Mutex
 	entries map[isolationKey]isolationEntry
@@ -29,7 +31,7 @@ type isolationKey struct{ database, fingerprint string }
 type isolationEntry struct {
 	readCommitted bool
 	queriedAt     topology.Instant
-	generation    uint64 // of the database's definitions
+	generation    uint64 // the database's catalog generation at the time of the query
 }
 
 func (d *isolationCache) load(key isolationKey) (isolationEntry, bool) {
@@ -48,7 +50,8 @@ func (d *isolationCache) store(key isolationKey, cached isolationEntry) {
 	d.entries[key] = cached
 }
 
-// takesSnapshotPerStatement reports it of an isolation level, as SHOW prints it.
+// takesSnapshotPerStatement reports whether an isolation level, as SHOW prints it, takes a new
+// snapshot for each statement.
 func takesSnapshotPerStatement(level string) bool {
 	return level == "read committed" || level == "read uncommitted"
 }
@@ -62,7 +65,8 @@ func (s *session) isReadCommitted() bool {
 	return tr.isolation == isolationPerStatement
 }
 
-// defaultIsReadCommitted reports false if the default is another level or cannot be found out.
+// defaultIsReadCommitted reports whether the session's default isolation level is READ COMMITTED or
+// READ UNCOMMITTED. It reports false if the level cannot be determined.
 func (s *session) defaultIsReadCommitted() bool {
 	if level, set := s.settings.Values["default_transaction_isolation"]; set {
 		return takesSnapshotPerStatement(level)
@@ -71,7 +75,8 @@ func (s *session) defaultIsReadCommitted() bool {
 	now := isolationEntry{queriedAt: topology.Now(), generation: s.db.Generation()}
 	last, known := s.srv.defaultIsolation.load(key)
 	known = known && last.generation == now.generation
-	// Reads do not queue for the leader's pool to repeat the question.
+	// Use the cached value if it is fresh, or if refreshing it would mean waiting for a leader
+	// connection.
 	if known && now.queriedAt.Since(last.queriedAt) < isolationTTL || s.mustWaitForLeaderConn() {
 		return known && last.readCommitted
 	}
@@ -84,7 +89,8 @@ func (s *session) defaultIsReadCommitted() bool {
 	return now.readCommitted
 }
 
-// queryDefaultIsolation asks a connection to the leader that has the session's settings.
+// queryDefaultIsolation returns default_transaction_isolation from a leader connection that has the
+// session's settings.
 func (s *session) queryDefaultIsolation() (level string, err error) {
 	leader := s.srv.board.View().Leader
 	if leader == topology.NoLeader {

@@ -12,33 +12,36 @@ import (
 )
 
 // At READ COMMITTED every statement takes a new snapshot, so nothing ties a transaction to a server
-// while it has only read. An optimistic transaction (placement.Policy.Optimistic) therefore holds no
-// connection. The proxy answers BEGIN, savepoint commands, COMMIT and ROLLBACK itself (control.go) and
-// records them in the transcript. Each read is placed on its own and runs outside a transaction block.
-// The first statement that needs the transaction begins it on a server, by running the transcript.
+// while it has only read. An optimistic transaction (placement.Policy.Optimistic) therefore holds
+// no connection. The proxy responds to BEGIN, savepoint commands, COMMIT and ROLLBACK itself
+// (txn_control.go) and records them in the transcript. Each read is routed separately and runs
+// outside a transaction block. The first statement that needs the transaction begins it on a
+// server, by running the transcript.
 //
-// What a transaction writes may depend on what it has read. So unless it is READ ONLY, each of its
-// reads must see every earlier commit, whatever the session's level: otherwise updates would be lost.
+// A transaction's writes may depend on its reads. So unless it is READ ONLY, each of its reads must
+// see every earlier commit, whatever the session's level. Otherwise updates would be lost.
 //
-// While one of its reads runs, s.status is the server's state, idle. The client is told otherwise:
-// see clientTxnStatus.
+// While such a read runs, s.txnStatus is the server's status, idle. The client gets the status from
+// clientTxnStatus.
 
-// errNeedsTransaction says that a read of an optimistic transaction was refused, perhaps because it writes.
+// errNeedsTransaction reports that a server rejected a read of an optimistic transaction, perhaps
+// because it writes.
 var errNeedsTransaction = errors.New("the statement must run inside the transaction")
 
-// mayDeferBegin reports whether the proxy may answer a BEGIN of this class without a server.
+// mayDeferBegin reports whether the proxy may respond to a BEGIN of this class without a server.
 func (s *session) mayDeferBegin(class *route.Class) bool {
 	return s.txnStatus == wire.Idle && s.serverConn == nil && !s.txnLost && s.poolMode == ModeTransaction && !s.readOnly && !s.defaultSerializable &&
 		(class.Kind == route.BeginReadOnly || class.Kind == route.Begin && class.Plain)
 }
 
-// wouldBeOptimistic reports whether a batch begins an optimistic transaction, unless this is a dry run.
+// wouldBeOptimistic reports whether a batch would begin an optimistic transaction. It ignores
+// dry-run mode.
 func (s *session) wouldBeOptimistic(b *batch) bool {
 	return s.mayDeferBegin(&b.class) && s.policy.Optimistic && s.policy.Level != placement.LevelLeader &&
-		(b.class.Kind == route.Begin || s.policy.Remembers()) // else reads may go back in time from one follower to the next
+		(b.class.Kind == route.Begin || s.policy.Remembers()) // otherwise a later read could see older data on another follower
 }
 
-// deferBegin answers a BEGIN that needs no server yet, and reports whether the batch was one.
+// deferBegin responds to a BEGIN that needs no server yet, and reports whether it did.
 func (s *session) deferBegin(b *batch) (bool, error) {
 	optimistic := !s.policy.Advise && s.wouldBeOptimistic(b)
 	if !optimistic && !b.leadingBegin {
@@ -53,8 +56,9 @@ func (s *session) deferBegin(b *batch) (bool, error) {
 	return true, s.respondToTxnControl(b, control.Tag, wire.InTx)
 }
 
-// serveOptimisticTxn serves a batch of an optimistic transaction. If the batch needs the transaction
-// on a server, it begins it there and reports false.
+// serveOptimisticTxn serves a batch of an optimistic transaction. If the batch needs a real
+// transaction, serveOptimisticTxn begins one on a server and returns false, and the caller runs the
+// batch.
 func (s *session) serveOptimisticTxn(b *batch) (served bool, err error) {
 	if tag, status, ok := s.applyTxnControl(b); ok {
 		return true, s.respondToTxnControl(b, tag, status)
@@ -72,8 +76,8 @@ func (s *session) serveOptimisticTxn(b *batch) (served bool, err error) {
 	return false, s.beginTxnOnServer(b, toLeader)
 }
 
-// applyTxnControl returns the command tag and the next state if the batch is a command that ends the
-// transaction or concerns a savepoint, and the proxy can answer it. It updates the list of savepoints.
+// applyTxnControl returns the command tag and the next transaction status if the batch is a COMMIT,
+// ROLLBACK or savepoint command that the proxy can respond to. It updates the list of savepoints.
 func (s *session) applyTxnControl(b *batch) (tag string, status byte, ok bool) {
 	tr, class, failed := &s.transcript, &b.class, s.txnStatus == wire.Failed
 	if class.Kind == route.Commit || class.Kind == route.Rollback {
@@ -104,7 +108,7 @@ func (s *session) applyTxnControl(b *batch) (tag string, status byte, ok bool) {
 // mayReadOutsideTxn reports whether a batch has the same result outside the transaction.
 func (s *session) mayReadOutsideTxn(b *batch) bool {
 	class := &b.class
-	if strings.Contains(s.searchPath, "pg_temp") { // current_schema() may create that schema
+	if strings.Contains(s.searchPath, "pg_temp") { // current_schema() may create the temporary schema
 		return false
 	}
 	return s.txnStatus == wire.InTx && !s.transcript.needsServer && s.policy.Level != placement.LevelLeader &&
@@ -112,7 +116,8 @@ func (s *session) mayReadOutsideTxn(b *batch) bool {
 		s.transcript.hasRoom("") && !s.usesPortalAcrossBatches() && !s.usesTxnStartTime(class) && s.isReadCommitted()
 }
 
-// changesTxnState reports whether a read may change something that its transaction keeps or rolls back.
+// changesTxnState reports whether a read may change state that its transaction would commit or roll
+// back.
 func changesTxnState(class *route.Class) bool {
 	return class.Sets != "" || class.Local || class.Pin != route.PinNone || class.Frees != route.PinNone ||
 		class.Prepared != route.PreparedNone || class.Dynamic || class.Opens || class.Temporary || class.Schema
@@ -132,7 +137,7 @@ func (s *session) readOutsideTxn(b *batch) error {
 		s.releaseConn()
 	}
 	switch {
-	case err != nil: // the caller reports it, and fails the transaction
+	case err != nil: // the caller reports the error and fails the transaction
 		s.txnStatus = wire.InTx
 	case s.txnStatus == wire.Idle:
 		s.txnStatus = s.clientTxnStatus(wire.Idle)
@@ -155,7 +160,8 @@ func (tr *transcript) policyForReads(p *placement.Policy) *placement.Policy {
 // txnMayWriteLater reports whether the current read belongs to a transaction that may write.
 func (s *session) txnMayWriteLater() bool { return s.optimistic && !s.transcript.readOnly }
 
-// clientTxnStatus returns the transaction state that the client is told when a server reports status.
+// clientTxnStatus returns the transaction status to send to the client when a server reports
+// status.
 func (s *session) clientTxnStatus(status byte) byte {
 	switch {
 	case !s.optimistic:
@@ -167,8 +173,9 @@ func (s *session) clientTxnStatus(status byte) byte {
 	}
 }
 
-// beginTxnOnServer begins the transaction on a server, in the state in which the client knows it. If that
-// fails, the transaction stays optimistic, so that the client can roll back without a server.
+// beginTxnOnServer begins the optimistic transaction on a server, with the status that the client
+// last saw. If that fails, the transaction stays optimistic, so that the client can roll back
+// without a server.
 func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 	status := s.txnStatus
 	s.optimistic, s.txnStatus = false, wire.Idle
@@ -190,8 +197,8 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 	return nil
 }
 
-// beginTxnOnFollower places a READ ONLY transaction like a read of the whole database, and runs its
-// transcript there.
+// beginTxnOnFollower chooses a node for a READ ONLY transaction as for a read of the whole
+// database, and runs the transcript there. The node may be the leader.
 func (s *session) beginTxnOnFollower(b *batch) error {
 	s.transcript.policy, s.transcript.tokenAdvanced, s.readConflicted = s.policy, false, false
 	for t := (readAttempts{count: 1}); ; t.count++ {
@@ -221,8 +228,8 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 	}
 }
 
-// usesPortalAcrossBatches reports whether the gathered batch uses a portal of an earlier batch, or leaves one
-// that has rows for a later batch. Portals end with the server's transaction.
+// usesPortalAcrossBatches reports whether the current batch may use a portal from an earlier batch,
+// or leave one for a later batch. Such a portal needs a transaction on the server.
 func (s *session) usesPortalAcrossBatches() bool {
 	bound, unfinished := false, false
 	for i := range s.cycle.steps {
@@ -246,8 +253,8 @@ func (s *session) usesPortalAcrossBatches() bool {
 	return unfinished
 }
 
-// usesTxnStartTime reports whether the gathered batch may ask when its transaction began, which must
-// have one answer throughout.
+// usesTxnStartTime reports whether the current batch may use the transaction's start time, as now()
+// does. That time must be the same for the whole transaction.
 func (s *session) usesTxnStartTime(class *route.Class) bool {
 	if class.Timed {
 		return true
@@ -268,9 +275,9 @@ func bindsTxnStartTime(bind []byte) bool {
 	_, rest, _ := wire.CString(bind)
 	_, rest, _ = wire.CString(rest)
 	if len(rest) < 2 {
-		return false // the server refuses a malformed message
+		return false // the server will reject the malformed message
 	}
-	const longest = 200 // a longer value is no date, and text is full of such words
+	const longest = 200 // a longer value is not a date, and prose often contains words like "now"
 	rest = rest[min(len(rest), 2+2*int(binary.BigEndian.Uint16(rest))):]
 	if len(rest) < 2 {
 		return false

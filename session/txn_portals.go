@@ -8,25 +8,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A portal lives as long as its transaction, so one that was made on a follower has
-// to be there when the transaction goes on on the leader: the client may describe
-// and execute it again. What was executed to its end is executed again there. What was
-// not has a snapshot of the follower's, as an open cursor has, and keeps the transaction
-// from moving.
+// A portal lasts until its transaction ends, and the client may describe or execute it again. So
+// when a transaction moves from a follower to the leader, its portals must be recreated. A portal
+// that ran to completion is executed again on the leader. An unfinished portal holds a snapshot on
+// the follower, like an open cursor, and prevents the move.
 
-// portal is one of the client's, in a transaction on a follower.
+// portal is a client's portal in a transaction that may move to the leader.
 type portal struct {
 	name      string
-	stmt      *statement // nil: it cannot be made anew
-	bindTail  []byte     // of the Bind message what follows the names
-	entryText string     // what is recorded when it is executed
-	started   bool       // it has been
-	completed bool       // to its end
+	stmt      *statement // nil if the portal cannot be recreated
+	bindTail  []byte     // the Bind body after the portal and statement names
+	entryText string     // transcript text to record when the portal is executed
+	started   bool       // executed at least once
+	completed bool       // executed to completion
 }
 
-// attachPortalsToSteps takes down what the gathered batch does with portals, before it is sent.
+// attachPortalsToSteps sets the portal of each Bind, Execute and Close step, before the batch is
+// sent.
 func (s *session) attachPortalsToSteps(b *batch) {
-	if !b.complete && !b.leadingBegin { // the rest of it is not looked at
+	if !b.complete && !b.leadingBegin { // portals are not tracked through the rest of an incomplete batch
 		s.transcript.portals = nil
 		return
 	}
@@ -47,7 +47,7 @@ func (s *session) attachPortalsToSteps(b *batch) {
 	}
 }
 
-// newPortal returns the portal that a Bind makes.
+// newPortal returns the portal that a Bind message creates.
 func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	name, rest, _ := wire.CString(bind)
 	_, rest, _ = wire.CString(rest)
@@ -58,14 +58,14 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	class := s.classifyStatement(stmt)
 	text, _, _ := wire.CString(stmt.body)
 	p.entryText = transcriptText(&class, string(text))
-	if class.Reason != route.ReasonCursor { // that may be gone, or would be opened again
+	if class.Reason != route.ReasonCursor { // a cursor command cannot be repeated: the cursor may be closed, or would be reopened
 		p.stmt, p.bindTail = stmt, slices.Clone(rest)
 	}
 	return p
 }
 
-// portalForStep returns the portal that the step with a number finds under the name at the
-// beginning of body; nil if it is not known.
+// portalForStep returns the portal that the step at index refers to, or nil if it is unknown. body
+// begins with the portal's name.
 func (s *session) portalForStep(index int, body []byte) *portal {
 	name, _, _ := wire.CString(body)
 	for i := index - 1; i >= 0; i-- {
@@ -84,7 +84,8 @@ func (tr *transcript) findPortal(name string) *portal {
 	return tr.portals[i]
 }
 
-// removePortal takes note that there is no portal of a name any more.
+// removePortal removes the named portal from the transcript, and its entry too if that is no longer
+// needed.
 func (tr *transcript) removePortal(name string) {
 	p := tr.findPortal(name)
 	if p == nil {
@@ -99,9 +100,10 @@ func (tr *transcript) removePortal(name string) {
 	}
 }
 
-// recordPortals adds what was done by portals in a batch that was run without an error.
+// recordPortals records in the transcript the portals that a successful batch created, executed and
+// closed.
 func (tr *transcript) recordPortals(s *session) {
-	if s.cycle.class.Frees&route.PinCursor != 0 { // CLOSE is for portals, too
+	if s.cycle.class.Frees&route.PinCursor != 0 { // the SQL command CLOSE can also close protocol-level portals
 		for _, p := range tr.portals {
 			p.stmt = nil
 		}
@@ -126,9 +128,9 @@ func (tr *transcript) recordPortals(s *session) {
 	}
 }
 
-// restorablePortals are the names of the portals that can be made anew, quoted and with a comma in
-// front of each; lost reports whether one cannot that has no name, though the batch that
-// is to come may go on with it.
+// restorablePortals returns the names of the portals that can be recreated, each quoted and
+// preceded by a comma. lost reports whether the unnamed portal is unfinished and the next batch may
+// still use it. replaced says that the next batch replaces the unnamed portal.
 func (tr *transcript) restorablePortals(replaced bool) (names string, lost bool) {
 	for _, p := range tr.portals {
 		switch {
@@ -143,8 +145,8 @@ func (tr *transcript) restorablePortals(replaced bool) (names string, lost bool)
 
 const safeNameChars = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-."
 
-// replacesUnnamedPortal reports whether the gathered batch ends the portal that has no name before
-// it asks anything of it.
+// replacesUnnamedPortal reports whether the current batch replaces or drops the unnamed portal
+// before using it.
 func (s *session) replacesUnnamedPortal() bool {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]

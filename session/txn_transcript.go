@@ -12,92 +12,92 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A transaction that begins READ ONLY runs on a follower. Much that it may hold is
-// refused there, means something else, or leaves something that has to be on the
-// leader: LISTEN, SET TRANSACTION READ WRITE, advisory locks, functions that are
-// not known. When such a statement comes, the transaction is begun anew on the
-// leader, up to where it is. What it has read there is not read again: at READ
-// COMMITTED every statement has a snapshot of its own, and the leader's is made to
-// cover the follower's. Under REPEATABLE READ it has one snapshot, which the leader
-// cannot take up, and an open cursor has one; so such a transaction cannot move once
-// it has read. What begins anew tells another now().
+// A transaction that begins READ ONLY runs on a follower. Some statements that it may contain fail
+// there, behave differently, or create state that must be on the leader: LISTEN, SET TRANSACTION
+// READ WRITE, advisory locks and unknown functions. For such a statement the transaction moves: the
+// proxy recreates it on the leader by running its transcript. Earlier reads need not be repeated,
+// because at READ COMMITTED each statement has its own snapshot, and the proxy waits until the
+// leader shows everything that the follower showed. The snapshot of a REPEATABLE READ transaction
+// or of an open cursor cannot be transferred, so such a transaction cannot move once it has read.
+// After a move, now() returns a different value.
 //
-// A transaction moves likewise when a statement asks for more than the follower was chosen for,
-// by a token or a level, and the follower does not get there in time (catchUpOrMoveTxn). What a client
-// sends up to a Flush is a batch of its own there, ended by a Sync of ours, which changes
-// nothing in a transaction: so what comes behind can be taken to the leader.
+// A transaction also moves if a new token or level requires newer data, and the follower does not
+// catch up in time (catchUpOrMoveTxn). On a follower, the messages up to a Flush form a separate
+// batch. The proxy ends it with a Sync, which has no effect inside a transaction block, so the
+// later messages can still move to the leader.
 
-// txnState is what the session knows of its present transaction.
+// txnState is the state of the session's current transaction.
 type txnState struct {
-	txnStatus          byte        // as the client was last told: idle, in a transaction, failed
-	optimistic         bool        // it has not begun on any server (optimistic.go)
-	ranDDL             bool        // it may have changed definitions
-	ranDDLOrDrop       bool        // or taken some away
-	hasLocalSettings   bool        // it may have settings of its own
-	createdTempObjects bool        // it may have created temporary objects
-	txnLost            bool        // its connection was lost
-	txnLostErr         *wire.Error // what to tell of a connection that was lost between requests
-	unexecutedBinds    *batch      // what portals that were left to be executed in a later batch may be of: what counts only when they are executed
+	txnStatus          byte        // last status sent to the client: idle, in a transaction, or failed
+	optimistic         bool        // not begun on any server yet (txn_optimistic.go)
+	ranDDL             bool        // the transaction may have changed the catalog
+	ranDDLOrDrop       bool        // the transaction may have changed the catalog or dropped objects
+	hasLocalSettings   bool        // the transaction may have local settings, as from SET LOCAL
+	createdTempObjects bool        // the transaction may have created temporary objects
+	txnLost            bool        // the transaction's connection was lost
+	txnLostErr         *wire.Error // error to report for a connection lost between requests
+	unexecutedBinds    *batch      // effects of portals that were bound but not executed, applied at a later Execute
 }
 
-// transcript is what has brought a transaction on a follower to where it is.
+// transcript records the statements that recreate an optimistic transaction, or a transaction on a
+// follower, on another server.
 type transcript struct {
-	entries    []transcriptEntry // of statements; first the one that has begun it
-	incomplete bool              // they are not all there
+	entries    []transcriptEntry // in order; the first is the BEGIN
+	incomplete bool              // a statement could not be recorded, so the transaction cannot move
 	portals    []*portal
 
-	policy        *placement.Policy // that the follower was chosen by
-	tokenAdvanced bool              // it may lack what a token stands for that was brought since
+	policy        *placement.Policy // the policy under which the follower was chosen
+	tokenAdvanced bool              // a newer token was imported after the follower was chosen
 
 	isolation isolationKind
 
-	// Of an optimistic transaction:
-	readOnly        bool              // it was begun READ ONLY
-	needsServer     bool              // its next statement begins it on a server
+	// Used only by optimistic transactions:
+	readOnly        bool              // the transaction was begun READ ONLY
+	needsServer     bool              // the next statement must begin the transaction on a server
 	savepoints      []string          // oldest first
-	readsPolicy     *placement.Policy // see policyForReads
-	readsPolicyBase *placement.Policy // what readsPolicy was derived from
+	readsPolicy     *placement.Policy // cached result of policyForReads
+	readsPolicyBase *placement.Policy // the policy that readsPolicy was derived from
 }
 
-// isolationKind is what is known of a transaction's isolation level.
+// isolationKind says how often a transaction takes a snapshot, if that is known.
 type isolationKind uint8
 
 const (
 	isolationUnknown        isolationKind = iota
 	isolationPerStatement                 // each statement takes a snapshot
-	isolationPerTransaction               // the first query takes the only one
+	isolationPerTransaction               // the first query takes the transaction's only snapshot
 )
 
-// transcriptEntry is one of them.
+// transcriptEntry is one statement in a transcript.
 type transcriptEntry struct {
-	text   string  // readPlaceholder, if it has only read; empty if not even that
-	portal *portal // that it was run by, if it is still there
+	text   string  // SQL to run; readPlaceholder for a read; empty if only the portal matters
+	portal *portal // the portal that ran the statement, if it is still open
 }
 
-// readPlaceholder stands in the transcript for all that was read and shown.
+// readPlaceholder replaces reads in the transcript. Running it takes a snapshot, as the reads did.
 const readPlaceholder = "SELECT 1"
 
-// maxTranscriptEntries is how long it may become.
+// maxTranscriptEntries limits the length of a transcript.
 const maxTranscriptEntries = 100
 
-// eventualPolicy is what a transaction was asked for that follows another at once.
+// eventualPolicy is the recorded policy of a transaction begun by AND CHAIN. No follower was chosen
+// for that transaction, so any stricter level is checked again.
 var eventualPolicy = &placement.Policy{Level: placement.LevelEventual}
 
-// recordInTranscript adds what a batch has done in a transaction on a follower, if it was run
-// without an error.
+// recordInTranscript records a successful batch of a transaction on a follower.
 func (s *session) recordInTranscript(entryText string) {
 	tr := &s.transcript
 	if s.serverConn == nil || s.onLeader || s.cycle.failed || s.txnStatus != wire.InTx {
 		return
 	}
-	if s.cycle.class.Chain { // with the characteristics of the one before
+	if s.cycle.class.Chain { // the chained transaction inherits the characteristics of the original BEGIN
 		*tr = transcript{entries: []transcriptEntry{{text: tr.entries[0].text}}, policy: eventualPolicy}
 		return
 	}
 	tr.recordBatch(s, entryText)
 }
 
-// recordBatch records text, if any, and what the batch has done with portals.
+// recordBatch records text, if it is not empty, and the batch's use of portals.
 func (tr *transcript) recordBatch(s *session, text string) {
 	if text != "" {
 		tr.addEntry(transcriptEntry{text: text})
@@ -114,14 +114,14 @@ func (tr *transcript) hasRoom(text string) bool {
 func (tr *transcript) addEntry(e transcriptEntry) {
 	switch {
 	case e.text == readPlaceholder && e.portal == nil && tr.countReads() > 0:
-	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && strings.Contains(e.text, "$"): // it may have parameters
+	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && strings.Contains(e.text, "$"): // a statement with parameters cannot be rerun from its text
 		tr.incomplete = true
 	default:
 		tr.entries = append(tr.entries, e)
 	}
 }
 
-// countReads counts what stands there for reads.
+// countReads returns the number of readPlaceholder entries.
 func (tr *transcript) countReads() (n int) {
 	for i := range tr.entries {
 		if tr.entries[i].text == readPlaceholder {
@@ -131,7 +131,8 @@ func (tr *transcript) countReads() (n int) {
 	return n
 }
 
-// batchText returns the statement that a batch of one statement runs.
+// batchText returns the SQL text of the current batch's first statement, or the whole string of a
+// Query.
 func (s *session) batchText() string {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
@@ -149,9 +150,8 @@ func (s *session) batchText() string {
 	return ""
 }
 
-// moveTxnIfNeeded looks whether a batch may run on the follower that the transaction
-// is on, and if not takes the transaction to the leader. What it returns is to be
-// recorded if all goes well.
+// moveTxnIfNeeded moves the transaction to the leader if the batch cannot run on its follower. It
+// returns the text to record in the transcript if the batch stays and succeeds.
 func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	class := &b.class
 	if s.needsFresherData(class) {
@@ -166,13 +166,13 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	switch {
 	case s.txnStatus == wire.Idle:
 		return "", nil
-	case s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // portals that are there, or are not; and nothing is run that is only prepared
+	case s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
 		return s.batchTranscriptText(class), nil
 	case canStayOnFollower(class):
 		return s.batchTranscriptText(class), nil
 	case s.txnStatus == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
 		return "", nil
-	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // no server can read it
+	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // a syntax error, which any server will report
 		return "", nil
 	}
 	movable, err := s.canMoveTxn()
@@ -187,11 +187,11 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	return "", s.rejectUnreplicatedRead(class)
 }
 
-// needsFresherData reports whether a batch is to show, in a transaction on a follower, what that may
-// miss: because of a token or a level that has come since it was chosen.
+// needsFresherData reports whether a batch reads rows under a newer token or a stricter level than
+// the transaction's follower was chosen for.
 func (s *session) needsFresherData(class *route.Class) bool {
 	tr := &s.transcript
-	if s.policy == tr.policy && !tr.tokenAdvanced || s.txnStatus != wire.InTx || tr.policy == nil { // nearly always; the server may have begun one by itself
+	if s.policy == tr.policy && !tr.tokenAdvanced || s.txnStatus != wire.InTx || tr.policy == nil { // the usual case; tr.policy is nil if the server began the transaction implicitly
 		return false
 	}
 	return readsRows(class) && (tr.tokenAdvanced && s.policy.Remembers() || s.policy.Exceeds(tr.policy))
@@ -202,8 +202,8 @@ func readsRows(class *route.Class) bool {
 	return !class.Bare && (class.Kind == route.Read || class.Opens)
 }
 
-// enforceAutoLevelInTxn holds each snapshot of a transaction on a follower to level auto. If the follower lacks
-// a commit, the transaction moves to the leader, or waits if it cannot move.
+// enforceAutoLevelInTxn applies level auto to each new snapshot of a transaction on a follower. If
+// the follower lacks a commit, the transaction moves to the leader, or waits if it cannot move.
 func (s *session) enforceAutoLevelInTxn(b *batch) error {
 	tr := &s.transcript
 	if tr.countReads() > 0 || len(tr.portals) > 0 {
@@ -235,16 +235,17 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 	return errSnapshotOnFollower
 }
 
-// catchUpOrMoveTxn sees to it that the transaction shows what is asked of it: on its follower, if
-// that has got there or does so in time, and otherwise on the leader.
+// catchUpOrMoveTxn makes the transaction satisfy the current token and level. It stays on its
+// follower if that catches up in time, and otherwise moves to the leader. If neither is possible,
+// the result is errSnapshotOnFollower.
 func (s *session) catchUpOrMoveTxn(b *batch) error {
 	tr, conn := &s.transcript, s.serverConn
-	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget())) // as for assure
+	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget())) // as in verifyReplayLSN
 	r, err := s.placeRead(^(1 << uint(conn.Node)), false)
 	if err != nil || r.why == placement.WhyStale {
 		return err
 	}
-	noSnapshot := tr.countReads() == 0 && len(tr.portals) == 0 // it has no snapshot yet
+	noSnapshot := tr.countReads() == 0 && len(tr.portals) == 0 // the transaction has not run a query yet
 	canStay := known && !r.onLeader && s.isReplayConfirmed()
 	if canStay && !noSnapshot {
 		if canStay, err = s.hasPerStatementSnapshots(); err != nil {
@@ -290,18 +291,19 @@ func (s *session) hasPerStatementSnapshots() (bool, error) {
 	return tr.isolation == isolationPerStatement, err
 }
 
-// errSnapshotOnFollower refuses what a transaction cannot show any more.
+// errSnapshotOnFollower is returned when a transaction needs newer data than it can see on its
+// follower, and cannot move to the leader.
 var errSnapshotOnFollower = &wire.Error{
 	Code: sqlstate.ActiveTransaction, Message: "this transaction cannot show what its token or level asks for by now",
 	Detail: "It is on a follower, and keeps a snapshot of that or has done too much to begin anew on the leader.",
 	Hint:   "Bring the token or choose the level with BEGIN, or before the first query; or begin the transaction without READ ONLY.",
 }
 
-// canStayOnFollower reports whether a statement in a transaction is the same on a follower as on
-// the leader.
+// canStayOnFollower reports whether a statement in a READ ONLY transaction behaves the same on a
+// follower as on the leader.
 func canStayOnFollower(class *route.Class) bool {
 	switch class.Kind {
-	case route.Begin, route.BeginReadOnly: // in a transaction they may give it other characteristics
+	case route.Begin, route.BeginReadOnly: // a second BEGIN may change the transaction's characteristics
 		return false
 	case route.Write:
 	default:
@@ -311,9 +313,9 @@ func canStayOnFollower(class *route.Class) bool {
 		return false
 	}
 	switch class.Reason {
-	case route.ReasonSavepoint, route.ReasonCursor, route.ReasonSessionState: // the last, settings of the transaction
+	case route.ReasonSavepoint, route.ReasonCursor, route.ReasonSessionState: // ReasonSessionState here means transaction-local settings
 		return true
-	case route.ReasonRowLocking: // refused since the transaction is READ ONLY (ExecCheckXactReadOnly in executor/execMain.c)
+	case route.ReasonRowLocking: // the leader also rejects it in a READ ONLY transaction (ExecCheckXactReadOnly in executor/execMain.c)
 		return true
 	case route.ReasonSetting:
 		return !slices.Contains(objectNameSettings, class.Name)
@@ -321,14 +323,14 @@ func canStayOnFollower(class *route.Class) bool {
 	return false
 }
 
-// objectNameSettings are those whose values name what the leader may have and the follower
-// not yet.
+// objectNameSettings are the settings whose values name database objects, which a follower may not
+// have replayed yet.
 var objectNameSettings = []string{
 	"role", "session_authorization", "default_text_search_config", "default_tablespace", "temp_tablespaces", "default_table_access_method",
 }
 
-// batchTranscriptText returns what is to be recorded for a batch that stays, but for what its
-// portals do.
+// batchTranscriptText returns the transcript text for a batch that does not move the transaction.
+// Executed portals are recorded separately, by recordPortals.
 func (s *session) batchTranscriptText(class *route.Class) string {
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
@@ -345,7 +347,8 @@ func (s *session) batchTranscriptText(class *route.Class) string {
 	return ""
 }
 
-// transcriptText returns what is to be recorded for a statement that stays.
+// transcriptText returns the transcript text for a statement: readPlaceholder for a read, "" if
+// there is nothing to repeat, and otherwise the statement itself.
 func transcriptText(class *route.Class, text string) string {
 	switch {
 	case class.Kind == route.Empty || class.Kind == route.Own || class.Kind == route.Commit || class.Kind == route.Rollback || len(text) == 0:
@@ -358,8 +361,8 @@ func transcriptText(class *route.Class, text string) string {
 	return text
 }
 
-// parseTakesSnapshot reports whether it takes a snapshot to prepare a statement (analyze_requires_snapshot
-// in parser/analyze.c).
+// parseTakesSnapshot reports whether parsing a statement of this class takes a snapshot
+// (analyze_requires_snapshot in parser/analyze.c).
 func parseTakesSnapshot(class *route.Class) bool {
 	switch class.Reason {
 	case route.ReasonTransaction, route.ReasonSavepoint, route.ReasonSessionState, route.ReasonSetting, route.ReasonUtility, route.ReasonEmpty:
@@ -368,7 +371,8 @@ func parseTakesSnapshot(class *route.Class) bool {
 	return !class.Bare
 }
 
-// canMoveTxn reports whether the transaction can be begun anew on the leader.
+// canMoveTxn reports whether the transaction can be recreated on the leader. It may query the
+// follower for the isolation level and the open cursors.
 func (s *session) canMoveTxn() (bool, error) {
 	tr := &s.transcript
 	restorable, lost := tr.restorablePortals(s.replacesUnnamedPortal())
@@ -388,13 +392,15 @@ func (s *session) canMoveTxn() (bool, error) {
 	return movable && (tr.countReads() == 0 || takesSnapshotPerStatement(level)), err
 }
 
-// errStateOnFollower refuses what must not be left on a follower.
+// errStateOnFollower rejects a statement that would create a lock or session state on a follower,
+// in a transaction that cannot move.
 var errStateOnFollower = &wire.Error{
 	Code: sqlstate.ReadOnlyTransaction, Message: "cannot leave a lock or anything of the session behind in a read-only transaction that has read from a snapshot of a follower",
 	Hint: "Make this the first statement of the transaction, close its cursors, or begin it without READ ONLY.",
 }
 
-// moveTxnToLeader leaves the follower and begins the transaction on the leader.
+// moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
+// an error the transaction is failed.
 func (s *session) moveTxnToLeader(b *batch) error {
 	s.endTxnOnFollower()
 	err := s.beginTxnOnLeader(b)
@@ -404,8 +410,8 @@ func (s *session) moveTxnToLeader(b *batch) error {
 	return err
 }
 
-// endTxnOnFollower ends a transaction that has only read on a follower, unless the connection
-// is gone already.
+// endTxnOnFollower rolls back the transaction on the follower and releases the connection, if the
+// session still holds one.
 func (s *session) endTxnOnFollower() {
 	if s.serverConn == nil {
 		return
@@ -417,8 +423,9 @@ func (s *session) endTxnOnFollower() {
 	}
 }
 
-// beginTxnOnLeader runs the transcript on the leader. That writes nothing, so it is repeated on another
-// connection if one is lost or does not take the session's settings.
+// beginTxnOnLeader acquires a leader connection and runs the transcript on it. The transcript
+// writes nothing, so it is retried on another connection if the connection is lost or the settings
+// sync fails.
 func (s *session) beginTxnOnLeader(b *batch) error {
 	s.txnStatus, s.tracksReads = wire.Idle, true
 	for attempt := 1; ; attempt++ {
@@ -432,7 +439,7 @@ func (s *session) beginTxnOnLeader(b *batch) error {
 		if err == nil {
 			return nil
 		}
-		if isSettingsSyncError(err) && s.cycle.resetsConn { // another session is to blame, and a new connection needs no reset
+		if isSettingsSyncError(err) && s.cycle.resetsConn { // another session's state caused the failure, so this attempt does not count
 			attempt--
 		}
 		s.discardConnAfterFailedBegin()
@@ -463,13 +470,14 @@ func (s *session) discardConnAfterFailedBegin() {
 	s.txnStatus, s.cycle.resetsConn = wire.Idle, false
 }
 
-// runTranscript brings a new transaction on the held connection to where the client's is.
+// runTranscript recreates the client's transaction on the held connection by running the
+// transcript.
 func (s *session) runTranscript(b *batch) (err error) {
 	tr := &s.transcript
 	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
 	for _, e := range tr.entries {
 		switch p := e.portal; {
-		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder): // a command costs no more by its portal
+		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder): // skip only a read whose unnamed portal the batch replaces
 			err = s.rerunPortalEntry(e)
 		case e.text != "" && !(e.text == readPlaceholder && snapshot):
 			s.txnStatus, err = s.queryTxnStatus(func() { s.queueQuery(e.text) })
@@ -484,23 +492,23 @@ func (s *session) runTranscript(b *batch) (err error) {
 		}
 	}
 	if tr.countReads() == 0 {
-		tr.isolation = isolationUnknown // SET TRANSACTION may still change it
+		tr.isolation = isolationUnknown // SET TRANSACTION may still change the level
 	}
 	return nil
 }
 
-// rerunPortalEntry runs on the leader what a portal of the client's has run.
+// rerunPortalEntry recreates a client's portal on the held connection and executes it.
 func (s *session) rerunPortalEntry(e transcriptEntry) (err error) {
 	run := func() { s.queuePortalQuery(e.portal.name, e.portal.stmt.body, e.portal.bindTail) }
-	if e.text == readPlaceholder || e.text == "" { // it may fail now
+	if e.text == readPlaceholder || e.text == "" { // a repeated read may fail, which must not abort the transaction
 		return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(run) })
 	}
 	s.txnStatus, err = s.queryTxnStatus(run)
 	return err
 }
 
-// batchTakesSnapshot reports whether the gathered batch is a statement that takes a snapshot
-// before anything is run.
+// batchTakesSnapshot reports whether the current batch is a single write that takes a snapshot
+// before it executes.
 func (s *session) batchTakesSnapshot(class *route.Class) bool {
 	return s.cycle.hasBind && class.Kind == route.Write && !class.Multi && class.Reason != route.ReasonUnreadable && parseTakesSnapshot(class)
 }

@@ -6,8 +6,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A follower shows a sequence up to 32 values ahead, and cannot read an unlogged table. A
-// transaction that cannot move to the leader must not read them.
+// errUnreplicatedRead rejects a read of a sequence or an unlogged table in a transaction that
+// cannot move to the leader. A follower shows a sequence up to 32 values ahead, and cannot read an
+// unlogged table.
 
 var errUnreplicatedRead = &wire.Error{
 	Code: sqlstate.FeatureNotSupported, Message: "cannot read a sequence or an unlogged table, or run dynamic SQL, in a transaction that must stay on a follower",
@@ -15,18 +16,19 @@ var errUnreplicatedRead = &wire.Error{
 	Hint:   "Begin the transaction without READ ONLY or with /* lsnproxy: consistency=leader */, or make this its first query.",
 }
 
-// rejectUnreplicatedRead returns errUnreplicatedRead if the batch may read what is not replicated.
+// rejectUnreplicatedRead returns errUnreplicatedRead if the batch may read a sequence or an
+// unlogged table.
 func (s *session) rejectUnreplicatedRead(class *route.Class) error {
 	switch {
-	case class.Reason == route.ReasonDML || class.Reason == route.ReasonUtility: // the follower refuses it as a write
+	case class.Reason == route.ReasonDML || class.Reason == route.ReasonUtility: // the follower rejects the statement as a write
 		return nil
 	case class.Unreplicated || class.Dynamic:
 		return errUnreplicatedRead
 	case class.Reason != route.ReasonUnknownRelation && class.Unseen == "":
 		return nil
 	}
-	// The catalog does not know a relation. Parsing locks all that a statement reads, also through
-	// views, so the follower can tell.
+	// A relation is missing from the catalog. Parsing locks every relation that a statement reads,
+	// also through views, so the follower's pg_locks shows whether one is a sequence.
 	text := s.batchText()
 	var locked string
 	err := s.queryBeforeBatch(func() (err error) {

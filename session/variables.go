@@ -16,16 +16,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The proxy's variables are custom settings to the servers, so that SET, RESET
-// and SHOW of them are answered in whatever protocol, format and transaction state
-// the client uses, and a transaction that rolls back undoes what it has set. The
-// values that SHOW finds are put in place in front of it and taken away behind it.
+// Servers treat the proxy's variables as custom settings. So a server handles their SET, RESET and
+// SHOW in any protocol, format and transaction state, and a rollback undoes a SET. For SHOW, the
+// proxy sets the value on the connection just before the statement and resets it afterwards.
 
-// showableVariables are the variables that can be shown.
+// showableVariables lists the proxy variables that SHOW accepts.
 var showableVariables = append([]string{"token", "node", "pinned", "route"}, variable.Names...)
 
-// variablesToShow returns the variables whose values a batch needs in place. What the session
-// has set the server knows.
+// variablesToShow returns the variables that must be set on the connection for the batch's SHOW
+// statements. It omits variables that the session has set, because the server already has them.
 func (s *clientSettings) variablesToShow(b *batch) []string {
 	if b.shownVariables == nil {
 		return nil
@@ -37,8 +36,8 @@ func (s *clientSettings) variablesToShow(b *batch) []string {
 	})
 }
 
-// variableSetQueries returns the queries that put values in place. In a failed
-// transaction none can be, and SHOW fails as it should.
+// variableSetQueries returns the SET commands that give the named variables their current values.
+// It returns nil in a failed transaction, where SHOW fails anyway.
 func (s *session) variableSetQueries(names []string) []string {
 	if s.txnStatus == wire.Failed {
 		return nil
@@ -68,8 +67,9 @@ func (s *session) variableValue(name string) string {
 	}
 }
 
-// completeTokenForShow makes the token that a batch shows cover what the session has read,
-// if that can be told soon, and what it has written in any case.
+// completeTokenForShow updates the token before a batch shows it. The token always covers the
+// session's writes, or an error is returned. It covers the session's reads if their position can be
+// found within the wait budget.
 func (s *session) completeTokenForShow(b *batch) error {
 	wait := s.policy.Budget()
 	if s.tokenState.HasPendingWrite() {
@@ -93,7 +93,7 @@ func (s *session) completeTokenForShow(b *batch) error {
 	return &wire.Error{Code: sqlstate.CannotConnectNow, Message: "the position of the last write is not known", Detail: "There is no leader to ask.", Hint: "Try again in a moment."}
 }
 
-// variablesSetBy returns the variables that statements of a class set.
+// variablesSetBy returns the assignments to proxy variables that statements of this class make.
 func variablesSetBy(class *route.Class) (all []variable.Assignment) {
 	for set := range strings.SplitSeq(class.Owns[1:], "\x00") {
 		name, value, _ := strings.Cut(set, "=")
@@ -102,8 +102,8 @@ func variablesSetBy(class *route.Class) (all []variable.Assignment) {
 	return all
 }
 
-// setVariables sets variables in the policy of the present batch. A token counts from here on,
-// whatever becomes of the transaction: knowing of a write does no harm.
+// setVariables applies assignments to the current batch's policy. A token stays imported even if
+// the transaction rolls back, because requiring a later position is always safe.
 func (s *session) setVariables(all []variable.Assignment) error {
 	p := *s.policy
 	for _, v := range all {
@@ -119,7 +119,7 @@ func (s *session) setVariables(all []variable.Assignment) error {
 		if p.Unbounded() {
 			return errNoStalenessBound
 		}
-		changed := p // only here it costs memory
+		changed := p // allocate only if the policy has changed
 		s.policy = &changed
 	}
 	for _, v := range all {
@@ -135,20 +135,21 @@ func (s *session) setVariables(all []variable.Assignment) error {
 	return nil
 }
 
-// errNoStalenessBound refuses a policy that says nothing.
+// errNoStalenessBound rejects level bounded when no staleness limit is set.
 var errNoStalenessBound = &wire.Error{
 	Code: sqlstate.InvalidParameterValue, Message: "lsnproxy.consistency cannot be \"bounded\" without a bound",
 	Hint: "Set lsnproxy.staleness first, to a time such as 500ms or a size such as 16MB.",
 }
 
-// txnPolicyScope is what a transaction has set of the variables.
+// txnPolicyScope holds the policy that results from variables set in the current transaction.
 type txnPolicyScope struct {
-	policy    *placement.Policy // nil: nothing
-	strictest *placement.Policy // that it has had
+	policy    *placement.Policy // nil if the transaction has set no variable
+	strictest *placement.Policy // the strictest policy that the transaction has had
 }
 
-// chooseBatchPolicy gives a batch the policy of the session or of its transaction, with what it says
-// itself. What ends a transaction does so whatever a hint in it says.
+// chooseBatchPolicy sets s.policy to the policy of the transaction or session, modified by the
+// batch's hints and SET commands. Hints on COMMIT, ROLLBACK and savepoint commands are ignored, so
+// that an invalid hint cannot block them.
 func (s *session) chooseBatchPolicy(b *batch) error {
 	if s.txnScope.policy != nil && s.txnStatus == wire.Idle {
 		s.txnScope = txnPolicyScope{}
@@ -161,7 +162,7 @@ func (s *session) chooseBatchPolicy(b *batch) error {
 			return err
 		}
 	}
-	if class.Owns != "" && s.cycle.hasBind { // before the server takes them
+	if class.Owns != "" && s.cycle.hasBind { // validate the values before the server accepts them
 		b.setsPolicy = true
 		s.policy = cmp.Or(s.txnScope.policy, s.sessionPolicy)
 		return s.setVariables(variablesSetBy(class))
@@ -169,8 +170,9 @@ func (s *session) chooseBatchPolicy(b *batch) error {
 	return nil
 }
 
-// saveTxnPolicy makes what a batch has set in a transaction count until the end of that. What is
-// rolled back to a savepoint is not known: then the strictest does that the transaction has had.
+// saveTxnPolicy keeps the policy that a batch has set until the transaction ends. The proxy does
+// not track which values a rollback to a savepoint restores, so after a possible rollback it uses
+// the strictest policy that the transaction has had.
 func (s *session) saveTxnPolicy(b *batch) {
 	switch class := &b.class; {
 	case s.txnStatus != wire.InTx:
@@ -182,9 +184,9 @@ func (s *session) saveTxnPolicy(b *batch) {
 	}
 }
 
-// applyQueriedVariable gives a variable the value that the server was left with. One that
-// was not checked, because a function has set it, may not be allowed: the client
-// is warned, and nothing changes.
+// applyQueriedVariable applies a variable's value, as queried from the server, to the session's
+// policy. A value that a function has set was not validated before. If it is invalid, the client
+// gets a warning and the result is false.
 func (s *session) applyQueriedVariable(name, value string) bool {
 	p, err := variable.Apply(*s.sessionPolicy, *s.basePolicy, name, value)
 	if e, ok := asNonFatalError(err); ok {
@@ -200,7 +202,8 @@ func (s *session) applyQueriedVariable(name, value string) bool {
 	return true
 }
 
-// importToken makes the session's reads cover what a token stands for.
+// importToken validates a token from the client and makes the session's later reads see the writes
+// that it covers.
 func (s *session) importToken(text string) error {
 	reject := func(hint, format string, args ...any) error {
 		s.srv.counters.TokensRefused.Add(1)
@@ -231,7 +234,7 @@ func (s *session) importToken(text string) error {
 		case t.Timeline < v.History.Timeline && !v.History.Contains(t.Position):
 			s.srv.counters.LostWrites.Add(1)
 			s.tokenState.ImportToken(v, v.Kept(t.Position))
-			s.tokenState.ScheduleTokenReport() // the client has the lost one
+			s.tokenState.ScheduleTokenReport() // the client's token covers a lost write, so send a new one
 			return s.reportLostWrite(lostWriteError(t.Position))
 		case !v.History.Covers(leader, t.Position):
 			return reject("It may be of servers that were restored from a backup since; go on without it.", "It is ahead of the leader, which is at %v.", leader)
@@ -242,14 +245,15 @@ func (s *session) importToken(text string) error {
 	return nil
 }
 
-// anyNodeHasToken reports whether a node that serves is known to have what a token stands for.
+// anyNodeHasToken reports whether a usable node is known to have reached the token's position.
 func anyNodeHasToken(v *topology.View, t lsn.Token) bool {
 	return t.System == v.System && slices.ContainsFunc(v.Nodes, func(n topology.Node) bool {
 		return n.State == topology.Usable && v.History.Covers(n.Position, t.Position)
 	})
 }
 
-// routeSummary says which node served the previous statement, and why.
+// routeSummary returns the value of lsnproxy.node: which node served the previous statement, and
+// why.
 func (s *session) routeSummary() string {
 	r := s.lastRoute
 	if r.why == placement.WhyNotRouted {
@@ -263,8 +267,8 @@ func (s *session) routeSummary() string {
 	return v.Nodes[r.node].Address + " " + role + ": " + r.why.String() + "; statement: " + r.reason.String()
 }
 
-// routeDetails says everything about how the previous statement was routed, a fact
-// on a line.
+// routeDetails returns the value of lsnproxy.route: how the previous statement was routed, one item
+// per line.
 func (s *session) routeDetails() string {
 	r := s.lastRoute
 	if r.why == placement.WhyNotRouted {
@@ -294,7 +298,8 @@ func (s *session) routeDetails() string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// levelText returns the level of a read, and for auto how it was met.
+// levelText returns the consistency level of a read. For level auto it adds how the required
+// position was found.
 func (r *routeDecision) levelText() string {
 	switch {
 	case r.level != placement.LevelAuto || r.requiredPos.IsZero() || r.why == placement.WhyTablesChanged:
@@ -306,7 +311,7 @@ func (r *routeDecision) levelText() string {
 	}
 }
 
-// lagText says how far a node is behind.
+// lagText describes a node's replication lag.
 func lagText(n *topology.Node) string {
 	switch {
 	case n.Role == topology.RoleLeader:
@@ -320,8 +325,8 @@ func lagText(n *topology.Node) string {
 	}
 }
 
-// applyStartupVariables gives the session the policy that its startup parameters ask for. The tokens
-// among them are returned: what becomes of them can be told only once the client is let in.
+// applyStartupVariables sets the session's policy from the lsnproxy.* startup parameters. It
+// returns the token assignments, which can be imported only after the client is admitted.
 func (s *session) applyStartupVariables(params []wire.Param) (tokens []variable.Assignment, err error) {
 	var others []variable.Assignment
 	for _, p := range params {
@@ -343,7 +348,7 @@ func (s *session) applyStartupVariables(params []wire.Param) (tokens []variable.
 	return tokens, err
 }
 
-// addHint takes in the hint of one of a batch's statements, which its messages share.
+// addHint records a statement's hint in the batch. h is nil if the statement has none.
 func (b *batch) addHint(h *variable.Hint) {
 	switch {
 	case h == nil:
@@ -353,8 +358,8 @@ func (b *batch) addHint(h *variable.Hint) {
 	}
 }
 
-// applyHints makes the policy of a batch one under which all of its statements may run: for
-// those without a hint that is the present one.
+// applyHints sets s.policy to a policy that is strict enough for every statement in the batch. A
+// statement without a hint requires the current policy.
 func (s *session) applyHints(b *batch) error {
 	original := s.policy
 	var all *placement.Policy

@@ -9,19 +9,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// EXPLAIN (LSNPROXY) is answered by a server, and where the statement itself would
-// run, as an EXPLAIN without the option: so what is to be explained is placed,
-// prepared, described and refused as usual, in whatever protocol and format, and is
-// not run. Only the rows are the proxy's.
+// EXPLAIN (LSNPROXY) is sent as a plain EXPLAIN to the node where the statement itself would run.
+// So the statement is routed, prepared, described and checked as usual, in any protocol and format,
+// but is not executed. The proxy replaces only the result rows.
 
-// explainMark ends the meaning of a prepared statement that is such an EXPLAIN.
+// explainMark is appended to the parse context of a prepared EXPLAIN (LSNPROXY).
 const explainMark = "\x00explain"
 
 func (st *statement) isProxyExplain() bool { return strings.HasSuffix(st.parseContext, explainMark) }
 
-// rewriteExplainOption makes an option of PostgreSQL's that says nothing of LSNPROXY in a
-// text, in its place so that errors are told to be where they are for the client.
-// It reports whether it was there.
+// rewriteExplainOption overwrites the LSNPROXY option of an EXPLAIN in text with COSTS 0, and
+// reports whether it found the option. The length stays the same, so error positions match the
+// client's text.
 func (s *session) rewriteExplainOption(text []byte) bool {
 	if !s.syntax.asciiSafe {
 		return false
@@ -36,7 +35,7 @@ func (s *session) rewriteExplainOption(text []byte) bool {
 	return ok
 }
 
-// markExplainPortal notes whether a portal is such an EXPLAIN.
+// markExplainPortal records whether a portal runs an EXPLAIN (LSNPROXY).
 func (p *preparedStatements) markExplainPortal(portal []byte, isExplain bool) {
 	switch {
 	case !isExplain:
@@ -48,22 +47,23 @@ func (p *preparedStatements) markExplainPortal(portal []byte, isExplain bool) {
 	}
 }
 
-// executesExplainPortal reports whether an Execute is of such a portal.
+// executesExplainPortal reports whether the Execute message msg runs an EXPLAIN (LSNPROXY).
 func (p *preparedStatements) executesExplainPortal(msg []byte) bool {
 	portal, _, ok := wire.CString(wire.Body(msg))
 	return ok && p.explainPortals[string(portal)]
 }
 
-// writeExplainRows puts the rows of an EXPLAIN (LSNPROXY) in front of its end.
+// writeExplainRows adds the result rows of an EXPLAIN (LSNPROXY) to the output, before its
+// CommandComplete.
 func (s *session) writeExplainRows() {
-	for line := range strings.SplitSeq(s.routeDetails(), "\n") { // text is the same in both formats
+	for line := range strings.SplitSeq(s.routeDetails(), "\n") { // type text is encoded the same in text and binary format
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, line) })
 	}
 }
 
-// isExplainOptionError reports whether an error is the server's about the option
-// (ExplainQuery in commands/explain.c; from PostgreSQL 18 on ParseExplainOptionList in
-// commands/explain_state.c).
+// isExplainOptionError reports whether msg is the server's error for the unrecognized EXPLAIN
+// option "lsnproxy" (ExplainQuery in commands/explain.c; since PostgreSQL 18,
+// ParseExplainOptionList in commands/explain_state.c).
 func isExplainOptionError(msg []byte) bool {
 	routine := string(wire.Field(msg, 'R'))
 	return bytes.Contains(wire.Field(msg, 'M'), []byte(`"lsnproxy"`)) &&
