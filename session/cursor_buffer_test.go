@@ -7,14 +7,15 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// extended is a statement as libpq sends it with parameters.
+// extended returns the extended-protocol request that libpq sends for a statement with parameters.
 func extended(sql string, params ...string) turn {
 	return flight(parse("", sql), bind("", "", params...), describe_('P', ""), execute("", 0), sync)
 }
 
 const declareNumbers = "declare c no scroll cursor with hold for select generate_series(1, 5) as n"
 
-// TestBufferedCursorsSameAsDirect uses cursors before and after they move to the leader.
+// TestBufferedCursorsSameAsDirect checks that buffered cursors behave as on a direct connection,
+// before and after they move to the leader.
 func TestBufferedCursorsSameAsDirect(t *testing.T) {
 	t.Parallel()
 	const values = `select i, E'it''s \\ "x"\n' as "a ""b", null::int as n, '' as n, 'a'::char(3), 1.10::numeric(5, 2), 0.1::float8 * i, b'101',
@@ -85,7 +86,8 @@ func TestBufferedCursor(t *testing.T) {
 	r.expect(query("fetch 1 from c"), "RowDescription", "DataRow 60", "CommandComplete FETCH 1", "ReadyForQuery I")
 }
 
-// TestSettingsAndCursorsAreNoCommits counts how often the leader is asked for the LSN of a commit.
+// TestSettingsAndCursorsAreNoCommits checks that the proxy fetches no commit LSN after statements
+// that only change settings or use cursors.
 func TestSettingsAndCursorsAreNoCommits(t *testing.T) {
 	t.Parallel()
 	p := onePool(t)

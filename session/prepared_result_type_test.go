@@ -8,10 +8,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// TestChangedResult: a statement whose result type has changed since it was
-// prepared fails as on a direct connection, also where it was never prepared: one
-// session runs it, and has changed the table, on whatever connections another
-// leaves to it.
+// TestChangedResult checks that a prepared statement whose result type has changed fails as on a
+// direct connection, even on a server connection that never prepared it.
 func TestChangedResult(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -20,7 +18,7 @@ func TestChangedResult(t *testing.T) {
 		for _, change := range []string{
 			"ALTER TABLE changed ADD more int",
 			"ALTER TABLE changed ALTER v TYPE varchar(10)",
-			"ALTER TABLE changed RENAME v TO w; ALTER TABLE changed RENAME w TO v", // the same
+			"ALTER TABLE changed RENAME v TO w; ALTER TABLE changed RENAME w TO v", // the result type ends up unchanged
 			"DROP TABLE changed; CREATE TABLE changed (id int, v text); INSERT INTO changed VALUES (1, 'x')",
 			"DROP TABLE changed",
 		} {
@@ -64,7 +62,7 @@ func changedResult(t *testing.T, addr, change string, inBlock bool) (seen []stri
 	}
 	run()
 	simple(r, change)
-	simple(other, "BEGIN") // on the connection that was used so far
+	simple(other, "BEGIN") // occupies the server connection that r has used so far
 	if inBlock {
 		seen = append(seen, simple(r, "BEGIN")...)
 		run()

@@ -7,17 +7,18 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// preparedStatements shows the session's statements, but for the time.
+// preparedStatements returns a query that lists the session's prepared statements, without their
+// prepare_time.
 func preparedStatements() turn {
 	return query("select name, statement, parameter_types, from_sql from pg_prepared_statements order by name collate \"C\"")
 }
 
-// run executes a statement that is prepared.
+// run returns a request that binds and executes the named prepared statement.
 func run(name string, params ...string) turn {
 	return flight(bind("", name, params...), execute("", 0), sync)
 }
 
-// nameConversations use statements by the protocol and by SQL.
+// nameConversations mix protocol-level prepared statements with PREPARE, EXECUTE and DEALLOCATE.
 var nameConversations = map[string][]turn{
 	"execute a statement of the protocol": {
 		flight(parse("k", "select $1::int + 1"), sync), query("execute k(1)"), run("k", "5"), query("execute k('x')"), query("execute k"), run("k", "5"),
@@ -114,21 +115,23 @@ var nameConversations = map[string][]turn{
 	},
 }
 
-// TestNamesAsDirect: SQL's own names of statements, alone on a pool.
+// TestNamesAsDirect checks that nameConversations give the same responses as on a direct
+// connection.
 func TestNamesAsDirect(t *testing.T) {
 	t.Parallel()
 	sameAsDirect(t, nameConversations)
 }
 
-// TestNamesAmongOthers holds the same conversations while another session, which
-// has statements of the same names, takes one of the two connections or the other.
+// TestNamesAmongOthers runs nameConversations while other sessions, one with statements of the same
+// names, occupy the pool's two connections in turn.
 func TestNamesAmongOthers(t *testing.T) {
 	t.Parallel()
 	amongOthers(t, nameConversations)
 }
 
-// amongOthers holds the conversations with the leader and with a proxy that has two
-// connections to it, between which another session makes the session change.
+// amongOthers runs each conversation directly on the leader and through a proxy with a pool of two,
+// and compares the responses. Other sessions force the session to switch connections between
+// requests.
 func amongOthers(t *testing.T, conversations map[string][]turn) {
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)

@@ -197,7 +197,8 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 		} else {
 			b.mergeClass(malformedClass)
 		}
-		if (s.unnamed != nil || s.unnamedTooLong || b.mixesProtocols) && !s.isWellFormedQuery(wire.Body(msg)) { // a malformed Query does not drop the unnamed statement
+		// A malformed Query does not drop the unnamed statement.
+		if (s.unnamed != nil || s.unnamedTooLong || b.mixesProtocols) && !s.isWellFormedQuery(wire.Body(msg)) {
 			st.form = formMaybeUnreadable
 		}
 		b.needsServer, b.complete = true, true

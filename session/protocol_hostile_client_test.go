@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// hostile is a proxy for clients that say anything, and a session of another
-// client beside them.
+// hostileFixture is a proxy under test that receives corrupt client input, and a bystander session
+// that must keep working.
 type hostile struct {
 	*proxy
 	bystander *raw
@@ -27,8 +27,8 @@ func startHostile(t testing.TB) hostile {
 	return hostile{p, p.dialRaw(t, nil)}
 }
 
-// silence logs nothing: what is logged inside a fuzz target must not go to the
-// fuzzer's test, and there is a lot of it.
+// silence discards all log output. Logs from a fuzz target are large and must not go to the
+// enclosing test.
 func (s *settings) silence() {
 	log := slog.New(slog.DiscardHandler)
 	s.session.Log, s.pool.Log, s.watch.Log = log, log, log
@@ -39,7 +39,7 @@ func (s *settings) silence() {
 func (h hostile) endure(t testing.TB, data []byte) {
 	t.Helper()
 	r := h.dialRaw(t, map[string]string{"options": "-c statement_timeout=1s"})
-	go func() { // ends with the connection at the latest, which is closed below
+	go func() { // exits at the latest when the connection is closed below
 		_, _ = r.conn.Write(data)
 		if tcp, ok := r.conn.(interface{ CloseWrite() error }); ok {
 			_ = tcp.CloseWrite()
@@ -50,7 +50,7 @@ func (h hostile) endure(t testing.TB, data []byte) {
 		t.Fatalf("neither answered nor dropped: %q", data)
 	}
 	_ = r.conn.Close()
-	h.bystander.t = t // the fuzzer has one for each stream
+	h.bystander.t = t // the fuzzer passes a new t for each input
 	h.bystander.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
 	if n := h.server.Stat().Panics; n > 0 {
 		t.Fatalf("%d panics by %q", n, data)
@@ -77,7 +77,7 @@ func streams() (all [][]byte) {
 	return append(all, encoded(&pgproto3.FunctionCall{Function: 1598}, sync), []byte("Q\x00\x00\x00\x04"), []byte("B\x7f\xff\xff\xff"))
 }
 
-// TestHostileClients sends streams with bytes changed, left out and doubled.
+// TestHostileClients sends client streams in which bytes are changed, deleted or duplicated.
 func TestHostileClients(t *testing.T) {
 	t.Parallel()
 	spoilStreams(t, rand.New(rand.NewPCG(3, 1)), 300)
@@ -114,7 +114,8 @@ func spoil(rng *rand.Rand, stream []byte) []byte {
 	return b
 }
 
-// FuzzHostileClient looks for streams that do harm.
+// FuzzHostileClient searches for client input that makes the proxy panic, hang, or fail another
+// session.
 func FuzzHostileClient(f *testing.F) {
 	for _, b := range streams() {
 		f.Add(b)

@@ -27,22 +27,22 @@ import (
 type betrayed struct {
 	hostile
 	plan atomic.Pointer[lie]
-	lies int // so far
+	lies int // number of faults checked so far
 }
 
 // lie is what servers say to the victim's connections, and when.
 type lie struct {
-	at    int32 // the message, of all on these connections, that it is told with
-	where byte  // in front of that, in its place, or behind it
-	then  byte  // the connection is closed, or goes on
+	at    int32 // index of the target message, counted over all the victim's connections
+	where byte  // modulo 3: inject before, instead of, or after the target message
+	then  byte  // even: close the connection afterwards; odd: continue
 	text  []byte
-	more  func(b []byte, i int) []byte // what follows text, without an end
+	more  func(b []byte, i int) []byte // if set, generates floodBytes of data to send after text
 	heard atomic.Int32
 	told  atomic.Bool
 }
 
-// victim begins the application_name of clients that servers lie to. Each has one
-// of its own, and does not share connections with those before it.
+// victimAppPrefix is the application_name prefix of the clients whose server connections get
+// faults. Each victim has a unique name, so that it shares no connection with earlier victims.
 const victim = "hostile_victim"
 
 // ownKind is startup options that connections have to be opened with, since SET does not
@@ -90,7 +90,7 @@ func (l *lie) tell(proxy io.Writer, msg []byte) (spoilt bool, err error) {
 		if _, err := proxy.Write(msg); err != nil {
 			return true, err
 		}
-		time.Sleep(time.Millisecond) // so that the proxy is through with that
+		time.Sleep(time.Millisecond) // let the proxy process the real message first
 		msg = l.text
 	}
 	_, err = proxy.Write(msg)
@@ -107,8 +107,8 @@ func (l *lie) tell(proxy io.Writer, msg []byte) (spoilt bool, err error) {
 	return true, err
 }
 
-// flood is how much a server says that does not stop: more than what the proxy, and
-// the test in the same process, make and drop meanwhile.
+// floodBytes is how much data a flooding server sends. It exceeds the garbage that the proxy and
+// the test allocate in the meantime.
 const flood = 60 << 20
 
 // ordinary is what the victim says: something of everything.
@@ -141,8 +141,8 @@ func (b *betrayed) suffer(t testing.TB, l *lie) {
 	b.lies++
 	b.converse(t, name, l)
 	b.plan.Store(nil)
-	l.heard.Add(1 << 20) // the time for it is over
-	b.bystander.t = t    // the fuzzer has one for each lie
+	l.heard.Add(1 << 20) // skip the target message, so that the fault cannot fire later
+	b.bystander.t = t    // the fuzzer passes a new t for each input
 	b.bystander.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
 	eventually(t, "the victim's session to end", func() bool { return b.server.Stat().Connected == 1 })
 	if st := b.server.Stat(); st.Panics > 0 {
@@ -181,7 +181,7 @@ func (b *betrayed) converse(t testing.TB, name string, l *lie) {
 		if i > 0 {
 			said = turn.bytes()
 		}
-		if turn.raw != nil && !copies { // it would not be heard
+		if turn.raw != nil && !copies { // send COPY data only in copy-in mode
 			continue
 		}
 		if _, err := conn.Write(said); err != nil {
@@ -206,7 +206,8 @@ func (p patient) Read(b []byte) (int, error) {
 
 var errGarbage = errors.New("not understood")
 
-// handleReadyForQuery reads to ReadyForQuery, or to what begins a copy.
+// readUntilReady discards messages up to ReadyForQuery or CopyInResponse, and reports whether a
+// COPY has begun.
 func hearReady(conn *bufio.Reader) (copies bool, err error) {
 	for {
 		head, err := conn.Peek(wire.HeaderLen)
@@ -234,7 +235,7 @@ func lies() [][]byte {
 		make([]byte, 64),
 		bytes.Repeat([]byte{0xff}, 64),
 	}
-	for _, typ := range "ZDTECS1232nsKRNAvGHWVdcI\x00\xff" { // a length that cannot be, one that is never reached, no body
+	for _, typ := range "ZDTECS1232nsKRNAvGHWVdcI\x00\xff" { // headers without a body, mostly with invalid or huge lengths
 		for _, size := range []uint32{0, 3, 4, 5, 6, 1 << 20, 1<<30 - 1, 1 << 31, 0xffffffff} {
 			all = append(all, binary.BigEndian.AppendUint32([]byte{byte(typ)}, size))
 		}
@@ -270,10 +271,10 @@ func startHostileServer(t testing.TB) *betrayed {
 	return startBetrayed(t)
 }
 
-// lastMessage is about how many messages ordinary brings.
+// approxServerMessages is roughly the number of server messages that victimTurns causes.
 const lastMessage = 280
 
-// TestHostileServer lets servers say what they must not, anywhere.
+// TestHostileServer injects invalid server messages at random points of a session.
 func TestHostileServer(t *testing.T) {
 	t.Parallel()
 	lieAbout(t, rand.New(rand.NewPCG(4, 1)), 150)
@@ -295,8 +296,8 @@ func lieAbout(t *testing.T, rng *rand.Rand, lied int) {
 	}
 }
 
-// TestServerThatDoesNotStop has servers say one thing again and again: the proxy
-// keeps none of it, and is not slowed down by what it had to look at.
+// TestServerThatDoesNotStop floods the proxy with server messages of one kind. The proxy must not
+// accumulate them in memory or stall.
 func TestServerThatDoesNotStop(t *testing.T) { floods(t, rand.New(rand.NewPCG(5, 1))) }
 
 func floods(t *testing.T, rng *rand.Rand) {
@@ -338,7 +339,7 @@ func again(m pgproto3.BackendMessage) func(b []byte, i int) []byte {
 	return func(b []byte, _ int) []byte { return append(b, encoded...) }
 }
 
-// endless is one message that is longer than a flood.
+// endlessMessage returns a flood generator for a single message that is longer than floodBytes.
 func endless(typ byte) func(b []byte, i int) []byte {
 	return func(b []byte, i int) []byte {
 		if i == 0 {
@@ -356,10 +357,11 @@ func encode(m pgproto3.BackendMessage) []byte {
 	return b
 }
 
-// watchMemory looks all the time what is in use, until it is asked for the most.
+// watchMemory samples memory use every 20 ms. The returned function stops the sampling and returns
+// the peak.
 func watchMemory(t *testing.T) (most func() uint64) {
 	stop, peak := make(chan struct{}), make(chan uint64)
-	go func() { // ends when it is asked
+	go func() { // exits when stop is closed
 		var m uint64
 		for {
 			select {
@@ -377,7 +379,8 @@ func watchMemory(t *testing.T) (most func() uint64) {
 	}
 }
 
-// FuzzHostileServer looks for what does harm. Its corpus is in testdata.
+// FuzzHostileServer searches for server output that makes the proxy panic, hang, or fail another
+// session. Its corpus is in testdata.
 func FuzzHostileServer(f *testing.F) {
 	b := startHostileServer(f)
 	f.Fuzz(func(t *testing.T, text []byte, at uint16, how byte) {

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestTortureHostileServer lies a lot more, and otherwise at each run.
+// TestTortureHostileServer injects many more server faults than TestHostileServer, with a random
+// seed.
 func TestTortureHostileServer(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -17,7 +18,8 @@ func TestTortureHostileServer(t *testing.T) {
 	}
 }
 
-// TestTortureHostileClient spoils a lot more.
+// TestTortureHostileClient sends many more corrupt streams than TestHostileClients, with a random
+// seed.
 func TestTortureHostileClient(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)

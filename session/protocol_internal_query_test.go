@@ -16,7 +16,7 @@ import (
 // once, and closes.
 type meddler struct {
 	addr string
-	end  atomic.Pointer[[]byte] // of the answer to meddle with
+	end  atomic.Pointer[[]byte] // the last bytes of the response that triggers the error
 }
 
 func startMeddler(t *testing.T, server string) *meddler {
@@ -38,7 +38,7 @@ func between(t *testing.T, server string, join func(client, up net.Conn)) (addr 
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = ln.Close() })
-	go func() { // ends with the listener
+	go func() { // exits when the listener is closed
 		for {
 			client, err := ln.Accept()
 			if err != nil {
@@ -88,9 +88,9 @@ func (m *meddler) meddle(b []byte) ([]byte, bool) {
 // withholds what comes behind it.
 type withholder struct {
 	addr string
-	end  atomic.Pointer[[]byte] // of the answer
-	held chan struct{}          // told when something is withheld
-	goOn chan bool              // whether to carry it after all, or to close
+	end  atomic.Pointer[[]byte] // the marker; nil after it was seen
+	held chan struct{}          // receives a value when bytes are withheld
+	goOn chan bool              // true forwards the withheld bytes; false closes the connection
 }
 
 func startWithholder(t *testing.T, server string) *withholder {
@@ -103,7 +103,7 @@ func startWithholder(t *testing.T, server string) *withholder {
 	return w
 }
 
-// withhold returns what changes the bytes that are carried to the proxy.
+// withhold returns the filter for the bytes that go from the server to the proxy.
 func (w *withholder) withhold(to net.Conn) func(b []byte) ([]byte, bool) {
 	behind := false
 	return func(b []byte) ([]byte, bool) {
@@ -127,9 +127,9 @@ func (w *withholder) withhold(to net.Conn) func(b []byte) ([]byte, bool) {
 	}
 }
 
-// TestAnswerDoesNotWait: which transactions a follower has shown is asked behind a read
-// of a session that goes back and forth. The client's answer does not wait for
-// that, and is complete if the connection is lost before it comes.
+// TestResponseDoesNotWaitForSnapshot uses a session that alternates writes and reads, so that the
+// proxy fetches the follower's snapshot after each read. The client's response must not wait for
+// the snapshot, and must be complete even if the connection is lost before the snapshot arrives.
 func TestAnswerDoesNotWait(t *testing.T) {
 	t.Parallel()
 	for _, goesOn := range []bool{true, false} {
@@ -190,7 +190,7 @@ func TestOptimisticReadIsRunAgain(t *testing.T) {
 	r := p.dialRaw(t, nil)
 	end := []byte("cut_here\x00") // in the RowDescription
 	w.end.Store(&end)
-	go func() { // ends with the answer to the read
+	go func() { // exits once the read's response has been cut off
 		<-w.held
 		w.goOn <- false
 	}()
@@ -210,8 +210,8 @@ func TestOptimisticReadIsRunAgain(t *testing.T) {
 	}
 }
 
-// TestLossBehindAnswer: a connection that is lost when the answer is complete does
-// not answer again. In a transaction the client hears of it with its next statement.
+// TestConnLossAfterResponse checks that losing a connection after a complete response causes no
+// second response. In a transaction, the client gets the error at its next statement.
 func TestLossBehindAnswer(t *testing.T) {
 	t.Parallel()
 	m := startMeddler(t, lent(t).Leader().Addr())

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestLongStatements checks that a statement over 4 MB pins its session only for state that it has
-// left, that the session keeps that state, and that another client does not find it.
+// TestLongStatements checks that a statement over 4 MB pins its session only if it creates session
+// state, that the session keeps that state, and that another client does not see it.
 func TestLongStatements(t *testing.T) {
 	t.Parallel()
 	p := onePool(t)

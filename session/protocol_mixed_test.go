@@ -6,9 +6,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// TestErrorInFrontOfQuery: a pipeline that fails in front of a Query, without a
-// Sync, on a connection that has to be brought in line first. The server ignores
-// the Query and all that follows up to the Sync.
+// TestErrorInFrontOfQuery sends a pipeline that fails before a Query, without a Sync, on a
+// connection that needs a settings sync. The server must ignore the Query and everything up to the
+// next Sync.
 func TestErrorInFrontOfQuery(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
@@ -16,7 +16,7 @@ func TestErrorInFrontOfQuery(t *testing.T) {
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	r.say(query("set geqo to off"))
 	for range 3 {
-		other.say(query("create temp table passing(i int) on commit drop")) // the leader's connection is another's now
+		other.say(query("create temp table passing(i int) on commit drop")) // the leader connection now has the other session's settings
 		failing := flight(execute("none", 0), &pgproto3.Query{String: "create table ignored(i int)"})
 		r.expect(failing.till("ErrorResponse"), `ErrorResponse 34000 portal "none" does not exist`)
 		r.expect(flight(append(inOne("select 1"), sync)...), "ReadyForQuery I")
@@ -30,7 +30,8 @@ func TestErrorInFrontOfQuery(t *testing.T) {
 	}
 }
 
-// TestSettingThatCannotBeSet leaves nothing to be carried to other connections.
+// TestSettingThatCannotBeSet checks that a failed SET is not applied to the session's later
+// connections.
 func TestSettingThatCannotBeSet(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })

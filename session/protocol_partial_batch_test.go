@@ -7,9 +7,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// TestErrorBeforeSync: a client that has sent no Sync yet, and no Flush, is told
-// of an error when it happens; what it sends then is skipped up to the Sync. And
-// what succeeds waits for the Sync, but is carried out.
+// TestErrorBeforeSync checks that a client gets an error even before it has sent Sync or Flush, and
+// that its later messages are skipped up to the Sync. A successful statement also runs before the
+// Sync, but its response waits for it.
 func TestErrorBeforeSync(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

@@ -141,7 +141,8 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		s.beginCopyIn(st)
 	case wire.ParameterStatus:
 		name, value := parseParameterStatus(msg)
-		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) { // hide the node's role, and values that the client already has
+		// Hide the node's role, and values that the client already has.
+		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) {
 			return nil
 		}
 		if !forward && !c.forwardParams { // the proxy has set a value that the client already has

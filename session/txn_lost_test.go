@@ -11,11 +11,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// TestRollbackWhileConnectionsGo: a server that goes takes all connections with it. Whoever ends
-// the transaction that was lost with one is not told of the next, but has ended it.
+// TestRollbackWhileConnectionsFail simulates a server that loses several connections in a row.
+// COMMIT or ROLLBACK of a transaction whose connection was lost must return the tag ROLLBACK, even
+// if the next connections fail too.
 func TestRollbackWhileConnectionsGo(t *testing.T) {
 	t.Parallel()
-	var goes atomic.Int32 // so many connections end in the place of an answer
+	var goes atomic.Int32 // number of connections still to close instead of responding
 	spoil := func([]byte) pgtest.Meddler {
 		return func(proxy io.Writer, msg []byte) (bool, error) {
 			answer := msg[0] == wire.CommandComplete && (bytes.Contains(msg, []byte("BEGIN")) || bytes.Contains(msg, []byte("SELECT 7")))

@@ -31,8 +31,8 @@ func dryRunOnFollower(t *testing.T, conn *pgx.Conn, begin string) {
 	})
 }
 
-// TestOptimistic: where the statements of an optimistic transaction run, and that
-// nothing of it is lost on the way.
+// TestOptimistic checks where the statements of an optimistic transaction run, and that the
+// transaction keeps its state when it moves to the leader.
 func TestOptimistic(t *testing.T) {
 	t.Parallel()
 	cluster := lent(t)
@@ -57,7 +57,7 @@ func TestOptimistic(t *testing.T) {
 					t.Errorf("%s: on %s", what, got)
 				}
 			}
-			// Only reads: all of it, when the definitions have been looked up for the last time.
+			// A transaction that only reads stays on followers, once the catalog is up to date.
 			eventually(t, "a second read on a follower", func() bool {
 				dryRunOnFollower(t, conn, "begin")
 				must(t, conn, "select count(*) from hoped", "select * from hoped_plain")
@@ -67,7 +67,7 @@ func TestOptimistic(t *testing.T) {
 				return there
 			})
 
-			// A write, and reads of what it wrote.
+			// A write moves the transaction to the leader, where later reads see it.
 			dryRunOnFollower(t, conn, "start transaction isolation level read committed")
 			must(t, conn, "insert into hoped values (1)")
 			is(false, "the write")
@@ -80,7 +80,7 @@ func TestOptimistic(t *testing.T) {
 				t.Errorf("%d rows after the rollback", n)
 			}
 
-			// What has to be on the leader, though it reads.
+			// These statements need the leader although they write no rows.
 			for _, sql := range []string{
 				"set local work_mem = '1MB'", "select * from hoped for update", "select now()", "select 'TODAY'::date",
 				"declare c cursor for select 1", "lock table hoped in share mode", "create temporary table hoping(i int) on commit drop",
@@ -92,22 +92,22 @@ func TestOptimistic(t *testing.T) {
 				must(t, conn, "rollback")
 			}
 
-			// A hint that asks for more than the transaction has.
+			// A hint requires a stricter level or a newer token than the transaction has.
 			must(t, writer, "insert into hoped values (9)")
 			for _, hint := range []string{"consistency=strong", "consistency=leader", "token=" + show(t, writer, "token")} {
 				dryRunOnFollower(t, conn, "begin")
 				if n := count(t, conn, "/* lsnproxy: "+hint+" */ select count(*) from hoped"); n != 1 {
 					t.Errorf("%s: %d rows", hint, n)
 				}
-				if hint == "consistency=leader" { // a follower that has every commit meets the others
+				if hint == "consistency=leader" { // an up-to-date follower may serve the other hints
 					is(false, hint)
 				}
 				must(t, conn, "rollback")
-				conn = p.connect(t, "default_query_exec_mode="+mode) // which has not that token
+				conn = p.connect(t, "default_query_exec_mode="+mode) // a new session, without that token
 			}
 			must(t, writer, "delete from hoped")
 
-			// What is no transaction at READ COMMITTED, or not a plain one.
+			// Transactions at other isolation levels run on the leader.
 			for _, begin := range []string{"begin isolation level repeatable read", "begin isolation level serializable"} {
 				must(t, conn, begin, "select 1")
 				is(false, begin)
@@ -124,7 +124,7 @@ func TestOptimistic(t *testing.T) {
 			}
 			must(t, conn, "commit", "reset default_transaction_isolation")
 
-			// Errors.
+			// An error fails the transaction.
 			dryRunOnFollower(t, conn, "begin")
 			if got := errorCode(t, conn, "select 1/0"); got != "22012" {
 				t.Errorf("%q", got)
@@ -143,9 +143,9 @@ func TestOptimistic(t *testing.T) {
 	}
 }
 
-// TestOptimisticRefused: what a follower refuses, a function in disguise, goes on
-// on the leader with nothing lost; so does what was on a connection that is lost, while
-// it was idle or under a statement.
+// TestOptimisticRefused checks that a transaction continues on the leader when a follower rejects a
+// function that unexpectedly writes. It also checks that the transaction survives the loss of the
+// follower's connections.
 func TestOptimisticRefused(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { optimistic(s); linked(s) })
@@ -159,7 +159,7 @@ func TestOptimisticRefused(t *testing.T) {
 		must(t, conn, "select disguised()")
 		return served(t, conn) != p.links[0].Addr()
 	})
-	// Changed past the proxy, which takes it for a read for a while.
+	// The function is changed bypassing the proxy, which still classifies it as a read for a while.
 	must(t, watch, "create or replace function disguised() returns int language sql as 'insert into hoped values (1); select 1'")
 	for _, f := range lent(t).Followers() {
 		follower := direct(t, f)
@@ -191,8 +191,9 @@ func TestOptimisticRefused(t *testing.T) {
 	}
 }
 
-// TestOptimisticMonotonic: the leader shows what the follower has shown, though it
-// would do so later by itself: the commit waits there for a synchronous standby.
+// TestOptimisticMonotonic checks that a transaction sees on the leader a row that it has seen on a
+// follower. The commit is not yet visible on the leader, because it waits for a synchronous
+// standby.
 func TestOptimisticMonotonic(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -205,7 +206,7 @@ func TestOptimisticMonotonic(t *testing.T) {
 	must(t, conn, "begin")
 	eventually(t, "the row on the follower", func() bool { return count(t, conn, "select count(*) from ahead") == 1 })
 	overtakes := p.server.Stat().Overtakes
-	go func() { // ends with the overtaking below
+	go func() { // exits once the proxy waits for the commit to become visible on the leader
 		for p.server.Stat().Overtakes == overtakes {
 			time.Sleep(time.Millisecond)
 		}
@@ -220,7 +221,8 @@ func TestOptimisticMonotonic(t *testing.T) {
 	}
 }
 
-// TestOptimisticPortals: rows in portions, and portals with names, are the leader's.
+// TestOptimisticPortals checks that named portals and portals fetched in parts work in an
+// optimistic transaction. They require the leader.
 func TestOptimisticPortals(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), optimistic)
@@ -245,7 +247,8 @@ func TestOptimisticPortals(t *testing.T) {
 	}
 }
 
-// TestRandomOptimistic plays scenes with transactions that begin on followers.
+// TestRandomOptimistic compares random sessions with a direct connection, with optimistic
+// transactions enabled.
 func TestRandomOptimistic(t *testing.T) {
 	t.Parallel()
 	st := newStage(t)
@@ -258,10 +261,9 @@ func TestRandomOptimistic(t *testing.T) {
 	}
 }
 
-// TestOptimisticUnderFaults lets sessions change rows of their own in transactions
-// that begin on followers, while these stall and their connections are cut: each
-// transaction finds what the one before has left, and on the leader all that the
-// follower has shown it of others.
+// TestOptimisticUnderFaults runs sessions that each increment their own row in optimistic
+// transactions, while followers stall and their connections are cut. Each transaction must see the
+// previous increment, and must not see another row go back after it moves to the leader.
 func TestOptimisticUnderFaults(t *testing.T) {
 	t.Parallel()
 	const sessions, each = 8, 40

@@ -114,7 +114,8 @@ func (tr *transcript) hasRoom(text string) bool {
 func (tr *transcript) addEntry(e transcriptEntry) {
 	switch {
 	case e.text == readPlaceholder && e.portal == nil && tr.countReads() > 0:
-	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && strings.Contains(e.text, "$"): // a statement with parameters cannot be rerun from its text
+	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && strings.Contains(e.text, "$"):
+		// A statement with parameters cannot be rerun from its text.
 		tr.incomplete = true
 	default:
 		tr.entries = append(tr.entries, e)
@@ -191,7 +192,8 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 // the transaction's follower was chosen for.
 func (s *session) needsFresherData(class *route.Class) bool {
 	tr := &s.transcript
-	if s.policy == tr.policy && !tr.tokenAdvanced || s.txnStatus != wire.InTx || tr.policy == nil { // the usual case; tr.policy is nil if the server began the transaction implicitly
+	// The usual case; tr.policy is nil if the server began the transaction implicitly.
+	if s.policy == tr.policy && !tr.tokenAdvanced || s.txnStatus != wire.InTx || tr.policy == nil {
 		return false
 	}
 	return readsRows(class) && (tr.tokenAdvanced && s.policy.Remembers() || s.policy.Exceeds(tr.policy))
@@ -240,7 +242,9 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 // the result is errSnapshotOnFollower.
 func (s *session) catchUpOrMoveTxn(b *batch) error {
 	tr, conn := &s.transcript, s.serverConn
-	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget())) // as in verifyReplayLSN
+	// As in verifyReplayLSN, complete the token first if it is pending on this node from before
+	// the connection was opened.
+	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget()))
 	r, err := s.placeRead(^(1 << uint(conn.Node)), false)
 	if err != nil || r.why == placement.WhyStale {
 		return err
@@ -477,7 +481,8 @@ func (s *session) runTranscript(b *batch) (err error) {
 	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
 	for _, e := range tr.entries {
 		switch p := e.portal; {
-		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder): // skip only a read whose unnamed portal the batch replaces
+		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder):
+			// Skip only a read whose unnamed portal the batch replaces.
 			err = s.rerunPortalEntry(e)
 		case e.text != "" && !(e.text == readPlaceholder && snapshot):
 			s.txnStatus, err = s.queryTxnStatus(func() { s.queueQuery(e.text) })

@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// TestReadOnlyTransactionThatMoves: what must be on the leader is, even in a
-// transaction that has begun on a follower.
+// TestReadOnlyTransactionThatMoves checks that advisory locks and holdable cursors end up on the
+// leader even if the transaction began on a follower, and that a lock is rejected if the
+// transaction cannot move.
 func TestReadOnlyTransactionThatMoves(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -66,7 +67,7 @@ func TestReadOnlyTransactionThatMoves(t *testing.T) {
 	r.say(query("drop table here"))
 }
 
-// readOnlyConversations are in transactions that begin on a follower.
+// readOnlyConversations use READ ONLY transactions, which begin on a follower.
 var readOnlyConversations = map[string][]turn{
 	"what followers refuse, first": {
 		query("begin read only"), query("listen readonly"), query("commit"), query("select * from pg_listening_channels()"), query("unlisten *"),
@@ -102,13 +103,15 @@ var readOnlyConversations = map[string][]turn{
 	},
 }
 
-// TestReadOnlyAsDirect: a transaction that is READ ONLY takes what a leader takes.
+// TestReadOnlyAsDirect checks that a READ ONLY transaction accepts the same statements as on a
+// direct connection to the leader.
 func TestReadOnlyAsDirect(t *testing.T) {
 	t.Parallel()
 	sameAsDirect(t, readOnlyConversations)
 }
 
-// TestReadOnlyAmongOthers: likewise when each of its connections may be another.
+// TestReadOnlyAmongOthers runs readOnlyConversations while other sessions compete for the
+// connections.
 func TestReadOnlyAmongOthers(t *testing.T) {
 	t.Parallel()
 	amongOthers(t, readOnlyConversations)

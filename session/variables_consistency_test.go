@@ -41,7 +41,7 @@ func (h *held) hold(age time.Duration) {
 	}
 }
 
-// catchUpOrMoveTxn has the follower apply what there is, and nothing that comes then.
+// catchUp lets the follower replay all existing commits, and then stops its replay.
 func (h *held) catchUp() {
 	h.t.Helper()
 	h.hold(0)
@@ -51,7 +51,7 @@ func (h *held) catchUp() {
 	h.hold(time.Hour)
 }
 
-// write writes once more and returns the token of that.
+// write increments the row and returns the token of that write.
 func (h *held) write() string {
 	h.t.Helper()
 	h.n++
@@ -59,7 +59,8 @@ func (h *held) write() string {
 	return token(h.t, h.writer)
 }
 
-// TestAsked: what a session asks for, it gets, whether its follower has it or not.
+// TestRequestedConsistency checks that a session gets the level or token that it requests, whether
+// or not its follower is up to date.
 func TestAsked(t *testing.T) {
 	h := startHeld(t)
 	for what, test := range map[string]func(*testing.T, *held){
@@ -75,7 +76,8 @@ func TestAsked(t *testing.T) {
 	}
 }
 
-// dryRunOnFollower begins a transaction on a follower, whatever that has applied.
+// beginOnFollower returns a new connection on which begin has started a transaction on the
+// follower.
 func (h *held) onFollower(begin string) (conn *pgx.Conn) {
 	h.t.Helper()
 	eventually(h.t, "on a follower: "+begin, func() bool {
@@ -86,14 +88,14 @@ func (h *held) onFollower(begin string) (conn *pgx.Conn) {
 	return conn
 }
 
-// askedInReadOnlyTransaction: a token and a level that come when a READ ONLY transaction
-// is on its follower already count there as anywhere.
+// testChangeInReadOnlyTxn checks that a token or level takes effect even if it is set after a READ
+// ONLY transaction has begun on a follower.
 func askedInReadOnlyTransaction(t *testing.T, h *held) {
 	committed, repeatable := "begin read only", "begin isolation level repeatable read, read only"
 	for _, c := range []struct {
-		says   string // TOKEN is one that the follower does not have
-		shows  string // consistency is then, in the transaction
-		follow bool   // it may stay where it is
+		says   string // SQL to run; TOKEN stands for a token that the follower lacks
+		shows  string // expected lsnproxy.consistency in the transaction afterwards
+		follow bool   // the transaction may stay on the follower
 	}{
 		{"/* lsnproxy: token=TOKEN */ select i from n", "session", false},
 		{"set lsnproxy.token = 'TOKEN'; select i from n", "session", false},
@@ -148,7 +150,8 @@ func askedInReadOnlyTransaction(t *testing.T, h *held) {
 	}
 }
 
-// askedWhereItIs: a transaction stays on its follower if that has what is asked for.
+// testStaysOnCurrentFollower checks that a transaction stays on its follower if that replays the
+// required position in time.
 func askedWhereItIs(t *testing.T, h *held) {
 	h.hold(0)
 	for _, sql := range []string{"/* lsnproxy: token=TOKEN, wait=10s */ select i from n", "select i from n /* lsnproxy: consistency=strong, wait=10s */"} {
@@ -163,8 +166,8 @@ func askedWhereItIs(t *testing.T, h *held) {
 	}
 }
 
-// askedOfSnapshot: a level that is chosen before the first query holds for the transaction's
-// one snapshot, and so does a token.
+// testRepeatableReadSnapshot checks that a level or token set before the first query applies to a
+// REPEATABLE READ transaction's snapshot.
 func askedOfSnapshot(t *testing.T, h *held) {
 	h.hold(0)
 	for _, set := range []string{"token = 'TOKEN'", "consistency = 'strong'"} {
@@ -180,14 +183,14 @@ func askedOfSnapshot(t *testing.T, h *held) {
 	}
 }
 
-// hintsInPipeline: each statement of a pipeline gets at least what it asks for, and one
-// without a hint what the session does.
+// testHintsInPipeline checks that each statement of a pipeline gets at least the consistency of its
+// hint, or of the session if it has no hint.
 func hintsInPipeline(t *testing.T, h *held) {
 	const read = "select i from n "
 	for _, c := range []struct {
 		batch  []string
-		writes bool // the session itself
-		stale  bool // may be answered by the follower
+		writes bool // the session itself writes before the pipeline
+		stale  bool // the lagging follower may serve the pipeline
 	}{
 		{[]string{read + "/*lsnproxy_consistency='eventual'*/", read}, true, false},
 		{[]string{read, read + "/*lsnproxy_consistency='eventual'*/"}, true, false},
@@ -225,7 +228,8 @@ func hintsInPipeline(t *testing.T, h *held) {
 	}
 }
 
-// chainedTransaction: a transaction that follows another at once is as of its own beginning.
+// testChainedTransaction checks that a transaction begun by COMMIT AND CHAIN sees the commits made
+// before it began.
 func chainedTransaction(t *testing.T, h *held) {
 	for _, begin := range []string{"/* lsnproxy: consistency=strong */ begin read only", "/* lsnproxy: consistency=strong */ begin isolation level repeatable read, read only"} {
 		h.catchUp()
@@ -240,7 +244,8 @@ func chainedTransaction(t *testing.T, h *held) {
 	}
 }
 
-// toldRoute: SHOW lsnproxy.route tells of the previous statement all that decided where it ran.
+// testRouteReport checks that SHOW lsnproxy.route reports everything that decided where the
+// previous statement ran.
 func toldRoute(t *testing.T, h *held) {
 	is := func(what, got string, parts ...string) {
 		t.Helper()
@@ -256,7 +261,7 @@ func toldRoute(t *testing.T, h *held) {
 	is("a write at strong", written, "level: strong", "leader: not provably a read")
 	time.Sleep(100 * time.Millisecond)
 	h.write()
-	time.Sleep(100 * time.Millisecond) // it is sampled
+	time.Sleep(100 * time.Millisecond) // let the watcher sample the write
 	if now := show(t, strong, "route"); now != written {
 		t.Errorf("it was\n%s\nand is told to have been\n%s", written, now)
 	}
@@ -272,7 +277,8 @@ func toldRoute(t *testing.T, h *held) {
 	is("in a transaction", show(t, conn, "route"), "level: session", "follower: connection held")
 }
 
-// countedInTransaction: what runs in a transaction is counted like what runs outside.
+// testCountersInTransaction checks that reads and writes in a transaction are counted, as are
+// imported tokens.
 func countedInTransaction(t *testing.T, h *held) {
 	counted := func() (read, written uint64) {
 		st := h.p.server.Stat()

@@ -30,8 +30,8 @@ func explained(t *testing.T, conn *pgx.Conn, sql string, args ...any) string {
 	return strings.Join(lines, "\n")
 }
 
-// TestExplain: EXPLAIN (LSNPROXY) says what SHOW lsnproxy.route says after the
-// statement, and does not run it.
+// TestExplain checks that EXPLAIN (LSNPROXY) returns the same text as a following SHOW
+// lsnproxy.route, and does not run the statement.
 func TestExplain(t *testing.T) {
 	t.Parallel()
 	cluster := lent(t)
@@ -43,7 +43,7 @@ func TestExplain(t *testing.T) {
 			conn := p.connect(t, "default_query_exec_mode="+mode)
 			leader := cluster.Leader().Addr()
 			awaitFollower(t, conn, "select * from explained")
-			for range 3 { // prepared, and used again
+			for range 3 { // the first round prepares the statements, and later rounds reuse them
 				got := explained(t, conn, "select a from explained where a = $1", 1)
 				if route := show(t, conn, "route"); got != route {
 					t.Errorf("explained as\n%s\nand then shown as\n%s", got, route)
@@ -70,7 +70,8 @@ func TestExplain(t *testing.T) {
 			if n := count(t, conn, "select count(*) from explained"); n != 0 {
 				t.Errorf("it was run: %d rows", n)
 			}
-			// The same words without the option are PostgreSQL's.
+			// A client's own EXPLAIN (COSTS 0), which equals the rewritten text, must return the
+			// server's plan.
 			rows, _ := conn.Query(t.Context(), "explain (costs 0)  select a from explained where a = $1", 1)
 			if plan, err := pgx.CollectRows(rows, pgx.RowTo[string]); err != nil || !strings.Contains(strings.Join(plan, "\n"), "Scan") {
 				t.Errorf("EXPLAIN became %q, %v", plan, err)
@@ -95,8 +96,8 @@ func TestExplain(t *testing.T) {
 	}
 }
 
-// TestExplainOnTheWire: rows in limits, by portals with names, among other
-// statements, and where an error is.
+// TestExplainOnTheWire checks EXPLAIN (LSNPROXY) with row limits, named portals and multi-statement
+// queries, and checks error positions.
 func TestExplainOnTheWire(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

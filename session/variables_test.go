@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// show returns a variable of the proxy.
+// show returns the result of SHOW for the proxy variable lsnproxy.<name>.
 func show(t testing.TB, conn *pgx.Conn, name string) string {
 	t.Helper()
 	var value string
@@ -21,7 +21,7 @@ func show(t testing.TB, conn *pgx.Conn, name string) string {
 	return value
 }
 
-// errorCode returns the SQLSTATE that a statement fails with; empty if it does not.
+// errorCode runs sql and returns the SQLSTATE of its error, or "" if it succeeds.
 func errorCode(t testing.TB, conn *pgx.Conn, sql string) string {
 	t.Helper()
 	_, err := conn.Exec(t.Context(), sql)
@@ -36,8 +36,8 @@ func errorCode(t testing.TB, conn *pgx.Conn, sql string) string {
 	return ""
 }
 
-// TestSetOwnVariables: they behave as settings do, and none of it stays on the
-// server's connection.
+// TestSetOwnVariables checks that the proxy's variables behave like server settings, and do not
+// remain on the server connection.
 func TestSetOwnVariables(t *testing.T) {
 	t.Parallel()
 	cluster := lent(t)
@@ -47,7 +47,7 @@ func TestSetOwnVariables(t *testing.T) {
 			p.awaitFollowers(t, 2)
 			conn := p.connect(t, "default_query_exec_mode="+mode)
 			other := p.connect(t, "default_query_exec_mode="+mode)
-			for _, c := range []*pgx.Conn{conn, other} { // which, in a transaction of the other, needs a follower
+			for _, c := range []*pgx.Conn{conn, other} { // while one session holds the only leader connection, the other needs a follower
 				awaitFollower(t, c, "select 1")
 			}
 			is := func(name, want string) {
@@ -91,7 +91,7 @@ func TestSetOwnVariables(t *testing.T) {
 			must(t, conn, "set lsnproxy.consistency to service", "reset all")
 			is("consistency", "session")
 			is("wait", "4s")
-			if mode != "cache_statement" { // it loses its statements
+			if mode != "cache_statement" { // DISCARD ALL would invalidate pgx's statement cache
 				must(t, conn, "set lsnproxy.consistency to service", "discard all")
 				is("consistency", "session")
 			}
@@ -109,8 +109,8 @@ func TestSetOwnVariables(t *testing.T) {
 	}
 }
 
-// TestSetAmongOthers: what a string of several statements sets of the proxy's variables counts,
-// and is looked at before any of it is run.
+// TestSetAmongOthers checks that a SET of a proxy variable in a multi-statement query takes effect,
+// and is validated before any statement runs.
 func TestSetAmongOthers(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -139,7 +139,8 @@ func TestSetAmongOthers(t *testing.T) {
 	}
 }
 
-// TestBoundedWithoutBound: a level that would promise nothing is refused, however it is asked for.
+// TestBoundedWithoutBound checks that level bounded without a staleness limit is rejected in SET,
+// hints and startup options.
 func TestBoundedWithoutBound(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -161,7 +162,8 @@ func TestBoundedWithoutBound(t *testing.T) {
 	must(t, p.at(t, "consistency=bounded staleness=1MB"), "select 1")
 }
 
-// TestHintsAtTheEnd: no hint keeps a transaction from ending, and none outlasts its statement.
+// TestHintsAtTheEnd checks that an invalid hint does not block COMMIT or ROLLBACK, and that a hint
+// applies only to its own statement.
 func TestHintsAtTheEnd(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -190,8 +192,8 @@ func TestHintsAtTheEnd(t *testing.T) {
 	}
 }
 
-// TestWarnedOfOwnVariable: a value that no SET has shown the proxy, and that
-// cannot be, changes nothing, and the client is told.
+// TestWarnedOfOwnVariable checks that an invalid value set through set_config causes a warning and
+// leaves the variable unchanged.
 func TestWarnedOfOwnVariable(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -211,8 +213,8 @@ func TestWarnedOfOwnVariable(t *testing.T) {
 	}
 }
 
-// TestTokenImport: a token makes another session see the write it stands for, on
-// this proxy and on another; one that cannot be is refused.
+// TestTokenImport checks that a token makes another session see the write, on the same proxy and on
+// another, and that invalid tokens are rejected.
 func TestTokenImport(t *testing.T) {
 	t.Parallel()
 	p, q := startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
@@ -241,9 +243,9 @@ func TestTokenImport(t *testing.T) {
 	token := show(t, writer, "token")
 	parts := strings.Split(token, ":")
 	for bad, want := range map[string]string{
-		"1:" + parts[1] + ":" + parts[2]:    "22023", // another system's
+		"1:" + parts[1] + ":" + parts[2]:    "22023", // from another database system
 		parts[0] + ":" + parts[1] + ":FF/0": "22023", // ahead of the leader
-		parts[0] + ":9:0/1":                 "22023", // a timeline there is not
+		parts[0] + ":9:0/1":                 "22023", // an unknown timeline
 		"nonsense":                          "22023",
 		parts[0] + ":0:0/1":                 "22023",
 	} {
@@ -260,7 +262,7 @@ func TestTokenImport(t *testing.T) {
 	}
 }
 
-// TestShowRoute: everything about the previous statement.
+// TestShowRoute checks the output of SHOW lsnproxy.route after a write and after a read.
 func TestShowRoute(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -285,7 +287,7 @@ func TestShowRoute(t *testing.T) {
 	}
 }
 
-// TestShowSeveral: SHOW of several variables in one batch answers each.
+// TestShowSeveral checks that each SHOW of a proxy variable in one pipeline returns a value.
 func TestShowSeveral(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
