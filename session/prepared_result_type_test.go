@@ -23,8 +23,8 @@ func TestChangedResult(t *testing.T) {
 			"DROP TABLE changed",
 		} {
 			t.Run(fmt.Sprint(change, inBlock), func(t *testing.T) {
-				direct := changedResult(t, lent(t).Leader().Addr(), change, inBlock)
-				proxied := changedResult(t, p.addr, change, inBlock)
+				direct := runAcrossSchemaChange(t, lent(t).Leader().Addr(), change, inBlock)
+				proxied := runAcrossSchemaChange(t, p.addr, change, inBlock)
 				if !slices.Equal(direct, proxied) {
 					t.Errorf("directly\n%q\nthrough the proxy\n%q", direct, proxied)
 				}
@@ -33,9 +33,9 @@ func TestChangedResult(t *testing.T) {
 	}
 }
 
-// changedResult runs statements before and after a change, of which the ones
-// after run on another connection, if there is a choice.
-func changedResult(t *testing.T, addr, change string, inBlock bool) (seen []string) {
+// runAcrossSchemaChange runs prepared statements before and after the DDL in change, and returns
+// the responses. Through the proxy, the later runs use another server connection.
+func runAcrossSchemaChange(t *testing.T, addr, change string, inBlock bool) (seen []string) {
 	params := map[string]string{"user": "postgres", "database": "postgres"}
 	r, other := dialRaw(t, addr, params), dialRaw(t, addr, params)
 	simple := func(r *raw, sql string) []string {

@@ -13,18 +13,18 @@ import (
 
 // hostileFixture is a proxy under test that receives corrupt client input, and a bystander session
 // that must keep working.
-type hostile struct {
+type hostileFixture struct {
 	*proxy
 	bystander *raw
 }
 
-func startHostile(t testing.TB) hostile {
+func newHostileFixture(t testing.TB) hostileFixture {
 	p := startProxy(t, lent(t), func(s *settings) {
 		s.pool.Size = 4
 		s.silence()
 	})
 	p.awaitFollowers(t, 2)
-	return hostile{p, p.dialRaw(t, nil)}
+	return hostileFixture{p, p.dialRaw(t, nil)}
 }
 
 // silence discards all log output. Logs from a fuzz target are large and must not go to the
@@ -34,9 +34,9 @@ func (s *settings) silence() {
 	s.session.Log, s.pool.Log, s.watch.Log = log, log, log
 }
 
-// endure lets a client say data, after its login, and leave. Whatever it was, the
-// client is answered or dropped, nothing panics and the other session is served.
-func (h hostile) endure(t testing.TB, data []byte) {
+// checkStream logs in, sends data and disconnects. It checks that the proxy responds or closes the
+// connection, does not panic, and still serves the bystander session.
+func (h hostileFixture) checkStream(t testing.TB, data []byte) {
 	t.Helper()
 	r := h.dialRaw(t, map[string]string{"options": "-c statement_timeout=1s"})
 	go func() { // exits at the latest when the connection is closed below
@@ -62,8 +62,9 @@ func isTimeout(err error) bool {
 	return ok && e.Timeout()
 }
 
-// streams are what is said on purpose, to be spoilt.
-func streams() (all [][]byte) {
+// seedStreams returns client byte streams, mostly from the scripted conversations, for the tests to
+// corrupt.
+func seedStreams() (all [][]byte) {
 	for _, turns := range conversations {
 		var b []byte
 		for _, turn := range turns {
@@ -80,19 +81,19 @@ func streams() (all [][]byte) {
 // TestHostileClients sends client streams in which bytes are changed, deleted or duplicated.
 func TestHostileClients(t *testing.T) {
 	t.Parallel()
-	spoilStreams(t, rand.New(rand.NewPCG(3, 1)), 300)
+	checkCorruptStreams(t, rand.New(rand.NewPCG(3, 1)), 300)
 }
 
-func spoilStreams(t *testing.T, rng *rand.Rand, times int) {
-	h := startHostile(t)
-	all := streams()
+func checkCorruptStreams(t *testing.T, rng *rand.Rand, times int) {
+	h := newHostileFixture(t)
+	all := seedStreams()
 	for range times {
-		h.endure(t, spoil(rng, all[rng.IntN(len(all))]))
+		h.checkStream(t, corruptStream(rng, all[rng.IntN(len(all))]))
 	}
 }
 
-// spoil changes a few places of a stream.
-func spoil(rng *rand.Rand, stream []byte) []byte {
+// corruptStream returns a copy of stream with one to four random changes.
+func corruptStream(rng *rand.Rand, stream []byte) []byte {
 	b := slices.Clone(stream)
 	for range 1 + rng.IntN(4) {
 		if len(b) < 2 {
@@ -117,9 +118,9 @@ func spoil(rng *rand.Rand, stream []byte) []byte {
 // FuzzHostileClient searches for client input that makes the proxy panic, hang, or fail another
 // session.
 func FuzzHostileClient(f *testing.F) {
-	for _, b := range streams() {
+	for _, b := range seedStreams() {
 		f.Add(b)
 	}
-	h := startHostile(f)
-	f.Fuzz(func(t *testing.T, data []byte) { h.endure(t, data) })
+	h := newHostileFixture(f)
+	f.Fuzz(func(t *testing.T, data []byte) { h.checkStream(t, data) })
 }

@@ -22,43 +22,43 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// betrayed is a proxy whose servers say anything on the connections of one login,
-// the victim's, and a session of another client beside it.
-type betrayed struct {
-	hostile
-	plan atomic.Pointer[lie]
-	lies int // number of faults checked so far
+// faultyServerFixture is a proxy whose server connections inject invalid messages for one client,
+// the victim. A bystander session must keep working.
+type faultyServerFixture struct {
+	hostileFixture
+	fault     atomic.Pointer[serverFault]
+	numFaults int // number of faults checked so far
 }
 
-// lie is what servers say to the victim's connections, and when.
-type lie struct {
-	at    int32 // index of the target message, counted over all the victim's connections
-	where byte  // modulo 3: inject before, instead of, or after the target message
-	then  byte  // even: close the connection afterwards; odd: continue
-	text  []byte
-	more  func(b []byte, i int) []byte // if set, generates floodBytes of data to send after text
-	heard atomic.Int32
-	told  atomic.Bool
+// serverFault describes the bytes to inject into the server's responses to the victim, and when.
+type serverFault struct {
+	at          int32 // index of the target message, counted over all the victim's connections
+	where       byte  // modulo 3: inject before, instead of, or after the target message
+	then        byte  // even: close the connection afterwards; odd: continue
+	text        []byte
+	flood       func(b []byte, i int) []byte // if set, generates floodBytes of data to send after text
+	numMessages atomic.Int32
+	injected    atomic.Bool
 }
 
 // victimAppPrefix is the application_name prefix of the clients whose server connections get
 // faults. Each victim has a unique name, so that it shares no connection with earlier victims.
-const victim = "hostile_victim"
+const victimAppPrefix = "hostile_victim"
 
-// ownKind is startup options that connections have to be opened with, since SET does not
-// take one of them: so only clients with the same share them.
-func ownKind(name string) string { return "-c post_auth_delay=0 -c application_name=" + name }
+// isolatingOptions returns startup options that restrict connection sharing to clients with the
+// same name. SET cannot change post_auth_delay, so connections must be opened with these options.
+func isolatingOptions(name string) string { return "-c post_auth_delay=0 -c application_name=" + name }
 
-var errOver = errors.New("the connection ends here")
+var errFaultClosesConn = errors.New("the connection ends here")
 
-func startBetrayed(t testing.TB) *betrayed {
-	b := &betrayed{}
+func newFaultyServerFixture(t testing.TB) *faultyServerFixture {
+	b := &faultyServerFixture{}
 	spoil := func(opening []byte) pgtest.Meddler {
-		plan := b.plan.Load()
-		if plan == nil || !bytes.Contains(opening, []byte(victim)) {
+		plan := b.fault.Load()
+		if plan == nil || !bytes.Contains(opening, []byte(victimAppPrefix)) {
 			return nil
 		}
-		return plan.tell
+		return plan.relayMessage
 	}
 	b.proxy = startProxy(t, nil, func(s *settings) {
 		s.silence()
@@ -74,13 +74,14 @@ func startBetrayed(t testing.TB) *betrayed {
 	return b
 }
 
-// tell passes on one of the server's messages, or lies.
-func (l *lie) tell(proxy io.Writer, msg []byte) (spoilt bool, err error) {
-	if l.heard.Add(1)-1 != l.at {
+// relayMessage forwards one server message to the proxy, and injects the fault if it is the target
+// message.
+func (l *serverFault) relayMessage(proxy io.Writer, msg []byte) (spoilt bool, err error) {
+	if l.numMessages.Add(1)-1 != l.at {
 		_, err = proxy.Write(msg)
 		return false, err
 	}
-	l.told.Store(true)
+	l.injected.Store(true)
 	switch l.where % 3 {
 	case 0:
 		msg = slices.Concat(l.text, msg)
@@ -95,24 +96,24 @@ func (l *lie) tell(proxy io.Writer, msg []byte) (spoilt bool, err error) {
 	}
 	_, err = proxy.Write(msg)
 	var much []byte
-	for sent, i := 0, 0; err == nil && l.more != nil && sent < flood; sent += len(much) {
+	for sent, i := 0, 0; err == nil && l.flood != nil && sent < floodBytes; sent += len(much) {
 		for much = much[:0]; len(much) < 32<<10; i++ {
-			much = l.more(much, i)
+			much = l.flood(much, i)
 		}
 		_, err = proxy.Write(much)
 	}
 	if err == nil && l.then%2 == 0 {
-		err = errOver
+		err = errFaultClosesConn
 	}
 	return true, err
 }
 
 // floodBytes is how much data a flooding server sends. It exceeds the garbage that the proxy and
 // the test allocate in the meantime.
-const flood = 60 << 20
+const floodBytes = 60 << 20
 
-// ordinary is what the victim says: something of everything.
-func ordinary() []turn {
+// victimTurns returns the victim's requests, which cover most protocol features.
+func victimTurns() []turn {
 	return []turn{
 		query("select 1"),
 		query("set lock_timeout = 815"),
@@ -131,24 +132,24 @@ func ordinary() []turn {
 	}
 }
 
-// suffer has the victim log in and speak while its servers lie. Whatever they say,
-// the victim is answered or dropped, nothing panics, the other session is served,
-// and nobody gets a connection that was lied on.
-func (b *betrayed) suffer(t testing.TB, l *lie) {
+// checkFault runs a victim session with the given fault. It checks that the victim gets a response
+// or is disconnected, that the proxy does not panic, that the bystander is served, and that the
+// next client gets a working connection.
+func (b *faultyServerFixture) checkFault(t testing.TB, l *serverFault) {
 	t.Helper()
-	b.plan.Store(l)
-	name := victim + strconv.Itoa(b.lies)
-	b.lies++
-	b.converse(t, name, l)
-	b.plan.Store(nil)
-	l.heard.Add(1 << 20) // skip the target message, so that the fault cannot fire later
-	b.bystander.t = t    // the fuzzer passes a new t for each input
+	b.fault.Store(l)
+	name := victimAppPrefix + strconv.Itoa(b.numFaults)
+	b.numFaults++
+	b.runVictim(t, name, l)
+	b.fault.Store(nil)
+	l.numMessages.Add(1 << 20) // skip the target message, so that the fault cannot fire later
+	b.bystander.t = t          // the fuzzer passes a new t for each input
 	b.bystander.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
 	eventually(t, "the victim's session to end", func() bool { return b.server.Stat().Connected == 1 })
 	if st := b.server.Stat(); st.Panics > 0 {
 		t.Fatalf("panic by %q at %d, %d, %d", l.text, l.at, l.where, l.then)
 	}
-	after := b.dialRaw(t, map[string]string{"options": ownKind(name)})
+	after := b.dialRaw(t, map[string]string{"options": isolatingOptions(name)})
 	after.expect(query("select 2"), "RowDescription", "DataRow 2", "CommandComplete SELECT 1", "ReadyForQuery I")
 	after.expect(query("begin"), "CommandComplete BEGIN", "ReadyForQuery T")
 	after.expect(query("rollback"), "CommandComplete ROLLBACK", "ReadyForQuery I")
@@ -163,21 +164,21 @@ func (b *betrayed) suffer(t testing.TB, l *lie) {
 	})
 }
 
-// converse says what the victim says, up to the end or what it cannot understand.
-func (b *betrayed) converse(t testing.TB, name string, l *lie) {
+// runVictim logs in and sends victimTurns, until the connection closes or a response is invalid.
+func (b *faultyServerFixture) runVictim(t testing.TB, name string, l *serverFault) {
 	t.Helper()
 	conn, err := net.Dial("tcp", b.addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	heard := bufio.NewReaderSize(patient{conn}, 64<<10)
+	heard := bufio.NewReaderSize(idleTimeoutConn{conn}, 64<<10)
 	startup := &pgproto3.StartupMessage{
 		ProtocolVersion: pgproto3.ProtocolVersion30,
-		Parameters:      map[string]string{"user": "postgres", "database": "postgres", "options": ownKind(name)},
+		Parameters:      map[string]string{"user": "postgres", "database": "postgres", "options": isolatingOptions(name)},
 	}
 	said, copies := encoded(startup), false
-	for i, turn := range append([]turn{{}}, ordinary()...) {
+	for i, turn := range append([]turn{{}}, victimTurns()...) {
 		if i > 0 {
 			said = turn.bytes()
 		}
@@ -187,7 +188,7 @@ func (b *betrayed) converse(t testing.TB, name string, l *lie) {
 		if _, err := conn.Write(said); err != nil {
 			return
 		}
-		if copies, err = hearReady(heard); err != nil {
+		if copies, err = readUntilReady(heard); err != nil {
 			if isTimeout(err) {
 				t.Fatalf("turn %d is neither answered nor dropped after %q at %d, %d, %d", i, l.text, l.at, l.where, l.then)
 			}
@@ -196,19 +197,19 @@ func (b *betrayed) converse(t testing.TB, name string, l *lie) {
 	}
 }
 
-// patient reads for as long as something comes.
-type patient struct{ net.Conn }
+// idleTimeoutConn is a connection whose reads time out after 20 seconds without data.
+type idleTimeoutConn struct{ net.Conn }
 
-func (p patient) Read(b []byte) (int, error) {
+func (p idleTimeoutConn) Read(b []byte) (int, error) {
 	_ = p.SetReadDeadline(time.Now().Add(20 * time.Second))
 	return p.Conn.Read(b)
 }
 
-var errGarbage = errors.New("not understood")
+var errInvalidLength = errors.New("not understood")
 
 // readUntilReady discards messages up to ReadyForQuery or CopyInResponse, and reports whether a
 // COPY has begun.
-func hearReady(conn *bufio.Reader) (copies bool, err error) {
+func readUntilReady(conn *bufio.Reader) (copies bool, err error) {
 	for {
 		head, err := conn.Peek(wire.HeaderLen)
 		if err != nil {
@@ -216,7 +217,7 @@ func hearReady(conn *bufio.Reader) (copies bool, err error) {
 		}
 		typ, size := head[0], binary.BigEndian.Uint32(head[1:])
 		if size < 4 {
-			return false, errGarbage
+			return false, errInvalidLength
 		}
 		if _, err := conn.Discard(1 + int(size)); err != nil {
 			return false, err
@@ -227,8 +228,9 @@ func hearReady(conn *bufio.Reader) (copies bool, err error) {
 	}
 }
 
-// lies are what a server must not say, or not then.
-func lies() [][]byte {
+// faultPayloads returns byte sequences that are invalid from a server, either always or at most
+// points in a session.
+func faultPayloads() [][]byte {
 	all := [][]byte{
 		nil,
 		[]byte("HTTP/1.1 400 Bad Request\r\n\r\n"),
@@ -266,54 +268,54 @@ func lies() [][]byte {
 	return all
 }
 
-func startHostileServer(t testing.TB) *betrayed {
+func startHostileServer(t testing.TB) *faultyServerFixture {
 	table(t, "hostile_server")
-	return startBetrayed(t)
+	return newFaultyServerFixture(t)
 }
 
 // approxServerMessages is roughly the number of server messages that victimTurns causes.
-const lastMessage = 280
+const approxServerMessages = 280
 
 // TestHostileServer injects invalid server messages at random points of a session.
 func TestHostileServer(t *testing.T) {
 	t.Parallel()
-	lieAbout(t, rand.New(rand.NewPCG(4, 1)), 150)
+	checkRandomFaults(t, rand.New(rand.NewPCG(4, 1)), 150)
 }
 
-// lieAbout tells some of the lies.
-func lieAbout(t *testing.T, rng *rand.Rand, lied int) {
+// checkRandomFaults checks n random faults, and that at least half of them were injected.
+func checkRandomFaults(t *testing.T, rng *rand.Rand, n int) {
 	b := startHostileServer(t)
-	all, told := lies(), 0
-	for range lied {
-		l := &lie{at: rng.Int32N(lastMessage), where: byte(rng.Uint32()), then: byte(rng.Uint32()), text: all[rng.IntN(len(all))]}
-		b.suffer(t, l)
-		if l.told.Load() {
-			told++
+	all, injected := faultPayloads(), 0
+	for range n {
+		l := &serverFault{at: rng.Int32N(approxServerMessages), where: byte(rng.Uint32()), then: byte(rng.Uint32()), text: all[rng.IntN(len(all))]}
+		b.checkFault(t, l)
+		if l.injected.Load() {
+			injected++
 		}
 	}
-	if told < lied/2 {
-		t.Errorf("only %d of %d were told: ordinary brings fewer messages", told, lied)
+	if injected < n/2 {
+		t.Errorf("only %d of %d were told: ordinary brings fewer messages", injected, n)
 	}
 }
 
 // TestServerThatDoesNotStop floods the proxy with server messages of one kind. The proxy must not
 // accumulate them in memory or stall.
-func TestServerThatDoesNotStop(t *testing.T) { floods(t, rand.New(rand.NewPCG(5, 1))) }
+func TestServerThatDoesNotStop(t *testing.T) { checkFloods(t, rand.New(rand.NewPCG(5, 1))) }
 
-func floods(t *testing.T, rng *rand.Rand) {
+func checkFloods(t *testing.T, rng *rand.Rand) {
 	b := startHostileServer(t)
 	kinds := map[string]func(b []byte, i int) []byte{
-		"notices":       again(&pgproto3.NoticeResponse{Severity: "NOTICE", Code: "00000", Message: "again"}),
-		"errors":        again(&pgproto3.ErrorResponse{Severity: "ERROR", Code: "22012", Message: "again"}),
-		"notifications": again(&pgproto3.NotificationResponse{PID: 1, Channel: "c", Payload: strings.Repeat("again", 20)}),
-		"rows":          again(&pgproto3.DataRow{Values: [][]byte{[]byte("again")}}),
-		"long rows":     again(&pgproto3.DataRow{Values: [][]byte{make([]byte, 100_000)}}),
-		"descriptions":  again(&pgproto3.RowDescription{Fields: []pgproto3.FieldDescription{{Name: []byte("x")}}}),
-		"completions":   again(&pgproto3.CommandComplete{CommandTag: []byte("SELECT 1")}),
-		"preparations":  again(&pgproto3.ParseComplete{}),
-		"one row":       endless(wire.DataRow),
-		"one error":     endless(wire.ErrorResponse),
-		"one value":     endless(wire.FunctionCallResponse),
+		"notices":       repeatMessage(&pgproto3.NoticeResponse{Severity: "NOTICE", Code: "00000", Message: "again"}),
+		"errors":        repeatMessage(&pgproto3.ErrorResponse{Severity: "ERROR", Code: "22012", Message: "again"}),
+		"notifications": repeatMessage(&pgproto3.NotificationResponse{PID: 1, Channel: "c", Payload: strings.Repeat("again", 20)}),
+		"rows":          repeatMessage(&pgproto3.DataRow{Values: [][]byte{[]byte("again")}}),
+		"long rows":     repeatMessage(&pgproto3.DataRow{Values: [][]byte{make([]byte, 100_000)}}),
+		"descriptions":  repeatMessage(&pgproto3.RowDescription{Fields: []pgproto3.FieldDescription{{Name: []byte("x")}}}),
+		"completions":   repeatMessage(&pgproto3.CommandComplete{CommandTag: []byte("SELECT 1")}),
+		"preparations":  repeatMessage(&pgproto3.ParseComplete{}),
+		"one row":       endlessMessage(wire.DataRow),
+		"one error":     endlessMessage(wire.ErrorResponse),
+		"one value":     endlessMessage(wire.FunctionCallResponse),
 		"zeros":         func(b []byte, _ int) []byte { return append(b, 0) },
 		"parameters": func(b []byte, i int) []byte {
 			b, _ = (&pgproto3.ParameterStatus{Name: "p" + strconv.Itoa(i), Value: "v"}).Encode(b)
@@ -324,23 +326,23 @@ func floods(t *testing.T, rng *rand.Rand) {
 		t.Run(name, func(t *testing.T) {
 			before := inUse()
 			most := watchMemory(t)
-			at := rng.Int32N(lastMessage)
-			b.suffer(t, &lie{at: at, where: byte(rng.Uint32()), more: kinds[name]})
-			if peak := most(); peak > before+flood {
+			at := rng.Int32N(approxServerMessages)
+			b.checkFault(t, &serverFault{at: at, where: byte(rng.Uint32()), flood: kinds[name]})
+			if peak := most(); peak > before+floodBytes {
 				t.Errorf("from %d to %d MB, at message %d", before>>20, peak>>20, at)
 			}
 		})
 	}
 }
 
-// again says a message again.
-func again(m pgproto3.BackendMessage) func(b []byte, i int) []byte {
+// repeatMessage returns a flood generator that repeats m.
+func repeatMessage(m pgproto3.BackendMessage) func(b []byte, i int) []byte {
 	encoded := encode(m)
 	return func(b []byte, _ int) []byte { return append(b, encoded...) }
 }
 
 // endlessMessage returns a flood generator for a single message that is longer than floodBytes.
-func endless(typ byte) func(b []byte, i int) []byte {
+func endlessMessage(typ byte) func(b []byte, i int) []byte {
 	return func(b []byte, i int) []byte {
 		if i == 0 {
 			b = append(binary.BigEndian.AppendUint32(append(b, typ), 1<<30-1), "SERROR\x00M"...)
@@ -384,6 +386,6 @@ func watchMemory(t *testing.T) (most func() uint64) {
 func FuzzHostileServer(f *testing.F) {
 	b := startHostileServer(f)
 	f.Fuzz(func(t *testing.T, text []byte, at uint16, how byte) {
-		b.suffer(t, &lie{at: int32(at % lastMessage), where: how % 3, then: how / 3, text: text})
+		b.checkFault(t, &serverFault{at: int32(at % approxServerMessages), where: how % 3, then: how / 3, text: text})
 	})
 }

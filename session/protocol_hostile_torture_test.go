@@ -12,9 +12,9 @@ import (
 func TestTortureHostileServer(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	lieAbout(t, rand.New(rand.NewPCG(seed, 1)), 6000)
+	checkRandomFaults(t, rand.New(rand.NewPCG(seed, 1)), 6000)
 	for i := range 5 {
-		floods(t, rand.New(rand.NewPCG(seed, uint64(2+i))))
+		checkFloods(t, rand.New(rand.NewPCG(seed, uint64(2+i))))
 	}
 }
 
@@ -23,5 +23,5 @@ func TestTortureHostileServer(t *testing.T) {
 func TestTortureHostileClient(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	spoilStreams(t, rand.New(rand.NewPCG(seed, 1)), 20_000)
+	checkCorruptStreams(t, rand.New(rand.NewPCG(seed, 1)), 20_000)
 }

@@ -12,26 +12,26 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// meddler is a way to a real server that puts a FATAL error right behind an answer,
-// once, and closes.
-type meddler struct {
+// fatalInjector is a TCP relay to a real server. Once, it appends a FATAL error to a chosen
+// response and closes the connection.
+type fatalInjector struct {
 	addr string
 	end  atomic.Pointer[[]byte] // the last bytes of the response that triggers the error
 }
 
-func startMeddler(t *testing.T, server string) *meddler {
+func startFatalInjector(t *testing.T, server string) *fatalInjector {
 	t.Helper()
-	m := &meddler{}
-	m.addr = between(t, server, func(client, up net.Conn) {
-		go carry(up, client, func(b []byte) ([]byte, bool) { return b, false })
-		go carry(client, up, m.meddle)
+	m := &fatalInjector{}
+	m.addr = startTCPRelay(t, server, func(client, up net.Conn) {
+		go copyWithFilter(up, client, func(b []byte) ([]byte, bool) { return b, false })
+		go copyWithFilter(client, up, m.injectFatal)
 	})
 	return m
 }
 
-// between listens until the test ends, and has join carry what goes between each client and a
-// connection to server.
-func between(t *testing.T, server string, join func(client, up net.Conn)) (addr string) {
+// startTCPRelay listens until the test ends. For each client it dials server and passes both
+// connections to join.
+func startTCPRelay(t *testing.T, server string, join func(client, up net.Conn)) (addr string) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -55,8 +55,9 @@ func between(t *testing.T, server string, join func(client, up net.Conn)) (addr 
 	return ln.Addr().String()
 }
 
-// carry carries bytes until either end closes or change says that it is the end.
-func carry(to, from net.Conn, change func([]byte) ([]byte, bool)) {
+// copyWithFilter copies bytes through change, until either connection closes or change returns
+// true.
+func copyWithFilter(to, from net.Conn, change func([]byte) ([]byte, bool)) {
 	defer to.Close()
 	defer from.Close()
 	buf := make([]byte, 64<<10)
@@ -72,7 +73,7 @@ func carry(to, from net.Conn, change func([]byte) ([]byte, bool)) {
 	}
 }
 
-func (m *meddler) meddle(b []byte) ([]byte, bool) {
+func (m *fatalInjector) injectFatal(b []byte) ([]byte, bool) {
 	end := m.end.Load()
 	if end == nil || !bytes.HasSuffix(b, *end) {
 		return b, false
@@ -84,42 +85,42 @@ func (m *meddler) meddle(b []byte) ([]byte, bool) {
 	return last, true
 }
 
-// withholder is a way to a real server that, once, carries an answer to its end and
-// withholds what comes behind it.
-type withholder struct {
-	addr string
-	end  atomic.Pointer[[]byte] // the marker; nil after it was seen
-	held chan struct{}          // receives a value when bytes are withheld
-	goOn chan bool              // true forwards the withheld bytes; false closes the connection
+// withholdingRelay is a TCP relay to a real server. Once, it forwards data up to a marker and
+// withholds the bytes that follow.
+type withholdingRelay struct {
+	addr   string
+	end    atomic.Pointer[[]byte] // the marker; nil after it was seen
+	held   chan struct{}          // receives a value when bytes are withheld
+	resume chan bool              // true forwards the withheld bytes; false closes the connection
 }
 
-func startWithholder(t *testing.T, server string) *withholder {
+func startWithholdingRelay(t *testing.T, server string) *withholdingRelay {
 	t.Helper()
-	w := &withholder{held: make(chan struct{}), goOn: make(chan bool)}
-	w.addr = between(t, server, func(client, up net.Conn) {
-		go carry(up, client, func(b []byte) ([]byte, bool) { return b, false })
-		go carry(client, up, w.withhold(client))
+	w := &withholdingRelay{held: make(chan struct{}), resume: make(chan bool)}
+	w.addr = startTCPRelay(t, server, func(client, up net.Conn) {
+		go copyWithFilter(up, client, func(b []byte) ([]byte, bool) { return b, false })
+		go copyWithFilter(client, up, w.withhold(client))
 	})
 	return w
 }
 
 // withhold returns the filter for the bytes that go from the server to the proxy.
-func (w *withholder) withhold(to net.Conn) func(b []byte) ([]byte, bool) {
-	behind := false
+func (w *withholdingRelay) withhold(to net.Conn) func(b []byte) ([]byte, bool) {
+	afterMarker := false
 	return func(b []byte) ([]byte, bool) {
 		if end := w.end.Load(); end != nil && bytes.Contains(b, *end) {
 			w.end.Store(nil)
-			behind = true
+			afterMarker = true
 			n := bytes.Index(b, *end) + len(*end)
 			if _, err := to.Write(b[:n]); err != nil {
 				return nil, true
 			}
 			b = b[n:]
 		}
-		if behind && len(b) > 0 {
-			behind = false
+		if afterMarker && len(b) > 0 {
+			afterMarker = false
 			w.held <- struct{}{}
-			if !<-w.goOn {
+			if !<-w.resume {
 				return nil, true
 			}
 		}
@@ -130,10 +131,10 @@ func (w *withholder) withhold(to net.Conn) func(b []byte) ([]byte, bool) {
 // TestResponseDoesNotWaitForSnapshot uses a session that alternates writes and reads, so that the
 // proxy fetches the follower's snapshot after each read. The client's response must not wait for
 // the snapshot, and must be complete even if the connection is lost before the snapshot arrives.
-func TestAnswerDoesNotWait(t *testing.T) {
+func TestResponseDoesNotWaitForSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, goesOn := range []bool{true, false} {
-		w := startWithholder(t, lent(t).Followers()[0].Addr())
+		w := startWithholdingRelay(t, lent(t).Followers()[0].Addr())
 		p := startProxy(t, nil, func(s *settings) {
 			s.addresses = []string{lent(t).Leader().Addr(), w.addr}
 			s.session.Policy.Wait = 10 * time.Second
@@ -168,7 +169,7 @@ func TestAnswerDoesNotWait(t *testing.T) {
 		case <-time.After(10 * time.Second):
 			t.Fatal("nothing was asked behind the read")
 		}
-		w.goOn <- goesOn
+		w.resume <- goesOn
 		for _, sql := range []string{read, write, read} {
 			if got := ask(sql); sql == read && got != want {
 				t.Errorf("goes on %v, behind it:\n got %s\nwant %s", goesOn, got, want)
@@ -180,7 +181,7 @@ func TestAnswerDoesNotWait(t *testing.T) {
 // An optimistic transaction survives the loss of the follower's connection during a read.
 func TestOptimisticReadIsRunAgain(t *testing.T) {
 	t.Parallel()
-	w := startWithholder(t, lent(t).Followers()[0].Addr())
+	w := startWithholdingRelay(t, lent(t).Followers()[0].Addr())
 	p := startProxy(t, nil, func(s *settings) {
 		optimistic(s)
 		s.addresses = []string{lent(t).Leader().Addr(), w.addr}
@@ -192,7 +193,7 @@ func TestOptimisticReadIsRunAgain(t *testing.T) {
 	w.end.Store(&end)
 	go func() { // exits once the read's response has been cut off
 		<-w.held
-		w.goOn <- false
+		w.resume <- false
 	}()
 	for _, x := range [][2]string{
 		{"begin", "CommandComplete BEGIN|ReadyForQuery T"},
@@ -212,9 +213,9 @@ func TestOptimisticReadIsRunAgain(t *testing.T) {
 
 // TestConnLossAfterResponse checks that losing a connection after a complete response causes no
 // second response. In a transaction, the client gets the error at its next statement.
-func TestLossBehindAnswer(t *testing.T) {
+func TestConnLossAfterResponse(t *testing.T) {
 	t.Parallel()
-	m := startMeddler(t, lent(t).Leader().Addr())
+	m := startFatalInjector(t, lent(t).Leader().Addr())
 	p := startProxy(t, nil, func(s *settings) { s.addresses = []string{m.addr} })
 	p.awaitFollowers(t, 0)
 	inTx, _ := (&pgproto3.ReadyForQuery{TxStatus: 'T'}).Encode(nil)

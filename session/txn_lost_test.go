@@ -14,13 +14,13 @@ import (
 // TestRollbackWhileConnectionsFail simulates a server that loses several connections in a row.
 // COMMIT or ROLLBACK of a transaction whose connection was lost must return the tag ROLLBACK, even
 // if the next connections fail too.
-func TestRollbackWhileConnectionsGo(t *testing.T) {
+func TestRollbackWhileConnectionsFail(t *testing.T) {
 	t.Parallel()
-	var goes atomic.Int32 // number of connections still to close instead of responding
+	var failuresLeft atomic.Int32 // number of connections still to close instead of responding
 	spoil := func([]byte) pgtest.Meddler {
 		return func(proxy io.Writer, msg []byte) (bool, error) {
 			answer := msg[0] == wire.CommandComplete && (bytes.Contains(msg, []byte("BEGIN")) || bytes.Contains(msg, []byte("SELECT 7")))
-			if answer && goes.Add(-1) >= 0 {
+			if answer && failuresLeft.Add(-1) >= 0 {
 				return false, errors.New("gone")
 			}
 			_, err := proxy.Write(msg)
@@ -32,13 +32,13 @@ func TestRollbackWhileConnectionsGo(t *testing.T) {
 	})
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	for _, end := range []string{"rollback", "commit"} {
-		goes.Store(0)
+		failuresLeft.Store(0)
 		must(t, conn, "begin")
-		goes.Store(1)
+		failuresLeft.Store(1)
 		if _, err := conn.Exec(t.Context(), "select generate_series(1, 7)"); code(err) != "08006" {
 			t.Fatalf("under a statement: %v", err)
 		}
-		goes.Store(3)
+		failuresLeft.Store(3)
 		if tag, err := conn.Exec(t.Context(), end); err != nil || tag.String() != "ROLLBACK" {
 			t.Errorf("%s: %q, %v", end, tag, err)
 		}

@@ -18,8 +18,9 @@ import (
 
 func optimistic(s *settings) { s.session.Policy.Optimistic = true }
 
-// dryRunOnFollower begins transactions until one is on a follower, and has read there.
-func dryRunOnFollower(t *testing.T, conn *pgx.Conn, begin string) {
+// beginOnFollower begins a transaction and reads in it, and retries until a follower serves the
+// read.
+func beginOnFollower(t *testing.T, conn *pgx.Conn, begin string) {
 	t.Helper()
 	eventually(t, "a transaction on a follower", func() bool {
 		must(t, conn, begin, "select 1")
@@ -59,7 +60,7 @@ func TestOptimistic(t *testing.T) {
 			}
 			// A transaction that only reads stays on followers, once the catalog is up to date.
 			eventually(t, "a second read on a follower", func() bool {
-				dryRunOnFollower(t, conn, "begin")
+				beginOnFollower(t, conn, "begin")
 				must(t, conn, "select count(*) from hoped", "select * from hoped_plain")
 				there := served(t, conn) != leader
 				must(t, conn, "commit")
@@ -68,7 +69,7 @@ func TestOptimistic(t *testing.T) {
 			})
 
 			// A write moves the transaction to the leader, where later reads see it.
-			dryRunOnFollower(t, conn, "start transaction isolation level read committed")
+			beginOnFollower(t, conn, "start transaction isolation level read committed")
 			must(t, conn, "insert into hoped values (1)")
 			is(false, "the write")
 			if n := count(t, conn, "select count(*) from hoped"); n != 1 {
@@ -86,7 +87,7 @@ func TestOptimistic(t *testing.T) {
 				"declare c cursor for select 1", "lock table hoped in share mode", "create temporary table hoping(i int) on commit drop",
 				"select * from hoped_since", "select hoped_when()", "select pg_advisory_xact_lock(1)", "select set_config('work_mem', '1MB', true)",
 			} {
-				dryRunOnFollower(t, conn, "begin")
+				beginOnFollower(t, conn, "begin")
 				must(t, conn, sql)
 				is(false, sql)
 				must(t, conn, "rollback")
@@ -95,7 +96,7 @@ func TestOptimistic(t *testing.T) {
 			// A hint requires a stricter level or a newer token than the transaction has.
 			must(t, writer, "insert into hoped values (9)")
 			for _, hint := range []string{"consistency=strong", "consistency=leader", "token=" + show(t, writer, "token")} {
-				dryRunOnFollower(t, conn, "begin")
+				beginOnFollower(t, conn, "begin")
 				if n := count(t, conn, "/* lsnproxy: "+hint+" */ select count(*) from hoped"); n != 1 {
 					t.Errorf("%s: %d rows", hint, n)
 				}
@@ -125,7 +126,7 @@ func TestOptimistic(t *testing.T) {
 			must(t, conn, "commit", "reset default_transaction_isolation")
 
 			// An error fails the transaction.
-			dryRunOnFollower(t, conn, "begin")
+			beginOnFollower(t, conn, "begin")
 			if got := errorCode(t, conn, "select 1/0"); got != "22012" {
 				t.Errorf("%q", got)
 			}
@@ -228,7 +229,7 @@ func TestOptimisticPortals(t *testing.T) {
 	p := startProxy(t, lent(t), optimistic)
 	p.awaitFollowers(t, 2)
 	warm := p.at(t, "")
-	dryRunOnFollower(t, warm, "begin")
+	beginOnFollower(t, warm, "begin")
 	r := p.dialRaw(t, nil)
 	r.expect(flight(parse("", "begin"), bind("", ""), execute("", 0), parse("", "select count(*) from pg_class where relname = 'hoped'"), bind("", ""), execute("", 0), sync),
 		"ParseComplete", "BindComplete", "CommandComplete BEGIN", "ParseComplete", "BindComplete", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery T")
@@ -302,7 +303,7 @@ func TestOptimisticUnderFaults(t *testing.T) {
 		conn := p.at(t, "")
 		all.Go(func() error {
 			for n := range each {
-				if err := ownChange(t.Context(), conn, k, (k+1)%sessions, n); err != nil {
+				if err := incrementOwnRow(t.Context(), conn, k, (k+1)%sessions, n); err != nil {
 					return fmt.Errorf("session %d, transaction %d: %w", k, n, err)
 				}
 			}
@@ -327,9 +328,9 @@ func TestOptimisticUnderFaults(t *testing.T) {
 	}
 }
 
-// ownChange is the nth transaction of a session: it reads its own row and another,
-// then adds 1 to its own and reads the other once more.
-func ownChange(ctx context.Context, conn *pgx.Conn, mine, other, n int) (err error) {
+// incrementOwnRow runs the nth transaction of a session. It reads its own row and another,
+// increments its own, and reads the other again.
+func incrementOwnRow(ctx context.Context, conn *pgx.Conn, mine, other, n int) (err error) {
 	value := func(sql string) (v int) {
 		if err == nil {
 			err = conn.QueryRow(ctx, sql).Scan(&v)

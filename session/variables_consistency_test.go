@@ -12,9 +12,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// held is a proxy before a follower that applies nothing for as long as a test wants.
-// There is a table of one row, which says how often it was written.
-type held struct {
+// lagFixture is a proxy with one follower whose replay the test can delay. Table n has one row,
+// which counts the writes.
+type lagFixture struct {
 	t      *testing.T
 	c      *pgcluster.Cluster
 	p      *proxy
@@ -22,9 +22,9 @@ type held struct {
 	n      int
 }
 
-func startHeld(t *testing.T) *held {
+func newLagFixture(t *testing.T) *lagFixture {
 	t.Helper()
-	h := &held{t: t, c: pgtest.Start(t, pgcluster.Options{Followers: 1})}
+	h := &lagFixture{t: t, c: pgtest.Start(t, pgcluster.Options{Followers: 1})}
 	h.p = startProxy(t, h.c, nil)
 	h.p.awaitFollowers(t, 1)
 	h.writer = h.p.at(t, "")
@@ -33,8 +33,8 @@ func startHeld(t *testing.T) *held {
 	return h
 }
 
-// hold has the follower apply no commit before it is so old.
-func (h *held) hold(age time.Duration) {
+// setApplyDelay makes the follower replay each commit only after the given delay.
+func (h *lagFixture) setApplyDelay(age time.Duration) {
 	h.t.Helper()
 	if err := h.c.Followers()[0].SetApplyDelay(h.t.Context(), age); err != nil {
 		h.t.Fatal(err)
@@ -42,17 +42,17 @@ func (h *held) hold(age time.Duration) {
 }
 
 // catchUp lets the follower replay all existing commits, and then stops its replay.
-func (h *held) catchUp() {
+func (h *lagFixture) catchUp() {
 	h.t.Helper()
-	h.hold(0)
+	h.setApplyDelay(0)
 	eventually(h.t, "the last row on the follower", func() bool {
 		return count(h.t, h.writer, "select i from n") == h.n && servedByFollower(h.t, h.writer)
 	})
-	h.hold(time.Hour)
+	h.setApplyDelay(time.Hour)
 }
 
 // write increments the row and returns the token of that write.
-func (h *held) write() string {
+func (h *lagFixture) write() string {
 	h.t.Helper()
 	h.n++
 	must(h.t, h.writer, fmt.Sprintf("update n set i = %d", h.n))
@@ -61,12 +61,12 @@ func (h *held) write() string {
 
 // TestRequestedConsistency checks that a session gets the level or token that it requests, whether
 // or not its follower is up to date.
-func TestAsked(t *testing.T) {
-	h := startHeld(t)
-	for what, test := range map[string]func(*testing.T, *held){
-		"in a read-only transaction": askedInReadOnlyTransaction, "of a follower that has it": askedWhereItIs,
-		"of a snapshot": askedOfSnapshot, "in a pipeline": hintsInPipeline, "in a chained transaction": chainedTransaction,
-		"and how it is told": toldRoute, "and counted": countedInTransaction,
+func TestRequestedConsistency(t *testing.T) {
+	h := newLagFixture(t)
+	for what, test := range map[string]func(*testing.T, *lagFixture){
+		"in a read-only transaction": testChangeInReadOnlyTxn, "of a follower that has it": testStaysOnCurrentFollower,
+		"of a snapshot": testRepeatableReadSnapshot, "in a pipeline": testHintsInPipeline, "in a chained transaction": testChainedTransaction,
+		"and how it is told": testRouteReport, "and counted": testCountersInTransaction,
 	} {
 		t.Run(what, func(t *testing.T) {
 			h.t = t
@@ -78,7 +78,7 @@ func TestAsked(t *testing.T) {
 
 // beginOnFollower returns a new connection on which begin has started a transaction on the
 // follower.
-func (h *held) onFollower(begin string) (conn *pgx.Conn) {
+func (h *lagFixture) beginOnFollower(begin string) (conn *pgx.Conn) {
 	h.t.Helper()
 	eventually(h.t, "on a follower: "+begin, func() bool {
 		conn = h.p.at(h.t, "")
@@ -90,7 +90,7 @@ func (h *held) onFollower(begin string) (conn *pgx.Conn) {
 
 // testChangeInReadOnlyTxn checks that a token or level takes effect even if it is set after a READ
 // ONLY transaction has begun on a follower.
-func askedInReadOnlyTransaction(t *testing.T, h *held) {
+func testChangeInReadOnlyTxn(t *testing.T, h *lagFixture) {
 	committed, repeatable := "begin read only", "begin isolation level repeatable read, read only"
 	for _, c := range []struct {
 		says   string // SQL to run; TOKEN stands for a token that the follower lacks
@@ -113,7 +113,7 @@ func askedInReadOnlyTransaction(t *testing.T, h *held) {
 	} {
 		for _, begin := range []string{committed, repeatable} {
 			for _, reads := range []bool{false, true} {
-				conn := h.onFollower(begin)
+				conn := h.beginOnFollower(begin)
 				if reads {
 					must(t, conn, "select i from n")
 				}
@@ -152,10 +152,10 @@ func askedInReadOnlyTransaction(t *testing.T, h *held) {
 
 // testStaysOnCurrentFollower checks that a transaction stays on its follower if that replays the
 // required position in time.
-func askedWhereItIs(t *testing.T, h *held) {
-	h.hold(0)
+func testStaysOnCurrentFollower(t *testing.T, h *lagFixture) {
+	h.setApplyDelay(0)
 	for _, sql := range []string{"/* lsnproxy: token=TOKEN, wait=10s */ select i from n", "select i from n /* lsnproxy: consistency=strong, wait=10s */"} {
-		conn := h.onFollower("begin read only")
+		conn := h.beginOnFollower("begin read only")
 		for range 10 {
 			must(t, conn, "select i from n")
 			if got := count(t, conn, strings.ReplaceAll(sql, "TOKEN", h.write())); got != h.n || !servedByFollower(t, conn) {
@@ -168,10 +168,10 @@ func askedWhereItIs(t *testing.T, h *held) {
 
 // testRepeatableReadSnapshot checks that a level or token set before the first query applies to a
 // REPEATABLE READ transaction's snapshot.
-func askedOfSnapshot(t *testing.T, h *held) {
-	h.hold(0)
+func testRepeatableReadSnapshot(t *testing.T, h *lagFixture) {
+	h.setApplyDelay(0)
 	for _, set := range []string{"token = 'TOKEN'", "consistency = 'strong'"} {
-		conn := h.onFollower("begin isolation level repeatable read, read only")
+		conn := h.beginOnFollower("begin isolation level repeatable read, read only")
 		must(t, conn, "set local lsnproxy.wait = '10s'")
 		must(t, conn, "set local lsnproxy."+strings.ReplaceAll(set, "TOKEN", h.write()))
 		for range 3 {
@@ -185,7 +185,7 @@ func askedOfSnapshot(t *testing.T, h *held) {
 
 // testHintsInPipeline checks that each statement of a pipeline gets at least the consistency of its
 // hint, or of the session if it has no hint.
-func hintsInPipeline(t *testing.T, h *held) {
+func testHintsInPipeline(t *testing.T, h *lagFixture) {
 	const read = "select i from n "
 	for _, c := range []struct {
 		batch  []string
@@ -230,10 +230,10 @@ func hintsInPipeline(t *testing.T, h *held) {
 
 // testChainedTransaction checks that a transaction begun by COMMIT AND CHAIN sees the commits made
 // before it began.
-func chainedTransaction(t *testing.T, h *held) {
+func testChainedTransaction(t *testing.T, h *lagFixture) {
 	for _, begin := range []string{"/* lsnproxy: consistency=strong */ begin read only", "/* lsnproxy: consistency=strong */ begin isolation level repeatable read, read only"} {
 		h.catchUp()
-		conn := h.onFollower(begin)
+		conn := h.beginOnFollower(begin)
 		must(t, conn, "select i from n")
 		h.write()
 		must(t, conn, "commit and chain")
@@ -246,7 +246,7 @@ func chainedTransaction(t *testing.T, h *held) {
 
 // testRouteReport checks that SHOW lsnproxy.route reports everything that decided where the
 // previous statement ran.
-func toldRoute(t *testing.T, h *held) {
+func testRouteReport(t *testing.T, h *lagFixture) {
 	is := func(what, got string, parts ...string) {
 		t.Helper()
 		for _, part := range parts {
@@ -272,19 +272,19 @@ func toldRoute(t *testing.T, h *held) {
 	must(t, waiting, "set lsnproxy.token = '"+latest+"'", "select i from n")
 	is("a read that no follower was there for", show(t, waiting, "route"), "level: session", "needed: "+latest, "waited: 3", "no follower reached the token in time")
 
-	conn := h.onFollower("begin read only")
+	conn := h.beginOnFollower("begin read only")
 	must(t, conn, "select 1")
 	is("in a transaction", show(t, conn, "route"), "level: session", "follower: connection held")
 }
 
 // testCountersInTransaction checks that reads and writes in a transaction are counted, as are
 // imported tokens.
-func countedInTransaction(t *testing.T, h *held) {
+func testCountersInTransaction(t *testing.T, h *lagFixture) {
 	counted := func() (read, written uint64) {
 		st := h.p.server.Stat()
 		return st.Reads[1], st.Writes[0]
 	}
-	conn := h.onFollower("begin read only")
+	conn := h.beginOnFollower("begin read only")
 	read, written := counted()
 	for range 50 {
 		must(t, conn, "select 1")

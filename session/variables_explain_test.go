@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// explained returns what EXPLAIN (LSNPROXY) says of a statement.
-func explained(t *testing.T, conn *pgx.Conn, sql string, args ...any) string {
+// explainRoute returns the output of EXPLAIN (LSNPROXY) for a statement.
+func explainRoute(t *testing.T, conn *pgx.Conn, sql string, args ...any) string {
 	t.Helper()
 	rows, err := conn.Query(t.Context(), "explain (lsnproxy) "+sql, args...)
 	if err != nil {
@@ -44,7 +44,7 @@ func TestExplain(t *testing.T) {
 			leader := cluster.Leader().Addr()
 			awaitFollower(t, conn, "select * from explained")
 			for range 3 { // the first round prepares the statements, and later rounds reuse them
-				got := explained(t, conn, "select a from explained where a = $1", 1)
+				got := explainRoute(t, conn, "select a from explained where a = $1", 1)
 				if route := show(t, conn, "route"); got != route {
 					t.Errorf("explained as\n%s\nand then shown as\n%s", got, route)
 				}
@@ -53,18 +53,18 @@ func TestExplain(t *testing.T) {
 						t.Errorf("%q is not in\n%s", want, got)
 					}
 				}
-				got = explained(t, conn, "insert into explained values ($1)", 7)
+				got = explainRoute(t, conn, "insert into explained values ($1)", 7)
 				if want := "served by: " + leader + " leader: not provably a read; statement: INSERT"; !strings.Contains(got, want) {
 					t.Errorf("%q is not in\n%s", want, got)
 				}
 				must(t, conn, "begin")
-				if got := explained(t, conn, "select count(*) from explained"); !strings.Contains(got, "connection held") {
+				if got := explainRoute(t, conn, "select count(*) from explained"); !strings.Contains(got, "connection held") {
 					t.Errorf("in a transaction:\n%s", got)
 				}
 				must(t, conn, "commit")
 			}
 			must(t, conn, "set lsnproxy.consistency = leader")
-			if got := explained(t, conn, "select 1"); !strings.Contains(got, "level: leader") {
+			if got := explainRoute(t, conn, "select 1"); !strings.Contains(got, "level: leader") {
 				t.Errorf("at level leader:\n%s", got)
 			}
 			if n := count(t, conn, "select count(*) from explained"); n != 0 {
