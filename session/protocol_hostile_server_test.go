@@ -49,7 +49,7 @@ const victimAppPrefix = "hostile_victim"
 // same name. SET cannot change post_auth_delay, so connections must be opened with these options.
 func isolatingOptions(name string) string { return "-c post_auth_delay=0 -c application_name=" + name }
 
-var errFaultClosesConn = errors.New("the connection ends here")
+var errFaultClosesConn = errors.New("fault closes the connection")
 
 func newFaultyServerFixture(t testing.TB) *faultyServerFixture {
 	b := &faultyServerFixture{}
@@ -154,7 +154,7 @@ func (b *faultyServerFixture) checkFault(t testing.TB, l *serverFault) {
 	after.expect(query("begin"), "CommandComplete BEGIN", "ReadyForQuery T")
 	after.expect(query("rollback"), "CommandComplete ROLLBACK", "ReadyForQuery I")
 	_ = after.conn.Close()
-	eventually(t, "all connections to be at rest", func() bool {
+	eventually(t, "all connections to be idle", func() bool {
 		for _, s := range b.pool.Stat() {
 			if s.Open != s.Idle {
 				return false
@@ -205,7 +205,7 @@ func (p idleTimeoutConn) Read(b []byte) (int, error) {
 	return p.Conn.Read(b)
 }
 
-var errInvalidLength = errors.New("not understood")
+var errInvalidLength = errors.New("invalid message length")
 
 // readUntilReady discards messages up to ReadyForQuery or CopyInResponse, and reports whether a
 // COPY has begun.
@@ -294,7 +294,7 @@ func checkRandomFaults(t *testing.T, rng *rand.Rand, n int) {
 		}
 	}
 	if injected < n/2 {
-		t.Errorf("only %d of %d were told: ordinary brings fewer messages", injected, n)
+		t.Errorf("only %d of %d faults were injected: approxServerMessages is too high", injected, n)
 	}
 }
 

@@ -162,17 +162,17 @@ func TestResponseDoesNotWaitForSnapshot(t *testing.T) {
 		w.end.Store(&end)
 		const want = "RowDescription|DataRow 4711|CommandComplete SELECT 1|ReadyForQuery I"
 		if got := ask(read); got != want {
-			t.Errorf("goes on %v:\n got %s\nwant %s", goesOn, got, want)
+			t.Errorf("resume %v:\n got %s\nwant %s", goesOn, got, want)
 		}
 		select {
 		case <-w.held:
 		case <-time.After(10 * time.Second):
-			t.Fatal("nothing was asked behind the read")
+			t.Fatal("no query followed the read")
 		}
 		w.resume <- goesOn
 		for _, sql := range []string{read, write, read} {
 			if got := ask(sql); sql == read && got != want {
-				t.Errorf("goes on %v, behind it:\n got %s\nwant %s", goesOn, got, want)
+				t.Errorf("resume %v, next read:\n got %s\nwant %s", goesOn, got, want)
 			}
 		}
 	}

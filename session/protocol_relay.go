@@ -147,7 +147,7 @@ func (s *session) growServerBuffer() error {
 		return s.flushToClient()
 	}
 	if in.Len() >= maxQueryLen {
-		return &connLostError{cause: errors.New("the server sent a message too long to be read")}
+		return &connLostError{cause: errors.New("server message is too long")}
 	}
 	s.releaseBuffer(in.Swap(make([]byte, 2*in.Cap())))
 	return nil

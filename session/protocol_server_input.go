@@ -40,7 +40,7 @@ func (s *session) scanServerMessages() error {
 			return nil
 		}
 		if c.pendingStep() == nil && !isAsyncMessage(typ) && !(typ == wire.ReadyForQuery && c.input == inputSkip) {
-			return &connLostError{cause: errors.New("a message of type " + strconv.Quote(string(typ)) + " that answers nothing")}
+			return &connLostError{cause: errors.New("unexpected message of type " + strconv.Quote(string(typ)) + " while no request is pending")}
 		}
 		if size > len(data) {
 			if s.interceptsNextMessage() || !isStreamable(typ) && (size <= maxQueryLen || len(data) < longMessagePrefix) {
@@ -136,7 +136,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		}
 	case wire.CopyInResponse:
 		if !forward {
-			return &connLostError{cause: errors.New("copy-in mode that nobody asked for")}
+			return &connLostError{cause: errors.New("unexpected CopyInResponse to an internal query")}
 		}
 		s.beginCopyIn(st)
 	case wire.ParameterStatus:
@@ -149,7 +149,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			break
 		}
 		if len(s.reportedParams) >= maxReportedParams {
-			return &connLostError{cause: errors.New("the server reports more parameters than there are")}
+			return &connLostError{cause: errors.New("server reported too many parameters")}
 		}
 		forward = !s.deferParamIfNeeded(name, forward)
 		s.recordParameterStatus(name, value)

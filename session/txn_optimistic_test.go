@@ -75,7 +75,7 @@ func TestOptimistic(t *testing.T) {
 			if n := count(t, conn, "select count(*) from hoped"); n != 1 {
 				t.Errorf("the transaction sees %d rows of its own", n)
 			}
-			is(false, "a read behind it")
+			is(false, "a read after the write")
 			must(t, conn, "rollback")
 			if n := count(t, conn, "select count(*) from hoped"); n != 0 {
 				t.Errorf("%d rows after the rollback", n)
@@ -324,7 +324,7 @@ func TestOptimisticUnderFaults(t *testing.T) {
 		}
 	}
 	if followed < sessions {
-		t.Errorf("nothing was put to the test: %+v", p.server.Stat())
+		t.Errorf("too few reads ran on followers: %+v", p.server.Stat())
 	}
 }
 

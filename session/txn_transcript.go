@@ -298,9 +298,9 @@ func (s *session) hasPerStatementSnapshots() (bool, error) {
 // errSnapshotOnFollower is returned when a transaction needs newer data than it can see on its
 // follower, and cannot move to the leader.
 var errSnapshotOnFollower = &wire.Error{
-	Code: sqlstate.ActiveTransaction, Message: "this transaction cannot show what its token or level asks for by now",
-	Detail: "It is on a follower, and keeps a snapshot of that or has done too much to begin anew on the leader.",
-	Hint:   "Bring the token or choose the level with BEGIN, or before the first query; or begin the transaction without READ ONLY.",
+	Code: sqlstate.ActiveTransaction, Message: "transaction cannot satisfy the requested token or consistency level",
+	Detail: "The transaction runs on a follower. It cannot move to the leader because it holds a snapshot or has run statements that cannot be repeated.",
+	Hint:   "Set the token or the level with BEGIN or before the first query, or begin the transaction without READ ONLY.",
 }
 
 // canStayOnFollower reports whether a statement in a READ ONLY transaction behaves the same on a
@@ -399,8 +399,8 @@ func (s *session) canMoveTxn() (bool, error) {
 // errStateOnFollower rejects a statement that would create a lock or session state on a follower,
 // in a transaction that cannot move.
 var errStateOnFollower = &wire.Error{
-	Code: sqlstate.ReadOnlyTransaction, Message: "cannot leave a lock or anything of the session behind in a read-only transaction that has read from a snapshot of a follower",
-	Hint: "Make this the first statement of the transaction, close its cursors, or begin it without READ ONLY.",
+	Code: sqlstate.ReadOnlyTransaction, Message: "cannot acquire a lock or create session state in a read-only transaction that must stay on a follower",
+	Hint: "Make this the first statement of the transaction, close open cursors first, or begin the transaction without READ ONLY.",
 }
 
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
@@ -493,7 +493,7 @@ func (s *session) runTranscript(b *batch) (err error) {
 		case s.cancelled && s.txnStatus != wire.InTx:
 			return errCancelled
 		case s.txnStatus != wire.InTx:
-			return &connLostError{cause: errors.New("the transaction could not be begun again")}
+			return &connLostError{cause: errors.New("could not recreate the transaction")}
 		}
 	}
 	if tr.countReads() == 0 {

@@ -90,7 +90,7 @@ func (s *session) completeTokenForShow(b *batch) error {
 	if err := s.checkForLostWrites(); err != nil || !s.tokenState.HasPendingWrite() {
 		return err
 	}
-	return &wire.Error{Code: sqlstate.CannotConnectNow, Message: "the position of the last write is not known", Detail: "There is no leader to ask.", Hint: "Try again in a moment."}
+	return &wire.Error{Code: sqlstate.CannotConnectNow, Message: "could not determine the WAL position of the last write", Detail: "No leader is available.", Hint: "Try again in a moment."}
 }
 
 // variablesSetBy returns the assignments to proxy variables that statements of this class make.
@@ -137,7 +137,7 @@ func (s *session) setVariables(all []variable.Assignment) error {
 
 // errNoStalenessBound rejects level bounded when no staleness limit is set.
 var errNoStalenessBound = &wire.Error{
-	Code: sqlstate.InvalidParameterValue, Message: "lsnproxy.consistency cannot be \"bounded\" without a bound",
+	Code: sqlstate.InvalidParameterValue, Message: "lsnproxy.consistency cannot be \"bounded\" without a staleness limit",
 	Hint: "Set lsnproxy.staleness first, to a time such as 500ms or a size such as 16MB.",
 }
 
@@ -214,7 +214,7 @@ func (s *session) importToken(text string) error {
 	}
 	t, err := lsn.ParseToken(strings.TrimSpace(text))
 	if err != nil {
-		return reject("SHOW lsnproxy.token returns one.", "%v.", err)
+		return reject("Use a value returned by SHOW lsnproxy.token.", "%v.", err)
 	}
 	if t == (lsn.Token{}) {
 		return nil
@@ -224,12 +224,12 @@ func (s *session) importToken(text string) error {
 		leader, ok := s.awaitLeaderPosition(topology.Now(), time.Now().Add(s.srv.options().LeaderWait))
 		switch v = s.srv.board.View(); {
 		case v.System != 0 && t.System != v.System:
-			return reject("A token counts only for the servers that it was taken on; go on without it.",
-				"It is a token of another database system, %d; this one is %d.", t.System, v.System)
+			return reject("A token is valid only for the database system that issued it. Continue without the token.",
+				"The token belongs to database system %d, but this is database system %d.", t.System, v.System)
 		case !ok:
 			return &wire.Error{
-				Code: sqlstate.CannotConnectNow, Message: "there is no leader to hold the token against",
-				Hint: "Try again in a moment. Without the token the statement may miss what it stands for.",
+				Code: sqlstate.CannotConnectNow, Message: "cannot validate the token because no leader is available",
+				Hint: "Try again in a moment. Without the token, the statement may not see the writes that the token covers.",
 			}
 		case t.Timeline < v.History.Timeline && !v.History.Contains(t.Position):
 			s.srv.counters.LostWrites.Add(1)
@@ -237,7 +237,7 @@ func (s *session) importToken(text string) error {
 			s.tokenState.ScheduleTokenReport() // the client's token covers a lost write, so send a new one
 			return s.reportLostWrite(lostWriteError(t.Position))
 		case !v.History.Covers(leader, t.Position):
-			return reject("It may be of servers that were restored from a backup since; go on without it.", "It is ahead of the leader, which is at %v.", leader)
+			return reject("The servers may have been restored from a backup after the token was issued. Continue without the token.", "The token is ahead of the leader, which is at %v.", leader)
 		}
 	}
 	s.srv.counters.TokensImported.Add(1)
@@ -315,11 +315,11 @@ func (r *routeDecision) levelText() string {
 func lagText(n *topology.Node) string {
 	switch {
 	case n.Role == topology.RoleLeader:
-		return "leads"
+		return "no lag"
 	case n.LagBytes == topology.LagBytesUnknown:
 		return "lag unknown"
 	case n.Lag == topology.LagUnknown:
-		return fmt.Sprintf("%d bytes behind, in time unknown", n.LagBytes)
+		return fmt.Sprintf("%d bytes behind, time lag unknown", n.LagBytes)
 	default:
 		return fmt.Sprintf("%d bytes and %v behind", n.LagBytes, n.Lag.Round(time.Microsecond))
 	}
@@ -338,7 +338,7 @@ func (s *session) applyStartupVariables(params []wire.Param) (tokens []variable.
 		default:
 			return nil, &wire.Error{
 				Code: sqlstate.UndefinedObject, Message: "unrecognized configuration parameter \"lsnproxy." + p.Name + "\"",
-				Hint: "A session can begin with lsnproxy.token, lsnproxy." + strings.Join(variable.Names, ", lsnproxy.") + ".",
+				Hint: "The startup parameters of the proxy are lsnproxy.token, lsnproxy." + strings.Join(variable.Names, ", lsnproxy.") + ".",
 			}
 		}
 	}

@@ -64,9 +64,9 @@ func (h *lagFixture) write() string {
 func TestRequestedConsistency(t *testing.T) {
 	h := newLagFixture(t)
 	for what, test := range map[string]func(*testing.T, *lagFixture){
-		"in a read-only transaction": testChangeInReadOnlyTxn, "of a follower that has it": testStaysOnCurrentFollower,
-		"of a snapshot": testRepeatableReadSnapshot, "in a pipeline": testHintsInPipeline, "in a chained transaction": testChainedTransaction,
-		"and how it is told": testRouteReport, "and counted": testCountersInTransaction,
+		"in a read-only transaction": testChangeInReadOnlyTxn, "follower is up to date": testStaysOnCurrentFollower,
+		"repeatable read snapshot": testRepeatableReadSnapshot, "in a pipeline": testHintsInPipeline, "in a chained transaction": testChainedTransaction,
+		"route report": testRouteReport, "counters": testCountersInTransaction,
 	} {
 		t.Run(what, func(t *testing.T) {
 			h.t = t
@@ -263,7 +263,7 @@ func testRouteReport(t *testing.T, h *lagFixture) {
 	h.write()
 	time.Sleep(100 * time.Millisecond) // let the watcher sample the write
 	if now := show(t, strong, "route"); now != written {
-		t.Errorf("it was\n%s\nand is told to have been\n%s", written, now)
+		t.Errorf("it was\n%s\nand is now reported as\n%s", written, now)
 	}
 
 	waiting := h.p.at(t, "wait=300ms")

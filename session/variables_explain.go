@@ -70,4 +70,4 @@ func isExplainOptionError(msg []byte) bool {
 		(routine == "ExplainQuery" || routine == "ParseExplainOptionList") && string(wire.Field(msg, 'C')) == sqlstate.SyntaxError
 }
 
-const explainHint = "Write EXPLAIN (LSNPROXY) statement, without other options and without other statements in the string."
+const explainHint = "Use EXPLAIN (LSNPROXY) without other options, and as the only statement in the query string."

@@ -152,11 +152,11 @@ func TestBoundedWithoutBound(t *testing.T) {
 		}
 	}
 	if _, err := pgx.Connect(t.Context(), p.url("options="+escape("-c lsnproxy.consistency=bounded"))); err == nil {
-		t.Error("a session without a bound")
+		t.Error("login with level bounded and no staleness limit succeeded")
 	}
 	must(t, conn, "set lsnproxy.staleness = '1s'", "set lsnproxy.consistency = bounded")
 	if got := errorCode(t, conn, "reset lsnproxy.staleness"); got != "22023" {
-		t.Errorf("the bound is taken away: %q", got)
+		t.Errorf("RESET of the staleness limit: SQLSTATE %q", got)
 	}
 	must(t, conn, "begin", "reset lsnproxy.consistency", "reset lsnproxy.staleness", "commit")
 	must(t, p.at(t, "consistency=bounded staleness=1MB"), "select 1")
@@ -280,7 +280,7 @@ func TestShowRoute(t *testing.T) {
 	awaitFollower(t, conn, "select i from routed")
 	must(t, conn, "select i from routed")
 	got := show(t, conn, "route")
-	for _, want := range []string{"statement: reads only\n", "level: session\n", "served by: ", " follower: ", "needed: ", "node: ", "leads", "behind"} {
+	for _, want := range []string{"statement: reads only\n", "level: session\n", "served by: ", " follower: ", "needed: ", "node: ", "no lag", "behind"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q is not in\n%s", want, got)
 		}
