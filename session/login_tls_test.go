@@ -144,7 +144,9 @@ func TestTLSWithLibpq(t *testing.T) {
 			t.Errorf("%s: %s, want %s", c.with, got, c.want)
 		}
 	}
-	eventually(t, "a log line for the failed handshake", func() bool { return len(log.linesContaining("TLS handshake with client failed", "rejected the certificate")) == 1 })
+	eventually(t, "a log line for the failed handshake", func() bool {
+		return len(log.linesContaining("TLS handshake with client failed", "rejected the certificate")) == 1
+	})
 }
 
 // TestCertificateChangesBeforeLogin checks that channel binding uses the certificate of the

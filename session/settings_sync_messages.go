@@ -81,4 +81,6 @@ func (s *session) revertSettingsSync() {
 // settingsSyncError is a failed settings sync. cause is the server's error.
 type settingsSyncError struct{ cause *wire.Error }
 
-func (e *settingsSyncError) Error() string { return "could not apply session settings: " + e.cause.Message }
+func (e *settingsSyncError) Error() string {
+	return "could not apply session settings: " + e.cause.Message
+}
