@@ -15,12 +15,13 @@ func checkCommand() *cobra.Command {
 	user, offline := "", false
 	cmd := &cobra.Command{
 		Use:   "check FILE [--user NAME]",
-		Short: "Check a configuration and say everything that is wrong with it",
-		Long: `Check a configuration and say everything that is wrong with it.
+		Short: "Check a configuration and report all errors",
+		Long: `Check a configuration and report all errors.
 
-Without --user it also asks the servers whether the proxy may stream their WAL, and says what to grant if
-not. That takes at most monitor.timeout and does not change the exit status. If no server
-can be reached, it says nothing about the stream.`,
+Without --user or --offline, the command also connects to the servers to test
+whether the proxy may stream their WAL, and prints the missing privileges if it
+may not. This test takes at most monitor.timeout and does not affect the exit
+status. If no server is reachable, the test prints nothing.`,
 		Args: fileArgument(&s),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := config.Load(s)
@@ -51,7 +52,7 @@ can be reached, it says nothing about the stream.`,
 		},
 	}
 	addSourceFlags(cmd, &s)
-	cmd.Flags().StringVar(&user, "user", "", "ask the servers how the user `NAME` can log in through the proxy, and what is missing for it")
+	cmd.Flags().StringVar(&user, "user", "", "report how the role `NAME` authenticates through the proxy, or what prevents its login")
 	cmd.Flags().BoolVar(&offline, "offline", false, "check only the configuration, without connecting to the servers")
 	cmd.MarkFlagsMutuallyExclusive("offline", "user")
 	return cmd

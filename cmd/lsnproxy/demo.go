@@ -14,39 +14,43 @@ func demoCommand() *cobra.Command {
 	d := demo.Options{Source: config.Source{NodesFromCaller: true, DefaultHost: defaultHost}, Version: versionText(), StartCluster: startCluster}
 	cmd := &cobra.Command{
 		Use:   "demo [flags] [-- COMMAND [ARG ...]]",
-		Short: "Make a local cluster and run the proxy in front of it",
-		Long: `Make a leader and streaming followers on loopback, from the PostgreSQL that is
-installed, and run the proxy in front of them until Ctrl-C.
+		Short: "Start a local cluster and run the proxy in front of it",
+		Long: `Create a leader and streaming followers on loopback with the installed
+PostgreSQL, and run the proxy in front of them until Ctrl-C.
 
-With several --proxies, or without a COMMAND, a leader that is lost is replaced
-(failover.mode is promote), and old leaders rejoin by themselves.
+With several --proxies, or without a COMMAND, automatic failover is enabled
+(failover.mode is promote) and former leaders rejoin automatically.
 
-With a COMMAND, run that instead of waiting, and exit with its status. It finds
-the proxy through PGHOST, PGPORT, PGUSER and PGDATABASE, its metrics at
-LSNPROXY_HTTP, the ports of all proxies in LSNPROXY_PORTS, and the servers themselves at LSNPROXY_LEADER and
-LSNPROXY_FOLLOWERS. Other PG variables that say where and how to connect are
-taken away; those that say how a session behaves, such as PGOPTIONS, are kept.
+With a COMMAND, run the command instead of waiting, and exit with its status.
+The command gets these environment variables:
+  PGHOST, PGPORT, PGUSER, PGDATABASE   the connection to the proxy
+  LSNPROXY_HTTP                        the proxy's HTTP address, for metrics
+  LSNPROXY_PORTS                       the client ports of all proxies
+  LSNPROXY_LEADER, LSNPROXY_FOLLOWERS  the URLs of the servers
+Other libpq connection variables are removed. Variables for session settings,
+such as PGOPTIONS, are kept.
 
-With --secure the servers have TLS and ask everybody for a password. There is a role app,
-whose password is app, beside the superuser postgres, whose password is postgres. COMMAND
-connects as app, and checks the proxy's certificate (PGSSLMODE, PGSSLROOTCERT).
+With --secure, the servers use TLS and require passwords. The role app has the
+password app, and the superuser postgres has the password postgres. COMMAND
+connects as app and verifies the proxy's certificate (PGSSLMODE, PGSSLROOTCERT).
 
-Whatever ends it, nothing is left behind, except the folder given with --dir.`,
+However the demo ends, it leaves nothing behind except the directory given
+with --dir.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if dash := cmd.ArgsLenAtDash(); len(args) > 0 && dash != 0 {
-				return fmt.Errorf("unexpected %q: put the command behind --", args[0])
+				return fmt.Errorf("unexpected %q: put the command after --", args[0])
 			}
 			return nil
 		},
 		RunE: func(_ *cobra.Command, command []string) error { return demo.Run(d, command) },
 	}
 	f := cmd.Flags()
-	f.IntVar(&d.Followers, "followers", 2, "make `N` followers")
-	f.DurationVar(&d.ApplyDelay, "apply-delay", 0, "make followers apply each commit later by `TIME`, such as 100ms")
-	f.IntVar(&d.Proxies, "proxies", 1, "run `N` proxies that elect a coordinator, each a process of its own")
-	f.StringVar(&d.Dir, "dir", "", "keep the cluster in `FOLDER`, and find it there the next time (default: a temporary one)")
-	f.StringVar(&d.PGBin, "pg-bin", "", "take PostgreSQL's programs from `FOLDER` (default: the newest installed)")
-	f.BoolVar(&d.Secure, "secure", false, "have TLS everywhere, and passwords")
+	f.IntVar(&d.Followers, "followers", 2, "create `N` followers")
+	f.DurationVar(&d.ApplyDelay, "apply-delay", 0, "delay the replay of each commit on the followers by `TIME`, such as 100ms")
+	f.IntVar(&d.Proxies, "proxies", 1, "run `N` proxies that elect a coordinator, each in its own process")
+	f.StringVar(&d.Dir, "dir", "", "keep the cluster in `DIR` and reuse it next time (default: a temporary directory)")
+	f.StringVar(&d.PGBin, "pg-bin", "", "use PostgreSQL's programs in `DIR` (default: the newest installed)")
+	f.BoolVar(&d.Secure, "secure", false, "use TLS and password authentication on all connections")
 	addSettingFlags(cmd, &d.Source)
 	return cmd
 }

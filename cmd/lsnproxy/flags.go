@@ -13,13 +13,13 @@ import (
 // the environment are read when the command runs.
 func addClientFlags(cmd *cobra.Command, r *adminclient.Client) {
 	r.DefaultHost = defaultHost
-	cmd.Flags().StringVar(&r.Address, "http", "", "talk to the proxy whose HTTP port is `HOST:PORT`, or https://HOST:PORT (default $LSNPROXY_HTTP, else "+config.DefaultsFor(defaultHost).HTTP+")")
+	cmd.Flags().StringVar(&r.Address, "http", "", "connect to the proxy's HTTP port at `HOST:PORT` or https://HOST:PORT (default $LSNPROXY_HTTP, else "+config.DefaultsFor(defaultHost).HTTP+")")
 	addCredentialFlags(cmd, &r.Credentials)
 }
 
 func addCredentialFlags(cmd *cobra.Command, c *adminclient.Credentials) {
-	cmd.Flags().StringVar(&c.TokenFile, "http-token-file", "", "take the proxy's http_token from `FILE` (default: the token in $LSNPROXY_HTTP_TOKEN)")
-	cmd.Flags().StringVar(&c.CAFile, "http-ca-file", "", "with https: the authority that vouches for the proxy is in `FILE` (default $LSNPROXY_HTTP_CA_FILE, else those that the system trusts)")
+	cmd.Flags().StringVar(&c.TokenFile, "http-token-file", "", "read the proxy's http_token from `FILE` (default: the token in $LSNPROXY_HTTP_TOKEN)")
+	cmd.Flags().StringVar(&c.CAFile, "http-ca-file", "", "verify the proxy's HTTPS certificate with the CA in `FILE` (default $LSNPROXY_HTTP_CA_FILE, else the system's CAs)")
 }
 
 // addSettingFlags adds --set and its shorthands --listen and --http. If several flags set the same
@@ -31,16 +31,16 @@ func addSettingFlags(cmd *cobra.Command, s *config.Source) {
 			return nil
 		})
 	}
-	set("listen", "listen=", "serve clients on `HOST:PORT`; port 0 takes a free one (default "+config.DefaultsFor(defaultHost).Listen+")")
-	set("http", "http=", "serve metrics and health on `HOST:PORT`, \"\" for nowhere (default "+config.DefaultsFor(defaultHost).HTTP+")")
-	set("set", "", "set one key of the configuration with `KEY=VALUE`, such as pool.size=40; repeat it for more")
+	set("listen", "listen=", "listen for clients on `HOST:PORT`; port 0 selects a free port (default "+config.DefaultsFor(defaultHost).Listen+")")
+	set("http", "http=", "serve metrics, health checks and the web UI on `HOST:PORT`; \"\" disables HTTP (default "+config.DefaultsFor(defaultHost).HTTP+")")
+	set("set", "", "set a configuration key with `KEY=VALUE`, such as pool.size=40; may be repeated")
 }
 
 // addSourceFlags adds --config, --node and the flags of addSettingFlags.
 func addSourceFlags(cmd *cobra.Command, s *config.Source) {
 	f := cmd.Flags()
 	f.StringVarP(&s.File, "config", "c", "", "read the configuration from `FILE`; configs/lsnproxy.yaml explains every key")
-	f.StringArrayVar(&s.Nodes, "node", nil, "use the server at `HOST:PORT`; repeat it for each, in any order")
+	f.StringArrayVar(&s.Nodes, "node", nil, "use the PostgreSQL server at `HOST:PORT`; repeat for each server, in any order")
 	addSettingFlags(cmd, s)
 }
 
@@ -52,7 +52,7 @@ func fileArgument(s *config.Source) cobra.PositionalArgs {
 		case len(args) == 0:
 			return nil
 		case len(args) > 1 || s.File != "":
-			return fmt.Errorf("unexpected %q: name one file", args[len(args)-1])
+			return fmt.Errorf("unexpected %q: specify only one configuration file", args[len(args)-1])
 		}
 		s.File = args[0]
 		return nil

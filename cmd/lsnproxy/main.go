@@ -36,7 +36,15 @@ func main() {
 func root() *cobra.Command {
 	r := &cobra.Command{
 		Use:   "lsnproxy",
-		Short: "A PostgreSQL proxy: writes to the leader, reads on followers that have applied what the session wrote",
+		Short: "A PostgreSQL connection pooler with read/write splitting",
+		Long: `lsnproxy is a PostgreSQL connection pooler with read/write splitting.
+
+It sends writes to the leader (the primary) and reads to followers (replicas).
+By default, a read runs on a follower only if it will see every commit that was
+acknowledged through lsnproxy. The proxy can follow a failover by Patroni or a
+similar tool, or perform the failover itself.
+
+To try it on a local cluster, run "lsnproxy demo".`,
 		// Most errors are not usage errors, so do not print the usage with them.
 		SilenceUsage:  true,
 		SilenceErrors: true,

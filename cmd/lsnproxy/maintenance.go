@@ -15,17 +15,18 @@ import (
 func maintenanceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "maintenance",
-		Short: "Announce that servers are restarted, so that a leader which is silent is not replaced",
-		Long: `Announce that servers are restarted. Until it ends, by itself or by "off", a leader that
-does not answer is not replaced; writes wait for it as long as leader_wait says. All
-proxies know of it, and go by the clocks of their hosts.
+		Short: "Suspend automatic failover during planned server restarts",
+		Long: `Start or end a maintenance window for planned server restarts. Until the window
+expires or "off" ends it, an unresponsive leader is not replaced, and writes
+wait for the leader for up to leader_wait. The window applies to all proxies,
+and each proxy compares its end with the local clock.
 
-Any proxy may be asked; it passes the request on to the coordinator.`,
+You can send the command to any proxy; it reaches the coordinator from there.`,
 	}
 	var r adminclient.Client
 	length := ""
 	on := &cobra.Command{
-		Use: "on [--for TIME] [--http HOST:PORT]", Short: "Announce it", Args: cobra.NoArgs,
+		Use: "on [--for TIME] [--http HOST:PORT]", Short: "Start a maintenance window", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			d, err := admin.ParseMaintenance(length)
 			if err != nil {
@@ -34,14 +35,14 @@ Any proxy may be asked; it passes the request on to the coordinator.`,
 			if err := r.Call(http.MethodPut, "/maintenance?for="+url.QueryEscape(d.String()), nil); err != nil {
 				return err
 			}
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "until %s a leader that does not answer is not replaced\n", time.Now().Add(d).Format(time.DateTime))
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "maintenance until %s: an unresponsive leader is not replaced\n", time.Now().Add(d).Format(time.DateTime))
 			return err
 		},
 	}
-	on.Flags().StringVar(&length, "for", "", "it ends by itself after `TIME`, as in 90s, 10min or 2h (default 10min)")
+	on.Flags().StringVar(&length, "for", "", "end the window automatically after `TIME`, such as 90s, 10min or 2h (default 10min)")
 	addClientFlags(on, &r)
 	off := &cobra.Command{
-		Use: "off [--http HOST:PORT]", Short: "End it", Args: cobra.NoArgs,
+		Use: "off [--http HOST:PORT]", Short: "End the maintenance window", Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return r.Call(http.MethodDelete, "/maintenance", nil) },
 	}
 	addClientFlags(off, &r)

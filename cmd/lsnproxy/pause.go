@@ -43,14 +43,14 @@ func runDuringPause(p *adminclient.Pause, wait time.Duration, command []string, 
 	case <-time.After(wait):
 		resume()
 		<-paused
-		return fmt.Errorf("not all transactions were over after %v, so clients go on; the proxy's log names who was waited for", wait)
+		return fmt.Errorf("transactions were still running after %v, so clients were resumed; the proxy's log lists the sessions that blocked the pause", wait)
 	}
 	err := child.Run(exec.Command(command[0], command[1:]...), signals)
 	select {
 	case <-broken:
-		fmt.Fprintln(messages, "lsnproxy: a proxy has ended the pause before the command was over")
+		fmt.Fprintln(messages, "lsnproxy: a proxy ended the pause before the command finished")
 	default:
-		fmt.Fprintf(messages, "lsnproxy: clients go on after %v\n", time.Since(began).Round(time.Millisecond))
+		fmt.Fprintf(messages, "lsnproxy: clients resumed after %v\n", time.Since(began).Round(time.Millisecond))
 	}
 	return err
 }
@@ -60,21 +60,22 @@ func pauseCommand() *cobra.Command {
 	var wait time.Duration
 	cmd := &cobra.Command{
 		Use:   "pause [--wait TIME] [--http HOST:PORT ...] -- COMMAND [ARG ...]",
-		Short: "Hold all clients while a command restarts servers or has another lead",
-		Long: `Hold all clients while COMMAND restarts servers or has another one lead. They see a pause, and
-no error:
+		Short: "Pause all clients while a command restarts or switches servers",
+		Long: `Pause all clients while COMMAND restarts servers or performs a switchover.
+Clients see a delay instead of an error:
 
   lsnproxy pause -- pg_ctl restart -D /var/lib/postgresql/data
   lsnproxy pause -- patronictl switchover --force
 
-Running transactions come to their end first. Clients go on when COMMAND ends, whatever comes of
-it, and also if this process is killed. It exits with the status of COMMAND.
+Running transactions finish before COMMAND starts. Clients resume when COMMAND
+exits, even if it fails, and also if this process is killed. The exit status is
+that of COMMAND.
 
-Name all proxies that stand before the servers, each with --http. Where proxies change the
-leader themselves (failover.mode: promote), say "lsnproxy maintenance on" first.`,
+Pass --http once for every proxy in front of the servers. If the proxies perform
+failover themselves (failover.mode: promote), run "lsnproxy maintenance on" first.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() != 0 || len(args) == 0 {
-				return errors.New("put the command to run in the pause behind --")
+				return errors.New("put the command to run during the pause after --")
 			}
 			return nil
 		},
@@ -84,8 +85,8 @@ leader themselves (failover.mode: promote), say "lsnproxy maintenance on" first.
 			return runDuringPause(&p, wait, command, signals, cmd.ErrOrStderr())
 		},
 	}
-	cmd.Flags().DurationVar(&wait, "wait", time.Minute, "give up, and let clients go on, if transactions are not over after `TIME`")
-	cmd.Flags().StringArrayVar(&p.Addresses, "http", nil, "pause the proxy whose HTTP port is `HOST:PORT`; repeat it for each "+
+	cmd.Flags().DurationVar(&wait, "wait", time.Minute, "give up and resume clients if transactions are still running after `TIME`")
+	cmd.Flags().StringArrayVar(&p.Addresses, "http", nil, "pause the proxy whose HTTP port is `HOST:PORT`; repeat for each proxy "+
 		"(default $LSNPROXY_HTTP, else "+config.DefaultsFor(defaultHost).HTTP+")")
 	addCredentialFlags(cmd, &p.Credentials)
 	return cmd

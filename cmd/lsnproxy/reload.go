@@ -15,10 +15,11 @@ func reloadCommand() *cobra.Command {
 	var r adminclient.Client
 	cmd := &cobra.Command{
 		Use:   "reload [--http HOST:PORT]",
-		Short: "Have a running proxy read its configuration again",
-		Long: `Have a running proxy read its configuration again, as SIGHUP does. No client notices. What
-has changed is printed, with when it counts; what needs a restart is named. If something is
-wrong with the file nothing changes.`,
+		Short: "Reload the configuration of a running proxy",
+		Long: `Reload the configuration of a running proxy, as SIGHUP does. Clients stay
+connected. The command lists the changed keys by when they take effect: at once,
+for new connections, or after a restart. If the new configuration is invalid,
+the proxy keeps the old one.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var changes []admin.Change
@@ -34,7 +35,7 @@ wrong with the file nothing changes.`,
 				}
 			}
 			if b.Len() == 0 {
-				b.WriteString("nothing has changed\n")
+				b.WriteString("no changes\n")
 			}
 			_, err := cmd.OutOrStdout().Write([]byte(b.String()))
 			return err

@@ -13,20 +13,20 @@ func serveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "serve (FILE | --node HOST:PORT ...)",
 		Short: "Run the proxy",
-		Long: `Run the proxy in front of a leader and its followers. Name all servers in any
-order: which one leads is found out, and found out again after a promotion.
+		Long: `Run the proxy in front of a leader and its followers. List all servers, in any
+order. The proxy detects the leader, and detects the new one after a failover.
 
-SIGHUP has it read its configuration again, which no client notices.
-
-SIGUSR2 has it start its program anew, which takes its place and its clients: see --take-over.
-
-An interrupt or SIGTERM ends it: no new clients, transactions may finish within
-shutdown_grace. A second one ends it at once.`,
+Signals:
+  SIGHUP           reload the configuration without disconnecting clients
+  SIGUSR2          start a new process from the executable, which takes over
+                   the ports and the clients (see --take-over)
+  SIGINT, SIGTERM  stop accepting clients, and exit after running transactions
+                   finish or shutdown_grace expires; a second signal exits at once`,
 		Args: fileArgument(&s),
 		RunE: func(*cobra.Command, []string) error { return proxy.Run(s, o) },
 	}
 	addSourceFlags(cmd, &s)
-	cmd.Flags().StringVar(&o.TakeOver, proxy.TakeOverFlag, "", "take the place of the proxy that runs at the same address, and its clients; it waits at `SOCKET` if that is given")
+	cmd.Flags().StringVar(&o.TakeOver, proxy.TakeOverFlag, "", "replace the proxy that runs at the same address and take over its clients; `SOCKET` optionally names the old process's take-over socket")
 	cmd.Flags().Lookup(proxy.TakeOverFlag).NoOptDefVal = proxy.TakeOverAuto
 	return cmd
 }

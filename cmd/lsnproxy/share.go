@@ -12,8 +12,8 @@ import (
 // completions.
 func shareCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:    "share FOLDER",
-		Short:  "Write the manual pages and the completions for shells, as they stand in /usr/share",
+		Use:    "share DIR",
+		Short:  "Write the manual pages and shell completions in the layout of /usr/share",
 		Hidden: true,
 		Args:   cobra.ExactArgs(1),
 		RunE:   func(cmd *cobra.Command, args []string) error { return writeShare(cmd.Root(), args[0]) },

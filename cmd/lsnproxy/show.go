@@ -16,9 +16,10 @@ func showCommand() *cobra.Command {
 	asJSON := false
 	cmd := &cobra.Command{
 		Use:   "show [NAME]",
-		Short: "Show a table of a running proxy, such as nodes, pools or clients; without a name, what there is",
-		Long: `Show what SHOW NAME shows on the proxy's console: nodes, pools, clients, servers, config,
-failovers and more. Without a name it lists them. The console need not be switched on.`,
+		Short: "Show an admin console table, such as nodes, pools or clients",
+		Long: `Print the table that SHOW NAME returns on the admin console: nodes, pools,
+clients, servers, config, failovers and more. Without a name, list the tables.
+The command uses HTTP, so it works even if the console is disabled.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := "help"
@@ -37,6 +38,6 @@ failovers and more. Without a name it lists them. The console need not be switch
 		},
 	}
 	addClientFlags(cmd, &r)
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print it as JSON")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the output as JSON")
 	return cmd
 }

@@ -15,12 +15,13 @@ func statusCommand() *cobra.Command {
 	asJSON := false
 	cmd := &cobra.Command{
 		Use:   "status [--http HOST:PORT]",
-		Short: "Show what a running proxy knows of the other proxies and of the servers",
-		Long: `Show what a running proxy knows of the other proxies and of the servers: who leads, who
-is left out and why, and what to do about it.
+		Short: "Show the state of the servers and of the proxy cluster",
+		Long: `Show the state of the servers and of the proxy cluster, as a running proxy sees
+it: the leader, the replication lag, and any server that is out of rotation,
+with the reason and a suggested action.
 
-The exit status is 0 if writes are possible through the proxy, 2 if they are not at the
-moment, and 1 if there is no answer from it.`,
+The exit status is 0 if writes through the proxy are possible, 2 if they are
+currently not possible, and 1 if the proxy does not respond.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var s admin.Status
@@ -37,6 +38,6 @@ moment, and 1 if there is no answer from it.`,
 		},
 	}
 	addClientFlags(cmd, &r)
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print it as JSON")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the output as JSON")
 	return cmd
 }

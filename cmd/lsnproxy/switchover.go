@@ -16,12 +16,13 @@ func switchoverCommand() *cobra.Command {
 	to := ""
 	cmd := &cobra.Command{
 		Use:   "switchover [--to HOST:PORT] [--http HOST:PORT]",
-		Short: "Have another server lead, without an error for anybody",
-		Long: `Have another server lead. New transactions are held, running ones may finish, the
-follower catches up and is promoted. The old leader has to be made a follower of the
-new one on its host, by lsnproxy rejoin or by the hook of that name.
+		Short: "Switch the leader role to a follower without client errors",
+		Long: `Switch the leader role to a follower. The proxies hold new transactions and let
+running ones finish. The follower then catches up and is promoted. Afterwards,
+make the former leader a follower with "lsnproxy rejoin" on its host, or with
+the rejoin hook.
 
-Any proxy may be asked; it passes the request on to the coordinator.`,
+You can send the command to any proxy; it reaches the coordinator from there.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var s admin.Status
@@ -31,11 +32,11 @@ Any proxy may be asked; it passes the request on to the coordinator.`,
 			if err := r.Call(http.MethodGet, "/status", &s); err != nil {
 				return err
 			}
-			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s leads on timeline %d\n", s.Cluster.Decree.Leader, s.Cluster.Decree.Timeline)
+			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s is the leader on timeline %d\n", s.Cluster.Decree.Leader, s.Cluster.Decree.Timeline)
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&to, "to", "", "the server that is to lead, `HOST:PORT` as in nodes (default: the one that is least behind)")
+	cmd.Flags().StringVar(&to, "to", "", "promote the follower at `HOST:PORT`, as listed in nodes (default: the follower with the least lag)")
 	addClientFlags(cmd, &r)
 	return cmd
 }

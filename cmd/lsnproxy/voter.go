@@ -13,7 +13,7 @@ func voterCommand() *cobra.Command {
 	var r adminclient.Client
 	cmd := &cobra.Command{
 		Use:   "voter",
-		Short: "Say which proxies elect the coordinator; alone: show them",
+		Short: "List or change the proxies that vote for the coordinator",
 		Args:  cobra.NoArgs,
 		RunE:  func(cmd *cobra.Command, _ []string) error { return r.PrintVoters(cmd.OutOrStdout()) },
 	}
@@ -28,19 +28,21 @@ func voterCommand() *cobra.Command {
 	}
 	for _, c := range []*cobra.Command{
 		{
-			Use: "list", Short: "Show which proxies there are, and who votes", Args: cobra.NoArgs,
+			Use: "list", Short: "List the proxies and show which are voters", Args: cobra.NoArgs,
 			RunE: cmd.RunE,
 		},
-		change("add ID", "Give a proxy that is a member a vote", http.MethodPut),
-		change("remove ID", "Take a proxy's vote away, for good or before its lost directory is replaced", http.MethodDelete),
+		change("add ID", "Make a cluster member a voter", http.MethodPut),
+		change("remove ID", "Remove a voter, permanently or before its lost cluster.data is replaced", http.MethodDelete),
 		{
-			Use: "alone --http HOST:PORT", Short: "Make the proxy there the only voter: when a majority is gone for good", Args: cobra.NoArgs,
-			Long: `Make the proxy there the only voter, when a majority of the voters is gone for good and
-nothing else brings writing back. It goes on with all that it knows.
+			Use: "alone --http HOST:PORT", Short: "Make one proxy the only voter after the permanent loss of a majority", Args: cobra.NoArgs,
+			Long: `Make the proxy at --http the only voter. Use this only if a majority of the
+voters is permanently lost and writes cannot be restored in any other way. The
+proxy continues with its current cluster state.
 
-Before, make sure that the others do not run, or have lost their cluster.data; those that
-return must do so with an empty one, else there may be two who say which server leads.
-Afterwards give them their votes again: lsnproxy voter add ID.`,
+First make sure that the other proxies are stopped or have lost their
+cluster.data. A proxy that returns must start with an empty cluster.data;
+otherwise two coordinators may choose different leaders (split brain).
+Afterwards, restore the other voters with "lsnproxy voter add ID".`,
 			RunE: func(*cobra.Command, []string) error { return r.Call(http.MethodPost, "/voters/alone", nil) },
 		},
 	} {

@@ -37,7 +37,7 @@ func (c *Credentials) newHTTPClient(request *http.Request) (*http.Client, error)
 	}
 	return &http.Client{Transport: transport, CheckRedirect: func(next *http.Request, before []*http.Request) error {
 		if len(before) > 3 {
-			return errors.New("proxies redirect each other in a circle")
+			return errors.New("too many redirects between proxies")
 		}
 		if before[0].URL.Scheme == "https" && next.URL.Scheme != "https" {
 			return fmt.Errorf("redirected to %s, which is not encrypted", next.URL.Host)

@@ -28,7 +28,7 @@ func PrintRows(to io.Writer, rows []byte) error {
 		fmt.Fprintln(w, strings.Join(values, "\t"))
 	}
 	if n == 0 {
-		fmt.Fprintln(w, "nothing to show")
+		fmt.Fprintln(w, "(0 rows)")
 	}
 	return w.Flush()
 }

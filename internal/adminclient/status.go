@@ -49,7 +49,7 @@ func (r *Client) PrintVoters(to io.Writer) error {
 		return err
 	}
 	if s.Cluster == nil {
-		_, err := fmt.Fprintln(to, "this proxy is alone: it has no cluster section, and nobody votes")
+		_, err := fmt.Fprintln(to, "this proxy is standalone: it has no cluster section, so there are no voters")
 		return err
 	}
 	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)

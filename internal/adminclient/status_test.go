@@ -17,16 +17,16 @@ func TestStatusText(t *testing.T) {
 		Coordinates: true, Phase: "steady", Forecast: &admin.Forecast{Blocked: true, Why: "nobody follows", Remedy: "start n2:1"},
 		Concerns: []admin.Concern{{Node: "n2:1", Why: "it led timeline 1", Remedy: "lsnproxy rejoin"}},
 	}
-	want := `one proxy alone, version v1
+	want := `standalone proxy, version v1
 
-NODE  ROLE      STATE   TIMELINE  POSITION  LAG  WHY
-n1:1  leader *  usable  2         0/1            
+NODE  ROLE      STATE   TIMELINE  LSN  LAG  DETAIL
+n1:1  leader *  usable  2         0/1       
 
-failover: steady, but not all is well
-if the leader were lost now: BLOCKED  nobody follows
-  to do: start n2:1
-amiss: n2:1  it led timeline 1
-  to do: lsnproxy rejoin
+failover: steady, with warnings
+if the leader failed now: BLOCKED  nobody follows
+  hint: start n2:1
+warning: n2:1  it led timeline 1
+  hint: lsnproxy rejoin
 `
 	shows := func() {
 		t.Helper()
@@ -40,6 +40,6 @@ amiss: n2:1  it led timeline 1
 	}
 	shows()
 	s.Failover.Forecast, s.Failover.Concerns = &admin.Forecast{Leader: "n2:1"}, nil
-	want = want[:strings.Index(want, "failover:")] + "failover: steady\nif the leader were lost now: n2:1 is next\n"
+	want = want[:strings.Index(want, "failover:")] + "failover: steady\nif the leader failed now: n2:1 would be promoted\n"
 	shows()
 }

@@ -17,12 +17,12 @@ func printStatus(to io.Writer, s *admin.Status) error {
 	if c := s.Cluster; c != nil {
 		printCluster(w, c)
 	} else {
-		fmt.Fprintf(w, "one proxy alone, version %s\n\n", s.Version)
+		fmt.Fprintf(w, "standalone proxy, version %s\n\n", s.Version)
 	}
 	if s.ReadOnly != "" {
-		fmt.Fprintf(w, "NOTHING CAN BE WRITTEN: %s\n\n", s.ReadOnly)
+		fmt.Fprintf(w, "WRITES UNAVAILABLE: %s\n\n", s.ReadOnly)
 	}
-	fmt.Fprintln(w, "NODE\tROLE\tSTATE\tTIMELINE\tPOSITION\tLAG\tWHY")
+	fmt.Fprintln(w, "NODE\tROLE\tSTATE\tTIMELINE\tLSN\tLAG\tDETAIL")
 	for _, n := range s.Nodes {
 		role := n.Role
 		if n.Leader {
@@ -54,7 +54,7 @@ func failoverText(f *admin.FailoverState) string {
 			fmt.Fprintf(&b, "  %s", why)
 		}
 		if remedy != "" {
-			fmt.Fprintf(&b, "\n  to do: %s", remedy)
+			fmt.Fprintf(&b, "\n  hint: %s", remedy)
 		}
 		b.WriteString("\n")
 	}
@@ -64,20 +64,20 @@ func failoverText(f *admin.FailoverState) string {
 		if f.Blocked {
 			state += ", BLOCKED"
 		} else if f.Phase == "steady" && len(f.Concerns) > 0 {
-			state += ", but not all is well"
+			state += ", with warnings"
 		}
 		entry("failover: "+state, f.Why, f.Remedy)
 	}
 	if f.Maintenance != nil {
-		entry("maintenance: until "+f.Maintenance.Local().Format(time.DateTime)+" a leader that does not answer is not replaced", "", "")
+		entry("maintenance: until "+f.Maintenance.Local().Format(time.DateTime)+"; an unresponsive leader is not replaced", "", "")
 	}
 	if next := f.Forecast; next != nil && next.Blocked {
-		entry("if the leader were lost now: BLOCKED", next.Why, next.Remedy)
+		entry("if the leader failed now: BLOCKED", next.Why, next.Remedy)
 	} else if next != nil {
-		entry("if the leader were lost now: "+next.Leader+" is next", next.Why, next.Remedy)
+		entry("if the leader failed now: "+next.Leader+" would be promoted", next.Why, next.Remedy)
 	}
 	for _, c := range f.Concerns {
-		entry("amiss: "+c.Node, c.Why, c.Remedy)
+		entry("warning: "+c.Node, c.Why, c.Remedy)
 	}
 	return b.String()
 }
@@ -89,30 +89,30 @@ func printCluster(w io.Writer, c *admin.Cluster) {
 	}
 	leader := c.Decree.Leader
 	if leader == "" {
-		leader = "nobody"
+		leader = "none"
 	}
 	lease := "none"
 	if c.Lease.Seconds > 0 {
-		lease = fmt.Sprintf("%.1fs of epoch %d", c.Lease.Seconds, c.Lease.Epoch)
+		lease = fmt.Sprintf("%.1fs left, epoch %d", c.Lease.Seconds, c.Lease.Epoch)
 		if c.Lease.Retiring {
-			lease += ", to finish only"
+			lease += ", only for running writes"
 		}
 	}
 	fmt.Fprintf(w, "coordinator:\t%s, term %d\n", coordinator, c.Term)
-	fmt.Fprintf(w, "decree:\tepoch %d: %s leads on timeline %d\n", c.Decree.Epoch, leader, c.Decree.Timeline)
-	fmt.Fprintf(w, "lease of %s:\t%s\n", c.Self, lease)
+	fmt.Fprintf(w, "leader:\t%s, timeline %d (decree of epoch %d)\n", leader, c.Decree.Timeline, c.Decree.Epoch)
+	fmt.Fprintf(w, "write lease of %s:\t%s\n", c.Self, lease)
 	if c.Trouble != "" {
-		fmt.Fprintf(w, "trouble:\t%s\n", c.Trouble)
+		fmt.Fprintf(w, "problem:\t%s\n", c.Trouble)
 	}
 	fmt.Fprintln(w)
 	printMembers(w, c)
 	if len(c.Failovers) > 0 {
-		fmt.Fprintln(w, "\nEPOCH\tFROM\tTO\tTRIGGER\tTIMELINE\tPROMOTED\tLOST AT MOST\t")
+		fmt.Fprintln(w, "\nEPOCH\tFROM\tTO\tTRIGGER\tTIMELINE\tPROMOTED\tMAX BYTES LOST\t")
 	}
 	for _, f := range c.Failovers {
 		more := ""
 		if f.Unplaced {
-			more = ", and what nobody knows the position of"
+			more = ", plus commits with an unknown LSN"
 		}
 		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d%s\t\n", f.Epoch, f.Old, f.New, f.Trigger, f.Timeline, f.PromotedAt.Format(time.DateTime), f.LostAtMost, more)
 	}
@@ -120,7 +120,7 @@ func printCluster(w io.Writer, c *admin.Cluster) {
 }
 
 func printMembers(w io.Writer, c *admin.Cluster) {
-	fmt.Fprintln(w, "PROXY\tVOTES\tHEALTH\tSINCE\tCLIENTS\tHTTP\tVERSION\t")
+	fmt.Fprintln(w, "PROXY\tVOTER\tHEALTH\tSINCE\tLISTEN\tHTTP\tVERSION\t")
 	for _, m := range c.Members {
 		votes := "no"
 		if m.Votes {
@@ -140,11 +140,11 @@ func readsText(s *admin.ReadsStatus) string {
 	}
 	switch {
 	case s.Alone:
-		return text + "level auto: this proxy is alone, so reads do not ask the leader\n"
+		return text + "level auto: this is the only proxy, so reads do not query the leader's LSN\n"
 	case s.OtherProxies > 0:
-		return text + fmt.Sprintf("level auto: reads ask the leader for its position (other proxies: %d)\n", s.OtherProxies)
+		return text + fmt.Sprintf("level auto: reads query the leader's LSN (other proxies: %d)\n", s.OtherProxies)
 	}
-	return text + "level auto: reads ask the leader for its position until this proxy is known to be alone\n"
+	return text + "level auto: reads query the leader's LSN until this is known to be the only proxy\n"
 }
 
 // FormatStreamProblem returns the rest of a status line about an unused WAL stream: the reason and
@@ -154,7 +154,7 @@ func FormatStreamProblem(why, remedy string) (text string) {
 		text = ": " + why
 	}
 	if remedy != "" {
-		text += ". Reads stay correct, but fewer run on followers\n  to do: " + remedy
+		text += ". Reads stay correct, but fewer run on followers\n  hint: " + remedy
 	}
 	return text + "\n"
 }

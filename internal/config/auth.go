@@ -78,7 +78,7 @@ func (c *Config) checkAuth(problems *Problems) {
 	c.checkHBA(problems)
 	c.checkForcedUsers(problems)
 	if a.Recheck <= 0 {
-		problems.add("auth.recheck", "must be more than 0, not %v", a.Recheck)
+		problems.add("auth.recheck", "must be greater than 0, not %v", a.Recheck)
 	}
 	checkAtLeast(problems, "auth.max_unproven", 0, &a.MaxUnproven)
 
@@ -130,8 +130,8 @@ func (c *Config) checkHBA(problems *Problems) {
 // password.
 func checkNotPasswordHash(problems *Problems, key, password string) {
 	if v, err := auth.ParseVerifier(password); err == nil && (v.Method() == auth.SCRAM || v.Method() == auth.MD5) {
-		problems.add(key, "this is what a server keeps of a password (pg_authid.rolpassword): it proves who a client is, but logs nobody in. "+
-			"Give the password itself; secrets of clients belong into auth.file")
+		problems.add(key, "this is a password hash (pg_authid.rolpassword), which cannot be used to log in to a server. "+
+			"Use the password itself; the password hashes of clients belong in auth.file")
 	}
 }
 

@@ -14,8 +14,8 @@ func (c *Config) authWarnings() (all []string) {
 	}
 	trusts := func(r AuthRule) bool { return r.Method == auth.Trust }
 	if c.Auth.Method == auth.Trust || slices.ContainsFunc(c.Auth.Rules, trusts) {
-		all = append(all, "auth: "+c.Listen+" is not on loopback only, and clients are trusted: "+
-			"whoever can reach it can act as any user that the servers let this proxy log in as")
+		all = append(all, "auth: "+c.Listen+" is not a loopback address and the method trust is in use: "+
+			"anyone who can reach the address can log in as any role for which the servers accept this proxy")
 	}
 	const exposed = "clients on other hosts may send their password unencrypted"
 	if c.Auth.PasswordWithoutTLS {

@@ -22,7 +22,7 @@ func TestWrongAccessSettings(t *testing.T) {
 		`auth: {ident_file: x}`:                                      `auth.ident_file: needs auth.hba_file`,
 		`tls: {clientcert: "yes"}`:                                   `tls.clientcert: want verify-ca or verify-full`,
 		`tls: {crl_file: x}`:                                         `tls.crl_file: needs tls.client_ca_file`,
-		`databases: [{name: a, password: b}]`:                        `databases[0].user: must be given`,
+		`databases: [{name: a, password: b}]`:                        `databases[0].user: must be set`,
 		`databases: [{name: a, user: b, password_file: nowhere}]`:    `databases[0].password_file: open nowhere`,
 		hba("local all all trust") + `, method: trust}`:              `auth.method: cannot be combined`,
 		hba("local all all trust") + `, rules: [{method: trust}]}`:   `auth.rules: cannot be combined`,

@@ -26,27 +26,27 @@ func TestWrongAuth(t *testing.T) {
 		`auth: {metod: trust}`:                                         `auth.metod: unknown key; did you mean auth.method?`,
 		`auth: {rules: [{method: trust}, {users: [a]}]}`:               `auth.rules[1].method: want auto`,
 		`auth: {rules: [{method: trust, user: [a]}]}`:                  `auth.rules[0].user: unknown key; did you mean auth.rules[0].users?`,
-		`auth: {rules: [{method: trust, users: {a: b}}]}`:              `auth.rules[0].users[0]: want text`,
+		`auth: {rules: [{method: trust, users: {a: b}}]}`:              `auth.rules[0].users[0]: want a string`,
 		`auth: {rules: [{method: trust, tls: maybe}]}`:                 `auth.rules[0].tls: want true or false`,
 		`auth: {rules: [{method: trust, addresses: [10.0.0.0/8, x]}]}`: `auth.rules[0].addresses[1]: want an address or a network, like 10.0.0.0/8, or local, not "x"`,
 		`auth: {rules: [{method: peer}]}`:                              `auth.rules[0].addresses: peer is for Unix sockets only`,
 		`auth: {method: peer}`:                                         `auth.method: want auto`,
 		`auth: {lookup: SELECT 1}`:                                     `auth.lookup: want auto, off, or a query in which $1 is the user`,
 		`auth: {file: nowhere}`:                                        `auth.file: open nowhere: no such file`,
-		`auth: {recheck: 0}`:                                           `auth.recheck: must be more than 0`,
+		`auth: {recheck: 0}`:                                           `auth.recheck: must be greater than 0`,
 		`auth: {max_unproven: -1}`:                                     `auth.max_unproven: must be at least 0`,
-		`monitor: {password: "` + secret + `"}`:                        `monitor.password: this is what a server keeps of a password`,
-		`users: [{name: a, password: "` + secret + `"}]`:               `users[0].password: this is what a server keeps of a password`,
-		`http_token: a` + "\n" + `http_token_file: b`:                  `http_token_file: there is a http_token too`,
+		`monitor: {password: "` + secret + `"}`:                        `monitor.password: this is a password hash`,
+		`users: [{name: a, password: "` + secret + `"}]`:               `users[0].password: this is a password hash`,
+		`http_token: a` + "\n" + `http_token_file: b`:                  `http_token_file: cannot be combined with http_token`,
 		`http_tls: true`:                                               `http_tls: needs tls.cert_file and tls.key_file`,
 		`tls: {mode: on}`:                                              `tls.mode: want auto, off or require, not "on"`,
-		`tls: {cert_file: ` + cert + `}`:                               `tls.key_file: there is a cert_file`,
-		`tls: {key_file: ` + key + `}`:                                 `tls.cert_file: there is a key_file`,
+		`tls: {cert_file: ` + cert + `}`:                               `tls.key_file: must be set together with cert_file`,
+		`tls: {key_file: ` + key + `}`:                                 `tls.cert_file: must be set together with key_file`,
 		`tls: {cert_file: ` + cert + `, key_file: ` + other + `}`:      `tls.cert_file: tls: private key does not match public key`,
 		`tls: {certificates: [{}]}`:                                    `tls.certificates[0].cert_file: must not be empty`,
-		`tls: {client_ca_file: ` + key + `}`:                           `tls.client_ca_file: ` + key + ` holds no certificate`,
+		`tls: {client_ca_file: ` + key + `}`:                           `tls.client_ca_file: ` + key + ` contains no PEM certificate`,
 		`servers: {tls: disable}`:                                      `servers.tls: want off, prefer, require, verify-ca or verify-full, not "disable"`,
-		`servers: {tls: off, ca_file: system}`:                         `servers.ca_file: there is nothing to verify: servers.tls is off`,
+		`servers: {tls: off, ca_file: system}`:                         `servers.ca_file: cannot be used while servers.tls is off`,
 		`servers: {ca_file: nowhere}`:                                  `servers.ca_file: open nowhere: no such file`,
 	} {
 		_, err := Load(Source{Nodes: []string{"a:1"}, File: proxytest.WriteFile(t, text)})
@@ -54,7 +54,7 @@ func TestWrongAuth(t *testing.T) {
 			t.Errorf("%s: %v, want %s", text, err, want)
 		}
 		if err != nil && strings.Contains(err.Error(), secret) {
-			t.Errorf("%s: the secret is told: %v", text, err)
+			t.Errorf("%s: the error contains the secret: %v", text, err)
 		}
 	}
 }

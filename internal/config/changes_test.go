@@ -17,12 +17,12 @@ func TestEveryKeyHasReloadBehavior(t *testing.T) {
 	for key, kind := range keyTypes {
 		section := kind.Kind() == reflect.Struct || kind.Kind() == reflect.Slice && kind.Elem().Kind() == reflect.Struct
 		if _, known := WhenApplied[key]; known == section {
-			t.Errorf("%s: say in counts whether it can change while the proxy runs", key)
+			t.Errorf("%s: WhenApplied must say whether this key can change at a reload", key)
 		}
 	}
 	for key := range WhenApplied {
 		if _, known := keyTypes[key]; !known {
-			t.Errorf("%s is no key", key)
+			t.Errorf("%s is not a key", key)
 		}
 	}
 }

@@ -73,13 +73,13 @@ func (c *Config) checkCluster(problems *Problems) {
 	}
 	for i, id := range k.Voters {
 		if id == "" || len(id) > election.MaxID {
-			problems.add(fmt.Sprintf("cluster.voters[%d]", i), "must have from 1 to %d bytes", election.MaxID)
+			problems.add(fmt.Sprintf("cluster.voters[%d]", i), "must be 1 to %d bytes long", election.MaxID)
 		} else if slices.Contains(k.Voters[:i], id) {
-			problems.add(fmt.Sprintf("cluster.voters[%d]", i), "%s is there twice", id)
+			problems.add(fmt.Sprintf("cluster.voters[%d]", i), "%s is listed twice", id)
 		}
 	}
 	if _, err := base64.StdEncoding.DecodeString(k.Key); err != nil {
-		problems.add("cluster.key", "want 16, 24 or 32 bytes in base64, as from: openssl rand -base64 32")
+		problems.add("cluster.key", "want 16, 24 or 32 bytes in base64; generate a key with: openssl rand -base64 32")
 	}
 	if err := k.ElectionOptions().Check(); err != nil {
 		problems.add("cluster", "%v", err)
@@ -90,12 +90,12 @@ func (c *Config) checkCluster(problems *Problems) {
 func (c *Config) clusterWarnings() (all []string) {
 	k := &c.Cluster
 	if k.Bind != "" && k.Key == "" && !IsLoopback(k.Bind) {
-		all = append(all, "cluster.key: there is none and cluster.bind is not on loopback: "+
-			"whoever can reach "+k.Bind+" can say who leads the database")
+		all = append(all, "cluster.key: no key is set and cluster.bind is not a loopback address: "+
+			"anyone who can reach "+k.Bind+" can choose the leader")
 	}
 	if k.Expect == 2 || len(k.Voters) == 2 {
-		all = append(all, "cluster: two voters cannot outvote a partition: "+
-			"while one of them is gone nobody may write; have three, or one")
+		all = append(all, "cluster: two voters cannot tolerate a failure: "+
+			"writes stop while either is unreachable; use three voters, or one")
 	}
 	return all
 }

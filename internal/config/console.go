@@ -20,7 +20,7 @@ func (c *Console) IsWatcher(user string) bool {
 
 func (c *Config) checkConsole(problems *Problems) {
 	if c.Console.Database == "" {
-		problems.add("console.database", "must not be empty; without console.users there is no console")
+		problems.add("console.database", "must not be empty; to disable the console, leave console.users and console.watchers empty")
 	}
 	for key, users := range map[string][]string{"console.users": c.Console.Users, "console.watchers": c.Console.Watchers} {
 		for i, user := range users {

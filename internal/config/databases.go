@@ -31,13 +31,13 @@ func (c *Config) checkForcedUsers(problems *Problems) {
 	for i, d := range c.Databases {
 		at := fmt.Sprintf("databases[%d].", i)
 		if d.User == "" && d.Password+d.PasswordFile != "" {
-			problems.add(at+"user", "must be given with a password")
+			problems.add(at+"user", "must be set if a password is set")
 		}
 		if len(d.User) > maxRoleName {
-			problems.add(at+"user", "a role's name has at most %d bytes", maxRoleName)
+			problems.add(at+"user", "a role name must be at most %d bytes long", maxRoleName)
 		}
 		if v, err := auth.ParseVerifier(d.Password); err != nil || v.Method() == auth.SCRAM {
-			problems.add(at+"password", "want the password or its md5 hash; a SCRAM secret cannot be used to log in")
+			problems.add(at+"password", "want the password or its md5 hash; a SCRAM verifier cannot be used to log in")
 		}
 	}
 }

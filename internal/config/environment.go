@@ -61,7 +61,7 @@ func misspelledEnvWarnings() (all []string) {
 			}
 		}
 		if least == 1 {
-			all = append(all, fmt.Sprintf("the environment variable %s sets nothing; did you mean %s?", name, nearest))
+			all = append(all, fmt.Sprintf("the environment variable %s matches no key; did you mean %s?", name, nearest))
 		}
 	}
 	slices.Sort(all)
@@ -77,7 +77,7 @@ func placeholderWarnings(v reflect.Value, path string) (all []string) {
 	switch {
 	case v.Type() == reflect.TypeFor[Command]():
 	case v.Kind() == reflect.String && placeholderPattern.MatchString(v.String()):
-		say := path + ": variables within the file are not replaced"
+		say := path + ": environment variables in values are not expanded"
 		if name := envVarName(path); name != "" {
 			say += "; " + name + " in the environment sets this key"
 		}

@@ -64,15 +64,15 @@ func (c *Config) checkFailover(problems *Problems) {
 		"failover.timeout": f.Timeout, "failover.drain": f.Drain, "failover.hooks.timeout": f.Hooks.Timeout,
 	} {
 		if d <= 0 {
-			problems.add(key, "must be more than 0, not %v", d)
+			problems.add(key, "must be greater than 0, not %v", d)
 		}
 	}
 	if len(f.Patroni) > 0 && f.Mode == failover.Promote {
-		problems.add("failover.patroni", "is for failover.mode observe: what Patroni leads nobody else may promote")
+		problems.add("failover.patroni", "requires failover.mode observe: only Patroni may promote the servers that it manages")
 	}
 	for i, a := range f.Patroni {
 		if at := fmt.Sprintf("failover.patroni[%d]", i); !c.mayBeNode(a.Node) {
-			problems.add(at+".node", "%q is not one of the nodes", a.Node)
+			problems.add(at+".node", "%q is not listed in nodes", a.Node)
 		} else if u, err := url.Parse(a.URL); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
 			problems.add(at+".url", "want http://host:port")
 		}
@@ -83,7 +83,7 @@ func (c *Config) checkFailover(problems *Problems) {
 		}
 	}
 	if f.User == "" && f.Password != "" {
-		problems.add("failover.password", "there is no failover.user that it is for")
+		problems.add("failover.password", "requires failover.user")
 	}
 }
 
@@ -95,7 +95,7 @@ func LoadCertPool(file string) (*x509.CertPool, error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("%s holds no certificate in PEM", file)
+		return nil, fmt.Errorf("%s contains no PEM certificate", file)
 	}
 	return pool, nil
 }

@@ -125,7 +125,7 @@ func (o PoolOverride) check(at string, p Pool, problems *Problems) {
 	checkNotNegative(problems, at+".idle", o.Idle)
 	checkNotNegative(problems, at+".lifetime", o.Lifetime)
 	if o.Wait != nil && *o.Wait <= 0 {
-		problems.add(at+".wait", "must be more than 0, not %v", *o.Wait)
+		problems.add(at+".wait", "must be greater than 0, not %v", *o.Wait)
 	}
 	key := at + ".min"
 	switch p = o.applyTo(p); {
@@ -136,7 +136,7 @@ func (o PoolOverride) check(at string, p Pool, problems *Problems) {
 	case o.Min == nil:
 		key = at + ".size"
 	}
-	problems.add(key, "%d connections are to be kept open, but at most %d may be", p.Min, p.Size)
+	problems.add(key, "the minimum pool size (%d) exceeds the pool size (%d)", p.Min, p.Size)
 }
 
 // checkAtLeast reports a problem if n is set and below least.

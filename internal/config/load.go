@@ -107,15 +107,15 @@ func Load(s Source) (Config, error) {
 	}
 	c.Validate(&problems)
 	if s.NodesFromCaller == (len(c.Nodes) > 0) {
-		what := "name the servers, as host:port, in any order"
+		what := "no servers are configured: list them as host:port, in any order"
 		if s.NodesFromCaller {
-			what = "cannot be given here"
+			what = "cannot be set for this command"
 		}
 		problems.add("nodes", "%s", what)
 	}
 	for i := range problems.List {
 		if x := &problems.List[i]; s.isFromEnvironment(x.Key) {
-			x.Message += " (by " + envVarName(x.Key) + " in the environment)"
+			x.Message += " (from " + envVarName(x.Key) + " in the environment)"
 		}
 	}
 	if len(problems.List) > 0 {
@@ -185,7 +185,7 @@ func checkUnknownKeys(v *viper.Viper, problems *Problems) {
 		case !known:
 			problems.add(path, "unknown key%s", SuggestKey(path))
 		case strings.Count(key, keyDelimiter) < strings.Count(path, "."):
-			problems.add(path, "write it as a key within its section, without the dot")
+			problems.add(path, "nest the key under its section instead of using a dot")
 		}
 		list, _ := v.Get(key).([]any)
 		for i, element := range list {
@@ -276,7 +276,7 @@ func decodeValue(from, to reflect.Value) (any, error) {
 	switch to.Kind() {
 	case reflect.String:
 		if from.Kind() == reflect.Slice || from.Kind() == reflect.Map {
-			return nil, errors.New("want text") // the value may be a password, so it is not printed
+			return nil, errors.New("want a string") // the value may be a password, so it is not printed
 		}
 		return fmt.Sprint(in), nil // exactly as written; see parseYAML
 	case reflect.Int:
@@ -284,7 +284,7 @@ func decodeValue(from, to reflect.Value) (any, error) {
 			return parseInt(text)
 		}
 		if from.Kind() != reflect.Int {
-			return nil, fmt.Errorf("want a whole number, not %v", in)
+			return nil, fmt.Errorf("want an integer, not %v", in)
 		}
 	case reflect.Bool:
 		if isText {
@@ -311,7 +311,7 @@ func decodeDuration(in any) (any, error) {
 		return time.Duration(0), nil
 	}
 	if !isText {
-		return nil, fmt.Errorf("want a time with its unit, like 50ms, 10s, 30min or 1d, not %v", in)
+		return nil, fmt.Errorf("want a duration with a unit, like 50ms, 10s, 30min or 1d, not %v", in)
 	}
 	return parseDuration(text)
 }

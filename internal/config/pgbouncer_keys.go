@@ -45,7 +45,7 @@ func pgBouncerHint(key string) string {
 	case to != "" && to != name:
 		return "; PgBouncer's " + name + " is " + to
 	case to == "" && PgBouncerNotes[name] != "" && strings.Contains(name, "_"):
-		return "; of PgBouncer's " + name + ": " + PgBouncerNotes[name]
+		return "; PgBouncer's " + name + " has no equivalent: " + PgBouncerNotes[name]
 	}
 	return ""
 }
@@ -129,7 +129,7 @@ var PgBouncerNotes = map[string]string{
 	"load_balance_hosts":       "reads go to all followers by reads.weights, writes to the leader",
 	"query_timeout":            "use statement_timeout on the servers",
 	"idle_transaction_timeout": "use idle_in_transaction_session_timeout on the servers",
-	"transaction_timeout":      "use transaction_timeout on the servers, from 17 on",
+	"transaction_timeout":      "use transaction_timeout on the servers (PostgreSQL 17 and later)",
 	"client_idle_timeout":      "use idle_session_timeout on the servers",
 	"logfile":                  "the log goes to standard error",
 	"syslog":                   "the log goes to standard error",
@@ -168,7 +168,7 @@ func (e HarmlessError) Error() string { return string(e) }
 func convertNonNegative(text string) (any, error) {
 	n, err := ParsePgBouncerInt(text)
 	if err == nil && n < 0 {
-		err = fmt.Errorf("want a number from 0 on, not %d", n)
+		err = fmt.Errorf("must be at least 0, not %d", n)
 	}
 	return n, err
 }
@@ -176,7 +176,7 @@ func convertNonNegative(text string) (any, error) {
 func convertPositive(text string) (any, error) {
 	n, err := ParsePgBouncerInt(text)
 	if err == nil && n < 1 {
-		err = fmt.Errorf("want a number from 1 on, not %d", n)
+		err = fmt.Errorf("must be at least 1, not %d", n)
 	}
 	return n, err
 }
@@ -208,7 +208,7 @@ func convertRefreshInterval(text string) (any, error) {
 func ParsePgBouncerInt(text string) (int, error) {
 	n, err := strconv.ParseInt(strings.ReplaceAll(text, "_", "?"), 0, 32)
 	if err != nil {
-		return 0, fmt.Errorf("want a whole number, not %q", text)
+		return 0, fmt.Errorf("want an integer, not %q", text)
 	}
 	return int(n), nil
 }
@@ -255,7 +255,7 @@ func convertTimeout(text string) (any, error) {
 func convertLifetime(text string) (any, error) {
 	d, err := convertSeconds(text)
 	if d == "0s" {
-		return nil, HarmlessError("lsnproxy reuses connections; set pool.lifetime to have them closed soon")
+		return nil, HarmlessError("lsnproxy reuses connections; set a short pool.lifetime to close them early")
 	}
 	return d, err
 }

@@ -46,23 +46,23 @@ failover: {hooks: {fence: "/bin/fence,now"}}
 func TestErrorExplanations(t *testing.T) {
 	for text, want := range map[string]string{
 		"pool:\n\tsize: 3":                            "line 2 is indented with a tab: use spaces",
-		"pool:\n  size:\u00a03":                       "line 2 has a character that looks like a space and is none (U+00A0): type a space",
-		"pool:\n  size:\u00a03\n  min: 1":             "line 2 has a character that looks like a space and is none (U+00A0): type a space",
+		"pool:\n  size:\u00a03":                       "line 2 contains an invisible or non-ASCII space character (U+00A0): type a space",
+		"pool:\n  size:\u00a03\n  min: 1":             "line 2 contains an invisible or non-ASCII space character (U+00A0): type a space",
 		"# gr\xfcn\nlisten: x":                        "line 1 is not in UTF-8: save the file in that encoding",
-		"[databases]\na = host=b":                     "this is a configuration of PgBouncer's: `lsnproxy convert FILE`",
+		"[databases]\na = host=b":                     "this is a PgBouncer configuration: convert it with `lsnproxy convert FILE`",
 		"listen = 127.0.0.1:6432":                     "line 1: write KEY: VALUE, with a colon",
-		"pool: {size: 010}":                           `pool.size: want a whole number that does not begin with 0, not "010"`,
-		"pool: {size: 1.5}":                           "pool.size: want a whole number, not 1.5",
+		"pool: {size: 010}":                           `pool.size: want an integer without a leading 0, not "010"`,
+		"pool: {size: 1.5}":                           "pool.size: want an integer, not 1.5",
 		"pool: {size: -3}":                            "1 error\n  pool.size: must be at least 1, not -3",
 		"pool: {default_pool_size: 3}":                "pool.default_pool_size: unknown key; PgBouncer's default_pool_size is pool.size",
 		"listen_addr: 10.0.0.1":                       "listen_addr: unknown key; PgBouncer's listen_addr is listen",
 		"users: [{name: a, max_user_connections: 3}]": "users[0].max_user_connections: unknown key; PgBouncer's max_user_connections is users[0].max_connections",
-		"query_timeout: 5":                            "query_timeout: unknown key; of PgBouncer's query_timeout: use statement_timeout on the servers",
+		"query_timeout: 5":                            "query_timeout: unknown key; PgBouncer's query_timeout has no equivalent: use statement_timeout on the servers",
 		"nodes: 'postgres://a:1/b'":                   `nodes[0]: want host:port, not "postgres://a:1/b"`,
 		"nodes: [host=a port=1]":                      `nodes[0]: want host:port, not "host=a port=1"`,
-		"nodes: ['${HOST}:1']":                        `nodes[0]: want host:port, not "${HOST}:1": "${HOST}" is neither a name nor an address`,
+		"nodes: ['${HOST}:1']":                        `nodes[0]: want host:port, not "${HOST}:1": "${HOST}" is neither a host name nor an IP address`,
 		"unix_socket: {mode: 999}":                    `unix_socket.mode: want a mode like 0770, not "999"`,
-		"unix_socket: {dir: run}":                     `unix_socket.dir: want a folder by its full path`,
+		"unix_socket: {dir: run}":                     `unix_socket.dir: want the absolute path of a directory`,
 		"listen: /run/postgresql":                     `listen: want host:port`,
 		"nodes: [10.0.0.300]":                         `nodes[0]: want host:port, not "10.0.0.300"`,
 		"listen: 6432":                                `listen: want host:port, not "6432"`,
@@ -97,7 +97,7 @@ func TestVariables(t *testing.T) {
 	t.Setenv("LSNPROXY_POOL_WAIT", "5")
 	t.Setenv("LSNPROXY_MAX_CLIENTS", "many")
 	_, err := Load(Source{Nodes: []string{"a:1"}, Overrides: []string{"max_clients=few"}})
-	if err == nil || !strings.Contains(err.Error(), `not "5" (by LSNPROXY_POOL_WAIT in the environment)`) || !strings.Contains(err.Error(), `not "few"`) ||
+	if err == nil || !strings.Contains(err.Error(), `not "5" (from LSNPROXY_POOL_WAIT in the environment)`) || !strings.Contains(err.Error(), `not "few"`) ||
 		strings.Contains(err.Error(), "LSNPROXY_MAX_CLIENTS") {
 		t.Errorf("%v", err)
 	}
@@ -106,9 +106,9 @@ func TestVariables(t *testing.T) {
 	t.Setenv("LSNPROXY_SERVICE_HOST", "10.0.0.1") // set by Kubernetes for a service named lsnproxy
 	c := mustLoad(t, Source{Nodes: []string{"a:1"}, Overrides: []string{"max_clients=5", "monitor.password=${PGPASSWORD}"}, File: proxytest.WriteFile(t, "users: {name: a, password: '${A}'}")})
 	want := []string{
-		"monitor.password: variables within the file are not replaced; LSNPROXY_MONITOR_PASSWORD in the environment sets this key",
-		"users[0].password: variables within the file are not replaced",
-		"the environment variable LSNPROXY_POOL_SIZ sets nothing; did you mean LSNPROXY_POOL_SIZE?",
+		"monitor.password: environment variables in values are not expanded; LSNPROXY_MONITOR_PASSWORD in the environment sets this key",
+		"users[0].password: environment variables in values are not expanded",
+		"the environment variable LSNPROXY_POOL_SIZ matches no key; did you mean LSNPROXY_POOL_SIZE?",
 	}
 	if diff := cmp.Diff(want, c.Warnings()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -188,7 +188,7 @@ func (c *Config) checkReads(problems *Problems) {
 	for _, d := range c.Databases {
 		for i, u := range c.Users {
 			if u.Reads.applyTo(d.Reads.applyTo(*r)).lacksStalenessBound() {
-				problems.add(fmt.Sprintf("users[%d].reads", i), "in database %s the level is bounded, and there is no bound", d.Name)
+				problems.add(fmt.Sprintf("users[%d].reads", i), "level bounded needs staleness or staleness_bytes in database %s", d.Name)
 			}
 		}
 	}
@@ -202,10 +202,10 @@ func (c *Config) checkReads(problems *Problems) {
 	for i, w := range r.Weights {
 		key := fmt.Sprintf("reads.weights[%d]", i)
 		if len(c.Nodes) > 0 && !c.mayBeNode(w.Node) {
-			problems.add(key+".node", "%q is not one of nodes", w.Node)
+			problems.add(key+".node", "%q is not listed in nodes", w.Node)
 		}
 		if slices.ContainsFunc(r.Weights[:i], func(o NodeWeight) bool { return o.Node == w.Node }) {
-			problems.add(key+".node", "%s is there twice", w.Node)
+			problems.add(key+".node", "%s is listed twice", w.Node)
 		}
 		if w.Weight < 0 || w.Weight > 1000 {
 			problems.add(key+".weight", "must be from 0 to 1000, not %d", w.Weight)
@@ -228,10 +228,10 @@ func (o ReadsOverride) check(at string, r Reads, problems *Problems) {
 	}
 	switch {
 	case o.Consistency != nil:
-		problems.add(at+".consistency", "bounded needs a bound: staleness or staleness_bytes")
+		problems.add(at+".consistency", "level bounded needs staleness or staleness_bytes")
 	case o.Staleness != nil:
-		problems.add(at+".staleness", "there is no bound left, and the level is bounded")
+		problems.add(at+".staleness", "level bounded needs staleness or staleness_bytes to be greater than 0")
 	case o.StalenessBytes != nil:
-		problems.add(at+".staleness_bytes", "there is no bound left, and the level is bounded")
+		problems.add(at+".staleness_bytes", "level bounded needs staleness or staleness_bytes to be greater than 0")
 	}
 }

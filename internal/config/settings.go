@@ -69,8 +69,8 @@ func (c *Config) Summary() string {
 	if http == "" {
 		http = "none"
 	}
-	return fmt.Sprintf("ok: clients on %s, HTTP on %s, %s, %s with a password",
-		c.Listen, http, formatCount(len(c.Nodes), "server"), formatCount(len(c.Users), "user"))
+	return fmt.Sprintf("ok: clients on %s, HTTP on %s, %s, %s",
+		c.Listen, http, formatCount(len(c.Nodes), "server"), formatCount(len(c.Users), "configured user"))
 }
 
 // formatCount formats a number with its noun, as in "1 server" or "2 servers".

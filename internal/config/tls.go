@@ -51,9 +51,9 @@ func (p KeyPair) check(problems *Problems, at string) {
 	switch {
 	case p.CertFile == "" && p.KeyFile == "":
 	case p.CertFile == "":
-		problems.add(at+"cert_file", "there is a key_file: give the certificate it belongs to")
+		problems.add(at+"cert_file", "must be set together with key_file")
 	case p.KeyFile == "":
-		problems.add(at+"key_file", "there is a cert_file: give the key that belongs to it")
+		problems.add(at+"key_file", "must be set together with cert_file")
 	default:
 		if _, err := tls.LoadX509KeyPair(p.CertFile, p.KeyFile); err != nil {
 			problems.add(at+"cert_file", "%v", err)
@@ -133,7 +133,7 @@ func (c *Config) checkTLS(problems *Problems) {
 		problems.add("servers.tls", "want off, prefer, require, verify-ca or verify-full, not %q", s.TLS)
 	}
 	if s.CAFile != "" && s.TLS == "off" {
-		problems.add("servers.ca_file", "there is nothing to verify: servers.tls is off")
+		problems.add("servers.ca_file", "cannot be used while servers.tls is off")
 	}
 	if _, err := s.loadRootCAs(); err != nil {
 		problems.add("servers.ca_file", "%v", err)

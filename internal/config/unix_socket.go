@@ -21,7 +21,7 @@ const SocketFilePrefix = ".s.PGSQL."
 
 func (u *UnixSocket) check(problems *Problems) {
 	if u.Dir != "" && !filepath.IsAbs(u.Dir) {
-		problems.add("unix_socket.dir", "want a folder by its full path, like /run/lsnproxy, not %q", u.Dir)
+		problems.add("unix_socket.dir", "want the absolute path of a directory, like /run/lsnproxy, not %q", u.Dir)
 	}
 	if _, err := LookupGroupID(u.Group); err != nil {
 		problems.add("unix_socket.group", "%v", err)

@@ -29,7 +29,7 @@ func (c *Config) Validate(problems *Problems) {
 		address("http", c.HTTP, 0)
 	}
 	if n := len(c.Nodes); n > session.MaxNodes {
-		problems.add("nodes", "%d servers; the most is %d", n, session.MaxNodes)
+		problems.add("nodes", "%d servers are listed; the maximum is %d", n, session.MaxNodes)
 	}
 	for i, n := range c.Nodes {
 		key := fmt.Sprintf("nodes[%d]", i)
@@ -37,7 +37,7 @@ func (c *Config) Validate(problems *Problems) {
 			address(key, n, 1)
 		}
 		if slices.Contains(c.Nodes[:i], n) {
-			problems.add(key, "%s is there twice", n)
+			problems.add(key, "%s is listed twice", n)
 		}
 	}
 	c.checkLogins(problems)
@@ -49,7 +49,7 @@ func (c *Config) Validate(problems *Problems) {
 
 	positive := func(key string, d time.Duration) {
 		if d <= 0 {
-			problems.add(key, "must be more than 0, not %v", d)
+			problems.add(key, "must be greater than 0, not %v", d)
 		}
 	}
 	notNegative := func(key string, d time.Duration) {
@@ -80,7 +80,7 @@ func (c *Config) Validate(problems *Problems) {
 	}
 	notNegative("shutdown_grace", c.ShutdownGrace)
 	if c.Log.Format != "text" && c.Log.Format != "json" {
-		problems.add("log.format", "want text or json, not %q", c.Log.Format)
+		problems.add("log.format", "want a string or json, not %q", c.Log.Format)
 	}
 }
 
@@ -111,13 +111,13 @@ func CheckAddress(address string, leastPort int) error {
 		return fmt.Errorf("want host:port, not %q", address)
 	}
 	if host == "" && leastPort > 0 {
-		return fmt.Errorf("want host:port, not %q: there is no host", address)
+		return fmt.Errorf("want host:port, not %q: the host is missing", address)
 	}
 	if unixSocket := leastPort > 0 && strings.HasPrefix(host, "/"); host != "" && !unixSocket && !IsHost(host) {
-		return fmt.Errorf("want host:port, not %q: %q is neither a name nor an address", address, host)
+		return fmt.Errorf("want host:port, not %q: %q is neither a host name nor an IP address", address, host)
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < leastPort || n > 65535 {
-		return fmt.Errorf("want host:port, not %q: a port is a number from %d to 65535", address, leastPort)
+		return fmt.Errorf("want host:port, not %q: the port must be a number from %d to 65535", address, leastPort)
 	}
 	return nil
 }
@@ -132,8 +132,8 @@ func (c *Config) CheckReachability(problems *Problems) {
 	}
 	for i, n := range c.Nodes {
 		if IsLoopback(n) {
-			problems.add(fmt.Sprintf("nodes[%d]", i), "with failover.mode promote, servers on other hosts are told to receive from %s, "+
-				"which is themselves there: give the address by which they reach it", n)
+			problems.add(fmt.Sprintf("nodes[%d]", i), "with failover.mode promote, a failover would repoint servers on other hosts to %s, "+
+				"which is a local address on their hosts: use an address at which they can reach this server", n)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func (c *Config) checkLogins(problems *Problems) {
 		if u.Name == "" {
 			problems.add(key, "must not be empty")
 		} else if slices.ContainsFunc(c.Users[:i], func(o User) bool { return o.Name == u.Name }) {
-			problems.add(key, "%s is there twice", u.Name)
+			problems.add(key, "%s is listed twice", u.Name)
 		}
 	}
 	for i, d := range c.Databases {
@@ -158,7 +158,7 @@ func (c *Config) checkLogins(problems *Problems) {
 		if d.Name == "" {
 			problems.add(key, "must not be empty")
 		} else if slices.ContainsFunc(c.Databases[:i], func(o Database) bool { return o.Name == d.Name }) {
-			problems.add(key, "%s is there twice", d.Name)
+			problems.add(key, "%s is listed twice", d.Name)
 		}
 	}
 }
@@ -170,7 +170,7 @@ func (c *Config) readPasswords(problems *Problems) {
 		switch {
 		case file == "":
 		case *password != "":
-			problems.add(key+"_file", "there is a %s too: give one of them", what)
+			problems.add(key+"_file", "cannot be combined with %s", what)
 		default:
 			text, err := os.ReadFile(file)
 			if err != nil {
@@ -203,17 +203,17 @@ func (c *Config) readPasswords(problems *Problems) {
 func (c *Config) Warnings() []string {
 	all := c.authWarnings()
 	if !IsLoopback(c.Listen) && c.TLS.Mode != "off" && len(c.TLS.KeyPairs()) == 0 {
-		all = append(all, "tls.cert_file: without one clients cannot verify whom they speak with (sslmode=verify-full), "+
-			"and passwords in clear are not taken from other hosts")
+		all = append(all, "tls.cert_file: no certificate is set, so clients cannot verify the proxy (sslmode=verify-full), "+
+			"and cleartext passwords are not accepted from other hosts")
 	}
 	if c.HTTP != "" && !IsLoopback(c.HTTP) && c.HTTPToken != "" && !c.HTTPTLS {
-		all = append(all, "http_token: it travels in clear: set http_tls")
+		all = append(all, "http_token: the token is sent unencrypted; set http_tls")
 	}
 	all = append(all, c.clusterWarnings()...)
 	all = append(all, placeholderWarnings(reflect.ValueOf(*c), "")...)
 	all = append(all, misspelledEnvWarnings()...)
 	if c.Test.IgnorePositions {
-		all = append(all, "test.ignore_positions: reads may miss what was written; every promise is off")
+		all = append(all, "test.ignore_positions: reads may be stale; all consistency guarantees are disabled")
 	}
 	return all
 }

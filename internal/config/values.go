@@ -66,7 +66,7 @@ func asList(t reflect.Type, value any) any {
 func parseInt(text string) (int, error) {
 	digits := strings.TrimLeft(text, "+-")
 	if len(digits) > 1 && digits[0] == '0' && digits[1] >= '0' && digits[1] <= '9' {
-		return 0, fmt.Errorf("want a whole number that does not begin with 0, not %q", text)
+		return 0, fmt.Errorf("want an integer without a leading 0, not %q", text)
 	}
 	if n, err := strconv.ParseInt(text, 0, 0); err == nil { // also accepts 0x10 and 1_000
 		return int(n), nil
@@ -74,7 +74,7 @@ func parseInt(text string) (int, error) {
 	if n, err := strconv.ParseFloat(text, 64); err == nil && n == float64(int32(n)) {
 		return int(n), nil
 	}
-	return 0, fmt.Errorf("want a whole number, not %q", text)
+	return 0, fmt.Errorf("want an integer, not %q", text)
 }
 
 // parseBool parses a boolean. Like PostgreSQL it accepts on, off, yes and no.
@@ -115,5 +115,5 @@ func parseDuration(text string) (time.Duration, error) {
 	if d, err := time.ParseDuration(text); err == nil {
 		return d, nil
 	}
-	return 0, fmt.Errorf("want a time with its unit, like 50ms, 10s, 30min or 1d, not %q", text)
+	return 0, fmt.Errorf("want a duration with a unit, like 50ms, 10s, 30min or 1d, not %q", text)
 }

@@ -63,7 +63,7 @@ func indexUnicodeSpace(text string) int {
 
 func unicodeSpaceError(line int, text string) error {
 	r, _ := utf8.DecodeRuneInString(text)
-	return fmt.Errorf("line %d has a character that looks like a space and is none (%U): type a space, or put the value in quotes", line, r)
+	return fmt.Errorf("line %d contains an invisible or non-ASCII space character (%U): type a space, or put the value in quotes", line, r)
 }
 
 var (
@@ -78,7 +78,7 @@ func explainYAMLError(text []byte, err error) error {
 		return err // the parser accepts UTF-16, which the checks below cannot read
 	}
 	if iniSectionPattern.Match(text) {
-		return errors.New("this is a configuration of PgBouncer's: `lsnproxy convert FILE` makes one of ours of it")
+		return errors.New("this is a PgBouncer configuration: convert it with `lsnproxy convert FILE`")
 	}
 	for i, line := range strings.Split(string(text), "\n") {
 		said, _, _ := strings.Cut(line, " #")
@@ -91,7 +91,7 @@ func explainYAMLError(text []byte, err error) error {
 		case odd >= 0 && !strings.HasPrefix(said, "#") && (i > 0 || odd > 0): // a byte-order mark is fine
 			return unicodeSpaceError(i+1, said[odd:])
 		case strings.HasPrefix(line, "```"):
-			return fmt.Errorf("line %d is Markdown's, and no part of the file: remove it", i+1)
+			return fmt.Errorf("line %d is a Markdown code fence: remove it", i+1)
 		case assignmentPattern.MatchString(line):
 			return fmt.Errorf("line %d: write KEY: VALUE, with a colon", i+1)
 		}

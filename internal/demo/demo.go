@@ -69,7 +69,7 @@ func (d *demo) run(command []string) (err error) {
 	sessionEnv := config.ClearLibpqEnv()
 	quiet := len(command) > 0
 	if d.Proxies < 1 {
-		return fmt.Errorf("--proxies %d: there must be one at least", d.Proxies)
+		return fmt.Errorf("--proxies %d: must be at least 1", d.Proxies)
 	}
 	if !quiet || d.Proxies > 1 {
 		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "failover.mode=promote")
@@ -226,7 +226,7 @@ func (d *demo) awaitCatalog(ctx context.Context) error {
 			}
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("%w: the proxy at %s answers %q, %w", context.Cause(ctx), address, rows, err)
+				return fmt.Errorf("%w: the proxy at %s returned %q, %w", context.Cause(ctx), address, rows, err)
 			case <-time.After(10 * time.Millisecond):
 			}
 		}
@@ -273,22 +273,22 @@ func (d *demo) printInstructions(w io.Writer) {
 		}
 		fmt.Fprintf(w, "  %-9s  %s\n", role, n.Addr())
 	}
-	fmt.Fprintf(w, "  folder     %s\n\nTry in another terminal:\n\n", d.cluster.Dir())
+	fmt.Fprintf(w, "  directory  %s\n\nTry in another terminal:\n\n", d.cluster.Dir())
 	if d.Secure {
-		fmt.Fprintf(w, "# who you are, and whom you believe\nexport %s\n\n", strings.Join(d.clientAuthEnv(), " "))
+		fmt.Fprintf(w, "# the password, and the CA that verifies the proxy\nexport %s\n\n", strings.Join(d.clientAuthEnv(), " "))
 	}
-	fmt.Fprint(w, "# write, read it, ask who answered and why (a new table is read on followers after a moment)\n",
+	fmt.Fprint(w, "# write a row, read it, and show which server ran the read and why (followers serve a new table after a moment)\n",
 		psql, `-c "CREATE TABLE IF NOT EXISTS notes (note text)"`, "\n",
 		psql, `-c "INSERT INTO notes VALUES ('hello')" -c "SELECT count(*) FROM notes" -c "SHOW lsnproxy.node"`, "\n\n",
-		"# ten seconds of load, one transaction in ten a write\n",
+		"# run ten seconds of load with 10% writes\n",
 		pgbench, "-i -q && ", pgbench, "-c 8 -T 10 -b select-only@9 -b tpcb-like@1\n\n")
-	fmt.Fprint(w, "# what the proxy itself knows\n", d.superuserPasswordPrefix(), d.programPath("psql"), fmt.Sprintf(" -h %s -p %s -U postgres %s ", host, port, d.config.Console.Database),
+	fmt.Fprint(w, "# query the admin console\n", d.superuserPasswordPrefix(), d.programPath("psql"), fmt.Sprintf(" -h %s -p %s -U postgres %s ", host, port, d.config.Console.Database),
 		`-c "SHOW NODES" -c "SHOW HELP"`, "\n\n")
 	if httpAddr != "" {
-		fmt.Fprintf(w, "# where statements have run\ncurl -s http://%s/metrics | grep -E '^lsnproxy_(reads|writes)'\n\n", httpAddr)
+		fmt.Fprintf(w, "# count the reads and writes on each server\ncurl -s http://%s/metrics | grep -E '^lsnproxy_(reads|writes)'\n\n", httpAddr)
 	}
 	if d.rejoiner != nil {
-		fmt.Fprint(w, "# kill the leader, and go on writing; the old one rejoins by itself\n",
+		fmt.Fprint(w, "# kill the leader and keep writing; the former leader rejoins automatically\n",
 			"kill -9 $(head -1 ", leader.DataDir(), "/postmaster.pid)\n",
 			psql, `-c "INSERT INTO notes VALUES ('still there')" -c "SELECT count(*) FROM notes"`, "\n")
 		if httpAddr != "" {
@@ -296,7 +296,7 @@ func (d *demo) printInstructions(w io.Writer) {
 		}
 		fmt.Fprintln(w)
 	}
-	fmt.Fprintln(w, "Ctrl-C stops it all.")
+	fmt.Fprintln(w, "Press Ctrl-C to stop the proxy and the servers.")
 }
 
 // proxyAddresses returns the client addresses of all proxies and the HTTP address of the first,

@@ -180,7 +180,7 @@ func (f *Fleet) Status(ctx context.Context) (admin.Status, error) {
 			return s, nil
 		}
 	}
-	return admin.Status{}, errors.New("no proxy is in touch with a coordinator")
+	return admin.Status{}, errors.New("no proxy can reach a coordinator")
 }
 
 // CheckReady returns nil if every proxy holds a write lease, has the given number of usable
@@ -190,7 +190,7 @@ func (f *Fleet) CheckReady(ctx context.Context, followers int) error {
 		select {
 		case <-m.Exited:
 			log, _ := os.ReadFile(m.LogFile)
-			return &fatalError{fmt.Errorf("%s has ended:\n%s", m.ID, log)}
+			return &fatalError{fmt.Errorf("%s has exited:\n%s", m.ID, log)}
 		default:
 		}
 		s, err := m.Status(ctx)

@@ -67,7 +67,7 @@ func (a *AutoRejoiner) checkNodes(ctx context.Context) {
 			continue
 		}
 		if err := a.rejoin(ctx, nodes[j], nodes[i]); err != nil && ctx.Err() == nil {
-			a.Log.Warn("demo: a server cannot rejoin", "node", n.Address, "error", err)
+			a.Log.Warn("demo: could not rejoin server", "node", n.Address, "error", err)
 		}
 	}
 }
@@ -94,7 +94,7 @@ func (a *AutoRejoiner) restartStoppedNodes(ctx context.Context, nodes []*pgclust
 			continue
 		}
 		if err := n.Start(ctx); err != nil && ctx.Err() == nil {
-			a.Log.Warn("demo: a server cannot be started", "node", n.Addr(), "error", err)
+			a.Log.Warn("demo: could not start server", "node", n.Addr(), "error", err)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func (a *AutoRejoiner) rejoin(ctx context.Context, n, leader *pgcluster.Node) er
 		return nil
 	}
 	if err == nil {
-		a.Log.Info("demo: a server has rejoined", "node", n.Addr(), "leader", leader.Addr())
+		a.Log.Info("demo: server rejoined as a follower", "node", n.Addr(), "leader", leader.Addr())
 	}
 	return err
 }

@@ -168,7 +168,7 @@ func (p *hbaParser) parseNames() (all []Token, err error) {
 // file is an error, which makes it skip the hba line.
 func (p *hbaParser) parseNamesFile(file string) (all []Token, err error) {
 	if p.depth == maxIncludes {
-		return nil, errors.New("too many files include each other")
+		return nil, errors.New("too many files are nested by includes")
 	}
 	if !filepath.IsAbs(file) {
 		file = filepath.Join(filepath.Dir(p.file), file)

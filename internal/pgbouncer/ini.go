@@ -87,11 +87,11 @@ func (p *parser) parseLine(line string) error {
 	case line == "" || line[0] == '#' || line[0] == ';':
 		return nil
 	case !utf8.ValidString(line) || strings.ContainsRune(line, 0):
-		return errors.New("this is not text in UTF-8: save the file as such")
+		return errors.New("invalid UTF-8 text: save the file in that encoding")
 	case line[0] == '[':
 		name, rest, ok := strings.Cut(line[1:], "]")
 		if !ok {
-			return errors.New("a section's name does not end")
+			return errors.New("the section name has no closing bracket")
 		}
 		p.section = name
 		switch name {
@@ -118,7 +118,7 @@ func (p *parser) parseLine(line string) error {
 
 func (p *parser) parseInclude(name string) error {
 	if p.depth == maxIncludes {
-		return errors.New("too many files include each other")
+		return errors.New("too many files are nested by includes")
 	}
 	text, err := p.include(name)
 	if err != nil {
@@ -143,7 +143,7 @@ func cutKey(line string) (key, rest string, err error) {
 			end = len(line)
 		}
 		if end == 0 {
-			return "", "", errors.New("a key has letters, digits, _, . and -, or stands in double quotes")
+			return "", "", errors.New("a key must consist of letters, digits, _, . and -, or be in double quotes")
 		}
 		return line[:end], line[end:], nil
 	}
@@ -162,7 +162,7 @@ func cutQuoted(text string, quote byte) (value, rest string, err error) {
 			return strings.ReplaceAll(text[:i], one+one, one), text[i+1:], nil
 		}
 	}
-	return "", "", errors.New("a quoted text does not end")
+	return "", "", errors.New("unterminated quoted string")
 }
 
 func (p *parser) setValue(key, value string) (err error) {
@@ -176,7 +176,7 @@ func (p *parser) setValue(key, value string) (err error) {
 	case "peers":
 		p.config.Peers++
 	default:
-		return fmt.Errorf("%s stands in no section", key)
+		return fmt.Errorf("%s is outside any section", key)
 	}
 	return err
 }
@@ -232,7 +232,7 @@ func parseParameters(text string) (map[string]string, error) {
 				return nil, fmt.Errorf("%s: %w", key, err)
 			}
 			if rest != "" && !strings.ContainsRune(blanks, rune(rest[0])) {
-				return nil, fmt.Errorf("%s: something stands right behind a quoted text", key)
+				return nil, fmt.Errorf("%s: want white space after the quoted string", key)
 			}
 		} else {
 			value, rest, _ = strings.Cut(rest, " ")

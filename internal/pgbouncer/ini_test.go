@@ -10,7 +10,7 @@ import (
 
 const sample = `; a comment
   # another
-[databases] ; behind a section's name
+[databases] ; after a section name
 app = host=10.0.0.1 port=5433 dbname = 'my ''db''' pool_size=5
 "with space" = host=10.0.0.1
 * = host=10.0.0.2
@@ -92,17 +92,17 @@ admin_users = "root"
 func TestParseErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                                       "[pgbouncer] is missing",
-		"x = 1":                                  "line 1: x stands in no section",
-		"[pgbouncer":                             "line 1: a section's name does not end",
+		"x = 1":                                  "line 1: x is outside any section",
+		"[pgbouncer":                             "line 1: the section name has no closing bracket",
 		"[nonsense]":                             `no section "nonsense"`,
 		"[pgbouncer]\nlisten_port 6432":          "line 2: want key = value",
 		"[pgbouncer]\n%include other.ini":        "line 2: no such file",
-		"[databases]\na = host='x":               "line 2: a: host: a quoted text does not end",
+		"[databases]\na = host='x":               "line 2: a: host: unterminated quoted string",
 		"[databases]\na = host":                  "want key=value",
 		"[databases]\na = host=x # old":          "a comment needs a line of its own",
 		"[databases]\na = host=":                 "host has no value",
-		"[databases]\n\n\"a = host=x":            "line 3: a quoted text does not end",
-		"[databases]\nb\xfccher = host=10.0.0.1": "line 2: this is not text in UTF-8",
+		"[databases]\n\n\"a = host=x":            "line 3: unterminated quoted string",
+		"[databases]\nb\xfccher = host=10.0.0.1": "line 2: invalid UTF-8 text",
 	} {
 		if _, err := Parse([]byte(text), readIncluded); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", text, err)

@@ -78,7 +78,7 @@ func (c *conversion) convertMethod(what, method string) string {
 	case "any":
 		return "trust"
 	case "plain", "password":
-		c.note(what, "clients authenticate with the same passwords by md5 or SCRAM, not in clear text. "+
+		c.note(what, "clients authenticate with the same passwords by md5 or SCRAM, not in cleartext. "+
 			"This also works for users with a SCRAM secret, whom PgBouncer accepts but may then fail to log in to the server")
 		return "md5"
 	case "trust", "cert", "peer":

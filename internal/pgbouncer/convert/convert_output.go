@@ -80,7 +80,7 @@ func escapeControls(text string) string {
 
 // write prints the configuration, with the findings as comments at the top.
 func (c *conversion) write(w io.Writer) error {
-	head := "# Made from " + escapeControls(filepath.Base(c.options.File)) + ". configs/lsnproxy.yaml explains every key.\n#\n"
+	head := "# Converted from " + escapeControls(filepath.Base(c.options.File)) + ". configs/lsnproxy.yaml explains every key.\n#\n"
 	if _, err := io.WriteString(w, head+c.formatFindings("# ", true)+"\n"); err != nil {
 		return err
 	}

@@ -120,7 +120,7 @@ func TestConvertRefuses(t *testing.T) {
 		{settings: "auth_user = other", users: `"other" "` + md5Secret("other") + `"`, want: "--monitor-user"},
 		{settings: "auth_user = app", users: `"locked" ""`, want: "would look the password up"},
 		{entry: "ro = host=replica dbname=app", want: "--leader"},
-		{entry: "b = host=${HOST}", want: "neither a name nor an address"},
+		{entry: "b = host=${HOST}", want: "neither a host name nor an IP address"},
 		{entry: "b = host=db connect_query='SET default_transaction_read_only = on'", want: "connect_query: lsnproxy does not run this"},
 		{entry: "pgbouncer = host=db", want: "reserved"},
 		{users: "# disabled\n\"root\" \"hidden\"", want: "stops reading at line 2"},
