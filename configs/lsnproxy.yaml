@@ -1,83 +1,90 @@
-# Configuration of lsnproxy: every key, with its unit, its default and the reason.
+# Reference configuration of lsnproxy: every key, with its unit, default and effect.
 #
 #   lsnproxy serve --config lsnproxy.yaml
-#   lsnproxy check --config lsnproxy.yaml     says everything that is wrong with it
+#   lsnproxy check --config lsnproxy.yaml     reports all errors in the file
 #
-# Keys in comments stand at their defaults. A key that does not exist is an error.
-# Times and sizes have PostgreSQL's units: 200us, 50ms, 10s, 30min, 1h, 1d; 8kB, 16MB,
-# 1GB, where 1 kB is 1024 bytes. A list may be written as one value, its parts separated
-# by commas.
+# The leader is PostgreSQL's primary, and followers are its replicas (standbys).
 #
-# The environment goes before the file: LSNPROXY_POOL_SIZE=40 is pool.size. Only http and
-# http_token cannot be set so: commands like status read LSNPROXY_HTTP and
-# LSNPROXY_HTTP_TOKEN. Before both goes --set KEY=VALUE, such as --set pool.size=40.
+# Commented-out keys show their defaults. An unknown key is an error. Durations and sizes
+# use PostgreSQL's units: 200us, 50ms, 10s, 30min, 1h, 1d; 8kB, 16MB, 1GB, where 1 kB is
+# 1024 bytes. A list may be written as one comma-separated value.
 #
-# SIGHUP, RELOAD on the console and `lsnproxy reload` have a running proxy read it again.
-# SHOW CONFIG tells of each key whether it changes at once, for new connections, or by a
-# restart.
+# Environment variables override the file: LSNPROXY_POOL_SIZE=40 sets pool.size. The
+# exceptions are http and http_token, because commands such as status read LSNPROXY_HTTP and
+# LSNPROXY_HTTP_TOKEN. --set KEY=VALUE, such as --set pool.size=40, overrides both.
+#
+# SIGHUP, RELOAD on the console and `lsnproxy reload` reload the file. SHOW CONFIG shows for
+# each key whether a change takes effect at once, for new connections, or after a restart.
 
-# The servers, host:port each, in any order; at most 64. Name all of them: which one
-# leads is found out by asking, again and again, so it is never configured. The port is
-# 5432 if it is left out. A folder, like /run/postgresql, stands for the Unix socket in it.
-# Servers can be added and taken out while the proxy runs: change this and reload. A name
-# with several addresses stands for a server at each, and a service's record (SRV) in DNS,
-# like _postgresql._tcp.db.example.org, for those that it names.
+# The PostgreSQL servers as host:port, in any order; at most 64. List all of them. The leader
+# is never configured: the proxy detects it by continuous health checks. The default port is
+# 5432. A directory, such as /run/postgresql, means the Unix socket in that directory.
+# To add or remove a server while the proxy runs, edit this list and reload. A host name with
+# several addresses means one server per address. A DNS SRV record, such as
+# _postgresql._tcp.db.example.org, means the servers that it lists.
 nodes:
   - 10.0.0.1:5432
   - 10.0.0.2:5432
   - 10.0.0.3:5432
 
-# How often names and records among nodes are looked up. PgBouncer's dns_max_ttl has the same default.
 dns:
+  # How often the host names and SRV records in nodes are resolved. PgBouncer's dns_max_ttl
+  # has the same default.
   #refresh: 15s
 
-# Where clients connect. * is every address of this host, and port 0 takes a free one,
-# which the log tells.
+# The address for client connections. The host * means all local addresses. Port 0 selects a
+# free port, which the proxy logs.
 #listen: 127.0.0.1:6432
 
-# The Unix socket that clients on this host find with psql -h DIR: .s.PGSQL.6432 in this
-# folder, by the port above. One that cannot be opened is told of in the log, and the proxy
-# runs without it. mode and group say who may connect; the group is the process's by default.
+# A Unix socket for local clients (psql -h DIR).
 unix_socket:
+  # The directory of the socket; "" means no socket. The file is named after the port in
+  # listen, as in .s.PGSQL.6432. If the socket cannot be opened, the proxy logs that and runs
+  # without it.
   #dir: ""
+  # The socket's permissions and group, which control who may connect. The default group is
+  # that of the process.
   #mode: 0777
   #group: ""
 
-# Where /metrics (Prometheus), /healthz (200 while the process lives) and /readyz
-# (200 while a leader or a usable follower is known, else 503 and why; /readyz?write
-# likewise while something can be written through this proxy) are answered.
-# It is open before the client port is. "" for nowhere.
+# The HTTP address; "" disables HTTP. The port opens before the client port. It serves the web
+# UI, the commands, and:
+#   /metrics       Prometheus metrics
+#   /healthz       200 while the process is running
+#   /readyz        200 while there is a leader or a usable follower, else 503 with the reason
+#   /readyz?write  200 while writes through this proxy are possible, else 503 with the reason
 #http: 127.0.0.1:9432
 
-# Commands over HTTP (lsnproxy switchover, maintenance, voter) need no more than to come
-# from this host. From others they need this token, the same on all proxies, or a file
-# that holds it (openssl rand -hex 32); without one they are refused. What only reads
-# needs none.
+# The token for commands over HTTP (lsnproxy switchover, maintenance, voter, pause, reload), or
+# a file that contains it. Generate one with openssl rand -hex 32, and use the same on all
+# proxies. Commands from this host need no token. Commands from other hosts need it, and are
+# refused if none is set. Read-only requests never need it.
 #http_token: ""
 #http_token_file: ""
-# Whether commands from this host need the token, too. Turn it on where a sidecar, a tunnel
-# or a load balancer on this host passes on the requests of others. Without a token, no
-# command is accepted over HTTP. Metrics and health checks are not affected.
+# Whether commands from this host need the token too. Turn this on if a sidecar, a tunnel or a
+# load balancer on this host forwards requests from other hosts. If it is on and no token is
+# set, no command is accepted over HTTP. Metrics and health checks are not affected.
 #http_token_required: false
-# Whether HTTP is encrypted, with the first certificate of the section tls. It is
-# https://HOST:PORT then, also where commands name it. Proxies that ask each other trust
-# the authorities of the system, or those in the file $LSNPROXY_HTTP_CA_FILE.
+# Whether the HTTP port uses TLS, with the first certificate of the tls section. Commands must
+# then be given the address as https://HOST:PORT. When proxies connect to each other, they
+# trust the CAs in the file $LSNPROXY_HTTP_CA_FILE, or else the system's CAs.
 #http_tls: false
 
-# How clients prove who they are. By default a role that the servers know logs in with its
-# own password, and a changed password counts at once: docs/security.md.
+# Client authentication. By default, any role that exists on the servers logs in with its own
+# password, and a password change takes effect at once. See docs/security.md.
 auth:
-  # auto: by SCRAM or md5, whichever the role's password is kept for; by a password in
-  # clear, over TLS with a certificate from a file or from this host only, where the servers'
-  # secrets cannot be read. A client on this host needs nothing if the servers trust the proxy.
-  # scram-sha-256, md5, password (in clear), cert (a client's certificate), trust and
-  # reject: as in pg_hba.conf.
+  # The method for clients that match no rule.
+  # auto: SCRAM or md5, depending on the role's password hash. If the proxy cannot read the
+  # hashes, it requests the cleartext password, but only from local clients or over TLS with a
+  # certificate from a file. Local clients need no password if the servers trust the proxy.
+  # scram-sha-256, md5, password (cleartext), cert (client certificate), trust, reject: as in
+  # pg_hba.conf.
   #method: auto
-  # Other methods for some, like lines of pg_hba.conf: the first rule that matches counts.
-  # What it leaves out matches everything, and so does all. Of databases, sameuser is that of
-  # the role's name, and replication stands for physical replication. The address local stands
-  # for the Unix socket; by the method peer a client there is who its system user is.
-  # clientcert is as in the section tls. +group, @file and /pattern need hba_file.
+  # Methods for particular clients, like lines of pg_hba.conf. The first matching rule applies.
+  # An omitted field, or the keyword all, matches everything. In databases, sameuser matches the
+  # database named like the role, and replication matches physical replication. The address
+  # local means the Unix socket, where the method peer authenticates by operating system user.
+  # clientcert is as in the tls section. +group, @file and /pattern need hba_file.
   #   rules:
   #     - users: [admin]
   #       addresses: [10.0.0.0/8]
@@ -89,107 +96,109 @@ auth:
   #     - addresses: [local]
   #       method: peer
   #rules: []
-  # A file in the syntax of pg_hba.conf, in place of method and rules, and one in the syntax of
-  # pg_ident.conf for its option map. A client that matches no entry is refused. The servers'
-  # own pg_hba.conf sees only the proxy, so limits on client addresses, TLS and certificates
-  # belong here. Changes of the files take effect within two seconds.
+  # A file in the syntax of pg_hba.conf, which replaces method and rules, and a file in the
+  # syntax of pg_ident.conf for the option map. A client that matches no entry is refused. The
+  # servers' own pg_hba.conf sees only the proxy, so limits on client addresses, TLS and
+  # certificates belong here. Changes to the files take effect within two seconds.
   #hba_file: ""
   #ident_file: ""
-  # Whether only users with an entry in users or in file are admitted, by any method.
+  # Whether only users listed in users or in auth.file may log in, whatever the method.
   #listed_users_only: false
-  # Whether only the console and databases with an entry in databases can be connected to.
+  # Whether clients may connect only to the console and to databases listed in databases.
   #listed_databases_only: false
-  # Whether the method password, in method or rules, also asks clients on other hosts that do
-  # not use TLS. Anybody on the network path can then read their passwords.
+  # Whether the method password, in method or rules, is also used for remote clients without
+  # TLS. Anyone on the network path can then read their passwords.
   #password_without_tls: false
-  # How what the servers keep of a password is read, with the login of the section monitor:
-  # auto (from pg_authid, or by the function that a platform has for it), off, or a query
-  # that returns name and secret of the user $1, like PgBouncer's auth_query.
+  # How the proxy reads password hashes from the servers, as monitor.user: auto (from
+  # pg_authid, or with the function that a hosting platform provides), off, or a query that
+  # returns the name and the hash of the user $1, like PgBouncer's auth_query. pg_authid needs:
   #   GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO lsnproxy;
   #lookup: auto
-  # Secrets of users who are not looked up, in the format of PgBouncer's userlist.txt:
-  # passwords, md5 hashes or SCRAM secrets. Changes take effect within two seconds.
+  # A file in the format of PgBouncer's userlist.txt, with passwords, md5 hashes or SCRAM
+  # verifiers. Its users are not looked up. Changes take effect within two seconds.
   #file: ""
-  # How long the result of a login to a server is reused: a clear-text password that a server has
-  # verified, and the trial login that checks what the catalog does not show.
+  # How long the result of a login to a server is cached. This applies to a cleartext password
+  # that a server has verified, and to the trial login that detects restrictions that the
+  # catalog does not show.
   #recheck: 30s
-  # Most clients at once that have not proved who they are. 0: a quarter of max_clients.
+  # The maximum number of connections that have not yet authenticated. 0 means a quarter of
+  # max_clients, or 1000 if max_clients is 0.
   #max_unproven: 0
 
-# Encryption between clients and the proxy.
+# TLS between clients and the proxy.
 tls:
-  # auto: for clients that ask for it, with a certificate that is made at the start if none
-  # is given and listen is not on loopback. off: for nobody. require: clients without it are
-  # refused.
+  # auto: use TLS for clients that request it. If no certificate is configured and listen is
+  # not a loopback address, the proxy generates a self-signed certificate at startup.
+  # off: never use TLS.
+  # require: refuse clients that do not use TLS.
   #mode: auto
-  # Certificate, with those that lead to its authority behind it, and key, in PEM. New files
-  # are taken up within 10 seconds, and cut nobody off.
+  # The certificate, followed by any intermediate certificates, and its key, in PEM. Renewed
+  # files take effect within 10 seconds, without disconnecting clients.
   #cert_file: ""
   #key_file: ""
-  # More of them for other names of this proxy, told apart by the name that clients ask for.
+  # Additional certificates for other host names of this proxy, selected by SNI.
   #   certificates:
   #     - cert_file: /etc/lsnproxy/db.example.org.crt
   #       key_file: /etc/lsnproxy/db.example.org.key
   #certificates: []
-  # The authorities whose certificates clients may log in with (method cert).
+  # The CAs that verify client certificates (method cert, and clientcert).
   #client_ca_file: ""
-  # Certificate revocation lists in PEM, as PostgreSQL's ssl_crl_file: every CA in a client's
-  # chain needs one that has not expired. The file is read again like the certificates.
+  # Certificate revocation lists in PEM, like PostgreSQL's ssl_crl_file. Every CA in a client's
+  # chain needs a list that has not expired. The file is reloaded like the certificates.
   #crl_file: ""
   # Whether every TCP client must present a certificate, in addition to passing its method.
-  # verify-ca: one that is signed by a CA in client_ca_file. verify-full: its common name must
-  # also be the user's name, or one of the user's certificates.
+  # verify-ca: the certificate must be signed by a CA in client_ca_file.
+  # verify-full: its common name must also be the user's name, or be in users[].certificates.
   #clientcert: ""
 
-# Encryption between the proxy and the servers, on every kind of connection.
+# TLS between the proxy and the servers, for all kinds of connections.
 servers:
-  # As libpq's sslmode: off, prefer (if the server can), require, verify-ca or verify-full.
+  # Like libpq's sslmode: off, prefer (use TLS if the server supports it), require, verify-ca
+  # or verify-full.
   #tls: prefer
-  # The authorities that vouch for the servers' certificates, or system for those of this
-  # system. With them prefer means verify-full.
+  # A file with the CAs that verify the servers' certificates, or system for the system's CAs.
+  # If this is set, prefer means verify-full.
   #ca_file: ""
-  # The proxy's own certificate, for servers that ask for one.
+  # The proxy's client certificate and key, for servers that request one.
   #cert_file: ""
   #key_file: ""
 
-# The proxy's own login, the same on every server: it asks for their role, timeline
-# and position, over connections that are not from the pool. The user should be a
-# member of pg_monitor, and have REPLICATION for the history of timelines and wal_stream:
+# Health checks. The proxy queries each server's role, timeline and LSN over connections
+# outside the pools, with the same login on every server. The role should be a member of
+# pg_monitor, and needs REPLICATION to read timeline histories and for wal_stream:
 #   CREATE ROLE lsnproxy LOGIN REPLICATION IN ROLE pg_monitor;
-#   GRANT pg_use_reserved_connections TO lsnproxy;  -- from 16 on, with reserved_connections
-# Every 5 seconds it is looked whether the server still takes connections; with
-# log_connections = on it logs these, too.
+#   GRANT pg_use_reserved_connections TO lsnproxy;  -- 16 and later, with reserved_connections
+# Every 5 seconds the proxy also tests whether each server still accepts new connections. A
+# server with log_connections = on logs these tests.
 monitor:
   #user: postgres
-  # The password, or a file that holds it, so that it need not stand here. Without
-  # either it is the user's in auth.file, if there is one; else the servers must trust the proxy.
+  # The password, or a file that contains it. If neither is set, the proxy uses the user's
+  # password in auth.file. If there is none, the servers must trust the proxy.
   #password: ""
   #password_file: ""
   #database: postgres
-  # Pause between two looks at a server while nobody waits for anything; it is
-  # shortened to a quarter of reads.max_lag. While a read waits for a server, that is
-  # asked as soon as it can be expected to have got there, whatever this says.
-  # Above 400ms the proxy cannot prove that it is the only one, so level auto asks the
+  # The time between two health checks of a server while no read is waiting. It is capped at a
+  # quarter of reads.max_lag. While a read waits for a follower, the proxy checks as soon as the
+  # follower is expected to have caught up, regardless of this interval.
+  # Above 400ms the proxy cannot prove that it is the only proxy, so level auto queries the
   # leader before each read.
   #interval: 250ms
-  # How long connecting and each answer may take. A server that takes longer is taken
-  # for down, so this bounds how soon a hanging one is noticed.
+  # The timeout for connecting and for each response. A server that exceeds it is considered
+  # down, so this limits how long a hanging server goes unnoticed.
   #timeout: 2s
-  # A file that survives restarts, for the newest timeline that was seen. Without it a
-  # proxy that is started while only an old leader can be reached takes that for the
-  # leader. Proxies that take part in elections know who leads from those. Remove the
-  # file when the servers are restored to an older timeline on purpose.
+  # A file on persistent storage in which the proxy records the newest timeline it has seen.
+  # Without it, a proxy that starts while only a former leader is reachable treats that server
+  # as the leader. Proxies that take part in elections learn the leader from the election
+  # instead. Remove the file if you deliberately restore the servers to an older timeline.
   #memory: ""
-  # Stream the leader's WAL to learn which tables each commit changes, so that a read
-  # waits only for commits on its own tables. It needs the REPLICATION attribute, a
-  # replication line in pg_hba.conf and one WAL sender, and receives as much as a follower
-  # does. Without it reads are just as correct, but fewer run on followers. `lsnproxy
-  # check` and `lsnproxy status` say whether it works (docs/followers.md).
+  # Whether to stream the leader's WAL to learn which tables each commit changes, so that a
+  # read waits only for commits on its own tables. This needs the REPLICATION attribute, a
+  # replication line in pg_hba.conf and one WAL sender, and receives as much data as a follower.
+  # Without it, reads are just as correct, but fewer run on followers. `lsnproxy check` and
+  # `lsnproxy status` show whether the stream works. See docs/followers.md.
   #wal_stream: true
 
-# Settings of users. Nobody needs to be listed, unless auth.listed_users_only is set. A password,
-# or a file that holds it, is for users whom the proxy cannot log in to the servers by what
-# they prove: it holds for clients and servers.
+# Per-user settings. A user needs no entry unless auth.listed_users_only is set.
 #   users:
 #     - name: app
 #       password: secret
@@ -200,25 +209,19 @@ monitor:
 #       pool:
 #         mode: session
 #         size: 5
-# certificates are the names in certificates that the user may come with, beside his own;
-# system_users are those who may be him by the method peer, beside the one of his name.
-# max_connections and max_clients are the user's own pool.max_user_connections and
-# max_user_clients; pool has the keys of the section pool from mode to lifetime, with
-# the same meaning, for this user's connections in every database; reads has the keys
-# of the section reads from consistency to advise, for this user's sessions.
+# password, password_file: needed if the client's authentication gives the proxy nothing with
+#  which to log in to the servers. The password applies to both clients and servers.
+# certificates: other names in client certificates that may log in as this user.
+# system_users: other operating system users that may log in as this user by the method peer.
+# max_connections, max_clients: override pool.max_user_connections and max_user_clients.
+# pool: overrides mode, size, min, reserve, reserve_wait, wait, idle and lifetime of the pool
+#  section, for this user's connections in every database.
+# reads: overrides the keys from consistency to advise of the reads section, for this user's
+#  sessions.
 #users: []
 
-# The same for databases: max_connections and max_clients are the database's own
-# pool.max_database_connections and max_database_clients, and pool holds for all
-# connections to it, reads for all sessions in it. What is said of the user goes before
-# what is said of the database, and that before the sections pool and reads. dbname is the
-# database on the servers, if clients ask for it by another name. The entry named "*" applies to
-# every name that has no entry of its own.
-# user is the role that all server connections of the database log in as, with password or
-# password_file (plain text or an md5 hash; by default that user's in users or auth.file).
-# Clients still authenticate as themselves. read_only runs sessions on followers only, where
-# writes fail with SQLSTATE 25006. There, fallback leader means stale: any usable follower.
-# listed_users_only overrides that of the section auth.
+# Per-database settings. A user's settings override a database's, which override the pool and
+# reads sections. The entry named "*" applies to every database without an entry of its own.
 #   databases:
 #     - name: archive
 #       max_connections: 20
@@ -234,69 +237,79 @@ monitor:
 #       password_file: /etc/lsnproxy/report.password
 #       read_only: true
 #       listed_users_only: true
+# dbname: the name of the database on the servers, if it differs from the name clients use.
+# user: the role that all server connections of this database log in as. Clients still
+#  authenticate as themselves.
+# password, password_file: that role's password, in plain text or as an md5 hash. The default
+#  is the role's password in users or auth.file.
+# read_only: run sessions only on followers, where writes fail with SQLSTATE 25006. The fallback
+#  leader then acts like stale: the read runs on any usable follower.
+# listed_users_only: overrides auth.listed_users_only.
+# max_connections, max_clients: override pool.max_database_connections and max_database_clients.
+# pool, reads: as in users, for all connections and sessions of this database.
 #databases: []
 
-# Server connections. Each server has a pool of its own for each database and user.
+# Connection pooling. There is one pool for each combination of server, database and user.
 pool:
-  # How long a client keeps its server connection, as with PgBouncer.
-  # transaction: until its transaction ends. What cannot move to another connection
-  # (temporary tables, LISTEN ...) makes it keep the connection, on the leader, for as
+  # How long a client keeps its server connection, as in PgBouncer.
+  # transaction: until the transaction ends. A session with state that cannot move to another
+  # connection (temporary tables, LISTEN ...) is pinned to its connection on the leader for as
   # long as needed.
-  # session: from its first statement that is not a read until it leaves, reads
-  # included; DISCARD ALL then readies the connection for the next. Before that, reads
-  # go to followers.
-  # statement: until the statement ends. BEGIN is refused with SQLSTATE 0A000; a
-  # session that begins a transaction block in another way ends.
+  # session: from the first statement that is not a read until the client disconnects; later
+  # reads use that connection too. DISCARD ALL then resets the connection for the next client.
+  # Until that first statement, reads go to followers.
+  # statement: until the statement ends. BEGIN is refused with SQLSTATE 0A000, and a session
+  # that starts a transaction block in another way is disconnected.
   #mode: transaction
-  # Most connections of one pool. All pools together should stay below the servers'
-  # max_connections; a few connections per processor of a server do the most work.
-  # While all are held for 100 ms, one more is opened to prepare statements and to log
-  # clients in: those who hold the others may be waiting for that.
+  # The maximum number of connections in one pool. All pools together should stay below the
+  # servers' max_connections. A few connections per server CPU give the best throughput.
+  # If all connections stay in use for 100 ms, the pool opens one extra to prepare statements
+  # and log clients in, because the clients that hold the others may be waiting for that.
   #size: 20
-  # Connections kept open once a client has needed one, so that a burst need not wait
-  # for logins.
+  # The number of connections that a pool keeps open after its first use, so that a burst of
+  # clients does not wait for server logins.
   #min: 0
-  # Connections beyond size that may be opened once a session has waited for
-  # reserve_wait. They are closed when nobody uses them.
+  # The number of extra connections, beyond size, that may be opened once a session has waited
+  # for reserve_wait. They are closed when they are no longer used.
   #reserve: 0
   #reserve_wait: 5s
-  # Most connections to one server for one database, whoever the user, and for one
-  # user, whatever the database. A pool that needs a connection when there are as many
-  # gets one of another pool: an idle one, or one that comes back. 0: no limit.
+  # The maximum number of connections to one server per database (across all users) and per
+  # user (across all databases). At the limit, a pool takes the slot of another pool's idle
+  # connection, or of the next connection that is released. 0 means no limit.
   #max_database_connections: 0
   #max_user_connections: 0
-  # How long a session waits for a connection before it gets an error. Long, because
-  # a burst that is over in a minute should not become errors.
+  # How long a session waits for a connection before it gets an error. The default is long, so
+  # that a burst that lasts a minute causes no errors.
   #wait: 120s
-  # A connection that nobody has used for so long is closed. 0: never.
+  # A connection that has been idle for this long is closed. 0 means never.
   #idle: 10m
-  # A connection this old is closed when it comes back: the memory that a server
-  # process gathers is freed, and a changed address is found. 0: never.
+  # A connection older than this is closed when it is released. That frees the memory that the
+  # server process has accumulated, and picks up a changed address. 0 means no limit.
   #lifetime: 1h
-  # How long opening a connection may take, login included.
+  # The timeout for opening a server connection, including the login.
   #connect: 5s
 
+# Read routing and consistency. See docs/consistency.md.
 reads:
-  # What a read may miss, where neither the session nor the statement says otherwise
-  # (docs/consistency.md):
-  #   leader    nothing: it runs on the leader
-  #   strong    nothing that anybody was told of before the read arrived
-  #   auto      no commit that was acknowledged through any lsnproxy
-  #   service   nothing that anybody was told of through this proxy
-  #   session   nothing that its own session has written or read
-  #   bounded   what is newer than reads.staleness
-  #   eventual  anything
+  # The consistency level, unless the session or the statement sets one. A read sees:
+  #   leader    everything, because it runs on the leader
+  #   strong    every commit that was acknowledged to any client before the read arrived
+  #   auto      every commit that was acknowledged through any lsnproxy
+  #   service   what session sees, and every commit acknowledged through this proxy
+  #   session   everything that its own session has written or read
+  #   bounded   every commit that is older than reads.staleness
+  #   eventual  whatever the follower has replayed
   #consistency: auto
-  # The bound of bounded: how old what is missed may be at most, and how much log it
-  # may be. 0: no bound of that kind. One in bytes costs each read what strong costs.
+  # The maximum staleness at level bounded, in time and in bytes of WAL. 0 disables that bound.
+  # A bound in bytes makes each read as expensive as at level strong.
   #staleness: 1s
   #staleness_bytes: 0
-  # How long a read waits for a follower that will do. Followers usually need about a
-  # millisecond. 0: do not wait. A read does not wait either if every follower is
-  # known to be further behind than this. auto: at level auto a read waits at most
-  # 3ms and then runs on the leader; at the other levels it waits 50ms.
+  # How long a read waits for a follower to catch up, which usually takes about a millisecond.
+  # 0 means no waiting. A read also does not wait if every follower is known to lag by more
+  # than this. auto means at most 3ms at level auto, after which the read runs on the leader,
+  # and 50ms at the other levels.
   #wait: auto
-  # What levels have in its place; what is set for a session counts at every level.
+  # Overrides wait for single levels. A wait that is set for a session applies at every level.
   #   level_wait:
   #     strong: 200ms
   #     auto: 20ms
@@ -304,256 +317,268 @@ reads:
   #     session: 100ms
   #     bounded: 0
   #     eventual: 0
-  # What becomes of a read when that is over, and of one for which there is no usable
-  # follower at all: leader (it runs there), error (SQLSTATE LS002) or stale (it runs
-  # on a follower, whatever that one has applied).
+  # What happens to a read when the wait times out (fallback), and when there is no usable
+  # follower (no_follower).
+  # leader: the read runs on the leader.
+  # error: the read fails with SQLSTATE LS002.
+  # stale: the read runs on a follower, regardless of its lag.
   #fallback: leader
   #no_follower: leader
-  # How a client gets the token that covers what it has written: inline (with the answer
-  # to the write, which costs a question behind each commit), lazy (the question is left
-  # until a read needs it, is shared by all who wait then, and the token comes with that
-  # read's answer) or off (as lazy, and the client gets it only if it asks).
+  # How a client receives the session token that covers its writes.
+  # inline: with the response to the write. This costs one LSN query after each commit.
+  # lazy: with the response to the next read that needs the token. The LSN query is deferred
+  # until then, and is shared by all reads that are waiting.
+  # off: like lazy, but the client receives the token only on request.
   #delivery: inline
-  # How a session is told that a failover may have lost what it has written: error (its
-  # next statement fails, once, with SQLSTATE LS001) or notice (a warning of that
-  # SQLSTATE, and the statement runs).
+  # How a session learns that a failover may have lost its writes.
+  # error: the next statement fails once with SQLSTATE LS001.
+  # notice: the session gets a warning with that SQLSTATE, and the statement runs.
   #lost_write: error
-  # Explicit transactions at READ COMMITTED begin on a follower, and go on on the leader
-  # from their first statement on that is not a read (docs/consistency.md).
+  # Whether explicit READ COMMITTED transactions start on a follower, and move to the leader
+  # at their first statement that is not a read.
   #optimistic: true
-  # A dry run: everything runs on the leader, and the proxy counts what would have run on
-  # followers, how long it would have waited, and what would have been stale there without
-  # this proxy. SHOW ADVICE and the page tell (docs/consistency.md).
+  # Dry run: all statements run on the leader. The proxy counts the reads that would have run
+  # on followers, how long they would have waited, and how many would have been stale on a
+  # follower without this proxy. SHOW ADVICE and the web UI show the results.
   #advise: false
-  # A follower further behind than either of these is left out until it has caught
-  # up. Waiting for it would be in vain more often than not, and a session that has
-  # not written would read an old state. In time: how long ago the leader was where
-  # the follower is, or for how long nothing could come from it: the follower's receiver
-  # has no connection. In bytes: of log. 0: no limit. One whose replay is paused is left
-  # out at once in any case.
+  # The maximum replication lag. A follower that exceeds either limit is out of rotation until
+  # it catches up, because most waits for it would time out, and a session that has not written
+  # would read old data. max_lag limits the time since the leader was at the follower's LSN,
+  # and the time for which the follower's WAL receiver has been disconnected. max_lag_bytes is
+  # in bytes of WAL. 0 means no limit. A follower whose replay is paused is always taken out of
+  # rotation at once.
   #max_lag: 10s
   #max_lag_bytes: 16MB
-  # Which of several followers that will do: weight (at random, by the weights below)
-  # or nearest (the one that is least behind). A session stays where it is as long as
-  # that will do.
+  # How the proxy chooses among followers that have caught up: weight (randomly, by the weights
+  # below) or nearest (the follower with the least lag). A session stays on its follower as
+  # long as that follower qualifies.
   #prefer: weight
-  # Servers that should get more or fewer of the reads than others. A server that is
-  # not listed has weight 1; one of weight 0 serves only when no other will do.
+  # Load-balancing weights, from 0 to 1000. An unlisted server has weight 1. A server with
+  # weight 0 gets reads only if no other follower qualifies.
   #   weights:
   #     - node: 10.0.0.3:5432
   #       weight: 2
   #weights: []
-  # A follower that comes back has cold caches: its part of the reads grows to its
-  # weight in this time. 0: at once.
+  # A follower that returns to rotation has cold caches, so its share of the reads grows to its
+  # full weight over this time. 0 means at once.
   #slow_start: 30s
-  # A session stays on its follower from read to read. So often it looks whether another
-  # is its own by weight, one that it had to leave or that has come back, and goes there
-  # (but never back in time). 0: only when it must, and after its writes.
+  # A session stays on one follower between reads. At this interval it checks whether the
+  # weights assign it to another follower, such as one that it had to leave or that has
+  # recovered, and moves there, provided that it would not see older data. With 0, a session
+  # moves only when it must, and after its writes.
   #return_after: 10s
-  # A follower whose host vanishes ends no connection. When it has neither answered nor
-  # refused the monitor for so long (which monitor.timeout has to pass for first), what
-  # waits for it is given up, unless something has come over that very connection since: a
-  # read of which nothing was answered yet runs elsewhere, a transaction that is READ ONLY
-  # fails with SQLSTATE 08006. 0: never.
+  # The timeout for a follower whose host vanishes without closing its connections. If the
+  # follower has neither answered nor refused health checks for this long (and monitor.timeout
+  # has expired), the proxy abandons the statements that wait for it, except on connections
+  # that have received data since. A read that has returned nothing yet is retried on another
+  # server. A READ ONLY transaction fails with SQLSTATE 08006. 0 means no timeout.
   #silence: 10s
 
-# Replication connections, as pg_basebackup, pg_receivewal, pg_recvlogical and
-# followers open them, each get a connection of their own to the leader, outside the
-# pools, whose bytes pass unseen.
+# Replication connections from clients such as pg_basebackup, pg_receivewal, pg_recvlogical and
+# followers. Each gets a dedicated connection to the leader, outside the pools, and the proxy
+# relays the data without inspecting it.
 replication:
-  # Most of them at once; one more gets SQLSTATE 53300. Not above the leader's
-  # max_wal_senders, less what its own followers use. 0: none.
+  # The maximum number of replication connections; further ones fail with SQLSTATE 53300. Keep
+  # it within the leader's max_wal_senders, minus the senders of its own followers. 0 refuses
+  # all replication connections.
   #max_connections: 10
 
-# The console: a database of this name at the client port, where the proxy itself
-# answers, by simple queries as from psql. SHOW HELP lists what it knows: nodes, pools,
-# clients, servers, config, members, lease, failovers ... A database of the same name on
-# the servers is hidden by it. Mind that a client that names no database asks for the one
-# of its user's name.
+# The admin console: a virtual database on the client port, in which the proxy itself answers
+# simple queries, as from psql. SHOW HELP lists the commands and tables: nodes, pools, clients,
+# servers, config, members, lease, failovers ...
 console:
-  # With the name pgbouncer it has PgBouncer's tables, by the names and columns that
-  # exporters and people know, and its own beside them.
+  # The console's database name. It hides a database of the same name on the servers. Note that
+  # a client that names no database connects to the database named like its user. With the name
+  # pgbouncer, the console also has PgBouncer's tables, with the names and columns that
+  # exporters and operators expect.
   #database: lsnproxy
 
-  # Who may connect to it, as roles that prove who they are like all clients; without any
-  # there is no console. watchers may have things shown; users may also have another server
-  # lead (SWITCHOVER), pause databases, end clients and end the proxy. "*" in watchers is every
-  # authenticated user.
+  # The roles that may use the console. They authenticate like all other clients. If both lists
+  # are empty, the console is disabled. watchers are read-only users, like PgBouncer's
+  # stats_users; "*" there means every authenticated user. users may also run SWITCHOVER, pause
+  # databases, disconnect clients and shut down the proxy.
   #users: []
   #watchers: []
 
-# Other proxies in front of the same servers. They elect one that coordinates them,
-# and write only under what it decrees and a majority has recorded: docs/failover.md.
-# Without bind there are no others.
+# A cluster of proxies in front of the same servers. The proxies elect a coordinator, and write
+# only to the leader named in the coordinator's decree (the leader record), once a majority has
+# stored it. Without bind, the proxy is standalone. See docs/failover.md.
 cluster:
-  # This proxy's name among them, the same after each restart; "" for the host's name.
+  # This proxy's name in the cluster, which must not change across restarts. "" means the host
+  # name.
   #id: ""
-  # Where it speaks with the others, host:port, by TCP and UDP; and how they reach it
-  # there, if that differs.
+  # The host:port for traffic between proxies (TCP and UDP), and the address at which the other
+  # proxies reach that port, if it differs.
   #bind: ""
   #advertise: ""
-  # The bind addresses of others, in a list; it may hold this one's own. One that
-  # answers is enough, and makes all known.
+  # The bind addresses of other proxies; the list may include this proxy's own. One reachable
+  # proxy is enough to discover all the others.
   #join: []
-  # 16, 24 or 32 bytes in base64, the same on all proxies (openssl rand -base64 32),
-  # or a file that holds them: all they say to each other is encrypted with it. Who
-  # has no key, or another, is not heard. Without one, whoever can reach bind can say
-  # who leads the database.
+  # The key that encrypts all traffic between proxies, or a file that contains it: 16, 24 or 32
+  # bytes in base64 (openssl rand -base64 32), the same on all proxies. A proxy without the key
+  # is ignored. If no key is set, anyone who can reach bind can choose the leader.
   #key: ""
   #key_file: ""
-  # Proxies with another label are not heard: for two clusters in one network.
+  # Proxies with a different label are ignored. This separates two clusters in one network.
   #label: lsnproxy
-  # A directory that survives restarts, for votes and decrees. A proxy that loses it
-  # has lost its vote: `lsnproxy voter remove ID`, then `lsnproxy voter add ID`.
+  # A directory on persistent storage, for votes and decrees. A proxy that loses it loses its
+  # vote; restore the vote with `lsnproxy voter remove ID`, then `lsnproxy voter add ID`.
   #data: ""
-  # Who votes: the ids of three or five proxies, in a list; or how many are to, who
-  # are then the smallest ids of those there at the first start. Either matters at the
-  # first start only, which waits for all of them; it must be the same on all. A proxy
-  # with neither has no vote until `lsnproxy voter add ID`. Two voters cannot outvote a
-  # partition: while one is gone, nobody may write.
+  # The initial voters: either the ids of three or five proxies (voters), or their number
+  # (expect), in which case the smallest ids among the proxies present become voters. These
+  # keys apply only when the cluster is bootstrapped, which waits for all initial voters, and
+  # must be the same on all proxies. A proxy with neither key has no vote until `lsnproxy voter
+  # add ID`. Two voters cannot tolerate a failure: writes stop while either is unreachable.
   #voters: []
   #expect: 0
-  # How often the coordinator tells that it is there; how long the others wait before
-  # they elect another (up to twice as long, by chance), at least 5 heartbeats; and how
-  # long a proxy may write without hearing of the coordinator, at least 3 election
-  # times and 3 heartbeats. A proxy that is cut off stops writing within lease, and no
-  # other server is promoted before. The same on all proxies.
+  # The following three times must be the same on all proxies.
+  # The interval between the coordinator's heartbeats.
   #heartbeat: 100ms
+  # How long the other proxies wait for a heartbeat before they elect a new coordinator. The
+  # actual wait is random, up to twice this value. It must be at least 5 heartbeats.
   #election: 1s
+  # The write lease: how long a proxy may write without hearing from the coordinator. A proxy
+  # that is cut off stops writing within this time, and no other server is promoted earlier.
+  # It must be at least 3 election timeouts plus 3 heartbeats.
   #lease: 4s
 
-# Who changes the leader, and how: docs/failover.md.
+# Failover and switchover. See docs/failover.md.
 failover:
-  # observe: somebody else promotes (Patroni, CloudNativePG, repmgr, a person). The node
-  # that accepts writes on the newest timeline is followed; if two do, nobody writes.
-  # promote: the coordinator does, when the leader is lost or `lsnproxy switchover` says
-  # so. A proxy without a cluster section is its own coordinator.
+  # observe: another tool (Patroni, CloudNativePG, repmgr) or an operator promotes. The proxy
+  # follows the node that accepts writes on the newest timeline. If two do, writes stop.
+  # promote: the coordinator promotes a follower when the leader fails or on `lsnproxy
+  # switchover`. A proxy without a cluster section is its own coordinator.
   #mode: observe
-  # How long the leader must not have answered a majority of the voting proxies before it
-  # counts as lost. A leader from which a follower has heard within that time is not.
-  # Followers that do not answer are waited for as long before one is chosen.
+  # How long the leader must be unresponsive to a majority of the voters before a failover
+  # starts. There is no failover if a follower has heard from the leader within this time. The
+  # coordinator waits equally long for unresponsive followers before it chooses a candidate.
   #timeout: 3s
-  # async: the follower that has received most is promoted.
-  # sync: only a synchronous standby is, and only if nobody else can hold a commit that
-  # it lacks: of the n names in synchronous_standby_names, k of which must have each
-  # commit, n-k+1 must answer. The new leader asks for as many.
+  # async: promote the follower that has received the most WAL.
+  # sync: promote only a synchronous standby, and only if no other server can have a commit
+  # that it lacks. If synchronous_standby_names lists n standbys, of which k must confirm each
+  # commit, n-k+1 must be reachable. The new leader requires as many confirmations as the old.
   #durability: async
-  # Nobody is promoted who lacks more of the old leader's log than this, as far as the
-  # proxies or any follower have seen it grow. Then a person is needed, or the old leader.
+  # The maximum WAL loss. A follower is not promoted if it lacks more than this of the former
+  # leader's WAL, measured against the highest LSN that a proxy or follower has seen. The
+  # failover then waits for an operator or for the former leader to return.
   #max_lost_bytes: 1MB
-  # Choose only when every server but the old leader answers. Without it, one that does
-  # not answer counts by what it had received when it was seen last.
+  # Whether all servers except the former leader must be reachable before a candidate is
+  # chosen. If false, an unreachable follower counts with the WAL it had when it was last seen.
   #require_all_followers: false
-  # How long a switchover may hold writes before the old leader goes on.
+  # How long a switchover may hold writes. After that it is canceled and the leader resumes.
   #drain: 10s
-  # The login for all this; docs/failover.md tells the rights it needs. "" for that of
-  # the section monitor.
+  # The role that performs failovers; "" means monitor.user with its password.
+  # docs/failover.md lists the privileges that the role needs.
   #user: ""
   #password: ""
   #password_file: ""
-  # Where the record is kept, in the tables lsnproxy.replication_node, leader_lease and
-  # failover_log; "" for monitor.database. record: false for none; `lsnproxy status`
-  # shows the latest failovers all the same. With mode observe only if somebody has made
-  # the schema lsnproxy there.
+  # The database in which the coordinator records nodes and failovers, in the tables
+  # lsnproxy.replication_node, leader_lease and failover_log; "" means monitor.database.
   #database: ""
+  # Whether those tables are written. In mode observe they are written only if the schema
+  # lsnproxy already exists. `lsnproxy status` shows the latest failovers in any case.
   #record: true
-  # Commands that are run, as lists of words, with a JSON object on their standard input:
-  # suspect when the leader does not answer, fence when nobody writes to it any more,
-  # rejoin for a node that has to be rewound. promote and repoint are run when a server
-  # refuses to have that done by SQL, as fence is when a switchover cannot make the old
-  # leader read-only, and must end well; each is ended after timeout.
+  # External commands, each a list of the program and its arguments. A hook receives a JSON
+  # object on standard input.
   hooks:
+    # Runs when the leader stops responding.
     #suspect: []
+    # Runs when no proxy writes to the former leader any more. It also runs when a switchover
+    # cannot make the former leader read-only by SQL, and must then exit with status 0.
     #fence: []
+    # These run when a server refuses to be promoted or repointed by SQL, and must exit with
+    # status 0.
     #promote: []
     #repoint: []
+    # Runs for a node that has to be rewound.
     #rejoin: []
+    # A hook that runs longer than this is terminated.
     #timeout: 30s
-  # With mode observe: where Patroni's agents answer, each with the server beside it. A
-  # server that claims to lead is not followed while its agent denies that it is the
-  # primary (GET /primary), and not written to any more once the agent has denied it for
-  # timeout. An agent that does not answer changes nothing.
+  # For mode observe: the URL of each node's Patroni REST API. The proxy does not accept a node
+  # as the leader while its agent denies that it is the primary (GET /primary), and stops
+  # writing to the leader once the agent has denied that for failover.timeout. An unreachable
+  # agent has no effect.
   #   patroni:
   #     - node: 10.0.0.1:5432
   #       url: http://10.0.0.1:8008
   #patroni: []
-  # With https: the certificates (PEM) of the authority that vouches for the agents' own;
-  # "" for those that this system trusts.
+  # The CAs (PEM) that verify the agents' HTTPS certificates; "" means the system's CAs.
   #patroni_ca_file: ""
 
-# How it is found out that the other end of a connection, a client's or a server's, is gone
-# without a word: tcp(7). Where a value is 0 the kernel's own holds.
+# Detection of dead peers on client and server connections; see tcp(7). A value of 0 means the
+# kernel's default.
 tcp:
-  # Whether an end from which nothing has come for keepidle is asked if it is there, every
-  # keepintvl; when keepcnt in a row have not been answered the connection is closed.
+  # Whether to send TCP keepalive probes. Probes start after keepidle without traffic and
+  # repeat every keepintvl. After keepcnt unanswered probes the connection is closed.
   #keepalive: true
   #keepidle: 60s
   #keepintvl: 10s
   #keepcnt: 3
-  # For how long what was sent may stay without acknowledgement. Mind that this counts
-  # also for an end that is there and does not read: a client that shows its rows page by
-  # page, a server that waits for a lock in the middle of a COPY.
+  # How long sent data may remain unacknowledged before the connection is closed. This also
+  # affects a live peer that does not read, such as a client that pages through its rows, or a
+  # server that waits for a lock during COPY.
   #user_timeout: 0
 
-# How long a statement that needs the leader is held while there is none, before it
-# fails with SQLSTATE 57P03. Longer than a failover takes, clients do not notice one
-# between their transactions.
+# How long a statement that needs the leader waits while there is no leader, before it fails
+# with SQLSTATE 57P03. If this is longer than a failover takes, clients that are between
+# transactions see no error.
 #leader_wait: 10s
 
-# A client that has not logged in by then is let go, as by PostgreSQL's
+# A client that has not logged in within this time is disconnected, like with PostgreSQL's
 # authentication_timeout.
 #login_timeout: 60s
 
-# Most clients at once; one more gets SQLSTATE 53300. 0: as many as there are file
-# descriptors, of which the proxy takes all that its hard limit allows.
+# The maximum number of clients; further ones fail with SQLSTATE 53300. With 0, only the number
+# of file descriptors limits clients. The proxy raises that number to its hard limit.
 #max_clients: 0
 
-# Most clients of each database, whoever the user, and of each user, whatever the
-# database; one more gets SQLSTATE 53300. 0: no limit.
+# The maximum number of clients per database (across all users) and per user (across all
+# databases); further ones fail with SQLSTATE 53300. 0 means no limit.
 #max_database_clients: 0
 #max_user_clients: 0
 
-# Most statements kept prepared on one server connection; beyond, the one not used
-# for longest is closed there. Clients do not notice: it is prepared again when used.
+# The maximum number of prepared statements on one server connection. At the limit, the least
+# recently used one is closed. Clients are not affected: the proxy prepares it again on demand.
 #max_prepared_statements: 200
 
-# Whether servers see each client's address behind the name of its application, as in
-# "shop - 10.0.0.7" in pg_stat_activity and in their log. A SET by the client replaces all of it.
+# Whether to append the client's address to application_name, as in "shop - 10.0.0.7", for
+# pg_stat_activity and the server log. A SET by the client replaces the whole value.
 #application_name_add_host: false
 
 engine:
-  # Event loops that serve clients, each on a processor of its own at most. 0: one
-  # per two processors, because the servers' other halves of the conversations need
-  # processors too, and a loop works the better the more it has to do.
+  # The number of event loops that serve clients; each uses at most one CPU. 0 means one loop
+  # per two CPUs, because the other ends of the connections need CPU time too, and a busier
+  # loop is more efficient.
   #loops: 0
-  # By which interface of the kernel the loops hear of clients and servers: epoll, or io_uring,
-  # from Linux 6.1 on. Where io_uring is forbidden, as in many containers, the proxy says so
-  # and takes epoll. auto is epoll. io_uring is cheaper with many clients, and about the same with
-  # few: docs/performance.md.
+  # The kernel interface of the event loops: epoll, or io_uring on Linux 6.1 and later. auto
+  # means epoll. If io_uring is forbidden, as in many containers, the proxy logs that and uses
+  # epoll. io_uring costs less CPU time with many clients, and about the same with few. See
+  # docs/performance.md.
   #kernel: auto
 
-# The log goes to standard error: a line for each change of a server or of the proxy and
-# for each login that is refused, none for a query.
+# The proxy logs to standard error. It logs each state change of a server or of the proxy and
+# each refused login, but no queries.
 log:
   # debug, info, warn or error.
   #level: info
-  # text, or json: an object on each line.
+  # text, or json for one object per line.
   #format: text
-  # A line for each client that has logged in, and for each that leaves, with the reason.
+  # Whether to log each client login, and each disconnection with its reason.
   #connections: false
   #disconnections: false
-  # That clients get errors for want of a server or of room: no free connection in time, too
-  # many clients, no leader. Of errors alike the first is told, then their number each minute.
+  # Whether to log the errors that clients get for lack of a server or of capacity: a pool
+  # timeout, too many clients, no leader. The first error of a kind is logged, and after that
+  # the count of such errors each minute.
   #pooler_errors: true
-  # A line each minute: how many clients there are, and what was done in it, in all databases.
+  # Whether to log the number of clients and the activity in all databases once a minute.
   #stats: false
 
-# How long, after an interrupt or SIGTERM, clients may finish their transactions.
-# They are let go between two, with SQLSTATE 57P01: first those who are idle, and
-# everybody when half of the time is over. A second signal ends the wait.
+# How long clients may take to finish their transactions after SIGINT or SIGTERM. Clients are
+# disconnected between transactions, with SQLSTATE 57P01: idle clients first, and all clients
+# once half of this time has passed. A second signal ends the wait.
 #shutdown_grace: 10s
 
 test:
-  # Breaks every promise: reads go to any usable follower, whatever it has applied.
-  # It is here to show that the consistency checker would notice.
+  # Disables all consistency guarantees: reads go to any usable follower, regardless of its
+  # lag. This key exists to show that the consistency checker detects stale reads.
   #ignore_positions: false

@@ -91,7 +91,7 @@ func (g bouncerGenerator) userlist(authType string) string {
 	}
 	secrets := g.fixture.secrets
 	app := entry("app", "app-pw")
-	if authType == "" || authType == "md5" || authType == "scram-sha-256" { // only these methods give PgBouncer the SCRAM keys for the servers
+	if authType == "" || authType == "md5" || authType == "scram-sha-256" { // only these give PgBouncer the SCRAM keys
 		app = entry("app", "app-pw", secrets["app"])
 	}
 	return entry("asker", "asker-pw") + app + g.sometimes(3, "; a comment\n") + g.sometimes(30, "# not a comment\n") +
