@@ -13,7 +13,7 @@ const (
 	alertsFile    = "../configs/prometheus/alerts.yaml"
 	alertsTest    = "../configs/prometheus/alerts_test.yaml"
 	dashboardFile = "../configs/grafana/lsnproxy.json"
-	runbookFile   = "../docs/runbook.md"
+	runbookFile   = "../docs/troubleshooting.md"
 )
 
 func readFile(t *testing.T, file string) string {
@@ -95,9 +95,9 @@ func TestRunbook(t *testing.T) {
 	}
 	for _, name := range names {
 		if !strings.Contains(runbook, "\n### "+name[1]+"\n") {
-			t.Errorf("docs/runbook.md has no section for %s", name[1])
+			t.Errorf("docs/troubleshooting.md has no section for %s", name[1])
 		}
-		if !strings.Contains(alerts, "runbook: docs/runbook.md#"+strings.ToLower(name[1])+"\n") {
+		if !strings.Contains(alerts, "runbook: docs/troubleshooting.md#"+strings.ToLower(name[1])+"\n") {
 			t.Errorf("%s does not link to its runbook section", name[1])
 		}
 		if strings.Count(tests, "alertname: "+name[1]) < 2 {

@@ -1,4 +1,4 @@
-# Alerts for lsnproxy. docs/runbook.md has a section for each alert, with its meaning and what to do.
+# Alerts for lsnproxy. docs/troubleshooting.md has a section for each alert, with its meaning and what to do.
 #
 # Severity critical means that something is failing and is not recovering by itself. Severity warning
 # means that the service works but is at risk. Alerts about a PostgreSQL server are aggregated over
@@ -12,7 +12,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Proxy {{ $labels.instance }} cannot be scraped"
-          runbook: docs/runbook.md#lsnproxydown
+          runbook: docs/troubleshooting.md#lsnproxydown
 
       - alert: LsnproxyNoLeader
         expr: max by (job) (lsnproxy_node_leader) == 0
@@ -20,7 +20,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "There is no leader, so writes are unavailable"
-          runbook: docs/runbook.md#lsnproxynoleader
+          runbook: docs/troubleshooting.md#lsnproxynoleader
 
       - alert: LsnproxyTwoLeaders
         expr: max by (job) (lsnproxy_leaders) > 1
@@ -28,7 +28,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} servers claim to be the leader (possible split brain)"
-          runbook: docs/runbook.md#lsnproxytwoleaders
+          runbook: docs/troubleshooting.md#lsnproxytwoleaders
 
       - alert: LsnproxyFailoverBlocked
         expr: max by (job) (lsnproxy_failover_blocked) == 1
@@ -36,7 +36,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A leader change is blocked and may need an operator"
-          runbook: docs/runbook.md#lsnproxyfailoverblocked
+          runbook: docs/troubleshooting.md#lsnproxyfailoverblocked
 
       - alert: LsnproxyCannotWrite
         expr: lsnproxy_lease_seconds == 0
@@ -44,14 +44,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Proxy {{ $labels.instance }} has no write lease and cannot write"
-          runbook: docs/runbook.md#lsnproxycannotwrite
+          runbook: docs/troubleshooting.md#lsnproxycannotwrite
 
       - alert: LsnproxyPoolTimeouts
         expr: sum by (job, node, database, user) (increase(lsnproxy_pool_timeouts_total[5m])) > 0
         labels: {severity: critical}
         annotations:
           summary: "Clients of user {{ $labels.user }} in database {{ $labels.database }} time out waiting for a connection to {{ $labels.node }}"
-          runbook: docs/runbook.md#lsnproxypooltimeouts
+          runbook: docs/troubleshooting.md#lsnproxypooltimeouts
 
       - alert: LsnproxyPoolWaits
         expr: max by (job, node, database, user) (lsnproxy_pool_oldest_wait_seconds) > 1
@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients of user {{ $labels.user }} in database {{ $labels.database }} wait more than 1s for a connection to {{ $labels.node }}"
-          runbook: docs/runbook.md#lsnproxypoolwaits
+          runbook: docs/troubleshooting.md#lsnproxypoolwaits
 
       - alert: LsnproxyServerDown
         expr: max by (job, node) (lsnproxy_node_state{state=~"down|rejecting"}) == 1
@@ -67,7 +67,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} is down or not accepting connections"
-          runbook: docs/runbook.md#lsnproxyserverdown
+          runbook: docs/troubleshooting.md#lsnproxyserverdown
 
       - alert: LsnproxyServerDiverged
         expr: max by (job, node) (lsnproxy_node_state{state=~"diverged|foreign|ambiguous"}) == 1
@@ -75,7 +75,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} is out of rotation: it has diverged from the leader, belongs to another cluster, or has an ambiguous address"
-          runbook: docs/runbook.md#lsnproxyserverdiverged
+          runbook: docs/troubleshooting.md#lsnproxyserverdiverged
 
       - alert: LsnproxyFollowerLagging
         expr: min by (job, node) (lsnproxy_node_lag_seconds) > 10 unless on (job, node) lsnproxy_node_state{state=~"down|rejecting"}
@@ -83,7 +83,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Follower {{ $labels.node }} has a replication lag of {{ $value | humanizeDuration }}"
-          runbook: docs/runbook.md#lsnproxyfollowerlagging
+          runbook: docs/troubleshooting.md#lsnproxyfollowerlagging
 
       - alert: LsnproxyNoHeir
         expr: max by (job) (lsnproxy_failover_foreseen_blocked) == 1
@@ -91,7 +91,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No follower could be promoted if the leader failed now"
-          runbook: docs/runbook.md#lsnproxynoheir
+          runbook: docs/troubleshooting.md#lsnproxynoheir
 
       - alert: LsnproxyVoterMissing
         expr: max by (job) (lsnproxy_voters - lsnproxy_voters_present) > 0
@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Voting proxies missing from the election: {{ $value }}"
-          runbook: docs/runbook.md#lsnproxyvotermissing
+          runbook: docs/troubleshooting.md#lsnproxyvotermissing
 
       - alert: LsnproxyClientsNearLimit
         expr: lsnproxy_clients > 0.9 * lsnproxy_max_clients and lsnproxy_max_clients > 0
@@ -107,7 +107,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} clients, more than 90% of max_clients"
-          runbook: docs/runbook.md#lsnproxyclientsnearlimit
+          runbook: docs/troubleshooting.md#lsnproxyclientsnearlimit
 
       - alert: LsnproxyReadsOnLeader
         expr: >-
@@ -117,14 +117,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 20% of reads fall back to the leader"
-          runbook: docs/runbook.md#lsnproxyreadsonleader
+          runbook: docs/troubleshooting.md#lsnproxyreadsonleader
 
       - alert: LsnproxyLostWrites
         expr: sum by (job) (increase(lsnproxy_lost_writes_total[10m]) + increase(lsnproxy_fates_unknown_total[10m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Sessions were told that a failover may have lost their writes"
-          runbook: docs/runbook.md#lsnproxylostwrites
+          runbook: docs/troubleshooting.md#lsnproxylostwrites
 
       - alert: LsnproxyCertificateExpires
         expr: min by (job, instance) (lsnproxy_certificate_seconds) < 14 * 86400
@@ -132,4 +132,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          runbook: docs/runbook.md#lsnproxycertificateexpires
+          runbook: docs/troubleshooting.md#lsnproxycertificateexpires

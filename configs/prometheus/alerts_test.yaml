@@ -56,7 +56,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: critical, instance: "p1:9432"}
             exp_annotations:
               summary: "Proxy p1:9432 cannot be scraped"
-              runbook: docs/runbook.md#lsnproxydown
+              runbook: docs/troubleshooting.md#lsnproxydown
 
   - name: LsnproxyNoLeader
     interval: 15s
@@ -70,7 +70,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: critical}
             exp_annotations:
               summary: "There is no leader, so writes are unavailable"
-              runbook: docs/runbook.md#lsnproxynoleader
+              runbook: docs/troubleshooting.md#lsnproxynoleader
 
   - name: LsnproxyTwoLeaders
     interval: 15s
@@ -83,7 +83,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: critical}
             exp_annotations:
               summary: "2 servers claim to be the leader (possible split brain)"
-              runbook: docs/runbook.md#lsnproxytwoleaders
+              runbook: docs/troubleshooting.md#lsnproxytwoleaders
 
   - name: LsnproxyFailoverBlocked
     interval: 15s
@@ -97,7 +97,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: critical}
             exp_annotations:
               summary: "A leader change is blocked and may need an operator"
-              runbook: docs/runbook.md#lsnproxyfailoverblocked
+              runbook: docs/troubleshooting.md#lsnproxyfailoverblocked
 
   - name: LsnproxyCannotWrite
     interval: 15s
@@ -110,7 +110,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: critical, instance: "p1:9432"}
             exp_annotations:
               summary: "Proxy p1:9432 has no write lease and cannot write"
-              runbook: docs/runbook.md#lsnproxycannotwrite
+              runbook: docs/troubleshooting.md#lsnproxycannotwrite
 
   - name: LsnproxyPoolTimeouts
     interval: 15s
@@ -123,7 +123,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: critical, node: "n1:5432", database: shop, user: app}
             exp_annotations:
               summary: "Clients of user app in database shop time out waiting for a connection to n1:5432"
-              runbook: docs/runbook.md#lsnproxypooltimeouts
+              runbook: docs/troubleshooting.md#lsnproxypooltimeouts
 
   - name: LsnproxyPoolWaits
     interval: 15s
@@ -136,7 +136,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning, node: "n1:5432", database: shop, user: app}
             exp_annotations:
               summary: "Clients of user app in database shop wait more than 1s for a connection to n1:5432"
-              runbook: docs/runbook.md#lsnproxypoolwaits
+              runbook: docs/troubleshooting.md#lsnproxypoolwaits
 
   - name: LsnproxyServerDown
     interval: 15s
@@ -149,7 +149,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning, node: "n2:5432"}
             exp_annotations:
               summary: "n2:5432 is down or not accepting connections"
-              runbook: docs/runbook.md#lsnproxyserverdown
+              runbook: docs/troubleshooting.md#lsnproxyserverdown
 
   - name: LsnproxyServerDiverged
     interval: 15s
@@ -162,7 +162,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning, node: "n2:5432"}
             exp_annotations:
               summary: "n2:5432 is out of rotation: it has diverged from the leader, belongs to another cluster, or has an ambiguous address"
-              runbook: docs/runbook.md#lsnproxyserverdiverged
+              runbook: docs/troubleshooting.md#lsnproxyserverdiverged
 
   - name: LsnproxyFollowerLagging
     interval: 15s
@@ -177,7 +177,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning, node: "n2:5432"}
             exp_annotations:
               summary: "Follower n2:5432 has a replication lag of 1m 30s"
-              runbook: docs/runbook.md#lsnproxyfollowerlagging
+              runbook: docs/troubleshooting.md#lsnproxyfollowerlagging
 
   - name: LsnproxyNoHeir
     interval: 15s
@@ -190,7 +190,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning}
             exp_annotations:
               summary: "No follower could be promoted if the leader failed now"
-              runbook: docs/runbook.md#lsnproxynoheir
+              runbook: docs/troubleshooting.md#lsnproxynoheir
 
   - name: LsnproxyVoterMissing
     interval: 15s
@@ -204,7 +204,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning}
             exp_annotations:
               summary: "Voting proxies missing from the election: 1"
-              runbook: docs/runbook.md#lsnproxyvotermissing
+              runbook: docs/troubleshooting.md#lsnproxyvotermissing
 
   - name: LsnproxyClientsNearLimit
     interval: 15s
@@ -218,7 +218,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning, instance: "p1:9432"}
             exp_annotations:
               summary: "p1:9432 has 95 clients, more than 90% of max_clients"
-              runbook: docs/runbook.md#lsnproxyclientsnearlimit
+              runbook: docs/troubleshooting.md#lsnproxyclientsnearlimit
 
   - name: LsnproxyReadsOnLeader
     interval: 15s
@@ -232,7 +232,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning}
             exp_annotations:
               summary: "More than 20% of reads fall back to the leader"
-              runbook: docs/runbook.md#lsnproxyreadsonleader
+              runbook: docs/troubleshooting.md#lsnproxyreadsonleader
 
   - name: LsnproxyLostWrites
     interval: 15s
@@ -246,7 +246,7 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning}
             exp_annotations:
               summary: "Sessions were told that a failover may have lost their writes"
-              runbook: docs/runbook.md#lsnproxylostwrites
+              runbook: docs/troubleshooting.md#lsnproxylostwrites
 
   - name: LsnproxyCertificateExpires
     interval: 15s
@@ -259,4 +259,4 @@ tests:
           - exp_labels: {job: lsnproxy, severity: warning, instance: "p1:9432"}
             exp_annotations:
               summary: "The TLS certificate of p1:9432 expires in 10d 0h 0m 0s"
-              runbook: docs/runbook.md#lsnproxycertificateexpires
+              runbook: docs/troubleshooting.md#lsnproxycertificateexpires
