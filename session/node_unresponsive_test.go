@@ -54,7 +54,7 @@ func TestReadOnUnresponsiveFollower(t *testing.T) {
 // TestTransactionOnUnresponsiveFollower checks that a READ ONLY transaction on an unresponsive follower
 // fails, whether it is idle or running a statement.
 func TestTransactionOnUnresponsiveFollower(t *testing.T) {
-	const lost = "ErrorResponse 08006 no answer comes from the server"
+	const lost = "ErrorResponse 08006 server is not responding"
 	for _, resting := range []bool{false, true} {
 		p := startProxyWithSilenceTimeout(t, 250*time.Millisecond)
 		r := p.dialRaw(t, nil)
