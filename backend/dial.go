@@ -46,7 +46,7 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, cancelKey: h.Key, Demanded: h.Demanded, encrypt: cancelEncrypter(h, address, login)}
+	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, cancelKey: h.Key, Demanded: h.AuthMethod, encrypt: cancelEncrypter(h, address, login)}
 	if err = c.loadInitialSettings(ctx, h, login); err == nil {
 		err = verifyServer(ctx, h, login.Verify)
 	}
@@ -58,8 +58,8 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 		return nil, err
 	}
 	c.Notices = h.Notices
-	c.Params, c.Opened, c.Born = h.Reported, topology.Now(), time.Now()
-	c.fd, c.tls, err = h.Take()
+	c.Params, c.Opened, c.Born = h.ServerParams, topology.Now(), time.Now()
+	c.fd, c.tls, err = h.Detach()
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +126,7 @@ func cancelEncrypter(h *servers.Conn, address string, login Login) func(context.
 	if _, encrypted := h.Conn.(*reactor.TLS); !encrypted {
 		return nil
 	}
-	name, _, _, _ := servers.Split(address)
+	name, _, _, _ := servers.SplitAddress(address)
 	return func(ctx context.Context, c net.Conn) (net.Conn, error) { return login.TLS.Encrypt(ctx, c, name) }
 }
 

@@ -48,7 +48,7 @@ func WrongServer(err error) bool { return errors.Is(err, servers.ErrWrongServer)
 // Verdict returns, for a login that the server rejected, the authentication method that it required
 // (as in Conn.Demanded) and whether authentication succeeded. If it did, the login was rejected for
 // another reason.
-func Verdict(err error) (demanded auth.Method, proved bool) { return servers.Verdict(err) }
+func Verdict(err error) (demanded auth.Method, proved bool) { return servers.AuthOutcome(err) }
 
 // Refused reports whether err is an error response from the server.
 func Refused(err error) bool {

@@ -30,7 +30,7 @@ func Ask(ctx context.Context, address string, login Login, sql string) ([][]stri
 	if err != nil {
 		return nil, err
 	}
-	h.Bound(maxResponseMessage, maxResponse)
+	h.SetReadLimits(maxResponseMessage, maxResponse)
 	defer h.Conn.Close()
 	rows, err := queryContext(ctx, h, sql)
 	if _, refused := errors.AsType[*pgconn.PgError](err); err == nil || refused {
@@ -66,7 +66,7 @@ func Open(ctx context.Context, address string, login Login) (*Line, error) {
 	if err != nil {
 		return nil, err
 	}
-	h.Bound(maxLineMessage, math.MaxInt64)
+	h.SetReadLimits(maxLineMessage, math.MaxInt64)
 	return &Line{conn: h, login: &login}, nil
 }
 
@@ -83,7 +83,7 @@ func (l *Line) Attach(loop *reactor.Loop) error {
 func (l *Line) Interrupt() { _ = l.conn.SetDeadline(time.Unix(1, 0)) }
 
 // Long sets the Line's response size limits to those of the Ask function.
-func (l *Line) Long() { l.conn.Bound(maxResponseMessage, maxResponse) }
+func (l *Line) Long() { l.conn.SetReadLimits(maxResponseMessage, maxResponse) }
 
 // Ask runs a simple query and returns its rows as the Ask function does. After any error other than
 // an error response from the server, the Line is unusable.

@@ -60,7 +60,7 @@ var errUnexpectedResult = errors.New("unexpected result from the server for a se
 func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, error) {
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	names := slices.DeleteFunc(slices.Clone(unreportedSettings), func(name string) bool { _, reported := h.Reported[name]; return reported })
+	names := slices.DeleteFunc(slices.Clone(unreportedSettings), func(name string) bool { _, reported := h.ServerParams[name]; return reported })
 	for {
 		rows, err := runQuery(h, "SHOW "+strings.Join(names, ";SHOW "))
 		if _, refused := errors.AsType[*pgconn.PgError](err); refused && len(rows) < len(names) && len(names) > 1 {

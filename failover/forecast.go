@@ -249,6 +249,6 @@ func (in *Input) missingStandbyConcern(leader *Node) (Concern, bool) {
 // RejoinCommand returns advice with the lsnproxy rejoin command that makes node a follower of
 // leader.
 func RejoinCommand(node, leader string) string {
-	_, host, port, _ := servers.Split(leader) // the address was validated with the configuration
+	_, host, port, _ := servers.SplitAddress(leader) // the address was validated with the configuration
 	return fmt.Sprintf(`on the host of %s: lsnproxy rejoin --data DIR --source "host=%s port=%s user=..."`, node, host, port)
 }

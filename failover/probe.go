@@ -454,7 +454,7 @@ func (p *probe) recordCheck(n Node) {
 // connect opens a connection to a node. replication is the startup parameter of that name; the
 // value "database" needs no extra entry in pg_hba.conf.
 func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx.Conn, error) {
-	name, host, port, err := servers.Split(address)
+	name, host, port, err := servers.SplitAddress(address)
 	if err != nil {
 		return nil, err
 	}
@@ -470,7 +470,7 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	login := r.login.Load()
 	c.User, c.Password, c.Database = login.User, login.Password, r.o.Database
 	dial := r.conns.dialer(address)
-	c.DialFunc, c.AfterNetConnect = login.TLS.Dialer(name, dial), servers.Guard
+	c.DialFunc, c.AfterNetConnect = login.TLS.Dialer(name, dial), servers.ForbidRemoteCleartext
 	c.RuntimeParams = map[string]string{"application_name": "lsnproxy-failover", "statement_timeout": "0"}
 	if replication != "" {
 		c.RuntimeParams["replication"] = replication
@@ -481,7 +481,7 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	}
 	c.DialFunc = dial
 	conn, plainErr := connectWithFallback(ctx, c)
-	return conn, servers.Telling(err, plainErr)
+	return conn, servers.MoreInformativeError(err, plainErr)
 }
 
 // baseConninfo is parsed to get an initial configuration, because pgx accepts only configurations

@@ -68,7 +68,7 @@ const (
 func dial(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
 	login := servers.Login{User: o.User, Password: o.Password, Database: o.Database, TLS: o.ServerTLS, Parameters: maps.Clone(startupParameters)}
 	if login.TLS == nil && o.TLS != nil {
-		login.TLS = servers.Fixed(o.TLS)
+		login.TLS = servers.NewFixedTLS(o.TLS)
 	}
 	maps.Copy(login.Parameters, extraParams)
 	within, cancel := context.WithTimeout(ctx, o.Timeout)
@@ -77,7 +77,7 @@ func dial(ctx context.Context, address string, o *Options, extraParams map[strin
 	if err != nil {
 		return nil, err
 	}
-	conn.Bound(maxMessage, math.MaxInt64)
+	conn.SetReadLimits(maxMessage, math.MaxInt64)
 	return &monitorConn{conn: conn, ctx: ctx, frontend: conn.Frontend, timeout: o.Timeout, opened: topology.Now()}, nil
 }
 

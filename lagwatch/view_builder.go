@@ -381,7 +381,7 @@ func (b *viewBuilder) decreedLeader(v *topology.View) int {
 	ruled, leader := b.ruling.Leader, topology.NoLeader
 	exact := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.Address == ruled && !b.nodes[n.ID].removed })
 	for i := range b.nodes {
-		if a := v.Nodes[i].Address; a != ruled && (exact || servers.Node(a) != servers.Node(ruled)) {
+		if a := v.Nodes[i].Address; a != ruled && (exact || servers.ConfiguredAddress(a) != servers.ConfiguredAddress(ruled)) {
 			continue
 		}
 		i = b.nodes[i].canonicalID

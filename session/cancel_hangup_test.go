@@ -13,23 +13,27 @@ import (
 )
 
 // disconnectMethods holds the ways in which a client can disconnect.
-var disconnectMethods = map[string]func(*raw){
-	"closed":     func(r *raw) { _ = r.conn.Close() },
-	"reset":      func(r *raw) { _ = r.conn.(*net.TCPConn).SetLinger(0); _ = r.conn.Close() },
-	"said so":    func(r *raw) { r.Send(&pgproto3.Terminate{}); r.flush(); _ = r.conn.Close() },
-	"pipelining": func(r *raw) { r.Send(&pgproto3.Query{String: "select pg_sleep(60)"}); r.flush(); _ = r.conn.Close() },
+var disconnectMethods = map[string]func(*rawClient){
+	"closed":  func(r *rawClient) { _ = r.conn.Close() },
+	"reset":   func(r *rawClient) { _ = r.conn.(*net.TCPConn).SetLinger(0); _ = r.conn.Close() },
+	"said so": func(r *rawClient) { r.Send(&pgproto3.Terminate{}); r.flush(); _ = r.conn.Close() },
+	"pipelining": func(r *rawClient) {
+		r.Send(&pgproto3.Query{String: "select pg_sleep(60)"})
+		r.flush()
+		_ = r.conn.Close()
+	},
 }
 
 // TestClientGone checks that a disconnected client's statement is cancelled, whatever it is waiting
 // for, and that its pool slot and locks are freed promptly.
 func TestClientGone(t *testing.T) {
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, 40*time.Second })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, 40*time.Second })
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
-	leader := direct(t, lent(t).Nodes()[0])
-	must(t, leader, "create table left_behind as select 1 as i")
-	defer must(t, leader, "drop table left_behind")
-	blocker := direct(t, lent(t).Nodes()[0])
+	p.awaitCatalog(t)
+	leader := connectDirect(t, sharedCluster(t).Nodes()[0])
+	mustExec(t, leader, "create table left_behind as select 1 as i")
+	defer mustExec(t, leader, "drop table left_behind")
+	blocker := connectDirect(t, sharedCluster(t).Nodes()[0])
 	for name, statements := range map[string][]string{
 		"read":          {"select pg_sleep(60)"},
 		"transaction":   {"begin", "update left_behind set i = 2", "select pg_sleep(60)"},
@@ -43,10 +47,10 @@ func TestClientGone(t *testing.T) {
 				continue // the pipelined Query would arrive inside the COPY
 			}
 			t.Run(name+" "+how, func(t *testing.T) {
-				must(t, leader, "create table blocked(i int)")
-				defer must(t, leader, "drop table blocked")
-				must(t, blocker, "begin", "lock table blocked")
-				defer must(t, blocker, "rollback")
+				mustExec(t, leader, "create table blocked(i int)")
+				defer mustExec(t, leader, "drop table blocked")
+				mustExec(t, blocker, "begin", "lock table blocked")
+				defer mustExec(t, blocker, "rollback")
 				r := p.dialRaw(t, map[string]string{"application_name": "gone"})
 				for i, sql := range statements {
 					r.Send(&pgproto3.Query{String: sql})
@@ -58,8 +62,8 @@ func TestClientGone(t *testing.T) {
 				awaitActive(t, "gone")
 				begun := time.Now()
 				leave(r)
-				must(t, p.connect(t, ""), "begin", "update left_behind set i = 3", "rollback")
-				eventually(t, "the abandoned statement ends", func() bool { return active(t, "gone") == 0 })
+				mustExec(t, p.connect(t, ""), "begin", "update left_behind set i = 3", "rollback")
+				eventually(t, "the abandoned statement ends", func() bool { return countActiveStatements(t, "gone") == 0 })
 				if took := time.Since(begun); took > 20*time.Second {
 					t.Errorf("it took %v", took)
 				}
@@ -68,13 +72,13 @@ func TestClientGone(t *testing.T) {
 	}
 }
 
-// active counts an application's running statements on all servers.
-func active(t testing.TB, app string) int {
+// countActiveStatements counts an application's running statements on all servers.
+func countActiveStatements(t testing.TB, app string) int {
 	t.Helper()
 	n := 0
-	for _, node := range lent(t).Nodes() {
-		c := direct(t, node)
-		n += count(t, c, "select count(*) from pg_stat_activity where state = 'active' and application_name = '"+app+"'")
+	for _, node := range sharedCluster(t).Nodes() {
+		c := connectDirect(t, node)
+		n += queryInt(t, c, "select count(*) from pg_stat_activity where state = 'active' and application_name = '"+app+"'")
 		_ = c.Close(t.Context())
 	}
 	return n
@@ -82,18 +86,18 @@ func active(t testing.TB, app string) int {
 
 func awaitActive(t testing.TB, app string) {
 	t.Helper()
-	eventually(t, "a statement of "+app, func() bool { return active(t, app) > 0 })
+	eventually(t, "a statement of "+app, func() bool { return countActiveStatements(t, app) > 0 })
 }
 
 // TestWriteOutlivesClient checks that a statement that may commit finishes after its client
 // disconnects, as without a proxy, while another session can use its pool slot.
 func TestWriteOutlivesClient(t *testing.T) {
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 1 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size = 1 })
 	p.awaitFollowers(t, 2)
-	leader := direct(t, lent(t).Nodes()[0])
-	must(t, leader, "create table outlives(i int)", "create function slow() returns trigger language plpgsql as 'begin perform pg_sleep(0.3); return null; end'",
+	leader := connectDirect(t, sharedCluster(t).Nodes()[0])
+	mustExec(t, leader, "create table outlives(i int)", "create function slow() returns trigger language plpgsql as 'begin perform pg_sleep(0.3); return null; end'",
 		"create constraint trigger slow after insert on outlives deferrable initially deferred for each row when (new.i > 100) execute function slow()")
-	defer must(t, leader, "drop table outlives", "drop function slow")
+	defer mustExec(t, leader, "drop table outlives", "drop function slow")
 	n := 0
 	for name, statements := range map[string][]string{
 		"write":    {"insert into outlives select %d from pg_sleep(0.3)"},
@@ -107,7 +111,7 @@ func TestWriteOutlivesClient(t *testing.T) {
 			for _, at := range []string{"once", "while it runs"} {
 				n++
 				t.Run(name+" "+how+" at "+at, func(t *testing.T) {
-					before := count(t, leader, "select count(*) from outlives")
+					before := queryInt(t, leader, "select count(*) from outlives")
 					r := p.dialRaw(t, map[string]string{"application_name": "outlived"})
 					for i, sql := range statements {
 						if strings.Contains(sql, "%") {
@@ -123,8 +127,8 @@ func TestWriteOutlivesClient(t *testing.T) {
 						awaitActive(t, "outlived")
 					}
 					leave(r)
-					must(t, p.connect(t, ""), "begin", "rollback")
-					eventually(t, "the row", func() bool { return count(t, leader, "select count(*) from outlives") == before+1 })
+					mustExec(t, p.connect(t, ""), "begin", "rollback")
+					eventually(t, "the row", func() bool { return queryInt(t, leader, "select count(*) from outlives") == before+1 })
 				})
 			}
 		}
@@ -134,7 +138,7 @@ func TestWriteOutlivesClient(t *testing.T) {
 // TestHalfClosed checks that a client that has half-closed its socket still gets its responses.
 func TestHalfClosed(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	for _, sql := range []string{"select pg_sleep(1)", "copy (select pg_sleep(1)) to stdout", "begin; select pg_sleep(1)"} {
 		r := p.dialRaw(t, nil)

@@ -12,7 +12,7 @@ import (
 // checks that both sessions continue.
 func TestCancel(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 1 })
 	p.awaitFollowers(t, 2)
 	running := p.connect(t, "application_name=cancel1&default_query_exec_mode=simple_protocol")
 	waiting := p.connect(t, "application_name=cancel1&default_query_exec_mode=simple_protocol")
@@ -21,7 +21,7 @@ func TestCancel(t *testing.T) {
 		_, err := running.Exec(t.Context(), "begin; select pg_sleep(20)")
 		first <- err
 	}()
-	awaitRunning(t, lent(t), "cancel1")
+	awaitRunning(t, sharedCluster(t), "cancel1")
 	go func() {
 		_, err := waiting.Exec(t.Context(), "create table never(i int)")
 		second <- err
@@ -37,24 +37,24 @@ func TestCancel(t *testing.T) {
 	if err := waiting.PgConn().CancelRequest(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-second; code(err) != "57014" {
+	if err := <-second; sqlState(err) != "57014" {
 		t.Fatalf("waiting statement: %v", err)
 	}
 	if err := running.PgConn().CancelRequest(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-first; code(err) != "57014" {
+	if err := <-first; sqlState(err) != "57014" {
 		t.Fatalf("running statement: %v", err)
 	}
-	must(t, running, "rollback", "select 1")
-	must(t, waiting, "select 1")
+	mustExec(t, running, "rollback", "select 1")
+	mustExec(t, waiting, "select 1")
 }
 
 // TestCancelNeverHitsAnother cancels statements just as they end, over and over,
 // while another session uses the same server connection.
 func TestCancelNeverHitsAnother(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 1 })
 	p.awaitFollowers(t, 2)
 	target := p.connect(t, "default_query_exec_mode=simple_protocol")
 	other := p.connect(t, "default_query_exec_mode=simple_protocol")
@@ -73,7 +73,7 @@ func TestCancelNeverHitsAnother(t *testing.T) {
 	for end := time.Now().Add(3 * time.Second); time.Now().Before(end); {
 		go func() { _ = target.PgConn().CancelRequest(t.Context()) }()
 		_, err := target.Exec(t.Context(), "begin; select pg_sleep(0.002); end")
-		switch code(err) {
+		switch sqlState(err) {
 		case "":
 			if err != nil {
 				t.Fatal(err)
@@ -97,7 +97,7 @@ func TestCancelNeverHitsAnother(t *testing.T) {
 func rollBackAfterCancel[T any](t *testing.T, exec func(context.Context, string, ...any) (T, error)) {
 	t.Helper()
 	for {
-		if _, err := exec(t.Context(), "rollback"); code(err) != "57014" {
+		if _, err := exec(t.Context(), "rollback"); sqlState(err) != "57014" {
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -109,7 +109,7 @@ func rollBackAfterCancel[T any](t *testing.T, exec func(context.Context, string,
 // TestWrongCancelKey checks that a cancel request with a wrong key has no effect.
 func TestWrongCancelKey(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	done := make(chan error, 1)
@@ -134,10 +134,10 @@ func TestWrongCancelKey(t *testing.T) {
 // cannot hit a later statement, even in a pinned session.
 func TestCancelDoesNotHitLaterStatement(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
-	must(t, conn, "listen cancels")
+	mustExec(t, conn, "listen cancels")
 	for i := range 200 {
 		done := make(chan error, 1)
 		go func() { // ends with the statement
@@ -148,9 +148,9 @@ func TestCancelDoesNotHitLaterStatement(t *testing.T) {
 		if err := conn.PgConn().CancelRequest(t.Context()); err != nil { // returns when the proxy closes the cancel connection
 			t.Fatal(err)
 		}
-		if err := <-done; err != nil && code(err) != "57014" {
+		if err := <-done; err != nil && sqlState(err) != "57014" {
 			t.Fatal(err)
 		}
-		must(t, conn, "select pg_sleep(0.003)")
+		mustExec(t, conn, "select pg_sleep(0.003)")
 	}
 }

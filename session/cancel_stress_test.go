@@ -14,8 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// target is a session whose statements are cancelled at random moments.
-type target struct {
+// cancelTarget is a session whose statements are cancelled at random moments.
+type cancelTarget struct {
 	conn *pgx.Conn
 	app  string
 	sent atomic.Int64 // cancel requests, counted before they are sent
@@ -27,7 +27,7 @@ type target struct {
 // may have more statements cancelled than it sent requests, and a long statement must be cancelled.
 func TestCancelStress(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size, s.loops = 3, 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size, s.loops = 3, 2 })
 	p.awaitFollowers(t, 2)
 	ctx, stop := context.WithCancel(t.Context())
 	var others, cancelling groups.WaitGroup
@@ -42,9 +42,9 @@ func TestCancelStress(t *testing.T) {
 			}
 		})
 	}
-	targets := make([]*target, 8)
+	targets := make([]*cancelTarget, 8)
 	for i := range targets {
-		x := &target{app: fmt.Sprintf("target%d", i)}
+		x := &cancelTarget{app: fmt.Sprintf("target%d", i)}
 		x.conn = p.connect(t, fmt.Sprintf("default_query_exec_mode=simple_protocol&application_name=%s&max_protocol_version=3.%d", x.app, i%2*2))
 		if n, want := len(x.conn.PgConn().SecretKey()), 4+i%2*28; n != want {
 			t.Fatalf("a key of %d bytes, not %d", n, want)
@@ -84,7 +84,7 @@ func TestCancelStress(t *testing.T) {
 		t.Error("nothing was cancelled")
 	}
 	for _, x := range targets {
-		x.expectLongStatementCancelled(t, lent(t))
+		x.expectLongStatementCancelled(t, sharedCluster(t))
 	}
 }
 
@@ -102,13 +102,13 @@ func statementFor(i int) string {
 }
 
 // run runs a statement. If it is cancelled, run counts that and rolls back.
-func (x *target) run(ctx context.Context, sql string) error {
+func (x *cancelTarget) run(ctx context.Context, sql string) error {
 	for {
 		_, err := x.conn.Exec(ctx, sql)
 		if err == nil {
 			return nil
 		}
-		if code(err) != "57014" {
+		if sqlState(err) != "57014" {
 			return fmt.Errorf("%s: %w", sql, err)
 		}
 		x.hits++
@@ -120,7 +120,7 @@ func (x *target) run(ctx context.Context, sql string) error {
 }
 
 // expectLongStatementCancelled checks that a single request cancels a statement that would run for a minute.
-func (x *target) expectLongStatementCancelled(t *testing.T, c *pgcluster.Cluster) {
+func (x *cancelTarget) expectLongStatementCancelled(t *testing.T, c *pgcluster.Cluster) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() { // ends with the statement, which is waited for
@@ -133,7 +133,7 @@ func (x *target) expectLongStatementCancelled(t *testing.T, c *pgcluster.Cluster
 	}
 	select {
 	case err := <-done:
-		if code(err) != "57014" {
+		if sqlState(err) != "57014" {
 			t.Errorf("a statement that ran long: %v", err)
 		}
 	case <-time.After(20 * time.Second):

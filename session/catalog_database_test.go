@@ -12,20 +12,20 @@ import (
 // dropping a database, and that its catalog is not reused for a new database of the same name.
 func TestDropDatabase(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	admin := p.connect(t, "")
 	for _, relation := range []string{"table thing (i int)", "view thing as select nextval('counter') as i"} {
-		must(t, admin, "create database dropped")
+		mustExec(t, admin, "create database dropped")
 		inside := p.connect(t, "dbname=dropped")
-		must(t, inside, "create sequence counter", "create "+relation)
+		mustExec(t, inside, "create sequence counter", "create "+relation)
 		for range 20 { // also opens connections to the followers
-			must(t, inside, "select count(*) from thing")
+			mustExec(t, inside, "select count(*) from thing")
 		}
 		if err := inside.Close(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		must(t, admin, "create database copied template dropped", "drop database copied",
+		mustExec(t, admin, "create database copied template dropped", "drop database copied",
 			"alter database dropped rename to renamed", `drop database "renamed"`)
 	}
 }
@@ -35,28 +35,28 @@ func TestDropDatabase(t *testing.T) {
 // proxy is blocked only briefly.
 func TestCreateDatabase(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	admin := p.connect(t, "")
 	use := func(database string) {
 		idle, gone := p.connect(t, "dbname="+database), p.connect(t, "dbname="+database)
 		for _, c := range []*pgx.Conn{idle, gone} {
-			must(t, c, "create table used(i int)", "drop table used")
+			mustExec(t, c, "create table used(i int)", "drop table used")
 		}
 		pgtest.Must(t, gone.Close(t.Context()))
 	}
 	use("template1")
-	must(t, admin, "create database made", "alter database made is_template true")
+	mustExec(t, admin, "create database made", "alter database made is_template true")
 	use("template1")
-	direct, err := pgx.Connect(t.Context(), lent(t).Nodes()[0].URL("postgres"))
+	direct, err := pgx.Connect(t.Context(), sharedCluster(t).Nodes()[0].URL("postgres"))
 	pgtest.Must(t, err)
 	defer direct.Close(t.Context())
 	copied := func(how string) { // PostgreSQL waits 5 s for other connections, too short on a busy machine
 		eventually(t, "copied on a direct connection: "+how, func() bool { return errorCode(t, direct, how) != "55006" })
-		must(t, direct, "drop database copied")
+		mustExec(t, direct, "drop database copied")
 	}
 	copied("create database copied")
 	use("made")
 	copied("create database copied template made")
-	must(t, admin, "alter database made is_template false", "drop database made")
+	mustExec(t, admin, "alter database made is_template false", "drop database made")
 }

@@ -17,16 +17,16 @@ import (
 // its sessions use those on the leader.
 func TestCatalogLoadsFromFollower(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	admin := p.connect(t, "")
-	must(t, admin, "CREATE ROLE twice LOGIN CONNECTION LIMIT 2")
-	defer must(t, admin, "DROP ROLE twice")
+	mustExec(t, admin, "CREATE ROLE twice LOGIN CONNECTION LIMIT 2")
+	defer mustExec(t, admin, "DROP ROLE twice")
 
 	held := p.connect(t, "user=twice")
 	reader := p.connect(t, "user=twice")
-	must(t, held, "BEGIN", "SELECT 1")
-	must(t, reader, "BEGIN", "SELECT 1", "ROLLBACK")
+	mustExec(t, held, "BEGIN", "SELECT 1")
+	mustExec(t, reader, "BEGIN", "SELECT 1", "ROLLBACK")
 	awaitFollower(t, reader, "SELECT count(*) FROM pg_catalog.pg_class")
 }
 
@@ -34,61 +34,61 @@ func TestCatalogLoadsFromFollower(t *testing.T) {
 // cannot see the change.
 func TestCatalogReloadsAfterTransaction(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	conn, other := p.connect(t, ""), p.connect(t, "")
-	must(t, conn, "CREATE FUNCTION redefined() RETURNS text LANGUAGE sql STABLE AS 'SELECT NULL::text'")
-	defer must(t, conn, "DROP FUNCTION redefined()")
+	mustExec(t, conn, "CREATE FUNCTION redefined() RETURNS text LANGUAGE sql STABLE AS 'SELECT NULL::text'")
+	defer mustExec(t, conn, "DROP FUNCTION redefined()")
 	known := func() bool {
-		must(t, other, "SELECT redefined()")
+		mustExec(t, other, "SELECT redefined()")
 		return servedByFollower(t, other)
 	}
 	eventually(t, "the function is known", known)
 
-	must(t, conn, "BEGIN")
-	must(t, conn, `CREATE OR REPLACE FUNCTION redefined() RETURNS text LANGUAGE plpgsql VOLATILE
+	mustExec(t, conn, "BEGIN")
+	mustExec(t, conn, `CREATE OR REPLACE FUNCTION redefined() RETURNS text LANGUAGE plpgsql VOLATILE
 		AS 'BEGIN CREATE TEMPORARY TABLE IF NOT EXISTS left_behind (a int); RETURN NULL; END'`)
 	eventually(t, "nothing has changed for others", known)
-	must(t, conn, "COMMIT")
+	mustExec(t, conn, "COMMIT")
 	eventually(t, "the function is known as it is now", func() bool {
-		must(t, other, "SELECT redefined()")
-		return shown(t, other, "SHOW lsnproxy.pinned") == "temporary object"
+		mustExec(t, other, "SELECT redefined()")
+		return queryString(t, other, "SHOW lsnproxy.pinned") == "temporary object"
 	})
 }
 
 // A transaction that has locked a table does not block catalog loads.
 func TestCatalogLoadsWhileTableIsLocked(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	admin, locker, conn := direct(t, lent(t).Leader()), direct(t, lent(t).Leader()), p.connect(t, "")
-	must(t, admin, "CREATE TABLE locked (i int DEFAULT 1)", "CREATE VIEW over_locked AS SELECT i FROM locked")
-	defer must(t, admin, "DROP TABLE IF EXISTS locked, unlocked CASCADE")
-	must(t, locker, "BEGIN", "LOCK TABLE locked", "SELECT txid_current()")
-	must(t, conn, "CREATE TABLE unlocked (i int)")
+	admin, locker, conn := connectDirect(t, sharedCluster(t).Leader()), connectDirect(t, sharedCluster(t).Leader()), p.connect(t, "")
+	mustExec(t, admin, "CREATE TABLE locked (i int DEFAULT 1)", "CREATE VIEW over_locked AS SELECT i FROM locked")
+	defer mustExec(t, admin, "DROP TABLE IF EXISTS locked, unlocked CASCADE")
+	mustExec(t, locker, "BEGIN", "LOCK TABLE locked", "SELECT txid_current()")
+	mustExec(t, conn, "CREATE TABLE unlocked (i int)")
 	awaitFollower(t, conn, "SELECT i FROM unlocked")
-	must(t, locker, "ROLLBACK")
+	mustExec(t, locker, "ROLLBACK")
 	awaitFollower(t, conn, "SELECT i FROM over_locked")
 }
 
 // Dropping an object, such as a temporary table, does not invalidate the rest of the catalog.
 func TestCatalogSurvivesDrop(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	conn, other := p.connect(t, ""), p.connect(t, "")
 	for range 20 {
-		must(t, conn, "CREATE TEMPORARY TABLE passing (i int)", "DROP TABLE passing")
-		must(t, other, "SELECT FROM pg_catalog.pg_class LIMIT 1")
+		mustExec(t, conn, "CREATE TEMPORARY TABLE passing (i int)", "DROP TABLE passing")
+		mustExec(t, other, "SELECT FROM pg_catalog.pg_class LIMIT 1")
 		if !servedByFollower(t, other) {
-			t.Fatal(shown(t, other, "SHOW lsnproxy.node"))
+			t.Fatal(queryString(t, other, "SHOW lsnproxy.node"))
 		}
 	}
 }
 
-// shown runs a query and returns its single value.
-func shown(t testing.TB, conn *pgx.Conn, sql string) (value string) {
+// queryString runs a query and returns its single value.
+func queryString(t testing.TB, conn *pgx.Conn, sql string) (value string) {
 	t.Helper()
 	if err := conn.QueryRow(t.Context(), sql, pgx.QueryExecModeSimpleProtocol).Scan(&value); err != nil {
 		t.Fatal(err)
@@ -100,32 +100,32 @@ func shown(t testing.TB, conn *pgx.Conn, sql string) (value string) {
 // moment ago, in the same transaction, or by another client.
 func TestUnknownFunctionsLeaveNothingToOthers(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 3 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 3 })
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	define := func(name string) string {
 		return fmt.Sprintf(`CREATE FUNCTION %s() RETURNS text LANGUAGE plpgsql AS
 			'BEGIN CREATE TEMPORARY TABLE left_behind (a int); RETURN ''''; END'`, name)
 	}
-	defer must(t, conn, "DROP FUNCTION IF EXISTS now_defined()", "DROP FUNCTION IF EXISTS just_defined()", "DROP FUNCTION IF EXISTS else_defined()")
+	defer mustExec(t, conn, "DROP FUNCTION IF EXISTS now_defined()", "DROP FUNCTION IF EXISTS just_defined()", "DROP FUNCTION IF EXISTS else_defined()")
 	for name, first := range map[string][]string{
 		"now_defined":  {define("now_defined")},
 		"just_defined": {"BEGIN", define("just_defined")},
 		"else_defined": nil,
 	} {
 		user := p.connect(t, "default_query_exec_mode=simple_protocol")
-		must(t, user, first...)
+		mustExec(t, user, first...)
 		if first == nil {
-			must(t, direct(t, lent(t).Leader()), define(name))
+			mustExec(t, connectDirect(t, sharedCluster(t).Leader()), define(name))
 		}
-		must(t, user, "SELECT "+name+"()")
+		mustExec(t, user, "SELECT "+name+"()")
 		if first != nil && first[0] == "BEGIN" {
-			must(t, user, "COMMIT")
+			mustExec(t, user, "COMMIT")
 		}
 		eventually(t, name+": pinned for what it has left", func() bool {
-			return shown(t, user, "SHOW lsnproxy.pinned") == "temporary object"
+			return queryString(t, user, "SHOW lsnproxy.pinned") == "temporary object"
 		})
-		must(t, user, "SELECT * FROM left_behind")
+		mustExec(t, user, "SELECT * FROM left_behind")
 		_ = user.Close(t.Context())
 	}
 }
@@ -133,10 +133,10 @@ func TestUnknownFunctionsLeaveNothingToOthers(t *testing.T) {
 // A write can create session state through code that the statement does not name: triggers, rules,
 // defaults, and the triggers of tables reached through a foreign key, a view or partitioning.
 func TestSessionStateCreatedByWrites(t *testing.T) {
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	admin := p.connect(t, "default_query_exec_mode=simple_protocol")
-	must(t, admin, `CREATE SCHEMA firing;
+	mustExec(t, admin, `CREATE SCHEMA firing;
 		SET search_path = firing;
 		CREATE FUNCTION temporary_table() RETURNS trigger LANGUAGE plpgsql AS
 			'BEGIN CREATE TEMPORARY TABLE left_behind (a int); RETURN NULL; END';
@@ -161,7 +161,7 @@ func TestSessionStateCreatedByWrites(t *testing.T) {
 		CREATE TRIGGER t BEFORE INSERT ON numbered FOR EACH ROW EXECUTE FUNCTION compiled('a', 'firing.numbers');
 		INSERT INTO plain VALUES (1);
 		INSERT INTO referencing VALUES (1);`)
-	defer must(t, admin, "DROP SCHEMA firing CASCADE")
+	defer mustExec(t, admin, "DROP SCHEMA firing CASCADE")
 	for _, c := range []struct{ sql, pinned string }{
 		{"INSERT INTO firing.quiet (a) VALUES (2)", ""},
 		{"SELECT * FROM firing.triggered", ""},
@@ -176,8 +176,8 @@ func TestSessionStateCreatedByWrites(t *testing.T) {
 	} {
 		conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 		awaitFollower(t, conn, "SELECT count(*) FROM firing.plain")
-		must(t, conn, c.sql)
-		if got := shown(t, conn, "SHOW lsnproxy.pinned"); got != c.pinned {
+		mustExec(t, conn, c.sql)
+		if got := queryString(t, conn, "SHOW lsnproxy.pinned"); got != c.pinned {
 			t.Errorf("%s: pinned by %q, want %q", c.sql, got, c.pinned)
 		}
 		_ = conn.Close(t.Context())
@@ -188,14 +188,14 @@ func TestSessionStateCreatedByWrites(t *testing.T) {
 // and their dependencies.
 func TestCatalogOfLargeDatabase(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	admin := p.connect(t, "")
-	must(t, admin, "CREATE DATABASE large")
-	past, err := pgx.Connect(t.Context(), lent(t).Leader().URL("large"))
+	mustExec(t, admin, "CREATE DATABASE large")
+	past, err := pgx.Connect(t.Context(), sharedCluster(t).Leader().URL("large"))
 	pgtest.Must(t, err)
 	t.Cleanup(func() { _ = past.Close(context.Background()) })
-	must(t, past, `CREATE FUNCTION leaves() RETURNS int LANGUAGE plpgsql AS
+	mustExec(t, past, `CREATE FUNCTION leaves() RETURNS int LANGUAGE plpgsql AS
 			'BEGIN CREATE TEMPORARY TABLE left_behind (a int); RETURN 1; END'`,
 		"CREATE TABLE plain (a serial, b int)", "CREATE SCHEMA tenant", "CREATE TABLE tenant.own (a int)",
 		"CREATE VIEW seen AS SELECT leaves()", "CREATE VIEW over AS SELECT * FROM seen",
@@ -204,28 +204,28 @@ func TestCatalogOfLargeDatabase(t *testing.T) {
 		"CREATE TABLE parent ()", "CREATE UNLOGGED TABLE child () INHERITS (parent)", "CREATE SEQUENCE counter",
 		"CREATE TABLE guarded ()", "ALTER TABLE guarded ENABLE ROW LEVEL SECURITY", "CREATE POLICY p ON guarded USING (leaves() = 1)",
 		"DO $$ BEGIN FOR i IN 1..60 LOOP UPDATE pg_catalog.pg_class SET relname = relname; END LOOP; END $$")
-	if shown(t, past, "SELECT (pg_relation_size('pg_class') > 2 << 20)::text") != "true" {
+	if queryString(t, past, "SELECT (pg_relation_size('pg_class') > 2 << 20)::text") != "true" {
 		t.Fatal("the database is not large")
 	}
 	conn := p.connect(t, "dbname=large&default_query_exec_mode=simple_protocol")
 	awaitFollower(t, conn, "SELECT * FROM plain")
 	for _, name := range []string{"ordinary", "unlogged", "twice", "parent", "counter", "guarded"} { // the first use of each relation
-		must(t, conn, "SELECT FROM "+name)
-		if node := shown(t, conn, "SHOW lsnproxy.route"); strings.Contains(node, "reads only") != (name == "ordinary") {
+		mustExec(t, conn, "SELECT FROM "+name)
+		if node := queryString(t, conn, "SHOW lsnproxy.route"); strings.Contains(node, "reads only") != (name == "ordinary") {
 			t.Errorf("%s: %s", name, node)
 		}
 	}
-	must(t, conn, "SET search_path = tenant")
+	mustExec(t, conn, "SET search_path = tenant")
 	awaitFollower(t, conn, "SELECT * FROM own")
-	must(t, conn, "RESET search_path", "CREATE TABLE made (a int)", "INSERT INTO made VALUES (1)")
+	mustExec(t, conn, "RESET search_path", "CREATE TABLE made (a int)", "INSERT INTO made VALUES (1)")
 	awaitFollower(t, conn, "SELECT * FROM made")
-	must(t, conn, "INSERT INTO plain (b) VALUES (1)")
-	eventually(t, "plain tables leave nothing", func() bool { return shown(t, conn, "SHOW lsnproxy.pinned") == "" })
+	mustExec(t, conn, "INSERT INTO plain (b) VALUES (1)")
+	eventually(t, "plain tables leave nothing", func() bool { return queryString(t, conn, "SHOW lsnproxy.pinned") == "" })
 	for _, sql := range []string{"SELECT * FROM over", "INSERT INTO defaulting (b) VALUES (1)"} {
 		conn := p.connect(t, "dbname=large&default_query_exec_mode=simple_protocol")
-		must(t, conn, sql)
-		eventually(t, sql, func() bool { return shown(t, conn, "SHOW lsnproxy.pinned") == "temporary object" })
-		must(t, conn, "SELECT * FROM left_behind")
+		mustExec(t, conn, sql)
+		eventually(t, sql, func() bool { return queryString(t, conn, "SHOW lsnproxy.pinned") == "temporary object" })
+		mustExec(t, conn, "SELECT * FROM left_behind")
 	}
 }
 
@@ -235,7 +235,7 @@ func TestBurstBeforeFirstCatalog(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 0)
-	must(t, direct(t, c.Leader()), "begin", "lock pg_catalog.pg_policy")
+	mustExec(t, connectDirect(t, c.Leader()), "begin", "lock pg_catalog.pg_policy")
 	begun := time.Now()
 	client := p.dialRaw(t, nil)
 	for range 20 {

@@ -12,7 +12,7 @@ import (
 // with the session, although the server reports it only if queried by name. The connection is
 // released once the setting is known.
 func TestSettingsOfNewFunctions(t *testing.T) {
-	cluster := lent(t)
+	cluster := sharedCluster(t)
 	const define = `create or replace function doubtful() returns text language plpgsql volatile as
 		'begin return set_config(''doubtful.made'', ''mine'', false); end'`
 	for name, begin := range map[string][]string{
@@ -27,17 +27,17 @@ func TestSettingsOfNewFunctions(t *testing.T) {
 		"discarded":      {define, "select doubtful()", "discard all", "set doubtful.made = 'mine'"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			admin := direct(t, cluster.Leader())
-			must(t, admin, "drop table if exists doubtful", "create table doubtful(i int)")
-			defer must(t, admin, "drop table doubtful", "drop function if exists doubtful_trigger", "drop view if exists doubtful_view", "drop function if exists doubtful")
-			p := onePool(t)
+			admin := connectDirect(t, cluster.Leader())
+			mustExec(t, admin, "drop table if exists doubtful", "create table doubtful(i int)")
+			defer mustExec(t, admin, "drop table doubtful", "drop function if exists doubtful_trigger", "drop view if exists doubtful_view", "drop function if exists doubtful")
+			p := startSingleConnProxy(t)
 			one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 			for _, sql := range begin {
-				one.say(query(sql))
+				one.exchange(query(sql))
 			}
 			two.expect(query("select coalesce(current_setting('doubtful.made', true), '')"), "RowDescription", "DataRow ", "CommandComplete SELECT 1", "ReadyForQuery I")
 			one.expect(query("select current_setting('doubtful.made', true)"), "RowDescription", "DataRow mine", "CommandComplete SELECT 1", "ReadyForQuery I")
-			if got := one.shown("pinned"); got != "" {
+			if got := one.showVariable("pinned"); got != "" {
 				t.Errorf("pinned by %q", got)
 			}
 		})
@@ -47,7 +47,7 @@ func TestSettingsOfNewFunctions(t *testing.T) {
 // Both the session that runs DDL continuously and a session that only reads are served.
 func TestContinuousDDL(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for range 200 {
@@ -56,17 +56,17 @@ func TestContinuousDDL(t *testing.T) {
 		two.expect(query("select i from changing"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
 		one.expect(query("drop table changing"), "CommandComplete DROP TABLE", "ReadyForQuery I")
 	}
-	eventually(t, "nothing is in doubt", func() bool { return one.shown("pinned")+two.shown("pinned") == "" })
+	eventually(t, "nothing is in doubt", func() bool { return one.showVariable("pinned")+two.showVariable("pinned") == "" })
 }
 
 // When a connection with unresolved statements is lost, the session ends if they created session
 // state, and continues otherwise.
 func TestConnLossWithUnresolvedStatements(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), linked)
+	p := startProxy(t, sharedCluster(t), useLinks)
 	p.awaitFollowers(t, 2)
-	admin, locker := direct(t, lent(t).Leader()), direct(t, lent(t).Leader())
-	defer must(t, admin, "drop function if exists lost_in_doubt", "drop table if exists lost_in_doubt")
+	admin, locker := connectDirect(t, sharedCluster(t).Leader()), connectDirect(t, sharedCluster(t).Leader())
+	defer mustExec(t, admin, "drop function if exists lost_in_doubt", "drop table if exists lost_in_doubt")
 	const define = `create function lost_in_doubt() returns text language plpgsql as 'begin return set_config(''lost.made'', ''mine'', false); end'`
 	table := []string{"create table lost_in_doubt(i int)", "insert into lost_in_doubt values (1)"}
 	for name, c := range map[string]struct {
@@ -82,17 +82,17 @@ func TestConnLossWithUnresolvedStatements(t *testing.T) {
 		"in a transaction, at rest": {append(table, "begin"), "", "ERROR 08006"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			must(t, admin, "drop function if exists lost_in_doubt", "drop table if exists lost_in_doubt")
+			mustExec(t, admin, "drop function if exists lost_in_doubt", "drop table if exists lost_in_doubt")
 			// The lock on pg_policy must block catalog loads and nothing else. The first login
 			// after the relation cache file is invalidated opens most system catalogs too
 			// (RelationCacheInitializePhase3 in relcache.c), so the VACUUM makes sure that the test
 			// covers that case.
-			must(t, admin, "vacuum analyze pg_catalog.pg_class")
-			must(t, locker, "begin", "lock table pg_catalog.pg_policy")
+			mustExec(t, admin, "vacuum analyze pg_catalog.pg_class")
+			mustExec(t, locker, "begin", "lock table pg_catalog.pg_policy")
 			doubted := p.server.Stat().Pins["definitions"]
 			one := p.dialRaw(t, map[string]string{"application_name": "in doubt"})
 			for _, sql := range c.before {
-				if got := one.say(query(sql)); strings.HasPrefix(got[0], "ErrorResponse") {
+				if got := one.exchange(query(sql)); strings.HasPrefix(got[0], "ErrorResponse") {
 					t.Fatal(sql, got)
 				}
 			}
@@ -102,10 +102,10 @@ func TestConnLossWithUnresolvedStatements(t *testing.T) {
 			if c.last != "" {
 				one.SendQuery(&pgproto3.Query{String: c.last})
 				one.flush()
-				awaitRunning(t, lent(t), "in doubt")
+				awaitRunning(t, sharedCluster(t), "in doubt")
 			}
-			p.cut(0)
-			must(t, locker, "rollback")
+			p.resetLink(0)
+			mustExec(t, locker, "rollback")
 			got := ""
 			if c.last != "" {
 				got = one.readOutcome() + "; "
@@ -121,7 +121,7 @@ func TestConnLossWithUnresolvedStatements(t *testing.T) {
 
 // readOutcome reads the response to a Query, and returns its command tag, or the severity and SQLSTATE of
 // its error.
-func (r *raw) readOutcome() (fate string) {
+func (r *rawClient) readOutcome() (fate string) {
 	_ = r.conn.SetReadDeadline(time.Now().Add(20 * time.Second))
 	for {
 		msg, err := r.Receive()

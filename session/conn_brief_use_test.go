@@ -12,10 +12,10 @@ import (
 // connections opened for brief use.
 func TestPrepareAndLoginWhilePoolIsFull(t *testing.T) {
 	t.Parallel()
-	table(t, "brief")
-	p := onePool(t)
+	createTable(t, "brief")
+	p := startSingleConnProxy(t)
 	holder, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	holder.say(query("begin"))
+	holder.exchange(query("begin"))
 	holder.expect(query("insert into brief values (1)"), "CommandComplete INSERT 0 1", "ReadyForQuery T")
 	third := p.dialRaw(t, nil)
 	third.Send(&pgproto3.Query{String: "begin"})
@@ -29,7 +29,7 @@ func TestPrepareAndLoginWhilePoolIsFull(t *testing.T) {
 	}
 	eventually(t, "a transaction waits", waits)
 
-	turn := func(r *raw, messages ...pgproto3.FrontendMessage) {
+	turn := func(r *rawClient, messages ...pgproto3.FrontendMessage) {
 		for _, m := range messages {
 			r.Send(m)
 		}

@@ -25,7 +25,7 @@ func backendPID(t *testing.T, c *pgx.Conn) uint32 {
 // matches pg_backend_pid(), whatever other clients do.
 func TestProcessID(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 4 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size = 4 })
 	p.awaitFollowers(t, 2)
 	var all []*pgx.Conn
 	for range 4 {
@@ -33,7 +33,7 @@ func TestProcessID(t *testing.T) {
 	}
 	for range 3 {
 		for _, c := range all { // the connections are released in this order
-			must(t, c, "begin", "select 1 from pg_class for update limit 1", "rollback")
+			mustExec(t, c, "begin", "select 1 from pg_class for update limit 1", "rollback")
 		}
 	}
 	seen := make(map[uint32]bool)
@@ -50,12 +50,12 @@ func TestProcessID(t *testing.T) {
 // itself, by the process ID.
 func TestOwnNotifications(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	listener, other := p.connect(t, ""), p.connect(t, "")
-	must(t, listener, "listen homes")
+	mustExec(t, listener, "listen homes")
 	for _, sender := range []*pgx.Conn{listener, other, listener} {
-		must(t, sender, "notify homes")
+		mustExec(t, sender, "notify homes")
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		n, err := listener.WaitForNotification(ctx)
 		cancel()
@@ -72,14 +72,14 @@ func TestOwnNotifications(t *testing.T) {
 // client, idle or not, and no other client.
 func TestTerminatedByAnother(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	killer, idle, bystander := p.connect(t, ""), p.dialRaw(t, nil), p.connect(t, "")
-	pid := idle.say(query("select pg_backend_pid()"))[1][len("DataRow "):]
-	idle.say(query("discard all"))
-	must(t, killer, "select pg_terminate_backend("+pid+")")
+	pid := idle.exchange(query("select pg_backend_pid()"))[1][len("DataRow "):]
+	idle.exchange(query("discard all"))
+	mustExec(t, killer, "select pg_terminate_backend("+pid+")")
 	idle.until("ErrorResponse 57P01")
-	must(t, bystander, "select 1", "create temp table here(i int)")
+	mustExec(t, bystander, "select 1", "create temp table here(i int)")
 
 	busy := p.connect(t, "")
 	done := make(chan error, 1)
@@ -93,7 +93,7 @@ func TestTerminatedByAnother(t *testing.T) {
 		sql := "select pg_cancel_backend(pid) from pg_stat_activity where state = 'active' and pid = " + told
 		return killer.QueryRow(t.Context(), sql).Scan(&ok) == nil && ok
 	})
-	if err := <-done; code(err) != "57014" {
+	if err := <-done; sqlState(err) != "57014" {
 		t.Errorf("cancelled by another: %v", err)
 	}
 }
@@ -102,7 +102,7 @@ func TestTerminatedByAnother(t *testing.T) {
 // process ID, and that cancel requests work with it.
 func TestSyntheticProcessID(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size = 2 })
 	p.awaitFollowers(t, 2)
 	told := make(map[uint32]bool)
 	var all []*pgx.Conn
@@ -132,7 +132,7 @@ func TestSyntheticProcessID(t *testing.T) {
 				return false
 			}
 		})
-		if code(err) != "57014" {
+		if sqlState(err) != "57014" {
 			t.Errorf("session %d: %v", i, err)
 		}
 	}
@@ -142,14 +142,14 @@ func TestSyntheticProcessID(t *testing.T) {
 // to the next client.
 func TestHomeConnIsReassigned(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 1 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size = 1 })
 	p.awaitFollowers(t, 2)
 	for range 3 {
 		c := p.connect(t, "")
 		if told, is := c.PgConn().PID(), backendPID(t, c); told != is {
 			t.Errorf("told %d, is %d", told, is)
 		}
-		must(t, c, "discard all")
+		mustExec(t, c, "discard all")
 		_ = c.Close(t.Context())
 		eventually(t, "the end of the session", func() bool { return p.server.Stat().Connected == 0 })
 	}
@@ -159,11 +159,11 @@ func TestHomeConnIsReassigned(t *testing.T) {
 // session waits until it is released and is then served.
 func TestOtherSessionsWaitForHomeConn(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, time.Minute })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, time.Minute })
 	p.awaitFollowers(t, 2)
 	owner, guest := p.connect(t, ""), p.connect(t, "")
 	for range 3 {
-		must(t, owner, "begin", "select txid_current()")
+		mustExec(t, owner, "begin", "select txid_current()")
 		served := make(chan error, 1)
 		go func() { // waited for below
 			_, err := guest.Exec(context.Background(), "select txid_current()")
@@ -176,11 +176,11 @@ func TestOtherSessionsWaitForHomeConn(t *testing.T) {
 			}
 			return waiting == 1
 		})
-		must(t, owner, "commit")
+		mustExec(t, owner, "commit")
 		if err := <-served; err != nil {
 			t.Errorf("the guest: %v", err)
 		}
-		must(t, guest, "select txid_current()") // the second session is also served while the owner is idle
+		mustExec(t, guest, "select txid_current()") // the second session is also served while the owner is idle
 	}
 }
 
@@ -189,10 +189,10 @@ func TestOtherSessionsWaitForHomeConn(t *testing.T) {
 // several ways of passing the ID.
 func TestSignalsByProcessID(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
-	through, past := p.connect(t, ""), direct(t, lent(t).Nodes()[0])
+	p.awaitCatalog(t)
+	through, past := p.connect(t, ""), connectDirect(t, sharedCluster(t).Nodes()[0])
 	if _, err := through.Prepare(t.Context(), "cancels", "select pg_cancel_backend($1)"); err != nil {
 		t.Fatal(err)
 	}
@@ -226,13 +226,13 @@ func TestSignalsByProcessID(t *testing.T) {
 			if err := x.caller.QueryRow(t.Context(), signal, args...).Scan(&said); err != nil || !said {
 				t.Fatalf("said %v, %v", said, err)
 			}
-			if err := <-result; code(err) != x.code {
+			if err := <-result; sqlState(err) != x.code {
 				t.Errorf("the read ended with %v, not with %s", err, x.code)
 			}
-			eventually(t, "the end on the follower", func() bool { return active(t, "signalled") == 0 })
-			must(t, bystander, "select 1")
+			eventually(t, "the end on the follower", func() bool { return countActiveStatements(t, "signalled") == 0 })
+			mustExec(t, bystander, "select 1")
 			if x.code == "57014" {
-				must(t, target, "select 1")
+				mustExec(t, target, "select 1")
 			}
 		})
 	}
@@ -242,16 +242,16 @@ func TestSignalsByProcessID(t *testing.T) {
 // responses, even for reads that a follower could serve. Cancelling an idle client has no effect.
 func TestTerminatedSessionGetsNoResponse(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.loops = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.loops = 2 })
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	caller := p.connect(t, "")
 	for range 20 {
 		target := p.connect(t, "")
 		awaitFollower(t, target, "select 1 from pg_class limit 1")
-		must(t, caller, fmt.Sprintf("select pg_cancel_backend(%d)", target.PgConn().PID()))
-		must(t, target, "select 1 from pg_class limit 1")
-		must(t, caller, fmt.Sprintf("select pg_terminate_backend(%d)", target.PgConn().PID()))
+		mustExec(t, caller, fmt.Sprintf("select pg_cancel_backend(%d)", target.PgConn().PID()))
+		mustExec(t, target, "select 1 from pg_class limit 1")
+		mustExec(t, caller, fmt.Sprintf("select pg_terminate_backend(%d)", target.PgConn().PID()))
 		if _, err := target.Exec(t.Context(), "select 1 from pg_class limit 1"); err == nil {
 			t.Fatal("answered after its end")
 		}
@@ -263,15 +263,15 @@ func TestTerminatedSessionGetsNoResponse(t *testing.T) {
 // the process ID.
 func TestHomeConnIsNotShared(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size = 2 })
 	p.awaitFollowers(t, 2)
 	for i := range 10 {
 		all := []*pgx.Conn{p.connect(t, ""), p.connect(t, "")}
 		caller := p.connect(t, "")
 		if i%2 == 0 {
-			must(t, caller, "begin")
+			mustExec(t, caller, "begin")
 		}
-		must(t, caller, fmt.Sprintf("select pg_terminate_backend(%d)", all[i/2%2].PgConn().PID()))
+		mustExec(t, caller, fmt.Sprintf("select pg_terminate_backend(%d)", all[i/2%2].PgConn().PID()))
 		for _, c := range append(all, caller) {
 			_ = c.Close(t.Context())
 		}

@@ -18,26 +18,26 @@ import (
 // is lost during a multi-statement query that contains a COMMIT.
 func TestMultiStatementCommitOutcomeUnknown(t *testing.T) {
 	t.Parallel()
-	table(t, "among")
-	p := startProxy(t, lent(t), linked)
+	createTable(t, "among")
+	p := startProxy(t, sharedCluster(t), useLinks)
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "application_name=among&default_query_exec_mode=simple_protocol")
-	must(t, conn, "begin")
+	mustExec(t, conn, "begin")
 	result := make(chan error, 1)
 	go func() { // ends when the connection is cut; awaited below
 		_, err := conn.Exec(t.Context(), "insert into among values (1); commit; select pg_sleep(30)")
 		result <- err
 	}()
-	watch := direct(t, lent(t).Nodes()[0])
-	eventually(t, "the commit", func() bool { return count(t, watch, "select count(*) from among") == 1 })
-	p.cut(0)
-	if err := <-result; code(err) != "08007" {
+	watch := connectDirect(t, sharedCluster(t).Nodes()[0])
+	eventually(t, "the commit", func() bool { return queryInt(t, watch, "select count(*) from among") == 1 })
+	p.resetLink(0)
+	if err := <-result; sqlState(err) != "08007" {
 		t.Errorf("told %v", err)
 	}
 	if n := p.server.Stat().OutcomeUnknown; n != 1 {
 		t.Errorf("%d outcomes unknown are counted", n)
 	}
-	must(t, conn, "rollback", "insert into among values (2)")
+	mustExec(t, conn, "rollback", "insert into among values (2)")
 }
 
 // TestReadAfterUnknownOutcome checks that after a write with an unknown outcome, the session's next
@@ -46,16 +46,16 @@ func TestReadAfterUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) {
-		linked(s)
+		useLinks(s)
 		s.session.LeaderWait = 20 * time.Second // the watcher's connection is cut too
 	})
 	p.awaitFollowers(t, 1)
-	watch, follower := direct(t, c.Nodes()[0]), c.Followers()[0]
+	watch, follower := connectDirect(t, c.Nodes()[0]), c.Followers()[0]
 	conn := p.connect(t, "application_name=unknown&default_query_exec_mode=simple_protocol")
-	must(t, watch, "create table unknown(a int)")
+	mustExec(t, watch, "create table unknown(a int)")
 	eventually(t, "a read on the follower", func() bool {
 		_, err := conn.Exec(t.Context(), "select count(*) from unknown")
-		return err == nil && served(t, conn) == p.links[1].Addr()
+		return err == nil && servingNodeAddr(t, conn) == p.links[1].Addr()
 	})
 	if err := follower.SetApplyDelay(t.Context(), time.Hour); err != nil {
 		t.Fatal(err)
@@ -65,16 +65,16 @@ func TestReadAfterUnknownOutcome(t *testing.T) {
 		_, err := conn.Exec(t.Context(), "begin; insert into unknown values (1); commit; select pg_sleep(30)")
 		result <- err
 	}()
-	eventually(t, "the commit", func() bool { return count(t, watch, "select count(*) from unknown") == 1 })
-	p.cut(0)
-	if err := <-result; code(err) != "08007" {
+	eventually(t, "the commit", func() bool { return queryInt(t, watch, "select count(*) from unknown") == 1 })
+	p.resetLink(0)
+	if err := <-result; sqlState(err) != "08007" {
 		t.Errorf("told %v", err)
 	}
-	if n := count(t, direct(t, c.Nodes()[1]), "select count(*) from unknown"); n != 0 {
+	if n := queryInt(t, connectDirect(t, c.Nodes()[1]), "select count(*) from unknown"); n != 0 {
 		t.Error("the control: the follower shows the row, so it proves nothing")
 	}
-	if n := count(t, conn, "select count(*) from unknown"); n != 1 {
-		t.Errorf("%d rows, read on %s", n, served(t, conn))
+	if n := queryInt(t, conn, "select count(*) from unknown"); n != 1 {
+		t.Errorf("%d rows, read on %s", n, servingNodeAddr(t, conn))
 	}
 	if err := follower.SetApplyDelay(t.Context(), 0); err != nil {
 		t.Error(err)
@@ -85,12 +85,12 @@ func TestReadAfterUnknownOutcome(t *testing.T) {
 // the read is retried only once. The read itself might be what crashes the servers.
 func TestReadIsRetriedOnce(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), linked)
+	p := startProxy(t, sharedCluster(t), useLinks)
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "application_name=twice&default_query_exec_mode=simple_protocol")
 	var nodes []*pgx.Conn
-	for _, n := range lent(t).Nodes() {
-		nodes = append(nodes, direct(t, n))
+	for _, n := range sharedCluster(t).Nodes() {
+		nodes = append(nodes, connectDirect(t, n))
 	}
 	result := make(chan error, 1)
 	go func() { // ends when its connections are cut; awaited below
@@ -101,12 +101,12 @@ func TestReadIsRetriedOnce(t *testing.T) {
 	var told error
 	eventually(t, "the end of the read", func() bool {
 		for i, n := range nodes {
-			pid := count(t, n, `select coalesce(max(pid), 0) from pg_stat_activity
+			pid := queryInt(t, n, `select coalesce(max(pid), 0) from pg_stat_activity
 				where application_name = 'twice' and state = 'active' and query like 'select pg_sleep%'`)
 			if pid > 0 {
-				p.cut(i)
+				p.resetLink(i)
 				ended++
-				count(t, n, fmt.Sprintf("select pg_terminate_backend(%d)::int", pid)) // the backend has not noticed the cut
+				queryInt(t, n, fmt.Sprintf("select pg_terminate_backend(%d)::int", pid)) // the backend has not noticed the cut
 			}
 		}
 		select {
@@ -116,57 +116,57 @@ func TestReadIsRetriedOnce(t *testing.T) {
 			return false
 		}
 	})
-	if code(told) != "08006" || p.server.Stat().Retries != 1 {
+	if sqlState(told) != "08006" || p.server.Stat().Retries != 1 {
 		t.Errorf("told %v after %d ends, run again %d times", told, ended, p.server.Stat().Retries)
 	}
-	must(t, conn, "select 1")
+	mustExec(t, conn, "select 1")
 }
 
 // TestConnectionLostDuringCopy cuts the server connection during a COPY whose client is sending
 // nothing. The client must get the error immediately, not after its next message.
 func TestConnectionLostDuringCopy(t *testing.T) {
 	t.Parallel()
-	table(t, "copied_idle")
-	p := startProxy(t, lent(t), linked)
+	createTable(t, "copied_idle")
+	p := startProxy(t, sharedCluster(t), useLinks)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, map[string]string{"application_name": "copying"})
-	r.expect(query("copy copied_idle from stdin").till("CopyInResponse"), "CopyInResponse")
-	p.cut(0)
+	r.expect(query("copy copied_idle from stdin").readUntil("CopyInResponse"), "CopyInResponse")
+	p.resetLink(0)
 	got := r.untilReady()
 	if len(got) != 2 || !strings.HasPrefix(got[0], "ErrorResponse ") || got[1] != "ReadyForQuery I" {
 		t.Fatalf("told %q", got)
 	}
 	// COPY messages that the client still sends belong to the failed COPY and are ignored.
-	half := encoded(&pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.CopyDone{})
-	r.expect(byteString(half, query("select count(*) from copied_idle").bytes()), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+	half := wireBytes(&pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.CopyDone{})
+	r.expect(rawTurn(half, query("select count(*) from copied_idle").bytes()), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
 // TestClientGoneAfterError checks that if a client disconnects in the middle of a failed batch, its
 // pool slot becomes available to other clients.
 func TestClientGoneAfterError(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.pool.Size = 1
 		s.pool.Wait = 5 * time.Second
 	})
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
-	r.expect(flight(parse("", "selec 1"), query("select 2").send[0]).till("ErrorResponse"), `ErrorResponse 42601 syntax error at or near "selec"`)
+	r.expect(messageTurn(parse("", "selec 1"), query("select 2").send[0]).readUntil("ErrorResponse"), `ErrorResponse 42601 syntax error at or near "selec"`)
 	_ = r.conn.Close()
 	eventually(t, "the end of the session", func() bool { return p.server.Stat().Connected == 0 })
-	must(t, p.connect(t, ""), "select txid_current()")
+	mustExec(t, p.connect(t, ""), "select txid_current()")
 }
 
 // TestCloseDuringQuery checks that the proxy shuts down promptly while a long statement is running.
 func TestCloseDuringQuery(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, map[string]string{"application_name": "closing"})
 	if _, err := r.conn.Write(query("select pg_sleep(60)").bytes()); err != nil {
 		t.Fatal(err)
 	}
-	awaitRunning(t, lent(t), "closing")
+	awaitRunning(t, sharedCluster(t), "closing")
 	closed := make(chan struct{})
 	go func() { // awaited below; if it hangs, the test's cleanup hangs too
 		defer close(closed)
@@ -194,17 +194,17 @@ func TestLostWriteFailsAnyNextStatement(t *testing.T) {
 	for range first {
 		conns = append(conns, p.connect(t, "default_query_exec_mode=simple_protocol"))
 	}
-	must(t, conns[0], "create table lossy(i int)")
+	mustExec(t, conns[0], "create table lossy(i int)")
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	f, watch := c.Followers()[0], direct(t, c.Nodes()[0])
+	f, watch := c.Followers()[0], connectDirect(t, c.Nodes()[0])
 	if err := f.Set(t.Context(), "primary_conninfo", ""); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the end of streaming", func() bool { return count(t, watch, "select count(*) from pg_stat_replication") == 0 })
+	eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, "select count(*) from pg_stat_replication") == 0 })
 	for _, conn := range conns {
-		must(t, conn, "insert into lossy values (1)")
+		mustExec(t, conn, "insert into lossy values (1)")
 	}
 	if err := c.Nodes()[0].Kill(); err != nil {
 		t.Fatal(err)
@@ -214,13 +214,13 @@ func TestLostWriteFailsAnyNextStatement(t *testing.T) {
 	}
 	eventually(t, "the new leader", func() bool { return p.board.View().Leader == 1 })
 	for i, conn := range conns {
-		if _, err := conn.Exec(t.Context(), first[i]); code(err) != "LS001" {
+		if _, err := conn.Exec(t.Context(), first[i]); sqlState(err) != "LS001" {
 			t.Errorf("%s: %v", first[i], err)
 		}
 		if s := conn.PgConn().TxStatus(); s != 'I' {
 			t.Errorf("%s leaves the session in state %c", first[i], s)
 		}
-		if n := count(t, conn, "select count(*) from lossy"); n != 0 { // the loss is reported only once
+		if n := queryInt(t, conn, "select count(*) from lossy"); n != 0 { // the loss is reported only once
 			t.Errorf("%s: %d rows", first[i], n)
 		}
 	}
@@ -240,10 +240,10 @@ func TestCancelDuringLeaderVisibilityWait(t *testing.T) {
 	})
 	p.awaitFollowers(t, 1)
 	leader := c.Nodes()[0]
-	must(t, direct(t, leader), "create table ahead(a int)")
+	mustExec(t, connectDirect(t, leader), "create table ahead(a int)")
 	conn := p.connect(t, "application_name=ahead&default_query_exec_mode=simple_protocol")
-	written := showAhead(t, c, conn)
-	eventually(t, "the row on the follower", func() bool { return count(t, conn, "select count(*) from ahead") == 1 })
+	written := insertVisibleOnFollowerOnly(t, c, conn)
+	eventually(t, "the row on the follower", func() bool { return queryInt(t, conn, "select count(*) from ahead") == 1 })
 	overtakes := p.server.Stat().Overtakes
 	result := make(chan error, 1)
 	go func() { // ends when it is cancelled or the setting is reset; awaited below
@@ -254,31 +254,31 @@ func TestCancelDuringLeaderVisibilityWait(t *testing.T) {
 	if err := conn.PgConn().CancelRequest(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-result; code(err) != "57014" || conn.PgConn().TxStatus() != 'I' {
+	if err := <-result; sqlState(err) != "57014" || conn.PgConn().TxStatus() != 'I' {
 		t.Errorf("cancelled statement: %v, state %c", err, conn.PgConn().TxStatus())
 	}
-	must(t, conn, "select 1")
+	mustExec(t, conn, "select 1")
 	if err := leader.Set(context.Background(), "synchronous_standby_names", ""); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-written; err != nil {
 		t.Error(err)
 	}
-	must(t, p.connect(t, ""), "select txid_current()") // the pool's only connection must be free again
+	mustExec(t, p.connect(t, ""), "select txid_current()") // the pool's only connection must be free again
 }
 
-// showAhead inserts a row into the table "ahead" that is visible on the follower but not on the
+// insertVisibleOnFollowerOnly inserts a row into the table "ahead" that is visible on the follower but not on the
 // leader: the commit waits for a synchronous standby until synchronous_standby_names is reset.
 // Before that, it makes conn read from the follower. The caller must receive the insert's result
 // from written.
-func showAhead(t *testing.T, c *pgcluster.Cluster, conn *pgx.Conn) (written chan error) {
+func insertVisibleOnFollowerOnly(t *testing.T, c *pgcluster.Cluster, conn *pgx.Conn) (written chan error) {
 	t.Helper()
 	eventually(t, "a read on the follower", func() bool {
 		_, err := conn.Exec(t.Context(), "select count(*) from ahead")
-		return err == nil && served(t, conn) == c.Nodes()[1].Addr()
+		return err == nil && servingNodeAddr(t, conn) == c.Nodes()[1].Addr()
 	})
 	leader := c.Nodes()[0]
-	writer := direct(t, leader)
+	writer := connectDirect(t, leader)
 	if err := leader.Set(t.Context(), "synchronous_standby_names", "nobody"); err != nil {
 		t.Fatal(err)
 	}
@@ -287,9 +287,9 @@ func showAhead(t *testing.T, c *pgcluster.Cluster, conn *pgx.Conn) (written chan
 		_, err := writer.Exec(t.Context(), "insert into ahead values (1)")
 		written <- err
 	}()
-	watch := direct(t, leader)
+	watch := connectDirect(t, leader)
 	eventually(t, "the commit to wait for a standby", func() bool {
-		return count(t, watch, "select count(*) from pg_stat_activity where wait_event = 'SyncRep'") > 0
+		return queryInt(t, watch, "select count(*) from pg_stat_activity where wait_event = 'SyncRep'") > 0
 	})
 	return written
 }

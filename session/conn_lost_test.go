@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// code returns the SQLSTATE of an error.
-func code(err error) string {
+// sqlState returns the SQLSTATE of an error.
+func sqlState(err error) string {
 	var pg *pgconn.PgError
 	if errors.As(err, &pg) {
 		return pg.Code
@@ -97,9 +97,9 @@ func TestFollowerKilledUnderReads(t *testing.T) {
 	t.Logf("%d reads, %d run again elsewhere", done.Load(), p.server.Stat().Retries)
 }
 
-// terminate calls pg_terminate_backend on the leader for all connections whose application_name is
+// terminateBackends calls pg_terminate_backend on the leader for all connections whose application_name is
 // app.
-func terminate(t *testing.T, c *pgcluster.Cluster, app string) {
+func terminateBackends(t *testing.T, c *pgcluster.Cluster, app string) {
 	t.Helper()
 	direct, err := pgx.Connect(t.Context(), c.Nodes()[0].URL("postgres"))
 	if err != nil {
@@ -117,22 +117,22 @@ func terminate(t *testing.T, c *pgcluster.Cluster, app string) {
 // and that the session can continue.
 func TestLeaderConnectionLost(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), linked)
+	p := startProxy(t, sharedCluster(t), useLinks)
 	p.awaitFollowers(t, 2)
 	ctx := t.Context()
 
 	t.Run("in an idle transaction", func(t *testing.T) {
 		conn := p.connect(t, "application_name=lost1&default_query_exec_mode=simple_protocol")
-		must(t, conn, "drop table if exists lost", "create table lost(i int)", "begin", "insert into lost values (1)")
-		ended := destroyed(p)
-		p.cut(0)
-		eventually(t, "the proxy to notice", func() bool { return destroyed(p) > ended })
+		mustExec(t, conn, "drop table if exists lost", "create table lost(i int)", "begin", "insert into lost values (1)")
+		ended := discardedConns(p)
+		p.resetLink(0)
+		eventually(t, "the proxy to notice", func() bool { return discardedConns(p) > ended })
 		_, err := conn.Exec(ctx, "insert into lost values (2)")
-		if code(err) != "08006" {
+		if sqlState(err) != "08006" {
 			t.Fatalf("first statement after the loss: %v", err)
 		}
 		// Later statements must not run outside the lost transaction.
-		if _, err := conn.Exec(ctx, "insert into lost values (3)"); code(err) != "25P02" {
+		if _, err := conn.Exec(ctx, "insert into lost values (3)"); sqlState(err) != "25P02" {
 			t.Fatalf("second statement after the loss: %v", err)
 		}
 		tag, err := conn.Exec(ctx, "commit")
@@ -147,11 +147,11 @@ func TestLeaderConnectionLost(t *testing.T) {
 
 	t.Run("commit of a lost transaction", func(t *testing.T) {
 		conn := p.connect(t, "application_name=lost2&default_query_exec_mode=simple_protocol")
-		must(t, conn, "begin", "insert into lost values (1)")
-		ended := destroyed(p)
-		p.cut(0)
-		eventually(t, "the proxy to notice", func() bool { return destroyed(p) > ended })
-		if _, err := conn.Exec(ctx, "commit"); code(err) != "08006" {
+		mustExec(t, conn, "begin", "insert into lost values (1)")
+		ended := discardedConns(p)
+		p.resetLink(0)
+		eventually(t, "the proxy to notice", func() bool { return discardedConns(p) > ended })
+		if _, err := conn.Exec(ctx, "commit"); sqlState(err) != "08006" {
 			t.Fatalf("commit: %v", err)
 		}
 		if _, err := conn.Exec(ctx, "insert into lost values (4)"); err != nil {
@@ -166,9 +166,9 @@ func TestLeaderConnectionLost(t *testing.T) {
 			_, err := conn.Exec(ctx, "insert into lost select i from (select 5 as i, pg_sleep(10)) x")
 			result <- err
 		}()
-		awaitRunning(t, lent(t), "lost3")
-		p.cut(0)
-		if err := <-result; code(err) != "08007" || !strings.Contains(err.Error(), "outcome unknown") {
+		awaitRunning(t, sharedCluster(t), "lost3")
+		p.resetLink(0)
+		if err := <-result; sqlState(err) != "08007" || !strings.Contains(err.Error(), "outcome unknown") {
 			t.Fatalf("write: %v", err)
 		}
 		var n int
@@ -179,27 +179,27 @@ func TestLeaderConnectionLost(t *testing.T) {
 
 	t.Run("in a transaction under a statement", func(t *testing.T) {
 		conn := p.connect(t, "application_name=lost4&default_query_exec_mode=simple_protocol")
-		must(t, conn, "begin")
+		mustExec(t, conn, "begin")
 		result := make(chan error, 1)
 		go func() {
 			_, err := conn.Exec(ctx, "select pg_sleep(10)")
 			result <- err
 		}()
-		awaitRunning(t, lent(t), "lost4")
-		p.cut(0)
-		if err := <-result; code(err) != "08006" {
+		awaitRunning(t, sharedCluster(t), "lost4")
+		p.resetLink(0)
+		if err := <-result; sqlState(err) != "08006" {
 			t.Fatalf("statement: %v", err)
 		}
-		if _, err := conn.Exec(ctx, "select 1"); code(err) != "25P02" {
+		if _, err := conn.Exec(ctx, "select 1"); sqlState(err) != "25P02" {
 			t.Fatalf("after the loss: %v", err)
 		}
-		must(t, conn, "rollback", "select 1")
+		mustExec(t, conn, "rollback", "select 1")
 	})
 
 	t.Run("pinned session", func(t *testing.T) {
 		conn := p.connect(t, "application_name=lost5&default_query_exec_mode=simple_protocol")
-		must(t, conn, "create temp table mine(i int)")
-		terminate(t, lent(t), "lost5")
+		mustExec(t, conn, "create temp table mine(i int)")
+		terminateBackends(t, sharedCluster(t), "lost5")
 		if _, err := conn.Exec(ctx, "select * from mine"); err == nil {
 			t.Fatal("a temporary table has survived its session")
 		}
@@ -209,15 +209,15 @@ func TestLeaderConnectionLost(t *testing.T) {
 	})
 }
 
-// destroyed returns the number of connections that the pool has discarded.
-func destroyed(p *proxy) (n uint64) {
+// discardedConns returns the number of connections that the pool has discarded.
+func discardedConns(p *proxy) (n uint64) {
 	for _, s := range p.pool.Stat() {
 		n += s.Destroyed
 	}
 	return n
 }
 
-func must(t testing.TB, conn *pgx.Conn, statements ...string) {
+func mustExec(t testing.TB, conn *pgx.Conn, statements ...string) {
 	t.Helper()
 	for _, sql := range statements {
 		if _, err := conn.Exec(t.Context(), sql); err != nil {
@@ -257,7 +257,7 @@ func TestLeaderRestart(t *testing.T) {
 	p := startProxy(t, c, func(s *settings) { s.session.LeaderWait = 20 * time.Second })
 	p.awaitFollowers(t, 1)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
-	must(t, conn, "create table r(i int)", "insert into r values (1)")
+	mustExec(t, conn, "create table r(i int)", "insert into r values (1)")
 	leader := c.Nodes()[0]
 	if err := leader.Stop(pgcluster.Fast); err != nil {
 		t.Fatal(err)
@@ -288,7 +288,7 @@ func TestNoLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the proxy to miss the leader", func() bool { return p.board.View().Leader < 0 })
-	if _, err := conn.Exec(t.Context(), "create table never(i int)"); code(err) != "57P03" {
+	if _, err := conn.Exec(t.Context(), "create table never(i int)"); sqlState(err) != "57P03" {
 		t.Fatalf("write without a leader: %v", err)
 	}
 	if _, err := conn.Exec(t.Context(), "select 1"); err != nil { // reads still work
@@ -299,7 +299,7 @@ func TestNoLeader(t *testing.T) {
 // TestStatementOfLostBatch checks that a statement name can be prepared again if every attempt to
 // run its batch lost the connection, so that the client never received ParseComplete.
 func TestStatementOfLostBatch(t *testing.T) {
-	p := startProxy(t, lent(t), linked)
+	p := startProxy(t, sharedCluster(t), useLinks)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	const slow = "select count(*) from generate_series(1, 5000) a, generate_series(1, 5000) b"
@@ -320,7 +320,7 @@ func TestStatementOfLostBatch(t *testing.T) {
 				return
 			case <-time.After(300 * time.Millisecond):
 				for node := range p.links {
-					p.cut(node)
+					p.resetLink(node)
 				}
 			}
 		}
@@ -357,7 +357,7 @@ func TestBeginOnClosedConnection(t *testing.T) {
 		}
 	}
 	p := startProxy(t, nil, func(s *settings) {
-		s.addresses = []string{pgtest.NewSpoiler(t, lent(t).Nodes()[0].Addr(), meddle).Addr()}
+		s.addresses = []string{pgtest.NewSpoiler(t, sharedCluster(t).Nodes()[0].Addr(), meddle).Addr()}
 	})
 	p.awaitFollowers(t, 0)
 	r := p.dialRaw(t, nil)

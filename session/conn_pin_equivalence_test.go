@@ -46,25 +46,25 @@ var sessionStateScripts = map[string][]turn{
 // and without other clients using the pool.
 func TestSessionStateSameAsDirect(t *testing.T) {
 	t.Parallel()
-	sameAsDirect(t, sessionStateScripts)
-	amongOthers(t, sessionStateScripts)
+	expectSameAsDirect(t, sessionStateScripts)
+	checkSameAsDirectUnderContention(t, sessionStateScripts)
 }
 
 // TestPreparedTransactionFreesItsSession checks that PREPARE TRANSACTION releases the connection,
 // and that the session which runs COMMIT PREPARED then sees the changes, on followers too.
 func TestPreparedTransactionFreesItsSession(t *testing.T) {
 	t.Parallel()
-	table(t, "held_prepared")
-	p := onePool(t)
+	createTable(t, "held_prepared")
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for range 20 {
-		one.say(query("begin"))
+		one.exchange(query("begin"))
 		one.expect(query("insert into held_prepared values (1)"), "CommandComplete INSERT 0 1", "ReadyForQuery T")
 		one.expect(query("prepare transaction 'held_prepared'"), "CommandComplete PREPARE TRANSACTION", "ReadyForQuery I")
 		two.expect(query("commit prepared 'held_prepared'"), "CommandComplete COMMIT PREPARED", "ReadyForQuery I")
 		two.expect(query("select max(a) from held_prepared"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
 		two.expect(query("delete from held_prepared"), "CommandComplete DELETE 1", "ReadyForQuery I")
-		if got := one.shown("pinned"); got != "" {
+		if got := one.showVariable("pinned"); got != "" {
 			t.Errorf("pinned by %q", got)
 		}
 	}
@@ -74,12 +74,12 @@ func TestPreparedTransactionFreesItsSession(t *testing.T) {
 // client uses the pool.
 func TestNotifiedWhileIdle(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)
 	listener, other := p.connect(t, ""), p.connect(t, "")
-	must(t, listener, "listen held_idle")
+	mustExec(t, listener, "listen held_idle")
 	for range 10 {
-		must(t, other, "notify held_idle", "select 1 from pg_class for update limit 1")
+		mustExec(t, other, "notify held_idle", "select 1 from pg_class for update limit 1")
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		_, err := listener.WaitForNotification(ctx)
 		cancel()

@@ -6,22 +6,22 @@ import (
 	"testing"
 )
 
-// shown returns the value of the proxy variable lsnproxy.<name>.
-func (r *raw) shown(name string) string {
+// showVariable returns the value of the proxy variable lsnproxy.<name>.
+func (r *rawClient) showVariable(name string) string {
 	r.t.Helper()
-	got := r.say(query("show lsnproxy." + name))
+	got := r.exchange(query("show lsnproxy." + name))
 	if len(got) != 4 {
 		r.t.Fatalf("show lsnproxy.%s: %q", name, got)
 	}
 	return strings.TrimPrefix(got[1], "DataRow ")
 }
 
-// onePool starts a proxy whose sessions share one connection to each node.
-func onePool(t *testing.T) *proxy {
+// startSingleConnProxy starts a proxy whose sessions share one connection to each node.
+func startSingleConnProxy(t *testing.T) *proxy {
 	t.Helper()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 1 })
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	return p
 }
 
@@ -29,7 +29,7 @@ func onePool(t *testing.T) *proxy {
 // only in between, and other sessions must get a clean connection before and after.
 func TestPinsAndReleases(t *testing.T) {
 	t.Parallel()
-	direct(t, lent(t).Leader()) // checks that the leader is up
+	connectDirect(t, sharedCluster(t).Leader()) // checks that the leader is up
 	for name, c := range map[string]struct{ begin, pinned, end string }{
 		"listen":              {"listen pins_a", "listen", "unlisten *"},
 		"listen one by one":   {"listen pins_a; listen pins_b", "listen", "unlisten pins_a; unlisten pins_b"},
@@ -52,19 +52,19 @@ func TestPinsAndReleases(t *testing.T) {
 		"transaction": {"begin; create temp table pins_t(i int); commit", "temporary object", "begin; drop table pins_t; commit"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := onePool(t)
+			p := startSingleConnProxy(t)
 			one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 			two.expect(query("select 1 from pg_class where false for update"), "RowDescription", "CommandComplete SELECT 0", "ReadyForQuery I")
-			one.say(query(c.begin))
-			if got := one.shown("pinned"); got != c.pinned {
+			one.exchange(query(c.begin))
+			if got := one.showVariable("pinned"); got != c.pinned {
 				t.Errorf("pinned by %q, want %q", got, c.pinned)
 			}
 			if n := p.server.Stat().Pinned; n != 1 {
 				t.Errorf("%d sessions are pinned", n)
 			}
-			one.say(query(c.end))
+			one.exchange(query(c.end))
 			two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
-			if got := one.shown("pinned"); got != "" {
+			if got := one.showVariable("pinned"); got != "" {
 				t.Errorf("still pinned by %q", got)
 			}
 			st := p.server.Stat()
@@ -86,7 +86,7 @@ const leftoverStateCount = `(select count(*) from pg_listening_channels())
 // prepared do not pin the session.
 func TestNoPinWithoutSessionState(t *testing.T) {
 	t.Parallel()
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for _, turns := range [][]turn{
 		{query("begin"), query("create temp table pins_t(i int)"), query("rollback")},
@@ -101,13 +101,13 @@ func TestNoPinWithoutSessionState(t *testing.T) {
 		{query("select pg_try_advisory_lock(1) where false")},
 		{query("begin"), query("create temp table pins_t(i int)"), query("drop table pins_t"), query("commit")},
 		{query("do 'begin create temp table pins_t(i int); drop table pins_t; end'")},
-		{flight(parse("l", "listen x"), describe_('S', "l"), sync)},
+		{messageTurn(parse("l", "listen x"), describeMsg('S', "l"), sync)},
 	} {
 		for _, turn := range turns {
-			one.say(turn)
+			one.exchange(turn)
 		}
 		two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
-		if got := one.shown("pinned"); got != "" {
+		if got := one.showVariable("pinned"); got != "" {
 			t.Errorf("pinned by %q", got)
 		}
 	}
@@ -117,12 +117,12 @@ func TestNoPinWithoutSessionState(t *testing.T) {
 // sessions, and that reads of it stay on the pinned connection.
 func TestPinnedConnectionIsNotShared(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 3 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 3 })
 	p.awaitFollowers(t, 2)
-	table(t, "pins_shadowed")
+	createTable(t, "pins_shadowed")
 	one, two, three := p.dialRaw(t, nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
-	one.say(query("create temp table pins_shadowed as select 1 as a"))
-	two.say(query("create temp table pins_shadowed as select 2 as a"))
+	one.exchange(query("create temp table pins_shadowed as select 1 as a"))
+	two.exchange(query("create temp table pins_shadowed as select 2 as a"))
 	for range 3 {
 		one.expect(query("select a from pins_shadowed"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
 		two.expect(query("select a from pins_shadowed"), "RowDescription", "DataRow 2", "CommandComplete SELECT 1", "ReadyForQuery I")
@@ -134,13 +134,13 @@ func TestPinnedConnectionIsNotShared(t *testing.T) {
 // session.
 func TestFunctionCallThatLocks(t *testing.T) {
 	t.Parallel()
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	call := func(oid byte) turn { // pg_advisory_lock(int8) is 2880, pg_advisory_unlock(int8) is 2884
-		return byteString([]byte{'F', 0, 0, 0, 28, 0, 0, 11, oid, 0, 1, 0, 1, 0, 1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1})
+		return rawTurn([]byte{'F', 0, 0, 0, 28, 0, 0, 11, oid, 0, 1, 0, 1, 0, 1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1})
 	}
 	one.expect(call(0x40), "FunctionCallResponse", "ReadyForQuery I")
-	if got := one.shown("pinned"); got != "advisory lock" {
+	if got := one.showVariable("pinned"); got != "advisory lock" {
 		t.Errorf("pinned by %q", got)
 	}
 	one.expect(call(0x44), "FunctionCallResponse", "ReadyForQuery I")
@@ -150,20 +150,20 @@ func TestFunctionCallThatLocks(t *testing.T) {
 // TestFunctionNotKnownYet checks that the proxy detects session state created by a function that
 // was just defined over a direct connection.
 func TestFunctionNotKnownYet(t *testing.T) {
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	eventually(t, "the catalog", func() bool {
-		one.say(query("select 1"))
-		return strings.Contains(one.shown("node"), " follower")
+		one.exchange(query("select 1"))
+		return strings.Contains(one.showVariable("node"), " follower")
 	})
-	maker := direct(t, lent(t).Nodes()[0])
-	must(t, maker, "create or replace function pins_new() returns int language plpgsql as "+
+	maker := connectDirect(t, sharedCluster(t).Nodes()[0])
+	mustExec(t, maker, "create or replace function pins_new() returns int language plpgsql as "+
 		"'begin perform pg_advisory_lock(4712); execute ''create temp table pins_made(i int)''; return 1; end'")
 	t.Cleanup(func() { _, _ = maker.Exec(context.Background(), "drop function pins_new()") })
 	one.expect(query("select pins_new()"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
-	if got := one.shown("pinned"); got != "temporary object, advisory lock" {
+	if got := one.showVariable("pinned"); got != "temporary object, advisory lock" {
 		t.Errorf("pinned by %q", got)
 	}
-	one.say(query("discard all"))
+	one.exchange(query("discard all"))
 	two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }

@@ -23,7 +23,7 @@ func withPoolMode(m session.Mode) func(*settings) {
 // its connection from then on, and leaves it clean for the next client.
 func TestSessionMode(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), withPoolMode(session.ModeSession))
+	p := startProxy(t, sharedCluster(t), withPoolMode(session.ModeSession))
 	p.awaitFollowers(t, 2)
 	const options = "default_query_exec_mode=simple_protocol"
 	var node, pinned string
@@ -37,7 +37,7 @@ func TestSessionMode(t *testing.T) {
 	if pinned != "" {
 		t.Errorf("pinned by %q before it has used the leader", pinned)
 	}
-	must(t, first, "create temp table mode_temp(i int)", "insert into mode_temp values (7)", "set search_path to pg_catalog", "discard temp")
+	mustExec(t, first, "create temp table mode_temp(i int)", "insert into mode_temp values (7)", "set search_path to pg_catalog", "discard temp")
 	for range 3 {
 		scanRow(t, first, new(int), "select 1")
 	}
@@ -46,13 +46,13 @@ func TestSessionMode(t *testing.T) {
 	if !strings.Contains(node, " leader") || !strings.Contains(pinned, "pool mode") {
 		t.Errorf("after it has: %q, pinned by %q", node, pinned)
 	}
-	must(t, first, "create temp table mode_temp(i int)", "listen mode", "prepare mode_stmt as select 1", "select pg_advisory_lock(4711)")
+	mustExec(t, first, "create temp table mode_temp(i int)", "listen mode", "prepare mode_stmt as select 1", "select pg_advisory_lock(4711)")
 	if err := first.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 
 	second := p.connect(t, options)
-	must(t, second, "create temp table mode_temp(i int)", "prepare mode_stmt as select 2")
+	mustExec(t, second, "create temp table mode_temp(i int)", "prepare mode_stmt as select 2")
 	var path string
 	scanRow(t, second, &path, "show search_path")
 	if path != `"$user", public` {
@@ -76,7 +76,7 @@ func TestSessionMode(t *testing.T) {
 // DISCARD ALL cannot remove: an open transaction or a loaded library.
 func TestSessionModeDiscardsUnresettableConn(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), withPoolMode(session.ModeSession))
+	p := startProxy(t, sharedCluster(t), withPoolMode(session.ModeSession))
 	p.awaitFollowers(t, 2)
 	for i, what := range []string{"begin", "load 'plpgsql'"} {
 		r := p.dialRaw(t, nil)
@@ -95,14 +95,14 @@ func TestSessionModeDiscardsUnresettableConn(t *testing.T) {
 			return destroyed == uint64(i+1)
 		})
 	}
-	must(t, p.connect(t, ""), "create temp table mode_temp(i int)")
+	mustExec(t, p.connect(t, ""), "create temp table mode_temp(i int)")
 }
 
 // TestStatementMode checks that BEGIN is rejected, and that a transaction block which is detected
 // only after its batch ends the session. A block that ends within its batch is allowed.
 func TestStatementMode(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), withPoolMode(session.ModeStatement))
+	p := startProxy(t, sharedCluster(t), withPoolMode(session.ModeStatement))
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	ask := func(sql string) []string {
@@ -135,16 +135,16 @@ func TestStatementMode(t *testing.T) {
 		t.Errorf("a hidden begin: %q", got)
 	}
 	if msg, err := r.Receive(); err == nil {
-		t.Errorf("after the end: %s", describe(msg))
+		t.Errorf("after the end: %s", formatMessage(msg))
 	}
-	must(t, p.connect(t, ""), "create table mode_stmt(i int)", "drop table mode_stmt")
+	mustExec(t, p.connect(t, ""), "create table mode_stmt(i int)", "drop table mode_stmt")
 }
 
 // TestClientLimits checks that a client over the limit of its role or database is refused until
 // another client disconnects.
 func TestClientLimits(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.session.PolicyOf = func(database, user string) session.Policy {
 			if database == "template1" {
 				return session.Policy{OfDatabase: 1}
@@ -161,11 +161,11 @@ func TestClientLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.Close(t.Context())
-	if _, err := connect("template1"); code(err) != "53300" || !strings.Contains(err.Error(), `for database "template1"`) {
+	if _, err := connect("template1"); sqlState(err) != "53300" || !strings.Contains(err.Error(), `for database "template1"`) {
 		t.Errorf("one more of the database: %v", err)
 	}
 	one := p.connect(t, "")
-	if _, err := connect("postgres"); code(err) != "53300" || !strings.Contains(err.Error(), `for role "postgres"`) {
+	if _, err := connect("postgres"); sqlState(err) != "53300" || !strings.Contains(err.Error(), `for role "postgres"`) {
 		t.Errorf("one more of the user: %v", err)
 	}
 	_ = one.Close(t.Context())

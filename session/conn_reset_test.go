@@ -11,35 +11,35 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// run sends each statement and fails the test if one returns an error.
-func (r *raw) run(statements ...string) {
+// mustRun sends each statement and fails the test if one returns an error.
+func (r *rawClient) mustRun(statements ...string) {
 	r.t.Helper()
 	for _, sql := range statements {
-		if got := strings.Join(r.say(query(sql)), "\n"); strings.Contains(got, "ErrorResponse") {
+		if got := strings.Join(r.exchange(query(sql)), "\n"); strings.Contains(got, "ErrorResponse") {
 			r.t.Fatalf("%s: %s", sql, got)
 		}
 	}
 }
 
 // firstRow returns the first row of a query's result, or the whole response if there is no row.
-func (r *raw) firstRow(sql string) string {
+func (r *rawClient) firstRow(sql string) string {
 	r.t.Helper()
-	got := r.say(query(sql))
+	got := r.exchange(query(sql))
 	if len(got) > 1 && strings.HasPrefix(got[1], "DataRow ") {
 		return strings.TrimPrefix(got[1], "DataRow ")
 	}
 	return strings.Join(got, "; ")
 }
 
-func (r *raw) expectRow(sql, want string) {
+func (r *rawClient) expectRow(sql, want string) {
 	r.t.Helper()
 	if got := r.firstRow(sql); got != want {
 		r.t.Errorf("%s: %q, want %q", sql, got, want)
 	}
 }
 
-// batch sends messages and a Sync, and returns the response.
-func (r *raw) batch(messages ...pgproto3.FrontendMessage) []string {
+// sendBatch sends messages and a Sync, and returns the response.
+func (r *rawClient) sendBatch(messages ...pgproto3.FrontendMessage) []string {
 	r.t.Helper()
 	for _, m := range append(messages, sync) {
 		r.Send(m)
@@ -53,14 +53,14 @@ func (r *raw) batch(messages ...pgproto3.FrontendMessage) []string {
 func startWithSchema(t *testing.T, followers int, schema string, change func(*settings)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: followers})
-	must(t, direct(t, c.Leader()), schema)
+	mustExec(t, connectDirect(t, c.Leader()), schema)
 	p := startProxy(t, c, func(s *settings) {
-		if unhurried(s); change != nil {
+		if useLongWait(s); change != nil {
 			change(s)
 		}
 	})
 	p.awaitFollowers(t, followers)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	return c, p
 }
 
@@ -107,13 +107,13 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 	c, p := startWithSchema(t, 1, hiddenCodeSchema, withOneConnection)
 	next := p.dialRaw(t, nil)
 	clean := next.firstRow(leftoverStateQuery)
-	must(t, direct(t, c.Leader()), redefineHiddenSQL)
+	mustExec(t, connectDirect(t, c.Leader()), redefineHiddenSQL)
 
 	control := dialRaw(t, c.Leader().Addr(), nil)
-	if control.run("SELECT hidden()"); control.firstRow(leftoverStateQuery) != "boss 77MB a 1 left_here 1" {
+	if control.mustRun("SELECT hidden()"); control.firstRow(leftoverStateQuery) != "boss 77MB a 1 left_here 1" {
 		t.Fatalf("control: a direct connection shows %q", control.firstRow(leftoverStateQuery))
 	}
-	control.run("DISCARD ALL")
+	control.mustRun("DISCARD ALL")
 	for _, statements := range [][]string{
 		{"/* lsnproxy: consistency=leader */ SELECT hidden()"},
 		{"/* lsnproxy: consistency=leader */ SELECT * FROM viewed"},
@@ -127,7 +127,7 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 		{"DELETE FROM parent"},
 		{"INSERT INTO indexed VALUES (1)"},
 	} {
-		p.dialRaw(t, nil).run(statements...)
+		p.dialRaw(t, nil).mustRun(statements...)
 		if got := next.firstRow(leftoverStateQuery); got != clean {
 			t.Errorf("after %q the next client finds %q, want %q", statements, got, clean)
 		}
@@ -139,15 +139,15 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 	for range 4 {
 		awaitFollower(t, reader, workMem)
 	}
-	must(t, caller, "INSERT INTO plain VALUES (1)") // after this write, the caller's reads require a follower that has the new function
+	mustExec(t, caller, "INSERT INTO plain VALUES (1)") // after this write, the caller's reads require a follower that has the new function
 	shortcuts := p.server.Stat().Shortcuts
 	eventually(t, "a call on the shortcut", func() bool {
-		shown(t, caller, "SELECT hidden()::text")
+		queryString(t, caller, "SELECT hidden()::text")
 		took := p.server.Stat().Shortcuts > shortcuts
-		if got := shown(t, reader, workMem); got != "4MB" {
+		if got := queryString(t, reader, workMem); got != "4MB" {
 			t.Fatalf("the next client on the follower has work_mem %s", got)
 		}
-		shown(t, caller, workMem) // after this reset, only the call itself can mark the connection
+		queryString(t, caller, workMem) // after this reset, only the call itself can mark the connection
 		shortcuts = p.server.Stat().Shortcuts
 		return took
 	})
@@ -167,12 +167,12 @@ func TestResetOnlyAfterUserCode(t *testing.T) {
 		return n
 	}
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, map[string]string{"application_name": "two"})
-	two.run("SET app.mine = 'kept'", "SET ROLE boss", "RESET ROLE", "SET client_encoding = 'LATIN1'")
+	two.mustRun("SET app.mine = 'kept'", "SET ROLE boss", "RESET ROLE", "SET client_encoding = 'LATIN1'")
 	alternate := func(sql string) uint64 {
-		one.run("INSERT INTO plain VALUES (1)")
-		two.run("INSERT INTO plain VALUES (1)")
+		one.mustRun("INSERT INTO plain VALUES (1)")
+		two.mustRun("INSERT INTO plain VALUES (1)")
 		before := resets()
-		one.run(sql)
+		one.mustRun(sql)
 		two.expectRow("SELECT concat_ws(' ', current_setting('app.mine'), current_setting('application_name'), pg_client_encoding()) FROM plain LIMIT 1 FOR UPDATE", "kept two LATIN1")
 		return resets() - before
 	}
@@ -190,8 +190,8 @@ func TestDynamicSQLKeepsItsClientsSettings(t *testing.T) {
 		CREATE FUNCTION run(statement text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE statement; END';
 		CREATE VIEW tenant AS SELECT current_setting('app.tenant', true) AS name; GRANT SELECT ON tenant TO public`, withOneConnection)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	one.batch(parse("", "SELECT run($1)"), bind("", "", "SET app.tenant = a"), &pgproto3.Execute{})
-	one.run("SELECT run('SET app.other = b')", "SELECT run('SE' || 'T work_mem = 777')", "SELECT run(reverse('ssob ELOR TES'))")
+	one.sendBatch(parse("", "SELECT run($1)"), bind("", "", "SET app.tenant = a"), &pgproto3.Execute{})
+	one.mustRun("SELECT run('SET app.other = b')", "SELECT run('SE' || 'T work_mem = 777')", "SELECT run(reverse('ssob ELOR TES'))")
 	const state = "SELECT concat_ws(' ', current_user, name, current_setting('app.other', true), current_setting('work_mem')) FROM tenant"
 	two.expectRow(state, "postgres 4MB")
 	one.expectRow(state, "boss a b 777kB")
@@ -215,28 +215,28 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 		{name: "other columns", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin, 2 AS more", want: "first 2"},
 	} {
 		for _, addr := range []string{c.Leader().Addr(), p.addr} {
-			admin, earlier, client := direct(t, c.Leader()), dialRaw(t, addr, params), dialRaw(t, addr, params)
-			earlier.run("CREATE TEMP TABLE scratch ()", "DROP TABLE scratch")
-			earlier.batch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
+			admin, earlier, client := connectDirect(t, c.Leader()), dialRaw(t, addr, params), dialRaw(t, addr, params)
+			earlier.mustRun("CREATE TEMP TABLE scratch ()", "DROP TABLE scratch")
+			earlier.sendBatch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
 			if scene.parsesFirst {
-				client.batch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
+				client.sendBatch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
 			}
 			if scene.others != "" {
-				must(t, admin, scene.others)
+				mustExec(t, admin, scene.others)
 			}
 			if scene.own != "" {
-				client.run("BEGIN", scene.own)
+				client.mustRun("BEGIN", scene.own)
 			}
 			if !scene.parsesFirst {
-				client.batch(parse("s", read))
+				client.sendBatch(parse("s", read))
 			}
 			for range 2 {
-				if got := client.batch(bind("", "s"), &pgproto3.Execute{}); !slices.Contains(got, "DataRow "+scene.want) {
+				if got := client.sendBatch(bind("", "s"), &pgproto3.Execute{}); !slices.Contains(got, "DataRow "+scene.want) {
 					t.Errorf("%s, through the proxy %v: %q", scene.name, addr == p.addr, got)
 				}
 			}
-			client.run("ROLLBACK")
-			must(t, admin, "DROP TABLE IF EXISTS first.orders")
+			client.mustRun("ROLLBACK")
+			mustExec(t, admin, "DROP TABLE IF EXISTS first.orders")
 			_, _, _ = earlier.conn.Close(), client.conn.Close(), admin.Close(t.Context())
 		}
 	}
@@ -247,12 +247,12 @@ func TestExtensionSettings(t *testing.T) {
 	_, p := startWithSchema(t, 1, "CREATE EXTENSION pg_trgm", withOneConnection)
 	const name, search = "pg_trgm.similarity_threshold", "SELECT 'word' % 'words'"
 	reset := p.dialRaw(t, nil)
-	reset.run("SET "+name+" = 0.9", "RESET ALL") // runs on a connection that has not loaded the library
+	reset.mustRun("SET "+name+" = 0.9", "RESET ALL") // runs on a connection that has not loaded the library
 	r := p.dialRaw(t, nil)
-	r.run(search)
+	r.mustRun(search)
 	r.expectRow("SHOW "+name, "0.3")
-	reset.run(search) // runs on the follower's connection, which has loaded the library
-	if node := reset.shown("node"); !strings.Contains(node, " follower:") {
+	reset.mustRun(search) // runs on the follower's connection, which has loaded the library
+	if node := reset.showVariable("node"); !strings.Contains(node, " follower:") {
 		t.Errorf("after RESET ALL the search ran on %s", node)
 	}
 	reset.expectRow("SELECT current_setting('"+name+"') FROM pg_class LIMIT 1 FOR UPDATE", "0.3")
@@ -264,20 +264,20 @@ func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
 		CREATE SEQUENCE numbers; SELECT nextval('numbers'); CREATE VIEW counter AS SELECT last_value FROM numbers;
 		CREATE FUNCTION value_of(t text) RETURNS bigint LANGUAGE plpgsql STABLE AS
 			'DECLARE n bigint; BEGIN EXECUTE ''SELECT last_value FROM '' || t INTO n; RETURN n; END'`, nil)
-	must(t, direct(t, c.Leader()), "CREATE SEQUENCE unknown; SELECT nextval('unknown')")
+	mustExec(t, connectDirect(t, c.Leader()), "CREATE SEQUENCE unknown; SELECT nextval('unknown')")
 	r := p.dialRaw(t, nil)
-	r.run("INSERT INTO plain VALUES (2)") // after this write, reads require a follower that has both sequences
+	r.mustRun("INSERT INTO plain VALUES (2)") // after this write, reads require a follower that has both sequences
 	for _, sql := range []string{
 		"SELECT last_value FROM unknown", "SELECT last_value FROM numbers", "SELECT * FROM counter", "SELECT i FROM cache",
 		"SELECT value_of('numbers')", "SELECT last_value FROM pg_sequences WHERE sequencename = 'numbers'",
 	} {
-		r.run("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", "SELECT i FROM plain")
-		if got := r.say(query(sql)); !strings.HasPrefix(got[0], "ErrorResponse 0A000 cannot read a sequence") || got[1] != "ReadyForQuery E" {
+		r.mustRun("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", "SELECT i FROM plain")
+		if got := r.exchange(query(sql)); !strings.HasPrefix(got[0], "ErrorResponse 0A000 cannot read a sequence") || got[1] != "ReadyForQuery E" {
 			t.Errorf("%s: %q", sql, got)
 		}
-		r.run("ROLLBACK", "BEGIN READ ONLY", "SELECT i FROM plain") // a READ COMMITTED transaction can move to the leader
+		r.mustRun("ROLLBACK", "BEGIN READ ONLY", "SELECT i FROM plain") // a READ COMMITTED transaction can move to the leader
 		r.expectRow(sql, "1")
-		r.run("COMMIT")
+		r.mustRun("COMMIT")
 	}
 	dialRaw(t, c.Nodes()[1].Addr(), nil).expectRow("SELECT last_value FROM numbers", "33") // control: the follower shows a different value
 }
@@ -286,17 +286,17 @@ func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
 // recreated on a connection that needs a reset first.
 func TestLostTransactionStaysFailedAfterReset(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, hiddenCodeSchema, func(s *settings) { withOneConnection(s); linked(s) })
+	_, p := startWithSchema(t, 1, hiddenCodeSchema, func(s *settings) { withOneConnection(s); useLinks(s) })
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	r.run("BEGIN", "INSERT INTO plain VALUES (1)")
-	p.cut(0)
-	r.say(query("INSERT INTO plain VALUES (2)"))
-	other.run("CALL proc()")
+	r.mustRun("BEGIN", "INSERT INTO plain VALUES (1)")
+	p.resetLink(0)
+	r.exchange(query("INSERT INTO plain VALUES (2)"))
+	other.mustRun("CALL proc()")
 	for range 2 {
-		if got := r.say(query("INSERT INTO plain VALUES (3)")); !strings.HasPrefix(got[0], "ErrorResponse 25P02") {
+		if got := r.exchange(query("INSERT INTO plain VALUES (3)")); !strings.HasPrefix(got[0], "ErrorResponse 25P02") {
 			t.Errorf("in the failed transaction: %q", got)
 		}
 	}
-	r.run("ROLLBACK")
+	r.mustRun("ROLLBACK")
 	r.expectRow("SELECT count(*) FROM plain", "0")
 }

@@ -11,8 +11,8 @@ import (
 // ends.
 func createSerialTable(t *testing.T, name string) {
 	t.Helper()
-	conn := direct(t, lent(t).Nodes()[0])
-	must(t, conn, "drop table if exists "+name, "create table "+name+"(id serial, a text)")
+	conn := connectDirect(t, sharedCluster(t).Nodes()[0])
+	mustExec(t, conn, "drop table if exists "+name, "create table "+name+"(id serial, a text)")
 	t.Cleanup(func() { _, _ = conn.Exec(context.Background(), "drop table "+name) })
 }
 
@@ -20,7 +20,7 @@ func createSerialTable(t *testing.T, name string) {
 func TestSequenceValueIsolation(t *testing.T) {
 	t.Parallel()
 	createSerialTable(t, "seq_never")
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	none := "ErrorResponse 55000 lastval is not yet defined in this session"
 	one.expect(query("select 1; insert into seq_never(a) values ('x')"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "CommandComplete INSERT 0 1", "ReadyForQuery I")
@@ -37,16 +37,16 @@ func TestSequenceValueIsolation(t *testing.T) {
 func TestSequenceValuePinsSession(t *testing.T) {
 	t.Parallel()
 	createSerialTable(t, "seq_own")
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 3 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 3 })
 	p.awaitFollowers(t, 2)
 	first := p.dialRaw(t, nil)
-	first.say(query("select lastval()"))
-	sessions := []*raw{p.dialRaw(t, nil), p.dialRaw(t, nil), p.dialRaw(t, nil)}
+	first.exchange(query("select lastval()"))
+	sessions := []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, nil), p.dialRaw(t, nil)}
 	for i, r := range sessions {
 		r.expect(query(fmt.Sprintf("insert into seq_own(a) values ('%d')", i)), "CommandComplete INSERT 0 1", "ReadyForQuery I")
 	}
 	for i, r := range sessions {
-		if got := r.shown("pinned"); got != "sequence" {
+		if got := r.showVariable("pinned"); got != "sequence" {
 			t.Errorf("pinned by %q", got)
 		}
 		r.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
@@ -55,8 +55,8 @@ func TestSequenceValuePinsSession(t *testing.T) {
 		}
 	}
 	for i, end := range []string{"discard sequences", "discard all"} {
-		sessions[i].say(query(end))
-		if got := sessions[i].shown("pinned"); got != "" {
+		sessions[i].exchange(query(end))
+		if got := sessions[i].showVariable("pinned"); got != "" {
 			t.Errorf("pinned by %q after %s", got, end)
 		}
 		sessions[i].expect(query("select lastval()"), "RowDescription", "ErrorResponse 55000 lastval is not yet defined in this session", "ReadyForQuery I")
@@ -68,18 +68,18 @@ func TestSequenceValuePinsSession(t *testing.T) {
 func TestSequenceValueWithinTransaction(t *testing.T) {
 	t.Parallel()
 	createSerialTable(t, "seq_within")
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	for _, r := range []*raw{one, two, one} {
-		r.say(query("begin"))
-		r.say(query("insert into seq_within(a) values ('x') returning id"))
-		got := r.say(query("select count(*) from seq_within where id = lastval()"))
-		if r.say(query("commit")); len(got) < 2 || got[1] != "DataRow 1" {
+	for _, r := range []*rawClient{one, two, one} {
+		r.exchange(query("begin"))
+		r.exchange(query("insert into seq_within(a) values ('x') returning id"))
+		got := r.exchange(query("select count(*) from seq_within where id = lastval()"))
+		if r.exchange(query("commit")); len(got) < 2 || got[1] != "DataRow 1" {
 			t.Errorf("within a transaction: %q", got)
 		}
 		r.expect(query("insert into seq_within(a) values ('y'); select count(*) from seq_within where id = lastval()"),
 			"CommandComplete INSERT 0 1", "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
-		if got := r.shown("pinned"); got != "" {
+		if got := r.showVariable("pinned"); got != "" {
 			t.Errorf("pinned by %q", got)
 		}
 	}
@@ -90,11 +90,11 @@ func TestSequenceValueWithinTransaction(t *testing.T) {
 func TestPreparedStatementAfterDiscardSequences(t *testing.T) {
 	t.Parallel()
 	createSerialTable(t, "seq_known")
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for range 2 {
-		for _, r := range []*raw{one, two} {
-			r.expect(flight(parse("i", "insert into seq_known(a) values ('x')"), bind("", "i"), execute("", 0), close_('S', "i"), sync),
+		for _, r := range []*rawClient{one, two} {
+			r.expect(messageTurn(parse("i", "insert into seq_known(a) values ('x')"), bind("", "i"), execute("", 0), closeMsg('S', "i"), sync),
 				"ParseComplete", "BindComplete", "CommandComplete INSERT 0 1", "CloseComplete", "ReadyForQuery I")
 		}
 	}
@@ -106,25 +106,25 @@ func TestSequenceValueIsolationAfterFailure(t *testing.T) {
 	t.Parallel()
 	createSerialTable(t, "seq_one")
 	createSerialTable(t, "seq_two")
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for _, exit := range []string{"rollback", "commit", "rollback and chain", "rollback to a", "select 1"} {
 		one.expect(query("insert into seq_one(a) values ('x')"), "CommandComplete INSERT 0 1", "ReadyForQuery I")
-		two.say(query("begin"))
-		two.say(query("savepoint a"))
-		two.say(query("select 1/0"))
+		two.exchange(query("begin"))
+		two.exchange(query("savepoint a"))
+		two.exchange(query("select 1/0"))
 		if exit != "select 1" {
-			got := two.say(query(exit + "; insert into seq_two(a) values ('x'); select count(*) from seq_two where id = lastval(); select currval('seq_one_id_seq')"))
+			got := two.exchange(query(exit + "; insert into seq_two(a) values ('x'); select count(*) from seq_two where id = lastval(); select currval('seq_one_id_seq')"))
 			if len(got) < 6 || got[1] != "CommandComplete INSERT 0 1" || got[3] != "DataRow 1" || !strings.Contains(got[len(got)-2], "55000 currval") {
 				t.Errorf("%s: %q", exit, got)
 			}
 		} else {
 			two.expect(query(exit+"; select nextval('seq_two_id_seq')"), "ErrorResponse 25P02 current transaction is aborted, commands ignored until end of transaction block", "ReadyForQuery E")
 		}
-		two.say(query("rollback"))
+		two.exchange(query("rollback"))
 		two.expect(query("begin; select currval('seq_one_id_seq')"), "CommandComplete BEGIN", "RowDescription",
 			`ErrorResponse 55000 currval of sequence "seq_one_id_seq" is not yet defined in this session`, "ReadyForQuery E")
-		two.say(query("rollback"))
+		two.exchange(query("rollback"))
 	}
 }
 
@@ -133,12 +133,12 @@ func TestSequenceValueIsolationAfterFailure(t *testing.T) {
 func TestSequenceValueIsolationAfterFlush(t *testing.T) {
 	t.Parallel()
 	createSerialTable(t, "seq_flushed")
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	one.expect(query("insert into seq_flushed(a) values ('x')"), "CommandComplete INSERT 0 1", "ReadyForQuery I")
-	two.say(query("begin"))
-	two.say(query("select 1/0"))
-	two.say(flight(parse("", "rollback"), bind("", ""), execute("", 0), flushMsg).till("CommandComplete"))
-	two.expect(flight(parse("", "select lastval()"), bind("", ""), execute("", 0), sync),
+	two.exchange(query("begin"))
+	two.exchange(query("select 1/0"))
+	two.exchange(messageTurn(parse("", "rollback"), bind("", ""), execute("", 0), flushMsg).readUntil("CommandComplete"))
+	two.expect(messageTurn(parse("", "select lastval()"), bind("", ""), execute("", 0), sync),
 		"ParseComplete", "BindComplete", "ErrorResponse 55000 lastval is not yet defined in this session", "ReadyForQuery I")
 }

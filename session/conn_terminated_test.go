@@ -15,11 +15,11 @@ import (
 // the same final messages.
 func TestSessionEndedByServer(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	leader := lent(t).Nodes()[0]
+	leader := sharedCluster(t).Nodes()[0]
 	terminated := func(app string) func(*testing.T) {
-		return func(t *testing.T) { terminate(t, lent(t), app) }
+		return func(t *testing.T) { terminateBackends(t, sharedCluster(t), app) }
 	}
 	for _, x := range []struct {
 		name   string
@@ -29,16 +29,16 @@ func TestSessionEndedByServer(t *testing.T) {
 	}{
 		{"transaction", []string{"begin"}, "", terminated("ordered")},
 		{"statement", []string{"begin"}, "select pg_sleep(30)", func(t *testing.T) {
-			awaitRunning(t, lent(t), "ordered")
-			terminate(t, lent(t), "ordered")
+			awaitRunning(t, sharedCluster(t), "ordered")
+			terminateBackends(t, sharedCluster(t), "ordered")
 		}},
 		{"write", nil, "do $$ begin perform pg_sleep(30); end $$", func(t *testing.T) {
-			awaitRunning(t, lent(t), "ordered")
-			terminate(t, lent(t), "ordered")
+			awaitRunning(t, sharedCluster(t), "ordered")
+			terminateBackends(t, sharedCluster(t), "ordered")
 		}},
 		{"after a notice", nil, "do $$ begin raise notice 'first'; perform pg_sleep(30); end $$", func(t *testing.T) {
-			awaitRunning(t, lent(t), "ordered")
-			terminate(t, lent(t), "ordered")
+			awaitRunning(t, sharedCluster(t), "ordered")
+			terminateBackends(t, sharedCluster(t), "ordered")
 		}},
 		{"idle in transaction", []string{"set idle_in_transaction_session_timeout = '50ms'", "begin"}, "", func(*testing.T) {}},
 		{"idle", []string{"listen ordered", "set idle_session_timeout = '50ms'"}, "", func(*testing.T) {}},
@@ -76,7 +76,7 @@ func messagesUntilClose(t *testing.T, addr string, before []string, last string,
 		if err != nil {
 			return lines
 		}
-		line := describe(msg)
+		line := formatMessage(msg)
 		if e, ok := msg.(*pgproto3.ErrorResponse); ok {
 			line = e.Severity + " " + line
 		}
@@ -95,7 +95,7 @@ func TestClientOutlivesShutdown(t *testing.T) {
 	p.awaitFollowers(t, 0)
 	idle := p.connect(t, "default_query_exec_mode=simple_protocol")
 	busy := p.connect(t, "application_name=shutdown&default_query_exec_mode=simple_protocol")
-	must(t, idle, "begin")
+	mustExec(t, idle, "begin")
 	result := make(chan error, 1)
 	go func() { // ends when the server stops; awaited below
 		_, err := busy.Exec(t.Context(), "begin; select pg_sleep(30)")
@@ -105,17 +105,17 @@ func TestClientOutlivesShutdown(t *testing.T) {
 	if err := c.Nodes()[0].Stop(pgcluster.Fast); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-result; code(err) != "57P01" && code(err) != "08007" {
+	if err := <-result; sqlState(err) != "57P01" && sqlState(err) != "08007" {
 		t.Errorf("told under a statement: %v", err)
 	}
 	if err := c.Nodes()[0].Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := idle.Exec(t.Context(), "select 1"); code(err) != "57P01" {
+	if _, err := idle.Exec(t.Context(), "select 1"); sqlState(err) != "57P01" {
 		t.Errorf("told in a transaction: %v", err)
 	}
 	for _, conn := range []*pgx.Conn{idle, busy} {
-		must(t, conn, "rollback")
+		mustExec(t, conn, "rollback")
 		eventually(t, "service again", func() bool {
 			_, err := conn.Exec(t.Context(), "select 1")
 			return err == nil

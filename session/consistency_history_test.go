@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// pairsEach is the number of write-then-read pairs in each of the 32 sessions.
+// pairsPerSession is the number of write-then-read pairs in each of the 32 sessions.
 // TestCheckerFindsStaleReads finds violations with a quarter as many.
-const pairsEach = 160
+const pairsPerSession = 160
 
 // runHistory runs 32 sessions that write and read through p, and returns the checked history.
 func runHistory(t *testing.T, p *proxy, o history.Options) *history.Result {
@@ -30,14 +30,14 @@ func runHistory(t *testing.T, p *proxy, o history.Options) *history.Result {
 	return r
 }
 
-// demandClean fails the test on any violation or error.
-func demandClean(t *testing.T, r *history.Result) {
+// expectCleanHistory fails the test on any violation or error.
+func expectCleanHistory(t *testing.T, r *history.Result) {
 	t.Helper()
-	if !r.Keeps(history.Written, history.Session) {
+	if !r.Satisfies(history.Written, history.Session) {
 		t.Errorf("violations: %v", r.Violations)
 	}
 	if len(r.Errors) > 0 {
-		t.Errorf("errors: %v: %v", r.Errors, r.Samples)
+		t.Errorf("errors: %v: %v", r.Errors, r.ErrorExamples)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestReadYourWritesWithApplyDelay(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 200 * time.Millisecond})
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 2)
-	demandClean(t, runHistory(t, p, history.Options{Pairs: pairsEach}))
+	expectCleanHistory(t, runHistory(t, p, history.Options{Pairs: pairsPerSession}))
 }
 
 // TestReadYourWritesWithReplayPauses checks read-your-writes and monotonic reads while replay is
@@ -58,10 +58,10 @@ func TestReadYourWritesWithReplayPauses(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	p := startProxy(t, c, func(s *settings) { s.session.Return = time.Millisecond }) // rebalance sessions often
 	p.awaitFollowers(t, 2)
-	r := runHistory(t, p, history.Options{Pairs: pairsEach, Meanwhile: func(ctx context.Context) error {
+	r := runHistory(t, p, history.Options{Pairs: pairsPerSession, InjectFaults: func(ctx context.Context) error {
 		return pauseAtRandom(ctx, c)
 	}})
-	demandClean(t, r)
+	expectCleanHistory(t, r)
 	if st := p.server.Stat(); st.Waits == 0 || sumCounts(st.Reads[1:]) == 0 {
 		t.Errorf("nothing was put to the test: %+v", st)
 	}
@@ -82,16 +82,16 @@ func pauseAtRandom(ctx context.Context, c *pgcluster.Cluster) error {
 		if err := f.PauseReplay(resume); err != nil {
 			return err
 		}
-		wait(ctx, time.Duration(rand.IntN(200))*time.Millisecond)
+		sleepContext(ctx, time.Duration(rand.IntN(200))*time.Millisecond)
 		if err := f.ResumeReplay(resume); err != nil {
 			return err
 		}
-		wait(ctx, time.Duration(rand.IntN(200))*time.Millisecond)
+		sleepContext(ctx, time.Duration(rand.IntN(200))*time.Millisecond)
 	}
 	return nil
 }
 
-func wait(ctx context.Context, d time.Duration) {
+func sleepContext(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
@@ -106,7 +106,7 @@ func TestCheckerFindsStaleReads(t *testing.T) {
 	p := startProxy(t, c, func(s *settings) { s.session.IgnorePositions = true })
 	p.awaitFollowers(t, 2)
 	r := runHistory(t, p, history.Options{Pairs: 40, Ready: func(ctx context.Context) error {
-		wait(ctx, time.Second) // wait for the tables to reach the followers
+		sleepContext(ctx, time.Second) // wait for the tables to reach the followers
 		return nil
 	}})
 	if r.Faults[history.Stale] == 0 || r.Faults[history.Backward] == 0 {

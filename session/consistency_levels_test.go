@@ -110,11 +110,11 @@ func TestGuarantees(t *testing.T) {
 			if len(r.Errors) > 0 {
 				t.Errorf("errors: %v", r.Errors)
 			}
-			if !r.Keeps(level.keeps...) {
+			if !r.Satisfies(level.keeps...) {
 				t.Errorf("not kept: %v", r.Violations)
 			}
 			for _, g := range level.lacks {
-				if r.Keeps(g) {
+				if r.Satisfies(g) {
 					t.Errorf("nothing was found against %v", g)
 				}
 			}

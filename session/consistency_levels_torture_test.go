@@ -53,7 +53,7 @@ func TestTortureLevels(t *testing.T) {
 				o.Params["lsnproxy.staleness"] = "50ms"
 			}
 			happened := make(map[string]int)
-			o.Meanwhile = func(ctx context.Context) error { return injectFaults(ctx, c, proxies, happened) }
+			o.InjectFaults = func(ctx context.Context) error { return injectFaults(ctx, c, proxies, happened) }
 			r, err := history.Run(t.Context(), o)
 			if err != nil {
 				t.Fatal(err)
@@ -62,18 +62,18 @@ func TestTortureLevels(t *testing.T) {
 			for _, what := range slices.Sorted(maps.Keys(happened)) {
 				t.Logf("%d times: %s", happened[what], what)
 			}
-			table.WriteString(row(level.name, level.keeps, r))
-			if !r.Keeps(level.keeps...) {
+			table.WriteString(formatViolationRow(level.name, level.keeps, r))
+			if !r.Satisfies(level.keeps...) {
 				t.Errorf("not kept: %v", r.Violations)
 			}
 			for _, g := range level.lacks {
-				if r.Keeps(g) {
+				if r.Satisfies(g) {
 					t.Errorf("nothing was found against %v", g)
 				}
 			}
 			for code, n := range r.Errors {
 				if !slices.Contains(expectedFaultCodes, code) {
-					t.Errorf("%d times %s: %s", n, code, r.Samples[code])
+					t.Errorf("%d times %s: %s", n, code, r.ErrorExamples[code])
 				}
 			}
 			for _, p := range proxies {
@@ -94,11 +94,11 @@ var expectedFaultCodes = []string{
 	"40001", // recovery conflict
 }
 
-// row formats a level's violation counts as one row of a Markdown table.
-func row(level string, keeps []history.Guarantee, r *history.Result) string {
+// formatViolationRow formats a level's violation counts as one row of a Markdown table.
+func formatViolationRow(level string, keeps []history.Guarantee, r *history.Result) string {
 	line := fmt.Sprintf("| %s | %d | %d | %d |", level, r.Sessions, r.Writes, r.Reads)
 	for _, g := range allGuarantees {
-		cell := fmt.Sprint(r.Against(g))
+		cell := fmt.Sprint(r.CountViolations(g))
 		if slices.Contains(keeps, g) {
 			cell = "**" + cell + "**"
 		}
@@ -121,45 +121,45 @@ func injectFaults(ctx context.Context, c *pgcluster.Cluster, proxies []*proxy, h
 		case 0:
 			what = "a follower applies late"
 			err = f.SetApplyDelay(whole, randomDuration(200*time.Millisecond))
-			wait(ctx, randomDuration(3*time.Second))
+			sleepContext(ctx, randomDuration(3*time.Second))
 			err = errors.Join(err, f.SetApplyDelay(whole, 0))
 		case 1:
 			what = "replay pauses"
 			err = f.PauseReplay(whole)
-			wait(ctx, randomDuration(400*time.Millisecond))
+			sleepContext(ctx, randomDuration(400*time.Millisecond))
 			err = errors.Join(err, f.ResumeReplay(whole))
 		case 2:
 			what = "replay pauses until the follower is switched out by lag"
 			err = f.PauseReplay(whole)
-			wait(ctx, time.Second+randomDuration(time.Second))
+			sleepContext(ctx, time.Second+randomDuration(time.Second))
 			err = errors.Join(err, f.ResumeReplay(whole))
 		case 3:
 			what = "a follower is killed and starts again"
 			err = f.Kill()
-			wait(ctx, randomDuration(time.Second))
+			sleepContext(ctx, randomDuration(time.Second))
 			err = errors.Join(err, f.Start(whole))
 		case 4:
 			what = "the network between a proxy and a server is slow"
 			link.SetDelay(randomDuration(20 * time.Millisecond))
-			wait(ctx, randomDuration(3*time.Second))
+			sleepContext(ctx, randomDuration(3*time.Second))
 			err = link.Heal()
 		case 5:
 			what = "the network before the leader is slow, for replication too"
 			c.Leader().Network().SetDelay(randomDuration(20 * time.Millisecond))
-			wait(ctx, randomDuration(2*time.Second))
+			sleepContext(ctx, randomDuration(2*time.Second))
 			err = c.Leader().Network().Heal()
 		case 6:
 			what = "the connections between a proxy and a server are reset"
 			link.Reset()
 		case 7:
 			what = "nothing"
-			wait(ctx, randomDuration(2*time.Second))
+			sleepContext(ctx, randomDuration(2*time.Second))
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", what, err)
 		}
 		happened[what]++
-		wait(ctx, randomDuration(300*time.Millisecond))
+		sleepContext(ctx, randomDuration(300*time.Millisecond))
 	}
 	return nil
 }

@@ -154,7 +154,7 @@ func (c *tableCluster) check(r *history.TableResult, levels []tableLevel, minLag
 	}
 	for code, n := range r.Errors {
 		if !slices.Contains(expected, code) {
-			t.Errorf("%d errors %s, the first %s", n, code, r.Samples[code])
+			t.Errorf("%d errors %s, the first %s", n, code, r.ErrorExamples[code])
 		}
 	}
 	if r.Lost > 0 && c.faults["failover"] == 0 {
@@ -184,7 +184,7 @@ func (c *tableCluster) interruptStream(ctx context.Context, stall time.Duration,
 	// The signals fail only if the process has already exited.
 	pid := int(pids[rand.IntN(len(pids))])
 	_ = syscall.Kill(pid, syscall.SIGSTOP)
-	wait(ctx, stall)
+	sleepContext(ctx, stall)
 	if terminate {
 		_ = syscall.Kill(pid, syscall.SIGTERM)
 		c.faults["stream terminated"]++
@@ -206,7 +206,7 @@ func (c *tableCluster) failOver(ctx context.Context) error {
 	defer cancel()
 	old, followers := c.cluster.Leader(), c.runningFollowers()
 	old.Network().Blackhole()
-	wait(ctx, 200*time.Millisecond)
+	sleepContext(ctx, 200*time.Millisecond)
 	if err := old.Kill(); err != nil {
 		return err
 	}
@@ -239,7 +239,7 @@ func TestTableHistory(t *testing.T) {
 	c := startTableCluster(t, 2, 3, nil)
 	o := c.options(tableLevels, 3)
 	o.Seed, o.Duration = 1, 12*time.Second
-	o.Meanwhile = func(ctx context.Context, sleep func(time.Duration)) error {
+	o.InjectFaults = func(ctx context.Context, sleep func(time.Duration)) error {
 		for _, terminate := range []bool{false, true} {
 			sleep(2500 * time.Millisecond)
 			if err := c.interruptStream(ctx, 400*time.Millisecond, terminate); err != nil {
@@ -270,7 +270,7 @@ func TestTableHistoryOneProxy(t *testing.T) {
 	eventually(t, "the proxy knows that it is alone", func() bool { return c.proxies[0].board.View().AloneUntil != 0 })
 	o := c.options(tableLevels[:1], 6)
 	o.Seed, o.Duration = 2, 4*time.Second
-	o.Meanwhile = func(ctx context.Context, sleep func(time.Duration)) error {
+	o.InjectFaults = func(ctx context.Context, sleep func(time.Duration)) error {
 		sleep(2 * time.Second)
 		return c.interruptStream(ctx, 500*time.Millisecond, false)
 	}

@@ -58,7 +58,7 @@ func tortureTables(t *testing.T, levels []tableLevel, clients, proxies int, stre
 	})
 	o := c.options(levels, clients)
 	o.Seed, o.Duration, o.DDLInterval = *tablesSeed, *tablesTime, 2*time.Second
-	o.Meanwhile = func(ctx context.Context, sleep func(time.Duration)) error {
+	o.InjectFaults = func(ctx context.Context, sleep func(time.Duration)) error {
 		// The faults take time too, so the failovers are further apart than a sixth of the run.
 		for slept := time.Duration(0); ; {
 			pause := randomDuration(2 * time.Second)
@@ -93,8 +93,8 @@ func tortureJoiningProxy(t *testing.T, stream bool) {
 	t.Cleanup(link.Close)
 	o := c.options(tableLevels[:1], 16)
 	o.Seed, o.Duration, o.Addresses = *tablesSeed, *tablesTime, []string{first.addr, link.Addr()}
-	o.Meanwhile = func(ctx context.Context, _ func(time.Duration)) error {
-		for ; ctx.Err() == nil; wait(ctx, randomDuration(time.Second)) {
+	o.InjectFaults = func(ctx context.Context, _ func(time.Duration)) error {
+		for ; ctx.Err() == nil; sleepContext(ctx, randomDuration(time.Second)) {
 			if first.board.View().AloneUntil == 0 {
 				continue
 			}
@@ -102,7 +102,7 @@ func tortureJoiningProxy(t *testing.T, stream bool) {
 			t.Run("second", func(t *testing.T) { // the proxy stops when the subtest ends
 				link.Lead(c.startProxy(t, configure).addr)
 				link.Reset()
-				wait(ctx, time.Second+randomDuration(time.Second))
+				sleepContext(ctx, time.Second+randomDuration(time.Second))
 				link.Lead(first.addr)
 				link.Reset()
 			})
@@ -124,12 +124,12 @@ func (c *tableCluster) injectFault(ctx context.Context, link *pgcluster.Link) er
 	case 0:
 		c.faults["replay paused"]++
 		err := follower.PauseReplay(always)
-		wait(ctx, randomDuration(500*time.Millisecond))
+		sleepContext(ctx, randomDuration(500*time.Millisecond))
 		return errors.Join(err, follower.ResumeReplay(always))
 	case 1:
 		c.faults["follower far behind"]++
 		err := follower.SetApplyDelay(always, tableApplyDelay+randomDuration(time.Second))
-		wait(ctx, randomDuration(2*time.Second))
+		sleepContext(ctx, randomDuration(2*time.Second))
 		return errors.Join(err, follower.SetApplyDelay(always, tableApplyDelay))
 	case 2:
 		c.faults["follower killed"]++
@@ -137,7 +137,7 @@ func (c *tableCluster) injectFault(ctx context.Context, link *pgcluster.Link) er
 	case 3:
 		c.faults["slow link"]++
 		link.SetDelay(randomDuration(20 * time.Millisecond))
-		wait(ctx, randomDuration(2*time.Second))
+		sleepContext(ctx, randomDuration(2*time.Second))
 		return link.Heal()
 	case 4:
 		c.faults["link reset"]++

@@ -43,7 +43,7 @@ func (c *proxyChain) Start(e equivalence.Event) {
 // TestRandomSessionsAcrossTakeOvers adds pipelining, take-overs, reloads and several login roles.
 func TestRandomSessionsAcrossTakeOvers(t *testing.T) {
 	t.Parallel()
-	st := newStage(t)
+	st := newSceneEnv(t)
 	st.topics = []string{equivalence.Pipelining, equivalence.Events, equivalence.Logins}
 	st.without = []string{"anew"} // startup parameters, which TestRandomSessions covers
 	st.playScenes(t, 1, 200, 2000)
@@ -59,7 +59,7 @@ func TestRandomSessionsWithHiddenState(t *testing.T) { playTopic(t, equivalence.
 // playTopic plays scenes that consist mostly of one topic.
 func playTopic(t *testing.T, topic string) {
 	t.Parallel()
-	st := newStage(t)
+	st := newSceneEnv(t)
 	st.topics, st.only, st.without = []string{topic, equivalence.Logins}, []string{"discard"}, []string{"anew"}
 	st.playScenes(t, 1, 1000, 3500)
 }

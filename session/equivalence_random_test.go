@@ -21,15 +21,15 @@ type sceneEnv struct {
 	only    []string        // the standard topics to include; nil means all
 }
 
-func newStage(t *testing.T) sceneEnv {
+func newSceneEnv(t *testing.T) sceneEnv {
 	return sceneEnv{
 		oracle:  pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings}).Nodes()[0],
 		cluster: pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings, Followers: 2}),
 	}
 }
 
-// stepAction says how to play a scene: the pool size, and whether the sessions run concurrently.
-type stepAction struct {
+// playOptions says how to play a scene: the pool size, and whether the sessions run concurrently.
+type playOptions struct {
 	pool     int
 	together bool
 }
@@ -37,7 +37,7 @@ type stepAction struct {
 // play plays a scene on the reference server and through a proxy, and returns the first difference.
 // The proxy is new, so that only the scene determines the state of its connections. unplayable is
 // set if the scene fails on the reference server.
-func (st sceneEnv) play(t *testing.T, scene equivalence.Scene, a stepAction) (diff *equivalence.Difference, unplayable error) {
+func (st sceneEnv) play(t *testing.T, scene equivalence.Scene, a playOptions) (diff *equivalence.Difference, unplayable error) {
 	t.Helper()
 	for _, n := range []*pgcluster.Node{st.oracle, st.cluster.Nodes()[0]} {
 		if err := scene.Reset(t.Context(), n.URL("postgres")); err != nil {
@@ -62,7 +62,7 @@ func (st sceneEnv) play(t *testing.T, scene equivalence.Scene, a stepAction) (di
 }
 
 // startProxy starts a proxy for one scene.
-func (st sceneEnv) startProxy(t *testing.T, a stepAction) *proxy {
+func (st sceneEnv) startProxy(t *testing.T, a playOptions) *proxy {
 	p := startProxy(t, st.cluster, func(s *settings) {
 		s.pool.Size = a.pool
 		s.session.Statements = 5 // so that statements are evicted all the time
@@ -71,15 +71,15 @@ func (st sceneEnv) startProxy(t *testing.T, a stepAction) *proxy {
 		}
 	})
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	// The proxy protects sequence state and missing custom settings only after some session has
 	// queried them, so query both first.
-	p.dialRaw(t, nil).say(query("select lastval(), current_setting('eq.mine', true)"))
+	p.dialRaw(t, nil).exchange(query("select lastval(), current_setting('eq.mine', true)"))
 	return p
 }
 
-// demandSame plays a scene, and fails the test with a minimized scene if the responses differ.
-func (st sceneEnv) demandSame(t *testing.T, scene equivalence.Scene, a stepAction) {
+// expectSameResponses plays a scene, and fails the test with a minimized scene if the responses differ.
+func (st sceneEnv) expectSameResponses(t *testing.T, scene equivalence.Scene, a playOptions) {
 	t.Helper()
 	diff, err := st.play(t, scene, a)
 	if err != nil {
@@ -106,18 +106,18 @@ func (st sceneEnv) demandSame(t *testing.T, scene equivalence.Scene, a stepActio
 // playScenes generates and plays scenes of the given number of steps until it has run at least the
 // given number of statements. It returns how many it ran.
 func playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
-	return newStage(t).playScenes(t, seed, steps, statements)
+	return newSceneEnv(t).playScenes(t, seed, steps, statements)
 }
 
 func (st sceneEnv) playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
-	acts := []stepAction{{20, false}, {1, true}, {2, true}, {20, true}}
+	acts := []playOptions{{20, false}, {1, true}, {2, true}, {20, true}}
 	for n := 0; played < statements && !t.Failed(); n++ {
 		a := acts[n%len(acts)]
 		scene := equivalence.Generate(equivalence.Options{
 			Seed: seed + uint64(n), Sessions: 1 + n%5, Steps: steps, Notify: !a.together, With: st.topics, Without: st.without, Only: st.only,
 		})
 		played += scene.Statements()
-		t.Run(fmt.Sprintf("%d", seed+uint64(n)), func(t *testing.T) { st.demandSame(t, scene, a) })
+		t.Run(fmt.Sprintf("%d", seed+uint64(n)), func(t *testing.T) { st.expectSameResponses(t, scene, a) })
 	}
 	return played
 }

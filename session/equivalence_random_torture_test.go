@@ -20,7 +20,7 @@ var (
 // TestTortureRandomSessions plays generated scenes with a random seed. Each subtest is named after
 // its scene's seed.
 func TestTortureRandomSessions(t *testing.T) {
-	st := newStage(t)
+	st := newSceneEnv(t)
 	st.topics, st.without = strings.Split(*randomTopics, ","), strings.Split(*randomWithout, ",")
 	if *randomOnly != "" {
 		st.only = strings.Split(*randomOnly, ",")
@@ -50,5 +50,5 @@ func TestTortureRandomSettings(t *testing.T) {
 		seed = rand.Uint64N(1 << 40)
 	}
 	t.Logf("-random.seed %d", seed)
-	saySettings(t, seed, 20_000)
+	compareRandomSettings(t, seed, 20_000)
 }

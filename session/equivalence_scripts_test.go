@@ -18,14 +18,14 @@ func TestScenes(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no scenes: %v", err)
 	}
-	st := newStage(t)
+	st := newSceneEnv(t)
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			text, err := os.ReadFile(file)
 			if err != nil {
 				t.Fatal(err)
 			}
-			var a stepAction
+			var a playOptions
 			first, _, _ := strings.Cut(string(text), "\n")
 			if _, err := fmt.Sscanf(first, "# pool %d", &a.pool); err != nil {
 				t.Fatalf("%q: %v", first, err)
@@ -39,7 +39,7 @@ func TestScenes(t *testing.T) {
 			if strings.HasSuffix(first, " optimistic") {
 				st.change = optimistic
 			}
-			st.demandSame(t, scene, a)
+			st.expectSameResponses(t, scene, a)
 		})
 	}
 }

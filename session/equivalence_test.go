@@ -24,26 +24,26 @@ func query(sql string) turn {
 	return turn{send: []pgproto3.FrontendMessage{&pgproto3.Query{String: sql}}}
 }
 
-func flight(messages ...pgproto3.FrontendMessage) turn { return turn{send: messages} }
+func messageTurn(messages ...pgproto3.FrontendMessage) turn { return turn{send: messages} }
 
-// byteString returns a turn whose bytes need not be whole messages.
-func byteString(parts ...[]byte) turn { return turn{raw: slices.Concat(parts...)} }
+// rawTurn returns a turn whose bytes need not be whole messages.
+func rawTurn(parts ...[]byte) turn { return turn{raw: slices.Concat(parts...)} }
 
-func (t turn) till(kind string) turn {
+func (t turn) readUntil(kind string) turn {
 	t.until = kind
 	return t
 }
 
-// unheard returns a copy of the turn that sleeps for d instead of reading the response.
-func (t turn) unheard(d time.Duration) turn {
+// withoutReading returns a copy of the turn that sleeps for d instead of reading the response.
+func (t turn) withoutReading(d time.Duration) turn {
 	t.pause = d
 	return t
 }
 
-func (t turn) bytes() []byte { return append(encoded(t.send...), t.raw...) }
+func (t turn) bytes() []byte { return append(wireBytes(t.send...), t.raw...) }
 
-// encoded returns the wire encoding of the messages.
-func encoded(messages ...pgproto3.FrontendMessage) (b []byte) {
+// wireBytes returns the wire encoding of the messages.
+func wireBytes(messages ...pgproto3.FrontendMessage) (b []byte) {
 	for _, m := range messages {
 		var err error
 		if b, err = m.Encode(b); err != nil {
@@ -72,11 +72,11 @@ func execute(portal string, rows uint32) *pgproto3.Execute {
 	return &pgproto3.Execute{Portal: portal, MaxRows: rows}
 }
 
-func describe_(kind byte, name string) *pgproto3.Describe {
+func describeMsg(kind byte, name string) *pgproto3.Describe {
 	return &pgproto3.Describe{ObjectType: kind, Name: name}
 }
 
-func close_(kind byte, name string) *pgproto3.Close {
+func closeMsg(kind byte, name string) *pgproto3.Close {
 	return &pgproto3.Close{ObjectType: kind, Name: name}
 }
 
@@ -96,110 +96,110 @@ var conversations = map[string][]turn{
 		query("begin; select 1"), query("select 2"), query("end"),
 	},
 	"unnamed statement lives on": {
-		flight(parse("", "select $1::int + 1"), sync), flight(bind("", "", "1"), execute("", 0), sync),
-		flight(bind("", "", "2"), execute("", 0), sync), flight(describe_('S', ""), sync),
-		query("select 1"), flight(bind("", "", "3"), execute("", 0), sync),
-		flight(parse("", "select nonsense from nowhere"), sync), flight(bind("", "", "3"), execute("", 0), sync),
+		messageTurn(parse("", "select $1::int + 1"), sync), messageTurn(bind("", "", "1"), execute("", 0), sync),
+		messageTurn(bind("", "", "2"), execute("", 0), sync), messageTurn(describeMsg('S', ""), sync),
+		query("select 1"), messageTurn(bind("", "", "3"), execute("", 0), sync),
+		messageTurn(parse("", "select nonsense from nowhere"), sync), messageTurn(bind("", "", "3"), execute("", 0), sync),
 	},
 	"unnamed statement is not replaced by what is skipped or cannot be read": {
-		query("begin"), flight(parse("", "select $1::int + 1"), sync), flight(execute("r", 0), parse("", "select 2"), sync),
-		flight(bind("", ""), execute("", 0), sync), query("rollback"),
-		flight(parse("", "select $1::int + 1"), sync), query("select '\xff'"), flight(parse("", "select '\xff'"), sync),
-		flight(bind("", "", "1"), execute("", 0), sync),
+		query("begin"), messageTurn(parse("", "select $1::int + 1"), sync), messageTurn(execute("r", 0), parse("", "select 2"), sync),
+		messageTurn(bind("", ""), execute("", 0), sync), query("rollback"),
+		messageTurn(parse("", "select $1::int + 1"), sync), query("select '\xff'"), messageTurn(parse("", "select '\xff'"), sync),
+		messageTurn(bind("", "", "1"), execute("", 0), sync),
 	},
 	"named statements": {
-		flight(parse("a", "select $1::int"), describe_('S', "a"), sync),
-		flight(parse("a", "select 2"), sync), flight(parse("a", "select nonsense"), sync),
-		flight(bind("", "a", "5"), describe_('P', ""), execute("", 0), sync),
-		flight(bind("", "missing"), execute("", 0), sync),
-		flight(bind("", "a"), execute("", 0), sync),
-		flight(close_('S', "a"), sync), flight(bind("", "a", "5"), sync), flight(describe_('S', "a"), sync),
-		flight(close_('S', "a"), close_('S', "b"), close_('P', "c"), sync),
-		flight(parse("a", "select 'again'"), bind("", "a"), execute("", 0), close_('S', "a"), sync),
-		flight(parse("bad", "select * from nowhere"), sync), flight(bind("", "bad"), sync),
-		flight(parse("bad", "select 1"), bind("", "bad"), execute("", 0), sync),
+		messageTurn(parse("a", "select $1::int"), describeMsg('S', "a"), sync),
+		messageTurn(parse("a", "select 2"), sync), messageTurn(parse("a", "select nonsense"), sync),
+		messageTurn(bind("", "a", "5"), describeMsg('P', ""), execute("", 0), sync),
+		messageTurn(bind("", "missing"), execute("", 0), sync),
+		messageTurn(bind("", "a"), execute("", 0), sync),
+		messageTurn(closeMsg('S', "a"), sync), messageTurn(bind("", "a", "5"), sync), messageTurn(describeMsg('S', "a"), sync),
+		messageTurn(closeMsg('S', "a"), closeMsg('S', "b"), closeMsg('P', "c"), sync),
+		messageTurn(parse("a", "select 'again'"), bind("", "a"), execute("", 0), closeMsg('S', "a"), sync),
+		messageTurn(parse("bad", "select * from nowhere"), sync), messageTurn(bind("", "bad"), sync),
+		messageTurn(parse("bad", "select 1"), bind("", "bad"), execute("", 0), sync),
 	},
 	"pipeline": {
-		flight(parse("", "select 1"), bind("", ""), execute("", 0), parse("", "select 2"), bind("", ""), execute("", 0), sync),
-		flight(parse("x", "select 1"), bind("", "x"), execute("", 0), parse("y", "select 1/0"), bind("", "y"), execute("", 0),
+		messageTurn(parse("", "select 1"), bind("", ""), execute("", 0), parse("", "select 2"), bind("", ""), execute("", 0), sync),
+		messageTurn(parse("x", "select 1"), bind("", "x"), execute("", 0), parse("y", "select 1/0"), bind("", "y"), execute("", 0),
 			parse("z", "select 3"), bind("", "z"), execute("", 0), sync),
-		flight(bind("", "x"), execute("", 0), sync), flight(bind("", "y"), sync), flight(bind("", "z"), sync),
-		flight(parse("y", "select 4"), bind("", "y"), execute("", 0), sync),
-		flight(sync), flight(flushMsg, sync),
-		flight(parse("p", "select generate_series(1, 5)"), bind("c", "p"), execute("c", 2), execute("c", 2), execute("c", 2), sync),
-		flight(bind("c", "p"), execute("c", 2), sync), flight(execute("c", 2), sync),
-		query("begin"), flight(bind("c", "p"), execute("c", 2), sync), flight(execute("c", 2), sync),
-		flight(close_('P', "c"), execute("c", 0), sync), query("rollback"),
+		messageTurn(bind("", "x"), execute("", 0), sync), messageTurn(bind("", "y"), sync), messageTurn(bind("", "z"), sync),
+		messageTurn(parse("y", "select 4"), bind("", "y"), execute("", 0), sync),
+		messageTurn(sync), messageTurn(flushMsg, sync),
+		messageTurn(parse("p", "select generate_series(1, 5)"), bind("c", "p"), execute("c", 2), execute("c", 2), execute("c", 2), sync),
+		messageTurn(bind("c", "p"), execute("c", 2), sync), messageTurn(execute("c", 2), sync),
+		query("begin"), messageTurn(bind("c", "p"), execute("c", 2), sync), messageTurn(execute("c", 2), sync),
+		messageTurn(closeMsg('P', "c"), execute("c", 0), sync), query("rollback"),
 	},
 	"flush": {
-		flight(parse("f", "select $1::int"), describe_('S', "f"), flushMsg).till("RowDescription"),
-		flight(bind("", "f", "1"), execute("", 0), flushMsg).till("CommandComplete"),
-		flight(bind("", "f", "x"), execute("", 0), flushMsg).till("ErrorResponse"),
-		flight(bind("", "f", "2"), execute("", 0), sync),
-		flight(parse("f", "select 2"), flushMsg).till("ErrorResponse"), flight(sync),
-		flight(bind("", "f", "2"), execute("", 0), sync),
-		flight(parse("g", "insert into nowhere values (1)"), flushMsg).till("ErrorResponse"), flight(sync),
+		messageTurn(parse("f", "select $1::int"), describeMsg('S', "f"), flushMsg).readUntil("RowDescription"),
+		messageTurn(bind("", "f", "1"), execute("", 0), flushMsg).readUntil("CommandComplete"),
+		messageTurn(bind("", "f", "x"), execute("", 0), flushMsg).readUntil("ErrorResponse"),
+		messageTurn(bind("", "f", "2"), execute("", 0), sync),
+		messageTurn(parse("f", "select 2"), flushMsg).readUntil("ErrorResponse"), messageTurn(sync),
+		messageTurn(bind("", "f", "2"), execute("", 0), sync),
+		messageTurn(parse("g", "insert into nowhere values (1)"), flushMsg).readUntil("ErrorResponse"), messageTurn(sync),
 	},
 	"query behind a pipeline": {
-		flight(parse("", "select 1"), bind("", ""), execute("", 0), &pgproto3.Query{String: "select 2"}),
-		flight(parse("", "select 1"), bind("", "", "x"), &pgproto3.Query{String: "select 3"}).till("ErrorResponse"),
-		flight(sync), query("select 4"),
+		messageTurn(parse("", "select 1"), bind("", ""), execute("", 0), &pgproto3.Query{String: "select 2"}),
+		messageTurn(parse("", "select 1"), bind("", "", "x"), &pgproto3.Query{String: "select 3"}).readUntil("ErrorResponse"),
+		messageTurn(sync), query("select 4"),
 	},
 	"malformed": {
-		byteString([]byte("H\x00\x00\x00\x05x"), encoded(sync)), byteString([]byte("S\x00\x00\x00\x05x")), query("select 1"),
+		rawTurn([]byte("H\x00\x00\x00\x05x"), wireBytes(sync)), rawTurn([]byte("S\x00\x00\x00\x05x")), query("select 1"),
 	},
 	"copy in": {
 		query("drop table if exists copied"), query("create table copied(a int, b text)"),
-		query("copy copied from stdin").till("CopyInResponse"),
-		flight(&pgproto3.CopyData{Data: []byte("1\tone\n2\ttwo\n")}, &pgproto3.CopyData{Data: []byte("3\tthree\n")}, &pgproto3.CopyDone{}),
+		query("copy copied from stdin").readUntil("CopyInResponse"),
+		messageTurn(&pgproto3.CopyData{Data: []byte("1\tone\n2\ttwo\n")}, &pgproto3.CopyData{Data: []byte("3\tthree\n")}, &pgproto3.CopyDone{}),
 		query("select count(*) from copied"),
-		query("copy copied from stdin").till("CopyInResponse"),
-		flight(&pgproto3.CopyData{Data: []byte("4\tfour\n")}, &pgproto3.CopyFail{Message: "changed my mind"}),
-		query("copy copied from stdin").till("CopyInResponse"),
-		flight(&pgproto3.CopyData{Data: []byte("not a number\n")}, &pgproto3.CopyDone{}),
+		query("copy copied from stdin").readUntil("CopyInResponse"),
+		messageTurn(&pgproto3.CopyData{Data: []byte("4\tfour\n")}, &pgproto3.CopyFail{Message: "changed my mind"}),
+		query("copy copied from stdin").readUntil("CopyInResponse"),
+		messageTurn(&pgproto3.CopyData{Data: []byte("not a number\n")}, &pgproto3.CopyDone{}),
 		query("select count(*) from copied"),
-		flight(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), sync).till("CopyInResponse"),
-		flight(&pgproto3.CopyData{Data: []byte("5\tfive\n")}, &pgproto3.CopyDone{}, sync),
-		flight(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), sync).till("CopyInResponse"),
-		flight(&pgproto3.CopyData{Data: []byte("oops\n")}, &pgproto3.CopyDone{}, sync),
+		messageTurn(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), sync).readUntil("CopyInResponse"),
+		messageTurn(&pgproto3.CopyData{Data: []byte("5\tfive\n")}, &pgproto3.CopyDone{}, sync),
+		messageTurn(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), sync).readUntil("CopyInResponse"),
+		messageTurn(&pgproto3.CopyData{Data: []byte("oops\n")}, &pgproto3.CopyDone{}, sync),
 		query("select * from copied order by a"),
 		query("copy copied to stdout"), query("copy (select 1/0) to stdout"),
-		flight(parse("", "copy copied to stdout"), bind("", ""), execute("", 0), sync),
-		flight(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), &pgproto3.CopyData{Data: []byte("7\tseven\n")}, &pgproto3.CopyDone{}, sync),
-		flight(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), &pgproto3.CopyData{Data: []byte("oops\n")}, &pgproto3.CopyDone{}, sync),
-		flight(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), &pgproto3.CopyFail{Message: "no"}, sync),
-		flight(parse("", "copy nowhere from stdin"), bind("", ""), execute("", 0), &pgproto3.CopyData{Data: []byte("8\teight\n")}, &pgproto3.CopyDone{}, sync),
-		flight(parse("", "select 1"), bind("", ""), execute("", 0), &pgproto3.CopyData{Data: []byte("stray")}, &pgproto3.CopyDone{}, execute("", 0), sync),
-		query("copy copied from stdin; select count(*) from copied").till("CopyInResponse"),
-		flight(&pgproto3.CopyData{Data: []byte("6\tsix\n")}, &pgproto3.CopyDone{}),
+		messageTurn(parse("", "copy copied to stdout"), bind("", ""), execute("", 0), sync),
+		messageTurn(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), &pgproto3.CopyData{Data: []byte("7\tseven\n")}, &pgproto3.CopyDone{}, sync),
+		messageTurn(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), &pgproto3.CopyData{Data: []byte("oops\n")}, &pgproto3.CopyDone{}, sync),
+		messageTurn(parse("", "copy copied from stdin"), bind("", ""), execute("", 0), &pgproto3.CopyFail{Message: "no"}, sync),
+		messageTurn(parse("", "copy nowhere from stdin"), bind("", ""), execute("", 0), &pgproto3.CopyData{Data: []byte("8\teight\n")}, &pgproto3.CopyDone{}, sync),
+		messageTurn(parse("", "select 1"), bind("", ""), execute("", 0), &pgproto3.CopyData{Data: []byte("stray")}, &pgproto3.CopyDone{}, execute("", 0), sync),
+		query("copy copied from stdin; select count(*) from copied").readUntil("CopyInResponse"),
+		messageTurn(&pgproto3.CopyData{Data: []byte("6\tsix\n")}, &pgproto3.CopyDone{}),
 		query("drop table copied"),
 	},
 	"statements closed by SQL": {
-		flight(parse("d", "select 1"), sync), query("deallocate all"), flight(bind("", "d"), execute("", 0), sync),
-		flight(parse("d", "select 2"), bind("", "d"), execute("", 0), sync), query("discard all"),
-		flight(bind("", "d"), execute("", 0), sync),
+		messageTurn(parse("d", "select 1"), sync), query("deallocate all"), messageTurn(bind("", "d"), execute("", 0), sync),
+		messageTurn(parse("d", "select 2"), bind("", "d"), execute("", 0), sync), query("discard all"),
+		messageTurn(bind("", "d"), execute("", 0), sync),
 	},
 	"writes": {
 		query("drop table if exists written"), query("create table written(i int primary key)"),
 		query("insert into written values (1)"), query("insert into written values (1)"),
 		query("insert into written values (2) returning i"), query("with x as (delete from written returning i) select * from x order by i"),
-		flight(parse("w", "insert into written values ($1)"), bind("", "w", "7"), execute("", 0), sync),
-		flight(bind("", "w", "7"), execute("", 0), sync), flight(bind("", "w", "8"), execute("", 0), bind("", "w", "9"), execute("", 0), sync),
+		messageTurn(parse("w", "insert into written values ($1)"), bind("", "w", "7"), execute("", 0), sync),
+		messageTurn(bind("", "w", "7"), execute("", 0), sync), messageTurn(bind("", "w", "8"), execute("", 0), bind("", "w", "9"), execute("", 0), sync),
 		query("select count(*) from written"), query("vacuum written"),
 		query("begin"), query("insert into written values (20)"), query("rollback"), query("select count(*) from written"),
 		query("drop table written"),
 	},
 	"function call": {
-		flight(&pgproto3.FunctionCall{Function: 1598, ArgFormatCodes: nil, Arguments: nil, ResultFormatCode: 1}).till("ReadyForQuery"),
-		flight(&pgproto3.FunctionCall{Function: 0, ResultFormatCode: 0}),
+		messageTurn(&pgproto3.FunctionCall{Function: 1598, ArgFormatCodes: nil, Arguments: nil, ResultFormatCode: 1}).readUntil("ReadyForQuery"),
+		messageTurn(&pgproto3.FunctionCall{Function: 0, ResultFormatCode: 0}),
 	},
 	"large": {
 		query("select repeat('x', 3000000)"), query("select repeat('x', 100000) from generate_series(1, 20)"),
-		flight(parse("", "select length($1::text)"), bind("", "", strings.Repeat("y", 5<<20)), execute("", 0), sync),
-		flight(parse("l", "select length($1::text)"), sync), flight(bind("", "l", strings.Repeat("y", 300<<10)), execute("", 0), sync),
+		messageTurn(parse("", "select length($1::text)"), bind("", "", strings.Repeat("y", 5<<20)), execute("", 0), sync),
+		messageTurn(parse("l", "select length($1::text)"), sync), messageTurn(bind("", "l", strings.Repeat("y", 300<<10)), execute("", 0), sync),
 		query("select length('" + strings.Repeat("z", 1<<20) + "')"),
 		query("select length('" + strings.Repeat("z", 6<<20) + "')"),
-		flight(parse("", "select length('"+strings.Repeat("z", 33<<20)+"')"), bind("", ""), execute("", 0), sync),
+		messageTurn(parse("", "select length('"+strings.Repeat("z", 33<<20)+"')"), bind("", ""), execute("", 0), sync),
 		query("select 1"),
 	},
 	"wide": {
@@ -207,8 +207,8 @@ var conversations = map[string][]turn{
 	},
 }
 
-// say sends one turn and returns the response, one line per message.
-func (r *raw) say(t turn) []string {
+// exchange sends one turn and returns the response, one line per message.
+func (r *rawClient) exchange(t turn) []string {
 	r.t.Helper()
 	b, before, sent := t.bytes(), r.sent, make(chan struct{})
 	r.sent = sent
@@ -229,12 +229,12 @@ func (r *raw) say(t turn) []string {
 	return r.until(t.until)
 }
 
-// hold runs a conversation and returns all responses, each line prefixed with its turn's index.
-func (r *raw) hold(turns []turn) []string {
+// runConversation runs a conversation and returns all responses, each line prefixed with its turn's index.
+func (r *rawClient) runConversation(turns []turn) []string {
 	r.t.Helper()
 	var lines []string
 	for i, turn := range turns {
-		for _, line := range r.say(turn) {
+		for _, line := range r.exchange(turn) {
 			lines = append(lines, fmt.Sprintf("%d %s", i, line))
 		}
 	}
@@ -243,14 +243,14 @@ func (r *raw) hold(turns []turn) []string {
 
 func TestSameAsDirect(t *testing.T) {
 	t.Parallel()
-	sameAsDirect(t, conversations)
+	expectSameAsDirect(t, conversations)
 }
 
-// sameAsDirect compares the responses to the conversations on the leader with those through a
+// expectSameAsDirect compares the responses to the conversations on the leader with those through a
 // proxy, once with a large pool and once with a single connection.
-func sameAsDirect(t *testing.T, conversations map[string][]turn) {
+func expectSameAsDirect(t *testing.T, conversations map[string][]turn) {
 	for _, one := range []bool{false, true} {
-		p := startProxy(t, lent(t), func(s *settings) {
+		p := startProxy(t, sharedCluster(t), func(s *settings) {
 			s.session.Statements = 3 // so that statements are evicted all the time
 			if one {
 				s.pool.Size = 1
@@ -259,12 +259,12 @@ func sameAsDirect(t *testing.T, conversations map[string][]turn) {
 		p.awaitFollowers(t, 2)
 		for name, turns := range conversations {
 			t.Run(fmt.Sprintf("%s/one=%v", name, one), func(t *testing.T) {
-				leader := lent(t).Nodes()[0].Addr()
-				dialRaw(t, leader, nil).hold(turns) // a first run clears what earlier tests left
-				want := dialRaw(t, leader, nil).hold(turns)
-				got := p.dialRaw(t, nil).hold(turns)
+				leader := sharedCluster(t).Nodes()[0].Addr()
+				dialRaw(t, leader, nil).runConversation(turns) // a first run clears what earlier tests left
+				want := dialRaw(t, leader, nil).runConversation(turns)
+				got := p.dialRaw(t, nil).runConversation(turns)
 				for i := range max(len(got), len(want)) {
-					if a, b := at(got, i), at(want, i); a != b {
+					if a, b := lineAt(got, i), lineAt(want, i); a != b {
 						t.Fatalf("line %d:\nproxy  %.300s\ndirect %.300s", i, a, b)
 					}
 				}
@@ -278,11 +278,11 @@ func sameAsDirect(t *testing.T, conversations map[string][]turn) {
 
 // TestSameAsDirectByteByByte sends everything one byte at a time.
 func TestSameAsDirectByteByByte(t *testing.T) {
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	for _, name := range []string{"named statements", "pipeline", "copy in"} {
 		var want bytes.Buffer
-		for _, line := range dialRaw(t, lent(t).Nodes()[0].Addr(), nil).hold(conversations[name]) {
+		for _, line := range dialRaw(t, sharedCluster(t).Nodes()[0].Addr(), nil).runConversation(conversations[name]) {
 			want.WriteString(line + "\n")
 		}
 		r := p.dialRaw(t, nil)
@@ -311,7 +311,7 @@ func TestSameAsDirectByteByByte(t *testing.T) {
 	}
 }
 
-func at(lines []string, i int) string {
+func lineAt(lines []string, i int) string {
 	if i < len(lines) {
 		return lines[i]
 	}

@@ -96,12 +96,12 @@ func forwardLogin(near net.Conn, far *tls.Conn) error {
 	}
 	secret := auth.NewSecret("postgres")
 	secret.LearnPassword(pgcluster.Password)
-	client, err := secret.SCRAM(sasl.AuthMechanisms, true, auth.EndPoint(far.ConnectionState().PeerCertificates[0]))
+	client, err := secret.SCRAM(sasl.AuthMechanisms, true, auth.NewBinding(far.ConnectionState().PeerCertificates[0]))
 	if err != nil {
 		return err
 	}
 	mechanism, first := client.First()
-	if _, err := far.Write(encoded(&pgproto3.SASLInitialResponse{AuthMechanism: mechanism, Data: first})); err != nil {
+	if _, err := far.Write(wireBytes(&pgproto3.SASLInitialResponse{AuthMechanism: mechanism, Data: first})); err != nil {
 		return err
 	}
 	challenge, err := readMessage(far)
@@ -112,7 +112,7 @@ func forwardLogin(near net.Conn, far *tls.Conn) error {
 	if err != nil {
 		return err
 	}
-	if _, err := far.Write(encoded(&pgproto3.SASLResponse{Data: proof})); err != nil {
+	if _, err := far.Write(wireBytes(&pgproto3.SASLResponse{Data: proof})); err != nil {
 		return err
 	}
 	signature, err := readMessage(far)
@@ -145,8 +145,8 @@ func newTLSSceneEnv(t *testing.T) sceneEnv {
 		}),
 	}
 	st.change = func(s *settings) {
-		knowing(s)
-		encryptBoth(t, st.cluster, s)
+		withMonitorPassword(s)
+		enableTLSOnBothSides(t, st.cluster, s)
 		s.tunnel = true
 	}
 	return st

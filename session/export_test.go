@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// ComeFrom makes all later logins appear to come from address a.
-func (s *Server) ComeFrom(a net.Addr) { s.addrOverride.Store(&a) }
+// OverrideClientAddr makes all later logins appear to come from address a.
+func (s *Server) OverrideClientAddr(a net.Addr) { s.addrOverride.Store(&a) }
 
 // Drain shuts down like Close, but disconnects only idle clients until urgent has passed.
 func (s *Server) Drain(urgent, grace time.Duration) { s.drainClients(urgent, grace) }

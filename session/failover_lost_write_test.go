@@ -16,13 +16,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// lossy starts a proxy in front of a leader and a follower, and stops replication, so that later
+// startWithStoppedReplication starts a proxy in front of a leader and a follower, and stops replication, so that later
 // writes are lost in a failover. It creates the table lossy and the role watcher.
-func lossy(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
+func startWithStoppedReplication(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	watch := direct(t, c.Nodes()[0])
-	must(t, watch, "create table lossy(i int)", "create role watcher superuser login")
+	watch := connectDirect(t, c.Nodes()[0])
+	mustExec(t, watch, "create table lossy(i int)", "create role watcher superuser login")
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func lossy(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
 	if err := c.Followers()[0].Set(t.Context(), "primary_conninfo", ""); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the end of streaming", func() bool { return count(t, watch, "select count(*) from pg_stat_replication") == 0 })
+	eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, "select count(*) from pg_stat_replication") == 0 })
 	return c, p
 }
 
@@ -51,7 +51,7 @@ func failOver(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 // that the connection receives.
 func (p *proxy) connectCollectingNotices(t *testing.T, variables string) (*pgx.Conn, *[]string) {
 	t.Helper()
-	config := p.at(t, variables).Config()
+	config := p.connectWithVars(t, variables).Config()
 	notices := new([]string)
 	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { *notices = append(*notices, n.Code) }
 	conn, err := pgx.ConnectConfig(t.Context(), config)
@@ -66,25 +66,25 @@ func (p *proxy) connectCollectingNotices(t *testing.T, variables string) (*pgx.C
 // and the statement runs. The same applies to importing a lost token.
 func TestLossAsNotice(t *testing.T) {
 	t.Parallel()
-	c, p := lossy(t, nil)
+	c, p := startWithStoppedReplication(t, nil)
 	first := []string{"select count(*) from lossy", "begin", "insert into lossy values (100)"}
 	conns, notices := make([]*pgx.Conn, len(first)), make([]*[]string, len(first))
 	for i := range first {
 		conns[i], notices[i] = p.connectCollectingNotices(t, "lost_write=notice")
-		must(t, conns[i], "insert into lossy values (1)")
+		mustExec(t, conns[i], "insert into lossy values (1)")
 	}
 	token := show(t, conns[0], "token")
 	failOver(t, c, p)
 	for i, conn := range conns {
 		for range 2 {
-			must(t, conn, first[i])
+			mustExec(t, conn, first[i])
 		}
 		if got := *notices[i]; len(got) == 0 || got[0] != "LS001" || slices.Contains(got[1:], "LS001") {
 			t.Errorf("%s: notices %q", first[i], got)
 		}
 	}
 	conn, heard := p.connectCollectingNotices(t, "lost_write=notice")
-	must(t, conn, "set lsnproxy.token = '"+token+"'")
+	mustExec(t, conn, "set lsnproxy.token = '"+token+"'")
 	if len(*heard) != 1 || (*heard)[0] != "LS001" || show(t, conn, "token") == token {
 		t.Errorf("a lost token: notices %q, and then %s", *heard, show(t, conn, "token"))
 	}
@@ -93,7 +93,7 @@ func TestLossAsNotice(t *testing.T) {
 		t.Errorf("a lost token at the beginning: %q", said[:2]) // libpq accepts no notice before AuthenticationOk
 	}
 	conn, heard = p.connectCollectingNotices(t, "")
-	must(t, conn, "select 1 /* lsnproxy: token="+token+", lost_write=notice */")
+	mustExec(t, conn, "select 1 /* lsnproxy: token="+token+", lost_write=notice */")
 	if len(*heard) != 1 || (*heard)[0] != "LS001" {
 		t.Errorf("a lost token in a hint: notices %q", *heard)
 	}
@@ -106,7 +106,7 @@ func TestLossAsNotice(t *testing.T) {
 // parameters override it, and that RESET restores the value from login.
 func TestReadsByUser(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.session.PolicyOf = func(database, user string) session.Policy {
 			if database == "postgres" && user == "postgres" {
 				return session.Policy{Reads: &placement.Policy{Level: placement.LevelEventual, Wait: time.Second}}
@@ -115,7 +115,7 @@ func TestReadsByUser(t *testing.T) {
 		}
 	})
 	p.awaitFollowers(t, 2)
-	conn := p.at(t, "wait=2s")
+	conn := p.connectWithVars(t, "wait=2s")
 	is := func(conn *pgx.Conn, consistency, wait string) {
 		t.Helper()
 		if c, w := show(t, conn, "consistency"), show(t, conn, "wait"); c != consistency || w != wait {
@@ -123,13 +123,13 @@ func TestReadsByUser(t *testing.T) {
 		}
 	}
 	is(conn, "eventual", "2s")
-	must(t, conn, "set lsnproxy.consistency = leader", "set lsnproxy.wait = '3s'")
+	mustExec(t, conn, "set lsnproxy.consistency = leader", "set lsnproxy.wait = '3s'")
 	is(conn, "leader", "3s")
-	must(t, conn, "reset lsnproxy.consistency")
+	mustExec(t, conn, "reset lsnproxy.consistency")
 	is(conn, "eventual", "3s")
-	must(t, conn, "reset all")
+	mustExec(t, conn, "reset all")
 	is(conn, "eventual", "2s")
-	is(p.at(t, ""), "eventual", "1s")
+	is(p.connectWithVars(t, ""), "eventual", "1s")
 	other, err := pgx.Connect(t.Context(), strings.Replace(p.url("default_query_exec_mode=simple_protocol"), "/postgres?", "/template1?", 1))
 	if err != nil {
 		t.Fatal(err)
@@ -146,7 +146,7 @@ func TestRollbackAfterServerRestart(t *testing.T) {
 	p := startProxy(t, c, nil)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	for _, end := range []string{"rollback", "commit", "select 1", "rollback"} {
-		must(t, conn, "begin", "create table severed (i int)")
+		mustExec(t, conn, "begin", "create table severed (i int)")
 		if err := c.Leader().Restart(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -155,9 +155,9 @@ func TestRollbackAfterServerRestart(t *testing.T) {
 			t.Fatalf("%s: %v", end, err)
 		}
 		if end == "select 1" {
-			must(t, conn, "rollback")
+			mustExec(t, conn, "rollback")
 		}
-		must(t, conn, "select 1")
+		mustExec(t, conn, "select 1")
 	}
 	if n := p.server.Stat().Panics; n > 0 {
 		t.Errorf("%d panics", n)

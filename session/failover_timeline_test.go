@@ -20,8 +20,8 @@ import (
 func startBeforeTimelineFork(t *testing.T, change func(*settings), write func(*proxy)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
-	watch := direct(t, c.Nodes()[0])
-	must(t, watch, "create table lossy(i int)")
+	watch := connectDirect(t, c.Nodes()[0])
+	mustExec(t, watch, "create table lossy(i int)")
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +33,7 @@ func startBeforeTimelineFork(t *testing.T, change func(*settings), write func(*p
 		if err := c.Nodes()[i].Set(t.Context(), "primary_conninfo", ""); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the end of streaming", func() bool { return count(t, watch, "select count(*) from pg_stat_replication") == left })
+		eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, "select count(*) from pg_stat_replication") == left })
 	}
 	cut(2, 1)
 	if err := c.Nodes()[2].SetApplyDelay(t.Context(), time.Hour); err != nil {
@@ -42,18 +42,18 @@ func startBeforeTimelineFork(t *testing.T, change func(*settings), write func(*p
 	if write != nil {
 		write(p)
 	}
-	catchUp(t, watch, direct(t, c.Nodes()[1]))
+	awaitReplay(t, watch, connectDirect(t, c.Nodes()[1]))
 	cut(1, 0)
 	return c, p
 }
 
-// catchUp waits until a follower has replayed all the WAL that the leader has written.
-func catchUp(t *testing.T, leader, follower *pgx.Conn) {
+// awaitReplay waits until a follower has replayed all the WAL that the leader has written.
+func awaitReplay(t *testing.T, leader, follower *pgx.Conn) {
 	t.Helper()
-	end := shown(t, leader, "select pg_current_wal_insert_lsn()::text")
-	must(t, leader, "select pg_logical_emit_message(true, '', '')") // forces a WAL flush
+	end := queryString(t, leader, "select pg_current_wal_insert_lsn()::text")
+	mustExec(t, leader, "select pg_logical_emit_message(true, '', '')") // forces a WAL flush
 	eventually(t, "a follower to catch up", func() bool {
-		return count(t, follower, "select count(*) where pg_last_wal_replay_lsn() >= '"+end+"'") == 1
+		return queryInt(t, follower, "select count(*) where pg_last_wal_replay_lsn() >= '"+end+"'") == 1
 	})
 }
 
@@ -61,16 +61,16 @@ func catchUp(t *testing.T, leader, follower *pgx.Conn) {
 func failOverAndRepoint(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 	t.Helper()
 	failOver(t, c, p)
-	follow(t, c, p)
+	repointSecondFollower(t, c, p)
 }
 
-func follow(t *testing.T, c *pgcluster.Cluster, p *proxy) {
+func repointSecondFollower(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 	t.Helper()
 	if err := c.Nodes()[2].Follow(t.Context(), c.Nodes()[1]); err != nil {
 		t.Fatal(err)
 	}
-	next := direct(t, c.Nodes()[1])
-	eventually(t, "streaming", func() bool { return count(t, next, "select count(*) from pg_stat_replication") == 1 })
+	next := connectDirect(t, c.Nodes()[1])
+	eventually(t, "streaming", func() bool { return queryInt(t, next, "select count(*) from pg_stat_replication") == 1 })
 	p.awaitFollowers(t, 1)
 }
 
@@ -81,14 +81,14 @@ func TestSurvivingWritesStayVisible(t *testing.T) {
 	var conns [3]*pgx.Conn
 	c, p := startBeforeTimelineFork(t, nil, func(p *proxy) {
 		for i, variables := range []string{"", "lost_write=notice", "delivery=lazy"} {
-			conns[i] = p.at(t, variables)
-			must(t, conns[i], "insert into lossy values ("+fmt.Sprint(i)+")")
+			conns[i] = p.connectWithVars(t, variables)
+			mustExec(t, conns[i], "insert into lossy values ("+fmt.Sprint(i)+")")
 		}
 	})
 	for i, conn := range conns {
-		must(t, conn, "insert into lossy values ("+fmt.Sprint(i)+")")
+		mustExec(t, conn, "insert into lossy values ("+fmt.Sprint(i)+")")
 	}
-	p.sampled(t)
+	p.awaitLeaderSample(t)
 	lost := conns[0].PgConn().ParameterStatus("lsnproxy.token")
 	failOverAndRepoint(t, c, p)
 	for i, conn := range conns {
@@ -98,8 +98,8 @@ func TestSurvivingWritesStayVisible(t *testing.T) {
 				t.Errorf("session %d: the next read: %q", i, got)
 			}
 		}
-		if n := count(t, conn, read); n != 1 {
-			t.Errorf("session %d reads %d rows on %s", i, n, served(t, conn))
+		if n := queryInt(t, conn, read); n != 1 {
+			t.Errorf("session %d reads %d rows on %s", i, n, servingNodeAddr(t, conn))
 		}
 	}
 	for _, conn := range conns[:2] {
@@ -107,7 +107,7 @@ func TestSurvivingWritesStayVisible(t *testing.T) {
 		if token == lost {
 			t.Errorf("the client still has %s", token)
 		}
-		if n := count(t, p.at(t, "token="+token), "select count(*) from lossy"); n != 3 {
+		if n := queryInt(t, p.connectWithVars(t, "token="+token), "select count(*) from lossy"); n != 3 {
 			t.Errorf("who brings %s reads %d rows", token, n)
 		}
 	}
@@ -120,15 +120,15 @@ func TestLossReportedAfterTokenMerge(t *testing.T) {
 	c, p := startBeforeTimelineFork(t, nil, nil)
 	conns := map[string]*pgx.Conn{}
 	for _, name := range []string{"hint", "set", "chain", "show", "strong"} {
-		conns[name] = p.at(t, "")
-		must(t, conns[name], "insert into lossy values (1)")
+		conns[name] = p.connectWithVars(t, "")
+		mustExec(t, conns[name], "insert into lossy values (1)")
 	}
-	must(t, conns["strong"], "set lsnproxy.consistency = strong", "set lsnproxy.wait = '20s'")
-	must(t, conns["chain"], "begin", "insert into lossy values (2)")
-	if n := count(t, conns["show"], "select count(*) from lossy"); n != 5 {
+	mustExec(t, conns["strong"], "set lsnproxy.consistency = strong", "set lsnproxy.wait = '20s'")
+	mustExec(t, conns["chain"], "begin", "insert into lossy values (2)")
+	if n := queryInt(t, conns["show"], "select count(*) from lossy"); n != 5 {
 		t.Fatalf("%d rows", n)
 	}
-	must(t, conns["show"], "set lsnproxy.wait = '20s'")
+	mustExec(t, conns["show"], "set lsnproxy.wait = '20s'")
 	if err := c.Nodes()[0].Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -148,8 +148,8 @@ func TestLossReportedAfterTokenMerge(t *testing.T) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
-	writer := p.at(t, "")
-	must(t, writer, "select pg_logical_emit_message(true, '', repeat('x', 100000))", "insert into lossy values (3)")
+	writer := p.connectWithVars(t, "")
+	mustExec(t, writer, "select pg_logical_emit_message(true, '', repeat('x', 100000))", "insert into lossy values (3)")
 	token := writer.PgConn().ParameterStatus("lsnproxy.token")
 	for name, sql := range map[string]string{
 		"hint": "/* lsnproxy: token=" + token + " */ select count(*) from lossy", "set": "set lsnproxy.token = '" + token + "'",
@@ -159,11 +159,11 @@ func TestLossReportedAfterTokenMerge(t *testing.T) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
-	must(t, conns["chain"], "rollback")
-	must(t, conns["strong"], "reset lsnproxy.wait")
-	must(t, conns["show"], "reset lsnproxy.wait")
+	mustExec(t, conns["chain"], "rollback")
+	mustExec(t, conns["strong"], "reset lsnproxy.wait")
+	mustExec(t, conns["show"], "reset lsnproxy.wait")
 	for name, conn := range conns {
-		if n := count(t, conn, "select count(*) from lossy"); n != 1 { // the loss is reported only once
+		if n := queryInt(t, conn, "select count(*) from lossy"); n != 1 { // the loss is reported only once
 			t.Errorf("%s: then %d rows", name, n)
 		}
 	}
@@ -175,23 +175,23 @@ func TestLossReportedToReaders(t *testing.T) {
 	t.Parallel()
 	var before, follower *pgx.Conn
 	c, p := startBeforeTimelineFork(t, nil, func(p *proxy) {
-		follower = p.at(t, "")
+		follower = p.connectWithVars(t, "")
 		awaitFollower(t, follower, "select count(*) from lossy")
-		before = p.at(t, "consistency=leader")
-		if n := count(t, before, "select count(*) from lossy"); n != 0 {
+		before = p.connectWithVars(t, "consistency=leader")
+		if n := queryInt(t, before, "select count(*) from lossy"); n != 0 {
 			t.Fatalf("%d rows", n)
 		}
-		p.sampled(t)
+		p.awaitLeaderSample(t)
 	})
-	reader, late := p.at(t, "consistency=leader"), p.at(t, "consistency=leader")
-	must(t, p.at(t, ""), "insert into lossy values (1)")
-	if n := count(t, reader, "select count(*) from lossy"); n != 1 {
+	reader, late := p.connectWithVars(t, "consistency=leader"), p.connectWithVars(t, "consistency=leader")
+	mustExec(t, p.connectWithVars(t, ""), "insert into lossy values (1)")
+	if n := queryInt(t, reader, "select count(*) from lossy"); n != 1 {
 		t.Fatalf("%d rows", n)
 	}
-	if n := count(t, follower, "select count(*) from lossy"); n != 0 {
+	if n := queryInt(t, follower, "select count(*) from lossy"); n != 0 {
 		t.Fatalf("%d rows", n)
 	}
-	p.sampled(t)
+	p.awaitLeaderSample(t)
 	failOverAndRepoint(t, c, p)
 	for _, x := range []struct {
 		name string
@@ -201,7 +201,7 @@ func TestLossReportedToReaders(t *testing.T) {
 		if got := errorCode(t, x.conn, "select count(*) from lossy"); got != x.want {
 			t.Errorf("session that read %s: %q, want %q", x.name, got, x.want)
 		}
-		if n := count(t, x.conn, "select count(*) from lossy"); n != 0 {
+		if n := queryInt(t, x.conn, "select count(*) from lossy"); n != 0 {
 			t.Errorf("session that read %s: %d rows", x.name, n)
 		}
 	}
@@ -214,15 +214,15 @@ func TestSwitchoverIsNoLoss(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 1)
-	writer := p.at(t, "")
-	must(t, writer, "create table kept(i int)", "insert into kept values (1)")
+	writer := p.connectWithVars(t, "")
+	mustExec(t, writer, "create table kept(i int)", "insert into kept values (1)")
 	var readers []*pgx.Conn
 	for _, variables := range []string{"consistency=leader", "", "consistency=strong", "consistency=service"} {
-		readers = append(readers, p.at(t, variables))
+		readers = append(readers, p.connectWithVars(t, variables))
 	}
 	for end := time.Now().Add(200 * time.Millisecond); time.Now().Before(end); { // so that the last reads fall between two samples
 		for _, conn := range readers {
-			if n := count(t, conn, "select count(*) from kept"); n != 1 {
+			if n := queryInt(t, conn, "select count(*) from kept"); n != 1 {
 				t.Fatalf("%d rows", n)
 			}
 		}
@@ -235,7 +235,7 @@ func TestSwitchoverIsNoLoss(t *testing.T) {
 	}
 	eventually(t, "the new leader", func() bool { return p.board.View().Leader == 1 })
 	for _, conn := range append(readers, writer) {
-		if n := count(t, conn, "select count(*) from kept"); n != 1 {
+		if n := queryInt(t, conn, "select count(*) from kept"); n != 1 {
 			t.Errorf("%d rows", n)
 		}
 	}
@@ -246,25 +246,25 @@ func TestSwitchoverIsNoLoss(t *testing.T) {
 func TestServiceLevelAfterLoss(t *testing.T) {
 	t.Parallel()
 	c, p := startBeforeTimelineFork(t, nil, nil)
-	writer, reader := p.at(t, "lost_write=notice"), p.at(t, "consistency=service")
-	must(t, writer, "select pg_logical_emit_message(true, '', repeat('x', 1000000))", "insert into lossy values (1)")
+	writer, reader := p.connectWithVars(t, "lost_write=notice"), p.connectWithVars(t, "consistency=service")
+	mustExec(t, writer, "select pg_logical_emit_message(true, '', repeat('x', 1000000))", "insert into lossy values (1)")
 	failOverAndRepoint(t, c, p)
-	leader, follower := direct(t, c.Nodes()[1]), direct(t, c.Nodes()[2])
+	leader, follower := connectDirect(t, c.Nodes()[1]), connectDirect(t, c.Nodes()[2])
 	for i := range 3 {
 		if err := c.Nodes()[2].SetApplyDelay(t.Context(), 0); err != nil {
 			t.Fatal(err)
 		}
-		catchUp(t, leader, follower)
+		awaitReplay(t, leader, follower)
 		awaitFollower(t, reader, "select count(*) from lossy")
 		if err := c.Nodes()[2].SetApplyDelay(t.Context(), time.Hour); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(100 * time.Millisecond) // wait for the server to apply the new delay
-		must(t, writer, "insert into lossy values (2)")
-		if n := count(t, reader, "select count(*) from lossy"); n != i+1 {
-			t.Errorf("%d rows of %d, on %s", n, i+1, served(t, reader))
+		mustExec(t, writer, "insert into lossy values (2)")
+		if n := queryInt(t, reader, "select count(*) from lossy"); n != i+1 {
+			t.Errorf("%d rows of %d, on %s", n, i+1, servingNodeAddr(t, reader))
 		}
-		if n := count(t, follower, "select count(*) from lossy"); n != i {
+		if n := queryInt(t, follower, "select count(*) from lossy"); n != i {
 			t.Errorf("the follower has %d rows: this shows nothing", n)
 		}
 	}
@@ -279,18 +279,18 @@ func TestTokenWithoutLeader(t *testing.T) {
 	t.Parallel()
 	var kept, lost string
 	c, p := startBeforeTimelineFork(t, func(s *settings) { s.session.LeaderWait = time.Second }, func(p *proxy) {
-		writer := p.at(t, "")
-		must(t, writer, "insert into lossy values (1)")
+		writer := p.connectWithVars(t, "")
+		mustExec(t, writer, "insert into lossy values (1)")
 		kept = writer.PgConn().ParameterStatus("lsnproxy.token")
 	})
-	writer, reader := p.at(t, ""), p.at(t, "")
-	must(t, writer, "insert into lossy values (2)")
+	writer, reader := p.connectWithVars(t, ""), p.connectWithVars(t, "")
+	mustExec(t, writer, "insert into lossy values (2)")
 	lost = writer.PgConn().ParameterStatus("lsnproxy.token")
 	if err := c.Nodes()[0].Kill(); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "nobody to lead", func() bool { return p.board.View().Leader == topology.NoLeader })
-	if n := count(t, reader, "/* lsnproxy: token="+kept+" */ select count(*) from lossy"); n != 1 {
+	if n := queryInt(t, reader, "/* lsnproxy: token="+kept+" */ select count(*) from lossy"); n != 1 {
 		t.Errorf("%d rows", n)
 	}
 	_, err := reader.Exec(t.Context(), "/* lsnproxy: token="+lost+" */ select count(*) from lossy")

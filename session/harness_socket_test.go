@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unread returns the number of unread bytes in a socket's receive buffer.
-func unread(raw syscall.RawConn) (n int) {
+// unreadBytes returns the number of unread bytes in a socket's receive buffer.
+func unreadBytes(raw syscall.RawConn) (n int) {
 	_ = raw.Control(func(fd uintptr) { n, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
 	return n
 }

@@ -37,19 +37,19 @@ type proxy struct {
 	engine *reactor.Engine
 	links  []*pgcluster.Link // indexed by node; nil unless settings.links is set
 
-	options session.Options // the options at startup
-	planted uint64          // number of panics that the test expects
+	options        session.Options // the options at startup
+	expectedPanics uint64          // number of panics that the test expects
 }
 
-// cut resets all connections of the proxy to a node.
-func (p *proxy) cut(node int) { p.links[node].Reset() }
+// resetLink resets all connections of the proxy to a node.
+func (p *proxy) resetLink(node int) { p.links[node].Reset() }
 
-// linked makes the proxy reach the servers over links that the test can break.
-func linked(s *settings) { s.links = true }
+// useLinks makes the proxy reach the servers over links that the test can break.
+func useLinks(s *settings) { s.links = true }
 
-// unhurried gives reads a long wait budget, so that a busy machine does not send them to the
+// useLongWait gives reads a long wait budget, so that a busy machine does not send them to the
 // leader.
-func unhurried(s *settings) { s.session.Policy.Wait = 4 * time.Second }
+func useLongWait(s *settings) { s.session.Policy.Wait = 4 * time.Second }
 
 type settings struct {
 	session session.Options
@@ -77,7 +77,7 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 		loops: 1,
 	}
 	if isSharedCluster(c) {
-		unhurried(&o)
+		useLongWait(&o)
 	}
 	if change != nil {
 		change(&o)
@@ -132,8 +132,8 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 		for _, l := range engine.Stat().Loops {
 			recovered += l.Panics
 		}
-		if recovered != p.planted {
-			t.Errorf("%d recovered panics, want %d: see the log", recovered, p.planted)
+		if recovered != p.expectedPanics {
+			t.Errorf("%d recovered panics, want %d: see the log", recovered, p.expectedPanics)
 		}
 	})
 	return p
@@ -161,8 +161,8 @@ func (p *proxy) awaitFollowers(t testing.TB, n int) {
 	})
 }
 
-// awaitDefinitions waits until the proxy has loaded the database's catalog.
-func (p *proxy) awaitDefinitions(t testing.TB) {
+// awaitCatalog waits until the proxy has loaded the database's catalog.
+func (p *proxy) awaitCatalog(t testing.TB) {
 	t.Helper()
 	conn := p.connect(t, "")
 	defer func() { _ = conn.Close(t.Context()) }()
@@ -173,7 +173,7 @@ func (p *proxy) awaitDefinitions(t testing.TB) {
 func awaitFollower(t testing.TB, conn *pgx.Conn, read string) {
 	t.Helper()
 	eventually(t, "on a follower: "+read, func() bool {
-		must(t, conn, read)
+		mustExec(t, conn, read)
 		return servedByFollower(t, conn)
 	})
 }
@@ -181,7 +181,7 @@ func awaitFollower(t testing.TB, conn *pgx.Conn, read string) {
 // servedByFollower reports whether a follower served the previous statement.
 func servedByFollower(t testing.TB, conn *pgx.Conn) bool {
 	t.Helper()
-	return strings.Contains(shown(t, conn, "SHOW lsnproxy.node"), " follower:")
+	return strings.Contains(queryString(t, conn, "SHOW lsnproxy.node"), " follower:")
 }
 
 // eventually polls ok until it returns true, and fails the test after a minute.
@@ -214,8 +214,8 @@ func (p *proxy) connect(t testing.TB, extra string) *pgx.Conn {
 	return conn
 }
 
-// raw is a client that sends exactly the protocol messages that the test gives it.
-type raw struct {
+// rawClient is a client that sends exactly the protocol messages that the test gives it.
+type rawClient struct {
 	t testing.TB
 	*pgproto3.Frontend
 	conn net.Conn
@@ -223,7 +223,7 @@ type raw struct {
 }
 
 // dialRaw logs in to the proxy with a raw client.
-func (p *proxy) dialRaw(t testing.TB, params map[string]string) *raw {
+func (p *proxy) dialRaw(t testing.TB, params map[string]string) *rawClient {
 	t.Helper()
 	return dialRaw(t, p.addr, params)
 }
@@ -238,17 +238,17 @@ func dialTCP(t testing.TB, addr string) net.Conn {
 	return conn
 }
 
-func dialRaw(t testing.TB, addr string, params map[string]string) *raw {
+func dialRaw(t testing.TB, addr string, params map[string]string) *rawClient {
 	t.Helper()
 	r, _ := dialRawWithResponse(t, addr, params)
 	return r
 }
 
 // dialRawWithResponse is like dialRaw, and also returns the messages up to the first ReadyForQuery.
-func dialRawWithResponse(t testing.TB, addr string, params map[string]string) (*raw, []string) {
+func dialRawWithResponse(t testing.TB, addr string, params map[string]string) (*rawClient, []string) {
 	t.Helper()
 	conn := dialTCP(t, addr)
-	r := &raw{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
+	r := &rawClient{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
 	all := map[string]string{"user": "postgres", "database": "postgres"}
 	for k, v := range params {
 		all[k] = v
@@ -258,7 +258,7 @@ func dialRawWithResponse(t testing.TB, addr string, params map[string]string) (*
 	return r, r.untilReady()
 }
 
-func (r *raw) flush() {
+func (r *rawClient) flush() {
 	r.t.Helper()
 	if err := r.Flush(); err != nil {
 		r.t.Fatal(err)
@@ -266,13 +266,13 @@ func (r *raw) flush() {
 }
 
 // untilReady returns the messages up to ReadyForQuery, one line per message.
-func (r *raw) untilReady() []string {
+func (r *rawClient) untilReady() []string {
 	r.t.Helper()
 	return r.until("ReadyForQuery")
 }
 
 // until returns the messages up to the first whose line begins with kind.
-func (r *raw) until(kind string) []string {
+func (r *rawClient) until(kind string) []string {
 	r.t.Helper()
 	_ = r.conn.SetReadDeadline(time.Now().Add(20 * time.Second))
 	var lines []string
@@ -281,7 +281,7 @@ func (r *raw) until(kind string) []string {
 		if err != nil {
 			r.t.Fatalf("after %q: %v", lines, err)
 		}
-		line := describe(msg)
+		line := formatMessage(msg)
 		if line == "ParameterStatus lsnproxy.token" {
 			continue // tokens have their own tests
 		}
@@ -292,8 +292,8 @@ func (r *raw) until(kind string) []string {
 	}
 }
 
-// describe formats a message as one line.
-func describe(msg pgproto3.BackendMessage) string {
+// formatMessage formats a message as one line.
+func formatMessage(msg pgproto3.BackendMessage) string {
 	switch m := msg.(type) {
 	case *pgproto3.ReadyForQuery:
 		return "ReadyForQuery " + string(m.TxStatus)
@@ -347,9 +347,9 @@ var sharedClusters struct {
 	to        map[string]*pgcluster.Cluster // keyed by the name of the test that uses the cluster
 }
 
-// lent returns a cluster that the test has to itself until it ends. The test must not stop or
+// sharedCluster returns a cluster that the test has to itself until it ends. The test must not stop or
 // reconfigure the nodes, because later tests reuse them.
-func lent(t testing.TB) *pgcluster.Cluster {
+func sharedCluster(t testing.TB) *pgcluster.Cluster {
 	t.Helper()
 	test, _, part := strings.Cut(t.Name(), "/")
 	sharedClusters.Lock()

@@ -17,7 +17,7 @@ import (
 func loginResult(t *testing.T, addr string, params map[string]string) []string {
 	t.Helper()
 	conn := dialTCP(t, addr)
-	r := &raw{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
+	r := &rawClient{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
 	all := map[string]string{"user": "guest", "database": "postgres"}
 	for name, value := range params {
 		all[name] = value
@@ -35,10 +35,10 @@ func loginResult(t *testing.T, addr string, params map[string]string) []string {
 			return []string{msg.Severity + " " + msg.Code + " " + msg.Message}
 		case *pgproto3.ParameterStatus:
 			if msg.Name != "lsnproxy.token" {
-				told[msg.Name] = describe(msg)
+				told[msg.Name] = formatMessage(msg)
 			}
 		case *pgproto3.ReadyForQuery:
-			return append(slices.Sorted(maps.Values(told)), r.say(query("select current_setting('work_mem'), current_setting('search_path'), current_setting('timezone'),"+
+			return append(slices.Sorted(maps.Values(told)), r.exchange(query("select current_setting('work_mem'), current_setting('search_path'), current_setting('timezone'),"+
 				" current_setting('is_superuser'), current_setting('app.tenant', true), current_user::regrole::oid"))...)
 		}
 	}
@@ -77,7 +77,7 @@ func TestLoginSeesCurrentRolesAndSettings(t *testing.T) {
 		execOnNode(t, leader, strings.Split(change.sql, "; ")...)
 		if change.name == "configuration" {
 			execOnNode(t, leader, "select pg_reload_conf()")
-			eventually(t, "the new configuration", func() bool { return dialRaw(t, leader.Addr(), nil).value("show timezone") == "America/Lima" })
+			eventually(t, "the new configuration", func() bool { return dialRaw(t, leader.Addr(), nil).queryValue("show timezone") == "America/Lima" })
 		}
 		want := loginResult(t, leader.Addr(), nil)
 		for i, p := range proxies {
@@ -97,7 +97,7 @@ func TestLoginWithoutLeader(t *testing.T) {
 	execOnNode(t, c.Nodes()[0], "create role guest login")
 	loginResult(t, p.addr, nil)
 	eventually(t, "the follower has the role", func() bool {
-		return dialRaw(t, c.Nodes()[1].Addr(), nil).value("select count(*) from pg_roles where rolname = 'guest'") == "1"
+		return dialRaw(t, c.Nodes()[1].Addr(), nil).queryValue("select count(*) from pg_roles where rolname = 'guest'") == "1"
 	})
 	pgtest.Must(t, c.Nodes()[0].Kill())
 	if got := loginResult(t, p.addr, nil); strings.Contains(got[0], "FATAL") {
@@ -113,7 +113,7 @@ func TestServersWithOtherDefaults(t *testing.T) {
 	leader, follower := c.Nodes()[0], c.Nodes()[1]
 	execOnNode(t, follower, "alter system set bytea_output = 'escape'", "alter system set extra_float_digits = -5", "alter system set default_text_search_config = 'english'",
 		"alter system set search_path = 'pg_catalog'", "alter system set timezone = 'Asia/Tokyo'", "select pg_reload_conf()")
-	eventually(t, "the follower's configuration", func() bool { return dialRaw(t, follower.Addr(), nil).value("show bytea_output") == "escape" })
+	eventually(t, "the follower's configuration", func() bool { return dialRaw(t, follower.Addr(), nil).queryValue("show bytea_output") == "escape" })
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 1)
 	for name, params := range map[string]map[string]string{"plain": nil, "with a name": {"application_name": "mine"}, "with its own": {"options": "-c extra_float_digits=0"}} {
@@ -124,10 +124,10 @@ func TestServersWithOtherDefaults(t *testing.T) {
 					`select '\x4142'::bytea, 0.1::float8 + 0.2, to_tsvector('the cats'), current_schemas(true)::text, timestamptz '2001-01-01 00:00:00Z'`,
 					"show bytea_output", "show search_path",
 				} {
-					r.expectOnFollower(sql, direct.value(sql))
+					r.expectOnFollower(sql, direct.queryValue(sql))
 				}
 				for _, sql := range []string{"set bytea_output = 'escape'", "set search_path = public", "reset all"} {
-					r.say(query(sql))
+					r.exchange(query(sql))
 				}
 			}
 		})
@@ -138,10 +138,10 @@ func TestServersWithOtherDefaults(t *testing.T) {
 // connection, whatever other sessions have done with the pooled connections.
 func TestStartupSettings(t *testing.T) {
 	t.Parallel()
-	leader := lent(t).Nodes()[0]
+	leader := sharedCluster(t).Nodes()[0]
 	execOnNode(t, leader, "drop role if exists guest", "create role guest login")
 	t.Cleanup(func() { execOnNode(t, leader, "alter database postgres reset all", "drop role guest") })
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)
 	all := []map[string]string{
 		{"application_name": "plain"},
@@ -199,7 +199,7 @@ func TestLoginTriggers(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader := c.Nodes()[0]
-	if dialRaw(t, leader.Addr(), nil).value("select current_setting('server_version_num')::int >= 170000") != "t" {
+	if dialRaw(t, leader.Addr(), nil).queryValue("select current_setting('server_version_num')::int >= 170000") != "t" {
 		t.Skip("login triggers came with PostgreSQL 17")
 	}
 	execOnNode(t, leader, "create role guest login", "create schema app", "create table app.t(i int)", "grant usage on schema app to public", "grant select on app.t to public",
@@ -220,7 +220,7 @@ func TestLoginTriggers(t *testing.T) {
 				"select count(*) from t", "set search_path = public", "set app.tenant = 'other'", "show datestyle", "set datestyle = 'ISO'", "reset work_mem", "show work_mem",
 				"reset all", "show search_path", "show datestyle", "select 1",
 			} {
-				if got, want := r.say(query(sql)), direct.say(query(sql)); !slices.Equal(got, want) {
+				if got, want := r.exchange(query(sql)), direct.exchange(query(sql)); !slices.Equal(got, want) {
 					t.Errorf("%v, %s:\ngot  %q\nwant %q", params, sql, got, want)
 				}
 			}

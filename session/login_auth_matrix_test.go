@@ -126,7 +126,7 @@ func TestAuthMatrix(t *testing.T) {
 				p := startProxy(t, c, func(s *settings) {
 					change(s, secrets)
 					if record == "hostssl" {
-						encryptBoth(t, c, s)
+						enableTLSOnBothSides(t, c, s)
 					}
 				})
 				p.awaitFollowers(t, 0)
@@ -149,8 +149,8 @@ func TestAuthMatrix(t *testing.T) {
 // the password hashes by role name.
 func createMatrixRoles(t *testing.T, c *pgcluster.Cluster) (secrets map[string]string) {
 	t.Helper()
-	owner := direct(t, c.Leader())
-	must(t, owner, "CREATE ROLE monitor LOGIN IN ROLE pg_monitor", "CREATE ROLE looker LOGIN IN ROLE pg_monitor",
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "CREATE ROLE monitor LOGIN IN ROLE pg_monitor", "CREATE ROLE looker LOGIN IN ROLE pg_monitor",
 		"GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO monitor",
 		"CREATE SCHEMA pgbouncer", "GRANT USAGE ON SCHEMA pgbouncer TO looker",
 		"CREATE FUNCTION pgbouncer.get_auth(text) RETURNS TABLE(name name, secret text) LANGUAGE sql SECURITY DEFINER AS"+
@@ -161,9 +161,9 @@ func createMatrixRoles(t *testing.T, c *pgcluster.Cluster) (secrets map[string]s
 			continue
 		}
 		name := `"` + strings.ReplaceAll(a.role, `"`, `""`) + `"`
-		must(t, owner, "SET password_encryption = "+map[bool]string{true: "md5", false: "'scram-sha-256'"}[a.role == "by md5"], "CREATE ROLE "+name+" "+a.create)
+		mustExec(t, owner, "SET password_encryption = "+map[bool]string{true: "md5", false: "'scram-sha-256'"}[a.role == "by md5"], "CREATE ROLE "+name+" "+a.create)
 		if a.role != "not to connect" {
-			must(t, owner, "GRANT CONNECT ON DATABASE postgres TO "+name)
+			mustExec(t, owner, "GRANT CONNECT ON DATABASE postgres TO "+name)
 		}
 	}
 	secrets = make(map[string]string)
@@ -178,8 +178,8 @@ func createMatrixRoles(t *testing.T, c *pgcluster.Cluster) (secrets map[string]s
 	return secrets
 }
 
-// encryptBoth configures the proxy to use TLS with clients and with the cluster's servers.
-func encryptBoth(t *testing.T, c *pgcluster.Cluster, s *settings) {
+// enableTLSOnBothSides configures the proxy to use TLS with clients and with the cluster's servers.
+func enableTLSOnBothSides(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	t.Helper()
 	change, _, _ := newTLSSettings(t)
 	change(s)

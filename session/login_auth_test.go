@@ -43,8 +43,8 @@ func (p *proxy) loginAs(t testing.TB, user, password, extra string) (conn *pgx.C
 // the servers trust the proxy's host.
 func TestRemoteClientAuthentication(t *testing.T) {
 	t.Parallel()
-	owner := direct(t, lent(t).Leader())
-	must(t, owner, "SET password_encryption = 'scram-sha-256'",
+	owner := connectDirect(t, sharedCluster(t).Leader())
+	mustExec(t, owner, "SET password_encryption = 'scram-sha-256'",
 		"CREATE ROLE proof_scram LOGIN PASSWORD 'right'", "CREATE ROLE proof_none LOGIN",
 		"CREATE ROLE proof_group PASSWORD 'right'", "CREATE ROLE proof_expired LOGIN PASSWORD 'right' VALID UNTIL '2001-01-01'",
 		"SET password_encryption = 'md5'", "CREATE ROLE proof_md5 LOGIN PASSWORD 'right'")
@@ -55,8 +55,8 @@ func TestRemoteClientAuthentication(t *testing.T) {
 	})
 	for _, method := range []auth.Method{auth.Auto, auth.SCRAM, auth.MD5} {
 		t.Run(string(method), func(t *testing.T) {
-			p := startProxy(t, lent(t), func(s *settings) { s.session.Auth.Method = method })
-			p.server.ComeFrom(remoteClientAddr)
+			p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Auth.Method = method })
+			p.server.OverrideClientAddr(remoteClientAddr)
 			for _, c := range []struct{ user, password, code string }{
 				{"proof_scram", "right", ""},
 				{"proof_scram", "wrong", "28P01"}, // with a warm pool
@@ -75,7 +75,7 @@ func TestRemoteClientAuthentication(t *testing.T) {
 					t.Errorf("%s with %s password: %q, want %q", c.user, c.password, code, c.code)
 				}
 				if conn != nil {
-					if got := shown(t, conn, "select current_user"); got != c.user {
+					if got := queryString(t, conn, "select current_user"); got != c.user {
 						t.Errorf("%s is %s", c.user, got)
 					}
 				}

@@ -24,7 +24,7 @@ func TestCertificateMatrix(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
 	server := c.Leader()
-	must(t, direct(t, server), "CREATE ROLE alice LOGIN", "CREATE ROLE bob LOGIN", "CREATE ROLE carol NOLOGIN")
+	mustExec(t, connectDirect(t, server), "CREATE ROLE alice LOGIN", "CREATE ROLE bob LOGIN", "CREATE ROLE carol NOLOGIN")
 	ident := "lsnproxy alice.example.org alice\n"
 	for _, role := range []string{"postgres", "alice", "bob", "carol", "nobody"} {
 		ident += "lsnproxy lsnproxy " + role + "\nlsnproxy " + role + " " + role + "\n"
@@ -32,7 +32,7 @@ func TestCertificateMatrix(t *testing.T) {
 	pgtest.Must(t, server.WriteFile("pg_ident.conf", []byte(ident)))
 	pgtest.Must(t, server.WriteFile("pg_hba.conf", []byte("hostssl all all all cert map=lsnproxy\n")))
 	p := startProxy(t, c, func(s *settings) { enableCertAuth(t, c, s) })
-	must(t, direct(t, server), "SELECT pg_reload_conf()")
+	mustExec(t, connectDirect(t, server), "SELECT pg_reload_conf()")
 	eventually(t, "the server asks for certificates", func() bool {
 		return tryLogin(t, server.Addr(), "alice", "", "sslmode=require") != "in"
 	})

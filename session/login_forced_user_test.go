@@ -29,10 +29,10 @@ func TestForcedUser(t *testing.T) {
 	t.Parallel()
 	// The server trusts the clients' own role names. That must not let them in without a password.
 	c := startSCRAMCluster(t, 0, "host all plain,hashed,role,unknown all trust")
-	owner := direct(t, c.Leader())
-	must(t, owner, "ALTER ROLE app REPLICATION", "CREATE ROLE role LOGIN PASSWORD 'right'")
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "ALTER ROLE app REPLICATION", "CREATE ROLE role LOGIN PASSWORD 'right'")
 	p := startProxy(t, c, func(s *settings) {
-		knowing(s)
+		withMonitorPassword(s)
 		s.session.PolicyOf = forcedUserPolicy("app", "first")
 		s.session.Auth.Secrets = map[string]string{"plain": "right", "hashed": fmt.Sprintf("md5%x", md5.Sum([]byte("righthashed")))}
 	})
@@ -56,7 +56,7 @@ func TestForcedUser(t *testing.T) {
 	wantLogin(t, p, loginAttempt{user: "unknown", database: "shop"}, "in as app")
 	wantLogin(t, p, loginAttempt{user: "app", database: "postgres"}, "28") // the forced user's password applies only to the database shop
 
-	must(t, owner, "ALTER ROLE app NOLOGIN")
+	mustExec(t, owner, "ALTER ROLE app NOLOGIN")
 	wantLogin(t, p, loginAttempt{user: "plain", database: "shop"}, "28000")
 }
 
@@ -65,23 +65,23 @@ func TestForcedUser(t *testing.T) {
 func TestForcedUserChanges(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
-	owner := direct(t, c.Leader())
-	must(t, owner, "CREATE ROLE other LOGIN PASSWORD 'other'")
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "CREATE ROLE other LOGIN PASSWORD 'other'")
 	p := startProxy(t, c, func(s *settings) {
-		knowing(s)
-		linked(s)
+		withMonitorPassword(s)
+		useLinks(s)
 		s.session.PolicyOf, s.session.Auth.Method = forcedUserPolicy("app", "first"), auth.Trust
 	})
 	conn, err := pgx.Connect(t.Context(), strings.Replace(p.url(""), "/postgres?", "/shop?", 1))
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
-	must(t, owner, "ALTER ROLE app PASSWORD 'second'")
+	mustExec(t, owner, "ALTER ROLE app PASSWORD 'second'")
 	for _, now := range []struct{ role, password string }{{"app", "second"}, {"other", "other"}} {
 		o := p.options
 		o.PolicyOf = forcedUserPolicy(now.role, now.password)
 		p.server.Configure(o)
-		p.cut(0) // the session needs a new server connection
-		if got := shown(t, conn, "SELECT current_user"); got != "app" {
+		p.resetLink(0) // the session needs a new server connection
+		if got := queryString(t, conn, "SELECT current_user"); got != "app" {
 			t.Errorf("the open session is %s", got)
 		}
 		wantLogin(t, p, loginAttempt{user: "anybody", database: "shop"}, "in as "+now.role)
@@ -94,7 +94,7 @@ func TestForcedUserTakeOver(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
 	trusting := func(s *settings) {
-		knowing(s)
+		withMonitorPassword(s)
 		s.session.Auth.Method = auth.Trust
 	}
 	next, p := startProxy(t, c, trusting), startProxy(t, c, func(s *settings) {
@@ -107,7 +107,7 @@ func TestForcedUserTakeOver(t *testing.T) {
 	defer conn.Close(t.Context())
 	p.handOver(t, next, nil)
 	awaitClients(t, p, next, 0, 1)
-	if got := shown(t, conn, "SELECT current_user"); got != "app" {
+	if got := queryString(t, conn, "SELECT current_user"); got != "app" {
 		t.Errorf("the session is %s", got)
 	}
 	wantLogin(t, next, loginAttempt{user: "app", database: "postgres"}, "28")

@@ -85,13 +85,13 @@ func TestHBAMatchesPostgreSQL(t *testing.T) {
 	t.Parallel()
 	control, trusting := pgtest.Start(t, pgcluster.Options{TLS: true}), pgtest.Start(t, pgcluster.Options{TLS: true})
 	for _, c := range []*pgcluster.Cluster{control, trusting} {
-		must(t, direct(t, c.Leader()), "CREATE ROLE staff", "CREATE ROLE team NOINHERIT IN ROLE staff", "CREATE DATABASE staff", "CREATE DATABASE ann",
+		mustExec(t, connectDirect(t, c.Leader()), "CREATE ROLE staff", "CREATE ROLE team NOINHERIT IN ROLE staff", "CREATE DATABASE staff", "CREATE DATABASE ann",
 			"CREATE ROLE ann LOGIN REPLICATION PASSWORD 'right' IN ROLE team", "CREATE ROLE bob LOGIN REPLICATION PASSWORD 'right' IN ROLE staff",
 			"CREATE ROLE root LOGIN SUPERUSER PASSWORD 'right'", `CREATE ROLE "a ""b#" LOGIN REPLICATION PASSWORD 'right'`,
 			`CREATE ROLE "+staff" LOGIN REPLICATION PASSWORD 'right'`)
 	}
 	server := control.Leader()
-	patterns := shown(t, direct(t, server), "SELECT (current_setting('server_version_num')::int >= 160000)::text") == "true"
+	patterns := queryString(t, connectDirect(t, server), "SELECT (current_setting('server_version_num')::int >= 160000)::text") == "true"
 	pgtest.Must(t, server.WriteFile("names", []byte("root, # comment\n+team\n")))
 	pgtest.Must(t, server.WriteFile("pg_ident.conf", []byte("people /^(.*)@example$ \\1\npeople CN=ann bob\npeople ann root\n")))
 	userMaps, err := auth.ParseUserMaps(filepath.Join(server.DataDir(), "pg_ident.conf"), diskFiles{})
@@ -164,8 +164,8 @@ func wantLogin(t *testing.T, p *proxy, a loginAttempt, want string) {
 func TestHBAMembershipIsCurrent(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
-	owner := direct(t, c.Leader())
-	must(t, owner, "CREATE ROLE banned", "CREATE ROLE team", "CREATE ROLE ann LOGIN IN ROLE team", "CREATE ROLE monitor LOGIN IN ROLE pg_monitor")
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "CREATE ROLE banned", "CREATE ROLE team", "CREATE ROLE ann LOGIN IN ROLE team", "CREATE ROLE monitor LOGIN IN ROLE pg_monitor")
 	p := startProxy(t, c, func(s *settings) {
 		s.session.Monitor.User, s.watch.User = "monitor", "monitor"
 		s.session.Auth.HBA = parseHBA(t, "host all +banned all reject\nhost all all all trust\n")
@@ -173,9 +173,9 @@ func TestHBAMembershipIsCurrent(t *testing.T) {
 	ann := loginAttempt{user: "ann", database: "postgres"}
 	for range 3 {
 		wantLogin(t, p, ann, "in as ann")
-		must(t, owner, "GRANT banned TO team")
+		mustExec(t, owner, "GRANT banned TO team")
 		wantLogin(t, p, ann, "28000 pg_hba.conf rejects")
-		must(t, owner, "REVOKE banned FROM team")
+		mustExec(t, owner, "REVOKE banned FROM team")
 	}
 	t.Run("concurrently", func(t *testing.T) {
 		for i := range 12 {
@@ -185,7 +185,7 @@ func TestHBAMembershipIsCurrent(t *testing.T) {
 			})
 		}
 	})
-	must(t, owner, "REVOKE SELECT ON pg_auth_members FROM PUBLIC")
+	mustExec(t, owner, "REVOKE SELECT ON pg_auth_members FROM PUBLIC")
 	wantLogin(t, p, ann, "57P03")
 }
 
@@ -193,7 +193,7 @@ func TestHBAMembershipIsCurrent(t *testing.T) {
 func TestListedOnly(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
-	must(t, direct(t, c.Leader()), "CREATE ROLE listed LOGIN REPLICATION PASSWORD 'right'", "CREATE ROLE other LOGIN REPLICATION PASSWORD 'right'")
+	mustExec(t, connectDirect(t, c.Leader()), "CREATE ROLE listed LOGIN REPLICATION PASSWORD 'right'", "CREATE ROLE other LOGIN REPLICATION PASSWORD 'right'")
 	p := startProxy(t, c, func(s *settings) {
 		s.session.Auth = session.Auth{ListedUsersOnly: true, Secrets: map[string]string{"listed": "right"}}
 		s.session.PolicyOf = func(database, _ string) session.Policy {
@@ -223,7 +223,7 @@ func TestListedOnly(t *testing.T) {
 func TestClientCertWithPassword(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
-	must(t, direct(t, c.Leader()), "CREATE ROLE ann LOGIN PASSWORD 'right'")
+	mustExec(t, connectDirect(t, c.Leader()), "CREATE ROLE ann LOGIN PASSWORD 'right'")
 	p := startProxy(t, c, func(s *settings) { enableCertAuth(t, c, s) })
 	own, others := issueCert(t, c.Authority(), "ann", time.Hour), issueCert(t, c.Authority(), "bob", time.Hour)
 	for _, x := range []struct {
@@ -256,10 +256,10 @@ func TestClientCertWithPassword(t *testing.T) {
 func TestPasswordWithoutTLS(t *testing.T) {
 	t.Parallel()
 	for allowed, want := range map[bool]string{false: "28000", true: "in as postgres"} {
-		p := startProxy(t, lent(t), func(s *settings) {
+		p := startProxy(t, sharedCluster(t), func(s *settings) {
 			s.session.Auth = session.Auth{Method: auth.Password, PasswordWithoutTLS: allowed, Secrets: map[string]string{"postgres": "right"}}
 		})
-		p.server.ComeFrom(remoteClientAddr)
+		p.server.OverrideClientAddr(remoteClientAddr)
 		wantLogin(t, p, loginAttempt{user: "postgres", database: "postgres"}, want)
 	}
 }

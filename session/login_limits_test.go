@@ -14,10 +14,10 @@ import (
 
 // sendStartup opens a connection, sends each packet in first and reads its one-byte response, and then
 // sends a StartupMessage.
-func (p *proxy) sendStartup(t testing.TB, first ...[]byte) *raw {
+func (p *proxy) sendStartup(t testing.TB, first ...[]byte) *rawClient {
 	t.Helper()
 	conn := dialTCP(t, p.addr)
-	r := &raw{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
+	r := &rawClient{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
 	for _, packet := range first {
 		if _, err := conn.Write(packet); err != nil {
 			t.Fatal(err)
@@ -35,7 +35,7 @@ func (p *proxy) sendStartup(t testing.TB, first ...[]byte) *raw {
 // are rejected as PostgreSQL rejects them.
 func TestLimitsBeforeAuthentication(t *testing.T) {
 	t.Parallel()
-	cluster := lent(t)
+	cluster := sharedCluster(t)
 	message := func(typ byte, announced int, body string) []byte {
 		return append(binary.BigEndian.AppendUint32([]byte{typ}, uint32(announced)), body...)
 	}
@@ -81,12 +81,12 @@ func TestLimitsBeforeAuthentication(t *testing.T) {
 // other clients can still log in.
 func TestPendingAuthLimit(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.session.Auth.Strangers = 3 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Auth.Strangers = 3 })
 	for range 20 {
 		dialTCP(t, p.addr)
 	}
 	eventuallyWithin(t, 30*time.Second, "silent clients are sent away", func() bool { // shorter than the login timeout
-		must(t, p.connect(t, ""), "select 1")
+		mustExec(t, p.connect(t, ""), "select 1")
 		st := p.server.Stat()
 		return st.StrangersDropped >= 17 && st.Strangers <= 3
 	})
@@ -96,8 +96,8 @@ func TestPendingAuthLimit(t *testing.T) {
 // address.
 func TestFailedLoginDelay(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
-	p.server.ComeFrom(remoteClientAddr)
+	p := startProxy(t, sharedCluster(t), nil)
+	p.server.OverrideClientAddr(remoteClientAddr)
 	for range 10 {
 		p.loginAs(t, "postgres", "guessed", "")
 	}

@@ -11,8 +11,8 @@ import (
 // that a lookup function owned by an ordinary role is ignored.
 func TestLookup(t *testing.T) {
 	t.Parallel()
-	owner := direct(t, lent(t).Leader())
-	must(t, owner, "CREATE ROLE looker LOGIN IN ROLE pg_monitor", "CREATE ROLE planter", "CREATE ROLE looked_up LOGIN PASSWORD 'right'",
+	owner := connectDirect(t, sharedCluster(t).Leader())
+	mustExec(t, owner, "CREATE ROLE looker LOGIN IN ROLE pg_monitor", "CREATE ROLE planter", "CREATE ROLE looked_up LOGIN PASSWORD 'right'",
 		"CREATE SCHEMA pgbouncer", "GRANT ALL ON SCHEMA pgbouncer TO planter, looker")
 	t.Cleanup(func() {
 		if _, err := owner.Exec(context.Background(), "RESET ROLE; DROP SCHEMA pgbouncer CASCADE; REVOKE ALL (rolname, rolpassword) ON pg_authid FROM looker;"+
@@ -20,7 +20,7 @@ func TestLookup(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.session.Monitor.User, s.watch.User = "looker", "looker"
 		s.session.Auth.Method = auth.SCRAM
 	})
@@ -35,7 +35,7 @@ func TestLookup(t *testing.T) {
 		{"the catalog", "DROP FUNCTION pgbouncer.get_auth(text); GRANT SELECT (rolname, rolpassword) ON pg_authid TO looker", "", "28P01"},
 		{"no more", "REVOKE ALL (rolname, rolpassword) ON pg_authid FROM looker", "28P01", "28P01"},
 	} {
-		must(t, owner, c.statement)
+		mustExec(t, owner, c.statement)
 		if _, code := p.loginAs(t, "looked_up", "right", ""); code != c.right {
 			t.Errorf("%s: %q, want %q", c.what, code, c.right)
 		}
@@ -50,8 +50,8 @@ func TestLookup(t *testing.T) {
 func TestLookupSearchPath(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
-	owner := direct(t, c.Leader())
-	must(t, owner, "CREATE ROLE monitor LOGIN PASSWORD 'monitor' IN ROLE pg_monitor", "CREATE SCHEMA private", "GRANT USAGE ON SCHEMA private TO monitor",
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "CREATE ROLE monitor LOGIN PASSWORD 'monitor' IN ROLE pg_monitor", "CREATE SCHEMA private", "GRANT USAGE ON SCHEMA private TO monitor",
 		"CREATE FUNCTION find_user(text) RETURNS TABLE(usename name, passwd text) LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog AS"+
 			" $$SELECT usename, passwd FROM pg_shadow WHERE usename = $1$$",
 		"CREATE FUNCTION private.never(name, name) RETURNS bool LANGUAGE sql AS 'SELECT false'",
@@ -61,9 +61,9 @@ func TestLookupSearchPath(t *testing.T) {
 		{"ALTER FUNCTION find_user SET SCHEMA private", "28P01"},
 		{"ALTER ROLE monitor SET search_path = private, pg_catalog", ""},
 	} {
-		must(t, owner, x.setup)
+		mustExec(t, owner, x.setup)
 		p := startProxy(t, c, func(s *settings) {
-			knowing(s)
+			withMonitorPassword(s)
 			s.session.Monitor.User, s.watch.User = "monitor", "monitor"
 			s.session.Monitor.Password, s.watch.Password = "monitor", "monitor"
 			s.session.Auth.Method, s.session.Auth.Lookup = auth.SCRAM, "SELECT usename, passwd FROM find_user($1)"

@@ -19,12 +19,12 @@ import (
 func startSCRAMCluster(t *testing.T, followers int, hba ...string) *pgcluster.Cluster {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: followers, HBA: append(hba, pgcluster.DemandSCRAM)})
-	must(t, direct(t, c.Leader()), "CREATE ROLE app LOGIN PASSWORD 'first'", "CREATE TABLE kept(i int)", "GRANT ALL ON kept TO app")
+	mustExec(t, connectDirect(t, c.Leader()), "CREATE ROLE app LOGIN PASSWORD 'first'", "CREATE TABLE kept(i int)", "GRANT ALL ON kept TO app")
 	return c
 }
 
-// knowing gives the proxy the password of its own monitor role, and no client passwords.
-func knowing(s *settings) {
+// withMonitorPassword gives the proxy the password of its own monitor role, and no client passwords.
+func withMonitorPassword(s *settings) {
 	s.session.Monitor.Password, s.watch.Password = pgcluster.Password, pgcluster.Password
 }
 
@@ -33,9 +33,9 @@ func knowing(s *settings) {
 func TestPasswordVerifiedByServer(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0, "host all idle 127.0.0.1/32 trust")
-	must(t, direct(t, c.Leader()), "CREATE ROLE idle LOGIN PASSWORD 'right'")
+	mustExec(t, connectDirect(t, c.Leader()), "CREATE ROLE idle LOGIN PASSWORD 'right'")
 	blind := func(s *settings) {
-		knowing(s)
+		withMonitorPassword(s)
 		s.session.Auth.Lookup = "off"
 	}
 	p := startProxy(t, c, blind)
@@ -51,7 +51,7 @@ func TestPasswordVerifiedByServer(t *testing.T) {
 			t.Errorf("%s with %s: %q, want %q", x.user, x.password, code, x.code)
 		}
 	}
-	must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
+	mustExec(t, connectDirect(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
 	if _, code := p.loginAs(t, "app", "second", ""); code != "" {
 		t.Errorf("a new password: %s", code)
 	}
@@ -69,7 +69,7 @@ func TestPasswordVerifiedByServer(t *testing.T) {
 	}
 
 	// A remote client must not be asked for a cleartext password without TLS.
-	p.server.ComeFrom(remoteClientAddr)
+	p.server.OverrideClientAddr(remoteClientAddr)
 	if _, code := p.loginAs(t, "app", "second", ""); code != "28000" {
 		t.Errorf("a cleartext password from another host: %q", code)
 	}
@@ -78,10 +78,10 @@ func TestPasswordVerifiedByServer(t *testing.T) {
 // TestConsoleAndReplicationAuthenticate checks that replication and console connections cannot bypass authentication.
 func TestConsoleAndReplicationAuthenticate(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.session.Console = &session.Console{Database: "lsnproxy", Admits: func(string) bool { return true }}
 	})
-	p.server.ComeFrom(remoteClientAddr)
+	p.server.OverrideClientAddr(remoteClientAddr)
 	for _, extra := range []string{"replication=true", "replication=database", "dbname=lsnproxy", "dbname=absent"} {
 		if _, code := p.loginAs(t, "postgres", "guessed", extra); code != "28P01" {
 			t.Errorf("%s: %q", extra, code)
@@ -93,10 +93,10 @@ func TestConsoleAndReplicationAuthenticate(t *testing.T) {
 // physical replication, which copies the whole server.
 func TestRulesForReplication(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.session.Auth.Rules = []auth.Rule{{Databases: []string{"template1"}, Method: auth.Trust}}
 	})
-	p.server.ComeFrom(remoteClientAddr)
+	p.server.OverrideClientAddr(remoteClientAddr)
 	for extra, want := range map[string]string{
 		"dbname=template1":                      "",
 		"dbname=template1&replication=database": "",
@@ -114,7 +114,7 @@ func TestPassThrough(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 1)
 	p := startProxy(t, c, func(s *settings) {
-		knowing(s)
+		withMonitorPassword(s)
 		s.watch.MaxLag = time.Hour
 	})
 	p.awaitFollowers(t, 1)
@@ -126,7 +126,7 @@ func TestPassThrough(t *testing.T) {
 		if code != "" {
 			t.Fatalf("the right password: %s", code)
 		}
-		must(t, conn, "insert into kept values (1)")
+		mustExec(t, conn, "insert into kept values (1)")
 		awaitFollower(t, conn, "select from kept")
 	}
 
@@ -134,9 +134,9 @@ func TestPassThrough(t *testing.T) {
 	old, _ := p.loginAs(t, "app", "first", "")
 	follower := c.Followers()[0]
 	pgtest.Must(t, follower.SetApplyDelay(t.Context(), time.Hour))
-	owner := direct(t, c.Leader())
-	must(t, owner, "ALTER ROLE app PASSWORD 'second'")
-	must(t, direct(t, follower), "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'") // forces the proxy to open new connections
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "ALTER ROLE app PASSWORD 'second'")
+	mustExec(t, connectDirect(t, follower), "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'") // forces the proxy to open new connections
 	if _, code := p.loginAs(t, "app", "first", ""); code != "28P01" {
 		t.Errorf("the old password: %q", code)
 	}
@@ -144,17 +144,17 @@ func TestPassThrough(t *testing.T) {
 	if code != "" {
 		t.Fatalf("the new password: %s", code)
 	}
-	must(t, conn, "SET lsnproxy.consistency = 'eventual'")
+	mustExec(t, conn, "SET lsnproxy.consistency = 'eventual'")
 	awaitFollower(t, conn, "select from pg_catalog.pg_class limit 1")
-	must(t, old, "select 1")
+	mustExec(t, old, "select 1")
 	pgtest.Must(t, follower.SetApplyDelay(t.Context(), 0))
 
 	// The same password has another salt when it is set again.
-	must(t, owner, "ALTER ROLE app PASSWORD 'second'")
+	mustExec(t, owner, "ALTER ROLE app PASSWORD 'second'")
 	if conn, code = p.loginAs(t, "app", "second", ""); code != "" {
 		t.Fatalf("the same password set again: %s", code)
 	}
-	must(t, conn, "insert into kept values (2)")
+	mustExec(t, conn, "insert into kept values (2)")
 }
 
 // TestConfiguredPasswords checks that clients authenticate against the passwords and hashes in the
@@ -162,11 +162,11 @@ func TestPassThrough(t *testing.T) {
 func TestConfiguredPasswords(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
-	must(t, direct(t, c.Leader()), "CREATE ROLE listed LOGIN PASSWORD 'secret'")
+	mustExec(t, connectDirect(t, c.Leader()), "CREATE ROLE listed LOGIN PASSWORD 'secret'")
 	var secret string
-	pgtest.Must(t, direct(t, c.Leader()).QueryRow(t.Context(), "select rolpassword from pg_authid where rolname = 'listed'").Scan(&secret))
+	pgtest.Must(t, connectDirect(t, c.Leader()).QueryRow(t.Context(), "select rolpassword from pg_authid where rolname = 'listed'").Scan(&secret))
 	p := startProxy(t, c, func(s *settings) {
-		knowing(s)
+		withMonitorPassword(s)
 		s.session.Auth.Lookup = "off"
 		s.session.Passwords = map[string]string{"app": "first"}
 		s.session.Auth.Secrets = map[string]string{"listed": secret}
@@ -190,8 +190,8 @@ func TestConfiguredPasswords(t *testing.T) {
 func TestLoginPrivilegeRevoked(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
-	p := startProxy(t, c, knowing)
-	owner := direct(t, c.Leader())
+	p := startProxy(t, c, withMonitorPassword)
+	owner := connectDirect(t, c.Leader())
 	for _, x := range []struct{ lost, regained, code string }{
 		{"ALTER ROLE app NOLOGIN", "ALTER ROLE app LOGIN", "28000"},
 		{"ALTER ROLE app VALID UNTIL '2001-01-01'", "ALTER ROLE app VALID UNTIL 'infinity'", "28P01"},
@@ -202,8 +202,8 @@ func TestLoginPrivilegeRevoked(t *testing.T) {
 		if code != "" {
 			t.Fatalf("before %s: %s", x.lost, code)
 		}
-		must(t, conn, "select 1")
-		must(t, owner, x.lost)
+		mustExec(t, conn, "select 1")
+		mustExec(t, owner, x.lost)
 		before := countRefusedLogins(t, c.Leader())
 		if _, code := p.loginAs(t, "app", "first", ""); code != x.code {
 			t.Errorf("%s: %q, want %q", x.lost, code, x.code)
@@ -211,7 +211,7 @@ func TestLoginPrivilegeRevoked(t *testing.T) {
 		if n := countRefusedLogins(t, c.Leader()) - before; n > 2 {
 			t.Errorf("%s: the server had to refuse %d times", x.lost, n)
 		}
-		must(t, owner, x.regained)
+		mustExec(t, owner, x.regained)
 	}
 }
 
@@ -229,17 +229,17 @@ func countRefusedLogins(t *testing.T, n *pgcluster.Node) int {
 func TestConnectionLimit(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
-	owner := direct(t, c.Leader())
-	must(t, owner, "ALTER ROLE app CONNECTION LIMIT 1")
-	p := startProxy(t, c, knowing)
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "ALTER ROLE app CONNECTION LIMIT 1")
+	p := startProxy(t, c, withMonitorPassword)
 	before := countRefusedLogins(t, c.Leader())
 	for _, password := range []string{"first", "first", "second", "second"} {
-		must(t, owner, "ALTER ROLE app PASSWORD '"+password+"'")
+		mustExec(t, owner, "ALTER ROLE app PASSWORD '"+password+"'")
 		conn, code := p.loginAs(t, "app", password, "")
 		if code != "" {
 			t.Fatalf("with %s: %s", password, code)
 		}
-		must(t, conn, "select 1")
+		mustExec(t, conn, "select 1")
 		if _, code := p.loginAs(t, "app", "wrong", ""); code != "28P01" {
 			t.Errorf("with a wrong password: %q", code)
 		}
@@ -262,7 +262,7 @@ func TestFollowerWithOtherRules(t *testing.T) {
 		t.Run(x.method, func(t *testing.T) {
 			pgtest.Must(t, follower.WriteFile("pg_hba.conf", []byte("host all,replication postgres all scram-sha-256\nhost all all all "+x.method+"\n")))
 			pgtest.Must(t, follower.Reload(t.Context()))
-			p := startProxy(t, c, knowing)
+			p := startProxy(t, c, withMonitorPassword)
 			p.awaitFollowers(t, 1)
 			conn, code := p.loginAs(t, "app", "first", "")
 			if code != "" {
@@ -273,13 +273,13 @@ func TestFollowerWithOtherRules(t *testing.T) {
 				return
 			}
 			eventually(t, "the follower was asked", func() bool {
-				must(t, conn, "select from kept")
+				mustExec(t, conn, "select from kept")
 				if servedByFollower(t, conn) {
 					t.Fatal("a follower has served")
 				}
 				return slices.ContainsFunc(p.pool.Stat(), func(s pool.Stat) bool { return s.Address == follower.Addr() && s.Failed > 0 })
 			})
-			must(t, conn, "select from kept")
+			mustExec(t, conn, "select from kept")
 		})
 	}
 }
@@ -292,7 +292,7 @@ func TestConcurrentLoginsShareLookups(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"max_connections": "50"}})
 	server := c.Leader()
 	// The verifier has one SCRAM iteration, to keep the clients' hashing cheap.
-	must(t, direct(t, server), "CREATE ROLE app LOGIN PASSWORD 'SCRAM-SHA-256$1:c2FsdA==$Otk5kdnAo/6UDUcm0KaO+uESed84FVLF7Qg4N9v1MRA=:Uc4DDcQRN5WJ44eNiyKPEO+MJvVo84Ucr4WI9nixz60='")
+	mustExec(t, connectDirect(t, server), "CREATE ROLE app LOGIN PASSWORD 'SCRAM-SHA-256$1:c2FsdA==$Otk5kdnAo/6UDUcm0KaO+uESed84FVLF7Qg4N9v1MRA=:Uc4DDcQRN5WJ44eNiyKPEO+MJvVo84Ucr4WI9nixz60='")
 	pgtest.Must(t, server.WriteFile("pg_hba.conf", []byte("host all,replication postgres all trust\nhost all all all scram-sha-256\n")))
 	pgtest.Must(t, server.Reload(pgtest.Soon(t)))
 	p := startProxy(t, c, func(s *settings) {
@@ -304,14 +304,14 @@ func TestConcurrentLoginsShareLookups(t *testing.T) {
 	}
 
 	before := p.server.Stat().Lookups
-	owner := direct(t, server)
-	must(t, owner, "BEGIN", "LOCK TABLE pg_catalog.pg_authid")
+	owner := connectDirect(t, server)
+	mustExec(t, owner, "BEGIN", "LOCK TABLE pg_catalog.pg_authid")
 	outcomes := make(chan string)
 	for range clients {
 		go func() { outcomes <- tryLogin(t, p.addr, "app", "pencil", "sslmode=disable") }()
 	}
 	eventuallyWithin(t, time.Minute, "all clients are there", func() bool { return p.server.Stat().Connected >= clients })
-	must(t, owner, "COMMIT")
+	mustExec(t, owner, "COMMIT")
 	for range clients {
 		if outcome := <-outcomes; outcome != "in" {
 			t.Error(outcome)
@@ -330,12 +330,12 @@ func TestLocalClientAuthentication(t *testing.T) {
 	t.Parallel()
 	const open = "host all app 127.0.0.1/32 trust"
 	c := startSCRAMCluster(t, 0, open)
-	p := startProxy(t, c, knowing)
+	p := startProxy(t, c, withMonitorPassword)
 	conn, code := p.loginAs(t, "app", "", "")
 	if code != "" {
 		t.Fatalf("where the server trusts this host: %s", code)
 	}
-	must(t, conn, "select 1")
+	mustExec(t, conn, "select 1")
 	if _, code := p.loginAs(t, "postgres", "wrong", ""); code != "28P01" {
 		t.Errorf("as a role that it does not trust: %q", code)
 	}
@@ -352,7 +352,7 @@ func TestLocalClientAuthentication(t *testing.T) {
 		t.Errorf("with the password: %s", code)
 	}
 
-	p.server.ComeFrom(remoteClientAddr)
+	p.server.OverrideClientAddr(remoteClientAddr)
 	pgtest.Must(t, c.Leader().WriteFile("pg_hba.conf", []byte(open+"\n"+pgcluster.DemandSCRAM+"\n")))
 	pgtest.Must(t, c.Leader().Reload(t.Context()))
 	if _, code := p.loginAs(t, "app", "wrong", ""); code != "28P01" {

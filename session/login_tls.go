@@ -111,7 +111,7 @@ func (s *session) handshakeTLS(alreadyRead ...byte) error {
 		s.srv.log.Log(context.Background(), level, "TLS handshake with client failed", "client", s.client.RemoteAddr(), "error", explainHandshakeError(err))
 		return errSessionEnded
 	}
-	s.tlsBinding = &tlsBinding{binding: auth.EndPoint(s.client.Certificate()), verifiable: o.TLS.Genuine}
+	s.tlsBinding = &tlsBinding{binding: auth.NewBinding(s.client.Certificate()), verifiable: o.TLS.Genuine}
 	return nil
 }
 

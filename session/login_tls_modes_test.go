@@ -22,8 +22,8 @@ func TestTLSModes(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
 	server := c.Leader()
-	owner := direct(t, server)
-	must(t, owner, "CREATE ROLE app LOGIN PASSWORD 'right'")
+	owner := connectDirect(t, server)
+	mustExec(t, owner, "CREATE ROLE app LOGIN PASSWORD 'right'")
 	cert, key := pgtest.Certificate(t, c.Authority(), "proxy", "127.0.0.1")
 	keeper, err := certs.Open(certs.Options{Pairs: []certs.Pair{{Certificate: cert, Key: key}}})
 	pgtest.Must(t, err)
@@ -34,9 +34,9 @@ func TestTLSModes(t *testing.T) {
 		{"require", "on", "hostssl"},
 	} {
 		pgtest.Must(t, server.WriteFile("pg_hba.conf", []byte("host all,replication postgres all trust\n"+x.record+" all app all scram-sha-256\n")))
-		before := shown(t, owner, "SELECT pg_conf_load_time()::text")
-		must(t, owner, "ALTER SYSTEM SET ssl = "+x.ssl, "SELECT pg_reload_conf()")
-		eventually(t, "the server has read that", func() bool { return shown(t, owner, "SELECT pg_conf_load_time()::text") != before })
+		before := queryString(t, owner, "SELECT pg_conf_load_time()::text")
+		mustExec(t, owner, "ALTER SYSTEM SET ssl = "+x.ssl, "SELECT pg_reload_conf()")
+		eventually(t, "the server has read that", func() bool { return queryString(t, owner, "SELECT pg_conf_load_time()::text") != before })
 		p := startProxy(t, c, func(s *settings) {
 			s.session.Monitor.TLS = &backend.TLS{}
 			if x.mode != "off" {

@@ -32,7 +32,7 @@ import (
 
 // newTLSSettings writes a certificate for localhost to files, and returns a settings change that enables
 // TLS with it.
-func newTLSSettings(t testing.TB) (change func(*settings), keeper *certs.Keeper, files certs.Pair) {
+func newTLSSettings(t testing.TB) (change func(*settings), keeper *certs.Store, files certs.Pair) {
 	t.Helper()
 	dir := t.TempDir()
 	files = certs.Pair{Certificate: filepath.Join(dir, "proxy.crt"), Key: filepath.Join(dir, "proxy.key")}
@@ -47,7 +47,7 @@ func newTLSSettings(t testing.TB) (change func(*settings), keeper *certs.Keeper,
 // writeNewCert writes a new certificate for localhost and its key to files.
 func writeNewCert(t testing.TB, files certs.Pair) {
 	t.Helper()
-	made, err := certs.Make("localhost", "127.0.0.1")
+	made, err := certs.NewSelfSigned("localhost", "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,10 +64,10 @@ func writeNewCert(t testing.TB, files certs.Pair) {
 	}
 }
 
-func startEncrypted(t testing.TB, more func(*settings)) (p *proxy, keeper *certs.Keeper, files certs.Pair) {
+func startEncrypted(t testing.TB, more func(*settings)) (p *proxy, keeper *certs.Store, files certs.Pair) {
 	t.Helper()
 	change, keeper, files := newTLSSettings(t)
-	p = startProxy(t, lent(t), func(s *settings) {
+	p = startProxy(t, sharedCluster(t), func(s *settings) {
 		change(s)
 		if more != nil {
 			more(s)
@@ -94,13 +94,13 @@ func (p *proxy) dialDirectTLS(t testing.TB, protocols ...string) (*tls.Conn, err
 }
 
 // dialRawTLS is dialRaw over TLS.
-func (p *proxy) dialRawTLS(t testing.TB) *raw {
+func (p *proxy) dialRawTLS(t testing.TB) *rawClient {
 	t.Helper()
 	c, err := p.dialDirectTLS(t, "postgresql")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &raw{t: t, Frontend: pgproto3.NewFrontend(c, c), conn: c}
+	r := &rawClient{t: t, Frontend: pgproto3.NewFrontend(c, c), conn: c}
 	r.Send(&pgproto3.StartupMessage{
 		ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": "postgres", "database": "postgres"},
 	})
@@ -174,7 +174,7 @@ func TestCertificateChangesBeforeLogin(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		must(t, conn, "select 1")
+		mustExec(t, conn, "select 1")
 		if err := conn.Close(t.Context()); err != nil {
 			t.Error(err)
 		}
@@ -201,7 +201,7 @@ func TestDirectTLS(t *testing.T) {
 	if err != io.EOF && !isReset(err) {
 		t.Errorf("as no protocol: %v", err)
 	}
-	plain := startProxy(t, lent(t), nil)
+	plain := startProxy(t, sharedCluster(t), nil)
 	if _, err := plain.dialDirectTLS(t, "postgresql"); err == nil || isTimeout(err) {
 		t.Errorf("where there is no TLS: %v", err)
 	}
@@ -215,8 +215,8 @@ func isReset(err error) bool { return err != nil && strings.Contains(err.Error()
 func TestCleartextAfterSSLRequestIsRejected(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, nil)
-	request := encoded(&pgproto3.SSLRequest{})
-	startup := encoded(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": "postgres"}})
+	request := wireBytes(&pgproto3.SSLRequest{})
+	startup := wireBytes(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": "postgres"}})
 	c := dialTCP(t, p.addr)
 	_ = c.SetDeadline(time.Now().Add(20 * time.Second))
 	if _, err := c.Write(append(request, startup...)); err != nil {
@@ -245,7 +245,7 @@ func TestTLSRequired(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, func(s *settings) { s.session.TLS.Require = true })
 	_, err := pgx.Connect(t.Context(), p.url(""))
-	if code(err) != "28000" || !strings.Contains(err.Error(), `no pg_hba.conf entry for host "127.0.0.1", user "postgres", database "postgres", no encryption`) {
+	if sqlState(err) != "28000" || !strings.Contains(err.Error(), `no pg_hba.conf entry for host "127.0.0.1", user "postgres", database "postgres", no encryption`) {
 		t.Errorf("without TLS: %v", err)
 	}
 	conn, err := pgx.Connect(t.Context(), strings.Replace(p.url("application_name=tlscancel"), "sslmode=disable", "sslmode=require", 1))
@@ -258,12 +258,12 @@ func TestTLSRequired(t *testing.T) {
 		_, err := conn.Exec(t.Context(), "select pg_sleep(60)")
 		ended <- err
 	}()
-	awaitRunning(t, lent(t), "tlscancel")
+	awaitRunning(t, sharedCluster(t), "tlscancel")
 	cancel := wire.AppendCancelRequest(nil, conn.PgConn().PID(), conn.PgConn().SecretKey())
 	if _, err := dialTCP(t, p.addr).Write(cancel); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; code(err) != "57014" {
+	if err := <-ended; sqlState(err) != "57014" {
 		t.Errorf("unencrypted cancel request: %v", err)
 	}
 }
@@ -272,11 +272,11 @@ func TestTLSRequired(t *testing.T) {
 func TestTLSClientThatDoesNotRead(t *testing.T) {
 	p, _, _ := startEncrypted(t, nil)
 	r := p.dialRawTLS(t)
-	before := inUse()
+	before := memoryInUse()
 	r.SendQuery(&pgproto3.Query{String: "select repeat('x', 100000) from generate_series(1, 1000)"})
 	r.flush()
 	awaitBuffersFull(t, r.conn.(*tls.Conn).NetConn())
-	if grown := int64(inUse()) - int64(before); grown > 4<<20 {
+	if grown := int64(memoryInUse()) - int64(before); grown > 4<<20 {
 		t.Errorf("the proxy's memory has grown by %d bytes", grown)
 	}
 	rows := 0
@@ -295,17 +295,17 @@ func TestTLSClientThatDoesNotRead(t *testing.T) {
 func TestIdleTLSClients(t *testing.T) {
 	const clients, most = 500, 20 << 10
 	p, _, _ := startEncrypted(t, nil)
-	p.awaitDefinitions(t) // a later catalog load would distort the measurement
+	p.awaitCatalog(t) // a later catalog load would distort the measurement
 	p.dialRawTLS(t)
-	before := inUse()
+	before := memoryInUse()
 	ends := make([]net.Conn, clients)
 	for i := range ends {
 		r := p.dialRawTLS(t)
-		r.say(query("select length('" + strings.Repeat("x", 20<<10) + "'), repeat('y', 20000)"))
+		r.exchange(query("select length('" + strings.Repeat("x", 20<<10) + "'), repeat('y', 20000)"))
 		ends[i] = r.conn.(*tls.Conn).NetConn()
 	}
-	eventually(t, "no tasks for idle clients", func() bool { return tasks(p) == 0 })
-	each := (int64(inUse()) - int64(before)) / clients
+	eventually(t, "no tasks for idle clients", func() bool { return countTasks(p) == 0 })
+	each := (int64(memoryInUse()) - int64(before)) / clients
 	t.Logf("%d bytes for each of %d idle clients", each, clients)
 	if each > most {
 		t.Errorf("more than %d", most)
@@ -318,7 +318,7 @@ func (p *proxy) dialStalledHandshake(t *testing.T) net.Conn {
 	t.Helper()
 	c := dialTCP(t, p.addr)
 	_ = c.SetDeadline(time.Now().Add(20 * time.Second))
-	if _, err := c.Write(encoded(&pgproto3.SSLRequest{})); err != nil {
+	if _, err := c.Write(wireBytes(&pgproto3.SSLRequest{})); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadFull(c, make([]byte, 1)); err != nil {
@@ -366,7 +366,7 @@ func abortHandshakes(t *testing.T, times int) {
 		}
 		defer func() { _ = c.Close() }()
 		_ = c.SetDeadline(time.Now().Add(20 * time.Second))
-		if _, err := c.Write(encoded(&pgproto3.SSLRequest{})); err != nil {
+		if _, err := c.Write(wireBytes(&pgproto3.SSLRequest{})); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := io.ReadFull(c, make([]byte, 1)); err != nil {
@@ -375,19 +375,19 @@ func abortHandshakes(t *testing.T, times int) {
 		_ = tls.Client(&truncatingConn{Conn: c, left: n % 700}, &tls.Config{InsecureSkipVerify: true}).Handshake()
 	}
 	settle := func() {
-		eventually(t, "all clients gone", func() bool { return p.server.Stat().Connected == 0 && tasks(p) == 0 })
+		eventually(t, "all clients gone", func() bool { return p.server.Stat().Connected == 0 && countTasks(p) == 0 })
 	}
 	for n := range 200 {
 		abort(n * 7)
 	}
 	settle()
-	goroutines, before := runtime.NumGoroutine(), inUse()
+	goroutines, before := runtime.NumGoroutine(), memoryInUse()
 	for n := range times {
 		abort(n)
 	}
 	settle()
 	eventually(t, "no goroutine left", func() bool { return runtime.NumGoroutine() <= goroutines+2 })
-	if grown := int64(inUse()) - int64(before); grown > 4<<20 {
+	if grown := int64(memoryInUse()) - int64(before); grown > 4<<20 {
 		t.Errorf("%d handshakes have left %d bytes", times, grown)
 	}
 }
@@ -411,19 +411,19 @@ func (b *truncatingConn) Write(p []byte) (int, error) {
 // FuzzFirstBytes looks for input from an unauthenticated client that causes a panic, a hang, or a
 // successful login.
 func FuzzFirstBytes(f *testing.F) {
-	request := encoded(&pgproto3.SSLRequest{})
+	request := wireBytes(&pgproto3.SSLRequest{})
 	startup := startupMessageFor("postgres")
 	hello := clientHelloRecord()
 	for _, b := range [][]byte{
-		nil, request, encoded(&pgproto3.GSSEncRequest{}), startup, hello, append(bytes.Clone(request), hello...), append(bytes.Clone(request), startup...),
+		nil, request, wireBytes(&pgproto3.GSSEncRequest{}), startup, hello, append(bytes.Clone(request), hello...), append(bytes.Clone(request), startup...),
 		hello[:50], append(bytes.Clone(hello), hello...),
 		{0x16},
 		{0x16, 3, 1, 0, 0},
 		{0x80, 0x2e, 1, 0, 2},
 		wire.AppendCancelRequest(nil, 1, []byte("none")),
-		slices.Concat(startup, encoded(&pgproto3.SASLInitialResponse{AuthMechanism: "SCRAM-SHA-256", Data: []byte("n,,n=,r=x")},
+		slices.Concat(startup, wireBytes(&pgproto3.SASLInitialResponse{AuthMechanism: "SCRAM-SHA-256", Data: []byte("n,,n=,r=x")},
 			&pgproto3.SASLResponse{Data: []byte("c=biws,r=x,p=AAAA")}, &pgproto3.Query{String: "SELECT 1"})),
-		slices.Concat(startupMessageFor("hashed"), encoded(&pgproto3.PasswordMessage{Password: "md5secret"}, &pgproto3.Query{String: "SELECT 1"})),
+		slices.Concat(startupMessageFor("hashed"), wireBytes(&pgproto3.PasswordMessage{Password: "md5secret"}, &pgproto3.Query{String: "SELECT 1"})),
 	} {
 		f.Add(b, true)
 		f.Add(b, false)
@@ -459,7 +459,7 @@ func FuzzFirstBytes(f *testing.F) {
 }
 
 func startupMessageFor(user string) []byte {
-	return encoded(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": user}})
+	return wireBytes(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": user}})
 }
 
 // clientHelloRecord returns a TLS ClientHello record.

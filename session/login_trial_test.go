@@ -30,7 +30,7 @@ func TestConsoleOnOwnHost(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0, "host all trusted,unseen 127.0.0.1/32 trust", "host all operator 127.0.0.1/32 reject")
 	p := startProxy(t, c, func(s *settings) {
-		knowing(s)
+		withMonitorPassword(s)
 		withConsole(s)
 		s.session.Passwords = map[string]string{"operator": "secret"}
 	})
@@ -53,8 +53,8 @@ func TestConsoleOnOwnHost(t *testing.T) {
 func TestMonitorLockedOut(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0, "host all trusted 127.0.0.1/32 trust")
-	owner := direct(t, c.Leader())
-	must(t, owner, "CREATE ROLE monitor LOGIN SUPERUSER PASSWORD 'monitor'", "CREATE ROLE trusted LOGIN PASSWORD 'first'")
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "CREATE ROLE monitor LOGIN SUPERUSER PASSWORD 'monitor'", "CREATE ROLE trusted LOGIN PASSWORD 'first'")
 	p := startProxy(t, c, func(s *settings) {
 		withConsole(s)
 		s.session.Monitor.User, s.watch.User = "monitor", "monitor"
@@ -63,12 +63,12 @@ func TestMonitorLockedOut(t *testing.T) {
 	})
 	p.wantLogin(t, "before", "app", "first", "", "")
 	p.wantLogin(t, "before", "trusted", "first", "", "")
-	must(t, owner, "ALTER ROLE monitor PASSWORD 'rotated'", "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE application_name = 'lsnproxy-login'")
+	mustExec(t, owner, "ALTER ROLE monitor PASSWORD 'rotated'", "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE application_name = 'lsnproxy-login'")
 	p.wantLogin(t, "same password", "app", "first", "", "")
 	p.wantLogin(t, "the server verifies nothing", "trusted", "first", "", "57P03")
-	must(t, owner, "ALTER ROLE app NOLOGIN")
+	mustExec(t, owner, "ALTER ROLE app NOLOGIN")
 	p.wantLogin(t, "NOLOGIN", "app", "first", "", "28000")
-	must(t, owner, "ALTER ROLE app LOGIN PASSWORD 'second'")
+	mustExec(t, owner, "ALTER ROLE app LOGIN PASSWORD 'second'")
 	p.wantLogin(t, "old password", "app", "first", "", "28P01")
 	p.wantLogin(t, "old password, console", "app", "first", "dbname=lsnproxy", "28P01")
 }
@@ -77,11 +77,11 @@ func TestMonitorLockedOut(t *testing.T) {
 func TestMembershipsAtLogin(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0, "host all +banned 127.0.0.1/32 reject", "host all guest 127.0.0.1/32 trust")
-	owner := direct(t, c.Leader())
-	must(t, owner, "CREATE ROLE owner", "CREATE ROLE team IN ROLE owner", "CREATE ROLE banned", "CREATE ROLE guest LOGIN IN ROLE team")
-	p := startProxy(t, c, func(s *settings) { knowing(s); s.session.Auth.Method = auth.Trust })
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "CREATE ROLE owner", "CREATE ROLE team IN ROLE owner", "CREATE ROLE banned", "CREATE ROLE guest LOGIN IN ROLE team")
+	p := startProxy(t, c, func(s *settings) { withMonitorPassword(s); s.session.Auth.Method = auth.Trust })
 	changes := []string{"SELECT", "ALTER ROLE guest SET role = owner", "REVOKE owner FROM team", "GRANT owner TO team"}
-	version := shown(t, owner, "SHOW server_version_num")
+	version := queryString(t, owner, "SHOW server_version_num")
 	if version >= "150000" {
 		changes = append(changes, "GRANT SET ON PARAMETER log_statement TO team", "ALTER ROLE guest NOINHERIT", "ALTER ROLE guest INHERIT", "REVOKE SET ON PARAMETER log_statement FROM team")
 	}
@@ -89,7 +89,7 @@ func TestMembershipsAtLogin(t *testing.T) {
 		changes = append(changes, "GRANT owner TO team WITH SET FALSE", "GRANT owner TO team WITH SET TRUE")
 	}
 	for _, change := range append(changes, "ALTER ROLE owner RENAME TO former", "GRANT banned TO team") {
-		must(t, owner, change)
+		mustExec(t, owner, change)
 		for _, params := range []map[string]string{nil, {"options": "-c role=owner"}, {"log_statement": "ddl"}} {
 			got, want := loginResult(t, p.addr, params), loginResult(t, c.Leader().Addr(), params)
 			if g, w := got[max(len(got)-3, 0)], want[max(len(want)-3, 0)]; g != w { // compare the result row, or the login error
@@ -106,13 +106,13 @@ func TestConfiguredPasswordChanged(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
 	for lookup, recheck := range map[string]time.Duration{"auto": time.Hour, "off": time.Nanosecond} {
-		must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'first'")
+		mustExec(t, connectDirect(t, c.Leader()), "ALTER ROLE app PASSWORD 'first'")
 		p := startProxy(t, c, func(s *settings) {
-			knowing(s)
+			withMonitorPassword(s)
 			s.session.Auth.Lookup, s.session.Auth.Recheck, s.session.Passwords = lookup, recheck, map[string]string{"app": "first"}
 		})
 		p.wantLogin(t, lookup, "app", "first", "", "")
-		must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
+		mustExec(t, connectDirect(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
 		p.wantLogin(t, lookup, "app", "first", "", "28P01")
 	}
 }
@@ -121,17 +121,17 @@ func TestConfiguredPasswordChanged(t *testing.T) {
 func TestLoginTriggerRefuses(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 0)
-	owner := direct(t, c.Leader())
-	if shown(t, owner, "SHOW server_version_num") < "170000" {
+	owner := connectDirect(t, c.Leader())
+	if queryString(t, owner, "SHOW server_version_num") < "170000" {
 		t.Skip("login triggers came with PostgreSQL 17")
 	}
-	must(t, owner, `CREATE FUNCTION check_login() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+	mustExec(t, owner, `CREATE FUNCTION check_login() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
 		IF session_user = 'app' AND (EXISTS (SELECT FROM kept) OR current_setting('application_name') <> 'shop') THEN RAISE 'refused'; END IF; END $$`,
 		"CREATE EVENT TRIGGER check_login ON login EXECUTE FUNCTION check_login()")
-	p := startProxy(t, c, func(s *settings) { knowing(s); s.session.Passwords = map[string]string{"app": "first"} })
+	p := startProxy(t, c, func(s *settings) { withMonitorPassword(s); s.session.Passwords = map[string]string{"app": "first"} })
 	p.wantLogin(t, "allowed", "app", "first", "application_name=shop", "")
 	p.wantLogin(t, "another application", "app", "first", "application_name=other", "P0001")
-	must(t, owner, "INSERT INTO kept VALUES (1)")
+	mustExec(t, owner, "INSERT INTO kept VALUES (1)")
 	p.wantLogin(t, "banned", "app", "first", "application_name=shop", "P0001")
 }
 
@@ -142,10 +142,10 @@ func TestIdentMayBeInUse(t *testing.T) {
 	t.Parallel()
 	for line, before16 := range map[string]string{"host all other all reject": "", "host all other all ident": "28P01"} {
 		c := startSCRAMCluster(t, 0, line, "host all app 127.0.0.1/32 trust")
-		p := startProxy(t, c, knowing)
+		p := startProxy(t, c, withMonitorPassword)
 		p.server.PretendIdentServer()
 		want := ""
-		if shown(t, direct(t, c.Leader()), "SHOW server_version_num") < "160000" {
+		if queryString(t, connectDirect(t, c.Leader()), "SHOW server_version_num") < "160000" {
 			want = before16
 		}
 		p.wantLogin(t, line, "app", "wrong", "", want)

@@ -31,8 +31,8 @@ func startAddressChangeFixture(t *testing.T) *addressChangeFixture {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	m := &addressChangeFixture{t: t, leader: c.Nodes()[0], follower: c.Nodes()[1], spare: c.Nodes()[2]}
-	m.direct(m.leader, "CREATE TABLE moved (i int)")
-	eventually(t, "the spare follower has the table", func() bool { return m.direct(m.spare, "SELECT count(to_regclass('moved'))") == "1" })
+	m.queryDirect(m.leader, "CREATE TABLE moved (i int)")
+	eventually(t, "the spare follower has the table", func() bool { return m.queryDirect(m.spare, "SELECT count(to_regclass('moved'))") == "1" })
 	pgtest.Must(t, m.spare.PauseReplay(t.Context()))
 	link := func(n *pgcluster.Node) *pgcluster.Link {
 		l, err := pgcluster.NewLink(n.Addr())
@@ -46,12 +46,12 @@ func startAddressChangeFixture(t *testing.T) *addressChangeFixture {
 		s.session.LeaderWait = time.Second
 	})
 	m.awaitFollowers(t, 1)
-	m.awaitDefinitions(t)
+	m.awaitCatalog(t)
 	return m
 }
 
-// direct runs sql on a server, bypassing the proxy, and returns the first value.
-func (m *addressChangeFixture) direct(n *pgcluster.Node, sql string) string {
+// queryDirect runs sql on a server, bypassing the proxy, and returns the first value.
+func (m *addressChangeFixture) queryDirect(n *pgcluster.Node, sql string) string {
 	m.t.Helper()
 	conn, err := pgconn.Connect(m.t.Context(), n.URL("postgres"))
 	pgtest.Must(m.t, err)
@@ -70,9 +70,9 @@ func (m *addressChangeFixture) readOwnWrites(conn *pgx.Conn) {
 	for range 6 {
 		m.pool.Renew("")
 		m.written++
-		must(m.t, conn, fmt.Sprintf("INSERT INTO moved VALUES (%d)", m.written))
+		mustExec(m.t, conn, fmt.Sprintf("INSERT INTO moved VALUES (%d)", m.written))
 		time.Sleep(60 * time.Millisecond) // so that a sample, not a query on the connection, proves the follower's position
-		if got := shown(m.t, conn, fmt.Sprintf("SELECT count(*)::text FROM moved WHERE i = %d", m.written)); got != "1" {
+		if got := queryString(m.t, conn, fmt.Sprintf("SELECT count(*)::text FROM moved WHERE i = %d", m.written)); got != "1" {
 			m.t.Fatalf("a read missed row %d, which its session wrote", m.written)
 		}
 	}
@@ -100,8 +100,8 @@ func TestFollowerAddressMoves(t *testing.T) {
 	m := startAddressChangeFixture(t)
 	conn, inTransaction := m.connect(t, ""), m.connect(t, "")
 	awaitFollower(t, conn, "SELECT 1")
-	must(t, inTransaction, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
-	must(t, inTransaction, "SELECT count(*) FROM moved")
+	mustExec(t, inTransaction, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+	mustExec(t, inTransaction, "SELECT count(*) FROM moved")
 	if !servedByFollower(t, inTransaction) {
 		t.Fatal("the transaction is not on the follower")
 	}
@@ -109,16 +109,16 @@ func TestFollowerAddressMoves(t *testing.T) {
 
 	m.followerLink.Lead(m.spare.Addr())
 	m.readOwnWrites(conn)
-	if got := m.direct(m.spare, "SELECT count(*) FROM moved"); got != "0" {
+	if got := m.queryDirect(m.spare, "SELECT count(*) FROM moved"); got != "0" {
 		t.Fatalf("control: the paused follower has %s rows", got)
 	}
 	eventually(t, "the watcher has followed", func() bool { run := m.board.View().Nodes[1].Run; return run != 0 && run != before })
 	eventually(t, "no connection to the old follower is left", func() bool {
-		return m.direct(m.follower, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()") == "0"
+		return m.queryDirect(m.follower, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()") == "0"
 	})
 	pgtest.Must(t, m.spare.ResumeReplay(t.Context()))
 	awaitFollower(t, conn, "SELECT 1")
-	if got, want := shown(t, conn, "SELECT pg_postmaster_start_time()::text"), m.direct(m.spare, "SELECT pg_postmaster_start_time()"); servedByFollower(t, conn) && got != want {
+	if got, want := queryString(t, conn, "SELECT pg_postmaster_start_time()::text"), m.queryDirect(m.spare, "SELECT pg_postmaster_start_time()"); servedByFollower(t, conn) && got != want {
 		t.Errorf("read on the server started at %s, want %s", got, want)
 	}
 }
@@ -130,7 +130,7 @@ func TestBalancerInFrontOfFollowers(t *testing.T) {
 	m.followerLink.Balance(m.spare.Addr(), m.follower.Addr())
 	m.readOwnWrites(conn)
 	m.awaitState(1, topology.Ambiguous, "several servers")
-	if must(t, conn, "SELECT 1"); servedByFollower(t, conn) {
+	if mustExec(t, conn, "SELECT 1"); servedByFollower(t, conn) {
 		t.Error("an address that leads to several servers served a read")
 	}
 	m.followerLink.Lead(m.follower.Addr())
@@ -142,7 +142,7 @@ func TestLeaderAddressMoves(t *testing.T) {
 	t.Parallel()
 	m := startAddressChangeFixture(t)
 	other := pgtest.Start(t, pgcluster.Options{}).Leader()
-	m.direct(other, "CREATE TABLE moved (i int)")
+	m.queryDirect(other, "CREATE TABLE moved (i int)")
 	// A copy of the leader's files that starts without a promotion stays on the leader's timeline.
 	pgtest.Must(t, m.spare.Stop(pgcluster.Fast))
 	pgtest.Must(t, os.Remove(filepath.Join(m.spare.DataDir(), "standby.signal")))
@@ -158,10 +158,10 @@ func TestLeaderAddressMoves(t *testing.T) {
 		{m.follower, topology.Duplicate, "the same server as"},
 	} {
 		pinned, inTransaction, plain := m.connect(t, ""), m.connect(t, ""), m.connect(t, "")
-		must(t, pinned, "CREATE TEMP TABLE mine (i int)")
-		must(t, inTransaction, "BEGIN")
-		must(t, inTransaction, "INSERT INTO moved VALUES (-1)")
-		must(t, plain, "INSERT INTO moved VALUES (1)") // leaves a warm connection in the pool
+		mustExec(t, pinned, "CREATE TEMP TABLE mine (i int)")
+		mustExec(t, inTransaction, "BEGIN")
+		mustExec(t, inTransaction, "INSERT INTO moved VALUES (-1)")
+		mustExec(t, plain, "INSERT INTO moved VALUES (1)") // leaves a warm connection in the pool
 
 		m.leaderLink.Lead(to.server.Addr())
 		m.awaitState(0, to.state, to.reason)
@@ -169,14 +169,14 @@ func TestLeaderAddressMoves(t *testing.T) {
 		m.expectError(inTransaction, "COMMIT")
 		m.expectError(plain, "INSERT INTO moved VALUES (-1)")
 		for _, n := range []*pgcluster.Node{m.leader, other, m.spare} {
-			if got := m.direct(n, "SELECT count(*) FROM moved WHERE i < 0"); got != "0" {
+			if got := m.queryDirect(n, "SELECT count(*) FROM moved WHERE i < 0"); got != "0" {
 				t.Errorf("%s: %s rows were written on %s after the move", to.state, got, n.Addr())
 			}
 		}
 		m.leaderLink.Lead(m.leader.Addr())
 		m.awaitState(0, topology.Usable, "")
 		m.awaitFollowers(t, 1)
-		must(t, plain, "INSERT INTO moved VALUES (1)")
+		mustExec(t, plain, "INSERT INTO moved VALUES (1)")
 	}
 }
 
@@ -191,7 +191,7 @@ func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
 
 	m.leaderLink.Lead(m.spare.Addr())
 	m.readOwnWrites(conn)
-	if old, clone := m.direct(m.leader, "SELECT count(*) FROM moved WHERE i > 0"), m.direct(m.spare, "SELECT count(*) FROM moved WHERE i > 0"); old != "0" || clone != "6" {
+	if old, clone := m.queryDirect(m.leader, "SELECT count(*) FROM moved WHERE i > 0"), m.queryDirect(m.spare, "SELECT count(*) FROM moved WHERE i > 0"); old != "0" || clone != "6" {
 		t.Errorf("%s rows on the old leader and %s on the clone, want 0 and 6", old, clone)
 	}
 	if got := m.board.View().History.Timeline; got != 2 {
@@ -204,7 +204,7 @@ func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
 func TestIdentityOfEveryKindOfConnection(t *testing.T) {
 	t.Parallel()
 	m := startAddressChangeFixture(t)
-	m.direct(m.leader, `CREATE SCHEMA fake; CREATE FUNCTION fake.pg_postmaster_start_time() RETURNS timestamptz LANGUAGE sql AS 'SELECT now()';
+	m.queryDirect(m.leader, `CREATE SCHEMA fake; CREATE FUNCTION fake.pg_postmaster_start_time() RETURNS timestamptz LANGUAGE sql AS 'SELECT now()';
 		CREATE ROLE odd LOGIN; GRANT USAGE ON SCHEMA fake TO odd;
 		ALTER ROLE odd SET search_path = fake, pg_catalog; ALTER ROLE odd SET TimeZone = 'Asia/Kathmandu'; ALTER ROLE odd SET DateStyle = 'German';
 		ALTER ROLE odd SET bytea_output = 'escape'; ALTER ROLE odd SET client_encoding = 'SJIS'; ALTER ROLE odd SET extra_float_digits = -15`)

@@ -87,9 +87,9 @@ func TestSmartShutdown(t *testing.T) {
 func TestSmartShutdownOfFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	p := startProxy(t, c, unhurried)
+	p := startProxy(t, c, useLongWait)
 	p.awaitFollowers(t, 1)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	conn := p.connect(t, "")
 	awaitFollower(t, conn, "SELECT 1")
 	ended := startSmartShutdown(c.Nodes()[1])

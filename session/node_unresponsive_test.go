@@ -12,25 +12,25 @@ import (
 // startProxyWithSilenceTimeout starts a proxy whose links to the servers can drop all traffic. The proxy treats a server
 // as unresponsive after the given time.
 func startProxyWithSilenceTimeout(t *testing.T, after time.Duration) *proxy {
-	p := startProxy(t, lent(t), func(s *settings) {
-		linked(s)
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
+		useLinks(s)
 		s.watch.Timeout = after
 		s.session.Silence = after
 	})
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	return p
 }
 
-// silence drops all traffic to the follower that serves the session.
-func (p *proxy) silence(t *testing.T, r *raw) {
+// blackholeFollower drops all traffic to the follower that serves the session.
+func (p *proxy) blackholeFollower(t *testing.T, r *rawClient) {
 	t.Helper()
 	p.awaitRead(t, r)
 	node := slices.IndexFunc(p.links, func(l *pgcluster.Link) bool {
-		return strings.HasPrefix(r.shown("node"), l.Addr()+" follower")
+		return strings.HasPrefix(r.showVariable("node"), l.Addr()+" follower")
 	})
 	if node < 0 {
-		t.Fatalf("none of the links leads to %s", r.shown("node"))
+		t.Fatalf("none of the links leads to %s", r.showVariable("node"))
 	}
 	p.links[node].Blackhole()
 	t.Cleanup(func() { _ = p.links[node].Heal() })
@@ -39,11 +39,11 @@ func (p *proxy) silence(t *testing.T, r *raw) {
 // TestReadOnUnresponsiveFollower checks that a read sent to an unresponsive follower is retried on
 // another node.
 func TestReadOnUnresponsiveFollower(t *testing.T) {
-	for _, ask := range []turn{query("select 2"), flight(parse("", "select 2"), bind("", ""), execute("", 0), sync)} {
+	for _, ask := range []turn{query("select 2"), messageTurn(parse("", "select 2"), bind("", ""), execute("", 0), sync)} {
 		p := startProxyWithSilenceTimeout(t, 250*time.Millisecond)
 		r := p.dialRaw(t, nil)
-		p.silence(t, r)
-		got := r.say(ask)
+		p.blackholeFollower(t, r)
+		got := r.exchange(ask)
 		if len(got) < 3 || got[len(got)-3] != "DataRow 2" {
 			t.Errorf("%q", got)
 		}
@@ -59,23 +59,23 @@ func TestTransactionOnUnresponsiveFollower(t *testing.T) {
 		p := startProxyWithSilenceTimeout(t, 250*time.Millisecond)
 		r := p.dialRaw(t, nil)
 		p.awaitRead(t, r)
-		r.say(query("begin read only"))
-		p.silence(t, r)
+		r.exchange(query("begin read only"))
+		p.blackholeFollower(t, r)
 		if resting {
 			eventually(t, "the connection is given up", func() bool { return p.server.Stat().Silent > 0 })
 		}
 		r.expect(query("select 2"), lost, "ReadyForQuery E")
-		r.say(query("rollback"))
+		r.exchange(query("rollback"))
 		r.expect(query("select 3"), "RowDescription", "DataRow 3", "CommandComplete SELECT 1", "ReadyForQuery I")
 	}
 }
 
 // awaitRead waits until reads of the session go to a follower.
-func (p *proxy) awaitRead(t *testing.T, r *raw) {
+func (p *proxy) awaitRead(t *testing.T, r *rawClient) {
 	t.Helper()
 	eventually(t, "a read on a follower", func() bool {
-		r.say(query("select 1"))
-		return strings.Contains(r.shown("node"), " follower")
+		r.exchange(query("select 1"))
+		return strings.Contains(r.showVariable("node"), " follower")
 	})
 }
 

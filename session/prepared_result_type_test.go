@@ -12,7 +12,7 @@ import (
 // direct connection, even on a server connection that never prepared it.
 func TestChangedResult(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	for _, inBlock := range []bool{false, true} {
 		for _, change := range []string{
@@ -23,7 +23,7 @@ func TestChangedResult(t *testing.T) {
 			"DROP TABLE changed",
 		} {
 			t.Run(fmt.Sprint(change, inBlock), func(t *testing.T) {
-				direct := runAcrossSchemaChange(t, lent(t).Leader().Addr(), change, inBlock)
+				direct := runAcrossSchemaChange(t, sharedCluster(t).Leader().Addr(), change, inBlock)
 				proxied := runAcrossSchemaChange(t, p.addr, change, inBlock)
 				if !slices.Equal(direct, proxied) {
 					t.Errorf("directly\n%q\nthrough the proxy\n%q", direct, proxied)
@@ -38,7 +38,7 @@ func TestChangedResult(t *testing.T) {
 func runAcrossSchemaChange(t *testing.T, addr, change string, inBlock bool) (seen []string) {
 	params := map[string]string{"user": "postgres", "database": "postgres"}
 	r, other := dialRaw(t, addr, params), dialRaw(t, addr, params)
-	simple := func(r *raw, sql string) []string {
+	simple := func(r *rawClient, sql string) []string {
 		r.Send(&pgproto3.Query{String: sql})
 		r.flush()
 		return r.untilReady()

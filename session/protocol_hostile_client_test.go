@@ -15,11 +15,11 @@ import (
 // that must keep working.
 type hostileFixture struct {
 	*proxy
-	bystander *raw
+	bystander *rawClient
 }
 
 func newHostileFixture(t testing.TB) hostileFixture {
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.pool.Size = 4
 		s.silence()
 	})
@@ -75,7 +75,7 @@ func seedStreams() (all [][]byte) {
 		all = append(all, b)
 	}
 	slices.SortFunc(all, func(a, b []byte) int { return slices.Compare(a, b) })
-	return append(all, encoded(&pgproto3.FunctionCall{Function: 1598}, sync), []byte("Q\x00\x00\x00\x04"), []byte("B\x7f\xff\xff\xff"))
+	return append(all, wireBytes(&pgproto3.FunctionCall{Function: 1598}, sync), []byte("Q\x00\x00\x00\x04"), []byte("B\x7f\xff\xff\xff"))
 }
 
 // TestHostileClients sends client streams in which bytes are changed, deleted or duplicated.

@@ -65,7 +65,7 @@ func newFaultyServerFixture(t testing.TB) *faultyServerFixture {
 		s.pool.Size = 4
 		s.pool.Connect = time.Second
 		s.session.LeaderWait = time.Second
-		for _, n := range lent(t).Nodes() {
+		for _, n := range sharedCluster(t).Nodes() {
 			s.addresses = append(s.addresses, pgtest.NewSpoiler(t, n.Addr(), spoil).Addr())
 		}
 	})
@@ -117,16 +117,16 @@ func victimTurns() []turn {
 	return []turn{
 		query("select 1"),
 		query("set lock_timeout = 815"),
-		flight(parse("s", "select $1::int + g from generate_series(1, 4) g"), describe_('S', "s"), bind("", "s", "2"), execute("", 2), execute("", 0), sync),
+		messageTurn(parse("s", "select $1::int + g from generate_series(1, 4) g"), describeMsg('S', "s"), bind("", "s", "2"), execute("", 2), execute("", 0), sync),
 		query("begin"), query("insert into hostile_server values (1)"), query("savepoint a"), query("select 1/0"), query("rollback to a"), query("commit"),
-		flight(parse("", "insert into hostile_server values (2)"), bind("", ""), execute("", 0), sync),
+		messageTurn(parse("", "insert into hostile_server values (2)"), bind("", ""), execute("", 0), sync),
 		query("copy hostile_server from stdin"),
-		byteString(encoded(&pgproto3.CopyData{Data: []byte("3\n")}, &pgproto3.CopyDone{})),
+		rawTurn(wireBytes(&pgproto3.CopyData{Data: []byte("3\n")}, &pgproto3.CopyDone{})),
 		query("copy hostile_server to stdout"),
 		query("begin isolation level repeatable read read only; select * from hostile_server"), query("commit"),
 		query("listen hostile_server"), query("notify hostile_server, 'a'"), query("unlisten *"),
 		query("prepare p as select 1"), query("execute p"), query("deallocate all"),
-		flight(&pgproto3.FunctionCall{Function: 1598}),
+		messageTurn(&pgproto3.FunctionCall{Function: 1598}),
 		query("select * from hostile_server"),
 		query("show lsnproxy.node"),
 	}
@@ -177,7 +177,7 @@ func (b *faultyServerFixture) runVictim(t testing.TB, name string, l *serverFaul
 		ProtocolVersion: pgproto3.ProtocolVersion30,
 		Parameters:      map[string]string{"user": "postgres", "database": "postgres", "options": isolatingOptions(name)},
 	}
-	said, copies := encoded(startup), false
+	said, copies := wireBytes(startup), false
 	for i, turn := range append([]turn{{}}, victimTurns()...) {
 		if i > 0 {
 			said = turn.bytes()
@@ -269,7 +269,7 @@ func faultPayloads() [][]byte {
 }
 
 func startHostileServer(t testing.TB) *faultyServerFixture {
-	table(t, "hostile_server")
+	createTable(t, "hostile_server")
 	return newFaultyServerFixture(t)
 }
 
@@ -324,7 +324,7 @@ func checkFloods(t *testing.T, rng *rand.Rand) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(kinds)) {
 		t.Run(name, func(t *testing.T) {
-			before := inUse()
+			before := memoryInUse()
 			most := watchMemory(t)
 			at := rng.Int32N(approxServerMessages)
 			b.checkFault(t, &serverFault{at: at, where: byte(rng.Uint32()), flood: kinds[name]})
@@ -371,7 +371,7 @@ func watchMemory(t *testing.T) (most func() uint64) {
 				peak <- m
 				return
 			case <-time.After(20 * time.Millisecond):
-				m = max(m, inUse())
+				m = max(m, memoryInUse())
 			}
 		}
 	}()

@@ -134,13 +134,13 @@ func (w *withholdingRelay) withhold(to net.Conn) func(b []byte) ([]byte, bool) {
 func TestResponseDoesNotWaitForSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, goesOn := range []bool{true, false} {
-		w := startWithholdingRelay(t, lent(t).Followers()[0].Addr())
+		w := startWithholdingRelay(t, sharedCluster(t).Followers()[0].Addr())
 		p := startProxy(t, nil, func(s *settings) {
-			s.addresses = []string{lent(t).Leader().Addr(), w.addr}
+			s.addresses = []string{sharedCluster(t).Leader().Addr(), w.addr}
 			s.session.Policy.Wait = 10 * time.Second
 		})
 		p.awaitFollowers(t, 1)
-		p.awaitDefinitions(t)
+		p.awaitCatalog(t)
 		r := p.dialRaw(t, nil)
 		ask := func(sql string) string {
 			r.Send(&pgproto3.Query{String: sql})
@@ -181,13 +181,13 @@ func TestResponseDoesNotWaitForSnapshot(t *testing.T) {
 // An optimistic transaction survives the loss of the follower's connection during a read.
 func TestOptimisticReadIsRunAgain(t *testing.T) {
 	t.Parallel()
-	w := startWithholdingRelay(t, lent(t).Followers()[0].Addr())
+	w := startWithholdingRelay(t, sharedCluster(t).Followers()[0].Addr())
 	p := startProxy(t, nil, func(s *settings) {
 		optimistic(s)
-		s.addresses = []string{lent(t).Leader().Addr(), w.addr}
+		s.addresses = []string{sharedCluster(t).Leader().Addr(), w.addr}
 	})
 	p.awaitFollowers(t, 1)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	r := p.dialRaw(t, nil)
 	end := []byte("cut_here\x00") // in the RowDescription
 	w.end.Store(&end)
@@ -215,7 +215,7 @@ func TestOptimisticReadIsRunAgain(t *testing.T) {
 // second response. In a transaction, the client gets the error at its next statement.
 func TestConnLossAfterResponse(t *testing.T) {
 	t.Parallel()
-	m := startFatalInjector(t, lent(t).Leader().Addr())
+	m := startFatalInjector(t, sharedCluster(t).Leader().Addr())
 	p := startProxy(t, nil, func(s *settings) { s.addresses = []string{m.addr} })
 	p.awaitFollowers(t, 0)
 	inTx, _ := (&pgproto3.ReadyForQuery{TxStatus: 'T'}).Encode(nil)

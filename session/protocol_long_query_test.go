@@ -11,7 +11,7 @@ import (
 // state, that the session keeps that state, and that another client does not see it.
 func TestLongStatements(t *testing.T) {
 	t.Parallel()
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	long := "select length('" + strings.Repeat("we set a load "+strings.Repeat("x", 1009)+" ", 5<<10) + "')"
 	half := long[:3<<20] + "')"
 	for name, c := range map[string]struct {
@@ -20,7 +20,7 @@ func TestLongStatements(t *testing.T) {
 	}{
 		"query":             {turns: []turn{query(long)}},
 		"unnamed statement": {turns: []turn{extended(long)}},
-		"named statement":   {turns: []turn{flight(parse("l", long), sync), flight(bind("", "l"), execute("", 0), sync)}},
+		"named statement":   {turns: []turn{messageTurn(parse("l", long), sync), messageTurn(bind("", "l"), execute("", 0), sync)}},
 		"after DDL": {turns: []turn{
 			query("begin"), query("create table long_t (i int); drop table long_t"), query(half), query(half + " + 1"), query(long), query("commit"),
 		}},
@@ -36,20 +36,20 @@ func TestLongStatements(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
-			if lines := strings.Join(one.hold(c.turns), "; "); strings.Contains(lines, "Error") {
+			if lines := strings.Join(one.runConversation(c.turns), "; "); strings.Contains(lines, "Error") {
 				t.Fatal(lines)
 			}
-			eventuallyWithin(t, 10*time.Second, "the session is pinned by "+c.pinned, func() bool { return one.shown("pinned") == c.pinned })
-			if c.check != "" && !slices.Contains(one.say(query(c.check)), "DataRow t") {
+			eventuallyWithin(t, 10*time.Second, "the session is pinned by "+c.pinned, func() bool { return one.showVariable("pinned") == c.pinned })
+			if c.check != "" && !slices.Contains(one.exchange(query(c.check)), "DataRow t") {
 				t.Error("the session has lost its state")
 			}
 			if c.pinned != "" {
-				one.say(query("discard all"))
+				one.exchange(query("discard all"))
 			}
-			if got := two.say(query("select txid_current() > 0")); !slices.Contains(got, "DataRow t") {
+			if got := two.exchange(query("select txid_current() > 0")); !slices.Contains(got, "DataRow t") {
 				t.Errorf("another client cannot use the leader: %q", got)
 			}
-			if c.check != "" && slices.Contains(two.say(query(c.check+" and txid_current() > 0")), "DataRow t") {
+			if c.check != "" && slices.Contains(two.exchange(query(c.check+" and txid_current() > 0")), "DataRow t") {
 				t.Error("another client finds the state")
 			}
 		})

@@ -12,10 +12,10 @@ import (
 // Sync, but its response waits for it.
 func TestErrorBeforeSync(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	var all [2][]string
-	for i, addr := range []string{lent(t).Nodes()[0].Addr(), p.addr} {
+	for i, addr := range []string{sharedCluster(t).Nodes()[0].Addr(), p.addr} {
 		r := dialRaw(t, addr, nil)
 		failing := func(sql string) {
 			r.Send(&pgproto3.Parse{Query: sql})
@@ -44,9 +44,9 @@ func TestErrorBeforeSync(t *testing.T) {
 		r.Send(&pgproto3.Bind{})
 		r.Send(&pgproto3.Execute{})
 		r.flush()
-		watch := direct(t, lent(t).Nodes()[0])
+		watch := connectDirect(t, sharedCluster(t).Nodes()[0])
 		eventually(t, "the lock", func() bool {
-			return count(t, watch, "select count(*) from pg_locks where locktype = 'advisory' and objid = 815") == 1
+			return queryInt(t, watch, "select count(*) from pg_locks where locktype = 'advisory' and objid = 815") == 1
 		})
 		r.Send(&pgproto3.Parse{Query: "select pg_advisory_unlock(815)"})
 		r.Send(&pgproto3.Bind{})

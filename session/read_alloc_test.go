@@ -15,14 +15,14 @@ import (
 // TestSteadyReadsAllocateNothing checks that repeated reads do not allocate in any protocol, even
 // when they wait for a connection. The race detector allocates, so the test is not built with it.
 func TestSteadyReadsAllocateNothing(t *testing.T) {
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size, s.watch.Interval = 1, time.Second })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size, s.watch.Interval = 1, time.Second })
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	const sql, rounds = "select relname from pg_class where oid = 1259", 500
-	clients := make([]*raw, 8)
+	clients := make([]*rawClient, 8)
 	for i := range clients {
 		clients[i] = p.dialRaw(t, nil)
-		clients[i].say(flight(parse("s", sql), sync))
+		clients[i].exchange(messageTurn(parse("s", sql), sync))
 	}
 	answer, ready := make([]byte, 1024), wire.AppendReadyForQuery(nil, wire.Idle)
 	play := func(said []byte) {
@@ -42,8 +42,8 @@ func TestSteadyReadsAllocateNothing(t *testing.T) {
 	}
 	for protocol, turn := range map[string]turn{
 		"simple":   query(sql),
-		"extended": flight(parse("", sql), bind("", ""), describe_('P', ""), execute("", 0), sync),
-		"prepared": flight(bind("", "s"), describe_('P', ""), execute("", 0), sync),
+		"extended": messageTurn(parse("", sql), bind("", ""), describeMsg('P', ""), execute("", 0), sync),
+		"prepared": messageTurn(bind("", "s"), describeMsg('P', ""), execute("", 0), sync),
 	} {
 		for _, c := range clients {
 			pgtest.Must(t, c.conn.SetDeadline(time.Now().Add(time.Minute)))

@@ -17,13 +17,13 @@ func TestConflictFreeFollower(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
 	pgtest.Must(t, c.Nodes()[2].Set(t.Context(), "max_standby_streaming_delay", "-1"))
 	p := startProxy(t, c, func(s *settings) {
-		unhurried(s)
+		useLongWait(s)
 		s.watch.Weights = []uint{1, 1, 0} // reads normally go to node 1
 	})
-	f := &conflictFixture{p: p, leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
+	f := &conflictFixture{p: p, leader: connectDirect(t, c.Nodes()[0]), follower: connectDirect(t, c.Nodes()[1])}
 	p.awaitFollowers(t, 2)
 	eventually(t, "one is known to be patient", func() bool { return p.board.View().Nodes[2].Patient })
-	must(t, f.leader, "create table seen as select generate_series(1, 100) as i")
+	mustExec(t, f.leader, "create table seen as select generate_series(1, 100) as i")
 	servedBy := func(conn *pgx.Conn, n *pgcluster.Node) bool {
 		var node string
 		if err := conn.QueryRow(t.Context(), "show lsnproxy.node").Scan(&node); err != nil {
@@ -53,7 +53,7 @@ func TestConflictFreeFollower(t *testing.T) {
 	}
 
 	second := p.connect(t, "application_name=second")
-	must(t, second, "select count(*) from seen")
+	mustExec(t, second, "select count(*) from seen")
 	if !servedBy(second, c.Nodes()[1]) {
 		t.Error("control: another read does not go by weight")
 	}

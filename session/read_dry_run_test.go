@@ -44,16 +44,16 @@ const onlyReads = "reads only"
 // TestDryRun checks that a dry run predicts exactly the statements that followers serve without it.
 func TestDryRun(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.session.Policy.Wait = time.Minute })
-	dry := startProxy(t, lent(t), enableDryRun)
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Policy.Wait = time.Minute })
+	dry := startProxy(t, sharedCluster(t), enableDryRun)
 	for _, p := range []*proxy{p, dry} {
 		p.awaitFollowers(t, 2)
 	}
-	table(t, "advised")
-	awaitFollower(t, p.at(t, ""), "select from advised")
-	known := dry.at(t, "")
+	createTable(t, "advised")
+	awaitFollower(t, p.connectWithVars(t, ""), "select from advised")
+	known := dry.connectWithVars(t, "")
 	eventually(t, "a read that would have run on a follower", func() bool {
-		must(t, known, "select from advised")
+		mustExec(t, known, "select from advised")
 		return dry.sumAdvice("").Followers > 0
 	})
 	before := dry.sumAdvice("").Followers
@@ -66,13 +66,13 @@ func TestDryRun(t *testing.T) {
 		{"create temporary table kept()", "select from advised"},
 		{"select from advised for update", "select pg_backend_pid()"},
 	} {
-		real, rehearsed := p.at(t, ""), dry.at(t, "")
+		real, rehearsed := p.connectWithVars(t, ""), dry.connectWithVars(t, "")
 		for _, sql := range script {
-			must(t, real, sql)
+			mustExec(t, real, sql)
 			if servedByFollower(t, real) {
 				before++
 			}
-			must(t, rehearsed, sql)
+			mustExec(t, rehearsed, sql)
 			eventually(t, sql+": the same as without a dry run", func() bool { return dry.sumAdvice("").Followers == before })
 		}
 	}
@@ -91,10 +91,10 @@ func TestDryRunWithReplayDelay(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, enableDryRun)
 	p.awaitFollowers(t, 1)
-	conn := p.at(t, "")
-	must(t, conn, "create table delayed(i int)")
+	conn := p.connectWithVars(t, "")
+	mustExec(t, conn, "create table delayed(i int)")
 	eventually(t, "a read that would have run on a follower", func() bool {
-		must(t, conn, "select from delayed")
+		mustExec(t, conn, "select from delayed")
 		return p.sumAdvice(onlyReads).Followers > 0
 	})
 
@@ -103,7 +103,7 @@ func TestDryRunWithReplayDelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := p.sumAdvice(onlyReads)
-	must(t, conn, "insert into delayed values (1)", "select from delayed")
+	mustExec(t, conn, "insert into delayed values (1)", "select from delayed")
 	eventually(t, "what would have become of the read", func() bool { return p.sumAdvice(onlyReads).Followers == before.Followers+1 })
 	behind := p.sumAdvice(onlyReads)
 	if behind.Stale != before.Stale+1 || behind.Waits.Count() != before.Waits.Count()+1 || behind.Late != before.Late {
@@ -112,7 +112,7 @@ func TestDryRunWithReplayDelay(t *testing.T) {
 	if waited := behind.Waits.Total - before.Waits.Total; waited < delay/2 || waited > 2*time.Minute {
 		t.Errorf("it would have waited %v", waited)
 	}
-	must(t, conn, "select from delayed")
+	mustExec(t, conn, "select from delayed")
 	eventually(t, "what would have become of the next", func() bool { return p.sumAdvice(onlyReads).Followers == behind.Followers+1 })
 	if after := p.sumAdvice(onlyReads); after.Stale != behind.Stale || after.Waits != behind.Waits {
 		t.Errorf("when the write was there: from %+v to %+v", behind, after)
@@ -121,8 +121,8 @@ func TestDryRunWithReplayDelay(t *testing.T) {
 	if err := c.Followers()[0].SetApplyDelay(t.Context(), time.Hour); err != nil {
 		t.Fatal(err)
 	}
-	hasty := p.at(t, "wait=20ms")
-	must(t, hasty, "insert into delayed values (1)", "select from delayed")
+	hasty := p.connectWithVars(t, "wait=20ms")
+	mustExec(t, hasty, "insert into delayed values (1)", "select from delayed")
 	eventually(t, "a read that would have come too early", func() bool {
 		a := p.sumAdvice(onlyReads)
 		return a.Late == behind.Late+1 && a.Stale == behind.Stale+1

@@ -25,7 +25,7 @@ func TestLeaderVisibility(t *testing.T) {
 		other := startProxy(t, c, nil)
 		other.awaitFollowers(t, 1)
 		leader := c.Nodes()[0]
-		must(t, reader, "drop table if exists seen", "create table seen(i int)")
+		mustExec(t, reader, "drop table if exists seen", "create table seen(i int)")
 		awaitFollower(t, reader, "select count(*) from seen")
 
 		if err := leader.Set(t.Context(), "synchronous_standby_names", "nobody"); err != nil {
@@ -40,8 +40,8 @@ func TestLeaderVisibility(t *testing.T) {
 			_, err := writer.Exec(t.Context(), "insert into seen values (1)")
 			written <- err
 		}()
-		eventually(t, "the row on the follower", func() bool { return count(t, reader, "select count(*) from seen") == 1 })
-		if node := served(t, reader); node != c.Nodes()[1].Addr() {
+		eventually(t, "the row on the follower", func() bool { return queryInt(t, reader, "select count(*) from seen") == 1 })
+		if node := servingNodeAddr(t, reader); node != c.Nodes()[1].Addr() {
 			t.Fatalf("the row was seen on %s, not on the follower", node)
 		}
 		let := make(chan error, 1)
@@ -49,19 +49,19 @@ func TestLeaderVisibility(t *testing.T) {
 		n := 0
 		switch who {
 		case "its token":
-			n = count(t, other.at(t, "token="+token(t, reader)), onLeader)
+			n = queryInt(t, other.connectWithVars(t, "token="+showToken(t, reader)), onLeader)
 		case "another, strong":
-			n = count(t, other.at(t, "consistency=strong"), onLeader)
+			n = queryInt(t, other.connectWithVars(t, "consistency=strong"), onLeader)
 		case "another's transaction, strong":
-			conn := other.at(t, "consistency=strong")
-			must(t, conn, "begin")
-			n = count(t, conn, "select count(*) from seen")
-			must(t, conn, "commit")
+			conn := other.connectWithVars(t, "consistency=strong")
+			mustExec(t, conn, "begin")
+			n = queryInt(t, conn, "select count(*) from seen")
+			mustExec(t, conn, "commit")
 		case "itself, having told its token":
-			token(t, reader)
+			showToken(t, reader)
 			fallthrough
 		default:
-			n = count(t, reader, onLeader)
+			n = queryInt(t, reader, onLeader)
 		}
 		for _, done := range []chan error{written, let} {
 			if err := <-done; err != nil {
@@ -77,8 +77,8 @@ func TestLeaderVisibility(t *testing.T) {
 	}
 }
 
-// served returns the address of the node that served the previous statement.
-func served(t testing.TB, conn *pgx.Conn) string {
+// servingNodeAddr returns the address of the node that served the previous statement.
+func servingNodeAddr(t testing.TB, conn *pgx.Conn) string {
 	t.Helper()
 	var node string
 	if err := conn.QueryRow(t.Context(), "show lsnproxy.node").Scan(&node); err != nil {
@@ -92,8 +92,8 @@ func served(t testing.TB, conn *pgx.Conn) string {
 	return node
 }
 
-// token returns the session's token.
-func token(t testing.TB, conn *pgx.Conn) (token string) {
+// showToken returns the session's token.
+func showToken(t testing.TB, conn *pgx.Conn) (token string) {
 	t.Helper()
 	if err := conn.QueryRow(t.Context(), "show lsnproxy.token").Scan(&token); err != nil {
 		t.Fatal(err)
@@ -101,8 +101,8 @@ func token(t testing.TB, conn *pgx.Conn) (token string) {
 	return token
 }
 
-// count runs sql and returns the first value of its last result as an integer.
-func count(t testing.TB, conn *pgx.Conn, sql string) int {
+// queryInt runs sql and returns the first value of its last result as an integer.
+func queryInt(t testing.TB, conn *pgx.Conn, sql string) int {
 	t.Helper()
 	results, err := conn.PgConn().Exec(t.Context(), sql).ReadAll()
 	if err != nil {

@@ -17,23 +17,23 @@ func TestStrongWithOpenTransaction(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"wal_writer_delay": "10s", "autovacuum": "off"}})
 	p := startProxy(t, cluster, func(s *settings) { s.session.Policy.Wait = time.Minute })
 	p.awaitFollowers(t, 1)
-	writer, reader := direct(t, cluster.Leader()), p.at(t, "consistency=strong")
+	writer, reader := connectDirect(t, cluster.Leader()), p.connectWithVars(t, "consistency=strong")
 	const read, rounds = "select count(*) from opened", 10
-	must(t, reader, "create table opened (i int)")
-	must(t, writer, "set synchronous_commit = off")
+	mustExec(t, reader, "create table opened (i int)")
+	mustExec(t, writer, "set synchronous_commit = off")
 	awaitFollower(t, reader, read)
 	waited := 0
 	for i := range rounds {
-		must(t, reader, read)
-		must(t, writer, "begin", "insert into opened values (1)")
+		mustExec(t, reader, read)
+		mustExec(t, writer, "begin", "insert into opened values (1)")
 		before := p.server.Stat().Waits
-		must(t, reader, read)
+		mustExec(t, reader, read)
 		if p.server.Stat().Waits > before {
 			waited++
 		}
-		must(t, writer, "commit")
-		if n := count(t, reader, read); int(n) != i+1 || !servedByFollower(t, reader) {
-			t.Fatalf("%d rows of %d, by %s", n, i+1, shown(t, reader, "SHOW lsnproxy.node"))
+		mustExec(t, writer, "commit")
+		if n := queryInt(t, reader, read); int(n) != i+1 || !servedByFollower(t, reader) {
+			t.Fatalf("%d rows of %d, by %s", n, i+1, queryString(t, reader, "SHOW lsnproxy.node"))
 		}
 	}
 	if waited > rounds/2 { // servers occasionally flush WAL by themselves
@@ -46,7 +46,7 @@ func TestStrongWithOpenTransaction(t *testing.T) {
 func TestStrongWithSpeculativeReads(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 10 * time.Millisecond})
-	proxies := []*proxy{startProxy(t, c, unhurried), startProxy(t, c, unhurried)}
+	proxies := []*proxy{startProxy(t, c, useLongWait), startProxy(t, c, useLongWait)}
 	o := historyOptionsForLevel("strong", proxies)
 	o.Addresses, o.ReadersAt, o.Token = o.Addresses[:1], o.Addresses, "" // the second proxy gets no writes
 	o.Sessions, o.Readers, o.Pairs, o.Pause = 17, 16, 30, 100*time.Millisecond
@@ -60,7 +60,7 @@ func TestStrongWithSpeculativeReads(t *testing.T) {
 	eventuallyWithin(t, 5*time.Minute, "right guesses and wrong ones", func() bool { // on a busy machine a run may have neither
 		r, err := history.Run(t.Context(), o)
 		pgtest.Must(t, err)
-		if len(r.Errors) > 0 || !r.Keeps(allGuarantees...) {
+		if len(r.Errors) > 0 || !r.Satisfies(allGuarantees...) {
 			t.Fatalf("errors: %v; not kept: %v", r.Errors, r.Violations)
 		}
 		s := proxies[1].server.Stat()

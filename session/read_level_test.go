@@ -14,18 +14,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// at connects with the given proxy variables set, such as "consistency=strong".
-func (p *proxy) at(t *testing.T, variables string) *pgx.Conn {
+// connectWithVars connects with the given proxy variables set, such as "consistency=strong".
+func (p *proxy) connectWithVars(t *testing.T, variables string) *pgx.Conn {
 	t.Helper()
 	options := ""
 	for _, v := range strings.Fields(variables) {
 		options += " -c lsnproxy." + v
 	}
-	return p.connect(t, "default_query_exec_mode=simple_protocol&options="+escape(options))
+	return p.connect(t, "default_query_exec_mode=simple_protocol&options="+escapeURLParam(options))
 }
 
-// escape encodes text for a connection URL, where a plus sign does not mean a space.
-func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "+", "%20") }
+// escapeURLParam encodes text for a connection URL, where a plus sign does not mean a space.
+func escapeURLParam(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "+", "%20") }
 
 // TestLevels stops replay on all followers and checks which writes each level sees. Each level must
 // also miss the writes that it may miss, which shows that the test can fail.
@@ -35,10 +35,10 @@ func TestLevels(t *testing.T) {
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 2)
 	leader := c.Leader().Addr()
-	writer := p.at(t, "")
-	must(t, writer, "create table n(i int)", "insert into n values (0)")
+	writer := p.connectWithVars(t, "")
+	mustExec(t, writer, "create table n(i int)", "insert into n values (0)")
 	eventually(t, "the row on a follower", func() bool {
-		return count(t, writer, "select i from n") == 0 && served(t, writer) != leader
+		return queryInt(t, writer, "select i from n") == 0 && servingNodeAddr(t, writer) != leader
 	})
 	other, err := pgx.Connect(t.Context(), c.Leader().URL("postgres")) // bypasses the proxy
 	if err != nil {
@@ -53,8 +53,8 @@ func TestLevels(t *testing.T) {
 		"consistency=bounded staleness=1B", "consistency=bounded staleness=1h,1B",
 		"consistency=strong fallback=error", "consistency=strong fallback=stale",
 	} {
-		readers[variables] = p.at(t, variables)
-		if got := count(t, readers[variables], "select i from n"); got != 0 {
+		readers[variables] = p.connectWithVars(t, variables)
+		if got := queryInt(t, readers[variables], "select i from n"); got != 0 {
 			t.Fatalf("%s: the table says %d at the beginning", variables, got)
 		}
 	}
@@ -74,8 +74,8 @@ func TestLevels(t *testing.T) {
 	time.Sleep(200 * time.Millisecond) // let the write become older than the 100ms bound
 	check := func(variables string, want int) {
 		t.Helper()
-		if got := count(t, readers[variables], "select i from n"); got != want {
-			t.Errorf("%s: %d, want %d; served by %s", variables, got, want, served(t, readers[variables]))
+		if got := queryInt(t, readers[variables], "select i from n"); got != want {
+			t.Errorf("%s: %d, want %d; served by %s", variables, got, want, servingNodeAddr(t, readers[variables]))
 		}
 	}
 	check("consistency=leader", 1)
@@ -95,8 +95,8 @@ func TestLevels(t *testing.T) {
 		t.Errorf("fallback=error: %v", err)
 	}
 
-	must(t, writer, "update n set i = 2") // through the proxy
-	if got := count(t, writer, "select i from n"); got != 2 {
+	mustExec(t, writer, "update n set i = 2") // through the proxy
+	if got := queryInt(t, writer, "select i from n"); got != 2 {
 		t.Errorf("the writer reads %d", got)
 	}
 	check("consistency=service", 2)
@@ -125,11 +125,11 @@ func TestLevels(t *testing.T) {
 		if got := errorCode(t, hinting, "/* lsnproxy: consistency=sesion */ select 1"); got != "22023" {
 			t.Errorf("a bad hint: %q", got)
 		}
-		must(t, hinting, "/* lsnproxy: consistency=strong */ begin read only")
-		if got := count(t, hinting, "select i from n"); got != 2 {
+		mustExec(t, hinting, "/* lsnproxy: consistency=strong */ begin read only")
+		if got := queryInt(t, hinting, "select i from n"); got != 2 {
 			t.Errorf("a read-only transaction at strong: %d", got)
 		}
-		must(t, hinting, "commit")
+		mustExec(t, hinting, "commit")
 	}
 	if s := p.server.Stat(); s.StaleAllowed == 0 {
 		t.Error("no stale read was counted")
@@ -142,7 +142,7 @@ func TestLevels(t *testing.T) {
 	}
 	for variables, r := range readers {
 		eventually(t, variables+": the follower's present state", func() bool {
-			return strings.Contains(variables, "=leader") || strings.Contains(variables, "=error") || count(t, r, "select i from n") == 2 && served(t, r) != leader
+			return strings.Contains(variables, "=leader") || strings.Contains(variables, "=error") || queryInt(t, r, "select i from n") == 2 && servingNodeAddr(t, r) != leader
 		})
 	}
 }
@@ -153,22 +153,22 @@ func TestNoFollower(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) { s.watch.MaxLagBytes = 1 })
 	p.awaitFollowers(t, 1)
-	writer := p.at(t, "")
-	must(t, writer, "create table n(i int)", "insert into n values (0)")
+	writer := p.connectWithVars(t, "")
+	mustExec(t, writer, "create table n(i int)", "insert into n values (0)")
 	reader := map[string]*pgx.Conn{}
 	for _, f := range []string{"leader", "error", "stale"} {
-		reader[f] = p.at(t, "consistency=eventual fallback="+f)
+		reader[f] = p.connectWithVars(t, "consistency=eventual fallback="+f)
 	}
 	awaitFollower(t, reader["leader"], "select i from n")
 	if err := c.Followers()[0].PauseReplay(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	must(t, writer, "update n set i = 1")
+	mustExec(t, writer, "update n set i = 1")
 	p.awaitFollowers(t, 0)
-	if got := count(t, reader["leader"], "select i from n"); got != 1 {
+	if got := queryInt(t, reader["leader"], "select i from n"); got != 1 {
 		t.Errorf("fallback=leader: %d", got)
 	}
-	if got := count(t, reader["stale"], "select i from n"); got != 0 {
+	if got := queryInt(t, reader["stale"], "select i from n"); got != 0 {
 		t.Errorf("fallback=stale: %d", got)
 	}
 	_, err := reader["error"].Exec(t.Context(), "select i from n")
@@ -186,11 +186,11 @@ func TestNoFollower(t *testing.T) {
 // hint.
 func TestBadStartupVariables(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	for options, want := range map[string]string{
 		"consistency=sesion": "22023", "wait=50": "22023", "nonsense=1": "42704", "node=x": "42704",
 	} {
-		_, err := pgx.Connect(t.Context(), p.url("options="+escape("-c lsnproxy."+options)))
+		_, err := pgx.Connect(t.Context(), p.url("options="+escapeURLParam("-c lsnproxy."+options)))
 		var e *pgconn.PgError
 		if !errors.As(err, &e) || e.Code != want || e.Hint == "" {
 			t.Errorf("%s: %v, want %s and a hint", options, err, want)

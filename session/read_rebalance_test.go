@@ -19,11 +19,11 @@ func TestRebalanceToRecoveredFollower(t *testing.T) {
 		s.session.Return = 10 * time.Millisecond
 	})
 	p.awaitFollowers(t, 2)
-	writer, conn := p.at(t, ""), p.at(t, "")
-	must(t, writer, "create table returned(t text)")
+	writer, conn := p.connectWithVars(t, ""), p.connectWithVars(t, "")
+	mustExec(t, writer, "create table returned(t text)")
 	read := func() string {
-		must(t, conn, "select 1 from returned limit 1")
-		return served(t, conn)
+		mustExec(t, conn, "select 1 from returned limit 1")
+		return servingNodeAddr(t, conn)
 	}
 	own := ""
 	eventually(t, "a read on a follower", func() bool { own = read(); return own != c.Leader().Addr() })
@@ -34,7 +34,7 @@ func TestRebalanceToRecoveredFollower(t *testing.T) {
 		if err := f.PauseReplay(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		must(t, writer, "insert into returned select repeat('x', 1000) from generate_series(1, 200)")
+		mustExec(t, writer, "insert into returned select repeat('x', 1000) from generate_series(1, 200)")
 		p.awaitFollowers(t, 1)
 		if now := read(); now == own || now == c.Leader().Addr() {
 			t.Errorf("read on %s while %s lags", now, own)

@@ -24,10 +24,10 @@ type conflictFixture struct {
 func TestRecoveryConflicts(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
-	f := &conflictFixture{p: startProxy(t, c, unhurried), leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
+	f := &conflictFixture{p: startProxy(t, c, useLongWait), leader: connectDirect(t, c.Nodes()[0]), follower: connectDirect(t, c.Nodes()[1])}
 	f.p.awaitFollowers(t, 1)
-	must(t, f.leader, "create table seen as select generate_series(1, 100) as i", "create table locked(i int)")
-	awaitFollower(t, f.p.at(t, ""), "select count(*) from seen, locked")
+	mustExec(t, f.leader, "create table seen as select generate_series(1, 100) as i", "create table locked(i int)")
+	awaitFollower(t, f.p.connectWithVars(t, ""), "select count(*) from seen, locked")
 
 	t.Run("nothing was answered", f.testBeforeFirstRow)
 	t.Run("rows were answered", f.testAfterRows)
@@ -40,13 +40,13 @@ func TestRecoveryConflicts(t *testing.T) {
 
 // vacuumRows makes the leader vacuum rows that a snapshot on the follower may still need.
 func (f *conflictFixture) vacuumRows(t *testing.T) {
-	must(t, f.leader, "update seen set i = i", "vacuum seen")
+	mustExec(t, f.leader, "update seen set i = i", "vacuum seen")
 }
 
 // hasBackend reports whether the follower has a backend of the application in the given state, a LIKE
 // pattern.
 func (f *conflictFixture) hasBackend(t *testing.T, app, state string) bool {
-	return count(t, f.follower, "select count(*) from pg_stat_activity where application_name = '"+app+"' and state like '"+state+"'") > 0
+	return queryInt(t, f.follower, "select count(*) from pg_stat_activity where application_name = '"+app+"' and state like '"+state+"'") > 0
 }
 
 // startOnFollower starts a statement in a goroutine and waits until the follower runs it. The returned channel
@@ -91,33 +91,33 @@ func (f *conflictFixture) testAfterRows(t *testing.T) {
 			f.vacuumRows(t)
 		}
 	}
-	if code(rows.Err()) != "40001" || n == 0 {
+	if sqlState(rows.Err()) != "40001" || n == 0 {
 		t.Errorf("%d rows, then %v", n, rows.Err())
 	}
-	must(t, conn, "select count(*) from seen")
+	mustExec(t, conn, "select count(*) from seen")
 }
 
 // testInTransaction checks that ERROR 40001 fails a transaction on a follower, as on a direct
 // connection.
 func (f *conflictFixture) testInTransaction(t *testing.T) {
 	conn := f.p.connect(t, "application_name=within&default_query_exec_mode=simple_protocol")
-	must(t, conn, "begin read only", "select count(*) from seen")
+	mustExec(t, conn, "begin read only", "select count(*) from seen")
 	result := f.startOnFollower(t, conn, "within", "select count(*), pg_sleep(10) from seen")
 	f.vacuumRows(t)
-	if err := <-result; code(err) != "40001" {
+	if err := <-result; sqlState(err) != "40001" {
 		t.Errorf("told %v", err)
 	}
 	if got := errorCode(t, conn, "select 1"); got != "25P02" {
 		t.Errorf("behind it: %q", got)
 	}
-	must(t, conn, "rollback", "select count(*) from seen")
+	mustExec(t, conn, "rollback", "select count(*) from seen")
 }
 
 // testIdleInTransaction checks that FATAL 40001 ends the server's session and the transaction, but not
 // the client's session.
 func (f *conflictFixture) testIdleInTransaction(t *testing.T) {
 	conn := f.p.connect(t, "application_name=idle&default_query_exec_mode=simple_protocol")
-	must(t, conn, "begin isolation level repeatable read read only", "select count(*) from seen")
+	mustExec(t, conn, "begin isolation level repeatable read read only", "select count(*) from seen")
 	if !f.hasBackend(t, "idle", "idle in%") {
 		t.Fatal("the transaction is not on the follower")
 	}
@@ -129,27 +129,27 @@ func (f *conflictFixture) testIdleInTransaction(t *testing.T) {
 	if got := errorCode(t, conn, "select 1"); got != "25P02" {
 		t.Errorf("behind it: %q", got)
 	}
-	must(t, conn, "rollback", "select count(*) from seen")
+	mustExec(t, conn, "rollback", "select count(*) from seen")
 }
 
 // An optimistic transaction holds no lock on a follower between its reads, so replay has nothing to cancel.
 func (f *conflictFixture) testIdleOptimistic(t *testing.T) {
-	conn := f.p.at(t, "optimistic=on")
-	must(t, conn, "set application_name = 'optimistic'", "begin", "select count(*) from locked")
+	conn := f.p.connectWithVars(t, "optimistic=on")
+	mustExec(t, conn, "set application_name = 'optimistic'", "begin", "select count(*) from locked")
 	if !servedByFollower(t, conn) || f.hasBackend(t, "optimistic", "idle in%") {
 		t.Fatal("the read was not on the follower, or has left a transaction there")
 	}
-	must(t, f.leader, "truncate locked", "insert into locked values (1)")
-	if n := count(t, conn, "select count(*) from locked"); n != 1 {
+	mustExec(t, f.leader, "truncate locked", "insert into locked values (1)")
+	if n := queryInt(t, conn, "select count(*) from locked"); n != 1 {
 		t.Errorf("%d rows", n)
 	}
-	must(t, conn, "insert into locked values (2)", "commit")
+	mustExec(t, conn, "insert into locked values (2)", "commit")
 }
 
 // testDroppedDatabase checks reads in a database that is dropped, which ends the follower's sessions with FATAL
 // 57P04.
 func (f *conflictFixture) testDroppedDatabase(t *testing.T) {
-	must(t, f.leader, "create database doomed")
+	mustExec(t, f.leader, "create database doomed")
 	inDoomed := func(app string) *pgx.Conn {
 		url := strings.Replace(f.p.url("default_query_exec_mode=simple_protocol&application_name="+app), "/postgres?", "/doomed?", 1)
 		var conn *pgx.Conn
@@ -163,10 +163,10 @@ func (f *conflictFixture) testDroppedDatabase(t *testing.T) {
 	}
 	idle, running := inDoomed("doomed1"), inDoomed("doomed2")
 	awaitFollower(t, idle, "select count(*) from pg_class")
-	must(t, idle, "begin read only", "select count(*) from pg_class")
+	mustExec(t, idle, "begin read only", "select count(*) from pg_class")
 	result := f.startOnFollower(t, running, "doomed2", "select count(*), pg_sleep(10) from pg_class")
-	must(t, f.leader, "drop database doomed with (force)")
-	if err := <-result; code(err) != "3D000" { // from the leader, where the read was to be retried
+	mustExec(t, f.leader, "drop database doomed with (force)")
+	if err := <-result; sqlState(err) != "3D000" { // from the leader, where the read was to be retried
 		t.Errorf("the running read is told %v", err)
 	}
 	eventually(t, "the end of the server's session", func() bool { return !f.hasBackend(t, "doomed1", "%") })
@@ -181,29 +181,29 @@ func (f *conflictFixture) testDroppedDatabase(t *testing.T) {
 // testReplayedLock checks that a read on a follower waits for a lock held on the leader, as it would there.
 func (f *conflictFixture) testReplayedLock(t *testing.T) {
 	conn := f.p.connect(t, "application_name=waits&default_query_exec_mode=simple_protocol")
-	must(t, conn, "set statement_timeout = '300ms'")
+	mustExec(t, conn, "set statement_timeout = '300ms'")
 	awaitFollower(t, conn, "select count(*) from locked")
-	rows := count(t, f.leader, "select count(*) from locked")
-	must(t, f.leader, "begin", "lock table locked in access exclusive mode", "insert into locked values (3)")
-	must(t, f.p.at(t, ""), "select pg_logical_emit_message(true, '', '')") // flushes the lock's WAL record
+	rows := queryInt(t, f.leader, "select count(*) from locked")
+	mustExec(t, f.leader, "begin", "lock table locked in access exclusive mode", "insert into locked values (3)")
+	mustExec(t, f.p.connectWithVars(t, ""), "select pg_logical_emit_message(true, '', '')") // flushes the lock's WAL record
 	eventually(t, "the lock on the follower", func() bool {
-		return count(t, f.follower, "select count(*) from pg_locks where relation = 'locked'::regclass and mode = 'AccessExclusiveLock'") > 0
+		return queryInt(t, f.follower, "select count(*) from pg_locks where relation = 'locked'::regclass and mode = 'AccessExclusiveLock'") > 0
 	})
 	if got := errorCode(t, conn, "select count(*) from locked"); got != "57014" {
 		t.Errorf("with a timeout: %q", got)
 	}
-	must(t, conn, "set statement_timeout = 0")
+	mustExec(t, conn, "set statement_timeout = 0")
 	result := f.startOnFollower(t, conn, "waits", "select count(*) from locked")
 	select {
 	case err := <-result:
 		t.Errorf("it did not wait: %v", err)
 	case <-time.After(100 * time.Millisecond):
 	}
-	must(t, f.leader, "commit")
+	mustExec(t, f.leader, "commit")
 	if err := <-result; err != nil {
 		t.Error(err)
 	}
-	eventually(t, "the row", func() bool { return count(t, conn, "select count(*) from locked") == rows+1 })
+	eventually(t, "the row", func() bool { return queryInt(t, conn, "select count(*) from locked") == rows+1 })
 }
 
 // TestRecoveryDeadlock makes a read wait for a lock that replay holds, while replay waits for a
@@ -211,10 +211,10 @@ func (f *conflictFixture) testReplayedLock(t *testing.T) {
 // the leader.
 func TestRecoveryDeadlock(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	leader, locker := direct(t, lent(t).Nodes()[0]), direct(t, lent(t).Nodes()[0])
-	must(t, leader, "create table locked_later(i int)", "create table pinned as select generate_series(1, 100) as i",
+	leader, locker := connectDirect(t, sharedCluster(t).Nodes()[0]), connectDirect(t, sharedCluster(t).Nodes()[0])
+	mustExec(t, leader, "create table locked_later(i int)", "create table pinned as select generate_series(1, 100) as i",
 		`create function looks(i int, nap float) returns bigint stable language plpgsql as
 			'begin perform pg_sleep(nap) where i = 1; return (select count(*) from locked_later); end'`,
 		"delete from pinned where i > 50")
@@ -226,12 +226,12 @@ func TestRecoveryDeadlock(t *testing.T) {
 		_, err := conn.Exec(t.Context(), "select sum(looks(i, 1)) from pinned")
 		result <- err
 	}()
-	followers := []*pgx.Conn{direct(t, lent(t).Nodes()[1]), direct(t, lent(t).Nodes()[2])}
+	followers := []*pgx.Conn{connectDirect(t, sharedCluster(t).Nodes()[1]), connectDirect(t, sharedCluster(t).Nodes()[2])}
 	var follower *pgx.Conn
 	var reader int
 	eventually(t, "the read on a follower", func() bool {
 		for _, follower = range followers {
-			reader = count(t, follower, "select coalesce(max(pid), 0) from pg_stat_activity where wait_event = 'PgSleep' and application_name = 'deadlock'")
+			reader = queryInt(t, follower, "select coalesce(max(pid), 0) from pg_stat_activity where wait_event = 'PgSleep' and application_name = 'deadlock'")
 			if reader != 0 {
 				return true
 			}
@@ -240,16 +240,16 @@ func TestRecoveryDeadlock(t *testing.T) {
 	})
 	pgtest.Must(t, syscall.Kill(reader, syscall.SIGSTOP))
 	defer func() { _ = syscall.Kill(reader, syscall.SIGCONT) }()
-	must(t, locker, "begin", "lock table locked_later")
-	must(t, leader, "vacuum pinned", "create table flushed()")
+	mustExec(t, locker, "begin", "lock table locked_later")
+	mustExec(t, leader, "vacuum pinned", "create table flushed()")
 	eventually(t, "replay waits for the page", func() bool {
-		return count(t, follower, "select count(*) from pg_stat_activity where wait_event in ('BufferPin', 'BufferCleanup')") == 1 // renamed in PostgreSQL 19
+		return queryInt(t, follower, "select count(*) from pg_stat_activity where wait_event in ('BufferPin', 'BufferCleanup')") == 1 // renamed in PostgreSQL 19
 	})
 	pgtest.Must(t, syscall.Kill(reader, syscall.SIGCONT))
 	eventually(t, "the read is run again", func() bool { return p.server.Stat().Replays["40P01"] > before })
-	must(t, locker, "rollback")
+	mustExec(t, locker, "rollback")
 	if err := <-result; err != nil {
 		t.Error(err)
 	}
-	must(t, leader, "drop function looks", "drop table pinned, locked_later, flushed")
+	mustExec(t, leader, "drop function looks", "drop table pinned, locked_later, flushed")
 }

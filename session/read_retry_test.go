@@ -14,17 +14,17 @@ import (
 func TestRefusedReadCountsAsWrite(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	leader := direct(t, c.Nodes()[0])
-	must(t, leader, "create table refused(i int)", "create function writes() returns bigint stable language sql as 'select count(*) from refused'")
+	leader := connectDirect(t, c.Nodes()[0])
+	mustExec(t, leader, "create table refused(i int)", "create function writes() returns bigint stable language sql as 'select count(*) from refused'")
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	p := startProxy(t, c, linked)
+	p := startProxy(t, c, useLinks)
 	p.awaitFollowers(t, 1)
-	conn, reader := p.at(t, ""), p.at(t, "consistency=service")
+	conn, reader := p.connectWithVars(t, ""), p.connectWithVars(t, "consistency=service")
 	awaitFollower(t, conn, "select writes()")
 	awaitFollower(t, reader, "select count(*) from refused")
-	must(t, leader, "create or replace function writes() returns bigint language sql as 'insert into refused select 1 from pg_sleep(0.2) returning 1'")
+	mustExec(t, leader, "create or replace function writes() returns bigint language sql as 'insert into refused select 1 from pg_sleep(0.2) returning 1'")
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -34,28 +34,28 @@ func TestRefusedReadCountsAsWrite(t *testing.T) {
 	time.Sleep(100 * time.Millisecond) // wait for the server to apply the new delay
 
 	token := conn.PgConn().ParameterStatus("lsnproxy.token")
-	must(t, conn, "select writes()")
+	mustExec(t, conn, "select writes()")
 	if conn.PgConn().ParameterStatus("lsnproxy.token") == token {
 		t.Error("the client has no token of it")
 	}
-	if n := count(t, reader, "select count(*) from refused"); n != 1 {
+	if n := queryInt(t, reader, "select count(*) from refused"); n != 1 {
 		t.Errorf("another session reads %d rows", n)
 	}
 	if p.server.Stat().Replays["25006"] != 1 {
 		t.Error("nothing was refused: this shows nothing")
 	}
-	must(t, conn, "set lsnproxy.consistency = eventual") // otherwise the statement goes straight to the leader
+	mustExec(t, conn, "set lsnproxy.consistency = eventual") // otherwise the statement goes straight to the leader
 	result := make(chan string, 1)
 	go func() { result <- errorCode(t, conn, "select writes()") }() // waited for below
 	eventually(t, "the write to run", func() bool {
-		return count(t, leader, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == 1
+		return queryInt(t, leader, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == 1
 	})
-	p.cut(0)
+	p.resetLink(0)
 	if got := <-result; got != "08007" {
 		t.Errorf("its connection is lost: %q", got)
 	}
 	time.Sleep(300 * time.Millisecond)
-	if n := count(t, leader, "select count(*) from refused"); n > 2 {
+	if n := queryInt(t, leader, "select count(*) from refused"); n > 2 {
 		t.Errorf("%d rows: it has run again", n)
 	}
 }

@@ -17,22 +17,22 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// unnamed returns a turn that runs sql as the unnamed statement.
-func unnamed(sql string, params ...string) turn {
-	return flight(parse("", sql), bind("", "", params...), describe_('P', ""), execute("", 0), sync)
+// unnamedTurn returns a turn that runs sql as the unnamed statement.
+func unnamedTurn(sql string, params ...string) turn {
+	return messageTurn(parse("", sql), bind("", "", params...), describeMsg('P', ""), execute("", 0), sync)
 }
 
-// named returns a turn that runs a prepared statement.
-func named(name string, params ...string) turn {
-	return flight(bind("", name, params...), execute("", 0), sync)
+// preparedTurn returns a turn that runs a prepared statement.
+func preparedTurn(name string, params ...string) turn {
+	return messageTurn(bind("", name, params...), execute("", 0), sync)
 }
 
 // warmUpShortcut repeats a read until it takes the shortcut.
-func (p *proxy) warmUpShortcut(t testing.TB, r *raw, read turn) {
+func (p *proxy) warmUpShortcut(t testing.TB, r *rawClient, read turn) {
 	t.Helper()
 	eventually(t, "a read on the shortcut", func() bool {
 		before := p.server.Stat().Shortcuts
-		r.say(read)
+		r.exchange(read)
 		return p.server.Stat().Shortcuts > before
 	})
 }
@@ -56,36 +56,36 @@ var shortcutConversations = map[string]struct {
 		query("select repeat('x', 1)"), query("select repeat('x', 16400)"), query("select repeat('x', 900000)"), query("select repeat('x', 2)"),
 	}, 1},
 	"the unnamed statement stays": {[]turn{
-		unnamed("select $1::int", "1"), unnamed("select $1::int", "2"), named("", "3"),
-		unnamed("select $1::int", "4"),
+		unnamedTurn("select $1::int", "1"), unnamedTurn("select $1::int", "2"), preparedTurn("", "3"),
+		unnamedTurn("select $1::int", "4"),
 		{},
-		named("", "5"), unnamed("select $1::int", "x"), named("", "6"),
+		preparedTurn("", "5"), unnamedTurn("select $1::int", "x"), preparedTurn("", "6"),
 	}, 2},
-	"another's is put back": {[]turn{query("select 1"), {}, unnamed("select 2")}, 1},
+	"another's is put back": {[]turn{query("select 1"), {}, unnamedTurn("select 2")}, 1},
 	"a Query ends it": {[]turn{
-		query("select 1"), unnamed("select 'kept'"), query("select 2"), named(""),
+		query("select 1"), unnamedTurn("select 'kept'"), query("select 2"), preparedTurn(""),
 	}, 1},
-	"another's is not found": {[]turn{query("select 1"), query("select 2"), {}, named(""), {}, query("select 3")}, 2},
+	"another's is not found": {[]turn{query("select 1"), query("select 2"), {}, preparedTurn(""), {}, query("select 3")}, 2},
 	"unnamed statements that differ": {[]turn{
-		query("select 1 + 1"), unnamed("select 2 + 2"), unnamed("select 3 + 3"), {}, named(""),
+		query("select 1 + 1"), unnamedTurn("select 2 + 2"), unnamedTurn("select 3 + 3"), {}, preparedTurn(""),
 	}, 2},
 	"a name": {[]turn{
-		query("select 1"), flight(parse("s", "select $1::int + 1"), sync), named("s", "1"), named("s", "x"), named("s"), named("t", "1"),
-		flight(bind("", "s", "2"), describe_('P', ""), execute("", 0), sync), query("deallocate s"), named("s", "3"),
+		query("select 1"), messageTurn(parse("s", "select $1::int + 1"), sync), preparedTurn("s", "1"), preparedTurn("s", "x"), preparedTurn("s"), preparedTurn("t", "1"),
+		messageTurn(bind("", "s", "2"), describeMsg('P', ""), execute("", 0), sync), query("deallocate s"), preparedTurn("s", "3"),
 	}, 2},
 	"other forms": {[]turn{
-		query("select 1"), flight(parse("s", "select generate_series(1, 3)"), sync),
-		flight(bind("", "s"), execute("", 2), sync), flight(bind("p", "s"), execute("p", 0), sync), flight(bind("", "s"), sync),
-		flight(bind("", "s"), execute("", 0), bind("", "s"), execute("", 0), sync),
-		byteString([]byte{'Q', 0, 0, 0, 15}, []byte("select 1\x00xx")),
+		query("select 1"), messageTurn(parse("s", "select generate_series(1, 3)"), sync),
+		messageTurn(bind("", "s"), execute("", 2), sync), messageTurn(bind("p", "s"), execute("p", 0), sync), messageTurn(bind("", "s"), sync),
+		messageTurn(bind("", "s"), execute("", 0), bind("", "s"), execute("", 0), sync),
+		rawTurn([]byte{'Q', 0, 0, 0, 15}, []byte("select 1\x00xx")),
 	}, 0},
 	"settings": {[]turn{
 		query("select 1.5::float8, now() > '2000-01-01'"), query("set datestyle = german"),
 		{},
-		unnamed("select date '2001-02-03'"),
+		unnamedTurn("select date '2001-02-03'"),
 		{},
-		unnamed("select date '2001-02-03'"), unnamed("select date '2001-02-03'"),
-		unnamed("select date '2001-02-03'"), unnamed("select date '2001-02-03'"),
+		unnamedTurn("select date '2001-02-03'"), unnamedTurn("select date '2001-02-03'"),
+		unnamedTurn("select date '2001-02-03'"), unnamedTurn("select date '2001-02-03'"),
 	}, 1},
 	"in a transaction": {[]turn{query("select 1"), query("begin read only"), query("select 2"), query("commit"), query("select 3")}, 1},
 	"words for the proxy": {[]turn{
@@ -99,14 +99,14 @@ var shortcutConversations = map[string]struct {
 func TestShortcutChangesNothing(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	must(t, direct(t, c.Leader()),
+	mustExec(t, connectDirect(t, c.Leader()),
 		"create function tells(i int) returns int stable language plpgsql as 'begin if i > 0 then raise notice ''told''; end if; return i; end'",
 		"create function pretends(i int) returns int stable language plpgsql as 'begin if i > 0 then raise sqlstate ''25006''; end if; return i; end'")
 	pgtest.Must(t, c.WaitStreaming(t.Context()))
 	start := func() *proxy {
-		p := startProxy(t, c, func(s *settings) { unhurried(s); s.pool.Size = 1 })
+		p := startProxy(t, c, func(s *settings) { useLongWait(s); s.pool.Size = 1 })
 		p.awaitFollowers(t, 1)
-		p.awaitDefinitions(t)
+		p.awaitCatalog(t)
 		return p
 	}
 	short, whole := start(), start()
@@ -131,20 +131,20 @@ func TestShortcutChangesNothing(t *testing.T) {
 // runShortcutConversation runs one conversation, and returns the responses and counts after its first turn.
 func runShortcutConversation(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, counted map[string]uint64, shortcuts uint64) {
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	others := flight(parse("", "select 'of another'"), bind("", ""), execute("", 1), sync)
-	other.say(others)
-	if r.say(turns[0]); warm {
+	others := messageTurn(parse("", "select 'of another'"), bind("", ""), execute("", 1), sync)
+	other.exchange(others)
+	if r.exchange(turns[0]); warm {
 		p.warmUpShortcut(t, r, turns[0])
 	}
 	before := statWhenIdle(t, p)
 	for _, turn := range turns[1:] {
 		if len(turn.bytes()) == 0 {
-			other.say(others)
+			other.exchange(others)
 			continue
 		}
-		heard = append(heard, r.say(turn)...)
+		heard = append(heard, r.exchange(turn)...)
 	}
-	heard = append(heard, other.say(named(""))...)
+	heard = append(heard, other.exchange(preparedTurn(""))...)
 	after := statWhenIdle(t, p)
 	counted = comparableCounts(&after)
 	for name, n := range comparableCounts(&before) {
@@ -156,7 +156,7 @@ func runShortcutConversation(t *testing.T, p *proxy, turns []turn, warm bool) (h
 // statWhenIdle returns the statistics once no task is running. A session may run an internal query
 // after a response.
 func statWhenIdle(t *testing.T, p *proxy) session.Stat {
-	eventually(t, "no tasks", func() bool { return tasks(p) == 0 })
+	eventually(t, "no tasks", func() bool { return countTasks(p) == 0 })
 	return p.server.Stat()
 }
 
@@ -173,23 +173,23 @@ func comparableCounts(s *session.Stat) map[string]uint64 {
 func TestShortcutInterrupted(t *testing.T) {
 	t.Parallel()
 	const app = "interrupted"
-	lent(t)
+	sharedCluster(t)
 	for name, interrupt := range map[string]func(*testing.T, *proxy, *pgconn.PgConn, func() error){
 		"cancelled": func(t *testing.T, _ *proxy, conn *pgconn.PgConn, result func() error) {
 			pgtest.Must(t, conn.CancelRequest(t.Context()))
-			if err := result(); code(err) != "57014" {
+			if err := result(); sqlState(err) != "57014" {
 				t.Errorf("got %v", err)
 			}
 		},
 		"killed": func(t *testing.T, p *proxy, _ *pgconn.PgConn, result func() error) {
 			p.server.KillClient(findClient(t, p, app).ID)
-			if err := result(); code(err) != "57P01" {
+			if err := result(); sqlState(err) != "57P01" {
 				t.Errorf("got %v", err)
 			}
 		},
 		"cancelled by its process id": func(t *testing.T, p *proxy, conn *pgconn.PgConn, result func() error) {
-			must(t, p.connect(t, ""), fmt.Sprintf("select pg_cancel_backend(%d)", conn.PID()))
-			if err := result(); code(err) != "57014" {
+			mustExec(t, p.connect(t, ""), fmt.Sprintf("select pg_cancel_backend(%d)", conn.PID()))
+			if err := result(); sqlState(err) != "57014" {
 				t.Errorf("got %v", err)
 			}
 		},
@@ -198,10 +198,10 @@ func TestShortcutInterrupted(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := startProxy(t, lent(t), nil)
+			p := startProxy(t, sharedCluster(t), nil)
 			conn, result := sleepOnShortcut(t, p, app, 100)
 			interrupt(t, p, conn, result)
-			eventually(t, "the abandoned statement ends", func() bool { return active(t, app) == 0 })
+			eventually(t, "the abandoned statement ends", func() bool { return countActiveStatements(t, app) == 0 })
 		})
 	}
 }
@@ -211,10 +211,10 @@ func TestShortcutInterrupted(t *testing.T) {
 func TestShortcutSurvivesConnLossAndDrain(t *testing.T) {
 	t.Parallel()
 	const app = "goes_on"
-	lent(t)
+	sharedCluster(t)
 	for name, disturb := range map[string]func(*testing.T, *proxy){
 		"its connection is lost": func(t *testing.T, p *proxy) {
-			p.cut(findClient(t, p, app).Node)
+			p.resetLink(findClient(t, p, app).Node)
 			eventually(t, "the read runs again", func() bool { return p.server.Stat().Retries == 1 })
 		},
 		"the proxy ends": func(t *testing.T, p *proxy) {
@@ -225,7 +225,7 @@ func TestShortcutSurvivesConnLossAndDrain(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := startProxy(t, lent(t), linked)
+			p := startProxy(t, sharedCluster(t), useLinks)
 			_, result := sleepOnShortcut(t, p, app, 2)
 			disturb(t, p)
 			pgtest.Must(t, result())
@@ -244,11 +244,11 @@ func TestShortcutWaitsForConn(t *testing.T) {
 	inLine := func() *pgconn.MultiResultReader {
 		eventually(t, "a read on the shortcut", func() bool {
 			before := p.server.Stat().Shortcuts
-			must(t, conn, "select 1")
+			mustExec(t, conn, "select 1")
 			return p.server.Stat().Shortcuts > before
 		})
 		eventually(t, "the follower's connection is taken", func() bool {
-			must(t, holder, "rollback", "begin read only")
+			mustExec(t, holder, "rollback", "begin read only")
 			return servedByFollower(t, holder)
 		})
 		answer := conn.PgConn().Exec(t.Context(), "select 1")
@@ -259,17 +259,17 @@ func TestShortcutWaitsForConn(t *testing.T) {
 	}
 
 	answer, before := inLine(), p.server.Stat().Shortcuts
-	must(t, holder, "rollback")
+	mustExec(t, holder, "rollback")
 	if err := answer.Close(); err != nil || p.server.Stat().Shortcuts != before+1 {
 		t.Errorf("its turn has come, and it has not gone on on the shortcut: %v", err)
 	}
 
 	answer = inLine()
 	pgtest.Must(t, conn.PgConn().CancelRequest(t.Context()))
-	if err := answer.Close(); code(err) != "57014" {
+	if err := answer.Close(); sqlState(err) != "57014" {
 		t.Errorf("cancelled: %v", err)
 	}
-	must(t, holder, "rollback")
+	mustExec(t, holder, "rollback")
 
 	if err := inLine().Close(); err != nil || servedByFollower(t, conn) {
 		t.Errorf("its turn has not come in time, and the leader has not served it: %v", err)
@@ -283,12 +283,12 @@ func sleepOnShortcut(t *testing.T, p *proxy, app string, seconds int) (conn *pgc
 	p.awaitFollowers(t, 2)
 	client := p.connect(t, "default_query_exec_mode=simple_protocol&application_name="+app)
 	eventually(t, "a read on the shortcut", func() bool {
-		must(t, client, "select pg_sleep(0)")
+		mustExec(t, client, "select pg_sleep(0)")
 		return p.server.Stat().Shortcuts > 0
 	})
 	conn = client.PgConn()
 	answer := conn.Exec(t.Context(), fmt.Sprintf("select pg_sleep(%d)", seconds))
-	eventually(t, "the read is active without a task", func() bool { return findClient(t, p, app).State == "active" && tasks(p) == 0 })
+	eventually(t, "the read is active without a task", func() bool { return findClient(t, p, app).State == "active" && countTasks(p) == 0 })
 	return conn, func() error { _, err := answer.ReadAll(); return err }
 }
 
@@ -306,7 +306,7 @@ func findClient(t *testing.T, p *proxy, app string) session.Client {
 // buffer is full.
 func TestShortcutToSlowClient(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	pgtest.Must(t, r.conn.(*net.TCPConn).SetReadBuffer(64<<10))
@@ -337,8 +337,8 @@ func TestShortcutToSlowClient(t *testing.T) {
 func TestShortcutRespectsLevels(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	follower, past := c.Followers()[0], direct(t, c.Leader())
-	must(t, past, "create table promised (i int)")
+	follower, past := c.Followers()[0], connectDirect(t, c.Leader())
+	mustExec(t, past, "create table promised (i int)")
 	read := query("select count(*) from promised")
 	rows := 0
 	for level, sees := range map[string]string{"eventual": "", "session": "its own", "service": "its own, the proxy's", "strong": "its own, the proxy's, anybody's"} {
@@ -354,13 +354,13 @@ func TestShortcutRespectsLevels(t *testing.T) {
 				const write = "insert into promised values (1)"
 				switch rows++; whose {
 				case "its own":
-					r.say(query(write))
+					r.exchange(query(write))
 				case "the proxy's":
-					must(t, other, write)
+					mustExec(t, other, write)
 				default:
-					must(t, past, write)
+					mustExec(t, past, write)
 				}
-				fresh := r.say(read)[1] == fmt.Sprint("DataRow ", rows)
+				fresh := r.exchange(read)[1] == fmt.Sprint("DataRow ", rows)
 				if strings.Contains(sees, whose) && !fresh {
 					t.Error("the write was missed")
 				} else if fresh && !strings.Contains(sees, whose) && p.server.Stat().Reads[0] == 0 {
@@ -376,8 +376,8 @@ func TestShortcutRespectsLevels(t *testing.T) {
 func TestFailedSpeculation(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	follower, past := c.Followers()[0], direct(t, c.Leader())
-	must(t, past, "create table guessed (i int)", "insert into guessed values (1)")
+	follower, past := c.Followers()[0], connectDirect(t, c.Leader())
+	mustExec(t, past, "create table guessed (i int)", "insert into guessed values (1)")
 	pgtest.Must(t, c.WaitStreaming(t.Context()))
 	for name, first := range map[string]struct {
 		sql  string // sees i = 0 only in the speculative attempt
@@ -392,24 +392,24 @@ func TestFailedSpeculation(t *testing.T) {
 			p := startProxy(t, c, func(s *settings) { s.watch.Interval, s.session.Policy.Level = time.Second, placement.LevelStrong })
 			p.awaitFollowers(t, 1)
 			r := p.dialRaw(t, map[string]string{"application_name": "guesses"})
-			r.say(flight(parse("s", first.sql), sync))
+			r.exchange(messageTurn(parse("s", first.sql), sync))
 			kept := false
 			eventually(t, "a wrong guess", func() bool {
-				p.warmUpShortcut(t, r, named("s"))
-				must(t, past, "update guessed set i = 0")
+				p.warmUpShortcut(t, r, preparedTurn("s"))
+				mustExec(t, past, "update guessed set i = 0")
 				p.warmUpShortcut(t, r, query("select count(*) from guessed"))
 				pgtest.Must(t, follower.PauseReplay(t.Context()))
 				defer func() { pgtest.Must(t, follower.ResumeReplay(t.Context())) }()
-				must(t, past, "update guessed set i = 1")
+				mustExec(t, past, "update guessed set i = 1")
 				wrong, destroyed := p.server.Stat().WrongGuesses, countDiscardedConns(p)
-				if got := r.say(named("s")); len(got) != 4 || !strings.HasPrefix(got[1], "DataRow 1") {
+				if got := r.exchange(preparedTurn("s")); len(got) != 4 || !strings.HasPrefix(got[1], "DataRow 1") {
 					t.Fatalf("got %q", got)
 				}
 				kept = countDiscardedConns(p) == destroyed
 				return p.server.Stat().WrongGuesses > wrong && kept != first.long // on a busy machine any response can be slow
 			})
 			eventually(t, "the abandoned statement ends", func() bool {
-				return count(t, direct(t, follower), "select count(*) from pg_stat_activity where state = 'active' and application_name = 'guesses'") == 0
+				return queryInt(t, connectDirect(t, follower), "select count(*) from pg_stat_activity where state = 'active' and application_name = 'guesses'") == 0
 			})
 		})
 	}

@@ -26,14 +26,14 @@ const hotAndQuiet = `CREATE TABLE hot (i int); CREATE TABLE quiet AS SELECT 7 AS
 	CREATE FUNCTION count_hot() RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM hot'`
 
 // queryValueAndNode runs a query, and returns its first value and whether a follower served it.
-func (r *raw) queryValueAndNode(sql string) (string, bool) {
+func (r *rawClient) queryValueAndNode(sql string) (string, bool) {
 	value := r.firstRow(sql)
-	return value, strings.Contains(r.shown("node"), " follower:")
+	return value, strings.Contains(r.showVariable("node"), " follower:")
 }
 
 // expectValueOnNode checks a query's first value, and where it ran. A read may go to the leader on a busy
 // machine, so one that should run on a follower gets a few tries.
-func (r *raw) expectValueOnNode(follower bool, sql, want string) {
+func (r *rawClient) expectValueOnNode(follower bool, sql, want string) {
 	r.t.Helper()
 	for try := 1; ; try++ {
 		got, onFollower := r.queryValueAndNode(sql)
@@ -41,7 +41,7 @@ func (r *raw) expectValueOnNode(follower bool, sql, want string) {
 			return
 		}
 		if got != want || !follower || try == 5 {
-			r.t.Errorf("%s: %s, want %s; on a follower: %t, want %t\n%s", sql, got, want, onFollower, follower, r.shown("node"))
+			r.t.Errorf("%s: %s, want %s; on a follower: %t, want %t\n%s", sql, got, want, onFollower, follower, r.showVariable("node"))
 			return
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -56,10 +56,10 @@ func startWithStalledFollower(t *testing.T, change func(*settings)) (*pgcluster.
 	r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=0"})
 	eventually(t, "tracking by table", func() bool {
 		pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 0))
-		r.run("INSERT INTO probe VALUES (1)")
+		r.mustRun("INSERT INTO probe VALUES (1)")
 		eventually(t, "the follower to catch up", func() bool { _, ok := r.queryValueAndNode("SELECT count(*) FROM probe"); return ok })
 		pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), time.Hour))
-		r.run("INSERT INTO probe VALUES (1)")
+		r.mustRun("INSERT INTO probe VALUES (1)")
 		time.Sleep(50 * time.Millisecond)
 		_, tracked := r.queryValueAndNode("SELECT i FROM quiet")
 		return tracked || !p.options.WALStream
@@ -73,9 +73,9 @@ func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 	writer, rows := p.dialRaw(t, nil), 0
 	for _, level := range []string{"auto", "session", "service", "strong"} {
 		r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=200ms -c lsnproxy.consistency=" + level})
-		writer.run("INSERT INTO hot VALUES (1)")
+		writer.mustRun("INSERT INTO hot VALUES (1)")
 		if rows++; level == "session" {
-			r.run("SET lsnproxy.token = '" + writer.shown("token") + "'")
+			r.mustRun("SET lsnproxy.token = '" + writer.showVariable("token") + "'")
 		}
 		for range 3 { // a repeated text takes the shortcut
 			r.expectValueOnNode(true, "SELECT i FROM quiet", "7")
@@ -94,9 +94,9 @@ func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 	t.Parallel()
 	c, p := startWithStalledFollower(t, shippedDefaults)
 	open, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
-	r.run("SET synchronous_commit = off")
-	open.run("BEGIN", "INSERT INTO quiet VALUES (8)")
-	r.run("INSERT INTO hot VALUES (1)")
+	r.mustRun("SET synchronous_commit = off")
+	open.mustRun("BEGIN", "INSERT INTO quiet VALUES (8)")
+	r.mustRun("INSERT INTO hot VALUES (1)")
 	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "1")
 	r.expectValueOnNode(true, "SELECT max(i) FROM quiet", "7")
 }
@@ -104,7 +104,7 @@ func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 func TestWithoutStreamReadsAreCorrect(t *testing.T) {
 	t.Parallel()
 	_, p := startWithStalledFollower(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
-	p.dialRaw(t, nil).run("INSERT INTO hot VALUES (1)")
+	p.dialRaw(t, nil).mustRun("INSERT INTO hot VALUES (1)")
 	r := p.dialRaw(t, nil)
 	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "1")
 	r.expectValueOnNode(false, "SELECT i FROM quiet", "7")
@@ -119,9 +119,9 @@ func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 		s.session.WALStream, s.watch.Interval = false, 250*time.Millisecond
 	}
 	c, p := startWithSchema(t, 1, hotAndQuiet, noStream)
-	r, conn := p.dialRaw(t, nil), p.at(t, "")
+	r, conn := p.dialRaw(t, nil), p.connectWithVars(t, "")
 	eventually(t, "the lease", func() bool {
-		must(t, conn, "SELECT i FROM quiet")
+		mustExec(t, conn, "SELECT i FROM quiet")
 		return strings.Contains(show(t, conn, "route"), "this proxy is alone")
 	})
 	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), time.Hour))
@@ -129,7 +129,7 @@ func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 	other.server.SetAnnouncing(true)
 	writer := other.dialRaw(t, nil)
 	for i := range 3 {
-		writer.run("INSERT INTO hot VALUES (1)")
+		writer.mustRun("INSERT INTO hot VALUES (1)")
 		if i == 0 && !other.board.View().Announced(topology.Now()) && p.board.View().AloneUntil > topology.Now() {
 			t.Error("the commit was acknowledged while the first proxy had its lease")
 		}
@@ -143,21 +143,21 @@ func TestTransactionPlacesEachRead(t *testing.T) {
 	bypass, rows := dialRaw(t, c.Leader().Addr(), nil), 0
 	r := p.dialRaw(t, nil)
 	for _, begin := range []string{"BEGIN", "BEGIN READ WRITE", "BEGIN READ ONLY", "START TRANSACTION ISOLATION LEVEL READ COMMITTED"} {
-		r.run(begin, "SAVEPOINT a")
+		r.mustRun(begin, "SAVEPOINT a")
 		r.expectValueOnNode(true, "SELECT i FROM quiet", "7")
 		if rows++; begin == "BEGIN READ ONLY" {
-			p.dialRaw(t, nil).run("INSERT INTO hot VALUES (1)")
+			p.dialRaw(t, nil).mustRun("INSERT INTO hot VALUES (1)")
 		} else {
-			bypass.run("INSERT INTO hot VALUES (1)")
+			bypass.mustRun("INSERT INTO hot VALUES (1)")
 		}
 		r.expectValueOnNode(false, "SELECT count(*) FROM hot", fmt.Sprint(rows))
 		r.expectValueOnNode(true, "SELECT i FROM quiet", "7")
 		if begin != "BEGIN READ ONLY" {
-			r.run("INSERT INTO hot VALUES (2)")
+			r.mustRun("INSERT INTO hot VALUES (2)")
 			r.expectValueOnNode(false, "SELECT count(*) FROM hot", fmt.Sprint(rows+1))
-			r.run("ROLLBACK TO a")
+			r.mustRun("ROLLBACK TO a")
 		}
-		r.run("COMMIT")
+		r.mustRun("COMMIT")
 		bypass.expectRow("SELECT count(*) FROM hot", fmt.Sprint(rows))
 	}
 }
@@ -167,10 +167,10 @@ func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 	t.Parallel()
 	c, p := startWithStalledFollower(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
 	bypass, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
-	bypass.run("CREATE OR REPLACE FUNCTION count_hot() RETURNS bigint LANGUAGE sql AS 'INSERT INTO hot VALUES (1); SELECT count(*) FROM hot'")
-	r.run("BEGIN")
+	bypass.mustRun("CREATE OR REPLACE FUNCTION count_hot() RETURNS bigint LANGUAGE sql AS 'INSERT INTO hot VALUES (1); SELECT count(*) FROM hot'")
+	r.mustRun("BEGIN")
 	r.expectRow("SELECT count_hot()", "1")
-	r.run("ROLLBACK")
+	r.mustRun("ROLLBACK")
 	bypass.expectRow("SELECT count(*) FROM hot", "0")
 }
 
@@ -178,9 +178,9 @@ func TestReadThatCreatesTheTemporarySchemaStaysInItsTransaction(t *testing.T) {
 	t.Parallel()
 	c, p := startWithStalledFollower(t, shippedDefaults)
 	var answers [2]string
-	for i, r := range []*raw{dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)} {
-		r.run("INSERT INTO hot VALUES (1)", "SET search_path = pg_temp", "BEGIN", "SELECT current_schema() FROM public.hot")
-		answers[i] = r.say(query("PREPARE TRANSACTION 'temporary'"))[0]
+	for i, r := range []*rawClient{dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)} {
+		r.mustRun("INSERT INTO hot VALUES (1)", "SET search_path = pg_temp", "BEGIN", "SELECT current_schema() FROM public.hot")
+		answers[i] = r.exchange(query("PREPARE TRANSACTION 'temporary'"))[0]
 	}
 	if answers[0] != answers[1] || !strings.Contains(answers[0], "temporary objects") {
 		t.Errorf("directly %q, through the proxy %q", answers[0], answers[1])
@@ -197,12 +197,12 @@ func TestReadOnlyTransactionOnAFollowerStaysCurrent(t *testing.T) {
 		{"BEGIN READ ONLY", "DECLARE c CURSOR FOR SELECT 1"}, {"BEGIN READ ONLY", "SELECT now()"}, {"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"},
 	} {
 		eventually(t, "a transaction on the follower", func() bool {
-			r.say(query("ROLLBACK"))
-			r.run(setup...)
+			r.exchange(query("ROLLBACK"))
+			r.mustRun(setup...)
 			_, onFollower := r.queryValueAndNode("SELECT count(*) FROM hot")
 			return onFollower
 		})
-		writer.run("INSERT INTO hot VALUES (1)")
+		writer.mustRun("INSERT INTO hot VALUES (1)")
 		r.expectRow("SELECT count(*) FROM hot", []string{"1", "2", "2"}[i])
 	}
 }
@@ -211,13 +211,13 @@ func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
 	writer, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
-	r.run("BEGIN")
+	r.mustRun("BEGIN")
 	r.expectValueOnNode(true, "SELECT count(*) FROM hot", "0")
-	r.run("COMMIT")
+	r.mustRun("COMMIT")
 	pgtest.Must(t, c.Leader().Set(t.Context(), "default_transaction_isolation", "repeatable read"))
 	time.Sleep(200 * time.Millisecond)
-	r.run("BEGIN", "SELECT 1")
-	writer.run("INSERT INTO hot VALUES (1)")
+	r.mustRun("BEGIN", "SELECT 1")
+	writer.mustRun("INSERT INTO hot VALUES (1)")
 	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "0")
 }
 
@@ -232,11 +232,11 @@ func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
 		}
 		return all
 	}
-	send := func(r *raw, batch messages) []string {
+	send := func(r *rawClient, batch messages) []string {
 		if q, simple := batch[0].(*pgproto3.Query); simple {
-			return r.say(query(q.String))
+			return r.exchange(query(q.String))
 		}
-		return r.batch(slices.Clip(batch)...)
+		return r.sendBatch(slices.Clip(batch)...)
 	}
 	for _, script := range []string{
 		"BEGIN|BEGIN|COMMIT|COMMIT", "BEGIN READ|BEGIN ,|COMMIT x", "begin|commit x|select 1|end", "BEGIN|SELECT 1/0|SELECT 1|COMMIT",
@@ -267,7 +267,7 @@ func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
 					break
 				}
 			}
-			r.say(query("ROLLBACK"))
+			r.exchange(query("ROLLBACK"))
 		}
 	}
 }
@@ -277,9 +277,9 @@ func TestBeginSentWithItsFirstQuery(t *testing.T) {
 	_, p := startWithSchema(t, 1, hotAndQuiet, nil)
 	for begin, optimistic := range map[string]string{"BEGIN": "on", "BEGIN READ ONLY": "off", "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY": "on"} {
 		r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.optimistic=" + optimistic})
-		r.expect(flight(parse("b", begin), bind("", "b"), execute("", 1), parse("", "SELECT i FROM quiet"), bind("", ""), execute("", 0), sync),
+		r.expect(messageTurn(parse("b", begin), bind("", "b"), execute("", 1), parse("", "SELECT i FROM quiet"), bind("", ""), execute("", 0), sync),
 			"ParseComplete", "BindComplete", "CommandComplete BEGIN", "ParseComplete", "BindComplete", "DataRow 7", "CommandComplete SELECT 1", "ReadyForQuery T")
-		if node := r.shown("node"); !strings.Contains(node, " follower:") {
+		if node := r.showVariable("node"); !strings.Contains(node, " follower:") {
 			t.Errorf("%s: %s", begin, node)
 		}
 	}
@@ -295,9 +295,9 @@ func TestReadsAreCountedAsStatements(t *testing.T) {
 		return sum
 	}
 	r, before := p.dialRaw(t, nil), total()
-	r.batch(parse("q", "SELECT i FROM quiet"))
-	r.batch(bind("", "q"), execute("", 0), bind("", "q"), execute("", 0))
-	r.run("", "-- ping", "SHOW lsnproxy.node", "BEGIN", "SELECT 1", "INSERT INTO hot VALUES (1)", "SELECT 2", "COMMIT")
+	r.sendBatch(parse("q", "SELECT i FROM quiet"))
+	r.sendBatch(bind("", "q"), execute("", 0), bind("", "q"), execute("", 0))
+	r.mustRun("", "-- ping", "SHOW lsnproxy.node", "BEGIN", "SELECT 1", "INSERT INTO hot VALUES (1)", "SELECT 2", "COMMIT")
 	if got := total() - before; got != 4 {
 		t.Errorf("%d reads were counted, want 4", got)
 	}
@@ -308,7 +308,7 @@ func TestBeginSentWithAFetch(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
 	r := p.dialRaw(t, nil)
-	r.run("DECLARE c NO SCROLL CURSOR WITH HOLD FOR SELECT i FROM quiet")
-	r.expect(flight(parse("", "BEGIN"), bind("", ""), execute("", 0), parse("", "FETCH 1 FROM c"), bind("", ""), execute("", 0), sync),
+	r.mustRun("DECLARE c NO SCROLL CURSOR WITH HOLD FOR SELECT i FROM quiet")
+	r.expect(messageTurn(parse("", "BEGIN"), bind("", ""), execute("", 0), parse("", "FETCH 1 FROM c"), bind("", ""), execute("", 0), sync),
 		"ParseComplete", "BindComplete", "CommandComplete BEGIN", "ParseComplete", "BindComplete", "DataRow 7", "CommandComplete FETCH 1", "ReadyForQuery T")
 }

@@ -13,10 +13,10 @@ import (
 // PostgreSQL 19 and later, and samples on older versions.
 func TestWaitForLSN(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	table(t, "awaited")
-	conn := p.at(t, "")
+	createTable(t, "awaited")
+	conn := p.connectWithVars(t, "")
 	awaitFollower(t, conn, "select * from awaited")
 	major, _, _ := strings.Cut(conn.PgConn().ParameterStatus("server_version"), ".")
 	version, err := strconv.Atoi(major)
@@ -33,9 +33,9 @@ func TestWaitForLSN(t *testing.T) {
 	}
 	before, waits := samples(), p.server.Stat().Waits
 	for i := 1; i <= 200; i++ {
-		must(t, conn, fmt.Sprintf("insert into awaited values (%d)", i))
-		if got := count(t, conn, "select count(*) from awaited"); got != i {
-			t.Fatalf("%d rows of %d; served by %s", got, i, served(t, conn))
+		mustExec(t, conn, fmt.Sprintf("insert into awaited values (%d)", i))
+		if got := queryInt(t, conn, "select count(*) from awaited"); got != i {
+			t.Fatalf("%d rows of %d; served by %s", got, i, servingNodeAddr(t, conn))
 		}
 	}
 	taken, waited := samples()-before, p.server.Stat().Waits-waits

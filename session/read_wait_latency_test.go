@@ -33,14 +33,14 @@ func BenchmarkWaitOvershoot(b *testing.B) {
 	})
 	p.awaitFollowers(b, 1)
 	conn := p.connect(b, "default_query_exec_mode=simple_protocol")
-	must(b, conn, "CREATE TABLE overshoot (n bigint)")
+	mustExec(b, conn, "CREATE TABLE overshoot (n bigint)")
 	p.awaitReads(b, "overshoot")
 
 	var took []time.Duration
 	n := 0
 	for b.Loop() {
 		n++
-		must(b, conn, fmt.Sprintf("INSERT INTO overshoot VALUES (%d)", n))
+		mustExec(b, conn, fmt.Sprintf("INSERT INTO overshoot VALUES (%d)", n))
 		mark := "SELECT " + strconv.Itoa(n) + " FROM overshoot"
 		if d, waited := p.measureWakeDelay(b, conn, tap, mark); waited {
 			took = append(took, d)
@@ -77,7 +77,7 @@ func (p *proxy) measureWakeDelay(t testing.TB, conn *pgx.Conn, tap *timingRelay,
 	done := make(chan struct{})
 	wait := p.watch.Await(lagwatch.Need{Node: 1, Position: token.Position}, covers, func() { close(done) })
 	defer wait.Cancel()
-	must(t, conn, read)
+	mustExec(t, conn, read)
 	<-done
 	sent, ok := tap.takeArrivalTime(read)
 	return sent.Sub(covered), ok && sent.After(covered)

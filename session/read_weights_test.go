@@ -22,7 +22,7 @@ func (p *proxy) countReadsByNode(t *testing.T, n int) (on [3]int) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		must(t, conn, "select from pg_class limit 1")
+		mustExec(t, conn, "select from pg_class limit 1")
 		_ = conn.Close(context.Background())
 	}
 	for i, reads := range p.server.Stat().Reads {
@@ -46,9 +46,9 @@ func TestWeights(t *testing.T) {
 		{[]uint{1, 3, 1}, 120, 180},
 		{[]uint{1, 0, 1}, 0, 0},
 	} {
-		p := startProxy(t, lent(t), func(s *settings) { s.watch.Weights = c.weights })
+		p := startProxy(t, sharedCluster(t), func(s *settings) { s.watch.Weights = c.weights })
 		p.awaitFollowers(t, 2)
-		p.awaitDefinitions(t)
+		p.awaitCatalog(t)
 		if on := p.countReadsByNode(t, 200); on[0] != 0 || !inRange(on[1], c.least, c.most) {
 			t.Errorf("weights %v: %v", c.weights, on)
 		}
@@ -66,7 +66,7 @@ func TestFollowerSlowStart(t *testing.T) {
 	all := []*proxy{slow, quick, spare}
 	for _, p := range all {
 		p.awaitFollowers(t, 2)
-		p.awaitDefinitions(t)
+		p.awaitCatalog(t)
 	}
 	if on := slow.countReadsByNode(t, 50); !inRange(on[1], 7, 43) {
 		t.Errorf("one that was never away: %v", on)
@@ -101,14 +101,14 @@ func TestNearest(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	p := startProxy(t, c, func(s *settings) { s.session.Nearest = true })
 	p.awaitFollowers(t, 2)
-	p.awaitDefinitions(t)
-	leader := direct(t, c.Leader())
+	p.awaitCatalog(t)
+	leader := connectDirect(t, c.Leader())
 	for i, f := range c.Followers() {
 		late, near := i+1, 2-i
 		if err := f.SetApplyDelay(t.Context(), time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		must(t, leader, "select pg_logical_emit_message(true, '', 'x')")
+		mustExec(t, leader, "select pg_logical_emit_message(true, '', 'x')")
 		eventually(t, "the other is ahead", func() bool {
 			v := p.board.View()
 			return v.Nodes[late].Position.LSN < v.Nodes[near].Position.LSN && v.Nodes[late].State == topology.Usable
@@ -130,11 +130,11 @@ func TestNoFollowerIsNotLateFollower(t *testing.T) {
 	with := func(spent, none placement.Fallback) *pgx.Conn {
 		p := startProxy(t, c, func(s *settings) { s.session.Policy.Spent, s.session.Policy.NoFollower = spent, none })
 		p.awaitFollowers(t, 1)
-		p.awaitDefinitions(t)
-		return p.at(t, "")
+		p.awaitCatalog(t)
+		return p.connectWithVars(t, "")
 	}
 	patient, strict := with(placement.FallbackLeader, placement.FallbackError), with(placement.FallbackError, placement.FallbackLeader)
-	must(t, patient, "create table late(i int)")
+	mustExec(t, patient, "create table late(i int)")
 	awaitFollower(t, patient, "select i from late")
 	awaitFollower(t, strict, "select i from late")
 	follower := c.Followers()[0]
@@ -144,7 +144,7 @@ func TestNoFollowerIsNotLateFollower(t *testing.T) {
 	told := func(what, ofPatient, ofStrict string) {
 		t.Helper()
 		for conn, want := range map[*pgx.Conn]string{patient: ofPatient, strict: ofStrict} {
-			must(t, conn, "insert into late values (1)")
+			mustExec(t, conn, "insert into late values (1)")
 			if got := errorCode(t, conn, "select i from late"); got != want {
 				t.Errorf("%s: %q, want %q", what, got, want)
 			}

@@ -40,7 +40,7 @@ func TestReplicationConnections(t *testing.T) {
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 1)
 	conn := p.connect(t, "")
-	must(t, conn, "create table r(i int)", "insert into r select generate_series(1, 1000)")
+	mustExec(t, conn, "create table r(i int)", "insert into r select generate_series(1, 1000)")
 
 	for _, method := range []string{"stream", "fetch"} {
 		backup := filepath.Join(t.TempDir(), "backup")
@@ -54,7 +54,7 @@ func TestReplicationConnections(t *testing.T) {
 	var end string
 	scanRow(t, conn, &end, "select pg_current_wal_lsn()::text")
 	folder := t.TempDir()
-	must(t, conn, "select pg_switch_wal()", "insert into r values (0)")
+	mustExec(t, conn, "select pg_switch_wal()", "insert into r values (0)")
 	scanRow(t, conn, &end, "select pg_current_wal_lsn()::text")
 	runClientProgram(t, c, p, "pg_receivewal", "-D", folder, "--endpos="+end, "--no-loop")
 	if files, _ := filepath.Glob(filepath.Join(folder, "0*")); len(files) == 0 {
@@ -62,7 +62,7 @@ func TestReplicationConnections(t *testing.T) {
 	}
 
 	runClientProgram(t, c, p, "pg_recvlogical", "-d", "postgres", "--slot=logical", "--create-slot", "-P", "test_decoding")
-	must(t, conn, "insert into r values (4711)")
+	mustExec(t, conn, "insert into r values (4711)")
 	scanRow(t, conn, &end, "select pg_current_wal_lsn()::text")
 	got := runClientProgram(t, c, p, "pg_recvlogical", "-d", "postgres", "--slot=logical", "--start", "-f", "-", "--endpos="+end, "--no-loop")
 	if !strings.Contains(got, "4711") {
@@ -83,7 +83,7 @@ func TestReplicationConnections(t *testing.T) {
 	if n := p.server.Stat().Replicating; n != 1 {
 		t.Errorf("%d replication connections are counted, not 1", n)
 	}
-	must(t, conn, "insert into r values (4712)")
+	mustExec(t, conn, "insert into r values (4712)")
 	eventually(t, "what was written on that follower", func() bool {
 		direct, err := pgx.Connect(t.Context(), follower.URL("postgres"))
 		if err != nil {
@@ -107,13 +107,13 @@ func scanRow(t testing.TB, conn *pgx.Conn, into any, sql string) {
 // effect through the proxy as on a direct connection.
 func TestReplicationValues(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.session.Replications = 10 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Replications = 10 })
 	p.awaitFollowers(t, 2)
 	for _, value := range []string{
 		"true", "TRUE", "t", "yes", "y", "on", "1", "database",
 		"false", "f", "no", "off", "of", "0", "o", "", "2", "Database", "maybe", "true ",
 	} {
-		direct := loginLines(t, lent(t).Leader().Addr(), value)
+		direct := loginLines(t, sharedCluster(t).Leader().Addr(), value)
 		through := loginLines(t, p.addr, value)
 		if direct != through {
 			t.Errorf("replication=%q:\ndirect  %s\nthrough %s", value, direct, through)
@@ -151,7 +151,7 @@ func loginLines(t *testing.T, addr, replication string) string {
 			lines += string(m.Values[0]) + "; "
 			continue
 		}
-		lines += describe(msg) + "; "
+		lines += formatMessage(msg) + "; "
 	}
 	return lines
 }
@@ -159,7 +159,7 @@ func loginLines(t *testing.T, addr, replication string) string {
 // TestReplicationLimit checks that a replication connection over the limit is refused.
 func TestReplicationLimit(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.session.Replications = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Replications = 2 })
 	p.awaitFollowers(t, 2)
 	one := p.dialRaw(t, map[string]string{"replication": "database"})
 	p.dialRaw(t, map[string]string{"replication": "true"})
@@ -174,7 +174,7 @@ func TestReplicationLimit(t *testing.T) {
 // TestReplicationCancel cancels a query on a replication connection.
 func TestReplicationCancel(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	conn, err := pgx.Connect(t.Context(), p.url("replication=database&application_name=replcancel&default_query_exec_mode=simple_protocol"))
 	if err != nil {
@@ -186,11 +186,11 @@ func TestReplicationCancel(t *testing.T) {
 		_, err := conn.Exec(t.Context(), "select pg_sleep(60)")
 		done <- err
 	}()
-	awaitRunning(t, lent(t), "replcancel")
+	awaitRunning(t, sharedCluster(t), "replcancel")
 	if err := conn.PgConn().CancelRequest(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-done; code(err) != "57014" {
+	if err := <-done; sqlState(err) != "57014" {
 		t.Errorf("cancelled statement: %v", err)
 	}
 }

@@ -15,20 +15,20 @@ import (
 // variables that they have set themselves.
 func TestConfigure(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	plain, busy := p.connect(t, ""), p.connect(t, "")
 	set, brought := p.connect(t, ""), p.connect(t, "lsnproxy.consistency=session")
-	must(t, set, "set lsnproxy.consistency = 'session'") // equal to the current default
-	must(t, busy, "begin")
-	must(t, busy, "select 1")
+	mustExec(t, set, "set lsnproxy.consistency = 'session'") // equal to the current default
+	mustExec(t, busy, "begin")
+	mustExec(t, busy, "select 1")
 
 	o := p.options
 	o.Policy.Level, o.Policy.Wait = route.LevelEventual, 70*time.Millisecond
 	p.server.Configure(o)
 	want := func(who string, conn *pgx.Conn, level, wait string) {
 		t.Helper()
-		if got := shown(t, conn, "SHOW lsnproxy.consistency") + " " + shown(t, conn, "SHOW lsnproxy.wait"); got != level+" "+wait {
+		if got := queryString(t, conn, "SHOW lsnproxy.consistency") + " " + queryString(t, conn, "SHOW lsnproxy.wait"); got != level+" "+wait {
 			t.Errorf("%s: %s, not %s %s", who, got, level, wait)
 		}
 	}
@@ -37,18 +37,18 @@ func TestConfigure(t *testing.T) {
 	want("one that has begun with it", brought, "session", "70ms")
 	want("a new one", p.connect(t, ""), "eventual", "70ms")
 	want("one in a transaction", busy, "session", "4s")
-	must(t, busy, "commit")
+	mustExec(t, busy, "commit")
 	want("one behind its transaction", busy, "eventual", "70ms")
-	must(t, set, "reset lsnproxy.consistency")
+	mustExec(t, set, "reset lsnproxy.consistency")
 	want("one that has reset it", set, "eventual", "70ms")
 
 	// If the configured staleness bound is removed, a session at level bounded keeps the old bound.
 	o.Policy.MaxAge = time.Minute
 	p.server.Configure(o)
-	must(t, set, "set lsnproxy.consistency = 'bounded'")
+	mustExec(t, set, "set lsnproxy.consistency = 'bounded'")
 	o.Policy.MaxAge = 0
 	p.server.Configure(o)
-	if got := shown(t, set, "SHOW lsnproxy.staleness"); got != "60s" {
+	if got := queryString(t, set, "SHOW lsnproxy.staleness"); got != "60s" {
 		t.Errorf("bounded by %q", got)
 	}
 }
@@ -57,19 +57,19 @@ func TestConfigure(t *testing.T) {
 // pin for session mode.
 func TestConfigureMode(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), withPoolMode(session.ModeSession))
+	p := startProxy(t, sharedCluster(t), withPoolMode(session.ModeSession))
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
-	must(t, conn, "create temp table configured (i int)")
-	must(t, conn, "drop table configured")
-	if got := shown(t, conn, "SHOW lsnproxy.pinned"); !strings.Contains(got, "pool mode") {
+	mustExec(t, conn, "create temp table configured (i int)")
+	mustExec(t, conn, "drop table configured")
+	if got := queryString(t, conn, "SHOW lsnproxy.pinned"); !strings.Contains(got, "pool mode") {
 		t.Fatalf("in mode session it is pinned by %q", got)
 	}
 	o := p.options
 	o.PolicyOf = func(string, string) session.Policy { return session.Policy{Mode: session.ModeTransaction} }
 	p.server.Configure(o)
-	must(t, conn, "select 1")
-	if got := shown(t, conn, "SHOW lsnproxy.pinned"); got != "" {
+	mustExec(t, conn, "select 1")
+	if got := queryString(t, conn, "SHOW lsnproxy.pinned"); got != "" {
 		t.Errorf("in mode transaction it is pinned by %q", got)
 	}
 	o.PolicyOf = func(string, string) session.Policy { return session.Policy{Mode: session.ModeStatement} }
@@ -83,7 +83,7 @@ func TestConfigureMode(t *testing.T) {
 // to open sessions.
 func TestConfigureClients(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	first := p.connect(t, "")
 	o := p.options
@@ -92,7 +92,7 @@ func TestConfigureClients(t *testing.T) {
 	if _, err := pgx.Connect(t.Context(), p.url("")); err == nil || !strings.Contains(err.Error(), "too many clients") {
 		t.Errorf("one more client: %v", err)
 	}
-	must(t, first, "select 1")
+	mustExec(t, first, "select 1")
 	o.Clients = 0
 	o.Auth.Method, o.Auth.Secrets = "scram-sha-256", map[string]string{"postgres": "first"}
 	p.server.Configure(o)
@@ -114,5 +114,5 @@ func TestConfigureClients(t *testing.T) {
 	if err := login("second"); err != nil {
 		t.Errorf("the newest password: %v", err)
 	}
-	must(t, first, "select 1")
+	mustExec(t, first, "select 1")
 }

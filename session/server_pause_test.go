@@ -22,10 +22,10 @@ func TestPausedRestart(t *testing.T) {
 	p := startProxy(t, c, func(s *settings) { s.session.LeaderWait = 30 * time.Second })
 	p.awaitFollowers(t, 1)
 	first := p.connect(t, "")
-	must(t, first, "create table paused (i int)")
+	mustExec(t, first, "create table paused (i int)")
 	for name, mode := range map[string]pgcluster.Mode{"fast": pgcluster.Fast, "smart": pgcluster.Smart} {
 		t.Run(name, func(t *testing.T) {
-			work := begin(t, p)
+			work := startWorkload(t, p)
 			pgtest.Must(t, p.server.Pause(t.Context(), "postgres"))
 			before := work.done.Load()
 			for _, n := range c.Nodes() {
@@ -46,8 +46,8 @@ func TestPausedRestart(t *testing.T) {
 			}
 		})
 	}
-	must(t, first, "begin")
-	must(t, first, "insert into paused values (1)")
+	mustExec(t, first, "begin")
+	mustExec(t, first, "insert into paused values (1)")
 	pgtest.Must(t, c.Leader().Restart(t.Context()))
 	if _, err := first.Exec(t.Context(), "commit"); err == nil {
 		t.Error("without a pause a transaction outlives the restart")
@@ -62,7 +62,7 @@ type workload struct {
 	over         chan struct{}
 }
 
-func begin(t *testing.T, p *proxy) *workload {
+func startWorkload(t *testing.T, p *proxy) *workload {
 	const clients = 4
 	w := &workload{over: make(chan struct{}, clients)}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -117,17 +117,17 @@ func (w *workload) awaitProgressAndStop(t *testing.T) {
 // lifted if its context ends.
 func TestPause(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	conn, other := p.connect(t, ""), p.connect(t, "")
-	must(t, conn, "begin")
-	must(t, conn, "select 1")
+	mustExec(t, conn, "begin")
+	mustExec(t, conn, "select 1")
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := p.server.Pause(short, ""); !errors.Is(err, context.DeadlineExceeded) || p.server.Paused("") {
 		t.Errorf("with an open transaction: %v; paused: %t", err, p.server.Paused(""))
 	}
-	must(t, other, "select 1")
+	mustExec(t, other, "select 1")
 
 	paused := make(chan error, 1)
 	go func() { paused <- p.server.Pause(context.Background(), "postgres") }()
@@ -137,8 +137,8 @@ func TestPause(t *testing.T) {
 		_, err := other.Exec(context.Background(), "select 2")
 		answered <- err
 	}()
-	must(t, conn, "select 1")
-	must(t, conn, "commit")
+	mustExec(t, conn, "select 1")
+	mustExec(t, conn, "commit")
 	pgtest.Must(t, <-paused)
 	select {
 	case err := <-answered:
@@ -155,7 +155,7 @@ func TestPause(t *testing.T) {
 	}
 	pgtest.Must(t, <-answered)
 
-	must(t, other, "listen something") // LISTEN pins the session to its connection
+	mustExec(t, other, "listen something") // LISTEN pins the session to its connection
 	go func() { paused <- p.server.Pause(context.Background(), "postgres") }()
 	eventually(t, "the pause to begin", func() bool { return p.server.Paused("postgres") })
 	p.server.Resume("postgres")
@@ -168,10 +168,10 @@ func TestPause(t *testing.T) {
 // Resume.
 func TestSuspend(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	conn, busy := p.connect(t, ""), p.connect(t, "application_name=suspended")
-	must(t, conn, "begin", "select 1")
+	mustExec(t, conn, "begin", "select 1")
 	pgtest.Must(t, p.server.Suspend(t.Context()))
 	answered := make(chan error, 1)
 	go func() { // waited for below
@@ -187,13 +187,13 @@ func TestSuspend(t *testing.T) {
 		t.Error("it does not end")
 	}
 	pgtest.Must(t, <-answered)
-	must(t, conn, "commit")
+	mustExec(t, conn, "commit")
 
 	go func() { // waited for below
 		_, err := busy.Exec(context.Background(), "select pg_sleep(60)")
 		answered <- err
 	}()
-	awaitRunning(t, lent(t), "suspended")
+	awaitRunning(t, sharedCluster(t), "suspended")
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := p.server.Suspend(short); !errors.Is(err, context.DeadlineExceeded) || p.server.Suspended() {

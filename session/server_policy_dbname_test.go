@@ -21,7 +21,7 @@ func TestDBName(t *testing.T) {
 			return session.Policy{}
 		}
 	}
-	p, next := startProxy(t, lent(t), named), startProxy(t, lent(t), nil)
+	p, next := startProxy(t, sharedCluster(t), named), startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	next.awaitFollowers(t, 2)
 	connect := func(p *proxy) (*pgx.Conn, error) {
@@ -32,15 +32,15 @@ func TestDBName(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
-	must(t, p.connect(t, ""), "create table dbname (i int)", "insert into dbname values (7)")
+	mustExec(t, p.connect(t, ""), "create table dbname (i int)", "insert into dbname values (7)")
 	is := func(query, want string) {
 		t.Helper()
-		if got := shown(t, conn, query); got != want {
+		if got := queryString(t, conn, query); got != want {
 			t.Errorf("%s: %q, want %q", query, got, want)
 		}
 	}
 	is("select current_database()", "postgres")
-	must(t, conn, "update dbname set i = 8")
+	mustExec(t, conn, "update dbname set i = 8")
 	is("select i::text from dbname", "8")
 
 	pools, counted := make(map[string]bool), make(map[string]bool)
@@ -56,11 +56,11 @@ func TestDBName(t *testing.T) {
 		}
 	}
 
-	if _, err := connect(next); code(err) != "3D000" {
+	if _, err := connect(next); sqlState(err) != "3D000" {
 		t.Errorf("where nothing says so there is such a database: %v", err)
 	}
 	p.handOver(t, next, nil)
 	awaitClients(t, p, next, 0, 2)
 	is("select current_database()", "postgres")
-	must(t, conn, "drop table dbname")
+	mustExec(t, conn, "drop table dbname")
 }

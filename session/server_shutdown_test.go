@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// told waits until the idle connection receives an error, and returns it.
-func told(t testing.TB, conn *pgx.Conn) error {
+// awaitIdleError waits until the idle connection receives an error, and returns it.
+func awaitIdleError(t testing.TB, conn *pgx.Conn) error {
 	t.Helper()
 	_, err := conn.WaitForNotification(t.Context())
 	return err
@@ -17,26 +17,26 @@ func told(t testing.TB, conn *pgx.Conn) error {
 // TestDrain checks that a shutdown disconnects idle clients first and keeps serving busy ones.
 func TestDrain(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	idle, busy, paused := p.connect(t, ""), p.connect(t, ""), p.connect(t, "")
-	must(t, idle, "select 1")
-	must(t, busy, "begin", "create temporary table t (a int) on commit drop")
+	mustExec(t, idle, "select 1")
+	mustExec(t, busy, "begin", "create temporary table t (a int) on commit drop")
 	ended := make(chan struct{})
 	go func() { // ends when the clients have left
 		p.server.Close(time.Hour)
 		close(ended)
 	}()
 	for _, conn := range []*pgx.Conn{idle, paused} {
-		if err := told(t, conn); code(err) != "57P01" {
+		if err := awaitIdleError(t, conn); sqlState(err) != "57P01" {
 			t.Errorf("the idle client got: %v", err)
 		}
 	}
 	if _, err := pgx.Connect(t.Context(), p.url("")); err == nil {
 		t.Error("there are new clients")
 	}
-	must(t, busy, "insert into t values (1)", "commit", "begin", "select 1", "commit", "select 1")
-	if err := told(t, busy); code(err) != "57P01" {
+	mustExec(t, busy, "insert into t values (1)", "commit", "begin", "select 1", "commit", "select 1")
+	if err := awaitIdleError(t, busy); sqlState(err) != "57P01" {
 		t.Errorf("the busy client got: %v", err)
 	}
 	<-ended
@@ -47,10 +47,10 @@ func TestDrain(t *testing.T) {
 // transaction.
 func TestDrainUrgently(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	busy, long := p.connect(t, ""), p.connect(t, "")
-	must(t, long, "begin", "create temporary table t (a int) on commit drop")
+	mustExec(t, long, "begin", "create temporary table t (a int) on commit drop")
 	ended := make(chan struct{})
 	go func() { // ends when the clients have left
 		p.server.Drain(100*time.Millisecond, time.Hour)
@@ -66,15 +66,15 @@ func TestDrainUrgently(t *testing.T) {
 			}
 		}
 	}
-	must(t, long, "insert into t values (1)", "select 1", "commit")
-	if err := told(t, long); code(err) != "57P01" {
+	mustExec(t, long, "insert into t values (1)", "select 1", "commit")
+	if err := awaitIdleError(t, long); sqlState(err) != "57P01" {
 		t.Errorf("after its transaction the last client got: %v", err)
 	}
 	<-ended
 
-	p = startProxy(t, lent(t), nil)
+	p = startProxy(t, sharedCluster(t), nil)
 	long = p.connect(t, "")
-	must(t, long, "begin", "select txid_current()")
+	mustExec(t, long, "begin", "select txid_current()")
 	p.server.Close(0)
 	p.pool.Close()
 	p.engine.Close()
@@ -86,7 +86,7 @@ func TestDrainUrgently(t *testing.T) {
 // TestDrainPaused checks that a client waiting in a pause does not delay the shutdown.
 func TestDrainPaused(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	conn := p.connect(t, "")
 	if err := p.server.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ func TestDrainPaused(t *testing.T) {
 	case <-time.After(50 * time.Millisecond):
 	}
 	p.server.Close(time.Hour)
-	if err := <-waits; code(err) != "57P01" {
+	if err := <-waits; sqlState(err) != "57P01" {
 		t.Errorf("told: %v", err)
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// inUse returns the heap and stack bytes in use after a garbage collection.
-func inUse() uint64 {
+// memoryInUse returns the heap and stack bytes in use after a garbage collection.
+func memoryInUse() uint64 {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -21,15 +21,15 @@ func inUse() uint64 {
 // reading from the server instead of buffering. As a control, the client then receives the whole
 // result.
 func TestClientThatDoesNotRead(t *testing.T) {
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
-	before := inUse()
+	before := memoryInUse()
 	const rows, width = 1000, 100_000
 	r.SendQuery(&pgproto3.Query{String: "select repeat('x', 100000) from generate_series(1, 1000)"})
 	r.flush()
 	awaitBuffersFull(t, r.conn)
-	if grown := int64(inUse()) - int64(before); grown > 4<<20 {
+	if grown := int64(memoryInUse()) - int64(before); grown > 4<<20 {
 		t.Errorf("the proxy's memory has grown by %d bytes", grown)
 	}
 	_ = r.conn.SetReadDeadline(time.Now().Add(time.Minute))
@@ -61,7 +61,7 @@ func awaitBuffersFull(t *testing.T, conn net.Conn) {
 	}
 	last, still := -1, 0
 	eventually(t, "the client's buffer to fill", func() bool {
-		n := unread(raw)
+		n := unreadBytes(raw)
 		if n > 0 && n == last {
 			still++
 		} else {
@@ -75,16 +75,16 @@ func awaitBuffersFull(t *testing.T, conn net.Conn) {
 // TestIdleSessions logs the memory per idle client, and checks that all clients are then served.
 func TestIdleSessions(t *testing.T) {
 	const clients = 500
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	p.dialRaw(t, nil)
-	before := inUse()
-	conns := make([]*raw, clients)
+	before := memoryInUse()
+	conns := make([]*rawClient, clients)
 	for i := range conns {
 		conns[i] = p.dialRaw(t, nil)
 		conns[i].Frontend = nil // exclude the test client's buffers from the measurement
 	}
-	t.Logf("%d bytes for each of %d idle clients, the test's own end included", (int64(inUse())-int64(before))/clients, clients)
+	t.Logf("%d bytes for each of %d idle clients, the test's own end included", (int64(memoryInUse())-int64(before))/clients, clients)
 	for _, r := range conns {
 		r.Frontend = pgproto3.NewFrontend(r.conn, r.conn)
 		r.SendQuery(&pgproto3.Query{String: "select 1"})
@@ -93,5 +93,5 @@ func TestIdleSessions(t *testing.T) {
 	for _, r := range conns {
 		r.untilReady()
 	}
-	eventually(t, "no tasks for idle clients", func() bool { return tasks(p) == 0 })
+	eventually(t, "no tasks for idle clients", func() bool { return countTasks(p) == 0 })
 }

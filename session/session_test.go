@@ -15,7 +15,7 @@ import (
 
 func TestQueryThroughProxy(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	for _, mode := range []string{"simple_protocol", "exec", "cache_statement", "describe_exec", "cache_describe"} {
 		t.Run(mode, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestQueryThroughProxy(t *testing.T) {
 
 func TestRawProtocol(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	expect := func(want ...string) {
@@ -137,11 +137,11 @@ func TestRawProtocol(t *testing.T) {
 // lsnproxy.token returns a token that covers the write.
 func TestToken(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	c := p.connect(t, "default_query_exec_mode=simple_protocol")
-	leader := direct(t, lent(t).Leader())
-	must(t, c, "drop table if exists tok", "create table tok(i int)", "insert into tok values (1)")
+	leader := connectDirect(t, sharedCluster(t).Leader())
+	mustExec(t, c, "drop table if exists tok", "create table tok(i int)", "insert into tok values (1)")
 	token := c.PgConn().ParameterStatus("lsnproxy.token")
 	told, err := lsn.ParseToken(token)
 	pgtest.Must(t, err)
@@ -159,22 +159,22 @@ func TestToken(t *testing.T) {
 			t.Errorf("told %q, shown %q, and the log ends at %s", token, text, end)
 		}
 	}
-	must(t, c, "begin", "insert into tok values (2)")
+	mustExec(t, c, "begin", "insert into tok values (2)")
 	if again := c.PgConn().ParameterStatus("lsnproxy.token"); again != token {
 		t.Errorf("told %q before the commit", again)
 	}
-	must(t, c, "commit")
+	mustExec(t, c, "commit")
 	if later := c.PgConn().ParameterStatus("lsnproxy.token"); later == token {
 		t.Error("not told after the commit")
 	}
-	if _, err := c.Exec(t.Context(), "set lsnproxy.node = 'x'"); code(err) != "55P02" {
+	if _, err := c.Exec(t.Context(), "set lsnproxy.node = 'x'"); sqlState(err) != "55P02" {
 		t.Errorf("set of a variable of ours: %v", err)
 	}
 }
 
 func TestPreparedWhileAllConnectionsAreHeld(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.pool.Size = 1
 		s.pool.Wait = 2 * time.Second
 	})
@@ -185,7 +185,7 @@ func TestPreparedWhileAllConnectionsAreHeld(t *testing.T) {
 	if _, err := holder.Prepare(t.Context(), "good", good); err != nil {
 		t.Fatal(err)
 	}
-	must(t, holder, "begin")
+	mustExec(t, holder, "begin")
 	r := p.dialRaw(t, nil)
 	r.SendParse(&pgproto3.Parse{Name: "good", Query: good})
 	r.SendSync(&pgproto3.Sync{})
@@ -193,8 +193,8 @@ func TestPreparedWhileAllConnectionsAreHeld(t *testing.T) {
 	if got := r.untilReady(); !slices.Equal(got, []string{"ParseComplete", "ReadyForQuery I"}) {
 		t.Errorf("a statement known to be good: %q", got)
 	}
-	if _, err := other.Prepare(t.Context(), "bad", sql); code(err) != "42P01" {
+	if _, err := other.Prepare(t.Context(), "bad", sql); sqlState(err) != "42P01" {
 		t.Errorf("a statement not known: %v", err)
 	}
-	must(t, holder, "rollback")
+	mustExec(t, holder, "rollback")
 }

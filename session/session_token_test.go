@@ -19,10 +19,10 @@ import (
 // delivery queries the LSN after a write.
 func TestDelivery(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	table(t, "delivered")
-	warm := p.at(t, "")
+	createTable(t, "delivered")
+	warm := p.connectWithVars(t, "")
 	awaitFollower(t, warm, "select * from delivered")
 	for _, c := range []struct {
 		delivery           string
@@ -90,7 +90,7 @@ func TestDelivery(t *testing.T) {
 		if told != c.read || before1 == "" || after <= before1 && len(after) <= len(before1) {
 			t.Errorf("%s: shown %s after %s; told: %v", c.delivery, after, before1, told)
 		}
-		other := p.at(t, "token="+after)
+		other := p.connectWithVars(t, "token="+after)
 		_, mine := ask("select count(*) from delivered")
 		var theirs string
 		if err := other.QueryRow(t.Context(), "select count(*)::text from delivered").Scan(&theirs); err != nil || theirs != mine {
@@ -107,14 +107,14 @@ func TestReadYourWritesLazily(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 50 * time.Millisecond})
 	p := startProxy(t, c, func(s *settings) { s.session.Policy.Delivery = placement.DeliverLazy })
 	p.awaitFollowers(t, 2)
-	demandClean(t, runHistory(t, p, history.Options{Pairs: pairsEach}))
+	expectCleanHistory(t, runHistory(t, p, history.Options{Pairs: pairsPerSession}))
 	if n := p.server.Stat().Probes; n != 0 {
 		t.Errorf("%d LSN queries after commits", n)
 	}
 }
 
-// sampled waits for a sample of the leader that began after the call.
-func (p *proxy) sampled(t *testing.T) {
+// awaitLeaderSample waits for a sample of the leader that began after the call.
+func (p *proxy) awaitLeaderSample(t *testing.T) {
 	t.Helper()
 	since := topology.Now()
 	eventually(t, "a sample of the leader", func() bool { return p.board.View().Nodes[0].Sampled >= since })
@@ -125,15 +125,15 @@ func (p *proxy) sampled(t *testing.T) {
 func TestLazyDeliveryAfterFailover(t *testing.T) {
 	t.Parallel()
 	t.Run("lost", func(t *testing.T) {
-		c, p := lossy(t, nil)
-		conn := p.at(t, "delivery=lazy")
-		must(t, conn, "insert into lossy values (1)")
-		p.sampled(t) // a routine sample that began after the commit
+		c, p := startWithStoppedReplication(t, nil)
+		conn := p.connectWithVars(t, "delivery=lazy")
+		mustExec(t, conn, "insert into lossy values (1)")
+		p.awaitLeaderSample(t) // a routine sample that began after the commit
 		failOver(t, c, p)
 		if got := errorCode(t, conn, "select count(*) from lossy"); got != "LS001" {
 			t.Errorf("the next read: %q", got)
 		}
-		if n := count(t, conn, "select count(*) from lossy"); n != 0 {
+		if n := queryInt(t, conn, "select count(*) from lossy"); n != 0 {
 			t.Errorf("%d rows", n)
 		}
 	})
@@ -141,33 +141,33 @@ func TestLazyDeliveryAfterFailover(t *testing.T) {
 		c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 		p := startProxy(t, c, nil)
 		p.awaitFollowers(t, 1)
-		conn := p.at(t, "delivery=lazy")
-		must(t, conn, "create table kept(i int)", "insert into kept values (1)")
-		p.sampled(t)
+		conn := p.connectWithVars(t, "delivery=lazy")
+		mustExec(t, conn, "create table kept(i int)", "insert into kept values (1)")
+		p.awaitLeaderSample(t)
 		if err := c.WaitStreaming(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		failOver(t, c, p)
-		if n := count(t, conn, "select count(*) from kept"); n != 1 {
+		if n := queryInt(t, conn, "select count(*) from kept"); n != 1 {
 			t.Errorf("%d rows", n)
 		}
 	})
 	t.Run("unknown", func(t *testing.T) {
-		c, p := lossy(t, func(s *settings) { s.watch.User = "watcher" })
-		conn, noticed := p.at(t, "delivery=lazy"), p.at(t, "delivery=lazy lost_write=notice")
-		must(t, conn, "begin", "insert into lossy values (1)")
-		must(t, noticed, "begin", "insert into lossy values (1)")
-		must(t, direct(t, c.Nodes()[0]), "alter role watcher nologin",
+		c, p := startWithStoppedReplication(t, func(s *settings) { s.watch.User = "watcher" })
+		conn, noticed := p.connectWithVars(t, "delivery=lazy"), p.connectWithVars(t, "delivery=lazy lost_write=notice")
+		mustExec(t, conn, "begin", "insert into lossy values (1)")
+		mustExec(t, noticed, "begin", "insert into lossy values (1)")
+		mustExec(t, connectDirect(t, c.Nodes()[0]), "alter role watcher nologin",
 			"select pg_terminate_backend(pid) from pg_stat_activity where usename = 'watcher'")
 		eventually(t, "the leader to be out of sight", func() bool { return p.board.View().Nodes[0].Detail != "" })
-		must(t, conn, "commit")
-		must(t, noticed, "commit")
+		mustExec(t, conn, "commit")
+		mustExec(t, noticed, "commit")
 		failOver(t, c, p)
 		if got := errorCode(t, conn, "select count(*) from lossy"); got != "LS003" {
 			t.Errorf("the next read: %q", got)
 		}
 		for _, conn := range []*pgx.Conn{conn, noticed} {
-			if n := count(t, conn, "select count(*) from lossy"); n != 0 { // the error is reported only once
+			if n := queryInt(t, conn, "select count(*) from lossy"); n != 0 { // the error is reported only once
 				t.Errorf("%d rows", n)
 			}
 		}
@@ -187,15 +187,15 @@ func TestTokenAtPageEnd(t *testing.T) {
 		s.watch.NudgeAfter = time.Hour
 	})
 	p.awaitFollowers(t, 1)
-	conn := p.at(t, "")
-	must(t, conn, "create table paged(i int)", "insert into paged values (1)")
+	conn := p.connectWithVars(t, "")
+	mustExec(t, conn, "create table paged(i int)", "insert into paged values (1)")
 	awaitFollower(t, conn, "select count(*) from paged")
 	eventually(t, "a token at the beginning of a segment", func() bool {
-		must(t, conn, "select pg_switch_wal()") // repeated if other WAL is written right after the switch
+		mustExec(t, conn, "select pg_switch_wal()") // repeated if other WAL is written right after the switch
 		return strings.HasSuffix(conn.PgConn().ParameterStatus("lsnproxy.token"), "000000")
 	})
 	begun := time.Now()
-	if n := count(t, conn, "select count(*) from paged"); n != 1 || !servedByFollower(t, conn) || time.Since(begun) > 5*time.Second {
-		t.Errorf("%d rows after %v on %s", n, time.Since(begun), served(t, conn))
+	if n := queryInt(t, conn, "select count(*) from paged"); n != 1 || !servedByFollower(t, conn) || time.Since(begun) > 5*time.Second {
+		t.Errorf("%d rows after %v on %s", n, time.Since(begun), servingNodeAddr(t, conn))
 	}
 }

@@ -20,7 +20,7 @@ func runClientLoad(t testing.TB, p *proxy, clients int, sql string, during time.
 		}
 		return n
 	}
-	all := make([]*raw, clients)
+	all := make([]*rawClient, clients)
 	for i := range all {
 		all[i] = p.dialRaw(t, bring(i))
 	}
@@ -33,7 +33,7 @@ func runClientLoad(t testing.TB, p *proxy, clients int, sql string, during time.
 		go func() { // ends at the deadline; awaited below
 			defer func() { done <- struct{}{} }()
 			for time.Now().Before(end) {
-				if lines := r.say(said); len(lines) < 2 || strings.HasPrefix(lines[0], "Error") {
+				if lines := r.exchange(said); len(lines) < 2 || strings.HasPrefix(lines[0], "Error") {
 					t.Errorf("%q", lines)
 					return
 				}
@@ -66,10 +66,10 @@ var (
 // pooled connections.
 func TestDistinctStartupSettingsShareConns(t *testing.T) {
 	t.Parallel()
-	table(t, "counter")
-	execOnNode(t, lent(t).Nodes()[0], "insert into counter select generate_series(0, 39)")
+	createTable(t, "counter")
+	execOnNode(t, sharedCluster(t).Nodes()[0], "insert into counter select generate_series(0, 39)")
 	const size = 4
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = size })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = size })
 	p.awaitFollowers(t, 2)
 	for name, bring := range map[string]func(int) map[string]string{"names": ownNameParams, "tenants": tenantParams} {
 		if _, opened := runClientLoad(t, p, 12, "update counter set a = a where a = %d", 300*time.Millisecond, bring); opened > size {
@@ -82,9 +82,9 @@ func TestDistinctStartupSettingsShareConns(t *testing.T) {
 // clients that share one name, with and without a connection for every client. Run it with "go test
 // ./session -run '^$' -bench Names -benchtime 5x".
 func BenchmarkNames(b *testing.B) {
-	table(b, "counter")
-	execOnNode(b, lent(b).Nodes()[0], "insert into counter select generate_series(0, 39)", "alter table counter add primary key (a)")
-	p := startProxy(b, lent(b), func(s *settings) { s.pool.Size = 8 })
+	createTable(b, "counter")
+	execOnNode(b, sharedCluster(b).Nodes()[0], "insert into counter select generate_series(0, 39)", "alter table counter add primary key (a)")
+	p := startProxy(b, sharedCluster(b), func(s *settings) { s.pool.Size = 8 })
 	p.awaitFollowers(b, 2)
 	ways := []struct {
 		name  string

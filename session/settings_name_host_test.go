@@ -11,16 +11,16 @@ import (
 // the same name and host share a connection without a settings sync.
 func TestNameHosts(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.session.NameHosts, s.pool.Limits.Size = true, 1 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.NameHosts, s.pool.Limits.Size = true, 1 })
 	p.awaitFollowers(t, 2)
 	const simple = "default_query_exec_mode=simple_protocol&application_name="
 	one, same, other, long := p.connect(t, simple+"shop"), p.connect(t, simple+"shop"), p.connect(t, simple+"stock"), p.connect(t, simple+strings.Repeat("x", 80))
 	nameless := p.connect(t, "default_query_exec_mode=simple_protocol")
-	leader := direct(t, lent(t).Leader())
+	leader := connectDirect(t, sharedCluster(t).Leader())
 	seen := func(conn *pgx.Conn, name string) {
 		t.Helper()
-		must(t, conn, "select pg_current_xact_id()")
-		if count(t, leader, "select count(*) from pg_stat_activity where application_name = '"+name+"'") != 1 {
+		mustExec(t, conn, "select pg_current_xact_id()")
+		if queryInt(t, leader, "select count(*) from pg_stat_activity where application_name = '"+name+"'") != 1 {
 			t.Errorf("no %q in pg_stat_activity", name)
 		}
 	}
@@ -28,8 +28,8 @@ func TestNameHosts(t *testing.T) {
 		seen(one, "shop - 127.0.0.1")
 		before := p.server.Stat().Aligned
 		for range 5 {
-			must(t, with, "select pg_current_xact_id()")
-			must(t, one, "select pg_current_xact_id()")
+			mustExec(t, with, "select pg_current_xact_id()")
+			mustExec(t, one, "select pg_current_xact_id()")
 		}
 		return p.server.Stat().Aligned - before
 	}

@@ -39,23 +39,23 @@ const showSettingsQuery = "select current_setting('timezone'), current_setting('
 // TestRandomSettings runs the random settings comparison with a fixed seed.
 func TestRandomSettings(t *testing.T) {
 	t.Parallel()
-	saySettings(t, 1, 1500)
+	compareRandomSettings(t, 1, 1500)
 }
 
-// saySettings runs random statements in several sessions, both through the proxy and directly, and
+// compareRandomSettings runs random statements in several sessions, both through the proxy and directly, and
 // checks that the responses are equal.
-func saySettings(t *testing.T, seed uint64, statements int) {
+func compareRandomSettings(t *testing.T, seed uint64, statements int) {
 	random := rand.New(rand.NewPCG(seed, 0))
-	leader := lent(t).Nodes()[0]
+	leader := sharedCluster(t).Nodes()[0]
 	execOnNode(t, leader, "drop function if exists sets_random(text)", "drop role if exists ra", "drop role if exists rb", "create role ra superuser", "create role rb", "drop schema if exists sr", "create schema sr",
 		"create function sets_random(v text) returns text language plpgsql as $$ begin return set_config('work_mem', v, false); end $$")
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 4 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 4 })
 	p.awaitFollowers(t, 2)
 	for range 4 { // these clients take all home connections, so the tested sessions have none
 		p.dialRaw(t, nil)
 	}
 	type pair struct {
-		proxied, direct *raw
+		proxied, direct *rawClient
 		said            []string
 	}
 	var pairs []*pair
@@ -72,13 +72,13 @@ func saySettings(t *testing.T, seed uint64, statements int) {
 		sql := randomSettingStatements[random.IntN(len(randomSettingStatements))]
 		turn := query(sql)
 		if random.IntN(3) == 0 {
-			turn = flight(append(inOne(sql), &pgproto3.Sync{})...)
+			turn = messageTurn(append(extendedMessages(sql), &pgproto3.Sync{})...)
 		}
 		one.said = append(one.said, sql)
-		got, want := one.proxied.say(turn), one.direct.say(turn)
+		got, want := one.proxied.exchange(turn), one.direct.exchange(turn)
 		if idle := got[len(got)-1] == "ReadyForQuery I"; idle && random.IntN(8) == 0 {
-			got = append(got, one.proxied.say(query(showSettingsQuery))...)
-			want = append(want, one.direct.say(query(showSettingsQuery))...)
+			got = append(got, one.proxied.exchange(query(showSettingsQuery))...)
+			want = append(want, one.direct.exchange(query(showSettingsQuery))...)
 		}
 		if !slices.Equal(sortParameterReports(got), sortParameterReports(want)) {
 			t.Fatalf("seed %d\nproxy  %q\ndirect %q\nsaid %q", seed, got, want, one.said[max(0, len(one.said)-25):])

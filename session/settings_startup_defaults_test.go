@@ -13,7 +13,7 @@ import (
 // TestStartupDefaults: startup settings are the session's defaults, as on a direct connection.
 func TestStartupDefaults(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)
 	params := map[string]string{"options": "-c search_path=tenant -c work_mem=9MB -c app.id=7", "DateStyle": "SQL, DMY"}
 	const show = "select current_setting('search_path'), current_setting('work_mem'), current_setting('app.id'), current_setting('datestyle')"
@@ -29,9 +29,9 @@ func TestStartupDefaults(t *testing.T) {
 		{"select set_config('work_mem', null, false)", show},
 		{"select reset_val from pg_settings where name = 'work_mem'"},
 	} {
-		r, control := p.dialRaw(t, params), dialRaw(t, lent(t).Leader().Addr(), params)
+		r, control := p.dialRaw(t, params), dialRaw(t, sharedCluster(t).Leader().Addr(), params)
 		for _, sql := range statements {
-			if got, want := r.say(query(sql)), control.say(query(sql)); !slices.Equal(got, want) {
+			if got, want := r.exchange(query(sql)), control.exchange(query(sql)); !slices.Equal(got, want) {
 				t.Errorf("%s in %q:\ngot  %q\nwant %q", sql, statements, got, want)
 			}
 		}
@@ -42,7 +42,7 @@ func TestStartupDefaults(t *testing.T) {
 // TestReconnectGetsNewProcessID: short-lived clients rotate over a few server connections.
 func TestReconnectGetsNewProcessID(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	var pids []uint32
 	for i := range 30 {
@@ -65,15 +65,15 @@ func TestReconnectGetsNewProcessID(t *testing.T) {
 func TestCredentialLost(t *testing.T) {
 	t.Parallel()
 	c := startSCRAMCluster(t, 1)
-	p := startProxy(t, c, knowing)
+	p := startProxy(t, c, withMonitorPassword)
 	p.awaitFollowers(t, 1)
 	reader, _ := p.loginAs(t, "app", "first", "")
 	awaitFollower(t, reader, "select from kept")
-	must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
-	follower := direct(t, c.Followers()[0])
+	mustExec(t, connectDirect(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
+	follower := connectDirect(t, c.Followers()[0])
 	var err error
 	eventually(t, "a failed read", func() bool {
-		must(t, follower, "select pg_terminate_backend(pid, 5000) from pg_stat_activity where usename = 'app'")
+		mustExec(t, follower, "select pg_terminate_backend(pid, 5000) from pg_stat_activity where usename = 'app'")
 		_, err = reader.Exec(t.Context(), "select from kept")
 		return err != nil
 	})

@@ -44,10 +44,10 @@ var settingsScripts = map[string][]turn{
 		query("begin"), query("reset all"), query("commit"), query("show work_mem"),
 		query("set work_mem = '13MB'; select 1/0"), query("show work_mem"), query("set work_mem = '14MB'; show work_mem"), query("show work_mem"),
 		query("begin; set work_mem = '15MB'; rollback; set work_mem = '16MB'"), query("show work_mem"),
-		flight(slices.Concat(inOne("set work_mem = '17MB'"), inOne("select 1/0"), []pgproto3.FrontendMessage{sync})...), query("show work_mem"),
-		flight(slices.Concat(inOne("set work_mem = '18MB'"), inOne("show work_mem"), []pgproto3.FrontendMessage{sync})...), query("show work_mem"),
-		flight(slices.Concat(inOne("begin"), inOne("set work_mem = '19MB'"), inOne("commit"), []pgproto3.FrontendMessage{sync})...), query("show work_mem"),
-		flight(append(inOne("set work_mem = '20MB'"), flushMsg)...).till("CommandComplete"), flight(sync), query("show work_mem"),
+		messageTurn(slices.Concat(extendedMessages("set work_mem = '17MB'"), extendedMessages("select 1/0"), []pgproto3.FrontendMessage{sync})...), query("show work_mem"),
+		messageTurn(slices.Concat(extendedMessages("set work_mem = '18MB'"), extendedMessages("show work_mem"), []pgproto3.FrontendMessage{sync})...), query("show work_mem"),
+		messageTurn(slices.Concat(extendedMessages("begin"), extendedMessages("set work_mem = '19MB'"), extendedMessages("commit"), []pgproto3.FrontendMessage{sync})...), query("show work_mem"),
+		messageTurn(append(extendedMessages("set work_mem = '20MB'"), flushMsg)...).readUntil("CommandComplete"), messageTurn(sync), query("show work_mem"),
 		query("select set_config('work_mem', '21MB', false), set_config('datestyle', 'SQL', true)"), query("show work_mem"), query("show datestyle"),
 	},
 	"what may not be set": {
@@ -87,10 +87,10 @@ var settingsScripts = map[string][]turn{
 	},
 	"prepared under other settings": {
 		query("create schema sa; create schema sb; create table sa.t(i int); create table sb.t(v text); insert into sa.t values (1); insert into sb.t values ('one')"),
-		query("set search_path = sa"), flight(parse("p", "select * from t"), bind("", "p"), describe_('P', ""), execute("", 0), sync),
-		query("set search_path = sb"), flight(parse("q", "select * from t"), bind("", "q"), describe_('P', ""), execute("", 0), sync),
-		flight(close_('S', "p"), parse("p", "select * from t"), bind("", "p"), describe_('P', ""), execute("", 0), sync),
-		query("set datestyle = 'SQL, DMY'"), flight(parse("d", "select date '01/02/2003'"), bind("", "d"), execute("", 0), sync), flight(bind("", "d"), execute("", 0), sync),
+		query("set search_path = sa"), messageTurn(parse("p", "select * from t"), bind("", "p"), describeMsg('P', ""), execute("", 0), sync),
+		query("set search_path = sb"), messageTurn(parse("q", "select * from t"), bind("", "q"), describeMsg('P', ""), execute("", 0), sync),
+		messageTurn(closeMsg('S', "p"), parse("p", "select * from t"), bind("", "p"), describeMsg('P', ""), execute("", 0), sync),
+		query("set datestyle = 'SQL, DMY'"), messageTurn(parse("d", "select date '01/02/2003'"), bind("", "d"), execute("", 0), sync), messageTurn(bind("", "d"), execute("", 0), sync),
 		query("drop schema sa, sb cascade"),
 	},
 }
@@ -100,32 +100,32 @@ var settingsScripts = map[string][]turn{
 func TestSettingsSameAsDirect(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 5} {
-		p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = size })
+		p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = size })
 		p.awaitFollowers(t, 2)
 		other := p.dialRaw(t, nil)
 		for name, turns := range settingsScripts {
 			t.Run(fmt.Sprintf("%s/%d", name, size), func(t *testing.T) {
-				want := dialRaw(t, lent(t).Nodes()[0].Addr(), nil).hold(turns)
-				other.hold([]turn{query("set work_mem = '1MB'"), query("set datestyle = 'Postgres'"), query("set search_path = pg_catalog"), query("set time zone 'America/Lima'")})
+				want := dialRaw(t, sharedCluster(t).Nodes()[0].Addr(), nil).runConversation(turns)
+				other.runConversation([]turn{query("set work_mem = '1MB'"), query("set datestyle = 'Postgres'"), query("set search_path = pg_catalog"), query("set time zone 'America/Lima'")})
 				r := p.dialRaw(t, nil)
 				var got []string
 				status := "I"
 				for i, turn := range turns {
-					for _, line := range r.say(turn) {
+					for _, line := range r.exchange(turn) {
 						got = append(got, fmt.Sprintf("%d %s", i, line))
 						status = line[len(line)-1:]
 					}
 					if size > 1 || status == "I" && turn.until == "" {
-						other.say(query("show work_mem"))
-						other.say(query("insert into pg_description select where false"))
+						other.exchange(query("show work_mem"))
+						other.exchange(query("insert into pg_description select where false"))
 					}
 				}
 				for i := range max(len(got), len(want)) {
-					if a, b := at(got, i), at(want, i); a != b {
+					if a, b := lineAt(got, i), lineAt(want, i); a != b {
 						t.Fatalf("line %d:\nproxy  %.300s\ndirect %.300s", i, a, b)
 					}
 				}
-				eventually(t, "not pinned", func() bool { return r.shown("pinned") == "" })
+				eventually(t, "not pinned", func() bool { return r.showVariable("pinned") == "" })
 			})
 		}
 	}
@@ -135,14 +135,14 @@ func TestSettingsSameAsDirect(t *testing.T) {
 // session has defined on the connection.
 func TestCustomSettingOfAnother(t *testing.T) {
 	t.Parallel()
-	p := onePool(t)
+	p := startSingleConnProxy(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for range 2 {
 		one.expect(query("set another.made = 'x'"), "CommandComplete SET", "ReadyForQuery I")
 		two.expect(query("select current_setting('another.made', true) is null"), "RowDescription", "DataRow t", "CommandComplete SELECT 1", "ReadyForQuery I")
 		one.expect(query("show another.made"), "RowDescription", "DataRow x", "CommandComplete SHOW", "ReadyForQuery I")
-		two.say(query("begin"))
+		two.exchange(query("begin"))
 		two.expect(query("show another.made"), `ErrorResponse 42704 unrecognized configuration parameter "another.made"`, "ReadyForQuery E")
-		two.say(query("rollback"))
+		two.exchange(query("rollback"))
 	}
 }

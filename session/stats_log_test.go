@@ -66,7 +66,7 @@ func TestLog(t *testing.T) {
 	t.Parallel()
 	var log, quiet logBuffer
 	with := func(to *logBuffer, what session.Logging) *proxy {
-		return startProxy(t, lent(t), func(s *settings) {
+		return startProxy(t, sharedCluster(t), func(s *settings) {
 			s.session.Log, s.session.Logging = slog.New(slog.NewTextHandler(to, nil)), what
 			s.pool.Limits.Size, s.pool.Limits.Wait = 1, 200*time.Millisecond
 		})
@@ -75,13 +75,13 @@ func TestLog(t *testing.T) {
 		p := with(to, what)
 		p.awaitFollowers(t, 2)
 		one, other := p.connectWithRetry(t, "one"), p.connectWithRetry(t, "other")
-		must(t, one, "begin", "create temp table held()")
+		mustExec(t, one, "begin", "create temp table held()")
 		for range 3 {
 			if got := errorCode(t, other, "create table never()"); got != "53300" {
 				t.Errorf("with all connections in use: %q", got)
 			}
 		}
-		must(t, one, "rollback")
+		mustExec(t, one, "rollback")
 		if err := one.Close(context.WithoutCancel(t.Context())); err != nil {
 			t.Error(err)
 		}
@@ -122,7 +122,7 @@ func TestRefusedWithReason(t *testing.T) {
 	if told := refused(); !strings.Contains(told.Detail, why) {
 		t.Errorf("on the proxy's own host: %q", told.Detail)
 	}
-	p.server.ComeFrom(&net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)})
+	p.server.OverrideClientAddr(&net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)})
 	if told := refused(); told.Detail != "" {
 		t.Errorf("an unauthenticated remote client got %q", told.Detail)
 	}

@@ -14,13 +14,13 @@ func TestCounts(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) { s.loops = 2 })
 	p.awaitFollowers(t, 1)
-	first, second := p.at(t, "consistency=eventual"), p.at(t, "consistency=eventual") // one session on each loop
-	must(t, first, "create table counted(i int)")
+	first, second := p.connectWithVars(t, "consistency=eventual"), p.connectWithVars(t, "consistency=eventual") // one session on each loop
+	mustExec(t, first, "create table counted(i int)")
 	leader := c.Leader().Addr()
 	eventually(t, "reads on the follower", func() bool {
-		must(t, first, "select i from counted")
-		must(t, second, "select i from counted")
-		return served(t, first) != leader && served(t, second) != leader
+		mustExec(t, first, "select i from counted")
+		mustExec(t, second, "select i from counted")
+		return servingNodeAddr(t, first) != leader && servingNodeAddr(t, second) != leader
 	})
 	counted := func() (follower, stale, failed uint64) {
 		st := p.server.Stat()
@@ -48,8 +48,8 @@ func TestCounts(t *testing.T) {
 	}
 	before, _, _ := counted()
 	for range 10 {
-		must(t, first, "select i from counted")
-		must(t, second, "select i from counted")
+		mustExec(t, first, "select i from counted")
+		mustExec(t, second, "select i from counted")
 	}
 	if after, _, _ := counted(); after != before+20 {
 		t.Errorf("%d reads were counted of 20", after-before)
@@ -58,8 +58,8 @@ func TestCounts(t *testing.T) {
 		t.Fatal(err)
 	}
 	for fallback, want := range map[string]string{"stale": "", "error": "LS002"} {
-		writer := p.at(t, "fallback="+fallback)
-		must(t, writer, "insert into counted values (1)")
+		writer := p.connectWithVars(t, "fallback="+fallback)
+		mustExec(t, writer, "insert into counted values (1)")
 		if got := errorCode(t, writer, "select i from counted"); got != want {
 			t.Errorf("fallback=%s: %q", fallback, got)
 		}

@@ -11,7 +11,7 @@ import (
 // TestTraffic checks the traffic statistics of a database.
 func TestTraffic(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { s.loops = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.loops = 2 })
 	p.awaitFollowers(t, 2)
 	traffic := func() session.Traffic {
 		for _, of := range p.server.Traffic() {
@@ -25,14 +25,14 @@ func TestTraffic(t *testing.T) {
 	if got := traffic(); got.Logins != 1 || got.Queries != 0 {
 		t.Errorf("after a login: %+v", got)
 	}
-	must(t, conn, "select 1")
+	mustExec(t, conn, "select 1")
 	before := traffic()
-	must(t, conn, "begin")
-	must(t, conn, "select pg_sleep(0.05)")
-	must(t, conn, "select repeat('x', 10000)")
-	must(t, conn, "commit")
-	must(t, conn, "select pg_sleep(0.05)")
-	must(t, conn, "select 2")
+	mustExec(t, conn, "begin")
+	mustExec(t, conn, "select pg_sleep(0.05)")
+	mustExec(t, conn, "select repeat('x', 10000)")
+	mustExec(t, conn, "commit")
+	mustExec(t, conn, "select pg_sleep(0.05)")
+	mustExec(t, conn, "select 2")
 	got := traffic()
 	if n := got.Queries - before.Queries; n != 6 {
 		t.Errorf("%d queries were counted of 6", n)
@@ -62,12 +62,12 @@ func TestTraffic(t *testing.T) {
 		t.Errorf("of %d queries in %v: %d in %v", got.Queries, got.InQueries, n, total)
 	}
 	before = traffic()
-	must(t, conn, "begin", "select 1", "commit")
+	mustExec(t, conn, "begin", "select 1", "commit")
 	if got = traffic(); got.OnLeader.Count() != before.OnLeader.Count()+3 {
 		t.Errorf("a transaction that may write: %+v", got.OnLeader)
 	}
 	eventually(t, "a read on a follower", func() bool {
-		must(t, conn, "select 1")
+		mustExec(t, conn, "select 1")
 		got = traffic()
 		return got.OnFollowers.Count() > before.OnFollowers.Count()
 	})

@@ -71,7 +71,7 @@ func pipelineCases(t testing.TB) []pipelineCase {
 // releases the lock, calls afterwards, and returns all responses and the rows that were written.
 func runPipeline(t *testing.T, addr string, c pipelineCase, whileBlocked, afterwards func()) []string {
 	t.Helper()
-	control := dialRaw(t, lent(t).Leader().Addr(), nil)
+	control := dialRaw(t, sharedCluster(t).Leader().Addr(), nil)
 	ask := func(sql string) []string {
 		control.Send(&pgproto3.Query{String: sql})
 		control.flush()
@@ -119,13 +119,13 @@ func runPipeline(t *testing.T, addr string, c pipelineCase, whileBlocked, afterw
 // startPipelineProxies starts two proxies. The first has looked up the table of runPipeline: until it
 // has, a write to that table pins the session, which is then not handed over.
 func startPipelineProxies(t *testing.T) (old, next *proxy) {
-	old, next = startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
+	old, next = startProxy(t, sharedCluster(t), nil), startProxy(t, sharedCluster(t), nil)
 	old.awaitFollowers(t, 2)
 	next.awaitFollowers(t, 2)
 	conn := old.connect(t, "")
 	awaitFollower(t, conn, "select from piped")
 	eventually(t, "a write does not pin", func() bool {
-		must(t, conn, "delete from piped")
+		mustExec(t, conn, "delete from piped")
 		return show(t, conn, "pinned") == ""
 	})
 	_ = conn.Close(t.Context())
@@ -151,7 +151,7 @@ func splitStateInput(t testing.TB, state []byte) (input []byte, others map[strin
 // is executed exactly once, in order, with the same responses as on a direct connection.
 func TestHandOverKeepsPipelinedInput(t *testing.T) {
 	t.Parallel()
-	cluster := lent(t)
+	cluster := sharedCluster(t)
 	for _, c := range pipelineCases(t) {
 		t.Run(c.name, func(t *testing.T) {
 			want := runPipeline(t, cluster.Leader().Addr(), c, func() {}, func() {})
@@ -184,7 +184,7 @@ func TestHandOverKeepsPipelinedInput(t *testing.T) {
 // which sends the input in the field "unread" and refuses the field "input".
 func TestHandOverInputAcrossVersions(t *testing.T) {
 	t.Parallel()
-	cluster := lent(t)
+	cluster := sharedCluster(t)
 	c := pipelineCases(t)[0]
 	want := runPipeline(t, cluster.Leader().Addr(), c, func() {}, func() {})
 	for name, translate := range map[string]func(state []byte) []byte{
@@ -219,7 +219,7 @@ func TestHandOverInputAcrossVersions(t *testing.T) {
 // server connection, and moves with the rest of its input after a later statement has unpinned it.
 func TestHandOverOfPinnedPipeline(t *testing.T) {
 	t.Parallel()
-	old, next := startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
+	old, next := startProxy(t, sharedCluster(t), nil), startProxy(t, sharedCluster(t), nil)
 	old.awaitFollowers(t, 2)
 	next.awaitFollowers(t, 2)
 	client := old.dialRaw(t, nil)
@@ -249,7 +249,7 @@ func TestHandOverOfPinnedPipeline(t *testing.T) {
 // can be cancelled, and that the statement after it still runs.
 func TestCancelOfHandedOverInput(t *testing.T) {
 	t.Parallel()
-	old, next := startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
+	old, next := startProxy(t, sharedCluster(t), nil), startProxy(t, sharedCluster(t), nil)
 	old.awaitFollowers(t, 2)
 	next.awaitFollowers(t, 2)
 	conn := old.connect(t, "").PgConn()
@@ -257,7 +257,7 @@ func TestCancelOfHandedOverInput(t *testing.T) {
 		t.Fatal(err)
 	}
 	old.handOver(t, next, nil)
-	client := &raw{t: t, Frontend: conn.Frontend(), conn: conn.Conn()}
+	client := &rawClient{t: t, Frontend: conn.Frontend(), conn: conn.Conn()}
 	for _, sql := range []string{"commit", "do 'begin raise notice ''running''; perform pg_sleep(60); end'", "select 'after'"} {
 		client.Send(&pgproto3.Query{String: sql})
 	}

@@ -51,24 +51,24 @@ func awaitClients(t testing.TB, here, there *proxy, left, arrived int) {
 // session state, and that a pinned session stays until it is unpinned.
 func TestHandOver(t *testing.T) {
 	t.Parallel()
-	old, next := startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
+	old, next := startProxy(t, sharedCluster(t), nil), startProxy(t, sharedCluster(t), nil)
 	old.awaitFollowers(t, 2)
 	next.awaitFollowers(t, 2)
-	idle := old.connect(t, "application_name=idle&options="+escape("-c lsnproxy.consistency=strong -c geqo=off"))
+	idle := old.connect(t, "application_name=idle&options="+escapeURLParam("-c lsnproxy.consistency=strong -c geqo=off"))
 	busy, listener := old.connect(t, "application_name=busy"), old.connect(t, "")
-	must(t, idle, "create temporary table gone (a int)", "drop table gone", "set timezone = 'Asia/Tokyo'", "set lsnproxy.wait = '1s'")
+	mustExec(t, idle, "create temporary table gone (a int)", "drop table gone", "set timezone = 'Asia/Tokyo'", "set lsnproxy.wait = '1s'")
 	for _, c := range []*pgx.Conn{idle, busy} {
 		if _, err := c.Prepare(t.Context(), "mine", "select $1::int + 1, current_setting('timezone')"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	must(t, busy, "begin", "create temporary table t (a int) on commit drop")
-	must(t, listener, "listen news")
+	mustExec(t, busy, "begin", "create temporary table t (a int) on commit drop")
+	mustExec(t, listener, "listen news")
 	token := show(t, idle, "token")
 
 	old.handOver(t, next, nil)
 	awaitClients(t, old, next, 2, 1)
-	must(t, busy, "insert into t values (1)", "commit")
+	mustExec(t, busy, "insert into t values (1)", "commit")
 	awaitClients(t, old, next, 1, 2)
 
 	for _, want := range [][2]string{
@@ -79,14 +79,14 @@ func TestHandOver(t *testing.T) {
 		{"lsnproxy.consistency", "strong"},
 		{"lsnproxy.pinned", ""},
 	} {
-		if got := shown(t, idle, "show "+want[0]); got != want[1] {
+		if got := queryString(t, idle, "show "+want[0]); got != want[1] {
 			t.Errorf("%s is %q, want %q", want[0], got, want[1])
 		}
 	}
 	if now := show(t, idle, "token"); now < token {
 		t.Errorf("the token was %s and is %s", token, now)
 	}
-	must(t, idle, "reset timezone", "reset lsnproxy.consistency")
+	mustExec(t, idle, "reset timezone", "reset lsnproxy.consistency")
 	if got := show(t, idle, "consistency"); got != "strong" {
 		t.Errorf("the level that the session began with is %s", got)
 	}
@@ -98,13 +98,13 @@ func TestHandOver(t *testing.T) {
 		}
 	}
 
-	must(t, busy, "notify news, 'here'")
+	mustExec(t, busy, "notify news, 'here'")
 	if n, err := listener.WaitForNotification(t.Context()); err != nil || n.Payload != "here" {
 		t.Errorf("the listener received %v, %v", n, err)
 	}
-	must(t, listener, "unlisten *")
+	mustExec(t, listener, "unlisten *")
 	awaitClients(t, old, next, 0, 3)
-	must(t, listener, "select 1")
+	mustExec(t, listener, "select 1")
 
 	// The cancel key from the client's login works in the new proxy.
 	ended := make(chan error, 1)
@@ -121,7 +121,7 @@ func TestHandOver(t *testing.T) {
 		}
 		select {
 		case err := <-ended:
-			if code(err) != "57014" {
+			if sqlState(err) != "57014" {
 				t.Errorf("it has ended with %v", err)
 			}
 			return true
@@ -141,14 +141,14 @@ func TestHandOverKeepsReadYourWrites(t *testing.T) {
 	old.awaitFollowers(t, 1)
 	next.awaitFollowers(t, 1)
 	careful, careless := old.connect(t, ""), old.connect(t, "application_name=careless")
-	must(t, careful, "create table n (i int)", "insert into n values (0)")
+	mustExec(t, careful, "create table n (i int)", "insert into n values (0)")
 	probe := next.connect(t, "")
 	awaitFollower(t, probe, "select i from n")
 	if err := c.Followers()[0].SetApplyDelay(t.Context(), time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	for _, conn := range []*pgx.Conn{careful, careless} {
-		must(t, conn, "update n set i = i + 1")
+		mustExec(t, conn, "update n set i = i + 1")
 	}
 	token := regexp.MustCompile(`"(token|told)":"[^"]*",`)
 	old.handOver(t, next, func(state []byte) []byte {
@@ -158,11 +158,11 @@ func TestHandOverKeepsReadYourWrites(t *testing.T) {
 		return state
 	})
 	awaitClients(t, old, next, 0, 3)
-	awaitFollower(t, next.at(t, "consistency=eventual"), "select i from n") // waits until the new proxy has reloaded the catalog
-	if got := count(t, careful, "select i from n"); got < 1 {
+	awaitFollower(t, next.connectWithVars(t, "consistency=eventual"), "select i from n") // waits until the new proxy has reloaded the catalog
+	if got := queryInt(t, careful, "select i from n"); got < 1 {
 		t.Errorf("the session reads %d and has written more", got)
 	}
-	if got := count(t, careless, "select i from n"); got != 0 {
+	if got := queryInt(t, careless, "select i from n"); got != 0 {
 		t.Errorf("the control: without its token a session reads %d, so this test proves nothing", got)
 	}
 }
@@ -171,7 +171,7 @@ func TestHandOverKeepsReadYourWrites(t *testing.T) {
 // one, and is not offered again.
 func TestHandOverRefused(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	conn := p.connect(t, "")
 	asked := make(chan struct{}, 10)
 	p.server.HandOver(func(int, []byte) bool {
@@ -179,7 +179,7 @@ func TestHandOverRefused(t *testing.T) {
 		return false
 	})
 	<-asked
-	must(t, conn, "create temporary table t (a int)", "insert into t values (1)", "drop table t", "select 1")
+	mustExec(t, conn, "create temporary table t (a int)", "insert into t values (1)", "drop table t", "select 1")
 	if len(asked) > 0 {
 		t.Error("the session was offered again")
 	}

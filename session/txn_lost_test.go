@@ -28,20 +28,20 @@ func TestRollbackWhileConnectionsFail(t *testing.T) {
 		}
 	}
 	p := startProxy(t, nil, func(s *settings) {
-		s.addresses = []string{pgtest.NewSpoiler(t, lent(t).Leader().Addr(), spoil).Addr()}
+		s.addresses = []string{pgtest.NewSpoiler(t, sharedCluster(t).Leader().Addr(), spoil).Addr()}
 	})
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	for _, end := range []string{"rollback", "commit"} {
 		failuresLeft.Store(0)
-		must(t, conn, "begin")
+		mustExec(t, conn, "begin")
 		failuresLeft.Store(1)
-		if _, err := conn.Exec(t.Context(), "select generate_series(1, 7)"); code(err) != "08006" {
+		if _, err := conn.Exec(t.Context(), "select generate_series(1, 7)"); sqlState(err) != "08006" {
 			t.Fatalf("under a statement: %v", err)
 		}
 		failuresLeft.Store(3)
 		if tag, err := conn.Exec(t.Context(), end); err != nil || tag.String() != "ROLLBACK" {
 			t.Errorf("%s: %q, %v", end, tag, err)
 		}
-		must(t, conn, "select 1")
+		mustExec(t, conn, "select 1")
 	}
 }

@@ -23,11 +23,11 @@ func optimistic(s *settings) { s.session.Policy.Optimistic = true }
 func beginOnFollower(t *testing.T, conn *pgx.Conn, begin string) {
 	t.Helper()
 	eventually(t, "a transaction on a follower", func() bool {
-		must(t, conn, begin, "select 1")
-		if served(t, conn) != lent(t).Leader().Addr() {
+		mustExec(t, conn, begin, "select 1")
+		if servingNodeAddr(t, conn) != sharedCluster(t).Leader().Addr() {
 			return true
 		}
-		must(t, conn, "rollback")
+		mustExec(t, conn, "rollback")
 		return false
 	})
 }
@@ -36,48 +36,48 @@ func beginOnFollower(t *testing.T, conn *pgx.Conn, begin string) {
 // transaction keeps its state when it moves to the leader.
 func TestOptimistic(t *testing.T) {
 	t.Parallel()
-	cluster := lent(t)
+	cluster := sharedCluster(t)
 	for _, mode := range []string{"simple_protocol", "cache_statement", "exec"} {
 		t.Run(mode, func(t *testing.T) {
 			p := startProxy(t, cluster, optimistic)
 			p.awaitFollowers(t, 2)
-			table(t, "hoped")
+			createTable(t, "hoped")
 			conn := p.connect(t, "default_query_exec_mode="+mode)
-			must(t, conn, "drop view if exists hoped_plain, hoped_since", "drop function if exists hoped_when()",
+			mustExec(t, conn, "drop view if exists hoped_plain, hoped_since", "drop function if exists hoped_when()",
 				"create function hoped_when() returns timestamptz stable language plpgsql as 'begin return current_timestamp; end'",
 				"create view hoped_since as select hoped_when()", "create view hoped_plain as select count(*) from pg_class")
-			watch := direct(t, cluster.Nodes()[0])
+			watch := connectDirect(t, cluster.Nodes()[0])
 			t.Cleanup(func() {
 				_, _ = watch.Exec(context.Background(), "drop view hoped_plain, hoped_since; drop function hoped_when()")
 			})
-			writer := p.at(t, "")
+			writer := p.connectWithVars(t, "")
 			leader := cluster.Leader().Addr()
 			is := func(follower bool, what string) {
 				t.Helper()
-				if got := served(t, conn); (got != leader) != follower {
+				if got := servingNodeAddr(t, conn); (got != leader) != follower {
 					t.Errorf("%s: on %s", what, got)
 				}
 			}
 			// A transaction that only reads stays on followers, once the catalog is up to date.
 			eventually(t, "a second read on a follower", func() bool {
 				beginOnFollower(t, conn, "begin")
-				must(t, conn, "select count(*) from hoped", "select * from hoped_plain")
-				there := served(t, conn) != leader
-				must(t, conn, "commit")
+				mustExec(t, conn, "select count(*) from hoped", "select * from hoped_plain")
+				there := servingNodeAddr(t, conn) != leader
+				mustExec(t, conn, "commit")
 				is(there, "the commit")
 				return there
 			})
 
 			// A write moves the transaction to the leader, where later reads see it.
 			beginOnFollower(t, conn, "start transaction isolation level read committed")
-			must(t, conn, "insert into hoped values (1)")
+			mustExec(t, conn, "insert into hoped values (1)")
 			is(false, "the write")
-			if n := count(t, conn, "select count(*) from hoped"); n != 1 {
+			if n := queryInt(t, conn, "select count(*) from hoped"); n != 1 {
 				t.Errorf("the transaction sees %d rows of its own", n)
 			}
 			is(false, "a read after the write")
-			must(t, conn, "rollback")
-			if n := count(t, conn, "select count(*) from hoped"); n != 0 {
+			mustExec(t, conn, "rollback")
+			if n := queryInt(t, conn, "select count(*) from hoped"); n != 0 {
 				t.Errorf("%d rows after the rollback", n)
 			}
 
@@ -88,33 +88,33 @@ func TestOptimistic(t *testing.T) {
 				"select * from hoped_since", "select hoped_when()", "select pg_advisory_xact_lock(1)", "select set_config('work_mem', '1MB', true)",
 			} {
 				beginOnFollower(t, conn, "begin")
-				must(t, conn, sql)
+				mustExec(t, conn, sql)
 				is(false, sql)
-				must(t, conn, "rollback")
+				mustExec(t, conn, "rollback")
 			}
 
 			// A hint requires a stricter level or a newer token than the transaction has.
-			must(t, writer, "insert into hoped values (9)")
+			mustExec(t, writer, "insert into hoped values (9)")
 			for _, hint := range []string{"consistency=strong", "consistency=leader", "token=" + show(t, writer, "token")} {
 				beginOnFollower(t, conn, "begin")
-				if n := count(t, conn, "/* lsnproxy: "+hint+" */ select count(*) from hoped"); n != 1 {
+				if n := queryInt(t, conn, "/* lsnproxy: "+hint+" */ select count(*) from hoped"); n != 1 {
 					t.Errorf("%s: %d rows", hint, n)
 				}
 				if hint == "consistency=leader" { // an up-to-date follower may serve the other hints
 					is(false, hint)
 				}
-				must(t, conn, "rollback")
+				mustExec(t, conn, "rollback")
 				conn = p.connect(t, "default_query_exec_mode="+mode) // a new session, without that token
 			}
-			must(t, writer, "delete from hoped")
+			mustExec(t, writer, "delete from hoped")
 
 			// Transactions at other isolation levels run on the leader.
 			for _, begin := range []string{"begin isolation level repeatable read", "begin isolation level serializable"} {
-				must(t, conn, begin, "select 1")
+				mustExec(t, conn, begin, "select 1")
 				is(false, begin)
-				must(t, conn, "commit")
+				mustExec(t, conn, "commit")
 			}
-			must(t, conn, "set default_transaction_isolation = 'repeatable read'", "begin", "select 1")
+			mustExec(t, conn, "set default_transaction_isolation = 'repeatable read'", "begin", "select 1")
 			is(false, "repeatable read by default")
 			if got := show(t, conn, "pinned"); got != "" {
 				t.Errorf("pinned by %s", got)
@@ -123,7 +123,7 @@ func TestOptimistic(t *testing.T) {
 			if err := conn.QueryRow(t.Context(), "show transaction_isolation").Scan(&level); err != nil || level != "repeatable read" {
 				t.Errorf("the level is %s, %v", level, err)
 			}
-			must(t, conn, "commit", "reset default_transaction_isolation")
+			mustExec(t, conn, "commit", "reset default_transaction_isolation")
 
 			// An error fails the transaction.
 			beginOnFollower(t, conn, "begin")
@@ -133,13 +133,13 @@ func TestOptimistic(t *testing.T) {
 			if got := errorCode(t, conn, "insert into hoped values (1)"); got != "25P02" {
 				t.Errorf("in a failed transaction: %q", got)
 			}
-			must(t, conn, "rollback", "begin", "insert into hoped values (7)", "commit")
-			if n := count(t, conn, "select count(*) from hoped"); n != 1 {
+			mustExec(t, conn, "rollback", "begin", "insert into hoped values (7)", "commit")
+			if n := queryInt(t, conn, "select count(*) from hoped"); n != 1 {
 				t.Errorf("%d rows", n)
 			}
-			must(t, conn, "set lsnproxy.optimistic = off", "begin", "select 1")
+			mustExec(t, conn, "set lsnproxy.optimistic = off", "begin", "select 1")
 			is(false, "switched off")
-			must(t, conn, "commit")
+			mustExec(t, conn, "commit")
 		})
 	}
 }
@@ -149,46 +149,46 @@ func TestOptimistic(t *testing.T) {
 // follower's connections.
 func TestOptimisticRefused(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), func(s *settings) { optimistic(s); linked(s) })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { optimistic(s); useLinks(s) })
 	p.awaitFollowers(t, 2)
-	table(t, "hoped")
-	watch := direct(t, lent(t).Nodes()[0])
-	must(t, watch, "create or replace function disguised() returns int stable language sql as 'select 1'")
+	createTable(t, "hoped")
+	watch := connectDirect(t, sharedCluster(t).Nodes()[0])
+	mustExec(t, watch, "create or replace function disguised() returns int stable language sql as 'select 1'")
 	t.Cleanup(func() { _, _ = watch.Exec(context.Background(), "drop function disguised()") })
-	conn := p.at(t, "")
+	conn := p.connectWithVars(t, "")
 	eventually(t, "the function to be known", func() bool {
-		must(t, conn, "select disguised()")
-		return served(t, conn) != p.links[0].Addr()
+		mustExec(t, conn, "select disguised()")
+		return servingNodeAddr(t, conn) != p.links[0].Addr()
 	})
 	// The function is changed bypassing the proxy, which still classifies it as a read for a while.
-	must(t, watch, "create or replace function disguised() returns int language sql as 'insert into hoped values (1); select 1'")
-	for _, f := range lent(t).Followers() {
-		follower := direct(t, f)
+	mustExec(t, watch, "create or replace function disguised() returns int language sql as 'insert into hoped values (1); select 1'")
+	for _, f := range sharedCluster(t).Followers() {
+		follower := connectDirect(t, f)
 		eventually(t, "the change on "+f.Addr(), func() bool {
-			return count(t, follower, "select count(*) from pg_proc where proname = 'disguised' and provolatile = 'v'") == 1
+			return queryInt(t, follower, "select count(*) from pg_proc where proname = 'disguised' and provolatile = 'v'") == 1
 		})
 	}
-	must(t, conn, "begin", "select 1", "select disguised()")
-	if served(t, conn) != p.links[0].Addr() {
+	mustExec(t, conn, "begin", "select 1", "select disguised()")
+	if servingNodeAddr(t, conn) != p.links[0].Addr() {
 		t.Error("it wrote on a follower")
 	}
-	must(t, conn, "commit")
-	if n := count(t, conn, "select count(*) from hoped"); n != 1 {
+	mustExec(t, conn, "commit")
+	if n := queryInt(t, conn, "select count(*) from hoped"); n != 1 {
 		t.Errorf("%d rows", n)
 	}
 	for range 3 {
-		must(t, conn, "begin", "select 1")
+		mustExec(t, conn, "begin", "select 1")
 		cut := 0
 		for i, link := range p.links {
-			if i > 0 && link.Addr() == served(t, conn) {
-				p.cut(i)
+			if i > 0 && link.Addr() == servingNodeAddr(t, conn) {
+				p.resetLink(i)
 				cut++
 			}
 		}
-		if n := count(t, conn, "select count(*) from hoped"); n != 1 {
-			t.Errorf("%d rows on %s after %d cuts", n, served(t, conn), cut)
+		if n := queryInt(t, conn, "select count(*) from hoped"); n != 1 {
+			t.Errorf("%d rows on %s after %d cuts", n, servingNodeAddr(t, conn), cut)
 		}
-		must(t, conn, "insert into hoped values (2)", "rollback")
+		mustExec(t, conn, "insert into hoped values (2)", "rollback")
 	}
 }
 
@@ -201,11 +201,11 @@ func TestOptimisticMonotonic(t *testing.T) {
 	p := startProxy(t, c, optimistic)
 	p.awaitFollowers(t, 1)
 	leader := c.Nodes()[0]
-	must(t, direct(t, leader), "create table ahead(a int)")
-	conn := p.at(t, "")
-	written := showAhead(t, c, conn)
-	must(t, conn, "begin")
-	eventually(t, "the row on the follower", func() bool { return count(t, conn, "select count(*) from ahead") == 1 })
+	mustExec(t, connectDirect(t, leader), "create table ahead(a int)")
+	conn := p.connectWithVars(t, "")
+	written := insertVisibleOnFollowerOnly(t, c, conn)
+	mustExec(t, conn, "begin")
+	eventually(t, "the row on the follower", func() bool { return queryInt(t, conn, "select count(*) from ahead") == 1 })
 	overtakes := p.server.Stat().Overtakes
 	go func() { // exits once the proxy waits for the commit to become visible on the leader
 		for p.server.Stat().Overtakes == overtakes {
@@ -213,10 +213,10 @@ func TestOptimisticMonotonic(t *testing.T) {
 		}
 		_ = leader.Set(t.Context(), "synchronous_standby_names", "")
 	}()
-	if n := count(t, conn, "select count(*) from (select 1 from ahead for update) x"); n != 1 {
+	if n := queryInt(t, conn, "select count(*) from (select 1 from ahead for update) x"); n != 1 {
 		t.Errorf("the leader shows %d rows of 1", n)
 	}
-	must(t, conn, "commit")
+	mustExec(t, conn, "commit")
 	if err := <-written; err != nil {
 		t.Error(err)
 	}
@@ -226,23 +226,23 @@ func TestOptimisticMonotonic(t *testing.T) {
 // optimistic transaction. They require the leader.
 func TestOptimisticPortals(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), optimistic)
+	p := startProxy(t, sharedCluster(t), optimistic)
 	p.awaitFollowers(t, 2)
-	warm := p.at(t, "")
+	warm := p.connectWithVars(t, "")
 	beginOnFollower(t, warm, "begin")
 	r := p.dialRaw(t, nil)
-	r.expect(flight(parse("", "begin"), bind("", ""), execute("", 0), parse("", "select count(*) from pg_class where relname = 'hoped'"), bind("", ""), execute("", 0), sync),
+	r.expect(messageTurn(parse("", "begin"), bind("", ""), execute("", 0), parse("", "select count(*) from pg_class where relname = 'hoped'"), bind("", ""), execute("", 0), sync),
 		"ParseComplete", "BindComplete", "CommandComplete BEGIN", "ParseComplete", "BindComplete", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery T")
 	r.expect(query("create temporary table hoped(i int) on commit drop"), "CommandComplete CREATE TABLE", "ReadyForQuery T")
 	r.expect(query("rollback"), "CommandComplete ROLLBACK", "ReadyForQuery I")
 	for _, portal := range []string{"", "p"} {
 		r.expect(query("begin"), "CommandComplete BEGIN", "ReadyForQuery T")
 		r.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery T")
-		r.expect(flight(parse("", "select generate_series(1, 3)"), bind(portal, ""), execute(portal, 2), sync),
+		r.expect(messageTurn(parse("", "select generate_series(1, 3)"), bind(portal, ""), execute(portal, 2), sync),
 			"ParseComplete", "BindComplete", "DataRow 1", "DataRow 2", "PortalSuspended", "ReadyForQuery T")
 		r.expect(query("savepoint a"), "CommandComplete SAVEPOINT", "ReadyForQuery T")
 		if portal != "" {
-			r.expect(flight(execute(portal, 0), sync), "DataRow 3", "CommandComplete SELECT 1", "ReadyForQuery T")
+			r.expect(messageTurn(execute(portal, 0), sync), "DataRow 3", "CommandComplete SELECT 1", "ReadyForQuery T")
 		}
 		r.expect(query("commit"), "CommandComplete COMMIT", "ReadyForQuery I")
 	}
@@ -252,13 +252,13 @@ func TestOptimisticPortals(t *testing.T) {
 // transactions enabled.
 func TestRandomOptimistic(t *testing.T) {
 	t.Parallel()
-	st := newStage(t)
+	st := newSceneEnv(t)
 	st.change = optimistic
-	acts := []stepAction{{20, false}, {2, true}}
+	acts := []playOptions{{20, false}, {2, true}}
 	for n := range 4 {
 		a := acts[n%len(acts)]
 		scene := equivalence.Generate(equivalence.Options{Seed: 100 + uint64(n), Sessions: 1 + n%3, Steps: 400, Notify: !a.together})
-		t.Run(fmt.Sprint(n), func(t *testing.T) { st.demandSame(t, scene, a) })
+		t.Run(fmt.Sprint(n), func(t *testing.T) { st.expectSameResponses(t, scene, a) })
 	}
 }
 
@@ -271,21 +271,21 @@ func TestOptimisticUnderFaults(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 5 * time.Millisecond})
 	p := startProxy(t, c, func(s *settings) {
 		optimistic(s)
-		linked(s)
+		useLinks(s)
 		s.session.Policy.Delivery = placement.DeliverLazy
 		s.session.Return = time.Millisecond
 	})
 	p.awaitFollowers(t, 2)
-	admin := direct(t, c.Nodes()[0])
-	must(t, admin, "create table own(k int primary key, v int)", fmt.Sprintf("insert into own select k, 0 from generate_series(0, %d) k", sessions-1))
+	admin := connectDirect(t, c.Nodes()[0])
+	mustExec(t, admin, "create table own(k int primary key, v int)", fmt.Sprintf("insert into own select k, 0 from generate_series(0, %d) k", sessions-1))
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	warm := p.at(t, "")
+	warm := p.connectWithVars(t, "")
 	eventually(t, "a transaction on a follower", func() bool {
-		must(t, warm, "begin", "select v from own")
-		where := served(t, warm)
-		must(t, warm, "rollback")
+		mustExec(t, warm, "begin", "select v from own")
+		where := servingNodeAddr(t, warm)
+		mustExec(t, warm, "rollback")
 		return where != p.links[0].Addr()
 	})
 	run, stop := context.WithCancel(t.Context())
@@ -293,14 +293,14 @@ func TestOptimisticUnderFaults(t *testing.T) {
 	faults.Go(func() error { return pauseAtRandom(ctx, c) })
 	faults.Go(func() error {
 		for ctx.Err() == nil {
-			wait(ctx, time.Duration(200+rand.IntN(300))*time.Millisecond)
-			p.cut(1 + rand.IntN(2))
+			sleepContext(ctx, time.Duration(200+rand.IntN(300))*time.Millisecond)
+			p.resetLink(1 + rand.IntN(2))
 		}
 		return nil
 	})
 	var all errgroup.Group
 	for k := range sessions {
-		conn := p.at(t, "")
+		conn := p.connectWithVars(t, "")
 		all.Go(func() error {
 			for n := range each {
 				if err := incrementOwnRow(t.Context(), conn, k, (k+1)%sessions, n); err != nil {

@@ -10,9 +10,9 @@ import (
 // transaction cannot move.
 func TestReadOnlyTransactionThatMoves(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	watch := direct(t, lent(t).Nodes()[0])
+	watch := connectDirect(t, sharedCluster(t).Nodes()[0])
 	locked := func() (n int) {
 		if err := watch.QueryRow(t.Context(), "select count(*) from pg_locks where locktype = 'advisory'").Scan(&n); err != nil {
 			t.Fatal(err)
@@ -21,50 +21,50 @@ func TestReadOnlyTransactionThatMoves(t *testing.T) {
 	}
 	r := p.dialRaw(t, nil)
 	eventually(t, "reads on a follower", func() bool {
-		r.say(query("select 1"))
-		return strings.Contains(r.shown("node"), " follower")
+		r.exchange(query("select 1"))
+		return strings.Contains(r.showVariable("node"), " follower")
 	})
 	for _, begin := range []string{"begin isolation level repeatable read read only; ", "begin read only; declare c cursor for select 1"} {
 		for sql := range strings.SplitSeq(begin, "; ") {
-			r.say(query(sql))
+			r.exchange(query(sql))
 		}
-		r.say(query("select 1"))
-		if got := r.say(query("select pg_advisory_lock(815)")); len(got) != 2 || got[1] != "ReadyForQuery E" {
+		r.exchange(query("select 1"))
+		if got := r.exchange(query("select pg_advisory_lock(815)")); len(got) != 2 || got[1] != "ReadyForQuery E" {
 			t.Errorf("a lock on a follower: %q", got)
 		}
-		r.say(query("rollback"))
+		r.exchange(query("rollback"))
 	}
-	if got := r.shown("pinned"); got != "" {
+	if got := r.showVariable("pinned"); got != "" {
 		t.Errorf("pinned by %q", got)
 	}
 
-	r.say(query("begin read only"))
-	r.say(query("select 1"))
+	r.exchange(query("begin read only"))
+	r.exchange(query("select 1"))
 	r.expect(query("select pg_advisory_xact_lock(815)"), "RowDescription", "DataRow ", "CommandComplete SELECT 1", "ReadyForQuery T")
 	if n := locked(); n != 1 {
 		t.Errorf("%d locks are held on the leader", n)
 	}
-	r.say(query("rollback"))
+	r.exchange(query("rollback"))
 
-	for _, begin := range []turn{query("begin read only"), flight(parse("", "begin isolation level repeatable read, read only"), bind("", ""), execute("", 0), sync)} {
-		r.say(begin)
+	for _, begin := range []turn{query("begin read only"), messageTurn(parse("", "begin isolation level repeatable read, read only"), bind("", ""), execute("", 0), sync)} {
+		r.exchange(begin)
 		r.expect(query("select pg_advisory_xact_lock(815)"), "RowDescription", "DataRow ", "CommandComplete SELECT 1", "ReadyForQuery T")
 		if n := locked(); n != 1 {
 			t.Errorf("%d locks are held on the leader", n)
 		}
 		r.expect(query("create table never(i int)"), "ErrorResponse 25006 cannot execute CREATE TABLE in a read-only transaction", "ReadyForQuery E")
-		r.say(query("rollback"))
+		r.exchange(query("rollback"))
 		if n := locked(); n != 0 {
 			t.Errorf("%d locks are held after the transaction", n)
 		}
 	}
-	r.say(query("begin read only"))
+	r.exchange(query("begin read only"))
 	r.expect(query("declare c cursor with hold for select 1 union all select 2"), "CommandComplete DECLARE CURSOR", "ReadyForQuery T")
-	r.say(query("commit"))
+	r.exchange(query("commit"))
 	r.expect(query("fetch c"), "RowDescription", "DataRow 1", "CommandComplete FETCH 1", "ReadyForQuery I")
 	r.expect(query("create temp table here(i int)"), "CommandComplete CREATE TABLE", "ReadyForQuery I")
-	r.say(query("close c"))
-	r.say(query("drop table here"))
+	r.exchange(query("close c"))
+	r.exchange(query("drop table here"))
 }
 
 // readOnlyConversations use READ ONLY transactions, which begin on a follower.
@@ -83,8 +83,8 @@ var readOnlyConversations = map[string][]turn{
 		query("begin read only"), query("select 1"), query("set transaction read write"), query("rollback"),
 		query("begin read only"), query("show timezone"), query("set transaction read write"), query("show transaction_read_only"), query("rollback"),
 		query("begin read only"), query("declare c cursor for select 1"), query("fetch c"), query("close c"), query("notify nobody"), query("set transaction read write"), query("rollback"),
-		query("begin read only"), flight(parse("", "select 1"), sync), query("listen readonly"), query("set transaction read write"), query("rollback"),
-		query("begin read only"), flight(parse("", "select $1::int"), bind("", "", "1"), execute("", 0), sync), flight(parse("", "select txid_current() is null"), bind("", ""), execute("", 0), sync), query("commit"),
+		query("begin read only"), messageTurn(parse("", "select 1"), sync), query("listen readonly"), query("set transaction read write"), query("rollback"),
+		query("begin read only"), messageTurn(parse("", "select $1::int"), bind("", "", "1"), execute("", 0), sync), messageTurn(parse("", "select txid_current() is null"), bind("", ""), execute("", 0), sync), query("commit"),
 	},
 	"moves with all that it has": {
 		query("begin read only"), query("savepoint a"), query("set local work_mem = '5MB'"), query("set datestyle = 'German'"), query("savepoint b"), query("set local work_mem = '6MB'"),
@@ -93,7 +93,7 @@ var readOnlyConversations = map[string][]turn{
 		query("show intervalstyle"), query("show datestyle"), query("select * from pg_listening_channels()"), query("reset all"), query("unlisten *"),
 	},
 	"begun twice": {
-		flight(parse("", "begin read only"), bind("", ""), execute("", 0), execute("", 0), sync), query("rollback"),
+		messageTurn(parse("", "begin read only"), bind("", ""), execute("", 0), execute("", 0), sync), query("rollback"),
 		query("begin read only"), query("select 1"), query("commit"), query("begin read only"), query("select 1"), query("commit"),
 	},
 	"chained": {
@@ -107,12 +107,12 @@ var readOnlyConversations = map[string][]turn{
 // direct connection to the leader.
 func TestReadOnlyAsDirect(t *testing.T) {
 	t.Parallel()
-	sameAsDirect(t, readOnlyConversations)
+	expectSameAsDirect(t, readOnlyConversations)
 }
 
 // TestReadOnlyAmongOthers runs readOnlyConversations while other sessions compete for the
 // connections.
 func TestReadOnlyAmongOthers(t *testing.T) {
 	t.Parallel()
-	amongOthers(t, readOnlyConversations)
+	checkSameAsDirectUnderContention(t, readOnlyConversations)
 }

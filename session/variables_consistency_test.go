@@ -27,8 +27,8 @@ func newLagFixture(t *testing.T) *lagFixture {
 	h := &lagFixture{t: t, c: pgtest.Start(t, pgcluster.Options{Followers: 1})}
 	h.p = startProxy(t, h.c, nil)
 	h.p.awaitFollowers(t, 1)
-	h.writer = h.p.at(t, "")
-	must(t, h.writer, "create table n(i int)", "insert into n values (0)")
+	h.writer = h.p.connectWithVars(t, "")
+	mustExec(t, h.writer, "create table n(i int)", "insert into n values (0)")
 	awaitFollower(t, h.writer, "select i from n")
 	return h
 }
@@ -41,12 +41,12 @@ func (h *lagFixture) setApplyDelay(age time.Duration) {
 	}
 }
 
-// catchUp lets the follower replay all existing commits, and then stops its replay.
+// awaitReplay lets the follower replay all existing commits, and then stops its replay.
 func (h *lagFixture) catchUp() {
 	h.t.Helper()
 	h.setApplyDelay(0)
 	eventually(h.t, "the last row on the follower", func() bool {
-		return count(h.t, h.writer, "select i from n") == h.n && servedByFollower(h.t, h.writer)
+		return queryInt(h.t, h.writer, "select i from n") == h.n && servedByFollower(h.t, h.writer)
 	})
 	h.setApplyDelay(time.Hour)
 }
@@ -55,8 +55,8 @@ func (h *lagFixture) catchUp() {
 func (h *lagFixture) write() string {
 	h.t.Helper()
 	h.n++
-	must(h.t, h.writer, fmt.Sprintf("update n set i = %d", h.n))
-	return token(h.t, h.writer)
+	mustExec(h.t, h.writer, fmt.Sprintf("update n set i = %d", h.n))
+	return showToken(h.t, h.writer)
 }
 
 // TestRequestedConsistency checks that a session gets the level or token that it requests, whether
@@ -81,8 +81,8 @@ func TestRequestedConsistency(t *testing.T) {
 func (h *lagFixture) beginOnFollower(begin string) (conn *pgx.Conn) {
 	h.t.Helper()
 	eventually(h.t, "on a follower: "+begin, func() bool {
-		conn = h.p.at(h.t, "")
-		must(h.t, conn, begin)
+		conn = h.p.connectWithVars(h.t, "")
+		mustExec(h.t, conn, begin)
 		return servedByFollower(h.t, conn)
 	})
 	return conn
@@ -115,7 +115,7 @@ func testChangeInReadOnlyTxn(t *testing.T, h *lagFixture) {
 			for _, reads := range []bool{false, true} {
 				conn := h.beginOnFollower(begin)
 				if reads {
-					must(t, conn, "select i from n")
+					mustExec(t, conn, "select i from n")
 				}
 				says := strings.Split(strings.ReplaceAll(c.says, "TOKEN", h.write()), "; ")
 				what := fmt.Sprintf("%s, having read: %v; %s", begin, reads, c.says)
@@ -129,19 +129,19 @@ func testChangeInReadOnlyTxn(t *testing.T, h *lagFixture) {
 					if refused != "25001" {
 						t.Errorf("%s: %q where the snapshot has to be kept", what, refused)
 					}
-					must(t, conn, "rollback")
+					mustExec(t, conn, "rollback")
 					continue
 				}
 				last := len(says) - 1
-				must(t, conn, says[:last]...)
-				got := count(t, conn, says[last])
+				mustExec(t, conn, says[:last]...)
+				got := queryInt(t, conn, says[last])
 				if c.follow != (got != h.n) || c.follow != servedByFollower(t, conn) {
-					t.Errorf("%s: %d of %d, on %s", what, got, h.n, served(t, conn))
+					t.Errorf("%s: %d of %d, on %s", what, got, h.n, servingNodeAddr(t, conn))
 				}
 				if got := show(t, conn, "consistency"); got != c.shows {
 					t.Errorf("%s: consistency is %q", what, got)
 				}
-				must(t, conn, "rollback")
+				mustExec(t, conn, "rollback")
 				if got := show(t, conn, "consistency"); got != "session" {
 					t.Errorf("%s: consistency is %q afterwards", what, got)
 				}
@@ -157,12 +157,12 @@ func testStaysOnCurrentFollower(t *testing.T, h *lagFixture) {
 	for _, sql := range []string{"/* lsnproxy: token=TOKEN, wait=10s */ select i from n", "select i from n /* lsnproxy: consistency=strong, wait=10s */"} {
 		conn := h.beginOnFollower("begin read only")
 		for range 10 {
-			must(t, conn, "select i from n")
-			if got := count(t, conn, strings.ReplaceAll(sql, "TOKEN", h.write())); got != h.n || !servedByFollower(t, conn) {
-				t.Fatalf("%s: %d of %d, on %s", sql, got, h.n, served(t, conn))
+			mustExec(t, conn, "select i from n")
+			if got := queryInt(t, conn, strings.ReplaceAll(sql, "TOKEN", h.write())); got != h.n || !servedByFollower(t, conn) {
+				t.Fatalf("%s: %d of %d, on %s", sql, got, h.n, servingNodeAddr(t, conn))
 			}
 		}
-		must(t, conn, "commit")
+		mustExec(t, conn, "commit")
 	}
 }
 
@@ -172,14 +172,14 @@ func testRepeatableReadSnapshot(t *testing.T, h *lagFixture) {
 	h.setApplyDelay(0)
 	for _, set := range []string{"token = 'TOKEN'", "consistency = 'strong'"} {
 		conn := h.beginOnFollower("begin isolation level repeatable read, read only")
-		must(t, conn, "set local lsnproxy.wait = '10s'")
-		must(t, conn, "set local lsnproxy."+strings.ReplaceAll(set, "TOKEN", h.write()))
+		mustExec(t, conn, "set local lsnproxy.wait = '10s'")
+		mustExec(t, conn, "set local lsnproxy."+strings.ReplaceAll(set, "TOKEN", h.write()))
 		for range 3 {
-			if got := count(t, conn, "select i from n"); got != h.n || !servedByFollower(t, conn) {
-				t.Errorf("%s: %d of %d, on %s", set, got, h.n, served(t, conn))
+			if got := queryInt(t, conn, "select i from n"); got != h.n || !servedByFollower(t, conn) {
+				t.Errorf("%s: %d of %d, on %s", set, got, h.n, servingNodeAddr(t, conn))
 			}
 		}
-		must(t, conn, "commit")
+		mustExec(t, conn, "commit")
 	}
 }
 
@@ -203,12 +203,12 @@ func testHintsInPipeline(t *testing.T, h *lagFixture) {
 	} {
 		for _, mode := range []string{"exec", "cache_statement"} {
 			conn := h.p.connect(t, "default_query_exec_mode="+mode)
-			old := token(t, h.writer)
+			old := showToken(t, h.writer)
 			h.catchUp()
 			now := h.write()
 			if c.writes {
 				h.n++
-				must(t, conn, fmt.Sprintf("update n set i = %d", h.n))
+				mustExec(t, conn, fmt.Sprintf("update n set i = %d", h.n))
 			}
 			var b pgx.Batch
 			for _, sql := range c.batch {
@@ -234,13 +234,13 @@ func testChainedTransaction(t *testing.T, h *lagFixture) {
 	for _, begin := range []string{"/* lsnproxy: consistency=strong */ begin read only", "/* lsnproxy: consistency=strong */ begin isolation level repeatable read, read only"} {
 		h.catchUp()
 		conn := h.beginOnFollower(begin)
-		must(t, conn, "select i from n")
+		mustExec(t, conn, "select i from n")
 		h.write()
-		must(t, conn, "commit and chain")
-		if got := count(t, conn, "select i from n"); got != h.n {
-			t.Errorf("%s: %d of %d, on %s", begin, got, h.n, served(t, conn))
+		mustExec(t, conn, "commit and chain")
+		if got := queryInt(t, conn, "select i from n"); got != h.n {
+			t.Errorf("%s: %d of %d, on %s", begin, got, h.n, servingNodeAddr(t, conn))
 		}
-		must(t, conn, "commit")
+		mustExec(t, conn, "commit")
 	}
 }
 
@@ -255,8 +255,8 @@ func testRouteReport(t *testing.T, h *lagFixture) {
 			}
 		}
 	}
-	strong := h.p.at(t, "consistency=strong wait=300ms")
-	must(t, strong, "insert into n select 1 where false")
+	strong := h.p.connectWithVars(t, "consistency=strong wait=300ms")
+	mustExec(t, strong, "insert into n select 1 where false")
 	written := show(t, strong, "route")
 	is("a write at strong", written, "level: strong", "leader: not provably a read")
 	time.Sleep(100 * time.Millisecond)
@@ -266,14 +266,14 @@ func testRouteReport(t *testing.T, h *lagFixture) {
 		t.Errorf("it was\n%s\nand is now reported as\n%s", written, now)
 	}
 
-	waiting := h.p.at(t, "wait=300ms")
+	waiting := h.p.connectWithVars(t, "wait=300ms")
 	h.catchUp()
 	latest := h.write()
-	must(t, waiting, "set lsnproxy.token = '"+latest+"'", "select i from n")
+	mustExec(t, waiting, "set lsnproxy.token = '"+latest+"'", "select i from n")
 	is("a read that no follower was there for", show(t, waiting, "route"), "level: session", "needed: "+latest, "waited: 3", "no follower reached the token in time")
 
 	conn := h.beginOnFollower("begin read only")
-	must(t, conn, "select 1")
+	mustExec(t, conn, "select 1")
 	is("in a transaction", show(t, conn, "route"), "level: session", "follower: connection held")
 }
 
@@ -287,15 +287,15 @@ func testCountersInTransaction(t *testing.T, h *lagFixture) {
 	conn := h.beginOnFollower("begin read only")
 	read, written := counted()
 	for range 50 {
-		must(t, conn, "select 1")
+		mustExec(t, conn, "select 1")
 	}
-	must(t, conn, "commit", "begin", "insert into n values (0)", "update n set i = 0", "rollback")
+	mustExec(t, conn, "commit", "begin", "insert into n values (0)", "update n set i = 0", "rollback")
 	if reads, writes := counted(); reads != read+50 || writes != written+3 {
 		t.Errorf("%d reads were counted of 50 and %d writes of 3", reads-read, writes-written)
 	}
 	imported := h.p.server.Stat().TokensImported
 	for _, mode := range []string{"simple_protocol", "exec", "cache_statement"} {
-		must(t, h.p.connect(t, "default_query_exec_mode="+mode), "set lsnproxy.token = '"+h.write()+"'")
+		mustExec(t, h.p.connect(t, "default_query_exec_mode="+mode), "set lsnproxy.token = '"+h.write()+"'")
 	}
 	if got := h.p.server.Stat().TokensImported; got != imported+3 {
 		t.Errorf("%d tokens were counted of 3", got-imported)

@@ -34,12 +34,12 @@ func explainRoute(t *testing.T, conn *pgx.Conn, sql string, args ...any) string 
 // lsnproxy.route, and does not run the statement.
 func TestExplain(t *testing.T) {
 	t.Parallel()
-	cluster := lent(t)
+	cluster := sharedCluster(t)
 	for _, mode := range []string{"simple_protocol", "cache_statement", "cache_describe", "describe_exec", "exec"} {
 		t.Run(mode, func(t *testing.T) {
 			p := startProxy(t, cluster, nil)
 			p.awaitFollowers(t, 2)
-			table(t, "explained")
+			createTable(t, "explained")
 			conn := p.connect(t, "default_query_exec_mode="+mode)
 			leader := cluster.Leader().Addr()
 			awaitFollower(t, conn, "select * from explained")
@@ -57,17 +57,17 @@ func TestExplain(t *testing.T) {
 				if want := "served by: " + leader + " leader: not provably a read; statement: INSERT"; !strings.Contains(got, want) {
 					t.Errorf("%q is not in\n%s", want, got)
 				}
-				must(t, conn, "begin")
+				mustExec(t, conn, "begin")
 				if got := explainRoute(t, conn, "select count(*) from explained"); !strings.Contains(got, "connection held") {
 					t.Errorf("in a transaction:\n%s", got)
 				}
-				must(t, conn, "commit")
+				mustExec(t, conn, "commit")
 			}
-			must(t, conn, "set lsnproxy.consistency = leader")
+			mustExec(t, conn, "set lsnproxy.consistency = leader")
 			if got := explainRoute(t, conn, "select 1"); !strings.Contains(got, "level: leader") {
 				t.Errorf("at level leader:\n%s", got)
 			}
-			if n := count(t, conn, "select count(*) from explained"); n != 0 {
+			if n := queryInt(t, conn, "select count(*) from explained"); n != 0 {
 				t.Errorf("it was run: %d rows", n)
 			}
 			// A client's own EXPLAIN (COSTS 0), which equals the rewritten text, must return the
@@ -89,7 +89,7 @@ func TestExplain(t *testing.T) {
 			if got := errorCode(t, conn, "explain (lsnproxy) select * from nowhere"); got != "42P01" {
 				t.Errorf("of a table that is not there: %q", got)
 			}
-			if n := count(t, conn, "select count(*) from explained"); n != 0 {
+			if n := queryInt(t, conn, "select count(*) from explained"); n != 0 {
 				t.Errorf("it was run: %d rows", n)
 			}
 		})
@@ -100,9 +100,9 @@ func TestExplain(t *testing.T) {
 // queries, and checks error positions.
 func TestExplainOnTheWire(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	table(t, "explained")
+	createTable(t, "explained")
 	r := p.dialRaw(t, nil)
 	parts := func(lines []string) string {
 		for i, line := range lines {

@@ -40,7 +40,7 @@ func errorCode(t testing.TB, conn *pgx.Conn, sql string) string {
 // remain on the server connection.
 func TestSetOwnVariables(t *testing.T) {
 	t.Parallel()
-	cluster := lent(t)
+	cluster := sharedCluster(t)
 	for _, mode := range []string{"simple_protocol", "cache_statement", "exec"} {
 		t.Run(mode, func(t *testing.T) {
 			p := startProxy(t, cluster, func(s *settings) { s.pool.Size = 1 })
@@ -55,12 +55,12 @@ func TestSetOwnVariables(t *testing.T) {
 				if got := show(t, conn, name); got != want {
 					t.Errorf("%s is %q, want %q", name, got, want)
 				}
-				must(t, other, "select 1")
+				mustExec(t, other, "select 1")
 			}
 			is("consistency", "session")
-			must(t, conn, "set lsnproxy.consistency = 'eventual'")
+			mustExec(t, conn, "set lsnproxy.consistency = 'eventual'")
 			is("consistency", "eventual")
-			must(t, conn, "set lsnproxy.wait to '1.5s'", "set lsnproxy.staleness = '500ms, 16MB'")
+			mustExec(t, conn, "set lsnproxy.wait to '1.5s'", "set lsnproxy.staleness = '500ms, 16MB'")
 			is("wait", "1.5s")
 			is("staleness", "500ms, 16MB")
 			is("consistency", "eventual")
@@ -73,26 +73,26 @@ func TestSetOwnVariables(t *testing.T) {
 			}
 			is("consistency", "eventual")
 
-			must(t, conn, "begin", "set lsnproxy.consistency = 'strong'")
+			mustExec(t, conn, "begin", "set lsnproxy.consistency = 'strong'")
 			is("consistency", "strong")
-			must(t, conn, "rollback")
+			mustExec(t, conn, "rollback")
 			is("consistency", "eventual")
-			must(t, conn, "begin", "savepoint a", "set lsnproxy.consistency = 'strong'", "rollback to a",
+			mustExec(t, conn, "begin", "savepoint a", "set lsnproxy.consistency = 'strong'", "rollback to a",
 				"set lsnproxy.wait = '1s'", "commit")
 			is("consistency", "eventual")
 			is("wait", "1s")
-			must(t, conn, "begin", "set local lsnproxy.consistency = 'leader'", "commit")
+			mustExec(t, conn, "begin", "set local lsnproxy.consistency = 'leader'", "commit")
 			is("consistency", "eventual")
-			must(t, conn, "select set_config('lsnproxy.consistency', 'bounded', false)")
+			mustExec(t, conn, "select set_config('lsnproxy.consistency', 'bounded', false)")
 			is("consistency", "bounded")
-			must(t, conn, "reset lsnproxy.consistency")
+			mustExec(t, conn, "reset lsnproxy.consistency")
 			is("consistency", "session")
 			is("wait", "1s")
-			must(t, conn, "set lsnproxy.consistency to service", "reset all")
+			mustExec(t, conn, "set lsnproxy.consistency to service", "reset all")
 			is("consistency", "session")
 			is("wait", "4s")
 			if mode != "cache_statement" { // DISCARD ALL would invalidate pgx's statement cache
-				must(t, conn, "set lsnproxy.consistency to service", "discard all")
+				mustExec(t, conn, "set lsnproxy.consistency to service", "discard all")
 				is("consistency", "session")
 			}
 			if got := show(t, other, "consistency"); got != "session" {
@@ -113,23 +113,23 @@ func TestSetOwnVariables(t *testing.T) {
 // and is validated before any statement runs.
 func TestSetAmongOthers(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	conn := p.at(t, "")
+	conn := p.connectWithVars(t, "")
 	is := func(want string) {
 		t.Helper()
 		if got := show(t, conn, "consistency") + " " + show(t, conn, "wait") + " " + show(t, conn, "pinned"); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
-	must(t, conn, "set lsnproxy.consistency = 'eventual'; set lsnproxy.wait = '1s'; select 1")
+	mustExec(t, conn, "set lsnproxy.consistency = 'eventual'; set lsnproxy.wait = '1s'; select 1")
 	is("eventual 1s ")
 	awaitFollower(t, conn, "select 1")
-	must(t, conn, "select 1; reset lsnproxy.consistency")
+	mustExec(t, conn, "select 1; reset lsnproxy.consistency")
 	is("session 1s ")
-	must(t, conn, "begin; set local lsnproxy.consistency = 'strong'; select 1")
+	mustExec(t, conn, "begin; set local lsnproxy.consistency = 'strong'; select 1")
 	is("strong 1s ")
-	must(t, conn, "commit")
+	mustExec(t, conn, "commit")
 	is("session 1s ")
 	for _, bad := range []string{"consistency = 'sesion'", "token = 'nonsense'"} {
 		if got := errorCode(t, conn, "set lsnproxy.wait = '2s'; set lsnproxy."+bad+"; select 1"); got != "22023" {
@@ -143,49 +143,49 @@ func TestSetAmongOthers(t *testing.T) {
 // hints and startup options.
 func TestBoundedWithoutBound(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
-	conn := p.at(t, "")
+	conn := p.connectWithVars(t, "")
 	for _, sql := range []string{"set lsnproxy.consistency = bounded", "select 1 /*lsnproxy_consistency='bounded'*/"} {
 		if got := errorCode(t, conn, sql); got != "22023" {
 			t.Errorf("%s: %q", sql, got)
 		}
 	}
-	if _, err := pgx.Connect(t.Context(), p.url("options="+escape("-c lsnproxy.consistency=bounded"))); err == nil {
+	if _, err := pgx.Connect(t.Context(), p.url("options="+escapeURLParam("-c lsnproxy.consistency=bounded"))); err == nil {
 		t.Error("login with level bounded and no staleness limit succeeded")
 	}
-	must(t, conn, "set lsnproxy.staleness = '1s'", "set lsnproxy.consistency = bounded")
+	mustExec(t, conn, "set lsnproxy.staleness = '1s'", "set lsnproxy.consistency = bounded")
 	if got := errorCode(t, conn, "reset lsnproxy.staleness"); got != "22023" {
 		t.Errorf("RESET of the staleness limit: SQLSTATE %q", got)
 	}
-	must(t, conn, "begin", "reset lsnproxy.consistency", "reset lsnproxy.staleness", "commit")
-	must(t, p.at(t, "consistency=bounded staleness=1MB"), "select 1")
+	mustExec(t, conn, "begin", "reset lsnproxy.consistency", "reset lsnproxy.staleness", "commit")
+	mustExec(t, p.connectWithVars(t, "consistency=bounded staleness=1MB"), "select 1")
 }
 
 // TestHintsAtTheEnd checks that an invalid hint does not block COMMIT or ROLLBACK, and that a hint
 // applies only to its own statement.
 func TestHintsAtTheEnd(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	const bad = " /*lsnproxy_token='1:1:0/1',lsnproxy_wait='soon'*/"
 	for _, mode := range []string{"simple_protocol", "exec"} {
 		conn := p.connect(t, "default_query_exec_mode="+mode)
 		for _, begin := range []string{"begin", "begin read only"} {
-			must(t, conn, begin, "savepoint a")
+			mustExec(t, conn, begin, "savepoint a")
 			if got := errorCode(t, conn, "select 1"+bad); got != "22023" {
 				t.Errorf("a bad hint: %q", got)
 			}
-			must(t, conn, "rollback to a"+bad, "select 1", "commit"+bad, begin, "rollback"+bad)
+			mustExec(t, conn, "rollback to a"+bad, "select 1", "commit"+bad, begin, "rollback"+bad)
 			if status := conn.PgConn().TxStatus(); status != 'I' {
 				t.Errorf("%s: %c at the end", begin, status)
 			}
 		}
-		must(t, conn, "set lsnproxy.consistency = 'eventual'", "select 1 /*lsnproxy_consistency='strong'*/")
+		mustExec(t, conn, "set lsnproxy.consistency = 'eventual'", "select 1 /*lsnproxy_consistency='strong'*/")
 		if got := show(t, conn, "consistency"); got != "eventual" {
 			t.Errorf("after a hint: %s", got)
 		}
-		must(t, conn, "discard all /*lsnproxy_wait='1ms'*/")
+		mustExec(t, conn, "discard all /*lsnproxy_wait='1ms'*/")
 		if got := show(t, conn, "consistency") + " " + show(t, conn, "wait"); got != "session 4s" {
 			t.Errorf("after DISCARD ALL with a hint: %s", got)
 		}
@@ -196,7 +196,7 @@ func TestHintsAtTheEnd(t *testing.T) {
 // leaves the variable unchanged.
 func TestWarnedOfOwnVariable(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	query := func(sql string) string {
@@ -217,23 +217,23 @@ func TestWarnedOfOwnVariable(t *testing.T) {
 // another, and that invalid tokens are rejected.
 func TestTokenImport(t *testing.T) {
 	t.Parallel()
-	p, q := startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
+	p, q := startProxy(t, sharedCluster(t), nil), startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	q.awaitFollowers(t, 2)
 	writer := p.connect(t, "default_query_exec_mode=simple_protocol")
-	must(t, writer, "drop table if exists imported", "create table imported(i int)")
+	mustExec(t, writer, "drop table if exists imported", "create table imported(i int)")
 	var refusals int
 	for i := range 200 {
-		must(t, writer, "insert into imported values (1)")
+		mustExec(t, writer, "insert into imported values (1)")
 		token := show(t, writer, "token")
 		reader := []*proxy{p, q}[i%2].connect(t, "default_query_exec_mode=simple_protocol")
 		if i%3 == 0 {
-			reader = []*proxy{p, q}[i%2].connect(t, "default_query_exec_mode=simple_protocol&options="+escape("-c lsnproxy.token="+token))
+			reader = []*proxy{p, q}[i%2].connect(t, "default_query_exec_mode=simple_protocol&options="+escapeURLParam("-c lsnproxy.token="+token))
 		} else {
-			must(t, reader, "set lsnproxy.token = '"+token+"'")
+			mustExec(t, reader, "set lsnproxy.token = '"+token+"'")
 		}
-		if got := count(t, reader, "select count(*) from imported"); got != i+1 {
-			t.Fatalf("with token %s the reader sees %d of %d rows, on %s", token, got, i+1, served(t, reader))
+		if got := queryInt(t, reader, "select count(*) from imported"); got != i+1 {
+			t.Fatalf("with token %s the reader sees %d of %d rows, on %s", token, got, i+1, servingNodeAddr(t, reader))
 		}
 		if got := show(t, reader, "token"); got < token && len(got) <= len(token) {
 			t.Fatalf("token %s became %s", token, got)
@@ -256,7 +256,7 @@ func TestTokenImport(t *testing.T) {
 		}
 		refusals++
 	}
-	must(t, writer, "set lsnproxy.token = ''", "set lsnproxy.token = '"+token+"'")
+	mustExec(t, writer, "set lsnproxy.token = ''", "set lsnproxy.token = '"+token+"'")
 	if s := p.server.Stat(); s.TokensRefused != uint64(refusals) || s.TokensImported == 0 {
 		t.Errorf("counted: %d imported, %d refused", s.TokensImported, s.TokensRefused)
 	}
@@ -265,20 +265,20 @@ func TestTokenImport(t *testing.T) {
 // TestShowRoute checks the output of SHOW lsnproxy.route after a write and after a read.
 func TestShowRoute(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	if got := show(t, conn, "route"); got != "nothing routed yet" {
 		t.Errorf("at the beginning: %s", got)
 	}
-	must(t, conn, "drop table if exists routed", "create table routed(i int)")
-	p.awaitDefinitions(t)
-	must(t, conn, "insert into routed values (1)")
-	if got := show(t, conn, "route"); !strings.Contains(got, "served by: "+lent(t).Leader().Addr()+" leader: not provably a read") {
+	mustExec(t, conn, "drop table if exists routed", "create table routed(i int)")
+	p.awaitCatalog(t)
+	mustExec(t, conn, "insert into routed values (1)")
+	if got := show(t, conn, "route"); !strings.Contains(got, "served by: "+sharedCluster(t).Leader().Addr()+" leader: not provably a read") {
 		t.Errorf("of a write:\n%s", got)
 	}
 	awaitFollower(t, conn, "select i from routed")
-	must(t, conn, "select i from routed")
+	mustExec(t, conn, "select i from routed")
 	got := show(t, conn, "route")
 	for _, want := range []string{"statement: reads only\n", "level: session\n", "served by: ", " follower: ", "needed: ", "node: ", "no lag", "behind"} {
 		if !strings.Contains(got, want) {
@@ -290,9 +290,9 @@ func TestShowRoute(t *testing.T) {
 // TestShowSeveral checks that each SHOW of a proxy variable in one pipeline returns a value.
 func TestShowSeveral(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), nil)
+	p := startProxy(t, sharedCluster(t), nil)
 	conn := p.connect(t, "")
-	must(t, conn, "select 1")
+	mustExec(t, conn, "select 1")
 	pipeline := conn.PgConn().StartPipeline(t.Context())
 	names := []string{"consistency", "node", "wait"}
 	for _, name := range names {

@@ -15,9 +15,9 @@ func TestCommitAckDelay(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1, ApplyDelay: 300 * time.Millisecond})
 	p := startProxy(t, cluster, func(s *settings) { s.session.Escort = time.Minute })
 	p.awaitFollowers(t, 1)
-	follower := direct(t, cluster.Followers()[0])
-	writer, reader := p.connect(t, ""), p.at(t, "consistency=service")
-	must(t, writer, "create table escorted (i int)")
+	follower := connectDirect(t, cluster.Followers()[0])
+	writer, reader := p.connect(t, ""), p.connectWithVars(t, "consistency=service")
+	mustExec(t, writer, "create table escorted (i int)")
 	awaitFollower(t, reader, "select count(*) from escorted")
 
 	stop, stopped := make(chan struct{}), make(chan struct{})
@@ -38,16 +38,16 @@ func TestCommitAckDelay(t *testing.T) {
 			t.Error("no commit is on the follower when it is acknowledged")
 			break
 		}
-		must(t, writer, "insert into escorted values (1)")
-		escorted = count(t, follower, "select count(*) from escorted") == rows
+		mustExec(t, writer, "insert into escorted values (1)")
+		escorted = queryInt(t, follower, "select count(*) from escorted") == rows
 	}
 	close(stop)
 	<-stopped
-	wait(t.Context(), 200*time.Millisecond) // wait until the reader no longer counts as active
+	sleepContext(t.Context(), 200*time.Millisecond) // wait until the reader no longer counts as active
 
 	pgtest.Must(t, cluster.Followers()[0].SetApplyDelay(t.Context(), time.Minute))
-	must(t, writer, "insert into escorted values (2)")
-	if n := count(t, follower, "select count(*) from escorted"); n != rows {
+	mustExec(t, writer, "insert into escorted values (2)")
+	if n := queryInt(t, follower, "select count(*) from escorted"); n != rows {
 		t.Errorf("%d rows are on the follower, which applies nothing for a minute", n)
 	}
 }

@@ -25,22 +25,22 @@ func TestReportedCommits(t *testing.T) {
 	})
 	follower := c.Nodes()[1]
 	writer, listener, outside := p.dialRaw(t, nil), p.dialRaw(t, nil), dialRaw(t, c.Leader().Addr(), nil)
-	listener.run("LISTEN jobs")
+	listener.mustRun("LISTEN jobs")
 	execute := func(sql string) []pgproto3.FrontendMessage {
 		return []pgproto3.FrontendMessage{parse("", sql), bind("", ""), &pgproto3.Execute{}}
 	}
 	n := 0
 	for name, commit := range map[string]func(insert string){
-		"control":       func(insert string) { outside.run(insert) },
-		"chain":         func(insert string) { writer.run("BEGIN", insert, "COMMIT AND CHAIN") },
-		"one string":    func(insert string) { writer.run("BEGIN; " + insert + "; END; BEGIN") },
-		"then an error": func(insert string) { writer.say(query("BEGIN; " + insert + "; COMMIT; BEGIN; SELECT 1/0")) },
+		"control":       func(insert string) { outside.mustRun(insert) },
+		"chain":         func(insert string) { writer.mustRun("BEGIN", insert, "COMMIT AND CHAIN") },
+		"one string":    func(insert string) { writer.mustRun("BEGIN; " + insert + "; END; BEGIN") },
+		"then an error": func(insert string) { writer.exchange(query("BEGIN; " + insert + "; COMMIT; BEGIN; SELECT 1/0")) },
 		"procedure": func(string) {
-			writer.batch(slices.Concat(execute(fmt.Sprintf("CALL commits(%d)", n)), execute("BEGIN"))...)
+			writer.sendBatch(slices.Concat(execute(fmt.Sprintf("CALL commits(%d)", n)), execute("BEGIN"))...)
 		},
-		"notification": func(insert string) { outside.run(insert + "; NOTIFY jobs"); listener.until("NotificationResponse") },
+		"notification": func(insert string) { outside.mustRun(insert + "; NOTIFY jobs"); listener.until("NotificationResponse") },
 		"flush": func(insert string) {
-			writer.run("BEGIN", insert)
+			writer.mustRun("BEGIN", insert)
 			for _, m := range append(execute("COMMIT"), &pgproto3.Flush{}) {
 				writer.Send(m)
 			}
@@ -57,12 +57,12 @@ func TestReportedCommits(t *testing.T) {
 		if name == "control" { // this commit bypassed the proxy
 			want = "0"
 		}
-		if got := shown(t, reader, fmt.Sprintf("SELECT count(*)::text FROM t WHERE i = %d", n)); got != want {
+		if got := queryString(t, reader, fmt.Sprintf("SELECT count(*)::text FROM t WHERE i = %d", n)); got != want {
 			t.Errorf("%s: %s rows, want %s", name, got, want)
 		}
 		goOn()
-		writer.batch()
-		writer.run("ROLLBACK")
+		writer.sendBatch()
+		writer.mustRun("ROLLBACK")
 		pgtest.Must(t, reader.Close(t.Context()))
 	}
 }
@@ -72,31 +72,31 @@ func TestChainedCommitGivesTokenAndPublishesDDL(t *testing.T) {
 	_, p := startWithSchema(t, 1, "CREATE TABLE t (i int); CREATE FUNCTION f() RETURNS bool LANGUAGE sql STABLE AS 'SELECT false'", nil)
 	writer, reader := p.connect(t, ""), p.connect(t, "")
 	awaitFollower(t, reader, "SELECT f()")
-	must(t, writer, "BEGIN ISOLATION LEVEL REPEATABLE READ",
+	mustExec(t, writer, "BEGIN ISOLATION LEVEL REPEATABLE READ",
 		"CREATE OR REPLACE FUNCTION f() RETURNS bool LANGUAGE sql AS 'SELECT pg_try_advisory_xact_lock(1)'", "COMMIT AND CHAIN")
 	if writer.PgConn().ParameterStatus("lsnproxy.token") == "" {
 		t.Error("no token after COMMIT AND CHAIN")
 	}
-	if must(t, reader, "SELECT f()"); servedByFollower(t, reader) {
+	if mustExec(t, reader, "SELECT f()"); servedByFollower(t, reader) {
 		t.Error("the replaced function ran on a follower")
 	}
-	must(t, writer, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE") // fails if the proxy has taken a snapshot
+	mustExec(t, writer, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE") // fails if the proxy has taken a snapshot
 }
 
 func TestOptimisticTransactionsLoseNoUpdate(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "CREATE TABLE stock AS SELECT 0 AS n", optimistic)
 	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 30*time.Millisecond))
-	clients := []*raw{p.dialRaw(t, nil), p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=eventual -c lsnproxy.fallback=stale"}), dialRaw(t, c.Leader().Addr(), nil)}
+	clients := []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=eventual -c lsnproxy.fallback=stale"}), dialRaw(t, c.Leader().Addr(), nil)}
 	onFollower := 0
 	for i := range 12 {
 		r := clients[i%3]
-		r.run("BEGIN")
+		r.mustRun("BEGIN")
 		n := r.firstRow("SELECT n FROM stock")
-		if i%3 != 2 && strings.Contains(r.shown("node"), " follower:") {
+		if i%3 != 2 && strings.Contains(r.showVariable("node"), " follower:") {
 			onFollower++
 		}
-		r.run("UPDATE stock SET n = 1 + "+n, "COMMIT")
+		r.mustRun("UPDATE stock SET n = 1 + "+n, "COMMIT")
 	}
 	if clients[2].expectRow("SELECT n FROM stock", "12"); onFollower == 0 {
 		t.Error("no read ran on the follower")
@@ -119,14 +119,14 @@ func TestReadOnlyDatabase(t *testing.T) {
 		"BEGIN READ ONLY", "SET TRANSACTION READ WRITE", "ROLLBACK; DELETE FROM t", "PREPARE q AS SELECT i FROM t", "EXECUTE q", "DEALLOCATE q",
 		"SET work_mem = '7MB'", "SHOW work_mem", "/* lsnproxy: consistency=leader */ SELECT pg_is_in_recovery()", "DO 'BEGIN DELETE FROM t; END'",
 	} {
-		want := slices.DeleteFunc(replica.say(query(sql)), func(line string) bool { return strings.HasPrefix(line, "ParameterStatus") })
-		if got := r.say(query(sql)); !slices.Equal(got, want) {
+		want := slices.DeleteFunc(replica.exchange(query(sql)), func(line string) bool { return strings.HasPrefix(line, "ParameterStatus") })
+		if got := r.exchange(query(sql)); !slices.Equal(got, want) {
 			t.Errorf("%s: %q, on a replica %q", sql, got, want)
 		}
 	}
 	pgtest.Must(t, c.Nodes()[1].Kill())
 	p.awaitFollowers(t, 0)
-	if got := r.say(query("DELETE FROM t")); !strings.HasPrefix(got[0], "ErrorResponse 57P03") {
+	if got := r.exchange(query("DELETE FROM t")); !strings.HasPrefix(got[0], "ErrorResponse 57P03") {
 		t.Errorf("without a follower: %q", got)
 	}
 }

@@ -52,7 +52,7 @@ func startProxyWithLease(t *testing.T, change func(*settings)) (*proxy, *fakeWri
 	t.Helper()
 	m := &fakeWriteLease{}
 	m.set(1, time.Hour, false)
-	p := startProxy(t, lent(t), func(s *settings) {
+	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.session.Mandate, s.session.LeaderWait = m, 400*time.Millisecond
 		if change != nil {
 			change(s)
@@ -90,7 +90,7 @@ func TestNoLeaseNoWrite(t *testing.T) {
 	if got := exec("create table if not exists leased(a int)"); got != "" {
 		t.Fatal(got)
 	}
-	p.awaitDefinitions(t)
+	p.awaitCatalog(t)
 	m.set(1, 0, false)
 	if got := exec("insert into leased values (1)"); got != "57P03" {
 		t.Errorf("a write without a lease: %q, want 57P03", got)
@@ -233,7 +233,7 @@ func TestWaitForFormerLeaderEnds(t *testing.T) {
 		_, err := b.Exec(ctx, "create table if not exists lined_too(a int)")
 		lined <- sqlStateOrMessage(err)
 	}()
-	eventually(t, "it stands in line", func() bool { return waiting(p) == 1 })
+	eventually(t, "it stands in line", func() bool { return countPoolWaiters(p) == 1 })
 	m.set(1, time.Hour, true)
 	rule(2, false)
 	if got := <-lined; got != "57P03" {
@@ -244,8 +244,8 @@ func TestWaitForFormerLeaderEnds(t *testing.T) {
 	}
 }
 
-// waiting returns the number of sessions that are waiting for a connection.
-func waiting(p *proxy) (n int) {
+// countPoolWaiters returns the number of sessions that are waiting for a connection.
+func countPoolWaiters(p *proxy) (n int) {
 	for _, g := range p.pool.Stat() {
 		n += g.Waiting
 	}
@@ -261,8 +261,8 @@ func TestResponseAfterLeaseExpiry(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), "create table if not exists late(a int)"); err != nil {
 		t.Fatal(err)
 	}
-	holds := direct(t, lent(t).Leader())
-	must(t, holds, "select pg_advisory_lock(53)")
+	holds := connectDirect(t, sharedCluster(t).Leader())
+	mustExec(t, holds, "select pg_advisory_lock(53)")
 	done := make(chan string, 1)
 	go func() {
 		_, err := conn.Exec(t.Context(), "do $$ begin insert into late values (1); perform pg_advisory_xact_lock(53); end $$ /* late */")
@@ -270,7 +270,7 @@ func TestResponseAfterLeaseExpiry(t *testing.T) {
 	}()
 	awaitStatement(t, "late */")
 	m.set(1, 0, false)
-	must(t, holds, "select pg_advisory_unlock(53)")
+	mustExec(t, holds, "select pg_advisory_unlock(53)")
 	if got := <-done; got != "08007" {
 		t.Errorf("an answer after the lease: %q, want 08007", got)
 	}
@@ -279,7 +279,7 @@ func TestResponseAfterLeaseExpiry(t *testing.T) {
 // awaitStatement waits until a statement that contains part is running on the leader.
 func awaitStatement(t *testing.T, part string) {
 	t.Helper()
-	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+lent(t).Leader().Addr()+"/postgres?sslmode=disable")
+	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+sharedCluster(t).Leader().Addr()+"/postgres?sslmode=disable")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -330,10 +330,10 @@ func TestCancelThroughAnotherProxy(t *testing.T) {
 	t.Parallel()
 	var there *proxy
 	passed := make(chan []byte, 1)
-	here := startProxy(t, lent(t), func(s *settings) {
+	here := startProxy(t, sharedCluster(t), func(s *settings) {
 		s.session.Elsewhere = func(packet []byte) { passed <- packet }
 	})
-	there = startProxy(t, lent(t), nil)
+	there = startProxy(t, sharedCluster(t), nil)
 	here.awaitFollowers(t, 2)
 	there.awaitFollowers(t, 2)
 	conn := there.connect(t, "")

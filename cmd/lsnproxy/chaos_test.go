@@ -77,7 +77,7 @@ func runChaos(t *testing.T, durability string, rounds int, seed uint64, actions 
 		Addresses: addresses, Sessions: 12, Duration: time.Hour, Pause: 20 * time.Millisecond, Timeout: 40 * time.Second, Seed: seed,
 		Token: "lsnproxy.token", MoveEvery: 50,
 		EndsSession: []string{"LS001", "LS003"},
-		Meanwhile: func(ctx context.Context) error {
+		InjectFaults: func(ctx context.Context) error {
 			defer cancel()
 			time.Sleep(time.Second)
 			for range rounds {

@@ -53,14 +53,14 @@ func TestTokensBetweenProcesses(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Logf("%s: %v", test.level, r)
-		if !r.Keeps(test.keeps...) {
+		if !r.Satisfies(test.keeps...) {
 			t.Errorf("%s: violations: %v", test.level, r.Violations)
 		}
-		if test.lacks < history.Guarantees && r.Keeps(test.lacks) {
+		if test.lacks < history.Guarantees && r.Satisfies(test.lacks) {
 			t.Errorf("%s: expected violations of %v, but found none", test.level, test.lacks)
 		}
 		if len(r.Errors) > 0 || r.Sessions != 16 {
-			t.Errorf("%s: %d sessions, errors %v", test.level, r.Sessions, r.Samples)
+			t.Errorf("%s: %d sessions, errors %v", test.level, r.Sessions, r.ErrorExamples)
 		}
 	}
 }

@@ -127,7 +127,7 @@ func (a *lossEvidence) checkLosses(lost []history.Event) (problems []string, not
 		if how == "LS003" && why == inHistory { // the write's LSN was never learned, so the token is that of the previous write
 			why = ""
 		}
-		if why != "" && !a.killedProxies[proxyTimeline{e.Through, token.Timeline}] {
+		if why != "" && !a.killedProxies[proxyTimeline{e.Address, token.Timeline}] {
 			problems = append(problems, fmt.Sprintf("%s: %v, token %s", why, e, e.Token))
 		}
 		switch {
@@ -172,7 +172,7 @@ func (c *chaos) checkLossesReported(r *history.Result) {
 	lost := findLostWrites(r.Events, mustReadRowVersions(c.t, leader.URL("postgres")))
 	s, err := c.fleet.Status(c.t.Context())
 	pgtest.Must(c.t, err)
-	a := lossEvidence{history: c.leaderHistory(s.Cluster.Decree.Timeline), failovers: s.Cluster.Failovers, ends: r.Ends, killedProxies: c.killedProxies, reportsLoss: c.tokenReportsLoss}
+	a := lossEvidence{history: c.leaderHistory(s.Cluster.Decree.Timeline), failovers: s.Cluster.Failovers, ends: r.EndReasons, killedProxies: c.killedProxies, reportsLoss: c.tokenReportsLoss}
 	problems, notified := a.checkLosses(lost)
 	for _, w := range problems {
 		c.t.Error(w)
@@ -244,7 +244,7 @@ func (c *chaos) checkNothingLost(r *history.Result) {
 			acked++
 		}
 	}
-	c.t.Logf("%d acknowledged writes, %d found lost; sessions ended by %v", acked, len(lost), countValues(r.Ends))
+	c.t.Logf("%d acknowledged writes, %d found lost; sessions ended by %v", acked, len(lost), countValues(r.EndReasons))
 }
 
 func countValues(ends map[int]string) map[string]int {
@@ -261,9 +261,9 @@ func TestLostWrites(t *testing.T) {
 	wrote := func(session, owner int, version int64, end time.Duration, token string) history.Event {
 		kind := history.Update
 		if owner == 0 {
-			kind = history.Bump
+			kind = history.Increment
 		}
-		return history.Event{Session: session, Kind: kind, Key: history.Key{Owner: owner, N: 1}, Version: version, End: end, Token: token, Through: fmt.Sprintf("p%d", session)}
+		return history.Event{Session: session, Kind: kind, Key: history.Key{Owner: owner, N: 1}, Version: version, End: end, Token: token, Address: fmt.Sprintf("p%d", session)}
 	}
 	events := []history.Event{
 		wrote(1, 1, 1, 1, "7:1:0/100"), wrote(1, 1, 2, 2, "7:1:0/200"), // the second write is lost

@@ -61,20 +61,20 @@ func TestPatroni(t *testing.T) {
 	r, err := history.Run(t.Context(), history.Options{
 		Addresses: []string{p.ClientAddr().String()}, Sessions: 24, Duration: 90 * time.Second, Pause: 5 * time.Millisecond,
 		NodeQuery: "SHOW lsnproxy.node", Timeout: 40 * time.Second, EndsSession: []string{"LS001", "LS003"},
-		Meanwhile: func(ctx context.Context) error { return h.switchOverAndKill(ctx, p) },
+		InjectFaults: func(ctx context.Context) error { return h.switchOverAndKill(ctx, p) },
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("%v", r)
-	if !r.Keeps(history.Written, history.Session) {
+	if !r.Satisfies(history.Written, history.Session) {
 		t.Errorf("violations: %v", r.Violations)
 	}
 	for code, n := range r.Errors {
 		switch code {
 		case "08006", "08007", "57P01", "LS001", "LS003": // connection lost, outcome unknown, or write lost
 		default:
-			t.Errorf("%d times %s: %s", n, code, r.Samples[code])
+			t.Errorf("%d times %s: %s", n, code, r.ErrorExamples[code])
 		}
 	}
 }

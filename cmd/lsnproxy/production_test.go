@@ -175,7 +175,7 @@ func (p *production) runRound(number int, kind scenario) {
 		Sessions: 9, Duration: time.Hour, Pause: 20 * time.Millisecond, Timeout: 40 * time.Second, Seed: rng.Uint64(),
 		Token: "lsnproxy.token", MoveEvery: 50, EndsSession: []string{"LS001", "LS003"},
 		Ready: r.prepare,
-		Meanwhile: func(ctx context.Context) error {
+		InjectFaults: func(ctx context.Context) error {
 			defer cancel()
 			return r.runScenario(ctx)
 		},
@@ -222,7 +222,7 @@ func (r *round) checkResult(result *history.Result, completed bool) {
 			r.writes++
 		}
 	}
-	r.logf("%d sessions, %d writes tried; errors %v, ends %v", result.Sessions, result.Writes, result.Errors, countValues(result.Ends))
+	r.logf("%d sessions, %d writes tried; errors %v, ends %v", result.Sessions, result.Writes, result.Errors, countValues(result.EndReasons))
 	if !completed {
 		return
 	}
@@ -244,7 +244,7 @@ func (r *round) checkLossesReported(result *history.Result, lost []history.Event
 		r.failf("no record: %v", err)
 		return
 	}
-	a := lossEvidence{history: readTimelineHistory(r.t, r.leader.data, s.Cluster.Decree.Timeline), failovers: s.Cluster.Failovers, ends: result.Ends, reportsLoss: func(token string) bool {
+	a := lossEvidence{history: readTimelineHistory(r.t, r.leader.data, s.Cluster.Decree.Timeline), failovers: s.Cluster.Failovers, ends: result.EndReasons, reportsLoss: func(token string) bool {
 		return tokenReportsLossAt(r.t.Context(), "postgres://app:secret@"+r.proxies.Members[0].ClientAddr+"/app?sslmode=disable", token)
 	}}
 	wrong, told := a.checkLosses(lost)

@@ -11,9 +11,9 @@ import (
 // the server's certificate (tls-server-end-point, RFC 5929). nil means no channel binding.
 type Binding []byte
 
-// EndPoint returns the channel binding data for a certificate. It returns nil if cert is nil or its
+// NewBinding returns the channel binding data for a certificate. It returns nil if cert is nil or its
 // signature algorithm names no hash function, as with Ed25519.
-func EndPoint(cert *x509.Certificate) Binding {
+func NewBinding(cert *x509.Certificate) Binding {
 	if cert == nil {
 		return nil
 	}

@@ -23,7 +23,7 @@ func TestEndPointPSS(t *testing.T) {
 		}
 		want := h.New()
 		want.Write(der)
-		if got := EndPoint(cert); !bytes.Equal(got, want.Sum(nil)) {
+		if got := NewBinding(cert); !bytes.Equal(got, want.Sum(nil)) {
 			t.Errorf("%s: binding %x, want %x", digest, got, want.Sum(nil))
 		}
 	}

@@ -47,7 +47,7 @@ func (g scramServer) serveLogin(conn net.Conn) (auth.Keys, error) {
 		if _, err := client.ReceiveStartupMessage(); err != nil {
 			return auth.Keys{}, err
 		}
-		binding = auth.EndPoint(g.certificate.Leaf)
+		binding = auth.NewBinding(g.certificate.Leaf)
 	}
 	keys, err := g.runSCRAM(client, auth.NewServer(g.verifier, g.certificate != nil, binding))
 	switch {

@@ -58,7 +58,7 @@ host all all 127.0.0.1/32 scram-sha-256
 	t.Run("logins", p.testLogins)
 	t.Run("md5", p.testMD5)
 	t.Run("refusals", p.testRefusals)
-	p.binding = auth.EndPoint(conn.Conn().(*tls.Conn).ConnectionState().PeerCertificates[0])
+	p.binding = auth.NewBinding(conn.Conn().(*tls.Conn).ConnectionState().PeerCertificates[0])
 	t.Run("logins with TLS", p.testLogins)
 	t.Run("refusals with TLS", p.testRefusals)
 	t.Run("another's certificate", p.testWrongCertificate)

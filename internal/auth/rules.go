@@ -16,8 +16,8 @@ type Rule struct {
 	ClientCert ClientCert
 }
 
-// Choose returns what the first matching rule requires.
-func Choose(rules []Rule, c Connection) (Requirement, bool) {
+// MatchRules returns what the first matching rule requires.
+func MatchRules(rules []Rule, c Connection) (Requirement, bool) {
 	for _, r := range rules {
 		if r.matches(c.Database, c.User, c.Address.Unmap().WithZone(""), !c.Address.IsValid(), c.TLS) {
 			return Requirement{Method: r.Method, ClientCert: r.ClientCert}, true

@@ -46,12 +46,12 @@ func TestRules(t *testing.T) {
 		if c.from != "" {
 			from = netip.MustParseAddr(c.from)
 		}
-		required, ok := Choose(rules, Connection{Database: c.database, User: c.user, Address: from, TLS: c.tls})
+		required, ok := MatchRules(rules, Connection{Database: c.database, User: c.user, Address: from, TLS: c.tls})
 		if method := required.Method; method != c.want || ok != (c.want != "") {
 			t.Errorf("%+v: %q, %v", c, method, ok)
 		}
 	}
-	if required, ok := Choose(nil, Connection{Database: "app", User: "app"}); ok {
+	if required, ok := MatchRules(nil, Connection{Database: "app", User: "app"}); ok {
 		t.Errorf("without rules: %+v", required)
 	}
 }
@@ -79,7 +79,7 @@ func FuzzChoose(f *testing.F) {
 			{Rule{TLS: &yes}, tls},
 		} {
 			c.rule.Method = Trust
-			if _, in := Choose([]Rule{c.rule}, Connection{Database: database, User: user, Address: from, TLS: tls}); in != c.about {
+			if _, in := MatchRules([]Rule{c.rule}, Connection{Database: database, User: user, Address: from, TLS: tls}); in != c.about {
 				t.Errorf("%+v: %v, want %v", c.rule, in, c.about)
 			}
 		}

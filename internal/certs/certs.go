@@ -44,9 +44,9 @@ type Options struct {
 	Log      *slog.Logger
 }
 
-// Keeper holds the current certificates and reloads them from their files. It is safe for
+// Store holds the current certificates and reloads them from their files. It is safe for
 // concurrent use.
-type Keeper struct {
+type Store struct {
 	options Options
 	current atomic.Pointer[state]
 
@@ -65,11 +65,11 @@ type state struct {
 }
 
 // Open loads the files that o names. It fails if one of them is unreadable or invalid.
-func Open(o Options) (*Keeper, error) {
+func Open(o Options) (*Store, error) {
 	if o.Log == nil {
 		o.Log = slog.Default()
 	}
-	k := &Keeper{options: o}
+	k := &Store{options: o}
 	if err := k.Reload(); err != nil {
 		return nil, err
 	}
@@ -78,19 +78,19 @@ func Open(o Options) (*Keeper, error) {
 
 // Config returns the TLS configuration for a new client connection. The configuration presents the
 // current certificates, and records the chosen one in the handshake for channel binding.
-func (k *Keeper) Config() *tls.Config { return k.current.Load().config }
+func (k *Store) Config() *tls.Config { return k.current.Load().config }
 
-// Genuine reports whether the certificates come from files, so that clients can verify them. A
+// IsFromFiles reports whether the certificates come from files, so that clients can verify them. A
 // generated certificate proves nothing to a client.
-func (k *Keeper) Genuine() bool { return len(k.options.Pairs) > 0 }
+func (k *Store) IsFromFiles() bool { return len(k.options.Pairs) > 0 }
 
 // Expires returns the earliest expiry time of the server certificates.
-func (k *Keeper) Expires() time.Time { return k.current.Load().expires }
+func (k *Store) Expires() time.Time { return k.current.Load().expires }
 
 // Reload reads the files again and uses their contents for new connections. If a file is unreadable
 // or a certificate does not match its key, Reload returns an error and the previous certificates
 // stay in use.
-func (k *Keeper) Reload() error {
+func (k *Store) Reload() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	contents, err := k.options.readFiles()
@@ -119,7 +119,7 @@ const expiryWarning = 7 * 24 * time.Hour
 
 // Watch reloads the files every pollInterval until ctx is canceled. It logs changes, errors and
 // approaching expiry.
-func (k *Keeper) Watch(ctx context.Context) {
+func (k *Store) Watch(ctx context.Context) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	log, lastError := k.options.Log, ""
@@ -146,7 +146,7 @@ func (k *Keeper) Watch(ctx context.Context) {
 
 // warnIfExpiring logs a warning if a certificate expires within expiryWarning, once for each set of
 // loaded files.
-func (k *Keeper) warnIfExpiring(now time.Time) {
+func (k *Store) warnIfExpiring(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if expires := k.Expires(); !k.mu.warned && expires.Sub(now) < expiryWarning {
@@ -202,7 +202,7 @@ func (o *Options) parse(files [][]byte) (*state, error) {
 		if err != nil {
 			name = "localhost"
 		}
-		c, err := Make(name)
+		c, err := NewSelfSigned(name)
 		if err != nil {
 			return nil, err
 		}
@@ -269,10 +269,10 @@ func chooseCertificate(hello *tls.ClientHelloInfo, certificates []tls.Certificat
 	return &certificates[0]
 }
 
-// Make generates a self-signed certificate for the given host names and IP addresses. Clients
+// NewSelfSigned generates a self-signed certificate for the given host names and IP addresses. Clients
 // cannot verify it unless they are given a copy. It still allows encryption, and SCRAM with channel
 // binding authenticates it.
-func Make(names ...string) (tls.Certificate, error) {
+func NewSelfSigned(names ...string) (tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return tls.Certificate{}, err

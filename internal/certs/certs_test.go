@@ -18,7 +18,7 @@ import (
 // issueCertificate writes a self-signed certificate for name and its key into dir.
 func issueCertificate(t *testing.T, dir, name string) Pair {
 	t.Helper()
-	made, err := Make(name)
+	made, err := NewSelfSigned(name)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func writePEM(t *testing.T, name, kind string, der []byte) {
 }
 
 // fetchCertificate returns the certificate that k presents to a client that asks for name.
-func fetchCertificate(t *testing.T, k *Keeper, name string) *x509.Certificate {
+func fetchCertificate(t *testing.T, k *Store, name string) *x509.Certificate {
 	t.Helper()
 	near, far := net.Pipe()
 	defer near.Close()
@@ -60,7 +60,7 @@ func fetchCertificate(t *testing.T, k *Keeper, name string) *x509.Certificate {
 	return c.ConnectionState().PeerCertificates[0]
 }
 
-func mustOpen(t *testing.T, o Options) *Keeper {
+func mustOpen(t *testing.T, o Options) *Store {
 	t.Helper()
 	k, err := Open(o)
 	if err != nil {
@@ -79,16 +79,16 @@ func TestNameChoosesCertificate(t *testing.T) {
 			t.Errorf("for %q: %s, want %s", name, got, want)
 		}
 	}
-	if !k.Genuine() || k.Expires().IsZero() {
-		t.Errorf("genuine: %v, expires %v", k.Genuine(), k.Expires())
+	if !k.IsFromFiles() || k.Expires().IsZero() {
+		t.Errorf("genuine: %v, expires %v", k.IsFromFiles(), k.Expires())
 	}
 }
 
 func TestSelfSignedCertificate(t *testing.T) {
 	k := mustOpen(t, Options{})
 	c := fetchCertificate(t, k, "any.example")
-	if k.Genuine() || c.PublicKeyAlgorithm != x509.ECDSA || time.Until(c.NotAfter) < expiryWarning {
-		t.Errorf("genuine: %v, key %v, until %v", k.Genuine(), c.PublicKeyAlgorithm, c.NotAfter)
+	if k.IsFromFiles() || c.PublicKeyAlgorithm != x509.ECDSA || time.Until(c.NotAfter) < expiryWarning {
+		t.Errorf("genuine: %v, key %v, until %v", k.IsFromFiles(), c.PublicKeyAlgorithm, c.NotAfter)
 	}
 	if err := k.Reload(); err != nil {
 		t.Error(err)

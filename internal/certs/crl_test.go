@@ -104,7 +104,7 @@ func TestCRLIsReloaded(t *testing.T) {
 	resumed := tls.ConnectionState{DidResume: true, VerifiedChains: [][]*x509.Certificate{{newTestCA(t, "client", 2, root).Certificate, root.Certificate}}}
 	o := Options{ClientCA: filepath.Join(t.TempDir(), "ca"), CRL: filepath.Join(t.TempDir(), "crl")}
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Raw})
-	var k *Keeper
+	var k *Store
 	for i, step := range []struct {
 		ca, crl          []byte
 		usable, admitted bool
@@ -119,7 +119,7 @@ func TestCRLIsReloaded(t *testing.T) {
 			t.Fatal("the files cannot be written")
 		}
 		if k == nil {
-			k = mustSucceed[*Keeper](t)(Open(o))
+			k = mustSucceed[*Store](t)(Open(o))
 		}
 		if reload, verify := k.Reload(), k.Config().VerifyConnection(resumed); (reload == nil) != step.usable || (verify == nil) != step.admitted {
 			t.Errorf("%d: reload: %v, client: %v", i, reload, verify)

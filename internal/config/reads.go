@@ -166,7 +166,7 @@ func (r Reads) lacksStalenessBound() bool {
 
 // NodeWeight returns the load-balancing weight of the node at address. The default is 1.
 func (c *Config) NodeWeight(address string) uint {
-	node := servers.Node(address)
+	node := servers.ConfiguredAddress(address)
 	for _, w := range c.Reads.Weights {
 		if w.Node == node {
 			return uint(w.Weight)

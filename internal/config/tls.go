@@ -76,7 +76,7 @@ func (c *Config) OffersTLS() bool {
 
 // OpenCertificates loads the certificates for client connections. It returns nil if the proxy does
 // not offer TLS.
-func (c *Config) OpenCertificates(log *slog.Logger) (*certs.Keeper, error) {
+func (c *Config) OpenCertificates(log *slog.Logger) (*certs.Store, error) {
 	if !c.OffersTLS() {
 		return nil, nil
 	}

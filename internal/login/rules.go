@@ -19,7 +19,7 @@ func (at *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
 		conn.Database = ""
 	}
 	if o.HBA == nil {
-		required, ok := auth.Choose(o.Rules, conn)
+		required, ok := auth.MatchRules(o.Rules, conn)
 		if !ok {
 			required.Method = o.Method
 		}

@@ -109,7 +109,7 @@ func (c loginChecker) predictLogin(user string) (loginReport, error) {
 // and the configuration key or hba line that selects the method.
 func (c loginChecker) findMethod(user string) (method auth.Method, decidedBy string, err error) {
 	conn := auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"}
-	if required, ok := auth.Choose(c.Auth.ParsedRules(), conn); ok {
+	if required, ok := auth.MatchRules(c.Auth.ParsedRules(), conn); ok {
 		return required.Method, "auth.rules", nil
 	}
 	files, err := c.ReadAuthFiles()

@@ -20,7 +20,7 @@ func (p *Proxy) pgBouncerSource() *admin.PgBouncer {
 		Databases: func(name string) admin.Limits {
 			l := p.currentConfig().PgBouncerLimits(name, "")
 			if v := p.board.View(); v.Leader != topology.NoLeader {
-				_, l.Host, l.Port, _ = servers.Split(v.Nodes[v.Leader].Address)
+				_, l.Host, l.Port, _ = servers.SplitAddress(v.Nodes[v.Leader].Address)
 			}
 			return l
 		},

@@ -377,7 +377,7 @@ func (p *Proxy) sessionOptions() session.Options {
 		o.Mandate, o.Elsewhere = &p.lease, p.lease.broadcast
 	}
 	if active.certs != nil {
-		o.TLS = session.TLS{Config: active.certs.Config, Genuine: active.certs.Genuine(), Require: active.TLS.Mode == "require"}
+		o.TLS = session.TLS{Config: active.certs.Config, Genuine: active.certs.IsFromFiles(), Require: active.TLS.Mode == "require"}
 	}
 	return o
 }

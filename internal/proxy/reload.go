@@ -22,8 +22,8 @@ import (
 // immutable: a reload replaces the whole value.
 type activeConfig struct {
 	config.Config
-	serverTLS *backend.TLS  // for server connections; nil if TLS is off
-	certs     *certs.Keeper // certificates presented to clients; nil if TLS is off
+	serverTLS *backend.TLS // for server connections; nil if TLS is off
+	certs     *certs.Store // certificates presented to clients; nil if TLS is off
 	authFiles config.AuthFiles
 }
 

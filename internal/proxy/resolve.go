@@ -143,7 +143,7 @@ func lookUpAddresses(ctx context.Context, node string) (all []string, err error)
 	}
 	slices.SortFunc(preferred, netip.Addr.Compare) // DNS returns addresses in any order
 	for _, a := range slices.Compact(preferred) {
-		all = append(all, servers.Among(node, a.String()))
+		all = append(all, servers.ResolvedAddress(node, a.String()))
 	}
 	return all, nil
 }

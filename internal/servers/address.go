@@ -9,16 +9,16 @@ import (
 // name resolves to several servers, each of them is a node with the address name/host:port.
 // Connections go to the host, and the certificate is verified against the name.
 
-// Among returns the address name/host:port for host, which is one of the servers that the name in
+// ResolvedAddress returns the address name/host:port for host, which is one of the servers that the name in
 // node (name:port) resolves to.
-func Among(node, host string) string {
+func ResolvedAddress(node, host string) string {
 	name, port, _ := net.SplitHostPort(node)
 	return net.JoinHostPort(name+"/"+host, port)
 }
 
-// Split splits a node's address into the name to verify the certificate against, and the host and
+// SplitAddress splits a node's address into the name to verify the certificate against, and the host and
 // port to connect to.
-func Split(address string) (name, host, port string, err error) {
+func SplitAddress(address string) (name, host, port string, err error) {
 	name, port, err = net.SplitHostPort(address)
 	if i := strings.IndexByte(name, '/'); i > 0 {
 		return name[:i], name[i+1:], port, err
@@ -26,10 +26,10 @@ func Split(address string) (name, host, port string, err error) {
 	return name, name, port, err
 }
 
-// Node returns a node's address as it is configured: name/host:port becomes name:port, and other
+// ConfiguredAddress returns a node's address as it is configured: name/host:port becomes name:port, and other
 // addresses are unchanged.
-func Node(address string) string {
-	if name, host, port, err := Split(address); err == nil && name != host {
+func ConfiguredAddress(address string) string {
+	if name, host, port, err := SplitAddress(address); err == nil && name != host {
 		return net.JoinHostPort(name, port)
 	}
 	return address

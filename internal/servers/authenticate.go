@@ -27,21 +27,21 @@ func (e *connector) authenticate(c *Conn) error {
 			return err
 		}
 		if _, ok := msg.(*pgproto3.AuthenticationOk); ok {
-			if c.Demanded == "" && c.sentCert {
-				c.Demanded = auth.Cert
+			if c.AuthMethod == "" && c.sentCert {
+				c.AuthMethod = auth.Cert
 			}
 			return nil
 		}
-		if c.Demanded != "" {
+		if c.AuthMethod != "" {
 			return fmt.Errorf("unexpected message %T after authentication", msg)
 		}
 		switch msg := msg.(type) {
 		case *pgproto3.AuthenticationCleartextPassword:
-			c.Demanded, err = auth.Password, c.sendCleartext(secret)
+			c.AuthMethod, err = auth.Password, c.sendCleartext(secret)
 		case *pgproto3.AuthenticationMD5Password:
-			c.Demanded, err = auth.MD5, c.sendMD5(secret, msg.Salt)
+			c.AuthMethod, err = auth.MD5, c.sendMD5(secret, msg.Salt)
 		case *pgproto3.AuthenticationSASL:
-			c.Demanded, err = auth.SCRAM, c.authenticateSCRAM(secret, msg.AuthMechanisms)
+			c.AuthMethod, err = auth.SCRAM, c.authenticateSCRAM(secret, msg.AuthMechanisms)
 		default:
 			return fmt.Errorf("unsupported authentication request from the server: %T", msg)
 		}
@@ -75,12 +75,12 @@ func withAuthOutcome(err error, method auth.Method, authenticated bool) error {
 	return err
 }
 
-// Verdict reports how far authentication got in a login that failed with err. method is the method
+// AuthOutcome reports how far authentication got in a login that failed with err. method is the method
 // that the server required, or "" if it required no password. authenticated is true if
 // authentication succeeded and the server refused for another reason, such as NOLOGIN, a missing
 // CONNECT privilege or a connection limit. If both are zero, the login failed before
 // authentication, or not by the server's refusal.
-func Verdict(err error) (method auth.Method, authenticated bool) {
+func AuthOutcome(err error) (method auth.Method, authenticated bool) {
 	if v, ok := errors.AsType[*loginError](err); ok {
 		return v.method, v.authenticated
 	}
@@ -137,7 +137,7 @@ func (c *Conn) authenticateSCRAM(secret *auth.Secret, mechanisms []string) error
 	var binding auth.Binding
 	state := c.tlsState()
 	if state != nil && len(state.PeerCertificates) > 0 {
-		binding = auth.EndPoint(state.PeerCertificates[0])
+		binding = auth.NewBinding(state.PeerCertificates[0])
 	}
 	client, err := secret.SCRAM(mechanisms, state != nil, binding)
 	if err != nil {

@@ -94,23 +94,23 @@ func (t *TLS) Optional(host string, err error) bool {
 // an entry rejects it.
 func isRefusedByHBA(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
-	method, authenticated := Verdict(err)
+	method, authenticated := AuthOutcome(err)
 	return ok && refused.Code == sqlstate.InvalidAuthorization && method == "" && !authenticated
 }
 
-// Telling returns the more informative result of two login attempts, the first with TLS and the
+// MoreInformativeError returns the more informative result of two login attempts, the first with TLS and the
 // second without. That is the second result, unless it only says that pg_hba.conf refuses
 // unencrypted connections.
-func Telling(encrypted, plain error) error {
+func MoreInformativeError(encrypted, plain error) error {
 	if isRefusedByHBA(plain) {
 		return encrypted
 	}
 	return plain
 }
 
-// Guard is an AfterNetConnect hook for pgconn. It forbids cleartext passwords on an unencrypted
+// ForbidRemoteCleartext is an AfterNetConnect hook for pgconn. It forbids cleartext passwords on an unencrypted
 // connection to another host.
-func Guard(_ context.Context, config *pgconn.Config, c net.Conn) (net.Conn, error) {
+func ForbidRemoteCleartext(_ context.Context, config *pgconn.Config, c net.Conn) (net.Conn, error) {
 	if _, encrypted := c.(*tls.Conn); !encrypted && !isLocal(c.RemoteAddr()) {
 		config.RequireAuth = "!password"
 	}

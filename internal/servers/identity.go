@@ -132,7 +132,7 @@ func (c *Conn) ReadIdentity() error {
 			case refused != nil:
 				r.err = refused
 			case r.physical:
-				r.identity, r.err = parsePhysical(row, c.Reported["in_hot_standby"] == "on")
+				r.identity, r.err = parsePhysical(row, c.ServerParams["in_hot_standby"] == "on")
 			default:
 				r.identity, r.err = ParseIdentity(row)
 			}

@@ -32,19 +32,19 @@ type Login struct {
 // Conn is a server connection that has logged in. Its I/O blocks until Attach moves it to an event
 // loop. It is not safe for concurrent use.
 type Conn struct {
-	net.Conn // a *reactor.TLS if the connection is encrypted
-	Frontend *pgproto3.Frontend
-	Socket   net.Conn          // the connection below TLS, for socket options; invalid once the socket has moved to a loop
-	Peer     net.Addr          // the server's address
-	Reported map[string]string // the ParameterStatus values that the server sent during the login
-	Notices  []byte            // the NoticeResponse messages of the login
-	PID      uint32
-	Key      []byte
+	net.Conn     // a *reactor.TLS if the connection is encrypted
+	Frontend     *pgproto3.Frontend
+	Socket       net.Conn          // the connection below TLS, for socket options; invalid once the socket has moved to a loop
+	Peer         net.Addr          // the server's address
+	ServerParams map[string]string // the ParameterStatus values that the server sent during the login
+	Notices      []byte            // the NoticeResponse messages of the login
+	PID          uint32
+	Key          []byte
 
-	// Demanded is the authentication method that the server required: auth.SCRAM, auth.MD5 or
+	// AuthMethod is the authentication method that the server required: auth.SCRAM, auth.MD5 or
 	// auth.Password. It is auth.Cert if the server asked only for the proxy's certificate, and ""
 	// if it asked for nothing.
-	Demanded auth.Method
+	AuthMethod auth.Method
 
 	readBudget int64 // how many more bytes may be read from the server
 	prefix     responsePrefix
@@ -58,8 +58,8 @@ type Conn struct {
 // protocol appears to announce.
 const maxLoginBytes = 1 << 20
 
-// Bound limits the bytes that are read from the server from now on, per message and in total.
-func (c *Conn) Bound(maxMessage int, maxTotal int64) {
+// SetReadLimits limits the bytes that are read from the server from now on, per message and in total.
+func (c *Conn) SetReadLimits(maxMessage int, maxTotal int64) {
 	c.Frontend.SetMaxBodyLen(maxMessage)
 	c.readBudget = maxTotal
 }
@@ -68,7 +68,7 @@ func (c *Conn) Bound(maxMessage int, maxTotal int64) {
 // *pgconn.PgError. If login.Secret lacks the credential that the server asks for, the error is
 // auth.ErrNoKeys, and the server logs no failed login.
 func Open(ctx context.Context, address string, login *Login) (*Conn, error) {
-	name, host, portText, err := Split(address)
+	name, host, portText, err := SplitAddress(address)
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func Open(ctx context.Context, address string, login *Login) (*Conn, error) {
 		return c, err
 	}
 	c, plain := e.connect(ctx, false)
-	return c, Telling(err, plain)
+	return c, MoreInformativeError(err, plain)
 }
 
 // connector logs in to one server, with up to two attempts.
@@ -103,7 +103,7 @@ func (e *connector) connect(ctx context.Context, encrypted bool) (*Conn, error) 
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
-	c := &Conn{Conn: raw, Socket: raw, Peer: raw.RemoteAddr(), Reported: make(map[string]string), readBudget: maxLoginBytes}
+	c := &Conn{Conn: raw, Socket: raw, Peer: raw.RemoteAddr(), ServerParams: make(map[string]string), readBudget: maxLoginBytes}
 	if encrypted {
 		config, must := e.TLS.Config(e.host)
 		c.Conn, err = negotiateTLS(ctx, raw, config, must, &c.sentCert)
@@ -136,8 +136,8 @@ func (e *connector) logIn(c *Conn) error {
 	c.Frontend.Send(startup)
 	err := c.Frontend.Flush()
 	if err == nil {
-		if err = withAuthOutcome(e.authenticate(c), c.Demanded, false); err == nil {
-			err = withAuthOutcome(c.awaitReady(), c.Demanded, true)
+		if err = withAuthOutcome(e.authenticate(c), c.AuthMethod, false); err == nil {
+			err = withAuthOutcome(c.awaitReady(), c.AuthMethod, true)
 		}
 	}
 	if refused := c.prefix.forkFailure(); err != nil && refused != nil {
@@ -176,7 +176,7 @@ func (c *Conn) receive() (pgproto3.BackendMessage, error) {
 		case *pgproto3.ErrorResponse:
 			return nil, pgconn.ErrorResponseToPgError(msg)
 		case *pgproto3.ParameterStatus:
-			c.Reported[msg.Name] = msg.Value
+			c.ServerParams[msg.Name] = msg.Value
 		case *pgproto3.NoticeResponse:
 			if c.Notices, err = msg.Encode(c.Notices); err != nil {
 				return nil, err
@@ -190,7 +190,7 @@ func (c *Conn) receive() (pgproto3.BackendMessage, error) {
 
 // Attach moves the connection to the event loop l. From then on only that loop's tasks may use it.
 func (c *Conn) Attach(l *reactor.Loop) (*reactor.Conn, error) {
-	fd, t, err := c.Take()
+	fd, t, err := c.Detach()
 	if err != nil {
 		return nil, err
 	}
@@ -201,9 +201,9 @@ func (c *Conn) Attach(l *reactor.Loop) (*reactor.Conn, error) {
 	return attached, err
 }
 
-// Take detaches the connection's file descriptor and TLS state, for Adopt. No buffered input is
+// Detach detaches the connection's file descriptor and TLS state, for Adopt. No buffered input is
 // lost as long as the last response has been read to its end.
-func (c *Conn) Take() (fd int, t *reactor.TLS, err error) {
+func (c *Conn) Detach() (fd int, t *reactor.TLS, err error) {
 	if t, ok := c.Conn.(*reactor.TLS); ok {
 		fd, err = reactor.TakeTLS(t)
 		return fd, t, err

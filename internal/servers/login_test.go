@@ -111,11 +111,11 @@ func checkAuthMethod(t *testing.T, method string, c *servers.Conn) {
 			want = auth.Cert // the server asked for a certificate, and the client cannot tell whether it was needed
 		}
 	}
-	if c.Demanded != want {
-		t.Errorf("%s: the server demanded %q", method, c.Demanded)
+	if c.AuthMethod != want {
+		t.Errorf("%s: the server demanded %q", method, c.AuthMethod)
 	}
-	if c.PID == 0 || len(c.Key) == 0 || c.Reported["server_version"] == "" {
-		t.Errorf("%s: process %d, %d bytes of key, reported %v", method, c.PID, len(c.Key), c.Reported)
+	if c.PID == 0 || len(c.Key) == 0 || c.ServerParams["server_version"] == "" {
+		t.Errorf("%s: process %d, %d bytes of key, reported %v", method, c.PID, len(c.Key), c.ServerParams)
 	}
 }
 

@@ -27,7 +27,7 @@ func (s *scriptedServer) Write(b []byte) (int, error) { return len(b), nil }
 
 // login runs a login against the scripted server.
 func (s *scriptedServer) login() (*Conn, error) {
-	c := &Conn{Conn: s, Peer: &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)}, Reported: make(map[string]string), readBudget: maxLoginBytes}
+	c := &Conn{Conn: s, Peer: &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)}, ServerParams: make(map[string]string), readBudget: maxLoginBytes}
 	e := connector{Login: &Login{User: "app", Password: "open sesame", Database: "postgres"}}
 	return c, e.logIn(c)
 }
@@ -146,7 +146,7 @@ func FuzzLogin(f *testing.F) {
 		if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused == nil {
 			t.Error("the error is a nil *PgError")
 		}
-		if err == nil && c.Demanded == auth.SCRAM {
+		if err == nil && c.AuthMethod == auth.SCRAM {
 			t.Error("a server has guessed the nonce")
 		}
 	})

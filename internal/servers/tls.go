@@ -40,9 +40,9 @@ type TLS struct {
 	fixed *tls.Config
 }
 
-// Fixed returns a TLS that always encrypts, with the configuration c. If c has no ServerName, the
+// NewFixedTLS returns a TLS that always encrypts, with the configuration c. If c has no ServerName, the
 // certificate is verified against the server's host.
-func Fixed(c *tls.Config) *TLS { return &TLS{Mode: Require, fixed: c} }
+func NewFixedTLS(c *tls.Config) *TLS { return &TLS{Mode: Require, fixed: c} }
 
 // effectiveMode returns the mode that applies, after the defaults and the effect of Roots.
 func (t *TLS) effectiveMode() string {

@@ -28,7 +28,7 @@ func TestServerIsLikeItself(t *testing.T) {
 		if again, err := equivalence.ReadScene(scene.String()); err != nil || again.String() != scene.String() {
 			t.Fatalf("printed and read: %v", err)
 		}
-		var answers [2]equivalence.Answers
+		var answers [2]equivalence.Responses
 		for i := range answers {
 			if err := scene.Reset(t.Context(), leader.URL("postgres")); err != nil {
 				t.Fatal(err)

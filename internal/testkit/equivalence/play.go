@@ -7,18 +7,18 @@ import (
 	"sync"
 )
 
-// Answers holds the normalized server messages for each step of a scene.
-type Answers [][]string
+// Responses holds the normalized server messages for each step of a scene.
+type Responses [][]string
 
 // Play runs the scene against the server at addr. If concurrent is true, each session runs its
 // steps as fast as it can, so that the sessions compete for connections; otherwise the steps run in
 // order. Play fails only if it cannot connect or a response times out.
-func (s Scene) Play(addr string, concurrent bool) (Answers, error) {
+func (s Scene) Play(addr string, concurrent bool) (Responses, error) {
 	return s.PlayWith(server(addr), concurrent)
 }
 
 // PlayWith is Play with a target that acts on the scene's events.
-func (s Scene) PlayWith(target Target, concurrent bool) (Answers, error) {
+func (s Scene) PlayWith(target Target, concurrent bool) (Responses, error) {
 	sessions := 0
 	for _, step := range s {
 		sessions = max(sessions, step.Session+1)
@@ -32,7 +32,7 @@ func (s Scene) PlayWith(target Target, concurrent bool) (Answers, error) {
 			c.close()
 		}
 	}()
-	answers := make(Answers, len(s))
+	answers := make(Responses, len(s))
 	if !concurrent {
 		for i, step := range s {
 			var err error
@@ -87,7 +87,7 @@ func (d *Difference) String() string {
 }
 
 // Compare returns the first difference between two runs, or nil if there is none.
-func (s Scene) Compare(want, got Answers) *Difference {
+func (s Scene) Compare(want, got Responses) *Difference {
 	skipping := make(map[int]bool) // sessions with an allowed difference, whose messages are skipped up to ReadyForQuery
 	for i := range want {
 		a, b, session := want[i], got[i], s[i].Session

@@ -71,8 +71,8 @@ type Verdict struct {
 	Violations    []Violation     // the first maxViolationsKept violations of each fault
 }
 
-// Against returns the number of violations of a guarantee.
-func (v *Verdict) Against(g Guarantee) int {
+// CountViolations returns the number of violations of a guarantee.
+func (v *Verdict) CountViolations(g Guarantee) int {
 	n := 0
 	for _, f := range faultsByGuarantee[g] {
 		n += v.Faults[f]
@@ -80,10 +80,10 @@ func (v *Verdict) Against(g Guarantee) int {
 	return n
 }
 
-// Keeps reports whether the history violates none of the guarantees.
-func (v *Verdict) Keeps(guarantees ...Guarantee) bool {
+// Satisfies reports whether the history violates none of the guarantees.
+func (v *Verdict) Satisfies(guarantees ...Guarantee) bool {
 	for _, g := range guarantees {
-		if v.Against(g) > 0 {
+		if v.CountViolations(g) > 0 {
 			return false
 		}
 	}
@@ -119,7 +119,7 @@ func checkSessions(events []Event) Verdict {
 		firstWriter: make(map[sharedVersion]Event),
 	}
 	for _, e := range events {
-		if e.Kind == Bump {
+		if e.Kind == Increment {
 			c.attempted[e.WriteID] = e
 		}
 	}
@@ -178,7 +178,7 @@ func (c *sessionChecker) checkWrite(e Event) {
 	if e.Outcome != Acked {
 		return
 	}
-	if e.Kind == Bump {
+	if e.Kind == Increment {
 		c.checkSingleWriter(e)
 	}
 	if e.Version > r.acked.Version {

@@ -28,7 +28,7 @@ func absentRead(session int) Event {
 
 func sharedWrite(session int, n, version int64, o Outcome) Event {
 	return Event{
-		Session: session, Kind: Bump, Key: Key{N: 1}, Version: version,
+		Session: session, Kind: Increment, Key: Key{N: 1}, Version: version,
 		WriteID: WriteID{session, n}, Outcome: o,
 	}
 }
@@ -124,8 +124,8 @@ func TestCheckSessions(t *testing.T) {
 			if strings.Join(got, " ") != test.want {
 				t.Errorf("got %v, want %q", v.Violations, test.want)
 			}
-			if v.Keeps(Written, Session) != (test.want == "") {
-				t.Errorf("Keeps() = %v with %d violations", v.Keeps(Written, Session), len(got))
+			if v.Satisfies(Written, Session) != (test.want == "") {
+				t.Errorf("Keeps() = %v with %d violations", v.Satisfies(Written, Session), len(got))
 			}
 			if v.Reads+v.Writes != len(test.events) {
 				t.Errorf("%d reads and %d writes of %d events", v.Reads, v.Writes, len(test.events))
@@ -245,7 +245,7 @@ func drawSerialHistory(t *rapid.T) []Event {
 
 func TestSerialHistoriesAreAccepted(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		if v := checkSessions(drawSerialHistory(t)); !v.Keeps(Written, Session) {
+		if v := checkSessions(drawSerialHistory(t)); !v.Satisfies(Written, Session) {
 			t.Fatalf("violations in a serial history: %v", v.Violations)
 		}
 	})
@@ -264,7 +264,7 @@ func TestMixingSessionsDoesNotMatter(t *testing.T) {
 				}
 			}
 		}
-		if v := checkSessions(apart); !v.Keeps(Written, Session) {
+		if v := checkSessions(apart); !v.Satisfies(Written, Session) {
 			t.Fatalf("violations in a serial history grouped by session: %v", v.Violations)
 		}
 	})
@@ -302,11 +302,11 @@ func drawFaultyEvent(t *rapid.T, events []Event, id int) (Event, Fault) {
 		}
 		deleted = deleted || e.Kind == Delete && e.Outcome == Unknown
 		switch {
-		case e.Kind == Bump && e.Outcome == Acked:
+		case e.Kind == Increment && e.Outcome == Acked:
 			acked = e
 		case e.Kind == Read && e.Key.Owner == 0:
 			seen = e
-		case e.Kind != Read && e.Kind != Bump && e.Outcome == Acked:
+		case e.Kind != Read && e.Kind != Increment && e.Outcome == Acked:
 			ownAcked = e
 		}
 	}

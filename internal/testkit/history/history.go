@@ -15,7 +15,7 @@ const (
 	Insert
 	Update
 	Delete
-	Bump
+	Increment
 )
 
 func (k Kind) String() string {
@@ -108,7 +108,7 @@ type Event struct {
 	// Start and End are the times of the request and the response, since the start of the run. For
 	// a read in a transaction, Start is the start of the transaction.
 	Start, End time.Duration
-	Through    string // address that the request was sent to
+	Address    string // address that the request was sent to
 	Node       string // node that served the read, if the session sent NodeQuery
 	Token      string // session token reported with the response to a write, if any
 }
@@ -127,8 +127,8 @@ func (e Event) String() string {
 	}
 	line := fmt.Sprintf("session %d %s %s by %s/%s: %s, %s, sent %v, answered %v",
 		e.Session, e.Kind, e.Key, e.Protocol, e.Mode, value, e.Outcome, e.Start, e.End)
-	if e.Through != "" {
-		line += ", through " + e.Through
+	if e.Address != "" {
+		line += ", through " + e.Address
 	}
 	if e.Node != "" {
 		line += ", served by " + e.Node

@@ -39,7 +39,7 @@ func counterModel(gaps map[int64]bool, last int64) porcupine.Model {
 func (v *Verdict) checkLinearizability(events []Event) {
 	rows := make(map[Key][]Event)
 	for _, e := range events {
-		if e.Key.Owner == 0 && (e.Kind == Read || e.Kind == Bump && e.Outcome != Failed) {
+		if e.Key.Owner == 0 && (e.Kind == Read || e.Kind == Increment && e.Outcome != Failed) {
 			rows[e.Key] = append(rows[e.Key], e)
 		}
 	}
@@ -81,7 +81,7 @@ func isLinearizable(row []Event) bool {
 			Input: e.Kind, Output: sharedValue{e.Version, e.WriteID},
 			Call: int64(e.Start), Return: int64(e.End),
 		}
-		if e.Kind == Bump && e.Outcome == Unknown {
+		if e.Kind == Increment && e.Outcome == Unknown {
 			version := shown[e.WriteID]
 			if version == 0 && len(gaps) == 0 {
 				continue
@@ -97,10 +97,10 @@ func isLinearizable(row []Event) bool {
 // although its version orders it before expected. It returns false if there is no such pair, which
 // does not prove that the row is linearizable.
 func findContradiction(row []Event) (e, expected Event, ok bool) {
-	known := slices.DeleteFunc(slices.Clone(row), func(e Event) bool { return e.Kind == Bump && e.Outcome == Unknown })
+	known := slices.DeleteFunc(slices.Clone(row), func(e Event) bool { return e.Kind == Increment && e.Outcome == Unknown })
 	before := newAckLog(slices.Clone(known))
 	for _, e := range known {
-		if expected, ok := before.highestBefore(e.Start); ok && (e.Version < expected.Version || e.Version == expected.Version && e.Kind == Bump) {
+		if expected, ok := before.highestBefore(e.Start); ok && (e.Version < expected.Version || e.Version == expected.Version && e.Kind == Increment) {
 			return e, expected, true
 		}
 	}

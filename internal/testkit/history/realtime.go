@@ -36,8 +36,8 @@ type rowAddress struct {
 func (v *Verdict) checkRealTime(events []Event, bound time.Duration) {
 	writes := make(map[rowAddress][]Event)
 	for _, e := range events {
-		if e.Kind == Bump && e.Outcome == Acked {
-			for _, at := range []rowAddress{{e.Key, ""}, {e.Key, e.Through}} {
+		if e.Kind == Increment && e.Outcome == Acked {
+			for _, at := range []rowAddress{{e.Key, ""}, {e.Key, e.Address}} {
 				writes[at] = append(writes[at], e)
 			}
 		}
@@ -54,8 +54,8 @@ func (v *Verdict) checkRealTime(events []Event, bound time.Duration) {
 		if expected, ok := all.highestBefore(e.Start); ok && e.Version < expected.Version {
 			v.addViolation(Late, e, expected)
 		}
-		here := acknowledged[rowAddress{e.Key, e.Through}]
-		if expected, ok := here.highestBefore(e.Start); ok && e.Version < expected.Version && e.Through != "" {
+		here := acknowledged[rowAddress{e.Key, e.Address}]
+		if expected, ok := here.highestBefore(e.Start); ok && e.Version < expected.Version && e.Address != "" {
 			v.addViolation(Local, e, expected)
 		}
 		if expected, ok := all.highestBefore(e.Start - bound); bound > 0 && ok && e.Version < expected.Version {

@@ -15,7 +15,7 @@ func withTimes(e Event, start, end int) Event {
 }
 
 func withAddress(address string, e Event) Event {
-	e.Through = address
+	e.Address = address
 	return e
 }
 
@@ -98,7 +98,7 @@ func withSerialTimes(events []Event) []Event {
 // guarantee.
 func TestSerialHistoriesAreLinear(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		if v := Check(withSerialTimes(drawSerialHistory(t)), time.Second); !v.Keeps(allGuarantees...) {
+		if v := Check(withSerialTimes(drawSerialHistory(t)), time.Second); !v.Satisfies(allGuarantees...) {
 			t.Fatalf("violations in a serial history: %v", v.Violations)
 		}
 	})
@@ -148,7 +148,7 @@ func TestContradictionAvoidsSearch(t *testing.T) {
 	}()
 	select {
 	case v := <-judged:
-		if v.Keeps(Linearizable) {
+		if v.Satisfies(Linearizable) {
 			t.Error("no violation was found")
 		}
 	case <-time.After(20 * time.Second):

@@ -11,14 +11,14 @@ import (
 // Result is the result of Run.
 type Result struct {
 	Verdict
-	Seed     uint64
-	Elapsed  time.Duration
-	Sessions int               // sessions started; more than Options.Sessions if some ended early
-	Errors   map[string]int    // failed statements and lost connections, by SQLSTATE or by a word for the error
-	Samples  map[string]string // the first message for each key of Errors
-	Nodes    map[string]int    // number of sampled reads that each node served
-	Events   []Event           // all events; those of each session are in order
-	Ends     map[int]string    // why each session that ended early did so, usually a key of Errors
+	Seed          uint64
+	Elapsed       time.Duration
+	Sessions      int               // sessions started; more than Options.Sessions if some ended early
+	Errors        map[string]int    // failed statements and lost connections, by SQLSTATE or by a word for the error
+	ErrorExamples map[string]string // the first message for each key of Errors
+	Nodes         map[string]int    // number of sampled reads that each node served
+	Events        []Event           // all events; those of each session are in order
+	EndReasons    map[int]string    // why each session that ended early did so, usually a key of Errors
 }
 
 // countByProtocol counts the events by protocol and kind.
@@ -50,7 +50,7 @@ func (r *Result) String() string {
 		fmt.Fprintf(&b, "%s %d\n", f, r.Faults[f])
 	}
 	for code, n := range sortedByKey(r.Errors) {
-		fmt.Fprintf(&b, "error %s: %d, first %s\n", code, n, r.Samples[code])
+		fmt.Fprintf(&b, "error %s: %d, first %s\n", code, n, r.ErrorExamples[code])
 	}
 	for node, n := range sortedByKey(r.Nodes) {
 		fmt.Fprintf(&b, "node %s: %d sampled reads\n", node, n)

@@ -54,9 +54,9 @@ type Options struct {
 	// Ready runs after the tables are created and before the sessions start, for example to wait
 	// for the followers. Run returns its error.
 	Ready func(context.Context) error
-	// Meanwhile runs concurrently with the sessions, to inject faults. Its context ends when the
+	// InjectFaults runs concurrently with the sessions, to inject faults. Its context ends when the
 	// sessions have ended. Run waits for it and returns its error.
-	Meanwhile func(context.Context) error
+	InjectFaults func(context.Context) error
 }
 
 // withDefaults returns o with defaults for the unset options.
@@ -128,19 +128,19 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		return nil, fmt.Errorf("history: set up: %w", err)
 	}
 	r.began = time.Now()
-	r.mu.Errors, r.mu.Samples, r.mu.Nodes = make(map[string]int), make(map[string]string), make(map[string]int)
-	r.mu.Ends = make(map[int]string)
+	r.mu.Errors, r.mu.ErrorExamples, r.mu.Nodes = make(map[string]int), make(map[string]string), make(map[string]int)
+	r.mu.EndReasons = make(map[int]string)
 
 	faultCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	meanwhile := make(chan error, 1)
 	// This goroutine ends when faultCtx is canceled, after the sessions. Run waits for it below.
 	go func() {
-		if o.Meanwhile == nil {
+		if o.InjectFaults == nil {
 			meanwhile <- nil
 			return
 		}
-		meanwhile <- o.Meanwhile(faultCtx)
+		meanwhile <- o.InjectFaults(faultCtx)
 	}()
 	r.activeWriters.Store(int64(r.options.Sessions - r.options.Readers))
 	var slots sync.WaitGroup
@@ -250,7 +250,7 @@ func (r *run) recordSessionEnd(s *session) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s.endReason != "" {
-		r.mu.Ends[s.id] = s.endReason
+		r.mu.EndReasons[s.id] = s.endReason
 	}
 }
 
@@ -264,8 +264,8 @@ func (r *run) countServedBy(node string) {
 func (r *run) countError(code, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.Errors[code]++; r.mu.Samples[code] == "" {
-		r.mu.Samples[code] = fmt.Sprintf("after %v: %s", r.now(), text)
+	if r.mu.Errors[code]++; r.mu.ErrorExamples[code] == "" {
+		r.mu.ErrorExamples[code] = fmt.Sprintf("after %v: %s", r.now(), text)
 	}
 }
 

@@ -43,7 +43,7 @@ func mustRun(t *testing.T, o Options) *Result {
 func wantNoErrors(t *testing.T, r *Result) {
 	t.Helper()
 	if len(r.Errors) > 0 {
-		t.Errorf("errors: %v", r.Samples)
+		t.Errorf("errors: %v", r.ErrorExamples)
 	}
 }
 
@@ -56,7 +56,7 @@ func TestLeaderAloneIsClean(t *testing.T) {
 		NodeQuery: "SHOW cluster_name",
 	})
 	wantNoErrors(t, r)
-	if !r.Keeps(allGuarantees...) {
+	if !r.Satisfies(allGuarantees...) {
 		t.Error("violations on a single server")
 	}
 	if r.Sessions != 32 {
@@ -70,7 +70,7 @@ func TestLeaderAloneIsClean(t *testing.T) {
 		if counts[p][Read] == 0 {
 			t.Errorf("no reads by %s", p)
 		}
-		for _, k := range []Kind{Insert, Update, Delete, Bump} {
+		for _, k := range []Kind{Insert, Update, Delete, Increment} {
 			if counts[p][k] == 0 {
 				t.Errorf("no %s by %s", k, p)
 			}
@@ -103,11 +103,11 @@ func TestNaiveSplitterIsCaught(t *testing.T) {
 		t.Error("no backward read found")
 	}
 	for _, g := range []Guarantee{Bounded, Service, Linearizable} {
-		if r.Keeps(g) {
+		if r.Satisfies(g) {
 			t.Errorf("passed as %v", g)
 		}
 	}
-	if !r.Keeps(Written) {
+	if !r.Satisfies(Written) {
 		t.Error("reported a violation of Written")
 	}
 }
@@ -118,7 +118,7 @@ func TestSplitterOverTheLeaderIsClean(t *testing.T) {
 	leader := singleServer.Addr()
 	r := mustRun(t, Options{Addresses: []string{startSplitter(t, leader, leader)}, Pairs: 20})
 	wantNoErrors(t, r)
-	if !r.Keeps(allGuarantees...) {
+	if !r.Satisfies(allGuarantees...) {
 		t.Error("violations with a splitter that reads from the leader")
 	}
 }
@@ -137,7 +137,7 @@ func TestSessionsMove(t *testing.T) {
 		NodeQuery: "SHOW application_name",
 	})
 	wantNoErrors(t, r)
-	if !r.Keeps(allGuarantees...) || r.Sessions != 8 {
+	if !r.Satisfies(allGuarantees...) || r.Sessions != 8 {
 		t.Errorf("%d sessions", r.Sessions)
 	}
 	if r.Nodes["carried"] == 0 || len(r.Nodes) != 1 {
@@ -145,10 +145,10 @@ func TestSessionsMove(t *testing.T) {
 	}
 	through, writers := make(map[string]map[int]bool), make(map[int]bool)
 	for _, e := range r.Events {
-		if through[e.Through] == nil {
-			through[e.Through] = make(map[int]bool)
+		if through[e.Address] == nil {
+			through[e.Address] = make(map[int]bool)
 		}
-		through[e.Through][e.Session] = true
+		through[e.Address][e.Session] = true
 		if e.Kind != Read {
 			writers[e.Session] = true
 		}
@@ -182,8 +182,8 @@ func TestEverySessionEndIsRecorded(t *testing.T) {
 		Addresses: []string{at.Addr()}, Sessions: 1, Pairs: 10, Mix: map[Protocol]int{Simple: 1},
 		Token: "application_name", MoveEvery: 2,
 	})
-	if r.Sessions != 5 || len(r.Ends) != 5 {
-		t.Errorf("%d sessions, ends %v", r.Sessions, r.Ends)
+	if r.Sessions != 5 || len(r.EndReasons) != 5 {
+		t.Errorf("%d sessions, ends %v", r.Sessions, r.EndReasons)
 	}
 }
 
@@ -195,7 +195,7 @@ func TestLostConnections(t *testing.T) {
 		Addresses: []string{singleServer.Addr()},
 		Sessions:  8,
 		Duration:  3 * time.Second,
-		Meanwhile: func(ctx context.Context) error {
+		InjectFaults: func(ctx context.Context) error {
 			conn, err := pgx.Connect(ctx, singleServer.URL("postgres"))
 			if err != nil {
 				return err
@@ -213,7 +213,7 @@ func TestLostConnections(t *testing.T) {
 			return ctx.Err()
 		},
 	})
-	if !r.Keeps(allGuarantees...) {
+	if !r.Satisfies(allGuarantees...) {
 		t.Error("violations on a single server")
 	}
 	if r.Errors["57P01"] == 0 || r.Sessions <= 8 {
@@ -231,7 +231,7 @@ func TestCancel(t *testing.T) {
 		Addresses: []string{singleServer.Addr()},
 		Sessions:  4,
 		Duration:  time.Hour,
-		Meanwhile: func(context.Context) error {
+		InjectFaults: func(context.Context) error {
 			time.Sleep(300 * time.Millisecond)
 			cancel()
 			return nil
@@ -241,7 +241,7 @@ func TestCancel(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantNoErrors(t, r)
-	if !r.Keeps(allGuarantees...) || r.Writes == 0 {
+	if !r.Satisfies(allGuarantees...) || r.Writes == 0 {
 		t.Errorf("unexpected result: %v", r)
 	}
 }
@@ -293,12 +293,12 @@ func TestRefusedStatements(t *testing.T) {
 		Params:    map[string]string{"lock_timeout": "1"},
 	}
 	r := mustRun(t, o)
-	if !r.Keeps(allGuarantees...) || r.Errors[lockNotAvailable] == 0 || len(r.Errors) != 1 || r.Sessions != 16 {
+	if !r.Satisfies(allGuarantees...) || r.Errors[lockNotAvailable] == 0 || len(r.Errors) != 1 || r.Sessions != 16 {
 		t.Errorf("%d sessions, errors %v", r.Sessions, r.Errors)
 	}
 	o.EndsSession = []string{lockNotAvailable}
 	r = mustRun(t, o)
-	if !r.Keeps(allGuarantees...) || r.Sessions <= 16 {
+	if !r.Satisfies(allGuarantees...) || r.Sessions <= 16 {
 		t.Errorf("%d sessions, errors %v", r.Sessions, r.Errors)
 	}
 }

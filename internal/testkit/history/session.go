@@ -210,11 +210,11 @@ func (s *session) tookEffect(w *Event, r result) bool {
 	if pgconn.NewCommandTag(r.tag).RowsAffected() == 0 {
 		missed := *w
 		missed.Kind, missed.Version, missed.WriteID, missed.Absent = Read, 0, WriteID{}, true
-		missed.End, missed.Through = s.run.now(), s.client.address
+		missed.End, missed.Address = s.run.now(), s.client.address
 		s.events = append(s.events, missed)
 		return false
 	}
-	if w.Kind == Bump {
+	if w.Kind == Increment {
 		w.Version, _ = strconv.ParseInt(r.rows[0][0], 10, 64)
 	}
 	return true
@@ -223,7 +223,7 @@ func (s *session) tookEffect(w *Event, r result) bool {
 // recordWrites records writes that have the same outcome.
 func (s *session) recordWrites(outcome Outcome, writes ...Event) {
 	for _, w := range writes {
-		w.Outcome, w.End, w.Through = outcome, s.run.now(), s.client.address
+		w.Outcome, w.End, w.Address = outcome, s.run.now(), s.client.address
 		if outcome == Acked && w.Token == "" {
 			w.Token = s.client.params[s.run.options.Token]
 		}
@@ -237,7 +237,7 @@ func (s *session) recordWrites(outcome Outcome, writes ...Event) {
 // recordRead records a read event for every row in r, and an absent read if the row e.Key is not
 // among them.
 func (s *session) recordRead(e Event, r result) error {
-	e.Session, e.Kind, e.End, e.Through = s.id, Read, s.run.now(), s.client.address
+	e.Session, e.Kind, e.End, e.Address = s.id, Read, s.run.now(), s.client.address
 	foundKey := false
 	for _, row := range r.rows {
 		numbers, err := parseRow(row)

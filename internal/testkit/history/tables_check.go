@@ -105,7 +105,7 @@ type TableResult struct {
 	Writes, Bypassed, Lost int // acknowledged writes: all, not through a proxy, lost in a failover
 	Groups                 map[string]*GroupResult
 	Errors                 map[string]int    // by SQLSTATE, or by a word for a lost connection
-	Samples                map[string]string // the first message for each key of Errors
+	ErrorExamples          map[string]string // the first message for each key of Errors
 }
 
 func (r *TableResult) String() string {
@@ -121,7 +121,7 @@ func (r *TableResult) String() string {
 		b.WriteByte('\n')
 	}
 	for code, n := range sortedByKey(r.Errors) {
-		fmt.Fprintf(&b, "error %s: %d, first %s\n", code, n, r.Samples[code])
+		fmt.Fprintf(&b, "error %s: %d, first %s\n", code, n, r.ErrorExamples[code])
 	}
 	return b.String()
 }

@@ -50,9 +50,9 @@ type TableOptions struct {
 
 	// Ready runs after the tables are created.
 	Ready func(context.Context) error
-	// Meanwhile runs concurrently with the clients, and its context ends when they have finished.
+	// InjectFaults runs concurrently with the clients, and its context ends when they have finished.
 	// Its argument sleep is extended on a slow machine, as Duration is.
-	Meanwhile func(ctx context.Context, sleep func(time.Duration)) error
+	InjectFaults func(ctx context.Context, sleep func(time.Duration)) error
 }
 
 // minReadRate is the number of reads per second below which a run slows down, so that
@@ -107,8 +107,8 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 	var clients, faults sync.WaitGroup
 	var faultErr error
 	faultCtx, stopFaults := context.WithCancel(ctx)
-	if o.Meanwhile != nil {
-		faults.Go(func() { faultErr = o.Meanwhile(faultCtx, func(d time.Duration) { r.sleep(faultCtx, d) }) })
+	if o.InjectFaults != nil {
+		faults.Go(func() { faultErr = o.InjectFaults(faultCtx, func(d time.Duration) { r.sleep(faultCtx, d) }) })
 	}
 	workers := make([]*tableWorker, len(o.Clients))
 	for i := range workers {
@@ -130,7 +130,7 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 		return nil, fmt.Errorf("history: read the journal: %w", err)
 	}
 	result := h.check(o.ApplyDelay, o.Bound)
-	result.Seed, result.Errors, result.Samples = o.Seed, r.errors, r.sample
+	result.Seed, result.Errors, result.ErrorExamples = o.Seed, r.errors, r.sample
 	return result, nil
 }
 

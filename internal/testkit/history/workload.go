@@ -91,7 +91,7 @@ func (s *session) planWrite(p Protocol, mode SendMode, k Key) Event {
 	w := Event{Session: s.id, Protocol: p, Mode: mode, Key: k, Version: s.writes, Start: s.run.now()}
 	switch {
 	case k.Owner == 0:
-		w.Kind, w.Version, w.WriteID = Bump, 0, WriteID{Session: s.id, N: s.writes}
+		w.Kind, w.Version, w.WriteID = Increment, 0, WriteID{Session: s.id, N: s.writes}
 	case !s.present[k.N]:
 		w.Kind = Insert
 	case s.rng.IntN(4) == 0:
