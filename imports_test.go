@@ -63,7 +63,7 @@ var importRules = map[string]allowedImports{
 	"internal/proxy":             {"admin session failover election pool lagwatch backend topology reactor wire lsn internal/adminclient internal/auth internal/certs internal/config internal/freshness internal/handover internal/servers internal/walstream", "systemd"},
 	"internal/adminclient":       {"admin internal/config internal/walstream", ""},
 	"internal/pgbouncer/convert": {"internal/auth internal/config internal/pgbouncer", "yaml"},
-	"internal/config":            {"admin session failover election route pool backend reactor internal/auth internal/certs internal/servers", "viper yaml"},
+	"internal/config":            {"admin session failover election internal/placement pool backend reactor internal/auth internal/certs internal/servers", "viper yaml"},
 	"internal/child":             {},
 	"internal/testkit/proxytest": {"", "pgx"},
 

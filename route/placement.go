@@ -7,8 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Aliases for the types of internal/placement, which decides which node serves a read. They are
-// kept for compatibility.
+// Aliases for the types of internal/placement, which decides which node serves a read.
+//
+// Deprecated: Placement is internal to the proxy. These names remain for compatibility.
 type (
 	Ask       = placement.Ask
 	Decision  = placement.Decision
@@ -23,6 +24,8 @@ type (
 
 // Aliases for the consistency levels, fallbacks, token reporting modes and ways to report lost
 // writes.
+//
+// Deprecated: Placement is internal to the proxy. These names remain for compatibility.
 const (
 	LevelSession  = placement.LevelSession
 	LevelLeader   = placement.LevelLeader
@@ -47,6 +50,8 @@ const (
 )
 
 // Aliases for the reasons for a routing decision.
+//
+// Deprecated: Placement is internal to the proxy. These names remain for compatibility.
 const (
 	WhyNothing    = placement.WhyNotRouted
 	WhyBound      = placement.WhyConnectionHeld
@@ -69,28 +74,44 @@ const (
 )
 
 // Pick chooses the node for a read.
+//
+// Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func Pick(v *topology.View, a Ask) Decision { return placement.Pick(v, a) }
 
 // HasPatient reports whether there is a usable follower, outside the set tried, that does not
 // cancel reads for recovery conflicts.
+//
+// Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func HasPatient(v *topology.View, tried uint64) bool { return placement.HasPatientFollower(v, tried) }
 
 // Hopeless reports whether every eligible follower lagged by more than wait at its last sample.
+//
+// Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {
 	return placement.AllFollowersLagBeyond(v, a, wait)
 }
 
 // Both returns the weakest consistency level that gives the guarantees of both a and b.
+//
+// Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func Both(a, b Level) Level { return placement.CombineLevels(a, b) }
 
 // ParseLevel parses the name of a consistency level, ignoring case.
+//
+// Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func ParseLevel(s string) (Level, error) { return placement.ParseLevel(s) }
 
 // ParseFallback parses the name of a fallback, ignoring case.
+//
+// Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func ParseFallback(s string) (Fallback, error) { return placement.ParseFallback(s) }
 
 // ParseDelivery parses the name of a token reporting mode, ignoring case.
+//
+// Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func ParseDelivery(s string) (Delivery, error) { return placement.ParseDelivery(s) }
 
 // ParseLostWrite parses "error" or "notice", ignoring case.
+//
+// Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func ParseLostWrite(s string) (LostWrite, error) { return placement.ParseLostWrite(s) }

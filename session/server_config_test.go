@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
@@ -24,7 +24,7 @@ func TestConfigure(t *testing.T) {
 	mustExec(t, busy, "select 1")
 
 	o := p.options
-	o.Policy.Level, o.Policy.Wait = route.LevelEventual, 70*time.Millisecond
+	o.Policy.Level, o.Policy.Wait = placement.LevelEventual, 70*time.Millisecond
 	p.server.Configure(o)
 	want := func(who string, conn *pgx.Conn, level, wait string) {
 		t.Helper()

@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/reactor"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
@@ -169,7 +169,7 @@ func DefaultsFor(host string) Config {
 		Monitor: Monitor{User: "postgres", Database: "postgres", Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, WALStream: true},
 		Pool:    Pool{Size: 20, ReserveWait: 5 * time.Second, Wait: 120 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour, Connect: 5 * time.Second},
 		Reads: Reads{
-			Consistency: route.LevelAuto, Optimistic: true, Staleness: time.Second, Wait: autoWait,
+			Consistency: placement.LevelAuto, Optimistic: true, Staleness: time.Second, Wait: autoWait,
 			MaxLag: 10 * time.Second, MaxLagBytes: 16 << 20, Prefer: "weight", SlowStart: 30 * time.Second, ReturnAfter: 10 * time.Second, Silence: 10 * time.Second,
 		},
 		Replication: Replication{MaxConnections: 10},

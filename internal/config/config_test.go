@@ -16,9 +16,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pool"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
@@ -83,7 +83,7 @@ func TestSampleUsers(t *testing.T) {
 	}
 	databases := []Database{{
 		Name: "archive", MaxConnections: new(20), Pool: PoolOverride{Min: new(2), Idle: new(time.Hour)},
-		Reads: ReadsOverride{Consistency: new(route.LevelBounded), Staleness: new(10 * time.Second)},
+		Reads: ReadsOverride{Consistency: new(placement.LevelBounded), Staleness: new(10 * time.Second)},
 	}, {Name: "reports", DBName: "archive", User: "report", Password: "from the file", PasswordFile: c.Users[1].PasswordFile, ReadOnly: true, ListedUsersOnly: new(true)}}
 	if diff := cmp.Diff(databases, c.Databases); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -100,7 +100,7 @@ max_database_clients: 8
 databases: [{name: d, max_clients: 0, max_connections: 4, pool: {size: 20, idle: 1s}, reads: {consistency: bounded, wait: 1s, level_wait: {session: 5s, strong: 6s}, lost_write: notice}}]
 users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: session, lifetime: 0}, reads: {consistency: strong, staleness_bytes: 1MB, delivery: off, optimistic: true, level_wait: {strong: 0}}}]
 `)})
-	reads := func(change func(*route.Policy)) *route.Policy {
+	reads := func(change func(*placement.Policy)) *placement.Policy {
 		r := Defaults()
 		p := r.Reads.Policy()
 		p.Wait, p.ShortWait, p.MaxAge = 0, false, time.Minute // the global reads section of the YAML above
@@ -120,14 +120,14 @@ users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: ses
 		policy         session.Policy
 	}{
 		{"x", "x", base, session.Policy{Mode: session.ModeStatement, OfDatabase: 8}},
-		{"d", "x", ofDatabase, session.Policy{Mode: session.ModeStatement, Reads: reads(func(p *route.Policy) {
-			p.Level, p.Wait, p.Lost = route.LevelBounded, time.Second, route.LostNotice
-			p.Waits[route.LevelSession], p.Waits[route.LevelStrong] = route.LevelWait{Set: true, Time: 5 * time.Second}, route.LevelWait{Set: true, Time: 6 * time.Second}
+		{"d", "x", ofDatabase, session.Policy{Mode: session.ModeStatement, Reads: reads(func(p *placement.Policy) {
+			p.Level, p.Wait, p.Lost = placement.LevelBounded, time.Second, placement.LostNotice
+			p.Waits[placement.LevelSession], p.Waits[placement.LevelStrong] = placement.LevelWait{Set: true, Time: 5 * time.Second}, placement.LevelWait{Set: true, Time: 6 * time.Second}
 		})}},
-		{"d", "u", both, session.Policy{Mode: session.ModeSession, OfUser: 3, Reads: reads(func(p *route.Policy) {
-			p.Level, p.Wait, p.MaxBytes, p.Lost = route.LevelStrong, time.Second, 1<<20, route.LostNotice
-			p.Delivery, p.Optimistic = route.DeliverOff, true
-			p.Waits[route.LevelSession], p.Waits[route.LevelStrong] = route.LevelWait{Set: true, Time: 5 * time.Second}, route.LevelWait{Set: true}
+		{"d", "u", both, session.Policy{Mode: session.ModeSession, OfUser: 3, Reads: reads(func(p *placement.Policy) {
+			p.Level, p.Wait, p.MaxBytes, p.Lost = placement.LevelStrong, time.Second, 1<<20, placement.LostNotice
+			p.Delivery, p.Optimistic = placement.DeliverOff, true
+			p.Waits[placement.LevelSession], p.Waits[placement.LevelStrong] = placement.LevelWait{Set: true, Time: 5 * time.Second}, placement.LevelWait{Set: true}
 		})}},
 	} {
 		if diff := cmp.Diff(x.limits, c.PoolLimits(x.database, x.user)); diff != "" {
@@ -240,8 +240,8 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 		},
 		MaxDatabaseClients: 6, MaxUserClients: 7,
 		Reads: Reads{
-			Consistency: route.LevelEventual, Staleness: 2 * time.Second, StalenessBytes: 1 << 10,
-			Fallback: route.FallStale, NoFollower: route.FallError, LostWrite: route.LostNotice, Delivery: route.DeliverLazy,
+			Consistency: placement.LevelEventual, Staleness: 2 * time.Second, StalenessBytes: 1 << 10,
+			Fallback: placement.FallbackStale, NoFollower: placement.FallbackError, LostWrite: placement.LostNotice, Delivery: placement.DeliverLazy,
 			Optimistic: true, Advise: true, LevelWait: LevelWait{Strong: new(7 * time.Second)}, MaxLagBytes: 4096, Prefer: "nearest",
 		},
 		TCP:        TCP{KeepIdle: time.Second, KeepIntvl: 2 * time.Second, KeepCnt: 3, UserTimeout: 4 * time.Second},
@@ -363,15 +363,15 @@ func TestLogFormats(t *testing.T) {
 func TestWrongCluster(t *testing.T) {
 	for text, want := range map[string]string{
 		`{bind: here}`:                                   `cluster.bind: want host:port, not "here"`,
-		`{bind: "127.0.0.1:1"}`:                          "cluster: votes must survive a restart: name a directory for them",
+		`{bind: "127.0.0.1:1"}`:                          "cluster: a data directory is required, because votes must survive a restart",
 		`{bind: "h:1", data: d, key: MTIz}`:              "cluster: the key must have 16, 24 or 32 bytes, not 3",
 		`{bind: "h:1", data: d, key: "?"}`:               "cluster.key: want 16, 24 or 32 bytes in base64; generate a key with: openssl rand -base64 32",
 		`{bind: "h:1", data: d, join: [x]}`:              `cluster.join[0]: want host:port, not "x"`,
 		`{bind: "h:1", data: d, voters: [a, a]}`:         "cluster.voters[1]: a is listed twice",
-		`{join: ["h:1"]}`:                                "cluster: others are named, but there is no address to bind for them",
-		`{lease: 3s}`:                                    "cluster: the lease must be at least 3 election times and 3 heartbeats, that is 3.3s, not 3s",
-		`{heartbeat: 300ms}`:                             "cluster: the election time must be at least 5 heartbeats, that is 1.5s, not 1s",
-		`{bind: "h:1", data: d, voters: [a], expect: 1}`: "cluster: name the voters or expect a number of them, not both",
+		`{join: ["h:1"]}`:                                "cluster: other proxies are configured, but there is no bind address for gossip",
+		`{lease: 3s}`:                                    "cluster: the lease must be at least 3 election timeouts and 3 heartbeats, that is 3.3s, not 3s",
+		`{heartbeat: 300ms}`:                             "cluster: the election timeout must be at least 5 heartbeats, that is 1.5s, not 1s",
+		`{bind: "h:1", data: d, voters: [a], expect: 1}`: "cluster: set either the voters or their expected number, not both",
 	} {
 		_, err := Load(Source{Nodes: []string{"a:1"}, File: proxytest.WriteFile(t, "cluster: "+text)})
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/spf13/viper"
 
-	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 )
 
 // Source lists the inputs of a configuration. In order of increasing precedence they are the
@@ -102,8 +102,8 @@ func Load(s Source) (Config, error) {
 	}
 	c.readPasswords(&problems)
 	c.normalizeAddresses()
-	if c.Test.IgnorePositions && c.Reads.Consistency == route.LevelAuto {
-		c.Reads.Consistency = route.LevelSession // level auto would still get LSNs from the leader and its WAL
+	if c.Test.IgnorePositions && c.Reads.Consistency == placement.LevelAuto {
+		c.Reads.Consistency = placement.LevelSession // level auto would still get LSNs from the leader and its WAL
 	}
 	c.Validate(&problems)
 	if s.NodesFromCaller == (len(c.Nodes) > 0) {

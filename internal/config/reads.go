@@ -8,22 +8,22 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
-	"github.com/lsnproxy/lsnproxy/route"
 )
 
 type Reads struct {
-	Consistency    route.Level     `mapstructure:"consistency"`
-	Staleness      time.Duration   `mapstructure:"staleness"`       // 0 means no bound
-	StalenessBytes ByteSize        `mapstructure:"staleness_bytes"` // 0 means no bound
-	Wait           ReadWait        `mapstructure:"wait"`
-	LevelWait      LevelWait       `mapstructure:"level_wait"`
-	Fallback       route.Fallback  `mapstructure:"fallback"`
-	NoFollower     route.Fallback  `mapstructure:"no_follower"`
-	Delivery       route.Delivery  `mapstructure:"delivery"`
-	LostWrite      route.LostWrite `mapstructure:"lost_write"`
-	Optimistic     bool            `mapstructure:"optimistic"`
-	Advise         bool            `mapstructure:"advise"`
+	Consistency    placement.Level     `mapstructure:"consistency"`
+	Staleness      time.Duration       `mapstructure:"staleness"`       // 0 means no bound
+	StalenessBytes ByteSize            `mapstructure:"staleness_bytes"` // 0 means no bound
+	Wait           ReadWait            `mapstructure:"wait"`
+	LevelWait      LevelWait           `mapstructure:"level_wait"`
+	Fallback       placement.Fallback  `mapstructure:"fallback"`
+	NoFollower     placement.Fallback  `mapstructure:"no_follower"`
+	Delivery       placement.Delivery  `mapstructure:"delivery"`
+	LostWrite      placement.LostWrite `mapstructure:"lost_write"`
+	Optimistic     bool                `mapstructure:"optimistic"`
+	Advise         bool                `mapstructure:"advise"`
 
 	MaxLag      time.Duration `mapstructure:"max_lag"`       // 0 means no limit
 	MaxLagBytes ByteSize      `mapstructure:"max_lag_bytes"` // 0 means no limit
@@ -91,22 +91,22 @@ func (o LevelWait) applyTo(w LevelWait) LevelWait {
 	}
 }
 
-func (w *LevelWait) byLevel() [route.LevelCount]*time.Duration {
-	return [route.LevelCount]*time.Duration{
-		route.LevelStrong: w.Strong, route.LevelService: w.Service, route.LevelSession: w.Session,
-		route.LevelAuto: w.Auto, route.LevelBounded: w.Bounded, route.LevelEventual: w.Eventual,
+func (w *LevelWait) byLevel() [placement.LevelCount]*time.Duration {
+	return [placement.LevelCount]*time.Duration{
+		placement.LevelStrong: w.Strong, placement.LevelService: w.Service, placement.LevelSession: w.Session,
+		placement.LevelAuto: w.Auto, placement.LevelBounded: w.Bounded, placement.LevelEventual: w.Eventual,
 	}
 }
 
 // Policy returns the initial routing policy of a session.
-func (r *Reads) Policy() route.Policy {
-	var waits [route.LevelCount]route.LevelWait
+func (r *Reads) Policy() placement.Policy {
+	var waits [placement.LevelCount]placement.LevelWait
 	for level, wait := range r.LevelWait.byLevel() {
 		if wait != nil {
-			waits[level] = route.LevelWait{Set: true, Time: *wait}
+			waits[level] = placement.LevelWait{Set: true, Time: *wait}
 		}
 	}
-	return route.Policy{
+	return placement.Policy{
 		Level: r.Consistency, MaxAge: r.Staleness, MaxBytes: uint64(r.StalenessBytes),
 		Wait: r.Wait.duration(), ShortWait: r.Wait == autoWait, Waits: waits, Spent: r.Fallback, NoFollower: r.NoFollower,
 		Delivery: r.Delivery, Lost: r.LostWrite, Optimistic: r.Optimistic, Advise: r.Advise,
@@ -115,17 +115,17 @@ func (r *Reads) Policy() route.Policy {
 
 // ReadsOverride holds the reads settings of one database or user. A nil field inherits its value.
 type ReadsOverride struct {
-	Consistency    *route.Level     `mapstructure:"consistency"`
-	Staleness      *time.Duration   `mapstructure:"staleness"`
-	StalenessBytes *ByteSize        `mapstructure:"staleness_bytes"`
-	Wait           *ReadWait        `mapstructure:"wait"`
-	LevelWait      LevelWait        `mapstructure:"level_wait"`
-	Fallback       *route.Fallback  `mapstructure:"fallback"`
-	NoFollower     *route.Fallback  `mapstructure:"no_follower"`
-	Delivery       *route.Delivery  `mapstructure:"delivery"`
-	LostWrite      *route.LostWrite `mapstructure:"lost_write"`
-	Optimistic     *bool            `mapstructure:"optimistic"`
-	Advise         *bool            `mapstructure:"advise"`
+	Consistency    *placement.Level     `mapstructure:"consistency"`
+	Staleness      *time.Duration       `mapstructure:"staleness"`
+	StalenessBytes *ByteSize            `mapstructure:"staleness_bytes"`
+	Wait           *ReadWait            `mapstructure:"wait"`
+	LevelWait      LevelWait            `mapstructure:"level_wait"`
+	Fallback       *placement.Fallback  `mapstructure:"fallback"`
+	NoFollower     *placement.Fallback  `mapstructure:"no_follower"`
+	Delivery       *placement.Delivery  `mapstructure:"delivery"`
+	LostWrite      *placement.LostWrite `mapstructure:"lost_write"`
+	Optimistic     *bool                `mapstructure:"optimistic"`
+	Advise         *bool                `mapstructure:"advise"`
 }
 
 // applyTo returns r with the fields that are set in o replaced.
@@ -161,7 +161,7 @@ func (c *Config) readsFor(database, user string) Reads {
 
 // lacksStalenessBound reports whether the level is bounded while neither staleness limit is set.
 func (r Reads) lacksStalenessBound() bool {
-	return r.Consistency == route.LevelBounded && r.Staleness == 0 && r.StalenessBytes == 0
+	return r.Consistency == placement.LevelBounded && r.Staleness == 0 && r.StalenessBytes == 0
 }
 
 // NodeWeight returns the load-balancing weight of the node at address. The default is 1.
@@ -221,7 +221,7 @@ func (o ReadsOverride) check(at string, r Reads, problems *Problems) {
 		checkNotNegative(problems, at+".wait", new(o.Wait.duration()))
 	}
 	for level, wait := range o.LevelWait.byLevel() {
-		checkNotNegative(problems, at+".level_wait."+route.Level(level).String(), wait)
+		checkNotNegative(problems, at+".level_wait."+placement.Level(level).String(), wait)
 	}
 	if !o.applyTo(r).lacksStalenessBound() {
 		return
