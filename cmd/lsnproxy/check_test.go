@@ -119,13 +119,13 @@ func TestUnreachableAddress(t *testing.T) {
 		checked.SetOut(io.Discard)
 		checked.SetErr(io.Discard)
 		err := checked.Execute()
-		if wrong := err != nil && strings.Contains(err.Error(), "give the address by which they reach it"); wrong != c.wrong {
+		if wrong := err != nil && strings.Contains(err.Error(), "use an address at which they can reach this server"); wrong != c.wrong {
 			t.Errorf("%v, %s: %v", c.nodes, c.mode, err)
 		}
 		cfg := mustLoad(t, config.Source{Nodes: c.nodes, Overrides: args[3:4]}) // the configuration still loads
 		var log bytes.Buffer
 		cfg.LogWarnings(slog.New(slog.NewTextHandler(&log, nil)))
-		if warned := strings.Contains(log.String(), "give the address by which they reach it"); warned != c.wrong {
+		if warned := strings.Contains(log.String(), "use an address at which they can reach this server"); warned != c.wrong {
 			t.Errorf("%v, %s: the log has %q", c.nodes, c.mode, log.String())
 		}
 	}

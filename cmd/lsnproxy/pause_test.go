@@ -47,7 +47,7 @@ func TestPauseCommand(t *testing.T) {
 	go func() { // the test waits for ended below
 		defer close(ended)
 		out, err := pause("--", "sh", "-c", untilOver, held, release).CombinedOutput()
-		if status := child.ToExitStatus(err); !errors.Is(status, child.ExitStatus(3)) || !strings.Contains(string(out), "clients go on") {
+		if status := child.ToExitStatus(err); !errors.Is(status, child.ExitStatus(3)) || !strings.Contains(string(out), "clients resumed") {
 			t.Errorf("%v, not the command's: %s", status, out)
 		}
 	}()
@@ -94,7 +94,7 @@ func TestPauseCommand(t *testing.T) {
 	defer busy.Close(t.Context())
 	_, err = busy.Exec(t.Context(), "begin; select 1").ReadAll()
 	pgtest.Must(t, err)
-	if out, err := pause("--wait", "200ms", "--", "true").CombinedOutput(); err == nil || !strings.Contains(string(out), "not all transactions were over") {
+	if out, err := pause("--wait", "200ms", "--", "true").CombinedOutput(); err == nil || !strings.Contains(string(out), "transactions were still running") {
 		t.Errorf("a pause that waits for a client: %v: %s", err, out)
 	}
 	impatient := pause("--", "true")

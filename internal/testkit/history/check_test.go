@@ -125,7 +125,7 @@ func TestCheckSessions(t *testing.T) {
 				t.Errorf("got %v, want %q", v.Violations, test.want)
 			}
 			if v.Satisfies(Written, Session) != (test.want == "") {
-				t.Errorf("Keeps() = %v with %d violations", v.Satisfies(Written, Session), len(got))
+				t.Errorf("Satisfies() = %v with %d violations", v.Satisfies(Written, Session), len(got))
 			}
 			if v.Reads+v.Writes != len(test.events) {
 				t.Errorf("%d reads and %d writes of %d events", v.Reads, v.Writes, len(test.events))
