@@ -31,6 +31,7 @@
 //
 //   - lagwatch.go, options.go: Watcher, Options, Stat and the publication of Views
 //   - nodes.go: adding and removing nodes
+//   - drain.go: taking followers out of read rotation
 //   - wait.go, want.go: waiting for a position, and requesting one without waiting
 //
 // Sampling:

@@ -86,6 +86,7 @@ type viewBuilder struct {
 	flushHistory  flushHistory
 	leaderHistory leaderHistory
 	shares        readShares
+	drained       map[topology.DrainCause][]string // addresses that are out of read rotation
 	nodes         []nodeRecord
 	// systemFixed is set once a leader has been accepted. From then on the cluster's system
 	// identifier cannot change, even if most nodes report another one.
@@ -420,6 +421,7 @@ func (b *viewBuilder) updateStates(v *topology.View) {
 			n.Detail = "the address has moved to another server: " + n.Detail
 		}
 	}
+	b.updateDrained(v)
 }
 
 // receiverGracePeriod is how long a restarted follower may take to connect to its leader; it

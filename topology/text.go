@@ -11,7 +11,7 @@ func (v *View) Text() string {
 		if n.State == Removed {
 			continue
 		}
-		line := n.Address + ": " + n.Role.String() + ", " + n.State.String()
+		line := n.Address + ": " + n.Role.String() + ", " + n.StateName()
 		if n.Detail != "" {
 			line += ": " + n.Detail
 		}

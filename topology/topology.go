@@ -149,6 +149,10 @@ type Node struct {
 	// Share is the node's relative share of load-balanced reads: its weight, reduced during slow
 	// start. A node with share 0 is used only if no other node can serve the read.
 	Share uint
+
+	// Drained is why a follower receives no new reads, whatever its State, or 0 if it is in read
+	// rotation. A drained follower is still sampled and can still be promoted.
+	Drained DrainCause
 }
 
 // Values of Node.Lag and Node.LagBytes for a follower whose lag is unknown.

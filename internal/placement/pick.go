@@ -125,7 +125,7 @@ func Pick(v *topology.View, a Ask) Decision {
 func isEligible(v *topology.View, i int, a *Ask) bool {
 	n := &v.Nodes[i]
 	return (n.State == topology.Usable || a.Stale && n.State == topology.Lagging) &&
-		n.Role == topology.RoleFollower && (n.Patient || !a.Patient) && a.Tried&(1<<uint(i)) == 0
+		n.Role == topology.RoleFollower && n.Drained == 0 && (n.Patient || !a.Patient) && a.Tried&(1<<uint(i)) == 0
 }
 
 // HasPatientFollower reports whether there is a usable follower, outside the set tried, that does not

@@ -133,7 +133,7 @@ func toAdminLease(s *election.State, now time.Time) *admin.WriteLease {
 
 func toAdminNode(n *topology.Node, leader int, now topology.Instant) admin.Node {
 	return admin.Node{
-		Address: n.Address, Role: n.Role.String(), State: n.State.String(), Leader: n.ID == leader,
+		Address: n.Address, Role: n.Role.String(), State: n.StateName(), Leader: n.ID == leader,
 		Timeline: n.Position.Timeline, Position: uint64(n.Position.LSN), Received: uint64(n.Received),
 		Follows:  n.Role == topology.RoleFollower,
 		LagBytes: n.LagBytes, Lag: n.Lag,
