@@ -54,6 +54,14 @@ type Source struct {
 	// Gate runs PAUSE, RESUME, RELOAD and the other control commands. If it is nil, they are
 	// refused.
 	Gate Gate
+	// Controls returns the operator's controls that are in force on this proxy. It may be nil.
+	Controls func() []Control
+	// Operator runs the commands that affect all proxies of a cluster. If it is nil, they are
+	// refused.
+	Operator Operator
+	// HasDatabase reports whether clients can use a database of this name. If it is nil, the
+	// commands of Gate accept every name.
+	HasDatabase func(ctx context.Context, name string) (bool, error)
 	// Changes returns the leader changes that this proxy has observed. It is used only if Status
 	// has no Cluster, and may be nil.
 	Changes func() []Failover

@@ -30,44 +30,54 @@ import (
 type pauseBarrier struct {
 	state atomic.Pointer[barrierState] // nil if no database is paused, suspended or disabled
 	mu    sync.Mutex                   // serializes updates of state
+
+	writesPaused atomic.Bool // see server_pause_writes.go
 }
 
 // barrierState is an immutable snapshot of the barrier's sets of database names.
-type barrierState struct{ paused, disabled, suspended map[string]bool }
+type barrierState struct{ paused, disabled, suspended databaseSet }
+
+// databaseSet maps database names to the time at which they were added.
+type databaseSet map[string]time.Time
+
+func (d databaseSet) has(name string) bool {
+	_, ok := d[name]
+	return ok
+}
 
 func (pb *pauseBarrier) isPaused(database string) bool {
 	b := pb.state.Load()
-	return b != nil && (b.paused[""] || b.paused[database])
+	return b != nil && (b.paused.has("") || b.paused.has(database))
 }
 
 // blocks reports whether a request must wait. A pause blocks only requests outside a transaction; a
 // suspension blocks all requests.
 func (pb *pauseBarrier) blocks(database string, outsideTxn bool) bool {
 	b := pb.state.Load()
-	return b != nil && (b.suspended[""] || outsideTxn && (b.paused[""] || b.paused[database]))
+	return b != nil && (b.suspended.has("") || outsideTxn && (b.paused.has("") || b.paused.has(database)))
 }
 
 func (pb *pauseBarrier) isDisabled(database string) bool {
 	b := pb.state.Load()
-	return b != nil && b.disabled[database]
+	return b != nil && b.disabled.has(database)
 }
 
 // setFlag adds database to the set that pick selects, or removes it if on is false. It reports
 // whether the set changed.
-func (pb *pauseBarrier) setFlag(pick func(*barrierState) map[string]bool, database string, on bool) bool {
+func (pb *pauseBarrier) setFlag(pick func(*barrierState) databaseSet, database string, on bool) bool {
 	pb.mu.Lock()
 	defer pb.mu.Unlock()
-	next := barrierState{paused: map[string]bool{}, disabled: map[string]bool{}, suspended: map[string]bool{}}
+	next := barrierState{paused: databaseSet{}, disabled: databaseSet{}, suspended: databaseSet{}}
 	if old := pb.state.Load(); old != nil {
 		maps.Copy(next.paused, old.paused)
 		maps.Copy(next.disabled, old.disabled)
 		maps.Copy(next.suspended, old.suspended)
 	}
 	names := pick(&next)
-	if names[database] == on {
+	if names.has(database) == on {
 		return false
 	}
-	names[database] = on
+	names[database] = time.Now()
 	if !on {
 		delete(names, database)
 	}
@@ -78,9 +88,9 @@ func (pb *pauseBarrier) setFlag(pick func(*barrierState) map[string]bool, databa
 	return true
 }
 
-func pausedSet(b *barrierState) map[string]bool    { return b.paused }
-func disabledSet(b *barrierState) map[string]bool  { return b.disabled }
-func suspendedSet(b *barrierState) map[string]bool { return b.suspended }
+func pausedSet(b *barrierState) databaseSet    { return b.paused }
+func disabledSet(b *barrierState) databaseSet  { return b.disabled }
+func suspendedSet(b *barrierState) databaseSet { return b.suspended }
 
 // enterBarrier waits until the barrier lets the request pass, and then marks the session as serving
 // a request.
@@ -94,8 +104,16 @@ func (s *session) enterBarrier(database string, outsideTxn bool) error {
 
 // awaitResume waits until no pause or suspension blocks the request. It fails if the request is
 // cancelled, the session ends, or the proxy shuts down while the session is outside a transaction.
-func (s *session) awaitResume(database string, outsideTxn bool) (err error) {
-	for s.srv.barrier.blocks(database, outsideTxn) { // rarely true
+func (s *session) awaitResume(database string, outsideTxn bool) error {
+	if !s.srv.barrier.blocks(database, outsideTxn) {
+		return nil
+	}
+	return s.waitAtBarrier(outsideTxn, func() bool { return s.srv.barrier.blocks(database, outsideTxn) })
+}
+
+// waitAtBarrier waits while isBlocked is true. It fails as awaitResume does.
+func (s *session) waitAtBarrier(outsideTxn bool, isBlocked func() bool) (err error) {
+	for isBlocked() {
 		recheckAt := noDeadline
 		switch {
 		case s.srv.isStopping() && outsideTxn:
@@ -268,6 +286,15 @@ func (s *Server) AllDisabled() []string {
 		return slices.Sorted(maps.Keys(b.disabled))
 	}
 	return nil
+}
+
+// Restrictions returns the databases that are paused, suspended and disabled, each with the time at
+// which that began. The name "" means all databases.
+func (s *Server) Restrictions() (paused, suspended, disabled map[string]time.Time) {
+	if b := s.barrier.state.Load(); b != nil {
+		return maps.Clone(b.paused), maps.Clone(b.suspended), maps.Clone(b.disabled)
+	}
+	return nil, nil, nil
 }
 
 // Kill pauses a database and terminates its clients, except those that are waiting at the barrier.

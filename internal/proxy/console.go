@@ -64,7 +64,7 @@ func (p *Proxy) adminSource() admin.Source {
 		Vote: p.changeVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance,
 		Changes: p.observedLeaderChanges,
 		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().Settings(p.defaultHost) },
-		Gate: controller{p},
+		Gate: controller{p}, Controls: p.listControls,
 	}
 }
 
