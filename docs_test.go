@@ -41,3 +41,19 @@ func TestNamedTests(t *testing.T) {
 		}
 	}
 }
+
+// TestNamedFiles checks that the source files and packages named in the developer documentation exist.
+func TestNamedFiles(t *testing.T) {
+	path := regexp.MustCompile("`((?:internal|cmd|tools|scripts)/[\\w/.]+|\\w+/[\\w/]+\\.go)`")
+	for _, page := range []string{"docs/ARCHITECTURE.md", "CONTRIBUTING.md"} {
+		matches := path.FindAllStringSubmatch(readFile(t, page), -1)
+		if len(matches) == 0 {
+			t.Errorf("found no file names in %s", page)
+		}
+		for _, m := range matches {
+			if _, err := os.Stat(m[1]); err != nil && m[1] != "runtime/proc.go" { // Go's own source
+				t.Errorf("%s: %v", page, err)
+			}
+		}
+	}
+}

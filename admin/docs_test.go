@@ -23,7 +23,7 @@ func TestMetricsPage(t *testing.T) {
 The proxy exports Prometheus metrics at ` + "`GET /metrics`" + ` on its HTTP address. In addition to the metrics below, it exports the standard
 metrics of the Go runtime (` + "`go_*`" + `) and of the process (` + "`process_*`" + `).
 
-- ` + "`configs/prometheus`" + ` has an example scrape configuration and alert rules. The [runbook](runbook.md) explains each alert.
+- ` + "`configs/prometheus`" + ` has an example scrape configuration and alert rules. The [runbook](troubleshooting.md) explains each alert.
 - ` + "`configs/grafana/lsnproxy.json`" + ` is a Grafana dashboard.
 
 A node is one PostgreSQL server. The leader is the primary, and a follower is a standby (read replica). The ` + "`role`" + ` label is the

@@ -165,7 +165,7 @@ func (p *manualPage) checkBlock(fence, body string) error {
 // loadConfig validates a configuration, after creating the files that it names under /etc/lsnproxy.
 func (p *manualPage) loadConfig(text string) error {
 	dir := createRecipeFiles(p.t, text)
-	for name, content := range map[string]string{"pg_hba.conf": "host all all all scram-sha-256\n", "pg_ident.conf": ""} {
+	for name, content := range map[string]string{"pg_hba.conf": "host all all all scram-sha-256\n", "pg_ident.conf": "", "cluster.key": strings.Repeat("A", 32)} {
 		pgtest.Must(p.t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
 	}
 	text = strings.ReplaceAll(text, "/etc/lsnproxy", dir)
