@@ -11,8 +11,8 @@ import (
 )
 
 // client describes a PostgreSQL driver or tool and the program that tests it. In versionCommand and
-// program, FOLDER stands for the source directory of the test programs and BUILT for the directory
-// of the compiled ones.
+// program, SOURCE_DIR stands for the source directory of the test programs and BUILD_DIR for the
+// directory of the compiled ones.
 type client struct {
 	name           string
 	versionCommand string // shell command that prepares the client and prints its version; fails if it is missing
@@ -30,81 +30,81 @@ var clients = []client{
 	{
 		name:           "psql",
 		versionCommand: postgresVersionCommand("psql"),
-		program:        []string{"bash", "FOLDER/shell/psql.sh"},
+		program:        []string{"bash", "SOURCE_DIR/shell/psql.sh"},
 	},
 	{
 		name:           "pgbench",
 		versionCommand: postgresVersionCommand("pgbench"),
-		program:        []string{"bash", "FOLDER/shell/pgbench.sh"},
+		program:        []string{"bash", "SOURCE_DIR/shell/pgbench.sh"},
 	},
 	{
 		name:                  "pg_dump and pg_restore",
 		versionCommand:        postgresVersionCommand("pg_dump"),
-		program:               []string{"bash", "FOLDER/shell/pg_dump.sh"},
+		program:               []string{"bash", "SOURCE_DIR/shell/pg_dump.sh"},
 		singleCopyOnSmallPool: true,
 	},
 	{
 		name:           "pgx",
-		versionCommand: "go version -m BUILT/pgx | awk '$2 == \"github.com/jackc/pgx/v5\" {print $3}'",
-		program:        []string{"BUILT/pgx"},
+		versionCommand: "go version -m BUILD_DIR/pgx | awk '$2 == \"github.com/jackc/pgx/v5\" {print $3}'",
+		program:        []string{"BUILD_DIR/pgx"},
 	},
 	{
 		name:             "lib/pq",
-		versionCommand:   "go version -m BUILT/libpq | awk '$2 == \"github.com/lib/pq\" {print $3}'",
-		program:          []string{"BUILT/libpq"},
+		versionCommand:   "go version -m BUILD_DIR/libpq | awk '$2 == \"github.com/lib/pq\" {print $3}'",
+		program:          []string{"BUILD_DIR/libpq"},
 		noChannelBinding: true,
 	},
 	// Debian's packages install for /usr/bin/python3, which may not be the first Python on PATH.
 	{
 		name:           "psycopg2",
 		versionCommand: "/usr/bin/python3 -c 'import psycopg2; print(psycopg2.__version__.split()[0])'",
-		program:        []string{"/usr/bin/python3", "-B", "FOLDER/python/use_psycopg2.py"},
+		program:        []string{"/usr/bin/python3", "-B", "SOURCE_DIR/python/use_psycopg2.py"},
 	},
 	{
 		name:           "psycopg",
 		versionCommand: "/usr/bin/python3 -c 'import psycopg; print(psycopg.__version__)'",
-		program:        []string{"/usr/bin/python3", "-B", "FOLDER/python/use_psycopg.py"},
+		program:        []string{"/usr/bin/python3", "-B", "SOURCE_DIR/python/use_psycopg.py"},
 	},
 	{
 		name:           "asyncpg",
 		versionCommand: "/usr/bin/python3 -c 'import asyncpg; print(asyncpg.__version__)'",
-		program:        []string{"/usr/bin/python3", "-B", "FOLDER/python/use_asyncpg.py"},
+		program:        []string{"/usr/bin/python3", "-B", "SOURCE_DIR/python/use_asyncpg.py"},
 	},
 	{
 		name:           "SQLAlchemy",
 		versionCommand: "/usr/bin/python3 -c 'import sqlalchemy; print(sqlalchemy.__version__)'",
-		program:        []string{"/usr/bin/python3", "-B", "FOLDER/python/use_sqlalchemy.py"},
+		program:        []string{"/usr/bin/python3", "-B", "SOURCE_DIR/python/use_sqlalchemy.py"},
 	},
 	{
 		name: "JDBC",
-		versionCommand: "javac -cp /usr/share/java/postgresql.jar -d BUILT/java FOLDER/java/Compat.java >&2 &&" +
+		versionCommand: "javac -cp /usr/share/java/postgresql.jar -d BUILD_DIR/java SOURCE_DIR/java/Compat.java >&2 &&" +
 			" java -jar /usr/share/java/postgresql.jar | sed -n 's/^PostgreSQL JDBC Driver //p'",
-		program: []string{"java", "-cp", "/usr/share/java/postgresql.jar:BUILT/java", "Compat"},
+		program: []string{"java", "-cp", "/usr/share/java/postgresql.jar:BUILD_DIR/java", "Compat"},
 	},
 	{
 		name:           "node pg",
 		versionCommand: nodeVersionCommand("pg"),
-		program:        []string{"node", "FOLDER/node/use-pg.mjs"},
+		program:        []string{"node", "SOURCE_DIR/node/use-pg.mjs"},
 	},
 	{
 		name:           "node postgres",
 		versionCommand: nodeVersionCommand("postgres"),
-		program:        []string{"node", "FOLDER/node/use-postgres.mjs"},
+		program:        []string{"node", "SOURCE_DIR/node/use-postgres.mjs"},
 	},
 	{
 		name:           "PHP pgsql and PDO",
 		versionCommand: "php -r 'if (!extension_loaded(\"pgsql\") || !extension_loaded(\"pdo_pgsql\")) exit(1); echo PHP_VERSION;'",
-		program:        []string{"php", "FOLDER/php/pgsql.php"},
+		program:        []string{"php", "SOURCE_DIR/php/pgsql.php"},
 	},
 	{
 		name:           "Ruby pg",
 		versionCommand: "ruby -e 'require \"pg\"; puts PG::VERSION'",
-		program:        []string{"ruby", "FOLDER/ruby/pg.rb"},
+		program:        []string{"ruby", "SOURCE_DIR/ruby/pg.rb"},
 	},
 	{
 		name:           "Perl DBD::Pg",
 		versionCommand: "perl -MDBD::Pg -e 'print \"$DBD::Pg::VERSION\\n\"'",
-		program:        []string{"perl", "FOLDER/perl/dbd-pg.pl"},
+		program:        []string{"perl", "SOURCE_DIR/perl/dbd-pg.pl"},
 	},
 }
 
@@ -117,7 +117,7 @@ func postgresVersionCommand(program string) string {
 // nodeVersionCommand returns a shell command that prints the version of a Node.js module. The
 // command first runs npm ci if package-lock.json has changed since the last installation.
 func nodeVersionCommand(module string) string {
-	return "cd FOLDER/node && if ! cmp -s package-lock.json node_modules/installed; then" +
+	return "cd SOURCE_DIR/node && if ! cmp -s package-lock.json node_modules/installed; then" +
 		" npm ci --ignore-scripts --no-audit --no-fund >&2 && cp package-lock.json node_modules/installed; fi &&" +
 		" sed -n 's/^  \"version\": \"\\(.*\\)\",$/\\1/p' node_modules/" + module + "/package.json"
 }
@@ -182,7 +182,7 @@ func (c client) objectPrefix(copyName string) string {
 }
 
 func expandDirs(text, sourceDir, builtDir string) string {
-	return strings.NewReplacer("FOLDER", absolutePath(sourceDir), "BUILT", absolutePath(builtDir)).Replace(text)
+	return strings.NewReplacer("SOURCE_DIR", absolutePath(sourceDir), "BUILD_DIR", absolutePath(builtDir)).Replace(text)
 }
 
 // absolutePath returns path as an absolute path, or unchanged if that fails.

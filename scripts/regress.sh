@@ -2,7 +2,7 @@
 # Runs PostgreSQL's regression suite directly on a leader and through lsnproxy, and prints the
 # outcome of each test in each run. The suite comes from the source package of the installed
 # version, or of the nearest minor release. The script fails if a test passes directly but fails
-# through the proxy, unless docs/regress.md lists that failure.
+# through the proxy, unless docs/testing.md lists that failure.
 #
 #   scripts/regress.sh                 all runs of all tests
 #   scripts/regress.sh TEST...         only these tests, after test_setup
@@ -174,12 +174,12 @@ run_with_load() {
 }
 
 # list_outcomes RUN prints "RUN TEST OUTCOME" for each test in the output of pg_regress. A failure
-# counts as known if docs/regress.md has a table row | `TEST` | ... `RUN` ... |.
+# counts as known if docs/testing.md has a table row | `TEST` | ... `RUN` ... |.
 list_outcomes() {
 	local run=$1 test outcome
 	sed -nE 's/^(test)? +([^ ]+) +\.\.\. (ok|FAILED|failed).*/\2 \3/p' "$top/results/$run/log" | while read -r test outcome; do
 		[ "$outcome" = ok ] || outcome=FAILED
-		if [ "$outcome" = FAILED ] && grep -qE "^\| \`$test\` \|[^|]*\`$run\`" docs/regress.md; then
+		if [ "$outcome" = FAILED ] && grep -qE "^\| \`$test\` \|[^|]*\`$run\`" docs/testing.md; then
 			outcome=known
 		fi
 		echo "$run $test $outcome"

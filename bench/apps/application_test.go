@@ -24,6 +24,6 @@ func TestInstall(t *testing.T) {
 
 	pgtest.Must(t, os.Remove(filepath.Join(parent, "parse", "installed")))
 	if err := s.install(t.Context(), parent); err == nil {
-		t.Error("somebody else's directory was replaced")
+		t.Error("a directory without a stamp file was replaced")
 	}
 }

@@ -86,7 +86,7 @@ func (r report) markdown() string {
 	r.writeTable(&b, "Failed checks", "direct",
 		func(app applicationResult) string { return formatFailures(app.direct...) },
 		func(_ applicationResult, run *result) string { return formatFailures(run) })
-	r.writeTable(&b, "Reads on followers, and in parentheses reads on the leader of a table written within the lag", "reads",
+	r.writeTable(&b, "Share of reads on followers. In parentheses, the share that ran on the leader and used a recently written table", "reads",
 		func(app applicationResult) string { return fmt.Sprint(app.direct[0].reads.total()) },
 		func(_ applicationResult, run *result) string {
 			all := float64(max(1, run.reads.total()))
