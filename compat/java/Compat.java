@@ -386,7 +386,7 @@ public class Compat {
 
     public static void main(String[] args) {
         feature("reads", Compat::reads);
-        feature("connect", Compat::connecting);
+        feature("connect", Compat::testConnect);
         feature("types", Compat::types);
         feature("prepared", Compat::prepared);
         feature("transaction", Compat::transaction);
