@@ -28,7 +28,7 @@ class Service(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         """Insert a note and return the write's token in a header and a cookie."""
         text = self.rfile.read(min(int(self.headers.get("Content-Length", 0)), 1000)).decode()
-        with self.connection() as conn:
+        with self.acquire_connection() as conn:
             with conn.cursor() as cursor:
                 cursor.execute("INSERT INTO notes(text) VALUES (%s)", (text,))
             # The proxy has already sent the token, so reading it needs no round trip.
@@ -45,7 +45,7 @@ class Service(http.server.BaseHTTPRequestHandler):
             return self.respond(400, b"invalid token\n", DELETE_COOKIE)
         hint = f"/* lsnproxy: token={token} */ " if token else ""
         try:
-            with self.connection() as conn, conn.cursor() as cursor:
+            with self.acquire_connection() as conn, conn.cursor() as cursor:
                 cursor.execute(hint + "SELECT text FROM notes ORDER BY id")
                 notes = [row[0] for row in cursor]
         except psycopg2.Error as e:
@@ -61,7 +61,7 @@ class Service(http.server.BaseHTTPRequestHandler):
         return self.headers.get(HEADER) or (cookies[COOKIE].value if COOKIE in cookies else "")
 
     @contextlib.contextmanager
-    def connection(self):
+    def acquire_connection(self):
         conn = self.pool.getconn()
         try:
             conn.autocommit = True  # each statement is its own transaction
