@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -83,6 +84,9 @@ func (in *Input) remedyFor(s Step) string {
 	case !s.Blocked:
 		return ""
 	case s.Phase == Unled:
+		if advice := in.nodeAt(s.Node).runningAdvice(); advice != "" {
+			return advice
+		}
 		if f := in.forecastFailover(math.MaxUint64); f.Leader != "" {
 			return fmt.Sprintf("start %s, or promote %s, which has received the most WAL (with Patroni or SELECT pg_promote())", s.Node, f.Leader)
 		}
@@ -118,14 +122,28 @@ func (in *Input) singleLeaderAdvice() string {
 	case denied:
 		return "run patronictl list to see what Patroni is waiting for"
 	}
+	for i := range in.Nodes {
+		if advice := in.Nodes[i].runningAdvice(); advice != "" {
+			return advice
+		}
+	}
 	return "start the leader, or run SELECT pg_promote() on the follower that has received the most WAL"
+}
+
+// runningAdvice returns what to do if the node's server is running but fails its health check. It
+// returns "" otherwise, and for a nil node.
+func (n *Node) runningAdvice() string {
+	if n == nil || servers.RunningServerAdvice(n.Failed) == "" {
+		return ""
+	}
+	return n.Address + ": " + servers.RunningServerAdvice(n.Failed)
 }
 
 // appendStartAdvice appends the advice to start each unreachable follower.
 func (in *Input) appendStartAdvice(advice []string) []string {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.isReachable() {
-			advice = append(advice, "start "+n.Address)
+			advice = append(advice, cmp.Or(n.runningAdvice(), "start "+n.Address))
 		}
 	}
 	return advice
@@ -206,6 +224,8 @@ func (in *Input) findConcerns() (all []Concern) {
 			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), RejoinCommand(n.Address, leader.Address)})
 		case in.needsRejoin(n):
 			all = append(all, Concern{n.Address, fmt.Sprintf("has replayed WAL that diverges from timeline %d", in.Decree.Timeline), RejoinCommand(n.Address, leader.Address)})
+		case n.runningAdvice() != "":
+			all = append(all, Concern{n.Address, "the health check fails: " + n.Failed, servers.RunningServerAdvice(n.Failed)})
 		case n.Failed != "":
 			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, "start the server; if it does not stream afterwards, " + RejoinCommand(n.Address, leader.Address)})
 		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:

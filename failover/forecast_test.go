@@ -99,6 +99,12 @@ func TestConcerns(t *testing.T) {
 		"a right is missing": {func(in *Input) {
 			in.Nodes[1].Refused = map[Do]string{PromoteNode: "permission denied for function pg_promote"}
 		}, []string{"GRANT EXECUTE ON FUNCTION pg_promote"}},
+		"one refuses the login": {func(in *Input) {
+			in.Nodes[2].Failed = `FATAL: password authentication failed for user "lsnproxy" (SQLSTATE 28P01)`
+		}, []string{"monitor.password"}},
+		"one is starting": {func(in *Input) {
+			in.Nodes[2].Failed = "FATAL: the database system is starting up (SQLSTATE 57P03)"
+		}, []string{"start the server"}},
 		"one is down":               {func(in *Input) { in.Nodes[2].Failed = "connection refused" }, []string{"start the server"}},
 		"all stream":                {func(in *Input) { setSyncStandbys(in, "ANY 1 (n1, n2, n3)", "n2", "n3") }, nil},
 		"one does not":              {func(in *Input) { setSyncStandbys(in, "ANY 1 (n1, n2, n3)", "n2") }, []string{"no standby streams as n3"}},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -102,7 +103,11 @@ func (r *loginError) Error() string {
 	if r.rejectsAll() {
 		return r.PgError.Error()
 	}
-	return "server refuses new connections for the monitoring role: " + r.PgError.Error()
+	text := "server refuses new connections for the monitoring role: " + r.PgError.Error()
+	if r.Code == sqlstate.InvalidPassword || r.Code == sqlstate.InvalidAuthorization {
+		text += "; " + servers.LoginAdvice
+	}
+	return text
 }
 
 // rejectsAll reports whether the server rejects all new connections, because it is starting,

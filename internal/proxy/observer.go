@@ -1,10 +1,12 @@
 package proxy
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -21,6 +23,13 @@ func observedFailoverState(v *topology.View) *admin.FailoverState {
 		if next != "" {
 			f.Remedy += ", or promote " + next + ", which has received the most WAL (with Patroni or SELECT pg_promote())"
 		}
+		// A running server that fails its health check may be the leader, so nothing should be promoted.
+		for i := range v.Nodes {
+			if n := &v.Nodes[i]; n.State == topology.Down && servers.RunningServerAdvice(n.Detail) != "" {
+				f.Why, f.Remedy = "no leader is known, and "+n.Address+" cannot be checked", servers.RunningServerAdvice(n.Detail)
+				break
+			}
+		}
 		return f
 	}
 	leader := v.Nodes[v.Leader].Address
@@ -31,7 +40,8 @@ func observedFailoverState(v *topology.View) *admin.FailoverState {
 	for i := range v.Nodes {
 		switch n := &v.Nodes[i]; n.State {
 		case topology.Down:
-			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "start the server"})
+			remedy := cmp.Or(servers.RunningServerAdvice(n.Detail), "start the server")
+			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: remedy})
 		case topology.Ambiguous:
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "list each server in nodes under its own address"})
 		case topology.Diverged, topology.Superseded:

@@ -1,0 +1,20 @@
+package servers
+
+import "regexp"
+
+// LoginAdvice says what to do when a server refuses the monitoring role's login.
+const LoginAdvice = "check monitor.user and monitor.password, or run lsnproxy check"
+
+var sqlstateInText = regexp.MustCompile(`\(SQLSTATE (\w{5})\)`)
+
+// RunningServerAdvice returns what to do about a failed health check if its error text shows that
+// the server is running. It returns "" if the server did not respond, or is starting or stopping.
+func RunningServerAdvice(errorText string) string {
+	switch m := sqlstateInText.FindStringSubmatch(errorText); {
+	case m == nil || m[1][:3] == "57P":
+		return ""
+	case m[1][:2] == "28": // invalid authorization
+		return "the server is running but refuses the login: " + LoginAdvice
+	}
+	return "the server is running but returns an error: run lsnproxy check"
+}
