@@ -47,6 +47,7 @@
 //	execute.go, hook.go    the SQL and the hooks for each step
 //	switchover_request.go  Runner.Switchover
 //	probe.go, nodes.go     health checks, and the set of nodes
+//	check.go               the health-check queries, for testing a configuration
 //	patroni.go             Patroni's REST API
 //	stall.go               detecting stalls of this process
 //	advisor.go             updating the forecast and logging warnings

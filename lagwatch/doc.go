@@ -30,6 +30,7 @@
 // The Watcher and its API:
 //
 //   - lagwatch.go, options.go: Watcher, Options, Stat and the publication of Views
+//   - check.go: a single health check, for testing a configuration
 //   - nodes.go: adding and removing nodes
 //   - wait.go, want.go: waiting for a position, and requesting one without waiting
 //

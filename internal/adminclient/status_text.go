@@ -136,7 +136,7 @@ func readsText(s *admin.ReadsStatus) string {
 	if s.Stream.State == string(walstream.Streaming) {
 		text += "; a read waits only for commits on its own tables\n"
 	} else {
-		text += FormatStreamProblem(s.Stream.Why, s.Stream.Remedy)
+		text += formatStreamProblem(s.Stream.Why, s.Stream.Remedy)
 	}
 	switch {
 	case s.Alone:
@@ -147,9 +147,9 @@ func readsText(s *admin.ReadsStatus) string {
 	return text + "level auto: reads query the leader's LSN until this is known to be the only proxy\n"
 }
 
-// FormatStreamProblem returns the rest of a status line about an unused WAL stream: the reason and
+// formatStreamProblem returns the rest of a status line about an unused WAL stream: the reason and
 // the suggested action.
-func FormatStreamProblem(why, remedy string) (text string) {
+func formatStreamProblem(why, remedy string) (text string) {
 	if why != "" {
 		text = ": " + why
 	}

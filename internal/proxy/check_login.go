@@ -24,6 +24,7 @@ type loginReport struct {
 	verifiedBy string      // what the client's password or certificate is verified against
 	missing    string      // the first thing to fix; empty if the login works
 	credential auth.Method // what the proxy can present to servers: the password, its md5 hash or SCRAM keys
+	warning    string      // why the login is weaker than it could be, and how to fix that
 	localTrust bool        // clients on this host need no authentication
 }
 
@@ -47,6 +48,9 @@ func CheckLogin(w io.Writer, c *config.Config, user string) error {
 	fmt.Fprintf(w, "%s logs in %s\n", user, e.method)
 	if e.verifiedBy != "" {
 		fmt.Fprintf(w, "verified against %s\n", e.verifiedBy)
+	}
+	if e.warning != "" {
+		fmt.Fprintf(w, "warning: %s falls back from SCRAM to a cleartext password, because %s", user, e.warning)
 	}
 	return nil
 }
@@ -258,14 +262,16 @@ func (c loginChecker) configuredVerifier(user string) (v auth.Verifier, where st
 // predictWithoutVerifier handles a user whose password hash is neither configured nor readable on
 // the servers.
 func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
-	grant := "in " + c.Monitor.Database + ": GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO " + quoteIdentifier(c.Monitor.User)
+	grant := "in " + c.Monitor.Database + ": " + hashGrant(c.Monitor.User)
+	warning := "the monitoring role cannot read password hashes\n" + formatGrants(c.Monitor.Database, hashGrant(c.Monitor.User))
 	if c.Auth.Lookup == "off" {
-		grant = "auth.lookup: auto"
+		grant, warning = "auth.lookup: auto", "auth.lookup is off\n"
 	}
 	if method != auth.Auto {
 		return loginReport{missing: grant}
 	}
 	e := c.predictCleartextLogin()
+	e.warning = warning
 	if e.missing != "" {
 		e.missing = grant + "\nor, if that is not possible: " + e.missing
 	}

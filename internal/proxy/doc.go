@@ -36,6 +36,5 @@
 //     takeover_commands.go hand over the election and forward operator commands
 //   - activation.go, notify.go, watchdog.go: systemd
 //   - unix_socket.go: the Unix socket for clients
-//   - check_login.go and CheckStream in stream.go: the parts of `lsnproxy check` that connect to
-//     the servers
+//   - check_*.go: the parts of `lsnproxy check` that connect to the servers
 package proxy

@@ -172,8 +172,8 @@ func TestLeavesSendersFree(t *testing.T) {
 	}
 	// Followers that are not connected count too.
 	for followers, want := range map[int]State{7: Streaming, 8: Unavailable} {
-		if probe, err := ProbeServer(pgtest.Soon(t), h.cluster.Leader().Addr(), superuser, followers); err != nil || probe.Status.State != want {
-			t.Errorf("with %d followers: %+v, %v", followers, probe, err)
+		if status, err := ProbeServer(pgtest.Soon(t), h.cluster.Leader().Addr(), superuser, followers); err != nil || status.State != want {
+			t.Errorf("with %d followers: %+v, %v", followers, status, err)
 		}
 		pgtest.Eventually(t, "the sender is free", func() bool { return h.query("SELECT count(*)"+ownSender) == "0" })
 	}

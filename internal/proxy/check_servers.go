@@ -1,0 +1,302 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// CheckServers tests the configuration against all its servers, and writes to w what works and how
+// to fix what does not. Followers get the same tests as the leader, because a failover can promote
+// any of them. CheckServers changes nothing on the servers.
+func CheckServers(w io.Writer, c *config.Config) CheckResult {
+	ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
+	defer cancel()
+	resolver := nodeResolver{log: slog.New(slog.DiscardHandler)}
+	addresses, resolveErr := resolver.resolveServers(ctx, c)
+	checks := make([]*serverCheck, len(addresses))
+	var running sync.WaitGroup
+	for i, address := range addresses {
+		checks[i] = &serverCheck{config: c, address: address, followers: len(addresses) - 1}
+		running.Go(checks[i].run)
+	}
+	running.Wait()
+	general := checkCluster(checks)
+	if resolveErr != nil {
+		general = append(general, finding{problem: "could not resolve all nodes: " + resolveErr.Error()})
+	}
+	return printReport(w, checks, general)
+}
+
+// checkCluster reports if the usable servers do not form one cluster with one leader.
+func checkCluster(checks []*serverCheck) []finding {
+	var leaders []string
+	var first *serverCheck
+	for _, s := range checks {
+		if s.outcome != serverUsable {
+			continue
+		}
+		if first == nil {
+			first = s
+		}
+		if s.health.System != first.health.System {
+			return []finding{{
+				true, fmt.Sprintf("%s and %s belong to different clusters: their system identifiers differ", first.address, s.address),
+				formatFix("List only one leader and its physical replicas in nodes."),
+			}}
+		}
+		if s.health.Leader {
+			leaders = append(leaders, s.address)
+		}
+	}
+	switch {
+	case first != nil && len(leaders) == 0:
+		return []finding{{problem: "none of the usable servers is a leader, so the proxy could not run writes"}}
+	case len(leaders) > 1:
+		return []finding{{
+			false, "more than one server is a leader: " + strings.Join(leaders, ", "),
+			formatFix("Stop each former leader, and make it a follower with lsnproxy rejoin."),
+		}}
+	}
+	return nil
+}
+
+// serverOutcome says whether the proxy could use a server.
+type serverOutcome int
+
+const (
+	serverUsable serverOutcome = iota
+	serverRefusing
+	serverUnchecked
+)
+
+// serverCheck runs the tests of one server and collects their results.
+type serverCheck struct {
+	config    *config.Config
+	address   string
+	followers int
+
+	facts       serverFacts
+	health      lagwatch.ServerCheck
+	outcome     serverOutcome
+	description string
+	working     []string // names of the tests that passed
+	findings    []finding
+}
+
+// serverFacts describes a server and the monitor's connection to it.
+type serverFacts struct {
+	version        int    // server_version_num
+	clientAddress  string // the proxy's address as the server sees it; "" if unknown
+	encrypted      bool
+	hasMonitorRole bool
+	hasReplication bool
+	canReadFiles   bool
+}
+
+const serverFactsQuery = `SELECT current_setting('server_version_num'), COALESCE(host(inet_client_addr()), ''),
+ EXISTS (SELECT FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl), pg_has_role('pg_monitor', 'USAGE'),
+ (SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = session_user), has_function_privilege('pg_read_file(text)', 'EXECUTE')`
+
+// checkParams are the startup parameters of the connections that `lsnproxy check` opens itself.
+var checkParams = []wire.Param{
+	{Name: "application_name", Value: "lsnproxy-check"},
+	{Name: "search_path", Value: "pg_catalog,pg_temp"},
+	{Name: "default_transaction_isolation", Value: "read committed"},
+	{Name: "default_transaction_read_only", Value: "on"},
+}
+
+func (s *serverCheck) run() {
+	login := s.monitorLogin()
+	line, err := s.connect(login)
+	if err != nil {
+		s.recordFailure(err, s.explainLoginError(err, login, "monitor"))
+		return
+	}
+	defer line.Close()
+	s.working = append(s.working, "monitor login")
+	s.checkFunctionPrivileges(line)
+	if err := s.checkHealth(line); err != nil {
+		s.recordFailure(err, finding{true, "the health check fails, so the proxy cannot use the server: " + err.Error(), ""})
+		return
+	}
+	s.working = append(s.working, "health checks")
+	s.description = s.describeServer()
+	s.checkMonitorRole()
+	s.checkHashLookup()
+	s.checkReplication()
+	s.checkFailover()
+}
+
+// recordFailure records that the proxy cannot use the server. refusal is reported unless err only
+// means that the server is unavailable.
+func (s *serverCheck) recordFailure(err error, refusal finding) {
+	s.outcome, s.description = serverRefusing, "not usable"
+	if isUnavailable(err) {
+		s.outcome, s.description = serverUnchecked, "not checked"
+		refusal = finding{problem: fmt.Sprintf("%s is not available: %v", s.address, err)}
+	}
+	s.findings = append(s.findings, refusal)
+}
+
+// recordError reports that the named test failed with an error for which no fix is known.
+func (s *serverCheck) recordError(test string, err error) {
+	s.findings = append(s.findings, finding{isError: !isUnavailable(err), problem: test + " failed: " + err.Error()})
+}
+
+// isUnavailable reports whether err says nothing about the configuration: the server does not
+// respond, is starting or stopping, or has no free connection slot.
+func isUnavailable(err error) bool {
+	if backend.Refused(err) {
+		return backend.Full(err) || strings.HasPrefix(backend.ErrorOf(err).Code, "57P")
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return true
+	}
+	if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
+		return true
+	}
+	_, unresolved := errors.AsType[*net.DNSError](err)
+	return unresolved || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+}
+
+func (s *serverCheck) monitorLogin() backend.Login {
+	m := &s.config.Monitor
+	return backend.Login{User: m.User, Password: m.Password, Database: m.Database, TLS: s.config.Servers.TLSOptions(), Params: checkParams}
+}
+
+// stepContext returns the context for one login or query.
+func (s *serverCheck) stepContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), s.config.Monitor.Timeout)
+}
+
+func (s *serverCheck) connect(login backend.Login) (*backend.Line, error) {
+	ctx, cancel := s.stepContext()
+	defer cancel()
+	return backend.Open(ctx, s.address, login)
+}
+
+func (s *serverCheck) query(line *backend.Line, sql string) ([][]string, error) {
+	ctx, cancel := s.stepContext()
+	defer cancel()
+	return line.Ask(ctx, sql)
+}
+
+// queryRow runs a query that returns one row with the given number of columns.
+func (s *serverCheck) queryRow(line *backend.Line, sql string, columns int) ([]string, error) {
+	rows, err := s.query(line, sql)
+	if err != nil {
+		return nil, err
+	}
+	if len(rows) != 1 || len(rows[0]) != columns {
+		return nil, fmt.Errorf("unexpected query result: %.40q", rows)
+	}
+	return rows[0], nil
+}
+
+// checkHealth runs the watcher's health check and reads the server's facts.
+func (s *serverCheck) checkHealth(line *backend.Line) (err error) {
+	o := watchOptions(*s.config, nil)
+	o.ServerTLS = s.config.Servers.TLSOptions()
+	if s.health, err = lagwatch.CheckServer(context.Background(), s.address, o); err != nil {
+		return err
+	}
+	row, err := s.queryRow(line, serverFactsQuery, 6)
+	if err != nil {
+		return err
+	}
+	s.facts = serverFacts{
+		clientAddress: row[1], encrypted: row[2] == "t", hasMonitorRole: row[3] == "t", hasReplication: row[4] == "t", canReadFiles: row[5] == "t",
+	}
+	s.facts.version, err = strconv.Atoi(row[0])
+	return err
+}
+
+func (s *serverCheck) describeServer() string {
+	role, transport := "follower", "no TLS"
+	if s.health.Leader {
+		role = "leader"
+	}
+	switch c := &s.config.Servers; {
+	case strings.HasPrefix(s.address, "/"):
+		transport = "Unix socket"
+	case s.facts.encrypted && (c.CAFile != "" || c.TLS == servers.VerifyCA || c.TLS == servers.VerifyFull):
+		transport = "TLS, certificate verified"
+	case s.facts.encrypted:
+		transport = "TLS, certificate not verified"
+	}
+	return fmt.Sprintf("%s, PostgreSQL %d.%d, %s", role, s.facts.version/10000, s.facts.version%10000, transport)
+}
+
+// explainLoginError returns the finding for a failed login. section is the configuration section
+// that has the login's user, password and database.
+func (s *serverCheck) explainLoginError(err error, login backend.Login, section string) finding {
+	role := quoteIdentifier(login.User)
+	f := finding{isError: true, problem: fmt.Sprintf("the %s login fails: %v", section, err)}
+	create := "CREATE ROLE " + role + " LOGIN REPLICATION PASSWORD '...' IN ROLE pg_monitor;"
+	switch refusal := backend.ErrorOf(err); {
+	case isHBARefusal(err):
+		f.fix = s.hbaFix(quoteIdentifier(login.Database), login, refusal.Message)
+	case refusal.Code == sqlstate.InvalidPassword:
+		key := fmt.Sprintf("Set %[1]s.password or %[1]s.password_file to the password of the role %[2]s (%[1]s.user).", section, role)
+		if login.Password == "" {
+			key = "No password is configured. " + key
+		}
+		f.fix = formatFix(key) + formatFix("If the role does not exist yet, run on the leader:", create)
+	case refusal.Code == sqlstate.InvalidAuthorization:
+		f.fix = formatFix("Check "+section+".user. If the role may not log in, run on the leader:", "ALTER ROLE "+role+" LOGIN;") +
+			formatFix("If the role does not exist yet, run on the leader:", create)
+	case refusal.Code == sqlstate.InvalidCatalogName:
+		f.fix = formatFix("Set " + section + ".database to a database that exists.")
+	case refusal.Code == sqlstate.InsufficientPrivilege:
+		f.fix = formatFix("Run on the leader:", "GRANT CONNECT ON DATABASE "+quoteIdentifier(login.Database)+" TO "+role+";")
+	case !backend.Refused(err):
+		f.fix = formatFix("Check nodes, servers.tls and servers.ca_file.")
+	}
+	return f
+}
+
+// isHBARefusal reports whether no line of the server's pg_hba.conf admits the connection. The
+// file's name is the same in all translations of the message.
+func isHBARefusal(err error) bool {
+	return backend.Refused(err) && strings.Contains(backend.ErrorOf(err).Message, "pg_hba.conf")
+}
+
+// hbaFix returns the pg_hba.conf line that admits login to database. refusal is the server's
+// message, which names the proxy's address and says whether the connection was encrypted.
+func (s *serverCheck) hbaFix(database string, login backend.Login, refusal string) string {
+	network := "PROXY-ADDRESS/32"
+	for _, text := range append([]string{s.facts.clientAddress}, strings.Split(refusal, `"`)...) {
+		if address, err := netip.ParseAddr(text); err == nil {
+			network = netip.PrefixFrom(address, address.BitLen()).String()
+			break
+		}
+	}
+	kind, method := "host", "scram-sha-256"
+	if s.facts.encrypted || strings.Contains(refusal, "SSL encryption") {
+		kind = "hostssl"
+	}
+	if login.Password == "" && s.config.Servers.CertFile != "" {
+		kind, method = "hostssl", "cert"
+	}
+	line := strings.Join([]string{kind, database, quoteIdentifier(login.User), network, method}, " ")
+	if strings.HasPrefix(s.address, "/") {
+		line = "local " + database + " " + quoteIdentifier(login.User) + " scram-sha-256"
+	}
+	return formatFix("Add to pg_hba.conf on these servers, above any line that rejects the connection, and reload them:", line)
+}
