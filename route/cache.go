@@ -25,6 +25,8 @@ type cachedClass struct {
 	shape      string
 	class      Class
 	simpleRead bool
+
+	fingerprint Fingerprint
 }
 
 var shapeSeed = maphash.MakeSeed()
@@ -32,24 +34,24 @@ var shapeSeed = maphash.MakeSeed()
 // shapeBuffers avoids zeroing a buffer on the stack for each statement.
 var shapeBuffers = sync.Pool{New: func() any { return new([maxCachedText]byte) }}
 
-// classify returns the class of sql, from the cache if possible. standard_conforming_strings must
-// be on.
-func (k *classCache) classify(sql []byte, c *Catalog) Class {
+// classify returns the class of sql, and the cache entry if the class came from the cache.
+// standard_conforming_strings must be on.
+func (k *classCache) classify(sql []byte, c *Catalog) (Class, *cachedClass) {
 	buf := shapeBuffers.Get().(*[maxCachedText]byte)
 	defer shapeBuffers.Put(buf)
 	shape, first := lex.Shape(buf[:0], sql)
 	hash := maphash.Bytes(shapeSeed, shape)
 	slot := &k[hash%classCacheSlots]
 	if t := slot.text.Load(); t != nil && t.shape == string(shape) {
-		return t.class
+		return t.class, t
 	}
 	class, literal := classifyUncached(sql, true, c)
 	// An offset after the first literal differs between texts of one shape, so such a class is not
 	// cached.
 	if !literal && class.At <= first && slot.last.Swap(hash) == hash {
-		slot.text.Store(&cachedClass{shape: string(shape), class: class, simpleRead: Mere(shape, &class)})
+		slot.text.Store(&cachedClass{shape: string(shape), class: class, simpleRead: Mere(shape, &class), fingerprint: FingerprintOf(sql, true)})
 	}
-	return class
+	return class, nil
 }
 
 // KnowsMere reports whether the cache has sql's shape as a simple read (see Mere), with
@@ -61,13 +63,19 @@ func (c *Catalog) KnowsMere(sql, room []byte) bool {
 
 // LookUpRead is KnowsMere, but returns the cached class, or nil. The caller must not modify it.
 func (c *Catalog) LookUpRead(sql, room []byte) *Class {
+	class, _ := c.IdentifyRead(sql, room)
+	return class
+}
+
+// IdentifyRead is LookUpRead, but also returns the Fingerprint of a read that it finds.
+func (c *Catalog) IdentifyRead(sql, room []byte) (*Class, Fingerprint) {
 	if c.cache == nil || len(sql) > maxCachedText {
-		return nil
+		return nil, Unparsable
 	}
 	shape, _ := lex.Shape(room[:0], sql)
 	t := c.cache[maphash.Bytes(shapeSeed, shape)%classCacheSlots].text.Load()
 	if t == nil || !t.simpleRead || t.shape != string(shape) {
-		return nil
+		return nil, Unparsable
 	}
-	return &t.class
+	return &t.class, t.fingerprint
 }

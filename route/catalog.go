@@ -36,6 +36,7 @@ type Catalog struct {
 	loadedNames  map[string]struct{} // relation names that were looked up; nil if all relations are loaded
 	tables       Tables              // ordinary tables, which may be read without being loaded
 	cache        *classCache         // classes of recently classified statements
+	origins      map[object]*origin  // why functions and relations prevent a read (cause.go)
 
 	id               uint64
 	everywhere       effect   // effect of user code for built-in types, which any expression may run
@@ -85,6 +86,7 @@ func newCatalog() *Catalog {
 		columns:      make(map[string]columnFunction),
 		typeNames:    make(map[string]bool),
 		writeEffects: make(map[string]effect),
+		origins:      make(map[object]*origin),
 		everywhere:   noEffect,
 		anyType:      noEffect,
 		cache:        new(classCache),
@@ -208,6 +210,7 @@ func (b *builder) build() *Catalog {
 		b.propagateOnce()
 	}
 	b.finish()
+	b.recordOrigins()
 	b.Catalog.builtin = newCatalog()
 	maps.Copy(b.builtin.functions, fallbackCatalog.functions)
 	for _, name := range b.builtinFunctions {
@@ -245,6 +248,7 @@ func (b *builder) addRow(row []string) error {
 		e.nextval = row[colDetail] != ""
 		if row[colMark] != "" {
 			e.reason, e.unreplicated = ReasonRelation, row[colMark] != "foreign"
+			b.recordRelationOrigin(row[colName], row[colMark])
 		}
 		b.mergeEffect(b.relations, row[colName], e)
 	case "view", "policy", "domain": // the text column is a query

@@ -23,8 +23,23 @@ import (
 //
 // Classifying a Read does not allocate.
 func Classify(sql []byte, conforming bool, c *Catalog) Class {
+	class, _ := classify(sql, conforming, c)
+	return class
+}
+
+// Identify is Classify, but also returns the statement's Fingerprint. Both are cached together.
+func Identify(sql []byte, conforming bool, c *Catalog) (Class, Fingerprint) {
+	class, cached := classify(sql, conforming, c)
+	if cached != nil {
+		return class, cached.fingerprint
+	}
+	return class, FingerprintOf(sql, conforming)
+}
+
+// classify implements Classify. It also returns the cache entry if the class came from there.
+func classify(sql []byte, conforming bool, c *Catalog) (Class, *cachedClass) {
 	if bytes.IndexByte(sql, 0) >= 0 {
-		return Class{CopyIn: true}
+		return Class{CopyIn: true}, nil
 	}
 	if c == nil {
 		c = fallbackCatalog
@@ -33,7 +48,7 @@ func Classify(sql []byte, conforming bool, c *Catalog) Class {
 		return c.cache.classify(sql, c)
 	}
 	class, _ := classifyUncached(sql, conforming, c)
-	return class
+	return class, nil
 }
 
 // classifyUncached is Classify without the cache. literal reports whether the class may depend on

@@ -16,6 +16,8 @@
 //   - classify.go, command.go: the entry point and the commands.
 //   - walk.go, clause.go, lookup.go: the walk through a query, and the lookup of its names.
 //   - cache.go: the cache of classes.
+//   - fingerprint.go: statements without their literals, and their fingerprints.
+//   - cause.go: the explanation of why a statement is not a read, with its remedy.
 //   - catalog*.go, catalog*.sql, tables.go: the Catalog and the queries that load it.
 //   - effect.go, reviewed.txt: the effects of built-in functions.
 //   - body*.go: the analysis of function sources and DO blocks.

@@ -41,6 +41,8 @@ type walker struct {
 	sourceList     bool // FROM or USING of a data modification has begun: any later name may be a relation
 
 	definitionText bool // the text defines a view, a policy or a domain, so no Footprint keys are needed
+
+	obstacles *[]obstacle // if not nil, collects what prevents a read (cause.go)
 }
 
 const (
@@ -108,6 +110,9 @@ func (w *walker) markNotReadAt(t lex.Token, r Reason) {
 		w.class.UserCode = true
 	}
 	w.class.SetsOnly = false
+	if w.obstacles != nil {
+		w.recordObstacle(t, r)
+	}
 	if w.class.Reason == ReasonRead {
 		w.class.Reason, w.class.At = r, int(t.From)
 	}
