@@ -214,6 +214,7 @@ monitor:
 # certificates: other names in client certificates that may log in as this user.
 # system_users: other operating system users that may log in as this user by the method peer.
 # max_connections, max_clients: override pool.max_user_connections and max_user_clients.
+# query_timeout, idle_transaction_timeout, client_idle_timeout: override the keys of these names.
 # pool: overrides mode, size, min, reserve, reserve_wait, wait, idle and lifetime of the pool
 #  section, for this user's connections in every database.
 # reads: overrides the keys from consistency to advise of the reads section, for this user's
@@ -527,6 +528,21 @@ tcp:
 # A client that has not logged in within this time is disconnected, like with PostgreSQL's
 # authentication_timeout.
 #login_timeout: 60s
+
+# A client whose statement has run on a server for this long is disconnected with SQLSTATE 57014,
+# and the statement is cancelled. If the statement may have committed, the SQLSTATE is 08007
+# (outcome unknown). Waiting for a connection or during a pause does not count. PostgreSQL's
+# statement_timeout keeps the session, so set that lower and use this as a backstop. 0 disables
+# the timeout. An entry of users can override this key and the next two.
+#query_timeout: 0
+
+# A client that is idle inside a transaction for this long is disconnected with SQLSTATE 25P03,
+# and the transaction is rolled back. 0 disables the timeout.
+#idle_transaction_timeout: 0
+
+# A client that is idle outside a transaction for this long is disconnected with SQLSTATE 57P05,
+# unless it is pinned to a server connection, for example by LISTEN. 0 disables the timeout.
+#client_idle_timeout: 0
 
 # The maximum number of clients; further ones fail with SQLSTATE 53300. With 0, only the number
 # of file descriptors limits clients. The proxy raises that number to its hard limit.

@@ -62,7 +62,8 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 	clientErr := connLossError(l.cause, c.fatalErr)
 	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
 	outcomeUnknown := s.onLeader && c.sentToServer && !c.failed && c.input != inputCopy && s.mayHaveCommitted(&c.class)
-	if l.endsSession && c.class.Kind != route.Commit && !c.class.Multi {
+	timedOut := errors.Is(l.cause, errQueryTimeout)
+	if l.endsSession && !timedOut && c.class.Kind != route.Commit && !c.class.Multi {
 		outcomeUnknown = false // the server's FATAL error shows that the single statement did not complete
 	}
 	if outcomeUnknown {
@@ -70,6 +71,10 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 		clientErr = &wire.Error{
 			Code: sqlstate.TransactionResolutionUnknown, Message: "connection to the server was lost before it confirmed the commit: outcome unknown",
 			Detail: clientErr.Message, Hint: "Check whether the change was committed before you retry it.",
+		}
+		if timedOut {
+			clientErr.Message = errQueryTimeout.Message + " before the server confirmed the commit: outcome unknown"
+			clientErr.Detail = ""
 		}
 	}
 	if c.sentToServer && (s.tracksReads || s.onLeader) {
@@ -81,8 +86,10 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 	}
 	midMessage := c.serverBytesLeft > 0
 	inTransaction := s.txnStatus != wire.Idle && !endsTxn
-	s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
-		"cause", l.cause, "told", clientErr.Code)
+	if !timedOut { // logTimeout has logged the cause
+		s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
+			"cause", l.cause, "told", clientErr.Code)
+	}
 	if c.responseHeld && !l.endsSession {
 		s.clientOut.discard(s.serverConn)
 		s.forgetUnreportedParses()
@@ -129,6 +136,9 @@ func connLossError(cause error, fatal *wire.Error) *wire.Error {
 		return &e
 	case errors.Is(cause, errTerminated):
 		e := *errTerminated
+		return &e
+	case errors.Is(cause, errQueryTimeout):
+		e := *errQueryTimeout
 		return &e
 	case errors.Is(cause, errLeaderChanged):
 		e := leaderChangedError

@@ -116,7 +116,8 @@
 // # Files
 //
 //   - server*.go: the Server, its configuration and policies, pause, shutdown, and the WAL stream.
-//   - session*.go: the session type, the dispatch and completion of a batch, the write path, the token, and panics.
+//   - session*.go: the session type, the dispatch and completion of a batch, the write path, the token, timeouts,
+//     and panics.
 //   - login*.go: the startup packet, TLS, the link to package login, and the response to a login.
 //   - read*.go: placement, levels, retries, the shortcut, speculative reads, and dry runs.
 //   - write_*.go: the write lease, recording commits, and delaying their acknowledgement.

@@ -17,6 +17,7 @@ func (s *session) forwardClientInput() error {
 			return err
 		}
 	}
+	s.lastInputAt = s.loop.Clock()
 	s.ensureServerOut()
 	switch {
 	case c.clientBytesLeft > 0:

@@ -46,6 +46,9 @@ type Options struct {
 	Statements   int              // maximum number of prepared statements per server connection
 	NameHosts    bool             // append the client's address to its application_name
 
+	Timeouts     Timeouts            // limits on queries and idle clients; a change applies to all sessions at once
+	UserTimeouts map[string]Timeouts // replaces Timeouts for the listed users
+
 	// Monitor is the login for the proxy's own queries, independent of the clients' roles. Its
 	// database is ignored. Its TLS setting applies to all server connections.
 	Monitor backend.Login
@@ -91,7 +94,8 @@ type Server struct {
 	barrier           pauseBarrier
 	rejectedSettings  sync.Map // set of nodeSetting; see recordRejectedSetting
 	logLimiter        logLimiter
-	noShortcut        atomic.Bool // disables the shortcut, for the test that compares both read paths
+	sweepRequests     chan struct{} // wakes timeoutLoop
+	noShortcut        atomic.Bool   // disables the shortcut, for the test that compares both read paths
 
 	mu struct {
 		sync.Mutex
@@ -149,6 +153,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.mu.clientCounts = make(map[clientLimitKey]int)
 	s.mu.readPolicies = make(map[placement.Policy]*placement.Policy)
 	s.config.Store(&activeConfig{o})
+	s.sweepRequests = make(chan struct{}, 1)
 	s.mu.lastPID = randomSeed() // random, to avoid the IDs of clients handed over from another process
 	s.subscribeToServerChanges()
 	s.startWALStream()
@@ -161,6 +166,8 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	go s.fenceLoop()     // ends with s.ctx; Close waits for it
 	go s.nodeCheckLoop() // ends with s.ctx; Close waits for it
 	go s.statsLoop()     // ends with s.ctx; Close waits for it
+	s.background.Add(1)
+	go s.timeoutLoop() // ends with s.ctx; Close waits for it
 	return s
 }
 

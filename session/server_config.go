@@ -25,6 +25,7 @@ func (s *Server) Configure(o Options) {
 	s.auth.Configure(o.loginConfig()) // first, so that no login combines a new Policy with old authentication rules
 	s.config.Store(&activeConfig{o})
 	s.stream.Enable(o.WALStream)
+	s.requestSweep()
 }
 
 // applyConfig switches the session to the configuration o. Read policy variables that the client

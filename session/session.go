@@ -231,7 +231,9 @@ func (s *session) readClient() error {
 	if len(space) == 0 {
 		return fmt.Errorf("%w: the buffer is full", wire.ErrFraming)
 	}
+	s.idleSince, s.readingClient = s.loop.Clock(), true
 	n, _ := s.client.Read(space)
+	s.readingClient = false
 	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
 	if n == 0 { // EOF or a read error: the client cannot receive a message
@@ -284,6 +286,7 @@ func (s *session) close(err error) {
 // holdConn makes c the session's held connection until releaseConn or discardConn.
 func (s *session) holdConn(c *backend.Conn, g *pool.Group, leader bool) {
 	s.serverConn, s.group, s.onLeader, s.closeCause = c, g, leader, nil
+	s.heldSince = s.loop.Clock()
 	if !c.In.Attached() {
 		c.In.Attach(s.loop.Borrow())
 	}

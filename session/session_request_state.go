@@ -15,6 +15,7 @@ import (
 // transaction. Most clients are idle, and this halves their memory.
 type requestState struct {
 	ioBuffers
+	requestTimes
 	shortcut          shortcutRead
 	cycle             cycle
 	transcript        transcript

@@ -66,6 +66,7 @@ func (s *session) serveNextBatch() error {
 func (s *session) beginServing() error {
 	s.startRequestTimer()
 	err := s.enterBarrier(s.connSpec.login.Database, s.serverConn == nil && (s.txnStatus == wire.Idle || s.optimistic))
+	s.lastInputAt = s.loop.Clock()
 	if o := s.srv.options(); o != s.config && s.txnStatus == wire.Idle {
 		s.applyConfig(o)
 	}

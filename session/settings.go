@@ -27,6 +27,7 @@ type clientSettings struct {
 	settings            *backend.Settings // the settings as of the last time that the session was idle
 	syntax              sqlSyntax
 	defaultSerializable bool              // default_transaction_isolation is serializable, which followers do not support
+	idleSessionMillis   int32             // the value of idle_session_timeout
 	reportedParams      map[string]string // last reported values that differ from the session's defaults, by lower-case name
 	dirtySettings       string            // space-separated names of settings to query once the session is idle
 	parseContext        string            // key of the settings that affect how statements are parsed
@@ -334,6 +335,7 @@ func parseContextOf(settings *backend.Settings) string {
 func (s *session) cacheDerivedSettings(parseContext string) {
 	s.defaultSerializable = s.settings.Values["default_transaction_isolation"] == "serializable"
 	s.searchPath = s.settings.Of("search_path")
+	s.cacheIdleSessionTimeout()
 	// The login role decides "$user", and the encoding how the names of result columns are sent.
 	s.parseContext = unique.Make(s.connSpec.fingerprint + "\x00" + s.settings.Of("client_encoding") + "\x00" + parseContext).Value()
 }

@@ -22,6 +22,10 @@ type counters struct {
 	LeaderVisibilityWaits    atomic.Uint64 `name:"leader_visibility_waits_total" help:"Statements that waited for the leader to make visible a commit that their session had already read on a follower."`
 	LeaderVisibilityTimeouts atomic.Uint64 `name:"leader_visibility_timeouts_total" help:"Waits for a commit to become visible on the leader that timed out."`
 
+	QueryTimeouts           atomic.Uint64 `name:"query_timeouts_total" help:"Clients disconnected by query_timeout."`
+	IdleTransactionTimeouts atomic.Uint64 `name:"idle_transaction_timeouts_total" help:"Clients disconnected by idle_transaction_timeout."`
+	ClientIdleTimeouts      atomic.Uint64 `name:"client_idle_timeouts_total" help:"Clients disconnected by client_idle_timeout or by their idle_session_timeout."`
+
 	// These have no tags because they reach the metrics through Stat and the released type admin.Sessions.
 	Clients, Replications            atomic.Uint64 // connections accepted
 	SilentConnections                atomic.Uint64 // connections closed because a follower stopped responding

@@ -25,6 +25,7 @@ var WhenApplied = indexByKey(map[string]string{
 		reads.max_lag reads.max_lag_bytes reads.prefer reads.weights[].node reads.weights[].weight reads.slow_start reads.return_after reads.silence
 		failover.patroni[].node failover.patroni[].url
 		replication.max_connections console.users console.watchers
+		query_timeout idle_transaction_timeout client_idle_timeout
 		leader_wait max_clients max_database_clients max_user_clients max_prepared_statements
 		log.level log.connections log.disconnections log.pooler_errors log.stats shutdown_grace`,
 	admin.NewConnections: `auth.method auth.lookup auth.file auth.recheck auth.max_unproven

@@ -50,6 +50,10 @@ type Config struct {
 	MaxUserClients        int           `mapstructure:"max_user_clients"`     // per user; 0 means no limit
 	MaxPreparedStatements int           `mapstructure:"max_prepared_statements"`
 
+	QueryTimeout           time.Duration `mapstructure:"query_timeout"`            // 0 means no limit
+	IdleTransactionTimeout time.Duration `mapstructure:"idle_transaction_timeout"` // 0 means no limit
+	ClientIdleTimeout      time.Duration `mapstructure:"client_idle_timeout"`      // 0 means no limit
+
 	ApplicationNameAddHost bool `mapstructure:"application_name_add_host"`
 
 	Engine        Engine        `mapstructure:"engine"`
@@ -81,6 +85,10 @@ type User struct {
 	Reads          ReadsOverride `mapstructure:"reads"`
 	MaxConnections *int          `mapstructure:"max_connections"`
 	MaxClients     *int          `mapstructure:"max_clients"`
+
+	QueryTimeout           *time.Duration `mapstructure:"query_timeout"`
+	IdleTransactionTimeout *time.Duration `mapstructure:"idle_transaction_timeout"`
+	ClientIdleTimeout      *time.Duration `mapstructure:"client_idle_timeout"`
 }
 
 type Database struct {

@@ -68,6 +68,12 @@ func (c *Config) SettingsAsPgBouncer() (all []admin.Setting) {
 	add("server_lifetime", seconds(c.Pool.Lifetime), 3600)
 	add("server_connect_timeout", seconds(c.Pool.Connect), 15)
 	add("client_login_timeout", seconds(c.LoginTimeout), 60)
+	addTimeout := func(key string, d time.Duration) { // with a fraction, because 0 would mean that the timeout is off
+		all = append(all, admin.Setting{Key: key, Value: strconv.FormatFloat(d.Seconds(), 'f', -1, 64), Default: "0"})
+	}
+	addTimeout("query_timeout", c.QueryTimeout)
+	addTimeout("idle_transaction_timeout", c.IdleTransactionTimeout)
+	addTimeout("client_idle_timeout", c.ClientIdleTimeout)
 	for i := range all {
 		all[i].Changes = WhenApplied[PgBouncerMapping(all[i].Key).Key]
 	}

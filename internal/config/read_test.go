@@ -57,7 +57,7 @@ func TestErrorExplanations(t *testing.T) {
 		"pool: {default_pool_size: 3}":                "pool.default_pool_size: unknown key; PgBouncer's default_pool_size is pool.size",
 		"listen_addr: 10.0.0.1":                       "listen_addr: unknown key; PgBouncer's listen_addr is listen",
 		"users: [{name: a, max_user_connections: 3}]": "users[0].max_user_connections: unknown key; PgBouncer's max_user_connections is users[0].max_connections",
-		"query_timeout: 5":                            "query_timeout: unknown key; PgBouncer's query_timeout has no equivalent: use statement_timeout on the servers",
+		"transaction_timeout: 5":                      "transaction_timeout: unknown key; PgBouncer's transaction_timeout has no equivalent: use transaction_timeout on the servers",
 		"nodes: 'postgres://a:1/b'":                   `nodes[0]: want host:port, not "postgres://a:1/b"`,
 		"nodes: [host=a port=1]":                      `nodes[0]: want host:port, not "host=a port=1"`,
 		"nodes: ['${HOST}:1']":                        `nodes[0]: want host:port, not "${HOST}:1": "${HOST}" is neither a host name nor an IP address`,

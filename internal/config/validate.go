@@ -72,6 +72,7 @@ func (c *Config) Validate(problems *Problems) {
 	c.TCP.check(problems)
 	notNegative("leader_wait", c.LeaderWait)
 	positive("login_timeout", c.LoginTimeout)
+	c.checkTimeouts(problems)
 	least("max_clients", c.MaxClients, 0)
 	least("max_prepared_statements", c.MaxPreparedStatements, 1)
 	least("engine.loops", c.Engine.Loops, 0)

@@ -359,6 +359,7 @@ func sessionOptions(c config.Config, files config.AuthFiles, log *slog.Logger) s
 		Monitor:      backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database},
 		LoginTimeout: c.LoginTimeout, Policy: c.Reads.Policy(), Nearest: c.Reads.Prefer == "nearest", Return: c.Reads.ReturnAfter, Silence: c.Reads.Silence, LeaderWait: c.LeaderWait,
 		Clients: c.MaxClients, Replications: c.Replication.MaxConnections, Statements: c.MaxPreparedStatements,
+		Timeouts: c.Timeouts(), UserTimeouts: c.UserTimeouts(),
 		PolicyOf:        c.SessionPolicy,
 		WALStream:       c.Monitor.WALStream,
 		IgnorePositions: c.Test.IgnorePositions,

@@ -51,7 +51,7 @@ stats_users = stats
 default_pool_size = 0x10
 server_idle_timeout = 30.5
 server_lifetime = 0
-query_timeout = 5
+transaction_timeout = 5
 dns_max_ttl = 60
 application_name_add_host = 1
 log_connections = 0
@@ -61,7 +61,7 @@ log_connections = 0
 	if err != nil {
 		t.Fatalf("%v\n%s", err, output)
 	}
-	for _, want := range []string{"server_lifetime = 0: ", "query_timeout = 5: use statement_timeout"} {
+	for _, want := range []string{"server_lifetime = 0: ", "transaction_timeout = 5: use transaction_timeout"} {
 		if !strings.Contains(output, want) {
 			t.Errorf("no note %q", want)
 		}

@@ -1,0 +1,246 @@
+package session
+
+import (
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// A query sets no timer. Sessions only note the loop's cached clock, and while any timeout is in
+// effect, a sweep of each loop ends the sessions that have exceeded one. A timeout therefore fires
+// late by up to one sweep interval.
+//
+// The sweep also enforces PostgreSQL's idle_session_timeout. The server cannot, because an idle
+// client has no server session of its own.
+
+// Timeouts holds the time limits after which the proxy disconnects a client. They work like
+// PgBouncer's settings of the same names. 0 disables a limit. Console and replication clients are
+// exempt.
+type Timeouts struct {
+	// Query limits how long a request may run on a server. Waits for a connection, for a follower
+	// or for the end of a pause do not count. More input for the request, such as COPY data,
+	// restarts the time.
+	Query time.Duration
+	// IdleTransaction limits how long a client may be idle inside a transaction, even if the
+	// transaction has not begun on a server.
+	IdleTransaction time.Duration
+	// ClientIdle limits how long a client may be idle outside a transaction. It does not apply while
+	// the session is pinned, for example by LISTEN.
+	ClientIdle time.Duration
+}
+
+// shortest returns the shortest limit that is enabled, or 0 if none is.
+func (t Timeouts) shortest() time.Duration {
+	return shorterTimeout(t.Query, shorterTimeout(t.IdleTransaction, t.ClientIdle))
+}
+
+// shorterTimeout returns the shorter of two timeouts, where 0 means no timeout.
+func shorterTimeout(a, b time.Duration) time.Duration {
+	if a == 0 || b == 0 {
+		return a + b
+	}
+	return min(a, b)
+}
+
+// timeoutsFor returns the timeouts of a user's sessions.
+func (o *Options) timeoutsFor(user string) Timeouts {
+	if t, ok := o.UserTimeouts[user]; ok {
+		return t
+	}
+	return o.Timeouts
+}
+
+// The errors that end a session after a timeout.
+var (
+	errQueryTimeout = &wire.Error{
+		Severity: "FATAL", Code: sqlstate.QueryCanceled, Message: "terminating connection due to query timeout",
+		Hint: "The limit is the proxy's query_timeout.",
+	}
+	errIdleTransactionTimeout = &wire.Error{
+		Severity: "FATAL", Code: sqlstate.IdleInTransactionTimeout, Message: "terminating connection due to idle transaction timeout",
+		Hint: "The limit is the proxy's idle_transaction_timeout.",
+	}
+	errClientIdleTimeout = &wire.Error{
+		Severity: "FATAL", Code: sqlstate.IdleSessionTimeout, Message: "terminating connection due to client idle timeout",
+		Hint: "The limit is the proxy's client_idle_timeout.",
+	}
+	errIdleSessionTimeout = &wire.Error{
+		Severity: "FATAL", Code: sqlstate.IdleSessionTimeout, Message: "terminating connection due to idle-session timeout", // PostgreSQL's text
+	}
+)
+
+// requestTimes holds the loop clock times that the sweep and the client list read.
+type requestTimes struct {
+	heldSince     time.Duration // when the session acquired the held connection
+	lastInputAt   time.Duration // when the request passed the pause barrier, or more of it was forwarded
+	readingClient bool          // the task is blocked on the client, for example in the middle of a message
+}
+
+// The sweep runs ten times per shortest timeout, within these bounds.
+const (
+	minSweepInterval = 10 * time.Millisecond
+	maxSweepInterval = time.Second
+)
+
+// timeoutErrorGrace is how long a client has to read the error after a query timeout.
+const timeoutErrorGrace = time.Second
+
+// timeoutLoop sweeps the loops while any timeout is in effect, and otherwise sleeps until
+// requestSweep is called. It runs until the server's context ends; Close waits for it.
+func (s *Server) timeoutLoop() {
+	defer s.background.Done()
+	for {
+		var due <-chan time.Time
+		requested := s.sweepRequests
+		if shortest := s.sweepTimeouts(); shortest > 0 {
+			due, requested = time.After(min(max(shortest/10, minSweepInterval), maxSweepInterval)), nil
+		}
+		select {
+		case <-due:
+		case <-requested:
+		case <-s.ctx.Done():
+			return
+		}
+	}
+}
+
+// requestSweep tells timeoutLoop that a timeout may have come into effect. It does not block.
+func (s *Server) requestSweep() {
+	select {
+	case s.sweepRequests <- struct{}{}:
+	default:
+	}
+}
+
+// sweepTimeouts ends the sessions that have exceeded a timeout. It returns the shortest timeout that
+// is in effect, or 0 if there is none.
+func (s *Server) sweepTimeouts() time.Duration {
+	o := s.options()
+	shortest := o.Timeouts.shortest()
+	for _, t := range o.UserTimeouts {
+		shortest = shorterTimeout(shortest, t.shortest())
+	}
+	for _, ls := range s.loops {
+		ls.loop.Call(func() {
+			for x := range ls.sessions {
+				shortest = shorterTimeout(shortest, x.idleSessionTimeout())
+				if x.db != nil && !x.dedicatedTask { // a login has its own timeout
+					x.enforceTimeouts(o.timeoutsFor(x.connSpec.clientName()))
+				}
+			}
+		})
+	}
+	return shortest
+}
+
+// enforceTimeouts ends the session if it has exceeded a timeout. It runs on the session's event
+// loop, outside the session's task.
+func (s *session) enforceTimeouts(t Timeouts) {
+	now := s.loop.Clock()
+	switch {
+	case s.isBusy() && s.closeCause == errQueryTimeout:
+		if now-s.lastInputAt > timeoutErrorGrace { // the task is blocked in a write to the client
+			_ = s.client.Close()
+		}
+	case !s.isBusy() && s.idleSince == 0: // just received from the old process of a take-over
+	case !s.isBusy() || s.readingClient:
+		if limit, e := s.idleLimit(t); limit > 0 && now-s.idleSince >= limit && !s.client.Readable() {
+			s.endIdleSession(e)
+		}
+	case t.Query > 0 && s.serverConn != nil && s.servingRequest && s.closeCause == nil:
+		if now-max(s.heldSince, s.lastInputAt) >= t.Query {
+			s.abortTimedOutQuery()
+		}
+	}
+}
+
+// idleLimit returns how long the session may be idle in its current state, and the error that ends
+// it afterwards. A limit of 0 means that there is none.
+func (s *session) idleLimit(t Timeouts) (time.Duration, *wire.Error) {
+	switch own := s.idleSessionTimeout(); {
+	case s.txnStatus != wire.Idle || s.txnLost:
+		return t.IdleTransaction, errIdleTransactionTimeout
+	case s.serverConn != nil && s.servingRequest: // an unfinished batch is an implicit transaction
+		return t.IdleTransaction, errIdleTransactionTimeout
+	case s.serverConn != nil: // the server enforces idle_session_timeout
+		return 0, nil
+	case own > 0 && own == shorterTimeout(own, t.ClientIdle):
+		return own, errIdleSessionTimeout
+	}
+	return t.ClientIdle, errClientIdleTimeout
+}
+
+// endIdleSession sends e to a client that the proxy is waiting for, and disconnects it. Closing the
+// held connection rolls back an open transaction.
+func (s *session) endIdleSession(e *wire.Error) {
+	if e == errIdleTransactionTimeout {
+		s.srv.counters.IdleTransactionTimeouts.Add(1)
+	} else {
+		s.srv.counters.ClientIdleTimeouts.Add(1)
+	}
+	s.logTimeout(e)
+	if !s.isBusy() {
+		s.close(e)
+		return
+	}
+	if s.cycle.serverBytesLeft == 0 { // an error cannot be sent in the middle of another message
+		_, _ = s.client.TryWrite(e.Append(nil))
+	}
+	s.readingClient = false
+	_ = s.client.Close() // the task's read fails, which ends the session
+}
+
+// abortTimedOutQuery cancels the running request on the server and closes its connection. The
+// session then ends in handleLossDuringBatch, which reports an unknown outcome if the request may
+// have committed.
+//
+// The proxy does not wait for the response to the cancel request. The server may be unreachable, and
+// a commit that is cancelled while it waits for a synchronous standby reports success.
+func (s *session) abortTimedOutQuery() {
+	s.srv.counters.QueryTimeouts.Add(1)
+	s.logTimeout(errQueryTimeout)
+	c := s.serverConn
+	s.terminated, s.cancelled, s.closeCause = true, true, errQueryTimeout
+	s.lastInputAt = s.loop.Clock() // starts timeoutErrorGrace
+	c.Hunted = true
+	s.cancelInBackground(c)
+	_ = c.Net.Close() // closing the socket wakes the session
+	s.waker().Wake()  // the task may be waiting for something else
+}
+
+// logTimeout logs that a timeout ends the session, if Logging.Errors is set.
+func (s *session) logTimeout(e *wire.Error) {
+	if s.srv.options().Logging.Errors {
+		s.srv.logLimiter.warn(s.srv.log, time.Now(), e.Message, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(),
+			"database", s.connSpec.login.Database, "application_name", s.settings.Of("application_name"))
+	}
+}
+
+func (s *clientSettings) idleSessionTimeout() time.Duration {
+	return time.Duration(s.idleSessionMillis) * time.Millisecond
+}
+
+// cacheIdleSessionTimeout stores the session's idle_session_timeout for the sweep.
+func (s *session) cacheIdleSessionTimeout() {
+	s.idleSessionMillis = parseShownMillis(s.settings.Of("idle_session_timeout"))
+	if s.idleSessionMillis > 0 {
+		s.srv.requestSweep()
+	}
+}
+
+// millisPerUnit lists the units in which SHOW prints a setting that is stored in milliseconds.
+var millisPerUnit = map[string]int32{"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+
+// parseShownMillis parses a time as SHOW prints it, such as "1500ms" or "2min". PostgreSQL limits
+// such a setting to an int32 of milliseconds. Any other text gives 0.
+func parseShownMillis(text string) int32 {
+	unit := strings.TrimLeft(text, "0123456789")
+	if unit == "" {
+		return 0
+	}
+	n, _ := strconv.ParseInt(strings.TrimSuffix(text, unit), 10, 32)
+	return int32(n) * millisPerUnit[unit]
+}
