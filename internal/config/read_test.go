@@ -127,7 +127,8 @@ func TestPgBouncerKeysExist(t *testing.T) {
 		}
 	}
 	for from, p := range PgBouncerParameters {
-		if keyTypes["databases[]."+p.Key] == nil || keyTypes["users[]."+p.Key] == nil {
+		userOnly := p.Key == from // the timeouts, which PgBouncer does not accept for a database either
+		if !userOnly && keyTypes["databases[]."+p.Key] == nil || keyTypes["users[]."+p.Key] == nil {
 			t.Errorf("%s has become %s", from, p.Key)
 		}
 	}
