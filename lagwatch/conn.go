@@ -189,7 +189,7 @@ func (l *monitorConn) queryRows(sql string) ([][]string, error) {
 // that PostgreSQL 19 also lists.
 //
 // pg_is_wal_replay_paused() raises an error on a leader, so the role is checked again right before
-// it.
+// it. pg_stat_get_wal_receiver() is called only on a follower, because Amazon Aurora rejects it.
 const sampleQuery = `SELECT follower,
  CASE WHEN follower THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END,
  CASE WHEN follower THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_flush_lsn() END,
@@ -199,7 +199,8 @@ const sampleQuery = `SELECT follower,
  (receiver).pid IS NOT NULL AND (receiver).status IS DISTINCT FROM 'connecting',
  CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,
  (receiver).received_tli IS NOT NULL
- FROM (SELECT pg_is_in_recovery() AS follower, pg_stat_get_wal_receiver() AS receiver OFFSET 0) AS node`
+ FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node
+ LEFT JOIN LATERAL (SELECT pg_stat_get_wal_receiver() AS receiver WHERE follower OFFSET 0) AS wal ON true`
 
 // leaderSampleQuery replaces sampleQuery once the connection has found a leader, whose role and
 // timeline cannot change while the connection lives. It is minimal because reads wait for it.
