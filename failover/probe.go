@@ -466,7 +466,7 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	if err != nil {
 		return nil, err
 	}
-	c.Host, c.Port, c.Fallbacks = host, uint16(number), nil
+	c.Host, c.Port, c.Fallbacks, c.LookupFunc = host, uint16(number), nil, servers.LookupHost
 	login := r.login.Load()
 	c.User, c.Password, c.Database = login.User, login.Password, r.o.Database
 	dial := r.conns.dialer(address)

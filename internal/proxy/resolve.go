@@ -36,8 +36,9 @@ type resolution struct {
 	err       error    // the lookup error, or a warning about the result
 }
 
-// resolveTimeout limits the time to resolve all names.
-const resolveTimeout = 5 * time.Second
+// resolveTimeout limits the time to resolve all names. The resolver waits 5 seconds for a silent
+// name server before it tries the next, for each search domain.
+const resolveTimeout = 30 * time.Second
 
 // resolveServers returns the server addresses for the configured nodes. A name that cannot be
 // resolved keeps its previous result. resolveServers fails if an SRV record has no result yet, or
@@ -126,7 +127,7 @@ func resolveNode(ctx context.Context, c *config.Config, node string, previous []
 // this host prefers, unless only the other family has several addresses.
 func lookUpAddresses(ctx context.Context, node string) (all []string, err error) {
 	host, _, _ := net.SplitHostPort(node)
-	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	found, err := servers.Resolve(ctx, host)
 	if err != nil {
 		return nil, err
 	}

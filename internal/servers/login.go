@@ -98,7 +98,7 @@ type connector struct {
 // connect opens one connection and logs in. If encrypted is true, it negotiates TLS as the login's
 // TLS options say.
 func (e *connector) connect(ctx context.Context, encrypted bool) (*Conn, error) {
-	raw, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, e.network, e.address) // the event loop sets keepalive when it adopts the socket
+	raw, err := dialServer(ctx, e.network, e.address)
 	if err != nil {
 		return nil, err
 	}

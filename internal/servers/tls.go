@@ -36,6 +36,9 @@ type TLS struct {
 	// Certificate returns the proxy's client certificate. It is called for each connection on which
 	// the server asks for one. If it is nil, the proxy presents no certificate.
 	Certificate func() (*tls.Certificate, error)
+	// ServerName, if set, replaces each server's host as the name that is sent in the handshake and
+	// that VerifyFull requires in the certificate.
+	ServerName string
 
 	fixed *tls.Config
 }
@@ -73,6 +76,7 @@ func (t *TLS) Config(host string) (config *tls.Config, required bool) {
 		config.ServerName = cmp.Or(config.ServerName, host)
 		return config, true
 	}
+	host = cmp.Or(t.ServerName, host)
 	config = &tls.Config{
 		ServerName: host,
 		MinVersion: tls.VersionTLS12,

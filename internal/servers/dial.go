@@ -1,0 +1,64 @@
+package servers
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"time"
+)
+
+// nextAddressDelay is how long a connection attempt runs alone before the host's next address is
+// tried too (RFC 8305).
+const nextAddressDelay = 300 * time.Millisecond
+
+// dialer leaves keepalive off, because the event loop sets it when it adopts the socket.
+var dialer = net.Dialer{KeepAlive: -1}
+
+// dialServer is like net.Dial for the networks tcp and unix, but resolves host names with LookupHost.
+func dialServer(ctx context.Context, network, address string) (net.Conn, error) {
+	host, port, err := net.SplitHostPort(address)
+	if network != "tcp" || err != nil {
+		return dialer.DialContext(ctx, network, address)
+	}
+	found, err := LookupHost(ctx, host)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+	}
+	return dialAny(ctx, found, port)
+}
+
+// dialAny returns the first connection that succeeds to one of ips, which must not be empty. If all
+// attempts fail, it returns the error for the first address.
+func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
+	address := net.JoinHostPort(ips[0], port)
+	if len(ips) == 1 {
+		return dialer.DialContext(ctx, "tcp", address)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var first net.Conn
+	var firstErr error
+	done := make(chan struct{})
+	go func() { // dialAny waits for it
+		defer close(done)
+		if first, firstErr = dialer.DialContext(ctx, "tcp", address); firstErr == nil {
+			cancel()
+		}
+	}()
+	select {
+	case <-done:
+	case <-time.After(nextAddressDelay):
+	}
+	other, err := dialAny(ctx, ips[1:], port) // fails at once if the first attempt has succeeded
+	if err == nil {
+		cancel()
+	}
+	<-done
+	if first != nil && other != nil {
+		_ = other.Close()
+	}
+	if c := cmp.Or(first, other); c != nil {
+		return c, nil
+	}
+	return nil, firstErr
+}

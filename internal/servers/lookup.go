@@ -1,0 +1,160 @@
+package servers
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+)
+
+const (
+	// lookupPatience is how long a new connection waits for DNS if the host's addresses are known
+	// from an earlier lookup.
+	lookupPatience = 250 * time.Millisecond
+	// lookupTimeout limits one lookup. By default the resolver waits 5 seconds for each name server
+	// that does not respond, and does so again for each search domain.
+	lookupTimeout = time.Minute
+	// maxCachedHosts limits the number of host names whose addresses are remembered.
+	maxCachedHosts = 1024
+)
+
+// hosts serves all server connections of the process.
+var hosts = hostCache{
+	patience: lookupPatience,
+	query: func(ctx context.Context, host string) ([]netip.Addr, error) {
+		return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	},
+}
+
+// Resolve returns the addresses that DNS now gives for host, and remembers them for later
+// connections. The caller must not modify the result.
+func Resolve(ctx context.Context, host string) ([]netip.Addr, error) {
+	l, _, _ := hosts.startLookup(host)
+	return l.await(ctx)
+}
+
+// LookupHost returns the addresses to connect to for host. If DNS is slow or fails, they are the
+// last known addresses. It can be used as a pgconn.LookupFunc.
+func LookupHost(ctx context.Context, host string) ([]string, error) {
+	if _, err := netip.ParseAddr(host); err == nil || host == "" {
+		return []string{host}, nil
+	}
+	found, err := hosts.addresses(ctx, host)
+	all := make([]string, len(found))
+	for i, a := range found {
+		all[i] = a.Unmap().String()
+	}
+	return all, err
+}
+
+// hostCache keeps slow name servers from delaying connections. Every connection still causes a
+// lookup, so a changed address takes effect as soon as DNS reports it. An outdated address cannot
+// cause a stale read, because each connection verifies which server it has reached. hostCache is
+// safe for concurrent use.
+type hostCache struct {
+	query    func(ctx context.Context, host string) ([]netip.Addr, error)
+	patience time.Duration
+
+	mu      sync.Mutex
+	entries map[string]*hostEntry
+}
+
+// hostEntry is the state of one host name. hostCache.mu guards it.
+type hostEntry struct {
+	known   []netip.Addr // the latest successful result; nil once DNS says that the name does not exist
+	wasSlow bool         // the latest lookup took longer than hostCache.patience
+	running *lookup
+}
+
+// lookup is one DNS lookup, which any number of callers may wait for.
+type lookup struct {
+	host    string
+	started time.Time
+	done    chan struct{} // closed when found and err are set
+	found   []netip.Addr
+	err     error
+}
+
+// addresses returns the current addresses of host, or the last known ones if DNS is slow or fails.
+func (c *hostCache) addresses(ctx context.Context, host string) ([]netip.Addr, error) {
+	l, known, wasSlow := c.startLookup(host)
+	switch {
+	case known == nil:
+		return l.await(ctx)
+	case wasSlow:
+		return known, nil
+	}
+	ctx, cancel := context.WithDeadline(ctx, l.started.Add(c.patience))
+	defer cancel()
+	found, err := l.await(ctx)
+	if err != nil && !isNotFound(err) {
+		return known, nil
+	}
+	return found, err
+}
+
+// startLookup returns the running lookup of host, which it starts if there is none, and the outcome
+// of the earlier lookups.
+func (c *hostCache) startLookup(host string) (l *lookup, known []netip.Addr, wasSlow bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.entry(host)
+	if e.running == nil {
+		e.running = &lookup{host: host, started: time.Now(), done: make(chan struct{})}
+		// The lookup outlives its callers, whose timeouts may be shorter than the resolver's wait
+		// for the first name server. It ends within lookupTimeout.
+		go c.runLookup(e, e.running)
+	}
+	return e.running, e.known, e.wasSlow
+}
+
+// entry returns the entry of host. If it has to add one to a full cache, it evicts an arbitrary
+// other entry. The caller must hold mu.
+func (c *hostCache) entry(host string) *hostEntry {
+	if e := c.entries[host]; e != nil {
+		return e
+	}
+	if c.entries == nil {
+		c.entries = make(map[string]*hostEntry)
+	}
+	for other := range c.entries {
+		if len(c.entries) < maxCachedHosts {
+			break
+		}
+		delete(c.entries, other)
+	}
+	c.entries[host] = new(hostEntry)
+	return c.entries[host]
+}
+
+func (c *hostCache) runLookup(e *hostEntry, l *lookup) {
+	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
+	defer cancel()
+	l.found, l.err = c.query(ctx, l.host)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if l.err == nil || isNotFound(l.err) {
+		e.known = l.found
+	}
+	e.running, e.wasSlow = nil, time.Since(l.started) > c.patience
+	close(l.done)
+}
+
+// await returns the result of the lookup, or an error if ctx ends first.
+func (l *lookup) await(ctx context.Context) ([]netip.Addr, error) {
+	select {
+	case <-l.done:
+		return l.found, l.err
+	case <-ctx.Done():
+		err := ctx.Err()
+		return nil, &net.DNSError{Name: l.host, Err: "no response from DNS", UnwrapErr: err, IsTimeout: errors.Is(err, context.DeadlineExceeded)}
+	}
+}
+
+// isNotFound reports whether err is a name server's response that the name does not exist.
+func isNotFound(err error) bool {
+	dns, ok := errors.AsType[*net.DNSError](err)
+	return ok && dns.IsNotFound
+}
