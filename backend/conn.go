@@ -52,6 +52,7 @@ type Conn struct {
 	Fingerprint string         // identifies the startup parameters that the connection was opened with
 	Born        time.Time      // when the connection was opened
 	Lent        bool           // currently acquired by a session
+	Fallback    bool           // counts toward the pool's share for fallback reads
 	Idle        reactor.Runner // watches the connection while it is idle in the pool
 
 	home atomic.Pointer[Home]

@@ -17,6 +17,8 @@
 //     because RESET and DISCARD restore the startup values. All fingerprints count toward the same
 //     limit.
 //   - A group has at most Size + Reserve connections, plus one spare for brief requests.
+//   - Fallback reads hold at most Limits.FallbackShare of a group's size and of each shared limit,
+//     but may always hold one connection. If that is the group's only one, writes use the spare.
 //   - A session's home connection, whose backend PID the client knows, serves no other session
 //     unless the server is full.
 //   - A group's lock is taken before that of a shared limit, and never with another group's lock.
@@ -29,6 +31,8 @@
 //   - supply.go: opening and fetching connections for waiters
 //   - release.go: releasing and closing connections
 //   - shared_limit.go: the per-database and per-user limits
+//   - fallback.go: the share of connections that fallback reads may hold
+//   - load.go: how busy a group is, and leaving its queue for another server
 //   - full.go: delaying new dials after a server has refused a login
 //   - pause.go: draining and renewing a database's connections
 //   - monitor.go: verifying the server's identity

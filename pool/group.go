@@ -27,6 +27,8 @@ type Group struct {
 	currentLimits atomic.Pointer[Limits] // replaced by Configure
 	sharedLimits  [2]*sharedLimit        // the per-database limit and the per-user limit
 
+	permits permitState // guarded by Pool.permits
+
 	forgotten atomic.Bool // set by Pool.Forget
 
 	renewedAt atomic.Int64 // topology.Instant of the last Renew; older connections are closed on release
@@ -42,6 +44,8 @@ type Group struct {
 		pending map[string]int
 
 		lastEvictionAt time.Time // when a connection was last closed to make room for a waiter with other startup parameters
+
+		lastUseAt time.Time // when a connection was last acquired, released or opened
 
 		noIdleUntil time.Time // until this time, released connections are closed instead of kept idle
 
@@ -78,6 +82,12 @@ type Request struct {
 	HomeIn      *Group
 	Fresh       bool // Deprecated: ignored; any request may get a connection that is not another session's home.
 	Brief       bool // the connection will be released after one response, regardless of the client
+
+	Fallback    bool        // a read on the leader for lack of a follower; Acquire applies Limits.FallbackShare
+	Alternative Alternative // if not nil, can end the wait with ErrAlternative
+	// QueuedAt, if not zero, is when the request began to wait, possibly in another group. It
+	// determines the request's place in the queue and its timeout.
+	QueuedAt time.Time
 }
 
 // accepts reports whether c matches the request's Fingerprint, Since and Exclude.
@@ -87,8 +97,16 @@ func (r *Request) accepts(c *backend.Conn) bool {
 
 // Acquire returns a connection for task t, waiting in the queue for up to Request.Within or
 // Limits.Wait. The caller must pass the connection to Release or Destroy. Acquire fails with
-// ErrTimeout, ErrInterrupted, ErrClosed or a dial error.
+// ErrTimeout, ErrInterrupted, ErrAlternative, ErrClosed or a dial error.
 func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
+	if r.Fallback {
+		return g.acquireFallback(t, r)
+	}
+	return g.acquire(t, r)
+}
+
+// acquire is Acquire without regard to Limits.FallbackShare.
+func (g *Group) acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	if c := g.TryAcquire(t.Loop(), r); c != nil {
 		return c, nil
 	}
@@ -118,6 +136,7 @@ func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 		c.Net.OnReady(nil)
 		if isOpenAndDrained(c) && g.reachesWatchedServer(c) {
 			g.mu.stat.Lent++
+			g.mu.lastUseAt = l.Now()
 			c.Lent = true
 			return c
 		}
@@ -179,19 +198,25 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 	}
 	g.reclaimSlots()
 	deadline := w.since.Add(cmp.Or(r.Within, g.limits().Wait))
-	next := g.nextWakeup(w, w.since, deadline)
+	next := g.nextWakeup(w, t.Loop().Now(), deadline)
 	for {
+		var leave error
 		cause := t.Wait(next)
 		if cause&reactor.Deadline != 0 && next != deadline {
 			cause &^= reactor.Deadline
-			if r.Brief {
+			if r.Brief || !r.Fallback && g.isHeldByFallback() {
 				g.openSpareConn(w)
 			}
 			g.supplyWaiters() // the waiter may now be entitled to a reserve connection
+			if r.Alternative != nil && r.Alternative.Exists() {
+				leave = ErrAlternative
+			}
 			next = g.nextWakeup(w, time.Now(), deadline)
 		}
-		interrupted := r.Interrupted != nil && r.Interrupted()
-		c, err := g.pollWaiter(w, cause, interrupted)
+		if r.Interrupted != nil && r.Interrupted() {
+			leave = ErrInterrupted
+		}
+		c, err := g.pollWaiter(w, cause, leave)
 		if err != nil {
 			g.offerFreeSlots()
 			return nil, err
@@ -210,15 +235,18 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 }
 
 // nextWakeup returns when waiter w must wake next: at its deadline, or earlier to request a reserve
-// or spare connection.
+// or spare connection or to look for an Alternative.
 func (g *Group) nextWakeup(w *waiter, now, deadline time.Time) time.Time {
 	next := deadline
 	limits := g.limits()
 	if pressed := w.since.Add(limits.Pressed); limits.Reserve > 0 && pressed.Before(next) && now.Before(pressed) {
 		next = pressed
 	}
-	if soon := now.Add(briefRequestDelay); w.request.Brief && soon.Before(next) {
-		next = soon
+	if w.request.Brief || limits.Size == 1 && limits.FallbackShare > 0 {
+		next = earlier(next, now.Add(briefRequestDelay))
+	}
+	if w.request.Alternative != nil {
+		next = earlier(next, nextRecheck(w.since, now))
 	}
 	return next
 }
@@ -226,14 +254,12 @@ func (g *Group) nextWakeup(w *waiter, now, deadline time.Time) time.Time {
 // enqueue adds task t to the queue and starts to supply a connection for it. It returns nil if the
 // group is closed.
 func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
-	now := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.closed {
 		return nil
 	}
-	w := g.mu.queue.push()
-	w.loop, w.waker, w.request, w.since = t.Loop(), t.Waker(), *r, now
+	w := g.mu.queue.add(t, r)
 	if g.limits().Min > 0 {
 		g.mu.lastRequest, g.mu.lastLoop = Request{Login: w.request.Login, Fingerprint: w.request.Fingerprint}, w.loop
 	}
@@ -242,8 +268,9 @@ func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
 }
 
 // pollWaiter returns the connection or error that ends w's wait, or two nils if w must keep
-// waiting. A connection that was already assigned takes precedence over a timeout or interruption.
-func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, interrupted bool) (*backend.Conn, error) {
+// waiting. leave, if not nil, is a reason to stop waiting. A connection that was already assigned
+// takes precedence over that reason and over a timeout.
+func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, leave error) (*backend.Conn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
@@ -257,13 +284,15 @@ func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, interrupted bool) (*b
 	case cause&reactor.Closed != 0:
 		w.err = ErrClosed
 		g.dequeueLocked(w)
-	case interrupted:
-		w.err = ErrInterrupted
+	case leave != nil:
+		w.err = leave
 		g.dequeueLocked(w)
 	default:
 		return nil, nil
 	}
-	g.mu.stat.Waited += time.Since(w.since)
+	if w.err != ErrAlternative { // otherwise the next group counts the whole wait
+		g.mu.stat.Waited += time.Since(w.since)
+	}
 	c, err := w.conn, w.err
 	g.mu.queue.recycle(w)
 	return c, err
@@ -304,13 +333,11 @@ func isOpenAndDrained(c *backend.Conn) bool {
 
 func (g *Group) stat() Stat {
 	g.mu.Lock()
-	defer g.mu.Unlock()
 	s := g.mu.stat
 	s.Key, s.Address = g.key, g.address
 	s.Open, s.Idle, s.Waiting = g.mu.openConn, len(g.mu.idle), g.mu.queue.length
-	s.Size = g.limits().Size
-	if first := g.mu.queue.first; first != nil {
-		s.Oldest = time.Since(first.since)
-	}
+	s.Size, s.Oldest = g.limits().Size, g.mu.queue.oldestWait()
+	g.mu.Unlock()
+	g.addPermitStat(&s)
 	return s
 }

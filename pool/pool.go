@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"runtime"
 	"sync"
@@ -28,6 +29,10 @@ type Limits struct {
 	// OfDatabase limits the connections to one node for a database, across all users. OfUser limits
 	// them for a user, across all databases. 0 means no limit.
 	OfDatabase, OfUser int
+
+	// FallbackShare is the percentage of Size, OfDatabase and OfUser that requests with
+	// Request.Fallback may hold. 0 and 100 mean no limit; see also HasRoomForOverflow.
+	FallbackShare int
 }
 
 // Options configure a Pool.
@@ -54,6 +59,10 @@ var (
 	ErrTimeout     = errors.New("no server connection became free in time")
 	ErrInterrupted = errors.New("interrupted while waiting for a server connection")
 	ErrClosed      = errors.New("the pool is closed")
+	ErrAlternative = errors.New("another server can serve the request sooner")
+
+	// ErrFallbackTimeout is the ErrTimeout of a request that waited because of Limits.FallbackShare.
+	ErrFallbackTimeout = fmt.Errorf("%w for a read on the leader", ErrTimeout)
 )
 
 // Pool holds one Group for each Key in use. It is safe for concurrent use.
@@ -64,6 +73,8 @@ type Pool struct {
 	work           sync.WaitGroup // counts the maintenance loop, the dials, and functions posted to event loops
 
 	monitor Monitor // if nil, server identities are not verified
+
+	permits permits
 
 	templates sync.Map // set of the names of template databases
 
@@ -185,6 +196,9 @@ type Stat struct {
 
 	Size   int           // the group's Limits.Size
 	Oldest time.Duration // how long the first waiter has been waiting
+
+	Fallback        int // fallback requests that count toward Limits.FallbackShare
+	FallbackWaiting int // the part of Waiting that waits because of Limits.FallbackShare
 }
 
 // Stat returns the statistics of every group.

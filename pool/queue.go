@@ -19,9 +19,12 @@ type waiter struct {
 	conn    *backend.Conn
 	err     error
 	request Request
+
+	granted     bool // the waiter was in the queue for fallback permits, and has got one
+	mayUseSpare bool // the spare connection may serve the waiter
 }
 
-// waitQueue is a doubly linked list of waiters, oldest first, guarded by the group's lock. Waiters
+// waitQueue is a doubly linked list of waiters, oldest first, guarded by its owner's lock. Waiters
 // are recycled to avoid allocations, since every statement passes through the queue when clients
 // outnumber connections.
 type waitQueue struct {
@@ -34,22 +37,42 @@ type waitQueue struct {
 // maxFreeWaiters is how many unused waiters a queue keeps for reuse.
 const maxFreeWaiters = 64
 
-// push appends a zeroed waiter to the queue and returns it.
-func (l *waitQueue) push() (w *waiter) {
+// add puts task t into the queue and returns its waiter. A request with QueuedAt is placed before
+// those that began to wait later.
+func (l *waitQueue) add(t *reactor.Task, r *Request) (w *waiter) {
 	if last := len(l.free) - 1; last >= 0 {
 		w, l.free = l.free[last], l.free[:last]
 	} else {
 		w = new(waiter)
 	}
+	w.loop, w.waker, w.request, w.since, w.mayUseSpare = t.Loop(), t.Waker(), *r, r.QueuedAt, r.Brief
+	if w.since.IsZero() {
+		w.since = time.Now()
+	}
 	w.prev = l.last
-	if l.last == nil {
+	for w.prev != nil && w.prev.since.After(w.since) {
+		w.prev, w.next = w.prev.prev, w.prev
+	}
+	if w.prev == nil {
 		l.first = w
 	} else {
-		l.last.next = w
+		w.prev.next = w
 	}
-	l.last = w
+	if w.next == nil {
+		l.last = w
+	} else {
+		w.next.prev = w
+	}
 	l.length++
 	return w
+}
+
+// oldestWait returns how long the first waiter has been waiting, or 0 if the queue is empty.
+func (l *waitQueue) oldestWait() time.Duration {
+	if l.first == nil {
+		return 0
+	}
+	return time.Since(l.first.since)
 }
 
 // remove unlinks w from the queue. w.next stays valid, so that an iteration can continue.

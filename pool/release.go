@@ -14,6 +14,10 @@ import (
 // called on the connection's event loop.
 func (g *Group) Release(c *backend.Conn) {
 	markReleased(c)
+	if c.Fallback { // deferred, so that the permit's next holder finds the connection
+		c.Fallback = false
+		defer g.releasePermit(c.Net.Loop())
+	}
 	g.putConn(c, false)
 }
 
@@ -21,6 +25,7 @@ func (g *Group) Release(c *backend.Conn) {
 // event loop.
 func (g *Group) Destroy(c *backend.Conn) {
 	markReleased(c)
+	g.ReleasePermit(c)
 	c.Close()
 	g.recordClosed()
 }
@@ -68,6 +73,7 @@ func (g *Group) putConn(c *backend.Conn, wasPending bool) {
 func (g *Group) assignOrIdle(c *backend.Conn, wasPending bool, now time.Time) (next reactor.Waker, keep bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.mu.lastUseAt = now
 	if wasPending {
 		g.removePendingLocked(c.Fingerprint)
 	}
@@ -104,7 +110,7 @@ const fairnessDelay = 50 * time.Millisecond
 //   - c can serve no waiter, and some waiter has no pending connection.
 //   - An earlier waiter that c cannot serve has no pending connection and has waited for
 //     fairnessDelay.
-//   - The group is over its limit, and c can serve no brief request.
+//   - The group is over its limit, and c can serve no waiter that may use the spare.
 func (g *Group) nextWaiterLocked(c *backend.Conn, now time.Time) (w *waiter, keep bool) {
 	var left map[string]int
 	if g.mu.queue.length > 0 && len(g.mu.pending) > 0 {
@@ -115,7 +121,7 @@ func (g *Group) nextWaiterLocked(c *backend.Conn, now time.Time) (w *waiter, kee
 	for w := g.mu.queue.first; w != nil; w = w.next {
 		f := w.request.Fingerprint
 		switch {
-		case spare && !w.request.Brief:
+		case spare && !w.mayUseSpare:
 		case g.canServeLocked(c, &w.request):
 			return w, true
 		case left[f] > 0:

@@ -17,6 +17,7 @@ import (
 // connection of a busy group after fairnessDelay.
 type sharedLimit struct {
 	maxConns atomic.Int64 // 0 means no limit and no waiting groups; written only under mu
+	permits  int          // fallback permits that the groups hold; guarded by Pool.permits
 
 	mu struct {
 		sync.Mutex

@@ -86,11 +86,13 @@ const briefRequestDelay = 100 * time.Millisecond
 // openSpareConn opens one connection beyond the group's limits for a brief request. This prevents a
 // deadlock: for example, a client may hold all connections in open transactions, and wait for a
 // Parse on another session before it continues them. The spare connection serves only brief
-// requests, so it is never held for long.
+// requests, so it is never held for long. The exception is a group of size 1 whose connection a
+// fallback read holds (isHeldByFallback).
 func (g *Group) openSpareConn(w *waiter) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	f := w.request.Fingerprint
+	w.mayUseSpare = true
 	if w.conn == nil && w.err == nil && g.mu.pending[f] == 0 && !g.isServerFullLocked() && g.mu.openConn <= g.maxConns() && g.acquireSlotsLocked() {
 		g.startDialLocked(w.loop, &w.request)
 		g.addPendingLocked(f)

@@ -1,6 +1,7 @@
 // Package placement decides which node serves a read. It considers the read's consistency level and
 // fallbacks (Policy, in policy.go), the position that the session requires, and the state of the
-// nodes in a topology.View (Pick, in pick.go). Each decision comes with a reason.
+// nodes in a topology.View (Pick, in pick.go). Each decision comes with a reason. If the chosen
+// node has no free connection, PickByLoad in load.go looks for another.
 //
 // All functions are pure: they do no I/O and read no clock.
 package placement
@@ -35,10 +36,12 @@ const (
 	WhyDryRun                           // in a dry run everything runs on the leader
 	WhyTablesChanged                    // no follower replayed the last commit on the read's tables within the short wait
 	WhyUntracked                        // no follower replayed the last commit within the short wait, and its tables are not known
+	WhyLessLoaded                       // the follower that the session would have used has no free connection
+	WhyFollowersBusy                    // no follower that is fresh enough has a free connection
 )
 
 // WhyCount is the number of Why values.
-const WhyCount = 18
+const WhyCount = 20
 
 func (w Why) String() string {
 	return [WhyCount]string{
@@ -48,6 +51,7 @@ func (w Why) String() string {
 		"no follower reached the token in time", "every follower is further behind than the waiting budget",
 		"last read's position not known in time", "stale read allowed", "dry run",
 		"no follower has replayed the last change to its tables", "no follower has replayed the last commit, whose tables are not known",
+		"its usual follower has no free connection", "no suitable follower has a free connection",
 	}[w]
 }
 

@@ -1,0 +1,112 @@
+package placement
+
+import (
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// Load describes how busy a session's connection pool for one node is. It has the fields of
+// pool.Load.
+type Load struct {
+	Outstanding int           // requests that hold a connection or wait for one
+	Free        int           // requests that could start without waiting; negative if some are waiting
+	Stalled     time.Duration // for a full pool, the time since a connection last changed hands
+	Oldest      time.Duration // how long the first waiting request has been waiting
+}
+
+// QueuePatience is the longest expected wait for a connection that a read accepts in order to avoid
+// the cost of a move, which is a sample of the node that the session leaves.
+const QueuePatience = 5 * time.Millisecond
+
+// IsSlow reports whether a read that joins the queue of this full pool can expect to wait longer
+// than QueuePatience.
+func (l Load) IsSlow() bool { return l.delay() >= QueuePatience }
+
+// IsMuchLighterThan reports whether l has at most half the outstanding requests of other.
+func (l Load) IsMuchLighterThan(other Load) bool { return 2*l.Outstanding <= other.Outstanding }
+
+// delay estimates how long a read waits in a full pool.
+func (l Load) delay() time.Duration { return max(l.Stalled, l.Oldest) }
+
+// A read leaves one full pool for another only if its own has been stalled for minStall, and for
+// stallFactor times the delay of the other. Without these margins, reads would move back and forth
+// between pools that are equally busy.
+const (
+	minStall    = 250 * time.Millisecond
+	stallFactor = 4
+)
+
+// PickByLoad chooses a follower for a read whose node, current, has no free connection. It returns
+// NoNode if no follower that is fresh enough would serve the read sooner.
+//
+// Among the followers with a free connection it prefers a.Stay, and then the one with the fewest
+// outstanding requests for its share. If all are full and current is stalled, it chooses a follower
+// whose queue is moving. hasRoom reports whether the chosen follower has a free connection.
+func PickByLoad(v *topology.View, a Ask, current int, loadOf func(node int) Load) (node int, hasRoom bool) {
+	free, moving := NoNode, NoNode
+	var freeLoad, movingLoad Load
+	for i := range v.Nodes {
+		if i == current || !isEligible(v, i, &a) || !isFreshEnough(v, i, &a) {
+			continue
+		}
+		switch load := loadOf(i); {
+		case load.Free <= 0:
+			if moving == NoNode || load.delay() < movingLoad.delay() {
+				moving, movingLoad = i, load
+			}
+		case i == a.Stay && v.Nodes[i].Share > 0:
+			return i, true
+		case free == NoNode || isLighter(load, v.Nodes[i].Share, freeLoad, v.Nodes[free].Share):
+			free, freeLoad = i, load
+		}
+	}
+	if free != NoNode {
+		return free, true
+	}
+	if moving != NoNode && loadOf(current).Stalled >= max(minStall, stallFactor*movingLoad.delay()) {
+		return moving, false
+	}
+	return NoNode, false
+}
+
+// isLighter reports whether one more request is a smaller load for a node with load a and share
+// shareA than for one with load b and share shareB. A node with share 0 comes after all others.
+func isLighter(a Load, shareA uint, b Load, shareB uint) bool {
+	if shareA == shareB {
+		return a.Outstanding < b.Outstanding
+	}
+	return uint64(a.Outstanding+1)*uint64(shareB) < uint64(b.Outstanding+1)*uint64(shareA)
+}
+
+// FullFollowers returns the eligible followers that have no free connection, as bits 1<<ID, and
+// whether there is also one that has a free connection. It ignores their positions.
+func FullFollowers(v *topology.View, a Ask, loadOf func(node int) Load) (full uint64, anyHasRoom bool) {
+	for i := range v.Nodes {
+		switch {
+		case !isEligible(v, i, &a):
+		case loadOf(i).Free <= 0:
+			full |= 1 << uint(i)
+		default:
+			anyHasRoom = true
+		}
+	}
+	return full, anyHasRoom
+}
+
+// AllowsOverflow reports whether the leader may serve a read because the followers are busy. Both
+// fallbacks must be the leader.
+func (p *Policy) AllowsOverflow() bool {
+	return p.Spent == FallbackLeader && p.NoFollower == FallbackLeader
+}
+
+// IsFallback reports whether a read that runs on the leader for this reason would rather have run
+// on a follower.
+func (w Why) IsFallback() bool {
+	switch w {
+	case WhyRefused, WhyNoFollower, WhyWaitTimeout, WhyFollowersTooFarBehind, WhyTokenUnresolved, WhyTablesChanged, WhyUntracked, WhyFollowersBusy:
+		return true
+	default:
+		return false
+	}
+}

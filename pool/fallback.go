@@ -1,0 +1,234 @@
+package pool
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/reactor"
+)
+
+// Reads that run on the leader for lack of a follower must leave connections for writes. So a
+// fallback request first takes a permit, and only then asks for a connection like any other
+// request. A group and each of its shared limits have permits for Limits.FallbackShare percent of
+// their connections. Requests that wait for a permit have their own queue, where they delay nobody
+// else.
+
+// permits coordinates the fallback permits of all groups. Its lock guards every permitState and
+// sharedLimit.permits, and is never held together with another lock.
+type permits struct {
+	sync.Mutex
+	waiting []*Group // groups with requests that wait for a permit, least recently served first
+}
+
+// permitState holds the fallback permits of one group.
+type permitState struct {
+	held       int
+	queue      waitQueue
+	lastTakeAt time.Time
+}
+
+// permitCount returns how many of limit connections fallback requests may hold. It is at least 1,
+// so that reads can always run, and otherwise less than limit unless percent is 100.
+func permitCount(limit, percent int) int { return max(1, limit*percent/100) }
+
+// freePermitsLocked returns how many more permits the group may take. The caller holds the permits
+// lock.
+func (g *Group) freePermitsLocked() int {
+	l := g.limits()
+	if l.FallbackShare == 0 || l.FallbackShare >= 100 {
+		return l.Size
+	}
+	free := permitCount(l.Size, l.FallbackShare) - g.permits.held
+	for _, s := range g.sharedLimits {
+		if limit := int(s.maxConns.Load()); limit > 0 {
+			free = min(free, permitCount(limit, l.FallbackShare)-s.permits)
+		}
+	}
+	return free
+}
+
+// addPermitsLocked adds n to the permits that the group holds. The caller holds the permits lock.
+func (g *Group) addPermitsLocked(n int) {
+	g.permits.held += n
+	for _, s := range g.sharedLimits {
+		s.permits += n
+	}
+	if n > 0 {
+		g.permits.lastTakeAt = time.Now()
+	}
+}
+
+// acquireFallback implements Acquire for a fallback request.
+func (g *Group) acquireFallback(t *reactor.Task, r *Request) (*backend.Conn, error) {
+	own := *r
+	if w := g.takePermitOrEnqueue(t, r); w != nil {
+		own.QueuedAt = w.since
+		if err := g.waitForPermit(t, w); err != nil {
+			return nil, err
+		}
+	}
+	c, err := g.acquire(t, &own)
+	if err != nil {
+		g.releasePermit(t.Loop())
+		return nil, err
+	}
+	c.Fallback = true
+	return c, nil
+}
+
+// takePermitOrEnqueue takes a permit and returns nil, or adds task t to the queue for one.
+func (g *Group) takePermitOrEnqueue(t *reactor.Task, r *Request) *waiter {
+	p := &g.pool.permits
+	p.Lock()
+	defer p.Unlock()
+	if g.permits.queue.length == 0 {
+		if g.freePermitsLocked() > 0 {
+			g.addPermitsLocked(1)
+			return nil
+		}
+		p.waiting = append(p.waiting, g)
+	}
+	return g.permits.queue.add(t, r)
+}
+
+// waitForPermit parks task t until its waiter w has a permit, or returns why the wait has ended.
+func (g *Group) waitForPermit(t *reactor.Task, w *waiter) error {
+	r := &w.request
+	deadline := w.since.Add(cmp.Or(r.Within, g.limits().Wait))
+	for {
+		cause := t.Wait(earlier(deadline, nextRecheck(w.since, time.Now())))
+		var reason error
+		switch {
+		case cause&reactor.Closed != 0 || g.pool.ctx.Err() != nil:
+			reason = ErrClosed
+		case r.Interrupted != nil && r.Interrupted():
+			reason = ErrInterrupted
+		case cause&reactor.Deadline == 0:
+		case !time.Now().Before(deadline):
+			reason = ErrFallbackTimeout
+		case r.Alternative != nil && r.Alternative.Exists():
+			reason = ErrAlternative
+		default:
+			g.pool.grantPermits(t.Loop()) // Configure may have raised a limit
+		}
+		if done, err := g.pollPermit(w, reason); done {
+			return err
+		}
+	}
+}
+
+// pollPermit reports whether w's wait for a permit is over: w has a permit, or else reason is not
+// nil and is returned as the error.
+func (g *Group) pollPermit(w *waiter, reason error) (done bool, err error) {
+	p := &g.pool.permits
+	p.Lock()
+	granted, since := w.granted, w.since
+	if !granted && reason != nil {
+		g.dequeuePermitLocked(w)
+	}
+	if granted || reason != nil {
+		g.permits.queue.recycle(w)
+	}
+	p.Unlock()
+	if granted || reason == nil {
+		return granted, nil
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if reason == ErrFallbackTimeout {
+		g.mu.stat.TimedOut++
+	}
+	if reason != ErrAlternative {
+		g.mu.stat.Waited += time.Since(since)
+	}
+	return true, reason
+}
+
+// dequeuePermitLocked removes w from the queue for permits, and moves the group to the end of the
+// waiting groups. The caller holds the permits lock.
+func (g *Group) dequeuePermitLocked(w *waiter) {
+	p := &g.pool.permits
+	g.permits.queue.remove(w)
+	i := slices.Index(p.waiting, g)
+	p.waiting = slices.Delete(p.waiting, i, i+1)
+	if g.permits.queue.length > 0 {
+		p.waiting = append(p.waiting, g)
+	}
+}
+
+// ReleasePermit stops counting the acquired connection c toward Limits.FallbackShare. It must be
+// called on the connection's event loop. Release and Destroy include it.
+func (g *Group) ReleasePermit(c *backend.Conn) {
+	if c.Fallback {
+		c.Fallback = false
+		g.releasePermit(c.Net.Loop())
+	}
+}
+
+// releasePermit frees one of the group's permits and passes it on. It runs on event loop l.
+func (g *Group) releasePermit(l *reactor.Loop) {
+	p := &g.pool.permits
+	p.Lock()
+	g.addPermitsLocked(-1)
+	next, ok := p.grantOneLocked()
+	more := len(p.waiting) > 1
+	p.Unlock()
+	if next.WakeOn(l); ok && more { // the database's permit and the user's may go to different groups
+		g.pool.grantPermits(l)
+	}
+}
+
+// grantPermits gives all free permits to waiting requests. It runs on event loop l.
+func (p *Pool) grantPermits(l *reactor.Loop) {
+	for ok := true; ok; {
+		var next reactor.Waker
+		p.permits.Lock()
+		next, ok = p.permits.grantOneLocked()
+		p.permits.Unlock()
+		next.WakeOn(l)
+	}
+}
+
+// grantOneLocked gives a permit to the first waiting request that may have one, and returns that
+// request's waker.
+func (p *permits) grantOneLocked() (next reactor.Waker, ok bool) {
+	for _, g := range p.waiting {
+		if g.freePermitsLocked() > 0 {
+			w := g.permits.queue.first
+			g.dequeuePermitLocked(w)
+			g.addPermitsLocked(1)
+			w.granted = true
+			return w.waker, true
+		}
+	}
+	return next, false
+}
+
+// isHeldByFallback reports whether the group's size is 1 and a fallback request holds its
+// connection. Such a group cannot keep a connection for other requests, so they may use the spare.
+func (g *Group) isHeldByFallback() bool {
+	if l := g.limits(); l.Size > 1 || l.FallbackShare == 0 || l.FallbackShare >= 100 {
+		return false
+	}
+	g.pool.permits.Lock()
+	held := g.permits.held > 0
+	g.pool.permits.Unlock()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for w := g.mu.queue.first; w != nil && held; w = w.next {
+		held = !w.request.Fallback // the permit's holder may still be waiting
+	}
+	return held
+}
+
+// addPermitStat adds the group's permits, and the requests that wait for one, to s.
+func (g *Group) addPermitStat(s *Stat) {
+	g.pool.permits.Lock()
+	defer g.pool.permits.Unlock()
+	s.Fallback, s.FallbackWaiting = g.permits.held, g.permits.queue.length
+	s.Waiting += s.FallbackWaiting
+	s.Oldest = max(s.Oldest, g.permits.queue.oldestWait())
+}

@@ -1,0 +1,118 @@
+package pool
+
+import (
+	"slices"
+	"time"
+)
+
+// Load describes how busy a group is at one moment.
+type Load struct {
+	Outstanding int // requests that hold a connection or wait for one
+	// Free is how many more requests could get a connection without waiting for a release. It is
+	// negative if requests are already waiting for one.
+	Free int
+
+	// The remaining fields are set only if Free is not positive.
+	Stalled time.Duration // time since a connection was last acquired, released or opened
+	Oldest  time.Duration // how long the first waiter has been waiting
+}
+
+// Load returns the group's current load.
+func (g *Group) Load() Load {
+	g.mu.Lock()
+	open, idle, pending := g.mu.openConn, len(g.mu.idle), 0
+	for _, n := range g.mu.pending {
+		pending += n
+	}
+	capacity, lastUseAt := g.limits().Size, g.mu.lastUseAt
+	if g.mu.full.err != nil {
+		capacity = min(capacity, open)
+	}
+	load := Load{Outstanding: open - idle - pending + g.mu.queue.length, Oldest: g.mu.queue.oldestWait()}
+	g.mu.Unlock()
+
+	for _, s := range g.sharedLimits {
+		if !s.isLimited() {
+			continue
+		}
+		available := open - s.excessConns()
+		if available <= load.Outstanding {
+			idle, usedAt := g.otherGroupsIdle(s)
+			available, lastUseAt = available+idle, later(lastUseAt, usedAt)
+		}
+		capacity = min(capacity, available)
+	}
+	load.Free = capacity - load.Outstanding
+	if load.Free <= 0 && pending == 0 {
+		load.Stalled = time.Since(lastUseAt)
+	}
+	return load
+}
+
+// otherGroupsIdle returns the number of idle connections in the other groups of shared limit s,
+// whose slots g could take, and when one of those groups was last used. The caller holds no lock.
+func (g *Group) otherGroupsIdle(s *sharedLimit) (idle int, lastUseAt time.Time) {
+	for _, other := range g.pool.Groups() {
+		if other != g && slices.Contains(other.sharedLimits[:], s) {
+			other.mu.Lock()
+			idle, lastUseAt = idle+len(other.mu.idle), later(lastUseAt, other.mu.lastUseAt)
+			other.mu.Unlock()
+		}
+	}
+	return idle, lastUseAt
+}
+
+// FallbackLoad is like Load for a fallback request, which also needs a permit.
+func (g *Group) FallbackLoad() Load {
+	load := g.Load()
+	g.pool.permits.Lock()
+	defer g.pool.permits.Unlock()
+	queue := &g.permits.queue
+	load.Outstanding += queue.length
+	free := g.freePermitsLocked() - queue.length
+	load.Free = min(load.Free, free)
+	if free <= 0 {
+		load.Stalled, load.Oldest = time.Since(g.permits.lastTakeAt), max(load.Oldest, queue.oldestWait())
+	}
+	return load
+}
+
+// HasRoomForOverflow reports whether a read that could wait for another server may use this group
+// instead: the group has a FallbackShare, the read would not wait, and a connection would remain
+// for a write.
+func (g *Group) HasRoomForOverflow() bool {
+	return g.limits().FallbackShare > 0 && g.Load().Free > 1 && g.FallbackLoad().Free > 0
+}
+
+// Alternative lets a waiting request leave the queue for another server.
+type Alternative interface {
+	// Exists reports whether another server would serve the request sooner. The waiting task calls
+	// it periodically, and holds no lock of the pool.
+	Exists() bool
+}
+
+// Bounds of the interval at which a waiting request looks for an Alternative.
+const (
+	minRecheckInterval = 5 * time.Millisecond
+	maxRecheckInterval = 100 * time.Millisecond
+)
+
+// nextRecheck returns when a request that has waited since the given time next looks for an
+// Alternative. The interval grows with the wait, so that a long queue costs little CPU time.
+func nextRecheck(since, now time.Time) time.Time {
+	return now.Add(min(max(now.Sub(since)/4, minRecheckInterval), maxRecheckInterval))
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
