@@ -71,7 +71,7 @@ unix_socket:
 #http_tls: false
 
 # Client authentication. By default, any role that exists on the servers logs in with its own
-# password, and a password change takes effect at once. See docs/security.md.
+# password, and a password change takes effect at once. See docs/authentication.md.
 auth:
   # The method for clients that match no rule.
   # auto: SCRAM or md5, depending on the role's password hash. If the proxy cannot read the
@@ -195,7 +195,7 @@ monitor:
   # read waits only for commits on its own tables. This needs the REPLICATION attribute, a
   # replication line in pg_hba.conf and one WAL sender, and receives as much data as a follower.
   # Without it, reads are just as correct, but fewer run on followers. `lsnproxy check` and
-  # `lsnproxy status` show whether the stream works. See docs/followers.md.
+  # `lsnproxy status` show whether the stream works. See docs/wal-stream.md.
   #wal_stream: true
 
 # Per-user settings. A user needs no entry unless auth.listed_users_only is set.
@@ -402,7 +402,7 @@ console:
 
 # A cluster of proxies in front of the same servers. The proxies elect a coordinator, and write
 # only to the leader named in the coordinator's decree (the leader record), once a majority has
-# stored it. Without bind, the proxy is standalone. See docs/failover.md.
+# stored it. Without bind, the proxy is standalone. See docs/multiple-proxies.md.
 cluster:
   # This proxy's name in the cluster, which must not change across restarts. "" means the host
   # name.
@@ -468,7 +468,7 @@ failover:
   # How long a switchover may hold writes. After that it is canceled and the leader resumes.
   #drain: 10s
   # The role that performs failovers; "" means monitor.user with its password.
-  # docs/failover.md lists the privileges that the role needs.
+  # docs/privileges.md lists the privileges that the role needs.
   #user: ""
   #password: ""
   #password_file: ""

@@ -23,7 +23,7 @@
 //   - State is on disk before any message that depends on it is sent.
 //   - Safety never depends on what gossip says about a member.
 //
-// docs/failover.md explains why these rules suffice.
+// docs/write-lease.md explains why these rules suffice.
 //
 // # Files
 //

@@ -33,7 +33,7 @@ type Options struct {
 
 	// Voters lists the IDs of the initial voters; alternatively, Expect gives their number. Both
 	// apply only to the bootstrap. With neither, the proxy does not vote until AddVoter is called.
-	// See docs/failover.md.
+	// See docs/write-lease.md.
 	Voters []string
 	Expect int
 

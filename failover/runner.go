@@ -36,7 +36,7 @@ type Options struct {
 	Settings
 	Nodes []string // host:port
 
-	// User and Password are used on every node; docs/failover.md lists the required privileges.
+	// User and Password are used on every node; docs/privileges.md lists the required privileges.
 	// Database holds the history tables. NoRecord disables writing them.
 	User, Password, Database string
 	NoRecord                 bool

@@ -7,7 +7,7 @@ nodes: []
 
 # The role that the proxy uses for monitoring. With the REPLICATION attribute and a replication
 # line in pg_hba.conf, each pod streams the leader's WAL and more reads run on followers. That
-# takes one WAL sender for each pod, and one more during a rollout (docs/followers.md).
+# takes one WAL sender for each pod, and one more during a rollout (docs/wal-stream.md).
 monitor:
   user: lsnproxy
   password: ""

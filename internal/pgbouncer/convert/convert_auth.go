@@ -267,7 +267,7 @@ func (c *conversion) convertMonitor(candidates []monitorLogin) {
 	case o.MonitorPasswordFile != "":
 		c.refuse("--monitor-password-file", "it needs --monitor-user")
 	case i >= 0:
-		c.note("monitor.user", "the proxy monitors the servers as "+login.user+"; give it a role of its own as docs/recipes.md describes")
+		c.note("monitor.user", "the proxy monitors the servers as "+login.user+"; give it a role of its own as docs/privileges.md describes")
 	case len(candidates) > 0 || len(c.refusals) == 0: // otherwise this follows from an earlier refusal
 		c.refuse("monitor.user", "lsnproxy needs a role with a plain password to monitor the servers, and these files contain none; "+
 			"pass --monitor-user and --monitor-password-file")
