@@ -50,13 +50,13 @@ func (s *Server) openDatabase(login backend.Login) (*database, *userState) {
 // times as much as a short statement. Many of them would delay the catalog load. So in a burst of
 // clients, as after a restart, batches wait briefly for the first catalog.
 const (
-	maxBatchesBeforeCatalog = 16                     // batches that run without waiting
+	maxBatchesBeforeCatalog = 16                     // more batches than this are a burst
 	firstCatalogTimeout     = 500 * time.Millisecond // after the first login; later batches do not wait
 )
 
-// awaitCatalog delays a request that arrives while the database has no catalog. It waits during a
-// burst of batches, and also while there is no leader, because without a catalog or a leader not
-// even reads can be served.
+// awaitCatalog delays a request that arrives while the database has no catalog. It waits briefly
+// for the first catalog if shouldAwaitFirstCatalog says so. It also waits while there is no leader,
+// because without a catalog or a leader not even reads can be served.
 func (s *session) awaitCatalog() {
 	if s.clientIn.Len() == 0 { // read the request first, so that it can be cancelled
 		if s.readClient() != nil {
@@ -65,7 +65,7 @@ func (s *session) awaitCatalog() {
 		s.cancelled = false
 	}
 	d := s.db
-	if d.LastLoad().Load == 0 && s.serverConn == nil && d.batchesBeforeCatalog.Add(1) > maxBatchesBeforeCatalog {
+	if d.LastLoad().Load == 0 && s.serverConn == nil && s.shouldAwaitFirstCatalog() {
 		s.awaitFirstCatalog(d.firstLoginAt.Add(firstCatalogTimeout))
 	}
 	s.awaitView(leaderSampleNeed, func(v *topology.View) bool {

@@ -264,7 +264,7 @@ func (s *session) routeSummary() string {
 	if r.onLeader {
 		role = "leader"
 	}
-	return v.Nodes[r.node].Address + " " + role + ": " + r.why.String() + "; statement: " + r.reason.String()
+	return v.Nodes[r.node].Address + " " + role + ": " + r.why.String() + "; statement: " + r.reason.String() + catalogNote(r.why, r.reason)
 }
 
 // routeDetails returns the value of lsnproxy.route: how the previous statement was routed, one item

@@ -1,0 +1,33 @@
+package session
+
+import (
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// shouldAwaitFirstCatalog counts a batch that arrives before the database's first catalog, and
+// reports whether the batch should wait for that catalog: in a burst, or if the catalog would let a
+// read run on a follower.
+func (s *session) shouldAwaitFirstCatalog() bool {
+	if s.db.batchesBeforeCatalog.Add(1) > maxBatchesBeforeCatalog {
+		return true
+	}
+	return s.policy.Level != placement.LevelLeader && !s.policy.Advise && slices.ContainsFunc(s.srv.board.View().Nodes, func(n topology.Node) bool {
+		return n.Role == topology.RoleFollower && n.State == topology.Usable
+	})
+}
+
+// catalogNote returns an addition to lsnproxy.node for a statement that ran on the leader because
+// the catalog was missing or incomplete, and "" for other statements.
+func catalogNote(why placement.Why, reason route.Reason) string {
+	switch {
+	case why == placement.WhyNoCatalog:
+		return " (the proxy was loading the catalog, as it does after a start and after DDL)"
+	case reason == route.ReasonUnknownRelation, reason == route.ReasonUnknownFunction:
+		return " (not in the proxy's catalog, which takes a moment to load after a start and after DDL)"
+	}
+	return ""
+}
