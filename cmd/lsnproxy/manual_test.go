@@ -43,8 +43,12 @@ func TestManual(t *testing.T) {
 		t.Run(filepath.Base(path), func(t *testing.T) {
 			text, err := os.ReadFile(path)
 			pgtest.Must(t, err)
-			for _, err := range cluster.newPage(t).checkBlocks(string(text)) {
+			page := cluster.newPage(t)
+			for _, err := range page.checkBlocks(string(text)) {
 				t.Errorf("%s:%v", strings.TrimPrefix(path, "../../"), err)
+			}
+			if filepath.Base(path) == "README.md" { // privileges.md creates the same role
+				pgtest.Must(t, page.checkBlock("sql leader", "DROP OWNED BY lsnproxy; DROP ROLE lsnproxy;"))
 			}
 		})
 	}
