@@ -101,11 +101,11 @@ func (in *Input) ackedLSN(timeline uint32) (end lsn.LSN) {
 }
 
 // isPromotable reports whether n is a reachable follower of this cluster, on the former leader's
-// timeline, that has not refused promotion. A follower on an older timeline may have diverged, and
-// promoting it would reuse a timeline number.
+// timeline, that has not refused promotion and is not tagged nofailover. A follower on an older
+// timeline may have diverged, and promoting it would reuse a timeline number.
 func (in *Input) isPromotable(n *Node) bool {
 	unread := n.Unread && n.Refused[StopReceiver] == ""
-	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
+	return in.inCluster(n) && n.isReachable() && n.Follower && !n.NoFailover && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
 }
 
 // bestCandidate returns the promotable node with the highest receive LSN, or nil. isPreferred
@@ -158,6 +158,8 @@ func (in *Input) describeCandidates() string {
 			why = "of another system"
 		case !n.Follower:
 			why = "not a follower"
+		case n.NoFailover:
+			why = "has the Patroni tag nofailover"
 		case n.Refused[PromoteNode] != "":
 			why = n.Refused[PromoteNode]
 		case n.Unread:

@@ -49,6 +49,7 @@
 //	probe.go, nodes.go     health checks, and the set of nodes
 //	check.go               the health-check queries, for testing a configuration
 //	patroni.go             Patroni's REST API
+//	patroni_tags.go        the tags noloadbalance and nofailover
 //	stall.go               detecting stalls of this process
 //	advisor.go             updating the forecast and logging warnings
 //	privileges.go          finding missing privileges ahead of a failover

@@ -71,6 +71,9 @@ func (in *Input) preventionAdvice() string {
 	} else if absent := r.missingNames(c.Sync.Now); in.Sync && len(absent) > 0 {
 		advice = append(advice, "give the standbys the names (cluster_name or application_name) that synchronous_standby_names lists")
 	}
+	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Follower && n.NoFailover }) {
+		advice = append(advice, "remove the Patroni tag nofailover from a follower")
+	}
 	if advice = append(in.appendStartAdvice(advice), in.missingGrants()...); len(advice) == 0 {
 		return "check the followers' logs to see why they do not stream from " + c.Old
 	}

@@ -70,6 +70,8 @@ type Node struct {
 	Denial string
 	Denied topology.Instant
 
+	NoFailover bool // the node has the Patroni tag nofailover
+
 	// Refused holds the actions that recently failed on this node, each with its error message.
 	Refused map[Do]string
 }

@@ -36,6 +36,7 @@ func (r *Runner) SetNodes(addresses []string, patroni map[string]string) {
 		}
 	}
 	r.probes.Store(&newProbes)
+	r.publishNoLoadBalance()
 	if r.ctx == nil {
 		return
 	}

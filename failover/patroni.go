@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// pollPatroni asks the node's Patroni agent periodically whether the node is the primary, until ctx
-// ends. GET /primary returns 200 if the node is the primary and holds the leader lock ("Patroni
+// pollPatroni asks the node's Patroni agent periodically whether the node is the primary, and for the
+// node's tags, until ctx ends. GET /primary returns 200 if the node is the primary and holds the leader lock ("Patroni
 // REST API" in Patroni's documentation). The agent can only veto a leader. An unreachable agent
 // vetoes nothing, and is logged after Timeout.
 func (p *probe) pollPatroni(ctx context.Context, url string) {
@@ -23,6 +23,8 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 	}
 	defer client.CloseIdleConnections()
 	lastResponse, warned := topology.Now(), false
+	var tagsReadAt time.Time
+	tagsWarned := false
 	every := time.NewTicker(p.r.checkInterval())
 	defer every.Stop()
 	for {
@@ -47,6 +49,13 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 		p.mu.denial = denied
 		p.mu.Unlock()
 		p.wakeRunner()
+		if err == nil && time.Since(tagsReadAt) >= patroniTagInterval {
+			err, tagsReadAt = p.refreshPatroniTags(ctx, client), time.Now()
+			if err != nil && !tagsWarned && ctx.Err() == nil {
+				p.r.o.Log.Warn("could not read the node's Patroni tags; keeping the last known tags", "node", p.address, "error", err)
+			}
+			tagsWarned = err != nil
+		}
 		select {
 		case <-ctx.Done():
 			return

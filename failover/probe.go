@@ -49,6 +49,7 @@ type probe struct {
 		refused  map[Do]refusal
 		denial   string           // see Node.Denial
 		denied   topology.Instant // see Node.Denied
+		tags     patroniTags      // the last tags that the Patroni agent reported
 	}
 }
 
@@ -80,7 +81,7 @@ func (p *probe) snapshot() Node {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := p.mu.Node
-	n.Denial, n.Denied = p.mu.denial, p.mu.denied
+	n.Denial, n.Denied, n.NoFailover = p.mu.denial, p.mu.denied, p.mu.tags.noFailover
 	n.Refused = make(map[Do]string, len(p.mu.refused))
 	now := topology.Now()
 	maps.DeleteFunc(p.mu.refused, func(do Do, why refusal) bool { return now.Since(why.at) > refusalTTL(do) })

@@ -48,6 +48,9 @@ type Options struct {
 	// PatroniCA holds the CAs for the agents' certificates. If it is nil, the system's CAs are
 	// used.
 	PatroniCA *x509.CertPool
+	// NoLoadBalance, if not nil, is called with all nodes that have the Patroni tag noloadbalance,
+	// whenever that list may have changed. Calls do not overlap.
+	NoLoadBalance func(addresses []string)
 
 	// Rejects reports whether a node rejects new connections, and so may be waiting in a smart
 	// shutdown. It may be nil.
@@ -86,6 +89,8 @@ func (o Options) withDefaults() Options {
 // the coordinator, it also executes the steps that Next returns. Its exported methods are safe for
 // concurrent use.
 type Runner struct {
+	tagsMu sync.Mutex // serializes the calls of Options.NoLoadBalance
+
 	o              Options
 	login          atomic.Pointer[Login]
 	decider        Decider

@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // startFailover starts the failover runner, if the configuration needs one.
@@ -36,6 +37,7 @@ func (p *Proxy) startFailover(c config.Config) {
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
 	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
 	o.Patroni = f.PatroniURLs()
+	o.NoLoadBalance = func(addresses []string) { p.watcher.SetDrained(topology.DrainedByPatroni, addresses) }
 	if o.Database == "" {
 		o.Database = c.Monitor.Database
 	}
