@@ -49,6 +49,7 @@
 //
 //   - view_builder.go: the choice of the leader, and the state of each node
 //   - lag.go, receiver.go, share.go: lag, its limits, and load-balancing shares
+//   - promotion.go: the timeline history if the history file cannot be read
 //   - commits.go, leader_history.go: LSNs that cover the leader's commits
 //   - visibility.go: commits that are visible on a follower before the leader
 //   - duplicates.go: several nodes that refer to one server

@@ -1,6 +1,7 @@
 package lagwatch
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -66,6 +67,7 @@ func TestPromotion(t *testing.T) {
 		t.Errorf("control: a diverged follower at %v, which has %v, proves it", n.Position, kept)
 	}
 
+	fromFile := v.History
 	t.Run("seen for the first time", func(t *testing.T) { checkNewWatchersIgnoreFormerLeader(t, nodes) })
 	t.Run("history from the file", func(t *testing.T) {
 		o := fastOptions
@@ -80,8 +82,8 @@ func TestPromotion(t *testing.T) {
 		o.User = "nobody"
 		w := startWatcher(t, o, nodes...)
 		v := w.awaitStates("leader 1: superseded usable diverged")
-		if v.History.Known() || v.History.Contains(kept) {
-			t.Errorf("the history is %v", v.History)
+		if !slices.Equal(v.History.Ancestors, fromFile.Ancestors) {
+			t.Errorf("the inferred history is %v, but the file has %v", v.History, fromFile)
 		}
 		w.expectLogLines(1, "could not read timeline history", nodes[1].Addr())
 		w.expectLogLines(len(nodes), "lacks pg_monitor")
@@ -92,6 +94,19 @@ func TestPromotion(t *testing.T) {
 	w.awaitStates("leader 1: superseded usable diverged")
 	must(t, nodes[0].Stop(pgcluster.Fast))
 	w.awaitStates("leader 1: down usable diverged")
+
+	t.Run("the end of crash recovery is no switch point", func(t *testing.T) {
+		must(t, nodes[1].Stop(pgcluster.Immediate))
+		must(t, nodes[1].Start(soon(t)))
+		if end := queryLSN(t, dialNode(t, nodes[1]), "pg_last_wal_replay_lsn"); end < lost.LSN {
+			t.Errorf("control: crash recovery ended at %v, which would not hide the loss of %v", end, lost)
+		}
+		o := fastOptions
+		o.User = "nobody"
+		if v := startWatcher(t, o, nodes[1]).awaitStates("leader 0: usable"); v.History.Known() {
+			t.Errorf("the history is %v", v.History)
+		}
+	})
 }
 
 // checkNewWatchersIgnoreFormerLeader starts new watchers on a former and a current leader, listed

@@ -18,6 +18,23 @@ type historyCache struct {
 
 	cached   lsn.History
 	failedAt topology.Instant // time of the last failed fetch; 0 if none has failed
+
+	promotionQueried bool // a leader's timeline cannot change while conn lives, so one query is enough
+}
+
+// fillSample sets the history of a leader's sample and, if that history is not known, the LSN of
+// the leader's promotion. It fails only if the monitor connection does.
+func (p *historyCache) fillSample(ctx context.Context, s *sample) (err error) {
+	s.history = lsn.History{}
+	if !s.leader {
+		return nil
+	}
+	s.history = p.historyOf(ctx, s.position.Timeline)
+	if !s.history.Known() && !p.promotionQueried {
+		p.promotionQueried = true
+		s.promotedAt, err = p.conn.queryPromotionLSN()
+	}
+	return err
 }
 
 // historyRetryDelay is the time to wait after a failed fetch of the timeline history.
@@ -42,8 +59,8 @@ func (p *historyCache) historyOf(ctx context.Context, timeline uint32) lsn.Histo
 		return h
 	}
 	if p.failedAt == 0 {
-		p.n.w.currentOptions().Log.Warn("could not read timeline history; positions on older timelines are treated as lost; "+
-			"the monitoring role needs REPLICATION or EXECUTE on pg_read_file(text)",
+		p.n.w.currentOptions().Log.Warn("could not read timeline history; positions on older timelines are treated as lost "+
+			"unless this proxy observed the promotion; the monitoring role needs REPLICATION or EXECUTE on pg_read_file(text)",
 			"node", p.n.address, "timeline", timeline, "why", err.Error())
 	}
 	p.failedAt = topology.Now()

@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
-	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -193,9 +192,8 @@ func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err e
 		if err := n.takeSample(l, &s); err != nil {
 			return 0, err
 		}
-		s.history = lsn.History{}
-		if s.leader {
-			s.history = histories.historyOf(ctx, s.position.Timeline)
+		if err := histories.fillSample(ctx, &s); err != nil {
+			return 0, err
 		}
 		if err := n.refreshConflictSettings(l, &s); err != nil {
 			return 0, err

@@ -35,7 +35,8 @@ type sample struct {
 	snapshot topology.Snapshot
 	peers    peerCount
 
-	lastNudge transactionID // set by the viewBuilder
+	promotedAt lsn.LSN       // where a leader's timeline began; set only if history is not known, and 0 if unknown
+	lastNudge  transactionID // set by the viewBuilder
 
 	hasWALSource         bool // the follower's WAL receiver is connected, or the follower does not stream
 	paused               bool // WAL replay is paused
@@ -52,7 +53,8 @@ type nodeRecord struct {
 	mayHaveRestarted bool   // the server may have restarted since its last sample
 	warning          string // why the server, although up, refuses new monitor connections; "" if it accepts them
 	sample
-	highestTimeline uint32 // highest timeline that the node has reported for its current system identifier
+	highestTimeline  uint32 // highest timeline that the node has reported for its current system identifier
+	followedTimeline uint32 // highest timeline on which the current server run was sampled as a follower
 	receiverState
 	lagStatus
 	reason string // explains lagStatus
@@ -85,6 +87,7 @@ type viewBuilder struct {
 	limits        lagLimits
 	flushHistory  flushHistory
 	leaderHistory leaderHistory
+	historySource historySource
 	shares        readShares
 	drained       map[topology.DrainCause][]string // addresses that are out of read rotation
 	nodes         []nodeRecord
@@ -160,6 +163,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		s.lastNudge = b.lastNudge
 		s.commits = s.commitsLSN(&r.sample)
 	}
+	r.recordFollowedTimeline(&s)
 	newServer := !r.up || s.run != r.run
 	if s.run != r.run {
 		b.handleRunChange(r, &s)
@@ -284,11 +288,7 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 	if v.History.Timeline != leader.history.Timeline {
 		b.leaderHistory.archive(v, v.History.Timeline)
 	}
-	// Keep a known history of this timeline even if it cannot be fetched again over a new
-	// connection.
-	if leader.history.Known() || v.History.Timeline != leader.history.Timeline {
-		v.History = leader.history
-	}
+	b.updateHistory(v)
 }
 
 // advanceEpoch increments v.Epoch when the leader or its timeline changes, or a dispute begins. A
@@ -356,7 +356,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 		if r.belongsToCluster(v) && r.leader && r.canonicalID == i && !b.isLeaderCopy(r) && r.position.Timeline == b.highestTimeline && (r.up || b.disputed) {
 			claims++
 			leader = i
-			if r.hasConflictingHistory(v.History) { // conflicts with an earlier leader of this timeline, even an unreachable one
+			if !b.historySource.isInferred() && r.hasConflictingHistory(v.History) { // conflicts with an earlier leader of this timeline, even an unreachable one
 				claims++
 			}
 		}

@@ -1,0 +1,100 @@
+package lagwatch
+
+import (
+	"errors"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// A monitoring role that cannot read timeline history files can still learn where the leader's
+// timeline T began, from facts that every role may query:
+//
+//   - After a promotion, pg_last_wal_replay_lsn() keeps the end of the last replayed record, which
+//     is where T begins. Crash recovery sets that value too, but starts no timeline. The two cases
+//     differ in pg_last_wal_receive_lsn(), which is null unless the server has been a streaming
+//     standby since its shared memory was last initialized.
+//   - The parent of T is lower than T, and a running standby never returns to a lower timeline. So
+//     the parent is T-1 if T is 2, or if the same server run was sampled as a follower on T-1.
+//
+// In any other case the history stays unknown. A mere lower bound of the switch point is not used,
+// because View.Kept would then lower a position below commits that survived.
+
+// promotionQuery returns the LSN at which a leader was promoted, or no row if the server has not
+// been promoted since it started.
+const promotionQuery = `SELECT pg_last_wal_replay_lsn() WHERE pg_last_wal_receive_lsn() IS NOT NULL AND NOT pg_is_in_recovery()`
+
+// queryPromotionLSN returns the LSN at which the leader's timeline began, or 0 if the server does
+// not tell. It fails only if the connection does.
+func (l *monitorConn) queryPromotionLSN() (lsn.LSN, error) {
+	row, err := l.queryRow(promotionQuery)
+	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.SeverityUnlocalized == "ERROR" {
+		return 0, nil
+	}
+	if err != nil || len(row) != 1 || row[0] == "" {
+		return 0, err
+	}
+	return lsn.Parse(row[0])
+}
+
+// inferHistory returns the history of a leader's timeline as far as the rules above prove it.
+// promotedAt is the result of queryPromotionLSN, and followed is the highest timeline on which the
+// same server run was sampled as a follower. previous supplies the older ancestors if it is the
+// history of the parent timeline.
+func inferHistory(timeline uint32, promotedAt lsn.LSN, followed uint32, previous lsn.History) lsn.History {
+	h, parent := lsn.History{Timeline: timeline}, max(followed, 1)
+	if promotedAt == 0 || timeline != parent+1 {
+		return h
+	}
+	if previous.Timeline == parent {
+		for _, a := range previous.Ancestors { // the server may have been promoted before its replay reached the parent
+			h.Ancestors = append(h.Ancestors, lsn.Switch{Timeline: a.Timeline, End: min(a.End, promotedAt)})
+		}
+	}
+	h.Ancestors = append(h.Ancestors, lsn.Switch{Timeline: parent, End: promotedAt})
+	return h
+}
+
+// historySource identifies the leader whose history was inferred. It is zero if the View's history
+// comes from a history file.
+type historySource struct {
+	node       int
+	run        int64
+	promotedAt lsn.LSN
+}
+
+func (s historySource) isInferred() bool { return s != historySource{} }
+
+// isSameServer reports whether other is the same server as s, possibly after a restart. Two servers
+// that were promoted independently can have the same timeline ID and different switch points.
+func (s historySource) isSameServer(other historySource) bool {
+	if other.promotedAt != 0 {
+		return other.promotedAt == s.promotedAt
+	}
+	return other.node == s.node || other.run == s.run
+}
+
+// updateHistory writes the leader's timeline history into v. A known history of the same timeline
+// is kept even if it cannot be determined again over a new connection.
+func (b *viewBuilder) updateHistory(v *topology.View) {
+	leader := &b.nodes[v.Leader]
+	source := historySource{v.Leader, leader.run, leader.promotedAt}
+	switch timeline := leader.history.Timeline; {
+	case leader.history.Known():
+		v.History, b.historySource = leader.history, historySource{}
+	case timeline != v.History.Timeline, b.historySource.isInferred() && !b.historySource.isSameServer(source):
+		v.History, b.historySource = inferHistory(timeline, leader.promotedAt, leader.followedTimeline, v.History), source
+	}
+}
+
+// recordFollowedTimeline updates followedTimeline with s, before s replaces the node's sample.
+func (r *nodeRecord) recordFollowedTimeline(s *sample) {
+	if s.run != r.run {
+		r.followedTimeline = 0
+	}
+	if !s.leader {
+		r.followedTimeline = max(r.followedTimeline, s.position.Timeline)
+	}
+}
