@@ -174,7 +174,7 @@ patroni:
 
 page: build
 	scripts/install.sh postgres chromium
-	bin/lsnproxy demo --listen 127.0.0.1:0 --http 127.0.0.1:0 --set failover.mode=promote -- go -C compat test -tags page -count 1 -v ./browser
+	bin/lsnproxy demo --listen 127.0.0.1:0 --http 127.0.0.1:0 --set failover.mode=promote --set console.users=postgres -- go -C compat test -tags page -count 1 -v ./browser
 
 alerts:
 	scripts/install.sh promtool

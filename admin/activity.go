@@ -1,6 +1,10 @@
 package admin
 
-import "slices"
+import (
+	"encoding/json"
+	"net/http"
+	"slices"
+)
 
 // Activity is one row of a node's pg_stat_activity: a backend that serves a client.
 type Activity struct {
@@ -39,4 +43,27 @@ func activityRows(s *Source) (rows [][]string) {
 	}
 	slices.SortStableFunc(rows, func(a, b []string) int { return slices.Compare(a[:2], b[:2]) })
 	return rows
+}
+
+// registerActivityHandlers registers POST /show/activity. The request queries every server, so it is
+// a POST, which Guard treats as a command.
+func (s *Source) registerActivityHandlers(mux *http.ServeMux) {
+	if s.Backends == nil {
+		return
+	}
+	mux.HandleFunc("GET /show/activity", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Allow", http.MethodPost)
+		http.Error(w, "this table queries every server, so it needs a POST request; SHOW ACTIVITY on the console also has the statements", http.StatusMethodNotAllowed)
+	})
+	mux.HandleFunc("POST /show/activity", func(w http.ResponseWriter, _ *http.Request) {
+		t, _ := (&Source{Activity: s.Backends, Clients: s.Clients}).showTable("activity")
+		query := slices.Index(t.Columns, "query")
+		columns := slices.Delete(slices.Clone(t.Columns), query, query+1)
+		rows := make([]jsonRow, len(t.Rows))
+		for i, row := range t.Rows {
+			rows[i] = jsonRow{columns, slices.Delete(row, query, query+1)}
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(rows) // fails only if the client has disconnected
+	})
 }

@@ -48,6 +48,9 @@ type Source struct {
 	// Activity queries pg_stat_activity on the nodes, for SHOW ACTIVITY. The result includes the
 	// text of statements. If it is nil, the table is empty.
 	Activity func() []Activity
+	// Backends is like Activity, for POST /show/activity, which omits the text of statements. If it
+	// is nil, that route is not served.
+	Backends func() []Activity
 	// Switchover promotes the given node, or the best candidate if the address is empty. If the
 	// function is nil, switchover is not supported.
 	Switchover func(ctx context.Context, to string) error
@@ -77,7 +80,7 @@ func NewRegistry(source Source, version string) *prometheus.Registry {
 		r.MustRegister(counterCollector(source.Counters))
 	}
 	r.MustRegister(
-		&collector{snapshot: source.Snapshot, version: version},
+		&collector{snapshot: source.snapshotWithHealth, version: version},
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
@@ -91,8 +94,10 @@ func NewRegistry(source Source, version string) *prometheus.Registry {
 //   - GET /healthz: 200 while the process runs
 //   - GET /readyz: 200 while the proxy can serve clients, otherwise 503; the body gives the reason
 //   - GET /readyz?write: like /readyz, but also 503 while the proxy cannot write
+//   - GET /readyz?strict: 503 whenever clients are blocked, also by a pause or an exhausted pool
 //   - GET /status: a Status as JSON
 //   - GET /show/NAME: the rows of the console's SHOW NAME as JSON
+//   - POST /show/activity: the rows of SHOW ACTIVITY as JSON, without statement text
 //   - PUT and DELETE /voters/ID and /maintenance
 //   - POST /voters/alone, /switchover, /pause and /reload
 func Handler(source Source, version string, log *slog.Logger) http.Handler {
@@ -113,26 +118,9 @@ func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	source.registerMaintenanceHandlers(mux)
 	source.registerGateHandlers(mux)
 	source.registerShowHandler(mux)
+	source.registerActivityHandlers(mux)
 	source.registerPageHandlers(mux)
 	return mux
-}
-
-// handleReadyz serves GET /readyz. A proxy that can only serve reads is ready, unless the request
-// has the write parameter.
-func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
-	text, err := s.Ready()
-	if err == nil && s.Writes != nil {
-		if writeErr := s.Writes(); writeErr != nil && r.URL.Query().Has("write") {
-			err = writeErr
-		} else if writeErr != nil {
-			text += ", reads only: " + writeErr.Error()
-		}
-	}
-	if err != nil {
-		http.Error(w, "not ready: "+err.Error(), http.StatusServiceUnavailable)
-		return
-	}
-	io.WriteString(w, "ready: "+text+"\n")
 }
 
 // Port is an HTTP server that listens on one address.

@@ -224,10 +224,11 @@ func TestServer(t *testing.T) {
 		}
 	}
 	want("/healthz", 200, "alive\n")
-	want("/readyz", 200, "ready: leader a:1\n")
-	want("/readyz?write", 200, "ready: leader a:1\n")
+	const blocked = ", but clients are blocked: pool_exhausted\n" // the pools of numberedSnapshot have long waits
+	want("/readyz", 200, "ready: leader a:1"+blocked)
+	want("/readyz?write", 200, "ready: leader a:1"+blocked)
 	readsOnly = errors.New("the lease has run out")
-	want("/readyz", 200, "ready: leader a:1, reads only: the lease has run out\n")
+	want("/readyz", 200, "ready: leader a:1, reads only: the lease has run out"+blocked)
 	want("/readyz?write", 503, "not ready: the lease has run out\n")
 	notReady = errors.New("no leader")
 	want("/readyz", 503, "not ready: no leader\n")

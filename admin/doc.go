@@ -23,9 +23,11 @@
 //   - stream.go: status and metrics of the WAL stream
 //   - status.go: GET /status, and the HTTP commands for voters, maintenance and switchover
 //   - console.go: parsing of console commands, SHOW HELP and GET /show/NAME
-//   - show.go, activity.go: the tables of the SHOW commands
+//   - show*.go, activity.go: the tables of the SHOW commands
 //   - pgbouncer.go: the PgBouncer-compatible tables
 //   - gate.go, gate_http.go: PAUSE, RESUME, KILL, RELOAD and the other control commands
 //   - page.go and the directory page: the web UI
-//   - overview.go, verdict.go: GET /overview, which feeds the web UI, and its health summary
+//   - overview.go: GET /overview, which feeds the web UI
+//   - verdict*.go: the health verdict, a pure function of the proxy's state
+//   - health.go: the inputs of the verdict, and its use by /readyz, /status and the metrics
 package admin

@@ -143,6 +143,7 @@ var metricGroups = []struct {
 	metrics []metric
 }{
 	{"Clients and statements", sessionMetrics},
+	{"Health", healthMetrics},
 	{"Databases", databaseMetrics},
 	{"Nodes, replication and failover", nodeMetrics},
 	{"WAL stream", streamMetrics},
@@ -151,7 +152,7 @@ var metricGroups = []struct {
 	{"Event loops", loopMetrics},
 }
 
-var allMetrics = slices.Concat(sessionMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
+var allMetrics = slices.Concat(sessionMetrics, healthMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
 
 var sessionMetrics = []metric{
 	newGauge("clients", "Client connections currently open.", nil, unlabeled(func(s *Snapshot) int64 { return s.Sessions.Connected })),
@@ -358,8 +359,13 @@ var nodeMetrics = []metric{
 		unlabeled(func(s *Snapshot) int { return s.Changes.Concerns })),
 	newGauge("failover_maintenance_seconds", "Time left in the maintenance window, during which an unresponsive leader is not replaced; 0 outside a window.", nil,
 		func(s *Snapshot, out emitFunc) { out(s.Changes.Maintenance.Seconds()) }),
-	newGauge("lease_seconds", "Time left on this proxy's write lease; 0 means that it may not write. Absent if the proxy needs no lease.", nil,
-		fromLease(func(l *WriteLease) float64 { return l.Left.Seconds() })),
+	newGauge("lease_seconds", "Time left on this proxy's write lease; 0 means that it may not write, and +Inf that the lease does not expire. Absent if the proxy needs no lease.", nil,
+		fromLease(func(l *WriteLease) float64 {
+			if isUnlimitedLease(l.Left.Seconds()) {
+				return math.Inf(1)
+			}
+			return l.Left.Seconds()
+		})),
 	newGauge("coordinator_known", "1 if this proxy knows which proxy is the coordinator, otherwise 0.", nil,
 		fromLease(func(l *WriteLease) float64 { return boolToFloat(l.Coordinator) })),
 	newGauge("voters", "Proxies that vote in the election of the coordinator.", nil, fromLease(func(l *WriteLease) float64 { return float64(l.Voters) })),

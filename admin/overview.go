@@ -12,6 +12,7 @@ type Overview struct {
 
 	Verdict  Verdict   `json:"verdict"`
 	Concerns []Concern `json:"concerns"`
+	Holders  []Holder  `json:"holders,omitempty"`
 
 	Nodes      []NodeOverview     `json:"nodes"`
 	Clients    int64              `json:"clients"`
@@ -102,18 +103,13 @@ func (h *Histogram) toSpread() Spread {
 // buildOverview collects the current Overview from the Source.
 func (s *Source) buildOverview() Overview {
 	snapshot, status := s.Snapshot(), s.status()
-	f := healthState{Snapshot: &snapshot, status: &status}
-	if s.Ready != nil {
-		_, f.readyErr = s.Ready()
-	}
-	if s.Writes != nil {
-		f.writeErr = s.Writes()
-	}
+	f := s.healthInputs(&snapshot, &status)
 	o := Overview{
 		At: time.Now(), Version: status.Version, Clients: snapshot.Sessions.Connected, MaxClients: snapshot.MaxClients,
 		Waits: snapshot.Sessions.Waits.toSpread(),
 	}
-	o.Verdict, o.Concerns = f.evaluate()
+	h := s.detailedHealth(f)
+	o.Verdict, o.Concerns, o.Holders = h.Verdict, h.Concerns, h.Holders
 	reads := make(map[string]uint64)
 	for _, r := range snapshot.Sessions.Reads {
 		reads[r.Node] += r.Count

@@ -391,7 +391,7 @@ func (s *Source) bouncerClients() (rows [][]string) {
 			[]string{"C", c.User, c.Database, replication, state}, splitAddress(c.Address), splitAddress(c.Local),
 			[]string{
 				formatBouncerTime(c.Begun), formatBouncerTime(c.Asked), formatNumber(int(c.Waits.Seconds())), formatNumber(c.Waits.Microseconds() % 1e6), "0",
-				formatPtr("C", c.ID), link, "0", "", c.Application, formatNumber(c.Statements), formatNumber(c.ID),
+				formatPtr("C", c.ID), link, "0", c.TLS, c.Application, formatNumber(c.Statements), formatNumber(c.ID),
 			}))
 	}
 	return rows
@@ -407,7 +407,7 @@ func (s *Source) bouncerServers() (rows [][]string) {
 			[]string{"S", c.User, c.Database, "none", c.State}, splitAddress(c.Node), []string{"", "0"},
 			[]string{
 				formatBouncerTime(c.Begun), formatBouncerTime(cmp.Or(c.Used, c.Begun)), "0", "0", "0",
-				formatPtr("S", uint64(c.PID)), link, formatNumber(c.PID), "", c.Application, "0", formatNumber(c.PID),
+				formatPtr("S", uint64(c.PID)), link, formatNumber(c.PID), c.TLS, c.Application, "0", formatNumber(c.PID),
 			}))
 	}
 	return sortRows(rows)

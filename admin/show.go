@@ -25,7 +25,12 @@ type Client struct {
 	Asked              time.Time
 	Waiting            bool // the client is waiting for a server connection
 	Waits              time.Duration
-	File, ServerFile   int // file descriptors of the client and server connections; 0 if none
+	File, ServerFile   int    // file descriptors of the client and server connections; 0 if none
+	TLS                string // TLS version and cipher suite; empty without TLS
+
+	// These fields describe the client's server connection, for the health verdict.
+	ServerUser string        // the role that the connection is logged in as
+	Held       time.Duration // how long the client has held the connection
 }
 
 // Server describes one server connection, for SHOW SERVERS.
@@ -38,7 +43,8 @@ type Server struct {
 	Application                 string // application_name of the client that holds the connection
 	Used                        time.Time
 
-	File, ClientFile int // file descriptors of the server and client connections; 0 if none
+	File, ClientFile int    // file descriptors of the server and client connections; 0 if none
+	TLS              string // TLS version and cipher suite; empty without TLS
 }
 
 // Setting is one configuration key, for SHOW CONFIG.
@@ -74,6 +80,7 @@ var showCommands = []showCommand{
 		[]string{"node", "pid", "database", "user", "application_name", "state", "wait", "since", "client", "client_pid", "query"},
 		activityRows,
 	},
+	{"stats", "totals of each database since the proxy started", statsColumns, statsRows},
 	{"version", "version of this proxy", []string{"version"}, func(s *Source) [][]string { return [][]string{{s.status().Version}} }},
 	{"config", "configuration keys, their values, and when a change takes effect", []string{"key", "value", "default", "changes"}, configRows},
 	{
@@ -153,7 +160,7 @@ func poolRows(s *Source) (rows [][]string) {
 	for _, p := range s.Snapshot().Pools {
 		rows = append(rows, []string{
 			p.Node, p.Database, p.User, formatNumber(p.Open), formatNumber(p.Idle), formatNumber(p.Open - p.Idle), formatNumber(p.Waiting),
-			formatNumber(p.Opened), formatNumber(p.Failed), formatNumber(p.Destroyed), formatNumber(p.TimedOut), formatNumber(p.Lent), p.Waited.String(),
+			formatNumber(p.Opened), formatNumber(p.Failed), formatNumber(p.Destroyed), formatNumber(p.TimedOut), formatNumber(p.Lent), p.Waited.Round(time.Millisecond).String(),
 		})
 	}
 	return sortRows(rows)
@@ -211,9 +218,13 @@ func leaseRows(s *Source) [][]string {
 	if !ok {
 		return nil
 	}
+	seconds := strconv.FormatFloat(c.Lease.Seconds, 'f', 3, 64)
+	if c.Lease.Unlimited() {
+		seconds = "Infinity"
+	}
 	return [][]string{{
 		c.Self, formatNumber(c.Decree.Epoch), c.Decree.Leader, formatNumber(c.Decree.Timeline), formatNumber(c.Lease.Epoch),
-		strconv.FormatFloat(c.Lease.Seconds, 'f', 3, 64), formatBool(c.Lease.Retiring), c.Coordinator, formatNumber(c.Term), formatBool(c.Quorum), c.Trouble,
+		seconds, formatBool(c.Lease.Retiring), c.Coordinator, formatNumber(c.Term), formatBool(c.Quorum), c.Trouble,
 	}}
 }
 

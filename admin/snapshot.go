@@ -19,6 +19,8 @@ type Snapshot struct {
 	Certificate *time.Duration // time until the TLS certificate for clients expires; nil without one
 
 	Advice []Advice // results of dry runs
+
+	health *Health // set only for a scrape of the metrics
 }
 
 // Sessions holds the statistics of client sessions. All fields except Connected, Replicating and

@@ -22,6 +22,9 @@ type Status struct {
 	// ReadOnly says why this proxy currently accepts no writes. It is empty if the proxy accepts
 	// them.
 	ReadOnly string `json:"read_only,omitempty"`
+
+	// Health is added by the handler of GET /status. It is nil in the response of an older release.
+	Health *Health `json:"health,omitempty"`
 }
 
 // FailoverState is the progress of a leader change, as the coordinator sees it.
@@ -108,6 +111,12 @@ type Lease struct {
 	Retiring bool    `json:"retiring,omitempty"`
 }
 
+// Unlimited reports whether the lease never expires, as for a proxy that has no peers. Seconds is then
+// more than a century.
+func (l Lease) Unlimited() bool { return isUnlimitedLease(l.Seconds) }
+
+func isUnlimitedLease(seconds float64) bool { return seconds > 100*365*24*3600 }
+
 // Failover is the record of a completed leader change.
 type Failover struct {
 	Epoch      uint64    `json:"epoch"`
@@ -153,7 +162,7 @@ func (s *Source) registerStatusHandlers(mux *http.ServeMux) {
 			w.Header().Set("Content-Type", "application/json")
 			e := json.NewEncoder(w)
 			e.SetIndent("", "  ")
-			_ = e.Encode(s.Status()) // fails only if the client has disconnected
+			_ = e.Encode(s.statusWithHealth()) // fails only if the client has disconnected
 		})
 	}
 	if s.Vote != nil {

@@ -3,46 +3,85 @@ package admin
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
 	"unicode/utf8"
 )
 
-// Verdict is the health summary at the top of the web UI. It says whether reads and writes work.
+// Verdict says whether reads and writes work, and if not, names the most serious problem.
 type Verdict struct {
 	State  string `json:"state"` // "good", "care" or "bad"
 	Title  string `json:"title"`
 	Why    string `json:"why,omitempty"`
 	Remedy string `json:"remedy,omitempty"` // suggested action
+	Reason string `json:"reason,omitempty"` // in the state "bad", a fixed name for the problem, such as "paused"
 }
 
 // The states of a Verdict.
 const (
 	verdictGood    = "good"
 	verdictWarning = "care" // reads and writes work, but there are warnings
-	verdictBad     = "bad"  // reads or writes fail
+	verdictBad     = "bad"  // reads or writes fail or have to wait
 )
 
-// healthState holds the inputs from which a Verdict is computed.
+// The values of Verdict.Reason.
+const (
+	reasonNotReady      = "not_ready"
+	reasonNoLeader      = "no_leader"
+	reasonNoLease       = "no_lease"
+	reasonSuspended     = "suspended"
+	reasonPaused        = "paused"
+	reasonWritesPaused  = "writes_paused"
+	reasonPoolExhausted = "pool_exhausted"
+)
+
+var problemReasons = []string{reasonNotReady, reasonNoLeader, reasonNoLease, reasonSuspended, reasonPaused, reasonWritesPaused, reasonPoolExhausted}
+
+// healthState holds the inputs from which a Health is computed.
 type healthState struct {
 	*Snapshot
 	status             *Status
-	readyErr, writeErr error // results of Source.Ready and Source.Writes
+	readyText          string // the text of Source.Ready
+	readyErr, writeErr error  // results of Source.Ready and Source.Writes
+	controls           []Control
+	clients            []Client // optional; used only to say who waits and who holds connections
+	now                time.Time
 }
 
-// evaluate returns the health summary and the list of warnings.
-func (f *healthState) evaluate() (Verdict, []Concern) {
-	concerns := f.listConcerns()
+// evaluate computes the Health. It is a pure function of f, and the only place that decides whether
+// the proxy is healthy.
+func (f *healthState) evaluate() Health {
+	var h Health
 	switch {
 	case f.readyErr != nil:
-		return f.notReadyVerdict(), concerns
+		h.problems = []Verdict{f.notReadyVerdict()}
 	case f.writeErr != nil:
-		return f.readOnlyVerdict(), concerns
-	case len(concerns) == 1:
-		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: "1 warning needs attention."}, concerns
-	case len(concerns) > 0:
-		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: fmt.Sprintf("%d warnings need attention.", len(concerns))}, concerns
+		h.problems = []Verdict{f.readOnlyVerdict()}
+	}
+	pools, holders := f.poolProblems()
+	h.problems, h.Holders = slices.Concat(h.problems, f.pauseProblems(), pools), holders
+	warnings := append(f.controlConcerns(), f.listConcerns()...)
+	if len(h.problems) == 0 {
+		h.Verdict, h.Concerns = f.workingVerdict(len(warnings)), warnings
+		return h
+	}
+	h.Verdict = h.problems[0]
+	for _, p := range h.problems[1:] {
+		h.Concerns = append(h.Concerns, Concern{Why: p.Title + ". " + p.Why, Remedy: p.Remedy})
+	}
+	h.Concerns = append(h.Concerns, warnings...)
+	return h
+}
+
+// workingVerdict returns the Verdict for a proxy that blocks no client.
+func (f *healthState) workingVerdict(warnings int) Verdict {
+	switch {
+	case warnings == 1:
+		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: "1 warning needs attention."}
+	case warnings > 0:
+		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: fmt.Sprintf("%d warnings need attention.", warnings)}
 	}
 	v := Verdict{State: verdictGood, Title: "Healthy"}
 	followers := 0
@@ -58,13 +97,13 @@ func (f *healthState) evaluate() (Verdict, []Concern) {
 		v.Why += fmt.Sprintf(", with %s available for reads", pluralize(followers, "follower"))
 	}
 	v.Why += "."
-	return v, nil
+	return v
 }
 
 // notReadyVerdict returns the Verdict for a proxy that can serve neither reads nor writes.
 func (f *healthState) notReadyVerdict() Verdict {
 	why, _, _ := strings.Cut(f.readyErr.Error(), "\n") // the other lines describe the nodes, which the web UI shows separately
-	v := Verdict{State: verdictBad, Title: "This proxy cannot serve reads or writes", Why: toSentence(why)}
+	v := Verdict{State: verdictBad, Reason: reasonNotReady, Title: "This proxy cannot serve reads or writes", Why: toSentence(why)}
 	if failover := f.coordinatorState(); failover != nil {
 		v.Remedy = toSentence(failover.Remedy)
 	}
@@ -73,8 +112,9 @@ func (f *healthState) notReadyVerdict() Verdict {
 
 // readOnlyVerdict returns the Verdict for a proxy that serves reads but no writes.
 func (f *healthState) readOnlyVerdict() Verdict {
-	v := Verdict{State: verdictBad, Title: "Writes are unavailable", Why: toSentence(f.writeErr.Error())}
+	v := Verdict{State: verdictBad, Reason: reasonNoLeader, Title: "Writes are unavailable", Why: toSentence(f.writeErr.Error())}
 	if f.leaderAddress() != "" {
+		v.Reason = reasonNoLease
 		v.Title += " through this proxy"
 		v.Remedy = "Check the web UI of the other proxies: they may still accept writes."
 		return v
@@ -122,14 +162,14 @@ func (c *FailoverState) inProgress() bool {
 	return c != nil && !c.Blocked && c.Phase != "steady" && c.Phase != "maintenance"
 }
 
-// listConcerns returns warnings about nodes, full pools, the client limit, failover and the TLS
+// listConcerns returns warnings about nodes, slow pools, the client limit, failover and the TLS
 // certificate, in that order.
 func (f *healthState) listConcerns() []Concern {
 	var all []Concern
 	add := func(node, why, remedy string) { all = append(all, Concern{node, why, remedy}) }
 	for i := range f.Nodes {
 		n := &f.Nodes[i]
-		if n.Leader || n.servesReads() {
+		if n.isFine() {
 			continue
 		}
 		why, remedy := "is "+n.State, ""
@@ -149,9 +189,8 @@ func (f *healthState) listConcerns() []Concern {
 		add(n.Address, why, remedy)
 	}
 	for _, p := range f.Pools {
-		if p.OldestWait >= time.Second {
-			add(p.Node, fmt.Sprintf("has no free pool connection for %s of user %s in database %s; the longest wait is %v", pluralize(p.Waiting, "client"), p.User, p.Database, p.OldestWait.Round(time.Second/10)),
-				"look for long transactions in SHOW CLIENTS and SHOW ACTIVITY; pool.size is "+fmt.Sprint(p.Size))
+		if p.OldestWait >= slowPoolWait && p.OldestWait < exhaustedPoolWait {
+			add(p.Node, describePoolWait(&p), "look for long transactions in SHOW CLIENTS and SHOW ACTIVITY, or raise pool.size")
 		}
 	}
 	if limit := int64(f.MaxClients); limit > 0 && f.Sessions.Connected*10 >= limit*9 {
@@ -165,7 +204,7 @@ func (f *healthState) listConcerns() []Concern {
 			add("", "no follower could be promoted if the leader failed now: "+next.Why, next.Remedy)
 		}
 		for _, c := range s.Concerns {
-			if n := f.findNode(c.Node); n == nil || n.Leader || n.servesReads() { // the first loop has reported all other nodes
+			if n := f.findNode(c.Node); n == nil || n.isFine() { // the first loop has reported all other nodes
 				add(c.Node, c.Why, c.Remedy)
 			}
 		}
@@ -182,6 +221,10 @@ func (f *healthState) listConcerns() []Concern {
 	}
 	return all
 }
+
+// isFine reports whether the node's state deserves no warning. A drain is deliberate: controlConcerns
+// reports an operator's, and one by Patroni's noloadbalance tag may be permanent.
+func (n *Node) isFine() bool { return n.Leader || n.servesReads() || n.State == "drained" }
 
 // servesReads reports whether the node is a follower that can serve reads.
 func (n *Node) servesReads() bool { return n.Follows && n.State == "usable" }

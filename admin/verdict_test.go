@@ -56,10 +56,10 @@ func TestVerdict(t *testing.T) {
 			nodes: []Node{down}, ready: errors.New("neither a leader nor a usable follower\nn1:5432: leader, down"), writes: noLeader,
 			state: verdictBad, title: "This proxy cannot serve reads or writes", concerns: []string{"is down"},
 		},
-		"pools are full": {
+		"a pool is slow": {
 			nodes: []Node{leader}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"3 clients of user app in database shop"},
 			change: func(s *Snapshot) {
-				s.Pools = []Pool{{Node: "n1:5432", Database: "shop", User: "app", Waiting: 3, OldestWait: 12 * time.Second, Size: 20}}
+				s.Pools = []Pool{{Node: "n1:5432", Database: "shop", User: "app", Waiting: 3, OldestWait: time.Second / 2, Size: 20}}
 			},
 		},
 		"several warnings": {
@@ -74,7 +74,8 @@ func TestVerdict(t *testing.T) {
 		if c.change != nil {
 			c.change(&snapshot)
 		}
-		v, concerns := (&healthState{Snapshot: &snapshot, status: &c.status, readyErr: c.ready, writeErr: c.writes}).evaluate()
+		h := (&healthState{Snapshot: &snapshot, status: &c.status, readyErr: c.ready, writeErr: c.writes}).evaluate()
+		v, concerns := h.Verdict, h.Concerns
 		if v.State != c.state || v.Title != c.title || !strings.Contains(v.Remedy, c.remedy) || len(concerns) != len(c.concerns) {
 			t.Errorf("%s: %+v, %+v", name, v, concerns)
 			continue

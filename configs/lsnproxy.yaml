@@ -53,6 +53,7 @@ unix_socket:
 #   /healthz       200 while the process is running
 #   /readyz        200 while there is a leader or a usable follower, else 503 with the reason
 #   /readyz?write  200 while writes through this proxy are possible, else 503 with the reason
+#   /readyz?strict 503 also during a pause or while a pool is exhausted; not for load balancers
 #http: 127.0.0.1:9432
 
 # The token for commands over HTTP (lsnproxy switchover, maintenance, voter, pause, reload), or

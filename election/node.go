@@ -35,9 +35,10 @@ type Node struct {
 
 	mu struct {
 		sync.Mutex
-		changed chan struct{} // closed at the next change of State
-		waiting map[requestID]chan<- error
-		closing bool
+		changed  chan struct{} // closed at the next change of State
+		waiting  map[requestID]chan<- error
+		closing  bool
+		released bool // Release has been called, so the loss of the lease is no news
 	}
 }
 
@@ -332,7 +333,12 @@ func (n *Node) Stop(ctx context.Context) {
 
 // Release permanently gives up the write lease and starts to transfer the coordinator role, ahead
 // of Stop. The messages have been sent when it returns.
-func (n *Node) Release() { n.callInStep((*core).releaseLease) }
+func (n *Node) Release() {
+	n.mu.Lock()
+	n.mu.released = true
+	n.mu.Unlock()
+	n.callInStep((*core).releaseLease)
+}
 
 // awaitNewCoordinator waits up to one election timeout until another proxy is the coordinator. It
 // returns at once if no other voter is present.

@@ -59,13 +59,14 @@ func (w *statusLogger) linesFor(s *State, now time.Time) (lines []logLine) {
 	return lines
 }
 
-// logStatusChanges logs changes of the lease and of Trouble, unless the node is stopping.
+// logStatusChanges logs changes of the lease and of Trouble, until the node releases its lease
+// at a shutdown or after a take-over.
 func (n *Node) logStatusChanges(w *statusLogger) {
 	for _, l := range w.linesFor(n.State(), time.Now()) {
 		n.mu.Lock()
-		closing := n.mu.closing
+		released := n.mu.released
 		n.mu.Unlock()
-		if closing {
+		if released {
 			return
 		}
 		if l.why == "" {

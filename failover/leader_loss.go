@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"time"
 )
 
 // checkLeaderLost returns false while this proxy can reach the leader. Otherwise it returns a
@@ -19,13 +20,13 @@ func (in *Input) checkLeaderLost() (Step, bool) {
 	silent := in.countSilent(own.Leader)
 	if 2*silent <= in.Voters {
 		return Step{Phase: Suspect, Node: own.Leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
-			own.Leader, own.Silent, silent, in.Voters)}, true
+			own.Leader, own.Silent.Round(time.Millisecond), silent, in.Voters)}, true
 	}
 	if n := in.followerHearingLeader(); n != nil && !in.isNowFollower(in.nodeAt(own.Leader)) {
 		return Step{Phase: Agree, Node: own.Leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
 			own.Leader, n.Address, n.Heard)}, true
 	}
-	c := in.newChange(Failover, fmt.Sprintf("%s has not answered %d of %d proxies for %v", own.Leader, silent, in.Voters, own.Silent))
+	c := in.newChange(Failover, fmt.Sprintf("%s has not answered %d of %d proxies for %v", own.Leader, silent, in.Voters, own.Silent.Round(time.Millisecond)))
 	return in.decreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
 }
 

@@ -116,6 +116,9 @@ type lagLimits struct {
 	stablePeriod time.Duration // how long the lag must stay under half of both limits before the follower serves again
 }
 
+// roundLag rounds a lag for a message.
+func roundLag(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
+
 // check compares lag g with the limits divided by divisor. It returns the reason why g exceeds
 // them, or "" if it does not. measured is false if the only reason is that the lag is unknown.
 func (l lagLimits) check(g lag, divisor uint64) (why string, measured bool) {
@@ -124,11 +127,11 @@ func (l lagLimits) check(g lag, divisor uint64) (why string, measured bool) {
 	case g.paused:
 		return "WAL replay is paused", true
 	case l.time > 0 && g.disconnectedFor > time:
-		return fmt.Sprintf("WAL receiver has been disconnected for %v, limit %v", g.disconnectedFor, time), true
+		return fmt.Sprintf("WAL receiver has been disconnected for %v, limit %v", roundLag(g.disconnectedFor), time), true
 	case l.bytes > 0 && g.bytes > bytes && g.bytes != topology.LagBytesUnknown:
 		return fmt.Sprintf("%d bytes behind, limit %d", g.bytes, bytes), true
 	case l.time > 0 && g.time > time && g.time != topology.LagUnknown:
-		return fmt.Sprintf("%v behind, limit %v", g.time, time), true
+		return fmt.Sprintf("%v behind, limit %v", roundLag(g.time), time), true
 	case l.bytes > 0 && g.bytes == topology.LagBytesUnknown:
 		return "lag in bytes is not known yet", false
 	case l.time > 0 && g.time == topology.LagUnknown:

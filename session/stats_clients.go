@@ -3,6 +3,7 @@ package session
 import (
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -25,7 +26,8 @@ type Client struct {
 	Waiting     bool          // the current request has no server connection yet
 	Waits       time.Duration // how long the current request has been waiting
 
-	File int // file descriptor of the client's socket
+	File int    // file descriptor of the client's socket
+	TLS  string // see backend.DescribeTLS; "" during the login
 
 	// Holds reports whether the session holds a server connection. If so, the following fields
 	// describe that connection.
@@ -34,6 +36,8 @@ type Client struct {
 	Node       int
 	ServerPID  uint32
 	ServerBorn time.Time
+	ServerUser string        // the role that the connection is logged in as
+	Held       time.Duration // how long the session has held the connection; 0 for replication
 }
 
 // List returns all connected clients. It waits for every loop, so it must not be called on one.
@@ -60,6 +64,9 @@ func (ls *loopState) listClients() []Client {
 			c.Local = a.String()
 		}
 		c.ID, c.Statements, c.Asked, c.File = x.id, len(x.statements), x.connectedAt, x.client.File()
+		if x.loggedIn { // the TLS state is locked during the handshake
+			c.TLS = backend.DescribeTLS(x.client.TLS())
+		}
 		if x.settings != nil {
 			c.Application = x.settings.Of("application_name")
 		}
@@ -79,7 +86,10 @@ func (ls *loopState) listClients() []Client {
 		}
 		if x.serverConn != nil {
 			c.Holds, c.Node, c.ServerPID, c.ServerBorn = true, x.serverConn.Node, x.serverConn.PID(), x.serverConn.Born
-			c.ServerFile = x.serverConn.Net.File()
+			c.ServerFile, c.ServerUser = x.serverConn.Net.File(), x.connSpec.login.User
+			if !x.dedicatedTask {
+				c.Held = ls.loop.Since(x.heldSince)
+			}
 		}
 		all = append(all, c)
 	}

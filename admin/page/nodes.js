@@ -55,16 +55,17 @@ const stateLabels = {
 };
 
 function updateNodeRow(row, n, rate, jump) {
-  const serves = n.leader || (n.state === 'usable' && n.role === 'follower');
+  const drained = n.state === 'drained'; // deliberate, so not shown as a failure
+  const fine = n.leader || drained || (n.state === 'usable' && n.role === 'follower');
   const { address, role, place, reads, writes, detail } = row.parts;
-  setClass(row, `node ${n.leader ? 'leads' : serves ? '' : 'out'} ${n.position ? '' : 'lost'}`.trim());
+  setClass(row, `node ${n.leader ? 'leads' : fine ? '' : 'out'} ${n.position ? '' : 'lost'}`.trim());
   setText(address, n.address);
-  setText(role, n.leader ? 'leader' : serves ? 'follower' : stateLabels[n.state] ?? n.state);
+  setText(role, n.leader ? 'leader' : drained ? 'drained follower' : fine ? 'follower' : stateLabels[n.state] ?? n.state);
   setText(place, describeProgress(n));
   setText(reads, `${formatNumber(rate?.reads ?? 0)} reads/s`);
   setText(writes, n.leader || rate?.writes ? `${formatNumber(rate?.writes ?? 0)} writes/s` : '');
   setText(detail, n.detail);
-  setClass(detail, serves ? 'detail note' : 'detail');
+  setClass(detail, fine ? 'detail note' : 'detail');
 
   const point = lanes.get(n.address) ?? { done: { now: 0 }, held: { now: 0 } };
   lanes.set(n.address, point);

@@ -34,6 +34,7 @@ function renderOverview(o) {
   setText(byId('pulse'), new Date(o.at).toLocaleTimeString());
   setText(byId('version'), o.version);
   renderVerdict(o.verdict, o.concerns ?? []);
+  renderHolders(o.holders ?? []);
   renderNodes(o.nodes ?? [], new Map((o.nodes ?? []).map((n) => [n.address, {
     reads: rate((x) => findNode(x, n.address).reads), writes: rate((x) => findNode(x, n.address).writes),
   }])));
@@ -93,6 +94,14 @@ function renderVerdict(v, concerns) {
     setText(remedy, c.remedy);
     setVisible(remedy, Boolean(c.remedy));
   });
+}
+
+// renderHolders lists the clients that hold the connections of an exhausted pool.
+function renderHolders(holders) {
+  setVisible(byId('holders-card'), holders.length > 0);
+  renderTable(byId('holders'), ['id', 'client', 'user', 'database', 'application', 'server', 'state', '#held for'], holders.map((h) => [
+    h.id, h.address, h.user, h.database, h.application, h.node, h.pinned ? `${h.state}, pinned: ${h.pinned}` : h.state, formatDuration(h.seconds),
+  ]));
 }
 
 function renderTiles(o, before, rate) {

@@ -26,8 +26,12 @@ The command uses HTTP, so it works even if the console is disabled.`,
 			if len(args) > 0 {
 				name = strings.ToLower(args[0])
 			}
+			method := http.MethodGet
+			if name == "activity" { // queries every server, so the proxy treats it as a command
+				method = http.MethodPost
+			}
 			var rows json.RawMessage
-			if err := r.Call(http.MethodGet, "/show/"+url.PathEscape(name), &rows); err != nil {
+			if err := r.Call(method, "/show/"+url.PathEscape(name), &rows); err != nil {
 				return err
 			}
 			if asJSON {

@@ -17,11 +17,12 @@ func statusCommand() *cobra.Command {
 		Use:   "status [--http HOST:PORT]",
 		Short: "Show the state of the servers and of the proxy cluster",
 		Long: `Show the state of the servers and of the proxy cluster, as a running proxy sees
-it: the leader, the replication lag, and any server that is out of rotation,
-with the reason and a suggested action.
+it: the health verdict, the leader, the replication lag, and any server that is
+out of rotation, with the reason and a suggested action.
 
 The exit status is 0 if writes through the proxy are possible, 2 if they are
-currently not possible, and 1 if the proxy does not respond.`,
+currently not possible, 3 if clients are blocked otherwise, such as by a pause
+or an exhausted pool, and 1 if the proxy does not respond.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var s admin.Status
@@ -33,6 +34,9 @@ currently not possible, and 1 if the proxy does not respond.`,
 			}
 			if s.ReadOnly != "" {
 				return child.ExitStatus(2)
+			}
+			if s.Health != nil && s.Health.Blocked() {
+				return child.ExitStatus(3)
 			}
 			return nil
 		},

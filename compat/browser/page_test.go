@@ -24,8 +24,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// TestPage checks the web UI before, during and after a failover, and saves screenshots. make page
-// runs it under lsnproxy demo.
+// TestPage checks the web UI with blocked clients and around a failover, and saves screenshots.
+// make page runs it under lsnproxy demo.
 func TestPage(t *testing.T) {
 	web := os.Getenv("LSNPROXY_HTTP")
 	if web == "" {
@@ -42,6 +42,7 @@ func TestPage(t *testing.T) {
 	leader := p.textOf(".leads .address")
 	time.Sleep(20 * time.Second) // collect enough data for the charts in the screenshots
 	p.takeScreenshots("healthy")
+	p.checkBlockedClients()
 
 	killLeader(t)
 	p.waitFor("the leader failure", `document.querySelector('#verdict.bad') && document.querySelector('#title').textContent.length > 10`)

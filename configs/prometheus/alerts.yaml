@@ -46,6 +46,23 @@ groups:
           summary: "Proxy {{ $labels.instance }} has no write lease and cannot write"
           runbook: docs/troubleshooting.md#lsnproxycannotwrite
 
+      # LsnproxyNoLeader and LsnproxyCannotWrite report the two reasons that are left out.
+      - alert: LsnproxyClientsBlocked
+        expr: lsnproxy_health_problem{reason!~"no_leader|no_lease"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Clients of {{ $labels.instance }} are blocked: {{ $labels.reason }}"
+          runbook: docs/troubleshooting.md#lsnproxyclientsblocked
+
+      - alert: LsnproxyNotHealthy
+        expr: lsnproxy_health > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not been healthy for 30 minutes"
+          runbook: docs/troubleshooting.md#lsnproxynothealthy
+
       - alert: LsnproxyPoolTimeouts
         expr: sum by (job, node, database, user) (increase(lsnproxy_pool_timeouts_total[5m])) > 0
         labels: {severity: critical}

@@ -27,7 +27,11 @@ tests:
       - {series: 'lsnproxy_lost_writes_total{job="lsnproxy",instance="p1:9432"}', values: 2x500}
       - {series: 'lsnproxy_fates_unknown_total{job="lsnproxy",instance="p1:9432"}', values: 0x500}
       - {series: 'lsnproxy_certificate_seconds{job="lsnproxy",instance="p1:9432"}', values: 7776000-15x500}
+      - {series: 'lsnproxy_health{job="lsnproxy",instance="p1:9432"}', values: 0x500}
+      - {series: 'lsnproxy_health_problem{job="lsnproxy",instance="p1:9432",reason="paused"}', values: 0x500}
     alert_rule_test:
+      - {eval_time: 2h, alertname: LsnproxyClientsBlocked}
+      - {eval_time: 2h, alertname: LsnproxyNotHealthy}
       - {eval_time: 2h, alertname: LsnproxyDown}
       - {eval_time: 2h, alertname: LsnproxyNoLeader}
       - {eval_time: 2h, alertname: LsnproxyTwoLeaders}
@@ -260,3 +264,31 @@ tests:
             exp_annotations:
               summary: "The TLS certificate of p1:9432 expires in 10d 0h 0m 0s"
               runbook: docs/troubleshooting.md#lsnproxycertificateexpires
+
+  - name: LsnproxyClientsBlocked
+    interval: 15s
+    input_series:
+      - {series: 'lsnproxy_health_problem{job="lsnproxy",instance="p1:9432",reason="paused"}', values: "0 1x20"}
+      - {series: 'lsnproxy_health_problem{job="lsnproxy",instance="p1:9432",reason="no_leader"}', values: "0 1x20"}
+      - {series: 'lsnproxy_health_problem{job="lsnproxy",instance="p2:9432",reason="pool_exhausted"}', values: "0x10 1 1 0x10"} # too brief
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: LsnproxyClientsBlocked
+        exp_alerts:
+          - exp_labels: {job: lsnproxy, severity: critical, instance: "p1:9432", reason: paused}
+            exp_annotations:
+              summary: "Clients of p1:9432 are blocked: paused"
+              runbook: docs/troubleshooting.md#lsnproxyclientsblocked
+
+  - name: LsnproxyNotHealthy
+    interval: 15s
+    input_series:
+      - {series: 'lsnproxy_health{job="lsnproxy",instance="p1:9432"}', values: "1x60 2x20 1x80"}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: LsnproxyNotHealthy
+        exp_alerts:
+          - exp_labels: {job: lsnproxy, severity: warning, instance: "p1:9432"}
+            exp_annotations:
+              summary: "p1:9432 has not been healthy for 30 minutes"
+              runbook: docs/troubleshooting.md#lsnproxynothealthy

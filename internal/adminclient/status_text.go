@@ -14,6 +14,7 @@ import (
 // printStatus prints a status as text.
 func printStatus(to io.Writer, s *admin.Status) error {
 	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
+	printHealth(w, s)
 	if c := s.Cluster; c != nil {
 		printCluster(w, c)
 	} else {
@@ -94,6 +95,9 @@ func printCluster(w io.Writer, c *admin.Cluster) {
 	lease := "none"
 	if c.Lease.Seconds > 0 {
 		lease = fmt.Sprintf("%.1fs left, epoch %d", c.Lease.Seconds, c.Lease.Epoch)
+		if c.Lease.Unlimited() {
+			lease = fmt.Sprintf("does not expire, epoch %d", c.Lease.Epoch)
+		}
 		if c.Lease.Retiring {
 			lease += ", only for running writes"
 		}

@@ -62,7 +62,7 @@ func (p *Proxy) adminSource() admin.Source {
 	return admin.Source{
 		Snapshot: p.metricsSnapshot, Counters: p.visitCounters, Ready: p.checkReady, Writes: p.checkWritable, Status: p.Status,
 		Vote: p.changeVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance,
-		Changes: p.observedLeaderChanges,
+		Changes: p.observedLeaderChanges, Backends: p.queryActivity,
 		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().Settings(p.defaultHost) },
 		Gate: controller{p}, Controls: p.listControls,
 	}
@@ -76,10 +76,11 @@ func (p *Proxy) listClients() []admin.Client {
 			Address: c.Address, User: c.User, Database: c.Database, State: c.State, PID: c.PID, Begun: c.Begun,
 			Pinned: c.Pinned, Token: c.Token.String(),
 			ID: c.ID, Local: c.Local, Application: c.Application, Statements: c.Statements,
-			Asked: c.Asked, Waiting: c.Waiting, Waits: c.Waits, File: c.File,
+			Asked: c.Asked, Waiting: c.Waiting, Waits: c.Waits, File: c.File, TLS: c.TLS,
 		}
 		if c.Holds {
 			a.Node, a.ServerPID, a.ServerFile = v.Nodes[c.Node].Address, c.ServerPID, c.ServerFile
+			a.ServerUser, a.Held = c.ServerUser, c.Held
 		}
 		all = append(all, a)
 	}

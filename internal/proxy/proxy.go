@@ -316,7 +316,7 @@ func (p *Proxy) checkWritable() error {
 func CountUsableFollowers(v *topology.View) int {
 	count := 0
 	for i := range v.Nodes {
-		if v.Nodes[i].Role == topology.RoleFollower && v.Nodes[i].State == topology.Usable {
+		if v.Nodes[i].Role == topology.RoleFollower && v.Nodes[i].State == topology.Usable && v.Nodes[i].Drained == 0 {
 			count++
 		}
 	}

@@ -1,0 +1,143 @@
+package admin
+
+import (
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Health is the proxy's health verdict with its details. The web UI, lsnproxy status, /readyz and
+// the health metrics all report this one value.
+type Health struct {
+	Verdict  Verdict   `json:"verdict"`
+	Concerns []Concern `json:"concerns"`          // further problems, followed by warnings
+	Holders  []Holder  `json:"holders,omitempty"` // the clients that have held an exhausted pool longest
+
+	problems []Verdict // everything that blocks clients, most serious first
+}
+
+// Blocked reports whether clients currently wait or fail because of the proxy's state.
+func (h *Health) Blocked() bool { return h.Verdict.State == verdictBad }
+
+// healthInputs collects the inputs of the verdict, except for the clients.
+func (s *Source) healthInputs(snapshot *Snapshot, status *Status) *healthState {
+	f := &healthState{Snapshot: snapshot, status: status, now: time.Now()}
+	if s.Ready != nil {
+		f.readyText, f.readyErr = s.Ready()
+	}
+	if s.Writes != nil {
+		f.writeErr = s.Writes()
+	}
+	if s.Controls != nil {
+		f.controls = s.Controls()
+	}
+	return f
+}
+
+// detailedHealth returns the Health for a person to read. If clients are blocked, it lists all
+// clients to find out who waits and who holds connections. That costs too much for every probe and
+// scrape, and does not affect the verdict's state or reason.
+func (s *Source) detailedHealth(f *healthState) Health {
+	h := f.evaluate()
+	if h.Blocked() && s.Clients != nil {
+		f.clients = s.Clients()
+		h = f.evaluate()
+	}
+	return h
+}
+
+// statusWithHealth returns the response of GET /status.
+func (s *Source) statusWithHealth() Status {
+	status := s.Status()
+	if s.Snapshot != nil {
+		status.Health = new(s.detailedHealth(s.healthInputs(new(s.Snapshot()), &status)))
+	}
+	return status
+}
+
+// snapshotWithHealth returns the Snapshot for a scrape of the metrics.
+func (s *Source) snapshotWithHealth() Snapshot {
+	snapshot := s.Snapshot()
+	snapshot.health = new(s.healthInputs(&snapshot, new(s.status())).evaluate())
+	return snapshot
+}
+
+// handleReadyz serves GET /readyz.
+func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
+	var snapshot Snapshot
+	if s.Snapshot != nil {
+		snapshot = s.Snapshot()
+	}
+	query := r.URL.Query()
+	text, ready := s.healthInputs(&snapshot, new(s.status())).readiness(query.Has("write"), query.Has("strict"))
+	if !ready {
+		http.Error(w, "not ready: "+text, http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	io.WriteString(w, "ready: "+text+"\n")
+}
+
+// readiness decides whether a load balancer should send clients to this proxy, and returns the text
+// of the response. A proxy that can only serve reads is ready unless write is set.
+//
+// A pause or an exhausted pool appears in the text, but makes the proxy unready only if strict is
+// set. Both usually affect all proxies at once, so a balancer that reacted to them would refuse or
+// disconnect clients that only had to wait.
+func (f *healthState) readiness(write, strict bool) (text string, ready bool) {
+	h := f.evaluate()
+	text = f.readyText
+	var blocked []string
+	for _, p := range h.problems {
+		switch p.Reason {
+		case reasonNotReady:
+			return f.readyErr.Error(), false
+		case reasonNoLeader, reasonNoLease:
+			if write || strict {
+				return f.writeErr.Error(), false
+			}
+			text += ", reads only: " + f.writeErr.Error()
+		default:
+			blocked = append(blocked, p.Reason)
+		}
+	}
+	if len(blocked) == 0 {
+		return text, true
+	}
+	why := "clients are blocked: " + strings.Join(slices.Compact(blocked), ", ")
+	if strict {
+		return why, false
+	}
+	return text + ", but " + why, true
+}
+
+var healthMetrics = []metric{
+	newGauge("health", "The health verdict of the web UI and of lsnproxy status: 0 if healthy, 1 if there are warnings, 2 if clients are blocked.", nil,
+		fromHealth(func(h *Health, out emitFunc) {
+			out(float64(slices.Index([]string{verdictGood, verdictWarning, verdictBad}, h.Verdict.State)))
+		})),
+	newGauge("health_problem", "1 while clients are blocked for this reason: "+strings.Join(problemReasons, ", ")+".", []string{"reason"},
+		fromHealth(func(h *Health, out emitFunc) {
+			for _, reason := range problemReasons {
+				out(boolToFloat(h.hasProblem(reason)), reason)
+			}
+		})),
+	newGauge("paused", "1 while a pause of any kind is in force: PAUSE, SUSPEND, KILL or PAUSE WRITES.", nil,
+		fromHealth(func(h *Health, out emitFunc) {
+			out(boolToFloat(h.hasProblem(reasonPaused) || h.hasProblem(reasonSuspended) || h.hasProblem(reasonWritesPaused)))
+		})),
+}
+
+func fromHealth(collect func(*Health, emitFunc)) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) {
+		if s.health != nil {
+			collect(s.health, out)
+		}
+	}
+}
+
+func (h *Health) hasProblem(reason string) bool {
+	return slices.ContainsFunc(h.problems, func(p Verdict) bool { return p.Reason == reason })
+}
