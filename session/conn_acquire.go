@@ -81,9 +81,9 @@ func (s *session) withLeaderNode(connect func(node int) error) error {
 	}
 }
 
-// awaitLeader waits until there is a leader that this proxy may write to, and returns its node
+// awaitLeaderUntil waits until there is a leader that this proxy may write to, and returns its node
 // index. It fails at the deadline or if the client cancels.
-func (s *session) awaitLeader(deadline time.Time) (int, error) {
+func (s *session) awaitLeaderUntil(deadline time.Time) (int, error) {
 	hasLeader := func(v *topology.View) bool { return v.Leader != topology.NoLeader }
 	for s.awaitView(leaderSampleNeed, hasLeader, deadline) {
 		leader := s.srv.board.View().Leader

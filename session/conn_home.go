@@ -132,6 +132,7 @@ func (s *session) terminate() {
 	case s.closeCause == nil:
 		s.terminated, s.closeCause = true, errTerminated
 		s.cancelInBackground(c)
-		_ = c.Net.Close() // closing the socket wakes the session's task
+		_ = c.Net.Close()
+		s.waker().Wake() // the task may be waiting at a barrier, not for the socket
 	}
 }

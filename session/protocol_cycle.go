@@ -105,6 +105,8 @@ type batchInfo struct {
 	unexecutedPortals int         // number of Bind messages minus number of Execute messages
 	hasExecute        bool        // the batch has an Execute, Query or FunctionCall
 
+	signal *relayedSignal // the signal that the proxy relays for the batch, or nil
+
 	parsedAt uint64 // the backend.Tick of the last Parse of a named statement
 
 	unresolved    map[string]unresolvedInfo // statements, by text, whose effects a later catalog will show

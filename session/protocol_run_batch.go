@@ -30,7 +30,9 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if c.mayCommit {
 		c.writeSentAt = topology.Now()
 	}
-	s.prepareOtherConns(&c.class)
+	if err := s.prepareOtherConns(b); err != nil {
+		return err
+	}
 	preQueries, err := s.prepareConnForBatch(b)
 	if err != nil {
 		return err
@@ -46,13 +48,18 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 
 // prepareOtherConns prepares the pool's other connections for a batch that affects them: one that
 // needs a database to have no connections, or one that signals other backends.
-func (s *session) prepareOtherConns(class *route.Class) {
+func (s *session) prepareOtherConns(b *batch) error {
+	class := &s.cycle.class
 	if class.Empties != "" {
 		s.srv.pool.Vacate(s.serverConn.Node, class.Empties)
 	}
 	if class.Signals && s.cycle.hasBind {
+		if err := s.prepareRelayedSignal(b); err != nil {
+			return err
+		}
 		s.startStandInQueries()
 	}
+	return nil
 }
 
 // prepareConnForBatch sets up the connection state that the batch needs, and returns the queries to

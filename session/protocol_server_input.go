@@ -75,7 +75,7 @@ func isStreamable(typ byte) bool { return typ == wire.DataRow || typ == wire.Cop
 // instead of forwarding it.
 func (s *session) interceptsNextMessage() bool {
 	st := s.cycle.pendingStep()
-	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain)
+	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain || s.cycle.signal != nil)
 }
 
 // handleServerMessage processes one message from the server. offset is the message's position in
@@ -93,6 +93,9 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		c.responseHeld = c.responseHeld && !forward
 		switch {
 		case forward:
+			if c.signal != nil {
+				c.signal.handleRow(msg)
+			}
 		case st.purpose == purposeReadSettings:
 			c.settingsRow = firstColumn(msg)
 		default:
@@ -155,6 +158,8 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		s.recordParameterStatus(name, value)
 	case wire.NoticeResponse:
 		switch prepares := st != nil && st.typ == wire.Parse && st.stmt != nil; {
+		case c.signal != nil && c.signal.hidesNotice(msg):
+			forward = false
 		case forward && prepares: // do not share the statement: other sessions must get the notice too
 			s.db.statements.unshare(st.stmt)
 		case !forward: // hide notices from settings queries and from preparing a statement again

@@ -103,6 +103,9 @@ func (rs *requestState) clearReadFootprint() {
 func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (acquired bool, err error) {
 	var epoch uint64
 	if r.onLeader {
+		if waited, err := s.holdReadOnLeader(b, t); waited || err != nil {
+			return false, err
+		}
 		if epoch, err = s.ensureLeaderVisibility(&b.class); err != nil {
 			return false, err
 		}
@@ -162,7 +165,8 @@ func (s *session) finishRead(b *batch, r *routeDecision, err error) error {
 // the client, or nil if the read should be retried.
 func (s *session) handleAcquireError(node, attempt int, err error) error {
 	v := s.srv.board.View()
-	if errors.Is(err, errCancelled) || clienterr.IsCredentialLost(err) || attempt >= maxReadAttempts || node == v.Leader && !backend.Unavailable(err) {
+	if errors.Is(err, errCancelled) || clienterr.IsCredentialLost(err) || attempt >= maxReadAttempts && !(node == v.Leader && s.outlastsLeaderWait()) ||
+		node == v.Leader && !backend.Unavailable(err) {
 		return clienterr.FromConnect(err)
 	}
 	if node == v.Leader && s.task.Sleep(leaderRetryDelay) != 0 && s.mustStopForShutdown() {

@@ -92,7 +92,8 @@ type Server struct {
 	serverStats       // stats_counters.go: event counters
 	sharedConsistency // read_level.go: what all sessions know about the leader's commits
 	barrier           pauseBarrier
-	rejectedSettings  sync.Map // set of nodeSetting; see recordRejectedSetting
+	peerClients       PeerClients // nil if there are no other proxies
+	rejectedSettings  sync.Map    // set of nodeSetting; see recordRejectedSetting
 	logLimiter        logLimiter
 	sweepRequests     chan struct{} // wakes timeoutLoop
 	noShortcut        atomic.Bool   // disables the shortcut, for the test that compares both read paths

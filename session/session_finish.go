@@ -52,6 +52,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 		s.publishDDL()
 	}
 	if c.class.Signals && c.hasBind {
+		s.deliverRelayedSignal()
 		s.pingHomeConns()
 	}
 	if !c.readyForwarded && !c.endsWithProxySync {

@@ -25,6 +25,7 @@ type requestState struct {
 	footprint         route.Footprint  // the tables that the current read uses; the zero value means all
 	catalogID         uint64           // ID of the catalog that was current before the read was classified
 	placingStatement  bool             // the placement is for one statement, not a whole transaction
+	mayWrite          bool             // the request has passed the write barrier (server_pause_writes.go)
 	soleProxy         bool             // level auto placed the read without querying the leader
 	ackAfter          topology.Instant // see awaitProxyAnnounced; 0: there is nothing to wait for
 	failedSpeculation speculation      // the speculative attempt that the current read is retrying

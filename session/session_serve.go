@@ -57,7 +57,7 @@ func (s *session) serveNextBatch() error {
 		s.cancelAbandonedQuery(err)
 	}
 	s.countFinishedRequest()
-	s.servingRequest = false
+	s.servingRequest, s.mayWrite = false, false
 	return err
 }
 
@@ -247,6 +247,9 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	if s.readOnly {
 		return s.beginFailedTxnOnFollower(b)
 	}
+	if err := s.enterWriteBarrier(); err != nil {
+		return err
+	}
 	conn, group, node, err := s.acquireLeaderConn()
 	if err != nil {
 		return err
@@ -309,6 +312,9 @@ var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "cur
 // serveOnHeldConn runs a batch on the connection that the session holds for a transaction or a pin.
 func (s *session) serveOnHeldConn(b *batch) error {
 	s.serverConn.Net.OnReady(nil)
+	if err := s.enterWriteBarrierOnHeldConn(b); err != nil {
+		return err
+	}
 	entryText, onFollower := "", !s.onLeader && !s.readOnly
 	partial := b.endsWithFlush && (s.txnStatus == wire.Failed || s.txnStatus == wire.InTx && onFollower)
 	b.complete = b.complete || partial
@@ -397,6 +403,9 @@ const maxLeaderAttempts = 3
 func (s *session) holdLeaderConn(b *batch) (node int, err error) {
 	if s.readOnly {
 		return s.holdFollowerConn(b)
+	}
+	if err := s.enterWriteBarrier(); err != nil {
+		return noNode, err
 	}
 	for {
 		epoch, err := s.ensureLeaderVisibility(&b.class)

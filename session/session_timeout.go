@@ -150,7 +150,7 @@ func (s *session) enforceTimeouts(t Timeouts) {
 		if limit, e := s.idleLimit(t); limit > 0 && now-s.idleSince >= limit && !s.client.Readable() {
 			s.endIdleSession(e)
 		}
-	case t.Query > 0 && s.serverConn != nil && s.servingRequest && s.closeCause == nil:
+	case t.Query > 0 && s.serverConn != nil && s.servingRequest && !s.atBarrier && s.closeCause == nil:
 		if now-max(s.heldSince, s.lastInputAt) >= t.Query {
 			s.abortTimedOutQuery()
 		}

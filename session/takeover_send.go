@@ -51,11 +51,10 @@ func (s *Server) HandOver(to Successor) {
 // Clients returns the number of connected clients.
 func (s *Server) Clients() int { return int(s.numClients.Load()) }
 
-// Barred reports whether any pause or suspension is in effect. That state exists only in this
-// process and is not handed over.
+// Barred reports whether any pause, write pause or suspension is in effect.
 func (s *Server) Barred() bool {
 	b := s.barrier.state.Load()
-	return b != nil && len(b.paused)+len(b.suspended) > 0
+	return b != nil && len(b.paused)+len(b.suspended) > 0 || s.WritesPaused()
 }
 
 // handOverIdle wakes idle sessions that can be handed over, and returns how many.

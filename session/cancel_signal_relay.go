@@ -1,0 +1,307 @@
+package session
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/hex"
+	"strconv"
+	"sync/atomic"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// The mechanism of cancel_signal.go misses two kinds of client: one whose process ID belongs to no
+// server process, and, for a cancel, one of another proxy. The proxy relays the signal to such a
+// client if the calling statement is a route.SignalCall, whose target is known before it runs.
+//
+// The proxy first queries the caller's connection for the privileges that pg_signal_backend checks
+// (storage/ipc/signalfuncs.c). The statement then runs unchanged, so the server checks EXECUTE on
+// the function and chooses the result's format. For a process ID that does not exist, the server
+// sends a warning and the value false. The proxy drops the warning and changes the value to true.
+
+// PIDOwner describes the client that received a process ID at login.
+type PIDOwner struct {
+	Role          string // the role of the client's server connections
+	HasProcess    bool   // the ID belongs to the client's home connection
+	RunsElsewhere bool   // the client has a request that is not running in that process
+}
+
+// PeerClients gives access to the clients of other proxies. Its methods may block until ctx ends,
+// and must be safe for concurrent use.
+type PeerClients interface {
+	// FindPID returns the results of Server.FindPID on the other proxies.
+	FindPID(ctx context.Context, pid uint32) []PIDOwner
+	// SignalPID calls Server.SignalPID on the other proxies.
+	SignalPID(ctx context.Context, pid uint32, role string, terminate bool)
+}
+
+// SetPeerClients lets pg_cancel_backend and pg_terminate_backend reach the clients of other
+// proxies. It must be called before Serve.
+func (s *Server) SetPeerClients(peers PeerClients) { s.peerClients = peers }
+
+// FindPID describes the client that received a process ID, or returns false if there is none. It
+// must not be called on a loop.
+func (s *Server) FindPID(pid uint32) (owner PIDOwner, found bool) {
+	s.withSessionOfPID(pid, func(x *session) {
+		owner.Role, found = x.connSpec.login.User, true
+		if x.home != nil {
+			home := x.home.Conn()
+			owner.HasProcess = home != nil && home.PID() == pid
+			owner.RunsElsewhere = x.isBusy() && x.serverConn != home
+		}
+	})
+	return owner, found
+}
+
+// SignalPID cancels the statement of the client with a process ID and role, or terminates the
+// client. It must not be called on a loop.
+func (s *Server) SignalPID(pid uint32, role string, terminate bool) {
+	s.withSessionOfPID(pid, func(x *session) {
+		if x.connSpec.login.User == role {
+			x.signal(terminate)
+		}
+	})
+}
+
+// withSessionOfPID calls f on the loop of the session with a process ID, if there is one. It skips
+// console and replication sessions.
+func (s *Server) withSessionOfPID(pid uint32, f func(*session)) {
+	s.mu.Lock()
+	x := s.mu.byPID[pid]
+	s.mu.Unlock()
+	if x == nil {
+		return
+	}
+	x.loop.Call(func() {
+		if !x.ended && !x.dedicatedTask {
+			f(x)
+		}
+	})
+}
+
+// CancelClient cancels the running statement of the client with the given Client.ID, and reports
+// whether that client exists. It must not be called on a loop.
+func (s *Server) CancelClient(id uint64) bool {
+	return s.sumOverLoops(func(ls *loopState) int {
+		for x := range ls.sessions {
+			if x.id == id {
+				if x.pid != 0 { // a login has no statement
+					x.signal(false)
+				}
+				return 1
+			}
+		}
+		return 0
+	}) > 0
+}
+
+// signal terminates the session or cancels its statement. It runs on the session's loop.
+func (s *session) signal(terminate bool) {
+	if terminate {
+		s.terminate()
+	} else {
+		s.cancelQuery(0, func() {})
+	}
+}
+
+// relayedSignal is a signal that the proxy delivers after the calling statement has run.
+type relayedSignal struct {
+	route.SignalCall
+	owner   PIDOwner
+	isLocal bool // the target is a client of this process
+	due     bool // the statement's result calls for the delivery
+}
+
+// prepareRelayedSignal sets cycle.signal if the batch signals a client that the server cannot
+// reach. It returns an error for the client if the caller lacks the privilege.
+func (s *session) prepareRelayedSignal(b *batch) error {
+	s.cycle.signal = nil
+	call, ok := s.parseSignalCall(b)
+	if !ok {
+		return nil
+	}
+	signal := &relayedSignal{SignalCall: call}
+	found := false
+	if !s.awaitBackground(func() { found = s.srv.findSignalTarget(signal) }) {
+		return errProxyShuttingDown
+	}
+	if s.cancelled {
+		return errCancelled
+	}
+	owner := signal.owner
+	if !found || owner.HasProcess && (signal.isLocal || call.Terminate || !owner.RunsElsewhere) {
+		return nil
+	}
+	var verdict string
+	err := s.queryBeforeBatch(func() (err error) {
+		verdict, err = s.queryValue(signalPrivilegeQuery(owner.Role))
+		return err
+	})
+	switch {
+	case err != nil:
+		return err
+	case verdict == "allowed":
+		s.cycle.signal = signal
+	case verdict != "" && !owner.HasProcess: // for a real process the server reports the error
+		return signalDeniedError(call.Terminate, verdict == "superuser")
+	}
+	return nil
+}
+
+// findSignalTarget sets the signal's owner, and reports whether there is one. A local client takes
+// precedence. An ID that clients of several other proxies have received identifies none of them.
+func (s *Server) findSignalTarget(signal *relayedSignal) bool {
+	if signal.owner, signal.isLocal = s.FindPID(signal.PID); signal.isLocal || s.peerClients == nil {
+		return signal.isLocal
+	}
+	owners := s.peerClients.FindPID(s.ctx, signal.PID)
+	if len(owners) == 1 {
+		signal.owner = owners[0]
+	}
+	return len(owners) == 1
+}
+
+// signalPrivilegeQuery returns a query for whether the current role may signal a process of role.
+// Its result is "allowed", "superuser" if only a superuser may, or "denied".
+func signalPrivilegeQuery(role string) string {
+	return `SELECT CASE WHEN target.rolsuper AND NOT caller.rolsuper THEN 'superuser'
+ WHEN pg_catalog.pg_has_role(target.oid, 'USAGE') OR pg_catalog.pg_has_role('pg_signal_backend', 'USAGE') THEN 'allowed' ELSE 'denied' END
+ FROM pg_catalog.pg_roles target, pg_catalog.pg_roles caller WHERE caller.rolname OPERATOR(pg_catalog.=) CURRENT_USER
+ AND target.rolname OPERATOR(pg_catalog.=) pg_catalog.convert_from(pg_catalog.decode('` + hex.EncodeToString([]byte(role)) + `', 'hex'), pg_catalog.getdatabaseencoding())`
+}
+
+func signalDeniedError(terminate, needsSuperuser bool) *wire.Error {
+	e := &wire.Error{
+		Code: sqlstate.InsufficientPrivilege, Message: "permission denied to cancel query",
+		Detail: `The caller needs the privileges of the client's role or of the role "pg_signal_backend".`,
+	}
+	if terminate {
+		e.Message = "permission denied to terminate process"
+	}
+	if needsSuperuser {
+		e.Detail = "The client is a superuser, so the caller must be one too."
+	}
+	return e
+}
+
+// parseSignalCall returns the call if the batch executes one route.SignalCall and nothing else.
+func (s *session) parseSignalCall(b *batch) (call route.SignalCall, ok bool) {
+	if !b.complete || !s.onLeader || s.txnStatus == wire.Failed || s.syntax != defaultSyntax {
+		return call, false
+	}
+	var steps []*step
+	for i := range s.cycle.steps {
+		switch st := &s.cycle.steps[i]; st.typ {
+		case wire.Query, wire.Bind, wire.Execute, wire.FunctionCall:
+			if st.size == 0 || st.off+st.size > s.cycle.batchLen {
+				return call, false
+			}
+			steps = append(steps, st)
+		}
+	}
+	if len(steps) == 1 && steps[0].typ == wire.Query {
+		text, _, _ := wire.CString(s.stepBody(steps[0]))
+		call, ok = route.ParseSignalCall(text)
+		return call, ok && call.PID != 0
+	}
+	if len(steps) != 2 || steps[0].typ != wire.Bind || steps[0].stmt == nil || steps[1].typ != wire.Execute {
+		return call, false
+	}
+	bind := s.stepBody(steps[0])
+	bound, _, _ := wire.CString(bind)
+	executed, _, _ := wire.CString(s.stepBody(steps[1]))
+	text, _, _ := wire.CString(steps[0].stmt.body)
+	if call, ok = route.ParseSignalCall(text); ok && call.PID == 0 {
+		call.PID = boundPID(bind)
+	}
+	return call, ok && call.PID != 0 && bytes.Equal(bound, executed)
+}
+
+// boundPID returns the only parameter of a Bind message as a process ID, or 0 if it is none.
+func boundPID(bind []byte) uint32 {
+	_, rest, _ := wire.CString(bind)
+	_, rest, _ = wire.CString(rest)
+	rest, isBinary := bytes.CutPrefix(rest, []byte{0, 1, 0, 1})
+	if !isBinary {
+		var ok bool
+		if rest, ok = bytes.CutPrefix(rest, []byte{0, 1, 0, 0}); !ok {
+			if rest, ok = bytes.CutPrefix(rest, []byte{0, 0}); !ok {
+				return 0
+			}
+		}
+	}
+	rest, isSingle := bytes.CutPrefix(rest, []byte{0, 1})
+	if !isSingle || len(rest) < 4 || int64(binary.BigEndian.Uint32(rest)) > int64(len(rest)-4) {
+		return 0
+	}
+	switch value := rest[4 : 4+binary.BigEndian.Uint32(rest)]; {
+	case !isBinary:
+		if pid, err := strconv.ParseUint(string(value), 10, 31); err == nil {
+			return uint32(pid)
+		}
+	case len(value) == 4 && value[0] < 0x80:
+		return binary.BigEndian.Uint32(value)
+	case len(value) == 2 && value[0] < 0x80:
+		return uint32(binary.BigEndian.Uint16(value))
+	}
+	return 0
+}
+
+// handleRow reads the call's result from its DataRow message, and changes false to true for a
+// client without a process. If the server has signalled a process although the client has none, the
+// ID was reused and the signal was not meant for the client.
+func (r *relayedSignal) handleRow(msg []byte) {
+	body := wire.Body(msg)
+	if len(body) != 7 { // one column with one byte
+		return
+	}
+	switch value := &body[6]; {
+	case r.owner.HasProcess:
+		r.due = *value == 't' || *value == 1
+	case *value == 'f':
+		*value, r.due = 't', true
+	case *value == 0:
+		*value, r.due = 1, true
+	}
+}
+
+// hidesNotice reports whether a notice is the server's warning that the process does not exist.
+func (r *relayedSignal) hidesNotice(msg []byte) bool {
+	return !r.owner.HasProcess && string(wire.Field(msg, 'R')) == "pg_signal_backend"
+}
+
+// deliverRelayedSignal sends the batch's relayed signal, if one is due.
+func (s *session) deliverRelayedSignal() {
+	signal, srv := s.cycle.signal, s.srv
+	switch {
+	case signal == nil || !signal.due:
+	case signal.isLocal && signal.PID == s.pid: // the caller's own statement has already ended
+		s.terminated = s.terminated || signal.Terminate
+	case signal.isLocal:
+		s.awaitBackground(func() { srv.SignalPID(signal.PID, signal.owner.Role, signal.Terminate) })
+	default:
+		s.awaitBackground(func() { srv.peerClients.SignalPID(srv.ctx, signal.PID, signal.owner.Role, signal.Terminate) })
+	}
+}
+
+// awaitBackground runs f in a goroutine and waits for it. It returns false if the loop closes
+// first.
+func (s *session) awaitBackground(f func()) bool {
+	var done atomic.Bool
+	waker := s.waker()
+	s.srv.background.Go(func() { // f ends with the server's context; Server.Close waits for it
+		f()
+		done.Store(true)
+		waker.Wake()
+	})
+	for !done.Load() {
+		if s.task.Wait(noDeadline)&reactor.Closed != 0 {
+			return false
+		}
+	}
+	return true
+}
