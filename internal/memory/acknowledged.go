@@ -39,6 +39,13 @@ func (a *AckedCommits) RecordCommit(p lsn.Position) {
 	a.raiseLocked(p)
 }
 
+// Reset forgets all commits, after a cutover to another cluster.
+func (a *AckedCommits) Reset() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.ends, a.unresolved, a.unresolvedAt = nil, nil, 0
+}
+
 // raiseLocked updates ends so that it covers p.
 func (a *AckedCommits) raiseLocked(p lsn.Position) {
 	n := len(a.ends)

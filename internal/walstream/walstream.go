@@ -44,6 +44,7 @@ type Stream struct {
 	pace    pace
 	limits  limits
 	running sync.WaitGroup
+	attempt sync.Mutex // held during each attempt to stream, for Halt
 	filter  atomic.Pointer[func(*wal.Commit)]
 
 	received        atomic.Uint64 // the LSN up to which WAL has been passed to the decoder
@@ -105,6 +106,14 @@ func (s *Stream) Enable(on bool) {
 	case s.toggled <- struct{}{}:
 	default:
 	}
+}
+
+// Halt turns the stream off, and returns when it has stopped reporting commits. Enable turns it on
+// again.
+func (s *Stream) Halt() {
+	s.Enable(false)
+	s.attempt.Lock()
+	defer s.attempt.Unlock()
 }
 
 // Decoded returns a position up to which every commit has been recorded. It is zero while the stream is not
@@ -186,6 +195,8 @@ func (s *Stream) onLeaderChange(current leader, changed func()) *lagwatch.Wait {
 
 // streamFromLeader streams from one leader for as long as it can, and returns why it stopped.
 func (s *Stream) streamFromLeader(ctx context.Context, target leader) error {
+	s.attempt.Lock()
+	defer s.attempt.Unlock()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	s.mu.Lock()
