@@ -93,7 +93,8 @@ type Server struct {
 	sharedConsistency // read_level.go: what all sessions know about the leader's commits
 	barrier           pauseBarrier
 	peerClients       PeerClients // nil if there are no other proxies
-	rejectedSettings  sync.Map    // set of nodeSetting; see recordRejectedSetting
+	cutover           cutoverState
+	rejectedSettings  sync.Map // set of nodeSetting; see recordRejectedSetting
 	logLimiter        logLimiter
 	sweepRequests     chan struct{} // wakes timeoutLoop
 	noShortcut        atomic.Bool   // disables the shortcut, for the test that compares both read paths

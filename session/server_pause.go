@@ -242,6 +242,11 @@ func (s *Server) countActiveRequests() int {
 // Resume lifts the pause that Pause or Kill began with the same name, and reports whether there was
 // one. With the name "" it also lifts a suspension.
 func (s *Server) Resume(database string) bool {
+	s.cutover.mu.Lock()
+	defer s.cutover.mu.Unlock()
+	if database == "" {
+		s.finishCutoverLocked()
+	}
 	suspended := s.barrier.setFlag(suspendedSet, database, false)
 	if !s.barrier.setFlag(pausedSet, database, false) && !suspended {
 		return false

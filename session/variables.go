@@ -222,6 +222,9 @@ func (s *session) importToken(text string) error {
 	v := s.srv.board.View()
 	if !anyNodeHasToken(v, t) {
 		leader, ok := s.awaitLeaderPosition(topology.Now(), time.Now().Add(s.srv.options().LeaderWait))
+		if s.srv.isFormerSystem(t.System) { // the leader has the old cluster's writes, at unknown positions
+			t = s.srv.board.View().Token(leader)
+		}
 		switch v = s.srv.board.View(); {
 		case v.System != 0 && t.System != v.System:
 			return reject("A token is valid only for the database system that issued it. Continue without the token.",
