@@ -595,6 +595,18 @@ log:
 # once half of this time has passed. A second signal ends the wait.
 #shutdown_grace: 10s
 
+# After a take-over, the old process keeps serving the clients that cannot move to the new
+# one: TLS clients, pinned sessions and replication connections.
+take_over:
+  # How long it serves them at most. It then shuts down within shutdown_grace. Choose a time
+  # whose first nine tenths exceed the connection lifetime of the applications' pools, which
+  # is 1 hour for pgxpool and 30 minutes for HikariCP. 0 starts the shutdown immediately.
+  #keep_clients: 70m
+  # Idle time outside a transaction after which it disconnects such a client, unless the
+  # session is pinned. The idle time is at least 2s, so that pools test the connection before
+  # they use it. In the last tenth of keep_clients it is always 2s. 0 means no limit until then.
+  #keep_idle_clients: 5m
+
 test:
   # Disables all consistency guarantees: reads go to any usable follower, regardless of its
   # lag. This key exists to show that the consistency checker detects stale reads.

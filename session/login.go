@@ -62,7 +62,7 @@ func (s *session) admitClient(startup wire.Startup, c *login.Attempt) error {
 		return s.serveConsole(startup)
 	}
 	s.authenticated = true
-	if n, limit := s.srv.numAuthenticated.Add(1), s.srv.options().Clients; limit > 0 && n > int64(limit) {
+	if n, limit := s.srv.numAuthenticated.Add(1), s.srv.options().Clients; limit > 0 && int(n)+s.srv.clientsOfPredecessor().Total > limit {
 		return &wire.Error{Code: sqlstate.TooManyConnections, Message: "sorry, too many clients already"}
 	}
 	c = c.WithForcedUser()

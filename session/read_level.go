@@ -136,7 +136,7 @@ func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 // without querying the leader. That needs this to be the only proxy.
 func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 	v := s.srv.board.View()
-	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.otherProcessActive.Load() {
+	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.hasOtherProcess() {
 		return lsn.Position{}, false
 	}
 	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // other proxies may have a new leader by now
@@ -171,7 +171,7 @@ func (s *session) ackedPosition() (at lsn.Position, unknownUntil topology.Instan
 		s.srv.commitDelay.recordRead()
 	}
 	at, unknownUntil = s.srv.acked.Latest()
-	if s.srv.otherProcessActive.Load() {
+	if s.srv.hasOtherProcess() {
 		unknownUntil = topology.Now() // the other process of a take-over also acknowledges commits
 	}
 	return at, unknownUntil

@@ -67,10 +67,11 @@ func clientLimitKeys(x *session) (database, user clientLimitKey) {
 // The caller must hold s.mu.
 func (s *Server) countClientLocked(x *session, p Policy) error {
 	database, user := clientLimitKeys(x)
-	if p.OfDatabase > 0 && s.mu.clientCounts[database] >= p.OfDatabase {
+	older := s.clientsOfPredecessor()
+	if p.OfDatabase > 0 && s.mu.clientCounts[database]+older.ByDatabase[database.name] >= p.OfDatabase {
 		return &wire.Error{Code: sqlstate.TooManyConnections, Message: `too many connections for database "` + database.name + `"`}
 	}
-	if p.OfUser > 0 && s.mu.clientCounts[user] >= p.OfUser {
+	if p.OfUser > 0 && s.mu.clientCounts[user]+older.ByUser[user.name] >= p.OfUser {
 		return &wire.Error{Code: sqlstate.TooManyConnections, Message: `too many connections for role "` + user.name + `"`}
 	}
 	s.mu.clientCounts[database]++
@@ -86,5 +87,8 @@ func (s *Server) uncountClientLocked(x *session) {
 		if s.mu.clientCounts[c] == 0 {
 			delete(s.mu.clientCounts, c)
 		}
+	}
+	if x.loggedIn { // not a client that was handed over
+		s.notifyRemainingChanged()
 	}
 }

@@ -32,14 +32,15 @@ type Arrivals struct {
 // Inherit prepares the server to receive clients from a process that calls HandOver. The caller
 // must call Done on the result.
 func (s *Server) Inherit() *Arrivals {
-	s.otherProcessActive.Store(true)
+	s.predecessorActive.Store(true)
 	return &Arrivals{srv: s, settings: make(map[string]*backend.Settings), ddlCounts: make(map[string]uint64)}
 }
 
 // Done records that the old process no longer serves any client.
 func (a *Arrivals) Done() {
 	a.srv.acked.RecordExternalCommits(topology.Now())
-	a.srv.otherProcessActive.Store(false)
+	a.srv.predecessorActive.Store(false)
+	a.SetRemainingClients(ClientCounts{})
 }
 
 // Take creates a session from a client's socket and its exported state. If it fails, it closes the

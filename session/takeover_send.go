@@ -23,10 +23,16 @@ type Successor func(socket int, state []byte) bool
 // limit keeps the queue short for busy clients, whose requests wait during their hand-over.
 const maxConcurrentHandOvers = 32
 
+// quietHandOverInterval is the interval at which idle sessions are examined while no hand-over is
+// in progress. A busy session hands itself over at the end of its transaction.
+const quietHandOverInterval = 200 * time.Millisecond
+
 // takeOverState holds the server's state during a take-over.
 type takeOverState struct {
-	successor          atomic.Pointer[Successor] // set by HandOver; nil before
-	otherProcessActive atomic.Bool               // the old or new process of a take-over is also serving clients
+	successor          atomic.Pointer[Successor]    // set by HandOver; nil before
+	remainingChanged   chan struct{}                // see RemainingClientsChanged; created before successor is set
+	predecessorActive  atomic.Bool                  // the process that this one took over from is still serving clients
+	predecessorClients atomic.Pointer[ClientCounts] // the clients that remain in that process; nil if none were reported
 
 	// successorRejectsInput is set when the successor has refused a session with unprocessed input. From then
 	// on sessions are offered only when they have none.
@@ -38,12 +44,15 @@ type takeOverState struct {
 // enough.
 func (s *Server) HandOver(to Successor) {
 	s.stopAccepting()
-	s.otherProcessActive.Store(true)
+	s.remainingChanged = make(chan struct{}, 1)
 	s.successor.Store(&to)
 	s.background.Go(func() { // ends with the server's context; Close waits for it
 		for s.ctx.Err() == nil {
-			s.sumOverLoops((*loopState).handOverIdle)
-			s.sleep(clientPollInterval)
+			if s.sumOverLoops((*loopState).handOverIdle) > 0 {
+				s.sleep(clientPollInterval)
+			} else {
+				s.sleep(quietHandOverInterval)
+			}
 		}
 	})
 }
@@ -57,8 +66,10 @@ func (s *Server) Barred() bool {
 	return b != nil && len(b.paused)+len(b.suspended) > 0 || s.WritesPaused()
 }
 
-// handOverIdle wakes idle sessions that can be handed over, and returns how many.
-func (ls *loopState) handOverIdle() (woken int) {
+// handOverIdle wakes idle sessions that can be handed over, and returns the number of hand-overs
+// that are now in progress.
+func (ls *loopState) handOverIdle() int {
+	woken := 0
 	for x := range ls.sessions {
 		if ls.handOversInFlight+woken >= maxConcurrentHandOvers {
 			break
@@ -68,7 +79,7 @@ func (ls *loopState) handOverIdle() (woken int) {
 			woken++
 		}
 	}
-	return woken
+	return ls.handOversInFlight + woken
 }
 
 // mayHandOver reports whether a take-over is in progress and the session has no state that must

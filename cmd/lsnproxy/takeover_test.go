@@ -213,15 +213,15 @@ func (f *takeOverFixture) checkStaleReadsDetected(c *pgcluster.Cluster) {
 }
 
 // TestTakeOverRemainingClients checks that the old process serves clients that cannot be
-// transferred for as long as shutdown_grace allows, and then disconnects them.
+// transferred for as long as take_over.keep_clients allows, and then disconnects them.
 func TestTakeOverRemainingClients(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
 	authority, err := pgcluster.NewAuthority("test")
 	pgtest.Must(t, err)
 	cert, key := pgtest.Certificate(t, authority, "proxy", "127.0.0.1")
-	begin := func(grace string) (p *process, encrypted, listener *pgx.Conn) {
+	begin := func(keep string) (p *process, encrypted, listener *pgx.Conn) {
 		p = startLsnproxy(t, "serve", "--node", c.Leader().Addr(), "--listen", "127.0.0.1:0", "--http", "",
-			"--set", "tls.cert_file="+cert, "--set", "tls.key_file="+key, "--set", "shutdown_grace="+grace)
+			"--set", "tls.cert_file="+cert, "--set", "tls.key_file="+key, "--set", "shutdown_grace=1s", "--set", "take_over.keep_clients="+keep)
 		clients := p.awaitLine(`msg=serving .*clients=(\S+)`)[1]
 		connect := func(mode string) *pgx.Conn {
 			conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode="+mode)
@@ -250,7 +250,7 @@ func TestTakeOverRemainingClients(t *testing.T) {
 	next = p.upgrade(p.cmd.Process.Pid)
 	var told *pgconn.PgError
 	if _, err := encrypted.WaitForNotification(t.Context()); !errors.As(err, &told) || told.Code != "57P01" {
-		t.Errorf("after shutdown_grace the client got %v, want 57P01", err)
+		t.Errorf("after take_over.keep_clients the client got %v, want 57P01", err)
 	}
 	p.awaitLine(`msg=stopped`)
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))

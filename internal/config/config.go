@@ -59,7 +59,14 @@ type Config struct {
 	Engine        Engine        `mapstructure:"engine"`
 	Log           Log           `mapstructure:"log"`
 	ShutdownGrace time.Duration `mapstructure:"shutdown_grace"`
+	TakeOver      TakeOver      `mapstructure:"take_over"`
 	Test          Testing       `mapstructure:"test"`
+}
+
+// TakeOver limits how long the old process of a take-over serves the clients that cannot move.
+type TakeOver struct {
+	KeepClients     time.Duration `mapstructure:"keep_clients"`
+	KeepIdleClients time.Duration `mapstructure:"keep_idle_clients"` // 0 means no separate limit
 }
 
 type Monitor struct {
@@ -190,6 +197,7 @@ func DefaultsFor(host string) Config {
 		MaxPreparedStatements: 200,
 		Log:                   Log{Level: slog.LevelInfo, Format: "text", PoolerErrors: true},
 		ShutdownGrace:         10 * time.Second,
+		TakeOver:              TakeOver{KeepClients: 70 * time.Minute, KeepIdleClients: 5 * time.Minute},
 	}
 }
 

@@ -215,7 +215,7 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 			"reads.delivery=lazy", "reads.optimistic=true", "reads.advise=true", "reads.level_wait.strong=7s", "reads.prefer=nearest", "reads.slow_start=0", "reads.return_after=0", "reads.silence=0",
 			"tcp.keepalive=false", "tcp.keepidle=1s", "tcp.keepintvl=2s", "tcp.keepcnt=3", "tcp.user_timeout=4s", "leader_wait=3s", "login_timeout=4s", "max_clients=5",
 			"max_prepared_statements=6", "replication.max_connections=9", "engine.loops=7", "engine.kernel=io_uring", "log.level=debug", "log.format=json", "log.connections=true", "log.disconnections=true", "log.pooler_errors=false", "log.stats=true",
-			"application_name_add_host=true", "shutdown_grace=8s",
+			"application_name_add_host=true", "shutdown_grace=8s", "take_over.keep_clients=2h", "take_over.keep_idle_clients=0",
 			"test.ignore_positions=true", "monitor.wal_stream=false",
 			"cluster.id=p1", "cluster.bind=127.0.0.1:7", "cluster.advertise=h:8", "cluster.key_file=" + key, "cluster.label=x",
 			"cluster.data=d", "cluster.expect=3", "cluster.heartbeat=1ms", "cluster.election=5ms", "cluster.lease=18ms",
@@ -248,7 +248,7 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 		LeaderWait: 3 * time.Second, LoginTimeout: 4 * time.Second, MaxClients: 5, MaxPreparedStatements: 6, Replication: Replication{MaxConnections: 9},
 		Engine: Engine{Loops: 7, Kernel: "io_uring"}, Log: Log{Level: -4, Format: "json", Connections: true, Disconnections: true, Stats: true},
 		ApplicationNameAddHost: true,
-		ShutdownGrace:          8 * time.Second, Test: Testing{IgnorePositions: true},
+		ShutdownGrace:          8 * time.Second, TakeOver: TakeOver{KeepClients: 2 * time.Hour}, Test: Testing{IgnorePositions: true},
 		Console: Console{Database: "g"},
 		Cluster: Cluster{
 			ID: "p1", Bind: "127.0.0.1:7", Advertise: "h:8", Key: "MDEyMzQ1Njc4OWFiY2RlZg==", KeyFile: key, Label: "x", Data: "d",

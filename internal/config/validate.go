@@ -80,6 +80,8 @@ func (c *Config) Validate(problems *Problems) {
 		problems.add("engine.kernel", "want auto, epoll or io_uring, not %q", c.Engine.Kernel)
 	}
 	notNegative("shutdown_grace", c.ShutdownGrace)
+	notNegative("take_over.keep_clients", c.TakeOver.KeepClients)
+	notNegative("take_over.keep_idle_clients", c.TakeOver.KeepIdleClients)
 	if c.Log.Format != "text" && c.Log.Format != "json" {
 		problems.add("log.format", "want a string or json, not %q", c.Log.Format)
 	}

@@ -10,11 +10,12 @@
 //  3. If the proxy votes or may promote a server, the new process requests the election state and
 //     waits for its own write lease. Should it exit now, the old process resumes with that state.
 //  4. The new process accepts clients and sends [KindServing].
-//  5. The old process stops accepting, sends each client that can be transferred, and exits when
-//     it has no clients left.
+//  5. The old process stops accepting, sends each client that can be transferred, and serves the
+//     others until they leave or its time limit expires.
 //
 // The two processes can be different releases. The framing, the message kinds and the JSON field
-// names must therefore stay the same for a given [ProtocolVersion].
+// names must therefore stay the same for a given [ProtocolVersion]. After step 4 both sides ignore
+// message kinds and commands that they do not know, so adding one needs no new version.
 //
 // protocol.go has the messages, link.go the framing, and socket.go the socket and its access checks.
 package handover

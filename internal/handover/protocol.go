@@ -13,6 +13,7 @@ const (
 	KindElectionState = 'l' // the election state, opaque to this package
 	KindClient        = 'c' // an 8-byte client ID and the session state, with the client's socket
 	KindCommandDone   = 'd' // the text of the completed KindCommand
+	KindClientCounts  = 'n' // session.ClientCounts as JSON: the clients that remain in the old process
 )
 
 // Kinds of messages from the new process to the old process.

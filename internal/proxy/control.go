@@ -111,7 +111,7 @@ func (g controller) waitForDrain(wait admin.Awaited) error {
 	}
 	ticker := time.NewTicker(100 * time.Millisecond)
 	defer ticker.Stop()
-	for g.p.server.Entered() > 0 {
+	for g.p.server.Entered() > 0 || g.p.predecessor.isServing() {
 		select {
 		case <-ticker.C:
 		case <-g.p.ctx.Done():

@@ -41,6 +41,7 @@ type Proxy struct {
 
 	predecessor *predecessor    // the old process of a take-over; nil after a normal start
 	listeners   []namedListener // all listening sockets, to pass on in a take-over
+	replaced    atomic.Bool     // a new process has taken over from this one
 
 	clientListener net.Listener
 	http           *admin.Port      // nil if the HTTP port is disabled
@@ -259,8 +260,10 @@ func (p *Proxy) Close(grace time.Duration) {
 	p.reload.mu.Unlock()
 	p.clientListener.Close() // needed if startup failed before the server got the listener
 	p.cancel()
+	awaitPredecessor := p.predecessor.beginShutdown(grace)
 	p.background.Wait()
 	p.server.Close(grace)
+	awaitPredecessor()
 	p.pool.Close()
 	p.stopFailover()
 	p.stopElection()

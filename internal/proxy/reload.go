@@ -61,6 +61,7 @@ func (p *Proxy) Reload() ([]admin.Change, error) {
 		p.log.Error("configuration was not reloaded", "error", err)
 		return nil, err
 	}
+	p.predecessor.sendCommand(commandReload)
 	if len(changes) == 0 {
 		p.log.Info("configuration reloaded; nothing has changed")
 	}
@@ -101,6 +102,7 @@ func (p *Proxy) setKey(key, value string) error {
 		return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: problems.List[0].Error()}
 	}
 	if err == nil {
+		p.predecessor.sendCommand(commandSet + key + "=" + value)
 		p.log.Info("configuration key changed until the next reload", "key", key)
 	}
 	return err
@@ -170,7 +172,7 @@ func (p *Proxy) applyConfig(c *config.Config) error {
 	if p.failover != nil {
 		p.failover.SetNodes(servers, c.Failover.PatroniURLs())
 	}
-	p.pool.Configure(poolOptions(*c, p.log))
+	p.configurePool()
 	p.server.Configure(p.sessionOptions())
 	if next.certs != previous.certs {
 		p.watchCertificates()

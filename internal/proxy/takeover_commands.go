@@ -20,6 +20,9 @@ const (
 	commandResume    = "RESUME "
 	commandKill      = "KILL "
 	commandReconnect = "RECONNECT "
+	commandReload    = "RELOAD "
+	commandSet       = "SET " // followed by key=value
+	commandShutdown  = "SHUTDOWN "
 )
 
 // pendingCommands tracks the forwarded commands that the old process has not completed yet. It is
@@ -126,5 +129,12 @@ func (s *successor) runCommand(command string) {
 		g.Kill(database)
 	case commandReconnect:
 		g.Reconnect(database)
+	case commandReload, commandSet:
+		s.reconfigurations <- command
+	case commandShutdown:
+		select {
+		case s.shutdown <- struct{}{}:
+		default:
+		}
 	}
 }

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -32,6 +31,8 @@ type predecessor struct {
 	outbox           chan handover.Message // messages queued for sendLoop
 	done             chan struct{}         // closed when the link to the old process has ended
 	commands         pendingCommands
+	loops            sync.WaitGroup // the goroutines that use the link; close waits for them
+	tookOver         atomic.Bool    // KindServing has been sent
 }
 
 // outboxSize limits the cancel requests and election messages that are queued for the old process.
@@ -146,9 +147,8 @@ func (p *Proxy) takeOverService(c config.Config) error {
 		return err
 	}
 	awaitAnnouncement(p.board)
-	context.AfterFunc(p.ctx, func() { _ = b.link.Close() })
-	p.background.Go(func() { p.receiveFromPredecessor(b) })
-	p.background.Go(b.sendLoop) // runs until the link ends
+	b.loops.Go(func() { p.receiveFromPredecessor(b) })
+	b.loops.Go(b.sendLoop)
 	httpListener, err := p.listenHTTP(c)
 	if err != nil {
 		return err
@@ -171,6 +171,7 @@ func (p *Proxy) takeOverService(c config.Config) error {
 	if err := b.link.Send(handover.Message{Kind: handover.KindServing}); err != nil {
 		return fmt.Errorf("take-over failed: %w", err)
 	}
+	b.tookOver.Store(true)
 	p.keepSocketFiles(false) // the socket files now belong to this process
 	return nil
 }
@@ -215,13 +216,21 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 			p.lease.receiveFromPredecessor(m.Body)
 		case m.Kind == handover.KindCommandDone:
 			b.commands.complete(string(m.Body), nil)
+		case m.Kind == handover.KindClientCounts:
+			var counts session.ClientCounts
+			if json.Unmarshal(m.Body, &counts) == nil {
+				arrivals.SetRemainingClients(counts)
+			}
 		}
 		if m.Kind != handover.KindClient || len(m.Files) != 1 || len(m.Body) < 8 {
 			m.CloseFiles()
 			continue
 		}
 		wg.Go(func() {
-			if b.receiveClient(arrivals, m) {
+			if p.ctx.Err() != nil {
+				m.CloseFiles()
+				b.refuseClient(m, "the new process is stopping")
+			} else if b.receiveClient(arrivals, m) {
 				taken.Add(1)
 			}
 		})
@@ -234,13 +243,36 @@ func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Messa
 	number, state := m.Body[:8], m.Body[8:]
 	begin, err := arrivals.Take(m.Files[0], state)
 	if err != nil {
-		_ = b.link.Send(handover.Message{Kind: handover.KindClientRefused, Body: append(number[:8:8], err.Error()...)})
+		b.refuseClient(m, err.Error())
 		return false
 	}
 	// After a successful Send the old process reads the message even if this process dies, so only
 	// then may the session start here.
 	begin(b.link.Send(handover.Message{Kind: handover.KindClientAccepted, Body: number}) == nil)
 	return true
+}
+
+// refuseClient tells the old process to keep the client that it offered in m.
+func (b *predecessor) refuseClient(m handover.Message, why string) {
+	_ = b.link.Send(handover.Message{Kind: handover.KindClientRefused, Body: append(m.Body[:8:8], why...)})
+}
+
+// beginShutdown tells the old process to shut down too. The returned function waits until that
+// process has no clients left or grace has elapsed, and closes the link. Until then the old process
+// still gets its write lease through this one.
+func (b *predecessor) beginShutdown(grace time.Duration) (finish func()) {
+	if b == nil {
+		return func() {}
+	}
+	timer := time.AfterFunc(grace, func() { _ = b.link.Close() }) // also ends a Send to a process that hangs
+	if b.tookOver.Load() {
+		b.sendCommand(commandShutdown)
+	}
+	return func() {
+		b.loops.Wait()
+		timer.Stop()
+		_ = b.link.Close()
+	}
 }
 
 // sendLoop sends the messages from enqueue until the link ends.

@@ -24,6 +24,9 @@ type successor struct {
 	link *handover.Link
 	done chan struct{} // closed when receiveLoop returns
 
+	shutdown         chan struct{} // capacity 1; signals that the new process is stopping
+	reconfigurations chan string   // forwarded commands for reconfigureLoop
+
 	mu      sync.Mutex
 	lastID  uint64               // ID of the client that was sent last; guarded by mu
 	pending map[uint64]chan bool // result channels of the clients in transfer, by ID; guarded by mu
@@ -64,7 +67,7 @@ func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <
 			if stop() {
 				socket.CloseKeepingFile()
 			}
-			p.handOverClients(link, c.ShutdownGrace)
+			p.handOverClients(link)
 			close(replaced)
 		}
 	})
@@ -85,10 +88,11 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 		if err == nil {
 			stop := context.AfterFunc(p.ctx, func() { _ = link.Close() })
 			var electionState []byte
-			if electionState, err = p.negotiateTakeOver(link); err == nil {
+			electionState, err = p.negotiateTakeOver(link)
+			stop() // after a take-over, the link must stay open during a shutdown
+			if err == nil {
 				return link
 			}
-			stop()
 			_ = link.Close()
 			p.resumeElection(electionState)
 		}
@@ -99,6 +103,9 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 
 // takeOverBlocker returns why no take-over is possible now, or "" if one is possible.
 func (p *Proxy) takeOverBlocker() string {
+	if p.replaced.Load() {
+		return "a new process has already taken over from this one"
+	}
 	if p.server.Barred() {
 		return "the running proxy is paused, and the new process could not resume its waiting clients; run RESUME first"
 	}
@@ -176,11 +183,20 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 }
 
 // handOverClients transfers the clients to the new process. Clients that cannot be transferred are
-// served here for the first half of grace, and are closed during the second half.
-func (p *Proxy) handOverClients(link *handover.Link, grace time.Duration) {
-	s := &successor{p: p, link: link, done: make(chan struct{}), pending: make(map[uint64]chan bool)}
+// served here for up to take_over.keep_clients, and are then disconnected as in a shutdown.
+func (p *Proxy) handOverClients(link *handover.Link) {
+	s := &successor{
+		p: p, link: link, done: make(chan struct{}), pending: make(map[uint64]chan bool),
+		shutdown: make(chan struct{}, 1), reconfigurations: make(chan string, outboxSize),
+	}
 	notifySystemd(p.log, fmt.Sprintf("MAINPID=%d", link.PeerPID))
+	_ = os.Unsetenv("NOTIFY_SOCKET") // only the main process may notify systemd
 	p.timelineFile.handedOver.Store(true)
+	p.reload.mu.Lock()
+	p.replaced.Store(true)
+	p.configurePool()
+	p.reload.mu.Unlock()
+	s.reconfigurations <- commandReload // the new process may have started with other credentials or servers
 	// Refuse PAUSE from now on. It would pause only the few remaining clients, and the operator
 	// would believe that all are paused.
 	p.stage.Store(stageStopping)
@@ -188,22 +204,21 @@ func (p *Proxy) handOverClients(link *handover.Link, grace time.Duration) {
 	p.keepSocketFiles(true)
 	clients := p.server.Clients()
 	p.server.HandOver(s.transferClient)
+	p.background.Go(s.reportClientsLoop)
+	p.background.Go(s.reconfigureLoop)
 	// Log this only after HandOver: a client that connects after this log line reaches the new
 	// process.
 	p.log.Info("new process is serving; handing over clients", "clients", clients, "process", link.PeerPID)
 	if p.http != nil {
 		p.http.Close()
 	}
-	for end := time.Now().Add(grace / 2); p.server.Clients() > 0 || p.predecessor.isServing(); time.Sleep(5 * time.Millisecond) {
-		if p.server.Barred() { // time spent in a pause does not count against the grace period
-			end = time.Now().Add(grace / 2)
-		}
-		if time.Now().After(end) || p.ctx.Err() != nil {
-			p.log.Info("closing clients that cannot be handed over", "clients", p.server.Clients())
-			break
-		}
+	if why := s.serveRemainingClients(); why != "" {
+		p.log.Info("closing clients that cannot be handed over", "clients", p.server.Clients(), "why", why)
 	}
-	p.server.Close(grace / 2)
+	grace := p.currentConfig().ShutdownGrace
+	awaitPredecessor := p.predecessor.beginShutdown(grace)
+	p.server.Close(grace)
+	awaitPredecessor()
 	if p.election != nil {
 		p.election.Release() // sends over the link, so it must precede Close
 	}

@@ -1,0 +1,128 @@
+package proxy
+
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/handover"
+	"github.com/lsnproxy/lsnproxy/pool"
+)
+
+// The code in this file runs in the old process of a take-over, while that process serves the
+// clients that cannot be handed over, such as TLS clients.
+
+// remainingPollInterval is the interval at which the old process examines its remaining clients.
+const remainingPollInterval = 100 * time.Millisecond
+
+// poolCheckIdleTime is the idle time after which client-side pools test a connection before they
+// use it, with a margin. HikariCP tests after half a second, and pgxpool after one second.
+const poolCheckIdleTime = 2 * time.Second
+
+// idleLimit returns how long a remaining client may be idle when elapsed has passed since the
+// take-over, or 0 for no limit. The limit drops in the last tenth of take_over.keep_clients, so that
+// few clients are left for the shutdown, which cannot wait for a moment that is safe for pools.
+func idleLimit(c config.TakeOver, elapsed time.Duration) time.Duration {
+	switch {
+	case elapsed >= c.KeepClients-c.KeepClients/10:
+		return poolCheckIdleTime
+	case c.KeepIdleClients == 0:
+		return 0
+	}
+	return max(c.KeepIdleClients, poolCheckIdleTime)
+}
+
+// serveRemainingClients waits while this process, or the one that it took over from, has clients.
+// It returns "" when all have left, or the reason to stop waiting before that.
+func (s *successor) serveRemainingClients() (why string) {
+	p, start := s.p, time.Now()
+	ticker := time.NewTicker(remainingPollInterval)
+	defer ticker.Stop()
+	for p.server.Clients() > 0 || p.predecessor.isServing() {
+		select {
+		case <-ticker.C:
+		case <-p.ctx.Done():
+			return "this process is stopping"
+		case <-s.shutdown:
+			return "the new process is stopping"
+		case <-s.done: // no write lease, cancel request or RESUME can arrive any more
+			return "the connection to the new process was lost"
+		}
+		c, elapsed := p.currentConfig(), time.Since(start)
+		if elapsed >= c.TakeOver.KeepClients && !p.server.Barred() { // a shutdown would fail the statements that wait in a pause
+			return "take_over.keep_clients has expired"
+		}
+		if idle := idleLimit(c.TakeOver, elapsed); idle > 0 {
+			p.server.CloseIdleClients(idle)
+		}
+		if elapsed >= c.ShutdownGrace/2 { // a console here neither shows nor controls the new process
+			p.server.CloseConsoles()
+		}
+	}
+	return ""
+}
+
+// reportClientsLoop sends the numbers of remaining clients to the new process whenever they change,
+// until the link ends. A departure is reported at once, because a pool that has just closed a
+// connection may need its place under a limit.
+func (s *successor) reportClientsLoop() {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	var sent []byte
+	for {
+		text, _ := json.Marshal(s.p.server.RemainingClients()) // cannot fail for this type
+		if !bytes.Equal(text, sent) {
+			sent = text
+			_ = s.link.Send(handover.Message{Kind: handover.KindClientCounts, Body: text}) // receiveLoop notices a broken link
+		}
+		select {
+		case <-ticker.C:
+		case <-s.p.server.RemainingClientsChanged():
+		case <-s.done:
+			return
+		}
+	}
+}
+
+// reconfigureLoop runs the forwarded RELOAD and SET commands in order, until the link ends. They may
+// wait for DNS, which must not delay the write lease messages in receiveLoop.
+func (s *successor) reconfigureLoop() {
+	for {
+		select {
+		case command := <-s.reconfigurations:
+			if assignment, isSet := strings.CutPrefix(command, commandSet); isSet {
+				key, value, _ := strings.Cut(assignment, "=")
+				if err := s.p.setKey(key, value); err != nil {
+					s.p.log.Error("could not apply SET in the old process of a take-over", "key", key, "error", err)
+				}
+			} else {
+				_, _ = s.p.Reload() // Reload logs its own errors
+			}
+		case <-s.done:
+			return
+		}
+	}
+}
+
+// replacedPoolIdleTime is the longest idle time of a server connection in the old process.
+const replacedPoolIdleTime = 10 * time.Second
+
+// configurePool applies the current configuration to the pool. After a take-over the old process
+// keeps no spare server connections, because the new process needs their share of max_connections.
+// The caller holds p.reload.mu.
+func (p *Proxy) configurePool() {
+	o := poolOptions(p.currentConfig().Config, p.log)
+	if configured := o.LimitsOf; p.replaced.Load() {
+		o.LimitsOf = func(database, user string) pool.Limits {
+			l := configured(database, user)
+			l.Min = 0
+			if l.Idle == 0 || l.Idle > replacedPoolIdleTime {
+				l.Idle = replacedPoolIdleTime
+			}
+			return l
+		}
+	}
+	p.pool.Configure(o)
+}

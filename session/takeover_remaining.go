@@ -1,0 +1,109 @@
+package session
+
+import (
+	"maps"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// Clients that cannot be handed over remain in the old process of a take-over, possibly for a long
+// time. The old process disconnects them when they are idle, and the new process counts them toward
+// its client limits.
+
+// CloseIdleClients disconnects the clients that cannot be handed over and have been idle outside a
+// transaction for at least idle. It spares pinned sessions, which may be waiting for a notification
+// or holding an advisory lock.
+func (s *Server) CloseIdleClients(idle time.Duration) {
+	s.sumOverLoops(func(ls *loopState) int {
+		for x := range ls.sessions {
+			if x.noHandOver && !x.isBusy() && x.txnStatus == wire.Idle && x.serverConn == nil && x.pins == route.PinNone && ls.loop.Since(x.idleSince) >= idle {
+				x.close(errProxyShuttingDown)
+			}
+		}
+		return 0
+	})
+}
+
+// CloseConsoles disconnects the clients of the admin console.
+func (s *Server) CloseConsoles() {
+	s.sumOverLoops(func(ls *loopState) int {
+		for x := range ls.sessions {
+			if x.dedicatedTask && !x.authenticated {
+				x.terminate()
+			}
+		}
+		return 0
+	})
+}
+
+// ClientCounts holds the numbers of clients that count toward the client limits. Its JSON form is
+// part of the take-over protocol.
+type ClientCounts struct {
+	Total      int            `json:"total"`
+	ByDatabase map[string]int `json:"databases,omitempty"`
+	ByUser     map[string]int `json:"users,omitempty"`
+}
+
+// RemainingClients counts the clients that cannot be handed over now, including those that remain
+// in the process that this one took over from.
+func (s *Server) RemainingClients() ClientCounts {
+	older := s.clientsOfPredecessor()
+	c := ClientCounts{Total: older.Total, ByDatabase: make(map[string]int), ByUser: make(map[string]int)}
+	maps.Copy(c.ByDatabase, older.ByDatabase)
+	maps.Copy(c.ByUser, older.ByUser)
+	c.Total += s.sumOverLoops(func(ls *loopState) (n int) {
+		for x := range ls.sessions {
+			if x.authenticated && x.pid != 0 && x.remainsInTakeOver() {
+				database, user := clientLimitKeys(x)
+				c.ByDatabase[database.name]++
+				c.ByUser[user.name]++
+				n++
+			}
+		}
+		return n
+	})
+	return c
+}
+
+// RemainingClientsChanged returns a channel that receives a value when RemainingClients may have
+// decreased. It is valid after HandOver.
+func (s *Server) RemainingClientsChanged() <-chan struct{} { return s.remainingChanged }
+
+// notifyRemainingChanged signals RemainingClientsChanged. It does not block.
+func (s *Server) notifyRemainingChanged() {
+	if s.successor.Load() != nil {
+		select {
+		case s.remainingChanged <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// remainsInTakeOver reports whether more than an open transaction keeps the session in the old
+// process. Other sessions are about to move, and would be counted by both processes.
+func (s *session) remainsInTakeOver() bool {
+	return s.noHandOver || s.dedicatedTask || s.pins != route.PinNone || s.client.TLS() != nil
+}
+
+// SetRemainingClients records the old process's RemainingClients, which then count toward the
+// client limits of this process. The caller must not modify c afterwards.
+func (a *Arrivals) SetRemainingClients(c ClientCounts) {
+	a.srv.predecessorClients.Store(&c)
+	a.srv.notifyRemainingChanged()
+}
+
+// clientsOfPredecessor returns the counts that the old process reported last.
+func (s *Server) clientsOfPredecessor() ClientCounts {
+	if c := s.predecessorClients.Load(); c != nil {
+		return *c
+	}
+	return ClientCounts{}
+}
+
+// hasOtherProcess reports whether an older or a newer process of a take-over may also be serving
+// clients.
+func (s *Server) hasOtherProcess() bool {
+	return s.predecessorActive.Load() || s.successor.Load() != nil
+}
