@@ -30,6 +30,7 @@ type Conn struct {
 	Notices   []byte            // NoticeResponse messages received during login
 	Dialed    topology.Instant  // taken before the connection attempt began
 	Opened    topology.Instant  // taken after the server accepted the login
+	TLSInfo   string            // the result of DescribeTLS, set by Adopt
 	Floor     lsn.Position      // a position that this connection's server is known to have reached
 
 	In         wire.Buffer       // input from the server that has not been processed yet
@@ -128,6 +129,9 @@ func (c *Conn) Adopt(l *reactor.Loop) error {
 	var err error
 	c.Net, err = servers.Adopt(l, c.fd, c.tls)
 	c.fd, c.tls = -1, nil
+	if err == nil {
+		c.TLSInfo = DescribeTLS(c.Net.TLS())
+	}
 	return err
 }
 

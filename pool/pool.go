@@ -256,7 +256,8 @@ type Resting struct {
 	Address     string
 	PID         uint32 // backend process ID
 	Born, Since time.Time
-	File        int // the socket's file descriptor
+	File        int    // the socket's file descriptor
+	TLS         string // see backend.DescribeTLS
 }
 
 // Resting returns all idle connections of the pool.
@@ -265,7 +266,7 @@ func (p *Pool) Resting() []Resting {
 	for _, g := range p.Groups() {
 		g.mu.Lock()
 		for _, x := range g.mu.idle {
-			all = append(all, Resting{Key: g.key, Address: g.address, PID: x.PID(), Born: x.Born, Since: x.since, File: x.Net.File()})
+			all = append(all, Resting{Key: g.key, Address: g.address, PID: x.PID(), Born: x.Born, Since: x.since, File: x.Net.File(), TLS: x.TLSInfo})
 		}
 		g.mu.Unlock()
 	}

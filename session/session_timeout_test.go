@@ -72,7 +72,6 @@ func TestQueryTimeout(t *testing.T) {
 		sql, want string
 	}{
 		{"read", nil, "select pg_sleep(600)", cancelled},
-		{"repeated read", []string{"select pg_sleep(0)", "select pg_sleep(0)", "select pg_sleep(0)"}, "select pg_sleep(600)", cancelled},
 		{"write in a transaction", []string{"begin", "select txid_current()"}, "do $$ begin perform pg_sleep(600); end $$", cancelled},
 		{"write that commits", nil, "do $$ begin perform pg_sleep(600); end $$", unknown},
 		{"commit", []string{"begin", "declare c cursor with hold for select pg_sleep(600)"}, "commit", unknown},
@@ -89,6 +88,31 @@ func TestQueryTimeout(t *testing.T) {
 			awaitNoBackendBusy(t, "timed_out")
 		})
 	}
+	t.Run("read on the shortcut", func(t *testing.T) {
+		p.setTimeouts(session.Timeouts{}, nil)
+		conn := p.connect(t, "")
+		sleep := func(seconds float64) error {
+			_, err := conn.Exec(t.Context(), "select pg_sleep($1)", seconds)
+			return err
+		}
+		exec := func(sql string) {
+			if _, err := conn.Exec(t.Context(), sql); err != nil {
+				t.Fatal(err)
+			}
+		}
+		exec("set application_name = timed_out")
+		exec("set lsnproxy.consistency = eventual")
+		before := p.server.Stat().Shortcuts
+		eventually(t, "a read on the shortcut", func() bool { return sleep(0) == nil && p.server.Stat().Shortcuts > before })
+		done := make(chan error, 1)
+		go func() { done <- sleep(600) }() // ends with the test's context at the latest
+		eventually(t, "the statement to wait on a server", func() bool { return countWaiting(t, "timed_out", "PgSleep") > 0 })
+		p.setTimeouts(session.Timeouts{Query: time.Millisecond}, nil)
+		if err := <-done; err == nil || !strings.Contains(err.Error(), "query timeout (SQLSTATE 57014)") {
+			t.Errorf("got %v", err)
+		}
+		awaitNoBackendBusy(t, "timed_out")
+	})
 	t.Run("client that does not read", func(t *testing.T) {
 		p.setTimeouts(session.Timeouts{}, nil)
 		r := p.dialRaw(t, map[string]string{"application_name": "timed_out"})

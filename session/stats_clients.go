@@ -36,6 +36,7 @@ type Client struct {
 	Node       int
 	ServerPID  uint32
 	ServerBorn time.Time
+	ServerTLS  string
 	ServerUser string        // the role that the connection is logged in as
 	Held       time.Duration // how long the session has held the connection; 0 for replication
 }
@@ -87,6 +88,7 @@ func (ls *loopState) listClients() []Client {
 		if x.serverConn != nil {
 			c.Holds, c.Node, c.ServerPID, c.ServerBorn = true, x.serverConn.Node, x.serverConn.PID(), x.serverConn.Born
 			c.ServerFile, c.ServerUser = x.serverConn.Net.File(), x.connSpec.login.User
+			c.ServerTLS = x.serverConn.TLSInfo
 			if !x.dedicatedTask {
 				c.Held = ls.loop.Since(x.heldSince)
 			}

@@ -96,12 +96,12 @@ func (p *Proxy) listServers() []admin.Server {
 			all = append(all, admin.Server{
 				Node: v.Nodes[c.Node].Address, Database: c.Database, User: c.User, State: "active",
 				PID: c.ServerPID, Begun: c.ServerBorn, Client: c.Address, ClientID: c.ID, Application: c.Application, Used: c.Asked,
-				File: c.ServerFile, ClientFile: c.File,
+				File: c.ServerFile, ClientFile: c.File, TLS: c.ServerTLS,
 			})
 		}
 	}
 	for _, r := range p.pool.Resting() {
-		all = append(all, admin.Server{Node: r.Address, Database: r.Database, User: r.User, State: "idle", PID: r.PID, Begun: r.Born, Used: r.Since, File: r.File})
+		all = append(all, admin.Server{Node: r.Address, Database: r.Database, User: r.User, State: "idle", PID: r.PID, Begun: r.Born, Used: r.Since, File: r.File, TLS: r.TLS})
 	}
 	return all
 }
