@@ -36,6 +36,16 @@ dns:
 # free port, which the proxy logs.
 #listen: 127.0.0.1:6432
 
+# The read-only endpoint, as host:port; "" disables it. Its sessions run on followers only, as
+# those of a database with read_only do. Drivers see a standby there (target_session_attrs).
+#listen_read_only: ""
+
+proxy_protocol:
+  # The addresses or networks of load balancers that send the PROXY protocol, version 1 or 2.
+  # A TCP connection from one of them must begin with the header; no other may. The address in
+  # the header is used for authentication rules, login throttling, logs and SHOW CLIENTS.
+  #from: []
+
 # A Unix socket for local clients (psql -h DIR).
 unix_socket:
   # The directory of the socket; "" means no socket. The file is named after the port in

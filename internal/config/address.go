@@ -70,6 +70,7 @@ func (c *Config) normalizeAddresses() {
 		c.Listen = "*:" + DefaultClientPort
 	}
 	c.Listen = replaceWildcardHost(withDefaultPort(c.Listen, DefaultClientPort), "")
+	c.ListenReadOnly = replaceWildcardHost(c.ListenReadOnly, "")
 	c.HTTP = replaceWildcardHost(c.HTTP, "")
 	c.Cluster.Bind = replaceWildcardHost(c.Cluster.Bind, "0.0.0.0")
 	for i := range c.Nodes {

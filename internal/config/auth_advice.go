@@ -9,12 +9,12 @@ import (
 // authWarnings returns warnings about settings that admit remote clients without authentication or
 // expose their passwords.
 func (c *Config) authWarnings() (all []string) {
-	if IsLoopback(c.Listen) {
+	if c.remoteAccess() == "" {
 		return nil
 	}
 	trusts := func(r AuthRule) bool { return r.Method == auth.Trust }
 	if c.Auth.Method == auth.Trust || slices.ContainsFunc(c.Auth.Rules, trusts) {
-		all = append(all, "auth: "+c.Listen+" is not a loopback address and the method trust is in use: "+
+		all = append(all, "auth: "+c.remoteAccess()+" and the method trust is in use: "+
 			"anyone who can reach the address can log in as any role for which the servers accept this proxy")
 	}
 	const exposed = "clients on other hosts may send their password unencrypted"
@@ -38,7 +38,7 @@ func (c *Config) authWarnings() (all []string) {
 // Recommendations returns advice that only "lsnproxy check" prints. The advice depends on the
 // deployment, which the proxy cannot see, so a correct setup may get some too.
 func (c *Config) Recommendations() (all []string) {
-	if !IsLoopback(c.Listen) && c.Auth.HBAFile == "" {
+	if c.remoteAccess() != "" && c.Auth.HBAFile == "" {
 		all = append(all, "auth.hba_file: the servers see only the proxy, so the limits in their pg_hba.conf on client addresses, hostssl and clientcert "+
 			"do not apply to its clients. To enforce them, copy those lines into a file and name it in auth.hba_file")
 	}

@@ -38,8 +38,8 @@ var WhenApplied = indexByKey(map[string]string{
 		failover.user failover.password failover.password_file
 		users[].password users[].password_file users[].certificates users[].system_users
 		databases[].dbname databases[].user databases[].password databases[].password_file databases[].listed_users_only
-		console.database login_timeout application_name_add_host`,
-	admin.Restart: `listen unix_socket.dir unix_socket.mode unix_socket.group http http_tls monitor.database monitor.memory
+		console.database proxy_protocol.from login_timeout application_name_add_host`,
+	admin.Restart: `listen listen_read_only unix_socket.dir unix_socket.mode unix_socket.group http http_tls monitor.database monitor.memory
 		cluster.id cluster.bind cluster.advertise cluster.join cluster.key cluster.key_file cluster.label cluster.data
 		cluster.voters cluster.expect cluster.heartbeat cluster.election cluster.lease
 		failover.mode failover.timeout failover.durability failover.max_lost_bytes failover.require_all_followers failover.drain

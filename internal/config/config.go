@@ -18,7 +18,9 @@ type Config struct {
 	HTTP   string   `mapstructure:"http"` // empty disables HTTP
 	Nodes  []string `mapstructure:"nodes"`
 
-	UnixSocket UnixSocket `mapstructure:"unix_socket"`
+	ListenReadOnly string        `mapstructure:"listen_read_only"` // empty disables the read-only endpoint
+	ProxyProtocol  ProxyProtocol `mapstructure:"proxy_protocol"`
+	UnixSocket     UnixSocket    `mapstructure:"unix_socket"`
 
 	HTTPToken         string `mapstructure:"http_token"` // if empty, commands from other hosts are refused
 	HTTPTokenFile     string `mapstructure:"http_token_file"`

@@ -71,7 +71,7 @@ func (p KeyPair) Load() (*tls.Certificate, error) {
 // OffersTLS reports whether clients can use TLS. In mode auto, a proxy that listens on loopback and
 // has no configured certificate does not offer TLS.
 func (c *Config) OffersTLS() bool {
-	return c.TLS.Mode != "off" && (c.TLS.Mode != "auto" || len(c.TLS.KeyPairs()) > 0 || !IsLoopback(c.Listen))
+	return c.TLS.Mode != "off" && (c.TLS.Mode != "auto" || len(c.TLS.KeyPairs()) > 0 || c.ListensBeyondLoopback())
 }
 
 // OpenCertificates loads the certificates for client connections. It returns nil if the proxy does

@@ -24,6 +24,7 @@ func (c *Config) Validate(problems *Problems) {
 		}
 	}
 	address("listen", c.Listen, 0)
+	c.checkEndpoints(problems)
 	c.UnixSocket.check(problems)
 	if c.HTTP != "" {
 		address("http", c.HTTP, 0)
@@ -205,13 +206,14 @@ func (c *Config) readPasswords(problems *Problems) {
 // Warnings returns messages about settings that are valid but unsafe or probably mistaken.
 func (c *Config) Warnings() []string {
 	all := c.authWarnings()
-	if !IsLoopback(c.Listen) && c.TLS.Mode != "off" && len(c.TLS.KeyPairs()) == 0 {
+	if c.ListensBeyondLoopback() && c.TLS.Mode != "off" && len(c.TLS.KeyPairs()) == 0 {
 		all = append(all, "tls.cert_file: no certificate is set, so clients cannot verify the proxy (sslmode=verify-full), "+
 			"and cleartext passwords are not accepted from other hosts")
 	}
 	if c.HTTP != "" && !IsLoopback(c.HTTP) && c.HTTPToken != "" && !c.HTTPTLS {
 		all = append(all, "http_token: the token is sent unencrypted; set http_tls")
 	}
+	all = append(all, c.proxyProtocolWarnings()...)
 	all = append(all, c.clusterWarnings()...)
 	all = append(all, placeholderWarnings(reflect.ValueOf(*c), "")...)
 	all = append(all, misspelledEnvWarnings()...)
