@@ -80,7 +80,7 @@ func (s *Server) checkPausedForCutover() error {
 	if !s.Paused("") {
 		return errors.New("all databases must be paused: run PAUSE, reload, then run RESUME")
 	}
-	if s.otherProcessActive.Load() {
+	if s.hasOtherProcess() {
 		return errors.New("a take-over is in progress: wait until the old process has exited")
 	}
 	busy := s.countBusySessions("")
