@@ -164,7 +164,7 @@ func (p *Proxy) applyConfig(c *config.Config) error {
 	if err != nil {
 		return err
 	}
-	if err := p.watcher.SetNodes(servers); err != nil {
+	if err := p.applyNodes(next, servers); err != nil {
 		return fmt.Errorf("nodes: %w", err)
 	}
 	p.active.Store(next)

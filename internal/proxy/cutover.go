@@ -1,0 +1,87 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/session"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// applyNodes passes the servers of a reloaded configuration to the watcher. If they form another
+// cluster, it cuts over to that cluster or returns why it cannot. On an error nothing has changed.
+func (p *Proxy) applyNodes(next *activeConfig, servers []string) error {
+	v := p.board.View()
+	keepsNode := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool {
+		return n.State != topology.Removed && n.State != topology.Foreign && slices.Contains(servers, n.Address)
+	})
+	// During a pause the servers are always identified, because an unchanged name may now lead to another cluster.
+	if v.System == 0 || keepsNode && !p.server.Paused("") {
+		return p.watcher.SetNodes(servers)
+	}
+	o := watchOptions(next.Config, p.log)
+	o.ServerTLS = next.serverTLS
+	found := lagwatch.Identify(p.ctx, servers, o)
+	to, err := planCutover(v.System, found)
+	switch {
+	case err != nil:
+		return err
+	case to == nil && !keepsNode && !slices.ContainsFunc(found, func(s lagwatch.Identification) bool { return s.Err == nil }):
+		if i := slices.IndexFunc(found, isLoginRejected); i >= 0 {
+			return fmt.Errorf("could not determine which cluster the new servers belong to: %s: %w", found[i].Address, found[i].Err)
+		}
+		p.log.Warn("none of the new nodes is reachable; if they are another cluster, reload again during a pause once they are running")
+		fallthrough
+	case to == nil:
+		return p.watcher.SetNodes(servers)
+	}
+	to.Nodes, to.TLS = servers, next.serverTLS
+	if err = errCutoverWithElection; !next.NeedsElection() {
+		err = p.server.CutOver(p.ctx, *to)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot cut over from database system %d to database system %d: %w", v.System, to.System, err)
+	}
+	p.log.Info("cut over to another cluster; run RESUME when it has all data", "system", to.System, "was", v.System, "primary", to.Primary)
+	return nil
+}
+
+// errCutoverWithElection refuses a cutover while a decree names the leader. The decree, the write
+// lease and the positions that proxies exchange do not say which cluster they refer to.
+var errCutoverWithElection = errors.New("with cluster.bind, failover.mode promote or failover.patroni, the recorded leader belongs to the old cluster: " +
+	"stop all proxies, empty their cluster.data directories, and start them with the new nodes")
+
+// planCutover returns the cluster that the identified servers form, if that is not the current
+// one. It returns nil if any server belongs to the current cluster, or if none has responded.
+func planCutover(current uint64, found []lagwatch.Identification) (*session.Cutover, error) {
+	found = slices.DeleteFunc(slices.Clone(found), func(s lagwatch.Identification) bool { return s.Err != nil })
+	if len(found) == 0 || slices.ContainsFunc(found, func(s lagwatch.Identification) bool { return s.System == current }) {
+		return nil, nil
+	}
+	to := &session.Cutover{System: found[0].System}
+	for _, s := range found {
+		if s.System != to.System {
+			return nil, fmt.Errorf("%s and %s belong to different clusters, and neither is the current one", found[0].Address, s.Address)
+		}
+		if s.Primary {
+			to.Primary = s.Address
+		}
+	}
+	if to.Primary == "" {
+		return nil, fmt.Errorf("the servers belong to another cluster (database system %d), and none of those that responded is its primary", to.System)
+	}
+	return to, nil
+}
+
+// isLoginRejected reports whether a server is running but does not accept the monitor's login.
+func isLoginRejected(s lagwatch.Identification) bool {
+	switch backend.ErrorOf(s.Err).Code {
+	case sqlstate.InvalidAuthorization, sqlstate.InvalidPassword, sqlstate.InvalidCatalogName, sqlstate.InsufficientPrivilege:
+		return true
+	}
+	return false
+}
