@@ -12,6 +12,9 @@ import (
 // markupApplicationName is an application_name that contains HTML. The web UI must show it as text.
 const markupApplicationName = `<img src=x> report`
 
+// poolSize is the default of pool.size.
+const poolSize = 20
+
 // checkBlockedClients checks the web UI during a pause and with an exhausted pool. The load must be
 // running, so that there are clients to block.
 func (p *page) checkBlockedClients() {
@@ -29,9 +32,12 @@ func (p *page) checkBlockedClients() {
 	p.takeScreenshots("paused")
 	run(console, "RESUME")
 
-	run(console, "SET pool.size = 3")
 	var holders []*pgx.Conn
-	for _, name := range []string{"billing", "billing", markupApplicationName} {
+	for i := range poolSize {
+		name := "billing"
+		if i < 2 {
+			name = markupApplicationName
+		}
 		conn := connect(p.T, func(c *pgx.ConnConfig) { c.RuntimeParams["application_name"] = name })
 		run(conn, "BEGIN; INSERT INTO page VALUES (1)")
 		holders = append(holders, conn)
@@ -41,7 +47,6 @@ func (p *page) checkBlockedClients() {
 	for _, conn := range holders {
 		run(conn, "ROLLBACK")
 	}
-	run(console, "SET pool.size = 20")
 	p.waitFor("a healthy pool", `document.querySelector('#verdict.good') && document.querySelector('#holders-card').hidden`)
 }
 
