@@ -60,7 +60,7 @@ func ReportedName(name string) string {
 	return name
 }
 
-// IsASCII reports whether text is plain IsASCII, and so is the same in every encoding.
+// IsASCII reports whether text is plain ASCII, and so is the same in every encoding.
 func IsASCII(text string) bool {
 	return strings.IndexFunc(text, func(r rune) bool { return r > '~' }) < 0
 }
