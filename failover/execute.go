@@ -332,7 +332,7 @@ func (r *Runner) commitDecree(ctx context.Context, state *election.State, in *In
 	if d.Leader != "" && d.Leader != in.Decree.Leader {
 		r.outcome = s.Why
 		r.counters.changes.Add(1)
-		r.o.Log.Info("leader decreed", "node", d.Leader, "timeline", d.Timeline, "epoch", d.Epoch)
+		r.o.Log.Info("leader recorded", "node", d.Leader, "timeline", d.Timeline, "epoch", d.Epoch)
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func runDuringPause(p *adminclient.Pause, wait time.Duration, command []string, 
 	case <-time.After(wait):
 		resume()
 		<-paused
-		return fmt.Errorf("transactions were still running after %v, so clients were resumed; the proxy's log lists the sessions that blocked the pause", wait)
+		return fmt.Errorf("transactions or pinned sessions were still open after %v, so clients were resumed; the proxy's log lists the sessions that blocked the pause", wait)
 	}
 	err := child.Run(exec.Command(command[0], command[1:]...), signals)
 	select {

@@ -94,7 +94,7 @@ func TestPauseCommand(t *testing.T) {
 	defer busy.Close(t.Context())
 	_, err = busy.Exec(t.Context(), "begin; select 1").ReadAll()
 	pgtest.Must(t, err)
-	if out, err := pause("--wait", "200ms", "--", "true").CombinedOutput(); err == nil || !strings.Contains(string(out), "transactions were still running") {
+	if out, err := pause("--wait", "200ms", "--", "true").CombinedOutput(); err == nil || !strings.Contains(string(out), "transactions or pinned sessions were still open") {
 		t.Errorf("a pause that waits for a client: %v: %s", err, out)
 	}
 	impatient := pause("--", "true")

@@ -239,7 +239,7 @@ func TestShutdownGrace(t *testing.T) {
 }
 
 // awaitDemoDir returns the cluster directory that the demo prints.
-func (p *process) awaitDemoDir() string { return p.awaitLine(`folder +(/\S+)`)[1] }
+func (p *process) awaitDemoDir() string { return p.awaitLine(`directory +(/\S+)`)[1] }
 
 // awaitCleanup waits until dir is removed and no process runs in it.
 func awaitCleanup(t *testing.T, dir string) {

@@ -99,7 +99,7 @@ func printCluster(w io.Writer, c *admin.Cluster) {
 		}
 	}
 	fmt.Fprintf(w, "coordinator:\t%s, term %d\n", coordinator, c.Term)
-	fmt.Fprintf(w, "leader:\t%s, timeline %d (decree of epoch %d)\n", leader, c.Decree.Timeline, c.Decree.Epoch)
+	fmt.Fprintf(w, "leader:\t%s, timeline %d (epoch %d)\n", leader, c.Decree.Timeline, c.Decree.Epoch)
 	fmt.Fprintf(w, "write lease of %s:\t%s\n", c.Self, lease)
 	if c.Trouble != "" {
 		fmt.Fprintf(w, "problem:\t%s\n", c.Trouble)

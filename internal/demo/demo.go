@@ -278,7 +278,7 @@ func (d *demo) printInstructions(w io.Writer) {
 		fmt.Fprintf(w, "# the password, and the CA that verifies the proxy\nexport %s\n\n", strings.Join(d.clientAuthEnv(), " "))
 	}
 	fmt.Fprint(w, "# write a row, read it, and show which server ran the read and why (followers serve a new table after a moment)\n",
-		psql, `-c "CREATE TABLE IF NOT EXISTS notes (note text)"`, "\n",
+		psql, `-c "CREATE TABLE IF NOT EXISTS notes (body text)"`, "\n",
 		psql, `-c "INSERT INTO notes VALUES ('hello')" -c "SELECT count(*) FROM notes" -c "SHOW lsnproxy.node"`, "\n\n",
 		"# run ten seconds of load with 10% writes\n",
 		pgbench, "-i -q && ", pgbench, "-c 8 -T 10 -b select-only@9 -b tpcb-like@1\n\n")
@@ -288,11 +288,11 @@ func (d *demo) printInstructions(w io.Writer) {
 		fmt.Fprintf(w, "# count the reads and writes on each server\ncurl -s http://%s/metrics | grep -E '^lsnproxy_(reads|writes)'\n\n", httpAddr)
 	}
 	if d.rejoiner != nil {
-		fmt.Fprint(w, "# kill the leader and keep writing; the former leader rejoins automatically\n",
+		fmt.Fprint(w, "# kill the leader and keep writing; the demo rejoins the former leader for you\n",
 			"kill -9 $(head -1 ", leader.DataDir(), "/postmaster.pid)\n",
 			psql, `-c "INSERT INTO notes VALUES ('still there')" -c "SELECT count(*) FROM notes"`, "\n")
 		if httpAddr != "" {
-			fmt.Fprintf(w, "lsnproxy status --http %s\nlsnproxy switchover --http %s\n", httpAddr, httpAddr)
+			fmt.Fprintf(w, "%[1]s status --http %[2]s\n%[1]s switchover --http %[2]s\n", os.Args[0], httpAddr)
 		}
 		fmt.Fprintln(w)
 	}
