@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -16,7 +17,6 @@ type preparedStatements struct {
 	statements     map[string]*statement // keyed by the client's name
 	parsedAt       map[string]uint64     // backend.Tick of each statement's Parse (see isPreparedOnConn)
 	unnamed        *statement
-	unnamedTooLong bool            // the unnamed statement is too long to store; only the held connection has it
 	explainPortals map[string]bool // names of the portals that run EXPLAIN (LSNPROXY)
 }
 
@@ -40,7 +40,8 @@ type step struct {
 	setsUnnamed         bool // replaces the connection's unnamed statement with unnamedID
 	unnamedID           uint64
 
-	portal *portal // the portal of a Bind, Execute or Close, while a transcript is recorded
+	query  *querystats.Entry // statistics of a Query's or Bind's statement (queries.go)
+	portal *portal           // the portal of a Bind, Execute or Close, while a transcript is recorded
 
 	errorOverride []byte // ErrorResponse to send to the client in place of the server's
 }
@@ -54,6 +55,7 @@ const (
 	formLongParse                   // a Parse too long to store: only this connection knows the statement
 	formDuplicateName               // a Parse of a name in use: the server must report the error
 	formMaybeUnreadable             // a Query or FunctionCall that the server may be unable to decode
+	formBlocked                     // a Query or Bind of a blocked statement (queries_block.go)
 )
 
 // stepPurpose identifies the steps whose responses the proxy treats specially.
@@ -120,6 +122,8 @@ type statement struct {
 	unnamed          bool
 	ddlCount         uint64 // the database's DDL count at the first Parse
 	shared           bool
+
+	unusualFingerprint atomic.Pointer[route.Fingerprint] // set if the statement was not parsed with defaultSyntax
 }
 
 func (st *statement) text() []byte { return st.body[:st.textLen] }
@@ -131,6 +135,7 @@ func (st *statement) parameterTypes() []byte { return st.body[min(st.textLen+1, 
 type cachedClass struct {
 	catalogID    uint64 // an ID, because a pointer would keep an old catalog in memory
 	class        route.Class
+	fingerprint  route.Fingerprint
 	isSimpleRead bool // only reads, and is not an EXPLAIN (LSNPROXY)
 }
 
@@ -140,7 +145,8 @@ func (st *statement) classFor(c *route.Catalog) *cachedClass {
 	if k := st.class.Load(); k != nil && k.catalogID == c.ID() {
 		return k
 	}
-	k := &cachedClass{catalogID: c.ID(), class: route.Classify(st.text(), true, c)}
+	k := &cachedClass{catalogID: c.ID()}
+	k.class, k.fingerprint = route.Identify(st.text(), true, c)
 	c.ApplyParameterTypes(&k.class, st.parameterTypes())
 	k.isSimpleRead = route.Mere(st.text(), &k.class) && !st.isProxyExplain()
 	st.class.Store(k)

@@ -1,11 +1,9 @@
 package session
 
 import (
-	"bytes"
 	"encoding/binary"
 	"slices"
 	"time"
-	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -55,6 +53,11 @@ type batch struct {
 	hints          []*variable.Hint // routing hints in the statements' comments
 	hasUnhinted    bool             // at least one statement has no hint
 	setsPolicy     bool             // the batch's policy applies to the rest of its transaction
+
+	cause          *route.Cause // why the first statement that is not a read runs on the leader
+	numLeaderReads uint64       // number of queries that only read, but must run on the leader
+	hasWrite       bool         // some statement is neither a read nor such a query
+	startsBlocked  bool         // the first statement that the batch executes is blocked
 }
 
 // readBatch reads from the client until the buffer holds a complete batch, or the part of a batch
@@ -191,14 +194,16 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 			if s.rewriteExplainOption(text) {
 				st.purpose = purposeExplain
 			}
-			b.mergeClass(s.classifyText(text))
+			class, fingerprint := s.identifyText(text)
+			s.trackStatement(b, &st, text, &class, fingerprint)
+			b.mergeClass(class)
 			b.countRead()
 			b.addHint(variable.ParseHint(text))
 		} else {
 			b.mergeClass(malformedClass)
 		}
 		// A malformed Query does not drop the unnamed statement.
-		if (s.unnamed != nil || s.unnamedTooLong || b.mixesProtocols) && !s.isWellFormedQuery(wire.Body(msg)) {
+		if (s.unnamed != nil || s.unnamedTooLong || b.mixesProtocols) && st.form != formBlocked && !s.isWellFormedQuery(wire.Body(msg)) {
 			st.form = formMaybeUnreadable
 		}
 		b.needsServer, b.complete = true, true
@@ -263,6 +268,9 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}
+	if st.form != formDuplicateName {
+		st.stmt.recordParseSyntax(s.syntax)
+	}
 	s.mergeStatement(b, st.stmt)
 	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txnLost || s.txnStatus == wire.Failed || !s.isParseAccepted(st.stmt) || !s.mustWaitForLeaderConn()
 	s.cycle.steps = append(s.cycle.steps, st)
@@ -280,6 +288,7 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 	if st.stmt != nil {
 		s.mergeStatement(b, st.stmt)
 		b.countRead()
+		s.trackBind(b, &st)
 		if s.explainPortals != nil || st.stmt.isProxyExplain() {
 			s.markExplainPortal(portal, st.stmt.isProxyExplain())
 		}
@@ -375,17 +384,21 @@ var unreadableClass = route.Class{
 	Reason: route.ReasonUnreadable, Pin: route.PinUnread, CopyIn: true, Prepared: route.PreparedAny, Currval: true, Nextval: true,
 }
 
-// classifyText returns the class of SQL text. It returns unreadableClass if the client encoding
-// allows ASCII bytes inside multibyte characters and the text is not pure ASCII. Pure ASCII is
-// safe, because every multibyte character begins with a non-ASCII byte.
+// classifyText returns the class of SQL text, or unreadableClass if the text cannot be scanned.
 func (s *session) classifyText(text []byte) route.Class {
-	if !s.syntax.asciiSafe && bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }) {
-		return unreadableClass
+	c, _ := s.identifyText(text)
+	return c
+}
+
+// identifyText is classifyText, but also returns the fingerprint of the text.
+func (s *session) identifyText(text []byte) (route.Class, route.Fingerprint) {
+	if !s.syntax.canScan(text) {
+		return unreadableClass, route.Unparsable
 	}
 	names := s.db.CatalogOrBuiltin()
-	c := route.Classify(text, s.syntax.standardStrings, names)
+	c, fingerprint := route.Identify(text, s.syntax.standardStrings, names)
 	s.addSessionEffects(&c, text, names)
-	return c
+	return c, fingerprint
 }
 
 func (s *session) classifyStatement(st *statement) route.Class {

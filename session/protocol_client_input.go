@@ -146,6 +146,9 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		st.setsUnnamed, st.form = typ == wire.Query, formMaybeUnreadable
 		s.cycle.awaitingSync = false
 		class.Pin = route.PinNone
+		if typ == wire.Query {
+			st.query = s.unparsableEntry()
+		}
 	case wire.Parse:
 		name, _, ok := wire.CString(data[wire.HeaderLen:])
 		if !ok {
@@ -160,11 +163,17 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 			return newProtocolError("statement or portal name too long")
 		}
 		st.stmt = s.lookupStatement(name)
-		if st.stmt != nil && s.serverConn.Statements.Own == nil {
+		if st.stmt != nil {
+			s.trackBind(new(batch), &st)
+		}
+		fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
+		if st.form == formBlocked {
+			s.serverOut = wire.AppendBindHead(s.serverOut, portal, missingStatementName, size-fixed)
+			rest = after
+		} else if st.stmt != nil && s.serverConn.Statements.Own == nil {
 			st.name = string(name)
 			class = s.classifyStatement(st.stmt)
 			s.ensurePrepared(s.serverConn, st.stmt, st.name)
-			fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
 			s.serverOut = wire.AppendBindHead(s.serverOut, portal, st.stmt.name, size-fixed)
 			rest = after
 		} else {

@@ -81,6 +81,9 @@ type cycleOutcome struct {
 	readyForwarded  bool        // that ReadyForQuery was already forwarded to the client
 	internalStatus  byte        // transaction status after the last internal query
 	fatalErr        *wire.Error // the FATAL error that the server sent, if any
+	hasFailedStep   bool        // a step has failed, and the client gets its error
+	textRejected    bool        // that error may mean that the statement is not valid SQL
+	failedStep      int         // index of that step
 	block           blockState
 	commit          commitState
 }
@@ -107,7 +110,8 @@ type batchInfo struct {
 
 	signal *relayedSignal // the signal that the proxy relays for the batch, or nil
 
-	parsedAt uint64 // the backend.Tick of the last Parse of a named statement
+	parsedAt uint64            // the backend.Tick of the last Parse of a named statement
+	blocked  route.Fingerprint // the first blocked statement, if a step has formBlocked
 
 	unresolved    map[string]unresolvedInfo // statements, by text, whose effects a later catalog will show
 	resolvingLoad uint64                    // number of the catalog load that resolves them, if known
@@ -221,7 +225,7 @@ func (s *session) tryPassThrough(conn *backend.Conn) bool {
 	unnamedID, next := s.expectedUnnamedID(), steps[0].off
 	for i := range steps {
 		st := &steps[i]
-		if st.off != next || st.form == formMalformed || st.form == formLongParse || st.errorOverride != nil {
+		if st.off != next || st.form == formMalformed || st.form == formLongParse || st.form == formBlocked || st.errorOverride != nil {
 			return false
 		}
 		next += st.size
@@ -296,6 +300,8 @@ func (s *session) translateStep(conn *backend.Conn, st step) {
 	switch {
 	case st.form == formMalformed:
 		s.serverOut = append(s.serverOut, msg...)
+	case st.form == formBlocked:
+		s.queueBlockedStep(&st, msg)
 	case connStmts.Own != nil:
 		s.translateWithClientNames(conn, &st, msg)
 	case st.typ == wire.Parse && st.stmt.unnamed:
@@ -450,9 +456,10 @@ func (s *session) undoStep(st *step) {
 	}
 }
 
-// endCycle counts the cycle's steps in the traffic statistics, releases the statements whose Parse
+// endCycle counts the cycle's steps in the statistics, releases the statements whose Parse
 // did not succeed, and resets the cycle.
 func (s *session) endCycle() {
+	s.recordQueries()
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		s.traffic.recordStep(st)

@@ -390,6 +390,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		s.skipToSync()
 		return nil
 	}
+	c.recordFailedStep(msg)
 	stmt := st.stmt
 	if st.typ == wire.Parse && st.action != actionConsume && st.form != formMalformed && stmt.unnamed && !(st.rejectedAsMalformed && !s.isWellFormedParse(stmt.body)) {
 		s.unnamed, s.unnamedTooLong = nil, false
@@ -403,6 +404,10 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		return nil
 	}
 	c.failed = true
+	if st.form == formBlocked {
+		s.clientOut.appendMessage(s.serverConn, blockedError(c.blocked).Append)
+		return nil
+	}
 	if copyAborted && string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation {
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, replaceMessageTypeInError(c.copyAbortType, msg)...) })
 		return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -108,9 +109,12 @@ func (s *session) recordDryRun(b *batch) {
 		s.startShadowRead(a, b)
 	case onFollower:
 		a.Followers++
+		for _, e := range s.cycle.appendQueryEntries(nil) {
+			e.DryRunFollowers++
+		}
 	}
 	if onFollower && isReadKind(b.class.Kind) {
-		s.loopState.startBalancerCheck(s.srv, s.tokenState.Token(), a)
+		s.loopState.startBalancerCheck(s.srv, s.tokenState.Token(), a, &s.cycle)
 	}
 }
 
@@ -151,7 +155,8 @@ type shadowRead struct {
 	policy      placement.Policy
 	scratchLoop loopState // takes the counts, to keep them out of the real statistics
 	advice      *Advice
-	owner       *loopState // the loop whose free list gets the shadowRead back
+	queries     []*querystats.Entry // the statements of the read
+	owner       *loopState          // the loop whose free list gets the shadowRead back
 }
 
 // startShadowRead starts a task that finds out whether a follower would have served the read, and
@@ -164,6 +169,7 @@ func (s *session) startShadowRead(a *Advice, b *batch) {
 	}
 	shadow.policy, shadow.advice, shadow.owner = *s.policy, a, s.loopState
 	shadow.policy.Lost = placement.LostError // so that no notice is sent; there is no client
+	shadow.queries = s.cycle.appendQueryEntries(shadow.queries[:0])
 	x := &shadow.session
 	x.requestState, x.db = &shadow.request, s.db
 	x.catalogID = s.catalogID
@@ -183,6 +189,9 @@ func (shadow *shadowRead) Run(t *reactor.Task) {
 		shadow.advice.Late++
 	} else {
 		shadow.advice.Followers++
+		for _, e := range shadow.queries {
+			e.DryRunFollowers++
+		}
 		if r.waited > 0 {
 			shadow.advice.Waits.observe(r.waited)
 		}
@@ -197,17 +206,18 @@ type balancerCheck struct {
 	writtenPos lsn.Position // the position of the session's writes
 	startedAt  topology.Instant
 	advice     *Advice
+	queries    []*querystats.Entry // the statements of the read
 }
 
 // startBalancerCheck picks the next follower in round-robin order, and starts a check of whether a
 // read there would have missed a write of its own session.
-func (ls *loopState) startBalancerCheck(srv *Server, need lsn.Position, a *Advice) {
+func (ls *loopState) startBalancerCheck(srv *Server, need lsn.Position, a *Advice, c *cycle) {
 	v := srv.board.View()
 	for range v.Nodes {
 		ls.roundRobinNode = (ls.roundRobinNode + 1) % len(v.Nodes)
 		if n := &v.Nodes[ls.roundRobinNode]; n.Role == topology.RoleFollower && (n.State == topology.Usable || n.State == topology.Lagging) {
 			if need = v.Kept(need); !v.History.Covers(n.Position, need) {
-				ls.loop.Start(&balancerCheck{srv, n.ID, need, topology.Now(), a})
+				ls.loop.Start(&balancerCheck{srv, n.ID, need, topology.Now(), a, c.appendQueryEntries(nil)})
 			}
 			return
 		}
@@ -226,5 +236,8 @@ func (b *balancerCheck) Run(t *reactor.Task) {
 	w.Cancel()
 	if v := b.srv.board.View(); sampled(v) && !v.History.Covers(v.Nodes[b.node].Position, b.writtenPos) {
 		b.advice.Stale++
+		for _, e := range b.queries {
+			e.DryRunStale++
+		}
 	}
 }

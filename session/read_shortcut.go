@@ -92,7 +92,7 @@ func (s *session) readShortcutRequest() bool {
 	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
 	s.policy, s.cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
-	if !s.matchSimpleRead(&s.shortcut.request) || !s.placeReadNoWait(&s.shortcut.route) {
+	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.placeReadNoWait(&s.shortcut.route) {
 		s.shortcut = shortcutRead{}
 		return false
 	}
@@ -229,6 +229,7 @@ func (s *session) finishShortcut() {
 	s.loopState.counts.nodes[r.node].reads[r.level][r.why]++
 	s.loopState.counts.shortcutReads++
 	s.countQuery()
+	s.recordShortcutQuery()
 	s.releaseConn()
 	s.clientIn.Consume(s.clientIn.Len())
 	s.shortcut, s.requiredPos = shortcutRead{}, lsn.Position{}

@@ -23,7 +23,8 @@ type simpleRead struct {
 	bindTail      []byte // the part of the Bind message after the two names
 	expectedTypes string // message types of the expected response, without DataRow
 
-	class *route.Class // shared, never modified
+	class       *route.Class // shared, never modified
+	fingerprint route.Fingerprint
 }
 
 // These messages end a simple read in the extended protocol.
@@ -45,7 +46,7 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 		text, trailing, ok := wire.CString(body)
 		*r = simpleRead{text: text, expectedTypes: "TCZ"}
 		if ok && len(trailing)+len(rest) == 0 {
-			r.class = catalog.LookUpRead(text, s.clientIn.Space())
+			r.class, r.fingerprint = catalog.IdentifyRead(text, s.clientIn.Space())
 		}
 		return r.class != nil
 	case body[0] != 0: // the message creates a named statement or portal
@@ -60,7 +61,7 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 			return false
 		}
 		k := st.classFor(catalog)
-		*r = simpleRead{stmt: st, parsedAt: s.parsedAt[string(name)], text: st.text(), bindTail: values, class: &k.class}
+		*r = simpleRead{stmt: st, parsedAt: s.parsedAt[string(name)], text: st.text(), bindTail: values, class: &k.class, fingerprint: st.fingerprint(k)}
 		return r.matchTail(rest, "2CZ", "2TCZ") && k.isSimpleRead && !st.hadConflict.Load()
 	}
 	return false
@@ -71,10 +72,10 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Catalog) (simple bool) {
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
 		k := st.classFor(catalog)
-		r.text, simple, r.class = st.text(), k.isSimpleRead, &k.class
+		r.text, simple, r.class, r.fingerprint = st.text(), k.isSimpleRead, &k.class, st.fingerprint(k)
 	} else if text, types, ok := wire.CString(body); ok && !catalog.HasCodeForParameters(types) {
 		r.text = text
-		r.class = catalog.LookUpRead(r.text, s.clientIn.Space())
+		r.class, r.fingerprint = catalog.IdentifyRead(r.text, s.clientIn.Space())
 		simple = r.class != nil
 	}
 	if simple {

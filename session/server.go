@@ -96,8 +96,9 @@ type Server struct {
 	cutover           cutoverState
 	rejectedSettings  sync.Map // set of nodeSetting; see recordRejectedSetting
 	logLimiter        logLimiter
-	sweepRequests     chan struct{} // wakes timeoutLoop
-	noShortcut        atomic.Bool   // disables the shortcut, for the test that compares both read paths
+	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
+	sweepRequests     chan struct{}              // wakes timeoutLoop
+	noShortcut        atomic.Bool                // disables the shortcut, for the test that compares both read paths
 
 	mu struct {
 		sync.Mutex

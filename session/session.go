@@ -57,6 +57,7 @@ type runState struct {
 	cancelled         bool           // a cancel request arrived while waiting for a connection or an LSN
 	noCursorBuffering bool           // one of the session's cursors could not be buffered (cursor_buffer.go)
 	noHandOver        bool           // the session must not be handed over to another process
+	unnamedTooLong    bool           // the unnamed statement is too long to store; only the held connection has it
 	dryRunTxn         dryRunLocation // where the transaction would run without the dry run (read_dry_run.go)
 }
 
@@ -94,6 +95,8 @@ type routeDecision struct {
 	requiredPos lsn.Position
 	waited      time.Duration
 	view        *topology.View // the View that the placement used
+
+	cause *route.Cause // why the statement is not a read; nil if it is one
 }
 
 // sqlSyntax holds the session settings that affect how SQL text is tokenized.

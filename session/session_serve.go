@@ -40,7 +40,7 @@ func (s *session) serveNextBatch() error {
 	served := s.onShortcut()
 	if served {
 		err = s.resumeShortcutRead(&b)
-	} else if s.mayUseBufferedCursor(&b) {
+	} else if s.mayUseBufferedCursor(&b) && !b.startsBlocked {
 		served, err = s.serveBufferedCursor(&b)
 	}
 	if !served && err == nil {
@@ -119,6 +119,9 @@ func (s *session) forceTxnFailure() {
 func (s *session) dispatchBatch(b *batch) error {
 	if s.txnLostErr != nil && b.class.Kind != route.Rollback {
 		return s.reportLostTxn(b)
+	}
+	if b.startsBlocked && !b.mixesProtocols {
+		return blockedError(s.cycle.blocked)
 	}
 	if err := s.chooseBatchPolicy(b); err != nil {
 		return err
@@ -337,7 +340,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		}
 	}
 	s.countStatements(b, placement.WhyConnectionHeld)
-	if s.onLeader && b.class.Kind == route.Write {
+	if s.onLeader && b.class.Kind == route.Write && s.countsAsWrite(b) {
 		s.loopState.counts.nodes[s.serverConn.Node].writes++
 	}
 	err := s.finishBatch(b, s.runBatch(b, false))
@@ -357,7 +360,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 // the held connection.
 func (s *session) recordRoute(b *batch, why placement.Why) {
 	if b.shownVariables == nil {
-		s.lastRoute = routeDecision{node: s.serverConn.Node, onLeader: s.onLeader, why: why, reason: b.class.Reason, level: s.policy.Level, view: s.srv.board.View()}
+		s.lastRoute = routeDecision{node: s.serverConn.Node, onLeader: s.onLeader, why: why, reason: b.class.Reason, cause: b.cause, level: s.policy.Level, view: s.srv.board.View()}
 	}
 }
 
@@ -375,7 +378,9 @@ func (s *session) serveWrite(b *batch) error {
 			}
 			s.recordRoute(b, placement.WhyNotRead)
 			s.countStatements(b, placement.WhyNotRead)
-			s.loopState.counts.nodes[node].writes++
+			if s.countsAsWrite(b) {
+				s.loopState.counts.nodes[node].writes++
+			}
 			err = s.runBatch(b, beginsTxn)
 		}
 		lost := beginsTxn && s.serverConn != nil && s.cycle.responseHeld && isRecoverableConnLoss(err)

@@ -16,6 +16,8 @@ type Logging struct {
 	Disconnections bool // log each disconnection and its reason
 	Errors         bool // log client errors caused by an unavailable server or database, or by a limit
 	Stats          bool // log traffic statistics every minute
+
+	SlowQueries time.Duration // log the statements of each request that takes at least this long; 0: none
 }
 
 // logStats logs the traffic of one interval, summed over all databases.

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
@@ -21,6 +22,7 @@ type loopCounts struct {
 
 	databases map[string]*Traffic   // traffic by database; "" for clients that have not logged in
 	advice    map[adviceKey]*Advice // results of dry runs
+	queries   querystats.Table      // statistics per statement; summed by Server.Queries, not by add
 }
 
 type nodeCounts struct {
@@ -31,7 +33,7 @@ type nodeCounts struct {
 // countStatements counts the statements of a batch that is not placed as a read.
 func (s *session) countStatements(b *batch, why placement.Why) {
 	counts := &s.loopState.counts
-	counts.nodes[s.serverConn.Node].reads[s.policy.Level][why] += b.numReads
+	counts.nodes[s.serverConn.Node].reads[s.policy.Level][why] += b.numReads + b.numLeaderReads
 	if s.onLeader && s.cycle.hasBind && b.class.Kind == route.Write {
 		counts.nonReads[b.class.Reason]++
 	}

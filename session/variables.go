@@ -286,6 +286,12 @@ func (s *session) routeDetails() string {
 		fmt.Fprintf(&b, name+": "+format+"\n", args...)
 	}
 	line("statement", "%v", r.reason)
+	if c := r.cause; c != nil && c.Text != r.reason.String() {
+		line("cause", "%s", s.showableCause(c.Text))
+		if c.Remedy != "" {
+			line("remedy", "%s", s.showableCause(c.Remedy))
+		}
+	}
 	line("level", "%s", r.levelText())
 	if need := r.requiredPos; !need.IsZero() {
 		line("needed", "%v", v.Token(need))

@@ -1,0 +1,300 @@
+package session
+
+import (
+	"bytes"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"github.com/lsnproxy/lsnproxy/internal/querystats"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// Each Query and Bind step refers to its statement's entry in the loop's querystats.Table. The entry
+// is looked up when the message is read, because the text has left the buffer by the time the
+// response is complete. A server sends the responses to a pipeline together, so the statements of
+// one request share its duration equally.
+//
+// In invalid SQL, such as a string with an unescaped quote, a value may look like an identifier. So
+// a statement's text is listed and logged only after a server has accepted it.
+
+// QueryStat holds the statistics of one normalized statement in one database.
+type QueryStat struct {
+	Database    string
+	Fingerprint string // empty for the sums of unparsable and of evicted statements
+	Text        string // the statement without its literals
+
+	Count, Errors, OnFollowers uint64
+	Total, P99                 time.Duration
+
+	Reason string // why the statement runs on the leader, or last did; empty if it never has
+	Remedy string // the commands that would let it run on followers, if any
+
+	DryRun          uint64 // executions in a dry run
+	DryRunFollowers uint64 // of those, the ones that would have run on a follower
+	DryRunStale     uint64 // of those, the ones that round-robin balancing would have made stale
+}
+
+// Queries returns the statistics per statement, by descending total time. It waits for every loop,
+// so it must not be called on one.
+func (s *Server) Queries() []QueryStat {
+	var sum querystats.Summary
+	for _, ls := range s.loops {
+		if !ls.loop.Call(func() { sum.Add(&ls.counts.queries) }) { // the loop has stopped
+			sum.Add(&ls.counts.queries)
+		}
+	}
+	var all []QueryStat
+	for _, e := range sum.Entries() {
+		q := QueryStat{
+			Database: e.Database, Text: e.Text, Count: e.Count, Errors: e.Errors, OnFollowers: e.OnFollowers, Total: e.Total, P99: e.P99(),
+			Reason: e.LeaderReason, DryRun: e.DryRun, DryRunFollowers: e.DryRunFollowers, DryRunStale: e.DryRunStale,
+		}
+		if e.Fingerprint != route.Unparsable {
+			q.Fingerprint = e.Fingerprint.String()
+		}
+		if e.Cause != nil {
+			q.Reason, q.Remedy = e.Cause.Text, e.Cause.Remedy
+		}
+		all = append(all, q)
+	}
+	return all
+}
+
+// canScan reports whether text can be split into tokens. That is not so if the client encoding
+// allows ASCII bytes inside multibyte characters and the text is not pure ASCII. Pure ASCII is
+// safe, because every multibyte character begins with a non-ASCII byte.
+func (x sqlSyntax) canScan(text []byte) bool {
+	return x.asciiSafe || !bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf })
+}
+
+// recordParseSyntax fixes the fingerprint of a statement that is parsed with an unusual syntax.
+func (st *statement) recordParseSyntax(x sqlSyntax) {
+	if x == defaultSyntax {
+		return
+	}
+	fingerprint := route.Unparsable
+	if x.canScan(st.text()) {
+		fingerprint = route.FingerprintOf(st.text(), x.standardStrings)
+	}
+	st.unusualFingerprint.Store(&fingerprint)
+}
+
+// fingerprint returns the statement's fingerprint. k is its cached class.
+func (st *statement) fingerprint(k *cachedClass) route.Fingerprint {
+	if f := st.unusualFingerprint.Load(); f != nil {
+		return *f
+	}
+	return k.fingerprint
+}
+
+// trackStatement prepares the statistics of a Query or Bind step, or marks the step as blocked.
+func (s *session) trackStatement(b *batch, st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) {
+	// A read that comes from the shortcut was checked there, and may be running already.
+	if !s.onShortcut() && s.capture == nil && s.blockStep(st, text, class, fingerprint) {
+		b.startsBlocked = b.startsBlocked || !s.cycle.hasBind && !s.cycle.hasExecute
+		return
+	}
+	if class.Kind == route.Empty || class.Kind == route.Own {
+		return
+	}
+	st.query = s.queryEntry(text, class, fingerprint)
+	cause := st.query.Cause
+	if b.cause == nil {
+		b.cause = cause
+	}
+	if cause != nil && cause.OnlyReads {
+		b.numLeaderReads++
+	} else if class.Kind != route.Read {
+		b.hasWrite = true
+	}
+}
+
+// trackBind is trackStatement for a Bind of a known statement.
+func (s *session) trackBind(b *batch, st *step) {
+	k := st.stmt.classFor(s.db.CatalogOrBuiltin())
+	s.trackStatement(b, st, st.stmt.text(), &k.class, st.stmt.fingerprint(k))
+}
+
+// countsAsWrite reports whether a batch that was not placed as a read counts as a write.
+func (s *session) countsAsWrite(b *batch) bool {
+	return (b.hasWrite || b.numLeaderReads == 0) && (s.cycle.hasBind || s.cycle.hasExecute || !b.complete)
+}
+
+// queryEntry returns the statistics of a statement, with its current cause for running on the leader.
+func (s *session) queryEntry(text []byte, class *route.Class, fingerprint route.Fingerprint) *querystats.Entry {
+	table, key := &s.loopState.counts.queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: fingerprint}
+	if fingerprint == route.Unparsable {
+		return s.unparsableEntry()
+	}
+	e := table.Find(key)
+	if e == nil {
+		normalized, check := route.Normalize(text, s.syntax.standardStrings)
+		if check != fingerprint { // the syntax has changed since the statement was prepared
+			return s.unparsableEntry()
+		}
+		e = table.Add(key, normalized)
+	}
+	catalog := s.db.CatalogOrBuiltin()
+	if e.CatalogID == catalog.ID() && e.Reason == class.Reason {
+		return e
+	}
+	e.CatalogID, e.Reason, e.Cause = catalog.ID(), class.Reason, nil
+	if class.Kind == route.Write && s.syntax == defaultSyntax {
+		e.Cause = route.FindCause(text, true, catalog)
+	}
+	if e.Cause == nil && class.Kind != route.Read {
+		e.Cause = &route.Cause{Text: class.Reason.String()}
+	}
+	return e
+}
+
+// unparsableEntry returns the entry that counts the statements whose text cannot be listed.
+func (s *session) unparsableEntry() *querystats.Entry {
+	table, key := &s.loopState.counts.queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: route.Unparsable}
+	if e := table.Find(key); e != nil {
+		return e
+	}
+	return table.Add(key, "(invalid or unreadable statements)")
+}
+
+// recordFailedStep records that the pending step has failed with the ErrorResponse msg.
+func (c *cycle) recordFailedStep(msg []byte) {
+	if c.hasFailedStep {
+		return
+	}
+	code := wire.Field(msg, 'C')
+	c.hasFailedStep, c.failedStep = true, c.nextPending
+	c.textRejected = bytes.HasPrefix(code, []byte("42")) && string(code) != sqlstate.InsufficientPrivilege || isMalformedMessageCode(string(code))
+}
+
+// executedSteps returns the steps up to the last statement that the server has run or tried to run,
+// and whether that statement failed.
+func (c *cycle) executedSteps() (steps []step, failed bool) {
+	startsStatement := func(st step) bool { return st.action != actionConsume && (st.typ == wire.Query || st.typ == wire.Bind) }
+	switch {
+	case !c.hasFailedStep && c.readyStatus != 0:
+		return c.steps, false
+	case !c.hasFailedStep: // the connection was lost, so only the first statement is likely to have started
+		return c.steps[:slices.IndexFunc(c.steps, startsStatement)+1], true
+	}
+	if at := &c.steps[c.failedStep]; at.typ == wire.Parse || at.typ == wire.Describe && at.targetType == 'S' {
+		next := slices.IndexFunc(c.steps[c.failedStep:], startsStatement)
+		if next < 0 || c.steps[c.failedStep+next].stmt != at.stmt {
+			return c.steps[:c.failedStep], false
+		}
+		return c.steps[:c.failedStep+next+1], true
+	}
+	last := c.failedStep
+	for last >= 0 && !startsStatement(c.steps[last]) {
+		last--
+	}
+	return c.steps[:last+1], true
+}
+
+// recordQueries adds the statements of the finished cycle to the statistics.
+func (s *session) recordQueries() {
+	c, table := &s.cycle, &s.loopState.counts.queries
+	steps, failed := c.steps, false
+	if c.sentToServer {
+		steps, failed = c.executedSteps()
+	} else if c.nextPending < len(c.steps) || c.class.Reason != route.ReasonTransaction && c.class.Reason != route.ReasonSavepoint {
+		steps = nil // the proxy has refused the request
+	}
+	count := 0
+	for i := range steps {
+		if steps[i].query != nil {
+			count++
+		}
+	}
+	took := s.loop.Clock() - s.requestStart
+	var logged []*querystats.Entry
+	for i := range c.steps {
+		e := c.steps[i].query
+		if e == nil {
+			continue
+		}
+		isFailed := failed && i == len(steps)-1
+		if i >= len(steps) {
+			table.Discard(e)
+			continue
+		} else if isFailed && c.textRejected && e.Count == 0 {
+			table.Discard(e)
+			e = s.unparsableEntry()
+		}
+		e = s.recordQuery(e, took/time.Duration(count), c.sentToServer)
+		if isFailed {
+			e.Errors++
+		}
+		if s.isSlow(took) && len(logged) < maxLoggedPerRequest && !slices.Contains(logged, e) {
+			logged = append(logged, e)
+			s.logSlowQuery(e, took, count, isFailed)
+		}
+	}
+}
+
+// recordShortcutQuery is recordQueries for a read that finishes on the shortcut.
+func (s *session) recordShortcutQuery() {
+	r, took := &s.shortcut.request, s.loop.Clock()-s.requestStart
+	if e := s.recordQuery(s.queryEntry(r.text, r.class, r.fingerprint), took, true); s.isSlow(took) {
+		s.logSlowQuery(e, took, 1, false)
+	}
+}
+
+// recordQuery counts one execution, and returns the entry that has counted it.
+func (s *session) recordQuery(e *querystats.Entry, took time.Duration, onServer bool) *querystats.Entry {
+	e = s.loopState.counts.queries.Record(e, took)
+	if s.policy.Advise {
+		e.DryRun++
+	}
+	switch {
+	case !onServer:
+	case !s.lastRoute.onLeader:
+		e.OnFollowers++
+	default:
+		e.LeaderReason = s.lastRoute.why.String()
+	}
+	return e
+}
+
+// appendQueryEntries appends the statistics entries of the cycle's statements to list.
+func (c *cycle) appendQueryEntries(list []*querystats.Entry) []*querystats.Entry {
+	for i := range c.steps {
+		if e := c.steps[i].query; e != nil {
+			list = append(list, e)
+		}
+	}
+	return list
+}
+
+// maxLoggedPerRequest limits the lines that one slow pipeline adds to the log.
+const maxLoggedPerRequest = 8
+
+func (s *session) isSlow(took time.Duration) bool {
+	limit := s.srv.options().Logging.SlowQueries
+	return limit > 0 && took >= limit
+}
+
+// logSlowQuery logs one of the count statements of a slow request.
+func (s *session) logSlowQuery(e *querystats.Entry, took time.Duration, count int, failed bool) {
+	node := ""
+	if nodes := s.srv.board.View().Nodes; s.lastRoute.node >= 0 && s.lastRoute.node < len(nodes) {
+		node = nodes[s.lastRoute.node].Address
+	}
+	s.srv.log.Info("slow query", "duration", took.Round(time.Microsecond), "fingerprint", e.Fingerprint.String(), "query", e.Text,
+		"statements", count, "failed", failed, "node", node, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", e.Database)
+}
+
+// showableCause returns text, which names database objects, in a form that can be sent in a string
+// literal whatever the session's encoding and syntax are.
+func (s *session) showableCause(text string) string {
+	isUTF8 := s.settings.Of("client_encoding") == "UTF8"
+	return string(bytes.Map(func(r rune) rune {
+		if r == '\\' || r >= utf8.RuneSelf && !isUTF8 {
+			return '?'
+		}
+		return r
+	}, []byte(text)))
+}

@@ -1,0 +1,108 @@
+package session
+
+import (
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// A blocked statement fails at its Query or Bind message. If it is the first statement of a request,
+// the proxy responds without a server. Later in a pipeline, the proxy sends a message that fails in
+// its place and replaces the error. The server then skips the rest and aborts the transaction, as
+// after any error.
+
+// blockedSet is an immutable set of blocked fingerprints.
+type blockedSet map[route.Fingerprint]struct{}
+
+// ParseFingerprint validates a fingerprint as [Server.Queries] lists it, and returns its canonical
+// spelling.
+func ParseFingerprint(text string) (string, error) {
+	f, err := route.ParseFingerprint(text)
+	if err != nil {
+		return "", err
+	}
+	return f.String(), nil
+}
+
+// SetBlocked replaces the set of blocked statements. They fail with SQLSTATE 42501 in every
+// database; those that are already running continue. Transaction control commands are never blocked.
+// If a fingerprint is invalid, the set stays as it was.
+func (s *Server) SetBlocked(fingerprints []string) error {
+	set := make(blockedSet)
+	for _, text := range fingerprints {
+		f, err := route.ParseFingerprint(text)
+		if err != nil {
+			return err
+		}
+		set[f] = struct{}{}
+	}
+	if len(set) == 0 {
+		s.blocked.Store(nil)
+	} else {
+		s.blocked.Store(&set)
+	}
+	return nil
+}
+
+func (s *Server) isBlocked(f route.Fingerprint) bool {
+	set := s.blocked.Load()
+	if set == nil {
+		return false
+	}
+	_, ok := (*set)[f]
+	return ok
+}
+
+// blockStep marks a Query or Bind step as blocked if its text is, or contains, a blocked statement.
+// It reports whether it did.
+func (s *session) blockStep(st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) bool {
+	if s.srv.blocked.Load() == nil {
+		return false
+	}
+	blocked := s.srv.isBlocked(fingerprint) && isBlockable(class)
+	if !blocked && class.Multi && st.typ == wire.Query {
+		fingerprint, blocked = s.findBlockedPart(text)
+	}
+	if !blocked {
+		return false
+	}
+	st.form = formBlocked
+	if s.cycle.blocked == route.Unparsable { // the server skips everything after the first error
+		s.cycle.blocked = fingerprint
+	}
+	return true
+}
+
+// findBlockedPart returns the first blocked statement in a string of several.
+func (s *session) findBlockedPart(text []byte) (route.Fingerprint, bool) {
+	for part := range route.Statements(text, s.syntax.standardStrings) {
+		if f := route.FingerprintOf(part, s.syntax.standardStrings); s.srv.isBlocked(f) {
+			if class := route.Classify(part, s.syntax.standardStrings, nil); isBlockable(&class) {
+				return f, true
+			}
+		}
+	}
+	return route.Unparsable, false
+}
+
+// isBlockable reports whether a statement may be blocked. A client must always be able to end its
+// transaction.
+func isBlockable(class *route.Class) bool {
+	return class.Reason != route.ReasonTransaction && class.Reason != route.ReasonSavepoint && class.Kind != route.Empty
+}
+
+// queueBlockedStep queues a message that fails in place of the blocked Query or Bind msg.
+func (s *session) queueBlockedStep(st *step, msg []byte) {
+	if st.typ == wire.Query {
+		s.serverOut = wire.AppendQuery(s.serverOut, "statement blocked by lsnproxy") // a syntax error
+	} else {
+		s.queueFailingMessage(st, msg)
+	}
+}
+
+func blockedError(f route.Fingerprint) *wire.Error {
+	return &wire.Error{
+		Code: sqlstate.InsufficientPrivilege, Message: "statement is blocked by the administrator",
+		Detail: "The proxy blocks statements with the fingerprint " + f.String() + ".", Hint: "Ask the administrator of the proxy to unblock it.",
+	}
+}
