@@ -19,8 +19,9 @@ func (p *Proxy) applyNodes(next *activeConfig, servers []string) error {
 	keepsNode := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool {
 		return n.State != topology.Removed && n.State != topology.Foreign && slices.Contains(servers, n.Address)
 	})
-	// During a pause the servers are always identified, because an unchanged name may now lead to another cluster.
-	if v.System == 0 || keepsNode && !p.server.Paused("") {
+	// The system identifier can change until the first leader is found. During a pause the servers
+	// are always identified, because an unchanged name may now lead to another cluster.
+	if v.System == 0 || (keepsNode || v.History.Timeline == 0) && !p.server.Paused("") {
 		return p.watcher.SetNodes(servers)
 	}
 	o := watchOptions(next.Config, p.log)
@@ -40,7 +41,9 @@ func (p *Proxy) applyNodes(next *activeConfig, servers []string) error {
 		return p.watcher.SetNodes(servers)
 	}
 	to.Nodes, to.TLS = servers, next.serverTLS
-	if err = errCutoverWithElection; !next.NeedsElection() {
+	if next.NeedsElection() {
+		err = errCutoverWithElection
+	} else {
 		err = p.server.CutOver(p.ctx, *to)
 	}
 	if err != nil {
