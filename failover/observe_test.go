@@ -67,7 +67,12 @@ func TestRecordWaits(t *testing.T) {
 // A Patroni agent with a certificate from a private CA is trusted if PatroniCA holds that CA.
 // Otherwise the failure is logged once.
 func TestPatroniCertificate(t *testing.T) {
-	agent := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
+	agent := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/patroni" {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		_, _ = w.Write([]byte(`{"role": "replica"}`))
+	}))
 	defer agent.Close()
 	agent.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
 	_, err := x509.SystemCertPool() // load the roots now: on a busy machine that exceeds the request timeout

@@ -50,7 +50,7 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 		p.mu.Unlock()
 		p.wakeRunner()
 		if err == nil && time.Since(tagsReadAt) >= patroniTagInterval {
-			err, tagsReadAt = p.refreshPatroniTags(ctx, client), time.Now()
+			err, tagsReadAt = p.refreshPatroniTags(ctx, client, url), time.Now()
 			if err != nil && !tagsWarned && ctx.Err() == nil {
 				p.r.o.Log.Warn("could not read the node's Patroni tags; keeping the last known tags", "node", p.address, "error", err)
 			}

@@ -24,8 +24,8 @@ const (
 
 // refreshPatroniTags reads the node's tags from its agent. After an error the last known tags stay
 // in effect, so that a restart of the agent does not send reads to a node that is meant to get none.
-func (p *probe) refreshPatroniTags(ctx context.Context, client *http.Client) error {
-	tags, err := queryPatroniTags(ctx, client, p.patroniURL+"/patroni")
+func (p *probe) refreshPatroniTags(ctx context.Context, client *http.Client, url string) error {
+	tags, err := queryPatroniTags(ctx, client, url+"/patroni")
 	if err != nil {
 		return err
 	}
