@@ -120,6 +120,10 @@ func TestPoolHolders(t *testing.T) {
 	if h := f.evaluate(); h.Holders[0].ID != 2 || !strings.Contains(h.Verdict.Remedy, "max_user_connections") {
 		t.Errorf("%+v", h)
 	}
+	f.Pools[0].OnlyFallbacksWait = true
+	if h := f.evaluate(); h.Holders[0].ID != 1 || !strings.Contains(h.Verdict.Remedy, "pool.fallback_share") {
+		t.Errorf("%+v", h)
+	}
 }
 
 // TestActivityOverHTTP checks that the table has rows, but no statement text.

@@ -147,6 +147,7 @@ type Pool struct {
 	Waited                                    time.Duration
 	Size                                      int           // maximum number of connections, without the reserve
 	OldestWait                                time.Duration // longest current wait for a connection
+	OnlyFallbacksWait                         bool          // all waiters are reads that have used up their share of the leader's pool
 }
 
 // Database holds the traffic statistics of one database.

@@ -104,7 +104,11 @@ func (f *healthState) poolProblems() (all []Verdict, holders []Holder) {
 			Remedy: "Disconnect a client that holds a connection for too long (lsnproxy client disconnect ID), or raise pool.size. " +
 				"idle_transaction_timeout and query_timeout end such clients automatically.",
 		}
-		if p.Open < p.Size {
+		switch {
+		case p.OnlyFallbacksWait:
+			v.Title = "Reads have exhausted their share of the leader's pool"
+			v.Remedy = "Find out why the followers do not serve these reads, or raise pool.fallback_share."
+		case p.isHeldBack():
 			v.Remedy = "The pool is below pool.size. Check max_database_connections, max_user_connections, and whether the server accepts more connections."
 		}
 		if own := f.holdersOf(&p); len(own) > 0 {
@@ -130,13 +134,17 @@ func describePoolWait(p *Pool) string {
 		pluralize(p.Waiting, "client"), p.User, p.Database, p.Open-p.Idle, p.Size, roundForDisplay(p.OldestWait))
 }
 
-// holdersOf returns the clients that hold the pool's connections, longest first. A pool that is below
-// its size may be held back by the limit of its database or user, so their other pools then count too.
+// isHeldBack reports whether a pool with waiters could open more connections but does not, usually
+// because of the limit of its database or user.
+func (p *Pool) isHeldBack() bool { return p.Open < p.Size && !p.OnlyFallbacksWait }
+
+// holdersOf returns the clients that hold the pool's connections, longest first. If the pool is held
+// back, the other pools of its database and user count too.
 func (f *healthState) holdersOf(p *Pool) (all []*Client) {
 	for i := range f.clients {
 		c := &f.clients[i]
 		sameDatabase, sameUser := c.Database == p.Database, c.ServerUser == p.User
-		if c.Node == p.Node && c.State != "replication" && (sameDatabase && sameUser || p.Open < p.Size && (sameDatabase || sameUser)) {
+		if c.Node == p.Node && c.State != "replication" && (sameDatabase && sameUser || p.isHeldBack() && (sameDatabase || sameUser)) {
 			all = append(all, c)
 		}
 	}
