@@ -116,8 +116,10 @@ type lagLimits struct {
 	stablePeriod time.Duration // how long the lag must stay under half of both limits before the follower serves again
 }
 
-// roundLag rounds a lag for a message.
-func roundLag(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
+// roundLag rounds a lag up to whole milliseconds, so that a message shows it above its limit.
+func roundLag(d time.Duration) time.Duration {
+	return (d + time.Millisecond - 1).Truncate(time.Millisecond)
+}
 
 // check compares lag g with the limits divided by divisor. It returns the reason why g exceeds
 // them, or "" if it does not. measured is false if the only reason is that the lag is unknown.

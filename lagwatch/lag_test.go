@@ -151,7 +151,7 @@ func TestLagStatusTransitions(t *testing.T) {
 		{"level", usable, lag{bytes: 0, time: 0}, 1, usable, ""},
 		{"at the limit", usable, lag{bytes: 1000, time: second}, 1, usable, ""},
 		{"bytes over", usable, lag{bytes: 1001, time: 0}, 1, lagging, "1001 bytes behind, limit 1000"},
-		{"time over", usable, lag{bytes: 1, time: second + 1}, 1, lagging, "1.000000001s behind, limit 1s"},
+		{"time over", usable, lag{bytes: 1, time: second + 1}, 1, lagging, "1.001s behind, limit 1s"},
 		{"time not known", usable, lag{bytes: 1, time: topology.LagUnknown}, 1, lagging, "lag in time is not known yet"},
 		{"nothing known", usable, lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}, 1, lagging, "lag in bytes is not known yet"},
 
@@ -165,7 +165,7 @@ func TestLagStatusTransitions(t *testing.T) {
 		{"paused", usable, lag{paused: true}, 1, lagging, "WAL replay is paused"},
 		{"still paused", lagging, lag{paused: true}, 1, lagging, "WAL replay is paused"},
 		{"no receiver for a moment", usable, lag{disconnectedFor: second}, 1, usable, ""},
-		{"no receiver", usable, lag{disconnectedFor: second + 1}, 1, lagging, "WAL receiver has been disconnected for 1.000000001s, limit 1s"},
+		{"no receiver", usable, lag{disconnectedFor: second + 1}, 1, lagging, "WAL receiver has been disconnected for 1.001s, limit 1s"},
 
 		{"still over", lagging, lag{bytes: 5000, time: 0}, 1, lagging, "5000 bytes behind, limit 1000"},
 		{"between half and the limit", lagging, lag{bytes: 501, time: 0}, 1, lagging, "catching up, but lag is still above half of the limit: 501 bytes behind, limit 500"},
