@@ -46,7 +46,8 @@ func run(args []string) error {
 	check := flags.String("check", "", "compare with the ratios in this `file`, and fail if one got worse")
 	keep := flags.String("keep", "", "write the ratios into this `file`")
 	workloads := flags.String("workload", "select-only", "workloads to run: "+strings.Join(bench.Workloads, ", ")+
-		"; or web by itself, which defaults to -modes extended -clients 16 -seconds 2 -rounds 9")
+		"; or web by itself, which defaults to -modes extended -clients 16 -seconds 2 -rounds 9"+
+		"; or slow-reads by itself, which measures only lsnproxy and takes one number for -clients")
 	modes := flags.String("modes", "simple,prepared", "query protocols: "+strings.Join(bench.Modes, ", "))
 	clients := flags.String("clients", "1,16,64", "numbers of connections")
 	flags.IntVar(&o.Seconds, "seconds", 5, "duration of each run in seconds")
@@ -102,6 +103,9 @@ func run(args []string) error {
 	if web {
 		return runWeb(ctx, o, webFlags, *out)
 	}
+	if *workloads == bench.SlowReadsWorkload {
+		return runSlowReads(ctx, o)
+	}
 	if err := checkChoices(o.Workloads, bench.Workloads, "-workload"); err != nil {
 		return err
 	}
@@ -127,6 +131,17 @@ func run(args []string) error {
 	}
 	fmt.Print(report.Markdown())
 	return saveAndCheckRatios(report.Ratios(), *check, *keep)
+}
+
+func runSlowReads(ctx context.Context, o bench.Options) error {
+	if len(o.Clients) != 1 {
+		return errors.New("the slow-reads workload needs one number of clients, such as -clients 16")
+	}
+	report, err := bench.MeasureSlowReads(ctx, o)
+	if err == nil {
+		fmt.Print(report.Markdown())
+	}
+	return err
 }
 
 // saveAndCheckRatios writes r to the file keep and compares r with the file check. An empty file
