@@ -65,8 +65,8 @@ func (s *session) withLeaderNode(connect func(node int) error) error {
 			return err
 		}
 		err = connect(node)
-		if err == nil {
-			return nil
+		if err == nil || errors.Is(err, pool.ErrAlternative) {
+			return err
 		}
 		if errors.Is(err, errLeaderChanged) {
 			continue
@@ -149,6 +149,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	if s.defaultsUse == setting.ReadsDefaults && !s.onShortcut() {
 		s.requireStartupDefaults(&request)
 	}
+	s.addReadQueueTo(&request)
 	c, err := g.Acquire(s.task, &request)
 	for err == nil && s.mustReplaceConn(c) {
 		g.Destroy(c)
@@ -159,6 +160,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	}
 	s.queuedForLeader = noNode
 	s.traffic.recordAcquire(s.loop.Clock() - start)
+	s.recordQueueExit(err, start)
 	if err != nil && clienterr.IsUnreachable(err) {
 		s.srv.watcher.Doubt(node)
 	}

@@ -72,6 +72,9 @@ func (s *session) setPins(pins route.Pin) {
 	switch {
 	case s.pins == route.PinNone && pins != route.PinNone:
 		c.Pinned.Add(1)
+		if s.serverConn != nil && s.group != nil { // the connection is no longer held for a read
+			s.group.ReleasePermit(s.serverConn)
+		}
 	case s.pins != route.PinNone && pins == route.PinNone:
 		c.Pinned.Add(-1)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -110,7 +111,9 @@ func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (a
 			return false, err
 		}
 	}
+	s.beginReadAcquire(r)
 	conn, group, err := s.acquireConn(r.node, r.onLeader)
+	s.endReadAcquire()
 	switch {
 	case errors.Is(err, errLeaderChanged):
 		return false, nil
@@ -128,6 +131,9 @@ func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (a
 // if none was acquired. It returns false if the read must be placed again.
 func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr error) (acquired bool, err error) {
 	switch {
+	case errors.Is(acquireErr, pool.ErrAlternative):
+		t.count-- // moving to a less busy node is not an attempt
+		return false, nil
 	case acquireErr != nil:
 		t.markFailed(r.node)
 		return false, s.handleAcquireError(r.node, t.count, acquireErr)
@@ -165,7 +171,7 @@ func (s *session) finishRead(b *batch, r *routeDecision, err error) error {
 // the client, or nil if the read should be retried.
 func (s *session) handleAcquireError(node, attempt int, err error) error {
 	v := s.srv.board.View()
-	if errors.Is(err, errCancelled) || clienterr.IsCredentialLost(err) || attempt >= maxReadAttempts && !(node == v.Leader && s.outlastsLeaderWait()) ||
+	if errors.Is(err, errCancelled) || errors.Is(err, pool.ErrFallbackTimeout) || clienterr.IsCredentialLost(err) || attempt >= maxReadAttempts && !(node == v.Leader && s.outlastsLeaderWait()) ||
 		node == v.Leader && !backend.Unavailable(err) {
 		return clienterr.FromConnect(err)
 	}

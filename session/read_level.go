@@ -213,7 +213,6 @@ func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) 
 
 // placeFallback applies the fallback f to a read that no follower can serve at its level.
 func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
-	fallbacks := &s.loopState.counts.fallbacks
 	if s.readOnly && f != placement.FallbackError {
 		f = placement.FallbackStale
 		if err := s.awaitAnyFollower(tried); err != nil {
@@ -222,24 +221,23 @@ func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried u
 	}
 	switch f {
 	case placement.FallbackError:
-		fallbacks[f][why]++
+		s.countFallback(f, why)
 		return routeDecision{}, &wire.Error{
 			Code: sqlstate.NoFollower, Message: "no follower can serve this read at level " + s.policy.Level.String(),
 			Detail: "Reason: " + why.String() + ".",
 			Hint:   "Increase lsnproxy.wait, choose another lsnproxy.consistency, or set lsnproxy.fallback to leader.",
 		}
 	case placement.FallbackStale:
-		d := placement.Pick(s.srv.board.View(), placement.Ask{Stay: s.tokenState.PendingNode(), Tried: tried, Turn: s.followerSeed, Stale: true})
-		if d.Why == placement.WhyFollowerCaughtUp || d.Why == placement.WhySameFollower {
+		if node := s.pickStaleFollower(tried); node != noNode {
 			s.requiredPos = lsn.Position{}
-			fallbacks[f][why]++
-			return routeDecision{node: d.Node, why: placement.WhyStale, level: s.policy.Level, view: s.srv.board.View()}, nil
+			s.countFallback(f, why)
+			return routeDecision{node: node, why: placement.WhyStale, level: s.policy.Level, view: s.srv.board.View()}, nil
 		}
 	}
 	if s.readOnly {
 		return routeDecision{}, errNoFollower
 	}
-	fallbacks[placement.FallbackLeader][why]++
+	s.countFallback(placement.FallbackLeader, why)
 	return s.placeOnLeader(why)
 }
 

@@ -25,7 +25,7 @@ import (
 // Monotonic reads cost nothing while a session stays on one follower: the session records only the
 // node and the time of its last read. Before it switches, completeToken adds that node's position
 // to the token. A session also switches when the weights assign it to another follower
-// (Options.Return).
+// (Options.Return), or when its follower has no free connection (read_load.go).
 
 var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 
@@ -33,6 +33,7 @@ var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 // the required position or reaches it within the wait budget, or else the policy's fallback. The
 // caller must still confirm the position on the connection with verifyReplayLSN.
 func (s *session) placeRead(tried uint64, refused bool) (routeDecision, error) {
+	s.readQueue.beginPlacement(tried, &s.footprint)
 	if why := s.leaderOnlyReason(refused); why != placement.WhyNotRouted {
 		s.requiredPos = lsn.Position{}
 		return s.placeOnLeader(why)
@@ -62,7 +63,7 @@ func (s *session) placeWithinBudget(tried uint64) (routeDecision, error) {
 // off the common path.
 func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (routeDecision, error) {
 	p := s.policy
-	if need, lacks := s.followersLackKnownCommit(tried); lacks {
+	if need, lacks := s.followersLackKnownCommit(tried); lacks && !s.readQueue.hasLeftQueue() {
 		s.requiredPos = need
 		s.srv.watcher.Want(need)
 		return s.placeFallback(p.Spent, placement.WhyTablesChanged, tried)
@@ -70,14 +71,15 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 	var levelPos lsn.Position
 	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelAuto || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
 		var ok bool
-		if levelPos, ok = s.levelPosition(s.sampleDeadline(deadline())); !ok {
+		if levelPos, ok = s.levelPositionAtArrival(s.sampleDeadline(deadline())); !ok {
 			return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 		}
 	}
-	previousNode := noNode             // the follower that the session leaves to rebalance
-	var fullPos, tablePos lsn.Position // the required position, and its reduction to the read's tables
-	byTables := false                  // the WAL stream provided tablePos
-	var awaitedPos lsn.Position        // the position last waited for; the token may grow after a wait
+	previousNode := noNode                             // the follower that the session leaves to rebalance
+	var fullPos, tablePos lsn.Position                 // the required position, and its reduction to the read's tables
+	byTables := false                                  // the WAL stream provided tablePos
+	var awaitedPos lsn.Position                        // the position last waited for; the token may grow after a wait
+	mayMove, waitedForRoom := s.considersLoad(), false // see avoidFullFollower
 	for waited := false; ; {
 		v := s.srv.board.View()
 		if err := s.checkForLostWritesIn(v); err != nil { // the leader may have changed during a wait
@@ -94,8 +96,17 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			req.Need = tablePos
 			d = placement.Pick(v, req)
 		}
+		if mayMove && !d.Wait && d.Why != placement.WhyNoFollower {
+			var restart bool
+			if d, restart = s.avoidFullFollower(v, &req, d, !waitedForRoom); restart {
+				waitedForRoom = true
+				continue
+			}
+		}
 		s.requiredPos = req.Need
 		switch {
+		case d.Why == placement.WhyFollowersBusy:
+			return s.placeFallback(placement.FallbackLeader, d.Why, tried)
 		case d.Why == placement.WhyNoFollower:
 			return s.placeFallback(p.NoFollower, d.Why, tried)
 		case d.Wait && waited && awaitedPos == req.Need:
@@ -109,13 +120,16 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			s.srv.watcher.Want(req.Need)
 			return s.placeFallback(p.Spent, placement.WhyFollowersTooFarBehind, tried)
 		case d.Wait:
-			if node := s.pickWaitForLSNNode(v, req); node != noNode {
+			if node := s.pickWaitForLSNNode(v, req); node != noNode && (!mayMove || s.poolLoad(node).Free > 0) {
 				return routeDecision{node: node, why: placement.WhyWaited, level: p.Level, view: v, waitOnFollower: true}, nil
 			}
 			waited, awaitedPos = true, req.Need
 			if !s.awaitFollower(v, req, deadline()) && s.cancelled {
 				return routeDecision{}, errCancelled
 			}
+			continue
+		case s.switchesFollower(d.Node) && d.Why == placement.WhyLessLoaded:
+			mayMove = s.completeToken(time.Now().Add(minSampleWait)) // without the token, the read queues
 			continue
 		case s.switchesFollower(d.Node):
 			if d.Why == placement.WhyRebalanced {

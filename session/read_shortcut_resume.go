@@ -13,12 +13,8 @@ func (s *session) resumeShortcut() error {
 		s.servingRequest = false
 		return err
 	case s.serverConn == nil:
-		conn, group, err := s.acquireConn(s.shortcut.route.node, false)
-		s.shortcut.acquireErr = err
-		if err != nil {
-			break
-		}
-		if s.holdConn(conn, group, false); s.sendShortcutRequest() {
+		s.shortcut.acquireErr = s.acquireForShortcut()
+		if s.shortcut.acquireErr == nil && s.sendShortcutRequest() {
 			return nil
 		}
 	}

@@ -17,6 +17,7 @@ type requestState struct {
 	ioBuffers
 	requestTimes
 	shortcut          shortcutRead
+	readQueue         readQueue
 	cycle             cycle
 	transcript        transcript
 	deferred          deferredReports

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -72,6 +73,9 @@ func (s *session) serveOptimisticTxn(b *batch) (served bool, err error) {
 			return true, err
 		}
 		s.cycle.class, toLeader = b.class, true
+		if s.readConflicted {
+			return false, s.withFallbackShare(func() error { return s.beginTxnOnServer(b, true) })
+		}
 	}
 	return false, s.beginTxnOnServer(b, toLeader)
 }
@@ -207,7 +211,14 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 			return err
 		}
 		if r.onLeader {
-			return s.beginTxnOnLeader(b)
+			s.beginReadAcquire(&r)
+			err := s.beginTxnOnLeader(b)
+			s.endReadAcquire()
+			if !errors.Is(err, pool.ErrAlternative) {
+				return err
+			}
+			t.count-- // moving to a less busy node is not an attempt
+			continue
 		}
 		s.tracksReads = s.shouldTrackRead(r)
 		if acquired, err := s.acquireForRead(b, &r, &t); err != nil {

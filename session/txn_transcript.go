@@ -225,7 +225,7 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 	if movable, err := s.canMoveTxn(); err != nil {
 		return err
 	} else if movable {
-		return s.moveTxnToLeader(b)
+		return s.withFallbackShare(func() error { return s.moveTxnToLeader(b) })
 	}
 	savedPolicy, longWait := s.policy, *s.policy
 	longWait.Waits[longWait.Level] = placement.LevelWait{Set: true, Time: s.srv.options().LeaderWait}
@@ -272,7 +272,7 @@ func (s *session) catchUpOrMoveTxn(b *batch) error {
 	case !movable:
 		return errSnapshotOnFollower
 	}
-	return s.moveTxnToLeader(b)
+	return s.withFallbackShare(func() error { return s.moveTxnToLeader(b) })
 }
 
 // hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its own. The

@@ -59,7 +59,7 @@ func IsLoginRefused(err error) bool {
 // pool's own errors, such as a timeout while waiting for a free connection.
 func IsUnreachable(err error) bool {
 	return !errors.Is(err, pool.ErrTimeout) && !errors.Is(err, pool.ErrInterrupted) &&
-		!errors.Is(err, pool.ErrClosed) && backend.Unavailable(err)
+		!errors.Is(err, pool.ErrAlternative) && !errors.Is(err, pool.ErrClosed) && backend.Unavailable(err)
 }
 
 // FromConnect converts a failure to get a server connection into the error for the client: a
@@ -73,6 +73,12 @@ func FromConnect(err error) error {
 	switch {
 	case errors.As(err, &e):
 		return e
+	case errors.Is(err, pool.ErrFallbackTimeout):
+		return &wire.Error{
+			Code: sqlstate.TooManyConnections, Message: "no server connection became free in time",
+			Detail: "No follower could serve this read, and other such reads hold their whole share of the leader's connections.",
+			Hint:   "Run lsnproxy status to check the followers, or raise pool.size or pool.fallback_share.",
+		}
 	case errors.Is(err, pool.ErrTimeout) && !backend.Full(err):
 		return &wire.Error{
 			Code: sqlstate.TooManyConnections, Message: "no server connection became free in time",
