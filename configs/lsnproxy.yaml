@@ -290,6 +290,11 @@ pool:
   # connection, or of the next connection that is released. 0 means no limit.
   #max_database_connections: 0
   #max_user_connections: 0
+  # The percentage of the leader's connections that reads may hold when they run there only
+  # because the followers are behind, down or busy, or have cancelled them. The rest stays free
+  # for writes. It applies to size and to both limits above, and is rounded down, but not below
+  # one connection. 100 means no limit. It has no effect if nodes lists only one server.
+  #fallback_share: 75
   # How long a session waits for a connection before it gets an error. The default is long, so
   # that a burst that lasts a minute causes no errors.
   #wait: 120s
@@ -363,10 +368,10 @@ reads:
   #max_lag_bytes: 16MB
   # How the proxy chooses among followers that have caught up: weight (randomly, by the weights
   # below) or nearest (the follower with the least lag). A session stays on its follower as
-  # long as that follower qualifies.
+  # long as that follower qualifies and has a free connection.
   #prefer: weight
   # Load-balancing weights, from 0 to 1000. An unlisted server has weight 1. A server with
-  # weight 0 gets reads only if no other follower qualifies.
+  # weight 0 gets reads only if no other follower qualifies and has a free connection.
   #   weights:
   #     - node: 10.0.0.3:5432
   #       weight: 2

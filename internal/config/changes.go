@@ -19,7 +19,7 @@ var WhenApplied = indexByKey(map[string]string{
 		users[].name users[].max_connections users[].max_clients
 		databases[].name databases[].max_connections databases[].max_clients databases[].read_only
 		pool.mode pool.size pool.min pool.reserve pool.reserve_wait pool.wait pool.idle pool.lifetime pool.connect
-		pool.max_database_connections pool.max_user_connections
+		pool.max_database_connections pool.max_user_connections pool.fallback_share
 		reads.consistency reads.staleness reads.staleness_bytes reads.wait reads.fallback reads.no_follower reads.delivery reads.lost_write reads.optimistic reads.advise
 		reads.level_wait.auto reads.level_wait.strong reads.level_wait.service reads.level_wait.session reads.level_wait.bounded reads.level_wait.eventual
 		reads.max_lag reads.max_lag_bytes reads.prefer reads.weights[].node reads.weights[].weight reads.slow_start reads.return_after reads.silence

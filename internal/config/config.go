@@ -130,6 +130,8 @@ type Pool struct {
 
 	MaxDatabaseConnections int `mapstructure:"max_database_connections"` // per database; 0 means no limit
 	MaxUserConnections     int `mapstructure:"max_user_connections"`     // per user; 0 means no limit
+
+	FallbackShare int `mapstructure:"fallback_share"` // percentage of the leader's connections for reads that fall back
 }
 
 type Replication struct {
@@ -184,7 +186,7 @@ func DefaultsFor(host string) Config {
 		Auth: authDefaults(), TLS: TLS{Mode: "auto"}, Servers: Servers{TLS: "prefer"},
 		DNS:     DNS{Refresh: 15 * time.Second},
 		Monitor: Monitor{User: "postgres", Database: "postgres", Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, WALStream: true},
-		Pool:    Pool{Size: 20, ReserveWait: 5 * time.Second, Wait: 120 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour, Connect: 5 * time.Second},
+		Pool:    Pool{Size: 20, FallbackShare: 75, ReserveWait: 5 * time.Second, Wait: 120 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour, Connect: 5 * time.Second},
 		Reads: Reads{
 			Consistency: placement.LevelAuto, Optimistic: true, Staleness: time.Second, Wait: autoWait,
 			MaxLag: 10 * time.Second, MaxLagBytes: 16 << 20, Prefer: "weight", SlowStart: 30 * time.Second, ReturnAfter: 10 * time.Second, Silence: 10 * time.Second,

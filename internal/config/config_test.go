@@ -108,7 +108,7 @@ users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: ses
 		return &p
 	}
 	base := pool.Limits{
-		Size: 10, Min: 1, Pressed: 5 * time.Second, Wait: 2 * time.Minute, Idle: 10 * time.Minute, Lifetime: time.Hour, OfUser: 9,
+		Size: 10, Min: 1, Pressed: 5 * time.Second, Wait: 2 * time.Minute, Idle: 10 * time.Minute, Lifetime: time.Hour, OfUser: 9, FallbackShare: 75,
 	}
 	ofDatabase := base
 	ofDatabase.Size, ofDatabase.Idle, ofDatabase.OfDatabase = 20, time.Second, 4
@@ -143,7 +143,7 @@ users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: ses
 // its key path.
 func TestWrongOverrides(t *testing.T) {
 	_, err := Load(Source{Nodes: []string{"a:1"}, File: proxytest.WriteFile(t, `
-pool: {mode: lazy, min: 30, reserve_wait: -1s}
+pool: {mode: lazy, min: 30, reserve_wait: -1s, fallback_share: 0}
 databases:
 - {name: d, max_clients: -1, pool: {sise: 20, idle: 5}, reads: {consistency: sesion, wait: -1s}}
 - {name: d, reads: {consistency: bounded}}
@@ -161,6 +161,7 @@ users: [{name: u, max_conections: 3, pool: {size: 3}, reads: {staleness: 0}}, {n
 	want := map[string]string{
 		"pool.mode":                        `want transaction, session or statement, not "lazy"`,
 		"pool.min":                         "the minimum pool size (30) exceeds the pool size (20)",
+		"pool.fallback_share":              "must be a percentage from 1 to 100, not 0",
 		"pool.reserve_wait":                "must not be negative: -1s",
 		"databases[0].max_clients":         "must be at least 0, not -1",
 		"databases[0].pool.sise":           "unknown key; did you mean databases[0].pool.size?",
@@ -235,7 +236,7 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 		Monitor: Monitor{User: "u", Password: "geheim", PasswordFile: password, Database: "d", Interval: time.Second, Timeout: 2 * time.Minute},
 		Users:   []User{{Name: "A", Password: "007"}},
 		Pool: Pool{
-			Mode: session.ModeStatement, Size: 1, Min: 1, Reserve: 2, ReserveWait: 3 * time.Second, Wait: 1, Connect: 90 * time.Minute,
+			Mode: session.ModeStatement, Size: 1, FallbackShare: 75, Min: 1, Reserve: 2, ReserveWait: 3 * time.Second, Wait: 1, Connect: 90 * time.Minute,
 			MaxDatabaseConnections: 4, MaxUserConnections: 5,
 		},
 		MaxDatabaseClients: 6, MaxUserClients: 7,

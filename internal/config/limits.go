@@ -63,7 +63,7 @@ func (c *Config) PoolLimits(database, user string) pool.Limits {
 	return pool.Limits{
 		Size: p.Size, Min: p.Min, Reserve: p.Reserve, Pressed: p.ReserveWait,
 		Wait: p.Wait, Idle: p.Idle, Lifetime: p.Lifetime,
-		OfDatabase: p.MaxDatabaseConnections, OfUser: p.MaxUserConnections,
+		OfDatabase: p.MaxDatabaseConnections, OfUser: p.MaxUserConnections, FallbackShare: p.FallbackShare,
 	}
 }
 
@@ -99,6 +99,9 @@ func (c *Config) checkPools(problems *Problems) {
 	all.check("pool", *p, problems)
 	checkAtLeast(problems, "pool.max_database_connections", 0, &p.MaxDatabaseConnections)
 	checkAtLeast(problems, "pool.max_user_connections", 0, &p.MaxUserConnections)
+	if p.FallbackShare < 1 || p.FallbackShare > 100 {
+		problems.add("pool.fallback_share", "must be a percentage from 1 to 100, not %d", p.FallbackShare)
+	}
 	checkAtLeast(problems, "max_database_clients", 0, &c.MaxDatabaseClients)
 	checkAtLeast(problems, "max_user_clients", 0, &c.MaxUserClients)
 	for i, d := range c.Databases {
