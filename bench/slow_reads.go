@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -25,8 +24,7 @@ const SlowReadsWorkload = "slow-reads"
 const (
 	shortRead  = "SELECT n FROM settled WHERE id = $1"
 	shortWrite = "UPDATE changing SET n = n + 1 WHERE id = $1"
-	// slowRead sleeps only on the server with the port %s, and returns at once on the others.
-	slowRead = "SELECT pg_sleep(30) FROM settled WHERE id = 0 AND current_setting('port') = '%s'"
+	slowRead   = "SELECT pg_sleep(30)"
 )
 
 // thinkTime is each client's pause between statements. It keeps the machine from being saturated,
@@ -160,39 +158,57 @@ func repeatStatement(ctx context.Context, url, statement string, id int, start, 
 	return latencies, nil
 }
 
-// saturateFollower keeps n slow reads running on one follower through the proxy at url, and returns
-// once they all run. stop ends them, and reports whether any had failed.
+// saturateFollower starts n slow reads on one follower through the proxy at url, and returns once
+// they all run. stop cancels them, and fails if one had already ended.
 func saturateFollower(ctx context.Context, url string, follower *pgcluster.Node, n int) (stop func() error, err error) {
-	_, port, err := net.SplitHostPort(follower.ServerAddr())
-	if err != nil {
-		return nil, err
-	}
-	slowCtx, cancel := context.WithCancel(ctx)
-	failures := make([]error, n)
-	var running sync.WaitGroup
-	for i := range n {
-		running.Go(func() {
-			for slowCtx.Err() == nil && failures[i] == nil { // each new session has another chance to get this follower
-				if err := execute(slowCtx, url, fmt.Sprintf(slowRead, port)); slowCtx.Err() == nil {
-					failures[i] = err
-				}
+	var conns []*pgconn.PgConn
+	var results []*pgconn.MultiResultReader
+	stop = func() (err error) {
+		for i, conn := range conns {
+			err = errors.Join(err, conn.CancelRequest(ctx))
+			if results[i].Close() == nil {
+				err = errors.Join(err, errors.New("a slow read ended before the run did; use fewer seconds"))
 			}
-		})
+			conn.Close(ctx)
+		}
+		return err
 	}
-	stop = func() error {
-		cancel()
-		running.Wait()
-		return errors.Join(errors.Join(failures...), awaitSleepers(ctx, follower, 0))
-	}
-	if err := awaitSleepers(ctx, follower, n); err != nil {
-		return nil, errors.Join(err, stop())
+	for len(conns) < n {
+		conn, err := connectToFollower(ctx, url, follower)
+		if err == nil {
+			conns, results = append(conns, conn), append(results, conn.Exec(ctx, slowRead))
+			err = awaitSleepers(ctx, follower, len(conns))
+		}
+		if err != nil {
+			return nil, errors.Join(err, stop())
+		}
 	}
 	return stop, nil
 }
 
+// connectToFollower opens sessions through the proxy at url until one reads from the follower.
+func connectToFollower(ctx context.Context, url string, follower *pgcluster.Node) (*pgconn.PgConn, error) {
+	for range 1000 {
+		conn, err := pgconn.Connect(ctx, url)
+		if err != nil {
+			return nil, err
+		}
+		_, err = conn.Exec(ctx, "SELECT 1").ReadAll()
+		route := conn.ExecParams(ctx, "SHOW lsnproxy.node", nil, nil, nil, nil).Read()
+		if err = errors.Join(err, route.Err); err == nil && strings.HasPrefix(string(route.Rows[0][0]), follower.ServerAddr()+" ") {
+			return conn, nil
+		}
+		conn.Close(ctx)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return nil, errors.New("the proxy sends no read to the first follower")
+}
+
 // awaitSleepers waits until exactly n processes of a server are in pg_sleep.
 func awaitSleepers(ctx context.Context, server *pgcluster.Node, n int) error {
-	ctx, cancel := context.WithTimeout(ctx, 40*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	conn, err := pgconn.Connect(ctx, server.URL("postgres"))
 	if err != nil {
