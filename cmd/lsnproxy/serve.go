@@ -19,7 +19,8 @@ order. The proxy detects the leader, and detects the new one after a failover.
 Signals:
   SIGHUP           reload the configuration without disconnecting clients
   SIGUSR2          start a new process from the executable, which takes over
-                   the ports and the clients (see --take-over)
+                   the ports and the clients (see --take-over); TLS clients stay
+                   in the old process for up to take_over.keep_clients
   SIGINT, SIGTERM  stop accepting clients, and exit after running transactions
                    finish or shutdown_grace expires; a second signal exits at once`,
 		Args: fileArgument(&s),

@@ -103,7 +103,7 @@ func (s *serverCheck) checkReplication() {
 	if !s.config.Monitor.WALStream {
 		if !s.facts.hasReplication && !s.facts.canReadFiles {
 			s.findings = append(s.findings, finding{
-				false, "the monitoring role cannot read the timeline history, so a failover makes the proxy treat earlier writes as lost", alterRole,
+				false, "the monitoring role cannot read the timeline history, so the proxy treats earlier writes as lost after a promotion that it does not observe", alterRole,
 			})
 		}
 		return
