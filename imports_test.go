@@ -54,6 +54,7 @@ var importRules = map[string]allowedImports{
 	"internal/certs":       {"reactor", ""},
 	"internal/auth":        {"", "stringprep x/text"},
 	"internal/handover":    {},
+	"internal/control":     {},
 	"internal/panics":      {}, // every package may import it
 	"internal/sqlstate":    {}, // every package may import it
 	"internal/pgbouncer":   {},
@@ -61,7 +62,7 @@ var importRules = map[string]allowedImports{
 
 	// The parts of the program. Only internal/config reads YAML and uses Viper.
 	"internal/demo":              {"admin backend failover route pgcluster internal/child internal/config internal/ports internal/proxy internal/walstream", ""},
-	"internal/proxy":             {"admin session failover election pool lagwatch backend topology reactor wire lsn internal/adminclient internal/auth internal/certs internal/config internal/freshness internal/handover internal/servers internal/walstream", "systemd"},
+	"internal/proxy":             {"admin session failover election pool lagwatch backend topology reactor wire lsn internal/adminclient internal/auth internal/certs internal/config internal/control internal/freshness internal/handover internal/servers internal/walstream", "systemd"},
 	"internal/adminclient":       {"admin internal/config internal/walstream", ""},
 	"internal/pgbouncer/convert": {"internal/auth internal/config internal/pgbouncer", "yaml"},
 	"internal/config":            {"admin session failover election internal/placement pool backend reactor internal/auth internal/certs internal/servers", "viper yaml"},

@@ -100,6 +100,8 @@ func NewRegistry(source Source, version string) *prometheus.Registry {
 //   - POST /show/activity: the rows of SHOW ACTIVITY as JSON, without statement text
 //   - PUT and DELETE /voters/ID and /maintenance
 //   - POST /voters/alone, /switchover, /pause and /reload
+//   - PUT and DELETE /blocks/FINGERPRINT, /drains/NODE and /write-pause
+//   - POST /write-pause, /clients/ID/cancel and /clients/ID/disconnect
 func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	registry := NewRegistry(source, version)
 	mux := http.NewServeMux()
@@ -117,6 +119,7 @@ func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	source.registerSwitchoverHandler(mux)
 	source.registerMaintenanceHandlers(mux)
 	source.registerGateHandlers(mux)
+	source.registerOperatorHandlers(mux)
 	source.registerShowHandler(mux)
 	source.registerActivityHandlers(mux)
 	source.registerPageHandlers(mux)

@@ -52,6 +52,9 @@ func (s *Source) Console(ctx context.Context, statements string) (all []Table, e
 // runCommand runs one console command, given as a non-empty list of words.
 func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) {
 	wordIs := func(i int, word string) bool { return strings.EqualFold(words[i], word) }
+	if t, handled, err := s.tryOperatorCommand(ctx, words); handled {
+		return t, err
+	}
 	if t, handled, err := s.tryGateCommand(ctx, words); handled {
 		return t, err
 	}
@@ -130,6 +133,11 @@ func helpRows(s *Source) [][]string {
 	}
 	if s.Gate != nil {
 		for _, c := range gateCommands {
+			rows = append(rows, []string{c.syntax, c.description})
+		}
+	}
+	if s.Operator != nil {
+		for _, c := range operatorCommands {
 			rows = append(rows, []string{c.syntax, c.description})
 		}
 	}

@@ -23,6 +23,7 @@ func TestShowCommands(t *testing.T) {
 	full.Servers = func() []Server { return []Server{{Node: "10.0.0.1:5432"}} }
 	full.Config = func() []Setting { return []Setting{{Key: "listen"}} }
 	full.Activity = func() []Activity { return []Activity{{Node: "10.0.0.1:5432", PID: "1"}} }
+	full.Controls = func() []Control { return []Control{{Kind: ControlPauseWrites}} }
 	full.Switchover = func(context.Context, string) error { return nil }
 	for name, s := range map[string]*Source{"alone": &alone, "full": &full} {
 		help, err := s.Console(t.Context(), "SHOW HELP")

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 )
@@ -56,9 +57,9 @@ type Operator interface {
 	// HoldWritePause pauses writes until ctx ends or another command resumes them. It calls paused
 	// when no write is running. It fails if a running proxy does not confirm the pause.
 	HoldWritePause(ctx context.Context, paused func([]Outcome)) error
-	// SignalClient cancels the running statement of the client with the given Client.ID, and
-	// disconnects the client if terminate is true.
-	SignalClient(ctx context.Context, id uint64, terminate bool) ([]Outcome, error)
+	// SignalClient cancels the running statement of the client with an ID from SHOW CLIENTS, or
+	// disconnects the client if terminate is true. The only Outcome is that of the client's proxy.
+	SignalClient(ctx context.Context, id string, terminate bool) ([]Outcome, error)
 }
 
 // Outcome is the result of a command on one proxy.
@@ -74,3 +75,18 @@ const (
 	NotApplied  = "not applied" // the proxy is running, but refused the command or did not respond
 	Unreachable = "unreachable" // the proxy has stopped, or is cut off from the cluster
 )
+
+// CheckOutcomes returns an error that names the running proxies that did not apply a command, or
+// nil if there are none.
+func CheckOutcomes(outcomes []Outcome) error {
+	var failures []string
+	for _, o := range outcomes {
+		if o.Result == NotApplied {
+			failures = append(failures, o.Proxy+" ("+o.Detail+")")
+		}
+	}
+	if failures == nil {
+		return nil
+	}
+	return errors.New("not applied on " + strings.Join(failures, ", "))
+}

@@ -26,6 +26,7 @@
 //   - show*.go, activity.go: the tables of the SHOW commands
 //   - pgbouncer.go: the PgBouncer-compatible tables
 //   - gate.go, gate_http.go: PAUSE, RESUME, KILL, RELOAD and the other control commands
+//   - controls*.go: the commands that affect all proxies, such as BLOCK, DRAIN and PAUSE WRITES
 //   - page.go and the directory page: the web UI
 //   - overview.go: GET /overview, which feeds the web UI
 //   - verdict*.go: the health verdict, a pure function of the proxy's state

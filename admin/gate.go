@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -86,7 +85,7 @@ var gateCommands = []gateCommand{
 	{"RECONNECT [DATABASE]", "replace each server connection when it is released"},
 	{"WAIT_CLOSE [DATABASE]", "wait until the connections that RECONNECT replaces are closed"},
 	{"KILL [DATABASE]", "close all client and server connections immediately; new clients wait for RESUME"},
-	{"KILL_CLIENT ID", "disconnect one client, by the id column of the PgBouncer-compatible SHOW CLIENTS"},
+	{"KILL_CLIENT ID", "disconnect one client, by the id column of SHOW CLIENTS"},
 	{"RELOAD", "reload the configuration"},
 	{"SET KEY = VALUE", "change one configuration key until the next RELOAD"},
 	{
@@ -114,16 +113,11 @@ func (s *Source) tryGateCommand(ctx context.Context, words []string) (t Table, h
 	case s.Gate.Stopping() && slices.Contains([]string{"PAUSE", "SUSPEND", "RESUME"}, command):
 		return t, true, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "the proxy is shutting down", "Run SHUTDOWN without an option to stop waiting."}
 	}
-	var refused *Refusal
-	switch t.Notices, err = s.runGateCommand(ctx, command, argument); {
-	case err == nil, errors.As(err, &refused):
-	case errors.Is(err, context.Canceled):
-		err = &Refusal{sqlstate.QueryCanceled, "canceling statement due to user request", "The proxy continues to serve clients."}
-	default:
-		err = &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), ""}
+	if err = s.checkDatabase(ctx, command, argument); err == nil {
+		t.Notices, err = s.runGateCommand(ctx, command, argument)
 	}
 	t.Tag = command
-	return t, true, err
+	return t, true, toRefusal(err)
 }
 
 // runGateCommand calls the Gate method for a command, and returns the notices for the client.
@@ -141,7 +135,7 @@ func (s *Source) runGateCommand(ctx context.Context, command, argument string) (
 		return nil, s.Gate.Suspend(ctx)
 	case "RESUME":
 		if !s.Gate.Resume(argument) {
-			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "not paused", "If a database was paused by name, give the same name to RESUME."}
+			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "not paused", "SHOW CONTROLS lists each pause with the command that ends it."}
 		}
 	case "DISABLE", "ENABLE":
 		s.Gate.Disable(argument, command == "DISABLE")
@@ -152,9 +146,13 @@ func (s *Source) runGateCommand(ctx context.Context, command, argument string) (
 	case "KILL":
 		s.Gate.Kill(argument)
 	case "KILL_CLIENT":
+		if s.Operator != nil {
+			_, err := s.Operator.SignalClient(ctx, strings.Trim(argument, "'"), true)
+			return nil, err
+		}
 		id, err := strconv.ParseUint(argument, 10, 64)
 		if err != nil || !s.Gate.KillClient(id) {
-			return nil, &Refusal{sqlstate.InvalidParameterValue, fmt.Sprintf("client %q does not exist", argument), "Use the id column of SHOW CLIENTS. The column exists only if the console database is named pgbouncer."}
+			return nil, &Refusal{sqlstate.InvalidParameterValue, fmt.Sprintf("client %q does not exist", argument), "Use the id column of SHOW CLIENTS."}
 		}
 	case "RELOAD":
 		changes, err := s.Gate.Reload()

@@ -17,9 +17,10 @@ type Client struct {
 	Node                           string // node of the client's server connection; empty if it holds none
 	ServerPID                      uint32
 	Token                          string
+	ID                             uint64 // unique among the clients of one proxy
+	Proxy                          string // member ID of the client's proxy; empty outside a cluster
 
-	// The remaining fields are used only by the PgBouncer-compatible tables.
-	ID                 uint64
+	// The following fields are used only by the PgBouncer-compatible tables.
 	Local, Application string
 	Statements         int // number of named prepared statements
 	Asked              time.Time
@@ -31,6 +32,14 @@ type Client struct {
 	// These fields describe the client's server connection, for the health verdict.
 	ServerUser string        // the role that the connection is logged in as
 	Held       time.Duration // how long the client has held the connection
+}
+
+// clusterID returns the ID that identifies the client on every proxy of its cluster.
+func (c *Client) clusterID() string {
+	if c.Proxy == "" {
+		return formatNumber(c.ID)
+	}
+	return formatNumber(c.ID) + "@" + c.Proxy
 }
 
 // Server describes one server connection, for SHOW SERVERS.
@@ -67,7 +76,7 @@ var showCommands = []showCommand{
 	},
 	{
 		"clients", "client connections of this proxy",
-		[]string{"address", "user", "database", "state", "pid", "connected", "pinned", "node", "server_pid", "token"},
+		[]string{"address", "user", "database", "state", "pid", "connected", "pinned", "node", "server_pid", "token", "id"},
 		clientRows,
 	},
 	{
@@ -81,6 +90,7 @@ var showCommands = []showCommand{
 		activityRows,
 	},
 	{"stats", "totals of each database since the proxy started", statsColumns, statsRows},
+	{"controls", "pauses, blocked statements and drained followers that are in force", []string{"kind", "target", "since", "by", "undo"}, controlRows},
 	{"version", "version of this proxy", []string{"version"}, func(s *Source) [][]string { return [][]string{{s.status().Version}} }},
 	{"config", "configuration keys, their values, and when a change takes effect", []string{"key", "value", "default", "changes"}, configRows},
 	{
@@ -177,7 +187,7 @@ func clientRows(s *Source) (rows [][]string) {
 		if c.Node != "" {
 			server = formatNumber(c.ServerPID)
 		}
-		rows = append(rows, []string{c.Address, c.User, c.Database, c.State, formatNumber(c.PID), formatTime(c.Begun), c.Pinned, c.Node, server, c.Token})
+		rows = append(rows, []string{c.Address, c.User, c.Database, c.State, formatNumber(c.PID), formatTime(c.Begun), c.Pinned, c.Node, server, c.Token, c.clusterID()})
 	}
 	return rows
 }

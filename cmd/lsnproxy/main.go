@@ -53,5 +53,6 @@ To try it on a local cluster, run "lsnproxy demo".`,
 	r.SetVersionTemplate(versionLine())
 	r.AddCommand(serveCommand(), demoCommand(), checkCommand(), statusCommand(), showCommand(), voterCommand(), switchoverCommand(),
 		maintenanceCommand(), pauseCommand(), rejoinCommand(), reloadCommand(), convertCommand(), shareCommand(), versionCommand())
+	r.AddCommand(controlCommands()...)
 	return r
 }

@@ -59,32 +59,41 @@ func pauseCommand() *cobra.Command {
 	p := adminclient.Pause{DefaultHost: defaultHost}
 	var wait time.Duration
 	cmd := &cobra.Command{
-		Use:   "pause [--wait TIME] [--http HOST:PORT ...] -- COMMAND [ARG ...]",
-		Short: "Pause all clients while a command restarts or switches servers",
+		Use:   "pause [--writes] [--wait TIME] [--http HOST:PORT ...] -- COMMAND [ARG ...]",
+		Short: "Pause clients or only writes while a command restarts or switches servers",
 		Long: `Pause all clients while COMMAND restarts servers or performs a switchover.
 Clients see a delay instead of an error:
 
   lsnproxy pause -- pg_ctl restart -D /var/lib/postgresql/data
-  lsnproxy pause -- patronictl switchover --force
+  lsnproxy pause --writes -- patronictl switchover --force
 
 Running transactions finish before COMMAND starts. Clients resume when COMMAND
 exits, even if it fails, and also if this process is killed. The exit status is
 that of COMMAND.
 
-Pass --http once for every proxy in front of the servers. If the proxies perform
-failover themselves (failover.mode: promote), run "lsnproxy maintenance on" first.`,
+With --writes, reads continue, and the pause applies to all proxies of a cluster.
+Without a COMMAND, it lasts until "lsnproxy resume --writes".
+
+Pass --http once for every proxy in front of the servers, or with --writes once
+per cluster. If the proxies perform failover themselves (failover.mode: promote),
+run "lsnproxy maintenance on" first.`,
 		Args: func(cmd *cobra.Command, args []string) error {
-			if cmd.ArgsLenAtDash() != 0 || len(args) == 0 {
+			if lasting := p.Writes && cmd.ArgsLenAtDash() < 0 && len(args) == 0; !lasting && (cmd.ArgsLenAtDash() != 0 || len(args) == 0) {
 				return errors.New("put the command to run during the pause after --")
 			}
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, command []string) error {
+			if len(command) == 0 {
+				return p.PauseWritesUntilResumed(cmd.OutOrStdout(), wait)
+			}
+			p.Report = cmd.ErrOrStderr()
 			signals := make(chan os.Signal, 2)
 			signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 			return runDuringPause(&p, wait, command, signals, cmd.ErrOrStderr())
 		},
 	}
+	cmd.Flags().BoolVar(&p.Writes, "writes", false, "pause only writes, on all proxies of the cluster")
 	cmd.Flags().DurationVar(&wait, "wait", time.Minute, "give up and resume clients if transactions are still running after `TIME`")
 	cmd.Flags().StringArrayVar(&p.Addresses, "http", nil, "pause the proxy whose HTTP port is `HOST:PORT`; repeat for each proxy "+
 		"(default $LSNPROXY_HTTP, else "+config.DefaultsFor(defaultHost).HTTP+")")

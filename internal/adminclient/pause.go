@@ -2,9 +2,12 @@ package adminclient
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
+
+	"github.com/lsnproxy/lsnproxy/admin"
 )
 
 // Pause pauses one or more proxies. Each proxy stays paused only while its HTTP request is open, so
@@ -13,6 +16,11 @@ type Pause struct {
 	Addresses []string // HTTP addresses of the proxies; empty means the default address
 	Credentials
 	DefaultHost string // host of the default address; empty means loopback
+
+	// Writes pauses only writes, on all proxies of the clusters that Addresses belong to. The result
+	// on each proxy is then printed to Report.
+	Writes bool
+	Report io.Writer
 }
 
 // Begin pauses the proxies until ctx ends, and returns when no transaction runs on any of them.
@@ -20,6 +28,10 @@ type Pause struct {
 func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 	if len(p.Addresses) == 0 {
 		p.Addresses = []string{""}
+	}
+	path := "/pause"
+	if p.Writes {
+		path = "/write-pause"
 	}
 	type paused struct {
 		body io.ReadCloser
@@ -29,7 +41,7 @@ func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 	for _, address := range p.Addresses {
 		r := Client{Address: address, DefaultHost: p.DefaultHost, Credentials: p.Credentials}
 		go func() { // ends with ctx at the latest; the loop below waits for it
-			body, err := r.sendRequest(ctx, http.MethodPost, "/pause")
+			body, err := r.sendRequest(ctx, http.MethodPost, path)
 			all <- paused{body, err}
 		}()
 	}
@@ -39,6 +51,11 @@ func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 		if one.err != nil {
 			err = errors.Join(err, one.err)
 			continue
+		}
+		if p.Writes {
+			var outcomes []admin.Outcome
+			err = errors.Join(err, json.NewDecoder(one.body).Decode(&outcomes))
+			_ = printOutcomes(p.Report, outcomes) // the pause works without its report
 		}
 		go func() { // ends with ctx
 			_, _ = io.Copy(io.Discard, one.body)

@@ -1,6 +1,7 @@
 package handover
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -31,10 +32,17 @@ const (
 // two processes.
 const KindElection = 'e'
 
+// KindControl is a packet of package control. Both processes send it, but only after KindServing.
+// Earlier versions ignore it.
+const KindControl = 'p'
+
 // Request is the first message of the new process.
 type Request struct {
 	Version  int      `json:"version"`
 	Identity Identity `json:"seat"`
+
+	// KeepsControls is true if the new process applies Offer.Paused and Offer.Controls.
+	KeepsControls bool `json:"keeps_controls,omitempty"`
 }
 
 // Offer is the old process's response to a Request.
@@ -46,7 +54,9 @@ type Offer struct {
 	HasElectionState bool     `json:"seat,omitempty"`    // the new process must request the election state
 	Sockets          []string `json:"sockets,omitempty"` // names of the attached listening sockets
 
-	Disabled []string `json:"disabled,omitempty"` // databases that accept no new clients
+	Disabled []string        `json:"disabled,omitempty"` // databases that accept no new clients
+	Paused   []string        `json:"paused,omitempty"`   // databases that are paused by name
+	Controls json.RawMessage `json:"controls,omitempty"` // the entries of package control
 }
 
 // ProtocolVersion is the version of the take-over protocol. The session state in KindClient has its

@@ -30,8 +30,8 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 			o.HTTP = "https://" + o.HTTP
 		}
 	}
-	o.Received = func(_ string, packet []byte) {
-		if !p.server.ReceiveDefinitionChange(packet) && !p.server.Cancel(packet) {
+	o.Received = func(from string, packet []byte) {
+		if !p.controls.node.Receive(from, packet) && !p.server.ReceiveDefinitionChange(packet) && !p.server.Cancel(packet) {
 			p.predecessor.forwardCancel(packet)
 		}
 	}
@@ -66,6 +66,7 @@ func (p *Proxy) forwardDecrees() {
 // election has started there is no lease. Its methods are safe for concurrent use.
 type leaseSource struct {
 	node      atomic.Pointer[election.Node]
+	withheld  atomic.Bool // no new writes may start, because the controls of the cluster are not known yet
 	stop      chan struct{}
 	forwarder sync.WaitGroup
 }
@@ -73,7 +74,8 @@ type leaseSource struct {
 // MayWrite implements session.Mandate.
 func (m *leaseSource) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) {
 	if n := m.node.Load(); n != nil {
-		return n.MayWrite(now)
+		epoch, until, ok = n.MayWrite(now)
+		return epoch, until, ok && !m.withheld.Load()
 	}
 	return 0, time.Time{}, false
 }

@@ -30,7 +30,7 @@ func (p *Proxy) newConsole() *session.Console {
 		full.PgBouncer, version = p.pgBouncerSource(), pgBouncerVersion+"/bouncer"
 	}
 	readOnly := full
-	readOnly.Switchover, readOnly.Maintain, readOnly.Gate = nil, nil, nil
+	readOnly.Switchover, readOnly.Maintain, readOnly.Gate, readOnly.Operator = nil, nil, nil, nil
 	return &session.Console{
 		Database: k.Database, Version: version,
 		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.IsWatcher(user) },
@@ -64,7 +64,7 @@ func (p *Proxy) adminSource() admin.Source {
 		Vote: p.changeVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance,
 		Changes: p.observedLeaderChanges, Backends: p.queryActivity,
 		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().Settings(p.defaultHost) },
-		Gate: controller{p}, Controls: p.listControls,
+		Gate: controller{p}, Controls: p.listControls, Operator: operator{p}, HasDatabase: p.hasDatabase,
 	}
 }
 
@@ -75,7 +75,7 @@ func (p *Proxy) listClients() []admin.Client {
 		a := admin.Client{
 			Address: c.Address, User: c.User, Database: c.Database, State: c.State, PID: c.PID, Begun: c.Begun,
 			Pinned: c.Pinned, Token: c.Token.String(),
-			ID: c.ID, Local: c.Local, Application: c.Application, Statements: c.Statements,
+			ID: c.ID, Proxy: p.controls.self, Local: c.Local, Application: c.Application, Statements: c.Statements,
 			Asked: c.Asked, Waiting: c.Waiting, Waits: c.Waits, File: c.File, TLS: c.TLS,
 		}
 		if c.Holds {

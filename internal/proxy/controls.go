@@ -1,12 +1,24 @@
 package proxy
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/control"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/pool"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
+
+// operator implements admin.Operator and session.PeerClients.
+type operator struct{ p *Proxy }
 
 // listControls returns the controls that are in force on this proxy.
 func (p *Proxy) listControls() (all []admin.Control) {
@@ -19,5 +31,235 @@ func (p *Proxy) listControls() (all []admin.Control) {
 	add(admin.ControlPause, paused)
 	add(admin.ControlSuspend, suspended)
 	add(admin.ControlDisable, disabled)
+	for _, e := range p.controls.node.InForce() {
+		all = append(all, admin.Control{Kind: e.Kind, Target: e.Target, Since: e.Since(), By: e.By})
+	}
 	return all
+}
+
+// applyControls makes the server and the watcher follow the controls in force, and logs the
+// changes.
+func (p *Proxy) applyControls(inForce []control.Entry) {
+	keys, targets := make([]control.Key, len(inForce)), map[string][]string{}
+	for i, e := range inForce {
+		keys[i], targets[e.Kind] = e.Key, append(targets[e.Kind], e.Target)
+		if !slices.Contains(p.controls.applied, e.Key) {
+			p.log.Warn("control is in force", "kind", e.Kind, "target", e.Target, "by", e.By)
+		}
+	}
+	if slices.Equal(keys, p.controls.applied) { // a renewal
+		return
+	}
+	for _, key := range p.controls.applied {
+		if !slices.Contains(keys, key) {
+			p.log.Info("control was lifted", "kind", key.Kind, "target", key.Target)
+		}
+	}
+	p.controls.applied = keys
+	p.watcher.SetDrained(topology.DrainedByOperator, targets[admin.ControlDrain])
+	p.server.PauseWrites(len(targets[admin.ControlPauseWrites]) > 0)
+}
+
+// confirmControl returns this process's response to a request to confirm an entry.
+func (p *Proxy) confirmControl(e control.Entry) control.Response {
+	switch {
+	case !p.controls.node.IsCurrent(e):
+		return control.Response{Error: "a later command has replaced this one"}
+	case e.Lifted, e.Kind == admin.ControlBlock:
+	case e.Kind == admin.ControlPauseWrites:
+		writers := p.server.Writers()
+		if writers > 0 && time.Since(e.Since()) > pauseWarningDelay && p.controls.loggedPause.Swap(e.Version) != e.Version {
+			p.logWriters()
+		}
+		return control.Response{Writers: writers}
+	case e.Kind != admin.ControlDrain:
+		return control.Response{Error: "this version does not support the command"}
+	case len(findNodes(p.board.View(), e.Target)) == 0:
+		return control.Response{Error: "this proxy has no node with that address"}
+	}
+	return control.Response{}
+}
+
+// findNodes returns the IDs of the nodes with an address, as shown or as configured.
+func findNodes(v *topology.View, address string) (ids []int) {
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; n.State != topology.Removed && (n.Address == address || servers.ConfiguredAddress(n.Address) == address) {
+			ids = append(ids, n.ID)
+		}
+	}
+	return ids
+}
+
+func invalidArgument(hint, format string, args ...any) error {
+	return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: fmt.Sprintf(format, args...), Hint: hint}
+}
+
+// checkServing returns an error while the proxy starts or stops, when it cannot tell which proxies
+// a command reaches.
+func (p *Proxy) checkServing() error {
+	switch p.stage.Load() {
+	case stageStarting:
+		return errors.New("the proxy is starting")
+	case stageStopping:
+		return errors.New("the proxy is shutting down")
+	}
+	return nil
+}
+
+// controlKey validates a command and returns the key of its control.
+func (p *Proxy) controlKey(kind, target string, on bool) (key control.Key, err error) {
+	switch v := p.board.View(); {
+	case kind == admin.ControlBlock:
+		return key, errors.New("blocking statements is not supported yet")
+	case kind != admin.ControlDrain || !on: // a drained node may have been removed since
+	case len(findNodes(v, target)) == 0:
+		return key, invalidArgument("Use the node column of SHOW NODES.", "node %q does not exist", target)
+	case slices.Equal(findNodes(v, target), []int{v.Leader}):
+		return key, fmt.Errorf("cannot drain %s: it is the leader", target)
+	}
+	return control.Key{Kind: kind, Target: target}, p.checkServing()
+}
+
+// SetControl implements admin.Operator. Repeating a command reports its state again.
+func (o operator) SetControl(ctx context.Context, kind, target string, on bool) ([]admin.Outcome, error) {
+	key, err := o.p.controlKey(kind, target, on)
+	if err != nil {
+		return nil, err
+	}
+	node := o.p.controls.node
+	if !on {
+		e, err := node.Lift(key)
+		if err != nil {
+			return nil, &admin.Refusal{SQLSTATE: sqlstate.ObjectNotInPrerequisiteState, Message: "no such control is in force", Hint: "Check SHOW CONTROLS."}
+		}
+		return o.awaitConfirmation(ctx, e)
+	}
+	e, err := node.Put(key, false)
+	isNew := err == nil
+	switch {
+	case e.IsHeld():
+		return nil, errors.New("writes are already paused by lsnproxy pause --writes, until its command ends")
+	case !isNew && !errors.Is(err, control.ErrUnchanged):
+		return nil, &admin.Refusal{SQLSTATE: sqlstate.ProgramLimitExceeded, Message: err.Error(), Hint: "Check SHOW CONTROLS."}
+	}
+	outcomes, err := o.awaitConfirmation(ctx, e)
+	if err != nil && isNew && kind == admin.ControlPauseWrites && o.p.stage.Load() == stageServing {
+		node.Withdraw(e)
+	}
+	return outcomes, err
+}
+
+// HoldWritePause implements admin.Operator.
+func (o operator) HoldWritePause(ctx context.Context, paused func([]admin.Outcome)) error {
+	if err := o.p.checkServing(); err != nil {
+		return err
+	}
+	node := o.p.controls.node
+	e, err := node.Put(control.Key{Kind: admin.ControlPauseWrites}, true)
+	if err != nil {
+		return errors.New("writes are already paused")
+	}
+	o.p.controls.heldPauses.Add(1)
+	defer o.p.controls.heldPauses.Add(-1)
+	defer node.Withdraw(e)
+	ctx, stop := context.WithCancel(ctx)
+	ended := make(chan struct{})
+	go func() { // the deferred call below ends it and waits for it
+		defer close(ended)
+		for sleep(ctx, control.SyncInterval) && node.Renew(e) {
+		}
+	}()
+	defer func() {
+		stop()
+		<-ended
+	}()
+	outcomes, err := o.awaitConfirmation(ctx, e)
+	if err != nil {
+		return err
+	}
+	if err := admin.CheckOutcomes(outcomes); err != nil {
+		return fmt.Errorf("writes were resumed, because the pause was %w", err)
+	}
+	paused(outcomes)
+	<-ended
+	return nil
+}
+
+// sleep waits for d, and returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// writersPollInterval is how often a write pause asks the proxies whether writes are still running.
+const writersPollInterval = 20 * time.Millisecond
+
+// awaitConfirmation asks all proxies whether they have applied an entry. For a write pause it asks
+// again until none of them has a running write.
+func (o operator) awaitConfirmation(ctx context.Context, e control.Entry) ([]admin.Outcome, error) {
+	p, request := o.p, control.Request{Action: control.Confirm, Entry: &e}
+	responses := map[string]control.Response{}
+	for pending := append(p.livePeers(), p.controls.self); len(pending) > 0; {
+		for _, proxy := range pending { // an earlier response says nothing about a proxy that is now silent
+			delete(responses, proxy)
+		}
+		maps.Copy(responses, p.callProxies(ctx, pending, request))
+		pending = slices.DeleteFunc(pending, func(proxy string) bool { return responses[proxy].Writers == 0 })
+		if ctx.Err() != nil || len(pending) > 0 && !sleep(ctx, writersPollInterval) {
+			return nil, ctx.Err()
+		}
+		if !p.controls.node.IsCurrent(e) {
+			return nil, errors.New("another command replaced this one before it was complete")
+		}
+	}
+	outcomes := []admin.Outcome{p.outcomeOf(p.controls.self, responses)}
+	for _, m := range p.otherMembers() {
+		outcomes = append(outcomes, p.outcomeOf(m.ID, responses))
+	}
+	return outcomes, nil
+}
+
+// logWriters logs the clients of this proxy that a write pause may be waiting for.
+func (p *Proxy) logWriters() {
+	leader := p.board.View().Leader
+	for _, c := range p.server.List() {
+		if c.Holds && c.Node == leader && c.State != "replication" && c.State != "idle" {
+			p.log.Warn("write pause is waiting while a client uses the leader", "client", c.Address, "id", c.ID,
+				"database", c.Database, "user", c.User, "state", c.State)
+		}
+	}
+}
+
+// hasDatabase reports whether a database is configured, in use or restricted, or exists on a
+// server. It fails if it must ask a server and none responds.
+func (p *Proxy) hasDatabase(ctx context.Context, name string) (bool, error) {
+	c := p.currentConfig()
+	configured, _ := c.ConfiguredNames()
+	paused, _, disabled := p.server.Restrictions()
+	if name != "*" && slices.Contains(configured, name) || !paused[name].IsZero() || !disabled[name].IsZero() ||
+		slices.ContainsFunc(p.pool.Resting(), func(r pool.Resting) bool { return r.Database == name }) {
+		return true, nil
+	}
+	v, err := p.board.View(), errors.New("no server is usable")
+	nodes := slices.Clone(v.Nodes)
+	if v.Leader != topology.NoLeader { // a follower may not have replayed CREATE DATABASE yet
+		nodes[0], nodes[v.Leader] = nodes[v.Leader], nodes[0]
+	}
+	for i := range nodes {
+		if nodes[i].State != topology.Usable {
+			continue
+		}
+		login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.serverTLS, Verify: p.watcher.Verifier(nodes[i].ID)}
+		queryCtx, cancel := context.WithTimeout(ctx, c.Monitor.Timeout)
+		var rows [][]string
+		rows, err = backend.Ask(queryCtx, nodes[i].Address, login, "SELECT datname FROM pg_catalog.pg_database")
+		if cancel(); err == nil {
+			return slices.ContainsFunc(rows, func(row []string) bool { return slices.Contains(row, name) }), nil
+		}
+	}
+	return false, fmt.Errorf("could not check whether database %q exists: %w", name, err)
 }

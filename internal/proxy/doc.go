@@ -30,6 +30,7 @@
 //   - cluster.go, failover.go, maintenance.go: the election and the failover runner
 //   - timeline_file.go: the newest known timeline, kept across restarts
 //   - console.go, console_pgbouncer.go, control.go, activity.go: the console and operator commands
+//   - controls*.go: the commands that affect all proxies, on top of package control
 //   - status.go, metrics.go, stream.go, observer.go: data for the status, metrics and web UI
 //   - takeover.go: listening sockets and the start of a new process; takeover_predecessor.go runs
 //     in the new process and takeover_successor.go in the old one; takeover_election.go and

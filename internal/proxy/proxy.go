@@ -50,6 +50,7 @@ type Proxy struct {
 	failover       *failover.Runner // nil if the configuration needs no election
 	failoverMode   failover.Mode
 	timelineFile   timelineFile
+	controls       controlState
 
 	active         atomic.Pointer[activeConfig] // read with currentConfig; replaced under reload.mu
 	reload         reloadState
@@ -148,6 +149,7 @@ func startWithPredecessor(old *predecessor, c config.Config, options Options) (*
 		}
 	}
 	p.server = session.NewServer(o, p.engine, p.pool, p.board, p.watcher)
+	p.startControls(c)
 	if err := p.startServices(c); err != nil {
 		p.Close(0)
 		return nil, err

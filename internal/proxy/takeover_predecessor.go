@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/control"
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 	"github.com/lsnproxy/lsnproxy/session"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -27,6 +28,8 @@ type predecessor struct {
 	canWrite         bool                  // the old process accepts writes
 	hasElectionState bool                  // the old process has election state to hand over
 	disabled         []string              // databases that accept no new clients
+	paused           []string              // databases that are paused by name
+	controls         []control.Entry       // the old process's controls
 	electionState    chan []byte           // receives the handed-over election state
 	outbox           chan handover.Message // messages queued for sendLoop
 	done             chan struct{}         // closed when the link to the old process has ended
@@ -62,7 +65,7 @@ func dialPredecessor(path string, own handover.Identity) (*predecessor, error) {
 }
 
 func (b *predecessor) requestOffer(own handover.Identity) error {
-	text, _ := json.Marshal(handover.Request{Version: handover.ProtocolVersion, Identity: own}) // cannot fail for this type
+	text, _ := json.Marshal(handover.Request{Version: handover.ProtocolVersion, Identity: own, KeepsControls: true}) // cannot fail for this type
 	if err := b.link.Send(handover.Message{Kind: handover.KindRequest, Body: text}); err != nil {
 		return err
 	}
@@ -84,6 +87,9 @@ func (b *predecessor) requestOffer(own handover.Identity) error {
 	b.hasLeader, b.canWrite, b.hasElectionState, b.disabled = o.HasLeader, o.CanWrite, o.HasElectionState, o.Disabled
 	if o.Refusal != "" {
 		return errors.New(o.Refusal)
+	}
+	if b.paused = o.Paused; o.Controls != nil {
+		return json.Unmarshal(o.Controls, &b.controls)
 	}
 	return nil
 }
@@ -162,6 +168,9 @@ func (p *Proxy) takeOverService(c config.Config) error {
 	for _, database := range b.disabled {
 		p.server.Disable(database, true)
 	}
+	for _, database := range b.paused {
+		p.server.BeginPause(database)
+	}
 	p.stage.Store(stageServing) // the old process accepts clients until this process does
 	p.serveHTTP(c, httpListener)
 	if err := p.serveClients(c); err != nil {
@@ -172,6 +181,7 @@ func (p *Proxy) takeOverService(c config.Config) error {
 		return fmt.Errorf("take-over failed: %w", err)
 	}
 	b.tookOver.Store(true)
+	p.controls.toOld.Store(p.startControlLink(b.link, b.done))
 	p.keepSocketFiles(false) // the socket files now belong to this process
 	return nil
 }
@@ -214,6 +224,8 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 			b.electionState <- m.Body // buffered for the only such message
 		case m.Kind == handover.KindElection:
 			p.lease.receiveFromPredecessor(m.Body)
+		case m.Kind == handover.KindControl:
+			p.controls.node.Receive(oldProcess, m.Body)
 		case m.Kind == handover.KindCommandDone:
 			b.commands.complete(string(m.Body), nil)
 		case m.Kind == handover.KindClientCounts:

@@ -6,12 +6,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -47,7 +50,7 @@ func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <
 		for {
 			select {
 			case <-upgrades:
-				if why := p.takeOverBlocker(); why != "" {
+				if why := p.takeOverBlocker(true); why != "" {
 					p.log.Error("not starting a new process; this process continues", "why", why)
 					continue
 				}
@@ -101,25 +104,31 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 	}
 }
 
-// takeOverBlocker returns why no take-over is possible now, or "" if one is possible.
-func (p *Proxy) takeOverBlocker() string {
+// takeOverBlocker returns why no take-over is possible now, or "" if one is possible. keepsControls
+// says whether the new process continues a write pause and the pauses of single databases.
+func (p *Proxy) takeOverBlocker(keepsControls bool) string {
 	if p.replaced.Load() {
 		return "a new process has already taken over from this one"
 	}
-	if p.server.Barred() {
-		return "the running proxy is paused, and the new process could not resume its waiting clients; run RESUME first"
+	if p.controls.heldPauses.Load() > 0 {
+		return "the running proxy holds a pause for lsnproxy pause --writes; try again when that command has ended"
+	}
+	for _, c := range p.listControls() {
+		pausesAll := c.Kind == admin.ControlSuspend || c.Kind == admin.ControlPause && c.Target == ""
+		if pausesAll || !keepsControls && (c.Kind == admin.ControlPause || c.Kind == admin.ControlPauseWrites) {
+			return "the running proxy is paused, and the new process could not resume its waiting clients; run " + c.Undo() + " first"
+		}
 	}
 	return ""
 }
 
-// takeOverRefusal returns why a new process with the identity next cannot take over, or "" if it
-// can.
-func (p *Proxy) takeOverRefusal(next handover.Identity) string {
+// takeOverRefusal returns why the new process that sent r cannot take over, or "" if it can.
+func (p *Proxy) takeOverRefusal(r handover.Request) string {
 	own := identityOf(&p.currentConfig().Config)
-	if key := own.FirstDifference(next); key != "" && !isShareable(own) {
+	if key := own.FirstDifference(r.Identity); key != "" && !isShareable(own) {
 		return "the new process has a different " + key + " than the running proxy and cannot replace it; stop the running proxy, then start the new one"
 	}
-	return p.takeOverBlocker()
+	return p.takeOverBlocker(r.KeepsControls)
 }
 
 // negotiateTakeOver sends the listening sockets to the new process and returns when that process
@@ -141,12 +150,15 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 		Version: handover.ProtocolVersion, HasLeader: p.board.View().Leader != topology.NoLeader, CanWrite: p.checkWritable() == nil,
 		HasElectionState: !isShareable(identityOf(&p.currentConfig().Config)), Disabled: p.server.AllDisabled(),
 	}
+	paused, _, _ := p.server.Restrictions()
+	o.Paused = slices.Sorted(maps.Keys(paused))
+	o.Controls, _ = json.Marshal(p.controls.node.Entries()) // cannot fail for this type
 	var files []int
 	switch {
 	case m.Kind != handover.KindRequest || r.Version != handover.ProtocolVersion:
 		o.Refusal = fmt.Sprintf("the running proxy uses take-over protocol version %d, but the new process uses version %d", handover.ProtocolVersion, r.Version)
 	default:
-		o.Refusal = p.takeOverRefusal(r.Identity)
+		o.Refusal = p.takeOverRefusal(r)
 		if o.Refusal == "" {
 			o.Sockets, files, err = p.dupListeners()
 		}
@@ -200,6 +212,7 @@ func (p *Proxy) handOverClients(link *handover.Link) {
 	// Refuse PAUSE from now on. It would pause only the few remaining clients, and the operator
 	// would believe that all are paused.
 	p.stage.Store(stageStopping)
+	p.controls.toNew.Store(p.startControlLink(link, s.done))
 	p.background.Go(s.receiveLoop) // runs until the link is closed
 	p.keepSocketFiles(true)
 	clients := p.server.Clients()
@@ -271,6 +284,8 @@ func (s *successor) receiveLoop() {
 			return
 		case m.Kind == handover.KindElection:
 			s.p.lease.receiveFromSuccessor(m.Body)
+		case m.Kind == handover.KindControl:
+			s.p.controls.node.Receive(newProcess, m.Body)
 		case m.Kind == handover.KindCommand:
 			s.runCommand(string(m.Body))
 		case m.Kind == handover.KindCancel:

@@ -1,0 +1,59 @@
+package admin
+
+import (
+	"encoding/json"
+	"errors"
+	"net/http"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+)
+
+// registerOperatorHandlers registers the routes of Operator. Each responds with a JSON array of
+// Outcome.
+func (s *Source) registerOperatorHandlers(mux *http.ServeMux) {
+	if s.Operator == nil {
+		return
+	}
+	for path, kind := range map[string]string{"/blocks/{target}": ControlBlock, "/drains/{target...}": ControlDrain, "/write-pause": ControlPauseWrites} {
+		set := func(w http.ResponseWriter, r *http.Request) {
+			outcomes, err := s.Operator.SetControl(r.Context(), kind, r.PathValue("target"), r.Method == http.MethodPut)
+			writeOutcomes(w, outcomes, err)
+		}
+		mux.HandleFunc("PUT "+path, set)
+		mux.HandleFunc("DELETE "+path, set)
+	}
+	for action, terminate := range map[string]bool{"cancel": false, "disconnect": true} {
+		mux.HandleFunc("POST /clients/{id}/"+action, func(w http.ResponseWriter, r *http.Request) {
+			outcomes, err := s.Operator.SignalClient(r.Context(), r.PathValue("id"), terminate)
+			writeOutcomes(w, outcomes, err)
+		})
+	}
+	// Like POST /pause, this pause ends with the request, even if the caller crashes.
+	mux.HandleFunc("POST /write-pause", func(w http.ResponseWriter, r *http.Request) {
+		err := s.Operator.HoldWritePause(r.Context(), func(outcomes []Outcome) {
+			writeOutcomes(w, outcomes, nil)
+			_ = http.NewResponseController(w).Flush() // a disconnect ends the request's context
+		})
+		if err != nil {
+			writeOutcomes(w, nil, err)
+		}
+	})
+}
+
+func writeOutcomes(w http.ResponseWriter, outcomes []Outcome, err error) {
+	if err == nil {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(outcomes) // fails only if the client has disconnected
+		return
+	}
+	text, status := err.Error(), http.StatusConflict
+	if refused, ok := errors.AsType[*Refusal](err); ok {
+		if refused.Hint != "" {
+			text += "\n" + refused.Hint
+		}
+		if refused.SQLSTATE == sqlstate.InvalidParameterValue {
+			status = http.StatusBadRequest
+		}
+	}
+	http.Error(w, text, status)
+}
