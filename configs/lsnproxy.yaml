@@ -170,6 +170,9 @@ servers:
   # A file with the CAs that verify the servers' certificates, or system for the system's CAs.
   # If this is set, prefer means verify-full.
   #ca_file: ""
+  # The name that every server's certificate must have, instead of the server's host in nodes.
+  # For servers that share a certificate, as in CloudNativePG. It needs verify-full.
+  #server_name: ""
   # The proxy's client certificate and key, for servers that request one.
   #cert_file: ""
   #key_file: ""
@@ -458,6 +461,11 @@ cluster:
   # that is cut off stops writing within this time, and no other server is promoted earlier.
   # It must be at least 3 election timeouts plus 3 heartbeats.
   #lease: 4s
+
+# The client ports (host:port) of the proxies behind the same load balancer. A cancel request that
+# matches no session here is forwarded to all of them, without TLS. A host name stands for all its
+# addresses, and the list may include this proxy. The proxies of a cluster do not use this key.
+#cancel_peers: []
 
 # Failover and switchover. See docs/failover.md.
 failover:

@@ -14,7 +14,7 @@ import (
 // client's next transaction), for new connections, or after a restart. A test checks that no key is
 // missing.
 var WhenApplied = indexByKey(map[string]string{
-	admin.AtOnce: `nodes dns.refresh http_token http_token_file http_token_required
+	admin.AtOnce: `nodes dns.refresh cancel_peers http_token http_token_file http_token_required
 		monitor.interval monitor.timeout monitor.wal_stream
 		users[].name users[].max_connections users[].max_clients
 		databases[].name databases[].max_connections databases[].max_clients databases[].read_only
@@ -33,7 +33,7 @@ var WhenApplied = indexByKey(map[string]string{
 		auth.hba_file auth.ident_file auth.listed_users_only auth.listed_databases_only auth.password_without_tls
 		auth.rules[].databases auth.rules[].users auth.rules[].addresses auth.rules[].tls auth.rules[].method auth.rules[].clientcert
 		tls.mode tls.cert_file tls.key_file tls.client_ca_file tls.crl_file tls.clientcert tls.certificates[].cert_file tls.certificates[].key_file
-		servers.tls servers.ca_file servers.cert_file servers.key_file
+		servers.tls servers.ca_file servers.cert_file servers.key_file servers.server_name
 		monitor.user monitor.password monitor.password_file
 		failover.user failover.password failover.password_file
 		users[].password users[].password_file users[].certificates users[].system_users

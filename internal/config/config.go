@@ -42,6 +42,7 @@ type Config struct {
 	Console     Console     `mapstructure:"console"`
 	Cluster     Cluster     `mapstructure:"cluster"`
 	Failover    Failover    `mapstructure:"failover"`
+	CancelPeers []string    `mapstructure:"cancel_peers"`
 
 	TCP TCP `mapstructure:"tcp"`
 

@@ -36,6 +36,8 @@ type Servers struct {
 	CAFile   string `mapstructure:"ca_file"` // a path, or "system" for the system's CAs
 	CertFile string `mapstructure:"cert_file"`
 	KeyFile  string `mapstructure:"key_file"`
+
+	ServerName string `mapstructure:"server_name"` // the name to verify instead of each server's host
 }
 
 // KeyPairs returns all certificates that the proxy presents to clients. The first is the default,
@@ -139,6 +141,13 @@ func (c *Config) checkTLS(problems *Problems) {
 		problems.add("servers.ca_file", "%v", err)
 	}
 	KeyPair{s.CertFile, s.KeyFile}.check(problems, "servers.")
+	switch verifiesName := s.TLS == "verify-full" || s.TLS == "prefer" && s.CAFile != ""; {
+	case s.ServerName == "":
+	case !IsHost(s.ServerName):
+		problems.add("servers.server_name", "want a host name, not %q", s.ServerName)
+	case !verifiesName:
+		problems.add("servers.server_name", "would not be verified: set servers.tls to verify-full")
+	}
 }
 
 func readCRLs(file string) (*certs.CRLs, error) {
@@ -155,7 +164,7 @@ func (s *Servers) TLSOptions() *backend.TLS {
 	if s.TLS == "off" {
 		return nil
 	}
-	o := &backend.TLS{Mode: s.TLS}
+	o := &backend.TLS{Mode: s.TLS, ServerName: s.ServerName}
 	o.Roots, _ = s.loadRootCAs()
 	if s.CertFile != "" {
 		o.Certificate = KeyPair{s.CertFile, s.KeyFile}.Load

@@ -45,6 +45,7 @@ func (c *Config) Validate(problems *Problems) {
 	c.checkAuth(problems)
 	c.checkTLS(problems)
 	c.checkCluster(problems)
+	c.checkCancelPeers(problems)
 	c.checkFailover(problems)
 	c.checkConsole(problems)
 
