@@ -63,7 +63,8 @@
 //     if a follower may run it.
 //  2. placeRead computes the required position from the token and the level (levelPosition), and may lower it to
 //     the last commit that changed the read's tables (positionForTables). It picks a follower that has replayed
-//     that position, waits for one, or falls back as the policy says (placeFallback).
+//     that position, waits for one, or falls back as the policy says (placeFallback). If that follower has no free
+//     connection, avoidFullFollower looks for another node, and so does a read that is already queued.
 //  3. acquireForRead acquires a connection. verifyReplayLSN confirms the position for that connection, because the
 //     follower may have restarted since it was sampled.
 //  4. syncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
@@ -119,7 +120,7 @@
 //   - session*.go: the session type, the dispatch and completion of a batch, the write path, the token, timeouts,
 //     and panics.
 //   - login*.go: the startup packet, TLS, the link to package login, and the response to a login.
-//   - read*.go: placement, levels, retries, the shortcut, speculative reads, and dry runs.
+//   - read*.go: placement, levels, load, retries, the shortcut, speculative reads, and dry runs.
 //   - write_*.go: the write lease, recording commits, and delaying their acknowledgement.
 //   - protocol_*.go: batches and cycles, relaying in both directions, COPY, and internal queries.
 //   - conn_*.go: acquiring, pinning, resetting and losing server connections; home connections; pool modes.
