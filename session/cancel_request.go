@@ -15,13 +15,18 @@ import (
 // closed. done is called once the request can no longer cancel a statement that the client starts
 // later. Clients wait for that moment (PQcancel in libpq).
 func (s *Server) handleCancelRequest(packet []byte, done func()) {
+	packet, forwarded := cutPeerMark(packet)
 	if s.cancelLocalSession(packet, done) {
 		return
 	}
 	if s.options().Elsewhere != nil {
 		s.options().Elsewhere(slices.Clone(packet))
 	}
-	done()
+	if forwarded {
+		done()
+		return
+	}
+	s.forwardCancelToPeers(packet, done)
 }
 
 // serveCancelRequest executes a cancel request and waits until it has finished.

@@ -63,6 +63,10 @@ type Options struct {
 	Mandate   Mandate             // the write lease; nil: this proxy may always write to the leader
 	Elsewhere func(packet []byte) // forwards cancel requests for sessions of other proxies; may be nil
 
+	// CancelPeers lists the client ports (host:port) of other proxies. A cancel request that matches
+	// no session is forwarded to every address of each.
+	CancelPeers []string
+
 	// IgnorePositions sends reads to any usable follower, which breaks every consistency guarantee.
 	// It exists so that tests can show that the history checker detects stale reads.
 	IgnorePositions bool
@@ -97,6 +101,7 @@ type Server struct {
 	rejectedSettings  sync.Map // set of nodeSetting; see recordRejectedSetting
 	logLimiter        logLimiter
 	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
+	peerCancels       atomic.Int32               // cancel requests that are being forwarded to Options.CancelPeers
 	sweepRequests     chan struct{}              // wakes timeoutLoop
 	noShortcut        atomic.Bool                // disables the shortcut, for the test that compares both read paths
 

@@ -1,0 +1,103 @@
+package session
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// A load balancer may send a cancel request to another proxy than the one that has the session.
+// Proxies that form no cluster forward such a request to the client ports in Options.CancelPeers.
+// The forwarded request needs no authentication of its own, because only the right key cancels
+// anything.
+
+const (
+	// peerMark is appended to the key of a forwarded request, so that the receiver does not forward
+	// the request again. The list of peers may therefore include the sender.
+	peerMark = "/lsnproxy-peer"
+	// peerCancelTimeout limits the time to deliver a request to all peers.
+	peerCancelTimeout = 2 * time.Second
+	// maxPeerCancels limits the requests that are forwarded at a time, since anyone may send them.
+	maxPeerCancels = 256
+)
+
+// cutPeerMark returns the cancel request as the client sent it, and whether a peer forwarded it.
+func cutPeerMark(packet []byte) (original []byte, forwarded bool) {
+	pid, key, _ := wire.CancelRequest(packet)
+	if key, forwarded = bytes.CutSuffix(key, []byte(peerMark)); forwarded {
+		return wire.AppendCancelRequest(nil, pid, key), true
+	}
+	return packet, false
+}
+
+// forwardCancelToPeers sends a client's cancel request to every address of every peer. It calls
+// done, on any goroutine, when all of them have executed the request or the timeout has expired.
+func (s *Server) forwardCancelToPeers(packet []byte, done func()) {
+	peers := s.options().CancelPeers
+	pid, key, ok := wire.CancelRequest(packet)
+	if !ok || len(peers) == 0 {
+		done()
+		return
+	}
+	if s.peerCancels.Add(1) > maxPeerCancels {
+		s.peerCancels.Add(-1)
+		done()
+		return
+	}
+	marked := wire.AppendCancelRequest(nil, pid, []byte(string(key)+peerMark))
+	s.background.Go(func() { // ends within peerCancelTimeout; Server.Close waits for it
+		defer done()
+		defer s.peerCancels.Add(-1)
+		ctx, cancel := context.WithTimeout(context.Background(), peerCancelTimeout)
+		defer cancel()
+		var wg sync.WaitGroup
+		for _, peer := range peers {
+			wg.Go(func() { s.sendCancelToPeer(ctx, peer, marked) })
+		}
+		wg.Wait()
+	})
+}
+
+// sendCancelToPeer sends packet to all addresses of peer, which is host:port. Failures are logged
+// at level debug, because any client can cause the messages and a peer may be restarting.
+func (s *Server) sendCancelToPeer(ctx context.Context, peer string, packet []byte) {
+	host, port, _ := net.SplitHostPort(peer)
+	ips, err := servers.LookupHost(ctx, host)
+	if err != nil {
+		s.log.Debug("could not forward cancel request", "peer", peer, "error", err)
+	}
+	var wg sync.WaitGroup
+	for _, ip := range ips {
+		wg.Go(func() {
+			if err := sendCancel(ctx, net.JoinHostPort(ip, port), packet); err != nil {
+				s.log.Debug("could not forward cancel request", "peer", peer, "error", err)
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// sendCancel sends a cancel request and waits until the receiver closes the connection, which it
+// does after it has executed the request. ctx must have a deadline.
+func sendCancel(ctx context.Context, address string, packet []byte) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	deadline, _ := ctx.Deadline()
+	if err := conn.SetDeadline(deadline); err != nil {
+		return err
+	}
+	if _, err := conn.Write(packet); err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, conn)
+	return err
+}
