@@ -174,7 +174,8 @@ patroni:
 
 page: build
 	scripts/install.sh postgres chromium
-	bin/lsnproxy demo --listen 127.0.0.1:0 --http 127.0.0.1:0 --set failover.mode=promote --set console.users=postgres -- go -C compat test -tags page -count 1 -v ./browser
+	LSNPROXY_HTTP_TOKEN=token-of-the-page-test bin/lsnproxy demo --listen 127.0.0.1:0 --http 127.0.0.1:0 --set http_token=token-of-the-page-test \
+		--set failover.mode=promote --set console.users=postgres -- go -C compat test -tags page -count 1 -v ./browser
 
 alerts:
 	scripts/install.sh promtool

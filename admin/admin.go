@@ -48,6 +48,9 @@ type Source struct {
 	// Activity queries pg_stat_activity on the nodes, for SHOW ACTIVITY. The result includes the
 	// text of statements. If it is nil, the table is empty.
 	Activity func() []Activity
+	// Queries returns the statistics per statement, for SHOW QUERIES. Over HTTP they are served only
+	// to requests whose token [Guard] or [RequireToken] has verified. If it is nil, the table is empty.
+	Queries func() []Query
 	// Backends is like Activity, for POST /show/activity, which omits the text of statements. If it
 	// is nil, that route is not served.
 	Backends func() []Activity

@@ -155,6 +155,9 @@ func helpRows(s *Source) [][]string {
 // of objects.
 func (s *Source) registerShowHandler(mux *http.ServeMux) {
 	mux.HandleFunc("GET /show/{name}", func(w http.ResponseWriter, r *http.Request) {
+		if strings.EqualFold(r.PathValue("name"), showQueries.name) && !authorizeStatementText(w, r) {
+			return
+		}
 		t, ok := s.showTable(r.PathValue("name"))
 		if !ok {
 			http.Error(w, "unrecognized SHOW command; /show/help lists the available commands", http.StatusNotFound)

@@ -22,6 +22,7 @@ func TestShowCommands(t *testing.T) {
 	full.Clients = func() []Client { return []Client{{User: "app", Begun: time.Now()}, {Node: "10.0.0.1:5432"}} }
 	full.Servers = func() []Server { return []Server{{Node: "10.0.0.1:5432"}} }
 	full.Config = func() []Setting { return []Setting{{Key: "listen"}} }
+	full.Queries = func() []Query { return []Query{{Text: "select ?", Count: 1}} }
 	full.Activity = func() []Activity { return []Activity{{Node: "10.0.0.1:5432", PID: "1"}} }
 	full.Controls = func() []Control { return []Control{{Kind: ControlPauseWrites}} }
 	full.Switchover = func(context.Context, string) error { return nil }

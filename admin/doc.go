@@ -23,7 +23,7 @@
 //   - stream.go: status and metrics of the WAL stream
 //   - status.go: GET /status, and the HTTP commands for voters, maintenance and switchover
 //   - console.go: parsing of console commands, SHOW HELP and GET /show/NAME
-//   - show*.go, activity.go: the tables of the SHOW commands
+//   - show*.go, activity.go, queries.go: the tables of the SHOW commands
 //   - pgbouncer.go: the PgBouncer-compatible tables
 //   - gate.go, gate_http.go: PAUSE, RESUME, KILL, RELOAD and the other control commands
 //   - controls*.go: the commands that affect all proxies, such as BLOCK, DRAIN and PAUSE WRITES

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"crypto/sha256"
 	"crypto/subtle"
 	"net/http"
@@ -8,15 +9,16 @@ import (
 	"strings"
 )
 
-// Guard wraps handler with access control. GET and HEAD requests are always allowed. A command must
-// come from the proxy's own host or carry the bearer token; if token is empty, only local commands
-// are allowed. Cross-origin commands from a browser are always refused.
+// Guard wraps handler with access control. GET and HEAD requests are allowed, except that the text
+// of statements always needs the token. A command must come from the proxy's own host or carry the
+// bearer token; if token is empty, only local commands are allowed. Cross-origin commands from a
+// browser are always refused.
 func Guard(handler http.Handler, token string) http.Handler {
 	refusal := "a command from another host needs the proxy's http_token: " + howToSendToken
 	if token == "" {
 		refusal = "this proxy has no http_token, so it accepts commands from its own host only: set http_token or http_token_file to the same token on all proxies"
 	}
-	return guardCommands(handler, refusal, func(r *http.Request) bool { return isLocalRequest(r) || token != "" && hasBearerToken(r, token) })
+	return guardCommands(markAuthenticated(handler, token), refusal, func(r *http.Request) bool { return isLocalRequest(r) || token != "" && hasBearerToken(r, token) })
 }
 
 // RequireToken is like Guard, but local commands need the token too, because a sidecar may forward
@@ -26,7 +28,7 @@ func RequireToken(handler http.Handler, token string) http.Handler {
 	if token == "" {
 		refusal = "this proxy accepts no commands over HTTP: http_token_required is set, but http_token is not"
 	}
-	return guardCommands(handler, refusal, func(r *http.Request) bool { return token != "" && hasBearerToken(r, token) })
+	return guardCommands(markAuthenticated(handler, token), refusal, func(r *http.Request) bool { return token != "" && hasBearerToken(r, token) })
 }
 
 const howToSendToken = "pass it in $LSNPROXY_HTTP_TOKEN or with --http-token-file, or as the header Authorization: Bearer TOKEN"
@@ -44,6 +46,32 @@ func guardCommands(handler http.Handler, refusal string, allowed func(*http.Requ
 			http.Error(w, refusal, http.StatusUnauthorized)
 		}
 	})
+}
+
+// authenticatedKey is the context key that marks a request with the right token.
+type authenticatedKey struct{}
+
+// markAuthenticated wraps handler so that authorizeStatementText can tell whether a request has the
+// token.
+func markAuthenticated(handler http.Handler, token string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if token != "" && hasBearerToken(r, token) {
+			r = r.WithContext(context.WithValue(r.Context(), authenticatedKey{}, true))
+		}
+		handler.ServeHTTP(w, r)
+	})
+}
+
+// authorizeStatementText reports whether a request may see the text of statements, and refuses it
+// otherwise. A local request needs the token too, because any user of the host can send one.
+func authorizeStatementText(w http.ResponseWriter, r *http.Request) bool {
+	w.Header().Set("Cache-Control", "no-store")
+	if r.Context().Value(authenticatedKey{}) != nil {
+		return true
+	}
+	w.Header().Set("WWW-Authenticate", "Bearer")
+	http.Error(w, "the text of statements needs the proxy's http_token: "+howToSendToken+"; if the proxy has none, set one or use the admin console", http.StatusUnauthorized)
+	return false
 }
 
 // isLocalRequest reports whether a request comes from this host. A request that an HTTP proxy has

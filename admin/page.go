@@ -35,8 +35,8 @@ func assemblePage() (text, policy string) {
 		sum := sha256.Sum256([]byte(text))
 		return "'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
 	}
-	style := file("page.css")
-	code := file("dom.js") + file("format.js") + file("nodes.js") + file("page.js")
+	style := file("page.css") + file("queries.css")
+	code := file("dom.js") + file("format.js") + file("nodes.js") + file("queries.js") + file("page.js")
 	text = strings.NewReplacer(
 		"{{icon}}", "data:image/svg+xml,"+url.PathEscape(strings.TrimSpace(file("icon.svg"))), "{{style}}", style, "{{code}}", code,
 	).Replace(file("page.html"))

@@ -91,6 +91,7 @@ var showCommands = []showCommand{
 	},
 	{"stats", "totals of each database since the proxy started", statsColumns, statsRows},
 	{"controls", "pauses, blocked statements and drained followers that are in force", []string{"kind", "target", "since", "by", "undo"}, controlRows},
+	showQueries,
 	{"version", "version of this proxy", []string{"version"}, func(s *Source) [][]string { return [][]string{{s.status().Version}} }},
 	{"config", "configuration keys, their values, and when a change takes effect", []string{"key", "value", "default", "changes"}, configRows},
 	{

@@ -19,7 +19,8 @@ func showCommand() *cobra.Command {
 		Short: "Show an admin console table, such as nodes, pools or clients",
 		Long: `Print the table that SHOW NAME returns on the admin console: nodes, pools,
 clients, servers, config, failovers and more. Without a name, list the tables.
-The command uses HTTP, so it works even if the console is disabled.`,
+The command uses HTTP, so it works even if the console is disabled. The table
+queries contains the text of statements, and needs the proxy's http_token.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := "help"
