@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -92,10 +93,10 @@ func TestTakeOverTwiceWithTLSClients(t *testing.T) {
 	t.Parallel()
 	const lease = 2 * time.Second
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	p := startTLSProxy(t, c, fmt.Sprintf("shutdown_grace: 1m\ncluster: {id: p1, bind: %s, voters: [p1], data: %s, heartbeat: 50ms, election: 400ms, lease: %v}",
+	p := startTLSProxy(t, c, fmt.Sprintf("shutdown_grace: 1m\nmonitor: {wal_stream: false}\ncluster: {id: p1, bind: %s, voters: [p1], data: %s, heartbeat: 50ms, election: 400ms, lease: %v}",
 		ports.NextAddress(), t.TempDir(), lease))
 	oldest := p.connect("postgres")
-	proxytest.Exec(t, oldest, "CREATE TABLE seen AS SELECT 0 AS i")
+	proxytest.Exec(t, oldest, "CREATE TABLE seen AS SELECT 0 AS i; CREATE FUNCTION f() RETURNS int STABLE LANGUAGE sql RETURN 1")
 	pgtest.Must(t, c.Followers()[0].SetApplyDelay(t.Context(), 20*time.Millisecond))
 	pid := p.upgradeFully(p.cmd.Process.Pid)
 	middle := p.connect("postgres")
@@ -112,6 +113,26 @@ func TestTakeOverTwiceWithTLSClients(t *testing.T) {
 			t.Fatalf("process %d read %d after process %d wrote %d", i/3%3, read, i%3, written)
 		}
 	}
+
+	// Without the WAL stream and without a notice, a process would keep its catalog for 30 seconds.
+	awaitRoute := func(conn *pgx.Conn, volatile bool) {
+		t.Helper()
+		var route string
+		for end := time.Now().Add(15 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+			proxytest.Exec(t, conn, "SELECT f()")
+			pgtest.Must(t, conn.QueryRow(t.Context(), "SHOW lsnproxy.route").Scan(&route))
+			if strings.Contains(route, "volatile") == volatile {
+				return
+			}
+		}
+		t.Fatalf("the route is %q after DDL in another process", route)
+	}
+	awaitRoute(newest, false)
+	proxytest.Exec(t, oldest, "ALTER FUNCTION f VOLATILE")
+	awaitRoute(newest, true)
+	awaitRoute(oldest, true)
+	proxytest.Exec(t, newest, "ALTER FUNCTION f STABLE")
+	awaitRoute(oldest, false)
 
 	slept := make(chan error, 1)
 	go func() { // ends with the test's context at the latest

@@ -15,6 +15,7 @@ const (
 	KindClient        = 'c' // an 8-byte client ID and the session state, with the client's socket
 	KindCommandDone   = 'd' // the text of the completed KindCommand
 	KindClientCounts  = 'n' // session.ClientCounts as JSON: the clients that remain in the old process
+	KindDDLNotice     = 'f' // a DDL notice, as proxies exchange them
 )
 
 // Kinds of messages from the new process to the old process.
@@ -24,7 +25,7 @@ const (
 	KindServing              = 's' // no body; the new process now accepts clients
 	KindClientAccepted       = 't' // the client ID
 	KindClientRefused        = 'r' // the client ID, followed by the reason
-	KindCancel               = 'k' // a cancel request packet as the client sent it
+	KindCancel               = 'k' // a cancel request packet as the client sent it, or a DDL notice
 	KindCommand              = 'g' // an operator command for all clients, such as PAUSE
 )
 

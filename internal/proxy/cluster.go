@@ -31,8 +31,8 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 		}
 	}
 	o.Received = func(from string, packet []byte) {
-		if !p.controls.node.Receive(from, packet) && !p.server.ReceiveDefinitionChange(packet) && !p.server.Cancel(packet) {
-			p.predecessor.forwardCancel(packet)
+		if !p.controls.node.Receive(from, packet) {
+			p.receivePacket(packet)
 		}
 	}
 	o.Seat, o.Guest = electionState, func(message []byte) { p.predecessor.enqueue(handover.KindElection, message) }
@@ -41,7 +41,7 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 		return fmt.Errorf("cluster: %w", err)
 	}
 	p.lease.node.Store(p.election)
-	p.server.ShareDefinitionChanges(p.lease.broadcast)
+	p.startDDLNotices()
 	p.lease.stop = make(chan struct{})
 	p.lease.forwarder.Go(func() { p.forwardDecrees() }) // stopElection ends the goroutine and waits for it
 	return nil

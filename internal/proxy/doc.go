@@ -35,7 +35,8 @@
 //   - takeover.go: listening sockets and the start of a new process; takeover_predecessor.go runs
 //     in the new process and takeover_successor.go in the old one; takeover_election.go and
 //     takeover_commands.go hand over the election and forward operator commands;
-//     takeover_remaining.go serves the clients that stay in the old process
+//     takeover_remaining.go serves the clients that stay in the old process; takeover_notices.go
+//     relays DDL notices
 //   - activation.go, notify.go, watchdog.go: systemd
 //   - unix_socket.go: the Unix socket for clients
 //   - check_*.go: the parts of `lsnproxy check` that connect to the servers

@@ -39,9 +39,10 @@ type Proxy struct {
 	pool     *pool.Pool
 	server   *session.Server
 
-	predecessor *predecessor    // the old process of a take-over; nil after a normal start
-	listeners   []namedListener // all listening sockets, to pass on in a take-over
-	replaced    atomic.Bool     // a new process has taken over from this one
+	predecessor *predecessor              // the old process of a take-over; nil after a normal start
+	listeners   []namedListener           // all listening sockets, to pass on in a take-over
+	successor   atomic.Pointer[successor] // the new process that has taken over from this one; nil before
+	ddlNotices  sync.Once                 // see startDDLNotices
 
 	clientListener net.Listener
 	http           *admin.Port      // nil if the HTTP port is disabled

@@ -171,6 +171,7 @@ func (p *Proxy) takeOverService(c config.Config) error {
 	for _, database := range b.paused {
 		p.server.BeginPause(database)
 	}
+	p.startDDLNotices()
 	p.stage.Store(stageServing) // the old process accepts clients until this process does
 	p.serveHTTP(c, httpListener)
 	if err := p.serveClients(c); err != nil {
@@ -228,6 +229,10 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 			p.controls.node.Receive(oldProcess, m.Body)
 		case m.Kind == handover.KindCommandDone:
 			b.commands.complete(string(m.Body), nil)
+		case m.Kind == handover.KindDDLNotice:
+			if p.server.ReceiveDefinitionChange(m.Body) {
+				p.sendNoticeOutward(m.Body)
+			}
 		case m.Kind == handover.KindClientCounts:
 			var counts session.ClientCounts
 			if json.Unmarshal(m.Body, &counts) == nil {
@@ -299,8 +304,8 @@ func (b *predecessor) sendLoop() {
 	}
 }
 
-// forwardCancel queues a cancel request that matches no session here for the old process. It does
-// not block.
+// forwardCancel queues a DDL notice, or a cancel request that matches no session here, for the old
+// process. It does not block.
 func (b *predecessor) forwardCancel(packet []byte) { b.enqueue(handover.KindCancel, packet) }
 
 // enqueue queues a message for the old process. It drops the message if the queue is full or the

@@ -114,7 +114,7 @@ const replacedPoolIdleTime = 10 * time.Second
 // The caller holds p.reload.mu.
 func (p *Proxy) configurePool() {
 	o := poolOptions(p.currentConfig().Config, p.log)
-	if configured := o.LimitsOf; p.replaced.Load() {
+	if configured := o.LimitsOf; p.successor.Load() != nil {
 		o.LimitsOf = func(database, user string) pool.Limits {
 			l := configured(database, user)
 			l.Min = 0

@@ -27,8 +27,9 @@ type successor struct {
 	link *handover.Link
 	done chan struct{} // closed when receiveLoop returns
 
-	shutdown         chan struct{} // capacity 1; signals that the new process is stopping
-	reconfigurations chan string   // forwarded commands for reconfigureLoop
+	shutdown         chan struct{}         // capacity 1; signals that the new process is stopping
+	reconfigurations chan string           // forwarded commands for reconfigureLoop
+	outbox           chan handover.Message // messages queued for sendLoop
 
 	mu      sync.Mutex
 	lastID  uint64               // ID of the client that was sent last; guarded by mu
@@ -107,7 +108,7 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 // takeOverBlocker returns why no take-over is possible now, or "" if one is possible. keepsControls
 // says whether the new process continues a write pause and the pauses of single databases.
 func (p *Proxy) takeOverBlocker(keepsControls bool) string {
-	if p.replaced.Load() {
+	if p.successor.Load() != nil {
 		return "a new process has already taken over from this one"
 	}
 	if p.controls.heldPauses.Load() > 0 {
@@ -184,8 +185,8 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 			electionState, err = p.handOverElection(link)
 		case m.Kind == handover.KindElection && electionState != nil:
 			p.election.Hear(m.Body)
-		case m.Kind == handover.KindCancel: // other proxies already send cancel requests to the new process
-			p.server.Cancel(m.Body)
+		case m.Kind == handover.KindCancel: // other proxies already send their packets to the new process
+			p.receivePacket(m.Body)
 		default:
 			m.CloseFiles()
 			err = fmt.Errorf("unexpected message %q from the new process before it began to serve", m.Kind)
@@ -199,13 +200,13 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 func (p *Proxy) handOverClients(link *handover.Link) {
 	s := &successor{
 		p: p, link: link, done: make(chan struct{}), pending: make(map[uint64]chan bool),
-		shutdown: make(chan struct{}, 1), reconfigurations: make(chan string, outboxSize),
+		shutdown: make(chan struct{}, 1), reconfigurations: make(chan string, outboxSize), outbox: make(chan handover.Message, outboxSize),
 	}
 	notifySystemd(p.log, fmt.Sprintf("MAINPID=%d", link.PeerPID))
 	_ = os.Unsetenv("NOTIFY_SOCKET") // only the main process may notify systemd
 	p.timelineFile.handedOver.Store(true)
 	p.reload.mu.Lock()
-	p.replaced.Store(true)
+	p.successor.Store(s)
 	p.configurePool()
 	p.reload.mu.Unlock()
 	s.reconfigurations <- commandReload // the new process may have started with other credentials or servers
@@ -217,6 +218,8 @@ func (p *Proxy) handOverClients(link *handover.Link) {
 	p.keepSocketFiles(true)
 	clients := p.server.Clients()
 	p.server.HandOver(s.transferClient)
+	p.startDDLNotices()
+	p.background.Go(s.sendLoop)
 	p.background.Go(s.reportClientsLoop)
 	p.background.Go(s.reconfigureLoop)
 	// Log this only after HandOver: a client that connects after this log line reaches the new
@@ -289,14 +292,24 @@ func (s *successor) receiveLoop() {
 		case m.Kind == handover.KindCommand:
 			s.runCommand(string(m.Body))
 		case m.Kind == handover.KindCancel:
-			if !s.p.server.Cancel(m.Body) {
-				s.p.predecessor.forwardCancel(m.Body)
-			}
+			s.p.receivePacket(m.Body)
 		case (m.Kind == handover.KindClientAccepted || m.Kind == handover.KindClientRefused) && len(m.Body) >= 8:
 			s.completeTransfer(binary.BigEndian.Uint64(m.Body), m.Kind == handover.KindClientAccepted)
 			if m.Kind == handover.KindClientRefused {
 				s.p.log.Info("new process refused a client; the client stays in this process", "why", string(m.Body[8:]))
 			}
+		}
+	}
+}
+
+// sendLoop sends the messages from outbox until the link ends.
+func (s *successor) sendLoop() {
+	for {
+		select {
+		case m := <-s.outbox:
+			_ = s.link.Send(m) // delivery is best effort
+		case <-s.done:
+			return
 		}
 	}
 }
