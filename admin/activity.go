@@ -51,10 +51,6 @@ func (s *Source) registerActivityHandlers(mux *http.ServeMux) {
 	if s.Backends == nil {
 		return
 	}
-	mux.HandleFunc("GET /show/activity", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Allow", http.MethodPost)
-		http.Error(w, "this table queries every server, so it needs a POST request; SHOW ACTIVITY on the console also has the statements", http.StatusMethodNotAllowed)
-	})
 	mux.HandleFunc("POST /show/activity", func(w http.ResponseWriter, _ *http.Request) {
 		t, _ := (&Source{Activity: s.Backends, Clients: s.Clients}).showTable("activity")
 		query := slices.Index(t.Columns, "query")

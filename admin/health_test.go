@@ -133,7 +133,7 @@ func TestActivityOverHTTP(t *testing.T) {
 		t.Errorf("POST: %d %s", code, body)
 	}
 	for _, path := range []string{"/show/activity", "/show/ACTIVITY"} {
-		if _, body := s.request(http.MethodGet, path); strings.Contains(body, "4711") {
+		if code, body := s.request(http.MethodGet, path); code != 200 || strings.Contains(body, "4711") {
 			t.Errorf("GET %s: %s", path, body)
 		}
 	}
