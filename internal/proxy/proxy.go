@@ -369,6 +369,7 @@ func sessionOptions(c config.Config, files config.AuthFiles, log *slog.Logger) s
 		PolicyOf:        c.SessionPolicy,
 		WALStream:       c.Monitor.WALStream,
 		IgnorePositions: c.Test.IgnorePositions,
+		CancelPeers:     c.CancelPeers,
 		NameHosts:       c.ApplicationNameAddHost,
 		Logging:         session.Logging{Connections: c.Log.Connections, Disconnections: c.Log.Disconnections, Errors: c.Log.PoolerErrors, Stats: c.Log.Stats},
 		Log:             log,
