@@ -17,6 +17,9 @@ type clientIdentity struct {
 	poolMode      Mode
 	readOnly      bool // copy of Policy.ReadOnly
 
+	readOnlyEndpoint bool // the client connected to the read-only endpoint
+	proxied          bool // the client's address comes from a PROXY protocol header
+
 	pid       uint32 // the process ID sent to the client in BackendKeyData
 	cancelKey string // the secret key sent to the client in BackendKeyData
 
@@ -75,7 +78,7 @@ func (s *session) admitClient(startup wire.Startup, c *login.Attempt) error {
 		return err
 	}
 	// The configuration may have been reloaded during authentication.
-	s.readOnly = s.config.policyFor(startup.Database, startup.User).ReadOnly
+	s.readOnly = s.policyIn(s.config, startup.Database, startup.User).ReadOnly
 	return nil
 }
 
@@ -90,6 +93,9 @@ func (s *session) backendLogin(startup wire.Startup, c *login.Attempt) backend.L
 // readStartup handles encryption and cancel requests until it receives the StartupMessage, which it
 // returns.
 func (s *session) readStartup() (wire.Startup, error) {
+	if err := s.readProxyHeader(); err != nil {
+		return wire.Startup{}, err
+	}
 	if err := s.handleDirectTLS(); err != nil {
 		return wire.Startup{}, err
 	}
@@ -139,6 +145,7 @@ func (s *session) readStartupPacket() ([]byte, error) {
 	for {
 		size, ok, err := wire.StartupLen(s.clientIn.Bytes())
 		if err != nil {
+			s.logUnexpectedProxyHeader()
 			return nil, errSessionEnded // probably another protocol: close without an error message, as PostgreSQL does
 		}
 		if ok && s.clientIn.Len() >= size {

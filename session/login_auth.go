@@ -55,7 +55,7 @@ func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) 
 	if o := s.srv.options(); o.Console != nil && startup.Database == o.Console.Database {
 		r.Console = true
 	} else {
-		r.Policy = o.policyFor(startup.Database, startup.User).loginPolicy()
+		r.Policy = s.policyIn(o, startup.Database, startup.User).loginPolicy()
 		switch replicates, err := parseReplicationParam(startup.Params); {
 		case err != nil:
 			return nil, err
@@ -65,7 +65,7 @@ func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) 
 			r.Replication = login.PhysicalReplication
 		}
 	}
-	client := login.Client{Host: sessionHost{s}, Conn: s.client, In: &s.clientIn, Task: s.task, Loop: s.loop, Addr: s.remoteAddr()}
+	client := login.Client{Host: sessionHost{s}, Conn: s.client, In: &s.clientIn, Task: s.task, Loop: s.loop, Addr: s.remoteAddr(), Proxied: s.proxied}
 	if s.tlsBinding != nil {
 		client.Binding, client.VerifiableCert = s.tlsBinding.binding, s.tlsBinding.verifiable
 	}

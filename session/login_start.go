@@ -21,8 +21,11 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err := s.enterBarrierAtLogin(startup.Database); err != nil {
 		return err
 	}
+	if err := s.requireFollowerAtLogin(); err != nil {
+		return err
+	}
 	s.config = s.srv.options()
-	policy := s.config.policyFor(startup.Database, startup.User)
+	policy := s.policyIn(s.config, startup.Database, startup.User)
 	s.policy = s.srv.internReadPolicy(s.config, policy)
 	s.basePolicy = s.policy
 	params, variables := variable.ExtractFromStartup(startup.Params)
@@ -100,7 +103,11 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 
 // appendLoginResponse appends the messages from AuthenticationOk to the first ReadyForQuery.
 func (s *session) appendLoginResponse(buf []byte, o *clientGreeting) []byte {
-	buf = append(wire.AppendAuthenticationOk(buf), o.messages...)
+	messages := o.messages
+	if s.readOnlyEndpoint {
+		messages = reportAsStandby(messages)
+	}
+	buf = append(wire.AppendAuthenticationOk(buf), messages...)
 	buf = wire.AppendBackendKeyData(buf, s.pid, []byte(s.cancelKey))
 	return wire.AppendReadyForQuery(buf, wire.Idle)
 }

@@ -65,8 +65,10 @@ func (s *session) handleSSLRequest() error {
 // the protocol by ALPN, which prevents cross-protocol attacks (ProcessSSLStartup in
 // tcop/backend_startup.c).
 func (s *session) handleDirectTLS() error {
-	if err := s.readPreAuth(); err != nil {
-		return err
+	if s.clientIn.Len() == 0 { // data may have arrived together with a PROXY protocol header
+		if err := s.readPreAuth(); err != nil {
+			return err
+		}
 	}
 	alreadyRead := s.clientIn.Bytes()
 	if alreadyRead[0] != tlsHandshakeRecord {

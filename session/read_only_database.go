@@ -44,14 +44,18 @@ func (s *session) holdFollowerConn(b *batch) (node int, err error) {
 // awaitAnyFollower waits up to Options.LeaderWait for a usable follower that has not been tried. It
 // fails only if the statement is cancelled.
 func (s *session) awaitAnyFollower(tried uint64) error {
-	usable := func(v *topology.View) bool {
-		return placement.Pick(v, placement.Ask{Stay: noNode, Tried: tried, Stale: true}).Why != placement.WhyNoFollower
-	}
+	usable := func(v *topology.View) bool { return hasFollowerForStaleRead(v, tried) }
 	s.awaitView(lagwatch.Need{Followers: true, Node: noNode}, usable, time.Now().Add(s.srv.options().LeaderWait))
 	if s.cancelled {
 		return errCancelled
 	}
 	return nil
+}
+
+// hasFollowerForStaleRead reports whether a follower that is not in the mask tried can serve a read,
+// whatever it has replayed.
+func hasFollowerForStaleRead(v *topology.View, tried uint64) bool {
+	return placement.Pick(v, placement.Ask{Stay: noNode, Tried: tried, Stale: true}).Why != placement.WhyNoFollower
 }
 
 // beginFailedTxnOnFollower recreates the session's failed transaction on a follower, for a

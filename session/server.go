@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"log/slog"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,9 @@ type Options struct {
 	Passwords map[string]string
 	Auth      Auth
 	TLS       TLS // TLS for client connections
+
+	// ProxyProtocolFrom lists the networks whose connections must begin with a PROXY protocol header.
+	ProxyProtocolFrom []netip.Prefix
 
 	LoginTimeout time.Duration    // time limit for a client's login
 	Policy       placement.Policy // default read policy
@@ -180,8 +184,10 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 }
 
 // Serve starts accepting clients on ln and returns immediately. Close closes ln.
-func (s *Server) Serve(ln net.Listener) error {
-	stop, err := s.engine.Admit(ln, s.acceptClient)
+func (s *Server) Serve(ln net.Listener) error { return s.serve(ln, false) }
+
+func (s *Server) serve(ln net.Listener, readOnly bool) error {
+	stop, err := s.engine.Admit(ln, func(l *reactor.Loop, client *reactor.Conn) { s.acceptClient(l, client, readOnly) })
 	if err != nil {
 		return err
 	}
@@ -194,7 +200,7 @@ func (s *Server) Serve(ln net.Listener) error {
 
 // acceptClient assigns a new client to the loop with the fewest clients. It runs on l, the loop
 // that accepted the connection.
-func (s *Server) acceptClient(l *reactor.Loop, client *reactor.Conn) {
+func (s *Server) acceptClient(l *reactor.Loop, client *reactor.Conn, readOnly bool) {
 	ls := s.reserveLeastLoadedLoop(l)
 	begin := func() {
 		if err := ls.loop.Attach(client); err != nil {
@@ -202,7 +208,9 @@ func (s *Server) acceptClient(l *reactor.Loop, client *reactor.Conn) {
 			s.log.Warn("could not attach client connection to an event loop", "client", client.RemoteAddr(), "error", err)
 			return
 		}
-		ls.loop.Start(s.newSession(ls, client))
+		x := s.newSession(ls, client)
+		x.readOnlyEndpoint = readOnly
+		ls.loop.Start(x)
 	}
 	if ls.loop == l {
 		begin()

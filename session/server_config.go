@@ -32,7 +32,7 @@ func (s *Server) Configure(o Options) {
 // has set stay in effect.
 func (s *session) applyConfig(o *activeConfig) {
 	login := &s.connSpec.login
-	p := o.policyFor(login.Database, login.User)
+	p := s.policyIn(o, login.Database, login.User)
 	secret := login.Secret
 	if p.ServerUser == login.User { // the forced user's password may have changed; a session never changes its role
 		secret = s.srv.auth.ServerSecret(login.User, p.loginPolicy())

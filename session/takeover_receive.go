@@ -162,6 +162,10 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 	for _, v := range p.Variables {
 		s.startupVariables = append(s.startupVariables, variable.Assignment{Name: v.Name.raw, Value: v.Value.raw})
 	}
+	s.readOnlyEndpoint = p.ReadOnlyEndpoint
+	if p.ProxiedAddr.IsValid() {
+		s.setProxiedAddr(p.ProxiedAddr)
+	}
 	s.initConnSpec(login)
 	s.connSpec.clientUser = p.ClientUser.raw
 	s.connectedAt, s.settings, s.reportedParams = p.Begun, settings[0], fromByteStringMap(p.Informed)

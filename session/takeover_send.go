@@ -113,9 +113,12 @@ func (s *session) handOver() error {
 		s.loggedIn = false // do not log the hand-over as a disconnection
 		return errSessionEnded
 	}
-	if s.clientIn.Len() > 0 {
+	switch {
+	case s.clientIn.Len() > 0:
 		s.srv.successorRejectsInput.Store(true)
-	} else {
+	case s.proxied: // an older version refuses the address, which is only displayed after the login
+		s.proxied = false
+	default:
 		s.noHandOver = true
 	}
 	return s.reattachClient()

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -34,6 +36,10 @@ type sessionState struct {
 	Secret   auth.Carried   `json:"secret,omitzero"`    // credentials for logging in to the servers
 
 	ClientUser byteString `json:"client_user,omitzero"` // the client's own name, if User is a forced user
+
+	// A process that does not know ReadOnlyEndpoint refuses the client, and so never lets it write.
+	ReadOnlyEndpoint bool           `json:"read_only_endpoint,omitempty"`
+	ProxiedAddr      netip.AddrPort `json:"proxied_addr,omitzero"` // the client's address, if a load balancer conveyed it
 
 	Variables []startupParam `json:"variables,omitempty"` // proxy variables from the client's startup packet
 
@@ -142,6 +148,10 @@ func newSessionState(s *session) *sessionState {
 		Version: stateVersion, PID: s.pid, Key: byteString{s.cancelKey}, Begun: s.connectedAt.Round(0),
 		User: byteString{login.User}, Database: byteString{login.Database}, DBName: byteString{login.DBName}, Triggers: login.Triggers, Secret: login.Secret.Carry(),
 		ClientUser: byteString{s.connSpec.clientUser}, Informed: toByteStringMap(s.reportedParams), Input: s.clientIn.Bytes(),
+	}
+	state.ReadOnlyEndpoint = s.readOnlyEndpoint
+	if s.proxied {
+		state.ProxiedAddr = s.client.RemoteAddr().(*net.TCPAddr).AddrPort()
 	}
 	for _, p := range login.Params {
 		state.Params = append(state.Params, startupParam{byteString{p.Name}, byteString{p.Value}})

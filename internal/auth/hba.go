@@ -30,6 +30,7 @@ type Connection struct {
 	Database string     // "" for physical replication
 	Address  netip.Addr // not valid for a Unix socket
 	TLS      bool
+	Proxied  bool // a load balancer conveyed Address, so samehost does not match
 }
 
 // Environment supplies the facts that some entries depend on. A method is called only when an
@@ -88,7 +89,7 @@ func (e *HBAEntry) LocalOnly() bool {
 }
 
 func (e *HBAEntry) matches(c Connection, env Environment) (bool, error) {
-	if !e.matchesType(c) {
+	if !e.matchesType(c) || c.Proxied && e.address.keyword == "samehost" {
 		return false, nil
 	}
 	if c.Address.IsValid() {

@@ -32,6 +32,9 @@ type Client struct {
 	Loop *reactor.Loop // runs Task
 	Addr net.Addr      // the client's address
 
+	// Proxied is true if a load balancer conveyed Addr. Such a client never counts as local.
+	Proxied bool
+
 	// Binding and VerifiableCert are used only if Conn uses TLS.
 	Binding        auth.Binding // channel binding data of the proxy's certificate
 	VerifiableCert bool         // the certificate is a configured one, which the client can verify
@@ -92,7 +95,7 @@ type Attempt struct {
 func (a *Authenticator) NewAttempt(client Client, r Request) *Attempt {
 	at := &Attempt{
 		Request: r, auth: a, client: client, key: accountKey{r.User, cmp.Or(r.Policy.DBName, r.Database)},
-		local: IsLocal(client.Addr), tls: client.Conn.TLS(),
+		local: !client.Proxied && IsLocal(client.Addr), tls: client.Conn.TLS(),
 	}
 	if r.Console {
 		_, _, at.key.database = a.env.Watcher.Login()

@@ -14,7 +14,7 @@ import (
 
 // findRequirement returns what the hba file, the rules or the default method require of the client.
 func (at *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
-	conn := auth.Connection{User: at.key.user, Database: at.Database, Address: at.ip, TLS: at.tls != nil}
+	conn := auth.Connection{User: at.key.user, Database: at.Database, Address: at.ip, TLS: at.tls != nil, Proxied: at.client.Proxied}
 	if at.Replication == PhysicalReplication { // physical replication copies all databases, whichever one the client names
 		conn.Database = ""
 	}

@@ -1,0 +1,65 @@
+package session
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/proxyproto"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// A connection from one of Options.ProxyProtocolFrom must begin with a PROXY protocol header. If
+// the header were optional, a load balancer that fails to send it would let its clients send their
+// own.
+
+// readProxyHeader reads the PROXY protocol header if the peer is a configured load balancer. The
+// address in the header then replaces the connection's remote address.
+func (s *session) readProxyHeader() error {
+	networks := s.srv.options().ProxyProtocolFrom
+	if len(networks) == 0 {
+		return nil
+	}
+	tcp, ok := s.remoteAddr().(*net.TCPAddr)
+	if !ok {
+		return nil
+	}
+	peer := tcp.AddrPort()
+	if !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(peer.Addr().Unmap().WithZone("")) }) {
+		return nil
+	}
+	for {
+		if err := s.readPreAuth(); err != nil {
+			return err
+		}
+		source, length, err := proxyproto.Parse(s.clientIn.Bytes())
+		if err != nil {
+			s.srv.logLimiter.warn(s.srv.log, time.Now(), "connection from an address in proxy_protocol.from refused", "client", peer, "why", err)
+			return &wire.Error{
+				Code: sqlstate.ProtocolViolation, Message: "a valid PROXY protocol header is required from this address",
+				Hint: "Connect through the load balancer, and enable the PROXY protocol there.",
+			}
+		}
+		if length > 0 {
+			s.clientIn.Consume(length)
+			s.setProxiedAddr(proxyproto.ClientAddr(peer, source))
+			return nil
+		}
+	}
+}
+
+// setProxiedAddr records the address of a client that is connected through a load balancer.
+func (s *session) setProxiedAddr(a netip.AddrPort) {
+	s.proxied = true
+	s.client.SetRemoteAddr(a)
+}
+
+// logUnexpectedProxyHeader logs a warning if the input, which is not a start-up packet, is a PROXY
+// protocol header.
+func (s *session) logUnexpectedProxyHeader() {
+	if _, length, _ := proxyproto.Parse(s.clientIn.Bytes()); length > 0 && !s.proxied {
+		s.srv.logLimiter.warn(s.srv.log, time.Now(), "PROXY protocol header refused: the sender is not listed in proxy_protocol.from", "client", s.clientAddrForLog())
+	}
+}

@@ -1,0 +1,50 @@
+package session
+
+import (
+	"bytes"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// The read-only endpoint is a listener on which every database is read-only (read_only_database.go).
+// To a driver's target_session_attrs it looks like a standby: the login reports in_hot_standby as
+// on, and a follower runs the queries that drivers use instead, SHOW transaction_read_only and
+// SELECT pg_is_in_recovery().
+
+// ServeReadOnly is like Serve, but the sessions of ln run on followers only.
+func (s *Server) ServeReadOnly(ln net.Listener) error { return s.serve(ln, true) }
+
+// policyIn returns the session's policy for a user in a database under the configuration o.
+func (s *session) policyIn(o *activeConfig, database, user string) Policy {
+	p := o.policyFor(database, user)
+	p.ReadOnly = p.ReadOnly || s.readOnlyEndpoint
+	return p
+}
+
+// requireFollowerAtLogin refuses a client of the read-only endpoint if no follower is usable, so
+// that a driver with several hosts tries the next one. It waits only for nodes whose state is not
+// known yet.
+func (s *session) requireFollowerAtLogin() error {
+	if !s.readOnlyEndpoint {
+		return nil
+	}
+	isDecided := func(v *topology.View) bool {
+		return hasFollowerForStaleRead(v, 0) || !slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.State == topology.Unknown })
+	}
+	s.awaitView(lagwatch.Need{Followers: true, Node: noNode}, isDecided, time.Now().Add(s.srv.options().LeaderWait))
+	if hasFollowerForStaleRead(s.srv.board.View(), 0) {
+		return nil
+	}
+	return s.addClusterDetail(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no follower is available for the read-only endpoint"})
+}
+
+// reportAsStandby returns a copy of the messages of a greeting in which in_hot_standby is on.
+func reportAsStandby(messages []byte) []byte {
+	return bytes.Replace(messages, wire.AppendParameterStatus(nil, "in_hot_standby", "off"), wire.AppendParameterStatus(nil, "in_hot_standby", "on"), 1)
+}
