@@ -3,7 +3,11 @@
 #
 #   kubectl apply -f packaging/kubernetes.yaml
 #
-# Applications connect to lsnproxy:6432 with their own roles and passwords.
+# Applications connect to lsnproxy:6432 with their own roles and passwords. After you change
+# the ConfigMap or the Secret, run `kubectl rollout restart deployment/lsnproxy`.
+#
+# These proxies form no cluster, so do not set failover.mode: promote here. Use
+# kubernetes-cluster.yaml for that.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -17,6 +21,8 @@ data:
     # A sidecar forwards remote requests from loopback, so require the token there too.
     http_token_required: true
     monitor: {user: lsnproxy}
+    # The Service may send a cancel request to any pod, which forwards it to the others.
+    cancel_peers: [lsnproxy-peers:6432]
     # How long clients may take to finish their transactions when a pod stops.
     shutdown_grace: 60s
 ---
@@ -127,3 +133,15 @@ spec:
   ports:
     - {name: postgres, port: 6432, targetPort: postgres}
     - {name: http, port: 9432, targetPort: http}
+---
+# The proxies find each other by this name.
+apiVersion: v1
+kind: Service
+metadata:
+  name: lsnproxy-peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: lsnproxy}
+  ports:
+    - {name: postgres, port: 6432, targetPort: postgres}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"go.yaml.in/yaml/v3"
@@ -22,7 +23,7 @@ func TestPackagedConfigurations(t *testing.T) {
 		Configs map[string]struct{ Content string }
 	}
 	var problems []string
-	for _, file := range []string{"kubernetes.yaml", "compose.yaml"} {
+	for _, file := range []string{"kubernetes.yaml", "kubernetes-cluster.yaml", "compose.yaml"} {
 		text, err := os.ReadFile("../../packaging/" + file)
 		pgtest.Must(t, err)
 		documents := yaml.NewDecoder(bytes.NewReader(text))
@@ -38,14 +39,21 @@ func TestPackagedConfigurations(t *testing.T) {
 					continue
 				}
 				problems = append(problems, file)
-				c := mustLoad(t, Source{File: proxytest.WriteFile(t, text)})
+				s := Source{File: proxytest.WriteFile(t, text)}
+				if file == "kubernetes-cluster.yaml" {
+					s.Overrides = []string{"cluster.bind=[10.0.0.1]:7946"} // from the pod's environment
+				}
+				c := mustLoad(t, s)
+				if strings.HasPrefix(file, "kubernetes") && c.Cluster.Bind == "" && len(c.CancelPeers) == 0 {
+					t.Errorf("%s: cancel requests would not reach the other proxies", file)
+				}
 				if c.Listen != ":6432" || c.HTTP != ":9432" || len(c.Nodes) != 3 || !c.HTTPTokenRequired {
 					t.Errorf("%s: %+v", file, c)
 				}
 			}
 		}
 	}
-	if !slices.Equal(problems, []string{"kubernetes.yaml", "compose.yaml"}) {
+	if !slices.Equal(problems, []string{"kubernetes.yaml", "kubernetes-cluster.yaml", "compose.yaml"}) {
 		t.Errorf("configurations in %v", problems)
 	}
 }
