@@ -612,6 +612,9 @@ log:
   #pooler_errors: true
   # Whether to log the number of clients and the activity in all databases once a minute.
   #stats: false
+  # Log the statements of each request that takes at least this long, including its wait for a
+  # connection. The log has their fingerprints and their text without literals. 0s logs none.
+  #slow_queries: 0s
 
 # How long clients may take to finish their transactions after SIGINT or SIGTERM. Clients are
 # disconnected between transactions, with SQLSTATE 57P01: idle clients first, and all clients

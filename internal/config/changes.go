@@ -27,7 +27,7 @@ var WhenApplied = indexByKey(map[string]string{
 		replication.max_connections console.users console.watchers
 		query_timeout idle_transaction_timeout client_idle_timeout
 		leader_wait max_clients max_database_clients max_user_clients max_prepared_statements
-		log.level log.connections log.disconnections log.pooler_errors log.stats shutdown_grace
+		log.level log.connections log.disconnections log.pooler_errors log.stats log.slow_queries shutdown_grace
 		take_over.keep_clients take_over.keep_idle_clients`,
 	admin.NewConnections: `auth.method auth.lookup auth.file auth.recheck auth.max_unproven
 		auth.hba_file auth.ident_file auth.listed_users_only auth.listed_databases_only auth.password_without_tls

@@ -169,6 +169,8 @@ type Log struct {
 	Disconnections bool `mapstructure:"disconnections"`
 	PoolerErrors   bool `mapstructure:"pooler_errors"`
 	Stats          bool `mapstructure:"stats"`
+
+	SlowQueries time.Duration `mapstructure:"slow_queries"`
 }
 
 type Testing struct {

@@ -81,6 +81,7 @@ func (c *Config) Validate(problems *Problems) {
 	if !slices.Contains([]string{"auto", "epoll", "io_uring"}, c.Engine.Kernel) {
 		problems.add("engine.kernel", "want auto, epoll or io_uring, not %q", c.Engine.Kernel)
 	}
+	notNegative("log.slow_queries", c.Log.SlowQueries)
 	notNegative("shutdown_grace", c.ShutdownGrace)
 	notNegative("take_over.keep_clients", c.TakeOver.KeepClients)
 	notNegative("take_over.keep_idle_clients", c.TakeOver.KeepIdleClients)

@@ -371,7 +371,7 @@ func sessionOptions(c config.Config, files config.AuthFiles, log *slog.Logger) s
 		IgnorePositions: c.Test.IgnorePositions,
 		CancelPeers:     c.CancelPeers,
 		NameHosts:       c.ApplicationNameAddHost,
-		Logging:         session.Logging{Connections: c.Log.Connections, Disconnections: c.Log.Disconnections, Errors: c.Log.PoolerErrors, Stats: c.Log.Stats},
+		Logging:         session.Logging{Connections: c.Log.Connections, Disconnections: c.Log.Disconnections, Errors: c.Log.PoolerErrors, Stats: c.Log.Stats, SlowQueries: c.Log.SlowQueries},
 		Log:             log,
 	}
 }
