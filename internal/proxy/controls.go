@@ -14,6 +14,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/pool"
+	"github.com/lsnproxy/lsnproxy/session"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -57,6 +58,9 @@ func (p *Proxy) applyControls(inForce []control.Entry) {
 	}
 	p.controls.applied = keys
 	p.watcher.SetDrained(topology.DrainedByOperator, targets[admin.ControlDrain])
+	if err := p.server.SetBlocked(targets[admin.ControlBlock]); err != nil {
+		p.log.Error("could not block statements", "error", err)
+	}
 	p.server.PauseWrites(len(targets[admin.ControlPauseWrites]) > 0)
 }
 
@@ -110,7 +114,9 @@ func (p *Proxy) checkServing() error {
 func (p *Proxy) controlKey(kind, target string, on bool) (key control.Key, err error) {
 	switch v := p.board.View(); {
 	case kind == admin.ControlBlock:
-		return key, errors.New("blocking statements is not supported yet")
+		if target, err = session.ParseFingerprint(target); err != nil {
+			return key, invalidArgument("Use the fingerprint column of SHOW QUERIES.", "%v", err)
+		}
 	case kind != admin.ControlDrain || !on: // a drained node may have been removed since
 	case len(findNodes(v, target)) == 0:
 		return key, invalidArgument("Use the node column of SHOW NODES.", "node %q does not exist", target)
