@@ -46,6 +46,9 @@ func (s *session) hasTxnOnLeader() bool {
 
 // enterWriteBarrier waits until writes are not paused, and marks the request as one that may write.
 func (s *session) enterWriteBarrier() error {
+	if s.readOnly { // the session uses only followers
+		return nil
+	}
 	if barrier := &s.srv.barrier; barrier.writesPaused.Load() && !s.mayWrite && !s.hasTxnOnLeader() {
 		// A full pause that begins meanwhile does not wait for this session, so it applies too.
 		err := s.waitAtBarrier(true, func() bool {
@@ -60,10 +63,14 @@ func (s *session) enterWriteBarrier() error {
 	return nil
 }
 
-// enterWriteBarrierOnHeldConn calls enterWriteBarrier for a batch on the held connection, unless
-// the batch cannot write.
-func (s *session) enterWriteBarrierOnHeldConn(b *batch) error {
-	if !s.onLeader || s.txnStatus == wire.Idle && b.complete && b.class.Kind != route.BeginReadOnly && (s.mayRunOnFollower(b) || !b.needsServer) {
+// enterWriteBarrierFor calls enterWriteBarrier, unless the batch is outside a transaction and can
+// neither write nor begin one. Sessions that only read also send SET and SHOW to the leader.
+func (s *session) enterWriteBarrierFor(b *batch) error {
+	class := &b.class
+	onlyPrepares := !s.cycle.hasBind && !s.cycle.hasExecute
+	onlySettings := class.SetsOnly || class.Reason == route.ReasonSetting || class.Reason == route.ReasonOwn
+	onlyReads := class.Kind != route.BeginReadOnly && s.mayRunOnFollower(b)
+	if s.txnStatus == wire.Idle && b.complete && !b.mixesProtocols && (onlyPrepares || onlySettings || onlyReads) {
 		return nil
 	}
 	return s.enterWriteBarrier()

@@ -315,8 +315,10 @@ var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "cur
 // serveOnHeldConn runs a batch on the connection that the session holds for a transaction or a pin.
 func (s *session) serveOnHeldConn(b *batch) error {
 	s.serverConn.Net.OnReady(nil)
-	if err := s.enterWriteBarrierOnHeldConn(b); err != nil {
-		return err
+	if s.onLeader {
+		if err := s.enterWriteBarrierFor(b); err != nil {
+			return err
+		}
 	}
 	entryText, onFollower := "", !s.onLeader && !s.readOnly
 	partial := b.endsWithFlush && (s.txnStatus == wire.Failed || s.txnStatus == wire.InTx && onFollower)
@@ -368,6 +370,9 @@ func (s *session) recordRoute(b *batch, why placement.Why) {
 // fails, which another session's settings may have caused. It also retries a BEGIN whose connection
 // turns out to be closed, because BEGIN has no lasting effect.
 func (s *session) serveWrite(b *batch) error {
+	if err := s.enterWriteBarrierFor(b); err != nil {
+		return err
+	}
 	s.tracksReads = true
 	beginsTxn := b.class.Kind == route.Begin
 	for attempt := 1; ; attempt++ {
@@ -408,9 +413,6 @@ const maxLeaderAttempts = 3
 func (s *session) holdLeaderConn(b *batch) (node int, err error) {
 	if s.readOnly {
 		return s.holdFollowerConn(b)
-	}
-	if err := s.enterWriteBarrier(); err != nil {
-		return noNode, err
 	}
 	for {
 		epoch, err := s.ensureLeaderVisibility(&b.class)

@@ -432,6 +432,9 @@ func (s *session) endTxnOnFollower() {
 // sync fails.
 func (s *session) beginTxnOnLeader(b *batch) error {
 	s.txnStatus, s.tracksReads = wire.Idle, true
+	if err := s.enterWriteBarrier(); err != nil {
+		return err
+	}
 	for attempt := 1; ; attempt++ {
 		_, err := s.holdLeaderConn(b)
 		if err == nil {
