@@ -26,7 +26,7 @@ var importRules = map[string]allowedImports{
 	".":                    {},
 	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy", "cobra"},
 	"admin":                {"", "prometheus"},
-	"session":              {"internal/proxyproto internal/login internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/querystats internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
+	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/querystats internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/pgops internal/rejoin internal/servers", "pgx"},
 	"internal/rejoin":      {"internal/pgops lsn", "pgx"},
 	"internal/pgops":       {"lsn", "pgx"},
