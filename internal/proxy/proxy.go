@@ -44,14 +44,15 @@ type Proxy struct {
 	successor   atomic.Pointer[successor] // the new process that has taken over from this one; nil before
 	ddlNotices  sync.Once                 // see startDDLNotices
 
-	clientListener net.Listener
-	http           *admin.Port      // nil if the HTTP port is disabled
-	election       *election.Node   // nil if the configuration needs no election
-	lease          leaseSource      // the write lease from the election
-	failover       *failover.Runner // nil if the configuration needs no election
-	failoverMode   failover.Mode
-	timelineFile   timelineFile
-	controls       controlState
+	clientListener   net.Listener
+	readOnlyListener net.Listener     // nil if listen_read_only is not set
+	http             *admin.Port      // nil if the HTTP port is disabled
+	election         *election.Node   // nil if the configuration needs no election
+	lease            leaseSource      // the write lease from the election
+	failover         *failover.Runner // nil if the configuration needs no election
+	failoverMode     failover.Mode
+	timelineFile     timelineFile
+	controls         controlState
 
 	active         atomic.Pointer[activeConfig] // read with currentConfig; replaced under reload.mu
 	reload         reloadState
@@ -125,13 +126,17 @@ func startWithPredecessor(old *predecessor, c config.Config, options Options) (*
 	if err != nil {
 		return nil, fmt.Errorf("could not open the client port: %w", err)
 	}
+	if err := p.listenReadOnly(c); err != nil {
+		p.closeClientListeners()
+		return nil, err
+	}
 	loops := c.Engine.Loops
 	if loops == 0 {
 		loops = max(1, runtime.GOMAXPROCS(0)/2)
 	}
 	p.engine, err = reactor.New(reactor.Options{Loops: loops, BufferSize: session.BufferSize, Keepalive: c.TCP.KeepaliveOptions(), Kernel: c.Engine.ReactorKernel(), Log: log})
 	if err != nil {
-		p.clientListener.Close()
+		p.closeClientListeners()
 		return nil, err
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
@@ -186,13 +191,13 @@ func (p *Proxy) startServices(c config.Config) error {
 	return nil
 }
 
-// serveClients starts accepting clients on the TCP port and the Unix socket.
+// serveClients starts accepting clients on the TCP ports and the Unix socket.
 func (p *Proxy) serveClients(c config.Config) error {
 	if err := p.server.Serve(p.clientListener); err != nil {
 		return err
 	}
 	p.serveUnixSocket(c)
-	return nil
+	return p.serveReadOnly()
 }
 
 // listenHTTP opens the HTTP port. It returns nil if the port is disabled.
@@ -261,7 +266,7 @@ func (p *Proxy) Close(grace time.Duration) {
 	p.reload.mu.Lock()
 	p.reload.closed = true
 	p.reload.mu.Unlock()
-	p.clientListener.Close() // needed if startup failed before the server got the listener
+	p.closeClientListeners() // needed if startup failed before the server got the listeners
 	p.cancel()
 	awaitPredecessor := p.predecessor.beginShutdown(grace)
 	p.background.Wait()
@@ -366,13 +371,14 @@ func sessionOptions(c config.Config, files config.AuthFiles, log *slog.Logger) s
 		LoginTimeout: c.LoginTimeout, Policy: c.Reads.Policy(), Nearest: c.Reads.Prefer == "nearest", Return: c.Reads.ReturnAfter, Silence: c.Reads.Silence, LeaderWait: c.LeaderWait,
 		Clients: c.MaxClients, Replications: c.Replication.MaxConnections, Statements: c.MaxPreparedStatements,
 		Timeouts: c.Timeouts(), UserTimeouts: c.UserTimeouts(),
-		PolicyOf:        c.SessionPolicy,
-		WALStream:       c.Monitor.WALStream,
-		IgnorePositions: c.Test.IgnorePositions,
-		CancelPeers:     c.CancelPeers,
-		NameHosts:       c.ApplicationNameAddHost,
-		Logging:         session.Logging{Connections: c.Log.Connections, Disconnections: c.Log.Disconnections, Errors: c.Log.PoolerErrors, Stats: c.Log.Stats, SlowQueries: c.Log.SlowQueries},
-		Log:             log,
+		ProxyProtocolFrom: c.ProxyProtocol.Networks(),
+		PolicyOf:          c.SessionPolicy,
+		WALStream:         c.Monitor.WALStream,
+		IgnorePositions:   c.Test.IgnorePositions,
+		CancelPeers:       c.CancelPeers,
+		NameHosts:         c.ApplicationNameAddHost,
+		Logging:           session.Logging{Connections: c.Log.Connections, Disconnections: c.Log.Disconnections, Errors: c.Log.PoolerErrors, Stats: c.Log.Stats, SlowQueries: c.Log.SlowQueries},
+		Log:               log,
 	}
 }
 
