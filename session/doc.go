@@ -133,6 +133,7 @@
 //   - cancel_*.go: cancel requests, pg_cancel_backend and pg_terminate_backend, and clients that disconnect.
 //   - node_*.go: nodes that are removed, shut down, stop responding, or whose address reaches another server.
 //   - takeover_*.go: handing clients over to a new process.
+//   - queries*.go: statistics per statement, the slow-query log, and blocked statements.
 //   - stats_*.go: counters, traffic statistics, the client list, and logging.
 //   - console.go, replication.go: console clients and replication connections.
 //
