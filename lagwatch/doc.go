@@ -32,6 +32,7 @@
 //   - lagwatch.go, options.go: Watcher, Options, Stat and the publication of Views
 //   - check.go: a single health check, for testing a configuration
 //   - nodes.go: adding and removing nodes
+//   - cutover.go: switching to another cluster
 //   - drain.go: taking followers out of read rotation
 //   - wait.go, want.go: waiting for a position, and requesting one without waiting
 //

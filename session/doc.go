@@ -46,7 +46,8 @@
 //
 // # A login
 //
-//  1. handleLogin reads the startup packet, and negotiates TLS and the protocol version. A cancel request ends here.
+//  1. handleLogin reads a load balancer's PROXY protocol header and the startup packet, and negotiates TLS and the
+//     protocol version. A cancel request ends here.
 //  2. Package login authenticates the client.
 //  3. admitClient sends console and replication clients to serveConsole and serveReplication. For other clients it
 //     calls startSession, which does the remaining steps.
@@ -116,11 +117,11 @@
 //
 // # Files
 //
-//   - server*.go: the Server, its configuration and policies, pause, shutdown, and the WAL stream.
+//   - server*.go: the Server, its configuration and policies, pause, cutover, shutdown, and the WAL stream.
 //   - session*.go: the session type, the dispatch and completion of a batch, the write path, the token, timeouts,
 //     and panics.
-//   - login*.go: the startup packet, TLS, the link to package login, and the response to a login.
-//   - read*.go: placement, levels, load, retries, the shortcut, speculative reads, and dry runs.
+//   - login*.go: the PROXY protocol, the startup packet, TLS, the link to package login, and the response to a login.
+//   - read*.go: placement, levels, load, retries, the shortcut, speculative reads, dry runs, and read-only sessions.
 //   - write_*.go: the write lease, recording commits, and delaying their acknowledgement.
 //   - protocol_*.go: batches and cycles, relaying in both directions, COPY, and internal queries.
 //   - conn_*.go: acquiring, pinning, resetting and losing server connections; home connections; pool modes.

@@ -38,6 +38,7 @@
 //     takeover_remaining.go serves the clients that stay in the old process; takeover_notices.go
 //     relays DDL notices
 //   - activation.go, notify.go, watchdog.go: systemd
-//   - unix_socket.go: the Unix socket for clients
+//   - unix_socket.go, read_only_endpoint.go: the Unix socket and the read-only port for clients
+//   - cutover.go: reloads that name the servers of another cluster
 //   - check_*.go: the parts of `lsnproxy check` that connect to the servers
 package proxy
