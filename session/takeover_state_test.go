@@ -3,12 +3,14 @@ package session
 import (
 	"bytes"
 	"encoding/json"
+	"net/netip"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
@@ -53,7 +55,7 @@ func TestSessionStateOfVersion1(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(fullSessionState(), l, allowByteString); diff != "" {
+	if diff := cmp.Diff(fullSessionState(), l, allowByteString, cmpopts.EquateComparable(netip.AddrPort{})); diff != "" {
 		t.Errorf("read (-want +got):\n%s", diff)
 	}
 	if sent, ok := fullSessionState().encode(); !ok || !bytes.Equal(sent, golden) {
