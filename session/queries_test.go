@@ -150,6 +150,7 @@ func TestQueriesNameTheCause(t *testing.T) {
 	if err := conn.QueryRow(t.Context(), "SHOW lsnproxy.route").Scan(&shown); err != nil || !strings.Contains(shown, "cause: "+cause+"\nremedy: "+remedy) {
 		t.Errorf("lsnproxy.route is %q, %v", shown, err)
 	}
+	r.roundTrip(asQuery(read)) // the earlier reads may predate the catalog that has the view
 	if q := p.queryStat(read); q.Reason != cause || !strings.HasPrefix(q.Remedy, remedy) || q.OnFollowers != 0 {
 		t.Errorf("%+v", q)
 	}
