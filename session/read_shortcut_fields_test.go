@@ -33,7 +33,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 			&s.connSpec, &s.readOnly, &s.policy, &s.sessionPolicy, &s.tokenState, &s.followerRead, &s.readConflicted,
 			&s.tracksReads, &s.followerSeed, &s.rebalanceCheckedAt, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
 			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.parsedAt, &s.unnamed, &s.traffic,
-			&s.requestStart, &s.txnStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
+			&s.requestStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
 			&s.txnStatus, &s.optimistic, &s.ranDDL, &s.hasLocalSettings, &s.createdTempObjects, &s.txnLost, &s.txnLostErr,

@@ -2,6 +2,7 @@ package session
 
 import (
 	"container/list"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -30,6 +31,7 @@ type requestState struct {
 	soleProxy         bool             // level auto placed the read without querying the leader
 	ackAfter          topology.Instant // see awaitProxyAnnounced; 0: there is nothing to wait for
 	failedSpeculation speculation      // the speculative attempt that the current read is retrying
+	txnStart          time.Duration    // loop clock time at which the current transaction began
 	closeCause        error            // why the proxy closed the held connection
 
 	cursors []*bufferedCursor // buffered holdable cursors (cursor_buffer.go)

@@ -32,7 +32,6 @@ type Traffic struct {
 type trafficState struct {
 	traffic      *Traffic      // the counters of the session's database on this loop
 	requestStart time.Duration // loop clock time at which the last request began
-	txnStart     time.Duration // loop clock time at which the current transaction began
 	idleSince    time.Duration // loop clock time at which the session last went idle
 }
 
