@@ -28,6 +28,10 @@ type endState struct {
 	checkingTermination bool
 	terminated          bool // an administrator terminated the session; it must end soon
 	ended               bool
+
+	// The following fields say what the end of the session must undo or log.
+	authenticated bool // the client has authenticated and counts toward Options.Clients
+	loggedIn      bool // the login is complete, so the disconnection is logged
 }
 
 // halfCloseProbeDelay is how long the proxy waits before it probes a client that has half-closed

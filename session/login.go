@@ -12,10 +12,8 @@ import (
 
 // clientIdentity holds the client's identity and the results of its login.
 type clientIdentity struct {
-	authenticated bool // the client has authenticated and counts toward Options.Clients
-	loggedIn      bool // the login is complete, so the disconnection is logged
-	poolMode      Mode
-	readOnly      bool // copy of Policy.ReadOnly
+	poolMode Mode
+	readOnly bool // copy of Policy.ReadOnly
 
 	readOnlyEndpoint bool // the client connected to the read-only endpoint
 	proxied          bool // the client's address comes from a PROXY protocol header
