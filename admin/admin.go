@@ -32,8 +32,9 @@ type Source struct {
 	Status func() Status
 	// Vote adds a member to the voters or removes it. If it is nil, /voters/ID is not served.
 	Vote func(ctx context.Context, id string, add bool) error
-	// Clients, Servers and Config return the rows of the SHOW commands of the same name. A nil
-	// function gives an empty table, but Clients and Servers are required if PgBouncer is set.
+	// Clients, Servers and Config return the rows of SHOW CLIENTS, SHOW SERVERS and SHOW CONFIG. A
+	// nil function gives an empty table, but Clients and Servers are required if the field
+	// PgBouncer is set.
 	Clients func() []Client
 	Servers func() []Server
 	Config  func() []Setting

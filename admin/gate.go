@@ -23,8 +23,8 @@ type Gate interface {
 	// all earlier requests have completed. Resume ends the suspension.
 	Suspend(ctx context.Context) error
 	Suspended() bool
-	// Disable refuses new clients of the database if on is true, and accepts them again otherwise.
-	// It reports whether the state changed.
+	// Disable makes the database refuse new clients if the argument on is true, and accept them
+	// again otherwise. It reports whether the state changed.
 	Disable(database string, on bool) bool
 	Disabled(database string) bool
 	// Reconnect closes each server connection when it is released, so that a new connection
@@ -94,8 +94,8 @@ var gateCommands = []gateCommand{
 	},
 }
 
-// tryGateCommand validates and runs a command of gateCommands. handled is false if words is any
-// other command.
+// tryGateCommand validates and runs a control command such as PAUSE (see gateCommands). The result
+// handled is false for any other command.
 func (s *Source) tryGateCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
 	command, argument := strings.ToUpper(words[0]), unquoteIdentifier(strings.Join(words[1:], " "))
 	i := slices.IndexFunc(gateCommands, func(c gateCommand) bool { return strings.HasPrefix(c.syntax+" ", command+" ") })

@@ -81,8 +81,8 @@ type AdviceOverview struct {
 	Count     uint64 `json:"count"`
 	Followers uint64 `json:"followers"` // statements that would have run on a follower
 	Waits     Spread `json:"waits"`     // waits for a follower that would have occurred
-	Late      uint64 `json:"late"`      // no follower would have caught up in time
-	Stale     uint64 `json:"stale"`     // would have been stale with round-robin balancing
+	Late      uint64 `json:"late"`      // reads for which no follower would have caught up in time
+	Stale     uint64 `json:"stale"`     // reads that would have been stale with round-robin balancing
 }
 
 // Spread is a histogram of durations in its JSON form.

@@ -490,8 +490,8 @@ func (s *Source) bouncerVersion() [][]string {
 	return [][]string{{"PgBouncer " + s.PgBouncer.Version + " (lsnproxy " + s.status().Version + ")"}}
 }
 
-// addBouncerHelp adds PgBouncer's commands to the rows of SHOW HELP, replacing the proxy's own
-// commands of the same name.
+// addBouncerHelp adds PgBouncer's commands to the rows of SHOW HELP. Where the proxy has a command
+// of the same name, PgBouncer's replaces it.
 func (s *Source) addBouncerHelp(own [][]string) [][]string {
 	rows := slices.DeleteFunc(own, func(row []string) bool {
 		_, hidden := bouncerTables[strings.ToLower(strings.TrimPrefix(row[0], "SHOW "))]

@@ -32,7 +32,7 @@ type Sessions struct {
 	Fallbacks                  []Fallbacks
 	NotReads                   map[string]uint64 // statements that ran on the leader because they are not provably reads, by reason
 	Replays                    map[string]uint64 // reads that a follower rejected and that were retried, by SQLSTATE
-	Shortcuts                  uint64            // reads served by the shortcut, without a task
+	Shortcuts                  uint64            // reads that the event loop served directly, without starting a task
 	Retries                    uint64            // reads retried after losing the server connection
 	Silent                     uint64            // connections closed because their follower stopped responding
 	Waits                      Histogram         // time that reads waited for a follower
@@ -46,7 +46,7 @@ type Sessions struct {
 	TokensImported             uint64 // tokens supplied by clients, for example with SET lsnproxy.token
 	TokensRefused              uint64
 	Cancels, Panics            uint64
-	Pins                       map[string]uint64 // pins acquired by sessions, by reason
+	Pins                       map[string]uint64 // times that a session was pinned to its server connection, by reason
 	Pinned                     int64             // sessions that are currently pinned
 }
 
@@ -56,8 +56,8 @@ type Reads struct {
 	Count                     uint64
 }
 
-// Fallbacks counts the reads that no follower could serve, for one reason. To says what happened
-// instead: the read ran on the leader, ran on a stale follower, or failed.
+// Fallbacks counts the reads that no follower could serve, for one reason. The field To says what
+// happened instead: the read ran on the leader, ran on a stale follower, or failed.
 type Fallbacks struct {
 	To, Reason string
 	Count      uint64
@@ -97,14 +97,14 @@ type Node struct {
 	Age                time.Duration // time since the node's last sample
 }
 
-// Changes holds the failover state and statistics. Blocked, Steps, Failures and Leaders change only
-// while this proxy is the coordinator.
+// Changes holds the failover state and statistics. The fields Blocked, Steps, Failures and Leaders
+// change only while this proxy is the coordinator.
 type Changes struct {
 	Blocked         bool // a leader change is waiting for an operator or a server
 	Steps, Failures uint64
 	Leaders         uint64 // new leaders that this proxy has published
 
-	Foreseen    bool          // a failover forecast exists, so Stuck is valid
+	Foreseen    bool          // a failover forecast exists, so the field Stuck is valid
 	Stuck       bool          // no follower could be promoted if the leader failed now
 	Concerns    int           // number of warnings about the nodes
 	Maintenance time.Duration // time left in the maintenance window
@@ -120,7 +120,7 @@ type WriteLease struct {
 // Watch holds the statistics of the watcher, which samples the nodes.
 type Watch struct {
 	Timeline              uint32 // highest timeline seen
-	Waiting               int    // current waits for a change of the View
+	Waiting               int    // number of callers now waiting for a change of the cluster snapshot
 	Waits, Wakeups        uint64
 	Nudges, NudgeFailures uint64
 	Replicas              []Replica

@@ -127,8 +127,8 @@ type Failover struct {
 	Began      time.Time `json:"began"`
 	PromotedAt time.Time `json:"promoted_at"`
 	LostAtMost uint64    `json:"lost_at_most"`
-	// The new timeline branched off timeline From at the LSN Branch. WAL after that LSN on the old
-	// timeline is lost.
+	// From is the timeline from which the new timeline branched, and Branch is the LSN at which it
+	// did. The old timeline's WAL after that LSN is lost.
 	From   uint32 `json:"from"`
 	Branch string `json:"branch"`
 	// Unplaced means that more than LostAtMost bytes may be lost, because the LSN of an

@@ -204,7 +204,7 @@ func (f *healthState) listConcerns() []Concern {
 			add("", "no follower could be promoted if the leader failed now: "+next.Why, next.Remedy)
 		}
 		for _, c := range s.Concerns {
-			if n := f.findNode(c.Node); n == nil || n.isFine() { // the first loop has reported all other nodes
+			if n := f.findNode(c.Node); n == nil || n.isFine() { // the loop above has already reported the other nodes
 				add(c.Node, c.Why, c.Remedy)
 			}
 		}

@@ -25,18 +25,18 @@ type Conn struct {
 	Net       *reactor.Conn     // nil until Adopt
 	Node      int               // the node's ID in the View
 	Params    map[string]string // ParameterStatus values received when the connection was opened
-	Others    map[string]string // initial values of unreported settings (see Default); nil for replication
+	Others    map[string]string // initial values of settings that the server does not report (see Default); nil for replication
 	Triggered map[string]string // settings made by login triggers, which RESET does not restore
 	Notices   []byte            // NoticeResponse messages received during login
-	Dialed    topology.Instant  // taken before the connection attempt began
-	Opened    topology.Instant  // taken after the server accepted the login
+	Dialed    topology.Instant  // the time just before the connection attempt began
+	Opened    topology.Instant  // the time just after the server accepted the login
 	TLSInfo   string            // the result of DescribeTLS, set by Adopt
 	Floor     lsn.Position      // a position that this connection's server is known to have reached
 
 	In         wire.Buffer       // input from the server that has not been processed yet
 	Statements Statements        // statements prepared on the server
 	Settings   *Settings         // the session settings last applied to the connection; nil if none
-	Set        map[string]string // settings changed since the connection opened; replaced, never modified
+	Set        map[string]string // settings changed since the connection opened; the map is replaced, never modified
 	Made       map[string]bool   // custom settings created by any session; PostgreSQL cannot remove them
 	Cancels    int               // cancel requests in flight for this connection's server process
 	Unfit      bool              // an unclassified statement has run, so the connection is not reused
@@ -44,7 +44,7 @@ type Conn struct {
 
 	Session     uint64 // the session whose statement ran last; 0 if none
 	RanUserCode bool   // user-defined code may have run since the last reset
-	Generation  uint64 // catalog generation at the last reset or the first statement
+	Generation  uint64 // the database's catalog generation when the connection was last reset or ran its first statement
 	LibrariesOf uint64 // the ID of the catalog whose extension libraries are loaded; 0 if none
 
 	Writer uint64 // the session whose values currval and lastval return here; 0 if none
@@ -76,14 +76,14 @@ type Conn struct {
 // given.
 type Home struct {
 	Gone atomic.Bool // the session has ended
-	// Lost is called when the server closes the connection while it is idle. terminated reports
-	// that the cause was pg_terminate_backend or the like.
+	// Lost is called when the server closes the connection while it is idle. The argument
+	// terminated is true if the cause was pg_terminate_backend or the like.
 	Lost func(pid uint32, terminated bool)
 
 	conn atomic.Pointer[Conn]
 }
 
-// Settle makes c the preferred connection of h's session.
+// Settle makes c the preferred connection of the session that h belongs to.
 func (c *Conn) Settle(h *Home) {
 	c.home.Store(h)
 	h.conn.Store(c)

@@ -81,8 +81,8 @@ func (c *Conn) loadInitialSettings(ctx context.Context, h *servers.Conn, login L
 	return err
 }
 
-// verifyServer reads the identity of h's server and passes it to check. It does nothing if check is
-// nil.
+// verifyServer reads the identity of the connection's server and passes it to the check function.
+// It does nothing if that function is nil.
 func verifyServer(ctx context.Context, h *servers.Conn, check func(Identity) error) error {
 	if check == nil {
 		return nil
@@ -95,8 +95,8 @@ func verifyServer(ctx context.Context, h *servers.Conn, check func(Identity) err
 	return checkIdentity(h, check)
 }
 
-// checkIdentity passes the server's identity, which must already have been read, to check. It does
-// nothing if check is nil.
+// checkIdentity passes the server's identity to the check function, unless that is nil. The
+// identity must already have been read.
 func checkIdentity(h *servers.Conn, check func(Identity) error) error {
 	if check == nil {
 		return nil
@@ -130,7 +130,8 @@ func cancelEncrypter(h *servers.Conn, address string, login Login) func(context.
 	return func(ctx context.Context, c net.Conn) (net.Conn, error) { return login.TLS.Encrypt(ctx, c, name) }
 }
 
-// logIn opens a connection and leaves it idle. With Login.Verify the query for the server's identity is queued.
+// logIn opens a connection and leaves it idle. If Login.Verify is set, it also queues the query for
+// the server's identity.
 func logIn(ctx context.Context, address string, login Login) (*servers.Conn, error) {
 	parameters := make(map[string]string, len(login.Params))
 	for _, p := range login.Params {

@@ -42,12 +42,13 @@ func Full(err error) bool {
 // the password hash stored on the server. The server has not seen a failed login.
 func Keyless(err error) bool { return errors.Is(err, auth.ErrNoKeys) }
 
-// WrongServer reports whether Login.Verify has refused the server. Such a failure is also Unavailable.
+// WrongServer reports whether err means that Login.Verify has refused the server. Unavailable is
+// also true for such an error.
 func WrongServer(err error) bool { return errors.Is(err, servers.ErrWrongServer) }
 
-// Verdict returns, for a login that the server rejected, the authentication method that it required
-// (as in Conn.Demanded) and whether authentication succeeded. If it did, the login was rejected for
-// another reason.
+// Verdict describes a login that the server rejected. It returns the authentication method that the
+// server required (as in Conn.Demanded), and whether authentication succeeded. If it did, the login
+// was rejected for another reason.
 func Verdict(err error) (demanded auth.Method, proved bool) { return servers.AuthOutcome(err) }
 
 // Refused reports whether err is an error response from the server.

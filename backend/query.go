@@ -19,7 +19,7 @@ import (
 const (
 	maxResponseMessage = 64 << 20
 	maxResponse        = 256 << 20
-	maxLineMessage     = 1 << 20 // limit per message on a Line, unless Long is called
+	maxLineMessage     = 1 << 20 // size limit for one message on a Line, unless Line.Long has been called
 )
 
 // Ask opens a new connection to address, runs one simple query and closes the connection. It
@@ -40,8 +40,8 @@ func Ask(ctx context.Context, address string, login Login, sql string) ([][]stri
 	return verifyResult(h, login.Verify, rows, err)
 }
 
-// verifyResult returns rows and err unchanged, unless check rejects the identity of the server that
-// responded.
+// verifyResult returns a query's rows and error unchanged, unless the check function rejects the
+// identity of the server that responded.
 func verifyResult(h *servers.Conn, check func(Identity) error, rows [][]string, err error) ([][]string, error) {
 	if err == nil || Refused(err) {
 		if identityErr := checkIdentity(h, check); identityErr != nil {
@@ -82,7 +82,7 @@ func (l *Line) Attach(loop *reactor.Loop) error {
 // Interrupt aborts the wait for the running query. It must be called on the Line's loop.
 func (l *Line) Interrupt() { _ = l.conn.SetDeadline(time.Unix(1, 0)) }
 
-// Long sets the Line's response size limits to those of the Ask function.
+// Long allows long responses on the Line, by raising its size limits to those of the function Ask.
 func (l *Line) Long() { l.conn.SetReadLimits(maxResponseMessage, maxResponse) }
 
 // Ask runs a simple query and returns its rows as the Ask function does. After any error other than

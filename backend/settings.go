@@ -17,10 +17,10 @@ import (
 // two pointers tells whether a connection already has the session's settings.
 type Settings struct {
 	Begun   map[string]string // values that the server reported at login, by lower-case name
-	Others  map[string]string // values of unreported settings, queried at login
-	Brought map[string]string // the client's startup parameters that server connections are opened without
-	// Values holds the settings from Brought and those that the session has changed since login, as
-	// SHOW prints them, in the database's encoding.
+	Others  map[string]string // values of settings that the server does not report, queried at login
+	Brought map[string]string // the client's startup settings, which are not sent when a server connection is opened
+	// Values holds the client's startup settings (Brought) and the settings that the session has
+	// changed since login. The values are as SHOW prints them, in the database's encoding.
 	Values map[string]string
 }
 
@@ -83,8 +83,8 @@ func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, err
 }
 
 // queryTriggerSettings returns the settings that login triggers have changed, and stores their
-// RESET values in defaults. The values are transferred in hexadecimal, because they may be in any
-// encoding. Custom settings are missing, since pg_settings does not list them.
+// RESET values in the defaults map. The values are transferred in hexadecimal, because they may be
+// in any encoding. Custom settings are missing, since pg_settings does not list them.
 func queryTriggerSettings(ctx context.Context, h *servers.Conn, defaults map[string]string) (map[string]string, error) {
 	const sql = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_catalog.lower(name)," +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name), pg_catalog.getdatabaseencoding()), 'hex')," +

@@ -18,8 +18,9 @@ type Statements struct {
 	// far. It is 0 if there is none.
 	Unnamed uint64
 
-	// Own holds the statements that the connection's session has prepared under the client's own
-	// names. It is nil until Expose is called; while it is set, statement IDs are not used.
+	// Own holds the statements that are prepared on the connection under the client's own names. It
+	// is nil until Expose is called. While it is not nil, the proxy's shared statement IDs are not
+	// used on this connection.
 	Own map[string]struct{}
 
 	byID  map[uint64]*list.Element
@@ -29,7 +30,7 @@ type Statements struct {
 // preparedStatement is one statement prepared on a connection.
 type preparedStatement struct {
 	id         uint64
-	preparedAt uint64 // the Tick at which it was prepared; 0 after Expire
+	preparedAt uint64 // the logical time (see Tick) at which the statement was prepared; 0 after Expire
 }
 
 var tickCounter atomic.Uint64

@@ -41,8 +41,8 @@ type Options struct {
 	Modes     []string // a subset of the package variable Modes
 	Clients   []int
 	Seconds   int  // duration of each run
-	Warmup    int  // seconds of unmeasured load before each system's first run in a cell
-	Rounds    int  // runs of each system in each cell
+	Warmup    int  // seconds of unmeasured load before each system's first run of a benchmark case
+	Rounds    int  // runs of each system in each benchmark case
 	Latencies bool // repeat the rounds at one fixed rate and report latency percentiles
 
 	Scale     int // pgbench scale factor; one unit is 100,000 accounts, or 15 MB
@@ -74,7 +74,8 @@ type Run struct {
 	Reads, OnFollower float64
 }
 
-// Server reports whether the system had a process to measure.
+// Server reports whether the measured system has a process of its own, which a direct connection
+// does not.
 func (r Run) Server() bool { return r.RSS > 0 }
 
 // cpuPerTransaction returns the CPU time per transaction in microseconds.
@@ -93,7 +94,7 @@ type Report struct {
 	Runs        []Run
 }
 
-// Cells returns the cells to measure, in order.
+// Cells returns the benchmark cases to measure, in order.
 func (o Options) Cells() []Cell {
 	var cells []Cell
 	for _, w := range o.Workloads {
@@ -146,8 +147,8 @@ func Compare(ctx context.Context, o Options) (*Report, error) {
 	return report, nil
 }
 
-// measureCell measures every system in one cell. With Options.Latencies it then repeats the rounds
-// at a fixed rate.
+// measureCell measures every system in one benchmark case. If Options.Latencies is set, it then
+// repeats the rounds at a fixed rate.
 func (l *systemSet) measureCell(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
 	runs, err := l.runRounds(ctx, o, load, cell)
 	if err != nil || !o.Latencies || findWorkload(cell.Workload).customTransaction != nil {

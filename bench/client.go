@@ -81,12 +81,12 @@ func connectAll(address string, n int) ([]*rawClient, error) {
 	return conns, nil
 }
 
-// runQueries runs queries in a loop on every connection until end.
+// runQueries runs queries in a loop on every connection until the given end time.
 func (t *clientCounts) runQueries(conns []*rawClient, end time.Time) {
 	t.repeatUntil(len(conns), end, func(i int) error { return conns[i].query() })
 }
 
-// runShortSessions repeatedly connects, runs one query and disconnects, until end.
+// runShortSessions repeatedly connects, runs one query and disconnects, until the given end time.
 func (t *clientCounts) runShortSessions(address string, end time.Time) {
 	t.repeatUntil(concurrentShortSessions, end, func(int) error {
 		c, err := logIn(address)
@@ -98,13 +98,14 @@ func (t *clientCounts) runShortSessions(address string, end time.Time) {
 	})
 }
 
-// repeatUntil calls once in a loop on n goroutines and counts the successes.
+// repeatUntil calls the function once repeatedly on n goroutines until the end time, and counts the
+// successes.
 func (t *clientCounts) repeatUntil(n int, end time.Time, once func(i int) error) {
 	t.Queries = make([]uint32, n)
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	for i := range n {
-		all.Go(func() { // runs until end or its first error
+		all.Go(func() { // runs until the end time or its first error
 			for time.Now().Before(end) {
 				if err := once(i); err != nil {
 					mu.Lock()

@@ -14,7 +14,9 @@ import (
 // leader queries the leader before every read. An idle proxy also keeps streaming WAL, which would
 // slow the commits of the other systems.
 type clusters struct {
-	shared          *pgcluster.Cluster // for all other systems; the same as proxy if there are none
+	// the cluster for all systems other than lsnproxy; lsnproxy's own cluster if there are no
+	// others
+	shared          *pgcluster.Cluster
 	proxy, baseline *pgcluster.Cluster // nil unless that system is measured
 }
 

@@ -130,8 +130,8 @@ func (c Crowd) measureSystem(ctx context.Context, s *system) (Served, error) {
 	return served, err
 }
 
-// measureCPU calls run, which returns a number of operations, and stores the CPU time that p used
-// per operation in *each.
+// measureCPU calls the run function, which returns a number of operations. It stores the CPU time
+// that process p used per operation in *each.
 func (c Crowd) measureCPU(p *process.Process, each *time.Duration, run func() (int, error)) error {
 	before, err := p.Usage()
 	if err != nil {
@@ -161,8 +161,8 @@ func (s *Served) addCounts(counts []clientCounts) (sum int) {
 }
 
 // runClientProcesses starts the client processes and returns their counts. Once every process has
-// reported that its clients are connected, it calls connected, if not nil, and tells the processes
-// to start the load.
+// reported that its clients are connected, it calls the callback, if there is one, and tells the
+// processes to start the load.
 func (c Crowd) runClientProcesses(ctx context.Context, address, mode string, connected func() error) ([]clientCounts, error) {
 	type child struct {
 		*exec.Cmd

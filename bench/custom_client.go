@@ -18,7 +18,7 @@ import (
 type customClient struct {
 	ctx    context.Context
 	reads  *pgconn.PgConn
-	writes *pgconn.PgConn // same as reads, unless the system has a separate write address
+	writes *pgconn.PgConn // the same connection as for reads, unless the system has a separate write address
 	row    int            // the account that only this client updates
 	stale  int64          // reads that missed this client's last write
 }
@@ -154,7 +154,7 @@ func (s *system) connString(address string) (string, error) {
 	return fmt.Sprintf("host=%s port=%s user=postgres dbname=postgres sslmode=%s password='%s'", host, port, mode, s.password), nil
 }
 
-// pollUntilDone calls during every 200 ms until done is closed.
+// pollUntilDone calls the given function every 200 ms until the channel done is closed.
 func pollUntilDone(done <-chan struct{}, during func()) {
 	now := time.NewTicker(200 * time.Millisecond)
 	defer now.Stop()

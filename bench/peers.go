@@ -62,7 +62,7 @@ func (o Options) Installed() []string {
 	return systems
 }
 
-// findProgram returns the path of a program. It uses given if that is not empty. Otherwise it
+// findProgram returns the path of a program. If a path is given, it uses that. Otherwise it
 // searches PATH and then /usr/sbin, where Debian installs poolers. packageName, if not empty, is
 // suggested in the error.
 func findProgram(given, name, packageName string) (string, error) {
@@ -118,9 +118,9 @@ func (l *systemSet) startPgBouncerPerCore(ctx context.Context, o Options, leader
 	})
 }
 
-// startPgBouncerVariants starts PgBouncer in front of target. If this version does not support
-// named prepared statements in transaction pooling, the prepared cells use a separate instance in
-// session pooling.
+// startPgBouncerVariants starts PgBouncer in front of the target server. If this version does not
+// support named prepared statements in transaction pooling, the benchmark cases with prepared
+// statements use a separate instance in session pooling.
 func (l *systemSet) startPgBouncerVariants(ctx context.Context, o Options, target, name string, appliesTo func(Cell) bool) error {
 	version, err := pgbouncerVersion(o.PgBouncer)
 	if err != nil {

@@ -82,8 +82,8 @@ func (p pgbench) createTables(ctx context.Context, address string, scale int) er
 	return nil
 }
 
-// runCell runs the load of c against s for p.seconds. It calls during periodically while the load
-// runs.
+// runCell runs the load of one benchmark case against the system s for p.seconds. It calls the
+// callback periodically while the load runs.
 func (p pgbench) runCell(ctx context.Context, s *system, c Cell, during func()) (Measurement, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.seconds)*time.Second+30*time.Second)
 	defer cancel()
@@ -125,8 +125,8 @@ func (p pgbench) runCell(ctx context.Context, s *system, c Cell, during func()) 
 	return m, err
 }
 
-// startBackgroundWriters starts four clients that together commit 200 times a second, until end is
-// called.
+// startBackgroundWriters starts four clients that together commit 200 times a second, until the
+// returned function is called.
 func (p pgbench) startBackgroundWriters(ctx context.Context, s *system) (end func(), err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	cmd, err := p.newCommand(ctx, s.address, "--builtin", "simple-update", "--no-vacuum", "--client", "4", "--rate", "200", "--time", "3600")
@@ -135,7 +135,7 @@ func (p pgbench) startBackgroundWriters(ctx context.Context, s *system) (end fun
 		return nil, err
 	}
 	one := *s
-	one.options = "" // the varied setting applies only to the readers
+	one.options = "" // the setting that Options.Vary compares applies only to the readers
 	cmd.Env = append(cmd.Env, one.pgbenchEnv()...)
 	if err := cmd.Start(); err != nil {
 		cancel()
@@ -162,7 +162,7 @@ func (s *system) pgbenchEnv() []string {
 	return env
 }
 
-// runPgbench runs cmd and parses its report. It calls during periodically while pgbench runs.
+// runPgbench runs cmd and parses its report. It calls the callback periodically while pgbench runs.
 func runPgbench(cmd *exec.Cmd, during func()) (Measurement, error) {
 	var out, messages strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &messages

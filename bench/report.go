@@ -114,9 +114,10 @@ func (r *Report) systemNames(c Cell) []string {
 
 // series holds one system's results in one cell. Each map is keyed by round.
 type series struct {
-	tps, latency, cpu, rss   map[int]float64
-	servers, sum, onFollower map[int]float64 // servers' CPU; servers' plus proxy's CPU; percent of reads on followers
-	stale                    map[int]float64 // percent of the transactions
+	tps, latency, cpu, rss map[int]float64
+	// CPU time of the servers; CPU time of servers and proxy; percentage of reads on followers
+	servers, sum, onFollower map[int]float64
+	stale                    map[int]float64 // percentage of transactions whose read was stale
 	variant, note            string
 }
 

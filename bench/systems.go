@@ -36,11 +36,11 @@ const (
 // system is a benchmark target: a proxy, or a server reached directly.
 type system struct {
 	name         string
-	variant      string // configuration used only in some cells, such as "session pooling"
+	variant      string // a configuration used only in some benchmark cases, such as "session pooling"
 	note         string // description of the setup, for the report
 	level        string // lsnproxy's default level, as last reported
 	address      string // host:port; the host may be a Unix socket directory
-	writeAddress string // where clients send writes; "" means address
+	writeAddress string // where clients send writes; if empty, they use the address field
 
 	options   string           // the clients' PGOPTIONS
 	tls       bool             // clients use TLS
@@ -234,7 +234,8 @@ func (l *systemSet) setAddress(s *system, address string) {
 	}
 }
 
-// launch starts s on a free port and waits up to 10 seconds for ready to succeed.
+// launch starts the system s on a free port, and waits up to 10 seconds for the ready function to
+// succeed.
 func (l *systemSet) launch(ctx context.Context, s *system, start func(listen string) (*process.Process, error), ready func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -62,8 +62,9 @@ func (r *Report) writeVaryTable(b *strings.Builder, workload, mode string) {
 	}
 }
 
-// startServerStats starts measuring the servers' CPU time and the proxy's read counts. Calling end
-// stores them in run. It does nothing unless Options.Vary is set.
+// startServerStats starts measuring the servers' CPU time and the proxy's read counts. Calling the
+// returned function stores the results in the given Run. It does nothing unless Options.Vary is
+// set.
 func (s *system) startServerStats(ctx context.Context, run *Run) (end func() error, err error) {
 	if s.dataDirs == nil {
 		return func() error { return nil }, nil

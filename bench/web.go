@@ -21,8 +21,9 @@ const WebWorkload = "web"
 const DefaultLevel = "default"
 
 // ReadOnlyLevel stands for level eventual with BEGIN READ ONLY around requests that only read. It
-// is measured in style begin only. Inside a plain BEGIN the proxy checks the freshness of every
-// read at any level, so level eventual alone does not show the cost of that check.
+// is measured only when the application wraps requests in transactions (the style "begin"). Inside
+// a plain BEGIN the proxy checks the freshness of every read at any level, so level eventual alone
+// does not show the cost of that check.
 const ReadOnlyLevel = "eventual-read-only"
 
 // WebStyles lists how the application can send its statements: in autocommit mode, or with each
@@ -50,17 +51,19 @@ type WebCell struct {
 	Clients int
 }
 
-// WebRun is one run of one level in one cell.
+// WebRun is one run of one consistency level with one combination of the options.
 type WebRun struct {
 	WebCell
 	Round        int
 	Level        string
-	DefaultLevel string // as the proxies reported it before the run
+	DefaultLevel string // the default consistency level that the proxies reported before the run
 
-	Duration              time.Duration
-	Pages, HotCommits     int64
-	Posts, StalePosts     int64
-	PageReads, OnFollower int64 // reads of quiet tables, as the servers counted them
+	Duration          time.Duration
+	Pages, HotCommits int64
+	Posts, StalePosts int64
+	// reads of the tables that are never written, in total and on followers, as counted by the
+	// servers
+	PageReads, OnFollower int64
 }
 
 // WebReport is the result of Web.Run.
@@ -132,7 +135,8 @@ func (w Web) Run(ctx context.Context) (*WebReport, error) {
 	return report, nil
 }
 
-// statsDatabase has pg_stat_statements, so that the application's database has no extension.
+// statsDatabase is a separate database for pg_stat_statements, so that the application's database
+// needs no extension.
 const statsDatabase = "stats"
 
 func startWebCluster(ctx context.Context, o Options) (*pgcluster.Cluster, error) {
@@ -227,8 +231,8 @@ func (r *WebRun) measure(ctx context.Context, c *pgcluster.Cluster, addresses []
 	return err
 }
 
-// countPageReads returns how many reads of quiet tables the servers have run, according to
-// pg_stat_statements.
+// countPageReads returns how many reads of the never-written tables the servers have run, according
+// to pg_stat_statements.
 func countPageReads(ctx context.Context, c *pgcluster.Cluster) (all, onFollower int64, err error) {
 	for _, n := range c.Nodes() {
 		conn, err := pgx.Connect(ctx, n.URL(statsDatabase))
@@ -274,7 +278,7 @@ func (r *WebReport) StaleAtDefault() (stale int64) {
 	return stale
 }
 
-// webSeries is the runs of one level in one cell.
+// webSeries holds the runs of one consistency level with one combination of the options.
 type webSeries struct {
 	total             WebRun
 	pages, hotCommits map[int]float64 // per second, by round

@@ -21,7 +21,8 @@ const (
 	postsPerSecond, postWriters     = 20, 2
 )
 
-// webSchema has four quiet tables, which are never written, the hot table visits, and posts.
+// webSchema creates four tables that are never written, the frequently written table "visits", and
+// the table "posts".
 const webSchema = `
 CREATE TABLE quiet_users AS SELECT id, 'user ' || id AS name FROM generate_series(1, 1000) id;
 CREATE TABLE quiet_categories AS SELECT id, 'category ' || id AS title FROM generate_series(1, 1000) id;
@@ -164,7 +165,8 @@ func (a *webApp) acquire(n int) (c *webConn, release func()) {
 	return c, func() { pool <- c }
 }
 
-// runRequest calls statements, inside a transaction if that is the application's style.
+// runRequest calls the statements function, inside a transaction if the application wraps its
+// requests in transactions.
 func (a *webApp) runRequest(c *webConn, begin string, statements func() error) error {
 	if a.cell.Style != "begin" {
 		return statements()

@@ -17,8 +17,9 @@ type client struct {
 	name           string
 	versionCommand string // shell command that prepares the client and prints its version; fails if it is missing
 	program        []string
-	// singleCopyOnSmallPool is set if two concurrent copies of the program need more connections
-	// than the small pool has.
+	// singleCopyOnSmallPool is set if two concurrent copies of the program need more server
+	// connections than the proxy with the small pool has. Only one copy then runs against that
+	// proxy.
 	singleCopyOnSmallPool bool
 	// noChannelBinding is set if the client refuses to start when PGCHANNELBINDING requires channel
 	// binding.

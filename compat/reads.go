@@ -15,7 +15,8 @@ import (
 // to a follower until it has loaded the table's catalog entry. The table is therefore created in
 // advance, and every program tests reads first, before it runs any DDL.
 
-// createReadTables creates the table of the reads feature for every copy of every client.
+// createReadTables creates the table for the test named "reads", once for each concurrent copy of
+// each client's program.
 func createReadTables(ctx context.Context, w endpoint, clients []client) error {
 	c, err := w.connect(ctx)
 	if err != nil {

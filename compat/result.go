@@ -50,7 +50,7 @@ var copies = []string{"a", "b"}
 // testEndpoints runs the client's program against every endpoint and keeps the worst verdict for
 // each feature. The first endpoint must be the direct connection.
 func (r *result) testEndpoints(ctx context.Context, sourceDir, builtDir string, endpoints []endpoint) error {
-	direct := map[string]string{} // detail seen on the direct connection, by feature
+	direct := map[string]string{} // for each feature, the detail text that was observed on the direct connection
 	for _, w := range endpoints {
 		copies := copies
 		if r.client.singleCopyOnSmallPool && w.hasSmallPool() {
@@ -109,8 +109,8 @@ func (r *result) addVerdict(v verdict, w endpoint) {
 	}
 }
 
-// failMissingFeatures records a failure for each known feature that one of the copies did not
-// report.
+// failMissingFeatures records a failure for each known feature that one of the concurrent copies of
+// the program did not report.
 func (r *result) failMissingFeatures(reported [][]verdict, w endpoint) {
 	for _, known := range slices.Clone(r.verdicts) {
 		for _, verdicts := range reported {

@@ -12,10 +12,11 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// Decide replaces the current decree, from, with to. It works only on the coordinator, and returns
-// nil once a majority has stored the decree and this proxy has applied it. to must have the next
-// epoch, unless only the plan changes. After an error other than ErrNotCoordinator and ErrChanged
-// the decree may still take effect, now or later; check State.
+// Decide replaces the current leader record (the argument from) with a new one (the argument to).
+// It works only on the coordinator, and returns nil once a majority has stored the record and this
+// proxy has applied it. The new record must have the next epoch, unless only the plan changes.
+// After an error other than ErrNotCoordinator and ErrChanged, the record may still take effect, now
+// or later; check State.
 func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 	if !to.canFollow(from) {
 		return fmt.Errorf("a decree of epoch %d cannot follow one of epoch %d: any change other than the plan needs the next epoch", to.Epoch, from.Epoch)
@@ -46,25 +47,26 @@ func (n *Node) Record(ctx context.Context, f Failover) error {
 }
 
 // MayWrite reports whether this proxy may start a write now, and returns the epoch and the expiry
-// of its write lease. It costs one atomic load. Writes may go only to that decree's leader. If a
-// response arrives after until and the lease has not been renewed, the write's outcome is unknown.
+// time of its write lease. It costs one atomic load. Writes may go only to the leader of that
+// epoch. If a response arrives after the expiry time and the lease has not been renewed, the
+// write's outcome is unknown.
 func (n *Node) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) {
 	l := &n.state.Load().Lease
 	return l.Epoch, l.Until, !l.Retiring && now.Before(l.Until)
 }
 
-// MayFinish reports whether a write that began in the given epoch may continue. A newer decree may
-// exist, but no other node becomes writable until the write lease expires or Acknowledge gives it
-// up. It costs two atomic loads.
+// MayFinish reports whether a write that began in the given epoch may continue. A newer epoch may
+// have begun, but no other node becomes writable until the write lease expires or Acknowledge gives
+// it up. It costs two atomic loads.
 func (n *Node) MayFinish(epoch uint64, now time.Time) bool {
 	l := &n.state.Load().Lease
 	return l.Epoch == epoch && now.Before(l.Until) && n.acknowledged.Load() <= epoch
 }
 
-// Acknowledge declares that this proxy has stopped writing under all decrees before the given
-// epoch: its transactions have ended or their connections are closed. That gives up any older write
-// lease, so the coordinator need not wait for it to expire. Acknowledge does not block. An epoch
-// that this proxy has not seen yet counts as the latest one that it has seen.
+// Acknowledge declares that this proxy has stopped writing in all epochs before the given one: its
+// transactions have ended or their connections are closed. That gives up any older write lease, so
+// the coordinator need not wait for it to expire. Acknowledge does not block. An epoch that this
+// proxy has not seen yet counts as the latest one that it has seen.
 func (n *Node) Acknowledge(epoch uint64) {
 	for {
 		old := n.acknowledged.Load()
@@ -75,9 +77,9 @@ func (n *Node) Acknowledge(epoch uint64) {
 	n.wakeLoop()
 }
 
-// IsFenced reports whether all writes under decrees before the given epoch have stopped: every
-// proxy has acknowledged the epoch, or its write leases have certainly expired. It always returns
-// false on a proxy that is not the coordinator.
+// IsFenced reports whether all writes of epochs before the given one have stopped: every proxy has
+// acknowledged the epoch, or its write leases have certainly expired. It always returns false on a
+// proxy that is not the coordinator.
 func (n *Node) IsFenced(epoch uint64) bool {
 	fenced := false
 	n.callInStep(func(c *core) { fenced = c.isFenced(epoch) })
@@ -161,7 +163,7 @@ func (n *Node) AddVoter(ctx context.Context, id string) error {
 		p, known := c.members[id]
 		number, votes := c.state.voterNumber(id)
 		switch {
-		case !c.isCoordinator(): // the local state may be stale, so skip the checks; this fails with ErrNotCoordinator
+		case !c.isCoordinator(): // not the coordinator: skip the checks, since the local state may be stale; the request fails with ErrNotCoordinator
 			return c.proposeVoterChange(pb.ConfChangeAddNode, p.number, id)
 		case votes && (!known || p.number == number):
 			refused = fmt.Errorf("%s is already a voter", id)
@@ -202,8 +204,9 @@ func (n *Node) RemoveVoter(ctx context.Context, id string) error {
 // MaxForward is the largest body that Forward accepts, in bytes.
 const MaxForward = 1024
 
-// Forward sends a small message to Options.Received on the member to, or on all other members if to
-// is empty. It does not block, and delivery is not confirmed.
+// Forward sends a small message to the member with the given ID, or to all other members if the ID
+// is empty. The recipient gets it through Options.Received. Forward does not block, and delivery is
+// not confirmed.
 func (n *Node) Forward(to string, body []byte) error {
 	if len(body) > MaxForward {
 		return fmt.Errorf("cannot forward %d bytes; the limit is %d", len(body), MaxForward)

@@ -20,45 +20,49 @@ import (
 // promises, the founder writes the initial state, and the others receive it through Raft. Two
 // groups that share a member can therefore never both bootstrap.
 type bootstrapState struct {
-	Number  uint64 `json:"number"`  // this storage's random number, its Raft ID
-	Cluster uint64 `json:"cluster"` // the cluster that the storage belongs to; 0 if none yet
-	Founder uint64 `json:"founder"` // storage number of the founder that has its promise; 0 if none
-	Serial  uint64 `json:"serial"`  // serial number of the promised proposal
+	Number  uint64 `json:"number"`  // the random number that identifies this proxy's data directory and serves as its Raft ID
+	Cluster uint64 `json:"cluster"` // the cluster that this proxy's data directory belongs to; 0 if none yet
+	// Raft ID of the bootstrapping proxy (the founder) that this proxy has promised to join; 0 if
+	// none
+	Founder uint64 `json:"founder"`
+	Serial  uint64 `json:"serial"` // serial number of the proposal that this proxy has promised to join
 }
 
-// proposal is the founder's message that lists the initial voters.
+// proposal lists the initial voters of a new cluster. It is sent by the proxy that bootstraps the
+// cluster (the founder).
 type proposal struct {
 	Serial uint64            `json:"serial"`
 	Voters map[uint64]string `json:"voters"`
 }
 
-// promise is a voter's acceptance of a proposal.
+// promise is a voter's message that it accepts a proposal to bootstrap a cluster.
 type promise struct {
 	Serial uint64 `json:"serial"`
 }
 
-// pendingProposal is the founder's state while it collects promises.
+// pendingProposal is the state of the proxy that bootstraps a cluster, while it waits for the
+// voters to accept its proposal.
 type pendingProposal struct {
 	proposal
 	promised map[uint64]bool
 	nextSend time.Duration // when to resend to the voters that have not promised
 }
 
-// clusterNumber derives the cluster's number from the founder's storage number and the proposal's
-// serial.
+// clusterNumber derives a cluster's number from the Raft ID of the proxy that bootstraps it and the
+// serial number of that proxy's proposal.
 func clusterNumber(founder, serial uint64) uint64 {
 	b := binary.BigEndian.AppendUint64(nil, founder)
 	h := sha256.Sum256(binary.BigEndian.AppendUint64(b, serial))
 	return binary.BigEndian.Uint64(h[:]) | 1
 }
 
-// mayJoin reports whether a storage without a cluster may join the given one. After a promise it
-// may join only the promised cluster.
+// mayJoin reports whether a proxy that belongs to no cluster yet may join the given one. Once it
+// has accepted a bootstrap proposal, it may join only that proposal's cluster.
 func (f bootstrapState) mayJoin(cluster uint64) bool {
 	return f.Founder == 0 || cluster == clusterNumber(f.Founder, f.Serial)
 }
 
-// joinCluster assigns this storage to a cluster and persists that.
+// joinCluster records on disk that this proxy belongs to the given cluster.
 func (c *core) joinCluster(cluster uint64) {
 	c.bootstrap.Cluster, c.self.cluster = cluster, cluster
 	c.persistBootstrap()
@@ -70,8 +74,8 @@ func (c *core) persistBootstrap() {
 	c.out.persist = append(c.out.persist, diskWrite{bootstrap: &f})
 }
 
-// initialVoters returns the voters to bootstrap with, by storage number. If the cluster cannot be
-// bootstrapped yet, it returns the reason in missing.
+// initialVoters returns the voters with which to bootstrap the cluster, keyed by Raft ID. If the
+// cluster cannot be bootstrapped yet, the second result says why.
 func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 	present := map[string]uint64{c.self.id: c.self.number}
 	for _, p := range sortedPeers(c.members) {
@@ -108,8 +112,9 @@ func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 	return voters, ""
 }
 
-// tryBootstrap advances the bootstrap if this proxy is the founder: it sends the proposal, and
-// creates the cluster once all voters have promised.
+// tryBootstrap advances the bootstrap if this proxy is the founder, that is, the initial voter with
+// the smallest ID. It sends the list of voters to the others, and creates the cluster once all have
+// accepted it.
 func (c *core) tryBootstrap() {
 	if c.self.cluster != 0 || c.bootstrap.Founder != 0 && c.bootstrap.Founder != c.self.number {
 		return
@@ -139,8 +144,8 @@ func (c *core) tryBootstrap() {
 	}
 }
 
-// handleProposal replies to a founder's proposal with a promise, unless this proxy has promised
-// another founder.
+// handleProposal accepts another proxy's proposal to bootstrap a cluster, unless this proxy has
+// already accepted one from a different proxy.
 func (c *core) handleProposal(from peer, p proposal) {
 	f := &c.bootstrap
 	if c.self.cluster != 0 || !c.matchesConfig(from, p) {
@@ -173,7 +178,7 @@ func (c *core) matchesConfig(from peer, p proposal) bool {
 	return slices.Equal(names, slices.Sorted(slices.Values(c.voters)))
 }
 
-// handlePromise records a voter's promise for the pending proposal.
+// handlePromise records that a voter has accepted this proxy's proposal to bootstrap the cluster.
 func (c *core) handlePromise(from peer, p promise) {
 	a := &c.pendingProposal
 	if a.Voters[from.number] == from.id && a.Serial == p.Serial && c.bootstrap.Founder == c.self.number {
@@ -224,7 +229,8 @@ func (c *core) setMembers(members map[string]peer) {
 // receive handles an untrusted message from the network.
 func (c *core) receive(b []byte) {
 	h, body, err := decode(b)
-	if err != nil || h.name == c.self.id && !c.sharing.isGuest { // only a guest gets messages with its own ID, from its host
+	// only the old process of a take-over gets messages with its own ID, sent by the new process
+	if err != nil || h.name == c.self.id && !c.sharing.isGuest {
 		return
 	}
 	from := peer{id: h.name, number: h.sender, cluster: h.cluster}
@@ -256,7 +262,7 @@ func (c *core) receive(b []byte) {
 	case kindLeaseGrant:
 		withDecoded(body, func(g leaseGrant) {
 			if _, own := c.client.sentAt[g.Nonce]; !own {
-				c.sendToGuest(h.name, kindLeaseGrant, g) // the grant is for the guest, or is late
+				c.sendToGuest(h.name, kindLeaseGrant, g) // the grant is meant for the old process of a take-over, or has arrived late
 				return
 			}
 			c.handleLeaseGrant(g)
@@ -266,7 +272,7 @@ func (c *core) receive(b []byte) {
 	}
 }
 
-// joinIfUnassigned joins the given cluster if this storage does not belong to one yet.
+// joinIfUnassigned joins the given cluster if this proxy does not belong to one yet.
 func (c *core) joinIfUnassigned(cluster uint64) {
 	if c.self.cluster == 0 {
 		c.joinCluster(cluster)

@@ -17,7 +17,7 @@ type coordinator struct {
 	pending            []pendingLease // lease requests that wait for a majority to confirm leadership
 	reads              uint64         // number of the latest ReadIndex request
 	lastNotice         time.Duration
-	holdProposed       bool // a longer Hold has been proposed
+	holdProposed       bool // a longer wait for earlier coordinators' leases (replicatedState.Hold) has been proposed
 	voterChangePending bool // a voter change was proposed and is not applied yet
 }
 
@@ -47,15 +47,15 @@ type pendingLease struct {
 	confirmed bool
 }
 
-// Limits on the coordinator state that other processes can cause.
+// Limits on how much state other processes can make the coordinator keep.
 const (
 	maxHolders = 1024
 	maxPending = 4096
 )
 
-// handleLeaseRequest records a lease request and asks a majority to confirm this proxy's
-// leadership. The confirmation thus comes after the request was sent, which is when the lease
-// starts.
+// handleLeaseRequest records a lease request and asks a majority to confirm that this proxy is
+// still the Raft leader. A lease counts from the time when its request was sent, so the
+// confirmation always comes after the lease's start.
 func (c *core) handleLeaseRequest(from peer, a leaseRequest) {
 	if c.coordinator.term == 0 || !c.isRaftLeader() {
 		return
@@ -120,8 +120,8 @@ func (c *core) confirmLeaseRequests(r raft.ReadState) {
 	}
 }
 
-// grantConfirmedLeases grants the confirmed lease requests whose log index has been applied, and
-// sends notices that are due at once.
+// grantConfirmedLeases grants the confirmed lease requests whose Raft log index has been applied.
+// It also sends any state notices that are due immediately.
 func (c *core) grantConfirmedLeases() {
 	if c.coordinator.term == 0 || !c.isCoordinator() {
 		return
@@ -141,8 +141,8 @@ func (c *core) grantConfirmedLeases() {
 	}
 }
 
-// grantLease replies to a request with the current decree. The reply is a write lease only if the
-// decree has a leader.
+// grantLease replies to a lease request with the current leader record. The reply is a write lease
+// only if that record names a leader.
 func (c *core) grantLease(p pendingLease) {
 	h := c.coordinator.holders[p.to]
 	if h == nil {
@@ -164,14 +164,15 @@ func (c *core) grantLease(p pendingLease) {
 		return
 	}
 	if p.to.id == c.self.id {
-		c.sendToGuest(c.self.id, kindLeaseGrant, g) // the requester is this process's guest
+		c.sendToGuest(c.self.id, kindLeaseGrant, g) // the request came from the old process of a take-over, through this one
 		return
 	}
 	c.send(p.to.id, kindLeaseGrant, g)
 }
 
-// maxLeaseDuration returns the longest lease that the replicated Hold covers, which every later
-// coordinator will wait for.
+// maxLeaseDuration returns the longest lease that may be granted. It must fit within
+// replicatedState.Hold, the time for which every later coordinator waits for earlier leases to
+// expire.
 func (c *core) maxLeaseDuration() time.Duration {
 	if c.hold <= c.state.Hold {
 		return c.lease
@@ -179,7 +180,8 @@ func (c *core) maxLeaseDuration() time.Duration {
 	return time.Duration(float64(c.state.Hold) * (float64(c.lease) / float64(c.hold)))
 }
 
-// proposeLongerHold proposes a larger Hold if this proxy's configured lease needs one. Until it is
+// proposeLongerHold proposes to increase the time for which a new coordinator waits for earlier
+// leases (replicatedState.Hold), if this proxy's configured lease needs that. Until the change is
 // applied, shorter leases are granted.
 func (c *core) proposeLongerHold() {
 	if c.hold > c.state.Hold && !c.coordinator.holdProposed {
@@ -188,7 +190,7 @@ func (c *core) proposeLongerHold() {
 	}
 }
 
-// isFenced reports whether no process can still write under a decree before the given epoch.
+// isFenced reports whether no process can still write in an epoch before the given one.
 func (c *core) isFenced(epoch uint64) bool {
 	if !c.isCoordinator() || c.state.Decree.Epoch < epoch {
 		return false
@@ -215,8 +217,8 @@ func (c *core) isFenced(epoch uint64) bool {
 	return true
 }
 
-// sendNotices sends the current decree and voters to the non-voting members, twice per election
-// timeout and immediately after a change.
+// sendNotices sends the current leader record and the list of voters to the non-voting members,
+// twice per election timeout and immediately after a change.
 func (c *core) sendNotices() {
 	if c.coordinator.term == 0 || !c.isCoordinator() || c.coordinator.lastNotice != 0 && c.now < c.coordinator.lastNotice+c.election/2 {
 		return

@@ -14,9 +14,8 @@ import (
 // Messages are untrusted: decoding is bounded, and input that would make raft panic is rejected.
 
 // core is the election's deterministic state machine: Raft, the replicated state and the write
-// lease rules. It reads no clock, starts no goroutine and does no I/O. step passes in the time and
-// an event, and returns the effects to carry out. A core is not safe for concurrent use.
-//
+// lease rules. It reads no clock, starts no goroutine and does no I/O. Its step method takes the
+// time and an event, and returns the effects to carry out. A core is not safe for concurrent use.
 // Times are durations since an arbitrary start, on a monotonic clock.
 type core struct {
 	settings
@@ -29,13 +28,13 @@ type core struct {
 	snapshot        *pb.Snapshot // the latest snapshot in storage
 	raft            *raft.RawNode
 	state           replicatedState
-	applied         uint64        // index of the last entry applied to state
-	appliedTerm     uint64        // term of that entry
-	confState       *pb.ConfState // Raft's voter configuration as of applied
+	applied         uint64        // index of the last Raft log entry applied to the replicated state
+	appliedTerm     uint64        // Raft term of the last applied entry
+	confState       *pb.ConfState // Raft's voter configuration as of the last applied entry
 	nextTick        time.Duration
 
 	members  map[string]peer   // the other members according to gossip, by ID
-	names    map[uint64]string // IDs of the senders of Raft messages, by storage number
+	names    map[uint64]string // member IDs of the senders of Raft messages, keyed by Raft ID
 	waiting  map[requestID]struct{}
 	requests uint64 // number of requests submitted so far
 
@@ -61,8 +60,9 @@ type settings struct {
 	warn                       func(text string, args ...any)
 }
 
-// peer describes one proxy process. number identifies its storage and serves as its Raft ID.
-// cluster is the cluster that the storage belongs to, and incarnation is random for each process.
+// peer describes one proxy process. The field number identifies the proxy's data directory and
+// serves as its Raft ID. The field cluster is the cluster that this directory belongs to, and
+// incarnation is a random number for each process.
 type peer struct {
 	id          string
 	number      uint64
@@ -76,11 +76,11 @@ type injectedBugs struct {
 	skipReadIndex   bool // grant leases without confirming leadership with a majority
 	skipLeaseWait   bool // a new coordinator does not wait for its predecessors' leases
 	dropVotes       bool // do not persist votes
-	mergeGuestLease bool // treat a guest and its host as one lease holder
+	mergeGuestLease bool // treat the old and the new process of a take-over as one lease holder
 }
 
-// effects are the outputs of one step. The writes in persist must be on disk before any message,
-// result or new State is released.
+// effects are the outputs of one step of the state machine. The disk writes in the field persist
+// must be complete before any message, result or new State is released.
 type effects struct {
 	persist  []diskWrite
 	send     []outgoing
@@ -94,16 +94,16 @@ type effects struct {
 // diskWrite is one update of the stored state. Nil fields are left unchanged.
 type diskWrite struct {
 	bootstrap    *bootstrapState
-	snapshot     *pb.Snapshot // replaces the entries up to its index, or all of them if clearEntries is set
+	snapshot     *pb.Snapshot // replaces the stored Raft log entries up to its index, or all of them if clearEntries is set
 	clearEntries bool
-	entries      []*pb.Entry // replace the stored entries from the first one's index onward
+	entries      []*pb.Entry // Raft log entries that replace the stored ones from the first entry's index onward
 	hardState    *pb.HardState
 }
 
 type outgoing struct {
 	to      string
 	body    []byte
-	toGuest bool // send to this process's guest, ignoring to
+	toGuest bool // send to the old process of a take-over, whoever the recipient is
 }
 
 // requestResult is the outcome of a request submitted to core.
@@ -187,7 +187,8 @@ func (c *core) startRaft() {
 	c.out.stateChanged = true
 }
 
-// step advances the time to now, runs happened if it is not nil, and returns the resulting effects.
+// step advances the state machine's clock to the given time, runs the given function if it is not
+// nil, and returns the resulting effects.
 func (c *core) step(now time.Duration, happened func()) effects {
 	c.now = max(c.now, now)
 	c.tick()
@@ -311,8 +312,8 @@ func (c *core) applyEntry(e *pb.Entry) {
 	c.out.stateChanged = true
 }
 
-// A snapshot is taken every snapshotEvery entries. trailingEntries older entries stay in memory for
-// voters that lag slightly.
+// A snapshot is taken every snapshotEvery Raft log entries. The last trailingEntries entries before
+// it stay in memory, for voters that lag slightly.
 const (
 	snapshotEvery   = 256
 	trailingEntries = 64
@@ -355,7 +356,7 @@ func (c *core) reportSnapshotsSent() {
 	c.snapshotsSent = nil
 }
 
-// nameOf returns the ID of the member with the given storage number, or "" if it is unknown.
+// nameOf returns the member ID of the proxy with the given Raft ID, or "" if it is unknown.
 func (c *core) nameOf(number uint64) string {
 	if name, ok := c.state.Voters[number]; ok {
 		return name
@@ -380,8 +381,8 @@ func (c *core) isCoordinator() bool {
 	return s.RaftState == raft.StateLeader && c.appliedTerm == s.GetTerm()
 }
 
-// finishStep reacts to a change of Raft leadership, grants and renews leases, and notifies the
-// guest.
+// finishStep ends a step of the state machine. It reacts to a change of Raft leadership, grants and
+// renews leases, and sends the current state to the old process of a take-over.
 func (c *core) finishStep() {
 	if !c.isRaftLeader() {
 		c.stepDown()

@@ -33,7 +33,8 @@ func (d Decree) equalExceptPlan(o Decree) bool {
 	return d.Epoch == o.Epoch && d.SystemID == o.SystemID && d.Leader == o.Leader && d.Timeline == o.Timeline
 }
 
-// canFollow reports whether d may replace from: it has the next epoch, or differs only in the plan.
+// canFollow reports whether decree d may replace the given earlier decree: d must have the next
+// epoch, or differ only in its plan.
 func (d Decree) canFollow(from Decree) bool {
 	if d.Epoch == from.Epoch {
 		return d.equalExceptPlan(from)
@@ -43,7 +44,7 @@ func (d Decree) canFollow(from Decree) bool {
 
 // Failover is the history entry of a completed leader change.
 type Failover struct {
-	Epoch      uint64    `json:"epoch"` // epoch of the decree that published the new leader
+	Epoch      uint64    `json:"epoch"` // epoch of the leader record (Decree) that named the new leader
 	Old        string    `json:"old"`
 	New        string    `json:"new"`
 	Trigger    string    `json:"trigger"`
@@ -51,8 +52,8 @@ type Failover struct {
 	Began      time.Time `json:"began"`
 	PromotedAt time.Time `json:"promoted_at"`
 	LostAtMost uint64    `json:"lost_at_most"` // upper bound on the bytes of WAL lost, as currently known
-	// The new timeline branched from timeline From at the LSN Branch. WAL after Branch on From is
-	// lost.
+	// From is the timeline from which the new timeline branched, and Branch is the LSN at which it
+	// did. The old timeline's WAL after that LSN is lost.
 	From   uint32  `json:"from"`
 	Branch lsn.LSN `json:"branch"`
 	// Unplaced means that the loss may exceed LostAtMost, because the LSN of an acknowledged commit
@@ -60,13 +61,13 @@ type Failover struct {
 	Unplaced bool `json:"unplaced,omitempty"`
 }
 
-// Maintenance is a maintenance window for the servers. Each proxy compares its end with its own
-// wall clock, so the proxies' clocks should agree to within a few seconds.
+// Maintenance is a maintenance window for the servers. Each proxy compares the window's end with
+// its own wall clock, so the proxies' clocks should agree to within a few seconds.
 type Maintenance struct {
 	Until time.Time `json:"until"` // zero if there is no window
 }
 
-// On reports whether the maintenance window is open at now.
+// On reports whether the maintenance window is open at the given time.
 func (m Maintenance) On(now time.Time) bool { return now.Before(m.Until) }
 
 // maxFailovers is the number of entries that the failover history keeps.

@@ -25,7 +25,8 @@ func marshalJSON(v any) []byte {
 	return b
 }
 
-// sortedPeers returns the members sorted by ID, which keeps core deterministic.
+// sortedPeers returns the members sorted by ID, so that the election's state machine (core) behaves
+// deterministically.
 func sortedPeers(members map[string]peer) []peer {
 	return slices.SortedFunc(maps.Values(members), func(a, b peer) int { return cmp.Compare(a.id, b.id) })
 }

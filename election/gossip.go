@@ -23,7 +23,7 @@ type gossip struct {
 	list    *memberlist.Memberlist
 	join    []string
 	log     *slog.Logger
-	receive func([]byte) // called with each message, which it may keep; must not block
+	receive func([]byte) // called with each received message; may keep the slice, and must not block
 	changed func()       // called when the members have changed; must not block
 	stop    chan struct{}
 	wait    sync.WaitGroup
@@ -33,7 +33,7 @@ type gossip struct {
 		meta    meta
 		address string
 		members map[string]*member
-		again   chan struct{} // signals that meta must be advertised again
+		again   chan struct{} // signals that this proxy's metadata must be advertised again
 	}
 }
 
@@ -70,7 +70,8 @@ const (
 // startGossip opens the gossip port and starts joining the other members.
 func startGossip(o Options, m meta, receive func([]byte), changed func()) (*gossip, error) {
 	if largest := marshalJSON(meta{m.Version, m.Client, m.Cancel, m.HTTP, math.MaxUint64, math.MaxUint64, math.MaxUint64, true}); len(largest) > memberlist.MetaMaxSize {
-		return nil, errors.New("the version and addresses are too long for the gossip metadata") // memberlist would panic
+		// memberlist would panic on metadata this long
+		return nil, errors.New("the version and addresses are too long for the gossip metadata")
 	}
 	g := &gossip{id: o.ID, join: o.Join, log: o.Log, receive: receive, changed: changed, stop: make(chan struct{})}
 	g.mu.meta, g.mu.members, g.mu.again = m, map[string]*member{}, make(chan struct{}, 1)
@@ -103,7 +104,7 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	if err != nil {
 		return nil, fmt.Errorf("could not open the gossip port: %w", err)
 	}
-	// close stops this goroutine and waits for it.
+	// gossip.close stops this goroutine and waits for it.
 	g.wait.Go(g.joinLoop)
 	return g, nil
 }
@@ -204,7 +205,7 @@ func (g *gossip) send(to string, body []byte) {
 func (g *gossip) sendLarge(m *member, body []byte) {
 	if m.largeQueue == nil {
 		m.largeQueue = make(chan []byte, maxLargeQueue)
-		// close stops this goroutine and waits for it.
+		// gossip.close stops this goroutine and waits for it.
 		g.wait.Go(func() { g.sendLargeLoop(m) })
 	}
 	select {
@@ -229,8 +230,8 @@ func (g *gossip) sendLargeLoop(m *member) {
 	}
 }
 
-// close announces that this proxy is leaving, for at most timeout. It then closes the port and
-// waits for gossip's goroutines.
+// close announces that this proxy is leaving, waiting no longer than the timeout. It then closes
+// the port and waits for gossip's goroutines.
 func (g *gossip) close(timeout time.Duration) {
 	close(g.stop)
 	g.mu.Lock()
@@ -240,7 +241,7 @@ func (g *gossip) close(timeout time.Duration) {
 	if err := errors.Join(g.list.UpdateNode(timeout/2), g.list.Leave(timeout/2)); err != nil {
 		g.log.Debug("leave announcement was not confirmed", "error", err)
 	}
-	_ = g.list.Shutdown() // it can only fail for ports that are already closed
+	_ = g.list.Shutdown() // Shutdown can fail only for ports that are already closed
 	g.wait.Wait()
 }
 
@@ -319,7 +320,8 @@ func (g *gossip) updateMember(n *memberlist.Node, health Health) {
 	g.changed()
 }
 
-// snapshotMembers returns the other members by ID, in the forms used by State and by core.
+// snapshotMembers returns the other members by ID, both as Member values for State and as peer
+// values for the state machine (core).
 func (g *gossip) snapshotMembers() (map[string]Member, map[string]peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -13,13 +13,15 @@ import (
 // The write lease rules are unchanged. The coordinator sees two lease holders (see holderID), as
 // after a crash and restart, and a fence waits for both.
 
-// identitySharing is a process's state as the guest or the host in a take-over.
+// identitySharing is the state of a take-over, during which two processes share one member
+// identity. The old process (the guest) communicates with the cluster through the new one (the
+// host).
 type identitySharing struct {
-	isGuest  bool // a newer process has the member identity
+	isGuest  bool // this is the old process of a take-over; the new one has the member identity
 	hasGuest bool // this process took the member identity from an older one
 
-	notifiedEpoch uint64        // epoch in the last notice to the guest
-	nextNotice    time.Duration // when the next notice to the guest is due
+	notifiedEpoch uint64        // epoch in the last state notice sent to the old process
+	nextNotice    time.Duration // when the next state notice to the old process is due
 }
 
 // handoverState is what the old process passes to the new one, in addition to the disk.
@@ -29,15 +31,16 @@ type handoverState struct {
 	Record  *replicatedState `json:"record,omitempty"` // set only by a standalone proxy, which has no disk
 }
 
-// newGuestCore returns the core with which this process continues as a guest. It keeps the write
-// lease and the pending lease requests, so each grant still counts from the time of its request.
+// newGuestCore returns the state machine with which this process continues after it has handed its
+// member identity to a new process. It keeps the write lease and the pending lease requests, so
+// each granted lease still counts from the time of its request.
 func (c *core) newGuestCore() *core {
 	s := c.settings
 	s.standalone = false
 	g := newCore(s, peer{id: c.self.id, number: randomNumber(), incarnation: c.self.incarnation}, storedState{bootstrap: bootstrapState{Cluster: c.self.cluster}})
 	g.inheritFrom(c)
 	g.sharing.isGuest = true
-	// A standalone proxy's lease had no expiry until now.
+	// A standalone proxy's lease had no expiry so far, so give it one.
 	g.client.lease.until = min(g.client.lease.until, c.now+c.lease)
 	g.state.Failovers = c.state.Failovers
 	g.notice = c.notice
@@ -47,11 +50,11 @@ func (c *core) newGuestCore() *core {
 	return g
 }
 
-// newMemberCore returns the core with which a guest resumes its member identity, from the stored
-// state k.
+// newMemberCore returns the state machine with which the old process of a take-over resumes its
+// member identity, starting from the stored state k.
 func (c *core) newMemberCore(s settings, k storedState) *core {
 	if k.handover != nil && c.client.decree.Epoch > k.handover.Record.Decree.Epoch {
-		k.handover.Record.Decree = c.client.decree // a newer decree, made by the host
+		k.handover.Record.Decree = c.client.decree // the new process has made a newer leader record
 	}
 	h := newCore(s, peer{id: c.self.id, number: k.bootstrap.Number, incarnation: c.self.incarnation}, k)
 	current := h.client.decree
@@ -59,12 +62,12 @@ func (c *core) newMemberCore(s settings, k storedState) *core {
 	h.sharing.isGuest = false
 	h.client.learnDecree(current)
 	if s.standalone && current.Leader != "" {
-		h.client.lease = lease{} // grantStandalone replaces it with a lease that does not expire
+		h.client.lease = lease{} // grantStandalone will replace this empty lease with one that does not expire
 	}
 	return h
 }
 
-// inheritFrom copies the per-process state from old, the core that c replaces.
+// inheritFrom copies the per-process state from the state machine that c replaces.
 func (c *core) inheritFrom(old *core) {
 	old.failRequests(ErrUnknown) // the new core cannot complete the old core's requests
 	c.bugs, c.sharing, c.client = old.bugs, old.sharing, old.client
@@ -72,8 +75,9 @@ func (c *core) inheritFrom(old *core) {
 	c.out.results = old.out.results
 }
 
-// notifyGuest sends the guest the notice that non-voting members get from the coordinator: every
-// heartbeat, and immediately after a new decree.
+// notifyGuest sends the old process of a take-over the state notice that non-voting members get
+// from the coordinator. It does so at every heartbeat, and immediately after the leader record
+// changes.
 func (c *core) notifyGuest() {
 	k, from := &c.sharing, c.coordinatorID()
 	if d := c.client.decree; k.hasGuest && from != "" && (d.Epoch != k.notifiedEpoch || c.now >= k.nextNotice) {
@@ -87,13 +91,15 @@ func (c *core) notifyGuest() {
 	}
 }
 
-// sendToGuest queues a message to the guest that appears to come from the coordinator named from.
+// sendToGuest queues a message for the old process of a take-over. The message appears to come from
+// the coordinator with the given ID.
 func (c *core) sendToGuest(from string, k kind, v any) {
 	h := header{kind: k, cluster: c.self.cluster, sender: c.self.number, name: from}
 	c.out.send = append(c.out.send, outgoing{toGuest: true, body: encode(h, marshalJSON(v))})
 }
 
-// relayFromGuest passes a guest's lease request on to the coordinator, and ignores other messages.
+// relayFromGuest forwards a lease request from the old process of a take-over to the coordinator.
+// It ignores that process's other messages.
 func (c *core) relayFromGuest(m outgoing) {
 	h, body, err := decode(m.body)
 	if err != nil || h.kind != kindLeaseRequest {
@@ -111,7 +117,8 @@ func (c *core) relayFromGuest(m outgoing) {
 	})
 }
 
-// encode prefixes the message with its recipient, for the channel from a guest to its host.
+// encode prefixes the message with its recipient, so that the old process of a take-over can have
+// the new process forward it.
 func (m outgoing) encode() []byte {
 	return append(append([]byte{byte(len(m.to))}, m.to...), m.body...)
 }

@@ -12,7 +12,7 @@ const forever = time.Duration(math.MaxInt64)
 
 // leaseClient holds this process's write lease and the state for renewing it.
 type leaseClient struct {
-	decree       Decree // the newest known decree
+	decree       Decree // the newest leader record that this process knows
 	lease        lease
 	acknowledged uint64
 	released     bool
@@ -25,14 +25,14 @@ type leaseClient struct {
 	lastCoordinator string        // ID of the coordinator that requests currently go to
 }
 
-// lease is the right to write under the decree of epoch until the time until.
+// lease is the right to write during one leader epoch, up to an expiry time.
 type lease struct {
 	epoch uint64
 	until time.Duration
 }
 
-// learnDecree stores a decree from the replicated state, and reports whether its epoch is new. It
-// ignores older decrees, which appear when the Raft log is replayed.
+// learnDecree stores a leader record from the replicated state, and reports whether its epoch is
+// new. It ignores older records, which appear when the Raft log is replayed.
 func (w *leaseClient) learnDecree(d Decree) bool {
 	if d.Epoch < w.decree.Epoch {
 		return false
@@ -45,8 +45,8 @@ func (w *leaseClient) learnDecree(d Decree) bool {
 	return newer
 }
 
-// learnNewerDecree stores a decree from a grant or a notice only if its epoch is new, because such
-// a decree has no plan. It reports whether it stored the decree.
+// learnNewerDecree stores a leader record that arrived in a lease grant or a notice, and reports
+// whether it did. Such a record lacks its Plan field, so it is stored only if its epoch is new.
 func (w *leaseClient) learnNewerDecree(d Decree) bool {
 	return d.Epoch > w.decree.Epoch && w.learnDecree(d)
 }
@@ -69,9 +69,9 @@ func (c *core) nameOrOwnID(number uint64) string {
 // renewalsPerLease is the number of renewals within one lease duration.
 const renewalsPerLease = 3
 
-// renewLease sends a lease request if one is due: a third of a lease after the last granted
-// request, two heartbeats after an unanswered one, or immediately after a new decree or
-// coordinator.
+// renewLease sends a lease request if one is due. A request is due a third of the lease duration
+// after the last granted request, two heartbeats after an unanswered request, and immediately after
+// the leader record or the coordinator has changed.
 func (c *core) renewLease() {
 	w := &c.client
 	to := c.coordinatorID()
@@ -85,7 +85,7 @@ func (c *core) renewLease() {
 	w.nextRequest, w.lastRequest = c.now+2*c.heartbeat, c.now
 	if w.sentAt == nil {
 		w.sentAt = map[uint64]time.Duration{}
-		w.nonce = c.self.incarnation // a random start keeps other processes' grants from matching
+		w.nonce = c.self.incarnation // start at a random value, so that grants meant for other processes do not match
 	}
 	w.nonce++
 	w.sentAt[w.nonce] = c.now
@@ -136,8 +136,8 @@ func (c *core) handleLeaseGrant(g leaseGrant) {
 	}
 }
 
-// updateLease runs at the end of each step. It clears an expired lease and renews the lease when
-// that is due.
+// updateLease runs after each step of the state machine. It clears an expired lease, and renews the
+// lease when that is due.
 func (w *leaseClient) updateLease(c *core) {
 	if c.standalone {
 		w.grantStandalone(c)
@@ -149,8 +149,9 @@ func (w *leaseClient) updateLease(c *core) {
 	c.renewLease()
 }
 
-// grantStandalone manages a standalone proxy's lease. The lease does not expire while the decree
-// has a leader. Under a decree without one it gets an expiry, so that running writes can finish.
+// grantStandalone manages the write lease of a proxy that is not in a cluster. The lease does not
+// expire while the leader record names a leader. If the record names none, the lease gets an expiry
+// time, so that running writes can finish.
 func (w *leaseClient) grantStandalone(c *core) {
 	switch {
 	case w.released || w.decree.Epoch == w.lease.epoch:
@@ -163,8 +164,8 @@ func (w *leaseClient) grantStandalone(c *core) {
 	}
 }
 
-// acknowledge records that this process has stopped writing under decrees before the given epoch,
-// and drops any older lease.
+// acknowledge records that this process has stopped writing in all epochs before the given one, and
+// drops any lease from those epochs.
 func (c *core) acknowledge(epoch uint64) {
 	w := &c.client
 	epoch = min(epoch, w.decree.Epoch)
@@ -205,8 +206,8 @@ func (c *core) resign() {
 	}
 }
 
-// bestTransferTarget returns the storage number of the other live voter with the longest Raft log,
-// or 0 if there is none.
+// bestTransferTarget returns the Raft ID (storage number) of the other live voter with the longest
+// Raft log, or 0 if there is none.
 func (c *core) bestTransferTarget() uint64 {
 	var best, match uint64
 	for _, p := range sortedPeers(c.members) {
@@ -231,8 +232,8 @@ type receivedNotice struct {
 	maintenance Maintenance
 }
 
-// handleNotice applies a notice from the coordinator. From a notice of an older term it takes only
-// a newer decree.
+// handleNotice applies a state notice from the coordinator. If the notice is from an older Raft
+// term, only its leader record is used, and only if that record is newer.
 func (c *core) handleNotice(from string, n notice) {
 	if c.client.learnNewerDecree(n.Decree) {
 		c.out.stateChanged = true

@@ -33,7 +33,7 @@ const (
 	kindNotice                       // a notice in JSON
 	kindPropose                      // a proposal in JSON
 	kindPromise                      // a promise in JSON
-	kindForward                      // bytes for Options.Received
+	kindForward                      // application data, passed to Options.Received
 )
 
 type header struct {
@@ -53,8 +53,8 @@ type leaseRequest struct {
 	Report       json.RawMessage `json:"report,omitempty"`
 }
 
-// leaseGrant is the reply to a leaseRequest. It holds the current decree, and is a write lease if
-// the decree has a leader.
+// leaseGrant is the reply to a leaseRequest. It holds the current leader record, and grants a write
+// lease if that record names a leader.
 type leaseGrant struct {
 	Nonce  uint64 `json:"nonce"`
 	Lease  int64  `json:"lease"` // duration in nanoseconds, counted from when the request was sent
@@ -106,8 +106,8 @@ var acceptedRaftTypes = map[pb.MessageType]bool{
 	pb.MsgPreVoteResp: true, pb.MsgSnap: true, pb.MsgHeartbeat: true, pb.MsgHeartbeatResp: true, pb.MsgTimeoutNow: true,
 }
 
-// decodeRaft decodes a Raft message addressed to self, and rejects input that would make raft
-// panic. last is the last index of the local log.
+// decodeRaft decodes a Raft message addressed to this node, and rejects input that would make raft
+// panic. The argument last is the last index of the local Raft log.
 func decodeRaft(body []byte, self, sender, last uint64) (*pb.Message, error) {
 	m := new(pb.Message)
 	if err := proto.Unmarshal(body, m); err != nil {

@@ -7,31 +7,32 @@ import (
 	"time"
 )
 
-// Node is this proxy's participant in the election. It runs core on one goroutine, the loop, and
-// provides its clock, disk and network. Its exported methods are safe for concurrent use.
+// Node is this proxy's participant in the election. It runs the election's state machine (core) on
+// one goroutine, the loop, and supplies the clock, disk and network for it. Its exported methods
+// are safe for concurrent use.
 type Node struct {
 	options Options
-	began   time.Time // the zero point of core's clock
+	began   time.Time // the zero point of the state machine's clock
 	state   atomic.Pointer[State]
 
 	acknowledged   atomic.Uint64
 	report         atomic.Pointer[[]byte]
 	membersChanged atomic.Bool   // gossip has a new member list
-	wakeup         chan struct{} // signals a change of the three fields above
+	wakeup         chan struct{} // wakes the loop when the acknowledgement, the report or the member list has changed
 
 	inbox     chan []byte
 	calls     chan loopCall
 	forwards  chan outgoing
-	fromGuest chan outgoing // messages from this process's guest
+	fromGuest chan outgoing // messages from the old process of a take-over
 	stop      chan struct{}
 	stopped   chan struct{} // closed when the loop has ended
 
 	// Only the loop uses these fields while it runs.
-	gossip     *gossip      // nil for a standalone proxy and for a guest
-	disk       *disk        // nil for a standalone proxy and for a guest
-	sendToHost func([]byte) // nil unless this process is a guest
+	gossip     *gossip      // nil for a standalone proxy, and after the member identity was handed to a new process
+	disk       *disk        // nil for a standalone proxy, and after the member identity was handed to a new process
+	sendToHost func([]byte) // sends to the new process of a take-over; nil unless this is the old process
 
-	oldGossip sync.WaitGroup // goroutines of a gossip that Leave has closed
+	oldGossip sync.WaitGroup // goroutines of an earlier gossip instance, which Leave has closed
 
 	mu struct {
 		sync.Mutex
@@ -114,8 +115,9 @@ func (n *Node) onMembersChanged() {
 	n.wakeLoop()
 }
 
-// loop runs core until Stop is called or a disk write fails. A proxy that cannot persist its vote
-// must not take part, so it then loses its write lease.
+// loop runs the election's state machine until Stop is called or a disk write fails. After a failed
+// write the proxy loses its write lease, because a proxy that cannot persist its vote must not take
+// part.
 func (n *Node) loop(c *core) {
 	defer close(n.stopped)
 	heartbeat := time.NewTicker(n.options.Heartbeat)
@@ -156,7 +158,8 @@ func (n *Node) loop(c *core) {
 	}
 }
 
-// applyPendingInputs passes the latest acknowledgement, report and member list to core.
+// applyPendingInputs passes the latest acknowledgement, report and member list to the state
+// machine.
 func (n *Node) applyPendingInputs(c *core) {
 	c.acknowledge(n.acknowledged.Load())
 	if r := n.report.Load(); r != nil {
@@ -168,8 +171,8 @@ func (n *Node) applyPendingInputs(c *core) {
 	}
 }
 
-// applyEffects carries out a step's effects. It writes to disk first, and does nothing else if that
-// fails.
+// applyEffects carries out what one step of the state machine has requested. It writes to disk
+// first, and does nothing else if the write fails.
 func (n *Node) applyEffects(c *core, e effects) error {
 	if n.disk != nil {
 		if err := n.disk.write(e.persist); err != nil {
@@ -196,7 +199,7 @@ func (n *Node) applyEffects(c *core, e effects) error {
 	return nil
 }
 
-// send sends a message to the guest, through the host, or over gossip.
+// send sends a message over gossip or, during a take-over, to or through the other process.
 func (n *Node) send(m outgoing) {
 	switch {
 	case m.toGuest:
@@ -219,7 +222,8 @@ func (n *Node) deliverResult(a requestResult) {
 	}
 }
 
-// publishState stores a new State, and signals Changed if changed is set.
+// publishState stores a new State. If the changed argument is true, it also closes the channel that
+// Changed has returned.
 func (n *Node) publishState(c *core, changed bool) {
 	n.state.Store(n.buildState(c))
 	if changed {
@@ -256,14 +260,16 @@ func (n *Node) publishStopped(err error) {
 // loopCall is a function that the loop runs for another goroutine.
 type loopCall struct {
 	run          func(*core)
-	betweenSteps bool          // run between two steps instead of inside one
+	betweenSteps bool          // run the function between two steps of the state machine, not inside one
 	done         chan struct{} // closed once the call's effects are applied
 }
 
-// callInStep runs f on the loop, inside a step. It returns false if the loop has ended.
+// callInStep runs f on the loop, as part of a step of the state machine. It returns false if the
+// loop has ended.
 func (n *Node) callInStep(f func(*core)) bool { return n.runOnLoop(loopCall{run: f}) }
 
-// callBetweenSteps is like callInStep, but runs f between two steps, where f may replace the core.
+// callBetweenSteps is like callInStep, but runs f between two steps of the state machine, so that f
+// may replace the state machine.
 func (n *Node) callBetweenSteps(f func(*core)) bool {
 	return n.runOnLoop(loopCall{run: f, betweenSteps: true})
 }
@@ -284,8 +290,8 @@ func (n *Node) runOnLoop(e loopCall) bool {
 	return true
 }
 
-// submitAndWait runs f, which submits a request to core, and waits for the request's result or the
-// end of ctx.
+// submitAndWait runs f, which submits a request to the state machine, and waits until the request
+// has a result or ctx ends.
 func (n *Node) submitAndWait(ctx context.Context, f func(*core) requestID) error {
 	outcome := make(chan error, 1)
 	var id requestID

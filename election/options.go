@@ -28,7 +28,7 @@ type Options struct {
 	Key []byte
 	// Label separates clusters that share a network.
 	Label string
-	// Dir is the directory that stores votes and decrees. It is required if Bind is set.
+	// Dir is the directory that stores votes and leader records. It is required if Bind is set.
 	Dir string
 
 	// Voters lists the IDs of the initial voters; alternatively, Expect gives their number. Both
@@ -47,9 +47,9 @@ type Options struct {
 	// block.
 	Received func(from string, body []byte)
 
-	// Seat is the member identity in a take-over: the data that Node.Leave returned in the old
-	// process, or nil. Guest must deliver its argument to Node.Hear in the old process, and must
-	// not block for long.
+	// Seat and Guest are set in the new process of a take-over. Seat is the member identity: the
+	// data that Node.Leave returned in the old process, or nil. The function Guest must deliver its
+	// argument to Node.Hear in the old process, and must not block for long.
 	Seat  []byte
 	Guest func([]byte)
 

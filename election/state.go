@@ -53,18 +53,18 @@ const (
 	Left   Health = "left"   // announced that it was leaving
 )
 
-// Voter is a member that takes part in electing the coordinator and storing decrees.
+// Voter is a member that takes part in electing the coordinator and in storing the leader record.
 type Voter struct {
 	ID      string `json:"id"`
 	Present bool   `json:"present"` // the member is alive and still has the storage that holds its vote
 }
 
-// Lease is the write lease: the right to write under the decree of one epoch.
+// Lease is the write lease: the right to write to the leader during one epoch.
 type Lease struct {
 	Epoch uint64
 	Until time.Time // expiry on the monotonic clock; zero if there is no lease
-	// Retiring means that a newer decree exists. Running writes may finish, but no new ones may
-	// start.
+	// Retiring means that a newer leader record exists. Running writes may finish, but no new ones
+	// may start.
 	Retiring bool
 }
 
@@ -83,8 +83,8 @@ const MaxReport = 16 << 10
 var (
 	// ErrNotCoordinator means that the operation needs the coordinator. Nothing was changed.
 	ErrNotCoordinator = errors.New("this proxy is not the coordinator")
-	// ErrChanged means that the decree to be replaced is no longer the current one. Nothing was
-	// changed.
+	// ErrChanged means that the leader record to be replaced is no longer the current one. Nothing
+	// was changed.
 	ErrChanged = errors.New("the decree has changed in the meantime")
 	// ErrUnknown means that this proxy stopped being the coordinator while the request was pending.
 	// The request may have taken effect; a later State shows whether it did.

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// buildState returns a new State from core and gossip.
+// buildState returns a new State, built from the state machine and the gossip member list.
 func (n *Node) buildState(c *core) *State {
 	members := map[string]Member{}
 	self := Member{
@@ -59,8 +59,8 @@ func (c *core) knownVoters() map[uint64]string {
 	return c.state.Voters
 }
 
-// hasCurrentNotice reports whether this proxy has an unexpired notice that is at least as recent as
-// its Raft term.
+// hasCurrentNotice reports whether this proxy has an unexpired state notice from the coordinator,
+// sent in this proxy's Raft term or a later one.
 func (c *core) hasCurrentNotice() bool {
 	return c.notice.from != "" && c.notice.term >= c.raft.BasicStatus().GetTerm()
 }

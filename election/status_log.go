@@ -7,13 +7,14 @@ import (
 	"time"
 )
 
-// statusLogger decides what to log about an expired write lease and about State.Trouble. Trouble
-// that ends within minDuration, one lease, is not logged, because writes were not interrupted.
+// statusLogger decides what to log about an expired write lease and about the problems in
+// State.Trouble. A problem that ends within minDuration (one lease duration) is not logged, because
+// it did not interrupt writes.
 type statusLogger struct {
 	minDuration    time.Duration
-	trouble        string    // Trouble of the latest State
-	since          time.Time // when trouble first had this value
-	loggedTrouble  string    // the trouble last logged; "" if none, or if its end was logged
+	trouble        string    // the problem reported by the latest State
+	since          time.Time // when the current problem first appeared
+	loggedTrouble  string    // the problem last logged; "" if none was, or if its end has been logged
 	lastLeaseEpoch uint64    // epoch of the last valid lease
 	leaseExpired   bool      // the expiry was logged, and there is no new lease yet
 }

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// memberResources are the resources that only the process with the member identity holds.
+// memberResources are the disk and the gossip port. During a take-over, only the process that has
+// the member identity holds them.
 type memberResources struct {
 	disk   *disk
 	gossip *gossip
@@ -45,9 +46,9 @@ func (n *Node) openResources(incarnation uint64, handover *handoverState) (s mem
 // the data for that process's Options.Seat. It first transfers the coordinator role, if another
 // proxy can take it before ctx ends, and then closes the gossip port and the disk.
 //
-// Afterwards this process is a guest without a vote, which gets its write lease and decrees through
-// the new process. host must deliver its argument to HearGuest in the new process, and must not
-// block for long.
+// Afterwards this process has no vote, and gets its write lease and the leader record through the
+// new process. The host function must deliver its argument to HearGuest in the new process, and
+// must not block for long.
 func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
 	n.callInStep((*core).resign)
 	n.awaitNewCoordinator(ctx)
@@ -118,8 +119,8 @@ func (n *Node) Return(ctx context.Context, handover []byte) error {
 // not block.
 func (n *Node) Hear(b []byte) { n.enqueueMessage(b) }
 
-// HearGuest delivers a message from this process's guest, the old process of a take-over. It does
-// not block.
+// HearGuest delivers a message that the old process of a take-over has sent to this process. It
+// does not block.
 func (n *Node) HearGuest(b []byte) {
 	m, err := decodeOutgoing(b)
 	if err != nil {
@@ -127,7 +128,7 @@ func (n *Node) HearGuest(b []byte) {
 	}
 	select {
 	case n.fromGuest <- m:
-	default: // the queue is full; the guest will retry
+	default: // the queue is full; the old process will retry
 	}
 }
 

@@ -9,10 +9,10 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// VoteAlone makes this proxy the only voter, which is the only way to resume writes after a
-// majority of the voters is lost permanently. The proxy keeps its state but starts a new cluster,
-// so that the old voters can rejoin only with an empty data directory. The operator must ensure
-// that they do not return with their old data.
+// VoteAlone makes this proxy the only voter. This is the only way to resume writes after a majority
+// of the voters is lost permanently. The proxy keeps its state but starts a new cluster, so the old
+// voters can rejoin only with an empty data directory. The operator must ensure that they do not
+// return with their old data.
 func (n *Node) VoteAlone(ctx context.Context) error {
 	if n.options.Bind == "" {
 		return errors.New("this proxy is standalone")
@@ -43,7 +43,7 @@ func (c *core) voteAlone() error {
 	r.Voters = map[uint64]string{c.self.number: c.self.id}
 	r.Hold = max(r.Hold, c.hold)
 	if c.client.decree.Epoch > r.Decree.Epoch {
-		r.Decree = c.client.decree // a newer decree, from the coordinator's notice
+		r.Decree = c.client.decree // the coordinator's notice had a newer leader record
 	}
 	c.failRequests(ErrUnknown)
 	c.bootstrap.Founder, c.bootstrap.Serial = c.self.number, c.bootstrap.Serial+1
@@ -71,8 +71,8 @@ func (c *core) foreignMember() string {
 	return ""
 }
 
-// maySwitchCluster reports whether this proxy may leave its cluster for other: its cluster has no
-// coordinator, and this proxy has never taken part in its Raft.
+// maySwitchCluster reports whether this proxy may leave its cluster and join the given one. It may
+// if its own cluster has no coordinator and it has never taken part in that cluster's Raft group.
 func (c *core) maySwitchCluster(other uint64) bool {
 	return c.self.cluster != 0 && other != 0 && other != c.self.cluster && c.coordinatorID() == "" &&
 		len(c.state.Voters) == 0 && c.raft.BasicStatus().GetTerm() == 0

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// checkObservedLeader returns, in mode Observe, a blocked step if the leader is unreachable and
-// needs an external promotion.
+// checkObservedLeader applies in mode Observe, in which another tool promotes. If the leader is
+// unreachable, it returns a Step that is blocked until that tool has promoted a node.
 func (in *Input) checkObservedLeader() Step {
 	own := in.Sights[0]
 	if !in.isLeaderUnreachable() || in.Maintenance {
@@ -20,7 +20,7 @@ func (in *Input) checkObservedLeader() Step {
 	return Step{Phase: Unled, Blocked: true, Node: own.Leader, Why: why}
 }
 
-// isIdle reports whether the step only waits, in a phase that needs no fast polling.
+// isIdle reports whether the planned action is only to wait, in a phase that needs no fast polling.
 func (s *Step) isIdle() bool {
 	return s.Do == Wait && (s.Phase == Steady || s.Phase == Maintained || s.Phase == Unled)
 }
@@ -45,8 +45,8 @@ type problem struct {
 	resolved bool
 }
 
-// update recomputes the warnings. It recomputes the forecast once every reachable follower has been
-// checked after leaderLSN was taken.
+// update recomputes the warnings. It also recomputes the failover forecast, once every reachable
+// follower has been checked since the leader's LSN was recorded.
 func (o *advisor) update(in *Input, pause time.Duration) {
 	if o.epoch != in.Decree.Epoch {
 		*o = advisor{epoch: in.Decree.Epoch}
@@ -68,8 +68,8 @@ func (o *advisor) update(in *Input, pause time.Duration) {
 	o.leaderLSN, o.leaderLSNAt = leader.Received, in.Now
 }
 
-// logLastingProblems logs, once each, the problems that have lasted three times Timeout, with their
-// remedies.
+// logLastingProblems logs each problem that has lasted for three times the failover timeout,
+// together with its remedy. A problem is logged only once.
 func (o *advisor) logLastingProblems(in *Input, log func(text string, args ...any)) {
 	if in.Maintenance || in.Decree.Leader == "" {
 		return

@@ -15,15 +15,16 @@ func (n *Node) isSameServer(o *Node) bool {
 	return n.System == o.System && (n.Identity.isSameRun(o.Identity) || n.restartedFrom(o) || o.restartedFrom(n))
 }
 
-// restartedFrom reports whether n is the server of o after a restart that o has not shown, because
-// o is unreachable.
+// restartedFrom reports whether n and o are the same server, with n showing it after a restart.
+// Node o still shows the state before the restart, because its address is unreachable.
 func (n *Node) restartedFrom(o *Node) bool {
 	return o.Failed != "" && o.Seen < n.Began && slices.Contains(n.Runs, o.Identity.Run)
 }
 
-// earlierRuns returns the new value of Runs for n, given the node's previous state. A restarted
-// server counts as the same one if its address is unchanged and it has lost no WAL. If the node is
-// now a different server, the result is nil.
+// earlierRuns returns the start times that n's server had before its restarts (the new value of
+// Node.Runs), given the node's previous state. A restarted server counts as the same server if its
+// address is unchanged and it has lost no WAL. If the node is now a different server, the result is
+// nil.
 func (n *Node) earlierRuns(was *Node) []int64 {
 	switch {
 	case n.Identity.isSameRun(was.Identity):
@@ -35,14 +36,15 @@ func (n *Node) earlierRuns(was *Node) []int64 {
 	return append(slices.Clone(was.Runs[max(0, len(was.Runs)+1-most):]), was.Identity.Run)
 }
 
-// dedupNodes keeps one node for each server: the one that the decree names or else a reachable one.
-// A node that the decree names is kept even if it is unreachable, next to a reachable alias.
+// dedupNodes keeps one node for each server that is configured under several addresses. It prefers
+// the node that the leader record names, and then a reachable one. If the named node is
+// unreachable, both it and a reachable alias are kept.
 func (d *Decree) dedupNodes(all []Node) []Node {
 	named := func(n *Node) bool {
 		return n.Address == d.Leader || d.Change != nil && (n.Address == d.Change.Old || n.Address == d.Change.Target)
 	}
-	// isPreferred reports whether o should replace n. first is true if o comes before n in the
-	// list.
+	// isPreferred reports whether node o should be kept instead of node n. The argument first is
+	// true if o comes before n in the list.
 	isPreferred := func(o, n *Node, first bool) bool {
 		switch {
 		case named(o):
@@ -65,9 +67,10 @@ func (d *Decree) dedupNodes(all []Node) []Node {
 	return kept
 }
 
-// mayBeLeaderAlias reports whether n, a leader, may be the decreed leader under another address. A
-// restart is seen through one address before the other. Until both have been checked since the
-// restart, or Timeout has passed, they count as one server.
+// mayBeLeaderAlias reports whether n, which acts as a leader, may be the recorded leader under
+// another address. After a restart, one address shows the new start time before the other does. So
+// the two count as one server until both have been checked since the restart, or Timeout has
+// passed.
 func (in *Input) mayBeLeaderAlias(n *Node) bool {
 	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil {
@@ -77,9 +80,9 @@ func (in *Input) mayBeLeaderAlias(n *Node) bool {
 	return n.isSameServer(leader) || unclear && in.Now.Since(max(leader.Answered, n.Began)) < in.Timeout
 }
 
-// checkLeaderRenamed detects that the decreed leader is unreachable but responds under another
-// address. It then returns a step that decrees that address, without a failover. After a restart,
-// the decreed address first gets Timeout to respond again.
+// checkLeaderRenamed detects that the leader is unreachable at its recorded address but responds
+// under another one. It then returns a Step that records the other address, without a failover. If
+// the server has restarted, the recorded address is first given Timeout to respond again.
 func (in *Input) checkLeaderRenamed() (Step, bool) {
 	d, leader := &in.Decree, in.nodeAt(in.Decree.Leader)
 	if leader == nil || leader.isReachable() || !in.isLeaderUnreachable() {

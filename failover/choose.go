@@ -7,8 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// planFailover plans a failover from the fence to the choice of the target. It stops the WAL
-// receiver of every reachable follower, waits for their final LSNs, and then selects the target.
+// planFailover plans the part of a failover between the fence (the proxies have stopped writing)
+// and the choice of the follower to promote. It stops the WAL receiver of every reachable follower,
+// waits for their final LSNs, and then selects the follower.
 func (in *Input) planFailover() Step {
 	if !in.Fenced {
 		return in.waitForFence()
@@ -29,7 +30,7 @@ func (in *Input) planFailover() Step {
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver to get a final LSN"}
 		case n.Unread && (n.Held || n.Delayed) && in.isOverdue():
-			missing = append(missing, n.Address) // reaching the end of its local WAL may take hours
+			missing = append(missing, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
 		case n.Follower && !in.hasFinalLSN(n):
 			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}
 		}
@@ -43,8 +44,8 @@ func (in *Input) planFailover() Step {
 	return in.selectTarget()
 }
 
-// selectTarget decrees the best follower as the target, or returns a blocked step if promoting it
-// would lose too much.
+// selectTarget returns a Step that records the best follower as the one to promote. It returns a
+// blocked Step if promoting that follower would lose too much data.
 func (in *Input) selectTarget() Step {
 	c := in.Decree.Change
 	best := in.bestCandidate(c.Want)
@@ -67,8 +68,8 @@ func (in *Input) blockedStep(why string, args ...any) Step {
 	return Step{Phase: Choose, Blocked: true, Why: fmt.Sprintf(why, args...)}
 }
 
-// decreeTarget returns the step that records n as the target. From then on no other node may be
-// promoted.
+// decreeTarget returns the Step that records n as the node to promote. From then on no other node
+// may be promoted.
 func (in *Input) decreeTarget(n *Node, lost uint64) Step {
 	c := *in.Decree.Change
 	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lost

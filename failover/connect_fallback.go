@@ -38,8 +38,8 @@ func connectWithFallback(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, err
 	return conn, nil
 }
 
-// maxWALSenderUse is how long a probe keeps a fallback replication connection before it tries an
-// ordinary connection again.
+// maxWALSenderUse is how long health checks keep using a replication connection, opened because the
+// server was full, before they try an ordinary connection again.
 const maxWALSenderUse = 10 * time.Second
 
 // heldWALSenderTooLong reports whether conn is a replication connection that has been open for

@@ -31,7 +31,7 @@ func (l *trackedConn) Close() error {
 	return l.Conn.Close()
 }
 
-// dialer returns a dial function that tracks its connections under the node address to.
+// dialer returns a dial function whose connections are tracked under the given node address.
 func (s *connSet) dialer(to string) func(ctx context.Context, network, address string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, address)

@@ -19,8 +19,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// executeStep carries out one step and waits until a health check shows its effect. If the node
-// refuses, the refusal is recorded, and the plan continues without the step where that is safe.
+// executeStep carries out one action of the failover plan and waits until a health check shows its
+// effect. If the node refuses, the refusal is recorded, and the plan continues without the action
+// where that is safe.
 func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Input, s Step) error {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
 	defer cancel()
@@ -48,8 +49,8 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 	if err != nil && !isTimeout(err) {
 		p.recordRefusal(s.Do, firstLine(err))
 	}
-	// The server's processes reload settings one after another, so the probe's backend may still
-	// have the old value. Check repeatedly.
+	// The server's processes reload settings one after another, so the backend that serves the
+	// health checks may still have the old value. Check repeatedly.
 	for deadline := topology.Now() + topology.Instant(r.o.Timeout/2); ; time.Sleep(time.Millisecond) {
 		p.requestCheck()
 		if waitErr := p.awaitCheck(ctx, topology.Now()); err != nil || waitErr != nil {
@@ -59,7 +60,7 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		if !n.isReachable() || s.tookEffect(&n) {
 			return nil
 		}
-		if topology.Now() > deadline { // overridden on the command line, or a hook is slow
+		if topology.Now() > deadline { // the setting may be overridden on the server's command line, or a hook may be slow
 			p.recordRefusal(s.Do, "it was done and has no effect yet")
 			return nil
 		}
@@ -92,8 +93,8 @@ func (s *Step) tookEffect(n *Node) bool {
 	}
 }
 
-// awaitCheck waits until the node has had a health check that began at or after since, or is
-// unreachable. The next decision then sees the effect of the last step.
+// awaitCheck waits until the node has had a health check that began at or after the given instant,
+// or is unreachable. The next decision then sees the effect of the last action.
 func (p *probe) awaitCheck(ctx context.Context, since topology.Instant) error {
 	for {
 		n := p.snapshot()
@@ -160,7 +161,7 @@ func (r *Runner) withConn(ctx context.Context, address string, f func(*pgx.Conn)
 	return r.withConnToRun(ctx, address, r.probedRun(address), f)
 }
 
-// withConnToRun is like withConn, but requires the server whose start time is run.
+// withConnToRun is like withConn, but fails unless the server has the given start time (run).
 func (r *Runner) withConnToRun(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
 	conn, err := r.connectToRun(ctx, address, "", run)
 	if err != nil {
@@ -170,8 +171,8 @@ func (r *Runner) withConnToRun(ctx context.Context, address string, run int64, f
 	return f(conn)
 }
 
-// editPrimaryConninfo applies change to a follower's primary_conninfo and stores the result if it
-// differs.
+// editPrimaryConninfo applies the change function to a follower's primary_conninfo, and stores the
+// result if it differs.
 func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(pgops.Conninfo) (pgops.Conninfo, error)) error {
 	var text string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('primary_conninfo')").Scan(&text); err != nil {
@@ -220,8 +221,8 @@ func reloadConfig(ctx context.Context, conn *pgx.Conn) error {
 	return pgops.WaitUntil(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
 }
 
-// ensureSlotOnLeader creates on the leader the slot that primary_slot_name names on the follower
-// behind conn.
+// ensureSlotOnLeader reads primary_slot_name from the follower that conn is connected to, and makes
+// sure that this slot exists on the leader.
 func (r *Runner) ensureSlotOnLeader(ctx context.Context, conn *pgx.Conn, leader string) error {
 	var name string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('primary_slot_name')").Scan(&name); err != nil || name == "" {
@@ -242,8 +243,9 @@ func ensureSlot(ctx context.Context, conn *pgx.Conn, name string) error {
 	return err
 }
 
-// createMarkerSlot drops the marker slot named former and creates one with a random name, unless
-// another coordinator has already created one.
+// createMarkerSlot gives the server a new marker slot: an unused replication slot whose random name
+// identifies the server. It drops the previous marker, named by the former argument. It creates no
+// slot if another coordinator has already created one.
 func createMarkerSlot(ctx context.Context, conn *pgx.Conn, former string) error {
 	_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", former)
 	if err != nil {
@@ -281,11 +283,11 @@ func resumeReplay(ctx context.Context, conn *pgx.Conn) error {
 // promoteNode promotes a follower and waits until it has left recovery. PostgreSQL first replays
 // all received WAL.
 //
-// The statement may arrive late, after a frozen process or a slow network, when another coordinator
-// has moved on. It therefore promotes only if the node is still detached in this epoch. If the node
-// cannot be detached, it promotes only if the replay LSN is unchanged since the last health check;
-// following another leader would have advanced it. Otherwise nothing happens, and the next check
-// shows why.
+// The statement may reach the server late, because of a frozen process or a slow network, when
+// another coordinator has made other decisions. So the statement promotes only if the node's WAL
+// receiver is still stopped for this epoch. If the receiver cannot be stopped, it promotes only if
+// the replay LSN is unchanged since the last health check; following another leader would have
+// advanced it. Otherwise nothing happens, and the next check shows why.
 func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
 	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+pgops.DetachedHost(epoch)+"'"
 	if n.Refused[StopReceiver] != "" {
@@ -302,7 +304,8 @@ func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) err
 	return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
 }
 
-// prepareLeader sets synchronous_standby_names to names and resets default_transaction_read_only.
+// prepareLeader sets synchronous_standby_names to the given value and resets
+// default_transaction_read_only.
 func prepareLeader(ctx context.Context, conn *pgx.Conn, names string) error {
 	var now string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('synchronous_standby_names')").Scan(&now); err != nil {
@@ -316,7 +319,8 @@ func prepareLeader(ctx context.Context, conn *pgx.Conn, names string) error {
 	return alterSystem(ctx, conn, "default_transaction_read_only", nil)
 }
 
-// commitDecree proposes the step's decree and waits until a majority has recorded it.
+// commitDecree proposes the new leader record in s, and waits until a majority of the voters has
+// stored it.
 func (r *Runner) commitDecree(ctx context.Context, state *election.State, in *Input, s Step) error {
 	d := election.Decree{Epoch: s.Decree.Epoch, SystemID: s.Decree.System, Leader: s.Decree.Leader, Timeline: s.Decree.Timeline}
 	if s.Decree.Change != nil {

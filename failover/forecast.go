@@ -18,16 +18,16 @@ type Forecast struct {
 	Leader  string // the node that would be promoted; in mode Observe, the recommended node
 	Blocked bool   // the failover would need an operator's intervention
 	Why     string
-	Remedy  string // what the operator can do now to prevent that
+	Remedy  string // what the operator can do now so that a failover would not be blocked
 }
 
-// Known reports whether a forecast is available, which requires a decreed leader that has been
-// checked.
+// Known reports whether a forecast is available. There is one only after a leader has been recorded
+// and checked.
 func (f *Forecast) Known() bool { return f.Leader != "" || f.Blocked }
 
-// forecastFailover runs the plan as if the leader were lost and the other nodes were as last seen.
-// end is the leader's flush LSN from before the followers were checked. LSNs are capped at end, so
-// that WAL in transit from a busy leader does not count as lag.
+// forecastFailover runs the failover plan as if the leader were lost and the other nodes were as
+// last seen. The argument end is the leader's flush LSN from before the followers were checked.
+// LSNs are capped at that value, so that WAL in transit from a busy leader does not count as lag.
 func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	c := in.newChange(Failover, "")
 	c.End, c.Sync = end, c.Sync.cappedAt(end)
@@ -110,8 +110,8 @@ func (in *Input) remedyFor(s Step) string {
 	return strings.Join(advice, "; ")
 }
 
-// singleLeaderAdvice returns advice on getting exactly one leader, for the case that the leader is
-// observed and not promoted by the proxy.
+// singleLeaderAdvice returns advice on how to get exactly one leader, for setups in which the proxy
+// only observes and does not promote.
 func (in *Input) singleLeaderAdvice() string {
 	leaders, denied := 0, false
 	for i := range in.Nodes {
@@ -185,10 +185,10 @@ func (in *Input) furthestCandidate() (best *Node) {
 	return best
 }
 
-// missingNames returns the names in the rule under which no standby streams, given the names that
-// are synchronous now. With ANY, every streaming standby is synchronous. With FIRST, a standby
-// listed after the synchronous ones may be streaming as a potential standby, so it counts as
-// missing only if there are too few.
+// missingNames returns the names in synchronous_standby_names for which no standby is streaming.
+// The argument lists the standbys that are synchronous now. With ANY, every streaming standby is
+// synchronous. With FIRST, a standby listed after the synchronous ones may be streaming as a
+// potential standby, so it counts as missing only if there are too few synchronous standbys.
 func (r syncRule) missingNames(now []string) (names []string) {
 	last := len(r.names) - 1
 	if !r.any && len(now) >= r.count {
@@ -269,8 +269,8 @@ func (in *Input) missingStandbyConcern(leader *Node) (Concern, bool) {
 	return Concern{leader.Address, why, remedy}, true
 }
 
-// RejoinCommand returns advice with the lsnproxy rejoin command that makes node a follower of
-// leader.
+// RejoinCommand returns advice that contains the "lsnproxy rejoin" command for making the given
+// node a follower of the given leader.
 func RejoinCommand(node, leader string) string {
 	_, host, port, _ := servers.SplitAddress(leader) // the address was validated with the configuration
 	return fmt.Sprintf(`on the host of %s: lsnproxy rejoin --data DIR --source "host=%s port=%s user=..."`, node, host, port)

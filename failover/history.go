@@ -56,7 +56,9 @@ func (r *Runner) recordChange(ctx context.Context, in *Input) error {
 	}
 	if n := in.nodeAt(in.Decree.Leader); n != nil && n.Switched != 0 {
 		f.Branch = n.Switched
-		if f.Timeline != f.From { // Switched may have been unknown when the leader was published
+		// the timeline's start LSN (Node.Switched) may have been unknown when the new leader was
+		// published
+		if f.Timeline != f.From {
 			f.LostAtMost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
 		}
 	} else if c.Trigger == Observed && f.Timeline != f.From {

@@ -31,7 +31,7 @@ type historyWriter struct {
 	address        string
 	serverRun      int64               // start time of the server that conn was verified to reach
 	hasLagComplete bool                // failover_log has the column lag_complete
-	written        []election.Failover // the changes already written over conn
+	written        []election.Failover // the leader changes already written over the current connection
 	failed         bool                // the last write failed, and the failure was logged
 }
 
@@ -148,8 +148,8 @@ func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready 
 		}
 		k.hasLagComplete = true
 	case !k.hasLagComplete:
-		// An earlier version created the table. If another role owns it, it is used without the
-		// column.
+		// An earlier version created the table without this column. If another role owns the table,
+		// it is used without the column.
 		_, err := k.conn.Exec(ctx, "ALTER TABLE lsnproxy.failover_log ADD COLUMN lag_complete boolean NOT NULL DEFAULT true")
 		k.hasLagComplete = err == nil
 	}
@@ -209,7 +209,8 @@ func (p *historyUpdate) nodeRow(n *Node) (role string, applied *string, heard *t
 	return role, nil, nil
 }
 
-// queueFailovers adds to b the statements for the leader changes that are not in written.
+// queueFailovers adds statements to the batch b for the leader changes that have not been written
+// yet.
 func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, written []election.Failover) {
 	var epochs, lost []int64
 	var olds, news, triggers []string

@@ -12,9 +12,10 @@ import (
 	"time"
 )
 
-// Hooks are external commands that receive an Event as JSON on standard input. Promote, Repoint and
-// Fence run as a fallback when a node refuses the corresponding SQL, and must succeed. Suspect,
-// Fence and Rejoin run as notifications, in the background. An empty command is not run.
+// Hooks are external commands that receive an Event as JSON on standard input. The hooks Promote,
+// Repoint and Fence run as a fallback when a node refuses the corresponding SQL, and must succeed.
+// The hooks Suspect, Fence and Rejoin run as notifications, in the background. An empty command is
+// not run.
 type Hooks struct {
 	Suspect, Fence, Promote, Repoint, Rejoin []string
 }
@@ -25,7 +26,7 @@ type Event struct {
 	Node      string  `json:"node,omitempty"`   // the node that the event concerns
 	Leader    string  `json:"leader,omitempty"` // the leader that Node should follow
 	OldLeader string  `json:"old_leader,omitempty"`
-	Timeline  uint32  `json:"timeline"` // the timeline in the current decree
+	Timeline  uint32  `json:"timeline"` // the timeline in the current leader record
 	Epoch     uint64  `json:"epoch"`
 	Trigger   Trigger `json:"trigger,omitempty"`
 	Why       string  `json:"why"`
@@ -72,7 +73,7 @@ func (h *hookRunner) hasFallback(do Do) bool {
 	return fallbackHookName(do) != "" && len(h.command(fallbackHookName(do))) > 0
 }
 
-// runFallback runs a hook in place of SQL that failed with the error why.
+// runFallback runs a hook in place of SQL that has failed. The argument why is the SQL's error.
 func (h *hookRunner) runFallback(ctx context.Context, e Event, why error) error {
 	e.Why = firstLine(why)
 	if err := h.run(context.WithoutCancel(ctx), e); err != nil {

@@ -20,8 +20,8 @@ var (
 	errAmbiguous   = errors.New("the address leads to several servers")
 )
 
-// connectToRun connects to address and returns errOtherServer unless the server's start time is
-// run. A run of 0 accepts any server.
+// connectToRun connects to address, and returns errOtherServer unless the server has the expected
+// start time, given by the argument run. If that argument is 0, any server is accepted.
 func (r *Runner) connectToRun(ctx context.Context, address, replication string, run int64) (*pgx.Conn, error) {
 	conn, err := r.connect(ctx, address, replication)
 	if err != nil || run == 0 {
@@ -60,7 +60,8 @@ func (n *Node) currentRun() int64 {
 	return n.Identity.Run
 }
 
-// probedRun returns currentRun for the node at address, as of its latest health check.
+// probedRun returns the start time of the server at address as of its latest health check, or 0 if
+// the server is unknown or unreachable.
 func (r *Runner) probedRun(address string) int64 {
 	p := r.probeFor(address)
 	if p == nil {
@@ -70,7 +71,8 @@ func (r *Runner) probedRun(address string) int64 {
 	return n.currentRun()
 }
 
-// watcherServer returns the result of Options.Watched for the probe's node.
+// watcherServer returns the start time of the server that package lagwatch sees at this node's
+// address, and whether it sees several servers there (see Options.Watched).
 func (p *probe) watcherServer() (run int64, ambiguous bool) {
 	if p.r.o.Watched == nil {
 		return 0, false
@@ -78,8 +80,8 @@ func (p *probe) watcherServer() (run int64, ambiguous bool) {
 	return p.r.o.Watched(p.address)
 }
 
-// watcherMovedOn reports whether the watcher sees a different server, or several, at the probe's
-// address.
+// watcherMovedOn reports whether package lagwatch sees a different server at this node's address
+// than the probe does, or several servers.
 func (p *probe) watcherMovedOn() bool {
 	run, ambiguous := p.watcherServer()
 	return ambiguous || run != 0 && run != p.snapshot().Identity.Run

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// checkLeaderLost returns false while this proxy can reach the leader. Otherwise it returns a
-// waiting step, or starts a failover if a majority of the voters cannot reach the leader and no
-// follower hears from it. An overloaded leader still sends messages to its followers, so it is not
-// replaced.
+// checkLeaderLost returns false while this proxy can reach the leader. Otherwise it returns a Step.
+// That Step starts a failover if a majority of the voters cannot reach the leader and no follower
+// receives messages from it; if not, the Step only waits. An overloaded leader still sends messages
+// to its followers, so it is not replaced.
 func (in *Input) checkLeaderLost() (Step, bool) {
 	own := in.Sights[0]
 	if own.Leader != in.Decree.Leader || own.Silent < in.Timeout {
@@ -89,8 +89,8 @@ func (in *Input) isOldLeaderBack() bool {
 	return 2*answered > in.Voters
 }
 
-// restoreOldLeader aborts a change before any promotion: it makes the former leader writable, if
-// necessary, and decrees it again.
+// restoreOldLeader aborts a leader change before any node was promoted. It makes the former leader
+// writable, if necessary, and records it as the leader again.
 func (in *Input) restoreOldLeader(why string) Step {
 	c := *in.Decree.Change
 	c.Trigger, c.Phase, c.Target, c.Position, c.Lost, c.Promoted = Returned, Repoint, c.Old, c.End, 0, in.Wall
@@ -100,9 +100,9 @@ func (in *Input) restoreOldLeader(why string) Step {
 	return in.decreeStep(Publish, c.Old, c.Timeline, &c, "%s", why)
 }
 
-// hasFinalLSN reports whether n's receive LSN can no longer grow. That requires a check after the
-// fence with the WAL receiver stopped or, if it cannot be stopped, an LSN unchanged for a quarter
-// of Timeout.
+// hasFinalLSN reports whether the follower's receive LSN can no longer grow. That requires a health
+// check, made after the proxies stopped writing, that found the WAL receiver stopped. If the
+// receiver cannot be stopped, the LSN must have been unchanged for a quarter of Timeout.
 func (in *Input) hasFinalLSN(n *Node) bool {
 	if !n.isReachable() || n.Seen < in.Since {
 		return false
@@ -118,5 +118,6 @@ func (in *Input) hasFinalLSN(n *Node) bool {
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4
 }
 
-// isOverdue reports whether Timeout has passed since the fence took effect.
+// isOverdue reports whether Timeout has passed since all proxies stopped writing to the former
+// leader.
 func (in *Input) isOverdue() bool { return in.Now.Since(in.Since) >= in.Timeout }

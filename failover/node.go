@@ -24,13 +24,13 @@ type Node struct {
 	Answered topology.Instant // time of the last response, even a refusal
 	Down     topology.Instant // since when the port has been closed; 0 if it may be open
 	Led      topology.Instant // when the node was last seen as a leader
-	Ended    topology.Instant // when a former leader was first found not to lead; 0 if not yet
+	Ended    topology.Instant // for a former leader, when it was first found to be no longer leading; 0 until then
 	Began    topology.Instant // when the server was first seen since its latest start
 
 	Host     string // the server's own IP address (inet_server_addr)
 	Port     int    // the server's own port setting
 	Identity Identity
-	Runs     []int64 // earlier values of Identity.Run for this server, oldest first
+	Runs     []int64 // the server's start times before its restarts (earlier values of Identity.Run), oldest first
 	System   uint64
 	Follower bool
 	Timeline uint32           // the newest timeline seen on the node
@@ -39,15 +39,15 @@ type Node struct {
 	Still    topology.Instant // when Received last changed
 	Calm     topology.Instant // when Replayed last changed
 	Switched lsn.LSN          // leader: the LSN at which its timeline began; 0 if unknown
-	Asked    bool             // leader: the query for Switched has not finished yet
+	Asked    bool             // leader: the query for the start of its timeline (Switched) has not finished yet
 
 	// The following fields apply to followers.
-	Unread    bool             // has not reached the end of its local WAL since it started
-	Quieted   bool             // detached: its WAL receiver was stopped by StopReceiver
-	QuietedIn uint64           // the epoch in which it was detached
-	Alone     topology.Instant // since when it has not been streaming; 0 while it streams
-	Streaming bool             // its WAL receiver is streaming
-	Receiving bool             // it has a connected WAL receiver, streaming or not
+	Unread    bool             // the follower has not reached the end of its local WAL since it started
+	Quieted   bool             // the follower is detached: the StopReceiver action has stopped its WAL receiver
+	QuietedIn uint64           // the epoch in which the follower's WAL receiver was stopped
+	Alone     topology.Instant // when the follower stopped streaming; 0 while it streams
+	Streaming bool             // the follower's WAL receiver is streaming
+	Receiving bool             // the follower's WAL receiver is connected, whether or not it streams
 	Heard     time.Duration    // age of the WAL receiver's last message; valid only if Receiving
 	Sender    string           // host:port that the WAL receiver is connected to
 	Held      bool             // replay is paused
@@ -65,8 +65,8 @@ type Node struct {
 	Fenced bool   // default_transaction_read_only was set by ALTER SYSTEM
 	Names  string // synchronous_standby_names
 
-	// Denial is the response with which the node's Patroni agent denies that the node is the
-	// primary, or "" if it does not. Denied is when the denial began.
+	// Denial is the response of the node's Patroni agent if the agent says that the node is not the
+	// primary, and "" otherwise. Denied is when the agent first said so.
 	Denial string
 	Denied topology.Instant
 
@@ -79,7 +79,7 @@ type Node struct {
 // isReachable reports whether the latest health check succeeded.
 func (n *Node) isReachable() bool { return n.Failed == "" && n.Seen != 0 }
 
-// After merges n, the result of a successful health check, with was, the node's previous state, and
+// After merges n, the result of a successful health check, with the node's previous state, and
 // returns the new state.
 func (n Node) After(was *Node) Node {
 	same := was.Seen != 0 && was.System == n.System && (was.Identity.Mark == "" || n.Identity.Mark == "" || was.Identity.isSameServer(n.Identity))
@@ -123,7 +123,8 @@ const (
 	Closed                 // the host is up, but the port is closed
 )
 
-// Without returns the node's state after a failed health check. why is the error message.
+// Without returns the node's state after a failed health check. The argument why is the error
+// message.
 func (n Node) Without(now topology.Instant, how Silence, why string) Node {
 	n.Failed, n.Streaming, n.Receiving = why, false, false
 	switch how {
@@ -140,8 +141,9 @@ func (n Node) Without(now topology.Instant, how Silence, why string) Node {
 	return n
 }
 
-// syncRule is a parsed synchronous_standby_names: count of the named standbys must confirm each
-// commit ("Synchronous Replication" in the manual; the grammar is syncrep_gram.y).
+// syncRule is a parsed synchronous_standby_names. Each commit must be confirmed by a certain number
+// (the field count) of the named standbys. See "Synchronous Replication" in the manual; the grammar
+// is syncrep_gram.y.
 type syncRule struct {
 	any   bool // true for ANY, false for FIRST
 	count int
@@ -223,8 +225,8 @@ func (r syncRule) includes(name string) bool {
 }
 
 // forNewLeader returns the synchronous_standby_names for a newly promoted leader. It replaces the
-// new leader's name, own, with that of the former leader, old, which will become a follower. A "*"
-// is kept.
+// new leader's own name with the name of the old leader, because the old leader will become a
+// follower. A "*" is kept.
 func (r syncRule) forNewLeader(own, old string) string {
 	names := slices.Clone(r.names)
 	if i := slices.Index(names, strings.ToLower(own)); i >= 0 {

@@ -82,8 +82,9 @@ func queryPatroniDenial(ctx context.Context, client *http.Client, url string) (s
 	return fmt.Sprintf("%s answers %s", url, response.Status), nil
 }
 
-// isDeniedByPatroni reports whether the leader's Patroni agent has denied it for Timeout, which
-// rules out a brief transition. A leader that has lost Patroni's lock is about to be stopped.
+// isDeniedByPatroni reports whether the leader's Patroni agent has been saying for at least Timeout
+// that the node is not the primary. The delay rules out a brief transition. A leader that has lost
+// Patroni's lock is about to be stopped.
 func (in *Input) isDeniedByPatroni(leader *Node) bool {
 	return leader.Denial != "" && in.Now.Since(leader.Denied) >= in.Timeout
 }

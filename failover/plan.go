@@ -11,14 +11,15 @@ import (
 // Settings are the operator's failover settings. See configs/lsnproxy.yaml.
 type Settings struct {
 	Mode Mode
-	// Timeout is how long the leader must be unreachable to count as lost. It is also the maximum
-	// age of a message to a follower that proves the leader alive, and how long a failover waits
-	// for unreachable followers.
+	// Timeout is how long the leader must be unreachable to count as lost. A follower that has
+	// heard from the leader within this time proves that the leader is alive. Timeout is also how
+	// long a failover waits for unreachable followers.
 	Timeout time.Duration
 	// Sync allows a promotion only if the target is sure to have every commit that synchronous
 	// standbys confirmed.
 	Sync bool
-	// MaxLost is the number of bytes of the former leader's known WAL that the target may lack.
+	// MaxLost is how many bytes of the former leader's known WAL may be missing on the follower
+	// that is promoted.
 	MaxLost uint64
 	// RequireAll allows a promotion only if the final LSN of every follower is known.
 	RequireAll bool
@@ -53,8 +54,8 @@ func (m Mode) String() string { return [...]string{"observe", "promote"}[m] }
 // Trigger is the cause of a leader change.
 type Trigger string
 
-// The triggers. Observed is a promotion by another tool. Returned means that the former leader came
-// back before any node was promoted.
+// The values of Trigger. The trigger Observed is a promotion by another tool. The trigger Returned
+// means that the former leader came back before any node was promoted.
 const (
 	Failover   Trigger = "failover"
 	Switchover Trigger = "switchover"
@@ -65,9 +66,9 @@ const (
 // Phase is the stage that a leader change has reached.
 type Phase string
 
-// The phases. A Change stores only Fence (writes are stopped and no target is chosen), Promotion
-// (only Target may be promoted) and Repoint (Target is the leader). The others appear only in
-// status and logs.
+// The values of Phase. Only three are stored in a Change: Fence (writes are stopped and no node is
+// chosen yet), Promotion (only Change.Target may be promoted) and Repoint (Change.Target is the
+// leader). The others appear only in status and logs.
 const (
 	Steady    Phase = "steady"
 	Suspect   Phase = "suspect"
@@ -85,8 +86,8 @@ const (
 	Unled      Phase = "unled"       // mode Observe: there is no leader, and none was promoted yet
 )
 
-// Change is the progress of one leader change. It is stored in the decree as JSON, so that the next
-// coordinator can continue the change.
+// Change is the progress of one leader change. It is stored as JSON in the replicated leader
+// record, so that the next coordinator can continue the change.
 type Change struct {
 	Trigger  Trigger `json:"trigger"`
 	Phase    Phase   `json:"phase"`
@@ -104,9 +105,9 @@ type Change struct {
 	Returned []Standby `json:"returned,omitempty"`
 
 	Target   string  `json:"target,omitempty"`
-	Position lsn.LSN `json:"position,omitempty"` // Target's receive LSN when it was chosen
+	Position lsn.LSN `json:"position,omitempty"` // the receive LSN of the node to promote, at the time when it was chosen
 	Lost     uint64  `json:"lost,omitempty"`     // bytes of WAL lost: End minus Position
-	Promoted int64   `json:"promoted,omitempty"` // when Target was published, in Unix milliseconds
+	Promoted int64   `json:"promoted,omitempty"` // when the promoted node was published as the leader, in Unix milliseconds
 }
 
 // Decree is the leader record that a majority of the proxies has stored, with its plan decoded.
@@ -118,7 +119,7 @@ type Decree struct {
 	Change   *Change // nil if no change is in progress
 }
 
-// Sight is one proxy's report on the leader, which it sends to the coordinator.
+// Sight is what one proxy sees of the leader. Each proxy sends its Sight to the coordinator.
 type Sight struct {
 	Leader   string        `json:"leader"`
 	Silent   time.Duration `json:"silent"` // how long the node has not responded as a leader; 0 if it responds
@@ -143,17 +144,17 @@ type Input struct {
 	Now    topology.Instant
 	Wall   int64 // wall clock time in Unix milliseconds
 	Decree Decree
-	Fenced bool             // every proxy has acknowledged the decree, or its older write lease has expired
+	Fenced bool             // every proxy has acknowledged the current leader record, or its write lease for an earlier epoch has expired
 	Since  topology.Instant // when Fenced was first true in this epoch
 	Voters int
 	Sights []Sight // recent reports of the voters; this proxy's comes first
 	// Acked combines Sight.Acked of all proxies that have reported to this coordinator.
 	Acked    []lsn.Position
-	Unplaced []uint32 // combines Sight.Unplaced in the same way
+	Unplaced []uint32 // the timelines in Sight.Unplaced of all proxies that have reported to this coordinator
 	Nodes    []Node
 	Wish     *Wish
-	// Mark is the former leader's flush LSN after the fence, which a switchover's target must
-	// reach. It is 0 until this coordinator has run FlushWAL.
+	// Mark is the former leader's flush LSN after all proxies stopped writing. In a switchover, the
+	// node to promote must reach this LSN. It is 0 until this coordinator has run FlushWAL.
 	Mark lsn.LSN
 	// Recorded is set once this coordinator has added the current change to the failover history.
 	Recorded bool
@@ -167,20 +168,22 @@ type Do uint8
 
 // The actions.
 const (
-	Wait             Do = iota // do nothing for now
-	Decide                     // commit Step.Decree
-	StopReceiver               // detach Node: stop its WAL receiver
-	ReadOnly                   // turn on default_transaction_read_only on Node
-	FlushWAL                   // flush the WAL of Node, the former leader, and store its end in Input.Mark
-	ResumeReplay               // resume paused replay on Node
-	PromoteNode                // promote Node
-	PrepareLeader              // make Node writable and set its synchronous_standby_names to Step.To
-	RepointNode                // make Node stream from Step.To
-	DropSlot                   // drop the replication slot Step.To on Node
-	RecordChange               // add the change to the failover history
-	Refuse                     // reject the switchover request
-	CreateMarkerSlot           // create a marker slot (Identity.Mark) on Node, replacing Step.To if that is set
-	SetStandbySlots            // set synchronized_standby_slots on Node to Step.To
+	Wait          Do = iota // do nothing for now
+	Decide                  // store Step.Decree as the new leader record
+	StopReceiver            // detach Node: stop its WAL receiver
+	ReadOnly                // turn on default_transaction_read_only on Node
+	FlushWAL                // flush the WAL of Node, the former leader, and store its end in Input.Mark
+	ResumeReplay            // resume paused replay on Node
+	PromoteNode             // promote Node
+	PrepareLeader           // make Node writable and set its synchronous_standby_names to Step.To
+	RepointNode             // make Node stream from Step.To
+	DropSlot                // drop the replication slot Step.To on Node
+	RecordChange            // add the change to the failover history
+	Refuse                  // reject the switchover request
+	// create a slot that identifies the server (Identity.Mark) on Step.Node, replacing the slot
+	// Step.To if that is set
+	CreateMarkerSlot
+	SetStandbySlots // set synchronized_standby_slots on Node to Step.To
 )
 
 func (d Do) String() string {
@@ -193,7 +196,7 @@ type Step struct {
 	Phase   Phase
 	Node    string // address of the node to act on
 	To      string // the action's argument; see the constants of Do
-	Decree  Decree // the new decree, for Decide
+	Decree  Decree // the new leader record, if the action is Decide
 	Blocked bool   // no progress is possible until an operator acts or a node returns
 	Why     string
 }
@@ -224,9 +227,9 @@ func Next(in Input) Step {
 	}
 }
 
-// adoptLeader decrees the node that already accepts writes, if the decree has no leader and no
-// change is in progress, as at the first start. A node on a timeline older than the decree's is a
-// former leader and is ignored.
+// adoptLeader records the node that already accepts writes as the leader. It applies if no leader
+// is recorded and no change is in progress, as at the first start. A node on a timeline older than
+// the recorded one is a former leader and is ignored.
 func (in *Input) adoptLeader() Step {
 	leader, why := in.soleLeader()
 	if leader == nil {
@@ -281,9 +284,9 @@ func (in *Input) soleLeader() (*Node, string) {
 	return leader, ""
 }
 
-// superviseLeader plans the next step while the decree has a leader. In order, it checks whether
-// the leader is lost, finishes the last change, starts a requested switchover, and does routine
-// upkeep.
+// superviseLeader plans the next action while a leader is recorded. In order, it checks whether the
+// leader is lost, finishes the last leader change, starts a requested switchover, and does routine
+// maintenance.
 func (in *Input) superviseLeader() Step {
 	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil {
@@ -311,9 +314,9 @@ func (in *Input) superviseLeader() Step {
 	return in.planUpkeep()
 }
 
-// checkExternalPromotion detects a node that was promoted outside the plan: a leader on a newer
-// timeline than the decree's, or a second leader on the same timeline. It then returns a fence step
-// that replaces any change in progress.
+// checkExternalPromotion detects a node that was promoted by someone other than the proxies: a
+// leader on a newer timeline than the recorded one, or a second leader on the same timeline. It
+// then returns a Step that stops all writes and replaces any leader change in progress.
 func (in *Input) checkExternalPromotion() (Step, bool) {
 	d := &in.Decree
 	if d.Leader == "" && (d.Change == nil || d.Change.Trigger == Observed) {
@@ -342,8 +345,8 @@ func (in *Input) checkExternalPromotion() (Step, bool) {
 	return Step{}, false
 }
 
-// publishObservedLeader decrees an externally promoted node as the leader, once the fence is in
-// effect.
+// publishObservedLeader records an externally promoted node as the leader, once all proxies have
+// stopped writing to the former leader.
 func (in *Input) publishObservedLeader() Step {
 	if !in.Fenced {
 		return in.waitForFence()
@@ -366,7 +369,7 @@ func (in *Input) waitForFence() Step {
 	return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
 }
 
-// newChange returns a Change that starts to replace the decreed leader.
+// newChange returns a Change that starts to replace the current leader.
 func (in *Input) newChange(trigger Trigger, why string) *Change {
 	c := &Change{
 		Trigger: trigger, Phase: Fence, Why: why, Began: in.Wall,
@@ -382,8 +385,8 @@ func (in *Input) newChange(trigger Trigger, why string) *Change {
 	return c
 }
 
-// decreeStep returns a Decide step for a new decree. The epoch is incremented if the leader, the
-// timeline or the system identifier changes.
+// decreeStep returns a Step that stores a new leader record. The epoch is incremented if the
+// leader, the timeline or the system identifier changes.
 func (in *Input) decreeStep(phase Phase, leader string, timeline uint32, c *Change, why string, args ...any) Step {
 	d := Decree{Epoch: in.Decree.Epoch, System: in.systemID(), Leader: leader, Timeline: timeline, Change: c}
 	if was := in.Decree; leader != was.Leader || timeline != was.Timeline || d.System != was.System {
@@ -392,8 +395,8 @@ func (in *Input) decreeStep(phase Phase, leader string, timeline uint32, c *Chan
 	return Step{Do: Decide, Phase: phase, Node: leader, Decree: d, Why: fmt.Sprintf(why, args...)}
 }
 
-// systemID returns the decree's system identifier or, if it has none, the most common one among the
-// nodes.
+// systemID returns the system identifier in the leader record or, if the record has none, the most
+// common one among the nodes.
 func (in *Input) systemID() uint64 {
 	if in.Decree.System != 0 {
 		return in.Decree.System

@@ -44,7 +44,7 @@ type probe struct {
 		Node
 		answered topology.Instant // when the node last responded other than as a follower; 0 if never
 		began    topology.Instant // when the probe started
-		history  uint32           // the timeline that Switched belongs to
+		history  uint32           // the timeline for which the start LSN (Node.Switched) was queried
 		sync     Sync             // synchronous replication state when the node was last a leader
 		refused  map[Do]refusal
 		denial   string           // see Node.Denial
@@ -98,24 +98,26 @@ func (p *probe) recordRefusal(do Do, why string) {
 	p.mu.refused[do] = refusal{why, topology.Now()}
 }
 
-// clearRefusals discards all refusals, which may not apply under a new decree. For example,
-// repointing may have failed only because the former leader was down.
+// clearRefusals forgets which actions have failed on the node, because they may succeed once the
+// leader record has changed. For example, repointing may have failed only because the former leader
+// was down.
 func (p *probe) clearRefusals() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	clear(p.mu.refused)
 }
 
-// resetSilence restarts the node's silence timer. It is called when the node becomes the decreed
-// leader.
+// resetSilence restarts the timer that measures how long the node has not responded as a leader. It
+// is called when the node becomes the recorded leader.
 func (p *probe) resetSilence() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.answered = topology.Now()
 }
 
-// leaderSight returns this proxy's report on the node as the leader. Silence before awake, the end
-// of the proxy's latest stall, does not count.
+// leaderSight returns this proxy's report on the node in its role as the leader. The argument awake
+// is the time at which this process last resumed after a stall; missing responses before that time
+// do not count.
 func (p *probe) leaderSight(timeline uint32, now, awake topology.Instant, interval time.Duration) Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -257,9 +259,9 @@ func (p *probe) sleepUntilNextCheck(ctx context.Context) bool {
 	return true
 }
 
-// checksPerTimeout is the number of checks per Settings.Timeout while durability is sync and a
-// follower is not streaming. The leader's standbys should be known to within 100 ms at the default
-// timeout, because a server can start and catch up in about that time.
+// checksPerTimeout is the number of health checks per Settings.Timeout while Settings.Sync is set
+// and a follower is not streaming. At the default timeout this keeps the list of the leader's
+// standbys at most 100 ms old. A server can start and catch up in about that time.
 const checksPerTimeout = 30
 
 // cachedReplayTimeline returns the timeline that a follower without a WAL receiver is replaying. It
@@ -417,8 +419,9 @@ func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// isOwnAddress reports whether host refers to the server whose IP address is own. A loopback
-// address does, unless own is a different loopback address, as when several servers share a host.
+// isOwnAddress reports whether host refers to the server itself, given the server's own IP address.
+// A loopback host does, unless the server's own address is a different loopback address, as when
+// several servers share a machine.
 func isOwnAddress(host, own string) bool {
 	loopback := func(text string) bool { ip := net.ParseIP(text); return ip != nil && ip.IsLoopback() }
 	return host != "" && (host == own || host == "localhost" || host[0] == '/' || loopback(host) && !loopback(own))
@@ -452,8 +455,8 @@ func (p *probe) recordCheck(n Node) {
 	}
 }
 
-// connect opens a connection to a node. replication is the startup parameter of that name; the
-// value "database" needs no extra entry in pg_hba.conf.
+// connect opens a connection to a node. The replication argument is sent as the startup parameter
+// "replication"; the value "database" needs no extra entry in pg_hba.conf.
 func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx.Conn, error) {
 	name, host, port, err := servers.SplitAddress(address)
 	if err != nil {

@@ -7,9 +7,10 @@ import (
 	"time"
 )
 
-// planPromotion promotes the decreed target and publishes it once it is on a new timeline. The
-// change can be aborted only if the target refuses promotion. An unreachable target may already be
-// promoted, and promoting another node would create a second timeline with the same number.
+// planPromotion promotes the chosen follower, and publishes it as the leader once it is on a new
+// timeline. The change can be aborted only if that follower refuses promotion. If it is
+// unreachable, it may already be promoted, and promoting another node would create a second
+// timeline with the same number.
 func (in *Input) planPromotion() Step {
 	if !in.Fenced {
 		return in.waitForFence()
@@ -49,7 +50,7 @@ func (in *Input) hasReplayStopped(n *Node) bool {
 	return in.Now.Since(max(n.Calm, in.Since)) >= in.Timeout/4
 }
 
-// publishLeader prepares the promoted node for writes and then decrees it as the leader.
+// publishLeader prepares the promoted node for writes and then records it as the leader.
 func (in *Input) publishLeader(n *Node) Step {
 	c := *in.Decree.Change
 	names := in.standbyNamesFor(n)
@@ -66,10 +67,10 @@ func (in *Input) publishLeader(n *Node) Step {
 	return in.decreeStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
 }
 
-// standbyNamesFor returns the synchronous_standby_names that the new leader n needs. With
-// durability sync, that is derived from the former leader's value, because the setting is not
-// replicated. Otherwise it is n's current value. The former leader's name is the one recorded while
-// it led, since a different server may now be at its address.
+// standbyNamesFor returns the synchronous_standby_names that the new leader n needs. If
+// Settings.Sync is set, the value is derived from the former leader's, because the setting is not
+// replicated. Otherwise it is n's current value. The former leader's standby name is the one
+// recorded while it was the leader, since a different server may now be at its address.
 func (in *Input) standbyNamesFor(n *Node) string {
 	if !in.Sync {
 		return n.Names
@@ -85,8 +86,8 @@ func (in *Input) standbyNamesFor(n *Node) string {
 	return r.forNewLeader(n.Name, sync.Own)
 }
 
-// finishChange repoints the followers, records the change in the history, and removes it from the
-// decree.
+// finishChange completes a leader change: it repoints the followers, adds the change to the
+// history, and removes it from the leader record.
 func (in *Input) finishChange() Step {
 	if s, ok := in.planRepoint(0); ok {
 		return s
@@ -127,8 +128,9 @@ func (in *Input) planUpkeep() Step {
 	return in.planStandbySlots()
 }
 
-// sharesMarker reports whether node i has the same marker slot as a different server earlier in
-// Nodes. That happens when a disk was copied with its slots.
+// sharesMarker reports whether Nodes[i] has the same marker slot (a replication slot whose name
+// identifies a server) as a different server earlier in the list. That happens when a disk was
+// copied with its slots.
 func (in *Input) sharesMarker(i int) bool {
 	n := &in.Nodes[i]
 	return slices.ContainsFunc(in.Nodes[:i], func(o Node) bool {
@@ -136,9 +138,9 @@ func (in *Input) sharesMarker(i int) bool {
 	})
 }
 
-// planStandbySlots removes from the leader's synchronized_standby_slots the slot that the leader
-// itself used as a follower. The slot is listed if all servers share one setting, and logical
-// replication would wait for it forever.
+// planStandbySlots removes one slot from the leader's synchronized_standby_slots: the slot that the
+// leader itself used when it was a follower. That slot is listed if all servers share one value of
+// the setting, and logical replication would wait for it forever.
 func (in *Input) planStandbySlots() Step {
 	n := in.nodeAt(in.Decree.Leader)
 	slots := splitNames(n.Awaited)
@@ -150,9 +152,9 @@ func (in *Input) planStandbySlots() Step {
 	return Step{Do: SetStandbySlots, Phase: Steady, Node: n.Address, To: to, Why: "removing the leader's own slot " + n.Slot + " from synchronized_standby_slots"}
 }
 
-// planSlotDrop finds an inactive slot on a follower, typically a former leader, that belongs to a
-// node that no longer streams from it. Such a slot would retain WAL until the disk is full.
-// Repointing creates the slot again when it is needed.
+// planSlotDrop finds an inactive replication slot to drop on a follower, typically a former leader.
+// The slot must belong to a node that no longer streams from that follower. Such a slot would
+// retain WAL until the disk is full. Repointing creates the slot again when it is needed.
 func (in *Input) planSlotDrop() (Step, bool) {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -170,9 +172,9 @@ func (in *Input) planSlotDrop() (Step, bool) {
 	return Step{}, false
 }
 
-// planRepoint finds a follower that is not configured to stream from the leader and is not
-// receiving the current timeline from elsewhere. A follower that stopped streaming less than grace
-// ago is skipped, unless it was detached.
+// planRepoint finds a follower that must be repointed: it is not configured to stream from the
+// leader, and is not receiving the current timeline from elsewhere. A follower that stopped
+// streaming within the grace period is skipped, unless the proxy stopped its WAL receiver.
 func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 	if in.Mode == Observe {
 		return Step{}, false

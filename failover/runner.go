@@ -19,7 +19,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Decider stores decrees and exchanges reports among the proxies. It is implemented by
+// Decider stores the leader record and exchanges reports among the proxies. It is implemented by
 // *election.Node.
 type Decider interface {
 	State() *election.State
@@ -55,7 +55,9 @@ type Options struct {
 	// Rejects reports whether a node rejects new connections, and so may be waiting in a smart
 	// shutdown. It may be nil.
 	Rejects func(address string) bool
-	// Watched returns topology.View.ServerAt for the latest View. It is nil if no watcher runs.
+	// Watched returns the start time of the server that package lagwatch currently sees at an
+	// address, and whether it sees several servers there (topology.View.ServerAt). It is nil if no
+	// watcher runs.
 	Watched func(address string) (run int64, ambiguous bool)
 
 	Hooks       Hooks
@@ -100,7 +102,7 @@ type Runner struct {
 	switchovers    chan *switchoverRequest
 	hooks          hookRunner
 	stalls         stallDetector
-	standbyMissing atomic.Bool // durability is sync, and some follower is not streaming
+	standbyMissing atomic.Bool // Settings.Sync is set, and some follower is not streaming
 
 	// lifecycleMu serializes Start, SetNodes and Close.
 	lifecycleMu sync.Mutex
@@ -111,14 +113,15 @@ type Runner struct {
 	status   atomic.Pointer[Status]
 	counters counters
 
-	// The remaining fields belong to the main goroutine, except as their types document.
+	// The remaining fields are used only by the main goroutine, unless their type's documentation
+	// says otherwise.
 	epochState
 	phase            Phase
 	blocked          bool
 	why              string
 	switchover       *switchoverRequest
 	lastEpoch        uint64 // the epoch at the previous iteration
-	outcome          string // the reason given for the last decree that changed the leader
+	outcome          string // the reason given for the last change of the recorded leader
 	history          historyWriter
 	advisor          advisor
 	privileges       privilegeAudit
@@ -157,7 +160,7 @@ type Status struct {
 // Stat is a snapshot for metrics. Its counters start at 0 in New.
 type Stat struct {
 	Status
-	Steps    uint64 // steps executed, including decrees
+	Steps    uint64 // actions executed, including updates of the leader record
 	Failures uint64 // steps that failed
 	Changes  uint64 // leader changes that this proxy has published
 }
@@ -281,7 +284,8 @@ func (r *Runner) runOnce(ctx context.Context) time.Duration {
 	return 0
 }
 
-// setPollingRate turns fast polling on for all probes unless the step is idle.
+// setPollingRate makes the health checks of all nodes run at the fast interval, unless the planned
+// action is only an idle wait.
 func (r *Runner) setPollingRate(s Step) {
 	for _, p := range r.allProbes() {
 		on := !s.isIdle()
@@ -307,7 +311,9 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 			p.clearRefusals()
 		}
 	}
-	if r.lastEpoch != d.Epoch { // not epochState.epoch, which a non-coordinator resets in every iteration
+	// compare with lastEpoch, because epochState.epoch is reset in every iteration on a proxy that
+	// is not the coordinator
+	if r.lastEpoch != d.Epoch {
 		r.lastEpoch = d.Epoch
 		if p := r.probeFor(d.Leader); p != nil {
 			p.resetSilence()
@@ -341,8 +347,8 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	return in, nil
 }
 
-// leaderSight returns this proxy's report on the decreed leader or, during a change, on the former
-// leader.
+// leaderSight returns this proxy's report on the recorded leader or, during a leader change, on the
+// former leader.
 func (r *Runner) leaderSight(d *Decree, now topology.Instant) Sight {
 	leader := d.Leader
 	if leader == "" && d.Change != nil {
@@ -356,8 +362,9 @@ func (r *Runner) leaderSight(d *Decree, now topology.Instant) Sight {
 	return Sight{Leader: leader}
 }
 
-// addPeerReports adds the other proxies' reports to in. Acknowledged commits are taken from all
-// reports, Sights only from recent reports of voters.
+// addPeerReports adds the other proxies' reports to the planner's input. Acknowledged commits are
+// taken from all reports, but observations of the leader (Sights) only from recent reports of
+// voters.
 func (r *Runner) addPeerReports(in *Input, self string) {
 	for _, other := range r.decider.Reports() {
 		age := time.Since(other.At)

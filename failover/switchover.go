@@ -7,8 +7,8 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	refuse := func(why string, args ...any) Step {
 		return Step{Do: Refuse, Phase: Steady, Why: fmt.Sprintf(why, args...)}
 	}
-	// A new coordinator must wait out its predecessor's write leases. Wait now, while clients can
-	// still write.
+	// A new coordinator must wait until the write leases granted by its predecessor have expired.
+	// Do that waiting now, while clients can still write.
 	if !in.Fenced {
 		return Step{Phase: Steady, Node: leader.Address, Why: "waiting for earlier write leases to expire"}
 	}
@@ -38,8 +38,8 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 const maxSwitchoverLag = 16 << 20
 
 // switchoverTarget returns the requested follower or, if none was requested, the one with the
-// highest replay LSN. It returns nil unless that follower is streaming and, with durability sync,
-// synchronous.
+// highest replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync is
+// set, is a synchronous standby.
 func (in *Input) switchoverTarget() *Node {
 	want := in.Decree.Change.Want
 	var target *Node
@@ -58,10 +58,11 @@ func (in *Input) switchoverTarget() *Node {
 	return target
 }
 
-// planSwitchover plans a switchover from the fence to the choice of the target. It makes the former
-// leader read-only, detaches the other followers, and waits until the target has replayed all WAL.
-// After Drain it restores the former leader. If the former leader is lost, the change becomes a
-// failover.
+// planSwitchover plans the part of a switchover between the fence (the proxies have stopped
+// writing) and the choice of the follower to promote. It makes the former leader read-only, stops
+// the other followers' WAL receivers, and waits until that follower has replayed all WAL. If this
+// takes longer than Settings.Drain, it restores the former leader. If the former leader is lost,
+// the switchover becomes a failover.
 func (in *Input) planSwitchover() Step {
 	if !in.Fenced {
 		return in.waitForFence()

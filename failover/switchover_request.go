@@ -12,15 +12,15 @@ import (
 // switchoverRequest is a switchover that an operator has requested and is waiting for.
 type switchoverRequest struct {
 	wish      Wish
-	epoch     uint64 // epoch of the decree at the time of the request
+	epoch     uint64 // the leader epoch at the time of the request
 	leader    string
 	startedAt time.Time
 	reply     chan error // has capacity 1
 }
 
-// Switchover replaces the running leader with the node at address to, or with the best follower if
-// to is empty. It waits until the switchover has completed or was aborted. On a proxy that is not
-// the coordinator it returns election.ErrNotCoordinator.
+// Switchover replaces the running leader with the node at the given address, or with the best
+// follower if the address is empty. It waits until the switchover has completed or was aborted. On
+// a proxy that is not the coordinator it returns election.ErrNotCoordinator.
 func (r *Runner) Switchover(ctx context.Context, to string) error {
 	a := &switchoverRequest{wish: Wish{To: to}, reply: make(chan error, 1)}
 	select {
@@ -63,7 +63,8 @@ func (r *Runner) finishSwitchover(err error) {
 	}
 }
 
-// checkSwitchoverOutcome finishes the pending switchover request once the decree shows its outcome.
+// checkSwitchoverOutcome finishes the pending switchover request once the leader record shows the
+// outcome.
 func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
 	a := r.switchover
 	switch {

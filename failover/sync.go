@@ -12,10 +12,11 @@ import (
 
 // Identity identifies a server regardless of its name and address. A base backup or a rewind copies
 // a server's names, settings and system identifier, but not its replication slots; a rewind even
-// removes them. So a slot serves as the marker.
+// removes them. So a server is identified by the name of a special slot, its marker slot.
 type Identity struct {
-	// Mark is the name of the server's marker slot, an unused replication slot that retains no WAL
-	// and that the coordinator created. It lasts as long as the server's own WAL does.
+	// Mark is the name of the server's marker slot. The coordinator creates this replication slot
+	// only to identify the server, and it retains no WAL. The slot lasts as long as the server's
+	// own WAL does.
 	Mark string `json:"mark,omitempty"`
 	// Run is the server's start time in Unix microseconds. It identifies the server only until the
 	// next restart.
@@ -25,8 +26,9 @@ type Identity struct {
 // markerSlotPrefix begins the name of every marker slot.
 const markerSlotPrefix = "lsnproxy_node_"
 
-// isSameServer reports whether both identities have the same start time or the same marker. Copying
-// a disk with its slots yields two servers with one marker, which only Run distinguishes.
+// isSameServer reports whether both identities have the same start time or the same marker slot.
+// Copying a disk with its slots yields two servers with the same marker slot, which differ only in
+// their start times.
 func (i Identity) isSameServer(o Identity) bool {
 	return i.isSameRun(o) || i.Mark != "" && i.Mark == o.Mark
 }
@@ -55,8 +57,8 @@ type Sync struct {
 	Own      string    `json:"own,omitempty"`      // the leader's own application_name as a standby
 	Identity Identity  `json:"identity,omitzero"`  // the leader's identity
 	Standbys []Standby `json:"standbys,omitempty"` // the standbys that may have a commit that the others lack
-	// Least is the minimum receive LSN for a target. Commits up to this LSN may have been confirmed
-	// by servers that are not in Standbys.
+	// Least is the lowest receive LSN that a follower must have to be promoted. Commits up to this
+	// LSN may have been confirmed by servers that are not in Standbys.
 	Least lsn.LSN `json:"least,omitempty"`
 }
 
@@ -66,8 +68,8 @@ type Standby struct {
 	Name     string   `json:"name"`
 	PID      int32    `json:"pid,omitempty"`     // process ID of its WAL sender on the leader
 	Identity Identity `json:"identity,omitzero"` // zero if unknown or not a configured node
-	// Shared is set if several standbys have this name, so that Identity may belong to another of
-	// them.
+	// Shared is set if several standbys have this name. Identity may then belong to one of the
+	// others.
 	Shared bool `json:"shared,omitempty"`
 	// Replayed is the standby's replay LSN. A server that later shows a lower LSN was restored from
 	// an older copy of its disk.
@@ -80,9 +82,10 @@ type Standby struct {
 // maxStandbys limits the length of Sync.Standbys, which is sent in reports.
 const maxStandbys = 32
 
-// After returns the state after a new health check of the leader. since is the start of the
-// previous check. PostgreSQL identifies standbys only by name, so a WAL sender is matched to a
-// configured node only if the senders and the streaming nodes with that name correspond.
+// After returns the synchronous replication state after a new health check of the leader. The
+// argument since is the start of the previous check. PostgreSQL identifies standbys only by name,
+// so a WAL sender is matched to a configured node only if the configured nodes that stream under
+// that name account for all senders with the name.
 func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	next := Sync{
 		Seen: true, Names: leader.Names, At: max(leader.Received, 1), Clock: leader.Clock,
@@ -93,7 +96,7 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		s.Standbys, next.Least = nil, next.At
 	}
 	rule, _ := parseSyncRule(leader.Names)
-	sameRun := s.Identity.isSameRun(leader.Identity) // PIDs are comparable only within one run
+	sameRun := s.Identity.isSameRun(leader.Identity) // process IDs are comparable only if the server has not restarted
 	least := next.At                                 // lowest flush LSN among the connected standbys
 	for _, sender := range leader.Senders {
 		if sender.Sync {
@@ -134,7 +137,7 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		}
 		former.Left = cmp.Or(former.Left, next.At)
 		if len(connected) > 0 && least >= former.Left || len(next.Standbys) >= maxStandbys {
-			next.Least = max(next.Least, former.Left) // the target must cover this standby's commits
+			next.Least = max(next.Least, former.Left) // the follower that is promoted must have the commits that this standby confirmed
 			continue
 		}
 		next.Standbys = append(next.Standbys, former)
@@ -142,9 +145,9 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	return next
 }
 
-// nodesStreamingAs returns the nodes that stream from the leader under name, or nil unless they
-// account for all of the leader's WAL senders with that name. With several nodes, it is unknown
-// which sender belongs to which.
+// nodesStreamingAs returns the nodes that stream from the leader under the given application name.
+// It returns nil unless they account for all of the leader's WAL senders with that name. If there
+// are several nodes, it is unknown which sender belongs to which.
 func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 	var found []*Node
 	for i := range nodes {
@@ -173,7 +176,7 @@ func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 	return found
 }
 
-// cappedAt returns a copy of s in which the standbys' LSNs and Least are at most end.
+// cappedAt returns a copy of s in which the standbys' LSNs and s.Least do not exceed the given LSN.
 func (s Sync) cappedAt(end lsn.LSN) Sync {
 	s.Least, s.Standbys = min(s.Least, end), slices.Clone(s.Standbys)
 	for i := range s.Standbys {
@@ -200,12 +203,13 @@ func (in *Input) latestSync(c *Change) Sync {
 	return last
 }
 
-// checkSyncCommits returns the reason why best may lack a commit that synchronous standbys
-// confirmed, or "" if it has all of them.
+// checkSyncCommits returns the reason why the candidate for promotion may lack a commit that
+// synchronous standbys confirmed, or "" if it has all such commits.
 //
-// Each commit is on at least count of the listed standbys (FIRST or ANY count), but the set varies
-// from commit to commit. If fewer than count of those standbys are unmeasured or replaced, a
-// measured one has the commit. So does any node on the same timeline with at least its LSN.
+// With FIRST n or ANY n, each commit is on at least n of the listed standbys, but the set varies
+// from commit to commit. If fewer than n of those standbys have an unknown LSN or were replaced,
+// then a standby with a known LSN has the commit. So does any node on the same timeline with at
+// least that LSN.
 //
 // One risk remains. Between two checks of the leader, a disconnected standby may reconnect, be the
 // only one to confirm a commit, and be lost together with the leader. Checks are therefore frequent
@@ -248,8 +252,9 @@ func (in *Input) checkSyncCommits(best *Node) string {
 		c.Old, sync.Names, strings.Join(missing, " and "), c.Old)
 }
 
-// isMeasured reports whether the server with the given identity is promotable and has received WAL
-// up to least. If several nodes share its marker, all of them must be promotable.
+// isMeasured reports whether the server with the given identity can be promoted and has received
+// WAL at least up to the given LSN. If several nodes have its marker slot, all of them must be
+// promotable.
 func (in *Input) isMeasured(id Identity, least lsn.LSN) bool {
 	matches, furthest := 0, lsn.LSN(0)
 	for i := range in.Nodes {
@@ -281,8 +286,9 @@ func (in *Input) describeStandby(s Standby) string {
 	return s.Name + " (which does not answer, or is not the server that it was)"
 }
 
-// mayHaveStreamed reports whether the node may have streamed from leader after since: it responded
-// in that time, and the response did not rule out streaming.
+// mayHaveStreamed reports whether the node may have streamed from the given leader after the given
+// instant. That is so if the node responded in that time and its response did not rule out
+// streaming.
 func (n *Node) mayHaveStreamed(leader string, since topology.Instant, nodes []Node) bool {
 	if n.Answered == 0 || n.Answered < since {
 		return false

@@ -6,8 +6,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// maxBatchDelay limits how long a sample of the leader is postponed so that more reads can share
-// it.
+// maxBatchDelay limits how long a health check of the leader is postponed so that more waiting
+// reads can share its result.
 const maxBatchDelay = time.Millisecond
 
 // sampleBatcher makes more reads share one sample (Need.Next) when the proxy or the leader is short
@@ -18,11 +18,11 @@ const maxBatchDelay = time.Millisecond
 type sampleBatcher struct {
 	waiting  int // reads that have arrived since the last sample began
 	served   int // reads that were waiting when the last sample began
-	expected int // served + waiting at the end of the last sample
+	expected int // the number of reads to wait for: those that the last sample served plus those waiting when it ended
 
 	connOpenedAt topology.Instant // when the last sample's connection was opened
 	fastest      time.Duration    // duration of the fastest sample on that connection
-	queueing     time.Duration    // moving average of the time that samples take beyond fastest
+	queueing     time.Duration    // moving average of how much longer samples take than the fastest one
 }
 
 func (b *sampleBatcher) beginSample() { b.served, b.waiting = b.waiting, 0 }

@@ -26,8 +26,8 @@ type transactionID struct {
 	xid uint64
 }
 
-// commitsLSN returns an LSN that covers every commit that any client could have known of when s, a
-// sample of a leader, began. previous is the same node's preceding sample.
+// commitsLSN returns an LSN that covers every commit that any client could have known of when this
+// sample of the leader began. The argument is the same node's preceding sample.
 func (s *sample) commitsLSN(previous *sample) lsn.LSN {
 	switch {
 	case !previous.leader || previous.connOpenedAt != s.connOpenedAt || previous.position.Timeline != s.position.Timeline,
@@ -35,14 +35,15 @@ func (s *sample) commitsLSN(previous *sample) lsn.LSN {
 		return s.position.LSN
 	case s.received <= previous.commits:
 		return previous.commits
-	case s.received%blockSize == 0: // may be in the middle of a record, where replay never stops
+	case s.received%blockSize == 0: // an LSN at a page boundary may be in the middle of a record, and replay never stops there
 		return s.position.LSN
 	}
 	return min(s.received, s.position.LSN)
 }
 
-// hasNewlyEndedTransactions reports whether a transaction other than the last nudge has ended
-// between the previous snapshot and that of s.
+// hasNewlyEndedTransactions reports whether a transaction has ended between the previous snapshot
+// and this sample's snapshot. The watcher's own last transaction to force a WAL flush does not
+// count.
 func (s *sample) hasNewlyEndedTransactions(previous *topology.Snapshot) bool {
 	now := &s.snapshot
 	if now.Xmax == previous.Xmax && slices.Equal(now.Running, previous.Running) {

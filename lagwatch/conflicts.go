@@ -24,7 +24,7 @@ func (n *node) refreshConflictSettings(l *monitorConn, s *sample) error {
 	n.conflictsQueriedAt = now
 	row, err := l.queryRow(conflictSettingsQuery)
 	if refused := (*pgconn.PgError)(nil); errors.As(err, &refused) {
-		return nil // the next sample detects any wider problem
+		return nil // ignore the error; the next health check will detect any wider problem
 	}
 	s.avoidsConflicts = len(row) == 1 && row[0] == "t"
 	return err

@@ -34,7 +34,9 @@ type monitorConn struct {
 	server           servers.Identity // set by prepareSampling and dialIdentified
 	lacksMonitorRole bool             // the role lacks the privilege to see a follower's timeline
 
-	fallbackCause *loginError // the error that forced this connection into a WAL sender slot; nil for an ordinary connection
+	// the login error that made the watcher fall back to a replication connection; nil for an
+	// ordinary connection
+	fallbackCause *loginError
 
 	requests sampleRequests
 }
@@ -89,8 +91,8 @@ func (l *monitorConn) close() {
 	l.conn.Close()
 }
 
-// closeOnCancel closes the connection when ctx ends, unless release is called first. No goroutine
-// is left running after release returns.
+// closeOnCancel closes the connection when ctx ends, unless the returned release function is called
+// first. No goroutine is left running after that function returns.
 func (l *monitorConn) closeOnCancel(ctx context.Context) (release func()) {
 	closed := make(chan struct{})
 	// If AfterFunc has started its goroutine, release waits for it.
@@ -114,9 +116,9 @@ func (l *monitorConn) beginRoundTrip() error {
 	return l.conn.SetDeadline(time.Now().Add(l.timeout))
 }
 
-// readResponse reads messages up to ReadyForQuery and calls row for each DataRow. The values are
-// valid only during the call. An error from the server or from row takes precedence over a
-// connection error.
+// readResponse reads messages up to ReadyForQuery and calls the row function for each DataRow. The
+// values are valid only during the call. An error from the server or from that function takes
+// precedence over a connection error.
 func (l *monitorConn) readResponse(row func(values [][]byte) error) error {
 	var failed error
 	for {
@@ -319,8 +321,8 @@ func mustEncode(messages ...pgproto3.FrontendMessage) (b []byte) {
 	return b
 }
 
-// querySample takes one sample and updates the variable fields of s. If peers is not nil, the same
-// round trip also lists the proxies' monitor connections in it.
+// querySample runs one health check and updates the fields of s that change over time. If peers is
+// not nil, the same round trip also fills it with the monitoring connections of all proxies.
 func (l *monitorConn) querySample(s *sample, peers *peerList) error {
 	request, read := l.requests.full, (*sample).decodeRow
 	switch {

@@ -61,7 +61,7 @@ func (n *node) runConnectProbes(ctx context.Context) {
 		}
 		if n.connected.Load() {
 			n.probeConnect(ctx)
-			sleep(ctx, n.w.currentOptions().Interval) // limits the rate of probes that Doubt can cause
+			sleep(ctx, n.w.currentOptions().Interval) // limits how often calls of Watcher.Doubt can trigger a test connection
 		}
 	}
 }
@@ -74,12 +74,12 @@ func (n *node) probeConnect(ctx context.Context) {
 	if err == nil {
 		l.close()
 		n.loginSucceeded.Store(true)
-		_ = verify(l.server) // the node's task investigates an identity mismatch
+		_ = verify(l.server) // if the identity does not match, the node's sampling task investigates
 	}
 	err = wrapLoginError(err)
 	r := asLoginError(err)
 	if err != nil && r == nil {
-		return // sampling detects an unreachable server
+		return // an unreachable server is detected by the regular health checks
 	}
 	why := ""
 	switch {

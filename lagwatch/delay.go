@@ -41,9 +41,9 @@ func (d *replayDelay) elapsed(now topology.Instant) time.Duration {
 	return now.Since(d.startedAt)
 }
 
-// observe applies a sample of the follower and returns the delay to publish. flushed is the
-// leader's known flush LSN. Waiting for WAL beyond it does not raise the published delay, because
-// the follower cannot have received that WAL.
+// observe updates the estimate from a sample of the follower, and returns the replay delay to
+// publish. The argument flushed is the leader's known flush LSN. Time spent waiting for WAL beyond
+// that LSN does not raise the published delay, because the follower cannot have received that WAL.
 func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) time.Duration {
 	switch {
 	case d.position.IsZero():
@@ -54,7 +54,7 @@ func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) t
 	case d.position.LSN <= flushed:
 		d.lowerBound = d.elapsed(s.begun)
 		return max(d.estimate, d.lowerBound)
-	case d.elapsed(s.begun) < wantLifetime: // after wantLifetime, assume that the position does not exist
+	case d.elapsed(s.begun) < wantLifetime: // keep measuring; after wantLifetime, the position is assumed not to exist
 		d.lowerBound = d.elapsed(s.begun)
 		return d.estimate
 	}

@@ -10,8 +10,9 @@ import (
 // nodes are Duplicate. If the canonical node fails or leads to another server, a duplicate replaces
 // it without a change of leader or epoch.
 
-// chooseCanonicalNodes groups the nodes by server, and sets each node's canonicalID to the
-// highest-ranked node of its group.
+// chooseCanonicalNodes groups the nodes that refer to the same server. In each group it makes the
+// highest-ranked node the canonical one, through which the server is used, and stores its ID in
+// every member's canonicalID.
 func (b *viewBuilder) chooseCanonicalNodes(v *topology.View) {
 	done := make([]bool, len(b.nodes))
 	for i := range b.nodes {
@@ -32,10 +33,11 @@ func (b *viewBuilder) chooseCanonicalNodes(v *topology.View) {
 	}
 }
 
-// handleRunChange handles a sample whose server start time differs from the node's previous one. If
-// another node already refers to the sampled server, this node's address has moved, and the other
-// node stays canonical. Otherwise the server is assumed to have restarted, and its other nodes get
-// the new start time too. Their next samples correct a wrong assumption.
+// handleRunChange handles a sample that shows a different server start time than the node's
+// previous sample. If another node already refers to the sampled server, this node's address has
+// moved to that server, which is still used through the other node. Otherwise the server is assumed
+// to have restarted, and all other nodes that refer to it get the new start time too. Their next
+// samples correct a wrong assumption.
 func (b *viewBuilder) handleRunChange(was *nodeRecord, s *sample) {
 	for i := range b.nodes {
 		if r := &b.nodes[i]; was.checked && r != was && r.run == s.run && r.system == s.system {
@@ -58,9 +60,10 @@ func (r *nodeRecord) isSameServer(o *nodeRecord) bool {
 	return r.run != 0 && r.run == o.run && r.system == o.system
 }
 
-// canonicalRank scores node id as the canonical node of its server. In order of importance: the
-// node is up, it has the address in the decree (which other proxies use), and it is already
-// canonical.
+// canonicalRank scores a node for the choice among several nodes that refer to one server; the
+// server is used through the node with the highest score. The criteria, in order of importance: the
+// node is up, it has the address in the leader record (which other proxies use), and it is the
+// current choice.
 func (b *viewBuilder) canonicalRank(v *topology.View, id int) (rank int) {
 	if b.nodes[id].up {
 		rank += 4

@@ -26,13 +26,14 @@ import (
 //     reach the same server.
 
 const (
-	startProbes        = 2           // connections opened to confirm a node's identity before its first use
-	roundProbes        = 8           // connections in one round of probes
-	probeRoundInterval = time.Second // time between rounds of probes while a node is Ambiguous
+	startProbes        = 2           // number of test connections that confirm a node's identity before its first use
+	roundProbes        = 8           // number of test connections in one round of identity checks
+	probeRoundInterval = time.Second // time between rounds of test connections while a node's address leads to several servers
 	agreeingRounds     = 3           // consecutive rounds that must reach one server to end the Ambiguous state
 )
 
-// mismatch describes a connection that reached a server other than the watched one.
+// mismatch describes a connection that reached a different server than the one that the watcher
+// samples at that address.
 type mismatch struct {
 	server   servers.Identity
 	dialedAt topology.Instant // taken just before the connection was opened
@@ -42,10 +43,11 @@ type mismatch struct {
 // do.
 var errReconnect = errors.New("the address leads to another server")
 
-// Verifier returns the identity check for one connection to a node. Call Verifier before opening
-// the connection. If the identity is not that of the watched server, the check returns
-// servers.ErrWrongServer and makes the watcher investigate. The check does not block, and may be
-// repeated for as long as the connection lives.
+// Verifier returns a function that checks the server identity of one connection to a node. Call
+// Verifier before opening the connection. If the identity differs from that of the server that the
+// watcher samples at the node's address, the function returns servers.ErrWrongServer and makes the
+// watcher investigate. The function does not block, and may be called repeatedly for as long as the
+// connection lives.
 func (w *Watcher) Verifier(node int) func(servers.Identity) error {
 	dialed := topology.Now()
 	return func(server servers.Identity) error {
@@ -61,8 +63,8 @@ func (w *Watcher) Verifier(node int) func(servers.Identity) error {
 	}
 }
 
-// Watches reports whether server is the server that the watcher currently samples at the node's
-// address.
+// Watches reports whether the given identity is that of the server that the watcher currently
+// samples at the node's address.
 func (w *Watcher) Watches(node int, server servers.Identity) bool {
 	v := w.board.View()
 	n := &v.Nodes[node]
@@ -88,8 +90,8 @@ func (n *node) reportMismatch(m mismatch) {
 	n.waker.Wake()
 }
 
-// adoptServer makes the server of a new monitor connection the node's watched server. If the server
-// has changed, it has all connections to the previous server closed.
+// adoptServer records the server that a new monitoring connection has reached as the node's server.
+// If that is a different server than before, all connections to the previous one are closed.
 func (n *node) adoptServer(ctx context.Context, l *monitorConn, s *sample) error {
 	first, changed := n.server == servers.Identity{}, n.server != l.server
 	peer := l.conn.Peer.String()
@@ -120,8 +122,8 @@ func (n *node) adoptServer(ctx context.Context, l *monitorConn, s *sample) error
 	return nil
 }
 
-// checkMismatch investigates the latest reported identity mismatch, if any. After an error the
-// caller must close l.
+// checkMismatch investigates the latest report, if any, that a connection to the node reached an
+// unexpected server. After an error the caller must close the monitoring connection l.
 func (n *node) checkMismatch(ctx context.Context, l *monitorConn) error {
 	m := n.mismatch.Swap(nil)
 	if m == nil || m.server == l.server || m.dialedAt < l.opened { // an older connection may have reached the previous server
@@ -130,8 +132,9 @@ func (n *node) checkMismatch(ctx context.Context, l *monitorConn) error {
 	return n.investigateMismatch(ctx, l, m.server)
 }
 
-// investigateMismatch finds out why a new connection reached a different server than l, and updates
-// the View. It always returns an error, after which the caller must close l.
+// investigateMismatch finds out why a new connection reached a different server than the monitoring
+// connection l did, and updates the View. It always returns an error, after which the caller must
+// close l.
 func (n *node) investigateMismatch(ctx context.Context, l *monitorConn, other servers.Identity) error {
 	switch now, err := l.queryIdentity(); {
 	case err != nil:
@@ -152,7 +155,8 @@ func (n *node) investigateMismatch(ctx context.Context, l *monitorConn, other se
 	return n.awaitOneServer(ctx)
 }
 
-// ambiguousFailure returns the failure of a node whose address leads to all servers in found.
+// ambiguousFailure returns the failure to report for a node whose address leads to all of the given
+// servers.
 func ambiguousFailure(found []servers.Identity) failure {
 	names := make([]string, len(found))
 	for i, server := range found {
@@ -164,8 +168,9 @@ func ambiguousFailure(found []servers.Identity) failure {
 	}
 }
 
-// abandonServer stops all use of the watched server through this node. others are the servers that
-// were found at the same address while it was running.
+// abandonServer stops all use, through this node, of the server that the watcher has been sampling.
+// The argument others lists the servers that were found at the same address while that server was
+// running.
 func (n *node) abandonServer(others []servers.Identity, f failure) {
 	n.publish(func(b *viewBuilder, v *topology.View) { b.detachServer(v, n.id, others, f) })
 	n.closeConnections()
@@ -179,8 +184,9 @@ func (n *node) closeConnections() {
 	}
 }
 
-// awaitOneServer probes an Ambiguous node until its address consistently leads to one server, and
-// then returns errReconnect. If no probe connects, it returns the connection error.
+// awaitOneServer keeps opening test connections to a node whose address leads to several servers.
+// When they consistently reach one server, it returns errReconnect. If none of them connects, it
+// returns the connection error.
 func (n *node) awaitOneServer(ctx context.Context) error {
 	var last servers.Identity
 	for agreed := 0; agreed < agreeingRounds; {
@@ -204,9 +210,9 @@ func (n *node) awaitOneServer(ctx context.Context) error {
 }
 
 // probeIdentities opens up to count connections and returns the server identity of each. It stops
-// at an error, or at the first identity that differs from expected. A zero expected means the first
-// identity found. The connections stay open until the end, because a least-connections load
-// balancer would otherwise choose the same server each time.
+// at an error, or at the first identity that differs from the expected one. If the expected
+// identity is zero, the first identity found is expected. The connections stay open until the end,
+// because a least-connections load balancer would otherwise choose the same server each time.
 func (n *node) probeIdentities(ctx context.Context, expected servers.Identity, count int) (seen []servers.Identity, err error) {
 	n.task.Offload(func() {
 		for range count {
@@ -228,7 +234,7 @@ func (n *node) probeIdentities(ctx context.Context, expected servers.Identity, c
 	return seen, err
 }
 
-// appendUnique appends to list the identities in more that list does not contain yet.
+// appendUnique appends the given identities to list, skipping those that it already contains.
 func appendUnique(list, more []servers.Identity) []servers.Identity {
 	for _, server := range more {
 		if !slices.Contains(list, server) {
@@ -276,8 +282,9 @@ type leaderCopies struct {
 // maxCopies limits the number of servers in leaderCopies.
 const maxCopies = 64
 
-// detachServer records that node id no longer refers to the server that was sampled there. If that
-// server is the leader, others are remembered as possible copies of it.
+// detachServer records that a node's address no longer leads to the server that was sampled there.
+// If that server is the leader, the other servers found at the address are remembered as possible
+// copies of it.
 func (b *viewBuilder) detachServer(v *topology.View, id int, others []servers.Identity, f failure) {
 	r := &b.nodes[id]
 	if v.Leader != topology.NoLeader && r.isSameServer(&b.nodes[v.Leader]) {

@@ -14,7 +14,7 @@ type flushMark struct {
 	lsn lsn.LSN
 }
 
-// maxMarks limits the number of marks in a flushHistory or a leaderHistory.
+// maxMarks limits the number of recorded (time, LSN) pairs in a flushHistory or a leaderHistory.
 const maxMarks = 256
 
 // flushHistory records the leader's flush LSN over time. A follower's lag in time is the age of the
@@ -83,7 +83,7 @@ const (
 	maxPartialRecord = 8 * walPageSize
 )
 
-// measureLag returns the lag of a follower with replay LSN l and the given receive LSN. The lag in
+// measureLag returns the lag of a follower with the given replay LSN and receive LSN. The lag in
 // time is overstated by at most markInterval plus one sampling interval of the leader. It is
 // understated only if the unreplayed WAL is assumed to be a partial record.
 func (t *flushHistory) measureLag(l, received lsn.LSN) lag {
@@ -104,7 +104,7 @@ func (t *flushHistory) measureLag(l, received lsn.LSN) lag {
 		}
 	}
 	if end%walPageSize == 0 && received >= end && end-l < maxPartialRecord {
-		g.bytes, g.time = 0, 0 // freshAsOf is unchanged, because the tail may contain complete records
+		g.bytes, g.time = 0, 0 // leave freshAsOf unchanged, because the unreplayed WAL may in fact contain complete records
 	}
 	return g
 }
@@ -121,8 +121,9 @@ func roundLag(d time.Duration) time.Duration {
 	return (d + time.Millisecond - 1).Truncate(time.Millisecond)
 }
 
-// check compares lag g with the limits divided by divisor. It returns the reason why g exceeds
-// them, or "" if it does not. measured is false if the only reason is that the lag is unknown.
+// check compares a follower's lag with the limits, each divided by divisor. It returns the reason
+// why the lag exceeds them, or "" if it does not. The result measured is false if the only reason
+// is that the lag is unknown.
 func (l lagLimits) check(g lag, divisor uint64) (why string, measured bool) {
 	bytes, time := l.bytes/divisor, l.time/time.Duration(divisor)
 	switch {
@@ -145,8 +146,8 @@ func (l lagLimits) check(g lag, divisor uint64) (why string, measured bool) {
 // lagStatus is a follower's state as determined by its lag alone.
 type lagStatus struct {
 	state topology.State // Unknown (not evaluated yet), Lagging or Usable
-	// caughtUpSince is the time since when a lagging follower has stayed under half of the limits,
-	// or 0 if it is above that.
+	// caughtUpSince is when a lagging follower's lag fell below half of the limits, or 0 if the lag
+	// is above that now.
 	caughtUpSince topology.Instant
 }
 

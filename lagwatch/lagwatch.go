@@ -30,25 +30,28 @@ type Options struct {
 	ServerTLS *servers.TLS
 
 	Interval       time.Duration // time between samples of a node; default 250ms, and at most a quarter of MaxLag
-	DemandInterval time.Duration // minimum time between samples while a Wait needs them; default 200us
+	DemandInterval time.Duration // minimum time between samples while a caller of Await needs them; default 200us
 	Timeout        time.Duration // for connecting and for each response, after which the node is Down; default 2s
 	MaxLagBytes    uint64        // a follower with more lag serves no reads; 0 for no limit
 	MaxLag         time.Duration // like MaxLagBytes, for lag in time; 0 for no limit
 	// WeightOf returns the load-balancing weight of the node with the given address. If it is nil,
 	// Weights applies, which is indexed by node ID. A node without an entry has weight 1.
-	WeightOf   func(address string) uint
-	Weights    []uint
-	SlowStart  time.Duration // time over which a recovered follower ramps up to its full weight; 0 disables the ramp
-	NudgeAfter time.Duration // how long a Wait for unflushed WAL lasts before the leader is made to flush; default 5ms
+	WeightOf  func(address string) uint
+	Weights   []uint
+	SlowStart time.Duration // time over which a recovered follower ramps up to its full weight; 0 disables the ramp
+	// how long a caller of Await waits for unflushed WAL before the leader is made to flush it;
+	// default 5ms
+	NudgeAfter time.Duration
 
 	// Forget releases all resources held for a node that SetNodes has removed. It reports whether
 	// none remain, so that the node's ID can be reused. If Forget is nil, IDs are never reused.
 	Forget func(node int) bool
 
 	// Newest is the newest timeline on which an earlier Watcher has seen a leader. A server on an
-	// older timeline is not accepted as the leader, even if it is the only one reachable. Newer, if
-	// not nil, is called when the View moves to a newer timeline. It may be called on any goroutine
-	// and must not block.
+	// older timeline is not accepted as the leader, even if it is the only one reachable.
+	//
+	// The function Newer, if not nil, is called when the View moves to a newer timeline. It may be
+	// called on any goroutine and must not block.
 	Newest Timeline
 	Newer  func()
 
@@ -98,9 +101,9 @@ type Watcher struct {
 	cancel  context.CancelFunc
 	workers sync.WaitGroup // counts the watcher's tasks and goroutines
 
-	// mu serializes the publication of Views. Its holder may change the builder and the board, and
-	// sees every Wait begun earlier. No code blocks while holding mu; waiters are woken and changes
-	// are logged after it is released.
+	// mu serializes the publication of Views. The goroutine that holds it may change the builder
+	// and the board, and sees every Wait that began earlier. No code blocks while holding mu;
+	// waiters are woken and changes are logged after it is released.
 	mu struct {
 		sync.Mutex
 		builder *viewBuilder
@@ -162,21 +165,21 @@ func (w *Watcher) Login() (user, password, database string) {
 	return w.currentOptions().User, w.currentOptions().Password, w.currentOptions().Database
 }
 
-// Rule sets the decree (the leader record that the proxies agreed on) that determines the leader
-// from now on. Before the first call, the leader is the only node that claims to lead the highest
+// Rule sets the leader record that the proxies have agreed on. From now on, that record determines
+// the leader. Before the first call, the leader is the only node that claims to lead the highest
 // timeline seen.
 func (w *Watcher) Rule(r Ruling) {
 	w.publish(func(b *viewBuilder, v *topology.View) { b.applyRuling(v, r) })
 }
 
-// publish applies change to a copy of the View and publishes the result. It wakes the Waits that
-// the new View satisfies and logs the differences.
+// publish applies the change function to a copy of the View and publishes the result. It wakes the
+// callers of Await whose condition the new View satisfies, and logs the differences.
 func (w *Watcher) publish(change func(b *viewBuilder, v *topology.View)) {
 	w.publishOn(nil, change, func([]*Wait) {})
 }
 
-// publishOn is publish for a caller on event loop l. It also calls onReady, with w.mu held, with
-// the Waits that the new View satisfies.
+// publishOn is like publish, for a caller that runs on the event loop l. It also passes the Waits
+// that the new View satisfies to onReady, while holding w.mu.
 func (w *Watcher) publishOn(l *reactor.Loop, change func(b *viewBuilder, v *topology.View), onReady func(ready []*Wait)) {
 	w.mu.Lock()
 	before := w.board.View()
@@ -189,7 +192,8 @@ func (w *Watcher) publishOn(l *reactor.Loop, change func(b *viewBuilder, v *topo
 	for _, wait := range ready {
 		wait.notify(l)
 	}
-	if stalled || before.Leader != after.Leader { // a new leader may need a nudge that could not be sent earlier
+	// a new leader may need a forced WAL flush that could not be requested earlier
+	if stalled || before.Leader != after.Leader {
 		w.nudger.wake()
 	}
 	w.logChanges(before, after)

@@ -37,8 +37,8 @@ func (r *leaderHistory) add(node int, at topology.Instant, l lsn.LSN) {
 // maxReigns is how many former leaders' histories View.Reigns keeps.
 const maxReigns = 8
 
-// archive appends the recorded marks to v.Reigns as those of a timeline that has ended, and clears
-// them.
+// archive is called when a leader's timeline has ended. It moves the recorded (time, LSN) pairs to
+// v.Reigns, the list of former leaders' histories.
 func (r *leaderHistory) archive(v *topology.View, timeline uint32) {
 	if timeline == 0 || len(r.marks) == 0 {
 		return

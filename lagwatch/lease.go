@@ -35,11 +35,13 @@ import (
 // machine.
 
 const (
-	// announcementValidity is how long one sample of the leader keeps a proxy announced (V in the
-	// rules above). Like topology.Lease, it must be the same in all proxies.
+	// announcementValidity is how long, after one sample of the leader, a proxy may assume that the
+	// other proxies have noticed it (V in the rules at the top of this file). Like topology.Lease,
+	// it must be the same in all proxies.
 	announcementValidity = 2500 * time.Millisecond
 
-	// The lease holder applies both durations with a safety margin of 5% for clock drift.
+	// A proxy that assumes it is the only one applies both durations with a safety margin of 5% for
+	// clock drift.
 	leaseDuration = topology.Lease - topology.Lease/20
 	chainDuration = announcementValidity + announcementValidity/20
 )
@@ -50,16 +52,18 @@ type leaderRun struct {
 	timeline uint32
 }
 
-// leaseSample holds the parts of a leader's sample that the lease rules use.
+// leaseSample holds the parts of a leader's sample that determine whether this proxy may assume
+// that it is the only one.
 type leaseSample struct {
 	leader               leaderRun
 	opened, begun, ended topology.Instant // when the connection was opened, and when the sample began and ended
 	peers                peerCount
-	decreed              bool // a Ruling names the leader
+	decreed              bool // the leader is named by the proxies' agreed leader record (Ruling)
 }
 
-// lease is a proxy's state under the lease rules at the top of this file. The zero value is neither
-// alone nor announced.
+// lease records whether this proxy may assume that it is the only one (it is "alone"), and whether
+// other proxies must have noticed it (it is "announced"). The rules are at the top of this file.
+// The zero value is neither alone nor announced.
 type lease struct {
 	leader      leaderRun
 	leaderSince topology.Instant // when the first sample of this leader ended
@@ -76,8 +80,8 @@ type lease struct {
 func (l lease) withSample(s leaseSample) lease {
 	established := s.begun.Since(s.opened) >= topology.Lease
 	if s.leader != l.leader {
-		// If the previous leader was not stopped in time, another proxy may already hold a lease
-		// based on the new leader.
+		// If the previous leader was not stopped in time, another proxy may already assume, from
+		// its samples of the new leader, that it is the only proxy.
 		if s.leader.timeline != l.leader.timeline && !established {
 			l.announcedUntil = 0
 		}
@@ -108,7 +112,8 @@ func (l lease) aloneUntil() topology.Instant {
 	return l.lastCount + topology.Instant(leaseDuration)
 }
 
-// updateLease applies the leader's latest sample to the lease and writes the result into v.
+// updateLease uses the leader's latest sample to work out until when this proxy may assume that it
+// is the only one, and that other proxies have noticed it. It writes the result into v.
 func (b *viewBuilder) updateLease(v *topology.View) {
 	v.AloneUntil, v.Proxies = 0, 0
 	if v.Leader == topology.NoLeader {

@@ -15,8 +15,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// node samples one configured server. It runs as a task on an event loop, because a goroutine,
-// which the Go scheduler parks and wakes twice per sample, needs five times as much CPU time.
+// node samples one configured server. It runs as a task on an event loop. A goroutine would need
+// five times as much CPU time, because the Go scheduler would park and wake it twice per sample.
 type node struct {
 	w       *Watcher
 	id      int
@@ -37,7 +37,8 @@ type node struct {
 	peer     string           // remote network address of the latest monitor connection
 	departed bool             // the server was still running when the address began to lead elsewhere
 
-	mismatch atomic.Pointer[mismatch] // the latest identity mismatch not yet investigated
+	// the latest report of a connection that reached an unexpected server, until it is investigated
+	mismatch atomic.Pointer[mismatch]
 
 	connectProbe
 
@@ -233,9 +234,10 @@ func (n *node) takeSample(l *monitorConn, s *sample) error {
 	return nil
 }
 
-// checkVisibility runs when a Wait has Need.Shown set. It queries a follower for the transactions
-// that may still be running on the leader. If none has committed on the follower, it advances the
-// follower's Node.Shown.
+// checkVisibility runs when a caller waits for a follower's commits to become visible on the leader
+// (Need.Shown). It asks the follower about the transactions that may still be running on the
+// leader. If none of them has committed on the follower, everything visible there is also visible
+// on the leader, and it advances the follower's Node.Shown.
 func (n *node) checkVisibility(l *monitorConn, s *sample) error {
 	xids, leader := n.xidsToCheck(s)
 	if len(xids) == 0 {

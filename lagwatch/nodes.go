@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// newNode returns the sampler for one server. Sampling begins with start.
+// newNode returns the sampler for one server. Sampling begins when its start method is called.
 func (w *Watcher) newNode(id int, address string) *node {
 	loops := w.engine.Loops()
 	n := &node{w: w, id: id, address: address, loop: loops[id%len(loops)], connectProbe: connectProbe{probeNow: make(chan struct{}, 1)}}
@@ -28,12 +28,12 @@ func (n *node) start() {
 	n.w.workers.Go(func() { n.runConnectProbes(n.ctx) })
 }
 
-// publish calls Watcher.publish with change, which is skipped if the node has been removed.
+// publish applies the change function through Watcher.publish, unless the node has been removed.
 func (n *node) publish(change func(b *viewBuilder, v *topology.View)) {
 	n.w.publish(n.unlessRemoved(change))
 }
 
-// unlessRemoved wraps change so that it does nothing once the node has been removed.
+// unlessRemoved wraps the change function so that it does nothing once the node has been removed.
 func (n *node) unlessRemoved(change func(b *viewBuilder, v *topology.View)) func(*viewBuilder, *topology.View) {
 	return func(b *viewBuilder, v *topology.View) {
 		if !n.removed {
@@ -79,8 +79,9 @@ func (w *Watcher) SetNodes(addresses []string) error {
 	return nil
 }
 
-// assignIDs returns a node ID for each address: the ID that it has or had, otherwise a reclaimed ID
-// of a removed node, otherwise a new ID. It fails if more than topology.MaxNodes are needed.
+// assignIDs returns a node ID for each address. An address keeps the ID that it has or once had.
+// Otherwise it gets the reclaimed ID of a removed node, or else a new ID. assignIDs fails if more
+// than topology.MaxNodes IDs are needed.
 func (w *Watcher) assignIDs(nodes []*node, addresses []string) ([]int, error) {
 	ids, next := make([]int, len(addresses)), len(nodes)
 	for i, address := range addresses {
@@ -125,8 +126,8 @@ func (b *viewBuilder) isFormerLeader(v *topology.View, id int) bool {
 		slices.ContainsFunc(v.Reigns, func(r topology.Reign) bool { return r.Node == id })
 }
 
-// applyNodeChanges publishes the removed and added nodes, then stops the former and starts the
-// latter.
+// applyNodeChanges publishes a View with the nodes removed and added. It then stops sampling the
+// removed nodes and starts sampling the added ones.
 func (w *Watcher) applyNodeChanges(removed, added []*node) {
 	w.publish(func(b *viewBuilder, v *topology.View) {
 		for _, n := range removed {

@@ -23,11 +23,11 @@ import (
 // one nudge at a time, and at most one for each Wait.
 type nudger struct {
 	w      *Watcher
-	wakeup chan struct{} // signals that a nudge may be due; capacity 1
+	wakeup chan struct{} // signals that a forced WAL flush may be due; capacity 1
 
 	conn *monitorConn // connection to the leader; nil while disconnected
 
-	failing bool // the last nudge failed
+	failing bool // the last attempt to force a WAL flush failed
 
 	nudges, failures atomic.Uint64
 }
@@ -40,7 +40,8 @@ func (d *nudger) wake() {
 	}
 }
 
-// run nudges the leader whenever a Wait for unflushed WAL has lasted too long, until ctx ends.
+// run forces a WAL flush on the leader whenever a caller has waited too long for unflushed WAL. It
+// returns when ctx ends.
 func (d *nudger) run(ctx context.Context) {
 	defer d.closeConn()
 	for ctx.Err() == nil {
@@ -76,7 +77,7 @@ func sleepBriefly(d time.Duration) {
 }
 
 // pendingWaits returns the Waits that need a WAL flush, the highest LSN among them, and the
-// earliest time at which a nudge is due.
+// earliest time at which a flush must be forced.
 func (d *nudger) pendingWaits() (covered []*Wait, target lsn.LSN, due topology.Instant) {
 	d.w.mu.Lock()
 	defer d.w.mu.Unlock()
@@ -138,8 +139,8 @@ func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, 
 	return d.commitNudge(ctx, sql)
 }
 
-// connect opens the connection to the leader. It verifies the server's identity, because a nudge is
-// a write.
+// connect opens the connection to the leader. It verifies the server's identity, because forcing a
+// WAL flush writes to the server.
 func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error) {
 	verify := d.w.Verifier(leader.ID)
 	d.conn, err = dialWithFallback(ctx, leader.Address, d.w.currentOptions(), nudgeParameters)
@@ -154,8 +155,8 @@ func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error)
 	return verify(d.conn.server)
 }
 
-// commitNudge runs the nudge's statement and, if that wrote a message, records the transaction's
-// ID.
+// commitNudge runs the statement that forces a WAL flush. If the statement wrote a logical message,
+// it records the transaction's ID.
 func (d *nudger) commitNudge(ctx context.Context, sql string) (nudged bool, err error) {
 	defer d.conn.closeOnCancel(ctx)()
 	row, err := d.conn.queryRow(sql)

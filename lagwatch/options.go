@@ -22,10 +22,11 @@ func (w *Watcher) SetOptions(o Options) {
 	})
 }
 
-// markInterval returns the minimum time between two marks of a flushHistory or a leaderHistory.
+// markInterval returns the minimum time between two recorded (time, LSN) pairs in a flushHistory or
+// a leaderHistory.
 func (o *Options) markInterval() time.Duration {
 	if o.MaxLag > 0 {
-		return o.MaxLag / 64 // so that maxMarks marks span four times MaxLag
+		return o.MaxLag / 64 // so that a full history of maxMarks entries spans four times MaxLag
 	}
 	return o.Interval
 }

@@ -26,22 +26,25 @@ const peersQuery = `SELECT pid = pg_catalog.pg_backend_pid(), pg_catalog.concat(
 // dropPrivileges switches to a less privileged role to speed up peersQuery, which follows in the
 // same transaction. It returns no row. For each backend whose details the role may see,
 // pg_stat_get_activity searches the list of all processes, so its time is quadratic: with 1,000
-// backends it takes 3 ms instead of 0.8. The chosen role is included in pg_monitor. It sees no
-// start times, so it is used only while the server lists no other monitor connection.
+// backends it takes 3 ms instead of 0.8. The chosen role is included in pg_monitor. That role
+// cannot see backend start times, so dropPrivileges is used only while the server lists no other
+// monitor connection.
 const dropPrivileges = `SELECT WHERE CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'MEMBER')
  THEN pg_catalog.set_config('role', 'pg_read_all_settings', true) IS NULL END`
 
 const (
-	// peerCountInterval is how often other proxies are counted while none is known. It leaves more
-	// than half of a lease for delays. A longer Options.Interval overrides it.
+	// peerCountInterval is how often the watcher looks for other proxies while it knows of none.
+	// The value leaves more than half of topology.Lease for delays. A longer Options.Interval
+	// overrides it.
 	peerCountInterval = 250 * time.Millisecond
-	// slowPeerCountInterval is how often other proxies are counted while no lease is possible. The
-	// count is then needed only for status output.
+	// slowPeerCountInterval is how often other proxies are counted while this proxy cannot assume
+	// that it is the only one. The count is then needed only for status output.
 	slowPeerCountInterval = time.Second
 	// peerCountRetryDelay is the time to wait after peersQuery has failed. It is long because the
 	// server logs an error each time.
 	peerCountRetryDelay = time.Minute
-	// maxLeaseInterval is the longest Options.Interval that can keep a lease.
+	// maxLeaseInterval is the longest Options.Interval with which a proxy samples often enough to
+	// keep assuming that it is the only one (see topology.Lease).
 	maxLeaseInterval = 400 * time.Millisecond
 	// maxOwnBackends is how many of its past monitor connections a node remembers. The server lists
 	// an abandoned connection until TCP detects the loss.
@@ -83,9 +86,9 @@ type peerCounter struct {
 	failed          bool             // the last count failed
 }
 
-// nextPeerList returns an empty list for the next sample to fill in, or nil if no count is due.
-// Counts run periodically on the leader, and once on every new connection so that the node learns
-// its own backend.
+// nextPeerList returns an empty list for the next sample to fill with the proxies' monitor
+// connections, or nil if counting them is not due. They are counted periodically on the leader, and
+// once on every new connection, so that the node can recognize its own backend later.
 func (n *node) nextPeerList() *peerList {
 	c := &n.peerCounter
 	if c.due != 0 && (!n.countsPeers(n.w.board.View()) || topology.Now() < c.due) {

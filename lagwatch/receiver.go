@@ -10,9 +10,9 @@ import (
 // counts as lag, whether or not the leader writes. Short outages are normal: after a restart of the
 // leader, the receiver retries every wal_retrieve_retry_interval.
 type receiverState struct {
-	// connectedSince is the time since when every sample has found the receiver connected, or 0 if
-	// it is disconnected. A receiver that the leader refuses appears connected briefly at each
-	// attempt.
+	// connectedSince is the start of the current series of samples that found the WAL receiver
+	// connected, or 0 if it is disconnected. A receiver that the leader refuses appears connected
+	// briefly at each attempt.
 	connectedSince topology.Instant
 	lastStableAt   topology.Instant // last time the receiver had a stable connection, or when tracking began
 }

@@ -37,8 +37,8 @@ const replicasQuery = `SELECT application_name, COALESCE(host(client_addr), ''),
 
 const replicasColumns = 8
 
-// The leader's replicas are queried every minRefreshInterval, or every maxRefreshInterval while
-// Waits need the leader's samples.
+// The leader's pg_stat_replication is queried every minRefreshInterval, or only every
+// maxRefreshInterval while callers are waiting for samples of the leader.
 const (
 	minRefreshInterval = time.Second
 	maxRefreshInterval = 10 * time.Second
@@ -58,7 +58,7 @@ func (n *node) refreshReplicas(l *monitorConn) error {
 	n.replicasQueriedAt = now
 	rows, err := l.queryRows(replicasQuery)
 	if refused := (*pgconn.PgError)(nil); errors.As(err, &refused) {
-		rows, err = nil, nil // the next sample detects any wider problem
+		rows, err = nil, nil // ignore the error; the next health check will detect any wider problem
 	}
 	replicas := make([]Replica, 0, len(rows))
 	for _, row := range rows {
@@ -67,7 +67,7 @@ func (n *node) refreshReplicas(l *monitorConn) error {
 		}
 		r := Replica{Application: row[0], Address: row[1], Write: parseDistance(row[2:]), Flush: parseDistance(row[4:]), Replay: parseDistance(row[6:])}
 		if last := len(replicas) - 1; last >= 0 && replicas[last].Application == r.Application && replicas[last].Address == r.Address {
-			replicas[last].mergeMaxLag(&r) // replicas with the same name and address have no stable identifier
+			replicas[last].mergeMaxLag(&r) // merge replicas with the same name and address, because nothing stable tells them apart
 			continue
 		}
 		replicas = append(replicas, r)

@@ -17,15 +17,17 @@ type schedule struct {
 	periodic       bool             // the next sample is periodic, not requested by a Wait
 	lastSampleAt   topology.Instant // when the last sample ended
 	lastSampleTime time.Duration
-	expectedDelay  time.Duration // recent typical time from the start of a Wait until this follower has replayed its position
-	delay          replayDelay
-	batcher        sampleBatcher
+	// how long this follower has recently taken to replay a position, counted from when a caller
+	// began to wait for it
+	expectedDelay time.Duration
+	delay         replayDelay
+	batcher       sampleBatcher
 }
 
 const (
-	// The interval between samples is at least the age of the youngest Wait divided by
-	// backoffDivisor, up to maxBackoff. This prolongs a Wait only slightly, and makes a long stall
-	// cheap.
+	// The interval between samples is at least the age of the newest Wait divided by
+	// backoffDivisor, up to maxBackoff. This lengthens a wait only slightly, and avoids many
+	// useless samples during a long stall.
 	backoffDivisor = 8
 	maxBackoff     = 10 * time.Millisecond
 )
@@ -99,16 +101,16 @@ func (n *node) periodicSampleDue(v *topology.View) topology.Instant {
 	return at
 }
 
-// demandSampleDue returns when to sample the node for a Wait: not before first, and only after a
-// pause since the last sample. If anyFollower is set, any follower can satisfy the Wait, and the
-// followers take turns.
+// demandSampleDue returns when to sample the node for a waiting caller. The result is no earlier
+// than the instant first, and leaves the given pause after the last sample. If anyFollower is set,
+// any follower can satisfy the caller, and the followers take turns.
 func (n *node) demandSampleDue(first topology.Instant, anyFollower bool, pause time.Duration) topology.Instant {
 	o := n.w.currentOptions()
 	bounded := func(d time.Duration) topology.Instant {
 		return topology.Instant(min(max(o.DemandInterval, d, pause), max(o.Interval, o.DemandInterval)))
 	}
 	at := max(first, n.lastSampleAt+bounded(n.lastSampleTime))
-	if anyFollower { // one turn lasts for a sample and an equally long pause
+	if anyFollower { // each follower's turn lasts for one sample and an equally long pause
 		at = max(at, n.w.mu.waits.lastTurnAt+bounded(2*n.lastSampleTime))
 	}
 	return at
@@ -168,8 +170,9 @@ func (n *node) publishSample(s sample) {
 	})
 }
 
-// updateExpectedDelay adjusts expectedDelay after a sample that began at begun. ready are the Waits
-// that the sample satisfied, and open are the others.
+// updateExpectedDelay adjusts the follower's expected replay delay after a sample that began at the
+// given instant. The slice ready holds the Waits that the sample satisfied, and the slice open
+// holds the others.
 func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) {
 	const most = topology.Instant(maxBackoff)
 	least := most
@@ -194,9 +197,9 @@ func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) 
 	}
 }
 
-// decayOtherDelays moves the expectedDelay of slower followers toward a value slightly below that
-// of n. Otherwise a follower that was once slow would not be sampled for Waits again, its estimate
-// would never recover, and all reads would go to the other followers.
+// decayOtherDelays moves the expected replay delay of slower followers toward a value slightly
+// below that of node n. Otherwise a follower that was once slow would never be sampled for waiting
+// reads again. Its estimate would never recover, and all reads would go to the other followers.
 func (w *Watcher) decayOtherDelays(n *node) {
 	sooner := n.schedule.expectedDelay * 7 / 8
 	for _, other := range *w.nodes.Load() {

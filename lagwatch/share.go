@@ -17,8 +17,8 @@ type readShares struct {
 // shareUnit is the share of a follower of weight 1.
 const shareUnit = 1000
 
-// shareOf returns the share of node id at now. usableAgainAt is when the node last recovered, or 0
-// if it never had to.
+// shareOf returns the node's share of load-balanced reads at the given time. usableAgainAt is when
+// the node last became usable again, or 0 if it has never had to recover.
 func (s *readShares) shareOf(id int, usableAgainAt, now topology.Instant) uint {
 	full := uint(shareUnit)
 	if id < len(s.weights) {

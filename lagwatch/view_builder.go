@@ -31,14 +31,14 @@ type sample struct {
 	position lsn.Position
 	received lsn.LSN     // receive LSN of a follower, flush LSN of a leader
 	history  lsn.History // set only for a leader
-	commits  lsn.LSN     // covers all commits of a leader; set by the viewBuilder (see commitsLSN)
+	commits  lsn.LSN     // for a leader, an LSN that covers all its commits; set by the viewBuilder (see commitsLSN)
 	snapshot topology.Snapshot
 	peers    peerCount
 
 	promotedAt lsn.LSN       // where a leader's timeline began; set only if history is not known, and 0 if unknown
-	lastNudge  transactionID // set by the viewBuilder
+	lastNudge  transactionID // the watcher's last transaction that forced a WAL flush; set by the viewBuilder
 
-	hasWALSource         bool // the follower's WAL receiver is connected, or the follower does not stream
+	hasWALSource         bool // the follower's WAL receiver is connected, or the follower does not use streaming replication
 	paused               bool // WAL replay is paused
 	avoidsConflicts      bool // see topology.Node.Patient
 	timelineFromReceiver bool // the WAL receiver reported the timeline; if false, the real timeline may be newer
@@ -61,7 +61,7 @@ type nodeRecord struct {
 
 	removed bool // SetNodes has removed the node
 
-	canonicalID int // ID of the node through which this server is used; usually the node's own ID
+	canonicalID int // ID of the node through which the server is used if several nodes refer to it; usually this node's own ID
 
 	wasUsable     bool             // the node has been a usable follower at some time
 	usableAgainAt topology.Instant // when the follower last became usable again; 0 if it never had to recover
@@ -102,7 +102,7 @@ type viewBuilder struct {
 	// disputed is set while more than one node claims to lead the highest timeline. Their histories
 	// differ, so the dispute continues even if one of them becomes unreachable.
 	disputed      bool
-	ruling        *Ruling // the decree that names the leader; nil if the nodes' own claims decide
+	ruling        *Ruling // the proxies' agreed leader record; nil if the roles that the nodes report determine the leader
 	lastLeader    leaderTerm
 	lastLeaderRun int64 // start time of the server in lastLeader
 	copies        leaderCopies
@@ -112,15 +112,16 @@ type viewBuilder struct {
 }
 
 // leaderTerm identifies a leader by node and timeline. In viewBuilder.lastLeader, a zero timeline
-// records a dispute.
+// means that several nodes claimed to be the leader.
 type leaderTerm struct {
 	node     int
 	timeline uint32
 }
 
-// Ruling is the decree: the proxies' agreed record of which node is the leader.
+// Ruling is the proxies' agreed record of which node is the leader. Package election calls it a
+// decree.
 type Ruling struct {
-	Epoch    uint64 // epoch of the decree
+	Epoch    uint64 // epoch of the leader record
 	Leader   string // the leader's address; "" if there is no leader
 	Timeline uint32 // the leader's timeline
 }
@@ -253,8 +254,8 @@ func (b *viewBuilder) applyLoginError(v *topology.View, id int, why string) {
 	b.setWarning(v, id, why)
 }
 
-// setWarning records why node id, which is up, refuses new monitor connections. An empty why clears
-// the warning.
+// setWarning records the reason why a running node refuses new monitor connections. An empty reason
+// clears the warning.
 func (b *viewBuilder) setWarning(v *topology.View, id int, why string) {
 	b.nodes[id].warning = why
 	b.updateStates(v)
@@ -263,7 +264,8 @@ func (b *viewBuilder) setWarning(v *topology.View, id int, why string) {
 // updateLeader determines the cluster's system identifier, leader and timeline history, and writes
 // them into v.
 func (b *viewBuilder) updateLeader(v *topology.View) {
-	if b.ruling != nil && v.Epoch != b.ruling.Epoch { // a new decree has no leader until a node is found to match it
+	// after the leader record changes, there is no leader until a node is found to match it
+	if b.ruling != nil && v.Epoch != b.ruling.Epoch {
 		v.Epoch, v.Leader = b.ruling.Epoch, topology.NoLeader
 	}
 	defer b.resetVisibility(v, currentTerm(v))
@@ -291,9 +293,10 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 	b.updateHistory(v)
 }
 
-// advanceEpoch increments v.Epoch when the leader or its timeline changes, or a dispute begins. A
-// leader that becomes unreachable and returns does not start a new epoch. Under a decree it does
-// nothing.
+// advanceEpoch increments v.Epoch when the leader or its timeline changes, or when several nodes
+// begin to claim the leader's role. A leader that becomes unreachable and returns does not start a
+// new epoch. advanceEpoch does nothing if the proxies have an agreed leader record, which has its
+// own epoch.
 func (b *viewBuilder) advanceEpoch(v *topology.View) {
 	led := leaderTerm{node: v.Leader}
 	switch {
@@ -336,8 +339,9 @@ func (b *viewBuilder) chooseSystem(v *topology.View) {
 	}
 }
 
-// chooseLeader returns the ID of the leader, or NoLeader. Without a decree, the leader is the only
-// node that claims to lead the highest timeline ever seen, provided that it is up.
+// chooseLeader returns the ID of the leader, or NoLeader. If the proxies have no agreed leader
+// record, the leader is the only node that claims to lead the highest timeline ever seen, provided
+// that it is up.
 func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	if b.initialTimeline.System == v.System {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
@@ -374,10 +378,11 @@ func (r *nodeRecord) hasConflictingHistory(h lsn.History) bool {
 	return h.Timeline == r.history.Timeline && h.Known() && r.history.Known() && !slices.Equal(h.Ancestors, r.history.Ancestors)
 }
 
-// decreedLeader returns the node that the decree names, if it is up and leads the decree's
-// timeline, and otherwise NoLeader. Until both have resolved a host name again, one proxy may know
-// a server by that name and another by one of its IP addresses. So if no node has the decree's
-// exact address, the only leader among the nodes with the same host name is chosen.
+// decreedLeader returns the node that the proxies' leader record names, if that node is up and
+// leads the recorded timeline. Otherwise it returns NoLeader. One proxy may know a server by a host
+// name and another by one of its IP addresses, until both have resolved the name again. So if no
+// node has exactly the recorded address, the only leader among the nodes with the same host name is
+// chosen.
 func (b *viewBuilder) decreedLeader(v *topology.View) int {
 	ruled, leader := b.ruling.Leader, topology.NoLeader
 	exact := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.Address == ruled && !b.nodes[n.ID].removed })
@@ -411,7 +416,8 @@ func (r *nodeRecord) isOnLeaderHistory(v *topology.View) bool {
 	return r.up && !r.leader && r.belongsToCluster(v) && v.History.Timeline != 0 && v.History.Contains(end)
 }
 
-// updateStates writes the state of every node, and the lease, into v.
+// updateStates writes the state of every node into v, and also until when this proxy may assume
+// that it is the only one.
 func (b *viewBuilder) updateStates(v *topology.View) {
 	b.updateLease(v)
 	for i := range b.nodes {

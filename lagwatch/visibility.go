@@ -20,8 +20,8 @@ import (
 // maxCheckedXIDs is the most transactions whose status one query checks on a follower.
 const maxCheckedXIDs = 1000
 
-// updateVisibility runs after a sample of node id. It advances Node.Shown of each follower whose
-// visible commits are all visible on the leader.
+// updateVisibility runs after a node has been sampled. For each follower whose visible commits are
+// now all visible on the leader too, it records that fact by advancing Node.Shown.
 func (b *viewBuilder) updateVisibility(v *topology.View, id int) {
 	if v.Leader == topology.NoLeader {
 		return
@@ -46,7 +46,8 @@ func (b *viewBuilder) resetVisibility(v *topology.View, before leaderTerm) {
 	for i := range v.Nodes {
 		v.Nodes[i].Shown = 0
 		if i != v.Leader {
-			b.nodes[i].snapshot = topology.Snapshot{Xmax: math.MaxUint64} // proves nothing until the node is sampled again
+			// this placeholder snapshot confirms nothing; the node's next sample replaces it
+			b.nodes[i].snapshot = topology.Snapshot{Xmax: math.MaxUint64}
 		}
 	}
 }
@@ -62,9 +63,9 @@ func (b *viewBuilder) confirmVisibility(v *topology.View, id int, by topology.In
 	}
 }
 
-// xidsToCheck returns the transactions that may have ended in the follower's sample s but not on
-// the leader, together with the current leader term. It returns nil if no Wait needs the result or
-// there are more than maxCheckedXIDs.
+// xidsToCheck returns the transactions that may have ended in the follower's sample s but not yet
+// on the leader. It also returns the current leader and timeline. The list is nil if no caller is
+// waiting for the result, or if it would be longer than maxCheckedXIDs.
 func (n *node) xidsToCheck(s *sample) ([]uint64, leaderTerm) {
 	w := n.w
 	w.mu.Lock()

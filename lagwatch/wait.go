@@ -10,20 +10,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Need specifies the nodes that are sampled more often while a Wait is open. Set Node to -1 unless
-// the Wait is for one specific node.
+// Need specifies which nodes are sampled more often while a caller of Await is waiting. Set Node to
+// -1 unless the caller waits for one specific node.
 type Need struct {
 	Leader    bool // sample the leader
 	Followers bool // sample every usable follower
 	Node      int  // ID of a node to sample; -1 for none
-	// Shown, if not 0, means that the Wait is for the leader to make visible all commits that were
-	// visible on the selected followers at that instant (see topology.Node.Shown).
+	// Shown, if not 0, is an instant. The caller waits until all commits that were visible on the
+	// selected followers at that instant are also visible on the leader (see topology.Node.Shown).
 	Shown topology.Instant
 	// Position is the WAL position being waited for, or zero for none. The watcher forces the
 	// leader to flush it if necessary.
 	Position lsn.Position
-	// Next means that the next sample normally satisfies the Wait, whatever its result, so there is
-	// no reason to delay it.
+	// Next means that the very next sample normally ends the wait, whatever it shows, so that
+	// sample should not be delayed.
 	Next bool
 	// Flush makes the leader flush Position almost immediately, instead of after
 	// Options.NudgeAfter. It works even if no node is selected.
@@ -35,7 +35,7 @@ type Wait struct {
 	w     *Watcher
 	need  Need
 	ready func(*topology.View) bool
-	wake  func() // if nil, waker is used instead
+	wake  func() // called when the wait is satisfied; if nil, waker is used instead
 	waker reactor.Waker
 	begun topology.Instant
 
@@ -44,11 +44,11 @@ type Wait struct {
 	flushed bool // the leader is known to have flushed need.Position
 }
 
-// Await calls wake once, as soon as a published View satisfies ready. If the current View does,
-// wake is called before Await returns. Otherwise it is called on one of the watcher's tasks or
-// goroutines, and must not block. ready is called there too, under a lock; it must be fast and free
-// of side effects, and must not call the Watcher. A later View may no longer satisfy ready, in
-// which case the caller can call Await again.
+// Await calls the wake function once, as soon as the ready function returns true for a published
+// View. If it does so for the current View, wake is called before Await returns. Otherwise wake is
+// called on one of the watcher's tasks or goroutines, and must not block. The ready function is
+// called there too, under a lock; it must be fast and free of side effects, and must not call the
+// Watcher. A later View may no longer satisfy it, in which case the caller can call Await again.
 //
 // To learn a position that covers a commit, wait for a sample of the leader that began after the
 // commit was acknowledged. Then check that the same node still leads on the same timeline, because
@@ -83,7 +83,7 @@ func (w *Watcher) beginWait(wait *Wait) *Wait {
 	if done {
 		wait.notify(nil)
 	}
-	if urgent { // the next sample may come too late to trigger the nudge
+	if urgent { // the next sample may come too late to trigger the forced WAL flush
 		w.nudger.wake()
 	}
 	return wait
@@ -101,7 +101,7 @@ func (wait *Wait) notify(l *reactor.Loop) {
 }
 
 // Cancel ends the Wait. It may be called from any goroutine and more than once. When it returns,
-// wake has been called, is being called, or will never be called.
+// the wake function of Await has been called, is being called, or will never be called.
 func (wait *Wait) Cancel() {
 	wait.w.mu.Lock()
 	defer wait.w.mu.Unlock()
@@ -110,7 +110,7 @@ func (wait *Wait) Cancel() {
 	}
 }
 
-// includesNode reports whether need selects node id.
+// includesNode reports whether the Need asks for samples of the node with the given ID.
 func (need *Need) includesNode(v *topology.View, id int) bool {
 	return need.Node == id ||
 		need.Leader && id == v.Leader ||
@@ -182,8 +182,8 @@ func (s *waitSet) remove(wait *Wait) {
 }
 
 // demandFor summarizes the Waits that need a sample of node n. It returns the earliest time at
-// which a sample is useful, the start of the youngest such Wait (0 if there is none), and whether
-// any follower can satisfy all of them.
+// which a sample is useful, the start time of the newest such Wait (0 if there is none), and
+// whether every one of these Waits can be satisfied by any follower.
 func (s *waitSet) demandFor(v *topology.View, n *node) (first, youngest topology.Instant, anyFollower bool) {
 	anyFollower = true
 	for _, wait := range s.open {
@@ -247,7 +247,7 @@ func (s *waitSet) isNudgeDue(v *topology.View, o *Options) bool {
 }
 
 // needsFlush reports whether the Wait is for a position on the leader's timeline that is not known
-// to be flushed, so that a nudge could help.
+// to be flushed, so that forcing a WAL flush could help.
 func (wait *Wait) needsFlush(v *topology.View, flushed lsn.LSN) bool {
 	p := wait.need.Position
 	return v.Leader != topology.NoLeader && !wait.flushed && p.LSN > flushed && p.Timeline == v.History.Timeline

@@ -8,13 +8,15 @@ import (
 )
 
 const (
-	// wantLifetime is how long the followers are sampled for a position after Want was first called for it.
+	// wantLifetime is how long the followers are sampled more often for a WAL position after it was
+	// first passed to Watcher.Want.
 	wantLifetime = 2 * time.Second
-	// minWantPause and maxWantPause bound the interval between samples for Want, across all
-	// followers. Within these bounds the interval is a quarter of the expected replay delay.
+	// minWantPause and maxWantPause bound the interval between the extra samples that Watcher.Want
+	// causes, across all followers. Within these bounds the interval is a quarter of the expected
+	// replay delay.
 	minWantPause, maxWantPause = time.Millisecond, 3 * time.Millisecond
-	// wantNudgeInterval is the minimum time between two nudges for Want. It can be long because no
-	// read waits for these nudges.
+	// wantNudgeInterval is the minimum time between two WAL flushes that Watcher.Want forces on the
+	// leader. It can be long because no read waits for these flushes.
 	wantNudgeInterval = 50 * time.Millisecond
 )
 
@@ -27,10 +29,10 @@ type wantedPosition struct {
 	flush *Wait
 }
 
-// Want reports that a read could have used a follower if one had replayed p. The followers that
-// lack p are then sampled at a moderate rate, and the leader is nudged if it has not flushed p.
-// Want does not block, and costs one atomic load if it was already called for p or a later
-// position.
+// Want tells the watcher that a read could have used a follower if one had replayed position p. The
+// followers that lack p are then sampled at a moderate rate, and the leader is made to flush its
+// WAL if it has not flushed p. Want does not block, and costs one atomic load if it was already
+// called for p or a later position.
 func (w *Watcher) Want(p lsn.Position) {
 	if uint64(p.LSN) <= w.wantedLSN.Load() || p.Timeline != w.board.View().History.Timeline {
 		return
@@ -53,8 +55,9 @@ func (w *Watcher) Want(p lsn.Position) {
 	}
 }
 
-// updateWanted clears the wanted position if it has expired or the timeline has changed, and
-// requests a nudge if the position may be unflushed. The caller holds w.mu.
+// updateWanted maintains the position last passed to Want. It clears the position if it has expired
+// or the timeline has changed, and requests a WAL flush on the leader if the position may be
+// unflushed. The caller holds w.mu.
 func (w *Watcher) updateWanted(v *topology.View, now topology.Instant) {
 	wanted := &w.mu.waits.wanted
 	if now.Since(wanted.since) > wantLifetime || wanted.position.Timeline != v.History.Timeline {
@@ -73,9 +76,9 @@ func (w *Watcher) updateWanted(v *topology.View, now topology.Instant) {
 	}
 }
 
-// wantSampleDue returns when to sample the node for the wanted position, or false if no sample is
-// needed. The followers take turns, so that the total rate of samples does not grow with their
-// number.
+// wantSampleDue returns when to sample the node for the position last passed to Want, or false if
+// no sample is needed. The followers take turns, so that the total rate of samples does not grow
+// with their number.
 func (n *node) wantSampleDue(v *topology.View, now topology.Instant) (topology.Instant, bool) {
 	if !lacksPosition(v, n.id, n.w.mu.waits.wanted.position) {
 		return 0, false

@@ -79,8 +79,9 @@ func (h History) Contains(p Position) bool {
 	return false
 }
 
-// Covers reports whether a node that has applied WAL up to at has also applied need. Both positions
-// must lie on h. A zero need is always covered.
+// Covers reports whether a node that has applied WAL up to the first position has also applied the
+// second. Both positions must lie on the history h. The result is always true if the second
+// position is zero.
 func (h History) Covers(at, need Position) bool {
 	if need.IsZero() {
 		return true

@@ -65,8 +65,8 @@ func (a *Authority) Issue(name string, hosts ...string) (cert, key []byte, err e
 	return a.IssueUntil(time.Now().Add(certValidity), name, hosts...)
 }
 
-// IssueUntil is like Issue for a certificate that expires at end. The certificate is valid from one
-// hour ago, so end may be up to an hour in the past.
+// IssueUntil is like Issue, but the certificate expires at the given time. The certificate is valid
+// from one hour ago, so that time may be up to an hour in the past.
 func (a *Authority) IssueUntil(end time.Time, name string, hosts ...string) (cert, key []byte, err error) {
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

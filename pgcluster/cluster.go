@@ -159,7 +159,7 @@ func (c *Cluster) stop() error {
 	c.stopped.Store(true)
 	var servers []*server
 	for _, n := range c.nodes {
-		n.mu.Lock() // waits for a launch in progress; later ones see c.stopped
+		n.mu.Lock() // waits for a server launch in progress; later launches see c.stopped
 		if n.server != nil {
 			servers = append(servers, n.server)
 		}
@@ -213,7 +213,7 @@ func (c *Cluster) Leader() *Node {
 	last := c.leader
 	c.mu.Unlock()
 	if len(candidates) == 0 || len(candidates) == 1 && candidates[0] == last {
-		return last // a query could not change the result
+		return last // querying the nodes could not change the result
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

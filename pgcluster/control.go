@@ -186,7 +186,7 @@ func (n *Node) reload(ctx context.Context, conn *pgx.Conn) error {
 	if err := pollUntilTrue(ctx, conn, "SELECT pg_conf_load_time() > $1", before); err != nil {
 		return err
 	}
-	return n.probeConnection(ctx) // the postmaster accepts again only after signalling all children
+	return n.probeConnection(ctx) // the postmaster accepts new connections only after it has signalled all its children
 }
 
 // probeConnection opens a TCP connection and waits until the server has accepted and closed it. It

@@ -230,8 +230,8 @@ func (n *Node) startNew(ctx context.Context, faults bool) error {
 	return n.makeSlots(ctx)
 }
 
-// startOnFreePort starts the server on the port that next returns. If another program has taken
-// that port, it retries with further ports.
+// startOnFreePort starts the server on a port returned by the function next. If another program has
+// taken that port, it retries with further ports.
 func (n *Node) startOnFreePort(ctx context.Context, next func() int) error {
 	const tries = 10
 	for try := 1; ; try++ {

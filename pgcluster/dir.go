@@ -105,16 +105,16 @@ func (c *Cluster) lockDir(ctx context.Context) error {
 	}
 }
 
-// manifest describes a cluster in a kept directory. It records the values that the followers'
-// primary_conninfo depends on.
+// manifest describes a cluster whose directory is kept after Stop. It records the values that the
+// followers' primary_conninfo depends on.
 type manifest struct {
 	Ports     []int `json:"ports"` // one per node, starting with node1
 	TLS       bool  `json:"tls,omitempty"`
 	Passwords bool  `json:"passwords,omitempty"`
 }
 
-// checkManifest returns an error if the existing cluster does not match the options. kept is nil
-// for a new cluster.
+// checkManifest returns an error if the existing cluster does not match the options. The manifest
+// argument is nil for a new cluster.
 func (c *Cluster) checkManifest(kept *manifest, o Options) error {
 	yes := map[bool]string{true: "with", false: "without"}
 	switch {

@@ -161,8 +161,8 @@ func (l *Link) withListenerFD(f func(fd int) error) error {
 	return errors.Join(err, failed)
 }
 
-// waitForFaults waits for the duration that hold computes from the current faults, and recomputes
-// it whenever they change. It reports whether the link is still open.
+// waitForFaults waits for the duration that the hold function computes from the current faults, and
+// calls that function again whenever the faults change. It reports whether the link is still open.
 func (l *Link) waitForFaults(hold func(faults) time.Duration) bool {
 	for {
 		l.mu.Lock()

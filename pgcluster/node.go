@@ -32,10 +32,10 @@ type Node struct {
 	host    *Host // nil unless Options.Hosts
 
 	mu     sync.Mutex
-	server *server // the latest run, or nil before the first; guarded by mu
+	server *server // the most recently started postmaster, or nil before the first start; guarded by mu
 }
 
-// server is one run of a node's postmaster.
+// server is one postmaster process of a node, from its start to its exit.
 type server struct {
 	cmd        *exec.Cmd
 	done       chan struct{} // closed when the process has exited and been reaped
@@ -286,7 +286,7 @@ func (n *Node) Kill() error {
 		return fmt.Errorf("kill %s: %w", n.name, err)
 	}
 	for {
-		ended := s.hasEnded() // check before listing: an exited postmaster forks no more children
+		ended := s.hasEnded() // check this before listing the processes, because an exited postmaster forks no more children
 		children, err := processesIn(n.DataDir())
 		if err != nil {
 			return fmt.Errorf("kill %s: %w", n.name, err)

@@ -17,8 +17,8 @@ import (
 )
 
 // initdb creates the data directory of a new cluster. The initdb program accounts for half of the
-// CPU time of starting a cluster, so if templates is set, its output is cached there and copied the
-// next time.
+// CPU time of starting a cluster. So if a templates directory is given, the program's output is
+// cached there and copied the next time.
 func (n *Node) initdb(ctx context.Context, templates string) error {
 	a := n.cluster.account
 	args := []string{

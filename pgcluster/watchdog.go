@@ -24,8 +24,8 @@ type watchdog struct {
 }
 
 // startWatchdog starts a watchdog for the servers in the given node directories. Unless keepDirs is
-// called, it removes those directories, and tempDir if that is not empty. The watchdog inherits
-// lock, which therefore stays held until the servers are gone.
+// called, the watchdog removes those directories, and tempDir if that is not empty. It inherits the
+// lock file, so the lock stays held until the servers are gone.
 func startWatchdog(lock *os.File, tempDir string, nodes []string) (*watchdog, error) {
 	r, w, err := os.Pipe()
 	if err != nil {

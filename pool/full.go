@@ -20,13 +20,15 @@ type fullState struct {
 	missingKey missingKeyState
 }
 
-// missingKeyState records that a login failed because the proxy has no SCRAM keys for the server's
-// verifier of the role. This happens around a password change, which the server may or may not have
-// replayed.
+// missingKeyState records that a login failed because the proxy has no SCRAM keys that match the
+// role's verifier on the server. This happens around a password change, when the server has a newer
+// or older password than the proxy has seen.
 type missingKeyState struct {
-	until         time.Time // dials fail immediately until this time, so that reads move to another node
-	err           error
-	secretVersion int // Secret.Learned at the time of the failure; a change allows an immediate retry
+	until time.Time // dials fail immediately until this time, so that reads move to another node
+	err   error
+	// the version of the role's credentials (Secret.Learned) at the failure; a new version allows
+	// an immediate retry
+	secretVersion int
 }
 
 // openConn dials and verifies a connection for r. After a failure for missing SCRAM keys it returns

@@ -38,9 +38,10 @@ type Group struct {
 		idle  []idleConn // most recently used last
 		queue waitQueue
 
-		// pending counts, by fingerprint, the connections that are being opened or fetched for the
-		// queue. They cover that many of the first waiters with the fingerprint. The remaining
-		// waiters wait for a released connection, because all slots are taken.
+		// pending counts the connections that are being opened, or fetched from another event loop,
+		// for the waiting sessions. It is keyed by the fingerprint of the startup parameters. A
+		// count of n provides for the first n waiters with that fingerprint. The other waiters must
+		// wait for a released connection, because all slots are taken.
 		pending map[string]int
 
 		lastEvictionAt time.Time // when a connection was last closed to make room for a waiter with other startup parameters
@@ -49,8 +50,8 @@ type Group struct {
 
 		noIdleUntil time.Time // until this time, released connections are closed instead of kept idle
 
-		// lastRequest and lastLoop are those of the latest waiter. They are set only if Limits.Min
-		// is positive, and are used to open connections in advance.
+		// lastRequest and lastLoop are the request and the event loop of the most recent waiter.
+		// They are set only if Limits.Min is positive, and are used to open connections in advance.
 		lastRequest Request
 		lastLoop    *reactor.Loop
 
@@ -78,10 +79,14 @@ type Request struct {
 	Interrupted func() bool       // called whenever the waiting task wakes; true ends the wait with ErrInterrupted
 	Within      time.Duration     // wait timeout; 0 means Limits.Wait
 	Settings    *backend.Settings // a connection that already has these settings is preferred
-	Home        *backend.Home     // the session's home connection (whose PID the client knows), preferred in group HomeIn
-	HomeIn      *Group
-	Fresh       bool // Deprecated: ignored; any request may get a connection that is not another session's home.
-	Brief       bool // the connection will be released after one response, regardless of the client
+	// the connection whose process ID the client knows (its home connection); preferred if the
+	// group is HomeIn
+	Home   *backend.Home
+	HomeIn *Group
+	// Deprecated: Fresh is ignored. Any request may get any connection whose process ID was not
+	// given to another client.
+	Fresh bool
+	Brief bool // the connection will be released after one response, regardless of the client
 
 	Fallback    bool        // a read on the leader for lack of a follower; Acquire applies Limits.FallbackShare
 	Alternative Alternative // if not nil, can end the wait with ErrAlternative
@@ -116,7 +121,7 @@ func (g *Group) acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 			return nil, err
 		}
 		c.Lent = true
-		if g.reachesWatchedServer(c) { // the node may refer to another server since c was assigned
+		if g.reachesWatchedServer(c) { // the node's address may have moved to another server since c was assigned
 			return c, nil
 		}
 		g.Destroy(c)
@@ -147,10 +152,11 @@ func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	return nil
 }
 
-// bestIdleLocked returns the index of the best idle connection for r on event loop l, or -1. It
-// prefers the session's home connection, then one that already has the session's settings and needs
-// no SET, then the most recently used. It never returns another session's home connection, because
-// a signal sent to that session's PID would hit the wrong query.
+// bestIdleLocked returns the index of the best idle connection for request r on event loop l, or
+// -1. It prefers the session's home connection (the one whose process ID the client knows), then
+// one that already has the session's settings, then the most recently used. It never returns
+// another session's home connection, because a signal sent to that session's process ID would hit
+// the wrong query.
 func (g *Group) bestIdleLocked(l *reactor.Loop, r *Request) int {
 	free := -1
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
@@ -170,9 +176,10 @@ func (g *Group) bestIdleLocked(l *reactor.Loop, r *Request) int {
 	return free
 }
 
-// HasRoom reports whether r can get a connection that is no session's home without waiting for
-// other sessions. It reports false while the server is full: sessions must then share the group's
-// connections, and could wait forever for one that is not a home.
+// HasRoom reports whether the request can get, without waiting for other sessions, a connection
+// that is not reserved as a home connection (one whose process ID a client knows). It reports false
+// while the server is full: sessions must then share the group's connections, and could wait
+// forever for an unreserved one.
 func (g *Group) HasRoom(r *Request) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -251,8 +258,8 @@ func (g *Group) nextWakeup(w *waiter, now, deadline time.Time) time.Time {
 	return next
 }
 
-// enqueue adds task t to the queue and starts to supply a connection for it. It returns nil if the
-// group is closed.
+// enqueue adds task t to the queue of waiters and starts opening or fetching a connection for it.
+// It returns nil if the group is closed.
 func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -8,7 +8,8 @@ import (
 
 // Monitor reports which server each node currently refers to. Its methods must not block.
 type Monitor interface {
-	// Verifier returns backend.Login.Verify for one new connection to a node.
+	// Verifier returns the function that checks the server's identity for one new connection to a
+	// node (see backend.Login.Verify).
 	Verifier(node int) func(backend.Identity) error
 	// Watches reports whether the node currently refers to this server.
 	Watches(node int, server backend.Identity) bool
@@ -19,7 +20,7 @@ type Monitor interface {
 func (p *Pool) SetMonitor(m Monitor) { p.monitor = m }
 
 // dialVerified calls backend.Dial and also returns the server's identity. It fails if the
-// connection reaches a server other than the watched one.
+// connection reaches a different server than the one that the Monitor sees at the node's address.
 func (p *Pool) dialVerified(ctx context.Context, node int, address string, login backend.Login) (c *backend.Conn, server backend.Identity, err error) {
 	if p.monitor != nil {
 		verify := p.monitor.Verifier(node)

@@ -20,7 +20,7 @@ import (
 type Limits struct {
 	Size     int           // maximum connections to one node for one database and user
 	Min      int           // connections kept open after the group's first use
-	Reserve  int           // extra connections allowed beyond Size for sessions that have waited for Pressed
+	Reserve  int           // extra connections allowed beyond Size, for sessions that have waited longer than the duration in Pressed
 	Pressed  time.Duration // how long a session waits before it may use the reserve
 	Wait     time.Duration // how long a session waits for a connection
 	Idle     time.Duration // idle timeout; 0 disables it
@@ -184,8 +184,8 @@ func (p *Pool) maintenanceLoop() {
 	}
 }
 
-// Stat holds the current state and the counters of one group. Lent counts acquisitions, and
-// Destroyed counts closed connections.
+// Stat holds the current state and the counters of one group. The field Lent counts acquisitions,
+// and the field Destroyed counts closed connections.
 type Stat struct {
 	Key
 	Address string
@@ -211,8 +211,8 @@ func (p *Pool) Stat() []Stat {
 	return stats
 }
 
-// isIdleExpired reports whether idle connection x should be closed at now, given that the group has
-// open connections in total.
+// isIdleExpired reports whether the idle connection x should be closed at the given time. The
+// argument open is the group's total number of connections.
 func (g *Group) isIdleExpired(x idleConn, open int, now time.Time) bool {
 	limits := g.limits()
 	idleTimeout, least := limits.Idle, limits.Min

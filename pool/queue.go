@@ -7,9 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// waiter is a session in the queue. The code that dequeues it sets conn or err under the group's
-// lock, and then wakes it through a copy of waker, because the waiter may be recycled once the lock
-// is released.
+// waiter is a session that waits for a connection. The code that dequeues a waiter sets its conn or
+// err field under the group's lock. It then wakes the session through a copy of the waker field,
+// because the waiter may be recycled once the lock is released.
 type waiter struct {
 	prev, next *waiter
 

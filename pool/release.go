@@ -69,7 +69,8 @@ func (g *Group) putConn(c *backend.Conn, wasPending bool) {
 }
 
 // assignOrIdle assigns c to the first waiter that it can serve and returns that waiter's waker, or
-// adds c to the idle list. If keep is false it did neither, and the caller must close c.
+// adds c to the idle list. If the result keep is false, it has done neither, and the caller must
+// close c.
 func (g *Group) assignOrIdle(c *backend.Conn, wasPending bool, now time.Time) (next reactor.Waker, keep bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -98,10 +99,10 @@ func (g *Group) assignOrIdle(c *backend.Conn, wasPending bool, now time.Time) (n
 	return next, keep
 }
 
-// fairnessDelay is how long a waiter that needs different startup parameters may be overtaken
-// before a released connection is closed to make room for it. It is also the minimum interval
-// between such evictions, because a login costs as much as many queries. It applies likewise to
-// groups that wait for a shared limit.
+// fairnessDelay is how long a waiter that needs different startup parameters may be overtaken by
+// later waiters. After that, a released connection is closed to make room for it. fairnessDelay is
+// also the minimum interval between such closings, because a login costs as much as many queries.
+// The same rules apply to groups that wait for a per-database or per-user limit.
 const fairnessDelay = 50 * time.Millisecond
 
 // nextWaiterLocked returns the first waiter that c can serve, or nil. keep is false if c should be

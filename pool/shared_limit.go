@@ -140,9 +140,10 @@ func (s *sharedLimit) nextGroup() *Group {
 	return nil
 }
 
-// claimConn reports whether a released connection of g must be closed to free a slot, and records
-// the eviction. That is the case if the limit is exceeded, or if another group is waiting. If g is
-// busy (has its own waiters), the other group must first have waited for fairnessDelay.
+// claimConn reports whether a connection that group g has released must be closed to free a slot,
+// and records the closing. It must be closed if the limit is exceeded, or if another group is
+// waiting. If g has waiters of its own (the argument busy), the other group must first have waited
+// for fairnessDelay.
 func (s *sharedLimit) claimConn(g *Group, busy bool, now time.Time) bool {
 	if !s.isLimited() {
 		return false
@@ -165,7 +166,8 @@ func (g *Group) hasSharedLimit() bool {
 	return g.sharedLimits[0].isLimited() || g.sharedLimits[1].isLimited()
 }
 
-// excessConns returns the larger excess of open connections over the group's two shared limits.
+// excessConns returns by how many connections the per-database or the per-user limit is exceeded,
+// whichever is more.
 func (g *Group) excessConns() int {
 	return max(g.sharedLimits[0].excessConns(), g.sharedLimits[1].excessConns())
 }
@@ -223,8 +225,8 @@ func (g *Group) supplyWaiters() {
 	g.supplyWaitersLocked()
 }
 
-// reclaimSlots closes one idle connection of another group for each shared limit that is blocking
-// g. The caller holds no lock.
+// reclaimSlots frees a slot in each per-database or per-user limit that g is waiting for, by
+// closing an idle connection of another group. The caller holds no lock.
 func (g *Group) reclaimSlots() {
 	for _, s := range g.sharedLimits {
 		if !s.isBlocking(g) {

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// supplyWaitersLocked arranges a connection for each waiter that has none pending, in queue order,
-// as far as the limits allow. It is called whenever a waiter is added, a slot becomes free, or a
-// pending connection is lost.
+// supplyWaitersLocked starts opening or fetching a connection for each waiter that has none on the
+// way, in queue order and as far as the limits allow. It is called whenever a waiter is added, a
+// slot becomes free, or a connection that was on the way is lost.
 func (g *Group) supplyWaitersLocked() {
 	if g.mu.closed {
 		return
@@ -30,9 +30,10 @@ func (g *Group) supplyWaitersLocked() {
 	}
 }
 
-// supplyWaiterLocked arranges a pending connection for w. In order of preference it fetches an idle
-// connection from its event loop, dials a new one, or closes the oldest idle connection (which
-// cannot serve w) to make room. It returns false if none of these is possible.
+// supplyWaiterLocked starts getting a connection for the waiter w. In order of preference, it
+// fetches an idle connection from the event loop that has it, dials a new one, or makes room by
+// closing the oldest idle connection that cannot serve w. It returns false if none of these is
+// possible.
 func (g *Group) supplyWaiterLocked(w *waiter) bool {
 	f := w.request.Fingerprint
 	i := g.findIdleLocked(&w.request)
@@ -46,7 +47,7 @@ func (g *Group) supplyWaiterLocked(w *waiter) bool {
 	case !g.isServerFullLocked() && g.canOpenLocked(w) && g.acquireSlotsLocked():
 		g.startDialLocked(w.loop, &w.request)
 	case len(g.mu.idle) > 0:
-		g.mu.full.until = time.Time{} // closing this connection makes room on a full server, too
+		g.mu.full.until = time.Time{} // closing this connection also frees a slot on a full server, so dialing may resume
 		c := g.removeIdleLocked(0)
 		g.postToLoop(c.Net.Loop(), func() {
 			closeIdleConn(c)
@@ -59,7 +60,8 @@ func (g *Group) supplyWaiterLocked(w *waiter) bool {
 	return true
 }
 
-// addPendingLocked increments the count of pending connections with this fingerprint.
+// addPendingLocked increments the count of connections that are being opened or fetched for
+// requests with this fingerprint.
 func (g *Group) addPendingLocked(fingerprint string) {
 	if g.mu.pending == nil {
 		g.mu.pending = make(map[string]int)
@@ -80,7 +82,8 @@ func (g *Group) maxConns() int {
 	return l.Size + l.Reserve
 }
 
-// briefRequestDelay is how long a brief request waits before a spare connection is opened for it.
+// briefRequestDelay is how long a request that needs its connection for only one response
+// (Request.Brief) waits before an extra connection is opened for it.
 const briefRequestDelay = 100 * time.Millisecond
 
 // openSpareConn opens one connection beyond the group's limits for a brief request. This prevents a
@@ -125,7 +128,7 @@ func (g *Group) startDialLocked(l *reactor.Loop, r *Request) {
 	g.mu.openConn++
 	g.pool.work.Add(1)
 	own := *r                  // copied because the waiter may be served and recycled before the dial ends
-	go g.dialForQueue(l, &own) // owned by the pool: bounded by Options.Connect, Close waits for it
+	go g.dialForQueue(l, &own) // this goroutine ends within Options.Connect; Pool.Close waits for it
 }
 
 // findIdleLocked returns the index of the most recently used idle connection that can serve r, or
@@ -139,16 +142,17 @@ func (g *Group) findIdleLocked(r *Request) int {
 	return -1
 }
 
-// canServeLocked reports whether r accepts c and c is not another session's home connection. While
-// the server is full, homes are shared: a slot that is freed may go to another client, and the risk
-// of a misdirected signal is better than having no connection.
+// canServeLocked reports whether request r accepts connection c, and c is not another session's
+// home connection (one whose process ID a client knows). While the server is full, home connections
+// are shared too: a freed server slot may go to another client, and the risk of a misdirected
+// signal is better than having no connection.
 func (g *Group) canServeLocked(c *backend.Conn, r *Request) bool {
 	home := c.Home()
 	return r.accepts(c) && (home == nil || home == r.Home || g.mu.full.err != nil)
 }
 
 // findUnownedIdleLocked returns the index of the most recently used idle connection that r accepts
-// and that is no session's home, or -1.
+// and whose process ID has not been given to a client. It returns -1 if there is none.
 func (g *Group) findUnownedIdleLocked(r *Request) int {
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
 		if c := g.mu.idle[i].Conn; r.accepts(c) && c.Home() == nil {
@@ -189,8 +193,8 @@ func (p *Pool) Dial(t *reactor.Task, node int, address string, login backend.Log
 	return c, c.Adopt(t.Loop())
 }
 
-// dialForQueue opens a pending connection, attaches it to event loop l, and passes it to putConn.
-// It runs on its own goroutine.
+// dialForQueue opens a connection for the waiting sessions, attaches it to event loop l, and passes
+// it to putConn. It runs on its own goroutine.
 func (g *Group) dialForQueue(l *reactor.Loop, r *Request) {
 	defer g.pool.work.Done()
 	ctx, cancel := context.WithTimeout(g.pool.ctx, g.pool.options().Connect)
@@ -273,8 +277,8 @@ func wakeAll(all []reactor.Waker) {
 	}
 }
 
-// recordPendingClosed frees the slot of a pending connection that was closed, and supplies a
-// replacement if a waiter needs one.
+// recordPendingClosed is called when a connection that was meant for the waiting sessions has been
+// closed. It frees the connection's slot, and gets a replacement if a waiter needs one.
 func (g *Group) recordPendingClosed(fingerprint string) {
 	g.mu.Lock()
 	g.removePendingLocked(fingerprint)
@@ -283,7 +287,8 @@ func (g *Group) recordPendingClosed(fingerprint string) {
 	g.offerFreeSlots()
 }
 
-// removePendingLocked decrements the count of pending connections with this fingerprint.
+// removePendingLocked decrements the count of connections that are being opened or fetched for
+// requests with this fingerprint.
 func (g *Group) removePendingLocked(fingerprint string) {
 	if g.mu.pending[fingerprint]--; g.mu.pending[fingerprint] == 0 {
 		delete(g.mu.pending, fingerprint)

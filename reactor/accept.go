@@ -28,10 +28,10 @@ func (e *Engine) Accept(ln net.Listener, each func(fd int, remote net.Addr)) (st
 	return e.startAcceptors(ln, e.loops[:1], func(_ *Loop, c *Conn) { each(c.fd, c.RemoteAddr()) })
 }
 
-// Admit accepts the connections of ln on all loops of the engine. It calls each with every new
-// connection, still detached, on the loop that accepted it. The callback must attach the connection
-// to some loop or close it, and must not block. If file descriptors run out, the loop logs the
-// error and retries until some are free.
+// Admit accepts the connections of ln on all loops of the engine. It passes every new connection,
+// not yet attached to a loop, to the callback, on the loop that accepted it. The callback must
+// attach the connection to some loop or close it, and must not block. If file descriptors run out,
+// the loop logs the error and retries until some are free.
 //
 // The returned stop function ends accepting and leaves ln open; it must not be called on a loop.
 // Until stop is called the socket keeps listening, even if ln is closed. Admit fails if ln is
@@ -106,9 +106,9 @@ type acceptor struct {
 	waker    Waker // wakes the acceptor's task
 
 	// Accepted connections inherit the options of the listening socket (tcp(7)), with two
-	// exceptions. An MPTCP listener rejects some options, and inheritsOptions is then false.
-	// Connections that were in the backlog before Admit predate the options; they come first, until
-	// backlogDrained is set.
+	// exceptions. First, an MPTCP listener rejects some options, and inheritsOptions is then false.
+	// Second, connections that were already in the backlog when Admit set the options do not have
+	// them. Those connections are accepted first, and backlogDrained is set once they are gone.
 	inheritsOptions bool
 	backlogDrained  bool
 }
@@ -130,8 +130,8 @@ func (a *acceptor) Run(t *Task) {
 			t.Wait(time.Time{}, Interest{Conn: a.socket})
 		}
 	}
-	// Drain the backlog once more. The kernel notified only this loop of those connections, so
-	// another process that goes on using the socket would not be woken for them.
+	// Accept the remaining backlog before stopping. The kernel has notified only this loop of those
+	// connections, so another process that keeps using the socket would not be woken for them.
 	a.socket.Detach()
 	a.acceptAll(t)
 	a.socket.Close()

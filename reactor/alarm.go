@@ -9,16 +9,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Special values for the deadline of a poller's wait. Any other value is an instant (see epoch).
+// Special values for the deadline of a poller's wait. Any other value is a time in nanoseconds
+// since the variable epoch.
 const (
 	noLimit = 0 // wait indefinitely; 0 also means "none" for deadlines
 	noWait  = -1
 )
 
 // alarm is a timerfd that ends a poller's wait at its deadline. The waits have no timeout of their
-// own, because the kernel would start and cancel a timer for each, twice per query. The alarm stays
-// set across waits, so it may fire for a deadline that no longer applies, which costs one empty
-// turn of the loop.
+// own, because the kernel would start and cancel a timer for each wait, twice per query. The alarm
+// stays set across waits, so it may fire for a deadline that no longer applies. That costs only one
+// empty iteration of the loop.
 type alarm struct {
 	fd int   // each expiry is a separate event, so the timerfd is never read
 	at int64 // the instant at which the alarm fires; 0 if not set
@@ -35,8 +36,8 @@ func (a *alarm) close() {
 	}
 }
 
-// set arranges for the alarm to fire no later than until. It reports whether the caller may block,
-// which is false for noWait and for a deadline that has passed.
+// set arranges for the alarm to fire no later than the given deadline. It reports whether the
+// caller may block: it may not if the deadline is noWait or has passed.
 func (a *alarm) set(until int64) (wait bool) {
 	switch {
 	case until == noWait:

@@ -35,7 +35,7 @@ type Conn struct {
 	loop            *Loop // nil while detached
 	fd              int   // -1 once closed
 	key             connKey
-	ready           readiness // reported by the poller and not yet consumed
+	ready           readiness // readiness that the poller has reported and that has not been used up yet
 	nonpark         bool      // Read returns ErrAgain instead of parking
 	unix            bool
 	expectsResponse bool        // set by Expect; counted in Loop.expected
@@ -46,7 +46,7 @@ type Conn struct {
 	onReady        Runner
 	onHangUp       func()
 	reader, writer *Task // the tasks waiting to read and to write, or nil
-	readDeadline   int64 // deadlines are instants (see epoch); 0 means none
+	readDeadline   int64 // deadlines are in nanoseconds since the variable epoch; 0 means none
 	writeDeadline  int64
 	remote         netip.AddrPort // cached, so that it can be logged after the peer has gone
 }
@@ -80,9 +80,9 @@ func (c *Conn) Unread() bool {
 	return c.loop.poller.unread(c)
 }
 
-// OnReady makes the loop start r, once, when the connection is or becomes readable, hangs up or is
-// closed, unless a task is waiting to read it. A nil r cancels the request. r may be started with
-// nothing to read.
+// OnReady makes the loop start the runner r once, when the connection is or becomes readable, hangs
+// up or is closed. The runner is not started if a task is waiting to read the connection. A nil r
+// cancels the request. The runner may find nothing to read.
 func (c *Conn) OnReady(r Runner) {
 	c.clearExpected()
 	c.onReady = r
@@ -165,8 +165,8 @@ func (c *Conn) Readable() bool {
 // Writable reports whether a write is worth trying.
 func (c *Conn) Writable() bool { return c.ready&canWrite != 0 }
 
-// isReady reports whether a read, or a write if write is set, is worth trying. A closed connection
-// is always ready.
+// isReady reports whether a read is worth trying or, if the argument is true, whether a write is. A
+// closed connection is always ready.
 func (c *Conn) isReady(write bool) bool {
 	if c.fd < 0 {
 		return true
@@ -359,7 +359,7 @@ func (c *Conn) setDeadline(deadline *int64, waiter *Task, t time.Time) error {
 		return net.ErrClosed
 	}
 	*deadline = toInstant(t)
-	if waiter != nil && waiter.waitingFor&Woken == 0 { // parked in Read or Write, not in Wait
+	if waiter != nil && waiter.waitingFor&Woken == 0 { // the waiting task is parked in Read or Write, not in Task.Wait
 		c.loop.unpark(waiter, Ready)
 	}
 	return nil

@@ -132,8 +132,8 @@ func (k *epoll) wait(until int64, idle bool) (events []event, woken bool, err er
 	return k.events[:n], woken, nil
 }
 
-// poll fetches events into k.raw and returns their number. If wait is set, it blocks until there is
-// at least one.
+// poll fetches events into k.raw and returns their number. If the wait argument is true, it blocks
+// until there is at least one.
 func (k *epoll) poll(wait, idle bool) (int, unix.Errno) {
 	if !wait { // a call that cannot block need not notify the Go scheduler
 		n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), 0, 0, 0)

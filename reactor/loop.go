@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	maxResumesPerTurn = 512 // tasks that run in one turn before the loop polls again
+	maxResumesPerTurn = 512 // maximum number of tasks that run in one iteration of the loop before it polls again
 	maxPooledTasks    = 128 // idle coroutines that a loop keeps for reuse
 )
 
@@ -46,16 +46,16 @@ type Loop struct {
 	stopped bool         // the loop accepts no more posts; guarded by mu
 
 	batch []postedWork // the posted work that runPosted is processing
-	spare []postedWork // an emptied slice, reused as the next posted
+	spare []postedWork // an empty slice that is reused for the next list of posted work
 
 	// Counts of the posted functions and tasks that have started and finished on this loop. See
 	// Engine.isQuiescent.
 	started, finished atomic.Uint64
 	count             counters
 	activity          activityTracker
-	clock             int64 // cached instant: when the turn began, or a task last parked or ended
+	clock             int64 // cached time at which this iteration began, or a task last parked or ended
 	batchSched        *batchScheduling
-	residents         int   // tasks that called Resident; they do not count as in flight
+	residents         int   // number of background tasks (see Task.Resident), which do not count as requests in flight
 	expected          int   // connections that await a response through Conn.Expect
 	lastStallLogAt    int64 // instant of the last debug message about a stall
 }
@@ -71,8 +71,8 @@ type runnable struct {
 	runner Runner
 }
 
-// postedWork is a request from another goroutine: either call fn, or resume task with the cause why
-// if its generation still matches.
+// postedWork is a request from another goroutine. It asks the loop either to call a function, or to
+// resume a task with a given cause. A task is resumed only if its generation still matches.
 type postedWork struct {
 	fn         func()
 	task       *Task
@@ -159,9 +159,9 @@ func (l *Loop) runTurns() {
 	ended := false
 	defer func() {
 		if !ended {
-			// A task called runtime.Goexit. That also ends the goroutine that resumed the task, but
-			// only after its deferred calls return. So the loop continues inside this deferred
-			// call, on the same thread.
+			// A task called runtime.Goexit. That also ends the loop's goroutine, which resumed the
+			// task, but only after the goroutine's deferred calls return. So the loop continues
+			// inside this deferred call, on the same thread.
 			if t := l.current; t != nil {
 				l.current = nil
 				l.finishTask(t)
@@ -198,7 +198,7 @@ func (l *Loop) Clock() time.Duration { return time.Duration(l.clock) }
 // Now returns Clock as a time.Time.
 func (l *Loop) Now() time.Time { return epoch.Add(l.Clock()) }
 
-// Since returns the time elapsed since clock, an earlier result of Clock.
+// Since returns the time elapsed since an earlier result of Clock.
 func (l *Loop) Since(clock time.Duration) time.Duration { return time.Duration(now()) - clock }
 
 // reschedule runs at most once per yieldInterval. It updates the thread's scheduling policy and, if
@@ -231,7 +231,7 @@ func (l *Loop) tryStop() bool {
 	return l.stopped
 }
 
-// beginShutdown closes the loop's connections and resumes its waiting tasks with Closed.
+// beginShutdown closes the loop's connections and resumes its waiting tasks with the cause Closed.
 func (l *Loop) beginShutdown() {
 	l.closing = true
 	for i := range l.slots {
@@ -248,7 +248,7 @@ func (l *Loop) beginShutdown() {
 func (l *Loop) runPosted() {
 	l.mu.Lock()
 	l.asleep = false
-	if len(l.batch) == 0 { // false only if a Goexit interrupted the previous batch
+	if len(l.batch) == 0 { // the batch is non-empty only if runtime.Goexit interrupted its processing
 		l.batch, l.posted, l.spare = l.posted, l.spare, nil
 	}
 	l.mu.Unlock()
@@ -346,9 +346,9 @@ func (l *Loop) resumeTask(next runnable) Runner {
 	return runner
 }
 
-// unpark queues a parked task to resume if why is among the causes that it waits for. This is the
-// only way to resume a parked task. It clears those causes, so a second event cannot queue the task
-// twice.
+// unpark queues a parked task to be resumed, if the task is waiting for the given cause. This is
+// the only way to resume a parked task. It clears the causes that the task waits for, so a second
+// event cannot queue the task twice.
 func (l *Loop) unpark(t *Task, why Cause) {
 	if t.waitingFor&why == 0 {
 		return

@@ -18,17 +18,19 @@ type poller interface {
 	// detach stops reporting events for c, although events that are already queued may still
 	// arrive. Any data of c that the poller holds moves to c.buffered.
 	detach(c *Conn)
-	// wait returns the pending events, blocking for the first one until the given instant, noLimit
-	// or noWait. The slice is valid until the next wait. woken reports whether wake was called
-	// since the previous wait. idle is passed to blockingSyscall.
+	// wait returns the pending events. If there are none, it blocks until the given deadline, which
+	// may also be noLimit or noWait. The slice is valid until the next wait. The result woken is
+	// true if wake was called since the previous wait. The argument idle is passed to
+	// blockingSyscall.
 	wait(until int64, idle bool) (events []event, woken bool, err error)
 	// wake makes the current or the next wait return. Any goroutine may call it.
 	wake()
 	// read and write never block. EAGAIN or a short write means that the socket is not ready, and a
-	// later event reports when it is. more reports that another read is worth trying without
-	// waiting for an event. A write can fail after it was accepted; an event and the next read or
-	// write then report the failure. Accepted data is delivered to a peer that reads it, even if c
-	// is closed afterwards.
+	// later event reports when it is. If the result more is true, another read is worth trying
+	// without waiting for an event.
+	//
+	// A write can fail after it was accepted; an event and the next read or write then report the
+	// failure. Accepted data is delivered to a peer that reads it, even if c is closed afterwards.
 	read(c *Conn, p []byte) (n int, more bool, errno unix.Errno)
 	write(c *Conn, p []byte) (int, unix.Errno)
 	// accept accepts a connection from a listening socket without blocking. EAGAIN means that the
@@ -45,7 +47,7 @@ type poller interface {
 
 const (
 	maxQueuedWriteSize = 4 << 10 // longer writes are sent at once, without a copy
-	minEventsToQueue   = 2       // a turn with fewer events sends its writes at once
+	minEventsToQueue   = 2       // in a loop iteration with fewer events than this, writes are sent at once instead of queued
 )
 
 // bufferedIO is the data that a detached connection carries to its next loop: input already taken

@@ -125,10 +125,10 @@ func (e *Engine) Close() {
 	})
 }
 
-// isQuiescent reports whether no loop has a task or a posted function left. It sums all finished
-// counters before the started counters. Since finished <= started always holds, equal sums mean
-// that the totals were equal at some moment between the two passes, and only running work can start
-// more work.
+// isQuiescent reports whether no loop has a task or a posted function left. It first sums the
+// loops' counts of finished work, and then their counts of started work. The finished count never
+// exceeds the started count, so equal sums mean that no work was running at some moment between the
+// two passes. Only running work can start more work.
 func (e *Engine) isQuiescent() bool {
 	var finished, started uint64
 	for _, l := range e.loops {

@@ -89,9 +89,9 @@ type ring struct {
 	ringMem    []byte // mapping of both queues; requestMem maps the submission entries
 	requestMem []byte
 	requests   *[ringRequests]request
-	tail       uint32 // number of requests queued; submitted counts those that the kernel has taken
+	tail       uint32 // tail counts the requests queued; submitted counts those that the kernel has taken
 	submitted  uint32
-	idle       bool // passed to blockingSyscall
+	idle       bool // the loop is mostly idle; passed to blockingSyscall
 
 	sqTail, sqFlags, cqHead, cqTail *uint32
 	completions                     *[ringCompletions]completion

@@ -13,10 +13,14 @@ import (
 )
 
 const (
-	batchMinTasks      = 6                      // tasks in flight at which a loop switches to SCHED_BATCH
-	samplesPerDecision = 12                     // calls of update per decision, at least yieldInterval apart
+	batchMinTasks = 6 // tasks in flight at which a loop switches to SCHED_BATCH
+	// number of calls of update between two choices of the scheduling policy; the calls are at
+	// least yieldInterval apart
+	samplesPerDecision = 12
 	maxRunQueueWait    = 500 * time.Microsecond // highest average wait for a CPU that is tolerated under SCHED_BATCH
-	batchBackoff       = 50                     // decisions to stay in SCHED_NORMAL after a longer wait
+	// number of policy decisions for which the loop stays in SCHED_NORMAL after it has waited too
+	// long for a CPU
+	batchBackoff = 50
 )
 
 // batchScheduling switches a loop's thread between SCHED_NORMAL and SCHED_BATCH (sched(7)). It is

@@ -27,9 +27,10 @@ import (
 // because the constants below depend on that.
 
 const (
-	yieldInterval = 8 * time.Millisecond  // time between two yields of a busy loop
-	longWait      = 12 * time.Millisecond // a wait this long probably makes sysmon take the P
-	busyTurns     = 24                    // a loop that averages this many turns between long waits is busy
+	yieldInterval = 8 * time.Millisecond // time between two yields of a busy loop
+	// after a wait this long, the Go runtime's monitor (sysmon) has probably taken the thread's P
+	longWait  = 12 * time.Millisecond
+	busyTurns = 24 // a loop counts as busy if it averages this many iterations between long waits
 )
 
 // activityTracker classifies a loop as busy or mostly idle, from the number of turns between its
@@ -44,7 +45,7 @@ type activityTracker struct {
 // avgWindow is roughly how many long waits the moving average covers.
 const avgWindow = 8
 
-// recordTurn records that a turn of the loop begins at the instant now.
+// recordTurn records that an iteration of the loop begins at the given time.
 func (r *activityTracker) recordTurn(now int64) {
 	if r.turns < 4*busyTurns { // capped, so that the average recovers quickly after a busy period
 		r.turns++
@@ -75,9 +76,9 @@ func (r *activityTracker) claimYield(now int64) bool {
 // loopsRunning counts the loops of all engines.
 var loopsRunning atomic.Int64
 
-// yieldToScheduler passes through the Go scheduler. It prefers goyield, because Gosched also wakes
-// a thread to look for work. When the loops could occupy every P it uses Gosched, since only that
-// lets goroutines in the global run queue run.
+// yieldToScheduler lets the Go scheduler run. It prefers runtime.goyield, because runtime.Gosched
+// also wakes a thread to look for work. If the loops could occupy every P, it uses Gosched, since
+// only Gosched lets goroutines in the global run queue run.
 func yieldToScheduler() {
 	if loopsRunning.Load() < int64(runtime.GOMAXPROCS(0)) {
 		goyield()

@@ -58,8 +58,8 @@ func (c Cause) String() string {
 type Task struct {
 	loop   *Loop
 	runner Runner
-	// generation counts the runners that this coroutine has finished, so that the Waker of an
-	// earlier runner can be ignored.
+	// generation counts the runners that this coroutine has finished. It lets the loop ignore a
+	// wake-up that was meant for an earlier runner.
 	generation uint64
 
 	waitingFor  Cause // causes that may resume the task; 0 while it runs or is queued
@@ -161,8 +161,8 @@ func (t *Task) Resident() {
 // Loop returns the task's loop.
 func (t *Task) Loop() *Loop { return t.loop }
 
-// park suspends the task until one of the causes occurs, and returns that cause. at is the instant
-// of the deadline, or 0 for none.
+// park suspends the task until one of the given causes occurs, and returns that cause. The argument
+// at is the deadline, or 0 for none.
 func (t *Task) park(causes Cause, at int64) Cause {
 	if t.loop.current != t {
 		panic("reactor: a task was asked to park while another runs")

@@ -34,7 +34,7 @@ type TLS struct {
 
 	// The remaining fields are used only on a loop.
 	mayHaveData bool    // crypto/tls may hold buffered input or an error
-	hasPeeked   bool    // peeked holds a byte that the caller has not read yet
+	hasPeeked   bool    // the field peeked holds a byte that the caller has not read yet
 	peeked      [1]byte // read ahead by isReadable
 	writeClosed bool    // CloseWrite was called
 }
@@ -72,7 +72,7 @@ func (l *Loop) AdoptTLS(fd int, t *TLS) (*Conn, error) {
 // record that the caller has already read. After an error the connection can only be closed.
 func (c *Conn) StartTLS(config *tls.Config, prefix ...byte) error {
 	t := NewTLS(c, config, false)
-	t.transport.prefix = prefix // consumed during the handshake, since the client waits for the server's reply
+	t.transport.prefix = prefix // the handshake consumes all of the prefix, since the client waits for the server's reply
 	if err := t.Handshake(context.Background()); err != nil {
 		return err
 	}
@@ -80,10 +80,10 @@ func (c *Conn) StartTLS(config *tls.Config, prefix ...byte) error {
 	return nil
 }
 
-// Show records cert as the server certificate of the handshake that hello begins, for
-// Conn.Certificate. Call it from the GetCertificate function of a tls.Config and return its result.
-// For an RSA key, the returned certificate signs on a separate goroutine, so that the loop is not
-// blocked.
+// Show records cert as the server certificate of a TLS handshake, so that Conn.Certificate can
+// return it later. Call Show from the GetCertificate function of a tls.Config and return its
+// result. For an RSA key, the returned certificate signs on a separate goroutine, so that the loop
+// is not blocked.
 func Show(hello *tls.ClientHelloInfo, cert *tls.Certificate) *tls.Certificate {
 	f, ok := hello.Conn.(*tlsTransport)
 	if !ok {
@@ -186,8 +186,8 @@ func (t *TLS) tryRead(p []byte) (n int, err error) {
 // maxRecord is the maximum plaintext size of a TLS record (RFC 8446, 5.1).
 const maxRecord = 16 << 10
 
-// tryWrite implements Conn.TryWrite for TLS. The end of the last record that it counts as written
-// may still be buffered; that part is sent before any new data is accepted.
+// tryWrite implements Conn.TryWrite for TLS. The returned count may include a last record whose end
+// is still buffered. That remainder is sent before any new data is accepted.
 func (t *TLS) tryWrite(p []byte) (n int, err error) {
 	c := t.transport.loopConn
 	switch {

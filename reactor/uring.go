@@ -14,7 +14,7 @@ import (
 const (
 	numRecvBuffers = 256      // buffers that the kernel receives into; must be a power of two
 	recvBufferSize = 16 << 10 // short messages touch only a buffer's first page
-	maxHeldBuffers = 8        // unread buffers on a socket at which its multishot receive is cancelled
+	maxHeldBuffers = 8        // a socket's multishot receive is cancelled once it has this many unread buffers
 	writeBufSize   = 256 << 10
 )
 
@@ -41,8 +41,8 @@ type uring struct {
 	bufRingTail uint16                        // tail index of bufRing
 	recvRanges  [numRecvBuffers]recvRange
 
-	// The writes queued since requests were last submitted. Each socket has at most one queuedSend,
-	// so that a short write cannot reorder its data.
+	// These fields hold the writes queued since requests were last submitted. Each socket has at
+	// most one queuedSend, so that a short write cannot reorder its data.
 	writeBuf    []byte
 	queuedSends []queuedSend
 	batch       uint32 // sequence number of the current set of queuedSends, starting at 1
@@ -60,14 +60,14 @@ type socketState struct {
 	fd              int32 // -1 if the slot is unused
 	batch           uint32
 	first, last     uint16 // list of buffers with unread data, as buffer ID + 1; 0 if empty
-	held            uint16 // length of that list
+	held            uint16 // number of buffers with unread data
 	readError       uint16 // errno that ended the input; valid if inputEnded
 	writeError      uint16
 	inputEnded      bool // EOF or a receive error has occurred
 	armed           bool // a multishot receive or accept is active
 	cancelling      bool // cancellation of the receive has been requested
 	pollingHangUp   bool // a poll request for a hang-up is active
-	hungUp          bool // that poll has reported the peer's hang-up
+	hungUp          bool // the poll request for a hang-up has reported that the peer hung up
 	hasPartialWrite bool // the remainder of a short write is being sent
 	writeClosed     bool // closeWrite was called
 	detaching       bool // detach is in progress; cancelled requests are not restarted
@@ -401,8 +401,8 @@ func (k *uring) flushSocket(s *socketState) {
 	}
 }
 
-// writeNow writes p with a direct system call. After a short write it passes a little more of p to
-// sendRemainder, whose completion signals that the socket is writable again.
+// writeNow writes p with a direct system call. After a short write, it hands a small further piece
+// of p to sendRemainder. The completion of that send signals that the socket is writable again.
 func (k *uring) writeNow(c *Conn, s *socketState, p []byte) (int, unix.Errno) {
 	n, errno := sendSocket(c.fd, p)
 	if errno != 0 && errno != unix.EAGAIN || n == min(len(p), maxTransfer) {

@@ -23,16 +23,16 @@ func (b *body) allWords() []string { return slices.Concat(b.code.words, b.string
 
 // sourceFacts is what the analysis finds in the tokens of one text.
 type sourceFacts struct {
-	effect effect   // effect of the commands themselves: settings, temporary objects, DDL
+	effect effect   // effect of the commands in the text, such as changed settings, temporary objects and DDL
 	calls  []string // distinct names that are followed by a parenthesis
 	words  []string // all distinct names
 
 	operators []string // distinct operators, up to maxOperators
 
-	templates bool // the text executes a query template (body_template.go)
+	templates bool // the text uses EXECUTE on a query that is constant except for quoted values (body_template.go)
 	catches   bool // the text has an exception handler
 
-	called map[string]bool // for each name in words, whether it is also in calls
+	called map[string]bool // for each name in the text, whether it is followed by a parenthesis somewhere
 }
 
 const (
@@ -48,8 +48,8 @@ const (
 // readBody analyzes SQL or PL/pgSQL source.
 func readBody(text string) body { return readSource(text, false) }
 
-// readSource is readBody for any language. Code in another language is treated as dynamic SQL,
-// and its double-quoted tokens as string literals.
+// readSource is like readBody, but also accepts languages other than SQL and PL/pgSQL. Code in such
+// a language is treated as dynamic SQL, and its double-quoted tokens as string literals.
 func readSource(text string, otherLanguage bool) body {
 	b := body{code: sourceFacts{effect: noEffect}, strings: sourceFacts{effect: noEffect}}
 	r := sourceReader{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
@@ -230,8 +230,10 @@ func (r *sourceReader) readKeyword(i int, word string) {
 	case word == "execute" && r.isQueryTemplate(i+1):
 		r.addEffect(queryTemplate)
 		r.found.templates = true
-	case word == "execute" && r.kind(i-1) != lex.TDot: // also RETURN QUERY, FOR ... IN and OPEN ... FOR
-		if r.addEffect(dynamicSQL); i == 0 && r.first { // SQL's EXECUTE, since PL/pgSQL would begin with a block
+	case word == "execute" && r.kind(i-1) != lex.TDot: // also matches the EXECUTE in RETURN QUERY, FOR ... IN and OPEN ... FOR
+		// at the very start this is the SQL command EXECUTE, since a PL/pgSQL body would begin with
+		// a block
+		if r.addEffect(dynamicSQL); i == 0 && r.first {
 			r.addEffect(effect{reason: ReasonSessionState, prepared: true})
 		}
 	case word == "temp" || word == "temporary":

@@ -92,8 +92,8 @@ func (r *sourceReader) constantArgument(open int) string {
 // quadratic time.
 const maxArgumentTokens = 1000
 
-// closingParenthesis returns the index of the parenthesis that closes token open, or the number of
-// tokens if it is not found.
+// closingParenthesis returns the index of the parenthesis that matches the opening one at the given
+// index. It returns the number of tokens if there is none.
 func (r *sourceReader) closingParenthesis(open int) int {
 	depth := 0
 	for i := open; i < min(len(r.tokens), open+maxArgumentTokens); i++ {

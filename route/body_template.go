@@ -24,10 +24,12 @@ var (
 	quoteFunctions = map[string]bool{"quote_ident": true, "quote_literal": true, "quote_nullable": true}
 )
 
-// isQueryTemplate reports whether the expression that begins with token i, after EXECUTE, is a
-// query template.
+// isQueryTemplate reports whether the expression after EXECUTE, which begins at token i, is a query
+// whose text is constant except for quoted identifiers and literals.
 func (r *sourceReader) isQueryTemplate(i int) bool {
-	var text strings.Builder // with byte 0 for each quoted value, and byte 1 after each constant part
+	// the query text, with a byte 0 in place of each quoted value and a byte 1 after each constant
+	// part
+	var text strings.Builder
 	for {
 		switch {
 		case r.kind(i) == lex.TString:
@@ -56,7 +58,7 @@ func (r *sourceReader) isQueryTemplate(i int) bool {
 		i++
 	}
 	next, query := r.name(i), text.String()
-	if splitToken.MatchString(query) { // a token that spans two parts would escape the analysis
+	if splitToken.MatchString(query) { // a token that is split across two concatenated strings would escape the analysis
 		return false
 	}
 	query = strings.ReplaceAll(query, "\x01", "")

@@ -12,7 +12,9 @@ import (
 // send the same few statements repeatedly with different numbers and strings. It is safe for
 // concurrent use.
 type classCache [classCacheSlots]struct {
-	last atomic.Uint64 // hash of the slot's last miss; a shape is cached only when it repeats
+	// hash of the last statement that missed in this slot; a statement is cached only on its second
+	// miss in a row
+	last atomic.Uint64
 	text atomic.Pointer[cachedClass]
 }
 
@@ -46,17 +48,17 @@ func (k *classCache) classify(sql []byte, c *Catalog) (Class, *cachedClass) {
 		return t.class, t
 	}
 	class, literal := classifyUncached(sql, true, c)
-	// An offset after the first literal differs between texts of one shape, so such a class is not
-	// cached.
+	// Texts that differ only in their literals share a cache entry, but offsets after the first
+	// literal differ between them. So a class with such an offset is not cached.
 	if !literal && class.At <= first && slot.last.Swap(hash) == hash {
 		slot.text.Store(&cachedClass{shape: string(shape), class: class, simpleRead: Mere(shape, &class), fingerprint: FingerprintOf(sql, true)})
 	}
 	return class, nil
 }
 
-// KnowsMere reports whether the cache has sql's shape as a simple read (see Mere), with
-// standard_conforming_strings on. It never parses sql, which must contain no zero byte. room is
-// scratch space, and should be as long as sql.
+// KnowsMere reports whether the cache knows sql, ignoring its literals, to be a simple read (see
+// Mere). It assumes that standard_conforming_strings is on. It never parses sql, which must contain
+// no zero byte. The argument room is scratch space, and should be as long as sql.
 func (c *Catalog) KnowsMere(sql, room []byte) bool {
 	return c.LookUpRead(sql, room) != nil
 }

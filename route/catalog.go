@@ -39,7 +39,7 @@ type Catalog struct {
 	origins      map[object]*origin  // why functions and relations prevent a read (cause.go)
 
 	id               uint64
-	everywhere       effect   // effect of user code for built-in types, which any expression may run
+	everywhere       effect   // effect of user-defined code for built-in types; any expression may run such code
 	anyType          effect   // combined effect of all types
 	anyWriteRunsCode bool     // an assignment cast between built-in types has user code
 	libraryTypes     bool     // see HasLibraryTypes
@@ -143,14 +143,14 @@ const (
 	columnCount
 )
 
-// builder builds a Catalog by propagating effects until nothing changes: from a function to its
-// callers, from there to the views that call them, and from a view to the functions that read it.
+// builder builds a Catalog by propagating effects until nothing changes. An effect passes from a
+// function to the functions and views that call it, and from a view to the functions that read it.
 type builder struct {
 	*Catalog
 	bodies           []source
 	writeSources     []source
 	queries          []definitionQuery // queries of views, policies and domains
-	links            [][]string        // rows that pass an effect from one name to another
+	links            [][]string        // catalog rows that link two objects, so that an effect of one applies to the other
 	columnCallable   map[string]bool   // functions that value.name may call, and whether the value may be a row
 	builtinFunctions []string          // names of the functions in pg_catalog
 	changedNames     []string          // the names whose effects changed, in order of the changes
@@ -158,7 +158,7 @@ type builder struct {
 
 	conversions   map[string]effect // for each type, the effect of converting a value to it
 	sources       map[string][]body // the sources of all functions with each name
-	withoutSource map[string]bool   // names of which at least one function has no source
+	withoutSource map[string]bool   // function names for which at least one overload has no source
 }
 
 // definitionQuery is the query of a view, a policy or a domain.
@@ -243,7 +243,7 @@ func (b *builder) addRow(row []string) error {
 		} else if e, ok := grammarFunctionsSince16[row[colName]]; ok {
 			b.mergeEffect(b.functions, row[colName], e)
 		}
-	case "relation": // mark: why only the leader can read it, if so; detail: "n" if writes may call nextval
+	case "relation": // mark column: why only the leader can read the relation, if so; detail column: "n" if writes may call nextval
 		e := noEffect
 		e.nextval = row[colDetail] != ""
 		if row[colMark] != "" {
@@ -254,7 +254,7 @@ func (b *builder) addRow(row []string) error {
 	case "view", "policy", "domain": // the text column is a query
 		body := readBody(row[colText])
 		b.queries = append(b.queries, definitionQuery{row: row, lower: strings.ToLower(row[colText]), usesStartTime: body.code.effect.timed, calls: body.code.calls})
-		if row[colKind] == "view" { // a write may go through the view
+		if row[colKind] == "view" { // a write to the view may reach its base tables
 			b.writeSources = append(b.writeSources, source{name: row[colName], body: body})
 		}
 	case "operator":
@@ -263,7 +263,7 @@ func (b *builder) addRow(row []string) error {
 	case "type": // detail: "b" for a built-in type, "l" for a type from a library
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
-	case "fires": // the text column is code that a write runs
+	case "fires": // the text column holds code that runs when the relation is written
 		b.writeSources = append(b.writeSources, source{name: row[colName], body: readBody(strings.TrimPrefix(row[colText], "CREATE RULE "))})
 	case "held":
 		b.Catalog.incomplete = true
@@ -356,7 +356,8 @@ func builtinEffect(function, volatility string) effect {
 	return e
 }
 
-// mergeEffect merges e into the effect of name in table, and records whether that changed it.
+// mergeEffect merges e into the effect stored for the given name in the map, and records whether
+// the stored effect changed.
 func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
 	old, ok := table[name]
 	joined := e
@@ -370,10 +371,10 @@ func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
 	}
 }
 
-// isUpToDate reports whether classifying q again would give the same result, because its text has
-// no name whose effect has changed since. A changed name that can be spelled in several ways might
-// appear in any text. A domain is never up to date, because it also depends on the sources of its
-// functions.
+// isUpToDate reports whether classifying the query q again would give the same result. That is so
+// if its text contains no name whose effect has changed since the last classification. A changed
+// name that can be spelled in several ways is assumed to appear in every text. A domain is never up
+// to date, because it also depends on the sources of its functions.
 func (b *builder) isUpToDate(q *definitionQuery) bool {
 	if q.seen == 0 || q.row[colKind] == "domain" || strings.Contains(q.lower, `\`) {
 		return false
@@ -428,8 +429,8 @@ func (b *builder) propagateOnce() {
 	}
 }
 
-// mergeWithReason merges e into the effect of name in table. If e prevents a read, its reason is
-// replaced by r.
+// mergeWithReason is like mergeEffect, but if e keeps a statement from being a read, it uses r as
+// the reason.
 func (b *builder) mergeWithReason(table map[string]effect, name string, e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
@@ -512,8 +513,8 @@ func (b *builder) propagateLink(row []string) {
 	}
 }
 
-// orHarmless returns noEffect if e is the zero effect, as for a name that is missing from a map,
-// and e otherwise.
+// orHarmless returns e, or noEffect if e is the zero value. A map lookup yields the zero value for
+// a name that has no entry.
 func (e effect) orHarmless() effect {
 	if e == (effect{}) {
 		return noEffect

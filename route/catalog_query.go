@@ -51,10 +51,11 @@ func RelationsQuery(names []string) string {
 // everyRelation is the condition in catalog.sql that RelationsQuery replaces with a list of names.
 const everyRelation = "WHERE true"
 
-// NewPart builds a partial Catalog from the rows of FunctionsQuery and of RelationsQuery for the
-// names in asked, and from the result of TablesQuery. If function sources, views, defaults and so
-// on may name further relations, it returns their names instead of a Catalog. The caller must then
-// fetch those and call NewPart again.
+// NewPart builds a partial Catalog, which has only the relations named in the set asked. Its input
+// is the rows of FunctionsQuery and of RelationsQuery for those names, and the result of
+// TablesQuery. If function sources, views, defaults and so on may name further relations, it
+// returns their names instead of a Catalog. The caller must then fetch those relations and call
+// NewPart again.
 func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Catalog, more []string, err error) {
 	b, err := newBuilder(rows, asked)
 	if err != nil {
@@ -68,8 +69,8 @@ func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Cata
 	return c, nil, nil
 }
 
-// Odd reports whether the code of some type, such as a cast or a domain constraint, prevents a read
-// on a follower.
+// Odd reports whether some type has code, such as a cast or a domain constraint, that keeps a read
+// from running on a follower.
 func (c *Catalog) Odd() bool { return c.anyType.reason != ReasonRead }
 
 // missingRelations returns the names in the rows that may be relations and have not been loaded.
@@ -118,8 +119,8 @@ func (c *Catalog) isUnloaded(name string) bool {
 	return !ok
 }
 
-// maxUnseen bounds the length of Class.Unseen. Further names are reported after the first ones have
-// been loaded.
+// maxUnseen limits the length of Class.Unseen, the list of relations that the Catalog has not
+// loaded. Names that do not fit are reported after the first ones have been loaded.
 const maxUnseen = 4 << 10
 
 // recordUnloaded adds name to Class.Unseen if a partial Catalog has not looked it up.
@@ -137,8 +138,8 @@ func (c *Class) UnseenNames() func(yield func(string) bool) {
 	return strings.FieldsFuncSeq(c.Unseen, func(r rune) bool { return r == 0 })
 }
 
-// joinUnseen concatenates two values of Class.Unseen. It omits b if a ends with it, as for a Parse
-// and its Bind.
+// joinUnseen concatenates two lists of unloaded relations (Class.Unseen). It omits the second list
+// if the first already ends with it, as happens for a Parse and its Bind.
 func joinUnseen(a, b string) string {
 	if strings.HasSuffix(a, b) || len(a) > maxUnseen {
 		return a

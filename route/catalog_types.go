@@ -27,11 +27,11 @@ var convertByArgument = []string{"pg_input_is_valid", "pg_input_error_info", "ar
 // linkType propagates an effect along one row of catalog_types.sql.
 func (b *builder) linkType(row []string) {
 	switch row[colKind] {
-	case "carries": // name: a type; mark and detail: the volatility and name of a function
+	case "carries": // the name column is a type; the mark and detail columns are the volatility and name of a function
 		b.addToType(row[colName], b.effectOfCall(row))
-	case "cast": // name: the target type; text: castcontext, and b if the type is built in
+	case "cast": // the name column is the target type; the text column is castcontext, plus "b" if the type is built in
 		b.linkCast(row)
-	case "operator": // text: why the operator is used implicitly, if it is
+	case "operator": // the text column says why the operator is used implicitly, if it is
 		e := b.effectOfCall(row)
 		if _, builtin := fallbackCatalog.operators[row[colName]]; builtin || row[colText] != "" {
 			e = b.refineBySource(row[colDetail], e)
@@ -75,7 +75,8 @@ func (b *builder) linkCast(row []string) {
 	}
 }
 
-// effectOfUse returns the effect of taking or returning a type. An argument may be converted to it.
+// effectOfUse returns the effect on a function or operator of taking or returning the row's type.
+// It includes the effect of converting an argument to that type.
 func (b *builder) effectOfUse(row []string) effect {
 	if row[colText] == "result" {
 		return b.types[row[colDetail]].orHarmless()
@@ -83,8 +84,8 @@ func (b *builder) effectOfUse(row []string) effect {
 	return b.conversions[row[colDetail]].orHarmless()
 }
 
-// effectOfCall returns the effect of the function of a cast, an operator or an operator class. The
-// row names no function if it is trusted like a built-in one.
+// effectOfCall returns the effect of the function that implements a cast, an operator or an
+// operator class. If that function is trusted like a built-in one, the row names no function.
 func (b *builder) effectOfCall(row []string) effect {
 	e := volatilityEffect(row[colMark], ReasonVolatile).merge(b.functions[row[colDetail]].orHarmless())
 	e.userCode = e.userCode || row[colMark] == "v"
@@ -92,14 +93,15 @@ func (b *builder) effectOfCall(row []string) effect {
 	return e
 }
 
-// writingWords are words without which SQL and PL/pgSQL neither write nor lock, except through the
-// functions that they call.
+// writingWords lists the words that SQL and PL/pgSQL code needs in order to write or lock. Code
+// without any of them can do so only through the functions that it calls.
 var writingWords = strings.Fields(`insert update delete merge truncate copy lock share notify call do grant revoke comment
 	security refresh reindex cluster analyze analyse vacuum checkpoint import reassign`)
 
-// refineBySource returns e, the effect of a function that unrelated statements may appear to call,
-// but ignores VOLATILE if the source shows no write. VOLATILE is the default, so it says little.
-// The source must have no exception handler, which could hide that a follower has refused a write.
+// refineBySource takes e, the effect of a function that unrelated statements may appear to call,
+// and removes the effect of VOLATILE if the function's source shows no write. VOLATILE is the
+// default, so it says little. The source must have no exception handler, because a handler could
+// hide that a follower has refused a write.
 func (b *builder) refineBySource(function string, e effect) effect {
 	if e.reason != ReasonVolatile || b.sources[function] == nil || b.withoutSource[function] {
 		return e
@@ -146,7 +148,7 @@ func (b *builder) addEverywhere(e effect, r Reason) {
 	e = b.everywhere.merge(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, hiddenReads: e.hiddenReads})
 	if e != b.everywhere {
 		b.everywhere = e
-		b.changedNames = append(b.changedNames, "") // the empty name makes every query out of date
+		b.changedNames = append(b.changedNames, "") // recording the empty name as changed forces every query to be classified again
 		b.changed = true
 	}
 }
@@ -168,8 +170,9 @@ func (b *builder) linkUnnamedTypes() {
 const firstUserOID = 16384
 
 // ApplyParameterTypes adds to the class of a prepared statement the effects of the parameter types
-// that its Parse message declares. types is the rest of that message after the text. The Catalog does
-// not know OIDs, so any user-defined type counts as the worst one.
+// that its Parse message declares. The types argument is the rest of that message after the SQL
+// text. The Catalog does not know OIDs, so any user-defined type is assumed to have the effects of
+// all types.
 func (c *Catalog) ApplyParameterTypes(class *Class, types []byte) {
 	if !c.HasCodeForParameters(types) {
 		return

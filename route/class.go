@@ -73,19 +73,21 @@ type Pin uint16
 
 // The pin reasons.
 const (
-	PinSetting    Pin = 1 << iota // a setting whose name or value cannot be determined; also setseed
-	PinPrepared                   // PREPARE
-	PinListen                     // LISTEN
-	PinTemporary                  // a temporary table, view, sequence or function
-	PinLock                       // an advisory lock held by the session
-	PinCursor                     // DECLARE ... WITH HOLD
-	PinLibrary                    // LOAD
-	PinBackend                    // the session has opened a connection from inside the server (dblink)
-	PinUnread                     // the statement could not be parsed, so it may have left any state
-	PinMode                       // the pool mode keeps the connection, regardless of statements
-	PinSequence                   // the values of currval and lastval; the session adds this pin to Nextval statements if needed
-	PinIdentity                   // the client has learned the server's process ID
-	PinDefinition                 // the catalog has changed, so the state that a statement left is not known yet
+	PinSetting   Pin = 1 << iota // a setting whose name or value cannot be determined; also setseed
+	PinPrepared                  // PREPARE
+	PinListen                    // LISTEN
+	PinTemporary                 // a temporary table, view, sequence or function
+	PinLock                      // an advisory lock held by the session
+	PinCursor                    // DECLARE ... WITH HOLD
+	PinLibrary                   // LOAD
+	PinBackend                   // the session has opened a connection from inside the server (dblink)
+	PinUnread                    // the statement could not be parsed, so it may have left any state
+	PinMode                      // the pool mode keeps the connection, regardless of statements
+	// the values of currval and lastval; package session adds this pin, if needed, for statements
+	// that may call nextval
+	PinSequence
+	PinIdentity   // the client has learned the server's process ID
+	PinDefinition // the state that a statement left is not known yet, because the catalog has changed
 
 	PinNone Pin = 0
 )
@@ -108,15 +110,15 @@ func (p Pin) String() string {
 	return strings.Join(names, ", ")
 }
 
-// Reset says which session state a statement removes. For several statements it is the greatest of
-// their values.
+// Reset says which session state a statement removes. For a string of several statements, it is the
+// widest of their resets.
 type Reset uint8
 
 // The kinds of reset, from narrowest to widest.
 const (
 	ResetNone          Reset = iota
-	ResetSettings            // RESET of the setting Name, or RESET ALL if Name is empty
-	ResetDeallocate          // DEALLOCATE of the statement Name
+	ResetSettings            // RESET of the setting in Class.Name, or RESET ALL if that is empty
+	ResetDeallocate          // DEALLOCATE of the statement in Class.Name
 	ResetDeallocateAll       // DEALLOCATE ALL, or several DEALLOCATE in one string
 	ResetDiscardAll          // DISCARD ALL
 )
@@ -133,8 +135,8 @@ type Prepared uint8
 const (
 	PreparedNone       Prepared = iota
 	PreparedEnds                // deallocates all prepared statements
-	PreparedExecute             // EXECUTE of the statement Name
-	PreparedDeallocate          // DEALLOCATE of the statement Name
+	PreparedExecute             // EXECUTE of the statement in Class.Name
+	PreparedDeallocate          // DEALLOCATE of the statement in Class.Name
 	PreparedAny                 // creates or lists prepared statements, or uses unknown ones
 )
 
@@ -147,10 +149,11 @@ type Savepoint uint8
 
 // The savepoint commands. Class.Name is the name of the savepoint.
 const (
-	SavepointNone     Savepoint = iota // also for an invalid savepoint command, or one among several statements
-	SavepointDefine                    // SAVEPOINT
-	SavepointRelease                   // RELEASE
-	SavepointRollback                  // ROLLBACK TO
+	// not a savepoint command; also used if the command is invalid or one of several statements
+	SavepointNone     Savepoint = iota
+	SavepointDefine             // SAVEPOINT
+	SavepointRelease            // RELEASE
+	SavepointRollback           // ROLLBACK TO
 )
 
 func (s Savepoint) String() string {
@@ -173,7 +176,7 @@ type Class struct {
 	Schema bool // DDL that may change the Catalog
 	Drop   bool // DDL that may remove objects from the Catalog, but changes no others
 	Native bool // the statement may define C functions
-	Local  bool // SET LOCAL of Name, or set_config(..., true) of a custom setting
+	Local  bool // SET LOCAL of the setting in Name, or set_config(..., true) of a custom setting
 	Reset  Reset
 	// Sets lists the settings that may be changed beyond the end of the transaction: in lower case,
 	// sorted and separated by spaces. AllSettings stands for RESET ALL, and AnySetting means that
@@ -181,8 +184,9 @@ type Class struct {
 	Sets string
 	// Reads lists the custom settings that the statement reads, in the same form as Sets.
 	Reads string
-	// Empties is the database that must have no other connections: the target of DROP DATABASE or
-	// ALTER DATABASE, or the template of CREATE DATABASE. Copies is set in the last case.
+	// Empties names the database that must have no other connections: the target of DROP DATABASE
+	// or ALTER DATABASE, or the template of CREATE DATABASE. The field Copies is set in the last
+	// case.
 	Empties string
 	Copies  bool
 	// Owns lists the proxy variables that the statement sets, in order. Each is a zero byte
@@ -196,7 +200,7 @@ type Class struct {
 
 	Prepared Prepared
 	Currval  bool // the statement may call currval or lastval
-	Timed    bool // a function or view that it names may use the transaction's start time; see also Timely
+	Timed    bool // a function or view that the statement names may use the transaction's start time; see also Timely
 	Nextval  bool // the statement may call nextval, perhaps through a default or a trigger
 	// Unseen lists the relations that the statement uses and that a partial Catalog has not loaded,
 	// each preceded by a zero byte. Such a statement may leave any session state.
@@ -214,7 +218,8 @@ type Class struct {
 	// Unreplicated means that the statement may read a sequence or an unlogged table, whose content
 	// on a follower differs from the leader's.
 	Unreplicated bool
-	// Ends means that one of several statements may end the transaction. See MayEndTransaction.
+	// Ends means that the text has several statements, one of which may end the transaction. See
+	// MayEndTransaction.
 	Ends bool
 	// SetsOnly means that the statement would be a Read except for its calls of set_config.
 	SetsOnly bool
@@ -224,15 +229,16 @@ type Class struct {
 
 	At int // byte offset of the token that determined Reason
 
-	// Name is set only for a single statement. For SET, RESET, a Local set_config and Kind Own
-	// (without "lsnproxy."), it is the setting in lower case. For EXECUTE, DEALLOCATE and savepoint
-	// commands, it is the prepared statement or savepoint, folded or unquoted as PostgreSQL does.
+	// Name is set only for a single statement. For SET, RESET and a transaction-local set_config,
+	// it is the setting's name in lower case. For SHOW of a proxy variable (Kind Own), it is the
+	// variable's name without "lsnproxy.". For EXECUTE, DEALLOCATE and savepoint commands, it is
+	// the name of the prepared statement or savepoint, folded or unquoted as PostgreSQL does.
 	Name string
 }
 
-// Made returns the custom settings that the statement creates by setting them for the transaction,
-// in the form of Sets. They continue to exist afterwards, with an empty value. The proxy's own
-// variables are left out.
+// Made returns the custom settings that the statement defines by setting them for the current
+// transaction only. The list has the same form as Class.Sets. These settings continue to exist
+// after the transaction, with an empty value. The proxy's own variables are left out.
 func (c *Class) Made() string {
 	if !c.Local || c.Owns != "" || !strings.Contains(c.Name, ".") || strings.Trim(c.Name, safeNameBytes+" ") != "" {
 		return ""

@@ -51,8 +51,8 @@ func classify(sql []byte, conforming bool, c *Catalog) (Class, *cachedClass) {
 	return class, nil
 }
 
-// classifyUncached is Classify without the cache. literal reports whether the class may depend on
-// the numbers or strings in the text.
+// classifyUncached is Classify without the cache. The result literal is true if the class may
+// depend on the values of the numbers or strings in the text.
 func classifyUncached(sql []byte, conforming bool, c *Catalog) (class Class, literal bool) {
 	return walk(sql, conforming, c, false)
 }
@@ -108,9 +108,9 @@ func (w *walker) classify() Class {
 	}
 }
 
-// unreadableClass returns the class of a text with a lexical error. A server parses the whole text
-// before it runs any of it, so the text leaves no session state unless some server version accepts
-// it.
+// unreadableClass returns the class of SQL text that has a lexical error. A server parses the whole
+// text before it runs any of it, so the text can create session state only if some PostgreSQL
+// version accepts it.
 func (w *walker) unreadableClass() Class {
 	c := Class{CopyIn: true, At: int(w.cur.From)}
 	if w.lex.Junk {
@@ -132,7 +132,7 @@ func (w *walker) readStatement() Class {
 	w.readCommand()
 	declares := w.cur.Word == lex.WFor && w.class.Reason == ReasonCursor
 	if declares {
-		w.class.Reason = ReasonRead // provisional: the cursor's query decides
+		w.class.Reason = ReasonRead // provisional; the cursor's query determines the final reason
 		w.advance()                 // skip FOR; the query is read like a statement
 	}
 	w.readToEnd()
@@ -182,9 +182,10 @@ func (w *walker) mayEvaluate() bool {
 	return true
 }
 
-// readDynamicArguments analyzes the string literals of a statement that calls a function with
-// dynamic SQL, since that function may run them. They are also data, so they never pin the session:
-// the server is asked instead.
+// readDynamicArguments analyzes the string literals of a statement that calls a function which runs
+// dynamic SQL, since the function may run those strings. The strings may also be mere data, so they
+// never pin the session to its connection. Instead, the proxy queries the server for the session
+// state.
 func (w *walker) readDynamicArguments(first lex.Token) {
 	w.dependsOnLiteral = true
 	e := readBody(string(w.lex.Src[first.From:w.cur.From])).strings.effect
@@ -296,7 +297,7 @@ func (w *walker) beginsQuery() bool {
 	}
 }
 
-// isAnyWord reports whether the current token is one of the words, ignoring case. It serves for
+// isAnyWord reports whether the current token is one of the given words, ignoring case. Use it for
 // words that have no lex.Word constant.
 func (w *walker) isAnyWord(words ...string) bool {
 	if w.cur.Kind != lex.TWord {
@@ -391,7 +392,7 @@ func (w *walker) readDDL() {
 		case w.cur.Word == lex.WCreate: // a nested CREATE in CREATE SCHEMA
 			w.evaluates = false
 		case w.cur.Word == lex.WDrop && w.prev.Word == lex.WCommit && w.prev2.Word == lex.WOn:
-			if temporary { // dropped at commit; for a permanent table the clause is an error
+			if temporary { // the temporary table is dropped at commit; ON COMMIT is an error for a permanent table
 				temporary, w.class.Schema = false, false
 			}
 		case w.cur.Word == lex.WExecute && w.prev.Word == lex.WAs: // CREATE TABLE ... AS EXECUTE

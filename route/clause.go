@@ -128,8 +128,9 @@ func (w *walker) readJoinKeyword(f *frame) bool {
 	return true
 }
 
-// isJoinKeyword reports whether JOIN, inside the condition of another join, begins a new join
-// rather than calls a function of that name. The previous token decides.
+// isJoinKeyword reports whether the word JOIN, inside the condition of another join, begins a new
+// join. Otherwise it is a call of a function named "join". The previous token tells the two cases
+// apart.
 func (w *walker) isJoinKeyword() bool {
 	switch w.prev.Word {
 	case lex.WInner, lex.WCross, lex.WFull, lex.WNatural, lex.WOuter, lex.WLeft, lex.WRight,

@@ -14,7 +14,7 @@ type effect struct {
 	frees    Pin
 	arg      argRule
 	schema   bool   // may change the Catalog
-	prepared bool   // uses prepared statements by name
+	prepared bool   // the object refers to prepared statements by name
 	currval  bool   // calls currval or lastval
 	timed    bool   // uses the transaction's start time
 	nextval  bool   // may call nextval; for a relation, when it is written
@@ -27,7 +27,7 @@ type effect struct {
 	dynamic      bool // see Class.Dynamic
 	temporary    bool // see Class.Temporary
 	unreplicated bool // see Class.Unreplicated
-	hiddenReads  bool // may read tables that no Footprint covers
+	hiddenReads  bool // may read tables that are missing from the statement's Footprint (its set of named relations)
 }
 
 // argRule says how the effect of a call depends on its arguments.
@@ -44,7 +44,8 @@ var (
 	hiddenReads = effect{reason: ReasonRead, hiddenReads: true}
 )
 
-// merge returns the combination of two effects. The reason is the first one that prevents a read.
+// merge returns the combination of two effects. The result has the first of their reasons that
+// keeps a statement from being a read.
 func (e effect) merge(o effect) effect {
 	if e.reason == ReasonRead {
 		e.reason = o.reason
@@ -147,8 +148,9 @@ var harmlessVolatile = newEffectTable(map[effect]string{
 		pg_partition_tree pg_partition_ancestors system bernoulli`,
 })
 
-// harmlessInExtensions lists the harmless STABLE and VOLATILE functions of the extensions that only
-// compute (catalog.sql). They read no table.
+// harmlessInExtensions lists the STABLE and VOLATILE extension functions that are safe on a
+// follower. They read no table, and belong to extensions that only compute values (see
+// catalog.sql).
 var harmlessInExtensions = newEffectTable(map[effect]string{
 	noEffect: `gen_random_uuid gen_random_bytes gen_salt pgp_pub_encrypt pgp_pub_encrypt_bytea pgp_sym_encrypt
 		pgp_sym_encrypt_bytea uuid_generate_v1 uuid_generate_v1mc uuid_generate_v4 unaccent show_limit

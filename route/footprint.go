@@ -6,8 +6,9 @@ import (
 )
 
 // Footprint is the set of relations that a read names: tables, views and inheritance parents. It
-// does not include the tables that a view, a policy or a parent reads in turn. So code that tracks
-// writes must record a write to such a table under the names of those readers too.
+// omits tables that are read indirectly, through a view, a policy or an inheritance parent. Code
+// that tracks writes must therefore record a write to such a table also under the names of the
+// relations through which it is read.
 //
 // The zero value stands for the whole database. It is the footprint of every statement that may
 // read a table without naming it, and of every statement that reads the system catalogs.
@@ -66,7 +67,8 @@ func (w *walker) addToFootprint(name []byte) {
 // systemPrefix begins the names of all system catalogs and system views.
 const systemPrefix = "pg_"
 
-// hasFootprint reports whether the statement is of a kind that reads only what the walker has seen.
+// hasFootprint reports whether statements of this kind read only the relations that the classifier
+// found in their text.
 func (c *Class) hasFootprint() bool {
 	switch c.Reason {
 	case ReasonRead, ReasonTransaction, ReasonSavepoint, ReasonSetting, ReasonOwn:
@@ -81,8 +83,8 @@ func (c *Class) hasFootprint() bool {
 }
 
 // readsStoredData reports whether a built-in function may read large objects, transaction status or
-// system catalogs other than to resolve types. The names are matched by pattern, so that a function
-// of a later release is covered.
+// system catalogs. Catalog lookups that only resolve types do not count. Function names are matched
+// by pattern, so that functions of later PostgreSQL releases are covered.
 func readsStoredData(function string) bool {
 	switch function {
 	case "pg_typeof", "pg_sleep", "pg_sleep_for", "pg_sleep_until", "pg_size_pretty", "pg_size_bytes", "pg_client_encoding":

@@ -31,7 +31,7 @@ func Join(a, b Class) Class {
 		Unreplicated: a.Unreplicated || b.Unreplicated,
 		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
 
-		// These flags survive only if both statements have them.
+		// These flags are set in the result only if both statements have them.
 		Bare:   a.Bare && b.Bare,
 		Listen: a.Listen && b.Listen,
 
@@ -44,7 +44,7 @@ func Join(a, b Class) Class {
 		Unseen:  joinUnseen(a.Unseen, b.Unseen),
 		Empties: a.Empties,
 	}
-	if !strings.HasSuffix(a.Owns, b.Owns) { // otherwise b is the Bind of a Parse that a already includes
+	if !strings.HasSuffix(a.Owns, b.Owns) { // if a.Owns already ends with b.Owns, b is the Bind of a Parse that a includes
 		both.Owns += b.Owns
 	}
 	if a.Empties == "" {
@@ -62,8 +62,8 @@ func Join(a, b Class) Class {
 	return both
 }
 
-// Running returns the class of statement c when it runs another statement, as EXECUTE does. The
-// result keeps c's kind, reason and name, and has the effects of both.
+// Running returns the class of a statement of class c that runs a second statement, as EXECUTE
+// does. The result keeps c's kind, reason and name, and has the effects of both statements.
 func (c Class) Running(other Class) Class {
 	both := Join(c, other)
 	both.Kind, both.Reason, both.At = c.Kind, c.Reason, c.At

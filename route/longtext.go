@@ -37,7 +37,8 @@ func (t *LongText) Add(piece []byte) {
 	t.examine(len(t.pending) - lookahead)
 }
 
-// Class ends the text and returns its class. The server must be asked for all state that it can list.
+// Class finishes the scan and returns the class of the text. After the text has run, the caller
+// must still query the server for all session state that the server can list.
 func (t *LongText) Class() Class {
 	t.examine(len(t.pending))
 	return Class{Reason: ReasonUnreadable, Pin: t.found.pin, Sets: Union(t.found.sets, AnySetting)}
@@ -83,8 +84,9 @@ func (t *LongText) examineWord(word, context []byte) {
 	}
 }
 
-// mayNameCustomSetting reports false if the text after SET begins with three plain words. That is far
-// cheaper than to tokenize it, and the word is common in prose.
+// mayNameCustomSetting reports whether the text after SET may name a custom setting. It returns
+// false if the text begins with three plain words. This check is far cheaper than tokenizing, and
+// the word "set" is common in prose.
 func mayNameCustomSetting(text []byte) bool {
 	words := 0
 	for i, c := range text {

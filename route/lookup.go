@@ -9,7 +9,7 @@ import (
 // readIdentifier reads a name, or one part of a qualified name.
 func (w *walker) readIdentifier(f *frame) {
 	if w.prev.Kind != lex.TDot || w.prev2.Kind != lex.TWord && w.prev2.Kind != lex.TQuoted {
-		w.before = w.prev // a dot if the name is a field of a value such as (x) or $1
+		w.before = w.prev // the previous token is a dot if the name is a field of a value such as (x) or $1
 	}
 	w.checkImplicitEffects(f)
 	if w.next.Kind == lex.TDot {
@@ -98,9 +98,9 @@ func (w *walker) isColumnReference(f *frame) bool {
 	return w.before.Kind == lex.TComma || w.before.Kind == lex.TOpen || w.before.Kind == lex.TOperator
 }
 
-// applyField applies the effect of x.name, where name may be a function of a value that is not a
-// row. If x is an identifier, it is such a value only as the alias of a function in FROM, so the
-// effect is deferred.
+// applyField applies the effect e of an expression x.name, which may call the function "name" on a
+// value x that is not a row. If x is an identifier, it can be such a value only if it is the alias
+// of a function in FROM, so the effect is deferred.
 func (w *walker) applyField(e effect) {
 	if w.before.Kind == lex.TDot {
 		w.applyEffect(e)
@@ -174,9 +174,9 @@ func (w *walker) readCall(f *frame) {
 	w.calling, w.arg = true, e.arg
 }
 
-// isExecutedCall reports whether the current name, which is not a known function and precedes a
-// parenthesis, is called when the statement runs. The parenthesis may instead hold columns, types
-// or options, or the name may be a type that is used as a cast.
+// isExecutedCall reports whether the current name is a function that is called when the statement
+// runs. The name precedes a parenthesis but is not a known function. It is not a call if the
+// parenthesis holds columns, types or options, or if the name is a type used as a cast.
 func (w *walker) isExecutedCall() bool {
 	if !w.evaluates || w.endsOperand(w.before) || w.cur.Word == lex.WInsert || w.cur.Word == lex.WSet {
 		return false

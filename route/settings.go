@@ -38,9 +38,9 @@ func Without(list, name string) string {
 // characteristicSettings lists the settings that SET SESSION CHARACTERISTICS may change.
 const characteristicSettings = "default_transaction_deferrable default_transaction_isolation default_transaction_read_only"
 
-// settingsChangedBy returns the settings that change when the named one (in lower case) is set or
-// reset, and whether they can be restored on another connection. That requires a name made of
-// safeNameBytes, and a value that SHOW can return.
+// settingsChangedBy returns the settings that change when the given setting is set or reset, and
+// whether they can be restored on another connection. The name must be in lower case. A setting can
+// be restored if its name consists of safeNameBytes and SHOW can return its value.
 func settingsChangedBy(name string) (string, bool) {
 	switch name {
 	case "session_authorization": // also resets the role
@@ -89,8 +89,8 @@ var portableSettings = newEffectTable(map[effect]string{
 		idle_in_transaction_session_timeout intervalstyle lock_timeout search_path statement_timeout timezone work_mem`,
 })
 
-// SetsOnAnyServer reports whether the statement is SetsOnly and may run on a follower, outside a
-// transaction.
+// SetsOnAnyServer reports whether the statement only changes settings (Class.SetsOnly) and may run
+// on a follower outside a transaction.
 func (c *Class) SetsOnAnyServer() bool {
 	if !c.SetsOnly || c.Local || c.Sets == "" || c.Reads != "" {
 		return false

@@ -81,7 +81,8 @@ func TimelyValue(value []byte) bool {
 	if bytes.IndexByte(value, '\\') >= 0 { // arrays, ranges and rows may escape any character
 		value = bytes.ReplaceAll(value, []byte(`\`), nil)
 	}
-	relative, others := false, 0 // whether the current element has a word such as "today", and how many unknown words
+	// relative: the current element has a word such as "today"; others: its number of unknown words
+	relative, others := false, 0
 	for i := 0; i < len(value); i++ {
 		switch c := value[i]; {
 		case isLetter(c):

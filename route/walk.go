@@ -30,13 +30,13 @@ type walker struct {
 	evaluates        bool    // the following expressions are evaluated when the statement runs
 	calling          bool    // the next parenthesis holds the arguments of a call
 	arg              argRule // the argRule of the call that the next parenthesis belongs to
-	tail             tail    // what may follow the parenthesis that was closed last
+	tail             tail    // what may follow the most recently closed parenthesis
 	atomic           int     // inside BEGIN ATOMIC: the number of ENDs still expected
 	dynamic          bool    // the statement calls a function that runs dynamic SQL
 	dependsOnLiteral bool    // the class depends on the value of a literal
 	name             [lex.MaxName]byte
 
-	fields         effect // deferred effect of names x.name, which are calls if x is the alias of a function
+	fields         effect // deferred effect of expressions x.name, which are function calls if x is the alias of a function
 	functionInFrom bool
 	sourceList     bool // FROM or USING of a data modification has begun: any later name may be a relation
 
@@ -72,7 +72,7 @@ type tail uint8
 
 const (
 	tailOperand  tail = iota // whatever may follow an operand
-	tailCall                 // also OVER and FILTER: after arguments, WITHIN GROUP (...) or FILTER (...)
+	tailCall                 // like tailOperand, but OVER and FILTER may follow too; used after arguments, WITHIN GROUP (...) or FILTER (...)
 	tailPrefix               // an expression: after DISTINCT ON (...)
 	tailOperator             // an expression: after OPERATOR (...)
 )

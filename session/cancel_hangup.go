@@ -22,7 +22,7 @@ import (
 // endState records whether the client has disconnected and whether the session must end.
 type endState struct {
 	hungUpAt     topology.Instant // when the client closed its side of the socket
-	hangUpProbed bool             // a message was sent since then, to detect a dead client
+	hangUpProbed bool             // a message was sent to the client after its hang-up, to detect whether it is gone
 	// checkingTermination is set while the proxy checks whether a pg_terminate_backend call
 	// targeted this client.
 	checkingTermination bool
@@ -60,7 +60,8 @@ func (s *session) checkHangUp() (recheckAt time.Time, err error) {
 			return noDeadline, nil
 		}
 		return noDeadline, errSessionEnded
-	// In the middle of a message no probe can be sent, and the rest of the message serves as one.
+	// A probe cannot be sent in the middle of a server message. The rest of that message then acts
+	// as the probe.
 	case s.hangUpProbed || s.cycle.serverBytesLeft > 0:
 		return noDeadline, nil
 	case remaining > 0:

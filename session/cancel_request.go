@@ -65,9 +65,10 @@ func (s *Server) cancelLocalSession(packet []byte, done func()) bool {
 	return true
 }
 
-// cancelRetries is how many more times an idle session is checked before a cancel request is
-// dropped. The statement may have reached the proxy's socket before the cancel request did: the
-// event loop then notices it in the next iteration and starts it in the one after.
+// cancelRetries is how many more times the proxy checks an idle session for a running statement
+// before it drops a cancel request. The statement may have reached the proxy's socket before the
+// cancel request did. The event loop then notices the statement in its next iteration, and starts
+// it one iteration later.
 const cancelRetries = 2
 
 // cancelQuery cancels the session's query on the server, or its wait for a connection or a WAL
@@ -104,9 +105,10 @@ func (s *session) cancelQuery(retries int, done func()) {
 	}()
 }
 
-// finishCancel records the outcome of a cancel request for c. After an error the request may still
-// arrive and hit a later user of c, so c is marked. The session is woken, because it may be waiting
-// to release the connection.
+// finishCancel records the outcome of a cancel request for the server connection c. If sending
+// failed, the request may still arrive and cancel another session's statement on c, so c is marked
+// as unsafe to reuse. finishCancel also wakes the session, which may be waiting to release the
+// connection.
 func (s *session) finishCancel(c *backend.Conn, err error) {
 	c.Cancels--
 	c.Hunted = c.Hunted || err != nil

@@ -28,16 +28,18 @@ import (
 // After the calling statement, and before its response is sent, the proxy pings every idle home
 // connection to detect the terminated ones.
 
-// standInSleepSeconds is how long a stand-in query runs. The query is left to end by itself,
+// standInSleepSeconds is the duration of a stand-in query: a sleep that receives pg_cancel_backend
+// on behalf of a client's statement on another connection. The proxy lets the sleep run out,
 // because the server would log a cancellation.
 const standInSleepSeconds = "1"
 
-// homeQueryTimeout is how long a statement waits for responses from other sessions' home
-// connections.
+// homeQueryTimeout is how long a statement waits for the queries that the proxy runs on other
+// sessions' home connections (the connections whose process IDs their clients received at login).
 const homeQueryTimeout = time.Second
 
-// startStandInQueries starts a stand-in query on the home connection of each client whose statement
-// runs on another connection.
+// startStandInQueries lets pg_cancel_backend reach clients whose statement is not running in the
+// process whose ID they received at login. For each such client, it starts a sleeping query in that
+// process, to be cancelled in place of the statement.
 func (s *session) startStandInQueries() {
 	s.queryHomeConns(func(x *session) (sql string, ok bool) {
 		if !x.isBusy() || x == s {
@@ -47,14 +49,17 @@ func (s *session) startStandInQueries() {
 	})
 }
 
-// pingHomeConns sends an empty query on the idle home connections of all other sessions, and waits
-// for the responses.
+// pingHomeConns detects terminated backends. It sends an empty query on the home connection of
+// every other session (the connection whose process ID the client received at login), if that
+// connection is idle, and waits for the responses.
 func (s *session) pingHomeConns() {
 	s.queryHomeConns(func(x *session) (sql string, ok bool) { return "", x != s })
 }
 
-// queryHomeConns runs a query on the idle home connection of each session for which sql returns
-// one. It returns when all servers have begun to respond, or after homeQueryTimeout.
+// queryHomeConns calls the function sql for each session, and runs the returned query, if any, on
+// that session's idle home connection (the connection whose process ID the client received at
+// login). It returns when the server has begun to respond to every query, or after
+// homeQueryTimeout.
 func (s *session) queryHomeConns(sql func(*session) (string, bool)) {
 	waker, remaining := s.waker(), new(atomic.Int64)
 	done := func() {
@@ -113,7 +118,8 @@ func (s *session) currentQueryText() string {
 	return strings.NewReplacer("*/", "* /", "/*", "/ *").Replace(plain)
 }
 
-// homeQuery runs one query on a home connection that its owner is not using.
+// homeQuery runs one query on a session's home connection (the connection whose process ID the
+// client received at login) while the session is not using it.
 type homeQuery struct {
 	owner     *session
 	conn      *backend.Conn
@@ -122,7 +128,8 @@ type homeQuery struct {
 	onStarted func() // called once, when the server begins to respond
 }
 
-// Run implements reactor.Runner. It runs on the event loop of the owner and the connection.
+// Run implements reactor.Runner. It runs on the event loop that serves both the connection and the
+// session that owns it.
 func (q *homeQuery) Run(*reactor.Task) {
 	notified := false
 	code, err := q.exec(func() {

@@ -50,8 +50,9 @@ func (s *Server) openDatabase(login backend.Login) (*database, *userState) {
 // times as much as a short statement. Many of them would delay the catalog load. So in a burst of
 // clients, as after a restart, batches wait briefly for the first catalog.
 const (
-	maxBatchesBeforeCatalog = 16                     // more batches than this are a burst
-	firstCatalogTimeout     = 500 * time.Millisecond // after the first login; later batches do not wait
+	maxBatchesBeforeCatalog = 16 // more batches than this are a burst
+	// counted from the database's first login; after it, batches no longer wait for the catalog
+	firstCatalogTimeout = 500 * time.Millisecond
 )
 
 // awaitCatalog delays a request that arrives while the database has no catalog. It waits briefly
@@ -60,7 +61,7 @@ const (
 func (s *session) awaitCatalog() {
 	if s.clientIn.Len() == 0 { // read the request first, so that it can be cancelled
 		if s.readClient() != nil {
-			return // readBatch gets the same error and cleans up
+			return // readBatch will get the same error and clean up
 		}
 		s.cancelled = false
 	}

@@ -8,9 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// shouldAwaitFirstCatalog counts a batch that arrives before the database's first catalog, and
-// reports whether the batch should wait for that catalog: in a burst, or if the catalog would let a
-// read run on a follower.
+// shouldAwaitFirstCatalog counts a batch that arrives before the database's catalog is first
+// loaded, and reports whether the batch should wait for the load. It should if many batches have
+// arrived, or if the catalog would let a read run on a follower.
 func (s *session) shouldAwaitFirstCatalog() bool {
 	if s.db.batchesBeforeCatalog.Add(1) > maxBatchesBeforeCatalog {
 		return true
@@ -20,8 +20,8 @@ func (s *session) shouldAwaitFirstCatalog() bool {
 	})
 }
 
-// catalogNote returns an addition to lsnproxy.node for a statement that ran on the leader because
-// the catalog was missing or incomplete, and "" for other statements.
+// catalogNote returns a note that is appended to the value of lsnproxy.node if a statement ran on
+// the leader because the catalog was missing or incomplete. It returns "" for other statements.
 func catalogNote(why placement.Why, reason route.Reason) string {
 	switch {
 	case why == placement.WhyNoCatalog:

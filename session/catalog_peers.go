@@ -1,7 +1,8 @@
 package session
 
-// ShareDefinitionChanges makes the server report DDL to the other proxies of a cluster through send, which
-// must not block and may lose packets. It must be called at most once.
+// ShareDefinitionChanges makes the server report DDL to the cluster's other proxies by calling
+// send. The send function must not block, and may lose packets. ShareDefinitionChanges must be
+// called at most once.
 func (s *Server) ShareDefinitionChanges(send func(packet []byte)) { s.catalogs.StartNotices(send) }
 
 // ReceiveDefinitionChange handles a packet from another proxy, and reports whether it was a DDL

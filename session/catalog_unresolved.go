@@ -22,11 +22,11 @@ import (
 type unresolvedStatements struct {
 	texts               map[string]unresolvedInfo
 	size                int
-	overflow            route.Class // class of the texts that did not fit, judged by their words alone
+	overflow            route.Class // class of the statements that were too large to store, based on a scan of their words
 	endedWithDiscardAll bool        // the last statement was DISCARD ALL
 	catalogLoad         uint64      // number of the catalog load that can resolve the statements
-	// addedInTxn is set if the current transaction added statements. Its DDL can be looked up only
-	// after it ends.
+	// addedInTxn is set if the current transaction added unresolved statements. A catalog load can
+	// see that transaction's DDL only after the transaction ends.
 	addedInTxn bool
 	deadline   time.Time   // when to stop waiting for the catalog and query the server
 	timer      *time.Timer // wakes the session at the deadline
@@ -59,12 +59,14 @@ func (s *session) nextCatalogMayResolve(c *route.Class) bool {
 	return wanted
 }
 
-// batchHasUnresolved reports whether the batch has statements that a later catalog must resolve.
-// This applies only on the leader, because no session keeps a follower connection for that.
+// batchHasUnresolved reports whether the batch has statements whose effect on the session state is
+// unknown until the catalog is reloaded. It is always false on a follower, because a session never
+// keeps a follower connection to wait for a catalog.
 func (s *session) batchHasUnresolved() bool { return len(s.cycle.unresolved) > 0 && s.onLeader }
 
-// settingsToQueryNow returns the settings in sets whose values must be queried from the server now.
-// The query for arbitrary settings is postponed if the batch has unresolved statements.
+// settingsToQueryNow returns those of the listed settings whose values must be queried from the
+// server now. The query for changes to arbitrary settings is postponed if the batch has statements
+// that await a catalog reload.
 func (s *session) settingsToQueryNow(sets string) string {
 	if s.batchHasUnresolved() {
 		return route.Without(sets, route.AnySetting)
@@ -72,8 +74,9 @@ func (s *session) settingsToQueryNow(sets string) string {
 	return sets
 }
 
-// saveUnresolved adds the unresolved statements of the finished batch to the session's. Outside a
-// transaction it also pins the connection and starts waiting for the catalog.
+// saveUnresolved stores in the session those statements of the finished batch whose effect on the
+// session state is not yet known. Outside a transaction it also pins the connection and starts
+// waiting for the next catalog.
 func (s *session) saveUnresolved() {
 	c := &s.cycle
 	failed := c.failedWithoutEffect() && !c.class.Multi && s.txnStatus == wire.Idle
@@ -113,8 +116,9 @@ func (u *unresolvedStatements) add(text string, info unresolvedInfo) bool {
 	return true
 }
 
-// recordUnresolvedOverflow classifies a statement that is too large to store by its words alone,
-// like a long Query, and marks the connection as not reusable.
+// recordUnresolvedOverflow handles an unresolved statement that is too large to store. It
+// classifies the statement by scanning its words, as for a very long Query, and marks the
+// connection as not reusable.
 func (s *session) recordUnresolvedOverflow(text string) {
 	words := route.NewLongText(s.db.LastLoad().Catalog)
 	words.Add([]byte(text))
@@ -122,8 +126,8 @@ func (s *session) recordUnresolvedOverflow(text string) {
 	s.serverConn.Unfit = true
 }
 
-// NotifyLoadDone implements definitions.Waiter: it runs the session even though the client has sent
-// nothing. Any goroutine may call it.
+// NotifyLoadDone implements definitions.Waiter. It wakes the session after a catalog load, even
+// though the client has sent nothing. Any goroutine may call it.
 func (s *session) NotifyLoadDone() {
 	s.postToLoop(func() {
 		if s.unresolvedOnLostConn != nil && s.task != nil {
@@ -146,9 +150,10 @@ func (s *session) clearUnresolved() {
 	}
 }
 
-// resolveStatements determines what session state the unresolved statements created, using the
-// catalog and then querying the server. It releases the connection if nothing pins it. It does
-// nothing while the catalog is still awaited.
+// resolveStatements determines what session state was created by statements that ran before the
+// catalog could classify them. It uses the new catalog, then queries the server, and releases the
+// connection if nothing pins it. It does nothing while the session is still waiting for the
+// catalog.
 func (s *session) resolveStatements() error {
 	u, load := s.unresolved, s.db.LastLoad()
 	if load.Load < u.catalogLoad && time.Now().Before(u.deadline) {
@@ -214,8 +219,8 @@ func (s *session) classifyUnresolved(u *unresolvedStatements, catalog *route.Cat
 }
 
 // discardLostConn discards a lost connection and reports whether session state was lost with it. If
-// only unresolved statements pinned the connection, it returns false, and resolveAfterConnLoss
-// decides before the client's next request.
+// the connection was held only for statements that await a catalog reload, it returns false;
+// resolveAfterConnLoss then checks for lost state before the client's next request.
 func (s *session) discardLostConn() (hadState bool) {
 	pinned, unresolved := s.pins, s.unresolved
 	s.discardConn()

@@ -19,21 +19,25 @@ import (
 // heldConn is the server connection that a session holds across requests, and the reasons for
 // holding it.
 type heldConn struct {
-	serverConn           *backend.Conn
-	group                *pool.Group           // the pool group of serverConn
-	epoch                uint64                // the decree's epoch when serverConn was acquired on the leader
-	queuedForLeader      int                   // the leader node whose pool the session is waiting on, or noNode
-	onLeader             bool                  // serverConn was acquired as a leader connection
-	pins                 route.Pin             // reasons to hold serverConn beyond the transaction
-	recheckPins          bool                  // pins may be out of date and must be checked on the server
-	sentinelPending      bool                  // a function may have run DEALLOCATE ALL: check the sentinel statement
-	briefUse             bool                  // the next connection acquired is needed for one response only
-	defaultsUse          setting.DefaultsUse   // how the current batch uses setting defaults (settings_startup_defaults.go)
-	unresolved           *unresolvedStatements // statements run on serverConn that await a catalog to classify them, or nil
-	unresolvedOnLostConn *unresolvedStatements // like unresolved, for a connection that was lost
-	ddlCatalogLoad       uint64                // number of the catalog load that will include the session's DDL
+	serverConn      *backend.Conn
+	group           *pool.Group // the pool group of serverConn
+	epoch           uint64      // the leader epoch in which serverConn was acquired, if it is a leader connection
+	queuedForLeader int         // the leader node whose pool the session is waiting on, or noNode
+	onLeader        bool        // serverConn was acquired as a leader connection
+	pins            route.Pin   // reasons to hold serverConn beyond the transaction
+	recheckPins     bool        // pins may be out of date and must be checked on the server
+	sentinelPending bool        // a function may have run DEALLOCATE ALL; checkSentinel must find out
+	briefUse        bool        // the next connection acquired is needed for one response only
+	// how the current batch depends on the default values of settings (see
+	// settings_startup_defaults.go)
+	defaultsUse setting.DefaultsUse
+	// statements that ran on serverConn and need a newer catalog to be classified, or nil
+	unresolved *unresolvedStatements
+	// statements that need a newer catalog to be classified and whose connection was lost
+	unresolvedOnLostConn *unresolvedStatements
+	ddlCatalogLoad       uint64 // number of the catalog load that will include the session's DDL
 
-	home              *backend.Home // the home connection (conn_home.go), or nil
+	home              *backend.Home // the leader connection whose process ID the client received at login, or nil
 	homeGroup         *pool.Group
 	shouldStopWaiting func() bool // reports whether to stop waiting for a pooled connection
 }
@@ -41,8 +45,8 @@ type heldConn struct {
 // leaderRetryDelay is the delay between attempts to connect to an unreachable leader.
 const leaderRetryDelay = 50 * time.Millisecond
 
-// acquireLeaderConn acquires a connection to the leader under the write lease. It waits up to
-// LeaderWait for a reachable leader.
+// acquireLeaderConn acquires a connection to the leader, provided that this proxy holds the write
+// lease. It waits up to LeaderWait for a reachable leader.
 func (s *session) acquireLeaderConn() (conn *backend.Conn, group *pool.Group, node int, err error) {
 	err = s.withLeaderNode(func(n int) (err error) {
 		node = n
@@ -123,8 +127,8 @@ func (s *session) addClusterDetail(e *wire.Error) *wire.Error {
 // leaseRetryDelay is the interval at which a waiting session checks for a write lease.
 const leaseRetryDelay = 10 * time.Millisecond
 
-// bindLeaderEpoch records the epoch in which the session may use node as the leader. It returns
-// false if this proxy may not write to node.
+// bindLeaderEpoch records the leader epoch in which the session may use the given node as the
+// leader. It returns false if this proxy may not write to that node.
 func (s *session) bindLeaderEpoch(node int) bool {
 	epoch, ok := s.srv.writableEpoch(node)
 	if ok {
@@ -135,8 +139,8 @@ func (s *session) bindLeaderEpoch(node int) bool {
 
 var errCancelled = clienterr.ErrCanceled
 
-// acquireConn acquires a pooled connection to node. If leader is true, it fails with
-// errLeaderChanged as soon as node is no longer the leader.
+// acquireConn acquires a pooled connection to the given node. If the leader argument is true, it
+// fails with errLeaderChanged as soon as that node is no longer the leader.
 func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group, error) {
 	g := s.poolGroup(node)
 	if leader {

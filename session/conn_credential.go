@@ -12,12 +12,12 @@ import (
 // when the connection closes, so such a session ends with FATAL. Only a refusal by the leader
 // counts, because a follower may lag behind a change or have other authentication rules.
 
-// leaderLoginCacheTTL is how long the result of a trial login on the leader is reused while a
-// follower refuses the login.
+// leaderLoginCacheTTL is how long the result of a trial login on the leader is cached. The proxy
+// makes the trial when a follower refuses a session's login.
 const leaderLoginCacheTTL = time.Second
 
-// checkCredential handles loginErr, with which node refused a new connection. It returns a
-// CredentialLostError if the leader refuses the login, and loginErr otherwise.
+// checkCredential is called when a node has refused a new connection with the error loginErr. It
+// returns a CredentialLostError if the leader refuses the session's login, and loginErr otherwise.
 func (s *session) checkCredential(node int, loginErr error) error {
 	leader := s.srv.board.View().Leader
 	switch leader {

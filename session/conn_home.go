@@ -25,11 +25,12 @@ import (
 // process ID that its client received then no longer exists. Cancel requests also work for a
 // session without a home connection.
 
-// homeConnTimeout is how long a login waits for a home connection.
+// homeConnTimeout is how long a login waits for a home connection, the leader connection whose
+// process ID is sent to the client.
 const homeConnTimeout = time.Second
 
-// assignHomeConn gives the session a home connection to the leader, if one is available. It returns
-// an error only if the server refuses the login.
+// assignHomeConn gives the session a home connection, if one is available: a leader connection
+// whose process ID is sent to the client. It returns an error only if the server refuses the login.
 func (s *session) assignHomeConn() error {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader {
@@ -58,7 +59,8 @@ func (s *session) assignHomeConn() error {
 	return nil
 }
 
-// releaseHomeConn frees the session's home connection for other sessions.
+// releaseHomeConn gives up the session's home connection (the connection whose process ID the
+// client received at login), so that other sessions can use it.
 func (s *session) releaseHomeConn() {
 	if s.home != nil && !s.home.Gone.Load() {
 		s.connSpec.closedHomes.add(s.pid, time.Now())
@@ -66,7 +68,8 @@ func (s *session) releaseHomeConn() {
 	}
 }
 
-// setHomeConn makes c, which the session has acquired, its home connection.
+// setHomeConn makes c the session's home connection, the one whose process ID the client is given.
+// The session must have acquired c.
 func (s *session) setHomeConn(c *backend.Conn, g *pool.Group) {
 	if s.home == nil {
 		s.home = &backend.Home{Lost: s.handleHomeConnLost}
@@ -85,8 +88,9 @@ func (s *session) handleHomeConnLost(pid uint32, terminated bool) {
 	}
 }
 
-// startTerminationCheck starts to check whether pg_terminate_backend targeted this session, which
-// is the case if the server still accepts connections. It runs on the session's loop.
+// startTerminationCheck starts a background check of why the server closed the session's
+// connection. If the server still accepts connections, the cause was pg_terminate_backend and not a
+// shutdown. startTerminationCheck runs on the session's event loop.
 func (s *session) startTerminationCheck(pid uint32) {
 	if pid != s.pid || s.srv.closing.Load() {
 		return

@@ -12,7 +12,7 @@ import (
 // Short-lived clients then rotate over maxClosedHomes+1 connections.
 const (
 	maxClosedHomes = 8
-	closedHomeAge  = 5 * time.Second // how long a closed client's home connection is avoided
+	closedHomeAge  = 5 * time.Second // how long new logins avoid the server process ID of a client that has disconnected
 )
 
 // closedHomes holds the process IDs of an account's most recently disconnected clients. It is safe

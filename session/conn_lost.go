@@ -14,8 +14,8 @@ import (
 // client ends it, so that its remaining statements do not run outside a transaction. The proxy
 // recreates the failed state on another connection.
 
-// handleSettingsSyncError discards a connection whose settings sync failed, and returns the
-// server's error. The batch has not run.
+// handleSettingsSyncError discards a connection on which the session's settings could not be
+// applied, and returns the server's error. The client's batch has not run.
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 	s.clientOut.discard(s.serverConn)
 	s.releaseServerOut()
@@ -24,8 +24,9 @@ func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 	return syncErr.cause
 }
 
-// handleLossInFollowUp handles a connection that was lost during a follow-up query, after the
-// client's response was complete. A later sample of the leader will cover what the batch wrote.
+// handleLossInFollowUp handles a connection that was lost after the client's response was complete,
+// during a query that the proxy had appended to the batch. The WAL position of the batch's writes
+// is then taken from a later health check of the leader.
 func (s *session) handleLossInFollowUp() {
 	if s.cycle.mayCommit {
 		s.recordWrite(s.serverConn.Node)
@@ -127,8 +128,8 @@ func (t *txnState) mayHaveCommitted(class *route.Class) bool {
 		class.Kind == route.Write && class.Reason == route.ReasonTransaction
 }
 
-// connLossError returns the error for a client whose server connection was lost because of cause.
-// If the server sent a FATAL error, the result is a copy of it.
+// connLossError returns the error to send to a client whose server connection was lost with the
+// given cause. If the server sent a FATAL error, the result is a copy of that error.
 func connLossError(cause error, fatal *wire.Error) *wire.Error {
 	switch {
 	case fatal != nil:
@@ -154,7 +155,8 @@ func connLossError(cause error, fatal *wire.Error) *wire.Error {
 	return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server closed the connection unexpectedly"}
 }
 
-// isSettingsSyncError reports whether err is a failed settings sync.
+// isSettingsSyncError reports whether err means that the session's settings could not be applied to
+// a server connection.
 func isSettingsSyncError(err error) bool {
 	_, ok := errors.AsType[*settingsSyncError](err)
 	return ok

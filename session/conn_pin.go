@@ -27,8 +27,9 @@ var pinChecks = [...]struct {
 	{route.PinCursor, "pg_catalog.pg_cursors WHERE is_holdable"},
 }
 
-// checkablePins is the set of pins in pinChecks. pinCheckQuery returns a string with one letter, y
-// or n, for each of them.
+// checkablePins is the set of pins (reasons to keep a connection) that can be checked on the
+// server. pinCheckQuery is the SQL that checks them: it returns one letter, y or n, for each entry
+// of pinChecks.
 var checkablePins, pinCheckQuery = func() (all route.Pin, sql string) {
 	sql = "SELECT ''"
 	for _, e := range pinChecks {
@@ -38,8 +39,9 @@ var checkablePins, pinCheckQuery = func() (all route.Pin, sql string) {
 	return all, sql
 }()
 
-// addBatchPins adds the pins for session state that the batch may have created. If the batch may
-// have changed the pins, it schedules a check on the server for when the session is idle.
+// addBatchPins pins the session to its connection for any session state that the batch may have
+// created. If the batch may have created or removed such state, it also schedules a check on the
+// server for when the session is idle.
 func (s *session) addBatchPins(class *route.Class) {
 	if !s.cycle.hasBind { // the batch only prepared statements
 		return
@@ -81,8 +83,9 @@ func (s *session) setPins(pins route.Pin) {
 	s.pins = pins
 }
 
-// refreshPins queries the server for the session state that exists, and updates the checkable pins
-// to match. If the query fails, all pins stay.
+// refreshPins asks the server which session state still exists, such as LISTEN or temporary tables,
+// and updates the session's pins to match. Pins that cannot be checked stay. If the query fails,
+// all pins stay.
 func (s *session) refreshPins() error {
 	if s.unnamedTooLong { // the query would destroy the unnamed statement, which cannot be prepared again
 		return nil
@@ -114,8 +117,8 @@ func (s *session) refreshPins() error {
 }
 
 // recordUnexecutedPortals records the class of portals that were bound but not executed, if
-// executing them would change session state. A later batch of the transaction may execute them, and
-// then takes on that class.
+// executing them would change session state. A later batch of the transaction may execute these
+// portals, and that batch is then given the recorded class.
 func (s *session) recordUnexecutedPortals(class *route.Class) {
 	switch {
 	case s.txnStatus == wire.Idle:
@@ -147,7 +150,7 @@ func (s *session) applyDiscard(class *route.Class) {
 		// DISCARD ALL does not unload libraries or close connections that the backend itself has
 		// opened. Other sessions must not get a connection that has them.
 		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || s.pins&(route.PinLibrary|route.PinBackend|route.PinUnread) != route.PinNone
-		if !class.Multi { // otherwise statements after DISCARD ALL, which must come first in a batch, may be unresolved
+		if !class.Multi { // A batch of several statements may have unresolved ones after its DISCARD ALL, which must come first.
 			s.cycle.unresolved = nil
 		}
 		if s.setPins(s.pins & route.PinDefinition); s.unresolved != nil {

@@ -74,7 +74,7 @@ func (s *session) resetAndReleaseConn() {
 	if s.serverConn == nil || s.poolMode != ModeSession || s.txnStatus != wire.Idle {
 		return
 	}
-	s.releaseHomeConn() // otherwise no waiting session could get the connection
+	s.releaseHomeConn() // if the connection stayed reserved for this client, no waiting session could get it
 	var state byte
 	err := s.queryQuietly(func() error {
 		_, err := s.queryValue("DISCARD ALL")

@@ -15,8 +15,8 @@ func (s *session) connNeedsReset(c *backend.Conn) bool {
 	return c.Session != s.id && c.Session != 0 && (c.RanUserCode || c.Generation != s.db.Generation())
 }
 
-// claimConn makes the session the user of the held connection, and reports whether the
-// caller must reset it.
+// claimConn records this session as the current user of its server connection, and reports whether
+// the caller must reset the connection first.
 func (s *session) claimConn() (reset bool) {
 	c := s.serverConn
 	if reset = s.connNeedsReset(c); reset || c.Session == 0 {
@@ -26,7 +26,8 @@ func (s *session) claimConn() (reset bool) {
 	return reset
 }
 
-// markUserCode marks the held connection if the current batch may run user code on it.
+// markUserCode records on the session's server connection that the current batch may run
+// user-defined code, if that is the case.
 func (s *session) markUserCode() {
 	if s.cycle.class.RunsUserCode() || s.ranDDL || s.db.Catalog() == nil {
 		s.serverConn.RanUserCode = true

@@ -31,9 +31,9 @@ func (s *session) sequenceResetForBatch(b *batch) []string {
 	return nil
 }
 
-// claimSequenceState marks the held connection's sequence state as this session's. It returns
-// DISCARD SEQUENCES, to be sent before the batch, if another session has called nextval on the
-// connection.
+// claimSequenceState records that the currval and lastval state of the server connection now
+// belongs to this session. If another session has called nextval on the connection, it returns
+// DISCARD SEQUENCES, which must be sent before the batch.
 func (s *session) claimSequenceState(class *route.Class) []string {
 	c := s.serverConn
 	foreign := s.hasForeignSequenceState()

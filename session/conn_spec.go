@@ -19,8 +19,8 @@ type connSpec struct {
 	fingerprint      string           // the loginFingerprint of login.User and login.Params
 	minDialTime      topology.Instant // connections dialed before this instant are not used
 	groups           []*pool.Group    // indexed by node
-	clientUser       string           // the client's own name, if login.User is a forced user
-	closedHomes      *closedHomes     // the account's recently freed home connections; nil after a take-over
+	clientUser       string           // the user name that the client sent, if the configuration replaces it with login.User
+	closedHomes      *closedHomes     // server process IDs of the account's recently disconnected clients; nil after a take-over
 	leaderLoginTrial *login.Trial     // the latest trial login that checkCredential started
 }
 
@@ -62,8 +62,8 @@ func (cache connSpecCache) intern(a *connSpec) *connSpec {
 	return a
 }
 
-// initConnSpec gives the session a new connSpec for login, and initializes the state needed to
-// acquire connections.
+// initConnSpec gives the session a new connSpec for the given login, and initializes the state
+// needed to acquire connections.
 func (s *session) initConnSpec(login backend.Login) {
 	s.connSpec = &connSpec{login: login, fingerprint: loginFingerprint(login.User, login.Params)}
 	s.shouldStopWaiting = func() bool { return s.cancelled || s.srv.graceExpired.Load() || s.waitsForFormerLeader() }
@@ -71,8 +71,8 @@ func (s *session) initConnSpec(login backend.Login) {
 	s.followerSeed = randomSeed()
 }
 
-// internConnSpec replaces the session's connSpec by the shared one, which must not be modified, and
-// creates its pool group for every node.
+// internConnSpec replaces the session's connSpec with an equal one that sessions share, and creates
+// the pool group for every node. The shared connSpec must not be modified.
 func (s *session) internConnSpec() {
 	s.connSpec = s.loopState.connSpecs.intern(s.connSpec)
 	nodes := s.srv.board.View().Nodes

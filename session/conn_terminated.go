@@ -11,11 +11,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// serverEndedSession reports whether fatal means that the server ended this particular session on
-// purpose: a session timeout expired (ProcessInterrupts in tcop/postgres.c), or
+// serverEndedSession reports whether a FATAL error means that the server ended this particular
+// session on purpose: a session timeout expired (ProcessInterrupts in tcop/postgres.c), or
 // pg_terminate_backend was called. The client's session then ends as it would without a proxy. A
-// server that is shutting down sends the same error as pg_terminate_backend causes, so
-// serverStillUp tells the two apart.
+// shutdown produces the same error as pg_terminate_backend, so serverStillUp is used to tell the
+// two apart.
 func (s *session) serverEndedSession(fatal *wire.Error) bool {
 	if fatal == nil {
 		return false

@@ -74,7 +74,8 @@ func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 	return false, nil
 }
 
-// maySeeCursors reports whether the batch may use a cursor, or change how its rows are sent.
+// maySeeCursors reports whether the batch may use a cursor, or may change how a cursor's rows are
+// sent.
 func (s *session) maySeeCursors(b *batch) bool {
 	if !b.complete || b.numStatements > 0 && (!isReadKind(b.class.Kind) || b.class.RunsUserCode()) {
 		return true
@@ -91,7 +92,8 @@ func (s *session) maySeeCursors(b *batch) bool {
 	return false
 }
 
-// describedCursor returns the buffered cursor that the batch only describes, as psycopg does after DECLARE.
+// describedCursor returns the buffered cursor if the batch does nothing but describe it. psycopg
+// sends such a batch after DECLARE.
 func (s *session) describedCursor() *bufferedCursor {
 	steps := s.cycle.steps
 	if len(steps) != 2 || steps[0].typ != wire.Describe || steps[0].targetType != 'P' || steps[0].form == formMalformed || steps[1].typ != wire.Sync || steps[1].size != wire.HeaderLen {
@@ -175,7 +177,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 		return false, err
 	case result.err != nil && s.cancelled:
 		return false, result.err
-	case result.err != nil: // let the leader try: statement_timeout, for example, does not limit a holdable cursor
+	case result.err != nil: // declare the cursor on the leader instead, where it may succeed: for example, statement_timeout does not limit a holdable cursor
 		return false, nil
 	case !result.complete || !isRestorable(result.description):
 		s.noCursorBuffering = true // avoid running each of the session's large queries twice
@@ -189,8 +191,9 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 	return true, s.respondToCursorRequest(r, nil, nil, "DECLARE CURSOR")
 }
 
-// mayBufferCursor reports whether the session's reads may go to followers, and whether the text of
-// each value converts back to the same value.
+// mayBufferCursor reports whether the proxy may buffer a cursor's rows for this session. That
+// requires that the session's reads may go to followers, and that each value survives conversion to
+// text and back.
 func (s *session) mayBufferCursor(b *batch) bool {
 	style, _ := s.reportedParam("datestyle")
 	return s.txnStatus == wire.Idle && s.serverConn == nil && !s.txnLost && s.txnLostErr == nil && s.poolMode == ModeTransaction && !s.readOnly &&

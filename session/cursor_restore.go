@@ -73,8 +73,9 @@ func cutValues(data []byte) (values [][]byte, rest []byte, ok bool) {
 	return values, rest, true
 }
 
-// appendRestoreBatch appends a batch that declares the cursor over its buffered rows and moves to its
-// position. The first row of VALUES is skipped: its parameters give the columns their types by OID.
+// appendRestoreBatch appends messages that recreate the cursor on a server: they declare it over a
+// VALUES list of the buffered rows, and move it to its current position. The list has an extra
+// first row, which is skipped; the parameters in that row give the columns their types by OID.
 func (c *bufferedCursor) appendRestoreBatch(p []byte) []byte {
 	columns := parseRowDescription(c.description)
 	count := binary.BigEndian.AppendUint16(nil, uint16(len(columns)))

@@ -49,7 +49,8 @@ func (h sessionHost) OnAnyNode(connect func(node int) error) error { return h.s.
 
 func (h sessionHost) OnLeader(connect func(node int) error) error { return h.s.withLeaderNode(connect) }
 
-// newLoginAttempt returns the login attempt for a startup packet. It fails if the parameter replication is invalid.
+// newLoginAttempt returns the login attempt for a startup packet. It fails if the startup parameter
+// "replication" has an invalid value.
 func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) {
 	r := login.Request{User: startup.User, Database: startup.Database}
 	if o := s.srv.options(); o.Console != nil && startup.Database == o.Console.Database {

@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// cachedAccount is a login.Account with what sessions cache for its role and database. A change in the
-// catalog replaces the login.Account, and so drops these caches.
+// cachedAccount combines a login.Account with the data that sessions cache for that role and
+// database. A change in the catalog replaces the login.Account, and so drops the cached data.
 type cachedAccount struct {
 	*login.Account
 	closed closedHomes
@@ -24,7 +24,7 @@ type cachedAccount struct {
 	checkedSettings map[string]checkedSettings // keyed by settingsKey of the startup settings; guarded by mu
 }
 
-// newCachedAccount returns the account for a, which all of its clients share.
+// newCachedAccount returns the cachedAccount that all clients of the account a share.
 func newCachedAccount(a *login.Account) *cachedAccount {
 	return a.CallerData(func() any { return &cachedAccount{Account: a} }).(*cachedAccount)
 }
@@ -50,7 +50,7 @@ type serverGreeting struct {
 type clientGreeting struct {
 	settings     *backend.Settings
 	syntax       sqlSyntax
-	parseContext string // the parse context of settings
+	parseContext string // identifies the values in settings that affect how statements are parsed
 	messages     []byte // the notices, and a ParameterStatus for every reported parameter
 }
 
@@ -59,7 +59,7 @@ func newServerGreeting(params map[string]string) *serverGreeting {
 	g := &serverGreeting{reportedNames: sortedKeys(params), syntax: defaultSyntax, settings: &backend.Settings{Begun: make(map[string]string, len(params))}}
 	for name, value := range params {
 		if name == "in_hot_standby" {
-			value = "off" // the session can write, even if a follower supplied the greeting
+			value = "off" // the session can write, even if these parameters came from a follower
 		}
 		g.syntax.applyParameter(name, value)
 		g.settings.Begun[strings.ToLower(name)] = value
@@ -67,10 +67,11 @@ func newServerGreeting(params map[string]string) *serverGreeting {
 	return g
 }
 
-// resolveStartupSettings returns the server greeting for the account, and the client's startup
-// settings in the form that SHOW prints. params are all startup parameters, and settings are those
-// that SET may be able to apply. If SET cannot apply them, the session uses connections that are
-// opened with params; the server then validates them, and the client gets the server's error.
+// resolveStartupSettings returns the server's login response for the account (its greeting), and
+// the client's startup settings in the form that SHOW prints. The params argument holds all startup
+// parameters, and the settings argument those that SET may be able to apply. If SET cannot apply
+// them, the session uses connections that are opened with all startup parameters. The server then
+// validates them, and the client gets the server's error.
 func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]string, params []wire.Param) (g *serverGreeting, startupSettings map[string]string, err error) {
 	s.connSpec.login.Triggers = a.HasLoginTriggers
 	if _, hasDateStyle := settings["datestyle"]; !(hasDateStyle && a.HasDateStyle) && !a.HasLoginTriggers {
@@ -83,7 +84,8 @@ func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]s
 		}
 	}
 	startupSettings = nil
-	// Any server accepts a plain application_name, so it need not split the pool.
+	// Any server accepts a plain application_name, so clients that differ only in this name can
+	// share connections.
 	if name := settings["application_name"]; !a.HasLoginTriggers && isPlainApplicationName(name) {
 		others := slices.DeleteFunc(slices.Clone(params), func(p wire.Param) bool { return p.Name == "application_name" })
 		if len(others) < len(params) {
@@ -96,9 +98,9 @@ func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]s
 	return g, startupSettings, err
 }
 
-// loadServerGreeting returns the greeting for the session's login fingerprint, from the cache or
-// from a server connection. The greeting is not cached if there are login triggers, which may
-// behave differently at each login.
+// loadServerGreeting returns the parameters and notices that a server sends for the session's
+// login, from the cache or from a server connection. The result is not cached if there are login
+// triggers, which may behave differently at each login.
 func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) {
 	key := s.connSpec.fingerprint
 	a.mu.Lock()
@@ -136,7 +138,8 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 }
 
 // paramsValidlyEncoded reports whether the parameter values are valid UTF-8, if client_encoding is
-// UTF8. Invalid values would be sent to every client and used in every settings sync.
+// UTF8. Invalid values would be sent to every client, and to the server whenever a session's
+// settings are applied.
 func paramsValidlyEncoded(params map[string]string) bool {
 	if params["client_encoding"] != "UTF8" {
 		return true

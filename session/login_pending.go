@@ -11,8 +11,9 @@ import (
 // This file limits the clients that have not authenticated yet.
 
 const (
-	pendingAuthGrace      = time.Second // a client is not dropped for other clients within this time after connecting
-	defaultMaxPendingAuth = 1000        // the default of Auth.Strangers if Options.Clients is 0
+	// for this long after connecting, a client is not dropped to make room for other clients
+	pendingAuthGrace      = time.Second
+	defaultMaxPendingAuth = 1000 // the default of Auth.Strangers if Options.Clients is 0
 )
 
 // readPreAuth reads more input from a client that has not authenticated. If the proxy is waiting

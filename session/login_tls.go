@@ -18,9 +18,9 @@ import (
 
 // TLS configures the encryption of client connections. The zero value disables TLS.
 type TLS struct {
-	// Config is called for each handshake, because certificates can change. If it is nil, TLS is
-	// disabled. The returned GetCertificate function must call reactor.Show, as that of a
-	// certs.Keeper does, or channel binding will not work.
+	// Config is called for each handshake, because certificates can change. If Config is nil, TLS
+	// is disabled. For channel binding to work, the GetCertificate function of the returned
+	// configuration must call reactor.Show; a certs.Keeper does so.
 	Config  func() *tls.Config
 	Genuine bool // clients can verify the certificate, so it is safe to request a cleartext password
 	Require bool // refuse TCP clients that do not use TLS

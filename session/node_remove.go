@@ -40,8 +40,9 @@ func (s *Server) Forget(node int) bool {
 }
 
 // forgetNode implements Forget for one event loop. A session may keep the record of its last read
-// on the node. The next node with that number is first sampled later, so the session takes the
-// covering position from the leader, as after a follower's restart (see package memory).
+// on the removed node. This is safe even if a new node reuses the number: that node's first health
+// check is later than the read, so the session takes the read's WAL position from the leader, as it
+// does after a follower restarts (see package memory).
 func (ls *loopState) forgetNode(node int) bool {
 	for x := range ls.sessions {
 		if x.serverConn != nil && x.serverConn.Node == node {

@@ -21,7 +21,8 @@ import (
 // because its server stopped responding.
 var errServerUnresponsive = errors.New("server is not responding")
 
-// nodeCheckInterval is the longest interval between node checks while a node needs them.
+// nodeCheckInterval is the longest interval between runs of nodeCheckLoop while connections to some
+// node may have to be closed.
 const nodeCheckInterval = 250 * time.Millisecond
 
 // nodeCheckLoop closes connections to unresponsive followers, and to servers that are shutting down
@@ -49,7 +50,8 @@ func (s *Server) nodeCheckLoop() {
 	}
 }
 
-// idleNodeCheckInterval is the interval between node checks while no node needs them.
+// idleNodeCheckInterval is the interval between runs of nodeCheckLoop while no node has connections
+// that may have to be closed.
 const idleNodeCheckInterval = 5 * time.Second
 
 // awaitNextNodeCheck sleeps until the next node check is due. It returns false if the Server closes
@@ -79,7 +81,8 @@ func needsNodeCheck(v *topology.View) bool {
 	return false
 }
 
-// nodeCheckPeriod returns the interval between node checks while a node needs them.
+// nodeCheckPeriod returns the interval between runs of nodeCheckLoop while connections to some node
+// may have to be closed.
 func (o *Options) nodeCheckPeriod() time.Duration {
 	if o.Silence == 0 {
 		return nodeCheckInterval

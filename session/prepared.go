@@ -15,13 +15,13 @@ import (
 // preparedStatements holds a session's prepared statements under the client's names.
 type preparedStatements struct {
 	statements     map[string]*statement // keyed by the client's name
-	parsedAt       map[string]uint64     // backend.Tick of each statement's Parse (see isPreparedOnConn)
+	parsedAt       map[string]uint64     // when the client parsed each statement, as a backend.Tick (see isPreparedOnConn)
 	unnamed        *statement
 	explainPortals map[string]bool // names of the portals that run EXPLAIN (LSNPROXY)
 }
 
-// step is one message that awaits a response, from the server or from the proxy. A cycle's steps
-// form a queue: the server's next message always belongs to the first pending step.
+// step is one protocol message that awaits a response, from the server or from the proxy. The steps
+// of a request form a queue: the server's next message always belongs to the first pending step.
 type step struct {
 	typ        byte
 	action     stepAction
@@ -37,11 +37,13 @@ type step struct {
 	applied             bool // the Parse or Close is already recorded in the session
 	rejectedAsMalformed bool // the server may have rejected the message as unreadable, without any effect
 	suspended           bool // the Execute ended with PortalSuspended
-	setsUnnamed         bool // replaces the connection's unnamed statement with unnamedID
+	setsUnnamed         bool // the message replaces the connection's unnamed statement with the one identified by unnamedID
 	unnamedID           uint64
 
-	query  *querystats.Entry // statistics of a Query's or Bind's statement (queries.go)
-	portal *portal           // the portal of a Bind, Execute or Close, while a transcript is recorded
+	query *querystats.Entry // statistics of a Query's or Bind's statement (queries.go)
+	// the portal of a Bind, Execute or Close; set while the transaction is being recorded for
+	// replay on another server
+	portal *portal
 
 	errorOverride []byte // ErrorResponse to send to the client in place of the server's
 }
@@ -62,13 +64,15 @@ const (
 type stepPurpose uint8
 
 const (
-	purposeNone               stepPurpose = iota
-	purposeExplain                        // the client's EXPLAIN (LSNPROXY), whose rows the proxy replaces
-	purposeSyncSettings                   // applies the session's settings; if it fails, the batch does not run
-	purposeEndSyncSettings                // the last such step, when they run in the transaction of the client's statement
-	purposeSetApplicationName             // only sets application_name; the batch runs even if it fails
-	purposeReadSettings                   // queries the current values of settings
-	purposeInternalQuery                  // part of the proxy's own query; its errors are hidden from the client
+	purposeNone         stepPurpose = iota
+	purposeExplain                  // the client's EXPLAIN (LSNPROXY), whose rows the proxy replaces
+	purposeSyncSettings             // applies the session's settings; if it fails, the batch does not run
+	// the last message that applies settings, if they are applied in the same transaction as the
+	// client's statement
+	purposeEndSyncSettings
+	purposeSetApplicationName // only sets application_name; the batch runs even if it fails
+	purposeReadSettings       // queries the current values of settings
+	purposeInternalQuery      // part of the proxy's own query; its errors are hidden from the client
 )
 
 // syncsSettings reports whether the step applies the session's settings to the connection.
@@ -76,13 +80,13 @@ func (st *step) syncsSettings() bool {
 	return st.purpose == purposeSyncSettings || st.purpose == purposeEndSyncSettings || st.purpose == purposeSetApplicationName
 }
 
-// nameChange records how a step changed the connection's set of client-named statements, so that
-// the change can be reverted if the server skips the step.
+// nameChange records how a message changed the set of statements that a connection has under the
+// client's own names. It allows the change to be reverted if the server skips the message.
 type nameChange uint8
 
 const (
 	namesUnchanged nameChange = iota
-	namesExposed              // the connection switched from shared names to the client's own names
+	namesExposed              // the connection switched from the proxy's shared statement names to the client's own names
 	nameAdded                 // a Parse added the step's name
 	nameRemoved               // a Close removed the step's name
 )
@@ -153,8 +157,8 @@ func (st *statement) classFor(c *route.Catalog) *cachedClass {
 	return k
 }
 
-// parseAcceptance records that a server accepted a statement's Parse. It is valid only for the same
-// login fingerprint and catalog generation.
+// parseAcceptance records that a server accepted a statement's Parse. The record is valid only for
+// sessions with an equivalent login, and only until the catalog generation changes.
 type parseAcceptance struct {
 	fingerprint string
 	generation  uint64

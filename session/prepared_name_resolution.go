@@ -13,8 +13,8 @@ import (
 // prepared after the session's own Parse. An older copy is closed and prepared again, in the same
 // write as the message that needs it.
 
-// isPreparedOnConn reports whether the held connection has a copy of stmt, which the client calls name,
-// that the session may use.
+// isPreparedOnConn reports whether stmt is prepared on the session's server connection, in a copy
+// that this session may use. The name argument is the client's name for the statement.
 func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
 	return s.serverConn.Statements.HasSince(stmt.id, s.parsedAt[name])
 }
@@ -27,9 +27,10 @@ func (s *session) recordParse(name string, at uint64) {
 	s.parsedAt[name] = at
 }
 
-// expirePreparedCopies makes the session prepare each of its statements again at its next use. A
-// server does the same after a change of the search path, or when a session's first temporary
-// object adds the temporary schema to it. A shared connection may have that schema already.
+// expirePreparedCopies makes the session prepare each of its statements again at the statement's
+// next use. PostgreSQL itself parses statements again when the search path changes, including when
+// a session's first temporary object adds the temporary schema to the path. The proxy cannot rely
+// on that, because a shared connection may have the temporary schema already.
 func (s *session) expirePreparedCopies() {
 	now := backend.Tick()
 	for name := range s.statements {
@@ -42,8 +43,9 @@ func (s *session) mayHaveTempObjects() bool {
 	return s.createdTempObjects || s.pins&route.PinTemporary != 0
 }
 
-// changesParseContext reports whether a statement that is parsed after one of this class, in the same
-// transaction, may mean something else than it does for other sessions.
+// changesParseContext reports whether a statement of this class may change how later statements of
+// the same transaction are parsed, so that the same text means something different than in other
+// sessions.
 func changesParseContext(class *route.Class) bool {
 	return class.Local || class.Sets != "" || class.Schema || class.Temporary
 }
@@ -67,11 +69,11 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 	}
 }
 
-// splitSharedStatement handles a copy of a shared statement whose result type differs from the
-// recorded one, which means that DDL has run without the proxy seeing it. Sessions that have the
-// statement must not use that copy, and compare the type at their next use (see checkResultTypes).
-// If this session's Parse of name created the copy, the session gets a new statement with the new
-// type.
+// splitSharedStatement is called when a shared statement, newly prepared on a connection, has a
+// different result type than the recorded one. This means that DDL has run without the proxy seeing
+// it. Sessions that already have the statement must not use the new copy, and compare the type at
+// their next use (see checkResultTypes). If this session's own Parse created the copy, the session
+// gets a new statement with the new type.
 func (s *session) splitSharedStatement(stmt *statement, name, result string) {
 	s.serverConn.Statements.Expire(stmt.id)
 	s.db.statements.unshare(stmt)
@@ -85,7 +87,8 @@ func (s *session) splitSharedStatement(stmt *statement, name, result string) {
 	s.recordParse(name, s.cycle.parsedAt)
 }
 
-// isParsedInBatch reports whether a Parse before step i prepares that step's statement.
+// isParsedInBatch reports whether the statement of the batch's i'th message is prepared by an
+// earlier Parse in the same batch.
 func (c *cycle) isParsedInBatch(i int) bool {
 	for j := i - 1; j >= c.nextUnsent; j-- {
 		if c.steps[j].typ == wire.Parse && c.steps[j].stmt == c.steps[i].stmt && c.steps[j].form != formDuplicateName {

@@ -57,7 +57,7 @@ func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string)
 		return err
 	})
 	switch {
-	case err != nil || errResponse != nil && s.txnStatus == wire.Idle: // outside a transaction, the batch will get the same error itself
+	case err != nil || errResponse != nil && s.txnStatus == wire.Idle: // outside a transaction the error can be ignored here, because running the batch will raise it again
 		return nil, err
 	case errResponse != nil || newType == oldType:
 		return errResponse, nil

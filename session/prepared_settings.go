@@ -57,9 +57,9 @@ func (s *session) prepareWithOriginalSettings() error {
 	return nil
 }
 
-// prepareWithSettings runs commands and then prepare in a transaction or savepoint, which it rolls
-// back. The prepared statement survives the rollback. If the Parse fails, the client gets the error
-// when it runs the statement.
+// prepareWithSettings runs the given commands and then calls the prepare function, inside a
+// transaction or savepoint that it rolls back afterwards. The prepared statement survives the
+// rollback. If the Parse fails, the client gets the error when it runs the statement.
 func (s *session) prepareWithSettings(commands []string, prepare func()) error {
 	begin, end := "BEGIN", []string{"ROLLBACK"}
 	if s.txnStatus == wire.InTx {

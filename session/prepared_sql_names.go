@@ -20,8 +20,9 @@ import (
 // the client's name instead. An unknown function may run DEALLOCATE ALL, so an empty sentinel
 // statement is prepared before the call and looked up afterwards (checkSentinel).
 
-// prepareNamesUsedInSQL makes the statements that the batch names in SQL available on the
-// connection under the client's names. It is called before the batch is translated.
+// prepareNamesUsedInSQL handles a batch whose SQL refers to prepared statements by name, as EXECUTE
+// does. It makes those statements available on the connection under the client's names. It must run
+// before the batch's messages are translated for the server.
 func (s *session) prepareNamesUsedInSQL() error {
 	if s.cycle.class.Prepared == route.PreparedNone || s.txnStatus == wire.Failed {
 		return nil
@@ -63,9 +64,9 @@ func (s *session) prepareNamesUsedInSQL() error {
 	return s.prepareForSQLExecute(class.Name)
 }
 
-// prepareForSQLExecute tries again to prepare a statement that failed during the switch to the
-// client's names. If it still fails, EXECUTE reports that error rather than a missing statement, as
-// it would on a direct connection.
+// prepareForSQLExecute retries preparing a statement under the client's name, after
+// switchToClientNames failed to prepare it. If it fails again, EXECUTE reports that error, as it
+// would on a direct connection, instead of reporting a missing statement.
 func (s *session) prepareForSQLExecute(name string) error {
 	stmt := s.statements[name]
 	if _, onConn := s.serverConn.Statements.Own[name]; onConn || stmt == nil {
@@ -115,7 +116,7 @@ func (s *session) mergeExecutedClass(c *route.Class, st *statement) {
 	}
 	single := !c.Multi && executed.Pin|executed.Frees == route.PinNone && !executed.CopyIn && !executed.Schema && !executed.Drop && executed.Sets == "" && executed.Prepared == route.PreparedNone &&
 		executed.Reason != route.ReasonTransaction && executed.Reason != route.ReasonSavepoint
-	if *c = c.Running(executed); single { // like any single command, it succeeds or fails as a whole
+	if *c = c.Running(executed); single { // the EXECUTE succeeds or fails as a whole, like any single command
 		c.Multi = false
 	}
 }
@@ -151,8 +152,8 @@ func (s *session) switchToClientNames() error {
 	})
 }
 
-// queryIgnoringErrors runs the internal messages that queue appends. In a transaction it uses a
-// savepoint, so that an error does not abort the client's transaction.
+// queryIgnoringErrors calls the queue function to append internal messages, and runs them. In a
+// transaction it uses a savepoint, so that an error does not abort the client's transaction.
 func (s *session) queryIgnoringErrors(queue func()) error {
 	s.ensureServerOut()
 	if s.txnStatus == wire.InTx {
@@ -173,8 +174,9 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 }
 
 // queueClientNames queues messages that close the shared statements and prepare the session's
-// statements under the client's names. It calls sync after each Parse. In the middle of a pipeline
-// sync does nothing, so a statement that can no longer be prepared fails the pipeline.
+// statements under the client's names. It calls the sync callback after each Parse. In the middle
+// of a pipeline that callback does nothing, so a statement that can no longer be prepared makes the
+// pipeline fail.
 func (s *session) queueClientNames(sync func()) {
 	stmts := s.statementsWithPending()
 	s.setPins(s.pins | route.PinPrepared)
@@ -268,12 +270,13 @@ func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []b
 // connection, DEALLOCATE ALL has run there.
 var sentinelStatement = &statement{id: 1, name: statementName(1), body: []byte{0, 0, 0}}
 
-// batchMayDeallocate reports whether the batch runs code that may deallocate statements without the
-// class showing it.
+// batchMayDeallocate reports whether the batch runs code that may deallocate prepared statements in
+// a way that the classifier cannot see.
 func (s *session) batchMayDeallocate() bool { return s.batchHasUnresolved() || s.cycle.class.Dynamic }
 
-// prepareSentinel prepares the sentinel statement on conn before a batch that may deallocate
-// statements. It does nothing if there are no statements to lose.
+// prepareSentinel prepares an empty marker statement on conn, so that checkSentinel can later
+// detect whether the batch ran DEALLOCATE ALL. It does nothing if there are no prepared statements
+// to lose.
 func (s *session) prepareSentinel(conn *backend.Conn) {
 	if _, hasShared := conn.Statements.Oldest(0); conn.Statements.Own == nil && (hasShared || len(s.statements) > 0) {
 		s.ensurePrepared(conn, sentinelStatement, "")
@@ -281,8 +284,9 @@ func (s *session) prepareSentinel(conn *backend.Conn) {
 	}
 }
 
-// checkSentinel checks whether the sentinel statement still exists. If not, a function has run
-// DEALLOCATE ALL, and the proxy forgets the connection's statements and the session's.
+// checkSentinel checks whether the marker statement from prepareSentinel still exists. If not, a
+// function has run DEALLOCATE ALL, and the proxy forgets the prepared statements of both the
+// connection and the session.
 func (s *session) checkSentinel() error {
 	s.sentinelPending = false
 	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(sentinelStatement.id) || s.unnamedTooLong {

@@ -46,7 +46,7 @@ type batch struct {
 	// Sync. After an error in those messages, the server still waits for a Sync.
 	mixesProtocols bool
 	endsWithFlush  bool             // ends with a Flush, or before possible COPY data
-	leadingBegin   bool             // is a BEGIN split off the front of a request (endsWithBegin)
+	leadingBegin   bool             // the batch is a BEGIN that was split off the front of a longer request (see endsWithBegin)
 	numReads       uint64           // number of reads that the batch executes
 	lastKind       route.Kind       // kind of the most recently merged statement
 	shownVariables []string         // proxy variables that the batch reads with SHOW
@@ -61,7 +61,7 @@ type batch struct {
 }
 
 // readBatch reads from the client until the buffer holds a complete batch, or the part of a batch
-// that must be forwarded now. It appends the batch's steps to the cycle.
+// that must be forwarded now. It adds each message to s.cycle as a step that awaits a response.
 func (s *session) readBatch() (batch, error) {
 	b := batch{}
 	for {
@@ -150,8 +150,8 @@ func maxBufferedLen(typ byte) int {
 	return maxHeldBytes
 }
 
-// growAndReadClient grows the client's input buffer to hold at least need bytes, and then reads
-// from the client.
+// growAndReadClient grows the client's input buffer to at least the given size, and then reads from
+// the client.
 func (s *session) growAndReadClient(need int) error {
 	if s.clientIn.Attached() && need > s.clientIn.Cap() {
 		s.releaseBuffer(s.clientIn.Swap(make([]byte, roundUpBufferSize(need))))
@@ -423,14 +423,15 @@ func (s *session) addSessionEffects(c *route.Class, text []byte, names *route.Ca
 }
 
 // markUnknownEffects marks a statement as possibly changing any setting if it calls an unknown
-// function, or if the triggers and views of its relations are unknown. It starts loading missing
-// relations, and records the statement as unresolved if a newer catalog may classify it. names is
-// the catalog that produced c; a newer one may have been loaded since.
+// function, or if the triggers and views of its relations are unknown. It starts loading the
+// missing relations, and saves the statement to be classified again if a newer catalog may help.
+// The names argument is the catalog that produced the class c; a newer catalog may have been loaded
+// since.
 func (s *session) markUnknownEffects(c *route.Class, text []byte, names *route.Catalog) {
 	if c.Unseen != "" {
 		s.db.LoadRelations(c)
 	} else if c.Reason == route.ReasonUnknownRelation && s.pins&route.PinTemporary == 0 && s.db.Catalog() != nil {
-		s.db.ReloadForRelation() // the relation may have been created bypassing this proxy
+		s.db.ReloadForRelation() // the relation may have been created by DDL that bypassed this proxy
 	}
 	if !c.Unknown() && !s.lacksRelationInfo(c) {
 		return

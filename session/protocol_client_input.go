@@ -8,8 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// forwardClientInput forwards the next piece of client input during a cycle: COPY data, part of a
-// message that is too long to buffer, or more messages of a batch that was sent incomplete.
+// forwardClientInput forwards more client input while a request is already running on the server.
+// The input is COPY data, part of a message that is too long to buffer, or further messages of a
+// batch that was forwarded before it was complete.
 func (s *session) forwardClientInput() error {
 	c := &s.cycle
 	if s.clientIn.Len() == 0 || s.hasPartialMessage() {
@@ -133,9 +134,9 @@ func (s *session) parseClientHeader(data []byte) (typ byte, size int, ok bool, e
 	return typ, size, ok, nil
 }
 
-// forwardLongMessage starts streaming a message that is too long to buffer to the held connection.
-// A long Query, Parse or FunctionCall is not classified and counts as a write. A long Parse also
-// pins the session, because only this connection has the statement.
+// forwardLongMessage starts streaming a client message to the server when the message is too long
+// to buffer. A long Query, Parse or FunctionCall is not classified and counts as a write. A long
+// Parse also pins the session to its connection, because no other connection has the statement.
 func (s *session) forwardLongMessage(typ byte, size int) error {
 	data := s.clientIn.Bytes()
 	st := step{typ: typ}
@@ -195,8 +196,8 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	return nil
 }
 
-// mergeCycleClass merges into the cycle's class the class of statements that arrived after the
-// batch was routed.
+// mergeCycleClass adds c to the combined class of the running request. It is used for statements
+// that arrive after the request was routed.
 func (s *session) mergeCycleClass(c route.Class, texts int) {
 	if texts == 0 {
 		return
@@ -276,8 +277,8 @@ func (s *session) sendReadyForQuery(status byte) error {
 	return s.flushToClient()
 }
 
-// asNonFatalError returns err as a client error, and reports whether it is one that does not end
-// the session.
+// asNonFatalError returns err as an error message for the client, and reports whether the session
+// can continue after that error.
 func asNonFatalError(err error) (*wire.Error, bool) {
 	e, ok := errors.AsType[*wire.Error](err)
 	return e, ok && e.Severity != "FATAL"

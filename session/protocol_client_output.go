@@ -6,14 +6,13 @@ import (
 
 // clientWriteBuffer holds the bytes to write to the client next. Usually they are one contiguous
 // range of the server connection's input buffer, and are written without copying. Once a message is
-// omitted or inserted, the bytes are collected in copied instead.
-//
-// Offsets are relative to the front of the server's buffer, so they stay valid when that buffer is
-// compacted or grown.
+// omitted or inserted, the bytes are collected in a separate buffer (the field copied). Offsets are
+// relative to the front of the server's buffer, so they stay valid when that buffer is compacted or
+// grown.
 type clientWriteBuffer struct {
 	start, end int    // range of the server's buffer to forward
 	scanned    int    // number of bytes of the server's buffer already processed
-	copied     []byte // replaces the range once the output is not contiguous
+	copied     []byte // holds the output in place of the range start:end, once the output is no longer contiguous
 }
 
 // forward adds the bytes from start to end of the server's buffer to the output.
@@ -37,7 +36,8 @@ func (o *clientWriteBuffer) appendMessage(c *backend.Conn, appendTo func([]byte)
 	o.copied = appendTo(o.copied)
 }
 
-// copyRange appends the pending range of the server's buffer to copied, and clears the range.
+// copyRange copies the bytes that are waiting in the server's buffer into o.copied, and clears
+// their range.
 func (o *clientWriteBuffer) copyRange(c *backend.Conn) {
 	if o.start < o.end {
 		o.copied = append(o.copied, c.In.Bytes()[o.start:o.end]...)

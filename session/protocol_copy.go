@@ -14,8 +14,8 @@ func isCopyMessage(typ byte) bool {
 }
 
 // beginCopyIn starts forwarding the client's COPY data. In copy-in mode the server ignores a Sync
-// that was sent after the statement ("COPY Operations" in the manual), so the cycle waits for
-// another Sync.
+// that was sent after the statement ("COPY Operations" in the manual), so the proxy waits for
+// another Sync from the client.
 func (s *session) beginCopyIn(st *step) {
 	c := &s.cycle
 	c.input, c.responseHeld = inputCopy, false
@@ -45,8 +45,8 @@ func (s *session) abortCopyIn(typ byte) {
 	s.serverOut = wire.AppendEmpty(s.serverOut, typ)
 }
 
-// replaceMessageTypeInError returns the ErrorResponse msg with the message type in its text, such
-// as 0x43, replaced by typ.
+// replaceMessageTypeInError rewrites an ErrorResponse whose text quotes a message type, such as
+// 0x43, so that it quotes the type typ instead.
 func replaceMessageTypeInError(typ byte, msg []byte) []byte {
 	return wire.ReplaceField(msg, 'M', func(m string) string {
 		return messageTypePattern.ReplaceAllLiteralString(m, fmt.Sprintf("0x%02X", typ))

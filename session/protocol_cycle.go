@@ -14,8 +14,8 @@ import (
 // ReadyForQuery. The struct is reused for the next batch.
 type cycle struct {
 	steps       []step
-	nextPending int // index of the first step that awaits its response
-	nextUnsent  int // index of the first step not yet queued for the server
+	nextPending int // index in steps of the first message that still awaits its response
+	nextUnsent  int // index in steps of the first message not yet queued for the server
 
 	batchInfo
 	internalResults
@@ -25,17 +25,18 @@ type cycle struct {
 	cycleOutcome
 	commitTracking
 
-	internal         bool // the cycle contains only the proxy's own messages
+	internal         bool // this exchange with the server contains only the proxy's own messages
 	forwardParams    bool // forward ParameterStatus messages even from internal queries
-	needsClientNames bool // the next messages refer to prepared statements by name in SQL
+	needsClientNames bool // the SQL text of the next messages refers to prepared statements by name, as EXECUTE does
 
-	// inReadOnlyBlock is set while a read of an optimistic transaction runs on the leader, inside a
-	// READ ONLY block that the proxy adds. Without the block, an unexpected write would be
-	// committed at once.
+	// inReadOnlyBlock is set while the proxy wraps a read on the leader in a READ ONLY transaction
+	// block. It does so for a read whose client transaction has not begun on any server yet.
+	// Without the block, an unexpected write would be committed at once.
 	inReadOnlyBlock bool
 }
 
-// framingState tracks the cycle's position in the client's and the server's message streams.
+// framingState tracks how far the current exchange has advanced in the client's and the server's
+// message streams.
 type framingState struct {
 	awaitingSync      bool // the client has not sent its Sync yet
 	endsWithProxySync bool // the batch ends with a Flush, and the proxy adds a Sync
@@ -58,19 +59,21 @@ const (
 
 // settingsSyncState describes how the session's settings are being applied to the connection.
 type settingsSyncState struct {
-	previousSettings map[string]string // the connection's settings before the sync
-	resetsConn       bool              // the connection is reset before the sync
-	syncInClientTxn  bool              // the sync runs in the transaction of the client's statement
+	previousSettings map[string]string // the connection's settings before the session's settings were applied
+	resetsConn       bool              // the connection is reset before the session's settings are applied
+	syncInClientTxn  bool              // the session's settings are applied in the same transaction as the client's statement
 }
 
 // retryState says whether the batch can be retried on another connection, and whether it must be.
 type retryState struct {
-	responseHeld  bool   // no response has reached the client, so a retry is possible
-	retryable     bool   // keep holding the response after the settings sync has succeeded
+	responseHeld bool // no response has reached the client, so a retry is possible
+	// keep withholding the response from the client even after the session's settings were applied,
+	// so that the batch can be retried
+	retryable     bool
 	retrySQLState string // SQLSTATE of a follower's error that requires a retry
 }
 
-// cycleOutcome records what has happened in the cycle so far.
+// cycleOutcome records what has happened so far in the current exchange with the server.
 type cycleOutcome struct {
 	sentToServer    bool        // at least one byte was written to the server
 	stmtCompleted   bool        // a client statement ran to completion
@@ -78,7 +81,7 @@ type cycleOutcome struct {
 	paramReported   bool        // the server sent a ParameterStatus for the client
 	mustDiscardConn bool        // the connection's state is in doubt, so it must be closed
 	readyStatus     byte        // status in the client's ReadyForQuery; 0 until it arrives
-	readyForwarded  bool        // that ReadyForQuery was already forwarded to the client
+	readyForwarded  bool        // the ReadyForQuery for the client's batch has already been forwarded to the client
 	internalStatus  byte        // transaction status after the last internal query
 	fatalErr        *wire.Error // the FATAL error that the server sent, if any
 	hasFailedStep   bool        // a step has failed, and the client gets its error
@@ -95,14 +98,14 @@ func (o *cycleOutcome) failedWithoutEffect() bool { return o.failed && !o.stmtCo
 // commitTracking is the state for finding the LSN of the batch's commit.
 type commitTracking struct {
 	mayCommit          bool             // the commit LSN is needed once the session is idle
-	writeSentAt        topology.Instant // taken just before the write was sent
+	writeSentAt        topology.Instant // the time just before the write was sent to the server
 	lsnQueued          bool             // a call that returns an LSN is queued after the batch
-	snapshotPrefetched bool             // the last step fetches a snapshot; the client does not wait for it
+	snapshotPrefetched bool             // the last queued message fetches a snapshot; the client's response does not wait for it
 }
 
 // batchInfo is what is known about a batch before it is sent. It is kept across retries.
 type batchInfo struct {
-	class             route.Class // combined class of the batch and of later messages in the cycle
+	class             route.Class // combined class of the batch and of client messages that arrived while it was running
 	batchLen          int         // length of the batch at the front of the client's buffer
 	hasBind           bool        // the batch has a Bind, Query or FunctionCall
 	unexecutedPortals int         // number of Bind messages minus number of Execute messages
@@ -110,11 +113,12 @@ type batchInfo struct {
 
 	signal *relayedSignal // the signal that the proxy relays for the batch, or nil
 
-	parsedAt uint64            // the backend.Tick of the last Parse of a named statement
+	parsedAt uint64            // the time, as a backend.Tick, of the last Parse of a named statement
 	blocked  route.Fingerprint // the first blocked statement, if a step has formBlocked
 
-	unresolved    map[string]unresolvedInfo // statements, by text, whose effects a later catalog will show
-	resolvingLoad uint64                    // number of the catalog load that resolves them, if known
+	// statements whose effects are unknown until the catalog is reloaded, keyed by SQL text
+	unresolved    map[string]unresolvedInfo
+	resolvingLoad uint64 // number of the catalog load that can classify the unresolved statements, if known
 }
 
 // internalResults holds the server's responses to internal queries.
@@ -166,8 +170,8 @@ func (c *cycle) releaseBuffers(ls *loopState) {
 	c.steps, c.unresolved = nil, nil
 }
 
-// resetForRetry prepares the cycle to run the same batch on another connection. It drops the steps
-// that the proxy added.
+// resetForRetry prepares to run the same batch on another connection. It keeps the client's
+// messages and drops those that the proxy added.
 func (c *cycle) resetForRetry() {
 	kept := c.steps[:0]
 	for _, st := range c.steps {
@@ -179,7 +183,8 @@ func (c *cycle) resetForRetry() {
 	*c = cycle{steps: kept, batchInfo: c.batchInfo}
 }
 
-// pendingStep returns the step that the server's next message responds to, or nil if there is none.
+// pendingStep returns the oldest message that still awaits a response from the server, or nil if
+// there is none.
 func (c *cycle) pendingStep() *step {
 	if c.nextPending < len(c.steps) {
 		return &c.steps[c.nextPending]
@@ -187,7 +192,8 @@ func (c *cycle) pendingStep() *step {
 	return nil
 }
 
-// clientStepsDone reports whether all steps that the client must wait for have their responses.
+// clientStepsDone reports whether every message that the client's response depends on has received
+// its response.
 func (c *cycle) clientStepsDone() bool {
 	return c.nextPending == len(c.steps) || c.snapshotPrefetched && c.nextPending == len(c.steps)-1
 }
@@ -199,9 +205,9 @@ func (c *cycle) addInternalStep(st step) {
 	c.steps = append(c.steps, st)
 }
 
-// queueSteps translates the unsent steps into messages for conn, and appends them to s.serverOut
-// after the internal queries in preQueries. It adds a Parse for each statement of which conn has no
-// copy that the session may use (see prepared_name_resolution.go).
+// queueSteps translates the batch's unsent messages for the connection conn and appends them to
+// s.serverOut, after the internal queries in preQueries. It adds a Parse for each statement that is
+// not yet prepared on conn in a form that this session may use (see prepared_name_resolution.go).
 func (s *session) queueSteps(conn *backend.Conn, preQueries []string) {
 	c := &s.cycle
 	needsSentinel := s.batchMayDeallocate() && s.txnStatus != wire.Failed && c.input != inputSkip
@@ -214,9 +220,9 @@ func (s *session) queueSteps(conn *backend.Conn, preQueries []string) {
 	s.queueTranslatedSteps(conn, preQueries, needsSentinel)
 }
 
-// tryPassThrough reports whether the unsent steps can be copied unchanged and in one piece from the
-// client's buffer to conn. That requires that they use no named statement. It also records how each
-// step changes the connection's unnamed statement.
+// tryPassThrough reports whether the batch's unsent messages can be copied from the client's buffer
+// to conn unchanged and in one piece. They can only if they use no named statement. It also records
+// how each message changes the connection's unnamed statement.
 func (s *session) tryPassThrough(conn *backend.Conn) bool {
 	steps := s.cycle.steps[s.cycle.nextUnsent:]
 	if len(steps) == 0 || conn.Statements.Own != nil {
@@ -253,8 +259,8 @@ func (s *session) tryPassThrough(conn *backend.Conn) bool {
 	return true
 }
 
-// queueTranslatedSteps is the slow path of queueSteps, for steps that need translation or internal
-// messages before them.
+// queueTranslatedSteps is the slow path of queueSteps. It handles messages that must be rewritten,
+// or that need the proxy's own messages before them.
 func (s *session) queueTranslatedSteps(conn *backend.Conn, preQueries []string, needsSentinel bool) {
 	c := &s.cycle
 	var buf [8]step
@@ -293,7 +299,7 @@ func (s *session) expectedUnnamedID() uint64 {
 }
 
 // translateStep queues one client message for conn. It replaces the client's statement name with
-// the shared name, and prepares the statement first if necessary.
+// the name that the statement has on the servers, and prepares the statement first if necessary.
 func (s *session) translateStep(conn *backend.Conn, st step) {
 	msg := s.clientIn.Bytes()[st.off : st.off+st.size]
 	connStmts := &conn.Statements
@@ -354,17 +360,19 @@ func (s *session) translateStep(conn *backend.Conn, st step) {
 // scratchStatement provides the name for statements that are parsed but never executed.
 var scratchStatement = &statement{name: statementPrefix + "taken"}
 
-// queueDuplicateParse makes the server respond to a Parse of a name that is already in use, in a
-// failed transaction. The connection may lack the existing statement, which cannot be prepared now.
-// So the new text is parsed twice under the scratch name. If the text ends the transaction, the
-// second Parse fails as a duplicate; otherwise the first one fails.
+// queueDuplicateParse handles a Parse, in a failed transaction, of a name that is already in use.
+// It makes the server produce the right error. The connection may lack the existing statement,
+// which cannot be prepared now, so the new text is parsed twice under a throwaway name. If the text
+// is a command that ends the transaction, the second Parse fails as a duplicate; otherwise the
+// first one fails.
 func (s *session) queueDuplicateParse(st *step, body []byte) {
 	s.queueScratchParse(body)
 	s.serverOut = wire.AppendParse(s.serverOut, scratchStatement.name, body)
 	st.stmt = scratchStatement
 }
 
-// queueScratchParse queues a Parse of body under the scratch name. The statement is never executed.
+// queueScratchParse queues a Parse with the given body under a throwaway statement name. The
+// statement is never executed.
 func (s *session) queueScratchParse(body []byte) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, scratchStatement.name)
 	s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S'})
@@ -372,9 +380,9 @@ func (s *session) queueScratchParse(body []byte) {
 	s.cycle.addInternalStep(step{typ: wire.Parse})
 }
 
-// closeForeignStatement closes a statement that another session may have left on conn under name,
-// so that this session cannot use it. It keeps the session's own unnamed statement that was too
-// long to store.
+// closeForeignStatement closes the statement with the given name on conn, in case another session
+// left one there, so that this session cannot use it. It does not close the session's own unnamed
+// statement if that was too long to store.
 func (s *session) closeForeignStatement(conn *backend.Conn, name []byte) {
 	switch {
 	case len(name) == 0 && !s.unnamedTooLong && !s.cycle.hasPendingLongParse() && s.expectedUnnamedID() != 0:
@@ -393,8 +401,8 @@ func (s *session) closeForeignStatement(conn *backend.Conn, name []byte) {
 	}
 }
 
-// hasPendingLongParse reports whether a Parse of an unnamed statement that is too long to store
-// awaits its response.
+// hasPendingLongParse reports whether the server has yet to respond to the Parse of an unnamed
+// statement that is too long for the proxy to store.
 func (c *cycle) hasPendingLongParse() bool {
 	for _, st := range c.steps[c.nextPending:] {
 		if st.form == formLongParse && st.name == "" {
@@ -430,8 +438,8 @@ func (s *session) evictOldestStatement(conn *backend.Conn) {
 
 func statementName(id uint64) string { return statementPrefix + itoa(int(id)) }
 
-// undoStep reverts the changes to the connection's statement records for a step that the server did
-// not execute.
+// undoStep is called for a message that the server did not execute. It reverts that message's
+// changes to the proxy's record of the connection's prepared statements.
 func (s *session) undoStep(st *step) {
 	if s.serverConn == nil {
 		return
@@ -481,7 +489,8 @@ func (s *session) forgetUnreportedParses() {
 	}
 }
 
-// abandonSteps drops the pending steps before index end, and undoes their effects in reverse order.
+// abandonSteps stops waiting for responses to the pending messages whose index is less than end,
+// and undoes their effects in reverse order.
 func (s *session) abandonSteps(end int) {
 	for i := end - 1; i >= s.cycle.nextPending; i-- {
 		s.undoStep(&s.cycle.steps[i])

@@ -34,8 +34,8 @@ const (
 	oidSnapshot  = 5061 // pg_current_snapshot()
 )
 
-// queryQuietly calls run to execute internal queries while the client's batch waits. All output for
-// the client is discarded.
+// queryQuietly executes the proxy's own queries, by calling the run function, while the client's
+// batch waits. Any output that they produce for the client is discarded.
 func (s *session) queryQuietly(run func() error) error {
 	saved := s.cycle
 	s.cycle = cycle{steps: s.loopState.getStepSlice()}
@@ -51,8 +51,9 @@ func (s *session) queryQuietly(run func() error) error {
 	return err
 }
 
-// queryBeforeBatch calls run to execute internal queries while no client message awaits a response.
-// It applies pending settings first, and forwards the server's asynchronous messages to the client.
+// queryBeforeBatch executes the proxy's own queries, by calling the run function, while no client
+// message awaits a response. It first applies the session's pending settings, and it forwards the
+// server's asynchronous messages to the client.
 func (s *session) queryBeforeBatch(run func() error) error {
 	saved := s.cycle
 	s.cycle = cycle{internal: true}
@@ -88,8 +89,8 @@ func (s *session) queryAfterBatch(run func() error) error {
 	return clientErr
 }
 
-// queryTxnStatus runs the internal queries that queue appends, and returns the transaction status
-// after them.
+// queryTxnStatus calls the queue function to append internal queries, runs them, and returns the
+// resulting transaction status.
 func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 	err = s.queryBeforeBatch(func() error {
 		s.ensureServerOut()
@@ -139,7 +140,7 @@ func (c *cycle) resultLSN() lsn.LSN {
 func (s *session) awaitInternalResponses() error {
 	s.cycle.nextUnsent = len(s.cycle.steps)
 	ready := s.cycle.readyStatus
-	s.cycle.readyStatus = wire.Idle // so that relayCycle does not wait for a client's ReadyForQuery
+	s.cycle.readyStatus = wire.Idle // keeps relayCycle from waiting for the ReadyForQuery of a client request
 	err := s.relayCycle()
 	s.cycle.readyStatus = ready
 	return err
@@ -169,9 +170,9 @@ func (s *session) queueExtendedQuery(sql string) {
 	s.queuePortalQuery(internalQueryName, append([]byte(sql), 0, 0, 0), make([]byte, 6))
 }
 
-// queuePortalQuery queues an internal query that runs in the given portal. A portal with a client's
-// name stays open. The internal statement is also closed beforehand, because a failed query leaves
-// it prepared.
+// queuePortalQuery queues an internal query that runs in the given portal. If the portal has a name
+// that the client chose, it stays open afterwards. The proxy's internal statement is also closed
+// before the query, because an earlier failed query leaves that statement prepared.
 func (s *session) queuePortalQuery(portal string, parse, bind []byte) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, parse)

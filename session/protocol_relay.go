@@ -18,13 +18,13 @@ type connLostError struct {
 
 func (e *connLostError) Error() string { return "server connection lost: " + e.cause.Error() }
 
-// relayCycle relays the cycle's messages in both directions until the server has responded to all
-// of them. It returns a connLostError if the connection is lost.
+// relayCycle relays the messages of the current request in both directions until the server has
+// responded to all of them. It returns a connLostError if the connection is lost.
 //
-// It tries reading and writing on both sockets in turn, and parks the task only when none can
-// proceed. Otherwise the proxy and the server could deadlock, each blocked writing to the other. A
-// write to the client does block, so a client that does not read stops the proxy from reading its
-// server.
+// It tries reading and writing on both sockets in turn, and parks the task only when none of these
+// can proceed. Otherwise the proxy and the server could deadlock, each blocked writing to the
+// other. A write to the client does block, so a client that does not read stops the proxy from
+// reading from the server.
 func (s *session) relayCycle() error {
 	c, server := &s.cycle, s.serverConn.Net
 	s.respondToLocalSteps()
@@ -72,8 +72,8 @@ func (s *session) relayCycle() error {
 	}
 }
 
-// awaitIO parks the task until a socket that the cycle needs is ready. It returns an error if the
-// client has disconnected or the proxy is shutting down.
+// awaitIO parks the task until a socket that the current request needs is ready. It returns an
+// error if the client has disconnected or the proxy is shutting down.
 func (s *session) awaitIO() (err error) {
 	server, recheckAt := s.serverConn.Net, noDeadline
 	if s.client.HungUp() {
@@ -137,9 +137,9 @@ func (s *session) readServer() error {
 	return &connLostError{cause: err, endsSession: s.terminated}
 }
 
-// growServerBuffer makes room when the server's buffer is full of a held-back response, or of one
-// message that must be read whole. A held-back response of maxHeldBytes or more is flushed to the
-// client instead.
+// growServerBuffer makes room when the server's buffer is full. The buffer then holds either a
+// response that is being withheld in case of a retry, or one message that must be read whole. A
+// withheld response of maxHeldBytes or more is sent to the client instead.
 func (s *session) growServerBuffer() error {
 	in := &s.serverConn.In
 	if s.clientOut.scanned > 0 && in.Len() >= maxHeldBytes {
@@ -161,7 +161,7 @@ func (s *session) flushUnlessHeld() error {
 		c.responseHeld = false
 	}
 	if c.responseHeld || c.lsnQueued && c.readyStatus != 0 && c.nextPending < len(c.steps) {
-		return nil // the batch may be retried, or the commit LSN is about to arrive
+		return nil // withhold the response: the batch may still be retried, or the commit's LSN is about to arrive
 	}
 	if c.readyStatus != 0 && (!c.readyForwarded || c.nextPending == len(c.steps)) {
 		return nil // writeTokenAndReady sends the end of the response
@@ -169,8 +169,8 @@ func (s *session) flushUnlessHeld() error {
 	return s.flushToClient()
 }
 
-// flushToClient writes the pending output to the client, or to s.capture if that is set. A commit
-// that the output reports is recorded first.
+// flushToClient writes the pending output to the client, or to s.capture if that is set. If the
+// output tells the client of a commit, the commit is recorded first.
 func (s *session) flushToClient() error {
 	if s.recordReportedCommit(); s.ackAfter != 0 {
 		s.awaitProxyAnnounced()
@@ -194,7 +194,8 @@ func (s *session) flushToClient() error {
 	return nil
 }
 
-// expectsClientInput reports whether the client's next bytes belong to the current cycle.
+// expectsClientInput reports whether the client's next bytes belong to the request that is now
+// running.
 func (s *session) expectsClientInput() bool {
 	c := &s.cycle
 	return c.clientBytesLeft > 0 || c.input == inputCopy || c.awaitingSync && !s.mustDeferClientInput()

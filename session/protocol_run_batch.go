@@ -7,12 +7,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// runBatch runs the batch on the held connection. If retryable is set, the response is held back at
-// first, so that the batch can be retried on another connection.
+// runBatch runs the batch on the session's server connection. If retryable is set, the response is
+// withheld from the client at first, so that the batch can be retried on another connection.
 //
-// Before queueBatch only internal queries run, one after another. If one of them fails, no part of
-// the batch has run. Follow-up queries are sent together with the batch, and their results arrive
-// with its response.
+// The internal queries that prepare the connection run first, one after another. If one of them
+// fails, no part of the batch has run. The internal queries that follow the batch are sent together
+// with it, and their results arrive with its response.
 func (s *session) runBatch(b *batch, retryable bool) error {
 	c := &s.cycle
 	if s.cancelled { // cancelled while waiting for a connection
@@ -46,8 +46,9 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	return s.relayCycle()
 }
 
-// prepareOtherConns prepares the pool's other connections for a batch that affects them: one that
-// needs a database to have no connections, or one that signals other backends.
+// prepareOtherConns prepares the pool's other connections for a batch that affects them. Such a
+// batch either requires that a database has no connections, as DROP DATABASE does, or signals other
+// backends.
 func (s *session) prepareOtherConns(b *batch) error {
 	class := &s.cycle.class
 	if class.Empties != "" {
@@ -131,7 +132,7 @@ func (s *session) queueVariableResets(b *batch, shown []string) {
 		return
 	}
 	for _, name := range shown {
-		if b.mixesProtocols { // an extended query's Sync would stop the server from skipping after an error
+		if b.mixesProtocols { // the Sync of an extended-protocol RESET would make the server stop skipping messages after an error
 			s.queueSimpleQuery("RESET " + variable.Prefix + name)
 		} else {
 			s.queueQuery("RESET " + variable.Prefix + name)
@@ -153,8 +154,10 @@ func (s *session) queueFollowUpQueries(b *batch) {
 			s.queueSnapshotCall()
 		}
 	}
-	if b.complete && s.shouldPrefetchSnapshot(&c.class) { // must be last, because the client does not wait for it
-		s.followerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch) // the snapshot does not apply to later epochs
+	// the snapshot call must come last, because the client's response does not wait for it
+	if b.complete && s.shouldPrefetchSnapshot(&c.class) {
+		// the snapshot is valid only while the leader epoch stays the same
+		s.followerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch)
 		s.queueSnapshotCall()
 		c.snapshotPrefetched = true
 	}

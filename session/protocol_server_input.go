@@ -47,7 +47,7 @@ func (s *session) scanServerMessages() error {
 				return nil
 			}
 			c.responseHeld = false
-			if !isStreamable(typ) { // an error or notice of several megabytes: its prefix has the fields needed
+			if !isStreamable(typ) { // an error or notice of several megabytes; the fields that the proxy needs are at its start
 				lo := s.clientOut.scanned
 				s.clientOut.scanned += len(data)
 				c.serverBytesLeft = size - len(data)
@@ -144,7 +144,8 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		s.beginCopyIn(st)
 	case wire.ParameterStatus:
 		name, value := parseParameterStatus(msg)
-		// Hide the node's role, and values that the client already has.
+		// Do not tell the client whether the node is a standby, or repeat values that the client
+		// already has.
 		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) {
 			return nil
 		}
@@ -162,7 +163,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			forward = false
 		case forward && prepares: // do not share the statement: other sessions must get the notice too
 			s.db.statements.unshare(st.stmt)
-		case !forward: // hide notices from settings queries and from preparing a statement again
+		case !forward: // hide notices caused by the proxy's own settings queries, or by its preparing a statement again
 			forward = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares
 		}
 	case wire.NotificationResponse:
@@ -200,8 +201,8 @@ func parseParameterStatus(msg []byte) (name, value string) {
 	return string(n), string(v)
 }
 
-// completeStep removes the first pending step from the queue after its response, and records its
-// effect on prepared statements.
+// completeStep removes the oldest pending message from the queue once its response has arrived, and
+// records the message's effect on prepared statements.
 func (s *session) completeStep() {
 	st := s.cycle.pendingStep()
 	if st == nil {
@@ -224,7 +225,7 @@ func (s *session) completeStep() {
 
 // completeParse records the statement of a successful Parse in the session.
 func (s *session) completeParse(st *step) {
-	if st.applied { // already recorded by an earlier attempt
+	if st.applied { // an earlier attempt to run the batch has already recorded this Parse
 		return
 	}
 	st.applied = true
@@ -238,8 +239,8 @@ func (s *session) completeParse(st *step) {
 	}
 }
 
-// respondToLocalSteps generates the responses for the steps at the front of the queue that were not
-// sent to the server.
+// respondToLocalSteps generates the responses to the messages at the front of the pending queue
+// that the proxy handles itself, without the server.
 func (s *session) respondToLocalSteps() {
 	for st := s.cycle.pendingStep(); st != nil && st.action == actionRespond; st = s.cycle.pendingStep() {
 		s.cycle.nextPending++
@@ -262,12 +263,13 @@ func (s *session) respondToLocalSteps() {
 	}
 }
 
-// handleReadyForQuery completes the pending Query, Sync or FunctionCall step and records the
+// handleReadyForQuery marks the pending Query, Sync or FunctionCall as complete and records the
 // transaction status.
 func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	c := &s.cycle
 	st := c.pendingStep()
-	if st == nil && c.input == inputSkip { // responds to a Sync that was forwarded among the data of a failed COPY
+	// this ReadyForQuery responds to a Sync that was forwarded among the data of a failed COPY
+	if st == nil && c.input == inputSkip {
 		c.steps = append(c.steps, step{typ: wire.Sync})
 		c.awaitingSync = false
 		st = c.pendingStep()
@@ -324,9 +326,9 @@ func (s *session) canForwardReady() bool {
 	return !s.inForbiddenBlock()
 }
 
-// handleErrorResponse processes an ErrorResponse and drops the steps that the server will skip. The
-// error is forwarded, rewritten, hidden, or recorded as a reason to retry. A FATAL error is
-// returned as a connLostError, unless the client's messages caused it.
+// handleErrorResponse processes an ErrorResponse and drops the pending messages that the server
+// will skip. The error is forwarded, rewritten, hidden, or recorded as a reason to retry. A FATAL
+// error is returned as a connLostError, unless the client's messages caused it.
 func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	c := &s.cycle
 	if severity := wire.Field(msg, 'V'); bytes.Equal(severity, []byte("FATAL")) || bytes.Equal(severity, []byte("PANIC")) {
@@ -368,7 +370,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	st.rejectedAsMalformed = st.form == formMalformed || isMalformedMessageCode(string(wire.Field(msg, 'C')))
 	switch {
 	case !st.setsUnnamed:
-	case st.rejectedAsMalformed: // the statement itself may have raised the same SQLSTATE
+	case st.rejectedAsMalformed: // the SQLSTATE does not prove that the message was malformed: running the statement may have raised the same code
 		s.serverConn.Statements.Unnamed = backend.Unknown
 	case st.typ == wire.Parse: // even a failed Parse drops the old unnamed statement (exec_parse_message)
 		s.serverConn.Statements.Unnamed = 0
@@ -386,7 +388,8 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		s.skipToSync()
 		return nil
 	}
-	if st.purpose == purposeInternalQuery { // a follow-up query fails if the client's statement has failed
+	// a query that the proxy appended to the batch fails whenever the client's statement has failed
+	if st.purpose == purposeInternalQuery {
 		s.skipToSync()
 		return nil
 	}
@@ -444,7 +447,8 @@ func isStalePlanError(msg []byte) bool {
 	return string(wire.Field(msg, 'C')) == sqlstate.FeatureNotSupported && string(wire.Field(msg, 'R')) == "RevalidateCachedQuery"
 }
 
-// skipToSync drops the steps up to the next Sync, which the server skips after an error.
+// skipToSync drops the pending messages up to the next Sync, because the server skips those
+// messages after an error.
 func (s *session) skipToSync() {
 	c := &s.cycle
 	for i := c.nextPending; i < len(c.steps); i++ {
@@ -482,8 +486,9 @@ var followerRefusalCodes = [...]string{
 	sqlstate.InternalError, sqlstate.SerializationFailure, sqlstate.DeadlockDetected,
 }
 
-// isFollowerRefusal reports whether an error with this SQLSTATE may be due to running the read on a
-// follower, or in the proxy's READ ONLY block, rather than to the read itself.
+// isFollowerRefusal reports whether an error with this SQLSTATE may be caused by where the read
+// ran, and not by the read itself. The cause may be that it ran on a follower, or inside a READ
+// ONLY block that the proxy added.
 func (s *session) isFollowerRefusal(code string) bool {
 	if s.cycle.inReadOnlyBlock {
 		return code == sqlstate.ReadOnlyTransaction

@@ -37,15 +37,16 @@ func (t *readAttempts) next() readAttempts {
 	return next
 }
 
-// serveRead runs a batch that may go to a follower. It chooses a node, acquires a connection that
-// is confirmed to have the required position, and runs the batch. If the read fails because of the
-// node and no part of the response has reached the client, it is retried on another node.
+// serveRead runs a batch that may go to a follower. It chooses a node, acquires a connection,
+// confirms that the server has replayed the WAL that the read requires, and runs the batch. If the
+// read fails because of the node and no part of the response has reached the client, it is retried
+// on another node.
 func (s *session) serveRead(b *batch) error {
 	s.readConflicted = s.hadRecoveryConflict()
 	return s.runReadAttempts(b, readAttempts{count: 1})
 }
 
-// runReadAttempts implements serveRead, starting from attempt t.
+// runReadAttempts implements serveRead. The argument t records the attempts already made.
 func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 	beginsTxn, entryText := b.class.Kind == route.BeginReadOnly, ""
 	if beginsTxn {
@@ -86,7 +87,8 @@ func (s *session) placeBatch(b *batch, t *readAttempts) (routeDecision, error) {
 	return s.placeRead(t.failedNodes, t.followerRefused)
 }
 
-// setReadFootprint makes later placements consider only the tables that the batch reads.
+// setReadFootprint records the tables that the batch reads, so that the choice of a node considers
+// only changes to those tables.
 func (s *session) setReadFootprint(b *batch) {
 	s.footprint, s.placingStatement = b.class.Footprint, true
 	if !s.cycle.hasBind { // preparing a statement reads only catalogs
@@ -99,8 +101,8 @@ func (rs *requestState) clearReadFootprint() {
 	rs.footprint, rs.placingStatement = route.Footprint{}, false
 }
 
-// acquireForRead acquires a connection to the chosen node and verifies that the server has the
-// required position. It returns false if the read must be placed again.
+// acquireForRead acquires a connection to the chosen node and verifies that the server has replayed
+// the WAL that the read requires. It returns false if a node must be chosen again.
 func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (acquired bool, err error) {
 	var epoch uint64
 	if r.onLeader {
@@ -127,8 +129,8 @@ func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (a
 	return s.verifyReadConn(r, t, err)
 }
 
-// verifyReadConn checks that the connection just acquired can serve the read, or handles acquireErr
-// if none was acquired. It returns false if the read must be placed again.
+// verifyReadConn checks that the connection just acquired can serve the read. If none was acquired,
+// it handles the error acquireErr. It returns false if a node must be chosen again.
 func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr error) (acquired bool, err error) {
 	switch {
 	case errors.Is(acquireErr, pool.ErrAlternative):
@@ -148,7 +150,7 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 	return acquired, err
 }
 
-// runRead syncs the settings and runs a read on the held connection.
+// runRead applies the session's settings to its server connection and runs a read there.
 func (s *session) runRead(b *batch, r *routeDecision, t *readAttempts) error {
 	err := s.syncSettings(b)
 	r.reason = b.class.Reason
@@ -161,7 +163,7 @@ func (s *session) runRead(b *batch, r *routeDecision, t *readAttempts) error {
 	return s.runBatch(b, !t.followerRefused && t.count < maxReadAttempts)
 }
 
-// finishRead counts a read that will not be retried, and finishes its batch.
+// finishRead adds a read to the statistics after its final attempt, and finishes its batch.
 func (s *session) finishRead(b *batch, r *routeDecision, err error) error {
 	s.loopState.counts.nodes[r.node].reads[r.level][r.why] += b.numReads
 	return s.finishBatch(b, err)
@@ -182,8 +184,8 @@ func (s *session) handleAcquireError(node, attempt int, err error) error {
 }
 
 // prepareReadRetry reports whether a failed read can be retried, and if so resets the session for
-// the retry. A read is retried if a follower refused it, its connection was lost, or the settings
-// sync failed.
+// the retry. A read is retried if a follower refused it, its connection was lost, or the session's
+// settings could not be applied.
 func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error) bool {
 	c := &s.cycle
 	switch {
@@ -193,7 +195,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	case c.responseHeld && !t.followerRefused && !t.connLost && isRecoverableConnLoss(err):
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)
-	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.cancelled: // such as a role not yet replayed
+	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.cancelled: // for example, the follower has not yet replayed the creation of the session's role
 	default:
 		return false
 	}
@@ -206,8 +208,8 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 }
 
 // handleFollowerRefusal prepares the retry of a read that a follower refused. After a recovery
-// conflict the read may go to a conflict-free follower. Otherwise it goes to the leader and is
-// treated as a write.
+// conflict, the read may go to a follower that does not cancel reads for such conflicts. Otherwise
+// it goes to the leader and is treated as a write.
 func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	c := &s.cycle
 	s.loopState.counts.retriesBySQLState[slices.Index(followerRefusalCodes[:], c.retrySQLState)]++

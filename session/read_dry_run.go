@@ -22,7 +22,8 @@ import (
 // a client (shadowRead) places each read, and waits for a follower if necessary. Another task
 // (balancerCheck) checks whether a round-robin load balancer would have returned stale data.
 
-// Advice holds the dry-run results for one kind of statement in one database.
+// Advice holds the results of dry-run mode for one kind of statement in one database. In that mode
+// every statement runs on the leader, and the proxy only works out where it would have run.
 type Advice struct {
 	Database  string
 	Statement string // the kind of statement
@@ -46,7 +47,7 @@ func (a *Advice) add(o *Advice) {
 type adviceKey struct {
 	database string
 	reason   route.Reason
-	why      placement.Why // for a read, why it must run on the leader anyway
+	why      placement.Why // for a read that could not have used a follower, the reason
 }
 
 func (c *loopCounts) adviceFor(key adviceKey) *Advice {
@@ -75,17 +76,18 @@ func (c *loopCounts) sortedAdvice() []Advice {
 	return rows
 }
 
-// dryRunLocation is where the current transaction would run without the dry run.
+// dryRunLocation says where the current transaction would run if dry-run mode, which sends
+// everything to the leader, were off.
 type dryRunLocation uint8
 
 const (
 	dryRunOnLeader dryRunLocation = iota
 	dryRunOnFollower
-	dryRunOptimistic // on a follower, until its first statement that is not a read
+	dryRunOptimistic // the transaction would run on a follower until its first statement that is not a read
 )
 
-// recordDryRun records where a batch that is about to run on the leader would have run without the
-// dry run.
+// recordDryRun records where a batch would have run if dry-run mode were off. In that mode the
+// batch itself runs on the leader.
 func (s *session) recordDryRun(b *batch) {
 	inTxn := s.txnStatus != wire.Idle || s.serverConn != nil
 	switch {
@@ -118,7 +120,8 @@ func (s *session) recordDryRun(b *batch) {
 	}
 }
 
-// dryRunStartLocation returns where a batch outside a transaction would run without the dry run.
+// dryRunStartLocation returns where a batch outside a transaction would run if dry-run mode were
+// off.
 func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 	switch {
 	case !b.complete || s.noFollowerReason() != placement.WhyNotRouted:
@@ -132,8 +135,8 @@ func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 	}
 }
 
-// wouldStayOnFollower reports whether, without the dry run, the transaction would stay on its
-// follower for a statement of this class.
+// wouldStayOnFollower reports whether the transaction would stay on its follower for a statement of
+// this class, if dry-run mode were off.
 func (s *session) wouldStayOnFollower(class *route.Class) bool {
 	if s.dryRunTxn == dryRunOnFollower {
 		return canStayOnFollower(class)
@@ -147,20 +150,21 @@ func (s *session) fetchesCommitLSNInline() bool {
 	return s.policy.Delivery == placement.DeliverInline || s.policy.Advise
 }
 
-// shadowRead is a session without a client. In a dry run it places one read as the real session
-// would have.
+// shadowRead is a session without a client, used in dry-run mode. It chooses a node for one read as
+// the real session would have, without running the read.
 type shadowRead struct {
 	session     session
 	request     requestState
 	policy      placement.Policy
-	scratchLoop loopState // takes the counts, to keep them out of the real statistics
+	scratchLoop loopState // receives the simulated read's counts, to keep them out of the real statistics
 	advice      *Advice
 	queries     []*querystats.Entry // the statements of the read
-	owner       *loopState          // the loop whose free list gets the shadowRead back
+	owner       *loopState          // the event loop to whose free list the shadowRead is returned
 }
 
-// startShadowRead starts a task that finds out whether a follower would have served the read, and
-// after what wait. Only the session's writes count toward the required position: its reads ran on
+// startShadowRead starts a task that finds out, in dry-run mode, whether a follower would have
+// served the read and how long the read would have waited. The simulated follower must have
+// replayed only the session's writes. The session's earlier reads are ignored, because they ran on
 // the leader and saw more than they would have on a follower.
 func (s *session) startShadowRead(a *Advice, b *batch) {
 	shadow := &shadowRead{}
@@ -199,7 +203,8 @@ func (shadow *shadowRead) Run(t *reactor.Task) {
 	shadow.owner.freeShadowReads = append(shadow.owner.freeShadowReads, shadow)
 }
 
-// balancerCheck checks a read that a round-robin load balancer would have sent to a follower.
+// balancerCheck is a dry-run task that checks whether a read would have been stale if a round-robin
+// load balancer had sent it to a follower.
 type balancerCheck struct {
 	srv        *Server
 	node       int
@@ -227,8 +232,8 @@ func (ls *loopState) startBalancerCheck(srv *Server, need lsn.Position, a *Advic
 // balancerCheckTimeout is how long a balancerCheck waits for a sample of the follower.
 const balancerCheckTimeout = time.Second
 
-// Run requests an immediate sample of the follower. If the sample lacks the write, the follower
-// also lacked it when the read arrived.
+// Run requests an immediate health check of the follower. If the follower has not replayed the
+// session's write by then, it had not when the read arrived either.
 func (b *balancerCheck) Run(t *reactor.Task) {
 	sampled := func(v *topology.View) bool { return v.Nodes[b.node].Sampled >= b.startedAt }
 	w := b.srv.watcher.AwaitTask(lagwatch.Need{Node: b.node}, sampled, t.Waker())

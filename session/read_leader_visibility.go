@@ -22,17 +22,19 @@ import (
 // together with its read (shouldPrefetchSnapshot), and compares it with a leader snapshot fetched
 // with any session's commit (leaderSnapshotCache).
 
-// defaultVisibilityTimeout limits the wait for leader visibility, unless Options.Overtake is set.
-// It bounds the delay that a hanging commit causes, such as one whose synchronous standby is gone.
+// defaultVisibilityTimeout is the default of Options.Overtake: how long a session waits for a
+// commit that it saw on a follower to become visible on the leader. It bounds the delay caused by a
+// hanging commit, such as one whose synchronous standby is gone.
 const defaultVisibilityTimeout = time.Second
 
 // commitVisibilityDelay is the time allowed for an ordinary commit to become visible on the leader.
 const commitVisibilityDelay = 20 * time.Millisecond
 
-// visibilityNeed returns what must be visible on the leader before the session may use it:
-// everything that its last read on a follower could have seen. At level strong, it is everything
-// that any follower has shown so far, except for a statement that writes, which sees the newest
-// version of the rows that it changes anyway. needed is false if there is nothing to wait for.
+// visibilityNeed returns what must be visible on the leader before the session may use the leader.
+// Normally that is everything that the session's last read on a follower could have seen. At level
+// strong, it is everything that any follower has shown so far. That stricter rule does not apply to
+// a statement that writes, because such a statement sees the newest version of the rows that it
+// changes anyway. The result needed is false if there is nothing to wait for.
 func (s *session) visibilityNeed(class *route.Class) (need lagwatch.Need, needed bool) {
 	need.Leader, need.Node = true, noNode
 	switch {
@@ -45,8 +47,8 @@ func (s *session) visibilityNeed(class *route.Class) (need lagwatch.Need, needed
 	return need, need.Shown != 0
 }
 
-// mayReadData reports whether a statement for the leader may be a query of the data, or may begin a
-// transaction that contains one.
+// mayReadData reports whether a statement that runs on the leader may query table data, or may
+// begin a transaction that does.
 func mayReadData(class *route.Class) bool {
 	switch class.Reason {
 	case route.ReasonDML, route.ReasonSetting, route.ReasonOwn, route.ReasonUtility:
@@ -56,8 +58,8 @@ func mayReadData(class *route.Class) bool {
 	}
 }
 
-// ensureLeaderVisibility waits until everything that the session saw on followers is visible on the
-// leader. It returns the epoch for which that holds, or 0 if there is no leader.
+// ensureLeaderVisibility waits until every commit that the session saw on followers is also visible
+// on the leader. It returns the epoch of that leader, or 0 if there is no leader.
 func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err error) {
 	need, needed := s.visibilityNeed(class)
 	v := s.srv.board.View()
@@ -75,8 +77,8 @@ func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err 
 	return s.awaitLeaderVisibility(need)
 }
 
-// awaitLeaderVisibility is the slow path of ensureLeaderVisibility. After the timeout it counts the
-// event and lets the session continue.
+// awaitLeaderVisibility is the slow path of ensureLeaderVisibility. If the wait times out, it
+// counts the timeout and lets the session continue.
 func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err error) {
 	deadline := time.Now().Add(cmp.Or(s.srv.options().Overtake, defaultVisibilityTimeout))
 	// The leader's next snapshot is enough, unless a transaction runs for a long time.
@@ -108,14 +110,16 @@ func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err e
 	return v.Epoch, nil
 }
 
-// leaderSnapshotCoversRead reports whether a leader snapshot covers the follower snapshot that was
-// fetched after the session's last read.
+// leaderSnapshotCoversRead reports whether a snapshot of the leader shows every commit that the
+// session's last read could have seen. It compares that snapshot with the follower's snapshot,
+// fetched after the read.
 func (s *session) leaderSnapshotCoversRead(v *topology.View, need *lagwatch.Need) bool {
 	return need.Node != noNode && s.followerRead.IsVisibleOnLeader(v, s.srv.leaderSnapshot.covers)
 }
 
-// shouldPrefetchSnapshot reports whether to fetch the follower's snapshot together with a read. It
-// is fetched if the session previously went to the leader after the same number of follower reads.
+// shouldPrefetchSnapshot reports whether to fetch the follower's snapshot together with a read,
+// because the session is likely to use the leader next. That is assumed if the session last
+// switched to the leader after the same number of follower reads.
 func (s *session) shouldPrefetchSnapshot(class *route.Class) bool {
 	return !s.onLeader && s.txnStatus == wire.Idle && s.tracksReads && isReadKind(class.Kind) && s.followerRead.IsNextReadLikelyLast() &&
 		!s.srv.options().IgnorePositions
@@ -160,8 +164,8 @@ func (l *leaderSnapshotCache) covers(xmax, epoch uint64) bool {
 	return latest != nil && latest.epoch == epoch && latest.Passed(xmax)
 }
 
-// isVisibleOnLeader reports whether everything that the followers in need had shown is visible on
-// the leader. Followers that are no longer live are ignored.
+// isVisibleOnLeader reports whether every commit that was visible on the followers listed in the
+// need argument is now visible on the leader. Followers that are no longer live are ignored.
 func isVisibleOnLeader(v *topology.View, need *lagwatch.Need) bool {
 	if v.Leader == topology.NoLeader {
 		return false
@@ -175,8 +179,8 @@ func isVisibleOnLeader(v *topology.View, need *lagwatch.Need) bool {
 	return true
 }
 
-// isFollowerGone reports whether need names a node that is no longer a live follower. Such a node
-// cannot be sampled, but the commits that it showed become visible on the leader within a moment.
+// isFollowerGone reports whether need.Node is no longer a live follower. Such a node cannot be
+// checked, but the commits that were visible on it become visible on the leader within a moment.
 func isFollowerGone(v *topology.View, need *lagwatch.Need) bool {
 	return need.Node != noNode && !isLiveFollower(&v.Nodes[need.Node])
 }
@@ -185,8 +189,9 @@ func isLiveFollower(n *topology.Node) bool {
 	return n.Role == topology.RoleFollower && n.State != topology.Down && n.State != topology.Rejecting
 }
 
-// ensureVisibilityForToken waits for leader visibility before the session's token is reported. A
-// session that imports the token may use the leader, and cannot know which follower to check.
+// ensureVisibilityForToken waits, before the session's token is reported to the client, until the
+// commits that the session saw on followers are visible on the leader. Another session that imports
+// the token may use the leader, and cannot know which follower to check.
 func (s *session) ensureVisibilityForToken(class *route.Class) error {
 	if s.srv.board.View().Leader == topology.NoLeader {
 		return nil // the commits will be visible by the time there is a leader

@@ -41,9 +41,11 @@ type sharedConsistency struct {
 	commitDelay      commitDelayState
 	defaultIsolation isolationCache
 
-	streamStalledLSN  atomic.Uint64 // the LSN at which the WAL stream was when a wait for it timed out
+	streamStalledLSN  atomic.Uint64 // how far the WAL stream had advanced when a read last timed out waiting for it
 	shortWaitMissedAt atomic.Int64  // the instant at which a short wait for a follower last timed out
-	skipsAnnouncement atomic.Bool   // set by tests, so that their first commit does not wait for a lease period
+	// set by tests, so that their first commit does not wait until other proxies have noticed this
+	// one
+	skipsAnnouncement atomic.Bool
 }
 
 // Acknowledged returns, for each of the latest timelines, the highest known position of a commit
@@ -60,15 +62,16 @@ func (s *Server) Unplaced() []uint32 {
 	return unplaced
 }
 
-// levelPosition returns the position that the session's level requires in addition to the session's
-// token. It returns false if the position could not be determined by the deadline.
+// levelPosition returns the WAL position that a follower must have replayed to satisfy the
+// session's consistency level, apart from what the session's token requires. It returns false if
+// the position could not be determined by the deadline.
 func (s *session) levelPosition(deadline time.Time) (lsn.Position, bool) {
 	level := s.policy.Level
 	if s.txnMayWriteLater() {
 		level = placement.LevelStrong
 	}
 	switch level {
-	case placement.LevelBounded: // a bound in bytes includes WAL written since the leader's last sample
+	case placement.LevelBounded: // a staleness limit in bytes must also count the WAL written since the leader's last health check
 		at, ok := s.awaitLeaderPosition(topology.Now(), deadline)
 		at.LSN -= min(at.LSN, lsn.LSN(s.policy.MaxBytes))
 		return at, ok
@@ -97,8 +100,9 @@ func (s *session) levelPosition(deadline time.Time) (lsn.Position, bool) {
 	}
 }
 
-// levelPositionNoWait is like levelPosition but never waits; known is false if a server must be
-// queried first. A speculative position must be confirmed before the read's response is forwarded.
+// levelPositionNoWait is like levelPosition but never waits. The result known is false if a server
+// must be queried first. If the result speculative is true, the position is a guess that must be
+// confirmed before the read's response is forwarded.
 func (s *session) levelPositionNoWait() (at lsn.Position, known, speculative bool) {
 	switch s.policy.Level {
 	case placement.LevelBounded:
@@ -122,9 +126,9 @@ func (s *session) levelPositionNoWait() (at lsn.Position, known, speculative boo
 // minSampleWait is the minimum time that a read at level auto waits for a sample of the leader.
 const minSampleWait = 50 * time.Millisecond
 
-// sampleDeadline returns how long a read may wait to learn its required position. At level auto
-// this wait is allowed on top of a short wait budget, because a budget of 0 would otherwise send
-// all reads to the leader.
+// sampleDeadline returns the time until which a read may wait for the leader to report the WAL
+// position that the read requires. At level auto this deadline may be later than the end of a short
+// wait budget, because a budget of 0 would otherwise send all reads to the leader.
 func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 	if s.policy.Level != placement.LevelAuto || s.policy.Budget() >= minSampleWait {
 		return budgetEnd
@@ -132,8 +136,8 @@ func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 	return budgetEnd.Add(minSampleWait)
 }
 
-// latestCommitIfSoleProxy returns the position that level auto requires, and whether it is known
-// without querying the leader. That needs this to be the only proxy.
+// latestCommitIfSoleProxy returns the WAL position that level auto requires, and whether it is
+// known without querying the leader. It can be known only if no other proxy uses the leader.
 func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.hasOtherProcess() {
@@ -150,8 +154,9 @@ func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 	return s.latestKnownCommit(v, acked), unknownUntil <= v.Nodes[v.Leader].Sampled
 }
 
-// latestKnownCommit returns the latest of three positions: acked, the last commit in the leader's
-// sample, and the end of the decoded WAL stream.
+// latestKnownCommit returns the latest of three WAL positions: the last acknowledged commit (the
+// acked argument), the last commit seen by the leader's health check, and the end of the decoded
+// WAL stream.
 func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Position {
 	leader := &v.Nodes[v.Leader]
 	at := lsn.Later(lsn.Position{Timeline: leader.Position.Timeline, LSN: leader.Commits}, v.Kept(acked))
@@ -162,23 +167,24 @@ func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Po
 	return at
 }
 
-// ackedPosition returns the position that covers the commits acknowledged to clients, for a read at
-// level service. If unknownUntil is not 0, commits acknowledged up to that instant may have an
-// unknown LSN and are not covered.
+// ackedPosition returns the WAL position that a read at level service requires: that of the commits
+// acknowledged to clients. If the result unknownUntil is not 0, the position may miss commits that
+// were acknowledged up to that instant, because their LSNs are not known.
 func (s *session) ackedPosition() (at lsn.Position, unknownUntil topology.Instant) {
-	// A read after the session's own write waits anyway, so it does not cause commit delays.
+	// A read that follows the session's own write must wait anyway, so it is no reason to delay the
+	// acknowledgement of other commits.
 	if !s.tokenState.IsResolved() && !s.tokenState.HasPendingWrite() {
 		s.srv.commitDelay.recordRead()
 	}
 	at, unknownUntil = s.srv.acked.Latest()
 	if s.srv.hasOtherProcess() {
-		unknownUntil = topology.Now() // the other process of a take-over also acknowledges commits
+		unknownUntil = topology.Now() // during a take-over, the other proxy process also acknowledges commits
 	}
 	return at, unknownUntil
 }
 
-// awaitLeaderPosition returns the leader's position from a sample taken after since. It returns
-// false if there is no such sample by the deadline.
+// awaitLeaderPosition returns the leader's WAL position from a health check made after the given
+// instant. It returns false if there is no such check by the deadline.
 func (s *session) awaitLeaderPosition(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
 	if n := s.awaitLeaderSample(since, deadline); n != nil {
 		return n.Position, true
@@ -195,9 +201,9 @@ func (s *session) awaitLeaderCommits(since topology.Instant, deadline time.Time)
 	return lsn.Position{}, false
 }
 
-// awaitLeaderSample returns the leader's node from a sample taken after since. It returns nil if
-// there is none by the deadline, or if the proxy has no write lease. One sample serves all reads
-// that arrived before it began.
+// awaitLeaderSample returns the leader's state from a health check made after the given instant. It
+// returns nil if there is no such check by the deadline, or if the proxy has no write lease. One
+// check serves all reads that arrived before it began.
 func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) *topology.Node {
 	sampled := func(v *topology.View) bool { _, ok := memory.LeaderPositionSince(v, since); return ok }
 	s.awaitView(lagwatch.Need{Leader: true, Node: noNode, Next: true}, sampled, deadline)
@@ -241,8 +247,8 @@ func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried u
 	return s.placeOnLeader(why)
 }
 
-// shouldTrackRead reports whether later reads of the session must see at least what the read placed
-// by r sees.
+// shouldTrackRead reports whether the session's later reads must see data at least as new as this
+// read does. The argument r is the read's routing decision.
 func (p *consistencyState) shouldTrackRead(r routeDecision) bool {
 	return r.onLeader || p.policy.Remembers() && r.why != placement.WhyStale
 }

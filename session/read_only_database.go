@@ -19,8 +19,8 @@ var (
 		Code: sqlstate.CannotConnectNow, Message: "no follower is available for this read-only database",
 		Hint: "The statement was not run. Retry in a moment, or run lsnproxy status to check the servers.",
 	}
-	// errNowReadOnly ends a session that still holds a leader connection after a reload made its
-	// database read-only.
+	// errNowReadOnly ends a session that still holds a leader connection after a configuration
+	// reload has made the session's database read-only.
 	errNowReadOnly = &wire.Error{Severity: "FATAL", Code: sqlstate.ReadOnlyTransaction, Message: "the database has been configured as read-only"}
 )
 

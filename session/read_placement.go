@@ -29,9 +29,10 @@ import (
 
 var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 
-// placeRead chooses the node for a read: the session's current follower, another follower that has
-// the required position or reaches it within the wait budget, or else the policy's fallback. The
-// caller must still confirm the position on the connection with verifyReplayLSN.
+// placeRead chooses the node for a read. It prefers the session's current follower, then another
+// follower that has replayed the required WAL position or does so within the wait budget. Otherwise
+// the policy's fallback applies. The caller must still confirm the position on the connection with
+// verifyReplayLSN.
 func (s *session) placeRead(tried uint64, refused bool) (routeDecision, error) {
 	s.readQueue.beginPlacement(tried, &s.footprint)
 	if why := s.leaderOnlyReason(refused); why != placement.WhyNotRouted {
@@ -41,7 +42,8 @@ func (s *session) placeRead(tried uint64, refused bool) (routeDecision, error) {
 	return s.placeWithinBudget(tried)
 }
 
-// placeWithinBudget places a read that may run on a follower, and records how long it waited.
+// placeWithinBudget chooses a node for a read that may run on a follower, and records how long the
+// read waited.
 func (s *session) placeWithinBudget(tried uint64) (routeDecision, error) {
 	s.requiredPos, s.soleProxy = lsn.Position{}, false
 	var deadline time.Time // set only when there is something to wait for
@@ -58,9 +60,9 @@ func (s *session) placeWithinBudget(tried uint64) (routeDecision, error) {
 	return r, err
 }
 
-// chooseFollower finds a follower with the required position, waiting for one if necessary, or
-// applies the fallback. It calls deadline only when it may have to wait, which keeps clock reads
-// off the common path.
+// chooseFollower finds a follower that has replayed the required WAL position, waiting for one if
+// necessary, or applies the fallback. It calls the deadline function only when it may have to wait,
+// so that the common path does not read the clock.
 func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (routeDecision, error) {
 	p := s.policy
 	if need, lacks := s.followersLackKnownCommit(tried); lacks && !s.readQueue.hasLeftQueue() {
@@ -75,8 +77,10 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 		}
 	}
-	previousNode := noNode                             // the follower that the session leaves to rebalance
-	var fullPos, tablePos lsn.Position                 // the required position, and its reduction to the read's tables
+	previousNode := noNode // the follower that the session is leaving, if it moves in order to balance the load
+	// the required WAL position for the whole database, and the one for only the tables that the
+	// read uses
+	var fullPos, tablePos lsn.Position
 	byTables := false                                  // the WAL stream provided tablePos
 	var awaitedPos lsn.Position                        // the position last waited for; the token may grow after a wait
 	mayMove, waitedForRoom := s.considersLoad(), false // see avoidFullFollower
@@ -151,27 +155,27 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			d.Why = placement.WhyRebalanced
 		}
 		if p.Level == placement.LevelBounded {
-			s.requiredPos = v.Nodes[d.Node].Position // the position that satisfied the bound
+			s.requiredPos = v.Nodes[d.Node].Position // record the follower's position, which is within the staleness limit
 		}
 		return routeDecision{node: d.Node, why: d.Why, level: p.Level, view: v}, nil
 	}
 }
 
-// shouldCheckTables reports whether to try reducing the required position to the read's tables.
-// That helps if no follower has the full position, or if the session would have to switch
-// followers.
+// shouldCheckTables reports whether to try requiring only the commits that changed the read's
+// tables, instead of all commits. That helps if no follower has replayed all commits, or if the
+// session would have to switch followers.
 func (p *consistencyState) shouldCheckTables(d placement.Decision) bool {
 	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyFollowerCaughtUp && p.switchesFollower(d.Node))
 }
 
-// switchesFollower reports whether a read on node would leave another node on which the session has
-// seen more than its token covers.
+// switchesFollower reports whether a read on the given node would move the session away from
+// another node where it has seen data that its token does not cover yet.
 func (p *consistencyState) switchesFollower(node int) bool {
 	return p.policy.Remembers() && p.tokenState.PendingNode() != noNode && node != p.tokenState.PendingNode()
 }
 
-// leaderOnlyReason returns why a read must run on the leader whatever the followers have replayed,
-// or WhyNotRouted if a follower may serve it.
+// leaderOnlyReason returns the reason why a read must run on the leader, regardless of how far the
+// followers have replayed. It returns WhyNotRouted if a follower may serve the read.
 func (s *session) leaderOnlyReason(refused bool) placement.Why {
 	switch {
 	case s.readOnly:
@@ -185,8 +189,8 @@ func (s *session) leaderOnlyReason(refused bool) placement.Why {
 	}
 }
 
-// noFollowerReason returns why the level or a missing catalog keeps reads off followers, or
-// WhyNotRouted if neither does.
+// noFollowerReason returns the routing reason if the consistency level or a missing catalog keeps
+// reads off followers. Otherwise it returns WhyNotRouted.
 func (s *session) noFollowerReason() placement.Why {
 	switch {
 	case s.policy.Level == placement.LevelLeader:
@@ -198,7 +202,8 @@ func (s *session) noFollowerReason() placement.Why {
 	}
 }
 
-// placeFallbackUnlessCancelled is placeFallback, but a statement that was cancelled meanwhile gets 57014.
+// placeFallbackUnlessCancelled is like placeFallback, but fails with SQLSTATE 57014
+// (query_canceled) if the statement has been cancelled in the meantime.
 func (s *session) placeFallbackUnlessCancelled(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
 	if s.cancelled {
 		return routeDecision{}, errCancelled
@@ -230,8 +235,9 @@ func (s *session) placeOnLeader(why placement.Why) (routeDecision, error) {
 	return routeDecision{node: node, onLeader: true, why: why, level: s.policy.Level, view: s.srv.board.View()}, err
 }
 
-// awaitFollower waits until a usable follower satisfies req, or until the timeline differs from
-// that of v, which makes req outdated. It returns false after the deadline or a cancel request.
+// awaitFollower waits until a usable follower satisfies the request, or until the cluster's
+// timeline differs from the one in v, which makes the request outdated. It returns false at the
+// deadline or if the client cancels.
 func (s *session) awaitFollower(v *topology.View, req placement.Ask, deadline time.Time) bool {
 	timeline := v.History.Timeline
 	start := time.Now()
@@ -300,9 +306,10 @@ func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	return false, nil
 }
 
-// followerMayHaveRestarted reports whether the follower of the held connection may have restarted
-// since the session's last read there. That is possible if the connection was opened after that
-// read, and the watcher's own connection has not spanned both events.
+// followerMayHaveRestarted reports whether the follower that the session is connected to may have
+// restarted since the session's last read there. A restart is possible if the connection was opened
+// after that read, unless one monitoring connection to the follower has stayed open through both
+// events.
 func (s *session) followerMayHaveRestarted() bool {
 	conn, last := s.serverConn, s.tokenState.PendingAt()
 	if !s.tracksReads || s.tokenState.PendingNode() != conn.Node || conn.Opened <= last {
@@ -312,8 +319,8 @@ func (s *session) followerMayHaveRestarted() bool {
 	return n.Watched > last || n.Sampled < conn.Opened
 }
 
-// isReplayConfirmed reports whether the follower of the held connection is already known to have
-// replayed the read's required position.
+// isReplayConfirmed reports whether the follower that the session is connected to is already known
+// to have replayed the WAL that the read requires.
 func (s *session) isReplayConfirmed() bool {
 	v := s.srv.board.View()
 	return v.Proves(&v.Nodes[s.serverConn.Node], s.serverConn.Opened, s.requiredPos) || v.History.Covers(s.serverConn.Floor, s.requiredPos)

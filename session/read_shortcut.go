@@ -23,7 +23,8 @@ import (
 
 var _ reactor.Prompt = (*session)(nil)
 
-// shortcutRead is the state of a read on the shortcut.
+// shortcutRead is the state of a read on the shortcut, the fast path on which the event loop serves
+// a read without starting a task.
 type shortcutRead struct {
 	stage       shortcutStage
 	request     simpleRead
@@ -32,25 +33,28 @@ type shortcutRead struct {
 	acquireErr  error // why no connection could be acquired
 }
 
-// shortcutStage is the progress of a read on the shortcut.
+// shortcutStage is the progress of a read on the shortcut (the fast path that needs no task).
 type shortcutStage uint8
 
 const (
 	stageNone        shortcutStage = iota
 	stagePlaced                    // a follower has been chosen
-	stageSpeculating               // sent to the follower; the speculation is not yet confirmed
+	stageSpeculating               // sent to the follower, but the leader has yet to confirm that the follower had the latest commit
 	stageSent                      // sent to the follower
 	stageFlushing                  // finished, but part of the response is not yet written to the client
 )
 
-// onShortcut reports whether the session has a read on the shortcut.
+// onShortcut reports whether the event loop is serving a read for this session on the shortcut,
+// that is, without a task.
 func (s *session) onShortcut() bool { return s.requestState != nil && s.shortcut.stage != stageNone }
 
-// isBusy reports whether the session has a running task or a read on the shortcut.
+// isBusy reports whether the session is serving a request, either in a task or directly on the
+// event loop (the shortcut).
 func (s *session) isBusy() bool { return s.task != nil || s.onShortcut() }
 
-// Try implements reactor.Prompt. The loop calls it when the client has sent data, or when the
-// server has responded to a read on the shortcut. It returns false if a task must take over.
+// Try implements reactor.Prompt. It serves a simple read directly on the event loop (the shortcut).
+// The loop calls it when the client has sent data, or when the server has responded to such a read.
+// It returns false if a task must take over.
 func (s *session) Try() (done bool) {
 	switch {
 	case s.ended || s.task != nil:
@@ -64,9 +68,9 @@ func (s *session) Try() (done bool) {
 	return s.readShortcutRequest() && s.tryAcquireConn() && s.sendShortcutRequest()
 }
 
-// shortcutEligible reports whether the session's next statement needs no extra work that would rule
-// out the shortcut. The session must have no request state, which implies no held connection and no
-// transaction.
+// shortcutEligible reports whether the session's state allows its next statement to be served
+// directly on the event loop, without a task (the shortcut). The session must have no requestState,
+// and therefore no server connection and no transaction.
 func (s *session) shortcutEligible() bool {
 	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
 		s.txnScope.policy == nil && s.syntax == defaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.unnamedTooLong &&
@@ -84,11 +88,11 @@ func (s *session) notInterrupted() bool {
 // the socket.
 func (s *session) cancelledOrHungUp() bool { return s.cancelled || s.client.HungUp() }
 
-// readShortcutRequest reads the client's request, and reports whether it is a simple read that
-// could be placed without waiting.
+// readShortcutRequest reads the client's request, and reports whether it is a single read-only
+// statement for which a follower could be chosen without waiting.
 func (s *session) readShortcutRequest() bool {
 	s.clientIn.Attach(s.loop.Borrow())
-	n, _ := s.client.TryRead(s.clientIn.Space()) // on error, the task's own read fails again
+	n, _ := s.client.TryRead(s.clientIn.Space()) // an error is ignored here, because the task's read will get it again
 	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
 	s.policy, s.cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
@@ -101,8 +105,8 @@ func (s *session) readShortcutRequest() bool {
 	return true
 }
 
-// placeReadNoWait places a read on a follower. It returns false if the read would have to wait, or
-// needs extra work such as a report to the client.
+// placeReadNoWait chooses a follower for a read. It returns false if the read would have to wait,
+// or needs extra work such as a report to the client.
 func (s *session) placeReadNoWait(r *routeDecision) bool {
 	v, p := s.srv.board.View(), s.policy
 	if s.leaderOnlyReason(false) != placement.WhyNotRouted || !s.tokenState.HasNothingToReport(v) {
@@ -126,11 +130,12 @@ func (s *session) placeReadNoWait(r *routeDecision) bool {
 	}
 	s.requiredPos = req.Need
 	if p.Level == placement.LevelBounded {
-		s.requiredPos = v.Nodes[d.Node].Position // the position that satisfied the bound
+		s.requiredPos = v.Nodes[d.Node].Position // record the follower's position, which is within the staleness limit
 	}
 	*r = routeDecision{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, soleProxy: !speculative, requiredPos: s.requiredPos, view: v}
 	s.tracksReads = p.Remembers()
-	return !s.tracksReads || !s.followerRead.IsNextReadLikelyLast() // otherwise a task must prefetch the snapshot
+	// before a likely switch to the leader, a task must fetch the follower's snapshot with the read
+	return !s.tracksReads || !s.followerRead.IsNextReadLikelyLast()
 }
 
 // tryAcquireConn acquires a connection to the chosen follower. It returns false if none is
@@ -164,7 +169,7 @@ func (s *session) sendShortcutRequest() bool {
 		s.shortcut.stage, s.shortcut.speculation.followerPos = stageSpeculating, s.knownFollowerPosition()
 	}
 	data := request.serverRequest(&s.clientIn)
-	if n, _ := c.Net.TryWrite(data); n < len(data) { // on error, the task's own write fails again
+	if n, _ := c.Net.TryWrite(data); n < len(data) { // an error is ignored here, because the task's write will get it again
 		s.ensureServerOut()
 		s.serverOut = append(s.serverOut, data[n:]...)
 	}
@@ -197,7 +202,7 @@ func (s *session) forwardShortcutResponse() bool {
 	if !s.shortcut.request.isCompleteResponse(response) {
 		return false
 	}
-	n, _ = s.client.TryWrite(response) // on error, the task's own write fails again
+	n, _ = s.client.TryWrite(response) // an error is ignored here, because the task's write will get it again
 	s.traffic.Sent += uint64(n)
 	s.clientOut.copied = append(s.clientOut.copied, response[n:]...)
 	c.In.Consume(len(response))

@@ -3,8 +3,9 @@ package session
 // A task continues a read that cannot proceed on the shortcut (read_shortcut.go). The read keeps
 // its class, its follower, its connection, and the part of the response received so far.
 
-// resumeShortcut continues a shortcut read in a task. If the read only had to wait for a connection
-// or for its speculation to be confirmed, it returns to the shortcut.
+// resumeShortcut continues, in a task, a read that the event loop began on the shortcut (the path
+// without a task). The read returns to the shortcut if it only had to wait for a connection, or for
+// the leader to confirm that the follower had the latest commit.
 func (s *session) resumeShortcut() error {
 	switch {
 	case s.shortcut.stage == stageFlushing:
@@ -27,8 +28,8 @@ func (s *session) resumeShortcut() error {
 	return s.serveNextBatch()
 }
 
-// resumeShortcutRead is the counterpart of serveRead for a read that has left the shortcut and has
-// been parsed as batch b.
+// resumeShortcutRead is like serveRead, for a read that the event loop began without a task and
+// could not finish. The read has been parsed as batch b.
 func (s *session) resumeShortcutRead(b *batch) (err error) {
 	sc := s.shortcut
 	s.shortcut = shortcutRead{}
@@ -55,15 +56,15 @@ func (s *session) resumeShortcutRead(b *batch) (err error) {
 	return s.finishRead(b, r, err)
 }
 
-// resumeSentRead is the counterpart of runBatch for a read that the shortcut has already sent,
-// except for any bytes left in s.serverOut.
+// resumeSentRead is like runBatch, for a read that the event loop has already sent to the server.
+// Any unsent bytes of the read are in s.serverOut.
 func (s *session) resumeSentRead() error {
 	c := &s.cycle
 	c.retryable, c.responseHeld, c.sentToServer = true, true, true
 	unsent, buf := s.serverOut, s.serverOutBuf
 	s.serverOut, s.serverOutBuf = nil, nil
 	s.ensureServerOut()
-	s.queueSteps(s.serverConn, nil) // only to set up the steps; the queued bytes are dropped
+	s.queueSteps(s.serverConn, nil) // called only to record which responses to expect; the queued bytes are dropped
 	s.releaseServerOut()
 	s.serverOut, s.serverOutBuf = unsent, buf
 	if err := s.scanServerMessages(); err != nil {

@@ -84,8 +84,8 @@ func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Ca
 	return simple
 }
 
-// matchTail reports whether rest is Execute and Sync, optionally preceded by Describe, and sets
-// r.expectedTypes accordingly.
+// matchTail reports whether the remaining bytes of the request are Execute and Sync, optionally
+// preceded by Describe. It sets r.expectedTypes accordingly.
 func (r *simpleRead) matchTail(rest []byte, expected, expectedWithDescribe string) bool {
 	switch string(rest) {
 	case executeSyncMessages:

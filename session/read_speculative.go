@@ -19,17 +19,19 @@ import (
 // speculation is the state of a read that is sent before the leader has reported its latest commit.
 type speculation struct {
 	arrivedAt   topology.Instant // when the read arrived; 0 if it is not speculative
-	followerPos lsn.Position     // the follower's confirmed position when the read was sent
+	followerPos lsn.Position     // the WAL position that the follower was known to have replayed when the read was sent
 	waited      time.Duration    // time spent waiting for the leader's sample
 }
 
-// speculationBudget tracks the recent success of an event loop's speculative reads. Speculation
-// continues while two in three succeed, and is otherwise tried only occasionally.
+// speculationBudget tracks the recent success of an event loop's speculative reads, which are sent
+// to a follower before the leader has reported its latest commit. Speculation continues while two
+// in three succeed, and is otherwise tried only occasionally.
 type speculationBudget struct{ debt int }
 
 const (
 	speculationPenalty = 32
-	maxSpeculationDebt = 32 * speculationPenalty // large, because one commit fails all speculative reads in flight
+	// the limit is large, because a single commit makes all speculative reads in flight fail
+	maxSpeculationDebt = 32 * speculationPenalty
 )
 
 func (budget *speculationBudget) allow() bool {
@@ -48,8 +50,9 @@ func (budget *speculationBudget) recordResult(confirmed bool) {
 	}
 }
 
-// speculativePosition returns the latest known commit as the position for a speculative read. ok is
-// false if there is no leader or the budget forbids speculation.
+// speculativePosition returns the WAL position of the latest known commit, for a read that is sent
+// without waiting for the leader to report newer ones. ok is false if there is no leader, or if too
+// many such reads have failed recently.
 func (s *session) speculativePosition() (at lsn.Position, ok bool) {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader || !s.loopState.speculationBudget.allow() {
@@ -59,8 +62,8 @@ func (s *session) speculativePosition() (at lsn.Position, ok bool) {
 	return s.latestKnownCommit(v, acked), true
 }
 
-// knownFollowerPosition returns the position that the follower of the held connection is confirmed
-// to have replayed.
+// knownFollowerPosition returns the WAL position that the follower on the session's server
+// connection is known to have replayed.
 func (s *session) knownFollowerPosition() lsn.Position {
 	if n := &s.srv.board.View().Nodes[s.serverConn.Node]; n.Sampled >= s.serverConn.Opened {
 		return n.Position
@@ -68,8 +71,9 @@ func (s *session) knownFollowerPosition() lsn.Position {
 	return s.requiredPos
 }
 
-// confirmSpeculation waits for a sample of the leader, and reports whether the follower had every
-// commit that the speculative read needed.
+// confirmSpeculation validates a read that was sent before the leader had reported its latest
+// commit. It waits for a health check of the leader, and reports whether the follower had every
+// commit that the read needed.
 func (s *session) confirmSpeculation() bool {
 	spec, start := &s.shortcut.speculation, time.Now()
 	deadline := s.sampleDeadline(start.Add(s.policy.Budget()))
@@ -87,8 +91,9 @@ func (s *session) confirmSpeculation() bool {
 	return confirmed
 }
 
-// retryWithoutSpeculation restarts a speculative read that was not confirmed, or that could not be
-// sent on the held connection.
+// retryWithoutSpeculation restarts a read that was routed before the leader had reported its latest
+// commit. It is called if the follower could not be shown to have that commit, or if the read could
+// not be sent on the connection.
 func (s *session) retryWithoutSpeculation(b *batch, sc *shortcutRead) error {
 	s.loopState.speculationBudget.recordResult(false)
 	if sc.stage == stageSpeculating {
@@ -105,11 +110,13 @@ func (s *session) retryWithoutSpeculation(b *batch, sc *shortcutRead) error {
 	return s.runReadAttempts(b, readAttempts{count: 1})
 }
 
-// discardResponseTimeout is how long to wait for the response of a failed speculative read.
+// discardResponseTimeout is how long the proxy waits for a response that it will discard because
+// the follower may have lacked a required commit.
 const discardResponseTimeout = 50 * time.Millisecond
 
-// abandonSpeculation discards the response of a failed speculative read and releases the
-// connection. If the response is slow or unusual, it cancels the query and discards the connection.
+// abandonSpeculation discards the response to a read whose follower may have lacked a required
+// commit, and releases the connection. If the response is slow or unusual, it cancels the query and
+// discards the connection.
 func (s *session) abandonSpeculation(st *statement) {
 	if len(s.serverOut) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
 		s.cancelInBackground(s.serverConn)

@@ -22,26 +22,29 @@ const (
 	// stream at about the time when it is acknowledged, so the timeout only covers scheduling and a
 	// flush.
 	walStreamTimeout = 20 * time.Millisecond
-	// maxWALStreamLag is how many bytes the stream may be behind for a read to wait for it.
+	// maxWALStreamLag is the largest lag of the WAL stream, in bytes, at which a read still waits
+	// for the stream.
 	maxWALStreamLag = 4 << 20
-	// shortWaitBackoff is how long reads skip the short wait after one has timed out, so that the
-	// statements of one request do not each pay for it.
+	// shortWaitBackoff is how long reads skip the brief wait for a follower (placement.ShortWait)
+	// after such a wait has timed out. Otherwise every statement of one application request would
+	// pay for the wait.
 	shortWaitBackoff = topology.Instant(50 * time.Millisecond)
 )
 
-// positionForTables reduces need to the position that a read of these tables requires, and reports
-// whether the WAL stream had the information.
+// positionForTables lowers a required WAL position to that of the last commit before it that
+// changed one of the given tables. It also reports whether the WAL stream had that information.
 func (s *session) positionForTables(need lsn.Position, tables *route.Footprint) (lsn.Position, bool) {
 	s.srv.stream.NoteReader()
 	lowered, ok := s.db.Freshness().Reduce(need, tables)
-	if ok && s.db.Catalog().ID() != s.catalogID { // after DDL the statement may reach other tables
+	// after DDL, the statement may read other tables than those found when it was classified
+	if ok && s.db.Catalog().ID() != s.catalogID {
 		return s.db.Freshness().Reduce(need, &route.Footprint{})
 	}
 	return lowered, ok
 }
 
-// awaitPositionForTables is like positionForTables, but waits briefly for the WAL stream if it is
-// likely to reach need.
+// awaitPositionForTables is like positionForTables, but waits briefly if the WAL stream is likely
+// to reach the required position soon.
 func (s *session) awaitPositionForTables(need lsn.Position, tables *route.Footprint, deadline time.Time) (lsn.Position, bool) {
 	if lowered, ok := s.positionForTables(need, tables); ok {
 		return lowered, true
@@ -54,8 +57,8 @@ func (s *session) awaitPositionForTables(need lsn.Position, tables *route.Footpr
 	if deadline.Before(end) {
 		end, bounded = deadline, false
 	}
-	// The stream carries only flushed WAL, and need may lie in the unflushed WAL of an open
-	// transaction.
+	// The stream carries only flushed WAL, and the required position may lie in the unflushed WAL
+	// of an open transaction.
 	flush := s.srv.watcher.AwaitTask(lagwatch.Need{Node: noNode, Position: need, Flush: true}, func(*topology.View) bool { return false }, s.waker())
 	defer flush.Cancel()
 	for {
@@ -76,9 +79,9 @@ func (s *session) awaitPositionForTables(need lsn.Position, tables *route.Footpr
 	}
 }
 
-// usesShortWait reports whether the read goes to the leader rather than wait more than
-// placement.ShortWait. It waits longer if it would have to queue for the leader anyway, or if it
-// places a whole transaction.
+// usesShortWait reports whether the read waits at most placement.ShortWait for a follower before it
+// goes to the leader. A read waits longer if it would have to queue for a leader connection anyway,
+// or if the node is being chosen for a whole transaction.
 func (s *session) usesShortWait() bool {
 	return s.policy.WaitsBriefly() && !s.readOnly && s.placingStatement && (s.client == nil || !s.mustWaitForLeaderConn())
 }
@@ -109,9 +112,9 @@ func (s *session) waitTimeoutReason(byTables bool) placement.Why {
 	}
 }
 
-// awaitFollowerBriefly waits for a follower only if one is expected to replay the required position
-// within placement.ShortWait. Otherwise it waits just for a new sample, because a slow follower may
-// have the position already.
+// awaitFollowerBriefly waits for a follower only if one is expected to replay the required WAL
+// position within placement.ShortWait. Otherwise it waits only for the next health check, which may
+// show that a slow follower has reached the position already.
 func (s *session) awaitFollowerBriefly(v *topology.View, req placement.Ask) {
 	now, wait := topology.Now(), s.policy.FollowerWait()
 	deadline := time.Now().Add(wait)

@@ -20,18 +20,18 @@ import (
 // commitRecord describes the session's last commit, for use with WAIT FOR LSN.
 type commitRecord struct {
 	position lsn.Position
-	sentAt   topology.Instant // when the write was sent, so before the leader acknowledged it
+	sentAt   topology.Instant // when the write was sent to the leader, which is earlier than the leader's acknowledgement
 }
 
 const (
 	// minPromotionTime is a lower bound on the time needed to promote one follower and repoint
 	// another to it. That takes about 40 ms on loopback, not counting failure detection.
 	minPromotionTime = 10 * time.Millisecond
-	// waitForLSNTimeout is half of minPromotionTime. A longer wait may need the watcher to force a
-	// WAL flush.
+	// waitForLSNTimeout is the timeout of a WAIT FOR LSN command. It is half of minPromotionTime. A
+	// read that must wait longer may need the watcher to force a WAL flush.
 	waitForLSNTimeout = "5ms"
-	// concurrentWaitWindow is the interval within which the waits of two sessions count as
-	// concurrent, so that one sample can serve both.
+	// concurrentWaitWindow is the interval within which two sessions' waits for a follower count as
+	// concurrent, so that one health check of the follower can serve both.
 	concurrentWaitWindow = 2 * time.Millisecond
 )
 
@@ -43,8 +43,8 @@ type waitTracker struct {
 	lastOverlapAt topology.Instant // when the waits of two sessions last overlapped
 }
 
-// recordWaitIsAlone records that s begins to wait, and reports whether no two sessions have waited
-// concurrently of late.
+// recordWaitIsAlone records that session s begins to wait for a follower. It returns true if no two
+// sessions have recently waited at the same time.
 func (c *waitTracker) recordWaitIsAlone(s *session) bool {
 	now := topology.Now()
 	if c.lastSessionID != s.id && now.Since(c.lastWaitAt) < concurrentWaitWindow {
@@ -60,8 +60,8 @@ func (c *commitRecord) isRecent(v *topology.View) bool {
 	return c.position.Timeline == v.History.Timeline && v.Leader != topology.NoLeader && topology.Now().Since(c.sentAt) < minPromotionTime
 }
 
-// pickWaitForLSNNode returns the follower on which to run WAIT FOR LSN for the read, or noNode if
-// the read should wait for samples.
+// pickWaitForLSNNode returns the follower on which to run WAIT FOR LSN for the read. It returns
+// noNode if the read should instead wait until a health check shows that a follower has caught up.
 func (s *session) pickWaitForLSNNode(v *topology.View, req placement.Ask) int {
 	if s.serverConn != nil { // a transaction is waiting for the follower that it already uses
 		return noNode
@@ -97,6 +97,6 @@ func (s *session) runWaitForLSN(r *routeDecision) bool {
 	default:
 		s.releaseConn()
 	}
-	s.lastCommit = commitRecord{} // the next attempt waits for samples instead
+	s.lastCommit = commitRecord{} // the next attempt waits for a health check instead of using WAIT FOR LSN
 	return false
 }

@@ -40,15 +40,19 @@ type Options struct {
 	LoginTimeout time.Duration    // time limit for a client's login
 	Policy       placement.Policy // default read policy
 	Nearest      bool             // prefer the follower with the least lag, ignoring weights
-	Return       time.Duration    // interval at which a session tries to return to the follower that the weights assign to it; 0: never
+	Return       time.Duration    // how often a session tries to move back to its preferred follower, as given by the weights; 0: never
 	Silence      time.Duration    // time after which connections to an unresponsive follower are closed; 0: never
 	LeaderWait   time.Duration    // how long a statement waits while there is no leader
-	Overtake     time.Duration    // how long a statement waits until a commit read on a follower is visible on the leader; 0: 1 s
-	Escort       time.Duration    // longest delay of a commit acknowledgement while other sessions read at level service; 0: 10 ms
-	Clients      int              // maximum number of clients; 0: no limit
-	Replications int              // maximum number of replication connections
-	Statements   int              // maximum number of prepared statements per server connection
-	NameHosts    bool             // append the client's address to its application_name
+	// how long a statement waits for a commit that it saw on a follower to become visible on the
+	// leader; 0: 1 s
+	Overtake time.Duration
+	// how long a commit's acknowledgement may wait for a follower to replay it, while other
+	// sessions read at level service; 0: 10 ms
+	Escort       time.Duration
+	Clients      int  // maximum number of clients; 0: no limit
+	Replications int  // maximum number of replication connections
+	Statements   int  // maximum number of prepared statements per server connection
+	NameHosts    bool // append the client's address to its application_name
 
 	Timeouts     Timeouts            // limits on queries and idle clients; a change applies to all sessions at once
 	UserTimeouts map[string]Timeouts // replaces Timeouts for the listed users
@@ -107,7 +111,9 @@ type Server struct {
 	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
 	peerCancels       atomic.Int32               // cancel requests that are being forwarded to Options.CancelPeers
 	sweepRequests     chan struct{}              // wakes timeoutLoop
-	noShortcut        atomic.Bool                // disables the shortcut, for the test that compares both read paths
+	// disables the fast path for reads (the shortcut), for the test that compares it with the
+	// general path
+	noShortcut atomic.Bool
 
 	mu struct {
 		sync.Mutex
@@ -133,7 +139,7 @@ type loopState struct {
 	loop     *reactor.Loop
 	sessions map[*session]struct{}
 
-	pendingAuth list.List // unauthenticated *session values awaiting input, longest silent first
+	pendingAuth list.List // sessions that are waiting for input from an unauthenticated client, longest idle first
 
 	numClients        atomic.Int64
 	counts            loopCounts
@@ -145,8 +151,8 @@ type loopState struct {
 	speculationBudget speculationBudget
 	waitTracker       waitTracker // tracks concurrent waits of reads for a follower
 
-	freeShadowReads []*shadowRead // free list of shadow reads (read_dry_run.go)
-	roundRobinNode  int           // the follower that the dry run's simulated balancer chose last
+	freeShadowReads []*shadowRead // free list of the simulated reads of dry-run mode (read_dry_run.go)
+	roundRobinNode  int           // in dry-run mode, the follower that the simulated round-robin balancer chose last
 }
 
 // NewServer returns a server that runs its sessions on the loops of engine, and starts its
@@ -220,8 +226,8 @@ func (s *Server) acceptClient(l *reactor.Loop, client *reactor.Conn, readOnly bo
 	}
 }
 
-// reserveLeastLoadedLoop returns the loop with the fewest clients and counts one more client for
-// it. In a tie it chooses preferred.
+// reserveLeastLoadedLoop returns the event loop with the fewest clients and increments its client
+// count. The preferred loop wins a tie.
 func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
 	ls := s.loops[0]
 	for _, x := range s.loops[1:] {
@@ -266,9 +272,9 @@ func (s *Server) removeSession(x *session) {
 	s.mu.Unlock()
 }
 
-// registerSession applies the client limits of p and gives the session a cancel key. A session
-// without a home connection also gets a synthetic process ID. longKey selects a 32-byte key, which
-// protocol 3.2 allows.
+// registerSession applies the client limits of the policy p and gives the session a cancel key. A
+// session that has no server process ID of its own also gets a synthetic one. longKey selects a
+// 32-byte key, which protocol 3.2 allows.
 func (s *Server) registerSession(x *session, p Policy, longKey bool) error {
 	key := make([]byte, 4)
 	if longKey {
@@ -282,7 +288,8 @@ func (s *Server) registerSession(x *session, p Policy, longKey bool) error {
 	if err := s.countClientLocked(x, p); err != nil {
 		return err
 	}
-	for x.pid == 0 || s.mu.byPID[x.pid] != nil { // no home connection, or its process ID still belongs to another session
+	// the session has no server process ID, or the ID still belongs to another session
+	for x.pid == 0 || s.mu.byPID[x.pid] != nil {
 		s.mu.lastPID++
 		x.pid = firstSyntheticPID + s.mu.lastPID%firstSyntheticPID
 	}
@@ -305,22 +312,24 @@ const MaxNodes = maxNodes
 
 // Stat is a snapshot of the server's gauges and counters.
 type Stat struct {
-	Connected, Replicating      int64    // current clients, and the replication connections among them
-	Clients, Replications       uint64   // total accepted clients and replication connections
-	Reads, Writes               []uint64 // statement counts, indexed by node
-	ReadsBy                     []Reads
-	Fallbacks                   []Fallbacks // reads that no follower could serve
-	NotReads                    []NotReads
-	Replays                     map[string]uint64 // reads retried on the leader after a follower's error, by SQLSTATE
-	Retries                     uint64
-	Shortcuts                   uint64 // reads served entirely on the shortcut
-	WrongGuesses                uint64 // speculative reads at level strong that had to be retried
+	Connected, Replicating int64    // current clients, and the replication connections among them
+	Clients, Replications  uint64   // total accepted clients and replication connections
+	Reads, Writes          []uint64 // statement counts, indexed by node
+	ReadsBy                []Reads
+	Fallbacks              []Fallbacks // reads that no follower could serve
+	NotReads               []NotReads
+	Replays                map[string]uint64 // reads retried on the leader after a follower's error, by SQLSTATE
+	Retries                uint64
+	Shortcuts              uint64 // reads that the event loop served without starting a task
+	// reads at level strong that were sent before the leader had reported its latest commit, and
+	// had to be retried
+	WrongGuesses                uint64
 	Silent                      uint64 // connections closed because a follower stopped responding
 	Waits, WaitsSpent           uint64
 	WaitTimes                   []uint64 // histogram of waits for a follower; see Durations.By for the buckets
 	Waited                      time.Duration
 	Guards, GuardsShort, Probes uint64
-	Aligned                     uint64 // settings syncs
+	Aligned                     uint64 // times that a session's settings were applied to a server connection
 	Overtakes, OvertakesSpent   uint64
 	OutcomeUnknown, LostWrites  uint64
 	FatesUnknown                uint64 // LS003 errors: it is unknown whether a write survived a failover

@@ -18,11 +18,13 @@ type activeConfig struct {
 func (s *Server) options() *activeConfig { return s.config.Load() }
 
 // Configure replaces the server's options. They apply to new logins at once, and to each existing
-// session from its next transaction on. Mandate, Elsewhere and Log cannot be changed.
+// session from its next transaction on. The options Mandate, Elsewhere and Log cannot be changed.
 func (s *Server) Configure(o Options) {
 	old := s.options()
 	o.Mandate, o.Elsewhere, o.Log = old.Mandate, old.Elsewhere, old.Log
-	s.auth.Configure(o.loginConfig()) // first, so that no login combines a new Policy with old authentication rules
+	// configure authentication first, so that no login combines a new Policy with old
+	// authentication rules
+	s.auth.Configure(o.loginConfig())
 	s.config.Store(&activeConfig{o})
 	s.stream.Enable(o.WALStream)
 	s.requestSweep()
@@ -34,7 +36,9 @@ func (s *session) applyConfig(o *activeConfig) {
 	login := &s.connSpec.login
 	p := s.policyIn(o, login.Database, login.User)
 	secret := login.Secret
-	if p.ServerUser == login.User { // the forced user's password may have changed; a session never changes its role
+	// the password of the configured ServerUser may have changed; the session's role itself never
+	// changes
+	if p.ServerUser == login.User {
 		secret = s.srv.auth.ServerSecret(login.User, p.loginPolicy())
 	}
 	s.config = o
@@ -58,8 +62,9 @@ func (s *session) applyConfig(o *activeConfig) {
 	s.sessionPolicy = overridePolicy(s.basePolicy, set, s.sessionPolicy)
 }
 
-// overridePolicy returns base with the session's overrides applied. If the result needs a staleness
-// bound that base no longer has, it keeps the bound of previous.
+// overridePolicy returns the base policy with the session's overrides applied. If the result needs
+// a staleness limit and the base policy no longer has one, the limit of the previous policy is
+// kept.
 func overridePolicy(base *placement.Policy, overrides []variable.Assignment, previous *placement.Policy) *placement.Policy {
 	p := *base
 	for _, override := range overrides {

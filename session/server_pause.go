@@ -62,8 +62,8 @@ func (pb *pauseBarrier) isDisabled(database string) bool {
 	return b != nil && b.disabled.has(database)
 }
 
-// setFlag adds database to the set that pick selects, or removes it if on is false. It reports
-// whether the set changed.
+// setFlag adds the database to one of the barrier's sets, or removes it if the argument on is
+// false. The pick function selects the set. setFlag reports whether the set changed.
 func (pb *pauseBarrier) setFlag(pick func(*barrierState) databaseSet, database string, on bool) bool {
 	pb.mu.Lock()
 	defer pb.mu.Unlock()
@@ -92,8 +92,8 @@ func pausedSet(b *barrierState) databaseSet    { return b.paused }
 func disabledSet(b *barrierState) databaseSet  { return b.disabled }
 func suspendedSet(b *barrierState) databaseSet { return b.suspended }
 
-// enterBarrier waits until the barrier lets the request pass, and then marks the session as serving
-// a request.
+// enterBarrier waits until no pause or suspension blocks the request, and then marks the session as
+// serving a request.
 func (s *session) enterBarrier(database string, outsideTxn bool) error {
 	if err := s.awaitResume(database, outsideTxn); err != nil {
 		return err
@@ -227,7 +227,7 @@ func (s *Server) AwaitSuspend(ctx context.Context) error {
 func (s *Server) Suspended() bool { return s.barrier.blocks("", false) }
 
 // countActiveRequests returns the number of sessions that are serving a request and are not blocked
-// at the barrier.
+// by a pause or suspension.
 func (s *Server) countActiveRequests() int {
 	return s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
@@ -253,7 +253,7 @@ func (s *Server) Resume(database string) bool {
 	}
 	s.pool.Refill(database)
 	if b := s.barrier.state.Load(); b != nil {
-		for name := range b.paused { // Refill may have included databases that are still paused
+		for name := range b.paused { // Refill may have ended the draining of databases that are still paused
 			s.pool.Drain(name)
 		}
 	}
@@ -261,7 +261,8 @@ func (s *Server) Resume(database string) bool {
 	return true
 }
 
-// wakePausedSessions wakes the sessions that wait at the barrier, so that they check it again.
+// wakePausedSessions wakes the sessions that are blocked by a pause or suspension, so that they
+// check whether it has ended.
 func (s *Server) wakePausedSessions() {
 	s.postToEachLoop(func(ls *loopState) {
 		for x := range ls.sessions {
@@ -276,8 +277,8 @@ func (s *Server) wakePausedSessions() {
 // are.
 func (s *Server) Paused(database string) bool { return s.barrier.isPaused(database) }
 
-// Disable makes a database refuse new clients, or accept them again if on is false. It reports
-// whether the state changed.
+// Disable makes a database refuse new clients if the argument on is true, and accept them again if
+// it is false. It reports whether the state changed.
 func (s *Server) Disable(database string, on bool) bool {
 	return s.barrier.setFlag(disabledSet, database, on)
 }
@@ -302,7 +303,8 @@ func (s *Server) Restrictions() (paused, suspended, disabled map[string]time.Tim
 	return nil, nil, nil
 }
 
-// Kill pauses a database and terminates its clients, except those that are waiting at the barrier.
+// Kill pauses a database and terminates its clients, except those that are already waiting for a
+// pause to end.
 func (s *Server) Kill(database string) {
 	s.barrier.setFlag(pausedSet, database, true)
 	s.sumOverLoops(func(ls *loopState) (n int) {

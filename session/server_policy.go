@@ -17,10 +17,10 @@ type Policy struct {
 	ListedUsersOnly *bool // overrides Auth.ListedUsersOnly unless nil
 	ReadOnly        bool  // sessions run on followers only
 
-	// ServerUser is the forced user: the role that server connections log in as, whoever the client
-	// is. If it is empty, the client's own role is used. ServerPassword is the forced user's
-	// password or MD5 hash. If it is empty, the proxy uses the credentials that it has for clients
-	// of that role.
+	// ServerUser, if set, is the role that server connections log in as, regardless of the client's
+	// user name (PgBouncer's "forced user"). If it is empty, the client's own role is used.
+	// ServerPassword is that role's password or MD5 hash. If it is empty, the proxy uses the
+	// credentials that it has for clients of that role.
 	ServerUser, ServerPassword string
 
 	// OfDatabase limits the clients of the database, across all users. OfUser limits the clients of

@@ -56,8 +56,8 @@ func (s *Server) isStopping() bool { return s.refusingClients.Load() || s.closin
 func (s *Server) Entered() int64 { return s.numAuthenticated.Load() }
 
 // Close stops accepting clients and disconnects each client between transactions. It returns when
-// all clients are gone or grace has elapsed. The caller then closes the pool and the engine, which
-// drops any remaining connections.
+// all clients are gone or the grace period has elapsed. The caller then closes the pool and the
+// engine, which drops any remaining connections.
 func (s *Server) Close(grace time.Duration) { s.drainClients(grace/2, grace) }
 
 // drainClients implements Close. Until urgentAfter has elapsed, it disconnects only clients that
@@ -96,7 +96,7 @@ func (s *Server) awaitClientsGone(deadline time.Time, onEachPoll func(ls *loopSt
 }
 
 // closeIdleSessions closes the loop's sessions that have been idle outside a transaction for at
-// least idle, unless they can be handed over.
+// least the given duration, unless they can be handed over to a new process.
 func (ls *loopState) closeIdleSessions(idle time.Duration) {
 	for x := range ls.sessions {
 		if !x.isBusy() && x.txnStatus == wire.Idle && ls.loop.Since(x.idleSince) >= idle && !x.mayHandOver() {

@@ -12,7 +12,7 @@ func (s *Server) startWALStream() {
 		Login: func() backend.Login { return s.options().Monitor },
 	})
 	s.stream.Enable(s.options().WALStream)
-	s.stream.Start(s.ctx) // Close waits for it, through definitions.Keeper.Wait
+	s.stream.Start(s.ctx) // Server.Close waits for the stream to stop, through definitions.Keeper.Wait
 }
 
 // StreamStat returns the state and the counters of the WAL stream.

@@ -22,9 +22,10 @@ const (
 	idleStatus = wire.Idle
 )
 
-// session is the state of one client. It runs as a task from the first byte of a request to the
-// last byte of the response, unless the request takes the shortcut. An idle client has only this
-// struct, so its size matters (see TestSize). A session is accessed only on its event loop.
+// session is the state of one client. A task serves it from the first byte of a request to the last
+// byte of the response, except for simple reads that the event loop serves directly (the shortcut).
+// An idle client has only this struct, so its size matters (see TestSize). A session is accessed
+// only on its event loop.
 type session struct {
 	srv         *Server
 	loopState   *loopState
@@ -52,13 +53,13 @@ type session struct {
 type runState struct {
 	task              *reactor.Task  // nil while no task is running
 	dedicatedTask     bool           // a replication or console session, whose task runs until the session ends
-	atBarrier         bool           // waiting at the pause barrier (server_pause.go)
-	servingRequest    bool           // the current request has passed the pause barrier and may need a server
+	atBarrier         bool           // the session is waiting for a pause or suspension to end (server_pause.go)
+	servingRequest    bool           // a request is in progress that no pause has blocked, and it may need a server
 	cancelled         bool           // a cancel request arrived while waiting for a connection or an LSN
 	noCursorBuffering bool           // one of the session's cursors could not be buffered (cursor_buffer.go)
 	noHandOver        bool           // the session must not be handed over to another process
 	unnamedTooLong    bool           // the unnamed statement is too long to store; only the held connection has it
-	dryRunTxn         dryRunLocation // where the transaction would run without the dry run (read_dry_run.go)
+	dryRunTxn         dryRunLocation // where the transaction would run if dry-run mode were off (read_dry_run.go)
 }
 
 // waker returns the Waker of the session's task, or a Waker that does nothing if no task is
@@ -88,13 +89,13 @@ type routeDecision struct {
 	why            placement.Why
 	reason         route.Reason
 	level          placement.Level
-	soleProxy      bool // level auto did not need to query the leader
+	soleProxy      bool // at level auto, the leader was not queried because this is the only proxy
 	waitOnFollower bool // the follower itself must wait for requiredPos before it runs the read
 
 	// The remaining fields are set for reads, and shown by SHOW lsnproxy.route.
 	requiredPos lsn.Position
 	waited      time.Duration
-	view        *topology.View // the View that the placement used
+	view        *topology.View // the cluster snapshot from which the node was chosen
 
 	cause *route.Cause // why the statement is not a read; nil if it is one
 }
@@ -286,7 +287,7 @@ func (s *session) close(err error) {
 	s.srv.removeSession(s)
 }
 
-// holdConn makes c the session's held connection until releaseConn or discardConn.
+// holdConn makes c the session's server connection until releaseConn or discardConn is called.
 func (s *session) holdConn(c *backend.Conn, g *pool.Group, leader bool) {
 	s.serverConn, s.group, s.onLeader, s.closeCause = c, g, leader, nil
 	s.heldSince = s.loop.Clock()
@@ -295,8 +296,9 @@ func (s *session) holdConn(c *backend.Conn, g *pool.Group, leader bool) {
 	}
 }
 
-// releaseConn returns the held connection to the pool. It discards the connection instead if it has
-// unread input, an unconfirmed cancel request, or an unsent settings sync.
+// releaseConn returns the session's server connection to the pool. It discards the connection
+// instead if the connection has unread input or an unconfirmed cancel request, or if commands to
+// apply the session's settings were never sent.
 func (s *session) releaseConn() {
 	c, g := s.serverConn, s.group
 	s.serverConn, s.group = nil, nil // new cancel requests no longer reach the connection
@@ -304,7 +306,9 @@ func (s *session) releaseConn() {
 	for c.Cancels > 0 && !closed { // a cancel request in flight must not hit the next session's query
 		closed = s.task.Wait(noDeadline)&reactor.Closed != 0
 	}
-	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || s.pendingSettings != nil // after an unsent sync, c.Settings is wrong
+	// if the commands that apply the session's settings were never sent, c.Settings does not match
+	// the server
+	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || s.pendingSettings != nil
 	s.pendingSettings = nil
 	s.releaseBuffer(c.In.Detach())
 	if mustDiscard {

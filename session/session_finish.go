@@ -22,8 +22,9 @@ import (
 // acknowledged, and completeToken uses the first sample of the leader that began after that time.
 // The View keeps the samples of former leaders (topology.Reign).
 
-// finishBatch completes a batch whose run ended with err. It first runs the follow-up queries, then
-// sends ReadyForQuery to the client, and finally keeps or releases the connection.
+// finishBatch completes a batch; err is the result of running it. It first runs the proxy's own
+// queries that follow the batch, then sends ReadyForQuery to the client, and finally keeps or
+// releases the connection.
 func (s *session) finishBatch(b *batch, err error) error {
 	c := &s.cycle
 	if c.endsWithProxySync {
@@ -48,7 +49,8 @@ func (s *session) finishBatch(b *batch, err error) error {
 	if s.txnStatus == wire.Idle {
 		s.explainPortals = nil // portals end with their transaction
 	}
-	if s.recordDDL(&c.class); s.txnStatus == wire.Idle { // publish before the client can tell another session about the commit
+	// invalidate the catalog before the client can tell another session about the commit
+	if s.recordDDL(&c.class); s.txnStatus == wire.Idle {
 		s.publishDDL()
 	}
 	if c.class.Signals && c.hasBind {
@@ -76,7 +78,9 @@ func (s *session) recordBatchEffects() error {
 		return err
 	}
 	if c.class.Local && c.hasExecute && !c.failedWithoutEffect() {
-		s.recordLocalCustomSettings(c.class.Made()) // record them now; the connection may be released before they are queried
+		// record the custom settings now; the connection may be released before their values are
+		// queried
+		s.recordLocalCustomSettings(c.class.Made())
 	}
 	if err := s.restoreStartupDefaults(); err != nil {
 		return err
@@ -87,14 +91,15 @@ func (s *session) recordBatchEffects() error {
 	return nil
 }
 
-// handleConnFailure handles a connection that was lost or whose settings sync failed. If done is
-// false, the response was complete and the batch can finish normally.
+// handleConnFailure handles a connection that was lost, or on which the session's settings could
+// not be applied. If the result done is false, the response was complete and the batch can finish
+// normally.
 func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	lost, isLost := errors.AsType[*connLostError](err)
 	syncErr, isSyncErr := errors.AsType[*settingsSyncError](err)
 	switch {
 	case isLost && s.cycle.readyStatus == wire.Idle && s.pins == route.PinNone && !s.mayChangeSettings():
-		s.handleLossInFollowUp() // only the proxy's follow-up query was lost
+		s.handleLossInFollowUp() // the client's response is complete; only a query that the proxy had appended was lost
 		return false, nil
 	case isLost && s.cycle.readyForwarded:
 		return true, s.handleLossAfterResponse(lost)
@@ -154,7 +159,7 @@ func (s *session) updateToken() error {
 		}
 	}
 	v := s.srv.board.View()
-	if at == 0 { // the LSN query failed: use the watcher's next sample
+	if at == 0 { // the LSN query failed, so take the position from the leader's next health check
 		s.recordWrite(node)
 		s.completeToken(time.Now().Add(s.srv.options().LeaderWait))
 		return nil
@@ -205,8 +210,8 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	if s.unresolved != nil || s.batchHasUnresolved() {
 		s.saveUnresolved()
 	}
-	// In a transaction, check the sentinel only right after a batch that may deallocate. An earlier
-	// query would prevent the client from setting the isolation level.
+	// In a transaction, check for DEALLOCATE ALL only right after a batch that may have run it. An
+	// earlier query would prevent the client from setting the isolation level.
 	if s.sentinelPending && (s.txnStatus == wire.Idle || s.txnStatus == wire.InTx && s.batchMayDeallocate() && !class.Multi) {
 		if err := s.checkSentinel(); err != nil || s.serverConn == nil {
 			return err
@@ -230,8 +235,8 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	return s.releaseIfUnpinned()
 }
 
-// releaseIfUnpinned releases the connection if the session has no pins. It first checks the pins on
-// the server if they may be out of date.
+// releaseIfUnpinned releases the server connection unless session state, such as LISTEN, pins the
+// session to it. If that state may have changed, it first asks the server.
 func (s *session) releaseIfUnpinned() error {
 	if s.recheckPins {
 		if err := s.refreshPins(); err != nil || s.serverConn == nil {

@@ -7,7 +7,8 @@ import "github.com/lsnproxy/lsnproxy/internal/clienterr"
 
 var errInternal = clienterr.ErrInternal
 
-// Panicked implements the reactor's hook for a panic in the session's task or on the shortcut.
+// Panicked is called by the reactor after a panic in the session's task, or in a read that the
+// event loop was serving for the session.
 func (s *session) Panicked(any) {
 	s.task = nil
 	s.abortAfterPanic()
@@ -31,7 +32,8 @@ func (s *session) postToLoop(fn func()) bool {
 // uses the state that may have caused the panic.
 func (s *session) abortAfterPanic() {
 	s.srv.counters.Panics.Add(1)
-	if s.task == nil && s.client.Loop() == nil { // detached for a take-over
+	// the client's socket has been detached from the loop for a hand-over to a new process
+	if s.task == nil && s.client.Loop() == nil {
 		_ = s.loop.Attach(s.client)
 	}
 	if s.atMessageBoundary() {
@@ -51,8 +53,9 @@ func (s *session) abortAfterPanic() {
 	s.close(errInternal)
 }
 
-// atMessageBoundary reports whether the client is known to have received only whole messages. If not,
-// it would read an error as the rest of a message, for example as the value of a column.
+// atMessageBoundary reports whether the client is known to have received only whole messages.
+// Otherwise the client would read an ErrorResponse as the rest of the unfinished message, for
+// example as the value of a column.
 func (s *session) atMessageBoundary() bool {
 	switch {
 	case s.requestState == nil:
@@ -60,12 +63,13 @@ func (s *session) atMessageBoundary() bool {
 	case s.dedicatedTask: // replication and console sessions write directly, so midMessage is not maintained
 		return s.task == nil && s.serverConn == nil
 	case s.onShortcut():
-		return len(s.clientOut.copied) == 0 // the part of the response that the socket had no room for
+		return len(s.clientOut.copied) == 0 // clientOut.copied holds any part of the response that did not fit in the socket
 	}
 	return !s.midMessage
 }
 
-// Panicked implements the reactor's hook: the connection is in an unknown state.
+// Panicked is called by the reactor after a panic in the query's task. The connection is then in an
+// unknown state.
 func (v *homeQuery) Panicked(any) {
 	if v.conn.Lent {
 		v.group.Destroy(v.conn)

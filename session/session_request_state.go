@@ -17,25 +17,27 @@ import (
 type requestState struct {
 	ioBuffers
 	requestTimes
-	shortcut          shortcutRead
-	readQueue         readQueue
-	cycle             cycle
-	transcript        transcript
-	deferred          deferredReports
-	pendingSettings   *setting.Change  // the settings sync to send before the next batch
-	requiredPos       lsn.Position     // the position that the current read requires
-	footprint         route.Footprint  // the tables that the current read uses; the zero value means all
-	catalogID         uint64           // ID of the catalog that was current before the read was classified
-	placingStatement  bool             // the placement is for one statement, not a whole transaction
-	mayWrite          bool             // the request has passed the write barrier (server_pause_writes.go)
-	soleProxy         bool             // level auto placed the read without querying the leader
-	ackAfter          topology.Instant // see awaitProxyAnnounced; 0: there is nothing to wait for
-	failedSpeculation speculation      // the speculative attempt that the current read is retrying
-	txnStart          time.Duration    // loop clock time at which the current transaction began
-	closeCause        error            // why the proxy closed the held connection
+	shortcut   shortcutRead
+	readQueue  readQueue
+	cycle      cycle
+	transcript transcript
+	deferred   deferredReports
+	// commands that give the connection the session's settings, to be sent before the next batch
+	pendingSettings  *setting.Change
+	requiredPos      lsn.Position    // the WAL position that a follower must have replayed to serve the current read
+	footprint        route.Footprint // the tables that the current read uses; the zero value means all
+	catalogID        uint64          // ID of the catalog that was current before the read was classified
+	placingStatement bool            // a node is being chosen for one statement, not for a whole transaction
+	mayWrite         bool            // the request has passed the write barrier (server_pause_writes.go)
+	soleProxy        bool            // at level auto, the node was chosen without querying the leader, because this is the only proxy
+	// until when a commit's acknowledgement may have to wait (see awaitProxyAnnounced); 0: no wait
+	ackAfter          topology.Instant
+	failedSpeculation speculation   // if the current read is a retry of a failed speculative read, the state of that attempt
+	txnStart          time.Duration // loop clock time at which the current transaction began
+	closeCause        error         // why the proxy closed the held connection
 
 	cursors []*bufferedCursor // buffered holdable cursors (cursor_buffer.go)
-	capture *capturedResponse // if not nil, receives the response instead of the client
+	capture *capturedResponse // if not nil, the response is written here instead of to the client
 
 	// These fields are used only until the client has authenticated.
 	pendingAuthElem *list.Element // the session's element in loopState.pendingAuth

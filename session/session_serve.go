@@ -61,8 +61,8 @@ func (s *session) serveNextBatch() error {
 	return err
 }
 
-// beginServing waits at the pause barrier and, outside a transaction, switches the session to the
-// current configuration.
+// beginServing waits while the database is paused or suspended. Outside a transaction, it also
+// switches the session to the current configuration.
 func (s *session) beginServing() error {
 	s.startRequestTimer()
 	err := s.enterBarrier(s.connSpec.login.Database, s.serverConn == nil && (s.txnStatus == wire.Idle || s.optimistic))
@@ -114,8 +114,8 @@ func (s *session) forceTxnFailure() {
 	}
 }
 
-// dispatchBatch chooses how to serve a batch: on the held connection, locally, as a read, or on the
-// leader.
+// dispatchBatch chooses how to serve a batch: on the connection that the session already holds, in
+// the proxy without a server, as a read that may go to a follower, or on the leader.
 func (s *session) dispatchBatch(b *batch) error {
 	if s.txnLostErr != nil && b.class.Kind != route.Rollback {
 		return s.reportLostTxn(b)
@@ -176,7 +176,8 @@ func (s *session) dispatchBatch(b *batch) error {
 
 // needsNoServer reports whether serveLocally can respond to a batch.
 func (s *session) needsNoServer(b *batch) bool {
-	// An open batch with a Parse shares a transaction with the messages that follow.
+	// A batch that has a Parse but no Sync yet shares a transaction with the messages that follow,
+	// so it needs a server.
 	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0)
 }
 
@@ -257,7 +258,7 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	if err != nil {
 		return err
 	}
-	if b.class.Chain || b.class.Multi { // the batch continues after the transaction ends
+	if b.class.Chain || b.class.Multi { // the batch has more to run after it ends the transaction
 		if err := s.checkForLostWrites(); err != nil {
 			group.Release(conn)
 			return err
@@ -269,12 +270,12 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	return s.beginFailedTxn(s.syncSettings(b))
 }
 
-// beginFailedTxn begins a transaction on the held connection and makes it fail. err is the result
-// of the connection's settings sync.
+// beginFailedTxn begins a transaction on the session's server connection and makes it fail. The
+// argument err is the result of applying the session's settings to that connection.
 func (s *session) beginFailedTxn(err error) error {
 	if err == nil {
 		err = s.queryQuietly(func() error {
-			if s.pendingSettings != nil { // the settings sync cannot run in a failed transaction
+			if s.pendingSettings != nil { // apply the session's settings now, because that is not possible in a failed transaction
 				s.ensureServerOut()
 				s.queuePendingSettings(false)
 			}
@@ -337,7 +338,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
 	s.recordRoute(b, placement.WhyConnectionHeld)
 	if s.txnStatus == wire.Idle && (s.onLeader || s.readOnly) {
-		if err := s.syncSettings(b); err != nil { // needed after a RESET
+		if err := s.syncSettings(b); err != nil { // after a RESET, the session's settings may have to be applied again
 			return s.finishBatch(b, err)
 		}
 	}
@@ -358,17 +359,17 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	return err
 }
 
-// recordRoute records, for SHOW lsnproxy.node, that a batch which was not placed as a read runs on
-// the held connection.
+// recordRoute records, for SHOW lsnproxy.node, that a batch runs on the session's current server
+// connection. It is used for batches that did not go through read routing.
 func (s *session) recordRoute(b *batch, why placement.Why) {
 	if b.shownVariables == nil {
 		s.lastRoute = routeDecision{node: s.serverConn.Node, onLeader: s.onLeader, why: why, reason: b.class.Reason, cause: b.cause, level: s.policy.Level, view: s.srv.board.View()}
 	}
 }
 
-// serveWrite runs a batch on the leader. It retries on another connection if the settings sync
-// fails, which another session's settings may have caused. It also retries a BEGIN whose connection
-// turns out to be closed, because BEGIN has no lasting effect.
+// serveWrite runs a batch on the leader. It retries on another connection if the session's settings
+// cannot be applied, because settings left by another session may be the cause. It also retries a
+// BEGIN whose connection turns out to be closed, because BEGIN has no lasting effect.
 func (s *session) serveWrite(b *batch) error {
 	if err := s.enterWriteBarrierFor(b); err != nil {
 		return err
@@ -389,7 +390,9 @@ func (s *session) serveWrite(b *batch) error {
 			err = s.runBatch(b, beginsTxn)
 		}
 		lost := beginsTxn && s.serverConn != nil && s.cycle.responseHeld && isRecoverableConnLoss(err)
-		if isSettingsSyncError(err) && s.cycle.resetsConn { // another session's state broke the reset, so this attempt does not count
+		// resetting the connection failed because of another session's state, so this attempt does
+		// not count
+		if isSettingsSyncError(err) && s.cycle.resetsConn {
 			attempt--
 		}
 		if !isSettingsSyncError(err) && !lost || s.cancelled || attempt == maxLeaderAttempts {
@@ -399,7 +402,7 @@ func (s *session) serveWrite(b *batch) error {
 		s.releaseServerOut()
 		s.discardConn()
 		s.cycle.resetsConn = false
-		if s.cycle.responseHeld { // the batch was already sent after the settings sync
+		if s.cycle.responseHeld { // the batch had already been sent, directly after the commands that apply the settings
 			s.cycle.resetForRetry()
 		}
 	}
@@ -408,8 +411,8 @@ func (s *session) serveWrite(b *batch) error {
 // maxLeaderAttempts is the number of leader connections that serveWrite tries for one batch.
 const maxLeaderAttempts = 3
 
-// holdLeaderConn waits until what the session has read on followers is visible on the leader. It
-// then acquires a leader connection and syncs its settings.
+// holdLeaderConn waits until the commits that the session has seen on followers are visible on the
+// leader. It then acquires a leader connection and applies the session's settings to it.
 func (s *session) holdLeaderConn(b *batch) (node int, err error) {
 	if s.readOnly {
 		return s.holdFollowerConn(b)

@@ -13,7 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// consistencyState holds the session's read policy and what its later reads must see.
+// consistencyState holds the session's read policy, and the record of its writes and reads that
+// later reads must see.
 type consistencyState struct {
 	policy           *placement.Policy     // policy of the current batch; all policies here are shared and immutable
 	config           *activeConfig         // the configuration that the session currently uses
@@ -25,7 +26,7 @@ type consistencyState struct {
 	tokenState         memory.Memory       // the token, which covers the session's writes and reads
 	lastCommit         commitRecord        // the session's last commit
 	followerRead       memory.FollowerRead // the last read on a follower since the session last used the leader
-	readConflicted     bool                // the current read has been cancelled by a recovery conflict, now or in an earlier run
+	readConflicted     bool                // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
 	tracksReads        bool                // later reads must see at least what the current read sees
 	followerSeed       uint32              // selects the session's preferred follower; see placement.Ask
 	rebalanceCheckedAt topology.Instant    // when the session last checked whether to return to its preferred follower
@@ -43,9 +44,9 @@ func (s *session) completeToken(deadline time.Time) bool {
 // reportsTokens reports whether tokens are sent to the client.
 func (s *session) reportsTokens() bool { return s.policy.Delivery != placement.DeliverOff }
 
-// checkForLostWrites reports, once, that a failover has lost something that the session wrote or
-// read (LS001). If the LSN of a write was never learned, it reports that the write's status is
-// unknown (LS003).
+// checkForLostWrites tells the client, once, if a failover has lost something that the session
+// wrote or read (SQLSTATE LS001). If the proxy never learned the LSN of a write, it tells the
+// client that the write's status is unknown (LS003).
 func (s *session) checkForLostWrites() error { return s.checkForLostWritesIn(s.srv.board.View()) }
 
 // checkForLostWritesIn is checkForLostWrites with a given View.
@@ -72,7 +73,7 @@ func (s *session) reportLostWrite(e *wire.Error) error {
 	}
 	e.Severity = "WARNING"
 	s.clientOut.appendMessage(s.serverConn, e.AppendNotice)
-	return s.flushToClient() // flush now, because held-back output is dropped on a retry
+	return s.flushToClient() // send the warning now, because output that is still buffered is dropped if the read is retried
 }
 
 // lostWriteError returns the error for a write whose position is not in the leader's timeline
@@ -86,8 +87,8 @@ func lostWriteError(at lsn.Position) *wire.Error {
 }
 
 // writeStatusUnknownError returns the error for a write that may or may not have survived a
-// failover. With inline delivery, that happens only if the leader failed between the commit and the
-// query for its LSN.
+// failover. If tokens are delivered inline, this happens only when the leader failed between the
+// commit and the query for the commit's LSN.
 func writeStatusUnknownError(d placement.Delivery) *wire.Error {
 	hint := ""
 	if d != placement.DeliverInline {

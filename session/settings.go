@@ -34,8 +34,8 @@ type clientSettings struct {
 	searchPath          string            // the value of search_path
 }
 
-// recordParameterStatus records a ParameterStatus that the client receives at the same point as on
-// a direct connection.
+// recordParameterStatus records a ParameterStatus that is forwarded to the client without delay, at
+// the point where a direct connection would deliver it.
 func (s *session) recordParameterStatus(name, value string) {
 	s.syntax.applyParameter(name, value)
 	s.setReportedParam(strings.ToLower(name), value)
@@ -91,14 +91,14 @@ func (s *session) defaultDiffers(name string) bool {
 	return !known || value != base
 }
 
-// mayChangeSettings reports whether the session's settings may have changed by the end of the
-// cycle.
+// mayChangeSettings reports whether the session's settings may have changed by the time the current
+// request finishes.
 func (s *session) mayChangeSettings() bool {
 	return s.dirtySettings != "" || s.cycle.class.Sets != "" || s.cycle.paramReported
 }
 
-// settingsToQueryAfter returns the settings whose query can be sent together with the batch. It
-// returns nil unless the batch is certain to leave the session idle.
+// settingsToQueryAfter returns the settings whose values can be fetched by a query sent together
+// with the batch. It returns nil unless the batch is certain to leave the session idle.
 func (s *session) settingsToQueryAfter(b *batch) []string {
 	sets := s.settingsToQueryNow(b.class.Sets)
 	if !b.complete || s.dirtySettings == "" && sets == "" || s.unnamedTooLong || !s.endsIdle(&b.class) {
@@ -107,8 +107,9 @@ func (s *session) settingsToQueryAfter(b *batch) []string {
 	return s.unreportedSettings(route.Union(s.dirtySettings, sets))
 }
 
-// isStandaloneSet reports whether the batch is a single SET outside a transaction. If it succeeds,
-// the settings to query are known to have been set; if it fails, the query's result is ignored.
+// isStandaloneSet reports whether the batch is a single SET outside a transaction. The proxy's
+// query for the new values can then assume that the settings were set; if the SET fails, the
+// query's result is ignored.
 func (s *session) isStandaloneSet(class *route.Class) bool {
 	return s.txnStatus == wire.Idle && s.cycle.hasBind && s.cycle.hasExecute && s.dirtySettings == "" && class.Reason == route.ReasonSetting && class.Reset == route.ResetNone
 }
@@ -125,12 +126,13 @@ func (t *txnState) endsIdle(class *route.Class) bool {
 	return class.Kind == route.Commit || class.Kind == route.Rollback
 }
 
-// unreportedSettings returns the settings in dirty whose values must be queried, because
-// ParameterStatus messages do not provide them reliably.
+// unreportedSettings returns those of the possibly changed settings (the dirty list) whose values
+// must be queried, because ParameterStatus messages do not provide them reliably.
 func (s *session) unreportedSettings(dirty string) []string {
 	var names []string
 	for name := range strings.FieldsSeq(dirty) {
-		if name == route.AllSettings || name == route.AnySetting { // the server does not list settings that were reset, so name them
+		// the server does not list settings that were reset, so query them by name
+		if name == route.AllSettings || name == route.AnySetting {
 			names = append(append(names, slices.Collect(maps.Keys(s.serverConn.Set))...), slices.Collect(maps.Keys(s.settings.Values))...)
 			if s.sessionPolicy != s.basePolicy {
 				for _, own := range variable.Names {
@@ -147,15 +149,16 @@ func (s *session) unreportedSettings(dirty string) []string {
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {
 		value, reported := s.reportedParam(name)
-		// If the defaults differ, the reported value cannot tell SET from RESET.
+		// If the connection's default differs from the session's, the reported value does not show
+		// whether the command was SET or RESET.
 		return reported && setting.IsASCII(value) && !s.defaultDiffers(name)
 	})
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
-// queueSettingsQuery queues a query for the values of the named settings. set is true if they are
-// known to have been set.
+// queueSettingsQuery queues a query for the values of the named settings. The argument set is true
+// if those settings are known to have been set.
 func (s *session) queueSettingsQuery(names []string, set bool) {
 	sql := setting.ValuesQuery(names, set)
 	if !s.onLeader { // a follower would reject a default isolation level of serializable
@@ -210,8 +213,8 @@ func (s *session) isFailedSet() bool {
 }
 
 // resetMatcher returns a function that reports whether the batch is known to have reset a setting
-// to the connection's default. Custom settings do not match, unless they are startup settings;
-// their values must be queried.
+// to the connection's default. For a custom setting that the client did not send at startup, the
+// function returns false, because the value must be queried.
 func (s *session) resetMatcher() func(name string) bool {
 	class := s.cycle.class
 	succeeded := s.txnStatus == wire.Idle && s.cycle.hasExecute && !class.Multi && !s.cycle.failed
@@ -228,9 +231,9 @@ func (s *session) resetMatcher() func(name string) bool {
 	}
 }
 
-// storeQueriedSettings updates the settings of the session and of the held connection from the
-// settings query's result and the reported parameters. reset reports which settings the batch has
-// reset.
+// storeQueriedSettings updates the recorded settings of the session and of its server connection.
+// The values come from the proxy's settings query and from ParameterStatus messages. The reset
+// function reports which settings the batch has reset.
 func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	values, set := maps.Clone(s.settings.Values), maps.Clone(s.serverConn.Set)
 	if values == nil {
@@ -336,7 +339,8 @@ func (s *session) cacheDerivedSettings(parseContext string) {
 	s.defaultSerializable = s.settings.Values["default_transaction_isolation"] == "serializable"
 	s.searchPath = s.settings.Of("search_path")
 	s.cacheIdleSessionTimeout()
-	// The login role decides "$user", and the encoding how the names of result columns are sent.
+	// The login role determines what "$user" means, and client_encoding determines how the names of
+	// result columns are sent.
 	s.parseContext = unique.Make(s.connSpec.fingerprint + "\x00" + s.settings.Of("client_encoding") + "\x00" + parseContext).Value()
 }
 
@@ -377,9 +381,10 @@ func maySetLocalSettings(class *route.Class) bool {
 	return class.Local || class.Sets != ""
 }
 
-// currentParseContext returns the parse context for a statement that is prepared now. The context
-// is private to the session if it may have local settings, uncommitted DDL, temporary objects or
-// unresolved statements.
+// currentParseContext returns the parse context for a statement that is prepared now: a key that
+// must be equal for sessions to share the statement. The key is unique to this session if the
+// session may have local settings, uncommitted DDL, temporary objects, or statements whose effects
+// are not yet known.
 func (s *session) currentParseContext() string {
 	if s.hasLocalSettings || s.unresolved != nil || s.ranDDL || s.mayHaveTempObjects() {
 		return s.privateParseContext()
@@ -387,11 +392,12 @@ func (s *session) currentParseContext() string {
 	return s.parseContext
 }
 
-// privateParseContext returns a parse context that no other session has.
+// privateParseContext returns a parse context (the key under which prepared statements are shared)
+// that no other session has.
 func (s *session) privateParseContext() string { return s.parseContext + "\x00" + itoa(int(s.pid)) }
 
-// hasSetAll reports whether the session has set all of the named settings, which then have the same
-// values on every node.
+// hasSetAll reports whether the session has set all of the named settings. If so, they have the
+// same values on every node.
 func (s *clientSettings) hasSetAll(names string) bool {
 	for name := range strings.FieldsSeq(names) {
 		if _, ok := s.settings.Values[name]; !ok {
@@ -418,9 +424,9 @@ func (s *session) revertReportedParams() (messages []byte) {
 }
 
 // deferParamIfNeeded reports whether a ParameterStatus must be withheld until the end of the batch,
-// and if so records the value that the client has. That is necessary if the proxy's own Sync caused
-// the report (forwarded is false), or if a RESET on the connection may differ from the session's
-// default.
+// and if so records the value that the client currently has. A report is withheld if the proxy's
+// own Sync caused it (the forwarded argument is false), or if RESET on this connection may give a
+// value other than the session's default.
 func (s *session) deferParamIfNeeded(name string, forwarded bool) bool {
 	name = strings.ToLower(name)
 	// With startup settings, defer all reports to keep their order.

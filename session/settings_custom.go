@@ -22,8 +22,8 @@ import (
 // trigger's custom settings cannot be listed, so with login triggers a connection on which another
 // session has defined a custom setting is always closed.
 
-// maxCustomNames bounds both the custom setting names remembered for a database and those that
-// other sessions may have defined on a connection.
+// maxCustomNames limits two sets of custom setting names: those remembered for a database, and
+// those that other sessions may have defined on one connection.
 const maxCustomNames = 1000
 
 // customSettingReads is the set of custom settings that statements in a database have read. It is
@@ -85,7 +85,8 @@ func (s *session) hasForeignCustomSetting(c *backend.Conn) bool {
 	reads := &s.db.customReads
 	reads.mu.RLock()
 	defer reads.mu.RUnlock()
-	closesAny := c.Triggered != nil || len(c.Made) > maxCustomNames // a login trigger may have set any of them, which cannot be queried
+	// a login trigger may have set any custom setting, and the server cannot list those
+	closesAny := c.Triggered != nil || len(c.Made) > maxCustomNames
 	if reads.readWhileUnset == nil && !closesAny {
 		return false
 	}
@@ -97,15 +98,16 @@ func (s *session) hasForeignCustomSetting(c *backend.Conn) bool {
 	return false
 }
 
-// recordCustomSettings adds the custom settings in c.Set to c.Made.
+// recordCustomSettings records each custom setting that is set on the connection (c.Set) as defined
+// on it (c.Made).
 func recordCustomSettings(c *backend.Conn) {
 	for name := range c.Set {
 		recordCustomSetting(c, name)
 	}
 }
 
-// recordCustomSetting adds name to c.Made if it is a custom setting, because setting it has defined
-// it on the connection.
+// recordCustomSetting records in c.Made that the named setting is now defined on the connection, if
+// it is a custom setting. Setting a custom setting is what defines it.
 func recordCustomSetting(c *backend.Conn, name string) {
 	if !strings.Contains(name, ".") || c.Made[name] {
 		return
@@ -116,9 +118,9 @@ func recordCustomSetting(c *backend.Conn, name string) {
 	c.Made[name] = true
 }
 
-// recordLocalCustomSettings marks as dirty the custom settings that the session has first defined
-// with SET LOCAL. Their values after the transaction are queried once; they are empty strings
-// unless a library defines the setting.
+// recordLocalCustomSettings schedules a query for the custom settings that the session has defined
+// for the first time with SET LOCAL. Their values are queried once, after the transaction; they are
+// empty strings unless a library defines the setting.
 func (s *clientSettings) recordLocalCustomSettings(names string) {
 	for name := range strings.FieldsSeq(names) {
 		if !s.hasCustomSetting(name) {

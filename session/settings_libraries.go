@@ -10,13 +10,14 @@ import (
 // one of its functions. The session may have used it on another connection. So before a statement
 // reads a custom setting that the session has not set, the connection loads the libraries.
 
-// loadLibrariesQuery looks up the input function of each type that is defined in C, which loads its
-// library. Unlike LOAD, it needs no privilege.
+// loadLibrariesQuery makes the server load the library of each type that is defined in C, by
+// looking up the type's input function. Unlike LOAD, it needs no privilege.
 const loadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.oid, -1) IS NULL)" +
 	" FROM pg_catalog.pg_type t JOIN pg_catalog.pg_proc p ON p.oid OPERATOR(pg_catalog.=) t.typinput::pg_catalog.oid" +
 	" WHERE t.typtype OPERATOR(pg_catalog.=) 'b' AND t.typisdefined AND p.prolang OPERATOR(pg_catalog.=) 13"
 
-// loadLibraries loads the libraries of extension types if the batch may read their settings.
+// loadLibraries makes the server load the libraries of extension types, if the batch may read
+// settings that those libraries define.
 func (s *session) loadLibraries() error {
 	names := s.cycle.class.Reads
 	if names == "" || s.txnStatus == wire.Failed {

@@ -88,7 +88,7 @@ func isSettableAfterStartup(name string) bool {
 	case "", "role", "session_authorization", "replication":
 		return false
 	case "session_preload_libraries", "local_preload_libraries", "dynamic_library_path", "temp_buffers", "seed":
-		return false // SET accepts them, but they take effect only at the start or at first use
+		return false // SET accepts these settings, but they take effect only at connection start or at first use
 	}
 	return setting.IsSettable(name) && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") == ""
 }
@@ -104,8 +104,8 @@ func isPlainApplicationName(value string) bool {
 }
 
 // addHostToApplicationName appends the client's address to application_name, for pg_stat_activity.
-// The port is omitted so that clients with the same name and host can share connections without a
-// settings sync.
+// The port is omitted, so that clients with the same name and host can share connections without a
+// SET each time.
 func addHostToApplicationName(settings map[string]string, address string) {
 	name := settings["application_name"]
 	if name == "" {
@@ -189,8 +189,9 @@ func (s *session) trySettingsOnServer(settings map[string]string) (canonical map
 	return canonical, nil
 }
 
-// withAnyConn calls use with a connection for the session's login to any usable node. use must
-// leave the connection idle. If use fails, the connection is discarded.
+// withAnyConn calls the function use with a connection to any usable node, opened with the
+// session's login. The function must leave the connection idle. If it fails, the connection is
+// discarded.
 func (s *session) withAnyConn(use func(*backend.Conn) error) error {
 	s.briefUse = true
 	defer func() { s.briefUse = false }()
@@ -270,7 +271,8 @@ func settingsKey(settings map[string]string) string {
 	return b.String()
 }
 
-// checkedSettings is the result of trySettingsOnServer. It expires, because a value may name an object.
+// checkedSettings is a cached result of trySettingsOnServer. It expires, because the value of a
+// setting may name a database object that can change.
 type checkedSettings struct {
 	values    map[string]string
 	checkedAt time.Time

@@ -39,7 +39,8 @@ func (s *session) detectDefaultsUse() {
 	s.defaultsUse = setting.UseOfDefaults(bytes.Join(texts, []byte(";")), startupSettings)
 }
 
-// requireStartupDefaults makes r a request for a connection that has the client's startup settings.
+// requireStartupDefaults changes the pool request r to ask for a connection that was opened with
+// the client's startup settings.
 func (s *session) requireStartupDefaults(r *pool.Request) {
 	params := slices.Clone(r.Login.Params)
 	for _, name := range sortedKeys(s.settings.Brought) {
@@ -49,8 +50,8 @@ func (s *session) requireStartupDefaults(r *pool.Request) {
 }
 
 // restoreStartupDefaults restores the client's startup values of settings that the batch has reset
-// inside a transaction. Outside a transaction, the settings sync before the next statement restores
-// them.
+// inside a transaction. Outside a transaction this is not needed, because the session's settings
+// are applied again before the next statement.
 func (s *session) restoreStartupDefaults() error {
 	c := &s.cycle
 	resets := c.class.Reset != route.ResetNone
@@ -66,7 +67,7 @@ func (s *session) restoreStartupDefaults() error {
 	// The batch is a single SET or RESET.
 	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "")
 	switch {
-	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a called function can have reset a setting
+	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a function that the batch called can have reset a setting
 		called := strings.Fields(c.class.Sets)
 		names = slices.DeleteFunc(names, func(n string) bool {
 			return c.class.Multi || c.class.Reason == route.ReasonSetting || !slices.Contains(called, n)
@@ -83,7 +84,7 @@ func (s *session) restoreStartupDefaults() error {
 	if len(names) == 0 {
 		return nil
 	}
-	class := c.class // copied, because the internal query replaces the cycle
+	class := c.class // copied, because the internal query overwrites s.cycle
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
 		for _, name := range names {

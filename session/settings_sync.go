@@ -20,9 +20,9 @@ import (
 // A connection whose sync fails is discarded. A read then moves to another node. On the leader,
 // another connection is tried before the client gets the error.
 
-// syncSettings gives the held connection the session's settings before the batch runs. The commands
-// are sent together with the batch if a failure is certain to stop the batch; otherwise
-// syncSettings runs them and waits.
+// syncSettings applies the session's settings to its server connection before the batch runs. The
+// SET commands are sent together with the batch if their failure is certain to keep the batch from
+// running. Otherwise syncSettings sends them first and waits for the result.
 func (s *session) syncSettings(b *batch) error {
 	c := s.serverConn
 	reset := s.claimConn()
@@ -89,8 +89,9 @@ func (s *session) wantedSettings(c *backend.Conn) map[string]string {
 	return want
 }
 
-// recordRejectedSetting records that a node rejects the session's default of a setting, for example
-// because its host lacks the locale. That node then uses its own default until the proxy restarts.
+// recordRejectedSetting records that a node rejects the session's default value for a setting, for
+// example because the node's host lacks the locale. That node then uses its own default until the
+// proxy restarts.
 func (s *Server) recordRejectedSetting(c *backend.Conn, serverErr *wire.Error) {
 	_, rest, _ := strings.Cut(serverErr.Message, `"`)
 	name, _, _ := strings.Cut(rest, `"`)

@@ -8,10 +8,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// beginSettingsTxn holds the extended-protocol messages that begin the transaction of a settings
-// sync. If BEGIN fails, the server skips the following messages. If a later command fails, the
-// client's statement meets a failed transaction. So a statement never runs with the wrong settings.
-// The explicit isolation level overrides a stricter default.
+// beginSettingsTxn holds the extended-protocol messages that begin the transaction in which a
+// session's settings are applied to a connection. If BEGIN fails, the server skips the following
+// messages. If a later command fails, the client's statement finds the transaction aborted. So a
+// statement never runs with the wrong settings. The explicit isolation level overrides a stricter
+// default.
 var beginSettingsTxn = appendParseBindExecute(nil, "BEGIN ISOLATION LEVEL READ COMMITTED")
 
 // appendParseBindExecute appends Parse, Bind and Execute messages for sql, without a Sync.
@@ -21,16 +22,16 @@ func appendParseBindExecute(b []byte, sql string) []byte {
 	return append(b, wire.Execute, 0, 0, 0, 9, 0, 0, 0, 0, 0)
 }
 
-// addSettingsSteps adds the steps that consume the responses to one Parse, Bind and Execute of a
-// settings sync.
+// addSettingsSteps tells the session to expect, and hide from the client, the responses to the
+// Parse, Bind and Execute of one command that applies its settings.
 func (s *session) addSettingsSteps() {
 	s.cycle.addInternalStep(step{typ: wire.Parse, purpose: purposeSyncSettings, setsUnnamed: true, unnamedID: backend.Unknown})
 	s.cycle.addInternalStep(step{typ: wire.Bind, purpose: purposeSyncSettings})
 	s.cycle.addInternalStep(step{typ: wire.Execute, purpose: purposeSyncSettings})
 }
 
-// queuePendingSettings queues the pending settings sync. beforeQuery is true if a Query message
-// follows immediately.
+// queuePendingSettings queues the commands that apply the session's settings to the connection.
+// beforeQuery is true if a Query message follows immediately.
 func (s *session) queuePendingSettings(beforeQuery bool) {
 	p, c := s.pendingSettings, &s.cycle
 	s.pendingSettings = nil
@@ -58,8 +59,9 @@ func (s *session) serverKeepsImplicitTxn() bool {
 	return err != nil || n >= 18 // a version such as 19beta1 does not parse
 }
 
-// queueSettingsInReadTxn queues the commands in the implicit transaction of the read that follows,
-// which saves a transaction and a response. If a command fails, the server skips the read.
+// queueSettingsInReadTxn queues the commands that apply the session's settings so that they run in
+// the implicit transaction of the following read. This saves a transaction and a response. If a
+// command fails, the server skips the read.
 func (s *session) queueSettingsInReadTxn(commands []string) {
 	for _, sql := range commands {
 		s.serverOut = appendParseBindExecute(s.serverOut, sql)
@@ -69,8 +71,9 @@ func (s *session) queueSettingsInReadTxn(commands []string) {
 	s.cycle.syncInClientTxn = true
 }
 
-// revertSettingsSync restores the record of the connection's previous settings after the client's
-// transaction has failed, if the settings sync ran in that transaction.
+// revertSettingsSync is called after the client's transaction has failed. If the session's settings
+// were applied in that transaction, the server has undone them, so it restores the proxy's record
+// of the connection's previous settings.
 func (s *session) revertSettingsSync() {
 	if s.cycle.syncInClientTxn {
 		s.serverConn.Settings, s.serverConn.Set = nil, s.cycle.previousSettings
@@ -78,7 +81,8 @@ func (s *session) revertSettingsSync() {
 	}
 }
 
-// settingsSyncError is a failed settings sync. cause is the server's error.
+// settingsSyncError reports that the session's settings could not be applied to a server
+// connection. cause is the server's error.
 type settingsSyncError struct{ cause *wire.Error }
 
 func (e *settingsSyncError) Error() string {

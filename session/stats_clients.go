@@ -15,7 +15,7 @@ type Client struct {
 	PID                     uint32 // the process ID that the client received at login
 	Begun                   time.Time
 	State                   string // login, idle, active, in transaction, failed transaction, replication, console
-	Pinned                  string // the session's pin reasons; "" if it is not pinned
+	Pinned                  string // why the session must keep its server connection; "" if it need not
 	Token                   lsn.Token
 
 	ID          uint64        // unique among the clients of this proxy

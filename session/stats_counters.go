@@ -26,7 +26,8 @@ type counters struct {
 	IdleTransactionTimeouts atomic.Uint64 `name:"idle_transaction_timeouts_total" help:"Clients disconnected by idle_transaction_timeout."`
 	ClientIdleTimeouts      atomic.Uint64 `name:"client_idle_timeouts_total" help:"Clients disconnected by client_idle_timeout or by their idle_session_timeout."`
 
-	// These have no tags because they reach the metrics through Stat and the released type admin.Sessions.
+	// These fields have no tags, because they reach the metrics through Stat and the public type
+	// admin.Sessions.
 	Clients, Replications            atomic.Uint64 // connections accepted
 	SilentConnections                atomic.Uint64 // connections closed because a follower stopped responding
 	Retries                          atomic.Uint64 // reads retried after their connection was lost

@@ -13,7 +13,7 @@ import (
 type loopCounts struct {
 	nodes                []nodeCounts // indexed by node
 	commitLSNQueries     uint64       // LSN queries after commits
-	shortcutReads        uint64       // reads served entirely on the shortcut
+	shortcutReads        uint64       // reads that the event loop served without starting a task
 	retriesBySQLState    [len(followerRefusalCodes)]uint64
 	fallbacks            [placement.FallbackCount][placement.WhyCount]uint64
 	nonReads             [route.ReasonUtility + 1]uint64 // statements that ran on the leader because they are not provably reads
@@ -30,7 +30,8 @@ type nodeCounts struct {
 	writes uint64
 }
 
-// countStatements counts the statements of a batch that is not placed as a read.
+// countStatements adds a batch's statements to the statistics, if the batch did not go through read
+// routing.
 func (s *session) countStatements(b *batch, why placement.Why) {
 	counts := &s.loopState.counts
 	counts.nodes[s.serverConn.Node].reads[s.policy.Level][why] += b.numReads + b.numLeaderReads

@@ -87,8 +87,9 @@ func (c *loopCounts) trafficFor(database string) *Traffic {
 	return t
 }
 
-// maxCountedDatabases bounds the names that are counted separately; the rest are counted as "*".
-// With a wildcard entry that has a dbname, clients can choose any number of names.
+// maxCountedDatabases limits the database names that are counted separately; the rest are counted
+// as "*". The limit is needed because clients can use any name if the configuration has a wildcard
+// database entry with a dbname.
 const maxCountedDatabases = 10_000
 
 func (t *Traffic) add(o *Traffic) {

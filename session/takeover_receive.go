@@ -26,7 +26,7 @@ type Arrivals struct {
 
 	mu        sync.Mutex                   // guards the fields below
 	settings  map[string]*backend.Settings // keyed by their JSON text, so that sessions share equal settings
-	ddlCounts map[string]uint64            // by database: the old process's last DDL count
+	ddlCounts map[string]uint64            // for each database, the old process's count of DDL changes, as last received
 }
 
 // Inherit prepares the server to receive clients from a process that calls HandOver. The caller
@@ -44,9 +44,9 @@ func (a *Arrivals) Done() {
 }
 
 // Take creates a session from a client's socket and its exported state. If it fails, it closes the
-// socket. The session does not read from the client until begin(true) is called, which must happen
-// only after the old process knows that the client was accepted. begin(false) leaves the client to
-// the old process.
+// socket. Otherwise it returns a function, begin. The session does not read from the client until
+// begin(true) is called, which must happen only after the old process knows that the client was
+// accepted. begin(false) leaves the client to the old process.
 func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) {
 	p, err := decodeSessionState(state)
 	var settings []*backend.Settings
@@ -61,7 +61,7 @@ func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) 
 	ls := a.srv.reserveLeastLoadedLoop(nil)
 	var x *session
 	done := make(chan struct{})
-	err = errNotRestored // remains the result if adoptClient panics
+	err = errNotRestored // err keeps this value if adoptClient panics
 	posted := ls.loop.Post(func() {
 		defer close(done)
 		x, err = a.adoptClient(ls, socket, p, settings)
@@ -133,8 +133,9 @@ func (a *Arrivals) decodeSettings(p *sessionState) ([]*backend.Settings, error) 
 	return all, nil
 }
 
-// invalidateCatalogIfChanged invalidates the catalog of the client's database, unless the old
-// process's DDL count is unchanged since the previous client of that database.
+// invalidateCatalogIfChanged invalidates the catalog of a handed-over client's database, because
+// the old process may have seen DDL. It does nothing if the old process reports the same DDL count
+// as it did for the previous client of that database.
 func (a *Arrivals) invalidateCatalogIfChanged(p *sessionState) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -152,7 +153,7 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 		return err
 	}
 	login := backend.Login{User: p.User.raw, Database: p.Database.raw, DBName: p.DBName.raw, Secret: s.srv.auth.RoleSecret(p.User.raw), Triggers: p.Triggers}
-	if p.ClientUser.raw != "" { // a forced user's password is for this database only
+	if p.ClientUser.raw != "" { // the password of a configured ServerUser is valid for this database only
 		login.Secret = auth.NewSecret(p.User.raw)
 	}
 	login.Secret.LearnCarried(p.Secret)
@@ -248,9 +249,9 @@ func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 // latest schema change. It never equals a real count.
 const outdatedDDLCount = math.MaxUint64
 
-// acquireRestored is acquire for a statement from the old process. The statement keeps its recorded
-// result type. If it is outdated, or the shared entry has another result type, the session gets a
-// private entry.
+// acquireRestored is like acquire, for a statement that the old process has handed over. The
+// statement keeps its recorded result type. If it was prepared before a schema change, or the
+// shared entry has another result type, the session gets a private entry.
 func (s *statementRegistry) acquireRestored(p *preparedState, settings *backend.Settings, ddlCount uint64) *statement {
 	body := []byte(p.Body.raw)
 	if p.Name.raw == "" {

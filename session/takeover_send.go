@@ -14,9 +14,9 @@ import (
 // session holds no server connection. So idle clients are handed over at once, and busy clients at
 // the end of their transaction. The old process keeps serving clients that cannot be handed over.
 
-// Successor offers a client's socket and session state to the new process, and reports whether the
-// process accepted them. If it returns false, the client stays. It may block. It must not close
-// socket, and may pass on only duplicates of it.
+// Successor offers a client's socket and session state to the new process, and reports whether that
+// process accepted them. If it returns false, the client stays with this process. A Successor may
+// block. It must not close the socket, and may pass on only duplicates of the descriptor.
 type Successor func(socket int, state []byte) bool
 
 // maxConcurrentHandOvers limits the idle clients per loop that are being handed over at once. The
@@ -34,8 +34,8 @@ type takeOverState struct {
 	predecessorActive  atomic.Bool                  // the process that this one took over from is still serving clients
 	predecessorClients atomic.Pointer[ClientCounts] // the clients that remain in that process; nil if none were reported
 
-	// successorRejectsInput is set when the successor has refused a session with unprocessed input. From then
-	// on sessions are offered only when they have none.
+	// successorRejectsInput is set when the new process has refused a session that had unprocessed
+	// client input. From then on, a session is offered only when it has no such input.
 	successorRejectsInput atomic.Bool
 }
 
@@ -137,9 +137,9 @@ func (s *session) reattachClient() error {
 // timeout, the hand-over is tried again between later transactions.
 const exportTokenTimeout = time.Second
 
-// exportState returns the session's encoded state. The new process knows the session's reads and
-// writes only through the token, so exportState first completes the token, as for a client that
-// requests it. ok is false if the token cannot be completed now or the state is too large.
+// exportState returns the session's encoded state for the new process. That process learns of the
+// session's reads and writes only through the token, so exportState first brings the token up to
+// date. ok is false if that is not possible now, or if the state is too large.
 func (s *session) exportState() (state []byte, ok bool) {
 	s.cancelled, s.policy = false, s.sessionPolicy
 	if s.followerRead.Node() != noNode && s.ensureVisibilityForToken(&route.Class{Reason: route.ReasonDML}) != nil || !s.completeToken(time.Now().Add(exportTokenTimeout)) {

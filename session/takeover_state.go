@@ -35,7 +35,8 @@ type sessionState struct {
 	Triggers bool           `json:"triggers,omitempty"` // the database has login triggers
 	Secret   auth.Carried   `json:"secret,omitzero"`    // credentials for logging in to the servers
 
-	ClientUser byteString `json:"client_user,omitzero"` // the client's own name, if User is a forced user
+	// the user name that the client sent, if the configuration replaces it with User
+	ClientUser byteString `json:"client_user,omitzero"`
 
 	// A process that does not know ReadOnlyEndpoint refuses the client, and so never lets it write.
 	ReadOnlyEndpoint bool           `json:"read_only_endpoint,omitempty"`
@@ -60,9 +61,10 @@ type sessionState struct {
 	// boundary and may end anywhere.
 	Input []byte `json:"input,omitempty"`
 
-	// Unread is the field in which the first release sends Input. This version only reads it. If it
-	// were set, the first release would accept the session and lose its input; the unknown field
-	// Input makes that release refuse the session instead.
+	// Unread is the field in which the first release of lsnproxy sends the client's unprocessed
+	// input. This version reads it but sends the field Input instead. If it sent Unread, a process
+	// of the first release would accept the session and lose the input. Input is unknown to that
+	// release, which therefore refuses the session.
 	Unread byteString `json:"unread,omitzero"`
 }
 

@@ -97,8 +97,8 @@ func (s *session) endsWithBegin(b *batch) bool {
 	return b.leadingBegin
 }
 
-// respondToTxnControl generates the response to a batch that isPlainCommand has accepted, and sets
-// the transaction status to status.
+// respondToTxnControl generates the response to a transaction command without a server, and sets
+// the session's transaction status. isPlainCommand must have accepted the batch.
 func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 	c := &s.cycle
 	if status == wire.Idle {

@@ -49,16 +49,16 @@ func (s *session) executesFirstStatement() bool {
 	return steps[execute].typ == wire.Execute && s.portalName(&steps[i]) == s.portalName(&steps[execute])
 }
 
-// portalName returns the portal name in a Bind or Execute step.
+// portalName returns the portal name in a Bind or Execute message.
 func (s *session) portalName(st *step) string {
 	name, _, _ := wire.CString(s.stepBody(st))
 	return string(name)
 }
 
-// checkSyntax reports whether the server would accept a string that may contain several statements,
-// by sending it in a Parse. The server checks the grammar first and only then rejects multiple
-// statements (exec_parse_message in tcop/postgres.c). That second error counts only if the client
-// also sent the string in a Parse.
+// checkSyntax reports whether the server would accept an SQL string that may contain several
+// statements. It finds out by sending the string in a Parse. The server checks the grammar first,
+// and only then rejects multiple statements (exec_parse_message in tcop/postgres.c). The error
+// about multiple statements counts only if the client also sent the string in a Parse.
 func (s *session) checkSyntax(text []byte) (ok bool, err error) {
 	query := s.cycle.steps[0].typ == wire.Query
 	err = s.queryBeforeBatch(func() error {
@@ -94,8 +94,9 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	return false
 }
 
-// prepareInFailedTxn does the setup for the statements that follow the rollback of a failed
-// transaction on the leader. It leaves the transaction failed.
+// prepareInFailedTxn handles a batch that rolls back a failed transaction on the leader and then
+// runs more statements. It sets up the connection for those statements, and leaves the transaction
+// failed.
 func (s *session) prepareInFailedTxn(b *batch) error {
 	if s.txnStatus != wire.Failed || !s.onLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
 		return nil
@@ -130,8 +131,8 @@ func (s *session) prepareInFailedTxn(b *batch) error {
 	return err
 }
 
-// recoverFailedTxn runs text, a ROLLBACK TO SAVEPOINT or ROLLBACK AND CHAIN, to make a failed
-// transaction usable again. The resulting parameter changes are reported to the client.
+// recoverFailedTxn runs the given ROLLBACK TO SAVEPOINT or ROLLBACK AND CHAIN command to make a
+// failed transaction usable again. The resulting parameter changes are reported to the client.
 func (s *session) recoverFailedTxn(text string) (err error) {
 	s.txnStatus, err = s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true

@@ -56,7 +56,8 @@ func takesSnapshotPerStatement(level string) bool {
 	return level == "read committed" || level == "read uncommitted"
 }
 
-// isReadCommitted reports whether the optimistic transaction is known to run at READ COMMITTED.
+// isReadCommitted reports whether the client's transaction, which has not begun on a server yet, is
+// known to run at READ COMMITTED.
 func (s *session) isReadCommitted() bool {
 	tr := &s.transcript
 	if tr.isolation == isolationUnknown && s.defaultIsReadCommitted() {

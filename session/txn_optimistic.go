@@ -25,8 +25,8 @@ import (
 // While such a read runs, s.txnStatus is the server's status, idle. The client gets the status from
 // clientTxnStatus.
 
-// errNeedsTransaction reports that a server rejected a read of an optimistic transaction, perhaps
-// because it writes.
+// errNeedsTransaction reports that a server rejected a read that the proxy ran outside the client's
+// transaction, perhaps because the statement writes.
 var errNeedsTransaction = errors.New("the statement must run inside the transaction")
 
 // mayDeferBegin reports whether the proxy may respond to a BEGIN of this class without a server.
@@ -35,8 +35,8 @@ func (s *session) mayDeferBegin(class *route.Class) bool {
 		(class.Kind == route.BeginReadOnly || class.Kind == route.Begin && class.Plain)
 }
 
-// wouldBeOptimistic reports whether a batch would begin an optimistic transaction. It ignores
-// dry-run mode.
+// wouldBeOptimistic reports whether a batch would begin an optimistic transaction: one that the
+// proxy does not begin on a server as long as it only reads. It ignores dry-run mode.
 func (s *session) wouldBeOptimistic(b *batch) bool {
 	return s.mayDeferBegin(&b.class) && s.policy.Optimistic && s.policy.Level != placement.LevelLeader &&
 		(b.class.Kind == route.Begin || s.policy.Remembers()) // otherwise a later read could see older data on another follower
@@ -57,9 +57,9 @@ func (s *session) deferBegin(b *batch) (bool, error) {
 	return true, s.respondToTxnControl(b, control.Tag, wire.InTx)
 }
 
-// serveOptimisticTxn serves a batch of an optimistic transaction. If the batch needs a real
-// transaction, serveOptimisticTxn begins one on a server and returns false, and the caller runs the
-// batch.
+// serveOptimisticTxn serves a batch of a transaction that has not begun on any server yet. If the
+// batch needs a real transaction, serveOptimisticTxn begins one on a server and returns false, and
+// the caller runs the batch.
 func (s *session) serveOptimisticTxn(b *batch) (served bool, err error) {
 	if tag, status, ok := s.applyTxnControl(b); ok {
 		return true, s.respondToTxnControl(b, tag, status)
@@ -127,7 +127,8 @@ func changesTxnState(class *route.Class) bool {
 		class.Prepared != route.PreparedNone || class.Dynamic || class.Opens || class.Temporary || class.Schema
 }
 
-// readOutsideTxn runs a read of an optimistic transaction outside a transaction block.
+// readOutsideTxn runs a read outside any transaction block, for a client whose transaction has not
+// begun on a server yet.
 func (s *session) readOutsideTxn(b *batch) error {
 	policy, entryText := s.policy, s.batchTranscriptText(&b.class)
 	s.attachPortalsToSteps(b)
@@ -164,8 +165,8 @@ func (tr *transcript) policyForReads(p *placement.Policy) *placement.Policy {
 // txnMayWriteLater reports whether the current read belongs to a transaction that may write.
 func (s *session) txnMayWriteLater() bool { return s.optimistic && !s.transcript.readOnly }
 
-// clientTxnStatus returns the transaction status to send to the client when a server reports
-// status.
+// clientTxnStatus converts the transaction status that a server reported into the status to send to
+// the client.
 func (s *session) clientTxnStatus(status byte) byte {
 	switch {
 	case !s.optimistic:
@@ -177,9 +178,9 @@ func (s *session) clientTxnStatus(status byte) byte {
 	}
 }
 
-// beginTxnOnServer begins the optimistic transaction on a server, with the status that the client
-// last saw. If that fails, the transaction stays optimistic, so that the client can roll back
-// without a server.
+// beginTxnOnServer begins the client's transaction on a server, after the proxy has deferred it.
+// The transaction gets the status that the client last saw. If this fails, the transaction stays
+// deferred, so that the client can roll back without a server.
 func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 	status := s.txnStatus
 	s.optimistic, s.txnStatus = false, wire.Idle
@@ -201,8 +202,9 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 	return nil
 }
 
-// beginTxnOnFollower chooses a node for a READ ONLY transaction as for a read of the whole
-// database, and runs the transcript there. The node may be the leader.
+// beginTxnOnFollower begins a deferred READ ONLY transaction on a server, by running its recorded
+// statements. It chooses the node as it would for a read of the whole database, so the node may be
+// the leader.
 func (s *session) beginTxnOnFollower(b *batch) error {
 	s.transcript.policy, s.transcript.tokenAdvanced, s.readConflicted = s.policy, false, false
 	for t := (readAttempts{count: 1}); ; t.count++ {

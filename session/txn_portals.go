@@ -18,13 +18,13 @@ type portal struct {
 	name      string
 	stmt      *statement // nil if the portal cannot be recreated
 	bindTail  []byte     // the Bind body after the portal and statement names
-	entryText string     // transcript text to record when the portal is executed
+	entryText string     // the SQL to record when the portal is executed, for recreating the transaction on another server
 	started   bool       // executed at least once
 	completed bool       // executed to completion
 }
 
-// attachPortalsToSteps sets the portal of each Bind, Execute and Close step, before the batch is
-// sent.
+// attachPortalsToSteps links each Bind, Execute and Close message of the batch to the portal that
+// it refers to. It runs before the batch is sent.
 func (s *session) attachPortalsToSteps(b *batch) {
 	if !b.complete && !b.leadingBegin { // portals are not tracked through the rest of an incomplete batch
 		s.transcript.portals = nil
@@ -64,8 +64,8 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	return p
 }
 
-// portalForStep returns the portal that the step at index refers to, or nil if it is unknown. body
-// begins with the portal's name.
+// portalForStep returns the portal that the batch's message at the given index refers to, or nil if
+// the portal is unknown. The body argument begins with the portal's name.
 func (s *session) portalForStep(index int, body []byte) *portal {
 	name, _, _ := wire.CString(body)
 	for i := index - 1; i >= 0; i-- {
@@ -84,8 +84,8 @@ func (tr *transcript) findPortal(name string) *portal {
 	return tr.portals[i]
 }
 
-// removePortal removes the named portal from the transcript, and its entry too if that is no longer
-// needed.
+// removePortal forgets the named portal. It also removes the recorded statement that ran in the
+// portal, unless that statement is still needed to recreate the transaction.
 func (tr *transcript) removePortal(name string) {
 	p := tr.findPortal(name)
 	if p == nil {
@@ -100,8 +100,8 @@ func (tr *transcript) removePortal(name string) {
 	}
 }
 
-// recordPortals records in the transcript the portals that a successful batch created, executed and
-// closed.
+// recordPortals records which portals a successful batch created, executed and closed, so that they
+// can be recreated on another server.
 func (tr *transcript) recordPortals(s *session) {
 	if s.cycle.class.Frees&route.PinCursor != 0 { // the SQL command CLOSE can also close protocol-level portals
 		for _, p := range tr.portals {
@@ -128,9 +128,10 @@ func (tr *transcript) recordPortals(s *session) {
 	}
 }
 
-// restorablePortals returns the names of the portals that can be recreated, each quoted and
-// preceded by a comma. lost reports whether the unnamed portal is unfinished and the next batch may
-// still use it. replaced says that the next batch replaces the unnamed portal.
+// restorablePortals returns the names of the portals that can be recreated on another server, each
+// quoted and preceded by a comma. The result lost is true if the unnamed portal is unfinished and
+// the next batch may still use it. The argument replaced is true if the next batch replaces the
+// unnamed portal.
 func (tr *transcript) restorablePortals(replaced bool) (names string, lost bool) {
 	for _, p := range tr.portals {
 		switch {

@@ -29,7 +29,7 @@ import (
 // txnState is the state of the session's current transaction.
 type txnState struct {
 	txnStatus          byte        // last status sent to the client: idle, in a transaction, or failed
-	optimistic         bool        // not begun on any server yet (txn_optimistic.go)
+	optimistic         bool        // the client is in a transaction that has not begun on any server yet (txn_optimistic.go)
 	ranDDL             bool        // the transaction may have changed the catalog
 	ranDDLOrDrop       bool        // the transaction may have changed the catalog or dropped objects
 	hasLocalSettings   bool        // the transaction may have local settings, as from SET LOCAL
@@ -39,11 +39,11 @@ type txnState struct {
 	unexecutedBinds    *batch      // effects of portals that were bound but not executed, applied at a later Execute
 }
 
-// transcript records the statements that recreate an optimistic transaction, or a transaction on a
-// follower, on another server.
+// transcript records the statements needed to recreate a transaction on another server. It is kept
+// for a transaction that runs on a follower or has not begun on any server yet.
 type transcript struct {
 	entries    []transcriptEntry // in order; the first is the BEGIN
-	incomplete bool              // a statement could not be recorded, so the transaction cannot move
+	incomplete bool              // a statement could not be recorded, so the transaction cannot be recreated on the leader
 	portals    []*portal
 
 	policy        *placement.Policy // the policy under which the follower was chosen
@@ -51,7 +51,7 @@ type transcript struct {
 
 	isolation isolationKind
 
-	// Used only by optimistic transactions:
+	// The following fields are used only while the transaction has not begun on any server.
 	readOnly        bool              // the transaction was begun READ ONLY
 	needsServer     bool              // the next statement must begin the transaction on a server
 	savepoints      []string          // oldest first
@@ -68,23 +68,27 @@ const (
 	isolationPerTransaction               // the first query takes the transaction's only snapshot
 )
 
-// transcriptEntry is one statement in a transcript.
+// transcriptEntry is one recorded statement, to be run again if the transaction is recreated on
+// another server.
 type transcriptEntry struct {
-	text   string  // SQL to run; readPlaceholder for a read; empty if only the portal matters
+	text   string  // the SQL to run again; readPlaceholder for a read; empty if the entry exists only to recreate its portal
 	portal *portal // the portal that ran the statement, if it is still open
 }
 
-// readPlaceholder replaces reads in the transcript. Running it takes a snapshot, as the reads did.
+// readPlaceholder is run in place of a transaction's earlier reads when the transaction is
+// recreated on another server. It takes a snapshot, as those reads did.
 const readPlaceholder = "SELECT 1"
 
-// maxTranscriptEntries limits the length of a transcript.
+// maxTranscriptEntries limits the number of statements that are recorded for recreating a
+// transaction on another server.
 const maxTranscriptEntries = 100
 
 // eventualPolicy is the recorded policy of a transaction begun by AND CHAIN. No follower was chosen
 // for that transaction, so any stricter level is checked again.
 var eventualPolicy = &placement.Policy{Level: placement.LevelEventual}
 
-// recordInTranscript records a successful batch of a transaction on a follower.
+// recordInTranscript records a successful batch of a transaction on a follower, so that the
+// transaction can be recreated on the leader.
 func (s *session) recordInTranscript(entryText string) {
 	tr := &s.transcript
 	if s.serverConn == nil || s.onLeader || s.cycle.failed || s.txnStatus != wire.InTx {
@@ -97,7 +101,7 @@ func (s *session) recordInTranscript(entryText string) {
 	tr.recordBatch(s, entryText)
 }
 
-// recordBatch records text, if it is not empty, and the batch's use of portals.
+// recordBatch records the given SQL text, unless it is empty, and the batch's use of portals.
 func (tr *transcript) recordBatch(s *session, text string) {
 	if text != "" {
 		tr.addEntry(transcriptEntry{text: text})
@@ -151,8 +155,9 @@ func (s *session) batchText() string {
 	return ""
 }
 
-// moveTxnIfNeeded moves the transaction to the leader if the batch cannot run on its follower. It
-// returns the text to record in the transcript if the batch stays and succeeds.
+// moveTxnIfNeeded moves a transaction from its follower to the leader if the batch cannot run on
+// the follower. It returns the SQL to record, for a possible later move, if the batch succeeds on
+// the follower.
 func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	class := &b.class
 	if s.needsFresherData(class) {
@@ -188,8 +193,9 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	return "", s.rejectUnreplicatedRead(class)
 }
 
-// needsFresherData reports whether a batch reads rows under a newer token or a stricter level than
-// the transaction's follower was chosen for.
+// needsFresherData reports whether a batch reads rows and may need newer data than the
+// transaction's follower has. That is so if the session's token has advanced, or its consistency
+// level has become stricter, since the follower was chosen.
 func (s *session) needsFresherData(class *route.Class) bool {
 	tr := &s.transcript
 	// The usual case; tr.policy is nil if the server began the transaction implicitly.
@@ -204,8 +210,9 @@ func readsRows(class *route.Class) bool {
 	return !class.Bare && (class.Kind == route.Read || class.Opens)
 }
 
-// enforceAutoLevelInTxn applies level auto to each new snapshot of a transaction on a follower. If
-// the follower lacks a commit, the transaction moves to the leader, or waits if it cannot move.
+// enforceAutoLevelInTxn checks, for each new snapshot of a transaction on a follower, that the
+// follower has every commit that consistency level auto requires. If not, the transaction moves to
+// the leader, or waits if it cannot move.
 func (s *session) enforceAutoLevelInTxn(b *batch) error {
 	tr := &s.transcript
 	if tr.countReads() > 0 || len(tr.portals) > 0 {
@@ -237,13 +244,13 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 	return errSnapshotOnFollower
 }
 
-// catchUpOrMoveTxn makes the transaction satisfy the current token and level. It stays on its
-// follower if that catches up in time, and otherwise moves to the leader. If neither is possible,
-// the result is errSnapshotOnFollower.
+// catchUpOrMoveTxn makes a transaction on a follower see the data that the session's current token
+// and consistency level require. The transaction stays if the follower catches up in time, and
+// otherwise moves to the leader. If neither is possible, the result is errSnapshotOnFollower.
 func (s *session) catchUpOrMoveTxn(b *batch) error {
 	tr, conn := &s.transcript, s.serverConn
-	// As in verifyReplayLSN, complete the token first if it is pending on this node from before
-	// the connection was opened.
+	// As in verifyReplayLSN: if the token does not yet cover activity on this node from before the
+	// connection was opened, bring the token up to date first.
 	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget()))
 	r, err := s.placeRead(^(1 << uint(conn.Node)), false)
 	if err != nil || r.why == placement.WhyStale {
@@ -275,8 +282,9 @@ func (s *session) catchUpOrMoveTxn(b *batch) error {
 	return s.withFallbackShare(func() error { return s.moveTxnToLeader(b) })
 }
 
-// hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its own. The
-// transaction must have run a query, after which its level cannot change.
+// hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its
+// own. The transaction must already have run a query, so that its isolation level can no longer
+// change.
 func (s *session) hasPerStatementSnapshots() (bool, error) {
 	tr := &s.transcript
 	if tr.isolation != isolationUnknown {
@@ -327,14 +335,15 @@ func canStayOnFollower(class *route.Class) bool {
 	return false
 }
 
-// objectNameSettings are the settings whose values name database objects, which a follower may not
-// have replayed yet.
+// objectNameSettings lists the settings whose values name database objects. A follower may not have
+// replayed the creation of those objects yet.
 var objectNameSettings = []string{
 	"role", "session_authorization", "default_text_search_config", "default_tablespace", "temp_tablespaces", "default_table_access_method",
 }
 
-// batchTranscriptText returns the transcript text for a batch that does not move the transaction.
-// Executed portals are recorded separately, by recordPortals.
+// batchTranscriptText returns the SQL to record for a batch that stays on the follower, so that the
+// transaction can later be recreated on the leader. Executed portals are recorded separately, by
+// recordPortals.
 func (s *session) batchTranscriptText(class *route.Class) string {
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
@@ -351,8 +360,9 @@ func (s *session) batchTranscriptText(class *route.Class) string {
 	return ""
 }
 
-// transcriptText returns the transcript text for a statement: readPlaceholder for a read, "" if
-// there is nothing to repeat, and otherwise the statement itself.
+// transcriptText returns the SQL to run in place of a statement when its transaction is recreated
+// on another server: readPlaceholder for a read, "" if there is nothing to repeat, and otherwise
+// the statement itself.
 func transcriptText(class *route.Class, text string) string {
 	switch {
 	case class.Kind == route.Empty || class.Kind == route.Own || class.Kind == route.Commit || class.Kind == route.Rollback || len(text) == 0:
@@ -397,7 +407,7 @@ func (s *session) canMoveTxn() (bool, error) {
 }
 
 // errStateOnFollower rejects a statement that would create a lock or session state on a follower,
-// in a transaction that cannot move.
+// in a transaction that cannot move to the leader.
 var errStateOnFollower = &wire.Error{
 	Code: sqlstate.ReadOnlyTransaction, Message: "cannot acquire a lock or create session state in a read-only transaction that must stay on a follower",
 	Hint: "Make this the first statement of the transaction, close open cursors first, or begin the transaction without READ ONLY.",
@@ -427,9 +437,9 @@ func (s *session) endTxnOnFollower() {
 	}
 }
 
-// beginTxnOnLeader acquires a leader connection and runs the transcript on it. The transcript
-// writes nothing, so it is retried on another connection if the connection is lost or the settings
-// sync fails.
+// beginTxnOnLeader acquires a leader connection and recreates the transaction there by running its
+// recorded statements. These statements write nothing, so they are retried on another connection if
+// the connection is lost or the session's settings cannot be applied.
 func (s *session) beginTxnOnLeader(b *batch) error {
 	s.txnStatus, s.tracksReads = wire.Idle, true
 	if err := s.enterWriteBarrier(); err != nil {
@@ -467,7 +477,8 @@ func (s *session) beginTxnOnLeader(b *batch) error {
 	}
 }
 
-// discardConnAfterFailedBegin closes the connection, if any, on which the transcript could not be run.
+// discardConnAfterFailedBegin closes the session's server connection, if it has one, after an
+// attempt to recreate the transaction on it has failed.
 func (s *session) discardConnAfterFailedBegin() {
 	if s.serverConn != nil {
 		s.clientOut.discard(s.serverConn)
@@ -477,15 +488,16 @@ func (s *session) discardConnAfterFailedBegin() {
 	s.txnStatus, s.cycle.resetsConn = wire.Idle, false
 }
 
-// runTranscript recreates the client's transaction on the held connection by running the
-// transcript.
+// runTranscript recreates the client's transaction on the session's server connection by running
+// the statements recorded for it.
 func (s *session) runTranscript(b *batch) (err error) {
 	tr := &s.transcript
 	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
 	for _, e := range tr.entries {
 		switch p := e.portal; {
 		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder):
-			// Skip only a read whose unnamed portal the batch replaces.
+			// A completed portal is recreated, unless it is a read's unnamed portal and the batch
+			// replaces it.
 			err = s.rerunPortalEntry(e)
 		case e.text != "" && !(e.text == readPlaceholder && snapshot):
 			s.txnStatus, err = s.queryTxnStatus(func() { s.queueQuery(e.text) })

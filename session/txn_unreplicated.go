@@ -27,8 +27,9 @@ func (s *session) rejectUnreplicatedRead(class *route.Class) error {
 	case class.Reason != route.ReasonUnknownRelation && class.Unseen == "":
 		return nil
 	}
-	// A relation is missing from the catalog. Parsing locks every relation that a statement reads,
-	// also through views, so the follower's pg_locks shows whether one is a sequence.
+	// A relation is missing from the catalog, so ask the follower. Parsing a statement locks every
+	// relation that it reads, including through views, so pg_locks shows whether one of them is a
+	// sequence.
 	text := s.batchText()
 	var locked string
 	err := s.queryBeforeBatch(func() (err error) {

@@ -23,8 +23,9 @@ import (
 // showableVariables lists the proxy variables that SHOW accepts.
 var showableVariables = append([]string{"token", "node", "pinned", "route"}, variable.Names...)
 
-// variablesToShow returns the variables that must be set on the connection for the batch's SHOW
-// statements. It omits variables that the session has set, because the server already has them.
+// variablesToShow returns the proxy variables (lsnproxy.*) that must be set on the connection so
+// that the batch's SHOW statements can return them. It omits variables that the session has set,
+// because the server already has them.
 func (s *clientSettings) variablesToShow(b *batch) []string {
 	if b.shownVariables == nil {
 		return nil
@@ -67,9 +68,9 @@ func (s *session) variableValue(name string) string {
 	}
 }
 
-// completeTokenForShow updates the token before a batch shows it. The token always covers the
-// session's writes, or an error is returned. It covers the session's reads if their position can be
-// found within the wait budget.
+// completeTokenForShow updates the session's token before a batch runs SHOW lsnproxy.token. The
+// token always covers the session's writes, or an error is returned. It covers the session's reads
+// if their WAL position can be found within the wait budget.
 func (s *session) completeTokenForShow(b *batch) error {
 	wait := s.policy.Budget()
 	if s.tokenState.HasPendingWrite() {
@@ -102,8 +103,9 @@ func variablesSetBy(class *route.Class) (all []variable.Assignment) {
 	return all
 }
 
-// setVariables applies assignments to the current batch's policy. A token stays imported even if
-// the transaction rolls back, because requiring a later position is always safe.
+// setVariables applies assignments of proxy variables to the current batch's policy. An assigned
+// token stays in effect even if the transaction rolls back, because requiring a later WAL position
+// is always safe.
 func (s *session) setVariables(all []variable.Assignment) error {
 	p := *s.policy
 	for _, v := range all {
@@ -184,9 +186,9 @@ func (s *session) saveTxnPolicy(b *batch) {
 	}
 }
 
-// applyQueriedVariable applies a variable's value, as queried from the server, to the session's
-// policy. A value that a function has set was not validated before. If it is invalid, the client
-// gets a warning and the result is false.
+// applyQueriedVariable applies the value of a proxy variable, as queried from the server, to the
+// session's policy. If a function set the value, the proxy has not validated it yet. For an invalid
+// value, the client gets a warning and the result is false.
 func (s *session) applyQueriedVariable(name, value string) bool {
 	p, err := variable.Apply(*s.sessionPolicy, *s.basePolicy, name, value)
 	if e, ok := asNonFatalError(err); ok {
@@ -202,8 +204,8 @@ func (s *session) applyQueriedVariable(name, value string) bool {
 	return true
 }
 
-// importToken validates a token from the client and makes the session's later reads see the writes
-// that it covers.
+// importToken validates a token from the client, and makes the session's later reads see the writes
+// that the token covers.
 func (s *session) importToken(text string) error {
 	reject := func(hint, format string, args ...any) error {
 		s.srv.counters.TokensRefused.Add(1)

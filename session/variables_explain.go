@@ -13,7 +13,8 @@ import (
 // So the statement is routed, prepared, described and checked as usual, in any protocol and format,
 // but is not executed. The proxy replaces only the result rows.
 
-// explainMark is appended to the parse context of a prepared EXPLAIN (LSNPROXY).
+// explainMark is appended to the key under which prepared statements are shared (the parse
+// context), to mark a statement as an EXPLAIN (LSNPROXY).
 const explainMark = "\x00explain"
 
 func (st *statement) isProxyExplain() bool { return strings.HasSuffix(st.parseContext, explainMark) }

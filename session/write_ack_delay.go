@@ -25,11 +25,13 @@ const defaultCommitAckDelay = 10 * time.Millisecond
 type commitDelayState struct {
 	lastReadAt    atomic.Int64 // instant of the last read at level service
 	lastTimeoutAt atomic.Int64 // instant at which a wait for a follower last timed out
-	backoff       atomic.Int64 // how long after that timeout commits are not delayed; 0 after a success
+	// for how long after the last timeout commits are acknowledged without delay; 0 after a
+	// successful wait
+	backoff atomic.Int64
 }
 
 const (
-	readerActiveWindow    = topology.Instant(100 * time.Millisecond) // how long after a read readers count as active
+	readerActiveWindow    = topology.Instant(100 * time.Millisecond) // readers count as active for this long after a read
 	minCommitDelayBackoff = topology.Instant(5 * time.Millisecond)
 	maxCommitDelayBackoff = topology.Instant(time.Second)
 	readStampInterval     = topology.Instant(time.Millisecond)

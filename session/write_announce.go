@@ -14,8 +14,9 @@ import (
 // One topology.Lease after the commit, the other proxy's own samples of the leader cover it in any
 // case.
 
-// deferAckUntilAnnounced is called before the client learns of a commit. If other proxies may not
-// have noticed this one yet, it sets the time until which awaitProxyAnnounced waits.
+// deferAckUntilAnnounced is called before the client learns of a commit. Another proxy that has not
+// noticed this one yet could miss the commit. In that case, deferAckUntilAnnounced sets the time
+// until which awaitProxyAnnounced delays the acknowledgement.
 func (s *session) deferAckUntilAnnounced() {
 	if now := topology.Now(); !s.srv.board.View().Announced(now) && !s.srv.skipsAnnouncement.Load() {
 		s.ackAfter = now + topology.Instant(topology.Lease)

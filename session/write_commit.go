@@ -15,8 +15,8 @@ import (
 // client receives that message. Their LSN comes from the monitor's next sample of the leader,
 // because a query in the next transaction would take that transaction's snapshot.
 
-// blockState is what the command tags of a cycle have shown about the transaction block: whether it
-// began or ended.
+// blockState says whether the command tags of the current request have shown a transaction block to
+// begin or to end.
 type blockState uint8
 
 const (
@@ -25,8 +25,8 @@ const (
 	blockEnded
 )
 
-// commitState tracks whether a command tag of the cycle has reported a commit, and whether the
-// commit has been recorded.
+// commitState tracks whether a command tag of the current request has reported a commit, and
+// whether the proxy has recorded that commit.
 type commitState uint8
 
 const (
@@ -36,7 +36,7 @@ const (
 )
 
 // mayHaveCommitted reports whether a command with this tag may have committed a transaction before
-// the next ReadyForQuery, and the state of the block after it.
+// the next ReadyForQuery. It also returns the state of the transaction block after the command.
 func mayHaveCommitted(tag []byte, block blockState, status byte) (bool, blockState) {
 	command, _, _ := bytes.Cut(tag, []byte(" "))
 	switch string(command) {
@@ -75,16 +75,16 @@ func (s *session) recordReportedCommit() {
 	s.publishDDL()
 }
 
-// finishChainedCommit records a commit after which the session is in another transaction, and
-// waits for its LSN if the client is to get the token now.
+// finishChainedCommit records a commit that leaves the session in a new transaction, as COMMIT AND
+// CHAIN does. If the client must get its token now, it waits for the commit's LSN.
 func (s *session) finishChainedCommit() {
 	if s.recordReportedCommit(); s.fetchesCommitLSNInline() {
 		s.completeToken(time.Now().Add(s.srv.options().LeaderWait))
 	}
 }
 
-// recordNotification records the commit that sent a notification, before the client receives it.
-// The client may react over any connection, and must then see that commit.
+// recordNotification records the commit that caused a NOTIFY message, before the client receives
+// the message. The client may react over any connection, and must then see that commit.
 func (s *session) recordNotification() {
 	if s.onLeader {
 		s.recordRead(s.serverConn.Node)

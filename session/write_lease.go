@@ -24,10 +24,10 @@ import (
 // Mandate is the write lease: this proxy's permission to write, in a cluster of proxies. Its
 // methods must be safe for concurrent use and must not block.
 type Mandate interface {
-	// MayWrite reports whether new work may start on the leader at now, and returns the lease's
-	// epoch and expiry.
+	// MayWrite reports whether new work may start on the leader at the given time, and returns the
+	// lease's epoch and expiry.
 	MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool)
-	// MayFinish reports whether work that started in epoch may still continue.
+	// MayFinish reports whether work that started in the given epoch may still continue.
 	MayFinish(epoch uint64, now time.Time) bool
 	// Acknowledge reports to the cluster that this proxy no longer writes in any earlier epoch.
 	Acknowledge(epoch uint64)
@@ -37,7 +37,7 @@ type Mandate interface {
 // the leader changed or the write lease ended.
 var errLeaderChanged = clienterr.ErrLeaderChanged
 
-// leaderChangedError is the client's error for errLeaderChanged.
+// leaderChangedError is sent to a client whose server connection was closed with errLeaderChanged.
 var leaderChangedError = wire.Error{
 	Code: sqlstate.ConnectionFailure, Message: "the leader changed or the proxy's write lease expired",
 	Hint: "Retry the transaction.",
@@ -124,8 +124,9 @@ func (s *Server) hasWriteLease() bool {
 	return m.MayFinish(epoch, now)
 }
 
-// fenceOldEpochs closes the leader connections of epochs before v's, and acknowledges v's epoch
-// when none is left. It returns early if the epoch changes again.
+// fenceOldEpochs closes the leader connections that were acquired before the epoch of v. When none
+// is left, it acknowledges the new epoch to the cluster. It returns early if the epoch changes
+// again.
 func (s *Server) fenceOldEpochs(v *topology.View) {
 	for s.closeFencedConns(v.Epoch) > 0 {
 		if s.sleep(fencePollInterval); s.ctx.Err() != nil || s.board.View().Epoch != v.Epoch {

@@ -33,9 +33,9 @@ func (here *Snapshot) Passed(xmax uint64) bool {
 	return here.Xmax >= xmax && !slices.ContainsFunc(here.Running, func(xid uint64) bool { return xid < xmax })
 }
 
-// Behind returns the transactions below xmax that have not ended in this snapshot: those in
-// Running, and those from its Xmax on. It stops enumerating the latter once the result is longer
-// than most.
+// Behind returns the transactions below the given xmax that have not ended in this snapshot: those
+// in its Running list, and all from its own Xmax on. It stops adding the latter once the result is
+// longer than the given limit.
 func (here *Snapshot) Behind(xmax uint64, most int) []uint64 {
 	var xids []uint64
 	for _, xid := range here.Running {

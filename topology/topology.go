@@ -25,11 +25,12 @@ var processStart = time.Now()
 // Now reads the monotonic clock.
 func Now() Instant { return Instant(time.Since(processStart)) }
 
-// Since returns the time from earlier to i.
+// Since returns the time from the given earlier instant to i.
 func (i Instant) Since(earlier Instant) time.Duration { return time.Duration(i - earlier) }
 
-// NextTick returns the first multiple of period after i. Periodic work that is scheduled by it shares its
-// wake-ups, which cost an idle process more than the work does.
+// NextTick returns the first multiple of period after i. Periodic jobs that are scheduled with
+// NextTick wake up together. This matters because wake-ups cost an idle process more than the jobs
+// do.
 func (i Instant) NextTick(period time.Duration) Instant {
 	return i - i%Instant(period) + Instant(period)
 }
@@ -66,12 +67,14 @@ type State uint8
 
 // The states of a node. Only a Usable node serves queries.
 const (
-	Unknown    State = iota // not sampled yet
-	Down                    // not reachable, or the last sample failed
-	Foreign                 // has another system identifier, or an unsupported build
-	Superseded              // claims to be the leader, but a newer timeline, another claimant or the decree contradicts it
-	Diverged                // its timeline or LSN is not on the leader's timeline history
-	Lagging                 // exceeds a lag limit, has paused replay, or has only just caught up
+	Unknown State = iota // not sampled yet
+	Down                 // not reachable, or the last sample failed
+	Foreign              // has another system identifier, or an unsupported build
+	// claims to be the leader, but is contradicted by a newer timeline, another such node, or the
+	// proxies' leader record
+	Superseded
+	Diverged // its timeline or LSN is not on the leader's timeline history
+	Lagging  // exceeds a lag limit, has paused replay, or has only just caught up
 	Usable
 	Rejecting // responds, but rejects new connections because it is starting or shutting down
 	Duplicate // refers to the same server as another node, which is used instead
@@ -110,16 +113,18 @@ type Node struct {
 	// connection lives the server has not restarted, so its position has not moved backward.
 	Watched Instant
 
-	// Silent is the instant since when a Down node has neither responded nor refused connections,
-	// so that existing connections to it may hang indefinitely. It is 0 otherwise.
+	// Silent is set for a Down node that neither responds nor refuses connections, and is the
+	// instant at which this began. Existing connections to such a node may hang indefinitely. It is
+	// 0 otherwise.
 	Silent Instant
 
 	// Received is the end of the node's WAL on disk: a leader's flush LSN, or a follower's receive
 	// LSN (never less than its replay LSN).
 	Received lsn.LSN
 
-	// Commits, set for a leader, is an LSN that covers every commit that was visible on the leader
-	// or any follower at Sampled. Unlike Position, it may exclude later WAL of open transactions.
+	// Commits is set for a leader. It is an LSN that covers every commit that was visible on the
+	// leader or any follower at the instant in Sampled. Unlike Position, it may exclude later WAL
+	// of open transactions.
 	Commits lsn.LSN
 
 	// LagBytes and Lag are how far a Usable or Lagging follower was behind the leader's flush LSN
@@ -131,12 +136,12 @@ type Node struct {
 	// it. It only guides the decision whether to wait, and guarantees nothing. It is 0 until
 	// measured.
 	ReplayDelay time.Duration
-	// Fresh is an instant such that a Usable or Lagging follower has replayed all WAL that the
-	// leader had flushed by then. It is 0 if unknown.
+	// Fresh is set for a Usable or Lagging follower. The follower has replayed all WAL that the
+	// leader had flushed by this instant. It is 0 if unknown.
 	Fresh Instant
 
-	// Shown is an instant such that every commit visible on this follower by then is also visible
-	// on the leader. LSNs cannot establish this; see lagwatch/visibility.go.
+	// Shown is set for a follower. Every commit that was visible on the follower by this instant is
+	// also visible on the leader. LSNs cannot establish this; see lagwatch/visibility.go.
 	Shown Instant
 
 	// Waits reports whether the server supports WAIT FOR LSN.
@@ -174,18 +179,19 @@ type View struct {
 	Segment uint64 // wal_segment_size in bytes
 	History lsn.History
 	Leader  int // ID of the node that accepts writes, or NoLeader
-	// Epoch is the epoch of the decree that names the leader. Without a decree, it is incremented
-	// at each change of leader.
+	// Epoch is the epoch of the proxies' agreed leader record. Without such a record, it is
+	// incremented at each change of leader.
 	Epoch  uint64
 	Nodes  []Node
 	Over   Snapshot // the leader's transaction snapshot at its last sample
 	Reigns []Reign  // LSN histories of former leaders, oldest first
 
 	// AloneUntil is the instant until which this proxy may assume that it is the only proxy (see
-	// Lease), or 0 if it may not. Before that instant, the leader's Commits in this View cover
-	// every commit that another proxy has acknowledged.
+	// Lease), or 0 if it may not. Before that instant, the leader's Node.Commits in this View
+	// covers every commit that another proxy has acknowledged.
 	AloneUntil Instant
-	// AnnouncedUntil is the instant before which Announced is true.
+	// AnnouncedUntil is the instant until which this proxy may assume that all other proxies have
+	// noticed it (see View.Announced).
 	AnnouncedUntil Instant
 	// Proxies is the number of other proxies' monitor connections at the last count on the leader.
 	// A proxy has one connection for each address under which it knows the leader; older versions
@@ -193,14 +199,16 @@ type View struct {
 	Proxies int
 }
 
-// Reign is the LSN history of a former leader on one timeline. Only the most recent marks are kept.
+// Reign is the LSN history of a former leader on one timeline. Only the most recent entries are
+// kept.
 type Reign struct {
 	Node     int
 	Timeline uint32
 	Marks    []Mark // oldest first
 }
 
-// Mark records that every transaction committed by At lies before LSN.
+// Mark pairs an instant with an LSN: every transaction that had committed by the instant lies
+// before the LSN.
 type Mark struct {
 	At  Instant
 	LSN lsn.LSN
@@ -231,9 +239,8 @@ func (v *View) Written(timeline uint32, at Instant) (lsn.Position, bool) {
 	return lsn.Position{}, false
 }
 
-// Kept returns a position that covers the part of the WAL up to p that survives on the current
-// timeline history. That is p itself, or the switch point if p lies beyond the point where the
-// history left p's timeline.
+// Kept returns the position up to which the WAL before p survives on the current timeline history.
+// That is p itself, unless the history left p's timeline before p; then it is that switch point.
 func (v *View) Kept(p lsn.Position) lsn.Position {
 	h := &v.History
 	if p.IsZero() || p.Timeline >= h.Timeline || h.Contains(p) {
@@ -252,8 +259,8 @@ func (v *View) Kept(p lsn.Position) lsn.Position {
 }
 
 // TimelineOf returns the timeline on which a node accepts writes, or most recently accepted them.
-// While there is no leader, the last leader's term is not in Reigns yet, so an older entry there
-// for the same node must not be used.
+// While there is no leader, the last leader's timeline is not in Reigns yet, so an older entry
+// there for the same node must not be used.
 func (v *View) TimelineOf(node int) uint32 {
 	last := len(v.Reigns) - 1
 	if v.isLeader(node) || v.Leader == NoLeader && (last < 0 || v.Reigns[last].Node != node) {
@@ -283,8 +290,8 @@ func (v *View) Rejects(address string) bool {
 	return false
 }
 
-// ServerAt returns the Run of the server that is being sampled at an address, or 0 if none is, and
-// whether the address leads to several servers.
+// ServerAt returns the start time of the server that is being sampled at an address, or 0 if none
+// is. It also reports whether the address leads to several servers.
 func (v *View) ServerAt(address string) (run int64, ambiguous bool) {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.Address == address && n.State != Down && n.State != Rejecting {
@@ -299,13 +306,13 @@ func (v *View) Token(p lsn.Position) lsn.Token {
 	return lsn.Token{System: v.System, Position: p}
 }
 
-// Proves reports whether the last sample of node n proves that the server behind a live connection,
-// opened at the given instant, has applied need.
+// Proves reports whether the last sample of node n proves that the server behind a live connection
+// has applied the given WAL position. The argument opened is when that connection was opened.
 //
 // A follower's position can move backward when it restarts after a crash, and a restart ends every
-// connection. So a sample that began after the connection was opened describes the same server run
-// as the connection, and within one run positions only grow. An earlier sample may describe a
-// previous run.
+// connection. So if a sample began after the connection was opened, there was no restart between
+// the two, and positions only grow between restarts. An earlier sample may describe the server
+// before a restart.
 func (v *View) Proves(n *Node, opened Instant, need lsn.Position) bool {
 	if need.IsZero() {
 		return true
@@ -333,8 +340,8 @@ func NewBoard(addresses []string) *Board {
 // View returns the current View, which the caller must not modify.
 func (b *Board) View() *View { return b.view.Load() }
 
-// Update calls change with a copy of the current View, then publishes and returns the copy. change
-// may modify the elements of Nodes, and must not block.
+// Update calls the change function with a copy of the current View, then publishes and returns the
+// copy. The function may modify the elements of Nodes, and must not block.
 func (b *Board) Update(change func(*View)) *View {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -40,8 +40,8 @@ func (e *Error) append(dst []byte, typ byte) []byte {
 	return endMessage(append(dst, 0), start)
 }
 
-// Field returns the value of one field of a whole ErrorResponse or
-// NoticeResponse, empty if it is not there.
+// Field returns the value of one field of a complete ErrorResponse or NoticeResponse message. The
+// result is empty if the message lacks that field.
 func Field(msg []byte, field byte) []byte {
 	b := Body(msg)
 	for len(b) > 0 && b[0] != 0 {

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Request codes in place of a protocol version ("Message Formats", and
-// libpq/pqcomm.h).
+// Request codes, which a startup packet carries in place of a protocol version ("Message Formats",
+// and libpq/pqcomm.h).
 const (
 	CancelRequestCode = 1234<<16 | 5678
 	SSLRequestCode    = 1234<<16 | 5679

@@ -22,8 +22,8 @@ type application struct {
 	title  string // label in the report
 	source source
 
-	// migrate creates the schema. Applications of the same source share the result.
-	// It is nil if the application migrates when it starts.
+	// migrate creates the schema. Applications that are installed from the same source share the
+	// result. It is nil if the application migrates when it starts.
 	migrate func(context.Context, instance) error
 	command func(instance) *exec.Cmd
 	// probe is the path of a GET request that reads from the database.
@@ -32,7 +32,7 @@ type application struct {
 	// setUp, if not nil, runs once after the start.
 	setUp func(*browser)
 
-	// scenario is one round of one user. id is different each time.
+	// scenario performs one round of requests as one user. The id argument is different each time.
 	scenario func(b *browser, user int, id string)
 	// repeat multiplies the rounds, so that a fast application's run is long enough
 	// to measure CPU time.
@@ -85,8 +85,8 @@ func runCommand(ctx context.Context, cmd *exec.Cmd) error {
 //go:embed sources
 var sources embed.FS
 
-// source is a directory below sources, which pins the versions, and the commands that
-// install the application in a copy of it.
+// source describes how to install an application: a subdirectory of "sources" that pins the
+// versions, and the commands to run in a copy of that directory.
 type source struct {
 	name     string
 	commands [][]string

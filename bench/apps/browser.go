@@ -82,7 +82,7 @@ func (b *browser) cookie(name string) string {
 	return ""
 }
 
-// check records a check of r and returns ok.
+// check records whether a check of the response r passed, and returns that result.
 func (b *browser) check(description string, r response, ok bool) bool {
 	b.checks.record(description, ok, r)
 	return ok

@@ -99,7 +99,7 @@ func parseOptions(args []string) (options, error) {
 	flags.StringVar(&o.proxy, "lsnproxy", "bin/lsnproxy", "`path` of lsnproxy")
 	proxyArgs := flags.String("lsnproxy-args", "", "further arguments of lsnproxy serve, separated by spaces")
 	flags.StringVar(&o.pgBin, "pgbin", "", "`directory` of PostgreSQL's programs (default: on PATH, or the newest installed)")
-	// The underscore keeps the go command out of the installed packages.
+	// The underscore in the name makes the go command ignore the packages installed there.
 	flags.StringVar(&o.dir, "dir", "bin/_apps", "`directory` for the installed applications and the logs")
 	apps := flags.String("apps", strings.Join(names, ","), "applications to run")
 	lags := flags.String("lag", "20ms,200ms", "apply delays of the followers")

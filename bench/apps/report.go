@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// describe returns the details of a run, with the top most frequent reads on the leader.
+// describe returns the details of a run, including the given number of most frequent reads on the
+// leader.
 func (r *result) describe(top int) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%v: %d of %d checks failed; %d of %d reads on followers, %d more after a write; leader CPU %v in %v\n",
@@ -108,8 +109,8 @@ func (a applicationResult) averageDirectCPU() time.Duration {
 	return total / time.Duration(len(a.direct))
 }
 
-// writeTable writes a row for each application, with a column for the direct runs and
-// one for each other setting.
+// writeTable writes a row for each application. It has one column for the runs without a proxy, and
+// one for each combination of proxy count and lag.
 func (r report) writeTable(b *strings.Builder, title, directHeading string, direct func(applicationResult) string, proxied func(applicationResult, *result) string) {
 	fmt.Fprintf(b, "\n%s:\n\n| application | %s |", title, directHeading)
 	for _, s := range r.settings() {

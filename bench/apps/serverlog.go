@@ -99,10 +99,11 @@ func classify(text string) kind {
 // readCounts counts an application's reads by where they ran.
 type readCounts struct {
 	onFollowers int
-	afterWrite  int // in a transaction that had written; not part of total
+	afterWrite  int // reads in a transaction that had already written; not included in the total
 
-	// The other reads on the leader, by text. Those in recentlyWritten name a table that
-	// was changed within the lag, so no follower had its current contents.
+	// These maps count the remaining reads on the leader, by SQL text. The reads in recentlyWritten
+	// name a table that was changed within the replication lag, so no follower had its current
+	// contents.
 	recentlyWritten, unexplained map[string]int
 }
 

@@ -29,13 +29,14 @@ type suite struct {
 	options
 	cluster *pgcluster.Cluster
 	// balancer is the application's database address. It forwards connections to the leader, or to
-	// the proxies round-robin, so the application keeps running when the setting changes.
+	// the proxies round-robin, so the application can keep running when the suite switches between
+	// these.
 	balancer *pgcluster.Link
 	group    proxy.Group
 
 	logDir   string
 	versions string
-	migrated map[string]bool // by the name of the source
+	migrated map[string]bool // whether the schema has been migrated, by the name of the application's source
 	runs     int             // runs so far; makes the names in scenarios unique
 }
 
@@ -56,7 +57,7 @@ func (s setting) String() string {
 	}
 }
 
-// settings returns the settings with proxies.
+// settings returns the configurations to measure that use proxies.
 func (o options) settings() []setting {
 	var all []setting
 	for _, proxies := range o.proxies {
@@ -148,11 +149,12 @@ func (s *suite) applySetting(ctx context.Context, to setting, logDir string) err
 // applicationResult holds the runs of one application.
 type applicationResult struct {
 	title   string
-	direct  []*result // first and last run, because the tables grow in between
+	direct  []*result // the runs without a proxy, one first and one last, because the tables grow in between
 	proxied []*result // in the order of options.settings
 }
 
-// runApplication starts an application once and measures it in every setting.
+// runApplication starts an application once and measures it with a direct connection and with every
+// proxy configuration.
 func (s *suite) runApplication(ctx context.Context, app application) (applicationResult, error) {
 	all := applicationResult{title: app.title}
 	logDir := filepath.Join(s.logDir, app.name)
@@ -252,8 +254,8 @@ func (s *suite) createDatabase(ctx context.Context, app application, in instance
 	return create(in.database, template.database)
 }
 
-// awaitApplication waits until the application has started, and has replaced the
-// connections that a change of the setting has closed.
+// awaitApplication waits until the application has started, and has replaced any connections that
+// were closed by switching to another proxy configuration.
 func awaitApplication(b *browser, probe string, server *process.Process) error {
 	// HikariCP checks a connection only if it has been idle for half a second.
 	time.Sleep(600 * time.Millisecond)
@@ -274,7 +276,7 @@ func awaitApplication(b *browser, probe string, server *process.Process) error {
 	return nil
 }
 
-// result is one run of an application in one setting.
+// result is one run of an application with one proxy configuration, or with a direct connection.
 type result struct {
 	setting   setting
 	level     string // consistency level that the proxies report

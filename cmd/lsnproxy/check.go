@@ -43,7 +43,7 @@ any error or warning.`,
 			if c.CheckReachability(&found); len(found.List) > 0 {
 				return &found
 			}
-			defer func() { // after the verdict
+			defer func() { // deferred, so that this output follows the summary line
 				for _, r := range c.Recommendations() {
 					fmt.Fprintln(cmd.ErrOrStderr(), "note:", r)
 				}
@@ -70,9 +70,9 @@ any error or warning.`,
 	return cmd
 }
 
-// printVerdict prints the result of `lsnproxy check` in one line, and returns the exit status as an error
-// unless it is 0. Scripts run the check before they start the proxy, so without strict a problem
-// is fatal only if no server is usable and one of them has refused the proxy.
+// printVerdict prints the result of `lsnproxy check` in one line, and returns the exit status as an
+// error unless it is 0. Scripts run the check before they start the proxy. So unless strict is set,
+// a problem is fatal only if no server is usable and one of them has refused the proxy.
 func printVerdict(w io.Writer, c *config.Config, r proxy.CheckResult, strict bool) error {
 	servers := r.Usable + r.Refusing + r.Unchecked
 	var status error

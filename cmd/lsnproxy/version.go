@@ -44,8 +44,9 @@ func versionText() string {
 	return versionOf(strings.TrimSpace(release), info)
 }
 
-// versionOf returns the module's version if it is a tag, release plus the commit if it is a
-// pseudo-version, and release alone if it is unknown ("(devel)" or "").
+// versionOf derives the version text from the module's version. A tag is returned unchanged. For a
+// pseudo-version, the result is the release number plus the commit. For an unknown version
+// ("(devel)" or ""), it is the release number alone.
 func versionOf(release string, info *debug.BuildInfo) string {
 	if info == nil || !strings.HasPrefix(info.Main.Version, "v") {
 		return release

@@ -294,8 +294,8 @@ func testCopy(c *sql.Conn) (string, error) {
 	return "failing " + sqlState(failed), errors.Join(sent, tx.Rollback(), expectValue(c, "1000", "SELECT count(*) FROM "+t))
 }
 
-// testCancel tests the cancel request last, because pq discards a connection after canceling a
-// statement on it.
+// testCancel tests query cancellation. It cancels last, because pq discards a connection after
+// canceling a statement on it.
 func testCancel(c *sql.Conn) (string, error) {
 	slow := execAll(c, "BEGIN", "SET LOCAL statement_timeout = 50", "SELECT pg_sleep(30)")
 	if err := errors.Join(execAll(c, "ROLLBACK"), expectValue(c, "fine", "SELECT 'fine'")); err != nil {

@@ -23,8 +23,8 @@ type Pause struct {
 	Report io.Writer
 }
 
-// Begin pauses the proxies until ctx ends, and returns when no transaction runs on any of them.
-// broken receives a value whenever a proxy's pause ends.
+// Begin pauses the proxies until ctx ends, and returns when no transaction runs on any of them. The
+// returned channel receives a value whenever a proxy's pause ends.
 func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 	if len(p.Addresses) == 0 {
 		p.Addresses = []string{""}

@@ -30,8 +30,8 @@ func (s *Secret) Carry() Carried {
 	return c
 }
 
-// LearnCarried imports what another process exported with Carry. Whatever s already has counts as
-// newer and is kept.
+// LearnCarried imports the credentials that another process exported with Carry. Credentials that s
+// already has count as newer and are kept.
 func (s *Secret) LearnCarried(c Carried) {
 	k := s.lock()
 	defer k.mu.Unlock()

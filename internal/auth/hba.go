@@ -62,8 +62,9 @@ type hbaAddress struct {
 	ip, mask netip.Addr
 }
 
-// Match returns the first entry that applies to the connection, or nil. If env fails, it is
-// unknown whether an entry applies, so Match returns the error and does not try later entries.
+// Match returns the first entry that applies to the connection, or nil. If a lookup in the
+// Environment fails, it is unknown whether an entry applies, so Match returns the error and does
+// not try later entries.
 func (h *HBA) Match(c Connection, env Environment) (*HBAEntry, error) {
 	for i := range h.Entries {
 		e := &h.Entries[i]
@@ -129,7 +130,7 @@ func matchAny(tokens []token, match func(token) (bool, error)) (bool, error) {
 
 func (t token) matchesDatabase(c Connection, env Environment) (bool, error) {
 	switch {
-	case c.Database == "" || t.isKeyword("replication"): // physical replication and this keyword match only each other
+	case c.Database == "" || t.isKeyword("replication"): // a physical replication connection matches only this keyword, and the keyword matches no other connection
 		return c.Database == "" && t.isKeyword("replication"), nil
 	case t.isKeyword("all"):
 		return true, nil
@@ -162,7 +163,7 @@ func isMember(env Environment, group string) (bool, error) {
 	return err == nil && slices.Contains(roles, group[:min(len(group), maxNameLength)]), err
 }
 
-// maxNameLength is where PostgreSQL truncates the name of a role that it looks up.
+// maxNameLength is the length to which PostgreSQL truncates a role's name before looking it up.
 const maxNameLength = 63
 
 func (a hbaAddress) matches(client netip.Addr, env Environment) (bool, error) {
@@ -191,7 +192,7 @@ func equalUnderMask(a, b, mask netip.Addr) bool {
 	return true
 }
 
-// maskOf returns a netmask of size bits that has the given number of leading ones.
+// maskOf returns a netmask with the given number of leading ones and the given total size in bits.
 func maskOf(ones, size int) netip.Addr {
 	b := make([]byte, size/8)
 	for i := range ones {

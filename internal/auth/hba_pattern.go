@@ -8,8 +8,8 @@ import (
 )
 
 // pattern is a regular expression in pg_hba.conf or pg_ident.conf. PostgreSQL's dialect and Go's
-// give different meanings to some of the same text (\b is a backspace in one and a word boundary
-// in the other), so only what means the same in both is accepted.
+// interpret some syntax differently (\b is a backspace in one and a word boundary in the other), so
+// only syntax that means the same in both is accepted.
 type pattern struct {
 	re        *regexp.Regexp
 	nonGreedy bool

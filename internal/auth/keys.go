@@ -46,8 +46,9 @@ func (k Keys) hasParams(salt []byte, iterations int) bool {
 	return k.Iterations == iterations && bytes.Equal(k.Salt, salt)
 }
 
-// xorSignature returns key XOR the ClientSignature of message under the StoredKey stored. Given the
-// ClientKey it returns the ClientProof, and given the proof it recovers the ClientKey.
+// xorSignature computes the SCRAM ClientSignature of the message with the given StoredKey, and
+// returns its XOR with key. If key is the ClientKey, the result is the ClientProof. If key is the
+// proof, the result is the ClientKey.
 func xorSignature(key, stored []byte, message string) []byte {
 	out := make([]byte, sha256.Size)
 	subtle.XORBytes(out, key, hmacSHA256(stored, message))

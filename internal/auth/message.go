@@ -44,8 +44,8 @@ func (m *messageReader) peek() byte {
 	return m.rest[0]
 }
 
-// readComma consumes a comma. If another byte comes next, it fails with the format detail applied
-// to that byte.
+// readComma consumes a comma. If another byte comes next, it records an error; the detail argument
+// is a format string for that byte.
 func (m *messageReader) readComma(detail string) {
 	if m.peek() != ',' {
 		m.fail(malformedError(detail, quoteByte(m.peek())))

@@ -35,8 +35,8 @@ func (r Rule) matches(database, user string, from netip.Addr, local, tls bool) b
 		(r.TLS == nil || *r.TLS == tls)
 }
 
-// matchesDatabase reports whether the rule applies to the database. A keyword never matches as a
-// name, because the client chooses the name that it sends.
+// matchesDatabase reports whether the rule applies to the database. A keyword in the rule, such as
+// "sameuser", is never compared as a database name, because a client can send any name.
 func (r Rule) matchesDatabase(database, user string) bool {
 	return len(r.Databases) == 0 || slices.ContainsFunc(r.Databases, func(d string) bool {
 		switch d {

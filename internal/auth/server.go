@@ -168,8 +168,8 @@ func (s *Server) checkBinding(m *messageReader, got string) {
 	}
 }
 
-// readProof reads the remaining attributes, of which the proof must be the last. It returns the
-// message without the proof, and the decoded proof.
+// readProof reads the remaining attributes of the client-final-message. The proof must be the last
+// one. It returns the message without the proof, and the decoded proof.
 func readProof(m *messageReader, whole string) (unsigned string, proof []byte) {
 	var name byte
 	var value string

@@ -130,8 +130,8 @@ func (v Verifier) CheckMD5(role, response string, salt [4]byte) bool {
 	return err == nil && constantTimeEqual([]byte(response), []byte(expected))
 }
 
-// scramVerifier returns the verifier for a SCRAM exchange. If satisfiable is false, even a matching
-// proof must be rejected.
+// scramVerifier returns the verifier for a SCRAM exchange. If the second result is false, the
+// caller must reject even a matching proof.
 func (v Verifier) scramVerifier() (s scramVerifier, satisfiable bool) {
 	switch v.Method() {
 	case SCRAM:

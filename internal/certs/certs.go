@@ -222,8 +222,8 @@ func (o *Options) parse(files [][]byte) (*state, error) {
 	return s, nil
 }
 
-// verifyClients makes config verify the certificates that clients present. files are the contents
-// of ClientCA and, if there is one, of CRL.
+// verifyClients makes the TLS configuration verify the certificates that clients present. The files
+// argument holds the contents of the ClientCA file and, if there is one, of the CRL file.
 func (o *Options) verifyClients(config *tls.Config, files [][]byte) (err error) {
 	config.ClientAuth, config.ClientCAs = tls.VerifyClientCertIfGiven, x509.NewCertPool()
 	if !config.ClientCAs.AppendCertsFromPEM(files[0]) {
@@ -252,7 +252,7 @@ func newTLSConfig(certificates []tls.Certificate) *tls.Config {
 		MinVersion:                  tls.VersionTLS12,
 		NextProtos:                  []string{"postgresql"},
 		SessionTicketsDisabled:      true,
-		DynamicRecordSizingDisabled: true, // otherwise a full buffer is sent as four records
+		DynamicRecordSizingDisabled: true, // with dynamic sizing, a full buffer would be sent as four TLS records
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			return reactor.Show(hello, chooseCertificate(hello, certificates)), nil
 		},

@@ -36,7 +36,9 @@ func ParseCRLs(text []byte) (*CRLs, error) {
 	}
 	for _, list := range c.lists {
 		for _, e := range list.Extensions {
-			if e.Critical { // as in a delta or partitioned CRL, which does not list every revoked certificate
+			// a critical extension marks, for example, a delta or partitioned CRL, which does not
+			// list every revoked certificate
+			if e.Critical {
 				return nil, fmt.Errorf("the CRL of %s has the critical extension %s, which is not supported", list.Issuer, e.Id)
 			}
 		}
@@ -109,8 +111,8 @@ func (c *CRLs) verifyChain(chain []*x509.Certificate, now time.Time) error {
 	for i, cert := range chain {
 		issuer := chain[min(i+1, len(chain)-1)]
 		if !bytes.Equal(cert.RawIssuer, issuer.RawSubject) {
-			// The chain ends at an intermediate CA that is trusted directly, so the signature on its
-			// issuer's CRL cannot be verified. That CRL can still revoke it.
+			// The chain ends at an intermediate CA that is trusted directly, so the signature on
+			// its issuer's CRL cannot be verified. That CRL can still revoke the intermediate CA.
 			if c.isListed(cert) {
 				return revokedError(cert)
 			}

@@ -89,9 +89,9 @@ func (c *Config) checkAuth(problems *Problems) {
 	}
 }
 
-// checkPlainNames rejects names that have a special meaning in pg_hba.conf, by their first
-// character or as keywords. auth.rules would take such a name literally, and the rule would never
-// match.
+// checkPlainNames rejects names that have a special meaning in pg_hba.conf, because they are
+// keywords or begin with a special character. In auth.rules such a name would be taken literally,
+// and the rule would never match.
 func checkPlainNames(problems *Problems, key string, names []string, prefixes string, keywords ...string) {
 	for i, name := range names {
 		if strings.IndexAny(name, prefixes) == 0 || slices.Contains(keywords, name) {

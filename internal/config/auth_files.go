@@ -83,8 +83,9 @@ func (c *Config) ReadHBA() (HBARules, *Problem) {
 	return r, nil
 }
 
-// FileSet implements auth.Files, and records a digest of every file and directory that is read,
-// or of the error. Contents are compared because a mounted Kubernetes secret changes by a link.
+// FileSet implements auth.Files. It records a digest of every file and directory that is read, or
+// of the error from reading it. Changes are detected by content, because Kubernetes updates a
+// mounted secret by replacing a symbolic link.
 type FileSet map[fileKey][sha256.Size]byte
 
 type fileKey struct {

@@ -114,12 +114,13 @@ func valuesByKey(c *Config) map[string]string {
 	return all
 }
 
-// KeepRestartKeys resets the keys that need a restart to their values in was. It returns all
-// changes, including those that it has reset.
+// KeepRestartKeys resets the keys that need a restart to their values in the previous
+// configuration. It returns all changes, including those that it has reset.
 func (c *Config) KeepRestartKeys(was *Config) []admin.Change {
 	changes := diffConfigs(was, c)
 	restoreRestartKeys("", reflect.ValueOf(c).Elem(), reflect.ValueOf(*was))
-	if c.NeedsElection() != was.NeedsElection() { // failover.patroni cannot start or stop elections without a restart
+	// a change of failover.patroni must not start or stop elections, because that needs a restart
+	if c.NeedsElection() != was.NeedsElection() {
 		c.Failover.Patroni = was.Failover.Patroni
 		for i := range changes {
 			if changes[i].Key == "failover.patroni" {
@@ -131,7 +132,9 @@ func (c *Config) KeepRestartKeys(was *Config) []admin.Change {
 }
 
 func restoreRestartKeys(key string, now, was reflect.Value) {
-	if now.Kind() == reflect.Slice && now.Type().Elem().Kind() == reflect.Struct { // a list is treated like the first key of its elements
+	// a change to a list of sections takes effect at the same time as a change to the first key of
+	// its elements
+	if now.Kind() == reflect.Slice && now.Type().Elem().Kind() == reflect.Struct {
 		key += "[]." + now.Type().Elem().Field(0).Tag.Get("mapstructure")
 	}
 	if WhenApplied[key] == admin.Restart {
@@ -150,7 +153,8 @@ func restoreRestartKeys(key string, now, was reflect.Value) {
 	}
 }
 
-// ChangedKeys returns the keys of the changes that take effect at when.
+// ChangedKeys returns the keys of those changes that take effect at the given time (a value of
+// WhenApplied).
 func ChangedKeys(changes []admin.Change, when string) (keys []string) {
 	for _, c := range changes {
 		if c.When == when {

@@ -89,7 +89,8 @@ type User struct {
 	PasswordFile string `mapstructure:"password_file"`
 
 	Certificates []string `mapstructure:"certificates"` // other certificate names that may log in as this user
-	SystemUsers  []string `mapstructure:"system_users"` // other OS users that may log in as this user by peer
+	// other operating system users that may log in as this user by peer authentication
+	SystemUsers []string `mapstructure:"system_users"`
 
 	Pool           PoolOverride  `mapstructure:"pool"`
 	Reads          ReadsOverride `mapstructure:"reads"`

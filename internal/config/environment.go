@@ -13,8 +13,8 @@ import (
 // pool.size.
 const envPrefix = "LSNPROXY_"
 
-// keysWithoutEnvVar cannot be set from the environment, because commands such as status read
-// variables of those names for the proxy's address and token.
+// keysWithoutEnvVar lists the keys that cannot be set from the environment. Commands such as
+// "lsnproxy status" already use the corresponding variables for the proxy's address and token.
 var keysWithoutEnvVar = []string{"http", "http_token"}
 
 // envVarName returns the environment variable that sets a key, or "" if there is none.
@@ -96,8 +96,8 @@ func placeholderWarnings(v reflect.Value, path string) (all []string) {
 }
 
 // ClearLibpqEnv removes libpq's variables ("Environment Variables" in its manual) from the
-// environment. pgx reads them, and they must not affect where or as whom the proxy connects. It
-// returns the removed variables that only set session behavior, as name=value.
+// environment. pgx reads them, and they must not affect where or as whom the proxy connects. Of the
+// removed variables, it returns those that only set session behavior, as name=value.
 func ClearLibpqEnv() (behaviour []string) {
 	for _, e := range os.Environ() {
 		name, _, _ := strings.Cut(e, "=")

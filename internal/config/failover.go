@@ -100,8 +100,9 @@ func LoadCertPool(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// NeedsFailover reports whether the proxy must run the failover logic. That logic issues the decree
-// (the leader record), which clustered proxies need for writing and which starts a promotion.
+// NeedsFailover reports whether the proxy must run the failover logic. That logic maintains the
+// leader record. Clustered proxies need the record in order to write, and a promotion begins with a
+// change to it.
 func (c *Config) NeedsFailover() bool { return c.NeedsElection() }
 
 // PatroniURLs returns the URLs of the Patroni agents by node address.

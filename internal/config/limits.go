@@ -118,8 +118,8 @@ func (c *Config) checkPools(problems *Problems) {
 	}
 }
 
-// check validates the pool section at the key path at. p holds the values that the section
-// inherits.
+// check validates a pool section. The argument at is the section's key path, and p holds the values
+// that the section inherits.
 func (o PoolOverride) check(at string, p Pool, problems *Problems) {
 	checkAtLeast(problems, at+".size", 1, o.Size)
 	checkAtLeast(problems, at+".min", 0, o.Min)
@@ -142,7 +142,7 @@ func (o PoolOverride) check(at string, p Pool, problems *Problems) {
 	problems.add(key, "the minimum pool size (%d) exceeds the pool size (%d)", p.Min, p.Size)
 }
 
-// checkAtLeast reports a problem if n is set and below least.
+// checkAtLeast reports a problem if n is set and is less than the given minimum.
 func checkAtLeast(problems *Problems, key string, least int, n *int) {
 	if n != nil && *n < least {
 		problems.add(key, "must be at least %d, not %d", least, *n)

@@ -103,7 +103,9 @@ func Load(s Source) (Config, error) {
 	c.readPasswords(&problems)
 	c.normalizeAddresses()
 	if c.Test.IgnorePositions && c.Reads.Consistency == placement.LevelAuto {
-		c.Reads.Consistency = placement.LevelSession // level auto would still get LSNs from the leader and its WAL
+		// level auto would still query the leader for LSNs and read its WAL, so use level session
+		// instead
+		c.Reads.Consistency = placement.LevelSession
 	}
 	c.Validate(&problems)
 	if s.NodesFromCaller == (len(c.Nodes) > 0) {
@@ -195,8 +197,8 @@ func checkUnknownKeys(v *viper.Viper, problems *Problems) {
 	}
 }
 
-// checkUnknownKeysIn reports the unknown keys in a list element or in one of its subsections. at is
-// the element's index, such as "[2]".
+// checkUnknownKeysIn reports the unknown keys in a list element or in one of its subsections. The
+// argument at is the element's index, such as "[2]".
 func checkUnknownKeysIn(section map[string]any, prefix, at string, problems *Problems) {
 	for name, value := range section {
 		pattern := prefix + strings.ToLower(name)

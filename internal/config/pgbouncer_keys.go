@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// otherPgBouncerKeys maps PgBouncer settings that are not in PgBouncerSettings, because they need
-// more than a value conversion, to their lsnproxy keys.
+// otherPgBouncerKeys maps further PgBouncer settings to their lsnproxy keys. These settings are not
+// in PgBouncerSettings, because they need more than a conversion of the value.
 var otherPgBouncerKeys = map[string]string{
 	"listen_addr": "listen", "listen_port": "listen", "auth_file": "auth.file", "auth_hba_file": "auth.rules",
 	"admin_users": "console.users", "stats_users": "console.watchers",
@@ -151,7 +151,7 @@ var PgBouncerNotes = map[string]string{
 
 	// A client can set the same parameters with SET after it has logged in.
 	"ignore_startup_parameters": "", "track_extra_parameters": "",
-	// These apply to hba lines and methods that convert refuses.
+	// These settings apply only to hba lines and methods that "lsnproxy convert" refuses.
 	"auth_ident_file": "", "auth_ldap_options": "",
 	// These tune PgBouncer's implementation.
 	"autodb_idle_timeout": "", "cancel_wait_timeout": "", "conffile": "", "dns_nxdomain_ttl": "", "dns_zone_check_period": "",
@@ -163,7 +163,8 @@ var PgBouncerNotes = map[string]string{
 
 const fixedCiphers = "lsnproxy uses the default cipher suites and curves of Go's TLS library"
 
-// HarmlessError reports a valid value that has no counterpart and no effect on access.
+// HarmlessError reports a valid PgBouncer value that lsnproxy has no counterpart for, and that does
+// not affect who can log in or write.
 type HarmlessError string
 
 func (e HarmlessError) Error() string { return string(e) }

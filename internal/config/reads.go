@@ -37,7 +37,8 @@ type Reads struct {
 // ReadWait is the value of reads.wait: a time, or autoWait.
 type ReadWait time.Duration
 
-// autoWait lets reads at level auto wait only a few milliseconds, and others for defaultWait.
+// autoWait is the default of reads.wait: reads at level auto wait only a few milliseconds for a
+// follower, and reads at other levels wait for defaultWait.
 const (
 	autoWait    ReadWait = math.MinInt64
 	defaultWait          = 50 * time.Millisecond
@@ -133,7 +134,7 @@ func (o ReadsOverride) applyTo(r Reads) Reads {
 	overrideIfSet(&r.Consistency, o.Consistency)
 	overrideIfSet(&r.Staleness, o.Staleness)
 	overrideIfSet(&r.StalenessBytes, o.StalenessBytes)
-	if o.Wait != nil { // an overriding wait also discards the inherited level_wait
+	if o.Wait != nil { // an override of the key wait also discards the inherited level_wait
 		r.Wait, r.LevelWait = *o.Wait, LevelWait{}
 	}
 	r.LevelWait = o.LevelWait.applyTo(r.LevelWait)
@@ -213,8 +214,8 @@ func (c *Config) checkReads(problems *Problems) {
 	}
 }
 
-// check validates the reads section at the key path at. r holds the values that the section
-// inherits.
+// check validates a reads section. The argument at is the section's key path, and r holds the
+// values that the section inherits.
 func (o ReadsOverride) check(at string, r Reads, problems *Problems) {
 	checkNotNegative(problems, at+".staleness", o.Staleness)
 	if o.Wait != nil {

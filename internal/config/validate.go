@@ -108,9 +108,9 @@ func (c TCP) check(problems *Problems) {
 	}
 }
 
-// CheckAddress validates host:port. leastPort is 0 for a listen address, where an empty host means
-// all addresses and port 0 means any free port. Otherwise the host is required and may be a Unix
-// socket directory.
+// CheckAddress validates an address of the form host:port. leastPort is the lowest valid port. It
+// is 0 for a listen address, where an empty host means all addresses and port 0 means any free
+// port. For other addresses the host is required and may be a Unix socket directory.
 func CheckAddress(address string, leastPort int) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {

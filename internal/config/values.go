@@ -48,7 +48,7 @@ func asList(t reflect.Type, value any) any {
 	text, ok := value.(string)
 	switch {
 	case t == reflect.TypeFor[Command]() && strings.Contains(text, " "):
-		return value // splitting would need shell quoting rules, so decoding rejects this
+		return value // a command is not split, because that would need shell quoting rules; decoding rejects the value later
 	case !ok || t == reflect.TypeFor[Command]() || t.Elem().Kind() != reflect.String:
 		return []any{value}
 	}

@@ -71,8 +71,8 @@ var (
 	assignmentPattern = regexp.MustCompile(`^\s*[A-Za-z_.]+\s*=`)
 )
 
-// explainYAMLError returns a clearer error than the parser's err if the text has a common mistake,
-// and otherwise err.
+// explainYAMLError returns a clearer error than the YAML parser's if the text has a common mistake.
+// Otherwise it returns the parser's error.
 func explainYAMLError(text []byte, err error) error {
 	if bytes.HasPrefix(text, []byte{0xff, 0xfe}) || bytes.HasPrefix(text, []byte{0xfe, 0xff}) {
 		return err // the parser accepts UTF-16, which the checks below cannot read

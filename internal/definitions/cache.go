@@ -27,7 +27,7 @@ type cachedCatalog struct {
 	catalog *route.Catalog
 }
 
-// buildCatalog is route.NewCatalog with a cache. from is the digest of rows.
+// buildCatalog is route.NewCatalog with a cache. The second argument is the digest of the rows.
 func buildCatalog(rows [][]string, from digest) (c *route.Catalog, err error) {
 	if c = findCachedCatalog(from); c == nil {
 		if c, err = route.NewCatalog(rows); err != nil {

@@ -20,13 +20,13 @@ type catalogData struct {
 	asked   map[string]struct{} // names of the relations that were fetched; nil if all were
 	tables  route.Tables        // ordinary tables, which can be read without being fetched
 
-	tablesDigest digest // digest of the rows that tables was built from
+	tablesDigest digest // digest of the rows from which the list of ordinary tables was built
 	digest       digest // digest of all rows; equal digests mean equal catalogs
 	fromLeader   bool
 }
 
-// lacksAny reports whether relations are loaded by name and one of these names has not been
-// fetched.
+// lacksAny reports whether one of the given relations has not been fetched. It is always false if
+// the whole catalog was loaded.
 func (p *catalogData) lacksAny(names map[string]struct{}) bool {
 	if p == nil || p.asked == nil {
 		return false
@@ -63,15 +63,17 @@ func loadWhole(query queryFunc) (*catalogData, error) {
 	return &catalogData{catalog: catalog, digest: from}, err
 }
 
-// loadByName loads the functions, operators and types, the list of ordinary tables, and then the
-// relations that names returns.
+// loadByName loads a partial catalog: the functions, operators and types, the list of ordinary
+// tables, and then only the relations returned by the names function.
 func loadByName(query queryFunc, names func() []string) (*catalogData, error) {
 	rows, err := query(route.FunctionsQuery)
 	if err != nil {
 		return nil, err
 	}
 	tables, err := query(route.TablesQuery)
-	if err != nil && !isEncodingError(err) { // without the list, each table is fetched by name
+	// an encoding error is tolerated: without the list of ordinary tables, each table is fetched by
+	// name
+	if err != nil && !isEncodingError(err) {
 		return nil, err
 	}
 	return (&catalogData{rows: rows, tables: route.NewTables(tables), tablesDigest: digestOf(tables)}).addRelations(query, names())

@@ -25,8 +25,8 @@ type Options struct {
 	// MonitorLogin returns the login to use if no client's login works. Its TLS options apply to all
 	// connections.
 	MonitorLogin func() backend.Login
-	// OnTemplateStatus is called at each load with whether the database is a template, which others may
-	// want to copy.
+	// OnTemplateStatus is called at each catalog load, and is told whether the database is a
+	// template that CREATE DATABASE may copy.
 	OnTemplateStatus func(database string, is bool)
 	Log              *slog.Logger
 }
@@ -38,7 +38,7 @@ type Keeper struct {
 	running sync.WaitGroup
 	peers   peers
 
-	mapLoads chan struct{} // semaphore that limits concurrent map loads
+	mapLoads chan struct{} // semaphore that limits how many relation maps are loaded at the same time
 
 	mu struct {
 		sync.Mutex
@@ -58,7 +58,7 @@ func New(ctx context.Context, o Options) *Keeper {
 // Wait blocks until all of the Keeper's goroutines have stopped, which they do after the context
 // ends.
 func (k *Keeper) Wait() {
-	k.o.Stream.Wait() // first, because the stream starts loads
+	k.o.Stream.Wait() // wait for the WAL stream first, because it can start new loads
 	k.running.Wait()
 }
 
@@ -120,7 +120,7 @@ type Database struct {
 	native         atomic.Bool
 	changes        atomic.Uint64
 	differingLoads atomic.Uint64 // counts loads whose result differed from the previous load's
-	firstLogin     chan struct{} // signaled when a client logs in and no other login is stored
+	firstLogin     chan struct{} // signaled when a client logs in while no login is stored for loading the catalog
 
 	mu struct {
 		sync.Mutex
@@ -129,11 +129,11 @@ type Database struct {
 		loading      bool
 		again        bool      // another load is needed after the current one
 		started      uint64    // number of loads started
-		due          uint64    // number of the first load that includes all changes so far
+		due          uint64    // sequence number of the first catalog load that will include all changes so far
 		loadedAt     time.Time // when the last up-to-date full load ended
 		next         time.Time // earliest start of the next load
 		waiters      map[Waiter]struct{}
-		nextFullLoad uint64              // data from loads with a lower number must not be extended
+		nextFullLoad uint64              // data from a load with a lower sequence number must be replaced, not extended
 		data         *catalogData        // result of the last successful load
 		requested    map[string]struct{} // relations that statements named and that the catalog lacked
 
@@ -234,7 +234,8 @@ func (d *Database) RemoveWaiter(w Waiter) {
 }
 
 // ReloadForFunction reloads the catalog because a statement called an unknown function, unless the
-// catalog is very recent. It returns the number of that load, and whether there will be one.
+// catalog is very recent. It returns the sequence number of the load, and whether a load will take
+// place.
 func (d *Database) ReloadForFunction() (load uint64, wanted bool) {
 	return d.reloadIfOlder(functionReloadAge)
 }
@@ -257,8 +258,8 @@ func (d *Database) LoadRelations(class *route.Class) {
 	}
 }
 
-// reloadIfOlder starts a full load if the catalog is at least age old or a load is already queued.
-// It returns the number of that load, and whether there will be one.
+// reloadIfOlder starts a full load if the catalog has at least the given age, or if a load is
+// already queued. It returns the sequence number of the load, and whether a load will take place.
 func (d *Database) reloadIfOlder(age time.Duration) (load uint64, wanted bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -30,10 +30,10 @@ var loadParams = []wire.Param{
 }
 
 // fetchCatalog loads the catalog from a follower that has replayed up to the leader's current
-// position. That spares the leader the work and an open snapshot, for which VACUUM would keep old
-// rows and not mark their pages all-visible. It uses the leader if no follower is usable, if
-// sessions have no catalog and the followers lag, and on every triesPerLeaderTry-th consecutive
-// attempt.
+// position. That spares the leader the work, and an open snapshot that would keep VACUUM from
+// removing old rows and marking pages all-visible. It uses the leader instead in three cases: no
+// follower is usable; sessions have no catalog and the followers lag; or the number of consecutive
+// attempts is a multiple of triesPerLeaderTry.
 func (k *Keeper) fetchCatalog(login backend.Login, try int, w *loadRequest) (*catalogData, error) {
 	ctx, cancel := context.WithTimeout(k.ctx, loadTimeout)
 	defer cancel()
@@ -45,7 +45,7 @@ func (k *Keeper) fetchCatalog(login backend.Login, try int, w *loadRequest) (*ca
 	}
 	if usableFollower(v, candidate) != placement.NoNode && (try%triesPerLeaderTry != 0 || v.Leader == topology.NoLeader) {
 		required := k.sampleLeaderPosition(ctx)
-		if v.History.Contains(w.after) { // otherwise a failover has lost the change
+		if v.History.Contains(w.after) { // if the position is not in the leader's history, a failover has lost the catalog change
 			required = lsn.Later(required, w.after)
 		}
 		if follower := k.awaitReplay(ctx, required); follower != placement.NoNode {
@@ -72,7 +72,7 @@ const nodeStateQuery = "SELECT pg_catalog.pg_last_wal_replay_lsn(), datistemplat
 
 // loadRequest describes what one load must fetch.
 type loadRequest struct {
-	base  *catalogData    // current data to extend; nil for a full load
+	base  *catalogData    // the current catalog data, which the load extends; nil for a full load
 	names func() []string // returns the relations to fetch, if they are loaded by name
 
 	urgent bool         // sessions have no catalog until this load ends
@@ -80,8 +80,8 @@ type loadRequest struct {
 	xids   []uint32     // transactions that changed the catalog since the last load
 }
 
-// fetchFromNode loads the catalog from one node. It returns errBehind if required is not zero and
-// the node has not replayed up to it.
+// fetchFromNode loads the catalog from one node. If a required position is given and the node has
+// not replayed up to it, it returns errBehind.
 func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Login, required lsn.Position, w *loadRequest) (*catalogData, error) {
 	v := k.o.Board.View()
 	login.Verify = k.o.Watch.Verifier(node)
@@ -136,8 +136,8 @@ func (k *Keeper) sampleLeaderPosition(ctx context.Context) lsn.Position {
 	return required
 }
 
-// awaitReplay waits up to catchUpTimeout until a usable follower has replayed up to at. It returns
-// that follower, or placement.NoNode.
+// awaitReplay waits up to catchUpTimeout until a usable follower has replayed up to the given
+// position. It returns that follower, or placement.NoNode.
 func (k *Keeper) awaitReplay(ctx context.Context, at lsn.Position) int {
 	return k.awaitFollower(ctx, catchUpTimeout, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, at)
 }
@@ -150,8 +150,8 @@ func (k *Keeper) awaitFollower(ctx context.Context, timeout time.Duration, need 
 	return usableFollower(k.o.Board.View(), covers)
 }
 
-// awaitView blocks until a View satisfies wanted or the timeout expires, and reports whether the
-// current View satisfies it.
+// awaitView blocks until the wanted function returns true for a View, or the timeout expires. It
+// reports whether the function returns true for the current View.
 func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagwatch.Need, wanted func(*topology.View) bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -166,10 +166,12 @@ func anyFollower(*topology.Node, *topology.View) bool { return true }
 // replaysPromptly reports whether a follower can be expected to replay a new commit well within
 // catchUpTimeout.
 func replaysPromptly(n *topology.Node, _ *topology.View) bool {
-	return n.ReplayDelay < catchUpTimeout/2 && n.Lag < time.Second // Lag includes the time between two samples
+	// the limit on Lag is generous, because Lag includes the time between two samples
+	return n.ReplayDelay < catchUpTimeout/2 && n.Lag < time.Second
 }
 
-// usableFollower returns the first usable follower for which accept is true, or placement.NoNode.
+// usableFollower returns the first usable follower for which the accept function returns true, or
+// placement.NoNode.
 func usableFollower(v *topology.View, accept func(*topology.Node, *topology.View) bool) int {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.State == topology.Usable && i != v.Leader && accept(n, v) {

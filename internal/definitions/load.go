@@ -96,11 +96,11 @@ type loadAttempt struct {
 	login backend.Login
 	took  time.Duration
 	full  bool // the load replaces all earlier data
-	xids  int  // how many of streamedChanges.xids the load includes
+	xids  int  // how many of the catalog-changing transactions in streamedChanges.xids this load includes
 }
 
-// maxRequestedNames is the number of requested relation names above which the names of nonexistent
-// relations are dropped.
+// maxRequestedNames is a limit on the relation names that statements have asked to be loaded. Above
+// it, the names of relations that do not exist are dropped.
 const maxRequestedNames = 10000
 
 // requestedNames returns the names of the relations that statements have asked to be loaded.
@@ -122,8 +122,8 @@ func (d *Database) chooseLoginLocked() backend.Login {
 	}
 }
 
-// pause sleeps for t. It returns early if the Keeper stops, or if a client logs in while no login
-// is stored.
+// pause sleeps for the duration t. It returns early if the Keeper stops, or if a client logs in
+// while no login is stored for loading the catalog.
 func (d *Database) pause(t time.Duration) {
 	select {
 	case <-d.keeper.ctx.Done():

@@ -17,16 +17,17 @@ import (
 
 const (
 	noticePause    = 5 * time.Millisecond   // minimum time between two batches of notices
-	repeatInterval = 500 * time.Millisecond // how often the latest number is repeated
-	maxSenders     = 1024                   // number of processes whose latest numbers are stored
+	repeatInterval = 500 * time.Millisecond // how often a process repeats the sequence number of its latest notice
+	maxSenders     = 1024                   // maximum number of processes for which the latest notice number is stored
 	maxNoticeLen   = 1024                   // longest packet that the cluster forwards
 )
 
-// change is the kind of DDL that a notice reports. A greater value implies the lesser ones.
+// change is the kind of DDL that a notice to other proxies reports. A greater value implies the
+// lesser ones.
 type change byte
 
 const (
-	noChange     change = iota // the notice only repeats the latest number
+	noChange     change = iota // no DDL; the notice only repeats the sender's latest sequence number
 	keepsCatalog               // DDL that leaves the catalog valid
 	staleCatalog               // DDL that invalidates the catalog
 )
@@ -39,8 +40,8 @@ type notice struct {
 	database string
 }
 
-// noticeMagic begins a notice. A cancel request begins with its length, which is never 0, and has a process id
-// in place of the last four bytes, which is never 0 either.
+// noticeMagic begins every DDL notice, and distinguishes it from a forwarded cancel request. It has
+// zeros where a cancel request has its length and its process ID, neither of which is ever 0.
 var noticeMagic = []byte("\x00\x00\x00\x00ddl1\x00\x00\x00\x00")
 
 func (n notice) encode() []byte {
@@ -61,13 +62,13 @@ func decodeNotice(packet []byte) (notice, bool) {
 // peers is a Keeper's state for exchanging notices with other proxies.
 type peers struct {
 	mu      sync.Mutex
-	wake    chan struct{}     // signals that pending is not empty; nil until notices are enabled
+	wake    chan struct{}     // signals that there are unsent changes; nil until notices are enabled
 	pending map[string]change // unsent changes, by database
 	latest  map[uint64]uint64 // the highest number received, by sender
 }
 
-// StartNotices makes the Keeper report DDL to the other proxies through send, which must not block and may lose
-// packets. It must be called at most once.
+// StartNotices makes the Keeper report DDL to the other proxies by calling send. The send function
+// must not block, and may lose packets. StartNotices must be called at most once.
 func (k *Keeper) StartNotices(send func(packet []byte)) {
 	p := &k.peers
 	p.mu.Lock()
@@ -150,7 +151,7 @@ func (p *peers) detectGap(n notice) bool {
 	defer p.mu.Unlock()
 	latest, known := p.latest[n.sender]
 	if p.latest == nil || !known && len(p.latest) >= maxSenders {
-		p.latest = make(map[uint64]uint64) // a forgotten sender costs one reload
+		p.latest = make(map[uint64]uint64) // forget all senders; each then causes only one extra catalog reload
 	}
 	p.latest[n.sender] = max(latest, n.number)
 	if n.change == noChange {

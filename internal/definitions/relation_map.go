@@ -13,8 +13,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// Limits for loading relation maps. A map is loaded from a follower, because a follower's replay
-// LSN says exactly which commits its snapshots show.
+// Limits for loading relation maps, which map a database's file numbers to relation names. A map is
+// loaded from a follower, because a follower's replay LSN says exactly which commits its snapshots
+// show.
 
 const (
 	maxMapLoads      = 2               // concurrent loads, over all databases
@@ -66,7 +67,7 @@ func (d *Database) runMapper() {
 			failures++
 			pause = min(retryDelay<<min(failures-1, 10), 5*maxPause)
 			if IsLoginRefused(err) || isDatabaseMissing(err) {
-				d.startFullLoad() // the catalog load switches to another login, or finds the database dropped
+				d.startFullLoad() // a catalog load will switch to another login, or find that the database was dropped
 			}
 			if failures >= triesPerLeaderTry && !warned && !isDatabaseMissing(err) && k.ctx.Err() == nil {
 				warned = true
@@ -81,8 +82,8 @@ func (d *Database) runMapper() {
 	}
 }
 
-// awaitMapRequest waits until the next map load may start. It returns false if none is requested,
-// and the goroutine must then end.
+// awaitMapRequest waits until the next load of the relation map may start. It returns false if no
+// load is requested; the loading goroutine must then end.
 func (d *Database) awaitMapRequest() bool {
 	d.mu.Lock()
 	m := &d.mu.mapper
@@ -98,7 +99,7 @@ func (d *Database) awaitMapRequest() bool {
 // installMap makes one attempt to load and install a relation map, and returns how long the queries
 // took.
 func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time.Duration, err error) {
-	k.o.Watch.Want(load.From) // no client waits for a map, so a low sampling rate is enough
+	k.o.Watch.Want(load.From) // no client waits for a relation map, so the moderate sampling rate of Want is enough
 	follower := k.awaitFollower(k.ctx, mapReplayTimeout, lagwatch.Need{Node: placement.NoNode}, load.From)
 	if follower == placement.NoNode {
 		return 0, errBehind

@@ -36,12 +36,14 @@ func (o streamObserver) MapNeeded() { o.loadMap() }
 type streamedChanges struct {
 	last lsn.Position // position of the last catalog change
 	xids []uint32     // transactions with catalog changes that no load is known to include
-	// xidsIncomplete is set if the transaction of a catalog change is missing from xids. A
-	// follower's position still proves that it has the change, but the leader cannot be checked.
+	// xidsIncomplete is set if the list xids lacks the transaction of some catalog change. A
+	// follower's replay position still proves that it has the change, but there is no way to check
+	// that the change is visible on the leader.
 	xidsIncomplete bool
-	// refresh forces the next periodic refresh. It is set after DDL on temporary tables, because a
-	// new type in the same transaction can look like a part of them, and after a load from the
-	// leader that could not be checked.
+	// refresh forces the next periodic reload of the catalog. It is set after DDL on temporary
+	// tables, because a new type created in the same transaction can look like a part of those
+	// tables. It is also set after a load from the leader that could not be checked for
+	// completeness.
 	refresh bool
 }
 
@@ -60,7 +62,8 @@ func (s *streamedChanges) add(at lsn.Position, xid uint32) {
 // beginLoad returns the position and the transactions that a load starting now must include.
 func (s *streamedChanges) beginLoad() (after lsn.Position, xids []uint32) { return s.last, s.xids }
 
-// endLoad records a finished load that includes the first count transactions.
+// endLoad records that a catalog load has finished. The argument count is how many of the listed
+// transactions, from the start of the list, the load includes.
 func (s *streamedChanges) endLoad(count int, fromLeader bool) {
 	s.xids = s.xids[count:]
 	s.refresh = s.refresh || s.xidsIncomplete && fromLeader

@@ -75,7 +75,7 @@ func (d *demo) run(command []string) (err error) {
 		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "failover.mode=promote")
 	}
 	if quiet {
-		// Inserted first, so that --set can override the level.
+		// Insert this default first, so that --set can override the log level.
 		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "log.level=warn")
 	}
 	d.config, err = config.Load(d.Source)

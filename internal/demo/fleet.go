@@ -92,7 +92,8 @@ func StartFleet(program, dir string, c config.Config, set []string, n int, hosts
 func serveArgs(m *Member, dir string, set []string) []string {
 	args := []string{"serve", "--config", filepath.Join(dir, m.ID+".yaml")}
 	for _, s := range set {
-		// listen and http differ per proxy and are already in its configuration file.
+		// Skip the keys listen and http, which differ per proxy and are already in each proxy's
+		// configuration file.
 		if key, _, _ := strings.Cut(s, "="); key != "listen" && key != "http" {
 			args = append(args, "--set", s)
 		}

@@ -7,12 +7,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// maxBacklog bounds the backlog, in units of about 20 bytes.
+// maxBacklog limits the memory for commits that await a new relation map, in units of about 20
+// bytes.
 const maxBacklog = 1 << 18
 
-// backlog holds the commits of databases that have no current map, so that the next map can be applied to them.
-// Without it a new map would be useless until the followers had replayed the last commit before its installation,
-// and a steady flow of temporary tables would look like catalog changes during every load.
+// backlog holds the commits of databases that have no current relation map (see Map), so that they
+// can be processed once the next map is loaded. Without the backlog, a new map would be useless
+// until the followers had replayed the last commit before the map was installed. Also, a steady
+// flow of temporary tables would look like catalog changes during every load of a map.
 type backlog struct {
 	since     lsn.LSN // the backlog has all commits that end after this LSN
 	databases map[uint32]*databaseBacklog

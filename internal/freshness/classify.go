@@ -15,13 +15,15 @@ const (
 	definitionChange               // any other change of the catalog
 )
 
-// classify finds the effect of a commit. created are the permanent relations that m may lack. If m is outdated,
-// a write to a file that it lacks is expected.
+// classify determines whether a commit changed only data, only temporary tables, or other
+// definitions. The set created holds the permanent relations that may be newer than the map m. If
+// the map is outdated, a write to a file that it lacks is expected.
 //
-// Temporary tables write the same catalogs as permanent ones. But the commit record names every relation whose
-// definition it changes, and a permanent relation is either known or new. A new one has storage that is created
-// in WAL, or a row in a catalog that temporary tables do not write (pg_rewrite, pg_partitioned_table,
-// pg_foreign_table). ANALYZE names permanent relations too, but it writes only statistics.
+// Temporary tables write the same catalogs as permanent ones. But the commit record names every
+// relation whose definition it changes, and a permanent relation is either known or new. A new one
+// has storage that is created in WAL, or a row in a catalog that temporary tables do not write
+// (pg_rewrite, pg_partitioned_table, pg_foreign_table). ANALYZE names permanent relations too, but
+// it writes only statistics.
 func (m *Map) classify(c *wal.Commit, created *relationSet, outdated bool) effect {
 	if c.CreatesStorage || c.DropsStorage {
 		return definitionChange
@@ -75,8 +77,8 @@ func (r *rowCounts) add(c *wal.Change, sign int64) {
 	r.deletes += sign * int64(c.Deletes)
 }
 
-// lastDefinitionChange returns the last commit of a backlog that changes a definition, or the zero Commit. It
-// adds the relations of all such commits to created.
+// lastDefinitionChange returns the last commit in the backlog that changes a definition, or the
+// zero Commit. It also adds the relations of all such commits to the set created.
 func (m *Map) lastDefinitionChange(a *databaseBacklog, created *relationSet) (last wal.Commit) {
 	for i := range a.commits {
 		if c := &a.commits[i]; m.classify(c, created, true) == definitionChange {

@@ -33,8 +33,8 @@ func (m *watermark) raise(to lsn.LSN) {
 	}
 }
 
-// streamState is the state of one uninterrupted WAL stream. All watermarks of a commit are raised
-// before decoded passes the commit.
+// streamState is the state of one uninterrupted WAL stream. For each commit, all per-table and
+// per-database LSNs are raised before the decoded position advances beyond the commit.
 type streamState struct {
 	timeline    uint32
 	decoded     watermark
@@ -42,8 +42,9 @@ type streamState struct {
 	shared      watermark // the last write to a shared catalog
 	last        watermark // the last commit
 
-	// tables is indexed by relation key plus the database's offset. Tables that collide share a
-	// watermark.
+	// tables holds the LSN of the last commit on each table. It is indexed by the hash of the
+	// table's name (route.RelationKey) plus an offset for the database. Tables whose indexes
+	// collide share an entry.
 	tables [keyCount]watermark
 }
 
@@ -58,30 +59,34 @@ type binding struct {
 
 	// The other fields are protected by Tracker.mu.
 
-	// outdated is set after a catalog change. relations then serves only to recognize further catalog changes.
+	// outdated is set after a catalog change. The relation map then serves only to recognize
+	// further catalog changes.
 	outdated bool
-	created  relationSet // permanent relations that may be newer than relations
+	created  relationSet // permanent relations that may have been created after the relation map was loaded
 }
 
 // Database tracks the last commit on each table of one database.
 type Database struct {
 	tracker  *Tracker
 	observer Observer
-	binding  atomic.Pointer[binding] // nil until a map gives the database's OID
+	binding  atomic.Pointer[binding] // nil until a relation map has supplied the database's OID
 
 	// The other fields are protected by Tracker.mu.
-	reported lsn.LSN // while binding is nil: the observer knows of all catalog changes up to this LSN
+	reported lsn.LSN // while the database's OID is unknown: the observer has been told of all catalog changes up to this LSN
 	lastOID  uint32
 }
 
-// Reduce returns the position that a follower must have replayed to show the tables of f as they were at need or
-// later. If the stream has not been decoded up to need on need's timeline, it returns need and false.
+// Reduce lowers a required WAL position for a read of the tables in f. It returns the position that
+// a follower must have replayed to show these tables as they were at the required position, or
+// later. If the stream has not been decoded that far on the same timeline, it returns the required
+// position unchanged, and false.
 func (d *Database) Reduce(need lsn.Position, f *route.Footprint) (lsn.Position, bool) {
 	r := d.tracker.run.Load()
 	if r == nil || r.timeline != need.Timeline || r.decoded.get() < need.LSN {
 		return need, false
 	}
-	// The binding is loaded after the decoded position, so it includes every commit up to need.
+	// Load the database's state after the decoded position, so that it includes every commit up to
+	// the required position.
 	if b := d.binding.Load(); b != nil && b.run == r {
 		need.LSN = min(need.LSN, b.lastChange(f))
 	} else {
@@ -90,7 +95,7 @@ func (d *Database) Reduce(need lsn.Position, f *route.Footprint) (lsn.Position, 
 	return need, true
 }
 
-// lastChange returns the end of the last commit that may have changed f.
+// lastChange returns the end LSN of the last commit that may have changed one of the tables in f.
 func (b *binding) lastChange(f *route.Footprint) lsn.LSN {
 	if !f.Known {
 		return b.lastWrite()
@@ -105,7 +110,8 @@ func (b *binding) lastChange(f *route.Footprint) lsn.LSN {
 	return at
 }
 
-// lastWrite returns the end of the last commit that may have changed anything that the database shows.
+// lastWrite returns the end LSN of the last commit that may have changed anything visible in the
+// database.
 func (b *binding) lastWrite() lsn.LSN {
 	if b.relations.otherStorage {
 		return b.run.last.get() // a commit without heap records does not name its database

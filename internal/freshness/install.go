@@ -15,7 +15,8 @@ type Load struct {
 	run      *streamState
 }
 
-// NeededLoad returns the next attempt, or false if the map is current or there is no stream.
+// NeededLoad returns the next attempt to load the database's relation map. It returns false if the
+// map is current or the WAL stream is not running.
 func (d *Database) NeededLoad() (Load, bool) {
 	t := d.tracker
 	t.mu.Lock()
@@ -32,8 +33,9 @@ func (d *Database) NeededLoad() (Load, bool) {
 	return Load{From: lsn.Position{Timeline: r.timeline, LSN: from}, database: d, run: r}, true
 }
 
-// Install makes m the database's map, unless a definition may have changed after replayed, the follower's position
-// before the queries. It reports whether it did.
+// Install makes m the database's relation map, and reports whether it did. The argument replayed is
+// the follower's replay LSN from before the map was queried. The map is rejected if a definition
+// may have changed after that LSN.
 func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 	d, r, t := l.database, l.run, l.database.tracker
 	t.mu.Lock()
@@ -42,7 +44,7 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 		return false
 	}
 	t.stat.MapLoads++
-	t.shared = m.shared // a file number never changes its meaning, so even an outdated list is safe
+	t.shared = m.shared // a file number never changes its meaning, so even an outdated list of shared catalog files is safe
 	a, old := t.backlog.forDatabase(m.oid), d.binding.Load()
 	if other := t.byOID[m.oid]; replayed < a.since || other != nil && other != d || old != nil && (old.oid != m.oid || !old.outdated) {
 		return false
@@ -52,7 +54,8 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 	change := m.lastDefinitionChange(a, &b.created)
 	changed := max(a.since, change.End)
 	if old == nil && (changed > d.reported || d.lastOID != 0 && d.lastOID != m.oid) {
-		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID) // without a map, the change could not be recognized earlier
+		// report the catalog change now, because it could not be recognized without a relation map
+		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID)
 	}
 	b.last.raise(a.last)
 	b.outdated = changed > replayed

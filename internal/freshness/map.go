@@ -6,21 +6,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// fileKind says what a write to a file means.
+// fileKind says which reads or definitions a write to a relation file can affect.
 type fileKind uint8
 
 const (
-	unmappedFile      fileKind = iota
-	tableFile                  // a write changes the relations that read the file
-	wholeDatabaseFile          // a write may change any read: an extension's table, or a table with too many readers
-	ignoredFile                // a write affects only reads without a known footprint
-	definitionCatalog          // a write changes a definition
-	databaseCatalog            // pg_database
+	unmappedFile fileKind = iota
+	tableFile             // a write affects the table, and the views and other relations through which it is read
+	// a write may affect any read; used for an extension's table, or a table that too many
+	// relations depend on
+	wholeDatabaseFile
+	ignoredFile       // a write affects only reads whose set of tables is not known
+	definitionCatalog // a write changes a definition
+	databaseCatalog   // pg_database
 
 	// Temporary tables write these catalogs too.
 	classCatalog    // pg_class
 	typeCatalog     // pg_type
-	untypedCatalog  // each row belongs to a row of pg_class that has no row type
+	untypedCatalog  // a catalog whose rows each belong to a relation that has no row type
 	relationCatalog // the other catalogs that describe relations
 )
 
@@ -38,10 +40,12 @@ var catalogKinds = map[string]fileKind{
 	"pg_replication_origin": ignoredFile, "pg_subscription_rel": ignoredFile,
 }
 
-// maxKeys is the most relations that a write to one file marks separately.
+// maxKeys is the largest number of relations that are marked individually as changed by a write to
+// one file.
 const maxKeys = 256
 
-// Map tells which reads a write to a file of one database can change. It is immutable.
+// Map maps the relation files of one database to the relations whose reads a write to the file can
+// affect. It is immutable.
 type Map struct {
 	oid       uint32
 	files     map[uint32]file
@@ -49,7 +53,8 @@ type Map struct {
 	keys      []uint16
 	relations []uint32 // sorted OIDs of the permanent relations, except indexes and TOAST tables
 
-	// opaque has a bit for the key of each relation whose rows depend on more than the files that lead to it.
+	// opaque is a bit set, indexed by relation key. It marks the relations whose rows can change
+	// without a write to any of the files that are mapped to them.
 	opaque [keyCount / 64]uint64
 	// otherStorage is set if a table has an access method other than heap.
 	otherStorage bool
@@ -102,7 +107,7 @@ func newMap(oid uint32, relations []relation) *Map {
 	for i := range relations {
 		r := &relations[i]
 		switch r.class {
-		case toastTable: // the row that owns a value is written whenever the value is
+		case toastTable: // TOAST files can be ignored, because the row that owns a value is written whenever the value is
 			m.addFile(r.file, file{kind: ignoredFile})
 			continue
 		case sharedToastTable:
@@ -125,8 +130,8 @@ func newMap(oid uint32, relations []relation) *Map {
 	return m
 }
 
-// addFile adds a file. Relations in different tablespaces can have the same file number, and a write to such a
-// file gets the widest meaning that either of them has.
+// addFile adds a relation file to the map. Relations in different tablespaces can have the same
+// file number. A write to such a file is then treated as the wider of the two kinds.
 func (m *Map) addFile(number uint32, f file) {
 	switch other, taken := m.files[number]; {
 	case !taken:
@@ -145,7 +150,8 @@ func catalogKind(name string) fileKind {
 	return definitionCatalog
 }
 
-// addTable adds the keys of a table and of all relations that read it, directly or not.
+// addTable adds the relation keys of a table, and of all views and other relations that read it
+// directly or indirectly.
 func (m *Map) addTable(table *relation) file {
 	if table.extension { // the extension's functions can read the table without a statement naming it
 		return file{kind: wholeDatabaseFile}
@@ -171,7 +177,8 @@ func (m *Map) addTable(table *relation) file {
 	return f
 }
 
-// markOpaque sets the bits of the opaque relations and of all that read them.
+// markOpaque marks in m.opaque the relations whose reads may read any table, and all relations that
+// read them.
 func (m *Map) markOpaque(relations []relation) {
 	var queue []*relation
 	for i := range relations {

@@ -45,7 +45,7 @@ UNION ALL SELECT 'opaque', u.relation, 0 FROM used u
  WHERE p.oid >= 16384 AND NOT (p.provolatile = 'i' AND p.prokind = 'f' AND p.prolang IN (12, 13))
 UNION ALL SELECT 'extension', objid, 0 FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e'`
 
-// LoadMap builds the map of the database in which query runs SQL.
+// LoadMap builds the relation map of a database. The query function must run SQL in that database.
 func LoadMap(query func(sql string) ([][]string, error)) (*Map, error) {
 	rows, err := query("SET search_path = pg_catalog, pg_temp; " + databaseQuery)
 	if err != nil {

@@ -10,14 +10,15 @@ import (
 )
 
 // Observer receives the events of one database. Its methods are called with the Tracker's lock
-// held, and before the decoded position passes the commit. They must not block or call the Tracker.
+// held, and before the decoded position advances beyond the commit that caused the event. They must
+// not block or call the Tracker.
 type Observer interface {
 	// CatalogChanged reports that definitions may have changed at or before a position. xid is the
 	// transaction that changed them, or 0 if it is not known.
 	CatalogChanged(at lsn.Position, xid uint32)
 	// TemporaryChanged reports a catalog write that concerns no permanent table, view or function.
 	TemporaryChanged()
-	// MapNeeded reports that the database has no current map.
+	// MapNeeded reports that the database has no current relation map, so that one must be loaded.
 	MapNeeded()
 }
 
@@ -42,7 +43,7 @@ type Tracker struct {
 
 	mu        sync.Mutex
 	databases []*Database
-	byOID     map[uint32]*Database // the databases that have a binding
+	byOID     map[uint32]*Database // the databases whose OID is known
 	shared    map[uint32]fileKind  // the files of shared catalogs, from the latest map
 	backlog   backlog
 	stat      Stat
@@ -69,7 +70,8 @@ func (t *Tracker) Stat() Stat {
 	return stat
 }
 
-// NewDatabase starts to track a database. The first installed map determines its OID.
+// NewDatabase starts to track a database. Its OID is learned from the first relation map that is
+// installed.
 func (t *Tracker) NewDatabase(o Observer) *Database {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -90,7 +92,8 @@ func (t *Tracker) Decoded() lsn.Position {
 	return lsn.Position{Timeline: r.timeline, LSN: r.decoded.get()}
 }
 
-// Start begins a stream that reports every commit that ends after at. Anything may have changed up to there.
+// Start begins a stream that reports every commit that ends after the given position. Anything may
+// have changed before that position.
 func (t *Tracker) Start(at lsn.Position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -127,7 +130,7 @@ func (t *Tracker) Record(c *wal.Commit) {
 	t.stat.Commits[scope]++
 }
 
-// recordShared handles what a commit does to all databases.
+// recordShared records the effects of a commit that concern all databases.
 func (t *Tracker) recordShared(r *streamState, c *wal.Commit) Scope {
 	at := lsn.Position{Timeline: r.timeline, LSN: c.End}
 	scope := ScopeNone
@@ -148,7 +151,7 @@ func (t *Tracker) recordShared(r *streamState, c *wal.Commit) Scope {
 		case kind == ignoredFile:
 			continue
 		case kind == unmappedFile, kind == databaseCatalog && (change.Updates > 0 || change.Deletes > 0):
-			t.unbindAll(c.End) // a name may now belong to another database
+			t.unbindAll(c.End) // a database name may now belong to a different database
 		}
 		scope = ScopeCluster
 	}
@@ -197,7 +200,8 @@ func (t *Tracker) recordLocal(r *streamState, c *wal.Commit) Scope {
 	return scope
 }
 
-// markFile records a write to a file under the names that lead to it.
+// markFile records a write to a relation file, for every relation name through which the file can
+// be read.
 func (b *binding) markFile(number uint32, at lsn.LSN) Scope {
 	switch f := b.relations.files[number]; f.kind {
 	case tableFile:
@@ -228,7 +232,8 @@ func (t *Tracker) forgetCatalogs(at lsn.Position, xid uint32) {
 	}
 }
 
-// unbindAll drops every map. The next ones must come from a follower that has replayed up to at.
+// unbindAll drops the relation map of every database. The next maps must come from a follower that
+// has replayed up to the given LSN.
 func (t *Tracker) unbindAll(at lsn.LSN) {
 	t.backlog.reset(at)
 	for _, d := range t.byOID {

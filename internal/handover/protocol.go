@@ -13,7 +13,7 @@ const (
 	KindOffer         = 'o' // an Offer as JSON, with the listening sockets in the order of Offer.Sockets
 	KindElectionState = 'l' // the election state, opaque to this package
 	KindClient        = 'c' // an 8-byte client ID and the session state, with the client's socket
-	KindCommandDone   = 'd' // the text of the completed KindCommand
+	KindCommandDone   = 'd' // the text of a KindCommand message whose command has completed
 	KindClientCounts  = 'n' // session.ClientCounts as JSON: the clients that remain in the old process
 	KindDDLNotice     = 'f' // a DDL notice, as proxies exchange them
 )
@@ -21,7 +21,7 @@ const (
 // Kinds of messages from the new process to the old process.
 const (
 	KindRequest              = 'a' // a Request as JSON
-	KindElectionStateRequest = 'w' // no body; sent once the new process knows the servers
+	KindElectionStateRequest = 'w' // no body; sent once the new process has checked the database servers
 	KindServing              = 's' // no body; the new process now accepts clients
 	KindClientAccepted       = 't' // the client ID
 	KindClientRefused        = 'r' // the client ID, followed by the reason

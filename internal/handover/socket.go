@@ -86,8 +86,8 @@ func (l *Listener) Accept() (*Link, error) {
 	return newLink(conn)
 }
 
-// CloseKeepingFile closes the listener without touching the socket file, which the new process may
-// replace at any moment. Until then Dial reports that no process listens.
+// CloseKeepingFile closes the listener but leaves the socket file, because the new process may
+// replace that file at any moment. Until it does, Dial reports that no process listens.
 func (l *Listener) CloseKeepingFile() { _ = l.socket.Close() }
 
 // Close closes the listener and removes the socket file, unless another process has replaced the

@@ -40,8 +40,9 @@ type Account struct {
 
 	unknown          bool // the lookup failed, so the other fields assume the worst
 	HasLoginTriggers bool // the database has login triggers, which may refuse any login and change any setting
-	// HasDateStyle is true if the role or database sets DateStyle. A partial DateStyle in a startup
-	// packet does not build on that setting, whereas one given by SET does.
+	// HasDateStyle is true if the role or database sets DateStyle. This matters for a DateStyle
+	// value that gives only the style or only the order: SET takes the missing part from that
+	// setting, but a startup packet does not.
 	HasDateStyle bool
 
 	callerOnce sync.Once
@@ -52,15 +53,16 @@ type Account struct {
 	trials         map[trialKey]*Trial
 }
 
-// CallerData returns the value that the caller keeps with the account, and calls create for it the
-// first time. The value is dropped with the account, so it suits whatever a catalog change invalidates.
+// CallerData returns a value that the caller stores with the account. On the first call, it calls
+// the create function to get that value. The value is dropped together with the account, so it is
+// suitable for data that a catalog change invalidates.
 func (a *Account) CallerData(create func() any) any {
 	a.callerOnce.Do(func() { a.callerData = create() })
 	return a.callerData
 }
 
-// unknownAccount returns the Account for a failed lookup. It claims login triggers, so that the
-// client needs a new server connection.
+// unknownAccount returns the Account to use after a failed lookup. It pretends that the database
+// has login triggers, which forces a new server connection for the client.
 func unknownAccount() *Account {
 	return &Account{MayLogIn: true, unknown: true, HasLoginTriggers: true}
 }
@@ -89,9 +91,9 @@ func (v configVersion) differsFrom(current configVersion) bool {
 // accountKey identifies an Account by the names that the servers use.
 type accountKey struct{ user, database string }
 
-// maxTrials bounds the trial logins of one account, because clients may send any number of
-// different startup parameters. maxAccounts bounds the caches of accounts and roles, and exceeds
-// what a cluster normally has.
+// maxTrials limits the cached trial logins of one account, because clients may send any number of
+// different startup parameters. maxAccounts limits the caches of accounts and roles; it is larger
+// than the number that a cluster normally has.
 const (
 	maxTrials   = 1000
 	maxAccounts = 50_000
@@ -124,7 +126,7 @@ func accountQuery(parameterPrivileges, hashes bool) string {
 		" concat_ws(' ', r.oid, r.rolconnlimit, d.oid, d.datdba, d.datconnlimit, sha256(textsend(concat(" + memberships + ", " + privileges + ")))," +
 		" ARRAY(SELECT s FROM pg_db_role_setting s WHERE s.setdatabase IN (0, d.oid) AND s.setrole IN (0, r.oid) ORDER BY s.setdatabase, s.setrole))," +
 		" CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_postmaster_start_time()::text END, pg_conf_load_time()::text, " + password +
-		" FROM (SELECT false AS dathasloginevt) before_17," + // supplies dathasloginevt if pg_database lacks that column
+		" FROM (SELECT false AS dathasloginevt) before_17," + // supplies the column dathasloginevt before PostgreSQL 17, where pg_database lacks it
 		" LATERAL (SELECT oid, datdba, datallowconn, datconnlimit, dathasloginevt FROM pg_database WHERE datname = $3) d," +
 		" pg_roles r WHERE r.rolname = $2"
 }
@@ -169,7 +171,7 @@ type roleCache struct {
 	auth *Authenticator
 	loop *reactor.Loop
 
-	identServerRuns func() bool // the function of that name, except in tests
+	identServerRuns func() bool // the package function identServerRuns; tests replace it
 
 	mu struct {
 		sync.Mutex
@@ -178,16 +180,16 @@ type roleCache struct {
 		accounts    boundedMap[accountKey, *Account]
 		credentials boundedMap[string, *credential] // the credential that was last read for each role
 
-		trusted boundedMap[string, time.Time] // when a server last trusted this host, by console user
+		trusted boundedMap[string, time.Time] // for each console user, when a server last accepted this host without a password
 	}
 
 	// Only the lookup task uses the remaining fields.
 	task          *reactor.Task
 	line          *backend.Line
-	address       string        // the server that line is connected to
-	config        *activeConfig // the configuration that was last applied to line
+	address       string        // the address of the server that the lookup connection leads to
+	config        *activeConfig // the configuration that was last applied to the lookup connection
 	deadline      time.Time     // for the lookup in progress
-	hashStatement               // the statement that is prepared on line
+	hashStatement               // the statement for reading password hashes that is prepared on the lookup connection
 
 	lastRefusal error // the error with which a server last refused the monitor's login
 	refusedAt   time.Time
@@ -195,11 +197,13 @@ type roleCache struct {
 
 // lookupBatch is one lookup, shared by all clients that arrived before it started.
 type lookupBatch struct {
-	accounts    map[accountKey]*Account // a value is nil until the result arrives, and stays nil if the lookup fails
-	credentials map[string]*credential  // by user, for clients that need one; nil values as in accounts
+	accounts map[accountKey]*Account // a value is nil until the result arrives, and stays nil if the lookup fails
+	// by user, for clients that need a credential; a value is nil until the result arrives, or if
+	// the lookup fails
+	credentials map[string]*credential
 	waiting     []reactor.Waker
 	done        atomic.Bool
-	panicked    bool // the lookup panicked; valid once done is true
+	panicked    bool // the lookup panicked; valid only after the batch has finished
 }
 
 // wake wakes the lookup task, which then checks whether its server still accepts connections.
@@ -236,10 +240,10 @@ func (r *roleCache) stop() {
 	})
 }
 
-// lookUp adds the client to the next batch and waits for the result. It returns the account and, if
-// wantCredential is set, the role's credential. If no server responds, it returns unknownAccount
-// and the cached credential marked as outdated, or nil if none is cached. It fails only at shutdown
-// or after a panic.
+// lookUp adds the client to the next batch of lookups and waits for the result. It returns the
+// account and, if wantCredential is set, the role's credential. If no server responds, it returns
+// unknownAccount, together with the cached credential marked as outdated (or nil if none is
+// cached). It fails only at shutdown or after a panic.
 func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) (*Account, *credential, error) {
 	batch := r.joinBatch(key, wantCredential, client)
 	deadline := time.Now().Add(2 * lookupTimeout)
@@ -397,8 +401,8 @@ func (r *roleCache) validNames(batch *lookupBatch) (keys []accountKey, users []s
 	return keys, users
 }
 
-// queryAccounts looks up keys and stores the results in accounts. If the combined query fails, it
-// queries each key separately.
+// queryAccounts looks up the accounts with the given keys and stores the results in the map. If the
+// combined query fails, it queries each key separately.
 func (r *roleCache) queryAccounts(accounts map[accountKey]*Account, keys []accountKey) error {
 	if len(keys) == 0 {
 		return nil
@@ -432,7 +436,8 @@ func accountsSQL(keys []accountKey) string {
 	return sql.String()
 }
 
-// query runs sql on a serving node, connecting first if necessary.
+// query runs sql on the leader or, without one, on a usable follower. It connects first if
+// necessary.
 func (r *roleCache) query(sql string) ([][]string, error) {
 	return r.withConn(func() ([][]string, error) { return r.queryOpenConn(sql) })
 }
@@ -446,8 +451,9 @@ func (r *roleCache) queryOpenConn(sql string) ([][]string, error) {
 	return r.line.AskUntil(r.deadline, sql)
 }
 
-// withConn makes sure that a connection to a serving node is open, and calls run. If a reused
-// connection turns out to be lost, it tries once more with a new one.
+// withConn makes sure that the lookup connection to the leader or a usable follower is open, and
+// then calls the run function. If a reused connection turns out to be lost, it tries once more with
+// a new one.
 func (r *roleCache) withConn(run func() ([][]string, error)) ([][]string, error) {
 	for {
 		v := r.auth.env.Board.View()
@@ -559,12 +565,12 @@ func (r *roleCache) closeConn() {
 	}
 }
 
-// storeAccounts fills accounts from the rows that a server returned for keys. A cached Account is
-// kept if nothing about it has changed, and replaced otherwise.
+// storeAccounts fills the accounts map from the rows that a server returned for the given keys. A
+// cached Account is kept if nothing about it has changed, and replaced otherwise.
 func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accountKey, rows [][]string) {
 	now := topology.Now()
 	for _, key := range keys {
-		accounts[key] = &Account{ChangedAt: now} // stays if the role or database does not exist
+		accounts[key] = &Account{ChangedAt: now} // this placeholder remains if the role or database does not exist
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -578,7 +584,9 @@ func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accou
 		}
 		key, mayLogIn, triggers, state, version := keys[i-1], row[1] == "t", row[2] == "t", row[3], configVersion{row[4], row[5]}
 		a := r.mu.accounts.get(key)
-		if a != nil && (version.startedAt == "" || !a.configVersion.differsFrom(version)) { // the files are unchanged, or a follower responded, whose files do not count
+		// the leader's configuration files are unchanged, or the response came from a follower,
+		// whose files are ignored
+		if a != nil && (version.startedAt == "" || !a.configVersion.differsFrom(version)) {
 			version = a.configVersion
 		}
 		if a == nil || a.catalogState != state || a.configVersion != version || a.MayLogIn != mayLogIn || a.HasLoginTriggers != triggers {

@@ -16,8 +16,8 @@ import (
 type Host interface {
 	// ReadMore waits for more bytes from the client and appends them to Client.In.
 	ReadMore() error
-	// OnAnyNode calls connect with the leader, or with a usable follower if there is no leader.
-	// It retries for a limited time while the node is unreachable.
+	// OnAnyNode calls the connect function with the leader, or with a usable follower if there is
+	// no leader. It retries for a limited time while the node is unreachable.
 	OnAnyNode(connect func(node int) error) error
 	// OnLeader is like OnAnyNode, but waits for a leader.
 	OnLeader(connect func(node int) error) error
@@ -29,7 +29,7 @@ type Client struct {
 	Conn *reactor.Conn
 	In   *wire.Buffer // bytes received from Conn and not consumed yet
 	Task *reactor.Task
-	Loop *reactor.Loop // runs Task
+	Loop *reactor.Loop // the event loop that runs the client's task
 	Addr net.Addr      // the client's address
 
 	// Proxied is true if a load balancer conveyed Addr. Such a client never counts as local.
@@ -44,7 +44,7 @@ type Client struct {
 type Request struct {
 	User        string
 	Database    string // the name that the client uses; see Policy.DBName
-	Console     bool   // Database is the admin console
+	Console     bool   // the requested database is the admin console
 	Replication Replication
 	Policy      Policy // zero for the console
 }
@@ -66,15 +66,17 @@ type Policy struct {
 	ListedUsersOnly *bool  // nil: Options.ListedUsersOnly applies
 	ReadOnly        bool   // replication connections are refused
 
-	// ServerUser is the forced user: the role that server connections log in as; "": the client's
-	// own. ServerPassword is its password or MD5 hash; "": the secret that the proxy has for that role.
+	// ServerUser, if set, is the role that server connections log in as, in place of the client's
+	// own (the "forced user"). ServerPassword is that role's password or MD5 hash. If it is empty,
+	// the proxy uses the credentials that it already has for the role.
 	ServerUser, ServerPassword string
 }
 
 // Attempt is one client's login. Only the client's task may use it.
 type Attempt struct {
 	Request
-	// ClientUser is the name that the client authenticated with if User is a forced user, else "".
+	// ClientUser is the name that the client authenticated with, if the configuration has replaced
+	// it with another role in User. Otherwise it is "".
 	ClientUser string
 
 	auth   *Authenticator
@@ -86,8 +88,8 @@ type Attempt struct {
 	tls   *tls.ConnectionState
 
 	account    *Account    // the result of the last lookup; nil before the first
-	credential *credential // from the lookup that isTrusted made, if that included a credential
-	lookedUpAt time.Time   // when the lookup of account started
+	credential *credential // the credential that isTrusted has already looked up, if any
+	lookedUpAt time.Time   // when the lookup that produced the account field started
 	memberOf   *[]string   // the user's role memberships; nil until a rule needs them
 }
 
@@ -109,7 +111,8 @@ func (a *Authenticator) NewAttempt(client Client, r Request) *Attempt {
 // Account returns what the catalog says about the client's role and database. It reuses the
 // result that Authenticate got if that is recent, and otherwise queries a server.
 func (at *Attempt) Account() (*Account, error) {
-	if a := at.account; a != nil && !a.unknown && time.Since(at.lookedUpAt) <= maxAccountAge { // a client may be slow to authenticate
+	// limit the age of the result, because a client may be slow to authenticate
+	if a := at.account; a != nil && !a.unknown && time.Since(at.lookedUpAt) <= maxAccountAge {
 		return a, nil
 	}
 	a, _, err := at.auth.cache.lookUp(&at.client, at.key, false)

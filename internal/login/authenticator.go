@@ -37,11 +37,11 @@ type Options struct {
 	Rules  []auth.Rule // the first matching rule applies
 
 	HBA      *auth.HBA      // if not nil, replaces Method and Rules
-	UserMaps *auth.UserMaps // the user name maps that the option map in HBA refers to
+	UserMaps *auth.UserMaps // the user name maps (pg_ident.conf) that the map= option of HBA entries refers to
 
 	ListedUsersOnly    bool            // refuse users that are in neither Secrets nor the configured passwords
 	ClientCert         auth.ClientCert // required of every TCP client, in addition to its method
-	PasswordWithoutTLS bool            // the method password also asks clients on other hosts that do not use TLS
+	PasswordWithoutTLS bool            // the method "password" may ask for a cleartext password even from remote clients without TLS
 
 	// Lookup says how password hashes are read with the monitor's login. "auto" or "" uses
 	// pg_authid or a known PgBouncer lookup function, whichever the monitor has access to. "off"
@@ -68,7 +68,7 @@ type Options struct {
 
 const defaultRecheck = 30 * time.Second
 
-// Env is what an Authenticator uses of the rest of the proxy. All fields are required.
+// Env holds the parts of the proxy that an Authenticator depends on. All fields are required.
 type Env struct {
 	Board   *topology.Board
 	Watcher *lagwatch.Watcher // provides the monitor's login and verifies the identity of servers
@@ -115,7 +115,7 @@ type Authenticator struct {
 	throttle    throttle
 
 	memberships   membershipLookup
-	forcedSecrets sync.Map // forcedLogin to *auth.Secret; cleared when the configuration changes
+	forcedSecrets sync.Map // maps a forcedLogin to its *auth.Secret; cleared when the configuration changes
 
 	mu    sync.Mutex
 	roles boundedMap[string, *roleState]
@@ -124,7 +124,7 @@ type Authenticator struct {
 // roleState is what the proxy has learned from the successful logins of one role. It is guarded by
 // Authenticator.mu.
 type roleState struct {
-	secret        *auth.Secret // logs in to servers as the role
+	secret        *auth.Secret // the credentials with which the proxy logs in to servers as this role
 	confirmedHash string       // the password hash that a server last confirmed
 
 	// The digest of the last cleartext password that a server accepted, and the time when it did.
@@ -198,8 +198,8 @@ func addConfiguredPassword(secret *auth.Secret, v auth.Verifier, text string) {
 	}
 }
 
-// RoleSecret returns the secret that logs in to servers as user. All of the role's sessions share
-// it.
+// RoleSecret returns the credentials with which the proxy logs in to servers as the given user. All
+// of the role's sessions share them.
 func (a *Authenticator) RoleSecret(user string) *auth.Secret {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -217,9 +217,10 @@ func (a *Authenticator) roleLocked(user string) *roleState {
 	return r
 }
 
-// Authenticate verifies the client's identity by the configured method, and checks that it may use
-// the database. It must succeed before the client gets a session, a replication connection or the
-// console. Only a cancel request needs nothing but its key. It does not send AuthenticationOk.
+// Authenticate verifies the client's identity by the configured method, and checks that the client
+// may use the database. It must succeed before the client gets a session, a replication connection
+// or the console. Only cancel requests bypass it, because their secret key is enough. It does not
+// send AuthenticationOk.
 func (at *Attempt) Authenticate() error {
 	config := at.auth.config.Load()
 	required, err := at.findRequirement(&config.Auth)
@@ -246,7 +247,8 @@ func (at *Attempt) Authenticate() error {
 	return at.checkDatabase()
 }
 
-// admitsUser reports whether the user is listed, or need not be.
+// admitsUser reports whether the user is listed in the configuration, or unlisted users are
+// allowed.
 func (config *Config) admitsUser(at *Attempt) bool {
 	listedOnly := config.Auth.ListedUsersOnly
 	if at.Policy.ListedUsersOnly != nil {
@@ -276,9 +278,9 @@ func (at *Attempt) authenticateByMethod(o *Options, required auth.Requirement) e
 	}
 }
 
-// allowsCleartext reports whether the method password may be used with this client even if it is on
-// another host. With an hba file, the connection type of the matching entry has already decided
-// that.
+// allowsCleartext reports whether this client may be asked for a cleartext password even if it is
+// on another host. If an hba file is used, the connection type of the matching entry has already
+// decided that.
 func (o *Options) allowsCleartext(at *Attempt) bool {
 	return at.tls != nil || o.PasswordWithoutTLS || o.HBA != nil
 }
@@ -287,8 +289,9 @@ func (o *Options) allowsCleartext(at *Attempt) bool {
 // trust this host. Other clients use SCRAM or MD5, or a cleartext password if the proxy cannot read
 // password hashes.
 func (at *Attempt) authenticateAuto() error {
-	// A server may require no password for the client's own role, which need not even exist. That
-	// does not entitle the client to a forced user's privileges.
+	// A server may require no password for the client's own role, and that role need not even
+	// exist. This does not entitle the client to the privileges of a different role that the
+	// configuration substitutes for it.
 	if at.local && !at.hasForcedUser() {
 		if open, err := at.isTrusted(); open || err != nil {
 			return err
@@ -341,8 +344,9 @@ func (at *Attempt) checkCertificateName(o *Options, required auth.Requirement) e
 	return authenticationError(at, required.Method, "the client's certificate is for "+name)
 }
 
-// mapsToUser reports whether a system user's or certificate's name may log in as the client's
-// user: by the required map if there is one, else by equality or by the user's aliases.
+// mapsToUser reports whether the given name, of a system user or in a certificate, may log in as
+// the client's user. If a user name map is required, the map decides. Otherwise the name must equal
+// the user or one of the user's aliases.
 func (at *Attempt) mapsToUser(o *Options, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
 	switch {
 	case name == "":

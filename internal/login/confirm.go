@@ -15,9 +15,9 @@ import (
 // This file has the checks that only a server can make: whether it accepts a role with a given
 // secret.
 
-// tryLogin logs in to a serving node as the client, using only secret. It returns the method that
-// the server required and whether authentication succeeded. Both are valid even if the server then
-// refuses the login.
+// tryLogin logs in to a server under the client's name, using only the given secret. It returns the
+// method that the server required and whether authentication succeeded. Both are valid even if the
+// server then refuses the login.
 func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authenticated bool, err error) {
 	a := at.auth
 	at.client.Task.Offload(func() { a.verifySlots <- struct{}{} })
@@ -29,9 +29,9 @@ func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authentica
 	return method, authenticated, err
 }
 
-// dialServingNode logs in to a serving node, calls use with the connection and closes it. It does
-// not retry after a refusal, not even for too many connections, because a direct client would get
-// that error at once too.
+// dialServingNode logs in to the leader or, without one, to a usable follower. It passes the
+// connection to the function use and then closes it. It does not retry after a refusal, not even
+// for too many connections, because a direct client would get that error at once too.
 func (at *Attempt) dialServingNode(login backend.Login, use func(*backend.Conn)) error {
 	var refused error
 	err := at.client.Host.OnAnyNode(func(node int) error {
@@ -51,8 +51,9 @@ func (at *Attempt) dialServingNode(login backend.Login, use func(*backend.Conn))
 	return err
 }
 
-// ProbeLogin opens a new server connection with login and closes it, so that a server decides
-// whether the client may log in at all. It returns the error for the client if the server refuses.
+// ProbeLogin opens a new server connection with the given login and closes it, so that a server
+// decides whether the client may log in at all. It returns the error for the client if the server
+// refuses.
 func (at *Attempt) ProbeLogin(login backend.Login) error {
 	if err := at.dialServingNode(login, func(*backend.Conn) {}); err != nil {
 		return clienterr.FromConnect(err)
@@ -60,8 +61,8 @@ func (at *Attempt) ProbeLogin(login backend.Login) error {
 	return nil
 }
 
-// serverLogin returns the login for trying secret on a server with the client's user, database and
-// kind of replication.
+// serverLogin returns a server login that combines the given secret with the client's user,
+// database and kind of replication.
 func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
 	login := backend.Login{User: at.key.user, Database: at.key.database, Secret: secret, TLS: at.auth.config.Load().ServerTLS}
 	switch {
@@ -73,16 +74,16 @@ func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
 	return login
 }
 
-// confirmWithServer makes a server confirm the credential that the client was verified against,
-// unless a server has confirmed it before. The hash may differ from the server's own, and pooled
-// connections would hide that. On success it calls addKeys on the role's secret, so that the role's
-// sessions can log in to servers.
+// confirmWithServer logs in to a server to confirm the password hash that the client was verified
+// against, unless a server has confirmed that hash before. The hash may differ from the server's
+// own, and pooled connections would hide the difference. On success it calls addKeys on the role's
+// secret, so that the role's sessions can log in to servers.
 func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret)) error {
 	if cred.outdated {
 		return at.confirmOutdated(cred, addKeys)
 	}
-	// Console users and the clients of a database with a forced user do not log in to servers
-	// themselves. A configured password is already in the role's secret.
+	// Console users never log in to servers under their own role, nor do clients whose role the
+	// configuration replaces. A configured password is already in the role's secret.
 	if at.Console || at.hasForcedUser() || cred.Method() == auth.Password {
 		return nil
 	}
@@ -111,10 +112,10 @@ func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret
 	return nil
 }
 
-// authenticateCleartext asks the client for its password and verifies it against the configured
-// one, or else by logging in to a server. That login counts only if the server asks for the
-// password. private says whether the connection may carry a password; if not, only a local client
-// is asked.
+// authenticateCleartext asks the client for its password, and verifies it against the configured
+// password or else by logging in to a server. Such a login proves the password only if the server
+// asks for it. If the argument private is false, the connection is not safe for a password, and
+// only a local client is asked.
 func (at *Attempt) authenticateCleartext(private bool) error {
 	if !private && !at.local {
 		return &refusal{&wire.Error{
@@ -145,7 +146,7 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 	case method == "" && authenticated:
 		return at.concludePasswordCheck(false, "the server did not ask for the password, so it could not be verified")
 	case !authenticated || err != nil && !backend.Full(err):
-		_ = at.concludePasswordCheck(true, "") // only for the throttle's delay
+		_ = at.concludePasswordCheck(true, "") // called only to apply the delay for addresses with many failed logins
 		return clienterr.FromConnect(err)
 	}
 	a.mu.Lock()
@@ -164,7 +165,8 @@ func (a *Authenticator) passwordDigest(user, password string) (sum [sha256.Size]
 	return sum
 }
 
-// wasAccepted reports whether a server accepted the password with this digest less than maxAge ago.
+// wasAccepted reports whether a server has accepted, within the last maxAge, the password that has
+// this digest.
 func (a *Authenticator) wasAccepted(user string, digest [sha256.Size]byte, maxAge time.Duration) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

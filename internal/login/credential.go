@@ -70,9 +70,9 @@ type hashStatement struct {
 	iterations int    // the server's scram_iterations; 0 if unknown
 }
 
-// prepareHashQuery prepares the statement that reads password hashes, running its SQL through
-// query. lookup is Options.Lookup. If the hashes cannot be read, it returns nil and h.prepared
-// stays false.
+// prepareHashQuery prepares the statement that reads password hashes. It runs its SQL with the
+// query function. The lookup argument is Options.Lookup. If the hashes cannot be read, it returns
+// nil and h.prepared stays false.
 func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) ([][]string, error)) error {
 	if h.prepared || lookup == "off" {
 		return nil
@@ -100,8 +100,9 @@ func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) (
 	return err
 }
 
-// queryCredentials looks up users and stores their credentials in roles. If the combined query
-// fails, it queries each user separately, so that one bad name does not fail the other logins.
+// queryCredentials looks up the given users and stores their credentials in the roles map. If the
+// combined query fails, it queries each user separately, so that one bad name does not fail the
+// other logins.
 func (r *roleCache) queryCredentials(roles map[string]*credential, users []string) error {
 	if len(users) == 0 {
 		return nil
@@ -110,7 +111,9 @@ func (r *roleCache) queryCredentials(roles map[string]*credential, users []strin
 	if r.line == nil { // not connected, so it is unknown whether hashes are readable
 		return err
 	}
-	if backend.Refused(err) { // the source of hashes may be gone; a new connection looks for another
+	// the table or function that supplied the hashes may be gone; a new connection will look for
+	// another source
+	if backend.Refused(err) {
 		r.closeConn()
 		err = r.tryQueryCredentials(roles, users)
 	}
@@ -131,8 +134,8 @@ func (r *roleCache) queryCredentials(roles map[string]*credential, users []strin
 	return err
 }
 
-// tryQueryCredentials makes one attempt to look up the credentials of users and to store them in
-// roles.
+// tryQueryCredentials makes one attempt to look up the given users' credentials and to store them
+// in the roles map.
 func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []string) error {
 	rows, err := r.withConn(func() ([][]string, error) {
 		if err := r.prepareHashQuery(r.auth.config.Load().Auth.Lookup, r.queryOpenConn); err != nil || !r.prepared {
@@ -156,8 +159,9 @@ func (r *roleCache) credentialsSQL(users []string) string {
 	return sql.String()
 }
 
-// storeCredentials fills roles and the cache from the rows that a server returned for users. A user
-// without a row gets an empty credential and is removed from the cache.
+// storeCredentials stores the credentials that a server returned for the given users in the roles
+// map and in the cache. A user without a row gets an empty credential and is removed from the
+// cache.
 func (r *roleCache) storeCredentials(roles map[string]*credential, users []string, rows [][]string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// authenticateByCredential verifies by SCRAM or MD5 that the client knows the password of cred. If
-// no password can be correct, for example because the role does not exist, the client sees the same
-// exchange and error as for a wrong password.
+// authenticateByCredential verifies by SCRAM or MD5 that the client knows the password whose hash
+// is in cred. If no password can be correct, for example because the role does not exist, the
+// client sees the same exchange and error as for a wrong password.
 func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method) error {
 	v, reason := cred.Verifier, "the password is wrong"
 	switch {
@@ -42,8 +42,8 @@ func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method
 	return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.LearnKeys(keys) })
 }
 
-// finishAuthentication completes the login of a client whose password is correct. Only such a
-// client is told that its role may not log in.
+// finishAuthentication completes the login of a client whose password is correct. If the role may
+// not log in, the client is told so only here, after it has proved its password.
 func (at *Attempt) finishAuthentication(cred *credential, addKeys func(*auth.Secret)) error {
 	if !cred.canLogIn {
 		return newRefusal(sqlstate.InvalidAuthorization, `role "`+at.key.user+`" is not permitted to log in`, "the role is NOLOGIN")

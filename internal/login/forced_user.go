@@ -12,9 +12,9 @@ func (at *Attempt) hasForcedUser() bool {
 	return p.ServerUser != "" && (p.ServerUser != at.key.user || p.ServerPassword != "")
 }
 
-// WithForcedUser returns the attempt that an authenticated client continues with: c itself if the
-// database has no forced user, and otherwise a new one for that user, without the lookup results
-// for the client's own role.
+// WithForcedUser returns the Attempt with which an authenticated client continues. If the database
+// does not force a server role (Policy.ServerUser), that is the same Attempt. Otherwise it is a new
+// one for the forced role, without the lookup results for the client's own role.
 func (at *Attempt) WithForcedUser() *Attempt {
 	if !at.hasForcedUser() {
 		return at
@@ -29,9 +29,10 @@ func (at *Attempt) WithForcedUser() *Attempt {
 
 type forcedLogin struct{ user, password string }
 
-// ServerSecret returns the secret that logs in to servers as user in a database with the policy p.
-// A database's forced password is kept apart from the role's own secret. Otherwise it would also
-// serve clients that ask for that role in other databases.
+// ServerSecret returns the credentials for logging in to servers as the given user, in a database
+// with the policy p. A password that is configured for one database (Policy.ServerPassword) is kept
+// apart from the role's own credentials. Otherwise it would also be used for clients that ask for
+// that role in other databases.
 func (a *Authenticator) ServerSecret(user string, p Policy) *auth.Secret {
 	if p.ServerUser != user || p.ServerPassword == "" {
 		return a.RoleSecret(user)

@@ -22,9 +22,10 @@ import (
 // leader is asked at each login, by a query that starts after the client has arrived. Concurrent
 // logins share one query.
 
-// membershipQuery returns the number $1 with the role $2 and with every role that it is a direct or
-// indirect member of. Unlike pg_has_role, it does not count a superuser as a member of every role.
-// Names are compared as bytes, as PostgreSQL does at login, so no name can make it fail.
+// membershipQuery lists the role $2 and every role that it is a direct or indirect member of. Each
+// row also repeats the number $1. Unlike pg_has_role, it does not count a superuser as a member of
+// every role. Names are compared as bytes, as PostgreSQL does at login, so no name can make the
+// query fail.
 const membershipQuery = "PREPARE memberships(int, text) AS WITH RECURSIVE granted(oid) AS (" +
 	"SELECT oid FROM pg_roles WHERE namesend(rolname) = decode($2, 'hex')" +
 	" UNION SELECT m.roleid FROM pg_auth_members m JOIN granted ON m.member = granted.oid)" +
@@ -32,7 +33,7 @@ const membershipQuery = "PREPARE memberships(int, text) AS WITH RECURSIVE grante
 
 var membershipParams = []wire.Param{
 	{Name: "application_name", Value: "lsnproxy-membership"},
-	{Name: "client_encoding", Value: "SQL_ASCII"}, // namesend then converts nothing
+	{Name: "client_encoding", Value: "SQL_ASCII"}, // with this encoding, the function namesend returns names without conversion
 	{Name: "search_path", Value: "pg_catalog"},
 	{Name: "default_transaction_isolation", Value: "read committed"},
 }
@@ -42,7 +43,8 @@ const (
 	membershipIdleTimeout = time.Second     // an idle connection is closed after this, so that it delays no server's shutdown
 )
 
-// membershipLookup queues requests for a goroutine that runs only while there are any.
+// membershipLookup queues the requests for role memberships. A goroutine serves them, and runs only
+// while there are any.
 type membershipLookup struct {
 	mu      sync.Mutex
 	pending []*membershipRequest // at most one per client that is logging in
@@ -72,7 +74,8 @@ func (at *Attempt) queryMemberships(user string) (roles []string, err error) {
 		roles = r.roles
 		return r.err
 	})
-	if err != nil && !errors.Is(err, clienterr.ErrShutdown) { // the cause concerns the monitor's login, so only the log has it
+	// the error concerns the monitor's login, so it is logged and not shown to the client
+	if err != nil && !errors.Is(err, clienterr.ErrShutdown) {
 		err = newRefusal(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "could not query the leader for role memberships: "+err.Error())
 	}
 	return roles, err
@@ -134,7 +137,7 @@ func (a *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
 type membershipConn struct {
 	auth   *Authenticator
 	line   *backend.Line
-	server *topology.Node // the node when line was opened; its address may lead to another server by now
+	server *topology.Node // the node's state when the connection was opened; its address may lead to another server by now
 }
 
 // resolveBatch queries the leader and sets the roles of every request in batch.

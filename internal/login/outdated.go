@@ -15,8 +15,8 @@ import (
 // that was read last. That proves nothing by itself, because the password may have changed since.
 // A server has to accept the same proof on a new connection.
 
-// confirmOutdated decides whether to admit a client whose proof matches the outdated credential
-// cred.
+// confirmOutdated decides whether to admit a client that was verified against a cached password
+// hash, which may be out of date because the lookup failed.
 func (at *Attempt) confirmOutdated(cred *credential, addKeys func(*auth.Secret)) error {
 	secret := auth.NewSecret(at.key.user)
 	addKeys(secret)
@@ -42,8 +42,8 @@ func (at *Attempt) confirmOutdated(cred *credential, addKeys func(*auth.Secret))
 	return nil
 }
 
-// confirmForConsole is confirmOutdated for the console, which does not wait for a server. If none
-// is reachable, cred is accepted for consoleGrace after it was read.
+// confirmForConsole is like confirmOutdated for a console client, which does not wait for a server.
+// If no server is reachable, the cached credential is accepted if it was read within consoleGrace.
 func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) error {
 	v := at.auth.env.Board.View()
 	if node := ServingNode(v); node != placement.NoNode {

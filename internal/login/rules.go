@@ -107,7 +107,7 @@ func (at *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
 		return at.authenticateMD5(auth.Verifier{}, reason)
 	case auth.Password:
 		if !o.allowsCleartext(at) && !at.local {
-			return at.authenticateCleartext(false) // refuses every user before it asks for a password
+			return at.authenticateCleartext(false) // this call refuses every user before it asks for a password
 		}
 		if _, err := at.requestPassword(wire.AppendAuthenticationCleartext(nil)); err != nil {
 			return err

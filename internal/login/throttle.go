@@ -65,8 +65,9 @@ func (t *throttle) exceedsLimit(a netip.Addr) bool {
 }
 
 // concludePasswordCheck returns nil if the password was correct. Otherwise it counts the failure
-// and returns a refusal with reason for the log. A remote client at a throttled address is delayed
-// in both cases, or the absence of a delay would reveal a correct guess.
+// and returns a refusal; the reason argument goes only to the log. A remote client whose address
+// has had many failures is delayed in both cases, because the absence of a delay would reveal a
+// correct guess.
 func (at *Attempt) concludePasswordCheck(correct bool, reason string) error {
 	t := &at.auth.throttle
 	if !at.local && t.exceedsLimit(at.ip) {

@@ -25,7 +25,7 @@ const trialTimeout = 5 * time.Second
 type Trial struct {
 	started topology.Instant
 
-	done     atomic.Bool // true once admitted and err are set
+	done     atomic.Bool // true once the trial has finished and its result is set
 	admitted bool
 	err      error
 
@@ -33,7 +33,7 @@ type Trial struct {
 	waiting []reactor.Waker
 }
 
-// trialKey identifies the trials of an account that have the same result.
+// trialKey groups the trial logins of an account that must have the same result.
 type trialKey struct {
 	fingerprint string       // identifies the startup parameters
 	secret      *auth.Secret // nil: the trial has no password
@@ -53,7 +53,7 @@ func (t *Trial) IsReusable(maxAge time.Duration) bool {
 	return t != nil && (!t.done.Load() || t.err == nil && topology.Now().Since(t.started) < maxAge)
 }
 
-// startTrial runs login in the background.
+// startTrial calls the login function in the background, and returns a Trial for its result.
 func (a *Authenticator) startTrial(login func(context.Context) (admitted bool, err error)) *Trial {
 	t := &Trial{started: topology.Now()}
 	a.env.Background.Go(func() { // ends within trialTimeout
@@ -86,7 +86,8 @@ func (t *Trial) Wait(task *reactor.Task) (admitted bool, err error) {
 	return t.admitted, t.err
 }
 
-// shareTrial returns the account's trial for key, and starts one if the last has expired.
+// shareTrial returns the account's trial login for the given key, so that clients share it. It
+// starts a new one if the last has expired.
 func (a *Authenticator) shareTrial(account *Account, key trialKey, login func(context.Context) (bool, error)) *Trial {
 	account.mu.Lock()
 	defer account.mu.Unlock()
@@ -114,9 +115,9 @@ func (a *Authenticator) RecheckInterval() time.Duration {
 	return o.Recheck
 }
 
-// trialFunc returns the function for a trial that opens a connection to node and closes it. A full
-// server is not an error: its limits apply to server connections, and clients share those that are
-// open.
+// trialFunc returns a function that makes a trial login: it opens a connection to the node and
+// closes it. A server without free slots does not count as a refusal, because its limits apply to
+// server connections, and clients can share those that are open.
 func (a *Authenticator) trialFunc(node int, login backend.Login) func(context.Context) (bool, error) {
 	address := a.env.Board.View().Nodes[node].Address
 	login.Verify = a.env.Watcher.Verifier(node)
@@ -138,9 +139,9 @@ func (a *Authenticator) StartTrial(node int, login backend.Login) *Trial {
 	return a.startTrial(a.trialFunc(node, login))
 }
 
-// Recheck returns the server's error if it refuses a new connection with login. The result is
-// shared for RecheckInterval among the account's clients with the same secret and the same
-// fingerprint of their startup parameters.
+// Recheck returns the server's error if the server refuses a new connection with the given login.
+// For RecheckInterval, the result is shared among those clients of the account that have the same
+// secret and the same startup parameters.
 func (at *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) error {
 	return at.client.Host.OnAnyNode(func(node int) error {
 		key := trialKey{fingerprint: fingerprint, secret: login.Secret}
@@ -149,8 +150,8 @@ func (at *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) 
 	})
 }
 
-// RecordLogin records that a server accepted a connection that was dialed with login at the given
-// time. Recheck then needs no trial login for the same secret and fingerprint.
+// RecordLogin records that a server accepted a connection with the given login, dialed at the given
+// time. Recheck then needs no trial login for the same secret and startup parameters.
 func (a *Account) RecordLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -79,7 +79,8 @@ func (r *roleCache) wasTrusted(user string) bool {
 	return time.Since(r.mu.trusted.get(user)) < consoleGrace
 }
 
-// trustTrial returns a trial login without a password.
+// trustTrial returns a trial login without a password, which shows whether the node trusts the
+// proxy's host.
 func (at *Attempt) trustTrial(node int) *Trial {
 	address, login := at.auth.env.Board.View().Nodes[node].Address, at.serverLogin(auth.NewSecret(at.key.user))
 	return at.auth.shareTrial(at.account, trialKey{replication: at.Replication}, func(ctx context.Context) (bool, error) {
@@ -87,7 +88,7 @@ func (at *Attempt) trustTrial(node int) *Trial {
 	})
 }
 
-// trustsHost reports whether the server accepts login from any process on this host.
+// trustsHost reports whether the server would accept the given login from any process on this host.
 func (a *Authenticator) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
 	login.Verify = a.env.Watcher.Verifier(node)
 	line, err := backend.Open(ctx, address, login)
@@ -160,7 +161,7 @@ func identServerRuns() bool {
 }
 
 // listensForIdent reports whether a table of TCP sockets (proc_net(5)) has a listener on port 113,
-// or cannot be read.
+// the ident port. It also returns true if the table cannot be read.
 func listensForIdent(table io.Reader) bool {
 	const identPort, listening = ":0071", "0A"
 	lines := bufio.NewScanner(table)

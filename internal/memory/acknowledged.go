@@ -46,7 +46,7 @@ func (a *AckedCommits) Reset() {
 	a.ends, a.unresolved, a.unresolvedAt = nil, nil, 0
 }
 
-// raiseLocked updates ends so that it covers p.
+// raiseLocked raises the highest acknowledged position of p's timeline so that it covers p.
 func (a *AckedCommits) raiseLocked(p lsn.Position) {
 	n := len(a.ends)
 	if n == 0 || a.ends[n-1].Timeline < p.Timeline {
@@ -94,9 +94,9 @@ func (a *AckedCommits) MarkResolved(p lsn.Position, at topology.Instant) {
 	}
 }
 
-// ResolvePositions returns positions that cover the acknowledged commits. A commit with an unknown LSN is
-// covered by the first later sample of its leader. unresolved lists the past timelines with a
-// commit for which no such sample exists.
+// ResolvePositions returns WAL positions that cover the acknowledged commits. A commit with an
+// unknown LSN is covered by the first later sample of its leader. The second result lists the past
+// timelines that have a commit without such a sample.
 func (a *AckedCommits) ResolvePositions(v *topology.View) (resolved []lsn.Position, unresolved []uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -111,8 +111,8 @@ func (a *AckedCommits) ResolvePositions(v *topology.View) (resolved []lsn.Positi
 	return resolved, unresolved
 }
 
-// Latest returns the highest acknowledged position. If unknown is not 0, commits with an unknown
-// LSN were acknowledged up to that time, and the position may not cover them.
+// Latest returns the highest acknowledged position. If the second result is not 0, commits with an
+// unknown LSN were acknowledged up to that time, and the position may not cover them.
 func (a *AckedCommits) Latest() (at lsn.Position, unknown topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -2,8 +2,8 @@ package memory
 
 import "github.com/lsnproxy/lsnproxy/lsn"
 
-// ExportedState is the part of a Memory that a take-over passes to the new process. Positions mean the
-// same there, but instants and node numbers do not.
+// ExportedState is the part of a Memory that a take-over passes to the new process. WAL positions
+// are valid in both processes, but instants and node numbers are not, so they are left out.
 type ExportedState struct {
 	Token, Reported, Lost lsn.Position
 	ReportDue             bool

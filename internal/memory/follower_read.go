@@ -13,7 +13,9 @@ type FollowerRead struct {
 	// is the View's epoch at the time of that query.
 	xmax, epoch uint64
 
-	reads, previousReads int // follower reads since the session last used the leader, and in the series before that
+	// number of follower reads since the session last used the leader, and the number in the
+	// previous such series
+	reads, previousReads int
 }
 
 // NewFollowerRead returns the value for a session that has not read on a follower.
@@ -45,8 +47,9 @@ func (s *FollowerRead) HasSnapshot() bool { return s.xmax != 0 }
 // Epoch returns the View's epoch at the time that the follower's snapshot was queried.
 func (s *FollowerRead) Epoch() uint64 { return s.epoch }
 
-// IsVisibleOnLeader reports whether a snapshot of the leader in v's epoch shows everything that the follower
-// showed. If v's snapshot does not, it calls leaderShows, which checks a newer one.
+// IsVisibleOnLeader reports whether every commit that the follower showed is visible in a snapshot
+// of the leader from the epoch of v. It first checks the snapshot in v. If that is too old, it
+// calls leaderShows, which checks a newer one.
 func (s *FollowerRead) IsVisibleOnLeader(v *topology.View, leaderShows func(xmax, epoch uint64) bool) bool {
 	return s.node != NoNode && s.xmax != 0 && s.epoch == v.Epoch && (v.Over.Passed(s.xmax) || leaderShows(s.xmax, v.Epoch))
 }

@@ -13,7 +13,7 @@ const NoNode = -1
 // Memory tracks what one session has written and read. Create one with New. It is not safe for
 // concurrent use.
 type Memory struct {
-	token   lsn.Position  // covers all reads and writes except the pending one
+	token   lsn.Position  // covers all of the session's reads and writes, except one whose position is not known yet
 	lost    lsn.Position  // a position that a failover lost and that the client must be told about
 	pending pendingAccess // the last read or write, if the token does not cover it yet
 
@@ -42,8 +42,8 @@ func (m *Memory) Token() lsn.Position { return m.token }
 // IsResolved reports whether the token covers all reads and writes, so that none is pending.
 func (m *Memory) IsResolved() bool { return m.pending.node == NoNode }
 
-// PendingNode returns the node of the pending read or write, or NoNode. Until that access is resolved, the
-// session may continue only on this node.
+// PendingNode returns the node of the last read or write if its WAL position is not known yet, and
+// otherwise NoNode. Until the position is known, the session may continue only on this node.
 func (m *Memory) PendingNode() int { return m.pending.node }
 
 // PendingAt returns the time of the pending read or write.
@@ -52,8 +52,8 @@ func (m *Memory) PendingAt() topology.Instant { return m.pending.at }
 // HasPendingWrite reports whether the session has committed a write whose LSN is not known yet.
 func (m *Memory) HasPendingWrite() bool { return m.pending.written }
 
-// RecordRead records a read on a node as pending. timeline is the node's timeline if it is the leader, and
-// 0 if it is a follower.
+// RecordRead records a read on a node, whose WAL position is determined later. The timeline
+// argument is the node's timeline if it is the leader, and 0 if it is a follower.
 func (m *Memory) RecordRead(node int, timeline uint32, at topology.Instant) {
 	if !m.pending.written {
 		m.pending.timeline = timeline
@@ -66,7 +66,8 @@ func (m *Memory) RecordPendingWrite(node int, timeline uint32, at topology.Insta
 	m.pending = pendingAccess{node: node, at: at, written: true, timeline: timeline}
 }
 
-// RecordCommit records a commit that is covered by the position at, and clears the pending access.
+// RecordCommit records a commit that the given position covers. It also forgets any earlier read or
+// write whose position was not known yet.
 func (m *Memory) RecordCommit(v *topology.View, at lsn.Position) {
 	m.raiseToken(v, at)
 	m.pending = noAccess
@@ -76,8 +77,9 @@ func (m *Memory) RecordCommit(v *topology.View, at lsn.Position) {
 // ImportToken raises the token to a position that came from outside the session.
 func (m *Memory) ImportToken(v *topology.View, at lsn.Position) { m.raiseToken(v, at) }
 
-// ResolvableFunc returns a function that reports whether a View is enough to resolve the pending
-// access, or shows that it can never be resolved. The function may be called from any goroutine.
+// ResolvableFunc returns a predicate on Views. The predicate is true if the View gives the WAL
+// position of the session's last read or write, or shows that this position can never be found. It
+// may be called from any goroutine.
 func (m *Memory) ResolvableFunc() func(*topology.View) bool {
 	last := m.pending
 	return func(v *topology.View) bool {
@@ -86,9 +88,9 @@ func (m *Memory) ResolvableFunc() func(*topology.View) bool {
 	}
 }
 
-// ResolvePending raises the token so that it covers the pending access. It returns false if v has no sample
-// that covers the access. If reportWrite is true and the access was a write, the new token becomes
-// due for reporting to the client.
+// ResolvePending raises the token so that it covers the last read or write, whose position was not
+// known so far. It returns false if v has no sample that covers it. If reportWrite is true and it
+// was a write, the new token must be reported to the client.
 func (m *Memory) ResolvePending(v *topology.View, reportWrite bool) bool {
 	if m.IsResolved() {
 		return true
@@ -100,16 +102,17 @@ func (m *Memory) ResolvePending(v *topology.View, reportWrite bool) bool {
 	return ok
 }
 
-// mergePending raises the token to at, which covers the pending access, and clears that access.
+// mergePending raises the token to the given position, which covers the last read or write, and
+// marks that access as resolved.
 func (m *Memory) mergePending(v *topology.View, at lsn.Position, reportWrite bool) {
 	m.raiseToken(v, at)
 	m.reportDue = m.reportDue || m.pending.written && reportWrite && m.token != m.reported
 	m.pending = noAccess
 }
 
-// raiseToken makes the token cover at. Positions are comparable only within one timeline history.
-// So a position that a failover removed from v's history is lowered to the part that survived, and
-// is saved in lost.
+// raiseToken makes the token cover the given position. Positions are comparable only within one
+// timeline history. So if a failover has removed the position from v's history, the token is raised
+// only to the part that survived, and the position is saved in m.lost.
 func (m *Memory) raiseToken(v *topology.View, at lsn.Position) {
 	for _, p := range [...]*lsn.Position{&m.token, &at} {
 		if kept := v.Kept(*p); kept != *p {
@@ -154,8 +157,8 @@ func (m *Memory) CheckLoss(v *topology.View, reportWrite bool) (LossStatus, lsn.
 	return fate, lost
 }
 
-// HasNothingToReport reports whether there is no loss to check for or report under v, and no token to send to
-// the client.
+// HasNothingToReport reports whether, given the View v, there is no lost write to check for or
+// report, and no token to send to the client.
 func (m *Memory) HasNothingToReport(v *topology.View) bool {
 	return !m.reportDue && m.lost.IsZero() && !m.pending.mayBeLost(v) && v.Kept(m.token) == m.token
 }
@@ -175,10 +178,11 @@ func (m *Memory) TakeTokenReport() lsn.Position {
 	return m.token
 }
 
-// coveringPosition returns a position that covers the access, and false if v has none. Normally
-// that is a later sample of the same node. If there is none, or the node may have restarted since,
-// a later sample of the leader serves. For a former leader it uses that leader's recorded samples.
-// Failing those, a read is covered by the surviving part of the timeline, but a write is not.
+// coveringPosition returns a WAL position that covers this read or write, and false if v has none.
+// Normally the position comes from a later sample of the same node. If there is no such sample, or
+// the node may have restarted since, a later sample of the leader is used. For an access on a
+// former leader, that leader's recorded samples are used. If those do not help either, a read is
+// covered by the surviving part of the timeline, but a write is not.
 func (g *pendingAccess) coveringPosition(v *topology.View) (lsn.Position, bool) {
 	if g.isOnFormerLeader(v) {
 		if at, ok := v.Written(g.timeline, g.at); ok {
@@ -189,10 +193,12 @@ func (g *pendingAccess) coveringPosition(v *topology.View) (lsn.Position, bool) 
 	n := &v.Nodes[g.node]
 	if n.Sampled >= g.at && n.Watched <= g.at && n.Role != topology.RoleUnknown {
 		at := n.Position
-		if n.Role == topology.RoleLeader && !g.written && n.Commits != 0 { // a read does not see open transactions, whose WAL may stay unflushed
+		// a read needs only the commits, not the WAL of open transactions, which may stay unflushed
+		if n.Role == topology.RoleLeader && !g.written && n.Commits != 0 {
 			at.LSN = n.Commits
 		}
-		return at, n.Position.Timeline <= v.History.Timeline // false until the leader of the node's newer timeline is known
+		// the result is false if the node is on a newer timeline whose leader is not known yet
+		return at, n.Position.Timeline <= v.History.Timeline
 	}
 	return LeaderPositionSince(v, g.at)
 }
@@ -208,8 +214,9 @@ func (g *pendingAccess) mayBeLost(v *topology.View) bool {
 	return g.node != NoNode && (g.isOnFormerLeader(v) || v.Nodes[g.node].State == topology.Diverged)
 }
 
-// LeaderPositionSince returns the leader's position, and whether there is a leader that was sampled at or
-// after since. Such a position covers everything that was committed up to that time.
+// LeaderPositionSince returns the leader's position, and whether there is a leader that was sampled
+// at or after the given instant. Such a position covers everything that was committed up to that
+// instant.
 func LeaderPositionSince(v *topology.View, since topology.Instant) (lsn.Position, bool) {
 	if v.Leader == topology.NoLeader {
 		return lsn.Position{}, false

@@ -13,7 +13,8 @@ import (
 // appended. Tests set it, because it reaches the processes that they start too.
 const FileVariable = "LSNPROXY_PANIC_FILE"
 
-// Prefix begins each record in that file. The panic's value follows on the same line, then its stack.
+// Prefix begins each record in the panic file (see FileVariable). The panic's value follows on the
+// same line, then its stack.
 const Prefix = "recovered panic: "
 
 var count atomic.Uint64

@@ -63,8 +63,9 @@ func (p *parser) parseFile(text []byte) error {
 // blanks are the characters that C's isspace accepts, except the newline.
 const blanks = " \t\v\f\r"
 
-// indentation adds the no-break space of text copied from web pages. It is skipped only where
-// PgBouncer would report a syntax error; in a value it is part of the value.
+// indentation is the set of blanks plus the no-break space, which appears in text copied from web
+// pages. A no-break space is skipped only where PgBouncer would report a syntax error; inside a
+// value it is kept.
 const indentation = blanks + "\u00a0"
 
 // withoutDefault are the settings that have no default value in PgBouncer.
@@ -181,8 +182,9 @@ func (p *parser) setValue(key, value string) (err error) {
 	return err
 }
 
-// Unquote removes the white space and the quotes around a value. PgBouncer keeps quotes as part
-// of the value, so this is only for keywords and numbers, where it would report an error.
+// Unquote removes the white space and the quotes around a value. PgBouncer keeps quotes as part of
+// the value. So Unquote is used only for keywords and numbers, for which PgBouncer would reject
+// quotes.
 func Unquote(value string) string {
 	value = strings.Trim(value, indentation)
 	if n := len(value); n > 1 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {

@@ -34,8 +34,8 @@ const (
 	WhyTokenUnresolved                  // the position of the session's last read or write was not determined in time
 	WhyStale                            // no follower is fresh enough, and the policy allows a stale read
 	WhyDryRun                           // in a dry run everything runs on the leader
-	WhyTablesChanged                    // no follower replayed the last commit on the read's tables within the short wait
-	WhyUntracked                        // no follower replayed the last commit within the short wait, and its tables are not known
+	WhyTablesChanged                    // no follower replayed the last commit that changed the read's tables within ShortWait
+	WhyUntracked                        // no follower replayed the last commit within ShortWait, and it is not known which tables that commit changed
 	WhyLessLoaded                       // the follower that the session would have used has no free connection
 	WhyFollowersBusy                    // no follower that is fresh enough has a free connection
 )
@@ -62,14 +62,15 @@ type Ask struct {
 	Tried uint64       // nodes on which this statement has failed, as bits 1<<ID
 	Turn  uint32       // a random number, fixed for each session, that spreads sessions over the followers
 
-	// MaxAge is the maximum staleness of the node at the time Now; 0 means no limit.
+	// MaxAge is the maximum staleness of the node, measured at the time in the field Now; 0 means
+	// no limit.
 	MaxAge time.Duration
 	Now    topology.Instant
 
 	Patient bool // use only followers that do not cancel reads for recovery conflicts
 	Nearest bool // prefer the follower with the highest replay LSN, regardless of weights
 	Stale   bool // also accept followers in the state Lagging
-	Return  bool // leave Stay if the weights assign the session to another follower
+	Return  bool // leave the current follower (Stay) if the weights assign the session to another one
 }
 
 // NoNode stands for no node.
@@ -132,8 +133,8 @@ func isEligible(v *topology.View, i int, a *Ask) bool {
 		n.Role == topology.RoleFollower && n.Drained == 0 && (n.Patient || !a.Patient) && a.Tried&(1<<uint(i)) == 0
 }
 
-// HasPatientFollower reports whether there is a usable follower, outside the set tried, that does not
-// cancel reads for recovery conflicts.
+// HasPatientFollower reports whether there is a usable follower that has not been tried yet and
+// does not cancel reads for recovery conflicts.
 func HasPatientFollower(v *topology.View, tried uint64) bool {
 	a := Ask{Tried: tried, Patient: true}
 	for i := range v.Nodes {
@@ -167,8 +168,8 @@ func pickByWeight(v *topology.View, a *Ask, total uint) int {
 	return NoNode
 }
 
-// AllFollowersLagBeyond reports whether every eligible follower lagged by more than wait at its last sample, so
-// that waiting for one is pointless.
+// AllFollowersLagBeyond reports whether every eligible follower lagged by more than the given
+// duration at its last sample, so that waiting for one is pointless.
 func AllFollowersLagBeyond(v *topology.View, a Ask, wait time.Duration) bool {
 	for i := range v.Nodes {
 		if isEligible(v, i, &a) && v.Nodes[i].Lag <= wait {
@@ -178,7 +179,8 @@ func AllFollowersLagBeyond(v *topology.View, a Ask, wait time.Duration) bool {
 	return true
 }
 
-// ReplaysWithin reports whether a usable follower can be expected to replay a new commit within wait.
+// ReplaysWithin reports whether a usable follower can be expected to replay a new commit within the
+// given duration.
 func ReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
 	for i := range v.Nodes {
 		if isEligible(v, i, &a) && v.Nodes[i].ReplayDelay <= wait {

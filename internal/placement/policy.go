@@ -158,8 +158,8 @@ type Policy struct {
 
 	Wait       time.Duration // how long a read waits for a follower to catch up
 	Waits      [LevelCount]LevelWait
-	ShortWait  bool     // Wait is only the default, not a configured value; see FollowerWait
-	Spent      Fallback // applies when the wait times out
+	ShortWait  bool     // the field Wait holds the default, not a configured value; see FollowerWait
+	Spent      Fallback // the fallback that applies when the wait for a follower times out
 	NoFollower Fallback // applies when no follower is usable at all
 
 	// Optimistic lets followers serve the reads of a transaction at READ COMMITTED. The

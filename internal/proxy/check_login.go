@@ -160,8 +160,8 @@ func (c loginChecker) isListedUser(user string) bool {
 	return inFile || slices.ContainsFunc(c.Users, func(u config.User) bool { return u.Name == user })
 }
 
-// checkServerLogin probes a server, and sets e.missing if the credential that the proxy obtains
-// from the client's authentication cannot log in there.
+// checkServerLogin tests whether the proxy could log in to a server with the credential that it
+// obtains from the client's authentication. If not, it records what is missing in the report.
 func (c loginChecker) checkServerLogin(e *loginReport, node, user string, role session.Role, method auth.Method) {
 	name := quoteIdentifier(user)
 	requested, refusal := c.probeLogin(node, user)

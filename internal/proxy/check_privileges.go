@@ -13,7 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// formatGrants returns the fix that runs statements on the leader in database.
+// formatGrants returns the instruction to run the given statements on the leader, in the given
+// database.
 func formatGrants(database string, statements ...string) string {
 	return formatFix("Run on the leader, in the database "+quoteIdentifier(database)+":", statements...)
 }
@@ -23,9 +24,10 @@ func hashGrant(role string) string {
 	return "GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO " + quoteIdentifier(role) + ";"
 }
 
-// revokedFunctionsQuery lists the monitoring functions that the role may not execute. Every role
-// may by default. The query covers those that one health check does not call: the functions for the
-// other server role, and those of a forced WAL flush, which is a write.
+// revokedFunctionsQuery lists the monitoring functions that the role may not execute. By default
+// every role may execute them. The query covers the functions that a single health check does not
+// exercise: those needed only once a follower becomes the leader or the reverse, and those of a
+// forced WAL flush, which would be a write.
 const revokedFunctionsQuery = `SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace
  AND proname IN ('pg_control_system', 'pg_control_init', 'pg_control_checkpoint', 'pg_stat_get_wal_receiver', 'pg_stat_get_activity',
   'pg_is_in_recovery', 'pg_is_wal_replay_paused', 'pg_last_wal_replay_lsn', 'pg_last_wal_receive_lsn', 'pg_current_wal_lsn',

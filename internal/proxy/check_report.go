@@ -32,8 +32,8 @@ func formatFix(instruction string, lines ...string) string {
 	return text
 }
 
-// printReport prints what works on each server, and then each distinct finding with the servers
-// that it applies to. general are the findings about the cluster as a whole.
+// printReport prints what works on each server, and then each distinct problem with the servers
+// that it applies to. The argument general holds the problems of the cluster as a whole.
 func printReport(w io.Writer, checks []*serverCheck, general []finding) (result CheckResult) {
 	findings, servers := general, make(map[finding][]string)
 	for _, s := range checks {

@@ -43,7 +43,8 @@ func CheckServers(w io.Writer, c *config.Config) CheckResult {
 	return printReport(w, checks, general)
 }
 
-// checkCluster reports if the usable servers do not form one cluster with one leader.
+// checkCluster returns the problems found if the usable servers do not form one cluster with one
+// leader.
 func checkCluster(checks []*serverCheck) []finding {
 	var leaders []string
 	var first *serverCheck
@@ -143,8 +144,8 @@ func (s *serverCheck) run() {
 	s.checkFailover()
 }
 
-// recordFailure records that the proxy cannot use the server. refusal is reported unless err only
-// means that the server is unavailable.
+// recordFailure records that the proxy cannot use the server. It reports the given finding, unless
+// err only means that the server is unavailable.
 func (s *serverCheck) recordFailure(err error, refusal finding) {
 	s.outcome, s.description = serverRefusing, "not usable"
 	if isUnavailable(err) {
@@ -277,8 +278,9 @@ func isHBARefusal(err error) bool {
 	return backend.Refused(err) && strings.Contains(backend.ErrorOf(err).Message, "pg_hba.conf")
 }
 
-// hbaFix returns the pg_hba.conf line that admits login to database. refusal is the server's
-// message, which names the proxy's address and says whether the connection was encrypted.
+// hbaFix returns a pg_hba.conf line that would admit the given login to the database. The refusal
+// argument is the server's error message, which names the proxy's address and says whether the
+// connection was encrypted.
 func (s *serverCheck) hbaFix(database string, login backend.Login, refusal string) string {
 	network := "PROXY-ADDRESS/32"
 	for _, text := range append([]string{s.facts.clientAddress}, strings.Split(refusal, `"`)...) {

@@ -109,8 +109,8 @@ func (m *leaseSource) receiveFromPredecessor(message []byte) {
 	}
 }
 
-// broadcast sends a packet to all other proxies. The packet is a DDL notice or a cancel request,
-// whose key only the proxy with the session can check.
+// broadcast sends a packet to all other proxies. The packet is a DDL notice or a cancel request. A
+// cancel request goes to all, because only the proxy that has the session can check its key.
 func (m *leaseSource) broadcast(packet []byte) {
 	if n := m.node.Load(); n != nil {
 		_ = n.Forward("", packet) // best effort, like any cancel request

@@ -80,8 +80,9 @@ func (g controller) Reload() ([]admin.Change, error) { return g.p.Reload() }
 
 func (g controller) Set(key, value string) error { return g.p.setKey(key, value) }
 
-// Shutdown sends SIGTERM to this process. If wait asks for it, Shutdown first refuses new clients,
-// and sends the signal in the background once the clients or server connections are gone.
+// Shutdown sends SIGTERM to this process. If the argument asks it to wait, Shutdown first refuses
+// new clients, and sends the signal in the background once the clients or server connections are
+// gone.
 func (g controller) Shutdown(wait admin.Awaited) error {
 	if wait == admin.AwaitNothing {
 		return syscall.Kill(syscall.Getpid(), syscall.SIGTERM)
@@ -103,8 +104,8 @@ func (g controller) Shutdown(wait admin.Awaited) error {
 
 func (g controller) Stopping() bool { return g.p.stage.Load() == stageStopping }
 
-// waitForDrain waits until all server connections are closed or all clients have disconnected, as
-// wait selects. It fails if the proxy closes first.
+// waitForDrain waits until all server connections are closed or until all clients have
+// disconnected, depending on the argument. It fails if the proxy closes first.
 func (g controller) waitForDrain(wait admin.Awaited) error {
 	if wait == admin.AwaitServers {
 		return g.p.server.Pause(g.p.ctx, "")

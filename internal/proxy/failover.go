@@ -70,8 +70,8 @@ func (p *Proxy) failoverState() *admin.FailoverState {
 	return f
 }
 
-// switchover makes the node with address to the leader, or the best follower if to is empty. It
-// returns an *admin.Elsewhere if this proxy is not the coordinator.
+// switchover makes the node at the given address the leader, or the best follower if the address is
+// empty. It returns an *admin.Elsewhere if this proxy is not the coordinator.
 func (p *Proxy) switchover(ctx context.Context, to string) error {
 	if p.stage.Load() == stageStarting || p.failover == nil {
 		return errors.New("switchover is not available: failover.mode is observe")

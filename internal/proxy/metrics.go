@@ -14,7 +14,9 @@ import (
 // which imports none of those components.
 func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	sessions := p.server.Stat()
-	watch := p.watcher.Stat() // read second, so that it includes every node that sessions have used
+	// read the watcher's statistics after the sessions', so that they include every node that
+	// sessions have used
+	watch := p.watcher.Stat()
 	s := admin.Snapshot{
 		Sessions: admin.Sessions{
 			Connected: sessions.Connected, Clients: sessions.Clients,
@@ -117,7 +119,8 @@ func toHistogram(d *session.Durations) admin.Histogram {
 	return admin.Histogram{Bounds: session.WaitBounds[:], Counts: d.By[:], Sum: d.Total}
 }
 
-// toAdminLease converts the state of this proxy's write lease at the time now.
+// toAdminLease converts this proxy's write lease, as of the given time, to the type of package
+// admin.
 func toAdminLease(s *election.State, now time.Time) *admin.WriteLease {
 	l := &admin.WriteLease{Coordinator: s.Coordinator != "", Voters: len(s.Voters)}
 	if !s.Lease.Retiring {

@@ -258,8 +258,8 @@ func (p *Proxy) watchCertificates() {
 	}
 }
 
-// Close stops all components, beginning with those that depend on others. Clients get the time
-// grace to finish their transactions.
+// Close stops all components, beginning with those that depend on others. Clients get the given
+// grace period to finish their transactions.
 func (p *Proxy) Close(grace time.Duration) {
 	p.server.Refuse() // first, so that new clients fail at once and can try another proxy
 	p.stage.Store(stageStopping)

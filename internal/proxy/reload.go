@@ -108,8 +108,8 @@ func (p *Proxy) setKey(key, value string) error {
 	return err
 }
 
-// reconfigure applies change to the configuration source, then loads and applies the result. Keys
-// that need a restart keep their values.
+// reconfigure applies the change function to the configuration source, then loads and applies the
+// result. Keys that need a restart keep their values.
 func (p *Proxy) reconfigure(change func(config.Source) (config.Source, error)) ([]admin.Change, error) {
 	p.reload.mu.Lock()
 	defer p.reload.mu.Unlock()

@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// nodeResolver resolves the DNS names and SRV records in nodes to server addresses, and caches the
-// latest results. It is safe for concurrent use.
+// nodeResolver resolves the DNS names and SRV records in the configuration key nodes to server
+// addresses, and caches the latest results. It is safe for concurrent use.
 type nodeResolver struct {
 	log *slog.Logger
 
@@ -29,7 +29,7 @@ type nodeResolver struct {
 	changed []string // nodes whose addresses changed at the latest lookup
 }
 
-// resolution is the result of resolving one entry of nodes.
+// resolution is the result of resolving one entry of the configuration key nodes.
 type resolution struct {
 	servers   []string
 	addresses []string // the addresses of a name that is treated as a single node
@@ -91,8 +91,8 @@ func (n *nodeResolver) addressChanged(node string) bool {
 	return slices.Contains(n.changed, node)
 }
 
-// resolveNode resolves one entry of nodes. previous is the result of the last lookup, or nil if
-// there was none.
+// resolveNode resolves one entry of the configuration key nodes. The argument previous is the
+// result of the last lookup, or nil if there was none.
 func resolveNode(ctx context.Context, c *config.Config, node string, previous []string) resolution {
 	switch {
 	case config.IsSRVName(node):
@@ -198,8 +198,9 @@ func (p *Proxy) restartDNSRefresh() {
 	})
 }
 
-// refreshNodes resolves the nodes of active and passes the servers to the watcher and the failover
-// runner, unless a reload has replaced active in the meantime.
+// refreshNodes resolves the nodes of the given configuration, and passes the servers to the watcher
+// and the failover runner. It does not pass them on if a reload has replaced that configuration in
+// the meantime.
 func (p *Proxy) refreshNodes(ctx context.Context, active *activeConfig) error {
 	servers, err := p.resolver.resolveServers(ctx, &active.Config)
 	if err != nil {

@@ -71,7 +71,7 @@ func Run(s config.Source, o RunOptions) error {
 }
 
 // handleSignals reloads the configuration on each SIGHUP. It returns the first termination signal,
-// or nil when replaced is closed.
+// or nil when the channel replaced is closed because a new process has taken over.
 func (p *Proxy) handleSignals(signals, hangups <-chan os.Signal, replaced <-chan struct{}) os.Signal {
 	for {
 		select {

@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// stopElection returns the write lease and leaves the cluster of proxies.
+// stopElection gives up the write lease and leaves the cluster of proxies.
 func (p *Proxy) stopElection() {
 	if p.election == nil {
 		return

@@ -102,8 +102,8 @@ type namedListener struct {
 	net.Listener
 }
 
-// listen returns the inherited socket with this name, or calls open if there is none. It records
-// the socket for a later take-over.
+// listen returns the socket with this name that was inherited from the old process. If there is
+// none, it calls the open function. It records the socket for a later take-over.
 func (p *Proxy) listen(name string, open func() (net.Listener, error)) (net.Listener, error) {
 	ln, err := p.predecessor.takeListener(name)
 	if ln == nil && err == nil {
@@ -134,7 +134,8 @@ func (p *Proxy) listenForClients(name string, open func() (net.Listener, error))
 	return quiet, nil
 }
 
-// listenTCP is like listen, for a TCP port. The socket is named after purpose and address.
+// listenTCP is like listen, for a TCP port. The socket's name in a take-over is made of its purpose
+// and its address.
 func (p *Proxy) listenTCP(purpose, address string) (net.Listener, error) {
 	return p.listen(purpose+" "+address, func() (net.Listener, error) { return openTCP(address) })
 }

@@ -21,9 +21,9 @@ func identityOf(c *config.Config) handover.Identity {
 	return handover.Identity{Mode: mode, ID: k.MemberID(), Bind: k.Bind, Advertise: k.Advertise, Label: k.Label, Key: k.Key, Data: k.Data}
 }
 
-// isShareable reports whether two processes can run with this identity at the same time. That holds
-// for a single proxy that does not promote: even if it follows Patroni, it decides nothing for
-// others.
+// isShareable reports whether the old and the new process can run with this identity at the same
+// time. They can for a single proxy that does not promote: even if such a proxy follows Patroni, it
+// makes no decisions for other proxies.
 func isShareable(s handover.Identity) bool {
 	return s.Bind == "" && s.Mode != failover.Promote.String()
 }

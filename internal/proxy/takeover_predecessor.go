@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// predecessor is the new process's handle on the old process of a take-over. The methods that a
-// normally started proxy calls accept a nil receiver.
+// predecessor is the new process's handle on the old process of a take-over. Without a take-over
+// the handle is nil, and the methods that are still called accept a nil receiver.
 type predecessor struct {
 	link             *handover.Link
 	sockets          map[string]*os.File   // inherited listening sockets that are not in use yet, by name
@@ -134,9 +134,9 @@ func (b *predecessor) awaitLeader(board *topology.Board) error {
 	return nil
 }
 
-// awaitAnnouncement waits until other proxies must have seen this proxy's announcement on the
-// leader. Until then this process would have to delay every commit acknowledgement, while the old
-// process serves clients without delay.
+// awaitAnnouncement waits until other proxies must have noticed this process's monitor connection
+// on the leader. Until then this process would have to delay every commit acknowledgement, whereas
+// the old process serves clients without delay.
 func awaitAnnouncement(board *topology.Board) {
 	for end := time.Now().Add(2 * topology.Lease); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if v := board.View(); v.Leader == topology.NoLeader || v.Announced(topology.Now()) {
@@ -222,7 +222,7 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 		}
 		switch {
 		case m.Kind == handover.KindElectionState:
-			b.electionState <- m.Body // buffered for the only such message
+			b.electionState <- m.Body // does not block: the channel is buffered, and only one such message is sent
 		case m.Kind == handover.KindElection:
 			p.lease.receiveFromPredecessor(m.Body)
 		case m.Kind == handover.KindControl:
@@ -263,8 +263,8 @@ func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Messa
 		b.refuseClient(m, err.Error())
 		return false
 	}
-	// After a successful Send the old process reads the message even if this process dies, so only
-	// then may the session start here.
+	// Start the session here only if Send succeeds. From then on the old process is certain to read
+	// the acceptance, even if this process dies.
 	begin(b.link.Send(handover.Message{Kind: handover.KindClientAccepted, Body: number}) == nil)
 	return true
 }

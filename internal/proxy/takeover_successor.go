@@ -37,8 +37,8 @@ type successor struct {
 }
 
 // listenForSuccessor accepts take-overs in the background until Close, and starts a new process for
-// each signal on upgrades. The returned channel is closed when a take-over is complete and this
-// process has no clients left.
+// each signal on the upgrades channel. The returned channel is closed when a take-over is complete
+// and this process has no clients left.
 func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <-chan struct{} {
 	replaced := make(chan struct{})
 	address := c.Listen
@@ -236,7 +236,7 @@ func (p *Proxy) handOverClients(link *handover.Link) {
 	p.server.Close(grace)
 	awaitPredecessor()
 	if p.election != nil {
-		p.election.Release() // sends over the link, so it must precede Close
+		p.election.Release() // Release sends a message through the new process, so it must come before the link is closed
 	}
 	_ = link.Close()
 }
@@ -261,7 +261,7 @@ func (s *successor) transferClient(socket int, state []byte) bool {
 	case taken := <-result:
 		return taken
 	case <-time.After(clientTransferTimeout):
-		s.link.CloseRead() // responses that were already sent still count; later ones fail
+		s.link.CloseRead() // responses that the new process has already sent are still read; its later sends fail
 		<-s.done
 	case <-s.done:
 	}

@@ -9,7 +9,8 @@ import (
 
 // startWatchdog sends systemd's watchdog notifications, three per WatchdogSec, as long as all event
 // loops respond. A hung loop therefore makes systemd restart the proxy. The loops run until the
-// last client has left, so the notifications continue during Close and end only with stop.
+// last client has left, so the notifications continue during Close. They end only when the returned
+// function is called.
 func (p *Proxy) startWatchdog() (stop func()) {
 	timeout, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
@@ -20,7 +21,7 @@ func (p *Proxy) startWatchdog() (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
-	go func() { // stop cancels ctx and waits for this goroutine
+	go func() { // the returned stop function cancels ctx and waits for this goroutine
 		defer close(ended)
 		ticker := time.NewTicker(timeout / 3)
 		defer ticker.Stop()

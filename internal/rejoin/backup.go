@@ -10,11 +10,12 @@ import (
 	"time"
 )
 
-// replaceWithBackup replaces the data directory with a base backup of the leader. why is the reason
-// that a rewind was not possible.
+// replaceWithBackup replaces the data directory with a base backup of the leader. The argument why
+// is the reason that a rewind was not possible.
 func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 	j.Log.Warn("cannot rewind the server; taking a base backup instead", "data", j.Data, "error", why)
-	// Wait for the next second: an earlier backup may have used this one in its directory names.
+	// Wait for the next second, because an earlier backup may have used the current second in its
+	// directory names.
 	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
 	stamp := time.Now().UTC().Format(timestampLayout)
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, stamp)
@@ -78,15 +79,15 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces [
 	if _, err := j.leader.runClient(ctx, "pg_basebackup", "--dbname", args...); err != nil {
 		return created, err
 	}
-	own := filepath.Join(j.workDir(), "own") // left by an interrupted rewind
+	own := filepath.Join(j.workDir(), "own") // an interrupted rewind may have left the server's own configuration files here
 	if _, err := os.Stat(own); err != nil {
 		own = j.data
 	}
 	return created, j.copyLocalFiles(own, newDir)
 }
 
-// swapDataDir renames the data directory to old and puts newDir in its place. It keeps old only if
-// that may hold data that no other server has.
+// swapDataDir moves the data directory to the path old and puts newDir in its place. It keeps the
+// old directory only if that may hold data that no other server has.
 func (j *job) swapDataDir(newDir, old string) error {
 	if err := os.Rename(j.data, old); err != nil {
 		return err

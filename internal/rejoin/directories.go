@@ -28,8 +28,8 @@ var (
 	oldDataDirSuffix = regexp.MustCompile(`\.\d{8}T\d{6}` + oldDataDirMark + `$`)
 )
 
-// oldDataDirMark ends the name of a replaced data directory that may be pruned. Directories without
-// it come from an earlier release, which kept all of them, so they are never removed.
+// oldDataDirMark is the suffix of a replaced data directory that may be removed later. Directories
+// without it come from an earlier release, which kept all of them, so they are never removed.
 const oldDataDirMark = "Z"
 
 // copyDirFor returns the directory for a copy that replaces the contents of dir.
@@ -78,8 +78,8 @@ func (s *leaderConn) usesDir(dir string) bool {
 }
 
 // prepareNewTablespaces creates directories for the tablespaces that the leader added while the
-// server was away. Replay can only create a tablespace at the leader's location, so copyReason is
-// not nil if one is mapped elsewhere and needs a base backup.
+// server was away. WAL replay can create a tablespace only at the same path as on the leader. If
+// one is mapped to another path, a base backup is needed, and the result copyReason says why.
 func (j *job) prepareNewTablespaces(ctx context.Context) (copyReason, err error) {
 	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
 	for _, t := range all {
@@ -169,7 +169,8 @@ func deviceOf(path string) (uint64, string) {
 	}
 }
 
-// pruneOldDataDirs removes all but the newest keep of the replaced data directories.
+// pruneOldDataDirs removes the replaced data directories, except for the given number of newest
+// ones.
 func (j *job) pruneOldDataDirs(keep int) error {
 	entries, err := os.ReadDir(filepath.Dir(j.data))
 	if err != nil {

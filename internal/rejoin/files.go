@@ -31,8 +31,8 @@ func isLocalFile(name string) bool {
 	return !strings.HasPrefix(name, "pg_")
 }
 
-// copyLocalFiles copies the server's local files from one directory to another, replacing the files
-// that came from the leader.
+// copyLocalFiles copies the server-specific files, such as configuration and certificates, from one
+// directory to another. They replace the files that came from the leader.
 func (h *localServer) copyLocalFiles(from, to string) error {
 	// Remove the leader's configuration files, even if this server keeps its own elsewhere.
 	for _, name := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"} {
@@ -123,8 +123,8 @@ func (h *localServer) mkdir(path string) error {
 // afterwards, unless the rewind was interrupted.
 func (h *localServer) workDir() string { return h.data + ".rejoin" }
 
-// saveLocalFiles moves the server's local files out of the data directory, because pg_rewind would
-// overwrite them.
+// saveLocalFiles moves the server-specific files, such as configuration and certificates, out of
+// the data directory, because pg_rewind would overwrite them.
 func (h *localServer) saveLocalFiles() error {
 	own, next := filepath.Join(h.workDir(), "own"), filepath.Join(h.workDir(), "own.new")
 	err := os.RemoveAll(next)
@@ -175,10 +175,10 @@ func (h *localServer) removeWorkDir() {
 
 var settingLine = regexp.MustCompile(`^\s*([A-Za-z_.]+)\s*=\s*'(.*)'\s*$`)
 
-// standbyAutoConf returns the contents of postgresql.auto.conf, conf, with primary_conninfo and
-// primary_slot_name replaced. It keeps the other settings, except for recovery targets, which would
-// end recovery, and overrides that a failover may have left: default_transaction_read_only and a
-// recovery_min_apply_delay of 0.
+// standbyAutoConf returns the given contents of postgresql.auto.conf with primary_conninfo and
+// primary_slot_name replaced. It removes recovery targets, which would end recovery. It also
+// removes two overrides that a failover may have left: default_transaction_read_only, and a
+// recovery_min_apply_delay of 0. All other settings are kept.
 func standbyAutoConf(conf, conninfo, slot string) string {
 	var b strings.Builder
 	for line := range strings.Lines(conf) {

@@ -184,9 +184,9 @@ func (s *leaderConn) awaitTimelineCheckpoint(ctx context.Context, _ *localServer
 	return pgops.WaitUntil(ctx, s.conn, timelineIsCurrent)
 }
 
-// settingsToRaise returns configuration lines for the settings that are lower on the server than on
-// the leader. A standby stops replaying in that case ("Administrator's Overview" of hot standby in
-// the manual).
+// settingsToRaise returns configuration lines that raise settings to the leader's values where the
+// server's are lower. A standby stops replaying if these settings are lower than on its primary
+// ("Administrator's Overview" of hot standby in the manual).
 func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more []string, err error) {
 	for _, name := range []string{
 		"max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction",
@@ -241,8 +241,8 @@ func (s *leaderConn) runClient(ctx context.Context, program, option string, args
 }
 
 // primaryConninfo returns the primary_conninfo to write. It prefers the server's existing value,
-// own, with the leader's address, if the leader accepts that. Otherwise it uses Source. The
-// server's application_name is kept unless Source sets one.
+// with the address changed to the leader's, if the leader accepts that connection string. Otherwise
+// it uses Rejoin.Source. The server's application_name is kept unless Source sets one.
 func (s *leaderConn) primaryConninfo(ctx context.Context, own string) pgops.Conninfo {
 	next := s.info.Without("dbname")
 	was, err := pgops.ParseConninfo(own)
@@ -314,7 +314,8 @@ func parseSource(text string) (pgops.Conninfo, error) {
 }
 
 // connect opens a connection with the keywords of c that pgx understands; pgx would send any others
-// to the server as settings. replication is the startup parameter of that name.
+// to the server as settings. The replication argument is sent as the startup parameter
+// "replication".
 func connect(ctx context.Context, c pgops.Conninfo, replication string) (*pgx.Conn, error) {
 	known := slices.DeleteFunc(slices.Clone(c), func(k pgops.Keyword) bool {
 		return !slices.Contains([]string{

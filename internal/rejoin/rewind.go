@@ -70,8 +70,8 @@ func (j *job) rewind(ctx context.Context) error {
 	return nil
 }
 
-// runPgRewind runs pg_rewind, preserving the server's local files and the WAL before the segment
-// split.
+// runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before
+// the segment in which the servers diverged (the argument split).
 func (j *job) runPgRewind(ctx context.Context, split uint64, args ...string) (string, error) {
 	if err := j.checkSegmentAvailable(ctx, split); err != nil {
 		return "", err
@@ -101,9 +101,9 @@ func (j *job) runPgRewind(ctx context.Context, split uint64, args ...string) (st
 	return out, os.RemoveAll(own)
 }
 
-// removeDivergedWAL removes the WAL files from the segment split onward. They may hold records that
-// were received but not replayed and that the leader does not have. The server would replay those
-// at startup.
+// removeDivergedWAL removes the WAL files from the given segment number onward. They may hold
+// records that were received but not replayed and that the leader does not have. The server would
+// replay those at startup.
 func (j *job) removeDivergedWAL(split uint64) error {
 	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	if err != nil {
@@ -117,7 +117,7 @@ func (j *job) removeDivergedWAL(split uint64) error {
 	return err
 }
 
-// writeStandbyConfig writes postgresql.auto.conf and standby.signal in the data directory data, so
+// writeStandbyConfig writes postgresql.auto.conf and standby.signal in the given data directory, so
 // that the server follows the leader when it starts.
 func (j *job) writeStandbyConfig(data string) error {
 	const name = "postgresql.auto.conf"

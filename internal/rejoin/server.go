@@ -91,7 +91,8 @@ func (h *localServer) findConfig(ctx context.Context) error {
 		h.startDir, h.config = t.dir, t.config
 		data, err := h.readSetting(ctx, "data_directory")
 		if home := filepath.Dir(t.config); data == h.data && isDataDir(home) {
-			// The file belongs to another data directory, and does not set data_directory.
+			// This configuration file belongs to another data directory, and does not set
+			// data_directory.
 			data = home
 		}
 		if err == nil {
@@ -148,7 +149,7 @@ func parseOptions(text string) (dir, file string, rest []string) {
 // hasExternalConfig reports whether the configuration file is outside the data directory.
 func (h *localServer) hasExternalConfig() bool { return filepath.Dir(h.config) != h.data }
 
-// serverArgs returns options, preceded by a config_file option if the server needs one.
+// serverArgs returns the given options, preceded by a config_file option if the server needs one.
 func (h *localServer) serverArgs(options ...string) []string {
 	if h.config == filepath.Join(h.startDir, "postgresql.conf") {
 		return options
@@ -234,7 +235,8 @@ func (h *localServer) writeFile(path string, text []byte) error {
 	return os.Rename(next, path)
 }
 
-// chown gives path to the owner of the data directory, if this process runs as another user.
+// chown makes the owner of the data directory the owner of path, if this process runs as another
+// user.
 func (h *localServer) chown(path string) error {
 	st, err := os.Stat(h.data)
 	if err != nil {

@@ -65,13 +65,13 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 		case <-ended:
 			return true, "", err
 		default:
-			return false, h.processTitle("startup"), nil // the title names the WAL file being replayed
+			return false, h.processTitle("startup"), nil // the process title names the WAL file being replayed
 		}
 	})
 }
 
-// waitWhileProgressing polls done until it returns true. It fails if done fails or if the progress
-// text stays the same for Timeout.
+// waitWhileProgressing polls the function done until it returns true. It fails if that function
+// fails, or if the progress text that it returns stays the same for Timeout.
 func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (yes bool, progress string, err error)) error {
 	last, changed := "", time.Now()
 	for {
@@ -151,9 +151,10 @@ func (h *localServer) lastLoggedError() string {
 
 var walReceiverTitle = regexp.MustCompile(`walreceiver streaming ([0-9A-F]+/[0-9A-F]+)`)
 
-// receivedLSN returns how far the server has received WAL, according to its slot or, without a
-// slot, the process title of its WAL receiver. If update_process_title is off, it reads
-// pg_stat_replication for connections opened after since, which needs privileges.
+// receivedLSN returns how far the server has received WAL. It uses the server's replication slot
+// or, without a slot, the process title of its WAL receiver. If update_process_title is off, it
+// reads pg_stat_replication, which needs privileges, and considers only connections opened after
+// the given time.
 func (j *job) receivedLSN(ctx context.Context, since time.Time) (lsn.LSN, error) {
 	if m := walReceiverTitle.FindStringSubmatch(j.processTitle("walreceiver")); m != nil && j.leader.slot == "" {
 		return lsn.Parse(m[1])

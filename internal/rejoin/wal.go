@@ -88,8 +88,8 @@ func (j *job) saveWAL() error {
 	return nil
 }
 
-// restoreWAL puts saved segments with a number below before back into pg_wal, if they are missing
-// there.
+// restoreWAL puts the saved WAL segments that precede the given segment number back into pg_wal, if
+// they are missing there.
 func (j *job) restoreWAL(before uint64) error {
 	kept := filepath.Join(j.workDir(), "pg_wal")
 	all, err := listSegments(kept, j.segmentSize)
@@ -101,7 +101,8 @@ func (j *job) restoreWAL(before uint64) error {
 		if _, err := os.Lstat(to); err == nil || n >= before {
 			continue
 		}
-		// Copy a file that has other links: the server may have recycled it as a later segment.
+		// If the file has other hard links, copy it, because the server may have recycled it as a
+		// later segment.
 		st, err := os.Stat(from)
 		if err == nil && st.Sys().(*syscall.Stat_t).Nlink > 1 {
 			err = copyFile(from, to)
@@ -120,8 +121,9 @@ func (j *job) restoreWAL(before uint64) error {
 
 var backupStartLine = regexp.MustCompile(`(?m)^START WAL LOCATION: ([0-9A-F]+/[0-9A-F]+) `)
 
-// firstNeededSegment returns the number of the first segment that the server will request from the
-// leader. That is the last segment of the unbroken run that starts at its redo location.
+// firstNeededSegment returns the number of the first WAL segment that the server will request from
+// the leader. That is the last of the consecutive local segments that begin at the server's redo
+// location.
 func (j *job) firstNeededSegment(ctx context.Context) (uint64, error) {
 	control, err := j.readControlFile(ctx)
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 // name resolves to several servers, each of them is a node with the address name/host:port.
 // Connections go to the host, and the certificate is verified against the name.
 
-// ResolvedAddress returns the address name/host:port for host, which is one of the servers that the name in
-// node (name:port) resolves to.
+// ResolvedAddress returns the address of one server behind a DNS name, in the form name/host:port.
+// The node argument is the configured name:port, and host is one of the addresses that the name
+// resolves to.
 func ResolvedAddress(node, host string) string {
 	name, port, _ := net.SplitHostPort(node)
 	return net.JoinHostPort(name+"/"+host, port)

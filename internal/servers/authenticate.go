@@ -67,7 +67,8 @@ type loginError struct {
 func (v *loginError) Unwrap() error { return v.PgError }
 
 // withAuthOutcome wraps a server's error in a loginError that records how far authentication got.
-// It returns err unchanged if that is no server error, or came before any authentication request.
+// It returns err unchanged if the error did not come from the server, or came before any
+// authentication request.
 func withAuthOutcome(err error, method auth.Method, authenticated bool) error {
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && (authenticated || method != "") {
 		return &loginError{refused, method, authenticated}
@@ -75,11 +76,11 @@ func withAuthOutcome(err error, method auth.Method, authenticated bool) error {
 	return err
 }
 
-// AuthOutcome reports how far authentication got in a login that failed with err. method is the method
-// that the server required, or "" if it required no password. authenticated is true if
-// authentication succeeded and the server refused for another reason, such as NOLOGIN, a missing
-// CONNECT privilege or a connection limit. If both are zero, the login failed before
-// authentication, or not by the server's refusal.
+// AuthOutcome reports how far authentication got in a login that failed with err. The result method
+// is the method that the server required, or "" if it required no password. The result
+// authenticated is true if authentication succeeded and the server refused for another reason, such
+// as NOLOGIN, a missing CONNECT privilege or a connection limit. If both are zero, the login failed
+// before authentication, or for a reason other than a refusal by the server.
 func AuthOutcome(err error) (method auth.Method, authenticated bool) {
 	if v, ok := errors.AsType[*loginError](err); ok {
 		return v.method, v.authenticated

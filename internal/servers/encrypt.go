@@ -17,8 +17,8 @@ import (
 // errHandshake wraps a failed TLS handshake, or an invalid response to the SSLRequest.
 var errHandshake = errors.New("TLS handshake")
 
-// Encrypt negotiates TLS as t requires on c, a new connection to host on which nothing has been
-// sent. After an error the caller must close c.
+// Encrypt negotiates TLS on c, according to the settings in t. The connection must be a new one to
+// the given host, on which nothing has been sent. After an error the caller must close c.
 func (t *TLS) Encrypt(ctx context.Context, c net.Conn, host string) (net.Conn, error) {
 	config, required := t.Config(host)
 	return negotiateTLS(ctx, c, config, required, new(bool))

@@ -24,9 +24,9 @@ func (h *responsePrefix) add(b []byte) {
 	}
 }
 
-// forkFailure returns the version 2 error that the server sent, with the SQLSTATE
-// insufficient_resources, or nil if there is none. The formats can be told apart because four bytes
-// of text, read as a length, exceed maxLoginBytes.
+// forkFailure returns the error that the server sent in the format of protocol version 2, with the
+// SQLSTATE insufficient_resources, or nil if it sent none. That format can be told from version 3
+// because four bytes of its text, read as a length, exceed maxLoginBytes.
 func (h responsePrefix) forkFailure() *pgconn.PgError {
 	if len(h) < 5 || h[0] != 'E' || binary.BigEndian.Uint32(h[1:]) <= maxLoginBytes {
 		return nil

@@ -13,10 +13,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// Identity distinguishes one running server from every other. A base backup has the same system
-// identifier and settings as its source, and hosts behind a load balancer can report the same
-// address, but the postmaster's start time is not on disk. A restart changes the identity. The zero
-// value means unknown.
+// Identity distinguishes one running server from every other, mainly by the postmaster's start
+// time, which a copy of the server's files does not include. Other properties are not enough: a
+// base backup has the same system identifier and settings as its source, and hosts behind a load
+// balancer can report the same address. A restart changes the identity. The zero value means
+// unknown.
 type Identity struct {
 	Run  int64 // start time of the postmaster, in microseconds since the Unix epoch
 	Port int   // the server's port setting; distinguishes servers that started together on one host
@@ -36,12 +37,14 @@ func (i Identity) String() string {
 	return fmt.Sprintf("started %s on port %d", time.UnixMicro(i.Run).UTC().Format("2006-01-02T15:04:05.000000Z"), i.Port)
 }
 
-// ErrWrongServer means that a connection did not reach the server that the monitor watches at its address.
+// ErrWrongServer means that a connection reached a different server than the one that the proxy's
+// health checks see at that address.
 var ErrWrongServer = errors.New("the connection did not reach the server that the monitor watches")
 
-// IdentityQuery returns one row for ParseIdentity. Its result does not depend on the session's settings: all
-// names are qualified, the time is in binary form, and a hot standby refuses a serializable transaction.
-// The statements run in one implicit transaction, so they leave nothing in the session.
+// IdentityQuery returns one row for ParseIdentity. Its result does not depend on the session's
+// settings: all names are qualified, and the time is in binary form. It also sets the isolation
+// level, because a hot standby refuses a serializable transaction. The statements run in one
+// implicit transaction, so they leave nothing in the session.
 const IdentityQuery = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; SELECT " + IdentityColumns
 
 // IdentityColumns is the select list of IdentityQuery.
@@ -84,7 +87,7 @@ type identityRequest struct {
 
 // RequestIdentity queues the query for the server's identity without flushing it, so that it shares
 // a round trip with the caller's first query. The caller must call ReadIdentity before it reads any
-// other response. replication is the connection's startup parameter of that name.
+// other response. The argument is the value of the connection's startup parameter "replication".
 func (c *Conn) RequestIdentity(replication string) {
 	c.request = identityRequest{pending: true, physical: isPhysical(replication)}
 	sql := IdentityQuery
@@ -94,7 +97,8 @@ func (c *Conn) RequestIdentity(replication string) {
 	c.Frontend.Send(&pgproto3.Query{String: sql})
 }
 
-// isPhysical reports whether a value of the parameter replication, which the server has accepted, is true.
+// isPhysical reports whether a value of the startup parameter "replication" requests physical
+// replication. The server must already have accepted the value.
 func isPhysical(replication string) bool {
 	v := strings.ToLower(replication)
 	return v == "on" || v != "" && strings.ContainsRune("ty1", rune(v[0]))

@@ -53,9 +53,9 @@ type Conn struct {
 	request identityRequest
 }
 
-// maxLoginBytes bounds the bytes that a server may send before ReadyForQuery, and so the size of
-// each message. It allows a long error text, but not the gigabytes that a peer with another
-// protocol appears to announce.
+// maxLoginBytes limits the bytes that a server may send before ReadyForQuery, and so the size of
+// each message. It allows a long error text. It rejects a peer that speaks another protocol, whose
+// bytes look like a message length of gigabytes.
 const maxLoginBytes = 1 << 20
 
 // SetReadLimits limits the bytes that are read from the server from now on, per message and in total.
@@ -92,7 +92,7 @@ func Open(ctx context.Context, address string, login *Login) (*Conn, error) {
 type connector struct {
 	*Login
 	network, address, host string // host is the name that the certificate must match
-	encrypted              bool   // the last attempt that asked for TLS got it
+	encrypted              bool   // the last attempt that requested TLS was granted it
 }
 
 // connect opens one connection and logs in. If encrypted is true, it negotiates TLS as the login's

@@ -27,8 +27,8 @@ var Modes = []string{Disable, Prefer, Require, VerifyCA, VerifyFull}
 // TLS says how connections to servers are encrypted. A nil *TLS disables encryption. Unix sockets
 // are never encrypted.
 type TLS struct {
-	// Mode is one of Modes. Prefer, the default, encrypts if the server supports TLS; with Roots it
-	// means VerifyFull. As in libpq, Require with Roots means VerifyCA.
+	// Mode is one of Modes. The default, Prefer, encrypts if the server supports TLS. If Roots is
+	// set, Prefer means VerifyFull and, as in libpq, Require means VerifyCA.
 	Mode string
 	// Roots are the CAs that server certificates are verified against. If it is nil, the modes that
 	// verify use the system's CAs.

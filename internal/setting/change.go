@@ -58,8 +58,9 @@ func DiffAfterReset(want map[string]string, leader bool) Change {
 	return c
 }
 
-// Diff returns the Change from the settings in have to those in want. Roles are reset first and
-// set last, so that the other settings are changed with the privileges of the login role.
+// Diff returns the Change that turns a connection's current settings into the wanted ones. Roles
+// are reset first and set last, so that the other settings are changed with the privileges of the
+// login role.
 func Diff(have, want map[string]string) Change {
 	var drops, sets, roles []string
 	encoding, light := "", true
@@ -106,7 +107,9 @@ func Diff(have, want map[string]string) Change {
 func SetSQL(name, value string) string {
 	if strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) >= 0 {
 		return "SELECT pg_catalog.set_config('" + name + "', pg_catalog.convert_from(pg_catalog.decode('" +
-			hex.EncodeToString([]byte(value)) + "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL" // IS NULL: the value may not be representable in the client's encoding
+			// IS NULL keeps the value out of the result, since the client's encoding may not be
+			// able to represent it
+			hex.EncodeToString([]byte(value)) + "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL"
 	}
 	quoted := "'" + strings.ReplaceAll(value, "'", "''") + "'"
 	if strings.Contains(value, `\`) {
@@ -119,9 +122,10 @@ func SetSQL(name, value string) string {
 	return "SET " + quotedName(name) + " TO " + quoted
 }
 
-// assignEmpty returns the SQL that makes a custom setting exist with an empty value. That is what
-// RESET leaves of an extension's setting on a connection that has not loaded the library. Where the
-// library is loaded, an empty string may be invalid, and the setting gets its default instead.
+// assignEmpty returns the SQL that makes a custom setting exist with an empty value. An extension's
+// setting is in that state after RESET on a connection that has not loaded the extension's library.
+// Where the library is loaded, an empty string may be invalid, and the setting gets its default
+// instead.
 func assignEmpty(name string) string {
 	return "SELECT CASE WHEN pg_catalog.set_config('" + name + "', NULL, false) OPERATOR(pg_catalog.<>) '' THEN" +
 		" (SELECT pg_catalog.set_config('" + name + "', '', false) WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_settings" +
@@ -138,15 +142,15 @@ func IsSettable(name string) bool {
 	switch name {
 	case "", "server_version", "server_encoding", "integer_datetimes", "in_hot_standby", "is_superuser":
 		return false
-	case "transaction_isolation", "transaction_read_only", "transaction_deferrable": // per transaction; since PostgreSQL 16 RESET refuses them
+	case "transaction_isolation", "transaction_read_only", "transaction_deferrable": // these apply to one transaction; since PostgreSQL 16, RESET refuses them
 		return false
 	}
 	return true
 }
 
-// takesEffectAtOnce reports whether a change of the setting applies to the current transaction,
-// which is not so for timeouts and transaction characteristics. It lists only settings that often
-// differ between clients, because only for those does the cost of a change matter.
+// takesEffectAtOnce reports whether a change of the setting applies to the current transaction.
+// Timeouts and transaction characteristics, for example, do not. The function knows only settings
+// that often differ between clients, because the cost of a change matters only for those.
 func takesEffectAtOnce(name string) bool {
 	switch name {
 	case "application_name", "datestyle", "extra_float_digits", "intervalstyle", "search_path", "timezone":

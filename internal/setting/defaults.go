@@ -16,12 +16,12 @@ const (
 	ReadsDefaults                // the text may show a default, or use a setting after resetting it
 )
 
-// sessionCommands start statements that depend on no setting.
+// sessionCommands lists the first words of statements that depend on no setting.
 var sessionCommands = []string{"begin", "close", "commit", "deallocate", "discard", "end", "reset", "rollback", "set", "unlisten"}
 
-// UseOfDefaults reports how sql may depend on the defaults of the settings that are keys of
-// settings. It also reads strings and comments, because they may be code (DO, EXECUTE). So it can
-// report a use where there is none.
+// UseOfDefaults reports how sql may depend on the default values of the settings named in the map.
+// It also searches strings and comments, because they may be code (DO, EXECUTE). So it can report a
+// use where there is none.
 func UseOfDefaults(sql []byte, settings map[string]string) DefaultsUse {
 	use := IgnoresDefaults
 	for statement := range bytes.SplitSeq(bytes.ToLower(sql), []byte(";")) {

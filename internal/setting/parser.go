@@ -9,7 +9,8 @@ var ParserSettings = []string{
 	"session_authorization", "standard_conforming_strings", "timezone", "transform_null_equals", "xmloption",
 }
 
-// commonValues has the values that these settings have on nearly every server (utils/misc/guc.c).
+// commonValues holds the values that the parser settings have on nearly every server
+// (utils/misc/guc.c).
 var commonValues = map[string]string{
 	"array_nulls": "on", "datestyle": "ISO, MDY", "intervalstyle": "postgres", "search_path": `"$user", public`,
 	"standard_conforming_strings": "on", "transform_null_equals": "off", "xmloption": "content",

@@ -24,8 +24,9 @@ type Assignment struct{ Name, Value string }
 // use the same names.
 var Names = []string{"consistency", "staleness", "wait", "fallback", "delivery", "lost_write", "optimistic"}
 
-// Apply returns p with one variable set. The empty value (DEFAULT) restores the variable from base.
-// An unknown name or invalid value gives a *wire.Error in PostgreSQL's wording.
+// Apply returns the policy p with one variable set. The empty value (DEFAULT) restores the
+// variable's value from the base policy. An unknown name or invalid value gives a *wire.Error in
+// PostgreSQL's wording.
 func Apply(p, base placement.Policy, name, value string) (placement.Policy, error) {
 	var err error
 	hint := ""

@@ -36,7 +36,7 @@ type reader struct {
 	received       uint32
 	crc            uint32 // CRC of the bytes after the record header
 	buffer         []byte
-	startedEarlier bool // the record began before the stream; length counts only the rest
+	startedEarlier bool // the record began before the stream; the length field counts only its remaining bytes
 
 	record record
 }
@@ -183,7 +183,8 @@ func (r *reader) beginPage(header []byte, address uint64) error {
 			le.Uint32(header[32:]), le.Uint32(header[36:]), r.segmentSize, r.blockSize)
 	}
 	if flags&pageOverwrites != 0 {
-		// The server crashed before it wrote the rest of the record, and continued here.
+		// The server crashed before it wrote the rest of the record, and resumed writing WAL at
+		// this page.
 		r.discardFragments()
 	}
 	if flags&pageContinues == 0 {

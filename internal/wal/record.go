@@ -7,7 +7,7 @@ type record struct {
 	start, end     lsn.LSN
 	xid            uint32
 	manager, info  uint8
-	startedEarlier bool // the record began before the stream, so only end is set
+	startedEarlier bool // the record began before the start of the stream, so only its end LSN is known
 	hasFile        bool
 	file           File   // file of the first block reference
 	data           []byte // main data, cut off if the record is longer than maxBuffered

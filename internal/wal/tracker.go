@@ -30,20 +30,20 @@ type transaction struct {
 type tracker struct {
 	open    map[uint64]*transaction
 	unused  []*transaction
-	changes int // total length of the changes in open
+	changes int // total number of changes in all open transactions
 
 	// last caches open[lastXID], because consecutive records often share a transaction.
 	last    *transaction
 	lastXID uint64
 
 	newest uint64 // highest transaction ID so far
-	// horizon is the lowest transaction ID for which open has all changes. A
+	// horizon is the lowest transaction ID for which the tracker has seen all changes. A
 	// subtransaction has a higher ID than its parent, so checking the parent suffices.
 	horizon uint64
 
-	// newFiles has the files that were created by a transaction that had no ID yet.
-	// The number of a new relation's file equals its OID, so the invalidation
-	// messages identify the commit.
+	// newFiles holds the files that were created by a transaction that had no ID yet. A new
+	// relation's file number equals its OID, so the commit that created the file can be recognized
+	// by its invalidation messages.
 	newFiles map[File]struct{}
 
 	commit Commit
@@ -66,7 +66,7 @@ func (t *tracker) widenXID(xid uint32) uint64 {
 func (t *tracker) apply(rec *record, f *format) *Commit {
 	if rec.startedEarlier {
 		c := t.applyUnknown(rec)
-		c.Invalidates = true // the record may have been any commit record
+		c.Invalidates = true // the unknown record may have been a commit record of any kind
 		return c
 	}
 	switch rec.manager {
@@ -106,7 +106,8 @@ func (t *tracker) apply(rec *record, f *format) *Commit {
 			return nil
 		}
 	}
-	// This includes databases, tablespaces and relation maps, which replay changes at once.
+	// Other records include those for databases, tablespaces and relation maps, whose changes take
+	// effect as soon as they are replayed.
 	return t.applyUnknown(rec)
 }
 
@@ -185,7 +186,7 @@ func (t *tracker) applyTransaction(rec *record, f *format) *Commit {
 		}
 		return nil
 	case xactPrepare, xactAssignment, xactInvalidations:
-		return nil // the commit record repeats their contents
+		return nil // the commit record repeats the contents of these records
 	}
 	return t.applyUnknown(rec)
 }
@@ -276,8 +277,8 @@ func (t *tracker) find(xid uint64) *transaction {
 	return t.open[xid]
 }
 
-// forgetBefore removes all transactions with an ID below horizon. If one of them
-// commits later, the commit is Incomplete.
+// forgetBefore removes all transactions whose ID is lower than the given one. If one of them
+// commits later, the commit is reported as Incomplete.
 func (t *tracker) forgetBefore(horizon uint64) {
 	t.horizon = max(t.horizon, horizon)
 	for xid, tx := range t.open {

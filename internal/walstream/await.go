@@ -11,11 +11,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// waiter is one wait for a position.
+// waiter represents one caller that waits for the stream to reach a WAL position.
 type waiter struct {
 	at    lsn.Position
 	waker reactor.Waker
-	// done, if not nil, is closed in place of a wake-up. Such a wait is for received bytes, which may end within a record.
+	// done, if not nil, is closed instead of waking a task. Such a waiter waits until the WAL is
+	// received, not decoded, so its position may lie in the middle of a record.
 	done chan struct{}
 }
 
@@ -80,14 +81,16 @@ func (ws *waiters) wake(s *Stream) {
 	}
 }
 
-// Await wakes w once when the stream has been decoded up to at, or is not streaming at's timeline. That may be at
-// once. The caller must call cancel in every case.
+// Await wakes w once, when the stream has been decoded up to the given position or is not streaming
+// that position's timeline. This may happen immediately. The caller must always call the returned
+// cancel function.
 func (s *Stream) Await(at lsn.Position, w reactor.Waker) (cancel func()) {
 	return s.waiters.add(s, &waiter{at: at, waker: w})
 }
 
-// AwaitFlushed blocks until every commit that the leader had flushed at the time of the call has been recorded, or
-// the stream has stopped. These include all commits that any follower had shown.
+// AwaitFlushed blocks until every commit that the leader had flushed at the time of the call has
+// been recorded, or the stream has stopped. These include all commits that were visible on any
+// follower.
 func (s *Stream) AwaitFlushed(ctx context.Context) error {
 	begun := topology.Now()
 	var flushed lsn.Position

@@ -158,9 +158,9 @@ func (e *senderShortage) Error() string {
 	return fmt.Sprintf("max_wal_senders is %d, which leaves none to spare after the followers and a base backup", e.limit)
 }
 
-// sendersQuery counts the WAL senders of proxies' streams, the other WAL senders, and those with a
-// given process ID. If there are too many streams, those with the highest process IDs disconnect,
-// so a stream counts only the streams up to its own ID.
+// sendersQuery counts three kinds of WAL senders: those that serve proxies' WAL streams, all
+// others, and those with a given process ID. If too many proxies stream, the ones with the highest
+// process IDs must disconnect. So the first count includes only process IDs up to the given one.
 const sendersQuery = `SELECT current_setting('max_wal_senders'),
  count(*) FILTER (WHERE application_name = '` + servers.StreamName + `' AND (pid <= %[1]d OR %[1]d = 0)),
  count(*) FILTER (WHERE application_name <> '` + servers.StreamName + `'),
@@ -168,7 +168,8 @@ const sendersQuery = `SELECT current_setting('max_wal_senders'),
  (SELECT (rolreplication OR rolsuper)::int FROM pg_roles WHERE rolname = session_user)
 FROM pg_stat_replication`
 
-// checkSenders returns an error unless the leader has a WAL sender to spare. pid is the stream's own, or 0.
+// checkSenders returns an error unless the leader has a WAL sender to spare. pid is the process ID
+// of this stream's WAL sender, or 0 if it has none yet.
 func checkSenders(ctx context.Context, line *backend.Line, pid uint32, followers int) error {
 	row, err := queryNumbers(ctx, line, fmt.Sprintf(sendersQuery, pid), 5)
 	if err != nil {
@@ -207,7 +208,8 @@ func (s *Stream) watchSenders(ctx context.Context, target leader, pid uint32) er
 			line.Close()
 		}
 		cancel()
-		// Any other error leaves the stream alone: the leader may only be out of ordinary connections.
+		// Any other error does not stop the stream, because the leader may merely have no free
+		// ordinary connections.
 		if _, short := errors.AsType[*senderShortage](err); short || errors.Is(err, errNoPrivilege) {
 			return err
 		}

@@ -12,15 +12,18 @@ import (
 // Each commit arrives as a packet of its own, and waking up for it costs more than decoding it. So while no read
 // depends on the stream, the socket is read in batches.
 const (
-	batchPause   = 100 * time.Millisecond
-	batchBytes   = 256 << 10              // no pause after a batch of at least this size
-	readerWindow = 500 * time.Millisecond // after a read, WAL is decoded without pauses for one to two such windows
+	batchPause = 100 * time.Millisecond
+	batchBytes = 256 << 10 // a batch of at least this size is not followed by a pause
+	// after a client's read has depended on the stream, WAL is decoded without pauses for one to
+	// two such windows
+	readerWindow = 500 * time.Millisecond
 
-	// blockedRead is the duration from which a read of the socket is assumed to have found it empty.
+	// blockedRead is a threshold: a socket read that takes at least this long is assumed to have
+	// waited for data.
 	blockedRead = 50 * time.Microsecond
 )
 
-// pace records whether reads depend on the stream.
+// pace records whether clients' reads currently depend on the WAL stream.
 type pace struct {
 	noted  atomic.Bool // a read has depended on the stream in the current window
 	paused atomic.Bool

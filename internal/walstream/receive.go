@@ -67,8 +67,8 @@ func (s *Stream) newReceiver(decoder *wal.Decoder, out io.Writer, start lsn.Posi
 	return r
 }
 
-// startTracker starts the tracker, once. That invalidates all catalogs, so it is called only after
-// the WAL has proved to be readable.
+// startTracker starts the freshness tracker, at most once. Starting it invalidates all catalogs, so
+// startTracker is called only after the WAL has proved to be readable.
 func (r *receiver) startTracker() {
 	if s := r.stream; !r.started {
 		r.started = true
@@ -134,8 +134,8 @@ func (r *receiver) handle(kind byte, body []byte) error {
 	return fmt.Errorf("unexpected replication message %q of %d bytes", kind, len(body))
 }
 
-// decode decodes WAL data that starts at from. flushed was the leader's flush LSN when it sent the
-// data.
+// decode decodes WAL data that starts at the LSN from. The argument flushed is the leader's flush
+// LSN at the time when it sent the data.
 func (r *receiver) decode(from, flushed lsn.LSN, data []byte) error {
 	s := r.stream
 	if from != r.next {

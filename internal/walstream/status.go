@@ -62,7 +62,8 @@ var (
 	errFarBehind     = errors.New("the stream fell too far behind the leader")
 )
 
-// statusOf explains why a stream with the role user has stopped or did not start.
+// statusOf returns a Status that explains why the stream has stopped or did not start. The user
+// argument is the role that the stream connects as.
 func statusOf(err error, user string) Status {
 	status := Status{State: Unavailable, Reason: err.Error()}
 	refusal, refused := errors.AsType[*pgconn.PgError](err)

@@ -162,9 +162,10 @@ func (s *Stream) run(ctx context.Context) {
 	}
 }
 
-// awaitDistinctNodes waits up to a minute until no two nodes may be the same server. When a host
-// name gets a second address, the leader is still known by that name for a while. A connection that
-// reached the other server would close all connections to the leader.
+// awaitDistinctNodes waits, for up to a minute, while two nodes may be the same server. This
+// happens when a host name gets a second address: for a while, the leader is still known by the
+// name alone. If the stream connected by that name and reached the other server, all connections to
+// the leader would be closed.
 func (s *Stream) awaitDistinctNodes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

@@ -12,8 +12,8 @@ import (
 )
 
 // Lone starts a leader without followers, stores it in *server, runs the package's tests and
-// returns the exit status. After the tests it calls leaks, and fails the run if that returns an
-// error.
+// returns the exit status. After the tests it calls the leaks function, and fails the run if that
+// returns an error.
 func Lone(m *testing.M, server **pgcluster.Node, leaks func() error) int {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -47,8 +47,8 @@ func Soon(t testing.TB) context.Context {
 	return ctx
 }
 
-// Eventually polls until ok returns true, and fails the test after a minute. what describes the
-// condition.
+// Eventually polls until the function ok returns true, and fails the test after a minute. The
+// argument what describes the condition.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	for begun := time.Now(); !ok(); Pause(begun) {
@@ -58,8 +58,8 @@ func Eventually(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// Pause sleeps between two polls of a wait that started at begun. The sleeps get longer over time,
-// because polling takes CPU time from the processes being waited for.
+// Pause sleeps between two polls; begun is the time at which the polling started. The sleeps get
+// longer over time, because polling takes CPU time from the processes being waited for.
 func Pause(begun time.Time) {
 	time.Sleep(min(time.Millisecond+time.Since(begun)/4, 50*time.Millisecond))
 }

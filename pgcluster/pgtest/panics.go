@@ -13,8 +13,9 @@ import (
 // Tests runs a package's tests and returns the exit status. *testing.M implements it.
 type Tests interface{ Run() int }
 
-// FailOnPanics returns tests that also fail if a panic was recovered while they ran, in this process or
-// in one that inherited its environment. A test that plants a panic calls ExpectPanic.
+// FailOnPanics wraps a package's tests so that they also fail if a panic was recovered while they
+// ran, in this process or in one that inherited its environment. A test that causes a panic on
+// purpose must call ExpectPanic.
 func FailOnPanics(tests Tests) Tests { return panicCheck{tests} }
 
 var expectedPanics struct {
@@ -32,7 +33,7 @@ func ExpectPanic(text string) {
 type panicCheck struct{ tests Tests }
 
 func (c panicCheck) Run() int {
-	if os.Getenv(panics.FileVariable) != "" { // a child process: its parent checks
+	if os.Getenv(panics.FileVariable) != "" { // this is a child process, whose parent checks for panics
 		return c.tests.Run()
 	}
 	code, records, err := c.runRecording()

@@ -36,8 +36,9 @@ const (
 	maxSpoiledTime = time.Second
 )
 
-// NewSpoiler starts a Spoiler in front of target that runs until the test ends. meddle receives the
-// startup packet of each connection, and returns nil to leave that connection unaltered.
+// NewSpoiler starts a Spoiler that forwards to the target address until the test ends. The meddle
+// function receives the startup packet of each connection, and returns a Meddler for that
+// connection, or nil to leave it unaltered.
 func NewSpoiler(t testing.TB, target string, meddle func(opening []byte) Meddler) *Spoiler {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -117,7 +118,7 @@ func (s *Spoiler) serve(proxy net.Conn) {
 	s.relay(proxy, server, s.meddle(opening))
 }
 
-// relay forwards the server's messages to the proxy one at a time, through meddle.
+// relay forwards the server's messages to the proxy one at a time, letting the Meddler alter them.
 func (s *Spoiler) relay(proxy, server net.Conn, meddle Meddler) {
 	from := bufio.NewReader(server)
 	var end time.Time

@@ -10,7 +10,8 @@ import (
 	"golang.org/x/exp/apidiff"
 )
 
-// findIncompatibleChanges returns one line for each change that can break a user of released.
+// findIncompatibleChanges returns one line for each change that can break code written against the
+// released version.
 func findIncompatibleChanges(released, current *apidiff.Module) []string {
 	c := &comparison{module: released.Path, current: current, moved: map[*types.TypeName]types.Type{}, visited: map[*types.Named]bool{}}
 	released, current = withoutInternal(released), withoutInternal(current)
@@ -33,7 +34,8 @@ func findIncompatibleChanges(released, current *apidiff.Module) []string {
 		}
 	}
 	for _, change := range apidiff.ModuleChanges(released, current).Changes {
-		// apidiff takes a moved type for a different type. compareObjects has reported real changes of type.
+		// apidiff reports a type that has moved to another package as changed, so skip these
+		// reports. compareObjects has already reported the real changes of type.
 		if !change.Compatible && !strings.Contains(change.Message, ": changed from ") {
 			c.findings = append(c.findings, strings.TrimPrefix(change.Message, "./"))
 		}
@@ -135,7 +137,8 @@ func (c *comparison) isSameTuple(before, after *types.Tuple) bool {
 	})
 }
 
-// compareMembers checks that after has the exported fields and methods of before, if the module declares before.
+// compareMembers checks that the new version of a type has all exported fields and methods of the
+// old version. It skips types that the module does not declare.
 func (c *comparison) compareMembers(before, after *types.Named) {
 	p := before.Obj().Pkg()
 	if p == nil || !strings.HasPrefix(p.Path(), c.module) || c.visited[before] {

@@ -144,8 +144,8 @@ func runSlowReads(ctx context.Context, o bench.Options) error {
 	return err
 }
 
-// saveAndCheckRatios writes r to the file keep and compares r with the file check. An empty file
-// name skips that step. It fails if a ratio got worse.
+// saveAndCheckRatios writes the ratios to the file named by keep, and compares them with those in
+// the file named by check. An empty file name skips that step. It fails if a ratio got worse.
 func saveAndCheckRatios(r bench.Ratios, check, keep string) error {
 	if keep != "" {
 		if err := r.Write(keep); err != nil {

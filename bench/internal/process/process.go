@@ -23,8 +23,8 @@ type Process struct {
 	done chan struct{}
 }
 
-// Start runs cmd and writes its output to the file log. It runs as the user as,
-// unless that is nil. The kernel kills it if this program ends first.
+// Start runs cmd and writes its output to the given log file. The command runs with the given
+// credential, unless that is nil. The kernel kills it if this program ends first.
 func Start(cmd *exec.Cmd, as *syscall.Credential, log string) (*Process, error) {
 	out, err := os.Create(log)
 	if err != nil {

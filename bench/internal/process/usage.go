@@ -26,8 +26,9 @@ type Usage struct {
 // supports (proc(5)).
 const tick = 10 * time.Millisecond
 
-// Since returns the CPU time between two readings. It fails if the two clocks differ
-// by more than their rounding and the time between reading one and the other.
+// Since returns the CPU time between two readings. It cross-checks the CPU-time clock against
+// /proc/PID/stat, and fails if they differ by more than rounding and the delay between reading them
+// can explain.
 func (u Usage) Since(before Usage) (time.Duration, error) {
 	exact, ticks := u.CPU-before.CPU, u.ticks-before.ticks
 	if slack := time.Duration(4*max(1, u.processes))*tick + exact/50; (exact - ticks).Abs() > slack {
@@ -134,9 +135,9 @@ func addChildren(parents []int) ([]int, error) {
 	return pids, err
 }
 
-// readUsage reads both clocks of a process. The exact one is that of
-// clock_getcpuclockid(3). Its ID is the inverted process ID with the kind of clock,
-// 2 for scheduled time, in the low three bits (include/linux/posix-timers_types.h).
+// readUsage reads a process's CPU time from /proc/PID/stat and from the exact clock of
+// clock_getcpuclockid(3). That clock's ID is the inverted process ID, with the kind of clock (2 for
+// scheduled time) in the low three bits (include/linux/posix-timers_types.h).
 func readUsage(pid int) (Usage, error) {
 	var t unix.Timespec
 	if err := unix.ClockGettime(int32(^pid<<3|2), &t); err != nil {
@@ -150,7 +151,7 @@ func readUsage(pid int) (Usage, error) {
 type stat struct {
 	parent      int
 	cpu         time.Duration // utime and stime
-	childrenCPU time.Duration // cutime and cstime: of the children that have ended
+	childrenCPU time.Duration // cutime and cstime: the CPU time of children that have ended
 }
 
 func readStat(pid int) (stat, error) {
@@ -161,8 +162,8 @@ func readStat(pid int) (stat, error) {
 	return parseStat(string(text))
 }
 
-// parseStat numbers the fields as proc(5) does. Field 2 is the command in parentheses,
-// which may itself contain spaces and parentheses.
+// parseStat parses /proc/PID/stat, numbering the fields as proc(5) does. Field 2 is the command in
+// parentheses, which may itself contain spaces and parentheses.
 func parseStat(text string) (stat, error) {
 	const first, last = 3, 17
 	fields := strings.Fields(text[strings.LastIndexByte(text, ')')+1:])

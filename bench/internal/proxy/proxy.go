@@ -32,8 +32,8 @@ type Proxy struct {
 	URL string
 }
 
-// Start runs program in front of all servers of c, with the default configuration
-// and args. It returns when the proxy can use every server.
+// Start runs the given lsnproxy program in front of all servers of the cluster, with the default
+// configuration plus args. It returns when the proxy can use every server.
 func Start(ctx context.Context, c *pgcluster.Cluster, log, program string, args ...string) (*Proxy, error) {
 	p := &Proxy{Address: ports.NextAddress(), HTTP: ports.NextAddress()}
 	p.URL = "postgres://postgres@" + p.Address + "/postgres?sslmode=disable"
@@ -194,8 +194,8 @@ func parseMetric(text, name string) ([]Sample, error) {
 // Group is all the proxies of one cluster. They are not configured to know each other.
 type Group []*Proxy
 
-// StartGroup starts n proxies with their logs in logDir, and waits until they have
-// found out whether they are alone.
+// StartGroup starts n proxies with their logs in logDir, and waits until each has detected whether
+// it is the only proxy.
 func StartGroup(ctx context.Context, c *pgcluster.Cluster, n int, logDir, program string, args ...string) (Group, error) {
 	var g Group
 	for i := range n {

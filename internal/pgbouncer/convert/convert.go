@@ -15,7 +15,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgbouncer"
 )
 
-// Options are the arguments and flags of convert.
+// Options are the arguments and flags of "lsnproxy convert".
 type Options struct {
 	File, Userlist      string
 	Leader              []string
@@ -24,7 +24,8 @@ type Options struct {
 	Force               bool
 }
 
-// Run writes the converted configuration to out and the findings to messages.
+// Run converts a PgBouncer configuration. It writes the result to the first writer, and its notes
+// and refusals to the second.
 func Run(out, messages io.Writer, o Options) error {
 	text, err := os.ReadFile(o.File)
 	if err != nil {
@@ -89,10 +90,10 @@ func absolutePath(name string) string {
 type conversion struct {
 	options   Options
 	from      *pgbouncer.Config
-	remaining map[string]string // the settings that no step has taken yet
+	remaining map[string]string // the PgBouncer settings that have not been converted yet
 	root      yaml.Node         // the output
 
-	readOnly map[string]bool  // by entry of [databases]
+	readOnly map[string]bool  // for each entry of [databases], whether it is read-only
 	rules    []map[string]any // auth.rules
 	access   bouncerAccess
 

@@ -45,7 +45,8 @@ func (c *conversion) convertAuth() {
 	a.authUser, a.authDBName = c.takeText("auth_user", ""), c.takeText("auth_dbname", "")
 	a.authQuery = c.takeText("auth_query", defaultAuthQuery)
 	a.looksUp = slices.ContainsFunc(c.from.Databases, func(d pgbouncer.Entry) bool { return a.lookupUser(d) != "" })
-	// This key also applies to the console, for which PgBouncer runs auth_query only in auth_dbname.
+	// listed_users_only also applies to the console, for which PgBouncer runs auth_query only in
+	// auth_dbname.
 	a.listedUsersOnly = a.authType != "any" && (a.authUser == "" || a.authDBName == "")
 
 	c.convertConsole()
@@ -71,8 +72,9 @@ func (c *conversion) convertAuth() {
 	c.note("replication connections", "they are refused, as by PgBouncer before 1.23; raise replication.max_connections to allow them")
 }
 
-// convertMethod returns the method that admits the same clients as one of PgBouncer's. It never
-// returns auto or password, which let a server decide about clients that PgBouncer refuses.
+// convertMethod returns the lsnproxy authentication method that admits the same clients as the
+// given PgBouncer method. It never returns "auto" or "password", because with those a server could
+// admit clients that PgBouncer refuses.
 func (c *conversion) convertMethod(what, method string) string {
 	switch method {
 	case "any":
@@ -110,7 +112,8 @@ func (c *conversion) convertConsole() {
 		c.put("console.watchers", watchers)
 	}
 	if _, hasWildcard := c.findDatabase(config.PgBouncerConsole); hasWildcard && len(admins)+len(watchers) == 0 {
-		// Without a console the wildcard would match this name.
+		// Without a console, the wildcard database entry would match the name of PgBouncer's
+		// console.
 		c.rules = append(c.rules, map[string]any{"databases": []string{config.PgBouncerConsole}, "method": "reject"})
 	}
 }
@@ -154,7 +157,7 @@ func (c *conversion) convertUserlist() {
 	}
 }
 
-// findDatabase returns the name on the servers of the database that clients call name.
+// findDatabase translates the name that clients use for a database into its name on the servers.
 func (c *conversion) findDatabase(name string) (dbname string, found bool) {
 	for _, wanted := range []string{name, "*"} {
 		for _, d := range c.from.Databases {
@@ -220,7 +223,7 @@ func (c *conversion) convertLookup() {
 // monitorLogin is a login that PgBouncer could use on the servers.
 type monitorLogin struct {
 	user, database string
-	password       string // set for a forced user; if empty, auth_file has the password
+	password       string // set if the login comes from a database entry's user parameter; if empty, auth_file has the password
 }
 
 // monitorCandidates lists the known logins. Console users are last, because they are often not roles.
@@ -246,7 +249,8 @@ func (c *conversion) monitorCandidates() (all []monitorLogin) {
 	return all
 }
 
-// convertMonitor gives the proxy a login of its own. Without one it finds no leader and serves no client.
+// convertMonitor chooses the login for the proxy's own monitoring queries. Without one, the proxy
+// finds no leader and serves no client.
 func (c *conversion) convertMonitor(candidates []monitorLogin) {
 	withPassword := func(kind auth.Method) int {
 		return slices.IndexFunc(candidates, func(l monitorLogin) bool {
@@ -268,7 +272,7 @@ func (c *conversion) convertMonitor(candidates []monitorLogin) {
 		c.refuse("--monitor-password-file", "it needs --monitor-user")
 	case i >= 0:
 		c.note("monitor.user", "the proxy monitors the servers as "+login.user+"; give it a role of its own as docs/privileges.md describes")
-	case len(candidates) > 0 || len(c.refusals) == 0: // otherwise this follows from an earlier refusal
+	case len(candidates) > 0 || len(c.refusals) == 0: // with no candidates and an earlier refusal, the missing login is only a consequence of that refusal
 		c.refuse("monitor.user", "lsnproxy needs a role with a plain password to monitor the servers, and these files contain none; "+
 			"pass --monitor-user and --monitor-password-file")
 	}

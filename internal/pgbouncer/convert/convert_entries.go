@@ -62,7 +62,8 @@ func (c *conversion) convertUsers() {
 	list := &yaml.Node{Kind: yaml.SequenceNode}
 	for _, u := range c.from.Users {
 		what := "user " + u.Name
-		// For lsnproxy an entry in users is a listed user, who could then log in.
+		// In lsnproxy, an entry in the users section would make this a listed user, who could then
+		// log in.
 		if _, listed := c.access.secrets[u.Name]; !listed && c.access.listedUsersOnly {
 			if c.access.passwordless {
 				c.refuse(what, "it is in [users] but not in auth_file, and only older versions of PgBouncer admit it; add it to auth_file or remove it")

@@ -15,9 +15,10 @@ import (
 // bouncerSocketDir is PgBouncer's default unix_socket_dir.
 const bouncerSocketDir = "/tmp"
 
-// convertServers sets nodes and decides which entries are read-only. lsnproxy sends the writes of
-// every database to the leader. The file does not say whether two servers belong to one cluster
-// or which is the primary, so with several servers the user has to state that.
+// convertServers sets the key nodes and decides which database entries are read-only. lsnproxy
+// sends the writes of every database to the leader. pgbouncer.ini does not say whether two servers
+// belong to one cluster or which is the primary, so with several servers the user has to state
+// that.
 func (c *conversion) convertServers() {
 	var leader []string
 	for _, address := range c.options.Leader {

@@ -20,7 +20,8 @@ func (c *conversion) put(path string, value any) {
 	appendKey(at, names[len(names)-1], value)
 }
 
-// ensureSection returns the named section of at, and creates the section if it is missing.
+// ensureSection returns the section with the given name inside a YAML node, and creates the section
+// if it is missing.
 func ensureSection(at *yaml.Node, name string) *yaml.Node {
 	for i := 0; i < len(at.Content); i += 2 {
 		if at.Content[i].Value == name {

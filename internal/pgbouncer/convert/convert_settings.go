@@ -37,8 +37,8 @@ func (c *conversion) convertPlainSettings() {
 	}
 }
 
-// checkRemainingSettings examines the settings that no other step has taken. It refuses each one
-// that is not known to be without effect on access.
+// checkRemainingSettings examines the PgBouncer settings that have not been converted. It refuses
+// each one, unless the setting is known not to affect who can log in or write.
 func (c *conversion) checkRemainingSettings() {
 	for _, key := range []string{"server_reset_query", "server_check_query"} {
 		if sql, _ := c.take(key); sql != "<empty>" {

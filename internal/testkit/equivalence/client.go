@@ -69,8 +69,8 @@ func newStartupAs(user string, params []string) message {
 }
 
 // initialWrite is the first statement of every session. The proxy treats it as a write, so the
-// session gets a token that covers the writes of the session that it replaced. Without a token, a
-// new session could see older data.
+// session gets a token that covers the writes of the earlier session that this one replaces.
+// Without a token, a new session could see older data.
 var initialWrite = message{wire.Query, "do $$begin end$$\x00"}
 
 // connect starts a session, after ending the current session if there is one.
@@ -172,10 +172,10 @@ func (c *client) readMessage() (string, error) {
 	return c.normalizer.formatMessage(head[0], body), nil
 }
 
-// hoistNotifications moves notifications from other sessions to the front of lines. A server sends
-// them either while it is idle or at the end of the next request, so their position is a race even
-// without a proxy. The session's own notifications keep their position. Each payload starts with
-// the sender's session number.
+// hoistNotifications moves the notifications from other sessions to the front of a response. A
+// server sends them either while it is idle or at the end of the next request, so their position is
+// a race even without a proxy. The session's own notifications keep their position. Each payload
+// starts with the sender's session number.
 func hoistNotifications(lines []string, session int) []string {
 	foreign := func(line string) bool {
 		return strings.HasPrefix(line, "A ") && !strings.Contains(line, fmt.Sprintf(`\x00from %d`, session))

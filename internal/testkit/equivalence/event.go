@@ -2,7 +2,8 @@ package equivalence
 
 import "net"
 
-// Event is something that happens to a proxy during a scene and that no client may notice.
+// Event is something that happens to a proxy during a test scenario, such as a reload, and that no
+// client may notice.
 type Event string
 
 // The events.
@@ -11,7 +12,8 @@ const (
 	Reload   Event = "reload"    // the configuration is reloaded
 )
 
-// eventType marks the step of an event. The protocol has no message of this type, and it is never sent.
+// eventType is the message type that marks a step as an Event. The protocol has no message of this
+// type, and it is never sent.
 const eventType = '!'
 
 func (e Event) message() message { return message{eventType, string(e)} }
@@ -30,7 +32,7 @@ func (s Scene) Count(e Event) (n int) {
 // concurrently.
 type Target interface {
 	Dial() (net.Conn, error)
-	Start(Event) // need not wait for the event to end
+	Start(Event) // begins the event; it need not wait for the event to end
 }
 
 // server is a Target that ignores events.

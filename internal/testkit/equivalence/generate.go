@@ -15,7 +15,7 @@ type Options struct {
 	Sessions int // at most MaxSessions
 	Steps    int
 	Notify   bool     // sessions notify each other; only for scenes that do not run concurrently
-	Only     []string // names of the default topics to use; nil means all
+	Only     []string // names of the default kinds of client activity (topics) to generate; nil means all
 	Without  []string // names of default topics to leave out
 	With     []string // names of optional topics to add
 }

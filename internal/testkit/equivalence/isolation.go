@@ -7,7 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Topics that a scene has only if Options.With names them.
+// Optional kinds of client activity. A generated scenario includes them only if Options.With names
+// them.
 const (
 	Pipelining = "pipelining" // several batches in one write
 	Events     = "events"     // take-overs and reloads, also while batches are in flight
@@ -34,9 +35,9 @@ func (s *generator) genPipelinedBatches() [][]message {
 	return oneStep(all...)
 }
 
-// genEvent generates a take-over or a reload. In the last case an open transaction keeps the
-// session with the old process, which then reads the COMMIT together with the batches that follow
-// it.
+// genEvent generates a take-over or a reload. In the last of its variants, an open transaction
+// keeps the session in the old process, which then reads the COMMIT together with the batches that
+// follow it.
 func (s *generator) genEvent() [][]message {
 	switch s.IntN(4) {
 	case 0, 1:
@@ -58,8 +59,8 @@ var shadowChanges = []string{
 	"set search_path = s%N, public", "set search_path = s%N, public", "reset search_path", "set role eq_bob", "reset role",
 }
 
-// shadowUses have the same text in all sessions. None changes a row, so what one session gets does not
-// depend on the others.
+// shadowUses are queries that use the shadowed names, with the same text in all sessions. None
+// changes a row, so one session's results do not depend on the other sessions.
 var shadowUses = []string{
 	"select origin from shade", "select * from shade", "select origin from shade_view", "select shade()",
 	"select origin from shade for share",
@@ -88,8 +89,9 @@ func (s *generator) genShadowing() [][]message {
 	return oneStep(append(prepare, run...)...)
 }
 
-// hiddenChanges are passed reversed to code that reverses and executes them, so no SQL text shows what
-// they do. The name eq.tenant appears nowhere else.
+// hiddenChanges are statements that change session state. They are sent as reversed strings to code
+// that reverses and executes them, so no SQL text shows what they do. The name eq.tenant appears
+// nowhere else.
 var hiddenChanges = []string{
 	"set work_mem = '1%d00kB'", "set datestyle = 'German'", "set search_path = s%N, public", "set bytea_output = 'escape'", "reset all",
 	"select set_config('extra_float_digits', '-%d', false)", "set eq.mine = 'hidden %N'", "set eq.tenant = '%N'", "select set_config('eq.tenant', '%N', false)",
@@ -104,8 +106,9 @@ var hiddenRunners = []string{
 	"do $$begin execute reverse('%R'); end$$", "insert into eq.triggered values ('%R')",
 }
 
-// hiddenProbes show the session's state. A proxy may lose eq.tenant, since it cannot learn the name, so
-// the probe asks only whether the value is another session's.
+// hiddenProbes are queries that show the session's state. A proxy may lose the setting eq.tenant,
+// since it cannot learn the name. So the query for it checks only that the value is not another
+// session's.
 var hiddenProbes = []string{
 	"select current_user, session_user", "select v from eq.secret order by v", "select * from hidden", "select pg_advisory_unlock(%N, 0)",
 	"select current_setting('work_mem'), current_setting('search_path'), current_setting('bytea_output'), current_setting('extra_float_digits')",

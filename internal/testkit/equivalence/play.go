@@ -110,8 +110,8 @@ func (s Scene) Compare(want, got Responses) *Difference {
 	return nil
 }
 
-// isAllowedDifference reports whether got is an acceptable substitute for the server's message
-// want. There are two cases.
+// isAllowedDifference reports whether the proxy's message (got) is an acceptable substitute for the
+// server's message (want). There are two cases.
 //
 // In a failed transaction, the proxy cannot prepare a statement on a connection that lacks it, so
 // every use of that statement fails with 25P02. A server that has the statement also rejects the

@@ -6,8 +6,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Shrink returns the shortest scene that it can find for which differs is still true. It removes
-// ever smaller runs of steps, and then single messages. It calls differs several hundred times.
+// Shrink returns the shortest scenario that it can find for which the function differs still
+// returns true. It removes ever smaller groups of consecutive steps, and then single messages. It
+// calls the function several hundred times.
 func Shrink(s Scene, differs func(Scene) bool) Scene {
 	for {
 		before := len(s)

@@ -1,7 +1,7 @@
 package equivalence
 
-// statements can be sent in any session state. Their results depend only on the session's own
-// actions, and their rows have a defined order.
+// statements lists SQL that can be sent in any session state. The results depend only on the
+// session's own actions, and their rows have a defined order.
 var statements = []string{
 	"select 1", "select 1 as one, 'two' as two, null as three", "values (1, 'a'), (2, 'b')", "", "select",
 	"select * from eq.items where id < %d order by id", "table eq.cheap", "select count(*) from eq.items",
@@ -47,8 +47,8 @@ var followerStatements = []string{
 	"select set_config('search_path', 's%N', true)", "select * from t order by a", "select id, 10 / (id - %d) from eq.items where id < 9 order by id", "set session characteristics as transaction read write",
 }
 
-// refusedByFollowers are statements that, in a read-only transaction, a leader accepts or rejects
-// with a different error than a follower.
+// refusedByFollowers lists statements that a follower rejects in a read-only transaction, while the
+// leader accepts them or rejects them with a different error.
 var refusedByFollowers = []string{
 	"listen chan%N", "unlisten *", "notify %C, 'from %N'", "set transaction read write", "set transaction read only", "set transaction isolation level repeatable read", "begin read write",
 	"insert into s%N.u values (%d)", "create table s%N.made%d(i int)", "select nextval('s%N.q')", "select pg_advisory_xact_lock(%N, %d)", "lock table s%N.t in share mode", "set local role eq_one",
@@ -120,7 +120,8 @@ var notifies = []string{
 	"listen chan%N; notify chan%N, 'from %N twice'; select 2", "select * from pg_listening_channels() order by 1",
 }
 
-// locks use advisory locks whose keys include the session number, so that sessions never conflict.
+// locks lists statements that use advisory locks. The keys include the session number, so that
+// sessions never conflict.
 var locks = []string{
 	"select pg_advisory_lock(%N, %d)", "select pg_advisory_unlock(%N, %d)", "select pg_advisory_unlock_all()", "select pg_advisory_xact_lock(%N, %d)", "select pg_advisory_lock_shared(%N, %d)",
 }
@@ -130,7 +131,7 @@ var sequences = []string{
 	"select currval('s%N.w_a_seq')",
 }
 
-// largeObjects use a separate large object for each session.
+// largeObjects lists statements on large objects. Each session uses a separate object.
 var largeObjects = []string{
 	"select lo_create(7%N000)", "select lo_unlink(7%N000)", "begin; select lo_open(7%N000, 393216)", "select lowrite(0, 'abc%d')", "select loread(0, %d)", "select lo_get(7%N000)",
 	"select lo_close(0)", "select lo_put(7%N000, %d, 'xyz')",

@@ -100,8 +100,8 @@ func (v *Verdict) addViolation(f Fault, e, expected Event) {
 }
 
 // Check checks a history for all faults. The events of each session must be in the order in which
-// the session sent them; the interleaving of sessions does not matter. bound is the staleness bound
-// for the fault Old, or 0 to skip that check.
+// the session sent them; the interleaving of sessions does not matter. The argument bound is the
+// staleness that reads may have (see the fault Old), or 0 to skip that check.
 func Check(events []Event, bound time.Duration) Verdict {
 	v := checkSessions(events)
 	v.checkRealTime(events, bound)
@@ -109,9 +109,9 @@ func Check(events []Event, bound time.Duration) Verdict {
 	return v
 }
 
-// checkSessions finds the faults that need no clock: Stale, Backward, Unwritten and Forked.
-//
-// It reports a fault only if no choice of outcomes for the unknown writes explains the reads.
+// checkSessions finds the faults that can be detected without comparing times: Stale, Backward,
+// Unwritten and Forked. If the outcome of some writes is unknown, it reports a fault only if no
+// combination of outcomes explains the reads.
 func checkSessions(events []Event) Verdict {
 	c := sessionChecker{
 		rows:        make(map[sessionRow]*rowState),
@@ -154,7 +154,7 @@ type sharedVersion struct {
 
 // rowState is what one session has written to and read from one row.
 type rowState struct {
-	writes []Event // attempted writes by ascending version; own rows only
+	writes []Event // attempted writes by ascending version; only for rows that this session owns
 	acked  Event   // acknowledged write with the highest version
 	seen   Event   // read with the highest version, as resolved by resolveVersion
 }
@@ -213,8 +213,8 @@ func (c *sessionChecker) checkRead(e Event) {
 // resolveVersion returns the version that a read of one of the session's own rows has seen. A read
 // that found the row has an explicit version. A read that found no row can match any delete, or the
 // state before the first write. Among several matches, resolveVersion picks the one least likely to
-// be a violation: the lowest that is at least bound, or else the highest. found is false if no
-// write matches.
+// be a violation: the lowest version that is not below the given bound, or else the highest. The
+// result found is false if no write matches.
 func (r *rowState) resolveVersion(e Event, bound int64) (version int64, found bool) {
 	for i := len(r.writes) - 1; i >= 0; i-- {
 		w := r.writes[i]
@@ -244,8 +244,8 @@ func (c *sessionChecker) wasWritten(e Event) bool {
 	return w.Outcome == Unknown || w.Version == e.Version
 }
 
-// findAttempt returns the write whose value e read although it should not be visible, or the zero
-// Event if no such write was attempted.
+// findAttempt is called for a read e that returned a value that should not be visible. It returns
+// the write that tried to store that value, or the zero Event if there was none.
 func (c *sessionChecker) findAttempt(r *rowState, e Event) Event {
 	if e.Key.Owner == 0 {
 		return c.attempted[e.WriteID]

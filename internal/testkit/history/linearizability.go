@@ -15,9 +15,9 @@ type sharedValue struct {
 
 // counterModel returns the porcupine model of a shared row: a write produces the next version, and
 // a read returns the current version. Inputs are of type Kind and outputs of type sharedValue. A
-// write with an unknown version has version 0 in its output. It can produce one of the versions in
-// gaps, which have no known writer, or a version after last, which also covers the case that it
-// never committed.
+// write with an unknown version has version 0 in its output. Such a write can produce a version
+// that has no known writer (one in the set gaps), or a version after the last known one. The second
+// case also covers a write that never committed.
 func counterModel(gaps map[int64]bool, last int64) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return sharedValue{} },
@@ -93,9 +93,9 @@ func isLinearizable(row []Event) bool {
 	return porcupine.CheckOperations(counterModel(gaps, last), operations)
 }
 
-// findContradiction looks for an operation e that began after the operation expected had ended,
-// although its version orders it before expected. It returns false if there is no such pair, which
-// does not prove that the row is linearizable.
+// findContradiction looks for two operations whose versions contradict their order in time: the
+// first result began after the second had ended, yet its version orders it before the second. It
+// returns false if there is no such pair, which does not prove that the row is linearizable.
 func findContradiction(row []Event) (e, expected Event, ok bool) {
 	known := slices.DeleteFunc(slices.Clone(row), func(e Event) bool { return e.Kind == Increment && e.Outcome == Unknown })
 	before := newAckLog(slices.Clone(known))

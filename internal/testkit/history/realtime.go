@@ -15,7 +15,8 @@ type acknowledgement struct {
 	highest Event
 }
 
-// highestBefore returns the write with the highest version that was acknowledged before at.
+// highestBefore returns the write with the highest version that was acknowledged before the given
+// time.
 func (t ackLog) highestBefore(at time.Duration) (Event, bool) {
 	n := sort.Search(len(t), func(i int) bool { return t[i].at >= at })
 	if n == 0 {

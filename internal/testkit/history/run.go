@@ -21,10 +21,12 @@ type Options struct {
 	Database  string            // default postgres; Run drops and creates its tables there
 	Params    map[string]string // startup parameters of every session
 
-	Sessions int           // concurrent sessions, default 32
-	Pairs    int           // pairs (a write and its reads) per session; 0 means that only Duration limits them
-	Duration time.Duration // time after which no pair starts; 0 means no limit. If both are 0, Pairs is 100
-	Pause    time.Duration // delay after each pair
+	Sessions int // concurrent sessions, default 32
+	Pairs    int // pairs (a write and its reads) per session; 0 means that only Duration limits them
+	// time after which no new write-and-read pair starts; 0 means no limit. If Pairs is 0 too,
+	// Pairs defaults to 100
+	Duration time.Duration
+	Pause    time.Duration // delay after each write and its reads
 
 	// Readers is the number of sessions that do not write. They read shared rows every few
 	// milliseconds until the writers finish, and connect to ReadersAt, or to Addresses if ReadersAt
@@ -33,7 +35,7 @@ type Options struct {
 	ReadersAt []string
 
 	// Token is the name of the setting that holds the session token. If Token is set, each session
-	// moves to the next address after every MoveEvery pairs (default 8): it reads the token on the
+	// moves to the next address after every MoveEvery writes (default 8): it reads the token on the
 	// old connection and sets it on the new one. If Token is empty, sessions do not move.
 	Token     string
 	MoveEvery int
@@ -48,8 +50,8 @@ type Options struct {
 	// are lost. After such an error the session ends and a new session starts.
 	EndsSession []string
 
-	NodeQuery string // sent after some pairs; its first column names the node that served the last read
-	NodeEvery int    // number of pairs between two NodeQuery calls, default 16
+	NodeQuery string // a query sent after some reads; its first column names the node that served the last read
+	NodeEvery int    // number of write-and-read pairs between two uses of NodeQuery, default 16
 
 	// Ready runs after the tables are created and before the sessions start, for example to wait
 	// for the followers. Run returns its error.
@@ -98,7 +100,7 @@ type run struct {
 	totalWeight   int // sum of the weights in Options.Mix
 	began         time.Time
 	sessions      atomic.Int64 // ID of the most recent session
-	activeWriters atomic.Int64 // number of writing slots that are still running
+	activeWriters atomic.Int64 // number of goroutines that are still running writing sessions
 
 	mu struct {
 		sync.Mutex
@@ -183,7 +185,8 @@ func (r *run) createTables(ctx context.Context) error {
 	return r.options.Ready(ctx)
 }
 
-// runSlot runs sessions one after another until the limit of pairs or time is reached.
+// runSlot runs one session after another, until it has run Options.Pairs write-and-read pairs or
+// the time is up.
 func (r *run) runSlot(ctx context.Context, i int) {
 	rng := rand.New(rand.NewPCG(r.options.Seed, uint64(i)))
 	reader, addresses := i < r.options.Readers, r.options.Addresses
@@ -197,7 +200,7 @@ func (r *run) runSlot(ctx context.Context, i int) {
 		c, err := connect(ctx, r.options, addresses[try%len(addresses)])
 		if err != nil {
 			r.countConnError(fmt.Errorf("connect: %w", err))
-			pairs++ // so that Options.Pairs ends the run even if no connection succeeds
+			pairs++ // count the failed attempt, so that Options.Pairs ends the run even if no connection succeeds
 		} else {
 			s := &session{
 				run: r, id: int(r.sessions.Add(1)), rng: rng, client: c,
@@ -217,7 +220,8 @@ func (r *run) runSlot(ctx context.Context, i int) {
 	}
 }
 
-// canStartPair reports whether a slot that has started the given number of pairs may start another.
+// canStartPair reports whether a client that has started the given number of write-and-read pairs
+// may start another.
 func (r *run) canStartPair(ctx context.Context, pairs int, reader bool) bool {
 	o := &r.options
 	within := o.Pairs == 0 || pairs < o.Pairs

@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// session is one client session. Its reads must reflect only its own earlier writes and reads, not
-// those of the session that it replaced.
+// session is one client session. Its reads need to reflect only its own earlier writes and reads,
+// not those of the session that it replaced.
 type session struct {
 	run    *run
 	id     int
@@ -29,26 +29,26 @@ type session struct {
 
 	present   [ownRows + 1]bool // by Key.N: which own rows exist
 	writes    int64             // number of attempted writes, which is also the last version used
-	pairs     int               // pairs started, including those of earlier sessions in the slot
-	events    []Event           // events of the current pair
+	pairs     int               // write-and-read pairs started, including those of the sessions that this one replaced
+	events    []Event           // events of the current write and its reads
 	endReason string            // why the session ended early; empty if it did not
 }
 
 var (
-	// errRefused ends a pair after a statement has definitely failed. The server's error has
-	// already been counted.
+	// errRefused ends the current write and its reads after a statement has definitely failed. The
+	// server's error has already been counted.
 	errRefused = errors.New("statement refused")
 	// errSessionEnded ends a session whose connection is still open, because it is no longer known
 	// what its reads must see.
 	errSessionEnded = errors.New("session ended")
 )
 
-// readersPause is the delay between a reader's pairs. Readers never wait for a commit, and would
-// otherwise starve the writers of CPU.
+// readersPause is the delay between the operations of a session that only reads. Such sessions
+// never wait for a commit, and would otherwise starve the writers of CPU.
 const readersPause = 2 * time.Millisecond
 
-// runPairs runs pairs until the limit of pairs or time is reached. It returns an error if the
-// session ends earlier.
+// runPairs repeats a write and its reads until Options.Pairs or Options.Duration is reached. It
+// returns an error if the session ends earlier.
 func (s *session) runPairs(ctx context.Context) error {
 	for s.run.canStartPair(ctx, s.pairs, s.reader) {
 		s.pairs++
@@ -73,8 +73,8 @@ func (s *session) runPairs(ctx context.Context) error {
 	return nil
 }
 
-// finishPair rolls back the transaction that a failed pair may have left open. After every
-// Options.NodeEvery pairs it also queries which node served the last read.
+// finishPair runs after a write and its reads, and rolls back any transaction that a failure has
+// left open. Once in Options.NodeEvery calls, it also queries which node served the last read.
 func (s *session) finishPair() error {
 	if s.client.status != 'I' {
 		if _, err := s.exec(Query, s.newStatement(rollback)); err != nil {
@@ -130,7 +130,8 @@ func (s *session) moveToNextAddress(ctx context.Context) error {
 		return nil
 	}
 	if _, err = s.exec(Query, statement{sql: "SET " + o.Token + " = '" + token + "'"}); err == errRefused {
-		err, s.endReason = errSessionEnded, "token refused" // the new connection lacks the session's history
+		// without the token, the new connection does not know what the session has written and read
+		err, s.endReason = errSessionEnded, "token refused"
 	}
 	return err
 }
@@ -193,8 +194,8 @@ func (s *session) readRow(p Protocol, mode SendMode, k Key) error {
 	return s.readRowSince(s.run.now(), p, mode, k)
 }
 
-// readRowSince is like readRow for a transaction that began at start. The read may show data as old
-// as start.
+// readRowSince is like readRow, for a read in a transaction that began at the given time. The read
+// may show data as old as that time.
 func (s *session) readRowSince(start time.Duration, p Protocol, mode SendMode, k Key) error {
 	e := Event{Protocol: p, Mode: mode, Key: k, Start: start}
 	r, err := s.exec(mode, s.readStatement(k))
@@ -234,8 +235,8 @@ func (s *session) recordWrites(outcome Outcome, writes ...Event) {
 	}
 }
 
-// recordRead records a read event for every row in r, and an absent read if the row e.Key is not
-// among them.
+// recordRead records a read event for every row in the result r. If the requested row e.Key is not
+// among them, it records that this row was found absent.
 func (s *session) recordRead(e Event, r result) error {
 	e.Session, e.Kind, e.End, e.Address = s.id, Read, s.run.now(), s.client.address
 	foundKey := false

@@ -16,7 +16,7 @@ const (
 	// SeesOnlyWrites means that a read shows one row per client, and nothing that was
 	// rolled back or never written.
 	SeesOnlyWrites Requirement = iota
-	// SeesAllInBegin is SeesAllCommits for reads inside a plain BEGIN.
+	// SeesAllInBegin is the rule SeesAllCommits, applied to reads inside a plain BEGIN.
 	SeesAllInBegin
 	// SeesOldCommits means that a read sees every flushed commit that was acknowledged
 	// more than TableOptions.Bound before it began.
@@ -27,12 +27,14 @@ const (
 	// SeesSameProxy means that a read sees every commit that its proxy acknowledged
 	// before the read began.
 	SeesSameProxy
-	// SeesAllProxies is SeesSameProxy for the commits of all proxies.
+	// SeesAllProxies means that a read sees every commit that any proxy acknowledged before the
+	// read began.
 	SeesAllProxies
-	// SeesAllCommits also includes the commits that bypassed the proxies.
+	// SeesAllCommits means that a read sees every commit that was acknowledged before it began,
+	// including commits that bypassed the proxies.
 	SeesAllCommits
-	// SeesEarlierReads means that a read outside a transaction sees every row version
-	// that another such read of its group returned before it began.
+	// SeesEarlierReads applies to reads outside transactions. Such a read sees every row version
+	// that an earlier such read by the same group of clients has returned.
 	SeesEarlierReads
 	// Requirements is the number of requirements.
 	Requirements
@@ -48,12 +50,12 @@ type tableWrite struct {
 	writer       int
 	seq          int64
 	tables       []string
-	session      int    // 0 if it bypassed the proxies
-	address      string // empty if it bypassed the proxies
+	session      int    // 0 if the write bypassed the proxies
+	address      string // empty if the write bypassed the proxies
 	start, end   time.Duration
 	outcome      Outcome
 	asynchronous bool // synchronous_commit was off
-	durable      bool // the final leader has it
+	durable      bool // the write exists on the leader at the end of the run
 }
 
 func (w *tableWrite) ackedBefore(t time.Duration) bool { return w.outcome == Acked && w.end < t }
@@ -69,7 +71,7 @@ type tableRead struct {
 	group      string
 	session    int
 	address    string
-	begin      string // the statement that began its transaction, if any
+	begin      string // the statement that began the read's transaction, if any
 	start, end time.Duration
 	node       string // result of NodeQuery, if it was sent
 }
@@ -82,18 +84,18 @@ func (r *tableRead) String() string {
 // tableHistory is the record of a run.
 type tableHistory struct {
 	writes [][]*tableWrite // by writer and sequence number
-	reads  []*tableRead    // those of one session are consecutive and in order
+	reads  []*tableRead    // the reads of one session are consecutive and in order
 }
 
 // GroupResult is what RunTables found for one group of clients.
 type GroupResult struct {
 	Reads int
-	// Sampled counts the reads whose server is known, and OnFollower those of them
-	// that a follower served.
+	// Sampled counts the reads whose server is known. OnFollower counts those of them that a
+	// follower served.
 	Sampled, OnFollower int
-	// OnLaggingFollower counts the sampled reads whose follower cannot have replayed
-	// all commits that the requirement names, because of TableOptions.ApplyDelay.
-	// Only knowledge of the tables makes such a read safe.
+	// OnLaggingFollower counts, for each requirement, the sampled reads whose follower cannot have
+	// replayed all commits that the requirement covers, because of TableOptions.ApplyDelay. Such a
+	// read is safe only if the proxy knows that those commits did not change the read's tables.
 	OnLaggingFollower [Requirements]int
 	Violations        [Requirements]int // number of reads that violate each requirement
 	Examples          [Requirements][]string
@@ -146,7 +148,7 @@ type tableChecker struct {
 	byRow     map[tableRow][]*tableWrite   // durable writes, by sequence number
 	bySession map[int][]*tableWrite        // durable acknowledged writes, in order
 	byEnd     []*tableWrite                // durable acknowledged writes of all sessions, by end time
-	firstSeen map[rowVersion]time.Duration // end of the first read outside a transaction
+	firstSeen map[rowVersion]time.Duration // when the first read outside a transaction that returned this version ended
 
 	// The remaining fields hold the history of the session whose reads are being checked.
 	session int
@@ -205,8 +207,8 @@ func (c *tableChecker) indexWrite(w *tableWrite) {
 	}
 }
 
-// visitValues calls visit for each sequence number that r returned, with the write
-// that has this number, if there is one.
+// visitValues calls the visit function for each sequence number that the read r returned. It passes
+// the write that stored this number, if there is one.
 func (c *tableChecker) visitValues(r *tableRead, visit func(row tableRow, seq int64, w *tableWrite)) {
 	for _, values := range r.rows {
 		for i, table := range r.query.tables {
@@ -281,7 +283,7 @@ func (c *tableChecker) checkRead(r *tableRead, g *GroupResult) {
 		case seen == nil || seen.outcome == Failed || !slices.Contains(seen.tables, row.table):
 			report(SeesOnlyWrites, "returned a value that was not committed:", []any{row, seq})
 		case !seen.durable && seen.ackedBefore(c.newest):
-			// A durable write that began after a lost one is on the new timeline.
+			// A surviving write that began after a lost write must be on the new leader's timeline.
 			report(SeesSession, "returned, after a write of the new leader, the lost", seen)
 		}
 		writes := c.byRow[row]

@@ -31,11 +31,11 @@ type TableOptions struct {
 	Leader    func() string // returns the current leader's address, for writes that bypass the proxies
 	Clients   []TableClient
 	Seed      uint64   // 0: random
-	Tables    []string // if set, the only tables that are used besides the hot one
+	Tables    []string // if set, the only tables that are used besides the constantly written one
 
 	// These durations are extended on a machine that is too slow for minReadRate.
 	Duration      time.Duration
-	QuietInterval time.Duration // minimum time between writes to tables other than the hot one
+	QuietInterval time.Duration // minimum time between writes to the rarely written tables
 	DDLInterval   time.Duration // time between DDL or maintenance commands; 0 disables them
 
 	// Token names the setting with which a session moves to another proxy. If it is
@@ -50,8 +50,9 @@ type TableOptions struct {
 
 	// Ready runs after the tables are created.
 	Ready func(context.Context) error
-	// InjectFaults runs concurrently with the clients, and its context ends when they have finished.
-	// Its argument sleep is extended on a slow machine, as Duration is.
+	// InjectFaults runs concurrently with the clients, and its context ends when they have
+	// finished. The sleep function that it receives sleeps longer on a slow machine, in the same
+	// way as Duration is extended.
 	InjectFaults func(ctx context.Context, sleep func(time.Duration)) error
 }
 
@@ -69,8 +70,9 @@ type tableRun struct {
 	queries             []tableQuery
 	updates             []tableUpdate
 	sessions, readCount atomic.Int64
-	nextQuiet, nextDDL  atomic.Int64 // when the next quiet write and the next DDL are due, as a time.Duration
-	ddlCount            atomic.Int64
+	// when the next write to a rarely written table and the next DDL are due, as a time.Duration
+	nextQuiet, nextDDL atomic.Int64
+	ddlCount           atomic.Int64
 
 	mu     sync.Mutex
 	errors map[string]int
@@ -136,8 +138,8 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 
 func (r *tableRun) now() time.Duration { return time.Since(r.began) }
 
-// progress returns the elapsed time that Duration and the intervals are measured in. It runs slower
-// than real time while reads are slower than minReadRate.
+// progress returns the run's own clock, against which Duration and the intervals are measured. It
+// advances more slowly than real time while reads are slower than minReadRate.
 func (r *tableRun) progress() time.Duration {
 	now := r.now()
 	return max(now/maxSlowdown, min(now, time.Duration(r.readCount.Load())*time.Second/minReadRate))
@@ -162,7 +164,7 @@ func (r *tableRun) queryLeader(ctx context.Context, sql string) (result, error) 
 	return c.execute(Query, statement{sql: sql})
 }
 
-// markDurable marks the writes that the final leader has.
+// markDurable marks the writes that exist on the leader at the end of the run.
 func (r *tableRun) markDurable(ctx context.Context, writes [][]*tableWrite) error {
 	journal, err := r.queryLeader(ctx, "SELECT writer, seq FROM journal")
 	if err != nil {
@@ -314,8 +316,8 @@ func (w *tableWorker) send(c *client, sql string, args ...int64) (result, error)
 	return c.execute(SendMode(w.rng.IntN(3)), statement{name: name, sql: sql, args: args})
 }
 
-// read runs a query and records it. If before is not empty, it is sent in the same
-// simple query.
+// read runs a query and records the result. Any statements in the argument before are sent ahead of
+// it, in the same simple query.
 func (w *tableWorker) read(q tableQuery, read tableRead, before ...statement) (err error) {
 	var res result
 	if len(before) > 0 {
@@ -424,7 +426,7 @@ func (w *tableWorker) writeAndRead(ctx context.Context, u tableUpdate) error {
 		if strings.Contains(sql, "$1") {
 			args = []int64{int64(w.id), write.seq}
 		}
-		write.start = w.run.now() // ends up as the start of the committing statement
+		write.start = w.run.now() // the final value is the start time of the statement that commits
 		if _, err := w.send(c, sql, args...); err != nil {
 			return err
 		}

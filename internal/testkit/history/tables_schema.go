@@ -123,8 +123,8 @@ var quietUpdates = []tableUpdate{
 	{updateTable("switched"), tableSwitched},
 }
 
-// ddlUpdates change a definition or a file and keep the rows, then write. Each runs as
-// one transaction in a simple query.
+// ddlUpdates first change a table's definition or file while keeping its rows, and then write to
+// the table. Each runs as one transaction in a simple query.
 var ddlUpdates = []tableUpdate{
 	{`DO 'DECLARE saved truncated[]; BEGIN
 		LOCK truncated; SELECT array_agg(t) INTO saved FROM truncated t;

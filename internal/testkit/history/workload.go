@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// The numbers of rows are small, so that own rows are often deleted and inserted again and many
-// sessions write each shared row. The workload moves to a new group of sharedRows rows every
-// rowGroupPeriod, because the linearizability search needs memory quadratic in the number of
+// The numbers of rows are small, so that a session's private rows are often deleted and inserted
+// again, and many sessions write each shared row. Every rowGroupPeriod, the workload moves to a new
+// group of shared rows, because the linearizability search needs memory quadratic in the number of
 // operations on one row.
 const (
 	ownRows        = 4
@@ -282,8 +282,8 @@ func (s *session) runPipelined(mode SendMode) error {
 	return err
 }
 
-// runMultiStatement sends two writes and a read of the own row in one Query, which is one implicit
-// transaction. It then reads both rows in a second Query.
+// runMultiStatement sends two writes and a read of the session's private row in one Query, which is
+// one implicit transaction. It then reads both written rows in a second Query.
 func (s *session) runMultiStatement() error {
 	own, shared := s.planWrite(Multi, Query, s.randomOwnKey()), s.planWrite(Multi, Query, s.randomSharedKey())
 	responses, err := s.sendRequests(request{statements: []statement{s.writeStatement(own), s.writeStatement(shared), s.readStatement(own.Key)}})

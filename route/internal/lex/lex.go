@@ -44,7 +44,7 @@ type Token struct {
 type Lexer struct {
 	Src        []byte // must not contain a zero byte
 	Conforming bool   // standard_conforming_strings
-	Junk       bool   // set with a TBad if some server version may accept the text
+	Junk       bool   // set along with a TBad token if some PostgreSQL version may accept the text
 	pos        int
 }
 
@@ -430,9 +430,9 @@ func (l *Lexer) scanOperator() Token {
 // MaxName is the longest name in bytes: NAMEDATALEN less its terminator.
 const MaxName = 63
 
-// Fold appends to dst the name that a written identifier stands for: without its double quotes, or
-// with ASCII letters in lower case. It appends nothing for a name that a server would truncate, so
-// that the name matches no object.
+// Fold appends to dst the name that an identifier in SQL text stands for: a quoted identifier loses
+// its double quotes, and an unquoted one has its ASCII letters lowered. Fold appends nothing for a
+// name that a server would truncate, so that the name matches no object.
 func Fold(dst, written []byte) []byte {
 	quoted := written[0] == '"'
 	if quoted {
