@@ -122,7 +122,7 @@ func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	source.registerStatusHandlers(mux)
 	source.registerSwitchoverHandler(mux)
 	source.registerMaintenanceHandlers(mux)
-	source.registerGateHandlers(mux)
+	source.registerControlHandlers(mux)
 	source.registerOperatorHandlers(mux)
 	source.registerShowHandler(mux)
 	source.registerActivityHandlers(mux)

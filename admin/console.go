@@ -55,13 +55,13 @@ func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) 
 	if t, handled, err := s.tryOperatorCommand(ctx, words); handled {
 		return t, err
 	}
-	if t, handled, err := s.tryGateCommand(ctx, words); handled {
+	if t, handled, err := s.tryControlCommand(ctx, words); handled {
 		return t, err
 	}
 	switch {
 	case wordIs(0, "show") && len(words) == 2:
 		if s.PgBouncer != nil {
-			if t, ok := s.showBouncerTable(words[1]); ok {
+			if t, ok := s.showPgBouncerTable(words[1]); ok {
 				return t, nil
 			}
 		}
@@ -129,7 +129,7 @@ func helpRows(s *Source) [][]string {
 		rows = append(rows, []string{"SHOW " + strings.ToUpper(v.name), v.description})
 	}
 	if s.PgBouncer != nil {
-		rows = s.addBouncerHelp(rows)
+		rows = s.addPgBouncerHelp(rows)
 	}
 	if s.Gate != nil {
 		for _, c := range gateCommands {

@@ -94,9 +94,9 @@ var gateCommands = []gateCommand{
 	},
 }
 
-// tryGateCommand validates and runs a control command such as PAUSE (see gateCommands). The result
+// tryControlCommand validates and runs a control command such as PAUSE (see gateCommands). The result
 // handled is false for any other command.
-func (s *Source) tryGateCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
+func (s *Source) tryControlCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
 	command, argument := strings.ToUpper(words[0]), unquoteIdentifier(strings.Join(words[1:], " "))
 	i := slices.IndexFunc(gateCommands, func(c gateCommand) bool { return strings.HasPrefix(c.syntax+" ", command+" ") })
 	if i < 0 {
@@ -114,14 +114,14 @@ func (s *Source) tryGateCommand(ctx context.Context, words []string) (t Table, h
 		return t, true, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "the proxy is shutting down", "Run SHUTDOWN without an option to stop waiting."}
 	}
 	if err = s.checkDatabase(ctx, command, argument); err == nil {
-		t.Notices, err = s.runGateCommand(ctx, command, argument)
+		t.Notices, err = s.runControlCommand(ctx, command, argument)
 	}
 	t.Tag = command
 	return t, true, toRefusal(err)
 }
 
-// runGateCommand calls the Gate method for a command, and returns the notices for the client.
-func (s *Source) runGateCommand(ctx context.Context, command, argument string) (notices []string, err error) {
+// runControlCommand calls the Gate method for a command, and returns the notices for the client.
+func (s *Source) runControlCommand(ctx context.Context, command, argument string) (notices []string, err error) {
 	switch command {
 	case "PAUSE":
 		if s.Gate.Paused(argument) {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// registerGateHandlers registers POST /pause, and POST /reload, which returns the changes as JSON.
-func (s *Source) registerGateHandlers(mux *http.ServeMux) {
+// registerControlHandlers registers POST /pause, and POST /reload, which returns the changes as JSON.
+func (s *Source) registerControlHandlers(mux *http.ServeMux) {
 	if s.Gate == nil {
 		return
 	}

@@ -18,7 +18,7 @@ func Guard(handler http.Handler, token string) http.Handler {
 	if token == "" {
 		refusal = "this proxy has no http_token, so it accepts commands from its own host only: set http_token or http_token_file to the same token on all proxies"
 	}
-	return guardCommands(markAuthenticated(handler, token), refusal, func(r *http.Request) bool { return isLocalRequest(r) || token != "" && hasBearerToken(r, token) })
+	return restrictCommandAccess(markAuthenticated(handler, token), refusal, func(r *http.Request) bool { return isLocalRequest(r) || token != "" && hasBearerToken(r, token) })
 }
 
 // RequireToken is like Guard, but local commands need the token too, because a sidecar may forward
@@ -28,12 +28,12 @@ func RequireToken(handler http.Handler, token string) http.Handler {
 	if token == "" {
 		refusal = "this proxy accepts no commands over HTTP: http_token_required is set, but http_token is not"
 	}
-	return guardCommands(markAuthenticated(handler, token), refusal, func(r *http.Request) bool { return token != "" && hasBearerToken(r, token) })
+	return restrictCommandAccess(markAuthenticated(handler, token), refusal, func(r *http.Request) bool { return token != "" && hasBearerToken(r, token) })
 }
 
 const howToSendToken = "pass it in $LSNPROXY_HTTP_TOKEN or with --http-token-file, or as the header Authorization: Bearer TOKEN"
 
-func guardCommands(handler http.Handler, refusal string, allowed func(*http.Request) bool) http.Handler {
+func restrictCommandAccess(handler http.Handler, refusal string, allowed func(*http.Request) bool) http.Handler {
 	commands := http.NewCrossOriginProtection().Handler(handler)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {

@@ -59,14 +59,14 @@ func newHistogramMetric(name, help string, labels []string, collect func(*Snapsh
 	return m
 }
 
-// unlabeled returns the collect function of a metric that has a single value and no labels.
-func unlabeled[T int | int64 | uint64](value func(*Snapshot) T) func(*Snapshot, emitFunc) {
+// collectUnlabeled returns the collect function of a metric that has a single value and no labels.
+func collectUnlabeled[T int | int64 | uint64](value func(*Snapshot) T) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) { out(float64(value(s))) }
 }
 
-// fromLease returns the collect function of a metric that exists only if the proxy needs a write
+// collectFromLease returns the collect function of a metric that exists only if the proxy needs a write
 // lease.
-func fromLease(value func(*WriteLease) float64) func(*Snapshot, emitFunc) {
+func collectFromLease(value func(*WriteLease) float64) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		if s.Lease != nil {
 			out(value(s.Lease))
@@ -74,7 +74,7 @@ func fromLease(value func(*WriteLease) float64) func(*Snapshot, emitFunc) {
 	}
 }
 
-func perNode(value func(n *Node, out emitFunc)) func(*Snapshot, emitFunc) {
+func collectPerNode(value func(n *Node, out emitFunc)) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Nodes {
 			value(&s.Nodes[i], out)
@@ -82,7 +82,7 @@ func perNode(value func(n *Node, out emitFunc)) func(*Snapshot, emitFunc) {
 	}
 }
 
-func perReplica(value func(d *Distance, out func(float64))) func(*Snapshot, emitFunc) {
+func collectPerReplica(value func(d *Distance, out func(float64))) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Watch.Replicas {
 			r := &s.Watch.Replicas[i]
@@ -93,7 +93,7 @@ func perReplica(value func(d *Distance, out func(float64))) func(*Snapshot, emit
 	}
 }
 
-func perPool(value func(*Pool) float64) func(*Snapshot, emitFunc) {
+func collectPerPool(value func(*Pool) float64) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Pools {
 			p := &s.Pools[i]
@@ -102,7 +102,7 @@ func perPool(value func(*Pool) float64) func(*Snapshot, emitFunc) {
 	}
 }
 
-func perDatabase(value func(*Database) float64) func(*Snapshot, emitFunc) {
+func collectPerDatabase(value func(*Database) float64) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Databases {
 			out(value(&s.Databases[i]), sanitizeLabel(s.Databases[i].Name))
@@ -110,7 +110,7 @@ func perDatabase(value func(*Database) float64) func(*Snapshot, emitFunc) {
 	}
 }
 
-func perAdvice(value func(*Advice) uint64) func(*Snapshot, emitFunc) {
+func collectPerDryRunEntry(value func(*Advice) uint64) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Advice {
 			out(float64(value(&s.Advice[i])), sanitizeLabel(s.Advice[i].Database), s.Advice[i].Statement)
@@ -118,7 +118,7 @@ func perAdvice(value func(*Advice) uint64) func(*Snapshot, emitFunc) {
 	}
 }
 
-func perLoop[T int | uint64 | float64](value func(*Loop) T) func(*Snapshot, emitFunc) {
+func collectPerLoop[T int | uint64 | float64](value func(*Loop) T) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Loops {
 			out(float64(value(&s.Loops[i])), strconv.Itoa(i))
@@ -155,18 +155,18 @@ var metricGroups = []struct {
 var allMetrics = slices.Concat(sessionMetrics, healthMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
 
 var sessionMetrics = []metric{
-	newGauge("clients", "Client connections currently open.", nil, unlabeled(func(s *Snapshot) int64 { return s.Sessions.Connected })),
-	newGauge("max_clients", "Configured limit on client connections; 0 means no limit.", nil, unlabeled(func(s *Snapshot) int { return s.MaxClients })),
-	newCounter("clients_accepted_total", "Client connections accepted, including those that failed to log in.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Clients })),
+	newGauge("clients", "Client connections currently open.", nil, collectUnlabeled(func(s *Snapshot) int64 { return s.Sessions.Connected })),
+	newGauge("max_clients", "Configured limit on client connections; 0 means no limit.", nil, collectUnlabeled(func(s *Snapshot) int { return s.MaxClients })),
+	newCounter("clients_accepted_total", "Client connections accepted, including those that failed to log in.", nil, collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Clients })),
 	newGauge("certificate_seconds", "Time until the TLS certificate that the proxy presents to clients expires. Absent without a certificate.", nil, func(s *Snapshot, out emitFunc) {
 		if s.Certificate != nil {
 			out(s.Certificate.Seconds())
 		}
 	}),
 	newGauge("replication_connections", "Replication connections currently open through the proxy.", nil,
-		unlabeled(func(s *Snapshot) int64 { return s.Sessions.Replicating })),
+		collectUnlabeled(func(s *Snapshot) int64 { return s.Sessions.Replicating })),
 	newCounter("replication_connections_total", "Replication connections started through the proxy.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Replications })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Replications })),
 	newCounter("reads_total", "Read statements executed, including those inside transactions, by node, consistency level and routing reason.",
 		[]string{"node", "role", "level", "reason"}, func(s *Snapshot, out emitFunc) {
 			for _, r := range s.Sessions.Reads {
@@ -174,7 +174,7 @@ var sessionMetrics = []metric{
 			}
 		}),
 	newCounter("writes_total", "Requests sent to the leader because they may write.", byRole,
-		perNode(func(n *Node, out emitFunc) { out(float64(n.Writes), n.Address, n.Role) })),
+		collectPerNode(func(n *Node, out emitFunc) { out(float64(n.Writes), n.Address, n.Role) })),
 	newCounter("leader_statements_total", "Requests that ran on the leader because the proxy could not prove that they only read, by reason.", []string{"reason"},
 		func(s *Snapshot, out emitFunc) {
 			for _, reason := range slices.Sorted(maps.Keys(s.Sessions.NotReads)) {
@@ -194,41 +194,41 @@ var sessionMetrics = []metric{
 			}
 		}),
 	newCounter("shortcuts_total", "Reads served entirely by the shortcut, the proxy's cheapest read path.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Shortcuts })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Shortcuts })),
 	newCounter("retries_total", "Reads retried because the server connection was lost before any response reached the client.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Retries })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Retries })),
 	newCounter("silent_connections_total", "Server connections closed because their follower stopped responding for reads.silence.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Silent })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Silent })),
 	newHistogramMetric("read_wait_seconds", "Time that reads waited for a follower to replay the WAL that they need. Reads that did not wait are not included.", nil,
 		func(s *Snapshot, out emitHistogramFunc) { out(&s.Sessions.Waits) }),
 	newCounter("read_waits_spent_total", "Waits of reads for a follower that timed out or were interrupted.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.WaitsSpent })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.WaitsSpent })),
 	newCounter("guards_total", "Replay LSN checks: queries sent to a follower before a read, to confirm that it has replayed the WAL that the read needs.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Guards })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Guards })),
 	newCounter("guards_short_total", "Replay LSN checks that found the follower too far behind, so that the read was routed again.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.GuardsShort })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.GuardsShort })),
 	newCounter("probes_total", "LSN lookups on the leader directly after a commit, to set the session token.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Probes })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Probes })),
 	newCounter("aligned_total", "Times the proxy sent commands to a server connection to make its settings match those of the session that acquired it.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Aligned })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Aligned })),
 	newCounter("outcome_unknown_total", "Requests that lost their connection to the leader and may or may not have committed.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.OutcomeUnknown })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.OutcomeUnknown })),
 	newCounter("lost_writes_total", "Errors sent to sessions because a failover may have lost a write that they made or read, or that their imported token covers.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.LostWrites })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.LostWrites })),
 	newCounter("fates_unknown_total", "Errors sent to sessions because the proxy cannot determine whether a failover lost their last write.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.FatesUnknown })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.FatesUnknown })),
 	newCounter("stale_reads_allowed_total", "Reads that ran on a follower that may be too stale for their consistency level, because the fallback is stale or the database is read-only.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.StaleAllowed })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.StaleAllowed })),
 	newCounter("tokens_imported_total", "Session tokens that clients supplied and the proxy accepted.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.TokensImported })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.TokensImported })),
 	newCounter("tokens_refused_total", "Session tokens rejected because they were malformed, from another cluster, or ahead of the leader.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.TokensRefused })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.TokensRefused })),
 	newCounter("cancels_total", "Cancel requests that matched a session of this proxy.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Cancels })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Cancels })),
 	newCounter("panics_total", "Sessions terminated by an internal error (a panic) in the proxy.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Panics })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Sessions.Panics })),
 	newGauge("sessions_pinned", "Sessions currently pinned to a server connection, because they have state there that cannot be moved.", nil,
-		unlabeled(func(s *Snapshot) int64 { return s.Sessions.Pinned })),
+		collectUnlabeled(func(s *Snapshot) int64 { return s.Sessions.Pinned })),
 	newCounter("pins_total", "Times a session created state that pins it to its server connection, by reason.", []string{"reason"},
 		func(s *Snapshot, out emitFunc) {
 			for _, reason := range slices.Sorted(maps.Keys(s.Sessions.Pins)) {
@@ -247,23 +247,23 @@ var databaseMetrics = []metric{
 			}
 		}),
 	newCounter("transactions_total", "Transactions completed. A statement outside a transaction block counts as one.", byDatabase,
-		perDatabase(func(d *Database) float64 { return float64(d.Transactions) })),
+		collectPerDatabase(func(d *Database) float64 { return float64(d.Transactions) })),
 	newCounter("transaction_seconds_total", "Total time spent in transactions.", byDatabase,
-		perDatabase(func(d *Database) float64 { return d.InTransactions.Seconds() })),
-	newCounter("received_bytes_total", "Bytes received from clients.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Received) })),
-	newCounter("sent_bytes_total", "Bytes sent to clients.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Sent) })),
-	newCounter("logins_total", "Successful client logins.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Logins) })),
+		collectPerDatabase(func(d *Database) float64 { return d.InTransactions.Seconds() })),
+	newCounter("received_bytes_total", "Bytes received from clients.", byDatabase, collectPerDatabase(func(d *Database) float64 { return float64(d.Received) })),
+	newCounter("sent_bytes_total", "Bytes sent to clients.", byDatabase, collectPerDatabase(func(d *Database) float64 { return float64(d.Sent) })),
+	newCounter("logins_total", "Successful client logins.", byDatabase, collectPerDatabase(func(d *Database) float64 { return float64(d.Logins) })),
 }
 
 var adviceMetrics = []metric{
 	newCounter("advice_statements_total", "Statements examined by a dry run (reads.advise), by kind of statement.", byAdvice,
-		perAdvice(func(a *Advice) uint64 { return a.Count })),
+		collectPerDryRunEntry(func(a *Advice) uint64 { return a.Count })),
 	newCounter("advice_on_followers_total", "Dry run: statements that would have run on a follower.", byAdvice,
-		perAdvice(func(a *Advice) uint64 { return a.Followers })),
+		collectPerDryRunEntry(func(a *Advice) uint64 { return a.Followers })),
 	newCounter("advice_late_total", "Dry run: reads that would have fallen back because no follower caught up in time.", byAdvice,
-		perAdvice(func(a *Advice) uint64 { return a.Late })),
+		collectPerDryRunEntry(func(a *Advice) uint64 { return a.Late })),
 	newCounter("advice_stale_total", "Dry run: reads that would have missed their own session's writes with plain round-robin balancing over the followers.", byAdvice,
-		perAdvice(func(a *Advice) uint64 { return a.Stale })),
+		collectPerDryRunEntry(func(a *Advice) uint64 { return a.Stale })),
 	newHistogramMetric("advice_wait_seconds", "Dry run: time that reads would have waited for a follower. Reads that would not have waited are not included.", byAdvice,
 		func(s *Snapshot, out emitHistogramFunc) {
 			for i := range s.Advice {
@@ -284,63 +284,63 @@ var nodeMetrics = []metric{
 			out(float64(claims))
 		}),
 	newGauge("node_state", "Always 1; the labels give the node's current role and state.", []string{"node", "role", "state"},
-		perNode(func(n *Node, out emitFunc) { out(1, n.Address, n.Role, n.State) })),
+		collectPerNode(func(n *Node, out emitFunc) { out(1, n.Address, n.Role, n.State) })),
 	newGauge("node_leader", "1 for the node that this proxy treats as the leader, 0 for all others.", byNode,
-		perNode(func(n *Node, out emitFunc) { out(boolToFloat(n.Leader), n.Address) })),
+		collectPerNode(func(n *Node, out emitFunc) { out(boolToFloat(n.Leader), n.Address) })),
 	newGauge("node_lag_bytes", "Replication lag in bytes: WAL that the leader has flushed and the follower has not replayed; +Inf if unknown.", byNode,
-		perNode(func(n *Node, out emitFunc) {
+		collectPerNode(func(n *Node, out emitFunc) {
 			if n.Follows {
 				out(valueOrInf(n.LagKnown, float64(n.LagBytes)), n.Address)
 			}
 		})),
 	newGauge("node_lag_seconds", "Replication lag in time: how long ago the leader was at the follower's replay LSN; +Inf if unknown.", byNode,
-		perNode(func(n *Node, out emitFunc) {
+		collectPerNode(func(n *Node, out emitFunc) {
 			if n.Follows {
 				out(valueOrInf(n.LagKnown, n.Lag.Seconds()), n.Address)
 			}
 		})),
 	newGauge("replication_lag_bytes", "WAL that the leader has written and a replica has not yet written, flushed or replayed, from the leader's pg_stat_replication.", byLag,
-		perReplica(func(d *Distance, out func(float64)) { out(float64(d.Bytes)) })),
+		collectPerReplica(func(d *Distance, out func(float64)) { out(float64(d.Bytes)) })),
 	newGauge("replication_lag_seconds", "A replica's write_lag, flush_lag and replay_lag, from the leader's pg_stat_replication.", byLag,
-		perReplica(func(d *Distance, out func(float64)) {
+		collectPerReplica(func(d *Distance, out func(float64)) {
 			if d.Time >= 0 {
 				out(d.Time.Seconds())
 			}
 		})),
-	newGauge("node_timeline", "Timeline that the node is on.", byNode, perNode(func(n *Node, out emitFunc) {
+	newGauge("node_timeline", "Timeline that the node is on.", byNode, collectPerNode(func(n *Node, out emitFunc) {
 		if n.Timeline != 0 {
 			out(float64(n.Timeline), n.Address)
 		}
 	})),
 	newGauge("node_position_bytes", "Replay LSN of a follower, or insert LSN of a leader, as a number.", byNode,
-		perNode(func(n *Node, out emitFunc) {
+		collectPerNode(func(n *Node, out emitFunc) {
 			if n.Position != 0 {
 				out(float64(n.Position), n.Address)
 			}
 		})),
 	newGauge("node_received_bytes", "LSN up to which the node has WAL on disk (received by a follower, flushed by a leader), as a number.", byNode,
-		perNode(func(n *Node, out emitFunc) {
+		collectPerNode(func(n *Node, out emitFunc) {
 			if n.Received != 0 {
 				out(float64(n.Received), n.Address)
 			}
 		})),
-	newGauge("node_sample_age_seconds", "Time since the last successful health check of the node.", byNode, perNode(func(n *Node, out emitFunc) {
+	newGauge("node_sample_age_seconds", "Time since the last successful health check of the node.", byNode, collectPerNode(func(n *Node, out emitFunc) {
 		if n.AgeKnown {
 			out(n.Age.Seconds(), n.Address)
 		}
 	})),
 	newCounter("node_samples_total", "Successful health checks of the node. Each reads the node's LSNs.", byNode,
-		perNode(func(n *Node, out emitFunc) { out(float64(n.Samples), n.Address) })),
+		collectPerNode(func(n *Node, out emitFunc) { out(float64(n.Samples), n.Address) })),
 	newCounter("node_failures_total", "Failed health checks of the node, including failed connection attempts.", byNode,
-		perNode(func(n *Node, out emitFunc) { out(float64(n.Failures), n.Address) })),
+		collectPerNode(func(n *Node, out emitFunc) { out(float64(n.Failures), n.Address) })),
 	newGauge("timeline", "Highest timeline seen on any node. The proxy rejects a leader on a lower timeline.", nil,
 		func(s *Snapshot, out emitFunc) { out(float64(s.Watch.Timeline)) }),
-	newGauge("watch_waiting", "Current waits for a change of the cluster state, such as a follower reaching an LSN. Includes the proxy's own background waits.", nil, unlabeled(func(s *Snapshot) int { return s.Watch.Waiting })),
-	newCounter("watch_waits_total", "Waits started for a change of the cluster state, such as a follower reaching an LSN.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Watch.Waits })),
+	newGauge("watch_waiting", "Current waits for a change of the cluster state, such as a follower reaching an LSN. Includes the proxy's own background waits.", nil, collectUnlabeled(func(s *Snapshot) int { return s.Watch.Waiting })),
+	newCounter("watch_waits_total", "Waits started for a change of the cluster state, such as a follower reaching an LSN.", nil, collectUnlabeled(func(s *Snapshot) uint64 { return s.Watch.Waits })),
 	newCounter("watch_wakeups_total", "Waits for a change of the cluster state that ended because the change occurred.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Watch.Wakeups })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Watch.Wakeups })),
 	newCounter("nudges_total", "WAL flushes forced on an idle leader, so that followers can receive the WAL that the proxy is waiting for.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Watch.Nudges })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Watch.Nudges })),
 	newGauge("failover_blocked", "1 while a leader change is waiting for an operator or a server. Always 0 on proxies other than the coordinator.", nil,
 		func(s *Snapshot, out emitFunc) {
 			if s.Changes.Blocked {
@@ -356,59 +356,59 @@ var nodeMetrics = []metric{
 			}
 		}),
 	newGauge("failover_concerns", "Current warnings about the nodes while there is a leader. SHOW CONCERNS lists them.", nil,
-		unlabeled(func(s *Snapshot) int { return s.Changes.Concerns })),
+		collectUnlabeled(func(s *Snapshot) int { return s.Changes.Concerns })),
 	newGauge("failover_maintenance_seconds", "Time left in the maintenance window, during which an unresponsive leader is not replaced; 0 outside a window.", nil,
 		func(s *Snapshot, out emitFunc) { out(s.Changes.Maintenance.Seconds()) }),
 	newGauge("lease_seconds", "Time left on this proxy's write lease; 0 means that it may not write, and +Inf that the lease does not expire. Absent if the proxy needs no lease.", nil,
-		fromLease(func(l *WriteLease) float64 {
+		collectFromLease(func(l *WriteLease) float64 {
 			if isUnlimitedLease(l.Left.Seconds()) {
 				return math.Inf(1)
 			}
 			return l.Left.Seconds()
 		})),
 	newGauge("coordinator_known", "1 if this proxy knows which proxy is the coordinator, otherwise 0.", nil,
-		fromLease(func(l *WriteLease) float64 { return boolToFloat(l.Coordinator) })),
-	newGauge("voters", "Proxies that vote in the election of the coordinator.", nil, fromLease(func(l *WriteLease) float64 { return float64(l.Voters) })),
+		collectFromLease(func(l *WriteLease) float64 { return boolToFloat(l.Coordinator) })),
+	newGauge("voters", "Proxies that vote in the election of the coordinator.", nil, collectFromLease(func(l *WriteLease) float64 { return float64(l.Voters) })),
 	newGauge("voters_present", "Voting proxies that this proxy sees as alive. A quorum is more than half of all voters.", nil,
-		fromLease(func(l *WriteLease) float64 { return float64(l.Present) })),
+		collectFromLease(func(l *WriteLease) float64 { return float64(l.Present) })),
 	newCounter("failover_steps_total", "Failover steps that this proxy attempted as the coordinator: decisions, and actions on nodes such as promoting or repointing.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Steps })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Changes.Steps })),
 	newCounter("failover_step_failures_total", "Failover steps that failed.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Failures })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Changes.Failures })),
 	newCounter("failover_leaders_total", "New leaders that this proxy published as the coordinator.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Leaders })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Changes.Leaders })),
 	newCounter("nudge_failures_total", "Failed attempts to force a WAL flush on an idle leader.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Watch.NudgeFailures })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Watch.NudgeFailures })),
 }
 
 var poolMetrics = []metric{
-	newGauge("pool_open", "Server connections currently open.", byPool, perPool(func(p *Pool) float64 { return float64(p.Open) })),
-	newGauge("pool_idle", "Server connections that are open and not in use.", byPool, perPool(func(p *Pool) float64 { return float64(p.Idle) })),
-	newGauge("pool_waiting", "Sessions currently waiting for a server connection.", byPool, perPool(func(p *Pool) float64 { return float64(p.Waiting) })),
-	newGauge("pool_size", "Maximum number of server connections in the pool, not counting its reserve.", byPool, perPool(func(p *Pool) float64 { return float64(p.Size) })),
+	newGauge("pool_open", "Server connections currently open.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.Open) })),
+	newGauge("pool_idle", "Server connections that are open and not in use.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.Idle) })),
+	newGauge("pool_waiting", "Sessions currently waiting for a server connection.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.Waiting) })),
+	newGauge("pool_size", "Maximum number of server connections in the pool, not counting its reserve.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.Size) })),
 	newGauge("pool_oldest_wait_seconds", "Longest current wait of a session for a server connection; 0 if no session is waiting.", byPool,
-		perPool(func(p *Pool) float64 { return p.OldestWait.Seconds() })),
-	newCounter("pool_opened_total", "Server connections opened.", byPool, perPool(func(p *Pool) float64 { return float64(p.Opened) })),
-	newCounter("pool_failed_total", "Failed attempts to open a server connection.", byPool, perPool(func(p *Pool) float64 { return float64(p.Failed) })),
-	newCounter("pool_destroyed_total", "Server connections closed, for any reason.", byPool, perPool(func(p *Pool) float64 { return float64(p.Destroyed) })),
-	newCounter("pool_timeouts_total", "Waits for a server connection that timed out.", byPool, perPool(func(p *Pool) float64 { return float64(p.TimedOut) })),
-	newCounter("pool_lent_total", "Times a session acquired a server connection from the pool.", byPool, perPool(func(p *Pool) float64 { return float64(p.Lent) })),
+		collectPerPool(func(p *Pool) float64 { return p.OldestWait.Seconds() })),
+	newCounter("pool_opened_total", "Server connections opened.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.Opened) })),
+	newCounter("pool_failed_total", "Failed attempts to open a server connection.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.Failed) })),
+	newCounter("pool_destroyed_total", "Server connections closed, for any reason.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.Destroyed) })),
+	newCounter("pool_timeouts_total", "Waits for a server connection that timed out.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.TimedOut) })),
+	newCounter("pool_lent_total", "Times a session acquired a server connection from the pool.", byPool, collectPerPool(func(p *Pool) float64 { return float64(p.Lent) })),
 	newCounter("pool_wait_seconds_total", "Total time that sessions waited for a server connection.", byPool,
-		perPool(func(p *Pool) float64 { return p.Waited.Seconds() })),
+		collectPerPool(func(p *Pool) float64 { return p.Waited.Seconds() })),
 }
 
 var loopMetrics = []metric{
-	newGauge("loop_connections", "Client and server connections attached to the event loop.", byLoop, perLoop(func(l *Loop) int { return l.Connections })),
-	newGauge("loop_tasks", "Tasks (coroutines that serve clients) that have started on the event loop and not finished.", byLoop, perLoop(func(l *Loop) int { return l.Tasks })),
-	newGauge("loop_tasks_runnable", "Tasks that are running or ready to run on the event loop.", byLoop, perLoop(func(l *Loop) int { return l.Runnable })),
-	newGauge("loop_buffers", "I/O buffers in use on the event loop.", byLoop, perLoop(func(l *Loop) int { return l.Buffers })),
+	newGauge("loop_connections", "Client and server connections attached to the event loop.", byLoop, collectPerLoop(func(l *Loop) int { return l.Connections })),
+	newGauge("loop_tasks", "Tasks (coroutines that serve clients) that have started on the event loop and not finished.", byLoop, collectPerLoop(func(l *Loop) int { return l.Tasks })),
+	newGauge("loop_tasks_runnable", "Tasks that are running or ready to run on the event loop.", byLoop, collectPerLoop(func(l *Loop) int { return l.Runnable })),
+	newGauge("loop_buffers", "I/O buffers in use on the event loop.", byLoop, collectPerLoop(func(l *Loop) int { return l.Buffers })),
 	newGauge("loop_courteous", "1 while the event loop is busy and runs under SCHED_BATCH, so that it waits for a free CPU instead of preempting other threads.", byLoop,
-		perLoop(func(l *Loop) float64 { return boolToFloat(l.Courteous) })),
-	newCounter("loop_turns_total", "Iterations of the event loop.", byLoop, perLoop(func(l *Loop) uint64 { return l.Turns })),
-	newCounter("loop_wakeups_total", "Iterations of the event loop that began because another goroutine woke it.", byLoop, perLoop(func(l *Loop) uint64 { return l.Wakeups })),
-	newCounter("loop_resumes_total", "Times the event loop started or resumed a task.", byLoop, perLoop(func(l *Loop) uint64 { return l.Resumes })),
-	newCounter("loop_stalls_total", "Times a task blocked the event loop by running for more than 10 ms without yielding.", byLoop, perLoop(func(l *Loop) uint64 { return l.Stalls })),
-	newCounter("loop_panics_total", "Tasks and callbacks on the event loop that ended with an internal error (a panic).", byLoop, perLoop(func(l *Loop) uint64 { return l.Panics })),
+		collectPerLoop(func(l *Loop) float64 { return boolToFloat(l.Courteous) })),
+	newCounter("loop_turns_total", "Iterations of the event loop.", byLoop, collectPerLoop(func(l *Loop) uint64 { return l.Turns })),
+	newCounter("loop_wakeups_total", "Iterations of the event loop that began because another goroutine woke it.", byLoop, collectPerLoop(func(l *Loop) uint64 { return l.Wakeups })),
+	newCounter("loop_resumes_total", "Times the event loop started or resumed a task.", byLoop, collectPerLoop(func(l *Loop) uint64 { return l.Resumes })),
+	newCounter("loop_stalls_total", "Times a task blocked the event loop by running for more than 10 ms without yielding.", byLoop, collectPerLoop(func(l *Loop) uint64 { return l.Stalls })),
+	newCounter("loop_panics_total", "Tasks and callbacks on the event loop that ended with an internal error (a panic).", byLoop, collectPerLoop(func(l *Loop) uint64 { return l.Panics })),
 }
 
 var buildInfo = prometheus.NewDesc("lsnproxy_build_info", "Always 1; the labels give the versions of lsnproxy and Go.", []string{"version", "goversion"}, nil)

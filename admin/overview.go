@@ -92,7 +92,7 @@ type Spread struct {
 	Sum    float64   `json:"sum_seconds"`
 }
 
-func (h *Histogram) toSpread() Spread {
+func (h *Histogram) toPercentiles() Spread {
 	s := Spread{Counts: h.Counts, Sum: h.Sum.Seconds()}
 	for _, b := range h.Bounds {
 		s.Bounds = append(s.Bounds, b.Seconds())
@@ -106,7 +106,7 @@ func (s *Source) buildOverview() Overview {
 	f := s.healthInputs(&snapshot, &status)
 	o := Overview{
 		At: time.Now(), Version: status.Version, Clients: snapshot.Sessions.Connected, MaxClients: snapshot.MaxClients,
-		Waits: snapshot.Sessions.Waits.toSpread(),
+		Waits: snapshot.Sessions.Waits.toPercentiles(),
 	}
 	h := s.detailedHealth(f)
 	o.Verdict, o.Concerns, o.Holders = h.Verdict, h.Concerns, h.Holders
@@ -122,7 +122,7 @@ func (s *Source) buildOverview() Overview {
 		d := &snapshot.Databases[i]
 		o.Databases = append(o.Databases, DatabaseOverview{
 			Name: d.Name, Transactions: d.Transactions, Received: d.Received, Sent: d.Sent,
-			OnLeader: d.OnLeader.toSpread(), OnFollowers: d.OnFollowers.toSpread(),
+			OnLeader: d.OnLeader.toPercentiles(), OnFollowers: d.OnFollowers.toPercentiles(),
 		})
 	}
 	for _, p := range snapshot.Pools {
@@ -135,7 +135,7 @@ func (s *Source) buildOverview() Overview {
 	}
 	for i := range snapshot.Advice {
 		a := &snapshot.Advice[i]
-		o.Advice = append(o.Advice, AdviceOverview{a.Database, a.Statement, a.Count, a.Followers, a.Waits.toSpread(), a.Late, a.Stale})
+		o.Advice = append(o.Advice, AdviceOverview{a.Database, a.Statement, a.Count, a.Followers, a.Waits.toPercentiles(), a.Late, a.Stale})
 	}
 	if c := status.Cluster; c != nil {
 		o.Proxy, o.Coordinator, o.Proxies, o.Changes = c.Self, c.Coordinator, c.Members, c.Failovers

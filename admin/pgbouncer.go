@@ -60,38 +60,38 @@ type bouncerTable struct {
 }
 
 var bouncerTables = map[string]bouncerTable{
-	"stats": {slices.Concat([]string{"text database"}, numericColumns("total_", totalColumns), numericColumns("avg_", averageColumns), []string{"numeric total_requests"}), (*Source).bouncerStats},
+	"stats": {slices.Concat([]string{"text database"}, numericColumns("total_", totalColumns), numericColumns("avg_", averageColumns), []string{"numeric total_requests"}), (*Source).pgBouncerStatsRows},
 	"stats_totals": {[]string{
 		"text database", "numeric server_assignment_count xact_count query_count bytes_received bytes_sent xact_time query_time wait_time" +
 			" client_parse_count server_parse_count bind_count client_login_count",
-	}, (*Source).bouncerStatsTotals},
+	}, (*Source).pgBouncerStatsTotalsRows},
 	"stats_averages": {[]string{
 		"text database", "numeric server_assignment_count xact_count query_count bytes_received bytes_sent xact_time query_time wait_time" +
 			" avg_client_parse_count avg_server_parse_count avg_bind_count avg_client_login_count",
-	}, (*Source).bouncerStatsAverages},
-	"totals": {[]string{"text name", "numeric value"}, (*Source).bouncerGrandTotals},
+	}, (*Source).pgBouncerStatsAveragesRows},
+	"totals": {[]string{"text name", "numeric value"}, (*Source).pgBouncerTotalsRows},
 	"pools": {[]string{
 		"text database user", "int4 cl_active cl_waiting cl_active_cancel_req cl_waiting_cancel_req sv_active sv_active_cancel" +
 			" sv_being_canceled sv_idle sv_used sv_tested sv_login maxwait maxwait_us", "text pool_mode load_balance_hosts",
-	}, (*Source).bouncerPools},
+	}, (*Source).pgBouncerPoolRows},
 	"databases": {[]string{
 		"text name host", "int4 port", "text database force_user", "int4 pool_size min_pool_size reserve_pool server_lifetime",
 		"text pool_mode load_balance_hosts", "int4 max_connections current_connections max_client_connections current_client_connections paused disabled",
-	}, (*Source).bouncerDatabases},
+	}, (*Source).pgBouncerDatabaseRows},
 	"users": {[]string{
 		"text name pool_size reserve_pool_size pool_mode",
 		"int4 max_user_connections current_connections max_user_client_connections current_client_connections",
-	}, (*Source).bouncerUsers},
-	"lists":          {[]string{"text list", "int4 items"}, (*Source).bouncerLists},
-	"clients":        {socketColumns, (*Source).bouncerClients},
-	"servers":        {socketColumns, (*Source).bouncerServers},
-	"sockets":        {slices.Concat(socketColumns, bufferColumns), (*Source).bouncerSockets},
-	"active_sockets": {slices.Concat(socketColumns, bufferColumns), (*Source).bouncerActiveSockets},
-	"fds":            {[]string{"int4 fd", "text task user database addr", "int4 port", "int8 cancel", "int4 link", "text client_encoding std_strings datestyle timezone password", "bytea scram_client_key scram_server_key"}, (*Source).bouncerFDs},
-	"config":         {[]string{"text key value default changeable"}, (*Source).bouncerConfig},
-	"mem":            {[]string{"text name", "int4 size used free memtotal"}, (*Source).bouncerMemory},
-	"state":          {[]string{"text key value"}, (*Source).bouncerState},
-	"version":        {[]string{"text version"}, (*Source).bouncerVersion},
+	}, (*Source).pgBouncerUserRows},
+	"lists":          {[]string{"text list", "int4 items"}, (*Source).pgBouncerListRows},
+	"clients":        {socketColumns, (*Source).pgBouncerClientRows},
+	"servers":        {socketColumns, (*Source).pgBouncerServerRows},
+	"sockets":        {slices.Concat(socketColumns, bufferColumns), (*Source).pgBouncerSocketRows},
+	"active_sockets": {slices.Concat(socketColumns, bufferColumns), (*Source).pgBouncerActiveSocketRows},
+	"fds":            {[]string{"int4 fd", "text task user database addr", "int4 port", "int8 cancel", "int4 link", "text client_encoding std_strings datestyle timezone password", "bytea scram_client_key scram_server_key"}, (*Source).pgBouncerFDRows},
+	"config":         {[]string{"text key value default changeable"}, (*Source).pgBouncerConfigRows},
+	"mem":            {[]string{"text name", "int4 size used free memtotal"}, (*Source).pgBouncerMemoryRows},
+	"state":          {[]string{"text key value"}, (*Source).pgBouncerStateRows},
+	"version":        {[]string{"text version"}, (*Source).pgBouncerVersionRows},
 	"dns_hosts":      {[]string{"text hostname", "int8 ttl", "text addrs"}, noRows},
 	"dns_zones":      {[]string{"text zonename", "int8 serial", "int4 count"}, noRows},
 	"peers":          {[]string{"int4 peer_id", "text host", "int4 port pool_size"}, noRows},
@@ -119,9 +119,9 @@ func numericColumns(prefix, names string) []string {
 	return []string{"numeric " + prefix + strings.Join(strings.Fields(names), " "+prefix)}
 }
 
-// showBouncerTable returns the result of PgBouncer's SHOW name, or false if PgBouncer has no such
+// showPgBouncerTable returns the result of PgBouncer's SHOW name, or false if PgBouncer has no such
 // command.
-func (s *Source) showBouncerTable(name string) (Table, bool) {
+func (s *Source) showPgBouncerTable(name string) (Table, bool) {
 	t, ok := bouncerTables[strings.ToLower(name)]
 	if !ok {
 		return Table{}, false
@@ -135,17 +135,17 @@ func (s *Source) showBouncerTable(name string) (Table, bool) {
 	return result, true
 }
 
-// totalValues returns the values for totalColumns.
-func (t *Traffic) totalValues() []string {
+// totalsRow returns the values for totalColumns.
+func (t *Traffic) totalsRow() []string {
 	return []string{
 		formatNumber(t.Lent), formatNumber(t.Transactions), formatNumber(t.Queries), formatNumber(t.Received), formatNumber(t.Sent),
 		formatMicros(t.InTransactions), formatMicros(t.InQueries), formatMicros(t.Waited), formatNumber(t.Parsed), formatNumber(t.Prepared), formatNumber(t.Bound), formatNumber(t.Logins),
 	}
 }
 
-// averageValues returns the values for averageColumns, given one minute of traffic in t. Times are
+// averagesRow returns the values for averageColumns, given one minute of traffic in t. Times are
 // averages per transaction, query or acquired connection; all other values are per second.
-func (t *Traffic) averageValues() []string {
+func (t *Traffic) averagesRow() []string {
 	timePer := func(d time.Duration, n uint64) string { return formatMicros(d / time.Duration(max(n, 1))) }
 	perSecond := func(n uint64) string { return formatNumber(n / 60) }
 	return []string{
@@ -166,39 +166,39 @@ func (s *Source) lastMinuteTraffic() map[string]Traffic {
 	return all
 }
 
-func (s *Source) bouncerStats() (rows [][]string) {
+func (s *Source) pgBouncerStatsRows() (rows [][]string) {
 	lastMinute := s.lastMinuteTraffic()
 	for _, t := range s.PgBouncer.Traffic() {
 		mean := lastMinute[t.Database]
-		rows = append(rows, slices.Concat([]string{t.Database}, t.totalValues(), mean.averageValues(), []string{formatNumber(t.Queries)}))
+		rows = append(rows, slices.Concat([]string{t.Database}, t.totalsRow(), mean.averagesRow(), []string{formatNumber(t.Queries)}))
 	}
 	return rows
 }
 
-func (s *Source) bouncerStatsTotals() (rows [][]string) {
+func (s *Source) pgBouncerStatsTotalsRows() (rows [][]string) {
 	for _, t := range s.PgBouncer.Traffic() {
-		rows = append(rows, append([]string{t.Database}, t.totalValues()...))
+		rows = append(rows, append([]string{t.Database}, t.totalsRow()...))
 	}
 	return rows
 }
 
-func (s *Source) bouncerStatsAverages() (rows [][]string) {
+func (s *Source) pgBouncerStatsAveragesRows() (rows [][]string) {
 	lastMinute := s.lastMinuteTraffic()
 	for _, t := range s.PgBouncer.Traffic() {
 		mean := lastMinute[t.Database]
-		rows = append(rows, append([]string{t.Database}, mean.averageValues()...))
+		rows = append(rows, append([]string{t.Database}, mean.averagesRow()...))
 	}
 	return rows
 }
 
-func (s *Source) bouncerGrandTotals() (rows [][]string) {
+func (s *Source) pgBouncerTotalsRows() (rows [][]string) {
 	names := strings.Fields("server_assignment_count xact_count query_count client_bytes server_bytes xact_time query_time wait_time" +
 		" ps_client_parse_count ps_server_parse_count ps_bind_count client_login_count")
 	all, lastMinute := sumTraffic(s.PgBouncer.Traffic()), sumTraffic(s.PgBouncer.Lately())
-	for i, value := range all.totalValues() {
+	for i, value := range all.totalsRow() {
 		rows = append(rows, []string{"total_" + names[i], value})
 	}
-	for i, value := range lastMinute.averageValues() {
+	for i, value := range lastMinute.averagesRow() {
 		rows = append(rows, []string{"avg_" + names[i], value})
 	}
 	return rows
@@ -256,7 +256,7 @@ func (s *Source) usageByPool() map[poolKey]*poolUsage {
 	return all
 }
 
-func (s *Source) bouncerPools() (rows [][]string) {
+func (s *Source) pgBouncerPoolRows() (rows [][]string) {
 	for k, c := range s.usageByPool() {
 		rows = append(rows, []string{
 			k.database, k.user, formatNumber(c.clients - c.waiting), formatNumber(c.waiting), "0", "0", formatNumber(c.active), "0", "0", formatNumber(c.idle), "0", "0", "0",
@@ -296,7 +296,7 @@ func (s *Source) userNames(pools map[poolKey]*poolUsage) []string {
 	return slices.Compact(names)
 }
 
-func (s *Source) bouncerDatabases() (rows [][]string) {
+func (s *Source) pgBouncerDatabaseRows() (rows [][]string) {
 	pools := s.usageByPool()
 	for _, name := range s.databaseNames() {
 		clients, connections := 0, 0
@@ -325,7 +325,7 @@ func (s *Source) bouncerDatabases() (rows [][]string) {
 	return rows
 }
 
-func (s *Source) bouncerUsers() (rows [][]string) {
+func (s *Source) pgBouncerUserRows() (rows [][]string) {
 	pools := s.usageByPool()
 	for _, name := range s.userNames(pools) {
 		clients, connections := 0, 0
@@ -342,7 +342,7 @@ func (s *Source) bouncerUsers() (rows [][]string) {
 	return rows
 }
 
-func (s *Source) bouncerLists() [][]string {
+func (s *Source) pgBouncerListRows() [][]string {
 	pools, servers, login := s.usageByPool(), 0, 0
 	clients := s.Clients()
 	for _, c := range clients {
@@ -371,7 +371,7 @@ func (s *Source) bouncerLists() [][]string {
 	}
 }
 
-func (s *Source) bouncerClients() (rows [][]string) {
+func (s *Source) pgBouncerClientRows() (rows [][]string) {
 	all := s.Clients()
 	slices.SortFunc(all, func(a, b Client) int { return cmp.Compare(a.ID, b.ID) })
 	for _, c := range all {
@@ -385,48 +385,48 @@ func (s *Source) bouncerClients() (rows [][]string) {
 			state = "active"
 		}
 		if c.Node != "" {
-			link = formatPtr("S", uint64(c.ServerPID))
+			link = formatConnID("S", uint64(c.ServerPID))
 		}
 		rows = append(rows, slices.Concat(
 			[]string{"C", c.User, c.Database, replication, state}, splitAddress(c.Address), splitAddress(c.Local),
 			[]string{
-				formatBouncerTime(c.Begun), formatBouncerTime(c.Asked), formatNumber(int(c.Waits.Seconds())), formatNumber(c.Waits.Microseconds() % 1e6), "0",
-				formatPtr("C", c.ID), link, "0", c.TLS, c.Application, formatNumber(c.Statements), formatNumber(c.ID),
+				formatPgBouncerTime(c.Begun), formatPgBouncerTime(c.Asked), formatNumber(int(c.Waits.Seconds())), formatNumber(c.Waits.Microseconds() % 1e6), "0",
+				formatConnID("C", c.ID), link, "0", c.TLS, c.Application, formatNumber(c.Statements), formatNumber(c.ID),
 			}))
 	}
 	return rows
 }
 
-func (s *Source) bouncerServers() (rows [][]string) {
+func (s *Source) pgBouncerServerRows() (rows [][]string) {
 	for _, c := range s.Servers() {
 		link := ""
 		if c.Client != "" {
-			link = formatPtr("C", c.ClientID)
+			link = formatConnID("C", c.ClientID)
 		}
 		rows = append(rows, slices.Concat(
 			[]string{"S", c.User, c.Database, "none", c.State}, splitAddress(c.Node), []string{"", "0"},
 			[]string{
-				formatBouncerTime(c.Begun), formatBouncerTime(cmp.Or(c.Used, c.Begun)), "0", "0", "0",
-				formatPtr("S", uint64(c.PID)), link, formatNumber(c.PID), c.TLS, c.Application, "0", formatNumber(c.PID),
+				formatPgBouncerTime(c.Begun), formatPgBouncerTime(cmp.Or(c.Used, c.Begun)), "0", "0", "0",
+				formatConnID("S", uint64(c.PID)), link, formatNumber(c.PID), c.TLS, c.Application, "0", formatNumber(c.PID),
 			}))
 	}
 	return sortRows(rows)
 }
 
-func (s *Source) bouncerSockets() (rows [][]string) {
-	for _, row := range slices.Concat(s.bouncerClients(), s.bouncerServers()) {
+func (s *Source) pgBouncerSocketRows() (rows [][]string) {
+	for _, row := range slices.Concat(s.pgBouncerClientRows(), s.pgBouncerServerRows()) {
 		rows = append(rows, slices.Concat(row, slices.Repeat([]string{"0"}, 7)))
 	}
 	return rows
 }
 
-func (s *Source) bouncerActiveSockets() [][]string {
-	return slices.DeleteFunc(s.bouncerSockets(), func(row []string) bool { return row[4] != "active" })
+func (s *Source) pgBouncerActiveSocketRows() [][]string {
+	return slices.DeleteFunc(s.pgBouncerSocketRows(), func(row []string) bool { return row[4] != "active" })
 }
 
-// bouncerFDs returns the rows of SHOW FDS: the open client and server sockets. Cancel keys,
+// pgBouncerFDRows returns the rows of SHOW FDS: the open client and server sockets. Cancel keys,
 // passwords and SCRAM keys are always NULL.
-func (s *Source) bouncerFDs() (rows [][]string) {
+func (s *Source) pgBouncerFDRows() (rows [][]string) {
 	row := func(fd int, task, user, database, address string, link int) {
 		linked := Null
 		if link > 0 {
@@ -443,12 +443,12 @@ func (s *Source) bouncerFDs() (rows [][]string) {
 	return rows
 }
 
-// formatPtr returns the ID of a connection for the ptr and link columns, where PgBouncer shows a
+// formatConnID returns the ID of a connection for the ptr and link columns, where PgBouncer shows a
 // memory address.
-func formatPtr(kind string, id uint64) string { return kind + strconv.FormatUint(id, 10) }
+func formatConnID(kind string, id uint64) string { return kind + strconv.FormatUint(id, 10) }
 
-// formatBouncerTime formats t as PgBouncer does.
-func formatBouncerTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
+// formatPgBouncerTime formats t as PgBouncer does.
+func formatPgBouncerTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
 // splitAddress splits an address into host and port. A Unix socket has port 0. For a node that is
 // one of several with one DNS name ("name/IP:port"), the host is the IP address.
@@ -464,15 +464,15 @@ func splitAddress(address string) []string {
 	return []string{host, address[i+1:]}
 }
 
-func (s *Source) bouncerConfig() (rows [][]string) {
+func (s *Source) pgBouncerConfigRows() (rows [][]string) {
 	for _, c := range s.PgBouncer.Config() {
 		rows = append(rows, []string{c.Key, c.Value, c.Default, formatBool(c.Changes != "" && c.Changes != Restart)})
 	}
 	return rows
 }
 
-// bouncerMemory returns the rows of SHOW MEM: Go's heap and stacks, in units of 1 kB.
-func (s *Source) bouncerMemory() [][]string {
+// pgBouncerMemoryRows returns the rows of SHOW MEM: Go's heap and stacks, in units of 1 kB.
+func (s *Source) pgBouncerMemoryRows() [][]string {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	row := func(name string, used, free uint64) []string {
@@ -481,18 +481,18 @@ func (s *Source) bouncerMemory() [][]string {
 	return [][]string{row("heap", m.HeapInuse, m.HeapIdle-m.HeapReleased), row("stacks", m.StackInuse, 0)}
 }
 
-func (s *Source) bouncerState() [][]string {
+func (s *Source) pgBouncerStateRows() [][]string {
 	paused, suspended := s.Gate != nil && s.Gate.Paused(""), s.Gate != nil && s.Gate.Suspended()
 	return [][]string{{"active", formatBool(!paused && !suspended)}, {"paused", formatBool(paused)}, {"suspended", formatBool(suspended)}}
 }
 
-func (s *Source) bouncerVersion() [][]string {
+func (s *Source) pgBouncerVersionRows() [][]string {
 	return [][]string{{"PgBouncer " + s.PgBouncer.Version + " (lsnproxy " + s.status().Version + ")"}}
 }
 
-// addBouncerHelp adds PgBouncer's commands to the rows of SHOW HELP. Where the proxy has a command
+// addPgBouncerHelp adds PgBouncer's commands to the rows of SHOW HELP. Where the proxy has a command
 // of the same name, PgBouncer's replaces it.
-func (s *Source) addBouncerHelp(own [][]string) [][]string {
+func (s *Source) addPgBouncerHelp(own [][]string) [][]string {
 	rows := slices.DeleteFunc(own, func(row []string) bool {
 		_, hidden := bouncerTables[strings.ToLower(strings.TrimPrefix(row[0], "SHOW "))]
 		return hidden

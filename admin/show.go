@@ -109,7 +109,7 @@ var showCommands = []showCommand{
 		[]string{"coordinates", "phase", "blocked", "why", "remedy", "next_leader", "next_blocked", "next_why", "next_remedy", "maintenance_until"},
 		failoverRows,
 	},
-	{"concerns", "warnings about the nodes while there is a leader, with suggested actions", []string{"node", "why", "remedy"}, concernRows},
+	{"concerns", "warnings about the nodes while there is a leader, with suggested actions", []string{"node", "why", "remedy"}, warningRows},
 	{
 		"freshness", "state of the WAL stream, and whether reads at level auto query the leader's LSN",
 		[]string{"consistency", "alone", "other_proxies", "wal_stream", "position", "lag_bytes", "databases", "why", "remedy"},
@@ -118,7 +118,7 @@ var showCommands = []showCommand{
 	{
 		"advice", "dry-run results (reads.advise): how many statements would have run on followers, and how many would have been stale with round-robin balancing",
 		[]string{"database", "statement", "count", "followers", "waited", "wait_mean", "late", "stale"},
-		adviceRows,
+		dryRunRows,
 	},
 	{
 		"failovers", "history of leader changes, available even while the database is down",
@@ -134,8 +134,8 @@ func (s *Source) status() Status {
 	return s.Status()
 }
 
-// cluster returns the state of the election, or false if this proxy takes part in none.
-func (s *Source) cluster() (*Cluster, bool) {
+// electionState returns the state of the election, or false if this proxy takes part in none.
+func (s *Source) electionState() (*Cluster, bool) {
 	c := s.status().Cluster
 	return c, c != nil
 }
@@ -214,7 +214,7 @@ func configRows(s *Source) (rows [][]string) {
 }
 
 func memberRows(s *Source) (rows [][]string) {
-	c, ok := s.cluster()
+	c, ok := s.electionState()
 	if !ok {
 		return nil
 	}
@@ -225,7 +225,7 @@ func memberRows(s *Source) (rows [][]string) {
 }
 
 func leaseRows(s *Source) [][]string {
-	c, ok := s.cluster()
+	c, ok := s.electionState()
 	if !ok {
 		return nil
 	}
@@ -257,7 +257,7 @@ func failoverRows(s *Source) [][]string {
 	}}
 }
 
-func concernRows(s *Source) (rows [][]string) {
+func warningRows(s *Source) (rows [][]string) {
 	if f := s.status().Failover; f != nil {
 		for _, c := range f.Concerns {
 			rows = append(rows, []string{c.Node, c.Why, c.Remedy})
@@ -266,7 +266,7 @@ func concernRows(s *Source) (rows [][]string) {
 	return rows
 }
 
-func adviceRows(s *Source) (rows [][]string) {
+func dryRunRows(s *Source) (rows [][]string) {
 	for _, a := range s.Snapshot().Advice {
 		waited, mean := a.Waits.count(), ""
 		if waited > 0 {
@@ -278,7 +278,7 @@ func adviceRows(s *Source) (rows [][]string) {
 }
 
 func failoverHistoryRows(s *Source) (rows [][]string) {
-	c, ok := s.cluster()
+	c, ok := s.electionState()
 	if !ok {
 		return nil
 	}

@@ -42,11 +42,11 @@ var streamMetrics = []metric{
 				out(boolToFloat(s.Stream.States[state]), state)
 			}
 		}),
-	newCounter("wal_stream_bytes_total", "Bytes of WAL received from the leader.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Stream.Bytes })),
+	newCounter("wal_stream_bytes_total", "Bytes of WAL received from the leader.", nil, collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.Bytes })),
 	newGauge("wal_stream_lag_bytes", "WAL that the leader had flushed and the proxy had not yet received, as of the leader's last message.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Stream.LagBytes })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.LagBytes })),
 	newCounter("wal_stream_restarts_total", "Restarts of the WAL stream. The proxy treats each restart as a write to all tables.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Stream.Restarts })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.Restarts })),
 	newCounter("wal_stream_commits_total", "Commits decoded from the WAL stream, by which reads must wait for them: none, reads of the changed tables, of the database, or of the cluster.", []string{"scope"},
 		func(s *Snapshot, out emitFunc) {
 			for _, scope := range slices.Sorted(maps.Keys(s.Stream.Commits)) {
@@ -54,10 +54,10 @@ var streamMetrics = []metric{
 			}
 		}),
 	newCounter("wal_stream_catalog_changes_total", "Times the WAL stream invalidated the proxy's cached catalog of a database.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Stream.CatalogChanges })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.CatalogChanges })),
 	newCounter("wal_stream_map_loads_total", "Times a database's map from relation files to table names was loaded from a follower.", nil,
-		unlabeled(func(s *Snapshot) uint64 { return s.Stream.MapLoads })),
-	newGauge("wal_stream_databases", "Databases whose commits are tracked by table.", nil, unlabeled(func(s *Snapshot) int { return s.Stream.Databases })),
+		collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.MapLoads })),
+	newGauge("wal_stream_databases", "Databases whose commits are tracked by table.", nil, collectUnlabeled(func(s *Snapshot) int { return s.Stream.Databases })),
 	newGauge("alone", "1 if no other proxy serves the same cluster, so that reads at level auto need not query the leader's LSN.", nil,
 		func(s *Snapshot, out emitFunc) { out(boolToFloat(s.Stream.Alone)) }),
 }

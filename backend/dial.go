@@ -46,7 +46,7 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, cancelKey: h.Key, Demanded: h.AuthMethod, encrypt: cancelEncrypter(h, address, login)}
+	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, cancelKey: h.Key, Demanded: h.AuthMethod, encrypt: newCancelTLSStarter(h, address, login)}
 	if err = c.loadInitialSettings(ctx, h, login); err == nil {
 		err = verifyServer(ctx, h, login.Verify)
 	}
@@ -113,16 +113,16 @@ func checkIdentity(h *servers.Conn, check func(Identity) error) error {
 // with the end of the last response.
 func drainReadBuffer(ctx context.Context, h *servers.Conn) error {
 	for h.Frontend.ReadBufferLen() > 0 {
-		if _, err := queryContext(ctx, h, ""); err != nil && !Refused(err) {
+		if _, err := runQueryWithContext(ctx, h, ""); err != nil && !Refused(err) {
 			return err
 		}
 	}
 	return nil
 }
 
-// cancelEncrypter returns a function that starts TLS on the connection for a cancel request, or nil
+// newCancelTLSStarter returns a function that starts TLS on the connection for a cancel request, or nil
 // if h is not encrypted.
-func cancelEncrypter(h *servers.Conn, address string, login Login) func(context.Context, net.Conn) (net.Conn, error) {
+func newCancelTLSStarter(h *servers.Conn, address string, login Login) func(context.Context, net.Conn) (net.Conn, error) {
 	if _, encrypted := h.Conn.(*reactor.TLS); !encrypted {
 		return nil
 	}

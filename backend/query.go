@@ -32,17 +32,17 @@ func Ask(ctx context.Context, address string, login Login, sql string) ([][]stri
 	}
 	h.SetReadLimits(maxResponseMessage, maxResponse)
 	defer h.Conn.Close()
-	rows, err := queryContext(ctx, h, sql)
+	rows, err := runQueryWithContext(ctx, h, sql)
 	if _, refused := errors.AsType[*pgconn.PgError](err); err == nil || refused {
 		h.Frontend.Send(&pgproto3.Terminate{})
 		_ = h.Frontend.Flush()
 	}
-	return verifyResult(h, login.Verify, rows, err)
+	return verifyServerAfterQuery(h, login.Verify, rows, err)
 }
 
-// verifyResult returns a query's rows and error unchanged, unless the check function rejects the
+// verifyServerAfterQuery returns a query's rows and error unchanged, unless the check function rejects the
 // identity of the server that responded.
-func verifyResult(h *servers.Conn, check func(Identity) error, rows [][]string, err error) ([][]string, error) {
+func verifyServerAfterQuery(h *servers.Conn, check func(Identity) error, rows [][]string, err error) ([][]string, error) {
 	if err == nil || Refused(err) {
 		if identityErr := checkIdentity(h, check); identityErr != nil {
 			return nil, identityErr
@@ -89,8 +89,8 @@ func (l *Line) Long() { l.conn.SetReadLimits(maxResponseMessage, maxResponse) }
 // an error response from the server, the Line is unusable.
 func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	if l.loop == nil {
-		rows, err := queryContext(ctx, l.conn, sql)
-		return verifyResult(l.conn, l.login.Verify, rows, err)
+		rows, err := runQueryWithContext(ctx, l.conn, sql)
+		return verifyServerAfterQuery(l.conn, l.login.Verify, rows, err)
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -106,7 +106,7 @@ func (l *Line) AskUntil(deadline time.Time, sql string) ([][]string, error) {
 		return nil, err
 	}
 	rows, err := runQuery(l.conn, sql)
-	return verifyResult(l.conn, l.login.Verify, rows, err)
+	return verifyServerAfterQuery(l.conn, l.login.Verify, rows, err)
 }
 
 // Close sends Terminate and closes the connection.
@@ -117,8 +117,8 @@ func (l *Line) Close() {
 	_ = l.conn.Conn.Close()
 }
 
-// queryContext runs sql and returns its rows. It gives up when ctx ends.
-func queryContext(ctx context.Context, h *servers.Conn, sql string) ([][]string, error) {
+// runQueryWithContext runs sql and returns its rows. It gives up when ctx ends.
+func runQueryWithContext(ctx context.Context, h *servers.Conn, sql string) ([][]string, error) {
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	rows, err := runQuery(h, sql)

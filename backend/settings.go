@@ -90,7 +90,7 @@ func queryTriggerSettings(ctx context.Context, h *servers.Conn, defaults map[str
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name), pg_catalog.getdatabaseencoding()), 'hex')," +
 		" pg_catalog.encode(pg_catalog.convert_to(reset_val, pg_catalog.getdatabaseencoding()), 'hex')" +
 		" FROM pg_catalog.pg_settings WHERE source OPERATOR(pg_catalog.=) 'session' AND name OPERATOR(pg_catalog.!~) '^transaction_'; COMMIT"
-	rows, err := queryContext(ctx, h, sql)
+	rows, err := runQueryWithContext(ctx, h, sql)
 	if err != nil {
 		return nil, err
 	}

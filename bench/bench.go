@@ -138,7 +138,7 @@ func Compare(ctx context.Context, o Options) (*Report, error) {
 		return nil, err
 	}
 	for _, cell := range o.Cells() {
-		runs, err := systems.measureCell(ctx, o, load, cell)
+		runs, err := systems.measureAllSystems(ctx, o, load, cell)
 		report.Runs = append(report.Runs, runs...)
 		if err != nil {
 			return report, err
@@ -147,9 +147,9 @@ func Compare(ctx context.Context, o Options) (*Report, error) {
 	return report, nil
 }
 
-// measureCell measures every system in one benchmark case. If Options.Latencies is set, it then
+// measureAllSystems measures every system in one benchmark case. If Options.Latencies is set, it then
 // repeats the rounds at a fixed rate.
-func (l *systemSet) measureCell(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
+func (l *systemSet) measureAllSystems(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
 	runs, err := l.runRounds(ctx, o, load, cell)
 	if err != nil || !o.Latencies || findWorkload(cell.Workload).customTransaction != nil {
 		return runs, err
@@ -170,13 +170,13 @@ func (l *systemSet) runRounds(ctx context.Context, o Options, load pgbench, cell
 	for round := range o.Rounds {
 		for i := range systems {
 			s := systems[(round+i)%len(systems)]
-			if err := s.awaitAlone(ctx); err != nil {
+			if err := s.awaitSoleProxy(ctx); err != nil {
 				return runs, err
 			}
 			if round == 0 && o.Warmup > 0 {
 				warm := load
 				warm.seconds = o.Warmup
-				if _, err := warm.runCell(ctx, s, cell, func() {}); err != nil {
+				if _, err := warm.runWorkload(ctx, s, cell, func() {}); err != nil {
 					return runs, fmt.Errorf("%s, warming up: %w", s.name, err)
 				}
 			}
@@ -203,7 +203,7 @@ func (l *systemSet) runRounds(ctx context.Context, o Options, load pgbench, cell
 func (s *system) measureRun(ctx context.Context, load pgbench, cell Cell) (Run, error) {
 	run := Run{Cell: cell, System: s.name, Variant: s.variant, Note: s.note, Level: s.level, Began: time.Now(), Load: loadAverage()}
 	if s.server == nil {
-		m, err := load.runCell(ctx, s, cell, func() {})
+		m, err := load.runWorkload(ctx, s, cell, func() {})
 		run.Measurement = m
 		return run, err
 	}
@@ -220,7 +220,7 @@ func (s *system) measureRun(ctx context.Context, load pgbench, cell Cell) (Run, 
 		rss, err := s.server.Resident()
 		run.RSS, rssErr = max(run.RSS, rss), errors.Join(rssErr, err)
 	}
-	run.Measurement, err = load.runCell(ctx, s, cell, sampleRSS)
+	run.Measurement, err = load.runWorkload(ctx, s, cell, sampleRSS)
 	if err != nil {
 		return run, fmt.Errorf("%w\noutput of %s:\n%s", err, s.name, s.server.LogTail())
 	}

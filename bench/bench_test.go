@@ -90,7 +90,7 @@ func TestSystemsAreStopped(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	l := &systemSet{dir: t.TempDir()}
 	s := &system{name: "sleeper"}
-	err = l.launch(t.Context(), s, func(string) (*process.Process, error) {
+	err = l.startSystem(t.Context(), s, func(string) (*process.Process, error) {
 		return process.Start(exec.Command(path, "1000"), nil, l.dir+"/log")
 	}, func(context.Context) error { return nil })
 	if err != nil {

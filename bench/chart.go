@@ -31,7 +31,7 @@ func (r *Report) SVG() string {
 	for _, c := range r.Options.Cells() {
 		longest := 0.0
 		for _, name := range r.systemNames(c) {
-			if cpu := values(r.collectSeries(c, name).cpu); len(cpu) > 0 {
+			if cpu := extractValues(r.collectSeries(c, name).cpu); len(cpu) > 0 {
 				longest = max(longest, newSpread(cpu).Max)
 			}
 		}
@@ -41,7 +41,7 @@ func (r *Report) SVG() string {
 		y += rowHeight + 8
 		writeSVGText(&b, 0, y, "font-weight='bold'", fmt.Sprintf("%s, %s protocol, clients: %d", c.Workload, c.Mode, c.Clients))
 		for _, name := range r.systemNames(c) {
-			cpu := values(r.collectSeries(c, name).cpu)
+			cpu := extractValues(r.collectSeries(c, name).cpu)
 			if len(cpu) == 0 {
 				continue
 			}

@@ -18,11 +18,11 @@ func (r *Report) Ratios() Ratios {
 	all := make(Ratios)
 	for _, c := range r.Options.Cells() {
 		ours, peer := r.collectSeries(c, Proxy), r.collectSeries(c, PgBouncerLeader)
-		_, p99, _, _ := r.percentiles(c, Proxy)
-		_, peer99, _, _ := r.percentiles(c, PgBouncerLeader)
+		_, p99, _, _ := r.latencyPercentiles(c, Proxy)
+		_, peer99, _, _ := r.latencyPercentiles(c, PgBouncerLeader)
 		cell := fmt.Sprintf("%s, %s, %d clients: ", c.Workload, c.Mode, c.Clients)
 		for measure, v := range map[string][]float64{
-			"processor time": ratios(ours.cpu, peer.cpu), "latency": ratios(ours.latency, peer.latency), "p99": ratios(p99, peer99),
+			"processor time": ratiosByRound(ours.cpu, peer.cpu), "latency": ratiosByRound(ours.latency, peer.latency), "p99": ratiosByRound(p99, peer99),
 		} {
 			if len(v) > 0 {
 				all[cell+measure] = newSpread(v)

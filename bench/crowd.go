@@ -75,7 +75,7 @@ func (c Crowd) Run(ctx context.Context) ([]Served, error) {
 		if s.server == nil {
 			continue
 		}
-		if err := s.awaitAlone(ctx); err != nil {
+		if err := s.awaitSoleProxy(ctx); err != nil {
 			return all, err
 		}
 		served, err := c.measureSystem(ctx, s)

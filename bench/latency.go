@@ -81,26 +81,26 @@ func (r *Report) writeLatencyTable(b *strings.Builder, workload, mode string) {
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
 		for _, name := range r.systemNames(cell) {
-			p50, p99, p999, rate := r.percentiles(cell, name)
+			p50, p99, p999, rate := r.latencyPercentiles(cell, name)
 			if rate == 0 {
 				continue
 			}
-			_, peer, _, _ := r.percentiles(cell, PgBouncerLeader)
+			_, peer, _, _ := r.latencyPercentiles(cell, PgBouncerLeader)
 			fmt.Fprintf(b, "| %d | %d | %s | %s | %s | %s | %s |\n", clients, rate, name,
-				formatSpread("%.2f", values(p50)), formatSpread("%.2f", values(p99)), formatSpread("%.2f", values(p999)), formatSpread("%.2f", ratios(p99, peer)))
+				formatSpread("%.2f", extractValues(p50)), formatSpread("%.2f", extractValues(p99)), formatSpread("%.2f", extractValues(p999)), formatSpread("%.2f", ratiosByRound(p99, peer)))
 		}
 	}
 }
 
-func (r *Report) percentiles(c Cell, name string) (p50, p99, p999 map[int]float64, rate int) {
+func (r *Report) latencyPercentiles(c Cell, name string) (p50, p99, p999 map[int]float64, rate int) {
 	p50, p99, p999 = make(map[int]float64), make(map[int]float64), make(map[int]float64)
 	for _, run := range r.Runs {
 		if run.Cell == c && run.System == name && run.Rate > 0 {
 			rate = run.Rate
-			p50[run.Round], p99[run.Round], p999[run.Round] = millis(run.P50), millis(run.P99), millis(run.P999)
+			p50[run.Round], p99[run.Round], p999[run.Round] = formatMillis(run.P50), formatMillis(run.P99), formatMillis(run.P999)
 		}
 	}
 	return p50, p99, p999, rate
 }
 
-func millis(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
+func formatMillis(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }

@@ -15,7 +15,7 @@ import (
 // from writes.
 func (l *systemSet) startOdyssey(ctx context.Context, o Options, leader string) error {
 	s := &system{name: Odyssey, appliesTo: allCells, note: fmt.Sprintf("%d server connections in transaction pooling", o.Pool)}
-	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
+	return l.startSystem(ctx, s, func(listen string) (*process.Process, error) {
 		base := filepath.Join(l.dir, "odyssey")
 		if err := os.WriteFile(base+".conf", []byte(l.odysseyConfig(o, listen, leader)), 0o600); err != nil {
 			return nil, err

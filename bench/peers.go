@@ -206,7 +206,7 @@ func (l *systemSet) startPgBouncer(ctx context.Context, o Options, target string
 		return err
 	}
 	p.certificate, p.key, p.socketDir, p.authFile = l.certificate, l.key, l.socketDir, l.authFile
-	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
+	return l.startSystem(ctx, s, func(listen string) (*process.Process, error) {
 		config, err := p.render(listen, target)
 		if err != nil {
 			return nil, err
@@ -230,7 +230,7 @@ func (l *systemSet) startPgBouncer(ctx context.Context, o Options, target string
 // each process keeps a connection to every server.
 func (l *systemSet) startPgpool(ctx context.Context, o Options, c *pgcluster.Cluster) error {
 	s := &system{name: Pgpool, appliesTo: allCells, note: "statement-level load balancing over all servers; each client has a process and a connection to each server"}
-	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
+	return l.startSystem(ctx, s, func(listen string) (*process.Process, error) {
 		host, port, err := net.SplitHostPort(listen)
 		if err != nil {
 			return nil, err

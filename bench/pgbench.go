@@ -82,9 +82,9 @@ func (p pgbench) createTables(ctx context.Context, address string, scale int) er
 	return nil
 }
 
-// runCell runs the load of one benchmark case against the system s for p.seconds. It calls the
+// runWorkload runs the load of one benchmark case against the system s for p.seconds. It calls the
 // callback periodically while the load runs.
-func (p pgbench) runCell(ctx context.Context, s *system, c Cell, during func()) (Measurement, error) {
+func (p pgbench) runWorkload(ctx context.Context, s *system, c Cell, during func()) (Measurement, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.seconds)*time.Second+30*time.Second)
 	defer cancel()
 	w := findWorkload(c.Workload)

@@ -20,7 +20,7 @@ func (l *systemSet) startPgDog(ctx context.Context, o Options, c *pgcluster.Clus
 	}
 	each, note := o.poolSizePerServer(c)
 	s := &system{name: PgDog, appliesTo: allCells, note: note}
-	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
+	return l.startSystem(ctx, s, func(listen string) (*process.Process, error) {
 		method := "trust"
 		if o.Password {
 			method = "scram"

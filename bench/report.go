@@ -31,7 +31,7 @@ func (r *Report) Markdown() string {
 			switch w := findWorkload(workload); {
 			case !w.supportsMode(mode):
 			case o.Vary.Setting != "":
-				r.writeVaryTable(&b, workload, mode)
+				r.writeSettingComparison(&b, workload, mode)
 			case w.splitConnections:
 				r.writeStaleTable(&b, workload, mode)
 			default:
@@ -56,13 +56,13 @@ func (r *Report) writeTable(b *strings.Builder, workload, mode string) {
 			s, direct, peer := r.collectSeries(cell, name), r.collectSeries(cell, DirectLeader), r.collectSeries(cell, PgBouncerLeader)
 			label := strings.TrimSuffix(name+", "+s.variant, ", ")
 			fmt.Fprintf(b, "| %d | %s | %s | %s | %s | %s | %s | %s | %s |\n", clients, label,
-				formatSpread("%.0f", values(s.tps)),
-				formatSpread("%.2f", ratios(s.tps, direct.tps)),
-				formatSpread("%.2f", ratios(s.tps, peer.tps)),
-				formatSpread("%.3f", values(s.latency)),
-				formatSpread("%.1f", values(s.cpu)),
-				formatSpread("%.2f", ratios(s.cpu, peer.cpu)),
-				formatSpread("%.1f", values(s.rss)))
+				formatSpread("%.0f", extractValues(s.tps)),
+				formatSpread("%.2f", ratiosByRound(s.tps, direct.tps)),
+				formatSpread("%.2f", ratiosByRound(s.tps, peer.tps)),
+				formatSpread("%.3f", extractValues(s.latency)),
+				formatSpread("%.1f", extractValues(s.cpu)),
+				formatSpread("%.2f", ratiosByRound(s.cpu, peer.cpu)),
+				formatSpread("%.1f", extractValues(s.rss)))
 			if note := label + ": " + s.note; s.note != "" && !slices.Contains(notes, note) {
 				notes = append(notes, note)
 			}
@@ -82,8 +82,8 @@ func (r *Report) writeBaselineTable(b *strings.Builder, workload, mode string) {
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
 		s, base := r.collectSeries(cell, Proxy), r.collectSeries(cell, Baseline)
-		fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, formatSpread("%.3f", ratios(s.tps, base.tps)),
-			formatSpread("%.3f", ratios(s.latency, base.latency)), formatSpread("%.3f", ratios(s.cpu, base.cpu)))
+		fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, formatSpread("%.3f", ratiosByRound(s.tps, base.tps)),
+			formatSpread("%.3f", ratiosByRound(s.latency, base.latency)), formatSpread("%.3f", ratiosByRound(s.cpu, base.cpu)))
 	}
 }
 
@@ -96,7 +96,7 @@ func (r *Report) writeStaleTable(b *strings.Builder, workload, mode string) {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
 		for _, name := range r.systemNames(cell) {
 			s := r.collectSeries(cell, name)
-			fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, name, formatSpread("%.2f%%", values(s.stale)), formatSpread("%.0f", values(s.tps)))
+			fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, name, formatSpread("%.2f%%", extractValues(s.stale)), formatSpread("%.0f", extractValues(s.tps)))
 		}
 	}
 }
@@ -152,7 +152,7 @@ func (r *Report) collectSeries(c Cell, name string) series {
 	return s
 }
 
-func values(byRound map[int]float64) []float64 {
+func extractValues(byRound map[int]float64) []float64 {
 	var v []float64
 	for _, x := range byRound {
 		v = append(v, x)

@@ -31,7 +31,7 @@ func TestRatiosAreTakenWithinARound(t *testing.T) {
 	// The machine is twice as fast in round 1. Round 2 is missing from b, and b is zero in round 3.
 	a := map[int]float64{0: 50, 1: 100, 2: 80, 3: 5}
 	b := map[int]float64{0: 100, 1: 200, 3: 0}
-	got := ratios(a, b)
+	got := ratiosByRound(a, b)
 	slices.Sort(got)
 	if !slices.Equal(got, []float64{0.5, 0.5}) {
 		t.Errorf("got %v", got)

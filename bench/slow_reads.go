@@ -44,7 +44,7 @@ func (r *SlowReadsReport) Markdown() string {
 	b.WriteString("| statement | without | with | ratio |\n|---|---|---|---|\n")
 	row := func(name string, without, with map[int]float64) {
 		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", name,
-			formatSpread("%.2f", values(without)), formatSpread("%.2f", values(with)), formatSpread("%.2f", ratios(with, without)))
+			formatSpread("%.2f", extractValues(without)), formatSpread("%.2f", extractValues(with)), formatSpread("%.2f", ratiosByRound(with, without)))
 	}
 	row("short read", r.Reads, r.ReadsWithSlow)
 	row("write", r.Writes, r.WritesWithSlow)
@@ -67,7 +67,7 @@ func MeasureSlowReads(ctx context.Context, o Options) (*SlowReadsReport, error) 
 	clients := max(o.Clients[0], 2)
 	setup := fmt.Sprintf(`CREATE TABLE settled (id int PRIMARY KEY, n int); CREATE TABLE changing (LIKE settled INCLUDING ALL);
 		INSERT INTO settled SELECT generate_series(0, %d), 0; INSERT INTO changing TABLE settled`, clients)
-	if err := errors.Join(execute(ctx, cluster.Leader().URL("postgres"), setup), cluster.WaitStreaming(ctx)); err != nil {
+	if err := errors.Join(execSQL(ctx, cluster.Leader().URL("postgres"), setup), cluster.WaitStreaming(ctx)); err != nil {
 		return nil, err
 	}
 	dir, err := os.MkdirTemp("", "slow-reads")
@@ -131,7 +131,7 @@ func measureShortStatements(ctx context.Context, o Options, url string, clients 
 	}
 	p99 := func(all []time.Duration) float64 {
 		slices.Sort(all)
-		return millis(all[int(0.99*float64(len(all)-1))])
+		return formatMillis(all[int(0.99*float64(len(all)-1))])
 	}
 	return p99(latencies[shortRead]), p99(latencies[shortWrite]), nil
 }

@@ -12,9 +12,9 @@ func newSpread(values []float64) Spread {
 	return Spread{Median: (v[(n-1)/2] + v[n/2]) / 2, Min: v[0], Max: v[n-1]}
 }
 
-// ratios divides a by b for each round. Only runs of the same round are close enough in time for
+// ratiosByRound divides a by b for each round. Only runs of the same round are close enough in time for
 // the machine's speed to be comparable.
-func ratios(a, b map[int]float64) []float64 {
+func ratiosByRound(a, b map[int]float64) []float64 {
 	var r []float64
 	for round, v := range a {
 		if w, measured := b[round]; measured && w != 0 {

@@ -140,7 +140,7 @@ func (l *systemSet) start(ctx context.Context, o Options, cs clusters) error {
 		for _, n := range cs.proxy.Nodes() {
 			l.systems[len(l.systems)-1].dataDirs = append(l.systems[len(l.systems)-1].dataDirs, n.DataDir())
 		}
-		l.systems = o.Vary.makeVariants(l.systems[len(l.systems)-1])
+		l.systems = o.Vary.systemPerSettingValue(l.systems[len(l.systems)-1])
 	}
 	return nil
 }
@@ -209,9 +209,9 @@ func (l *systemSet) startLsnproxy(ctx context.Context, o Options, c *pgcluster.C
 	return err
 }
 
-// awaitAlone waits until lsnproxy reports that no other proxy uses its cluster, and
+// awaitSoleProxy waits until lsnproxy reports that no other proxy uses its cluster, and
 // records its level. It does nothing for other systems.
-func (s *system) awaitAlone(ctx context.Context) error {
+func (s *system) awaitSoleProxy(ctx context.Context) error {
 	if s.proxy == nil {
 		return nil
 	}
@@ -234,9 +234,9 @@ func (l *systemSet) setAddress(s *system, address string) {
 	}
 }
 
-// launch starts the system s on a free port, and waits up to 10 seconds for the ready function to
+// startSystem starts the system s on a free port, and waits up to 10 seconds for the ready function to
 // succeed.
-func (l *systemSet) launch(ctx context.Context, s *system, start func(listen string) (*process.Process, error), ready func(context.Context) error) error {
+func (l *systemSet) startSystem(ctx context.Context, s *system, start func(listen string) (*process.Process, error), ready func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	address := ports.NextAddress()

@@ -30,8 +30,8 @@ func ParseVary(text string) (Vary, error) {
 	return v, nil
 }
 
-// makeVariants returns a copy of the system for each value, whose clients connect with that value.
-func (v Vary) makeVariants(one *system) []*system {
+// systemPerSettingValue returns a copy of the system for each value, whose clients connect with that value.
+func (v Vary) systemPerSettingValue(one *system) []*system {
 	var all []*system
 	for _, value := range v.Values {
 		s := *one
@@ -41,8 +41,8 @@ func (v Vary) makeVariants(one *system) []*system {
 	return all
 }
 
-// writeVaryTable writes the table that compares the values of Options.Vary.
-func (r *Report) writeVaryTable(b *strings.Builder, workload, mode string) {
+// writeSettingComparison writes the table that compares the values of Options.Vary.
+func (r *Report) writeSettingComparison(b *strings.Builder, workload, mode string) {
 	v := r.Options.Vary
 	base := v.Values[0]
 	fmt.Fprintf(b, "\n### %s, %s protocol\n\n", workload, mode)
@@ -54,10 +54,10 @@ func (r *Report) writeVaryTable(b *strings.Builder, workload, mode string) {
 		for _, value := range v.Values {
 			s := r.collectSeries(cell, value)
 			fmt.Fprintf(b, "| %d | %s | %s | %s | %s | %s | %s | %s | %s |\n", clients, value,
-				formatSpread("%.0f", values(s.tps)), formatSpread("%.3f", ratios(s.tps, first.tps)),
-				formatSpread("%.3f", values(s.latency)),
-				formatSpread("%.1f", values(s.cpu)), formatSpread("%.1f", values(s.servers)),
-				formatSpread("%.2f", ratios(s.sum, first.sum)), formatSpread("%.0f%%", values(s.onFollower)))
+				formatSpread("%.0f", extractValues(s.tps)), formatSpread("%.3f", ratiosByRound(s.tps, first.tps)),
+				formatSpread("%.3f", extractValues(s.latency)),
+				formatSpread("%.1f", extractValues(s.cpu)), formatSpread("%.1f", extractValues(s.servers)),
+				formatSpread("%.2f", ratiosByRound(s.sum, first.sum)), formatSpread("%.0f%%", extractValues(s.onFollower)))
 		}
 	}
 }

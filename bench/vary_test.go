@@ -62,11 +62,11 @@ func TestVariedClients(t *testing.T) {
 	load.accounts = 100_000
 	cell := Cell{Workload: "write-then-read", Mode: "prepared", Clients: 2}
 	v := Vary{"default_transaction_read_only", []string{"off", "on"}}
-	systems := v.makeVariants(&system{address: c.Leader().Addr()})
-	if m, err := load.runCell(t.Context(), systems[0], cell, func() {}); err != nil || m.Transactions == 0 {
+	systems := v.systemPerSettingValue(&system{address: c.Leader().Addr()})
+	if m, err := load.runWorkload(t.Context(), systems[0], cell, func() {}); err != nil || m.Transactions == 0 {
 		t.Errorf("%+v, %v", m, err)
 	}
-	if _, err := load.runCell(t.Context(), systems[1], cell, func() {}); err == nil || !strings.Contains(err.Error(), "read-only") {
+	if _, err := load.runWorkload(t.Context(), systems[1], cell, func() {}); err == nil || !strings.Contains(err.Error(), "read-only") {
 		t.Errorf("error %v, want one of a read-only transaction", err)
 	}
 }

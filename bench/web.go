@@ -126,7 +126,7 @@ func (w Web) Run(ctx context.Context) (*WebReport, error) {
 				return report, err
 			}
 		}
-		runs, err := w.measureCell(ctx, c, proxies, cell)
+		runs, err := w.measureScenario(ctx, c, proxies, cell)
 		report.Runs = append(report.Runs, runs...)
 		if err != nil {
 			return report, fmt.Errorf("%v: %w", cell, err)
@@ -153,7 +153,7 @@ func startWebCluster(ctx context.Context, o Options) (*pgcluster.Cluster, error)
 		{"postgres", webSchema},
 		{"postgres", "VACUUM ANALYZE"},
 	} {
-		if err := execute(ctx, c.Leader().URL(step.database), step.sql); err != nil {
+		if err := execSQL(ctx, c.Leader().URL(step.database), step.sql); err != nil {
 			c.Stop()
 			return nil, err
 		}
@@ -161,7 +161,7 @@ func startWebCluster(ctx context.Context, o Options) (*pgcluster.Cluster, error)
 	return c, nil
 }
 
-func execute(ctx context.Context, url, sql string) error {
+func execSQL(ctx context.Context, url, sql string) error {
 	conn, err := pgx.Connect(ctx, url)
 	if err != nil {
 		return err
@@ -171,7 +171,7 @@ func execute(ctx context.Context, url, sql string) error {
 	return err
 }
 
-func (w Web) measureCell(ctx context.Context, c *pgcluster.Cluster, proxies proxy.Group, cell WebCell) ([]WebRun, error) {
+func (w Web) measureScenario(ctx context.Context, c *pgcluster.Cluster, proxies proxy.Group, cell WebCell) ([]WebRun, error) {
 	for _, follower := range c.Followers() {
 		if err := follower.SetApplyDelay(ctx, cell.Lag); err != nil {
 			return nil, err
@@ -261,12 +261,12 @@ func (c WebCell) String() string {
 
 func (r WebRun) String() string {
 	return fmt.Sprintf("round %d, %v, %-8s %5.0f pages/s, %5.1f%% on followers, %d of %d posts stale",
-		r.Round+1, r.WebCell, r.Level, r.perSecond(r.Pages), percent(r.OnFollower, r.PageReads), r.StalePosts, r.Posts)
+		r.Round+1, r.WebCell, r.Level, r.perSecond(r.Pages), formatPercent(r.OnFollower, r.PageReads), r.StalePosts, r.Posts)
 }
 
 func (r WebRun) perSecond(n int64) float64 { return float64(n) / r.Duration.Seconds() }
 
-func percent(part, whole int64) float64 { return 100 * float64(part) / float64(max(whole, 1)) }
+func formatPercent(part, whole int64) float64 { return 100 * float64(part) / float64(max(whole, 1)) }
 
 // StaleAtDefault returns how many posts were missing when read back at the default level.
 func (r *WebReport) StaleAtDefault() (stale int64) {
@@ -284,7 +284,7 @@ type webSeries struct {
 	pages, hotCommits map[int]float64 // per second, by round
 }
 
-func (r *WebReport) collect(cell WebCell, level string) webSeries {
+func (r *WebReport) collectValues(cell WebCell, level string) webSeries {
 	s := webSeries{pages: make(map[int]float64), hotCommits: make(map[int]float64)}
 	for _, run := range r.Runs {
 		if run.WebCell != cell || run.Level != level {
@@ -328,13 +328,13 @@ func (r *WebReport) Markdown() string {
 }
 
 func (r *WebReport) writeRows(b *strings.Builder, cell WebCell) {
-	first, readOnly := r.collect(cell, r.Web.Levels[0]), r.collect(cell, ReadOnlyLevel)
+	first, readOnly := r.collectValues(cell, r.Web.Levels[0]), r.collectValues(cell, ReadOnlyLevel)
 	for _, level := range r.Web.LevelsOf(cell) {
-		s := r.collect(cell, level)
-		fmt.Fprintf(b, "| %d | %g | %s | %s | %d of %d | %.1f%% | %s | %s | %s | %s |\n", cell.Proxies, millis(cell.Lag), cell.Style, level,
-			s.total.StalePosts, s.total.Posts, percent(s.total.OnFollower, s.total.PageReads),
-			formatSpread("%.0f", values(s.pages)), formatSpread("%.3f", ratios(s.pages, first.pages)),
-			formatSpread("%.3f", ratios(s.pages, readOnly.pages)), formatSpread("%.0f", values(s.hotCommits)))
+		s := r.collectValues(cell, level)
+		fmt.Fprintf(b, "| %d | %g | %s | %s | %d of %d | %.1f%% | %s | %s | %s | %s |\n", cell.Proxies, formatMillis(cell.Lag), cell.Style, level,
+			s.total.StalePosts, s.total.Posts, formatPercent(s.total.OnFollower, s.total.PageReads),
+			formatSpread("%.0f", extractValues(s.pages)), formatSpread("%.3f", ratiosByRound(s.pages, first.pages)),
+			formatSpread("%.3f", ratiosByRound(s.pages, readOnly.pages)), formatSpread("%.0f", extractValues(s.hotCommits)))
 	}
 }
 

@@ -95,7 +95,7 @@ func findWorkload(name string) workload {
 func createFunctions(ctx context.Context, url string, names []string) error {
 	for _, w := range workloads {
 		if w.setup != "" && slices.Contains(names, w.name) {
-			if err := execute(ctx, url, w.setup); err != nil {
+			if err := execSQL(ctx, url, w.setup); err != nil {
 				return fmt.Errorf("setting up %s: %w", w.name, err)
 			}
 		}

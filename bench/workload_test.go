@@ -35,7 +35,7 @@ func TestWorkloads(t *testing.T) {
 				}
 				t.Run(w.name+"/"+mode, func(t *testing.T) {
 					t.Parallel()
-					m, err := load.runCell(t.Context(), leader, Cell{Workload: w.name, Mode: mode, Clients: 1}, func() {})
+					m, err := load.runWorkload(t.Context(), leader, Cell{Workload: w.name, Mode: mode, Clients: 1}, func() {})
 					if err != nil || m.Transactions == 0 || m.TPS <= 0 || m.Latency <= 0 || m.Stale > 0 {
 						t.Errorf("%+v, %v", m, err)
 					}
@@ -46,7 +46,7 @@ func TestWorkloads(t *testing.T) {
 		t.Run("stale", func(t *testing.T) {
 			t.Parallel()
 			behind := &system{address: c.Followers()[0].Addr(), writeAddress: c.Leader().Addr()}
-			m, err := load.runCell(t.Context(), behind, Cell{Workload: "stale-reads", Mode: "simple", Clients: 1}, func() {})
+			m, err := load.runWorkload(t.Context(), behind, Cell{Workload: "stale-reads", Mode: "simple", Clients: 1}, func() {})
 			if err != nil || m.Stale == 0 || m.Stale != m.Transactions {
 				t.Errorf("%+v, %v", m, err)
 			}
@@ -55,7 +55,7 @@ func TestWorkloads(t *testing.T) {
 			t.Parallel()
 			limited := load
 			limited.rate = 50
-			m, err := limited.runCell(t.Context(), leader, Cell{Workload: "select-only", Mode: "prepared", Clients: 2}, func() {})
+			m, err := limited.runWorkload(t.Context(), leader, Cell{Workload: "select-only", Mode: "prepared", Clients: 2}, func() {})
 			if err != nil || m.Transactions > 100 || m.P50 <= 0 || m.P50 > m.P99 || m.P99 > m.P999 {
 				t.Errorf("%+v, %v", m, err)
 			}

@@ -82,7 +82,7 @@ func (n *Node) Acknowledge(epoch uint64) {
 // proxy that is not the coordinator.
 func (n *Node) IsFenced(epoch uint64) bool {
 	fenced := false
-	n.callInStep(func(c *core) { fenced = c.isFenced(epoch) })
+	n.runOnLoopAndUpdateState(func(c *core) { fenced = c.isFenced(epoch) })
 	return fenced
 }
 
@@ -93,7 +93,7 @@ func (n *Node) Fenced(ctx context.Context, epoch uint64) error {
 	defer every.Stop()
 	for {
 		fenced, coordinates := false, false
-		if !n.callInStep(func(c *core) { fenced, coordinates = c.isFenced(epoch), c.isCoordinator() }) {
+		if !n.runOnLoopAndUpdateState(func(c *core) { fenced, coordinates = c.isFenced(epoch), c.isCoordinator() }) {
 			return ErrStopped
 		}
 		if fenced {
@@ -134,7 +134,7 @@ func (n *Node) Reports() (all []Report) {
 		id    string
 		votes bool
 	}
-	n.callInStep(func(c *core) {
+	n.runOnLoopAndUpdateState(func(c *core) {
 		latest := map[author]*leaseHolder{}
 		for id, h := range c.coordinator.holders {
 			_, votes := c.state.Voters[h.number]
@@ -176,7 +176,7 @@ func (n *Node) AddVoter(ctx context.Context, id string) error {
 		default:
 			return c.proposeVoterChange(pb.ConfChangeAddNode, p.number, id)
 		}
-		return c.completedRequest()
+		return c.newCompletedRequest()
 	})
 	return cmp.Or(refused, err)
 }
@@ -196,7 +196,7 @@ func (n *Node) RemoveVoter(ctx context.Context, id string) error {
 		default:
 			return c.proposeVoterChange(pb.ConfChangeRemoveNode, number, id)
 		}
-		return c.completedRequest()
+		return c.newCompletedRequest()
 	})
 	return cmp.Or(refused, err)
 }
@@ -222,8 +222,8 @@ func (n *Node) Forward(to string, body []byte) error {
 	}
 }
 
-// sendForwarded sends a message from Forward to its live recipients.
-func (c *core) sendForwarded(m outgoing) {
+// sendForwardedMessage sends a message from Forward to its live recipients.
+func (c *core) sendForwardedMessage(m outgoing) {
 	for _, p := range sortedPeers(c.members) {
 		if !p.gone && (m.to == "" || m.to == p.id) {
 			c.sendRaw(p.id, kindForward, m.body)

@@ -236,10 +236,10 @@ func (c *core) receive(b []byte) {
 	from := peer{id: h.name, number: h.sender, cluster: h.cluster}
 	switch h.kind {
 	case kindPropose:
-		withDecoded(body, func(p proposal) { c.handleProposal(from, p) })
+		decodeAndHandle(body, func(p proposal) { c.handleProposal(from, p) })
 		return
 	case kindPromise:
-		withDecoded(body, func(p promise) { c.handlePromise(from, p) })
+		decodeAndHandle(body, func(p promise) { c.handlePromise(from, p) })
 		return
 	case kindForward:
 		c.out.received = append(c.out.received, delivery{h.name, body})
@@ -257,23 +257,23 @@ func (c *core) receive(b []byte) {
 	case kindRaft:
 		c.receiveRaft(h, body)
 	case kindNotice:
-		c.joinIfUnassigned(h.cluster)
-		withDecoded(body, func(n notice) { c.handleNotice(h.name, n) })
+		c.joinClusterIfNone(h.cluster)
+		decodeAndHandle(body, func(n notice) { c.applyCoordinatorNotice(h.name, n) })
 	case kindLeaseGrant:
-		withDecoded(body, func(g leaseGrant) {
+		decodeAndHandle(body, func(g leaseGrant) {
 			if _, own := c.client.sentAt[g.Nonce]; !own {
-				c.sendToGuest(h.name, kindLeaseGrant, g) // the grant is meant for the old process of a take-over, or has arrived late
+				c.sendToOldProcess(h.name, kindLeaseGrant, g) // the grant is meant for the old process of a take-over, or has arrived late
 				return
 			}
 			c.handleLeaseGrant(g)
 		})
 	case kindLeaseRequest:
-		withDecoded(body, func(a leaseRequest) { c.handleLeaseRequest(from, a) })
+		decodeAndHandle(body, func(a leaseRequest) { c.handleLeaseRequest(from, a) })
 	}
 }
 
-// joinIfUnassigned joins the given cluster if this proxy does not belong to one yet.
-func (c *core) joinIfUnassigned(cluster uint64) {
+// joinClusterIfNone joins the given cluster if this proxy does not belong to one yet.
+func (c *core) joinClusterIfNone(cluster uint64) {
 	if c.self.cluster == 0 {
 		c.joinCluster(cluster)
 	}
@@ -286,15 +286,15 @@ func (c *core) receiveRaft(h header, body []byte) {
 	if err != nil {
 		return
 	}
-	c.joinIfUnassigned(h.cluster)
+	c.joinClusterIfNone(h.cluster)
 	if len(c.names) < maxHolders {
 		c.names[h.sender] = h.name
 	}
 	c.recoverRaftPanic(func() { _ = c.raft.Step(m) }) // an error only means an unexpected message
 }
 
-// withDecoded decodes a JSON body and passes the value to do. It ignores an invalid body.
-func withDecoded[T any](body []byte, do func(T)) {
+// decodeAndHandle decodes a JSON body and passes the value to do. It ignores an invalid body.
+func decodeAndHandle[T any](body []byte, do func(T)) {
 	var v T
 	if json.Unmarshal(body, &v) == nil {
 		do(v)

@@ -61,7 +61,7 @@ func (c *core) handleLeaseRequest(from peer, a leaseRequest) {
 		return
 	}
 	id := holderID{from.id, a.Incarnation}
-	h := c.holderFor(id)
+	h := c.leaseHolderFor(id)
 	if h == nil {
 		return
 	}
@@ -88,9 +88,9 @@ func (c *core) handleLeaseRequest(from peer, a leaseRequest) {
 	c.recoverRaftPanic(func() { c.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, p.read)) })
 }
 
-// holderFor returns the leaseHolder of a process, creating it if necessary. It returns nil if there
+// leaseHolderFor returns the leaseHolder of a process, creating it if necessary. It returns nil if there
 // are already maxHolders active ones.
-func (c *core) holderFor(id holderID) *leaseHolder {
+func (c *core) leaseHolderFor(id holderID) *leaseHolder {
 	all := c.coordinator.holders
 	if h := all[id]; h != nil {
 		return h
@@ -126,7 +126,7 @@ func (c *core) grantConfirmedLeases() {
 	if c.coordinator.term == 0 || !c.isCoordinator() {
 		return
 	}
-	c.proposeLongerHold()
+	c.proposeLongerLeaseWait()
 	remaining := c.coordinator.pending[:0]
 	for _, p := range c.coordinator.pending {
 		if p.confirmed && p.index <= c.applied {
@@ -137,7 +137,7 @@ func (c *core) grantConfirmedLeases() {
 	}
 	c.coordinator.pending = remaining
 	if c.coordinator.lastNotice == 0 {
-		c.sendNotices()
+		c.sendStateToNonVoters()
 	}
 }
 
@@ -164,7 +164,7 @@ func (c *core) grantLease(p pendingLease) {
 		return
 	}
 	if p.to.id == c.self.id {
-		c.sendToGuest(c.self.id, kindLeaseGrant, g) // the request came from the old process of a take-over, through this one
+		c.sendToOldProcess(c.self.id, kindLeaseGrant, g) // the request came from the old process of a take-over, through this one
 		return
 	}
 	c.send(p.to.id, kindLeaseGrant, g)
@@ -180,10 +180,10 @@ func (c *core) maxLeaseDuration() time.Duration {
 	return time.Duration(float64(c.state.Hold) * (float64(c.lease) / float64(c.hold)))
 }
 
-// proposeLongerHold proposes to increase the time for which a new coordinator waits for earlier
+// proposeLongerLeaseWait proposes to increase the time for which a new coordinator waits for earlier
 // leases (replicatedState.Hold), if this proxy's configured lease needs that. Until the change is
 // applied, shorter leases are granted.
-func (c *core) proposeLongerHold() {
+func (c *core) proposeLongerLeaseWait() {
 	if c.hold > c.state.Hold && !c.coordinator.holdProposed {
 		c.coordinator.holdProposed = true
 		c.propose(command{Hold: &c.hold})
@@ -217,9 +217,9 @@ func (c *core) isFenced(epoch uint64) bool {
 	return true
 }
 
-// sendNotices sends the current leader record and the list of voters to the non-voting members,
+// sendStateToNonVoters sends the current leader record and the list of voters to the non-voting members,
 // twice per election timeout and immediately after a change.
-func (c *core) sendNotices() {
+func (c *core) sendStateToNonVoters() {
 	if c.coordinator.term == 0 || !c.isCoordinator() || c.coordinator.lastNotice != 0 && c.now < c.coordinator.lastNotice+c.election/2 {
 		return
 	}

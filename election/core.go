@@ -183,7 +183,7 @@ func (c *core) startRaft() {
 		Logger: raftLogger{},
 	})
 	must(err)
-	c.client.learnDecree(c.state.Decree)
+	c.client.storeDecree(c.state.Decree)
 	c.out.stateChanged = true
 }
 
@@ -195,7 +195,7 @@ func (c *core) step(now time.Duration, happened func()) effects {
 	if happened != nil {
 		happened()
 	}
-	c.processReady()
+	c.processRaftReady()
 	c.finishStep()
 	out := c.out
 	c.out = effects{}
@@ -211,9 +211,9 @@ func (c *core) tick() {
 	for ; c.nextTick <= c.now; c.nextTick += c.heartbeat {
 		c.recoverRaftPanic(c.raft.Tick)
 		c.reportSnapshotsSent()
-		c.processReady()
+		c.processRaftReady()
 		c.tryBootstrap()
-		c.sendNotices()
+		c.sendStateToNonVoters()
 		c.renewLease()
 	}
 }
@@ -232,11 +232,11 @@ func (c *core) recoverRaftPanic(f func()) {
 	f()
 }
 
-// processReady handles raft's Ready batches until there are no more, and then compacts the log.
-func (c *core) processReady() {
+// processRaftReady handles raft's Ready batches until there are no more, and then compacts the log.
+func (c *core) processRaftReady() {
 	for c.raft.HasReady() {
 		rd := c.raft.Ready()
-		c.persistReady(rd)
+		c.persistRaftReady(rd)
 		for _, m := range rd.Messages {
 			c.sendRaftMessage(m)
 		}
@@ -254,8 +254,8 @@ func (c *core) processReady() {
 	c.compactLog()
 }
 
-// persistReady stores a Ready batch in the in-memory storage and queues it for the disk.
-func (c *core) persistReady(rd raft.Ready) {
+// persistRaftReady stores a Ready batch in the in-memory storage and queues it for the disk.
+func (c *core) persistRaftReady(rd raft.Ready) {
 	var w diskWrite
 	if !raft.IsEmptySnap(rd.Snapshot) {
 		w.snapshot, w.clearEntries = rd.Snapshot, true
@@ -290,7 +290,7 @@ func (c *core) restoreSnapshot(s *pb.Snapshot) {
 	c.snapshot, c.votersChanged = s, false
 	c.state, c.applied, c.appliedTerm = r, s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
 	c.confState = s.GetMetadata().GetConfState()
-	c.client.learnDecree(c.state.Decree)
+	c.client.storeDecree(c.state.Decree)
 	c.out.stateChanged = true
 }
 
@@ -305,7 +305,7 @@ func (c *core) applyEntry(e *pb.Entry) {
 		err = c.state.apply(d.command)
 	}
 	c.applied, c.appliedTerm = e.GetIndex(), e.GetTerm()
-	if c.client.learnDecree(c.state.Decree) || d.command.Maintenance != nil {
+	if c.client.storeDecree(c.state.Decree) || d.command.Maintenance != nil {
 		c.coordinator.lastNotice = 0 // notify the non-voting members at once
 	}
 	c.completeRequest(d.command.ID, err)
@@ -337,7 +337,7 @@ func (c *core) compactLog() {
 
 // sendRaftMessage queues a Raft message, or drops it if the recipient is unknown.
 func (c *core) sendRaftMessage(m *pb.Message) {
-	name := c.nameOf(m.GetTo())
+	name := c.memberIDByNumber(m.GetTo())
 	if m.GetType() == pb.MsgSnap {
 		c.snapshotsSent = append(c.snapshotsSent, m.GetTo())
 	}
@@ -356,8 +356,8 @@ func (c *core) reportSnapshotsSent() {
 	c.snapshotsSent = nil
 }
 
-// nameOf returns the member ID of the proxy with the given Raft ID, or "" if it is unknown.
-func (c *core) nameOf(number uint64) string {
+// memberIDByNumber returns the member ID of the proxy with the given Raft ID, or "" if it is unknown.
+func (c *core) memberIDByNumber(number uint64) string {
 	if name, ok := c.state.Voters[number]; ok {
 		return name
 	}
@@ -393,7 +393,7 @@ func (c *core) finishStep() {
 	c.grantConfirmedLeases()
 	c.notice.expire(c)
 	c.client.updateLease(c)
-	c.notifyGuest()
+	c.notifyOldProcess()
 }
 
 // stepDown discards the coordinator's state, if there is any, and fails pending requests with

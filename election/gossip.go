@@ -245,9 +245,9 @@ func (g *gossip) close(timeout time.Duration) {
 	g.wait.Wait()
 }
 
-// closeSilently closes the port without a leave message, because a new process is about to open it.
+// closeWithoutLeaving closes the port without a leave message, because a new process is about to open it.
 // It does not wait for gossip's goroutines.
-func (g *gossip) closeSilently() {
+func (g *gossip) closeWithoutLeaving() {
 	close(g.stop)
 	_ = g.list.Shutdown()
 }

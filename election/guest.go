@@ -38,13 +38,13 @@ func (c *core) newGuestCore() *core {
 	s := c.settings
 	s.standalone = false
 	g := newCore(s, peer{id: c.self.id, number: randomNumber(), incarnation: c.self.incarnation}, storedState{bootstrap: bootstrapState{Cluster: c.self.cluster}})
-	g.inheritFrom(c)
+	g.copyProcessState(c)
 	g.sharing.isGuest = true
 	// A standalone proxy's lease had no expiry so far, so give it one.
 	g.client.lease.until = min(g.client.lease.until, c.now+c.lease)
 	g.state.Failovers = c.state.Failovers
 	g.notice = c.notice
-	if !c.hasCurrentNotice() {
+	if !c.hasFreshCoordinatorNotice() {
 		g.notice = receivedNotice{c.coordinatorID(), c.raft.BasicStatus().GetTerm(), c.now, c.state.Voters, c.state.Maintenance}
 	}
 	return g
@@ -58,54 +58,54 @@ func (c *core) newMemberCore(s settings, k storedState) *core {
 	}
 	h := newCore(s, peer{id: c.self.id, number: k.bootstrap.Number, incarnation: c.self.incarnation}, k)
 	current := h.client.decree
-	h.inheritFrom(c)
+	h.copyProcessState(c)
 	h.sharing.isGuest = false
-	h.client.learnDecree(current)
+	h.client.storeDecree(current)
 	if s.standalone && current.Leader != "" {
-		h.client.lease = lease{} // grantStandalone will replace this empty lease with one that does not expire
+		h.client.lease = lease{} // updateStandaloneLease will replace this empty lease with one that does not expire
 	}
 	return h
 }
 
-// inheritFrom copies the per-process state from the state machine that c replaces.
-func (c *core) inheritFrom(old *core) {
+// copyProcessState copies the per-process state from the state machine that c replaces.
+func (c *core) copyProcessState(old *core) {
 	old.failRequests(ErrUnknown) // the new core cannot complete the old core's requests
 	c.bugs, c.sharing, c.client = old.bugs, old.sharing, old.client
 	c.now, c.nextTick, c.requests = old.now, old.nextTick, old.requests
 	c.out.results = old.out.results
 }
 
-// notifyGuest sends the old process of a take-over the state notice that non-voting members get
+// notifyOldProcess sends the old process of a take-over the state notice that non-voting members get
 // from the coordinator. It does so at every heartbeat, and immediately after the leader record
 // changes.
-func (c *core) notifyGuest() {
+func (c *core) notifyOldProcess() {
 	k, from := &c.sharing, c.coordinatorID()
 	if d := c.client.decree; k.hasGuest && from != "" && (d.Epoch != k.notifiedEpoch || c.now >= k.nextNotice) {
 		k.notifiedEpoch, k.nextNotice = d.Epoch, c.now+c.heartbeat
 		d.Plan = nil
 		n := notice{Term: max(c.raft.BasicStatus().GetTerm(), c.notice.term), Decree: d, Voters: c.knownVoters(), Maintenance: c.state.Maintenance}
-		if c.hasCurrentNotice() {
+		if c.hasFreshCoordinatorNotice() {
 			n.Maintenance = c.notice.maintenance
 		}
-		c.sendToGuest(from, kindNotice, n)
+		c.sendToOldProcess(from, kindNotice, n)
 	}
 }
 
-// sendToGuest queues a message for the old process of a take-over. The message appears to come from
+// sendToOldProcess queues a message for the old process of a take-over. The message appears to come from
 // the coordinator with the given ID.
-func (c *core) sendToGuest(from string, k kind, v any) {
+func (c *core) sendToOldProcess(from string, k kind, v any) {
 	h := header{kind: k, cluster: c.self.cluster, sender: c.self.number, name: from}
 	c.out.send = append(c.out.send, outgoing{toGuest: true, body: encode(h, marshalJSON(v))})
 }
 
-// relayFromGuest forwards a lease request from the old process of a take-over to the coordinator.
+// relayFromOldProcess forwards a lease request from the old process of a take-over to the coordinator.
 // It ignores that process's other messages.
-func (c *core) relayFromGuest(m outgoing) {
+func (c *core) relayFromOldProcess(m outgoing) {
 	h, body, err := decode(m.body)
 	if err != nil || h.kind != kindLeaseRequest {
 		return
 	}
-	withDecoded(body, func(a leaseRequest) {
+	decodeAndHandle(body, func(a leaseRequest) {
 		if c.bugs.mergeGuestLease {
 			a.Incarnation = c.self.incarnation
 		}

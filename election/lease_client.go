@@ -31,9 +31,9 @@ type lease struct {
 	until time.Duration
 }
 
-// learnDecree stores a leader record from the replicated state, and reports whether its epoch is
+// storeDecree stores a leader record from the replicated state, and reports whether its epoch is
 // new. It ignores older records, which appear when the Raft log is replayed.
-func (w *leaseClient) learnDecree(d Decree) bool {
+func (w *leaseClient) storeDecree(d Decree) bool {
 	if d.Epoch < w.decree.Epoch {
 		return false
 	}
@@ -45,25 +45,25 @@ func (w *leaseClient) learnDecree(d Decree) bool {
 	return newer
 }
 
-// learnNewerDecree stores a leader record that arrived in a lease grant or a notice, and reports
+// storeDecreeIfNewer stores a leader record that arrived in a lease grant or a notice, and reports
 // whether it did. Such a record lacks its Plan field, so it is stored only if its epoch is new.
-func (w *leaseClient) learnNewerDecree(d Decree) bool {
-	return d.Epoch > w.decree.Epoch && w.learnDecree(d)
+func (w *leaseClient) storeDecreeIfNewer(d Decree) bool {
+	return d.Epoch > w.decree.Epoch && w.storeDecree(d)
 }
 
 // coordinatorID returns the coordinator's ID, or "" if none is known.
 func (c *core) coordinatorID() string {
 	if lead := c.raft.BasicStatus().Lead; lead != 0 {
-		return c.nameOrOwnID(lead)
+		return c.memberIDOrOwn(lead)
 	}
 	return c.notice.from
 }
 
-func (c *core) nameOrOwnID(number uint64) string {
+func (c *core) memberIDOrOwn(number uint64) string {
 	if number == c.self.number {
 		return c.self.id
 	}
-	return c.nameOf(number)
+	return c.memberIDByNumber(number)
 }
 
 // renewalsPerLease is the number of renewals within one lease duration.
@@ -117,7 +117,7 @@ func (c *core) handleLeaseGrant(g leaseGrant) {
 		return
 	}
 	delete(w.sentAt, g.Nonce)
-	if w.learnNewerDecree(g.Decree) {
+	if w.storeDecreeIfNewer(g.Decree) {
 		c.out.stateChanged = true
 	}
 	length := min(time.Duration(g.Lease), c.lease)
@@ -140,7 +140,7 @@ func (c *core) handleLeaseGrant(g leaseGrant) {
 // lease when that is due.
 func (w *leaseClient) updateLease(c *core) {
 	if c.standalone {
-		w.grantStandalone(c)
+		w.updateStandaloneLease(c)
 	}
 	if w.lease.until != 0 && c.now >= w.lease.until {
 		w.lease.until = 0
@@ -149,10 +149,10 @@ func (w *leaseClient) updateLease(c *core) {
 	c.renewLease()
 }
 
-// grantStandalone manages the write lease of a proxy that is not in a cluster. The lease does not
+// updateStandaloneLease manages the write lease of a proxy that is not in a cluster. The lease does not
 // expire while the leader record names a leader. If the record names none, the lease gets an expiry
 // time, so that running writes can finish.
-func (w *leaseClient) grantStandalone(c *core) {
+func (w *leaseClient) updateStandaloneLease(c *core) {
 	switch {
 	case w.released || w.decree.Epoch == w.lease.epoch:
 	case w.decree.Leader != "":
@@ -164,9 +164,9 @@ func (w *leaseClient) grantStandalone(c *core) {
 	}
 }
 
-// acknowledge records that this process has stopped writing in all epochs before the given one, and
+// acknowledgeEpoch records that this process has stopped writing in all epochs before the given one, and
 // drops any lease from those epochs.
-func (c *core) acknowledge(epoch uint64) {
+func (c *core) acknowledgeEpoch(epoch uint64) {
 	w := &c.client
 	epoch = min(epoch, w.decree.Epoch)
 	if epoch <= w.acknowledged {
@@ -196,11 +196,11 @@ func (c *core) releaseLease() {
 	if to := c.coordinatorID(); to != "" {
 		c.sendLeaseRequest(to, leaseRequest{Incarnation: c.self.incarnation, Acknowledged: c.client.decree.Epoch, Released: true})
 	}
-	c.resign()
+	c.resignLeadership()
 }
 
-// resign transfers Raft leadership, if this proxy has it, to the most up-to-date voter.
-func (c *core) resign() {
+// resignLeadership transfers Raft leadership, if this proxy has it, to the most up-to-date voter.
+func (c *core) resignLeadership() {
 	if target := c.bestTransferTarget(); target != 0 && c.isRaftLeader() {
 		c.recoverRaftPanic(func() { c.raft.TransferLeader(target) })
 	}
@@ -232,10 +232,10 @@ type receivedNotice struct {
 	maintenance Maintenance
 }
 
-// handleNotice applies a state notice from the coordinator. If the notice is from an older Raft
+// applyCoordinatorNotice applies a state notice from the coordinator. If the notice is from an older Raft
 // term, only its leader record is used, and only if that record is newer.
-func (c *core) handleNotice(from string, n notice) {
-	if c.client.learnNewerDecree(n.Decree) {
+func (c *core) applyCoordinatorNotice(from string, n notice) {
+	if c.client.storeDecreeIfNewer(n.Decree) {
 		c.out.stateChanged = true
 	}
 	if n.Term < c.notice.term || n.Term < c.raft.BasicStatus().GetTerm() {

@@ -76,7 +76,7 @@ func Start(o Options) (*Node, error) {
 	n.gossip, n.disk = s.gossip, s.disk
 	c := newCore(o.settings(), peer{id: o.ID, number: s.stored.bootstrap.Number, incarnation: incarnation}, s.stored)
 	c.sharing.hasGuest = handover != nil
-	if err := n.applyEffects(c, c.step(0, nil)); err != nil {
+	if err := n.applyCoreOutput(c, c.step(0, nil)); err != nil {
 		n.closeResources(0)
 		return nil, err
 	}
@@ -136,19 +136,19 @@ func (n *Node) loop(c *core) {
 				happened = func() { e.run(c) }
 			}
 		case m := <-n.forwards:
-			happened = func() { c.sendForwarded(m) }
+			happened = func() { c.sendForwardedMessage(m) }
 		case m := <-n.fromGuest:
-			happened = func() { c.relayFromGuest(m) }
+			happened = func() { c.relayFromOldProcess(m) }
 		case <-n.wakeup:
 			happened = func() { n.applyPendingInputs(c) }
 		case <-heartbeat.C:
 		case <-n.stop:
-			n.publishStopped(nil)
+			n.publishStoppedState(nil)
 			return
 		}
-		if err := n.applyEffects(c, c.step(time.Since(n.began), happened)); err != nil {
+		if err := n.applyCoreOutput(c, c.step(time.Since(n.began), happened)); err != nil {
 			n.options.Log.Error("could not write the election state; this proxy is leaving the election", "error", err)
-			n.publishStopped(err)
+			n.publishStoppedState(err)
 			return
 		}
 		if e.done != nil {
@@ -161,7 +161,7 @@ func (n *Node) loop(c *core) {
 // applyPendingInputs passes the latest acknowledgement, report and member list to the state
 // machine.
 func (n *Node) applyPendingInputs(c *core) {
-	c.acknowledge(n.acknowledged.Load())
+	c.acknowledgeEpoch(n.acknowledged.Load())
 	if r := n.report.Load(); r != nil {
 		c.setReport(*r)
 	}
@@ -171,9 +171,9 @@ func (n *Node) applyPendingInputs(c *core) {
 	}
 }
 
-// applyEffects carries out what one step of the state machine has requested. It writes to disk
+// applyCoreOutput carries out what one step of the state machine has requested. It writes to disk
 // first, and does nothing else if the write fails.
-func (n *Node) applyEffects(c *core, e effects) error {
+func (n *Node) applyCoreOutput(c *core, e effects) error {
 	if n.disk != nil {
 		if err := n.disk.write(e.persist); err != nil {
 			return err
@@ -238,9 +238,9 @@ func (n *Node) notifyChanged() {
 	n.mu.changed = make(chan struct{})
 }
 
-// publishStopped publishes a final State without a write lease and fails all pending requests. err
+// publishStoppedState publishes a final State without a write lease and fails all pending requests. err
 // is the disk error that ended the loop, if any.
-func (n *Node) publishStopped(err error) {
+func (n *Node) publishStoppedState(err error) {
 	s := *n.State()
 	s.Lease, s.Coordinates, s.Coordinator, s.Quorum = Lease{}, false, "", false
 	s.Trouble = "stopped"
@@ -264,13 +264,13 @@ type loopCall struct {
 	done         chan struct{} // closed once the call's effects are applied
 }
 
-// callInStep runs f on the loop, as part of a step of the state machine. It returns false if the
+// runOnLoopAndUpdateState runs f on the loop, as part of a step of the state machine. It returns false if the
 // loop has ended.
-func (n *Node) callInStep(f func(*core)) bool { return n.runOnLoop(loopCall{run: f}) }
+func (n *Node) runOnLoopAndUpdateState(f func(*core)) bool { return n.runOnLoop(loopCall{run: f}) }
 
-// callBetweenSteps is like callInStep, but runs f between two steps of the state machine, so that f
+// runOnLoopBetweenUpdates is like runOnLoopAndUpdateState, but runs f between two steps of the state machine, so that f
 // may replace the state machine.
-func (n *Node) callBetweenSteps(f func(*core)) bool {
+func (n *Node) runOnLoopBetweenUpdates(f func(*core)) bool {
 	return n.runOnLoop(loopCall{run: f, betweenSteps: true})
 }
 
@@ -295,7 +295,7 @@ func (n *Node) runOnLoop(e loopCall) bool {
 func (n *Node) submitAndWait(ctx context.Context, f func(*core) requestID) error {
 	outcome := make(chan error, 1)
 	var id requestID
-	ok := n.callInStep(func(c *core) {
+	ok := n.runOnLoopAndUpdateState(func(c *core) {
 		id = f(c)
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -343,7 +343,7 @@ func (n *Node) Release() {
 	n.mu.Lock()
 	n.mu.released = true
 	n.mu.Unlock()
-	n.callInStep((*core).releaseLease)
+	n.runOnLoopAndUpdateState((*core).releaseLease)
 }
 
 // awaitNewCoordinator waits up to one election timeout until another proxy is the coordinator. It

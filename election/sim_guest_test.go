@@ -84,7 +84,7 @@ func (w *world) sendLocal(from *proxy, m outgoing) {
 		case back:
 			w.step(g, func() { g.core.receive(m.body) })
 		default:
-			w.step(p, func() { p.core.relayFromGuest(m) })
+			w.step(p, func() { p.core.relayFromOldProcess(m) })
 		}
 	})
 }

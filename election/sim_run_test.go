@@ -90,7 +90,7 @@ func (w *world) heal() {
 		for _, p := range w.proxies {
 			if c := p.core; c != nil {
 				fmt.Fprintf(&text, "\n%s: %+v lead %s coordinates %v voters %v lease %+v at %v trouble %q", p.id, c.raft.BasicStatus(), c.coordinatorID(), c.isCoordinator(),
-					slices.Sorted(maps.Values(c.state.Voters)), c.client.lease, w.clock(p), c.describeTrouble())
+					slices.Sorted(maps.Values(c.state.Voters)), c.client.lease, w.clock(p), c.describeElectionProblem())
 			}
 		}
 		w.fail("healed, and not all may write after a long time%s", text.String())

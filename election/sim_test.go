@@ -335,7 +335,7 @@ func (w *world) tick(p *proxy, generation int) {
 	}
 	w.step(p, func() {
 		if wr := &p.core.client; wr.decree.Epoch > wr.acknowledged && w.IntN(4) == 0 {
-			p.core.acknowledge(wr.decree.Epoch)
+			p.core.acknowledgeEpoch(wr.decree.Epoch)
 		}
 		if p.core.isCoordinator() {
 			w.plan(w, p)

@@ -23,9 +23,9 @@ func (n *Node) buildState(c *core) *State {
 	voters := c.knownVoters()
 	s := &State{
 		Coordinator: c.coordinatorID(), Coordinates: c.isCoordinator(), Term: c.raft.BasicStatus().GetTerm(),
-		Decree: c.client.decree, Failovers: c.state.Failovers, Trouble: c.describeTrouble(), Maintenance: c.state.Maintenance,
+		Decree: c.client.decree, Failovers: c.state.Failovers, Trouble: c.describeElectionProblem(), Maintenance: c.state.Maintenance,
 	}
-	if c.hasCurrentNotice() {
+	if c.hasFreshCoordinatorNotice() {
 		s.Maintenance = c.notice.maintenance
 	}
 	s.Quorum = s.Coordinator != ""
@@ -50,7 +50,7 @@ func (n *Node) buildState(c *core) *State {
 // knownVoters returns the voters from the coordinator's notice if that is current, and otherwise
 // from the replicated state.
 func (c *core) knownVoters() map[uint64]string {
-	if c.hasCurrentNotice() {
+	if c.hasFreshCoordinatorNotice() {
 		return c.notice.voters
 	}
 	if len(c.state.Voters) == 0 { // this proxy has never received the replicated state
@@ -59,15 +59,15 @@ func (c *core) knownVoters() map[uint64]string {
 	return c.state.Voters
 }
 
-// hasCurrentNotice reports whether this proxy has an unexpired state notice from the coordinator,
+// hasFreshCoordinatorNotice reports whether this proxy has an unexpired state notice from the coordinator,
 // sent in this proxy's Raft term or a later one.
-func (c *core) hasCurrentNotice() bool {
+func (c *core) hasFreshCoordinatorNotice() bool {
 	return c.notice.from != "" && c.notice.term >= c.raft.BasicStatus().GetTerm()
 }
 
-// describeTrouble returns the text of State.Trouble: why there is no coordinator, or why this proxy
+// describeElectionProblem returns the text of State.Trouble: why there is no coordinator, or why this proxy
 // has lost its vote.
-func (c *core) describeTrouble() string {
+func (c *core) describeElectionProblem() string {
 	if c.sharing.isGuest {
 		if c.coordinatorID() == "" {
 			return "the new process that took over from this one reports no coordinator"
@@ -76,7 +76,7 @@ func (c *core) describeTrouble() string {
 	}
 	if c.self.cluster == 0 {
 		if f := c.bootstrap.Founder; f != 0 && f != c.self.number {
-			return "the bootstrap is waiting for " + cmp.Or(c.nameOf(f), "another proxy") + ", to which this one has promised its vote"
+			return "the bootstrap is waiting for " + cmp.Or(c.memberIDByNumber(f), "another proxy") + ", to which this one has promised its vote"
 		}
 		_, missing := c.initialVoters()
 		return missing
@@ -88,7 +88,7 @@ func (c *core) describeTrouble() string {
 		}
 		return ""
 	}
-	if other := c.foreignMember(); other != "" {
+	if other := c.memberOfOtherCluster(); other != "" {
 		return fmt.Sprintf("no coordinator, and %s is in another cluster: to join that cluster, start this proxy with an empty cluster.data, then run lsnproxy voter add %s",
 			other, c.self.id)
 	}
@@ -118,9 +118,9 @@ func (c *core) votersByPresence() (present, absent []string) {
 	return present, absent
 }
 
-// completedRequest returns the ID of a new request that has already succeeded. Callers that need no
+// newCompletedRequest returns the ID of a new request that has already succeeded. Callers that need no
 // Raft proposal use it, and report any error themselves.
-func (c *core) completedRequest() requestID {
+func (c *core) newCompletedRequest() requestID {
 	c.requests++
 	id := requestID{c.self.incarnation, c.requests}
 	c.waiting[id] = struct{}{}

@@ -26,8 +26,8 @@ type logLine struct {
 	why   string
 }
 
-// linesFor returns the lines to log for the state s, and records them as logged.
-func (w *statusLogger) linesFor(s *State, now time.Time) (lines []logLine) {
+// newLogLines returns the lines to log for the state s, and records them as logged.
+func (w *statusLogger) newLogLines(s *State, now time.Time) (lines []logLine) {
 	if s.Trouble != w.trouble {
 		w.trouble, w.since = s.Trouble, now
 	}
@@ -63,7 +63,7 @@ func (w *statusLogger) linesFor(s *State, now time.Time) (lines []logLine) {
 // logStatusChanges logs changes of the lease and of Trouble, until the node releases its lease
 // at a shutdown or after a take-over.
 func (n *Node) logStatusChanges(w *statusLogger) {
-	for _, l := range w.linesFor(n.State(), time.Now()) {
+	for _, l := range w.newLogLines(n.State(), time.Now()) {
 		n.mu.Lock()
 		released := n.mu.released
 		n.mu.Unlock()

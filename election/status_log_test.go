@@ -64,7 +64,7 @@ func TestStatusLogger(t *testing.T) {
 			w := statusLogger{minDuration: 4 * time.Second}
 			var got []slog.Level
 			for i, s := range c.states {
-				for _, l := range w.linesFor(&s, at(time.Duration(i))) {
+				for _, l := range w.newLogLines(&s, at(time.Duration(i))) {
 					got = append(got, l.level)
 					t.Log(l)
 				}

@@ -50,10 +50,10 @@ func (n *Node) openResources(incarnation uint64, handover *handoverState) (s mem
 // new process. The host function must deliver its argument to HearGuest in the new process, and
 // must not block for long.
 func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
-	n.callInStep((*core).resign)
+	n.runOnLoopAndUpdateState((*core).resignLeadership)
 	n.awaitNewCoordinator(ctx)
 	var handover []byte
-	ok := n.callBetweenSteps(func(c *core) {
+	ok := n.runOnLoopBetweenUpdates(func(c *core) {
 		s := handoverState{Cluster: c.self.cluster}
 		if c.standalone {
 			s.Record = &c.state
@@ -67,7 +67,7 @@ func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
 		*c = *c.newGuestCore()
 		n.sendToHost = host
 		if n.gossip != nil {
-			n.gossip.closeSilently()
+			n.gossip.closeWithoutLeaving()
 			n.oldGossip.Go(n.gossip.wait.Wait)
 			if err := n.disk.close(); err != nil {
 				n.options.Log.Warn("could not close the election database", "error", err)
@@ -89,7 +89,7 @@ func (n *Node) Return(ctx context.Context, handover []byte) error {
 		return err
 	}
 	incarnation := uint64(0)
-	if !n.callInStep(func(c *core) { incarnation = c.self.incarnation }) {
+	if !n.runOnLoopAndUpdateState(func(c *core) { incarnation = c.self.incarnation }) {
 		return ErrStopped
 	}
 	s, err := n.openResources(incarnation, old)
@@ -100,7 +100,7 @@ func (n *Node) Return(ctx context.Context, handover []byte) error {
 		case <-time.After(n.options.Heartbeat):
 		}
 	}
-	if !n.callBetweenSteps(func(c *core) {
+	if !n.runOnLoopBetweenUpdates(func(c *core) {
 		*c = *c.newMemberCore(n.options.settings(), s.stored)
 		n.gossip, n.disk, n.sendToHost = s.gossip, s.disk, nil
 		n.membersChanged.Store(true)

@@ -19,13 +19,13 @@ func (n *Node) VoteAlone(ctx context.Context) error {
 	}
 	var refused error
 	err := n.submitAndWait(ctx, func(c *core) requestID {
-		refused = c.voteAlone()
-		return c.completedRequest()
+		refused = c.becomeOnlyVoter()
+		return c.newCompletedRequest()
 	})
 	return errors.Join(refused, err)
 }
 
-func (c *core) voteAlone() error {
+func (c *core) becomeOnlyVoter() error {
 	present, absent := c.votersByPresence()
 	switch id := c.coordinatorID(); {
 	case c.self.cluster == 0:
@@ -34,8 +34,8 @@ func (c *core) voteAlone() error {
 		return fmt.Errorf("%s is the coordinator: use lsnproxy voter remove to remove the lost voters", id)
 	case len(present) > len(absent):
 		return fmt.Errorf("a majority of the voters is present (%s) and will elect a coordinator", strings.Join(present, ", "))
-	case c.foreignMember() != "":
-		return fmt.Errorf("%s is in another cluster: start this proxy with an empty cluster.data, then run lsnproxy voter add %s", c.foreignMember(), c.self.id)
+	case c.memberOfOtherCluster() != "":
+		return fmt.Errorf("%s is in another cluster: start this proxy with an empty cluster.data, then run lsnproxy voter add %s", c.memberOfOtherCluster(), c.self.id)
 	case c.recoveryCandidate(present) != c.self.id:
 		return fmt.Errorf("%s is a voter and has more complete state: run the command on that proxy", c.recoveryCandidate(present))
 	}
@@ -61,8 +61,8 @@ func (c *core) recoveryCandidate(present []string) string {
 	return present[0]
 }
 
-// foreignMember returns the ID of a live member that belongs to another cluster, or "".
-func (c *core) foreignMember() string {
+// memberOfOtherCluster returns the ID of a live member that belongs to another cluster, or "".
+func (c *core) memberOfOtherCluster() string {
 	for _, p := range sortedPeers(c.members) {
 		if !p.gone && p.cluster != 0 && p.cluster != c.self.cluster {
 			return p.id

@@ -16,7 +16,7 @@ func (in *Input) checkObservedLeader() Step {
 	if !in.isLeaderUnreachable() || in.Maintenance {
 		return Step{Phase: Steady}
 	}
-	why := fmt.Sprintf("%s is unreachable from %d of %d proxies, and failover.mode is observe: another tool must promote a follower", own.Leader, in.countSilent(own.Leader), in.Voters)
+	why := fmt.Sprintf("%s is unreachable from %d of %d proxies, and failover.mode is observe: another tool must promote a follower", own.Leader, in.countVotersMissingLeader(own.Leader), in.Voters)
 	return Step{Phase: Unled, Blocked: true, Node: own.Leader, Why: why}
 }
 
@@ -51,7 +51,7 @@ func (o *advisor) update(in *Input, pause time.Duration) {
 	if o.epoch != in.Decree.Epoch {
 		*o = advisor{epoch: in.Decree.Epoch}
 	}
-	o.Concerns = in.findConcerns()
+	o.Concerns = in.findWarnings()
 	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil || in.Decree.Change != nil || !leader.isReachable() {
 		o.leaderLSNAt = 0 // keep the last forecast

@@ -12,22 +12,22 @@ import (
 
 // isSameServer reports whether both nodes were the same server when they were last seen.
 func (n *Node) isSameServer(o *Node) bool {
-	return n.System == o.System && (n.Identity.isSameRun(o.Identity) || n.restartedFrom(o) || o.restartedFrom(n))
+	return n.System == o.System && (n.Identity.hasSameStartTime(o.Identity) || n.isRestartOf(o) || o.isRestartOf(n))
 }
 
-// restartedFrom reports whether n and o are the same server, with n showing it after a restart.
+// isRestartOf reports whether n and o are the same server, with n showing it after a restart.
 // Node o still shows the state before the restart, because its address is unreachable.
-func (n *Node) restartedFrom(o *Node) bool {
+func (n *Node) isRestartOf(o *Node) bool {
 	return o.Failed != "" && o.Seen < n.Began && slices.Contains(n.Runs, o.Identity.Run)
 }
 
-// earlierRuns returns the start times that n's server had before its restarts (the new value of
+// earlierStartTimes returns the start times that n's server had before its restarts (the new value of
 // Node.Runs), given the node's previous state. A restarted server counts as the same server if its
 // address is unchanged and it has lost no WAL. If the node is now a different server, the result is
 // nil.
-func (n *Node) earlierRuns(was *Node) []int64 {
+func (n *Node) earlierStartTimes(was *Node) []int64 {
 	switch {
-	case n.Identity.isSameRun(was.Identity):
+	case n.Identity.hasSameStartTime(was.Identity):
 		return was.Runs
 	case was.Identity.Run == 0 || n.System != was.System || n.Host != was.Host || n.Port != was.Port || n.Received < was.Received:
 		return nil
@@ -98,14 +98,14 @@ func (in *Input) checkLeaderRenamed() (Step, bool) {
 			changed := *c
 			changed.Target, c = n.Address, &changed
 		}
-		return in.decreeStep(Steady, n.Address, n.Timeline, c, "the leader %s is now reachable as %s", leader.Address, n.Address), true
+		return in.newDecreeStep(Steady, n.Address, n.Timeline, c, "the leader %s is now reachable as %s", leader.Address, n.Address), true
 	}
 	return Step{}, false
 }
 
-// runFirstSeen returns when the server was first seen since its latest start.
-func (n *Node) runFirstSeen(was *Node) topology.Instant {
-	if was.Seen != 0 && n.Identity.isSameRun(was.Identity) {
+// firstSeenSinceRestart returns when the server was first seen since its latest start.
+func (n *Node) firstSeenSinceRestart(was *Node) topology.Instant {
+	if was.Seen != 0 && n.Identity.hasSameStartTime(was.Identity) {
 		return was.Began
 	}
 	return n.Seen

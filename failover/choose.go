@@ -29,17 +29,17 @@ func (in *Input) planFailover() Step {
 			missing = append(missing, n.Address)
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver to get a final LSN"}
-		case n.Unread && (n.Held || n.Delayed) && in.isOverdue():
+		case n.Unread && (n.Held || n.Delayed) && in.hasFenceTimedOut():
 			missing = append(missing, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
 		case n.Follower && !in.hasFinalLSN(n):
 			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}
 		}
 	}
-	if len(missing) > 0 && !in.isOverdue() {
+	if len(missing) > 0 && !in.hasFenceTimedOut() {
 		return Step{Phase: Measure, Why: "waiting for " + strings.Join(missing, ", ")}
 	}
 	if len(missing) > 0 && in.RequireAll {
-		return in.blockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
+		return in.newBlockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
 	}
 	return in.selectTarget()
 }
@@ -50,31 +50,31 @@ func (in *Input) selectTarget() Step {
 	c := in.Decree.Change
 	best := in.bestCandidate(c.Want)
 	if best == nil {
-		return in.blockedStep("no follower on timeline %d can be promoted: %s", c.Timeline, in.describeCandidates())
+		return in.newBlockedStep("no follower on timeline %d can be promoted: %s", c.Timeline, in.describeCandidates())
 	}
 	if in.Sync {
 		if why := in.checkSyncCommits(best); why != "" {
-			return in.blockedStep("durability is sync: %s", why)
+			return in.newBlockedStep("durability is sync: %s", why)
 		}
 	}
 	lost := bytesBehind(in.oldLeaderEndLSN(), best.Received)
 	if lost > in.MaxLost {
-		return in.blockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", best.Address, lost, c.Old, in.MaxLost)
+		return in.newBlockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", best.Address, lost, c.Old, in.MaxLost)
 	}
-	return in.decreeTarget(best, lost)
+	return in.planRecordTarget(best, lost)
 }
 
-func (in *Input) blockedStep(why string, args ...any) Step {
+func (in *Input) newBlockedStep(why string, args ...any) Step {
 	return Step{Phase: Choose, Blocked: true, Why: fmt.Sprintf(why, args...)}
 }
 
-// decreeTarget returns the Step that records n as the node to promote. From then on no other node
+// planRecordTarget returns the Step that records n as the node to promote. From then on no other node
 // may be promoted.
-func (in *Input) decreeTarget(n *Node, lost uint64) Step {
+func (in *Input) planRecordTarget(n *Node, lost uint64) Step {
 	c := *in.Decree.Change
 	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lost
 	c.End = in.oldLeaderEndLSN()
-	return in.decreeStep(Choose, "", in.Decree.Timeline, &c, "%s has the highest receive LSN, %v", n.Address, n.Received)
+	return in.newDecreeStep(Choose, "", in.Decree.Timeline, &c, "%s has the highest receive LSN, %v", n.Address, n.Received)
 }
 
 // oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. It uses

@@ -49,9 +49,9 @@ func (s *connSet) dialer(to string) func(ctx context.Context, network, address s
 	}
 }
 
-// closeRejectingLoop periodically closes the connections to nodes that reject new connections,
+// closeConnsToRejectingNodes periodically closes the connections to nodes that reject new connections,
 // until ctx ends.
-func (r *Runner) closeRejectingLoop(ctx context.Context) {
+func (r *Runner) closeConnsToRejectingNodes(ctx context.Context) {
 	if r.o.Rejects == nil {
 		return
 	}

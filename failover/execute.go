@@ -32,7 +32,7 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		r.finishSwitchover(errors.New(s.Why))
 		return nil
 	case RecordChange:
-		return r.recordChange(ctx, in)
+		return r.recordLeaderChange(ctx, in)
 	}
 	p := r.probeFor(s.Node)
 	if p == nil {
@@ -120,7 +120,7 @@ func (r *Runner) probeFor(address string) *probe {
 
 // executeOnNode runs the SQL for a step on the step's node.
 func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step) error {
-	return r.withConnToRun(ctx, s.Node, in.nodeAt(s.Node).currentRun(), func(conn *pgx.Conn) error {
+	return r.withVerifiedConn(ctx, s.Node, in.nodeAt(s.Node).serverStartTime(), func(conn *pgx.Conn) error {
 		switch s.Do {
 		case StopReceiver:
 			return editPrimaryConninfo(ctx, conn, func(c pgops.Conninfo) (pgops.Conninfo, error) {
@@ -158,12 +158,12 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 
 // withConn calls f with a new connection to the server that was last seen at address.
 func (r *Runner) withConn(ctx context.Context, address string, f func(*pgx.Conn) error) error {
-	return r.withConnToRun(ctx, address, r.probedRun(address), f)
+	return r.withVerifiedConn(ctx, address, r.probedStartTime(address), f)
 }
 
-// withConnToRun is like withConn, but fails unless the server has the given start time (run).
-func (r *Runner) withConnToRun(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
-	conn, err := r.connectToRun(ctx, address, "", run)
+// withVerifiedConn is like withConn, but fails unless the server has the given start time (run).
+func (r *Runner) withVerifiedConn(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
+	conn, err := r.connectVerifyingStartTime(ctx, address, "", run)
 	if err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	s := in.planFailover()
 	switch {
 	case s.Blocked:
-		return Forecast{Blocked: true, Why: s.Why, Remedy: in.preventionAdvice()}
+		return Forecast{Blocked: true, Why: s.Why, Remedy: in.adviseBeforeFailure()}
 	case s.Do != Decide || s.Decree.Change == nil:
 		return Forecast{}
 	case in.Mode == Observe:
@@ -60,9 +60,9 @@ func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	return Forecast{Leader: s.Decree.Change.Target}
 }
 
-// preventionAdvice returns what an operator can do, while the leader is up, so that a failover
+// adviseBeforeFailure returns what an operator can do, while the leader is up, so that a failover
 // would not be blocked.
-func (in *Input) preventionAdvice() string {
+func (in *Input) adviseBeforeFailure() string {
 	c := in.Decree.Change
 	var advice []string
 	if r, ok := parseSyncRule(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
@@ -74,20 +74,20 @@ func (in *Input) preventionAdvice() string {
 	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Follower && n.NoFailover }) {
 		advice = append(advice, "remove the Patroni tag nofailover from a follower")
 	}
-	if advice = append(in.appendStartAdvice(advice), in.missingGrants()...); len(advice) == 0 {
+	if advice = append(in.appendStartAdvice(advice), in.adviseMissingPrivileges()...); len(advice) == 0 {
 		return "check the followers' logs to see why they do not stream from " + c.Old
 	}
 	return strings.Join(advice, "; ")
 }
 
-// remedyFor returns what an operator can do to unblock the step, or "" if it is not blocked.
-func (in *Input) remedyFor(s Step) string {
+// adviseOnBlockedStep returns what an operator can do to unblock the step, or "" if it is not blocked.
+func (in *Input) adviseOnBlockedStep(s Step) string {
 	c := in.Decree.Change
 	switch {
 	case !s.Blocked:
 		return ""
 	case s.Phase == Unled:
-		if advice := in.nodeAt(s.Node).runningAdvice(); advice != "" {
+		if advice := in.nodeAt(s.Node).adviseIfRunning(); advice != "" {
 			return advice
 		}
 		if f := in.forecastFailover(math.MaxUint64); f.Leader != "" {
@@ -95,24 +95,24 @@ func (in *Input) remedyFor(s Step) string {
 		}
 		return "start " + s.Node
 	case c == nil || c.Trigger == Observed:
-		return in.singleLeaderAdvice()
+		return in.adviseSingleLeader()
 	case c.Phase == Promotion:
-		if grants := in.missingGrants(); len(grants) > 0 {
+		if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 			return strings.Join(grants, "; ")
 		}
 		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be", c.Target)
 	}
 	advice := in.appendStartAdvice([]string{fmt.Sprintf("start %s, which then remains the leader", c.Old)})
-	advice = append(advice, in.missingGrants()...)
+	advice = append(advice, in.adviseMissingPrivileges()...)
 	if n := in.furthestCandidate(); n != nil {
 		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it", n.Address))
 	}
 	return strings.Join(advice, "; ")
 }
 
-// singleLeaderAdvice returns advice on how to get exactly one leader, for setups in which the proxy
+// adviseSingleLeader returns advice on how to get exactly one leader, for setups in which the proxy
 // only observes and does not promote.
-func (in *Input) singleLeaderAdvice() string {
+func (in *Input) adviseSingleLeader() string {
 	leaders, denied := 0, false
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Seen != 0 && !n.Follower && n.Timeline >= in.Decree.Timeline {
@@ -126,16 +126,16 @@ func (in *Input) singleLeaderAdvice() string {
 		return "run patronictl list to see what Patroni is waiting for"
 	}
 	for i := range in.Nodes {
-		if advice := in.Nodes[i].runningAdvice(); advice != "" {
+		if advice := in.Nodes[i].adviseIfRunning(); advice != "" {
 			return advice
 		}
 	}
 	return "start the leader, or run SELECT pg_promote() on the follower that has received the most WAL"
 }
 
-// runningAdvice returns what to do if the node's server is running but fails its health check. It
+// adviseIfRunning returns what to do if the node's server is running but fails its health check. It
 // returns "" otherwise, and for a nil node.
-func (n *Node) runningAdvice() string {
+func (n *Node) adviseIfRunning() string {
 	if n == nil || servers.RunningServerAdvice(n.Failed) == "" {
 		return ""
 	}
@@ -146,14 +146,14 @@ func (n *Node) runningAdvice() string {
 func (in *Input) appendStartAdvice(advice []string) []string {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.isReachable() {
-			advice = append(advice, cmp.Or(n.runningAdvice(), "start "+n.Address))
+			advice = append(advice, cmp.Or(n.adviseIfRunning(), "start "+n.Address))
 		}
 	}
 	return advice
 }
 
-// missingGrants returns GRANT advice for the privileges that were found to be missing.
-func (in *Input) missingGrants() (advice []string) {
+// adviseMissingPrivileges returns GRANT advice for the privileges that were found to be missing.
+func (in *Input) adviseMissingPrivileges() (advice []string) {
 	for _, missing := range []struct {
 		do    Do
 		grant string
@@ -211,9 +211,9 @@ type Concern struct {
 	Remedy string
 }
 
-// findConcerns returns warnings about nodes that do not follow the leader, missing privileges and
+// findWarnings returns warnings about nodes that do not follow the leader, missing privileges and
 // missing synchronous standbys.
-func (in *Input) findConcerns() (all []Concern) {
+func (in *Input) findWarnings() (all []Concern) {
 	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil || in.Decree.Change != nil {
 		return nil
@@ -227,7 +227,7 @@ func (in *Input) findConcerns() (all []Concern) {
 			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), RejoinCommand(n.Address, leader.Address)})
 		case in.needsRejoin(n):
 			all = append(all, Concern{n.Address, fmt.Sprintf("has replayed WAL that diverges from timeline %d", in.Decree.Timeline), RejoinCommand(n.Address, leader.Address)})
-		case n.runningAdvice() != "":
+		case n.adviseIfRunning() != "":
 			all = append(all, Concern{n.Address, "the health check fails: " + n.Failed, servers.RunningServerAdvice(n.Failed)})
 		case n.Failed != "":
 			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, "start the server; if it does not stream afterwards, " + RejoinCommand(n.Address, leader.Address)})
@@ -238,18 +238,18 @@ func (in *Input) findConcerns() (all []Concern) {
 			})
 		}
 	}
-	if grants := in.missingGrants(); len(grants) > 0 {
+	if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 		all = append(all, Concern{leader.Address, "failover.user lacks privileges that a failover needs", strings.Join(grants, "; ")})
 	}
-	if c, ok := in.missingStandbyConcern(leader); ok {
+	if c, ok := in.missingStandbyWarning(leader); ok {
 		all = append(all, c)
 	}
 	return all
 }
 
-// missingStandbyConcern returns a warning if standbys listed in the leader's
+// missingStandbyWarning returns a warning if standbys listed in the leader's
 // synchronous_standby_names are not streaming.
-func (in *Input) missingStandbyConcern(leader *Node) (Concern, bool) {
+func (in *Input) missingStandbyWarning(leader *Node) (Concern, bool) {
 	sync := in.newChange(Failover, "").Sync
 	r, ok := parseSyncRule(sync.Names)
 	if !ok || !leader.isReachable() || len(sync.Now) >= len(in.Nodes)-1 {

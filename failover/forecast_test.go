@@ -62,7 +62,7 @@ func TestForecast(t *testing.T) {
 
 func (w *world) remedyFor(s Step) string {
 	in := w.buildInput()
-	return in.remedyFor(s)
+	return in.adviseOnBlockedStep(s)
 }
 
 // WAL written between the checks of different nodes does not count as lag and does not change the
@@ -119,7 +119,7 @@ func TestConcerns(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			in := newWorld(t, 3, 3).buildInput()
 			c.change(&in)
-			got := in.findConcerns()
+			got := in.findWarnings()
 			if len(got) != len(c.want) {
 				t.Fatalf("%+v", got)
 			}

@@ -11,7 +11,7 @@ import (
 // The WAL lost in a leader change is bounded by the former leader's highest known LSN. That comes
 // from the proxies' health checks and from the commits that they acknowledged to clients
 // (Options.Acknowledged). A partitioned proxy may report its commits later, so each history entry
-// stores the LSN at which the new timeline began, and amendLostBytes corrects the entry.
+// stores the LSN at which the new timeline began, and updateLostBytes corrects the entry.
 
 // schema creates the history tables. They are written on the leader and replicated to the
 // followers.
@@ -45,9 +45,9 @@ var schema = []string{
 	`CREATE INDEX IF NOT EXISTS failover_log_promoted ON lsnproxy.failover_log (promoted_at)`,
 }
 
-// recordChange adds the completed change to the failover history that the election replicates. The
+// recordLeaderChange adds the completed change to the failover history that the election replicates. The
 // historyWriter later copies it to the database.
-func (r *Runner) recordChange(ctx context.Context, in *Input) error {
+func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
 	c := in.Decree.Change
 	f := election.Failover{
 		Epoch: in.Decree.Epoch, Old: c.Old, New: in.Decree.Leader, Trigger: string(c.Trigger), Timeline: in.Decree.Timeline,
@@ -68,13 +68,13 @@ func (r *Runner) recordChange(ctx context.Context, in *Input) error {
 		return err
 	}
 	r.recorded = true
-	r.history.makeDue()
+	r.history.scheduleUpdate()
 	return nil
 }
 
-// amendLostBytes raises the recorded loss of past changes when a proxy reports more acknowledged
+// updateLostBytes raises the recorded loss of past changes when a proxy reports more acknowledged
 // commits, for example after a network partition.
-func (r *Runner) amendLostBytes(ctx context.Context, state *election.State, in *Input) {
+func (r *Runner) updateLostBytes(ctx context.Context, state *election.State, in *Input) {
 	for _, f := range state.Failovers {
 		lost, unplaced := bytesBehind(in.ackedLSN(f.From), f.Branch), slices.Contains(in.Unplaced, f.From)
 		if f.Timeline == f.From || lost <= f.LostAtMost && (f.Unplaced || !unplaced) {
@@ -90,6 +90,6 @@ func (r *Runner) amendLostBytes(ctx context.Context, state *election.State, in *
 			r.o.Log.Warn("failover: could not update the failover history", "epoch", f.Epoch, "error", err)
 			return
 		}
-		r.history.makeDue()
+		r.history.scheduleUpdate()
 	}
 }

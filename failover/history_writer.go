@@ -43,9 +43,9 @@ type historyUpdate struct {
 	changes []election.Failover
 }
 
-// submitIfDue passes the current state to the writer's goroutine if an update is due. Only the
+// submitUpdateIfDue passes the current state to the writer's goroutine if an update is due. Only the
 // coordinator calls it.
-func (k *historyWriter) submitIfDue(in *Input, changes []election.Failover) {
+func (k *historyWriter) submitUpdateIfDue(in *Input, changes []election.Failover) {
 	leader := in.nodeAt(in.Decree.Leader)
 	if k.r.o.NoRecord || leader == nil || !leader.isReachable() || time.Now().Before(k.nextDue) {
 		return
@@ -58,8 +58,8 @@ func (k *historyWriter) submitIfDue(in *Input, changes []election.Failover) {
 	}
 }
 
-// makeDue makes the next call of submitIfDue submit an update.
-func (k *historyWriter) makeDue() { k.nextDue = time.Time{} }
+// scheduleUpdate makes the next call of submitUpdateIfDue submit an update.
+func (k *historyWriter) scheduleUpdate() { k.nextDue = time.Time{} }
 
 // run writes submitted updates until ctx ends. It closes the connection when it has been idle for
 // three intervals.
@@ -104,10 +104,10 @@ func (k *historyWriter) write(ctx context.Context, p *historyUpdate) {
 // writeOnce writes an update, connecting first if necessary. It takes four round trips on a new
 // connection and one on an existing connection, whatever the size of the update.
 func (k *historyWriter) writeOnce(ctx context.Context, p *historyUpdate) error {
-	run := k.r.probedRun(p.decree.Leader)
+	run := k.r.probedStartTime(p.decree.Leader)
 	if k.conn == nil || k.conn.IsClosed() || k.address != p.decree.Leader || run != 0 && run != k.serverRun {
 		k.close()
-		conn, err := k.r.connectToRun(ctx, p.decree.Leader, "", run)
+		conn, err := k.r.connectVerifyingStartTime(ctx, p.decree.Leader, "", run)
 		if err != nil {
 			return err
 		}

@@ -136,9 +136,9 @@ func testHistoryServerHangs(k *historyWriter, w *testCluster) {
 	began := time.Now()
 	address := w.nodes[0].Addr()
 	in := &Input{Decree: Decree{Epoch: 1, Leader: address}, Nodes: []Node{{Address: address, Seen: 1}}}
-	k.submitIfDue(in, nil)
-	k.makeDue()
-	k.submitIfDue(in, nil)
+	k.submitUpdateIfDue(in, nil)
+	k.scheduleUpdate()
+	k.submitUpdateIfDue(in, nil)
 	if took := time.Since(began); took > 5*time.Second {
 		t.Errorf("submitting took %v", took)
 	}

@@ -20,9 +20,9 @@ var (
 	errAmbiguous   = errors.New("the address leads to several servers")
 )
 
-// connectToRun connects to address, and returns errOtherServer unless the server has the expected
+// connectVerifyingStartTime connects to address, and returns errOtherServer unless the server has the expected
 // start time, given by the argument run. If that argument is 0, any server is accepted.
-func (r *Runner) connectToRun(ctx context.Context, address, replication string, run int64) (*pgx.Conn, error) {
+func (r *Runner) connectVerifyingStartTime(ctx context.Context, address, replication string, run int64) (*pgx.Conn, error) {
 	conn, err := r.connect(ctx, address, replication)
 	if err != nil || run == 0 {
 		return conn, err
@@ -52,23 +52,23 @@ func queryIdentity(ctx context.Context, conn *pgx.Conn) (servers.Identity, error
 	return servers.ParseIdentity(row)
 }
 
-// currentRun returns the start time of the node's server, or 0 if the node is nil or unreachable.
-func (n *Node) currentRun() int64 {
+// serverStartTime returns the start time of the node's server, or 0 if the node is nil or unreachable.
+func (n *Node) serverStartTime() int64 {
 	if n == nil || !n.isReachable() {
 		return 0
 	}
 	return n.Identity.Run
 }
 
-// probedRun returns the start time of the server at address as of its latest health check, or 0 if
+// probedStartTime returns the start time of the server at address as of its latest health check, or 0 if
 // the server is unknown or unreachable.
-func (r *Runner) probedRun(address string) int64 {
+func (r *Runner) probedStartTime(address string) int64 {
 	p := r.probeFor(address)
 	if p == nil {
 		return 0
 	}
 	n := p.snapshot()
-	return n.currentRun()
+	return n.serverStartTime()
 }
 
 // watcherServer returns the start time of the server that package lagwatch sees at this node's
@@ -80,9 +80,9 @@ func (p *probe) watcherServer() (run int64, ambiguous bool) {
 	return p.r.o.Watched(p.address)
 }
 
-// watcherMovedOn reports whether package lagwatch sees a different server at this node's address
+// watcherSeesOtherServer reports whether package lagwatch sees a different server at this node's address
 // than the probe does, or several servers.
-func (p *probe) watcherMovedOn() bool {
+func (p *probe) watcherSeesOtherServer() bool {
 	run, ambiguous := p.watcherServer()
 	return ambiguous || run != 0 && run != p.snapshot().Identity.Run
 }

@@ -17,17 +17,17 @@ func (in *Input) checkLeaderLost() (Step, bool) {
 	if in.Maintenance {
 		return Step{Phase: Maintained, Node: own.Leader, Why: own.Leader + " is unreachable, but is not replaced during the maintenance window"}, true
 	}
-	silent := in.countSilent(own.Leader)
+	silent := in.countVotersMissingLeader(own.Leader)
 	if 2*silent <= in.Voters {
 		return Step{Phase: Suspect, Node: own.Leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
 			own.Leader, own.Silent.Round(time.Millisecond), silent, in.Voters)}, true
 	}
-	if n := in.followerHearingLeader(); n != nil && !in.isNowFollower(in.nodeAt(own.Leader)) {
+	if n := in.followerInContactWithLeader(); n != nil && !in.isNowFollower(in.nodeAt(own.Leader)) {
 		return Step{Phase: Agree, Node: own.Leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
 			own.Leader, n.Address, n.Heard)}, true
 	}
 	c := in.newChange(Failover, fmt.Sprintf("%s has not answered %d of %d proxies for %v", own.Leader, silent, in.Voters, own.Silent.Round(time.Millisecond)))
-	return in.decreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
+	return in.newDecreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
 }
 
 // isNowFollower reports whether the former leader responds as a follower, after being rebuilt or
@@ -40,11 +40,11 @@ func (in *Input) isNowFollower(old *Node) bool {
 // reach the leader for Timeout.
 func (in *Input) isLeaderUnreachable() bool {
 	own := in.Sights[0]
-	return own.Leader == in.Decree.Leader && own.Silent >= in.Timeout && 2*in.countSilent(own.Leader) > in.Voters
+	return own.Leader == in.Decree.Leader && own.Silent >= in.Timeout && 2*in.countVotersMissingLeader(own.Leader) > in.Voters
 }
 
-// countSilent returns the number of voters that have been unable to reach leader for Timeout.
-func (in *Input) countSilent(leader string) int {
+// countVotersMissingLeader returns the number of voters that have been unable to reach leader for Timeout.
+func (in *Input) countVotersMissingLeader(leader string) int {
 	count := 0
 	for _, s := range in.Sights {
 		if s.Leader == leader && s.Silent >= in.Timeout {
@@ -54,9 +54,9 @@ func (in *Input) countSilent(leader string) int {
 	return count
 }
 
-// followerHearingLeader returns a follower that received a message from the leader within Timeout,
+// followerInContactWithLeader returns a follower that received a message from the leader within Timeout,
 // or nil. Cascading followers do not count.
-func (in *Input) followerHearingLeader() *Node {
+func (in *Input) followerInContactWithLeader() *Node {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if !n.isReachable() || !n.Follower || !n.Streaming || in.Now.Since(n.Seen) > in.Timeout {
@@ -97,7 +97,7 @@ func (in *Input) restoreOldLeader(why string) Step {
 	if old := in.nodeAt(c.Old); old != nil && old.Fenced && old.Refused[PrepareLeader] == "" {
 		return Step{Do: PrepareLeader, Phase: Publish, Node: c.Old, To: old.Names, Why: why}
 	}
-	return in.decreeStep(Publish, c.Old, c.Timeline, &c, "%s", why)
+	return in.newDecreeStep(Publish, c.Old, c.Timeline, &c, "%s", why)
 }
 
 // hasFinalLSN reports whether the follower's receive LSN can no longer grow. That requires a health
@@ -118,6 +118,6 @@ func (in *Input) hasFinalLSN(n *Node) bool {
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4
 }
 
-// isOverdue reports whether Timeout has passed since all proxies stopped writing to the former
+// hasFenceTimedOut reports whether Timeout has passed since all proxies stopped writing to the former
 // leader.
-func (in *Input) isOverdue() bool { return in.Now.Since(in.Since) >= in.Timeout }
+func (in *Input) hasFenceTimedOut() bool { return in.Now.Since(in.Since) >= in.Timeout }

@@ -104,7 +104,7 @@ func (n Node) After(was *Node) Node {
 	case n.Alone == 0:
 		n.Alone = n.Seen
 	}
-	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.runFirstSeen(was), n.earlierRuns(was)
+	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.firstSeenSinceRestart(was), n.earlierStartTimes(was)
 	if !n.Follower {
 		n.Led, n.Ended = n.Seen, 0
 	} else if n.Led != 0 && n.Ended == 0 {

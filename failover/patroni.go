@@ -28,7 +28,7 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 	every := time.NewTicker(p.r.checkInterval())
 	defer every.Stop()
 	for {
-		denied, err := queryPatroniDenial(ctx, client, url+"/primary")
+		denied, err := queryPatroniNotPrimary(ctx, client, url+"/primary")
 		switch {
 		case err == nil:
 			if warned {
@@ -64,9 +64,9 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 	}
 }
 
-// queryPatroniDenial returns a description of the agent's response if it denies that its node is
+// queryPatroniNotPrimary returns a description of the agent's response if it denies that its node is
 // the primary, and "" otherwise.
-func queryPatroniDenial(ctx context.Context, client *http.Client, url string) (string, error) {
+func queryPatroniNotPrimary(ctx context.Context, client *http.Client, url string) (string, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return "", err

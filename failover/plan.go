@@ -213,7 +213,7 @@ func Next(in Input) Step {
 	}
 	switch {
 	case c == nil && in.Decree.Leader == "":
-		return in.adoptLeader()
+		return in.adoptExistingLeader()
 	case c == nil || c.Phase == Repoint:
 		return in.superviseLeader()
 	case c.Trigger == Observed:
@@ -227,10 +227,10 @@ func Next(in Input) Step {
 	}
 }
 
-// adoptLeader records the node that already accepts writes as the leader. It applies if no leader
+// adoptExistingLeader records the node that already accepts writes as the leader. It applies if no leader
 // is recorded and no change is in progress, as at the first start. A node on a timeline older than
 // the recorded one is a former leader and is ignored.
-func (in *Input) adoptLeader() Step {
+func (in *Input) adoptExistingLeader() Step {
 	leader, why := in.soleLeader()
 	if leader == nil {
 		return Step{Phase: Choose, Blocked: why != reasonNotChecked, Why: why}
@@ -238,7 +238,7 @@ func (in *Input) adoptLeader() Step {
 	if !in.Fenced && in.Decree.Epoch > 0 {
 		return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
 	}
-	return in.decreeStep(Publish, leader.Address, leader.Timeline, nil, "leader found on timeline %d", leader.Timeline)
+	return in.newDecreeStep(Publish, leader.Address, leader.Timeline, nil, "leader found on timeline %d", leader.Timeline)
 }
 
 const reasonNotChecked = "waiting for the first health check of every node"
@@ -290,15 +290,15 @@ func (in *Input) soleLeader() (*Node, string) {
 func (in *Input) superviseLeader() Step {
 	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil {
-		return in.decreeStep(Fence, "", in.Decree.Timeline, nil, "%s is no longer a configured node", in.Decree.Leader)
+		return in.newDecreeStep(Fence, "", in.Decree.Timeline, nil, "%s is no longer a configured node", in.Decree.Leader)
 	}
 	if in.Mode == Observe {
 		if in.isDeniedByPatroni(leader) {
 			c := in.newChange(Observed, fmt.Sprintf("Patroni denies that %s leads: %s", leader.Address, leader.Denial))
-			return in.decreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why)
+			return in.newDecreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why)
 		}
 		if in.Decree.Change != nil {
-			return in.finishChange()
+			return in.finishLeaderChange()
 		}
 		return in.checkObservedLeader()
 	}
@@ -306,12 +306,12 @@ func (in *Input) superviseLeader() Step {
 		return s
 	}
 	if in.Decree.Change != nil {
-		return in.finishChange()
+		return in.finishLeaderChange()
 	}
 	if in.Wish != nil {
 		return in.beginSwitchover(leader)
 	}
-	return in.planUpkeep()
+	return in.planRoutineMaintenance()
 }
 
 // checkExternalPromotion detects a node that was promoted by someone other than the proxies: a
@@ -340,7 +340,7 @@ func (in *Input) checkExternalPromotion() (Step, bool) {
 			changed.Trigger, changed.Phase, changed.Why, changed.Target = Observed, Fence, why, ""
 			c = &changed
 		}
-		return in.decreeStep(Fence, "", d.Timeline, c, "%s", why), true
+		return in.newDecreeStep(Fence, "", d.Timeline, c, "%s", why), true
 	}
 	return Step{}, false
 }
@@ -362,7 +362,7 @@ func (in *Input) publishObservedLeader() Step {
 	} else if leader.Switched != 0 {
 		c.Lost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), leader.Switched)
 	}
-	return in.decreeStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
+	return in.newDecreeStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
 }
 
 func (in *Input) waitForFence() Step {
@@ -381,13 +381,13 @@ func (in *Input) newChange(trigger Trigger, why string) *Change {
 		}
 	}
 	c.Sync = in.latestSync(c)
-	c.Returned = in.possiblyReturnedStandbys(c)
+	c.Returned = in.possiblyReconnectedStandbys(c)
 	return c
 }
 
-// decreeStep returns a Step that stores a new leader record. The epoch is incremented if the
+// newDecreeStep returns a Step that stores a new leader record. The epoch is incremented if the
 // leader, the timeline or the system identifier changes.
-func (in *Input) decreeStep(phase Phase, leader string, timeline uint32, c *Change, why string, args ...any) Step {
+func (in *Input) newDecreeStep(phase Phase, leader string, timeline uint32, c *Change, why string, args ...any) Step {
 	d := Decree{Epoch: in.Decree.Epoch, System: in.systemID(), Leader: leader, Timeline: timeline, Change: c}
 	if was := in.Decree; leader != was.Leader || timeline != was.Timeline || d.System != was.System {
 		d.Epoch++

@@ -164,8 +164,8 @@ func TestNotLost(t *testing.T) {
 		t.Errorf("a follower's last message is old: %+v", s)
 	}
 	in.Settings.Mode = Observe
-	if s := Next(in); s.Do != Wait || s.Phase != Unled || !s.Blocked || !strings.Contains(in.remedyFor(s), "n2:5432") {
-		t.Errorf("observing: %+v: %s", s, in.remedyFor(s))
+	if s := Next(in); s.Do != Wait || s.Phase != Unled || !s.Blocked || !strings.Contains(in.adviseOnBlockedStep(s), "n2:5432") {
+		t.Errorf("observing: %+v: %s", s, in.adviseOnBlockedStep(s))
 	}
 	in.Settings.Mode, in.Maintenance = Promote, true
 	if s := Next(in); s.Do != Wait || s.Phase != Maintained || s.Blocked {

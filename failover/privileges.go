@@ -20,8 +20,8 @@ type privilegeAudit struct {
 // auditInterval is the interval between two privilege checks.
 const auditInterval = 30 * time.Second
 
-// auditLoop checks the role's privileges on every node periodically, until ctx ends.
-func (r *Runner) auditLoop(ctx context.Context) {
+// checkPrivilegesLoop checks the role's privileges on every node periodically, until ctx ends.
+func (r *Runner) checkPrivilegesLoop(ctx context.Context) {
 	every := time.NewTicker(auditInterval)
 	defer every.Stop()
 	for {

@@ -107,18 +107,18 @@ func (p *probe) clearRefusals() {
 	clear(p.mu.refused)
 }
 
-// resetSilence restarts the timer that measures how long the node has not responded as a leader. It
+// resetUnreachableTimer restarts the timer that measures how long the node has not responded as a leader. It
 // is called when the node becomes the recorded leader.
-func (p *probe) resetSilence() {
+func (p *probe) resetUnreachableTimer() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.answered = topology.Now()
 }
 
-// leaderSight returns this proxy's report on the node in its role as the leader. The argument awake
+// leaderReachability returns this proxy's report on the node in its role as the leader. The argument awake
 // is the time at which this process last resumed after a stall; missing responses before that time
 // do not count.
-func (p *probe) leaderSight(timeline uint32, now, awake topology.Instant, interval time.Duration) Sight {
+func (p *probe) leaderReachability(timeline uint32, now, awake topology.Instant, interval time.Duration) Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := Sight{Leader: p.address, Timeline: timeline, Sync: p.mu.sync}
@@ -165,7 +165,7 @@ func isTimeout(err error) bool {
 
 func (p *probe) recordFailure(err error) {
 	p.mu.Lock()
-	p.mu.Node = p.mu.Without(topology.Now(), classifySilence(err), firstLine(err))
+	p.mu.Node = p.mu.Without(topology.Now(), classifyCheckFailure(err), firstLine(err))
 	if isServerAlive(err) {
 		p.mu.answered = topology.Now()
 	}
@@ -173,8 +173,8 @@ func (p *probe) recordFailure(err error) {
 	p.wakeRunner()
 }
 
-// classifySilence returns the kind of failure that a health check's error indicates.
-func classifySilence(err error) Silence {
+// classifyCheckFailure returns the kind of failure that a health check's error indicates.
+func classifyCheckFailure(err error) Silence {
 	var refused *pgconn.PgError
 	switch {
 	case errors.As(err, &refused), err == errAmbiguous:
@@ -225,7 +225,7 @@ func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
 	}
 	defer pgops.CloseConn(conn)
 	p.timelineQueriedAt, p.replayTimeline = 0, 0 // the address may lead to a different server now
-	for opened := time.Now(); !heldWALSenderTooLong(conn, opened) && (checks < 2 || !p.watcherMovedOn()); checks++ {
+	for opened := time.Now(); !heldWALSenderTooLong(conn, opened) && (checks < 2 || !p.watcherSeesOtherServer()); checks++ {
 		if err := p.check(ctx, conn); err != nil {
 			return checks, err
 		}
@@ -278,7 +278,7 @@ func (p *probe) cachedReplayTimeline(ctx context.Context, n *Node) uint32 {
 // IDENTIFY_SYSTEM reports it ("Streaming Replication Protocol" in the manual). The result is 0 on
 // any error, for example if the role lacks REPLICATION.
 func (p *probe) queryReplayTimeline(ctx context.Context, run int64) uint32 {
-	conn, err := p.r.connectToRun(ctx, p.address, "database", run)
+	conn, err := p.r.connectVerifyingStartTime(ctx, p.address, "database", run)
 	if err != nil {
 		return 0
 	}
@@ -316,7 +316,7 @@ func (p *probe) updateSwitchPoint(ctx context.Context) {
 }
 
 func (r *Runner) querySwitchPoint(ctx context.Context, address string, timeline uint32) (lsn.LSN, error) {
-	conn, err := r.connectToRun(ctx, address, "database", r.probedRun(address))
+	conn, err := r.connectVerifyingStartTime(ctx, address, "database", r.probedStartTime(address))
 	if err != nil {
 		return 0, err
 	}

@@ -22,7 +22,7 @@ func (in *Input) planPromotion() Step {
 		return Step{Phase: Promotion, Blocked: true, Why: c.Target + ", which was to be promoted, is not one of the nodes any more"}
 	case !n.isReachable() || n.Seen < in.Since:
 		return Step{
-			Phase: Promotion, Node: n.Address, Blocked: in.isOverdue(),
+			Phase: Promotion, Node: n.Address, Blocked: in.hasFenceTimedOut(),
 			Why: fmt.Sprintf("%s, which may have been promoted, does not answer: %s", n.Address, n.Failed),
 		}
 	case !n.Follower && n.Timeline > c.Timeline:
@@ -64,7 +64,7 @@ func (in *Input) publishLeader(n *Node) Step {
 	if n.Switched != 0 {
 		c.Lost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
 	}
-	return in.decreeStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
+	return in.newDecreeStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
 }
 
 // standbyNamesFor returns the synchronous_standby_names that the new leader n needs. If
@@ -86,9 +86,9 @@ func (in *Input) standbyNamesFor(n *Node) string {
 	return r.forNewLeader(n.Name, sync.Own)
 }
 
-// finishChange completes a leader change: it repoints the followers, adds the change to the
+// finishLeaderChange completes a leader change: it repoints the followers, adds the change to the
 // history, and removes it from the leader record.
-func (in *Input) finishChange() Step {
+func (in *Input) finishLeaderChange() Step {
 	if s, ok := in.planRepoint(0); ok {
 		return s
 	}
@@ -98,12 +98,12 @@ func (in *Input) finishChange() Step {
 	if !in.Recorded {
 		return Step{Do: RecordChange, Phase: Record, Node: in.Decree.Leader, Why: "recording the change in the failover history"}
 	}
-	return in.decreeStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s is the leader on timeline %d", in.Decree.Leader, in.Decree.Timeline)
+	return in.newDecreeStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s is the leader on timeline %d", in.Decree.Leader, in.Decree.Timeline)
 }
 
-// planUpkeep returns the next routine step while no change is in progress: repointing a follower,
+// planRoutineMaintenance returns the next routine step while no change is in progress: repointing a follower,
 // making a former leader read-only, or maintaining replication slots.
-func (in *Input) planUpkeep() Step {
+func (in *Input) planRoutineMaintenance() Step {
 	if s, ok := in.planRepoint(in.Timeout); ok {
 		return s
 	}
@@ -118,7 +118,7 @@ func (in *Input) planUpkeep() Step {
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if in.Sync && n.isReachable() && in.inCluster(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.sharesMarker(i)) {
+		if in.Sync && n.isReachable() && in.inCluster(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.hasDuplicateMarkerSlot(i)) {
 			return Step{
 				Do: CreateMarkerSlot, Phase: Steady, Node: n.Address, To: n.Identity.Mark,
 				Why: "creating a marker slot that identifies the server",
@@ -128,13 +128,13 @@ func (in *Input) planUpkeep() Step {
 	return in.planStandbySlots()
 }
 
-// sharesMarker reports whether Nodes[i] has the same marker slot (a replication slot whose name
+// hasDuplicateMarkerSlot reports whether Nodes[i] has the same marker slot (a replication slot whose name
 // identifies a server) as a different server earlier in the list. That happens when a disk was
 // copied with its slots.
-func (in *Input) sharesMarker(i int) bool {
+func (in *Input) hasDuplicateMarkerSlot(i int) bool {
 	n := &in.Nodes[i]
 	return slices.ContainsFunc(in.Nodes[:i], func(o Node) bool {
-		return o.isReachable() && o.Identity.Mark == n.Identity.Mark && !o.Identity.isSameRun(n.Identity)
+		return o.isReachable() && o.Identity.Mark == n.Identity.Mark && !o.Identity.hasSameStartTime(n.Identity)
 	})
 }
 

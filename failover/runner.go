@@ -188,13 +188,13 @@ func (r *Runner) Start() {
 	r.goroutines.Go(func() { r.stalls.run(ctx) })
 	r.goroutines.Go(func() { r.history.run(ctx) })
 	if r.o.Mode == Promote {
-		r.goroutines.Go(func() { r.auditLoop(ctx) })
+		r.goroutines.Go(func() { r.checkPrivilegesLoop(ctx) })
 	}
 	for _, p := range r.allProbes() {
 		r.startProbe(p)
 	}
 	r.goroutines.Go(func() { r.run(ctx) })
-	r.goroutines.Go(func() { r.closeRejectingLoop(ctx) })
+	r.goroutines.Go(func() { r.closeConnsToRejectingNodes(ctx) })
 }
 
 // Close stops the Runner and waits for its goroutines and hooks. A leader change may be left
@@ -267,8 +267,8 @@ func (r *Runner) runOnce(ctx context.Context) time.Duration {
 	r.notifyHooks(step, in)
 	if step.Do == Wait {
 		if step.Phase == Steady {
-			r.amendLostBytes(ctx, state, in)
-			r.history.submitIfDue(in, state.Failovers)
+			r.updateLostBytes(ctx, state, in)
+			r.history.submitUpdateIfDue(in, state.Failovers)
 		}
 		if step.isIdle() {
 			return r.checkInterval()
@@ -316,7 +316,7 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	if r.lastEpoch != d.Epoch {
 		r.lastEpoch = d.Epoch
 		if p := r.probeFor(d.Leader); p != nil {
-			p.resetSilence()
+			p.resetUnreachableTimer()
 		}
 	}
 	fenced := r.decider.IsFenced(d.Epoch)
@@ -332,7 +332,7 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 		in.Nodes = append(in.Nodes, p.snapshot())
 	}
 	in.Nodes = d.dedupNodes(in.Nodes)
-	own := r.leaderSight(&d, now)
+	own := r.leaderReachability(&d, now)
 	if r.o.Acknowledged != nil {
 		own.Acked = r.o.Acknowledged()
 	}
@@ -347,16 +347,16 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	return in, nil
 }
 
-// leaderSight returns this proxy's report on the recorded leader or, during a leader change, on the
+// leaderReachability returns this proxy's report on the recorded leader or, during a leader change, on the
 // former leader.
-func (r *Runner) leaderSight(d *Decree, now topology.Instant) Sight {
+func (r *Runner) leaderReachability(d *Decree, now topology.Instant) Sight {
 	leader := d.Leader
 	if leader == "" && d.Change != nil {
 		leader = d.Change.Old
 	}
 	for _, p := range r.allProbes() {
 		if p.address == leader {
-			return p.leaderSight(d.Timeline, now, r.stalls.tick(now), r.checkInterval())
+			return p.leaderReachability(d.Timeline, now, r.stalls.tick(now), r.checkInterval())
 		}
 	}
 	return Sight{Leader: leader}
@@ -404,7 +404,7 @@ func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 		Forecast: r.advisor.Forecast, Concerns: r.advisor.Concerns,
 	}
 	if in != nil {
-		status.Remedy, status.Change, status.Nodes = in.remedyFor(s), in.Decree.Change, in.Nodes
+		status.Remedy, status.Change, status.Nodes = in.adviseOnBlockedStep(s), in.Decree.Change, in.Nodes
 	}
 	if inMaintenance(state) {
 		status.Maintenance = state.Maintenance.Until

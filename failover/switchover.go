@@ -30,7 +30,7 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
 		return refuse("%s is %d bytes behind", to.Address, bytesBehind(leader.Received, to.Replayed))
 	}
-	return in.decreeStep(Fence, "", in.Decree.Timeline, c, "switchover to %s", to.Address)
+	return in.newDecreeStep(Fence, "", in.Decree.Timeline, c, "switchover to %s", to.Address)
 }
 
 // maxSwitchoverLag is the largest replay lag in bytes at which a switchover may start. Writes are
@@ -69,12 +69,12 @@ func (in *Input) planSwitchover() Step {
 	}
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if in.Sights[0].Leader == c.Old && in.Sights[0].Silent >= in.Timeout && 2*in.countSilent(c.Old) > in.Voters || old != nil && in.isNowFollower(old) {
+	if in.Sights[0].Leader == c.Old && in.Sights[0].Silent >= in.Timeout && 2*in.countVotersMissingLeader(c.Old) > in.Voters || old != nil && in.isNowFollower(old) {
 		d := *c
 		d.Trigger, d.Why = Failover, c.Old+" was lost during a switchover"
 		d.Sync = in.latestSync(c)
-		d.Returned = in.possiblyReturnedStandbys(c)
-		return in.decreeStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
+		d.Returned = in.possiblyReconnectedStandbys(c)
+		return in.newDecreeStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
 	}
 	if old == nil || !old.isReachable() || old.Seen < in.Since {
 		return Step{Phase: Fence, Node: c.Old, Why: "waiting for a health check of the former leader"}
@@ -101,7 +101,7 @@ func (in *Input) planSwitchover() Step {
 	if other := in.candidateAheadOf(target); other != nil {
 		return Step{Phase: Replay, Node: target.Address, Why: fmt.Sprintf("%s has received %v, more than %v", other.Address, other.Received, target.Received)}
 	}
-	return in.decreeTarget(target, 0)
+	return in.planRecordTarget(target, 0)
 }
 
 // candidateAheadOf returns a promotable node with a higher receive LSN than n, or nil.

@@ -30,10 +30,10 @@ const markerSlotPrefix = "lsnproxy_node_"
 // Copying a disk with its slots yields two servers with the same marker slot, which differ only in
 // their start times.
 func (i Identity) isSameServer(o Identity) bool {
-	return i.isSameRun(o) || i.Mark != "" && i.Mark == o.Mark
+	return i.hasSameStartTime(o) || i.Mark != "" && i.Mark == o.Mark
 }
 
-func (i Identity) isSameRun(o Identity) bool { return i.Run != 0 && i.Run == o.Run }
+func (i Identity) hasSameStartTime(o Identity) bool { return i.Run != 0 && i.Run == o.Run }
 
 // Sender is one WAL sender of a leader: a row of pg_stat_replication.
 type Sender struct {
@@ -96,8 +96,8 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		s.Standbys, next.Least = nil, next.At
 	}
 	rule, _ := parseSyncRule(leader.Names)
-	sameRun := s.Identity.isSameRun(leader.Identity) // process IDs are comparable only if the server has not restarted
-	least := next.At                                 // lowest flush LSN among the connected standbys
+	sameRun := s.Identity.hasSameStartTime(leader.Identity) // process IDs are comparable only if the server has not restarted
+	least := next.At                                        // lowest flush LSN among the connected standbys
 	for _, sender := range leader.Senders {
 		if sender.Sync {
 			next.Now = append(next.Now, sender.Name)
@@ -153,7 +153,7 @@ func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 	for i := range nodes {
 		n := &nodes[i]
 		if n.Address == leader.Address || !n.isReachable() || !n.Streaming || !strings.EqualFold(n.Name, name) || n.streamsFromOther(leader.Address, nodes) ||
-			slices.ContainsFunc(found, func(o *Node) bool { return o.Identity.isSameRun(n.Identity) }) {
+			slices.ContainsFunc(found, func(o *Node) bool { return o.Identity.hasSameStartTime(n.Identity) }) {
 			continue
 		}
 		found = append(found, n)
@@ -225,7 +225,7 @@ func (in *Input) checkSyncCommits(best *Node) string {
 		return c.Old + " had no synchronous standby (synchronous_standby_names was empty)"
 	case sync.At == 0:
 		return "only a proxy of an older version has seen the synchronous standbys of " + c.Old
-	case in.isMeasured(sync.Identity, sync.Least):
+	case in.hasReceivedAtLeast(sync.Identity, sync.Least):
 		return "" // the former leader is now a follower and still has its WAL
 	case best.Received < sync.Least:
 		return fmt.Sprintf("%s has received up to %v, and what %s had committed up to %v may be elsewhere", best.Address, best.Received, c.Old, sync.Least)
@@ -235,13 +235,13 @@ func (in *Input) checkSyncCommits(best *Node) string {
 		if s.Shared {
 			s.Replayed = 0
 		}
-		if !in.isMeasured(s.Identity, s.Replayed) && (s.Left == 0 || s.Left > best.Received) {
+		if !in.hasReceivedAtLeast(s.Identity, s.Replayed) && (s.Left == 0 || s.Left > best.Received) {
 			missing = append(missing, in.describeStandby(s))
 		}
 	}
 	for _, s := range c.Returned {
 		ledBefore := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.isReachable() && !n.Follower && n.Identity.isSameServer(s.Identity) })
-		if !in.isMeasured(s.Identity, 0) && !ledBefore {
+		if !in.hasReceivedAtLeast(s.Identity, 0) && !ledBefore {
 			missing = append(missing, in.describeStandby(s)+", which may have come back just before")
 		}
 	}
@@ -252,17 +252,17 @@ func (in *Input) checkSyncCommits(best *Node) string {
 		c.Old, sync.Names, strings.Join(missing, " and "), c.Old)
 }
 
-// isMeasured reports whether the server with the given identity can be promoted and has received
+// hasReceivedAtLeast reports whether the server with the given identity can be promoted and has received
 // WAL at least up to the given LSN. If several nodes have its marker slot, all of them must be
 // promotable.
-func (in *Input) isMeasured(id Identity, least lsn.LSN) bool {
+func (in *Input) hasReceivedAtLeast(id Identity, least lsn.LSN) bool {
 	matches, furthest := 0, lsn.LSN(0)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n.Seen == 0 || !n.Identity.isSameServer(id) {
 			continue
 		}
-		if n.Identity.isSameRun(id) {
+		if n.Identity.hasSameStartTime(id) {
 			return in.isPromotable(n) && n.Received >= least
 		}
 		if !in.isPromotable(n) {
@@ -302,10 +302,10 @@ func (n *Node) streamsFromOther(leader string, nodes []Node) bool {
 	return n.Sender != leader && slices.ContainsFunc(nodes, func(o Node) bool { return o.Address == n.Sender })
 }
 
-// possiblyReturnedStandbys returns the nodes that were not streaming at the former leader's last
+// possiblyReconnectedStandbys returns the nodes that were not streaming at the former leader's last
 // check but may have reconnected afterwards. It must be called when the leader has just been lost,
 // because those nodes may later fail or be rebuilt.
-func (in *Input) possiblyReturnedStandbys(c *Change) (all []Standby) {
+func (in *Input) possiblyReconnectedStandbys(c *Change) (all []Standby) {
 	sync, old := in.latestSync(c), in.nodeAt(c.Old)
 	rule, _ := parseSyncRule(sync.Names)
 	for i := range in.Nodes {
@@ -313,14 +313,14 @@ func (in *Input) possiblyReturnedStandbys(c *Change) (all []Standby) {
 		known := slices.ContainsFunc(sync.Standbys, func(s Standby) bool {
 			return s.Left == 0 && (s.Identity.isSameServer(n.Identity) || s.Identity == (Identity{}) && strings.EqualFold(s.Name, n.Name))
 		})
-		if old != nil && n != old && !known && (n.Name == "" || rule.includes(n.Name)) && in.mayHaveReturned(n, old) {
+		if old != nil && n != old && !known && (n.Name == "" || rule.includes(n.Name)) && in.mayHaveReconnected(n, old) {
 			all = append(all, Standby{Name: cmp.Or(n.Name, n.Address), Identity: n.Identity})
 		}
 	}
 	return all
 }
 
-func (in *Input) mayHaveReturned(n, old *Node) bool {
+func (in *Input) mayHaveReconnected(n, old *Node) bool {
 	switch {
 	case n.mayHaveStreamed(old.Address, old.Led, in.Nodes):
 		return true

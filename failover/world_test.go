@@ -205,7 +205,7 @@ func (w *world) checkServers() {
 	}
 }
 
-// sharesMarker reports whether another server has the same marker slot as s.
+// hasDuplicateMarkerSlot reports whether another server has the same marker slot as s.
 func (w *world) sharesMarker(s *server) bool {
 	return slices.ContainsFunc(w.servers, func(o *server) bool { return o != s && o.mark == s.mark })
 }

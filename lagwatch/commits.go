@@ -26,9 +26,9 @@ type transactionID struct {
 	xid uint64
 }
 
-// commitsLSN returns an LSN that covers every commit that any client could have known of when this
+// latestCommitLSN returns an LSN that covers every commit that any client could have known of when this
 // sample of the leader began. The argument is the same node's preceding sample.
-func (s *sample) commitsLSN(previous *sample) lsn.LSN {
+func (s *sample) latestCommitLSN(previous *sample) lsn.LSN {
 	switch {
 	case !previous.leader || previous.connOpenedAt != s.connOpenedAt || previous.position.Timeline != s.position.Timeline,
 		s.hasNewlyEndedTransactions(&previous.snapshot):

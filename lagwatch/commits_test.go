@@ -36,7 +36,7 @@ func TestCommits(t *testing.T) {
 		s := before
 		s.position.LSN = inserted
 		c.change(&s)
-		if got := s.commitsLSN(&before); got != c.want {
+		if got := s.latestCommitLSN(&before); got != c.want {
 			t.Errorf("%s: %d, want %d", name, got, c.want)
 		}
 	}

@@ -33,12 +33,12 @@ func (b *viewBuilder) chooseCanonicalNodes(v *topology.View) {
 	}
 }
 
-// handleRunChange handles a sample that shows a different server start time than the node's
+// handleServerRestart handles a sample that shows a different server start time than the node's
 // previous sample. If another node already refers to the sampled server, this node's address has
 // moved to that server, which is still used through the other node. Otherwise the server is assumed
 // to have restarted, and all other nodes that refer to it get the new start time too. Their next
 // samples correct a wrong assumption.
-func (b *viewBuilder) handleRunChange(was *nodeRecord, s *sample) {
+func (b *viewBuilder) handleServerRestart(was *nodeRecord, s *sample) {
 	for i := range b.nodes {
 		if r := &b.nodes[i]; was.checked && r != was && r.run == s.run && r.system == s.system {
 			was.canonicalID = noCanonicalID

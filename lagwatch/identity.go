@@ -90,9 +90,9 @@ func (n *node) reportMismatch(m mismatch) {
 	n.waker.Wake()
 }
 
-// adoptServer records the server that a new monitoring connection has reached as the node's server.
+// switchToConnectedServer records the server that a new monitoring connection has reached as the node's server.
 // If that is a different server than before, all connections to the previous one are closed.
-func (n *node) adoptServer(ctx context.Context, l *monitorConn, s *sample) error {
+func (n *node) switchToConnectedServer(ctx context.Context, l *monitorConn, s *sample) error {
 	first, changed := n.server == servers.Identity{}, n.server != l.server
 	peer := l.conn.Peer.String()
 	switch {
@@ -146,18 +146,18 @@ func (n *node) investigateMismatch(ctx context.Context, l *monitorConn, other se
 	found := appendUnique([]servers.Identity{other}, seen)
 	n.departed = true
 	if len(found) == 1 {
-		n.abandonServer(found, failure{moving: true, detail: "the address has moved to another server, " + other.String()})
+		n.stopUsingServer(found, failure{moving: true, detail: "the address has moved to another server, " + other.String()})
 		return errReconnect
 	}
-	n.abandonServer(found, ambiguousFailure(appendUnique([]servers.Identity{l.server}, found)))
+	n.stopUsingServer(found, ambiguousAddressFailure(appendUnique([]servers.Identity{l.server}, found)))
 	l.close()
 	n.connected.Store(false)
-	return n.awaitOneServer(ctx)
+	return n.awaitUnambiguousAddress(ctx)
 }
 
-// ambiguousFailure returns the failure to report for a node whose address leads to all of the given
+// ambiguousAddressFailure returns the failure to report for a node whose address leads to all of the given
 // servers.
-func ambiguousFailure(found []servers.Identity) failure {
+func ambiguousAddressFailure(found []servers.Identity) failure {
 	names := make([]string, len(found))
 	for i, server := range found {
 		names[i] = server.String()
@@ -168,10 +168,10 @@ func ambiguousFailure(found []servers.Identity) failure {
 	}
 }
 
-// abandonServer stops all use, through this node, of the server that the watcher has been sampling.
+// stopUsingServer stops all use, through this node, of the server that the watcher has been sampling.
 // The argument others lists the servers that were found at the same address while that server was
 // running.
-func (n *node) abandonServer(others []servers.Identity, f failure) {
+func (n *node) stopUsingServer(others []servers.Identity, f failure) {
 	n.publish(func(b *viewBuilder, v *topology.View) { b.detachServer(v, n.id, others, f) })
 	n.closeConnections()
 }
@@ -184,10 +184,10 @@ func (n *node) closeConnections() {
 	}
 }
 
-// awaitOneServer keeps opening test connections to a node whose address leads to several servers.
+// awaitUnambiguousAddress keeps opening test connections to a node whose address leads to several servers.
 // When they consistently reach one server, it returns errReconnect. If none of them connects, it
 // returns the connection error.
-func (n *node) awaitOneServer(ctx context.Context) error {
+func (n *node) awaitUnambiguousAddress(ctx context.Context) error {
 	var last servers.Identity
 	for agreed := 0; agreed < agreeingRounds; {
 		if n.sleep(probeRoundInterval); !n.isRunning() {
@@ -303,12 +303,12 @@ func (b *viewBuilder) detachServer(v *topology.View, id int, others []servers.Id
 	b.applyFailure(v, id, f)
 }
 
-// isLeaderCopy reports whether the node claims to lead a timeline that another server was leading
+// isClonedLeader reports whether the node claims to lead a timeline that another server was leading
 // at the same time.
-func (b *viewBuilder) isLeaderCopy(r *nodeRecord) bool {
+func (b *viewBuilder) isClonedLeader(r *nodeRecord) bool {
 	return r.leader && r.position.Timeline == b.copies.timeline && slices.Contains(b.copies.runs, r.run)
 }
 
-func leaderCopyDetail(timeline uint32) string {
+func describeClonedLeader(timeline uint32) string {
 	return fmt.Sprintf("runs as a primary on timeline %d, as another server did at the same time; it is a copy that was not promoted", timeline)
 }

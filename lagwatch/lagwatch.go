@@ -169,24 +169,24 @@ func (w *Watcher) Login() (user, password, database string) {
 // the leader. Before the first call, the leader is the only node that claims to lead the highest
 // timeline seen.
 func (w *Watcher) Rule(r Ruling) {
-	w.publish(func(b *viewBuilder, v *topology.View) { b.applyRuling(v, r) })
+	w.publish(func(b *viewBuilder, v *topology.View) { b.applyLeaderDecision(v, r) })
 }
 
 // publish applies the change function to a copy of the View and publishes the result. It wakes the
 // callers of Await whose condition the new View satisfies, and logs the differences.
 func (w *Watcher) publish(change func(b *viewBuilder, v *topology.View)) {
-	w.publishOn(nil, change, func([]*Wait) {})
+	w.publishFromLoop(nil, change, func([]*Wait) {})
 }
 
-// publishOn is like publish, for a caller that runs on the event loop l. It also passes the Waits
+// publishFromLoop is like publish, for a caller that runs on the event loop l. It also passes the Waits
 // that the new View satisfies to onReady, while holding w.mu.
-func (w *Watcher) publishOn(l *reactor.Loop, change func(b *viewBuilder, v *topology.View), onReady func(ready []*Wait)) {
+func (w *Watcher) publishFromLoop(l *reactor.Loop, change func(b *viewBuilder, v *topology.View), onReady func(ready []*Wait)) {
 	w.mu.Lock()
 	before := w.board.View()
 	after := w.board.Update(func(v *topology.View) { change(w.mu.builder, v) })
-	ready := w.mu.waits.takeReady(after)
+	ready := w.mu.waits.removeSatisfied(after)
 	onReady(ready)
-	stalled := w.mu.waits.isNudgeDue(after, w.currentOptions())
+	stalled := w.mu.waits.isForcedFlushDue(after, w.currentOptions())
 	w.mu.Unlock()
 
 	for _, wait := range ready {

@@ -103,9 +103,9 @@ func (l lease) withSample(s leaseSample) lease {
 	return l
 }
 
-// aloneUntil returns the instant until which this proxy may assume that it is the only one, or 0 if
+// soleProxyUntil returns the instant until which this proxy may assume that it is the only one, or 0 if
 // it has no lease.
-func (l lease) aloneUntil() topology.Instant {
+func (l lease) soleProxyUntil() topology.Instant {
 	if l.chainStart == 0 || l.lastCount.Since(l.chainStart) < chainDuration {
 		return 0
 	}
@@ -125,6 +125,6 @@ func (b *viewBuilder) updateLease(v *topology.View) {
 	})
 	v.AnnouncedUntil, v.Proxies = b.lease.announcedUntil, b.lease.peers
 	if s.begun >= b.lease.lastCount { // another node for the same server can have an older sample
-		v.AloneUntil = b.lease.aloneUntil()
+		v.AloneUntil = b.lease.soleProxyUntil()
 	}
 }

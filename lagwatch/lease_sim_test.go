@@ -175,7 +175,7 @@ func (s *simulation) advanceCommit(i int, p *simProxy) {
 func (s *simulation) checkLeases() error {
 	for i := range s.proxies {
 		p := &s.proxies[i]
-		until := p.lease.aloneUntil()
+		until := p.lease.soleProxyUntil()
 		if s.flaw.aloneUntil != nil {
 			until = s.flaw.aloneUntil(p.lease)
 		}
@@ -223,9 +223,9 @@ func TestLeaseSimulationFindsFlaws(t *testing.T) {
 		"the chain survives a failover":       {sample: func(s *leaseSample) { s.leader = leaderRun{1, 1} }},
 		"no chain": {aloneUntil: func(l lease) topology.Instant {
 			l.chainStart = min(l.chainStart, 1)
-			return l.aloneUntil()
+			return l.soleProxyUntil()
 		}},
-		"a longer lease": {aloneUntil: func(l lease) topology.Instant { return l.aloneUntil() + topology.Instant(topology.Lease/2) }},
+		"a longer lease": {aloneUntil: func(l lease) topology.Instant { return l.soleProxyUntil() + topology.Instant(topology.Lease/2) }},
 	} {
 		if _, _, err := simulate(flaw); err == nil {
 			t.Errorf("%s: no violation was found", name)

@@ -46,7 +46,7 @@ func TestLeaseRules(t *testing.T) {
 		"a slow failover under a ruling":      {sampleUntil(steady, ruled, 20000, 20000), 0, 22500},
 		"a failover to an unconnected server": {sampleUntil(steady, unknown, 10100, 10100), 0, 0},
 	} {
-		if alone := c.lease.aloneUntil(); alone != millis(c.aloneUntil) || c.lease.announcedUntil != millis(c.announcedUntil) {
+		if alone := c.lease.soleProxyUntil(); alone != millis(c.aloneUntil) || c.lease.announcedUntil != millis(c.announcedUntil) {
 			t.Errorf("%s: alone until %v and announced until %v, want %d ms and %d ms",
 				name, alone.Since(0), c.lease.announcedUntil.Since(0), c.aloneUntil, c.announcedUntil)
 		}

@@ -180,7 +180,7 @@ func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err e
 	if err != nil {
 		return 0, err
 	}
-	if err := n.adoptServer(ctx, l, &s); err != nil {
+	if err := n.switchToConnectedServer(ctx, l, &s); err != nil {
 		return 0, err
 	}
 	if l.lacksMonitorRole {
@@ -222,14 +222,14 @@ func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err e
 
 // takeSample updates s with a new sample, and counts the other proxies if a count is due.
 func (n *node) takeSample(l *monitorConn, s *sample) error {
-	peers := n.nextPeerList()
+	peers := n.newProxyListIfDue()
 	if err := l.querySample(s, peers); err != nil {
 		return err
 	}
 	n.samples.Add(1)
 	s.peers = peerCount{}
 	if peers != nil {
-		s.peers = n.countPeers(peers, s.begun)
+		s.peers = n.countProxies(peers, s.begun)
 	}
 	return nil
 }

@@ -30,11 +30,11 @@ func (n *node) start() {
 
 // publish applies the change function through Watcher.publish, unless the node has been removed.
 func (n *node) publish(change func(b *viewBuilder, v *topology.View)) {
-	n.w.publish(n.unlessRemoved(change))
+	n.w.publish(n.skipIfRemoved(change))
 }
 
-// unlessRemoved wraps the change function so that it does nothing once the node has been removed.
-func (n *node) unlessRemoved(change func(b *viewBuilder, v *topology.View)) func(*viewBuilder, *topology.View) {
+// skipIfRemoved wraps the change function so that it does nothing once the node has been removed.
+func (n *node) skipIfRemoved(change func(b *viewBuilder, v *topology.View)) func(*viewBuilder, *topology.View) {
 	return func(b *viewBuilder, v *topology.View) {
 		if !n.removed {
 			change(b, v)

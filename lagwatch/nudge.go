@@ -85,7 +85,7 @@ func (d *nudger) pendingWaits() (covered []*Wait, target lsn.LSN, due topology.I
 	for wait := range d.w.mu.waits.needingFlush(d.w.board.View()) {
 		covered = append(covered, wait)
 		target = max(target, wait.need.Position.LSN)
-		due = min(due, wait.nudgeDue(d.w.currentOptions()))
+		due = min(due, wait.forcedFlushTime(d.w.currentOptions()))
 	}
 	return covered, target, due
 }
@@ -127,7 +127,7 @@ func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, 
 	}
 	sql := fmt.Sprintf("SELECT pg_current_xact_id(), pg_logical_emit_message(true, '', '') WHERE pg_current_wal_flush_lsn() < '%v'", target)
 	if d.conn != nil && d.w.Watches(v.Leader, d.conn.server) {
-		if nudged, err := d.commitNudge(ctx, sql); err == nil {
+		if nudged, err := d.commitFlushMessage(ctx, sql); err == nil {
 			return nudged, nil
 		}
 		// The idle connection may have been broken by a server restart, so reconnect and retry.
@@ -136,7 +136,7 @@ func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, 
 	if err := d.connect(ctx, &v.Nodes[v.Leader]); err != nil {
 		return false, err
 	}
-	return d.commitNudge(ctx, sql)
+	return d.commitFlushMessage(ctx, sql)
 }
 
 // connect opens the connection to the leader. It verifies the server's identity, because forcing a
@@ -155,9 +155,9 @@ func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error)
 	return verify(d.conn.server)
 }
 
-// commitNudge runs the statement that forces a WAL flush. If the statement wrote a logical message,
+// commitFlushMessage runs the statement that forces a WAL flush. If the statement wrote a logical message,
 // it records the transaction's ID.
-func (d *nudger) commitNudge(ctx context.Context, sql string) (nudged bool, err error) {
+func (d *nudger) commitFlushMessage(ctx context.Context, sql string) (nudged bool, err error) {
 	defer d.conn.closeOnCancel(ctx)()
 	row, err := d.conn.queryRow(sql)
 	if err != nil || len(row) == 0 {

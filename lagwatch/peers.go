@@ -86,23 +86,23 @@ type peerCounter struct {
 	failed          bool             // the last count failed
 }
 
-// nextPeerList returns an empty list for the next sample to fill with the proxies' monitor
+// newProxyListIfDue returns an empty list for the next sample to fill with the proxies' monitor
 // connections, or nil if counting them is not due. They are counted periodically on the leader, and
 // once on every new connection, so that the node can recognize its own backend later.
-func (n *node) nextPeerList() *peerList {
+func (n *node) newProxyListIfDue() *peerList {
 	c := &n.peerCounter
-	if c.due != 0 && (!n.countsPeers(n.w.board.View()) || topology.Now() < c.due) {
+	if c.due != 0 && (!n.shouldCountProxies(n.w.board.View()) || topology.Now() < c.due) {
 		return nil
 	}
 	return &peerList{unprivileged: c.onlySelf && !c.needsPrivileges}
 }
 
-// countsPeers reports whether the node's samples count the other proxies periodically.
-func (n *node) countsPeers(v *topology.View) bool { return v.Leader == n.id }
+// shouldCountProxies reports whether the node's samples count the other proxies periodically.
+func (n *node) shouldCountProxies(v *topology.View) bool { return v.Leader == n.id }
 
-// countPeers returns the number of other proxies in a result of peersQuery, and schedules the next
+// countProxies returns the number of other proxies in a result of peersQuery, and schedules the next
 // count.
-func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
+func (n *node) countProxies(list *peerList, now topology.Instant) peerCount {
 	o := n.w.currentOptions()
 	// If the server does not list this proxy's connection, it would not list those of other proxies
 	// either.

@@ -56,8 +56,8 @@ func (n *node) planNextSample(now topology.Instant) topology.Instant {
 	defer n.w.mu.Unlock()
 	v := n.w.board.View()
 	wasPeriodic := n.periodic
-	at := n.sampleDue(v, now)
-	if wanted, ok := n.wantSampleDue(v, now); ok && wanted < at {
+	at := n.nextSampleTime(v, now)
+	if wanted, ok := n.nextSampleTimeForWantedLSN(v, now); ok && wanted < at {
 		at, n.periodic = wanted, false
 	}
 	if wasPeriodic && n.nextSampleAt != 0 && n.nextSampleAt <= now { // do not postpone a periodic sample that is already due
@@ -74,37 +74,37 @@ func (n *node) planNextSample(now topology.Instant) topology.Instant {
 	return at
 }
 
-// sampleDue returns when the next sample is due, given the Waits that are open now. It also sets
+// nextSampleTime returns when the next sample is due, given the Waits that are open now. It also sets
 // n.periodic.
-func (n *node) sampleDue(v *topology.View, now topology.Instant) topology.Instant {
+func (n *node) nextSampleTime(v *topology.View, now topology.Instant) topology.Instant {
 	o := n.w.currentOptions()
-	first, youngest, anyFollower := n.w.mu.waits.demandFor(v, n)
+	first, youngest, anyFollower := n.w.mu.waits.summarizeWaitsOnNode(v, n)
 	n.periodic = youngest == 0
 	switch {
 	case !n.periodic && n.w.mu.waits.needsNextSample(v, n):
-		return n.immediateSampleDue()
+		return n.nextImmediateSampleTime()
 	case !n.periodic:
-		return n.demandSampleDue(first, anyFollower, min(now.Since(youngest)/backoffDivisor, maxBackoff))
+		return n.nextSampleTimeForWaiter(first, anyFollower, min(now.Since(youngest)/backoffDivisor, maxBackoff))
 	case v.Leader == topology.NoLeader:
 		return n.lastSampleAt + topology.Instant(min(noLeaderInterval, o.Interval))
 	default:
-		return n.periodicSampleDue(v)
+		return n.nextPeriodicSampleTime(v)
 	}
 }
 
-// periodicSampleDue returns when the next sample is due if no Wait needs the node.
-func (n *node) periodicSampleDue(v *topology.View) topology.Instant {
+// nextPeriodicSampleTime returns when the next sample is due if no Wait needs the node.
+func (n *node) nextPeriodicSampleTime(v *topology.View) topology.Instant {
 	at := n.lastSampleAt.NextTick(n.w.currentOptions().Interval)
-	if n.countsPeers(v) {
+	if n.shouldCountProxies(v) {
 		at = min(at, n.peerCounter.due)
 	}
 	return at
 }
 
-// demandSampleDue returns when to sample the node for a waiting caller. The result is no earlier
+// nextSampleTimeForWaiter returns when to sample the node for a waiting caller. The result is no earlier
 // than the instant first, and leaves the given pause after the last sample. If anyFollower is set,
 // any follower can satisfy the caller, and the followers take turns.
-func (n *node) demandSampleDue(first topology.Instant, anyFollower bool, pause time.Duration) topology.Instant {
+func (n *node) nextSampleTimeForWaiter(first topology.Instant, anyFollower bool, pause time.Duration) topology.Instant {
 	o := n.w.currentOptions()
 	bounded := func(d time.Duration) topology.Instant {
 		return topology.Instant(min(max(o.DemandInterval, d, pause), max(o.Interval, o.DemandInterval)))
@@ -116,9 +116,9 @@ func (n *node) demandSampleDue(first topology.Instant, anyFollower bool, pause t
 	return at
 }
 
-// immediateSampleDue returns when to sample the node for Waits that need only the next sample
+// nextImmediateSampleTime returns when to sample the node for Waits that need only the next sample
 // (Need.Next).
-func (n *node) immediateSampleDue() topology.Instant {
+func (n *node) nextImmediateSampleTime() topology.Instant {
 	return n.lastSampleAt + topology.Instant(max(n.batcher.delay(), n.w.currentOptions().DemandInterval-n.lastSampleTime))
 }
 
@@ -129,10 +129,10 @@ func (w *Watcher) expediteSamples(v *topology.View, wait *Wait) {
 		if !wait.needsSampleOf(v, n) {
 			continue
 		}
-		at := n.demandSampleDue(wait.earliestSampleAt(n), wait.isForAnyFollower(), 0)
+		at := n.nextSampleTimeForWaiter(wait.earliestSampleAt(n), wait.isForAnyFollower(), 0)
 		if wait.need.Next {
 			n.batcher.waiting++
-			at = n.immediateSampleDue()
+			at = n.nextImmediateSampleTime()
 		}
 		if n.nextSampleAt != 0 && at < n.nextSampleAt {
 			n.nextSampleAt = at
@@ -145,7 +145,7 @@ func (w *Watcher) expediteSamples(v *topology.View, wait *Wait) {
 func (n *node) hasWaiters() bool {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	_, youngest, _ := n.w.mu.waits.demandFor(n.w.board.View(), n)
+	_, youngest, _ := n.w.mu.waits.summarizeWaitsOnNode(n.w.board.View(), n)
 	return youngest != 0
 }
 
@@ -154,13 +154,13 @@ func (n *node) publishSample(s sample) {
 	ended := topology.Now()
 	change := func(b *viewBuilder, v *topology.View) {
 		b.applySample(v, n.id, s)
-		n.w.updateWanted(v, ended)
+		n.w.updateWantedPosition(v, ended)
 		v.Nodes[n.id].ReplayDelay = 0
 		if !s.leader {
 			v.Nodes[n.id].ReplayDelay = n.delay.observe(&s, v.History, flushedLSN(v))
 		}
 	}
-	n.w.publishOn(n.loop, n.unlessRemoved(change), func(ready []*Wait) {
+	n.w.publishFromLoop(n.loop, n.skipIfRemoved(change), func(ready []*Wait) {
 		n.lastSampleAt, n.lastSampleTime = ended, s.ended.Since(s.begun)
 		n.batcher.endSample(s.connOpenedAt, n.lastSampleTime)
 		if !s.leader {

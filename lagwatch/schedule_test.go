@@ -23,8 +23,8 @@ func TestFollowersTakeTurns(t *testing.T) {
 	now := topology.Now()
 	for range 200 {
 		wait := &Wait{w: w, begun: now, need: Need{Followers: true, Node: -1, Position: somewhere}}
-		n, at := quick, quick.demandSampleDue(wait.earliestSampleAt(quick), true, 0)
-		if other := slow.demandSampleDue(wait.earliestSampleAt(slow), true, 0); other < at {
+		n, at := quick, quick.nextSampleTimeForWaiter(wait.earliestSampleAt(quick), true, 0)
+		if other := slow.nextSampleTimeForWaiter(wait.earliestSampleAt(slow), true, 0); other < at {
 			n, at = slow, other
 		}
 		samples[n]++

@@ -31,7 +31,7 @@ type sample struct {
 	position lsn.Position
 	received lsn.LSN     // receive LSN of a follower, flush LSN of a leader
 	history  lsn.History // set only for a leader
-	commits  lsn.LSN     // for a leader, an LSN that covers all its commits; set by the viewBuilder (see commitsLSN)
+	commits  lsn.LSN     // for a leader, an LSN that covers all its commits; set by the viewBuilder (see latestCommitLSN)
 	snapshot topology.Snapshot
 	peers    peerCount
 
@@ -126,8 +126,8 @@ type Ruling struct {
 	Timeline uint32 // the leader's timeline
 }
 
-// applyRuling makes r determine the leader from now on, and updates v accordingly.
-func (b *viewBuilder) applyRuling(v *topology.View, r Ruling) {
+// applyLeaderDecision makes r determine the leader from now on, and updates v accordingly.
+func (b *viewBuilder) applyLeaderDecision(v *topology.View, r Ruling) {
 	b.ruling = &r
 	b.chooseCanonicalNodes(v)
 	b.updateLeader(v)
@@ -162,12 +162,12 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	}
 	if s.leader {
 		s.lastNudge = b.lastNudge
-		s.commits = s.commitsLSN(&r.sample)
+		s.commits = s.latestCommitLSN(&r.sample)
 	}
 	r.recordFollowedTimeline(&s)
 	newServer := !r.up || s.run != r.run
 	if s.run != r.run {
-		b.handleRunChange(r, &s)
+		b.handleServerRestart(r, &s)
 	}
 	r.checked, r.up, r.failure, r.mayHaveRestarted, r.sample = true, true, failure{}, false, s
 	if newServer {
@@ -268,13 +268,13 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 	if b.ruling != nil && v.Epoch != b.ruling.Epoch {
 		v.Epoch, v.Leader = b.ruling.Epoch, topology.NoLeader
 	}
-	defer b.resetVisibility(v, currentTerm(v))
+	defer b.resetVisibility(v, leaderAndTimeline(v))
 	ruled := b.ruling != nil && b.systemFixed
 	if v.Leader == topology.NoLeader && !ruled && slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.checked }) {
 		return
 	}
 	if !b.systemFixed {
-		b.chooseSystem(v)
+		b.chooseSystemID(v)
 	}
 	if v.System == 0 {
 		return
@@ -318,10 +318,10 @@ func (b *viewBuilder) advanceEpoch(v *topology.View) {
 	}
 }
 
-// chooseSystem sets v.System to the system identifier that most servers report. A tie goes to a
+// chooseSystemID sets v.System to the system identifier that most servers report. A tie goes to a
 // system that has a leader, and then to the node listed first. So a single address that points into
 // another cluster is outvoted, even if it points to a leader.
-func (b *viewBuilder) chooseSystem(v *topology.View) {
+func (b *viewBuilder) chooseSystemID(v *topology.View) {
 	most := 0
 	for i := range b.nodes {
 		system, weight, claim := b.nodes[i].system, 0, 0
@@ -357,7 +357,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	claims, leader := 0, topology.NoLeader
 	for i := range b.nodes {
 		r := &b.nodes[i]
-		if r.belongsToCluster(v) && r.leader && r.canonicalID == i && !b.isLeaderCopy(r) && r.position.Timeline == b.highestTimeline && (r.up || b.disputed) {
+		if r.belongsToCluster(v) && r.leader && r.canonicalID == i && !b.isClonedLeader(r) && r.position.Timeline == b.highestTimeline && (r.up || b.disputed) {
 			claims++
 			leader = i
 			if !b.historySource.isInferred() && r.hasConflictingHistory(v.History) { // conflicts with an earlier leader of this timeline, even an unreachable one
@@ -391,7 +391,7 @@ func (b *viewBuilder) decreedLeader(v *topology.View) int {
 			continue
 		}
 		i = b.nodes[i].canonicalID
-		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isLeaderCopy(r) || r.position.Timeline != b.ruling.Timeline {
+		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isClonedLeader(r) || r.position.Timeline != b.ruling.Timeline {
 			continue
 		}
 		if leader != topology.NoLeader {
@@ -463,8 +463,8 @@ func (b *viewBuilder) nodeState(v *topology.View, id int) (topology.State, strin
 		return topology.Usable, r.warning
 	case r.leader && r.position.Timeline < b.highestTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but the newer timeline %d exists", r.position.Timeline, b.highestTimeline)
-	case b.isLeaderCopy(r):
-		return topology.Superseded, leaderCopyDetail(r.position.Timeline)
+	case b.isClonedLeader(r):
+		return topology.Superseded, describeClonedLeader(r.position.Timeline)
 	case r.leader && b.ruling != nil && b.ruling.Leader == "":
 		return topology.Unknown, fmt.Sprintf("runs as a primary on timeline %d, but the proxies have not agreed on a leader yet", r.position.Timeline)
 	case r.leader && b.ruling != nil:

@@ -448,7 +448,7 @@ func TestViewInvariants(t *testing.T) {
 // decreed node becomes the leader only once its sample matches.
 func TestRuling(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{})
-	rule := func(r Ruling) { c.board.Update(func(v *topology.View) { c.builder.applyRuling(v, r) }) }
+	rule := func(r Ruling) { c.board.Update(func(v *topology.View) { c.builder.applyLeaderDecision(v, r) }) }
 	rule(Ruling{Epoch: 1, Leader: "n0:5432", Timeline: 1})
 	c.sampleLeader(0, 1, 1000)
 	c.sampleFollower(1, 1, 1000)
@@ -478,7 +478,7 @@ func TestRuling(t *testing.T) {
 // host's IP addresses. If a node has the decree's exact address, no other node matches.
 func TestRulingByAddress(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{})
-	rule := func(r Ruling) { c.board.Update(func(v *topology.View) { c.builder.applyRuling(v, r) }) }
+	rule := func(r Ruling) { c.board.Update(func(v *topology.View) { c.builder.applyLeaderDecision(v, r) }) }
 	c.sampleLeader(0, 1, 1000)
 	c.sampleFollower(1, 1, 1000)
 	c.sampleFollower(2, 1, 1000)

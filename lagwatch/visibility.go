@@ -39,7 +39,7 @@ func (b *viewBuilder) updateVisibility(v *topology.View, id int) {
 // resetVisibility clears all visibility information if the leader or its timeline has changed,
 // because on another timeline the same xids denote different transactions.
 func (b *viewBuilder) resetVisibility(v *topology.View, before leaderTerm) {
-	if currentTerm(v) == before {
+	if leaderAndTimeline(v) == before {
 		return
 	}
 	v.Over = topology.Snapshot{}
@@ -52,13 +52,13 @@ func (b *viewBuilder) resetVisibility(v *topology.View, before leaderTerm) {
 	}
 }
 
-// currentTerm returns the leader and timeline of v.
-func currentTerm(v *topology.View) leaderTerm { return leaderTerm{v.Leader, v.History.Timeline} }
+// leaderAndTimeline returns the leader and timeline of v.
+func leaderAndTimeline(v *topology.View) leaderTerm { return leaderTerm{v.Leader, v.History.Timeline} }
 
 // confirmVisibility records that all commits visible on follower id at the given instant are
 // visible on the leader. It does nothing if the leader has changed.
 func (b *viewBuilder) confirmVisibility(v *topology.View, id int, by topology.Instant, leader leaderTerm) {
-	if n := &v.Nodes[id]; currentTerm(v) == leader && b.nodes[id].up && !b.nodes[id].leader {
+	if n := &v.Nodes[id]; leaderAndTimeline(v) == leader && b.nodes[id].up && !b.nodes[id].leader {
 		n.Shown = max(n.Shown, by)
 	}
 }
@@ -81,7 +81,7 @@ func (n *node) xidsToCheck(s *sample) ([]uint64, leaderTerm) {
 	if len(xids) > maxCheckedXIDs {
 		return nil, leaderTerm{}
 	}
-	return xids, currentTerm(v)
+	return xids, leaderAndTimeline(v)
 }
 
 // anyCommitted reports whether any of the transactions has committed on the connection's server.

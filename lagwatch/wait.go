@@ -181,10 +181,10 @@ func (s *waitSet) remove(wait *Wait) {
 	wait.index = -1
 }
 
-// demandFor summarizes the Waits that need a sample of node n. It returns the earliest time at
+// summarizeWaitsOnNode summarizes the Waits that need a sample of node n. It returns the earliest time at
 // which a sample is useful, the start time of the newest such Wait (0 if there is none), and
 // whether every one of these Waits can be satisfied by any follower.
-func (s *waitSet) demandFor(v *topology.View, n *node) (first, youngest topology.Instant, anyFollower bool) {
+func (s *waitSet) summarizeWaitsOnNode(v *topology.View, n *node) (first, youngest topology.Instant, anyFollower bool) {
 	anyFollower = true
 	for _, wait := range s.open {
 		if !wait.needsSampleOf(v, n) {
@@ -206,8 +206,8 @@ func (s *waitSet) needsNextSample(v *topology.View, n *node) bool {
 	})
 }
 
-// takeReady removes and returns the Waits that v satisfies.
-func (s *waitSet) takeReady(v *topology.View) []*Wait {
+// removeSatisfied removes and returns the Waits that v satisfies.
+func (s *waitSet) removeSatisfied(v *topology.View) []*Wait {
 	var ready []*Wait
 	for i := 0; i < len(s.open); {
 		wait := s.open[i]
@@ -236,10 +236,10 @@ func (s *waitSet) needingFlush(v *topology.View) iter.Seq[*Wait] {
 	}
 }
 
-// isNudgeDue reports whether any Wait for unflushed WAL has lasted long enough to force a flush.
-func (s *waitSet) isNudgeDue(v *topology.View, o *Options) bool {
+// isForcedFlushDue reports whether any Wait for unflushed WAL has lasted long enough to force a flush.
+func (s *waitSet) isForcedFlushDue(v *topology.View, o *Options) bool {
 	for wait := range s.needingFlush(v) {
-		if wait.nudgeDue(o) < topology.Now() {
+		if wait.forcedFlushTime(o) < topology.Now() {
 			return true
 		}
 	}
@@ -256,8 +256,8 @@ func (wait *Wait) needsFlush(v *topology.View, flushed lsn.LSN) bool {
 // urgentNudgeDelay caps Options.NudgeAfter for Waits with Need.Flush.
 const urgentNudgeDelay = 500 * time.Microsecond
 
-// nudgeDue returns when the leader should be made to flush WAL for the Wait.
-func (wait *Wait) nudgeDue(o *Options) topology.Instant {
+// forcedFlushTime returns when the leader should be made to flush WAL for the Wait.
+func (wait *Wait) forcedFlushTime(o *Options) topology.Instant {
 	if wait.need.Flush {
 		return wait.begun + topology.Instant(min(urgentNudgeDelay, o.NudgeAfter))
 	}

@@ -119,7 +119,7 @@ func TestSchedule(t *testing.T) {
 			if want == interval {
 				want = now.NextTick(interval).Since(now)
 			}
-			if got := n.sampleDue(w.board.View(), now+topology.Instant(after)).Since(now); got != want {
+			if got := n.nextSampleTime(w.board.View(), now+topology.Instant(after)).Since(now); got != want {
 				t.Errorf("%s: node %d pauses for %v, want %v", why, id, got, want)
 			}
 		}

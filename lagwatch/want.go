@@ -45,20 +45,20 @@ func (w *Watcher) Want(p lsn.Position) {
 		return
 	}
 	wanted.position, wanted.since = p, now
-	w.updateWanted(v, now)
+	w.updateWantedPosition(v, now)
 	w.startDelayMeasurements(v, p, now)
 	for _, n := range *w.nodes.Load() {
-		if at, ok := n.wantSampleDue(v, now); ok && n.nextSampleAt != 0 && at < n.nextSampleAt {
+		if at, ok := n.nextSampleTimeForWantedLSN(v, now); ok && n.nextSampleAt != 0 && at < n.nextSampleAt {
 			n.nextSampleAt, n.periodic = at, false
 			n.waker.Wake()
 		}
 	}
 }
 
-// updateWanted maintains the position last passed to Want. It clears the position if it has expired
+// updateWantedPosition maintains the position last passed to Want. It clears the position if it has expired
 // or the timeline has changed, and requests a WAL flush on the leader if the position may be
 // unflushed. The caller holds w.mu.
-func (w *Watcher) updateWanted(v *topology.View, now topology.Instant) {
+func (w *Watcher) updateWantedPosition(v *topology.View, now topology.Instant) {
 	wanted := &w.mu.waits.wanted
 	if now.Since(wanted.since) > wantLifetime || wanted.position.Timeline != v.History.Timeline {
 		wanted.position, wanted.flush = lsn.Position{}, nil
@@ -76,10 +76,10 @@ func (w *Watcher) updateWanted(v *topology.View, now topology.Instant) {
 	}
 }
 
-// wantSampleDue returns when to sample the node for the position last passed to Want, or false if
+// nextSampleTimeForWantedLSN returns when to sample the node for the position last passed to Want, or false if
 // no sample is needed. The followers take turns, so that the total rate of samples does not grow
 // with their number.
-func (n *node) wantSampleDue(v *topology.View, now topology.Instant) (topology.Instant, bool) {
+func (n *node) nextSampleTimeForWantedLSN(v *topology.View, now topology.Instant) (topology.Instant, bool) {
 	if !lacksPosition(v, n.id, n.w.mu.waits.wanted.position) {
 		return 0, false
 	}

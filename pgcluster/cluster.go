@@ -172,7 +172,7 @@ func (c *Cluster) stop() error {
 	var err error
 	switch {
 	case c.watchdog != nil:
-		err = c.watchdog.finish()
+		err = c.watchdog.cleanUpAndWait()
 	case c.temporary:
 		err = os.RemoveAll(c.dir)
 	}

@@ -76,9 +76,9 @@ func (n *Node) leaderTimeline(ctx context.Context) uint32 {
 	return uint32(timeline)
 }
 
-// makeSlots creates a replication slot for every other node, so that any of them can follow this
+// createReplicationSlots creates a replication slot for every other node, so that any of them can follow this
 // one. A slot retains no WAL until it is first used.
-func (n *Node) makeSlots(ctx context.Context) error {
+func (n *Node) createReplicationSlots(ctx context.Context) error {
 	return n.withConn(ctx, "create slots on", func(conn *pgx.Conn) error {
 		for _, other := range n.cluster.nodes {
 			if other == n {

@@ -44,14 +44,14 @@ func (c *Cluster) create(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	if err := leader.startNew(ctx, o.Faults); err != nil {
+	if err := leader.startFirstTime(ctx, o.Faults); err != nil {
 		return err
 	}
 	err = forEachNode(followers, func(_ int, n *Node) error {
 		if err := n.makeStandby(leader); err != nil {
 			return err
 		}
-		return n.startNew(ctx, o.Faults)
+		return n.startFirstTime(ctx, o.Faults)
 	})
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
 			}
 			return err
 		}
-		return n.openLink(o.Faults)
+		return n.openFaultInjectingLink(o.Faults)
 	})
 }
 
@@ -122,11 +122,11 @@ func (n *Node) initDataDir(ctx context.Context, o Options) error {
 		}
 	} else if n.host != nil {
 		// initdb trusts only loopback connections; also trust the hosts' subnet.
-		if err := n.appendTo("pg_hba.conf", "host all all "+n.host.Address+"/24 trust\nhost replication all "+n.host.Address+"/24 trust\n"); err != nil {
+		if err := n.appendToFile("pg_hba.conf", "host all all "+n.host.Address+"/24 trust\nhost replication all "+n.host.Address+"/24 trust\n"); err != nil {
 			return err
 		}
 	}
-	return n.appendTo("postgresql.conf", "include = '"+settingsFile+"'\n")
+	return n.appendToFile("postgresql.conf", "include = '"+settingsFile+"'\n")
 }
 
 // writeConfig writes the files that may change between starts: the settings, and the certificates
@@ -180,7 +180,7 @@ var (
 // formatMillis formats d as a setting value in milliseconds.
 func formatMillis(d time.Duration) string { return fmt.Sprintf("%dms", d.Milliseconds()) }
 
-func (n *Node) appendTo(name, text string) error {
+func (n *Node) appendToFile(name, text string) error {
 	f, err := os.OpenFile(filepath.Join(n.DataDir(), name), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		return err
@@ -191,7 +191,7 @@ func (n *Node) appendTo(name, text string) error {
 
 // makeStandby turns a cold copy into a follower, as pg_basebackup -R does.
 func (n *Node) makeStandby(leader *Node) error {
-	if err := n.appendTo("postgresql.auto.conf", "primary_conninfo = '"+settingEscaper.Replace(n.conninfo(leader))+"'\n"); err != nil {
+	if err := n.appendToFile("postgresql.auto.conf", "primary_conninfo = '"+settingEscaper.Replace(n.conninfo(leader))+"'\n"); err != nil {
 		return err
 	}
 	return n.WriteFile("standby.signal", nil)
@@ -214,9 +214,9 @@ func (n *Node) conninfo(leader *Node) string {
 	return text + " sslmode=disable"
 }
 
-// startNew starts a node for the first time, and creates the slots that let any other node follow
+// startFirstTime starts a node for the first time, and creates the slots that let any other node follow
 // it.
-func (n *Node) startNew(ctx context.Context, faults bool) error {
+func (n *Node) startFirstTime(ctx context.Context, faults bool) error {
 	port := ports.Next
 	if n.host != nil {
 		port = func() int { return 5432 } // each host runs only one server
@@ -224,10 +224,10 @@ func (n *Node) startNew(ctx context.Context, faults bool) error {
 	if err := n.startOnFreePort(ctx, port); err != nil {
 		return err
 	}
-	if err := n.openLink(faults); err != nil {
+	if err := n.openFaultInjectingLink(faults); err != nil {
 		return err
 	}
-	return n.makeSlots(ctx)
+	return n.createReplicationSlots(ctx)
 }
 
 // startOnFreePort starts the server on a port returned by the function next. If another program has
@@ -243,7 +243,7 @@ func (n *Node) startOnFreePort(ctx context.Context, next func() int) error {
 	}
 }
 
-func (n *Node) openLink(faults bool) error {
+func (n *Node) openFaultInjectingLink(faults bool) error {
 	if !faults {
 		return nil
 	}

@@ -315,12 +315,12 @@ func (n *Node) Command(program string, args ...string) *exec.Cmd {
 // Freeze suspends the server's processes with SIGSTOP, to simulate a hung machine: connections stay
 // open but get no response. Thaw resumes the processes. Kill and the watchdog also work on a frozen
 // server.
-func (n *Node) Freeze() error { return n.signalAll("freeze", syscall.SIGSTOP) }
+func (n *Node) Freeze() error { return n.signalAllProcesses("freeze", syscall.SIGSTOP) }
 
 // Thaw resumes a server that Freeze has suspended.
-func (n *Node) Thaw() error { return n.signalAll("thaw", syscall.SIGCONT) }
+func (n *Node) Thaw() error { return n.signalAllProcesses("thaw", syscall.SIGCONT) }
 
-func (n *Node) signalAll(what string, s syscall.Signal) error {
+func (n *Node) signalAllProcesses(what string, s syscall.Signal) error {
 	// Repeat, because a process may have been forked meanwhile.
 	for range 3 {
 		pids, err := processesIn(n.DataDir())

@@ -53,8 +53,8 @@ func (d *watchdog) keepDirs() error {
 	return err
 }
 
-// finish triggers the watchdog's cleanup and waits for it to exit.
-func (d *watchdog) finish() error {
+// cleanUpAndWait triggers the watchdog's cleanup and waits for it to exit.
+func (d *watchdog) cleanUpAndWait() error {
 	d.pipe.Close()
 	if err := d.cmd.Wait(); err != nil {
 		return fmt.Errorf("watchdog: %w: %s", err, strings.TrimSpace(d.errs.String()))

@@ -16,7 +16,7 @@ func (p *Pool) Configure(o Options) {
 		g.sharedLimits[1].setMax(limits.OfUser)
 	}
 	for _, g := range groups { // higher limits may allow connections for waiting sessions
-		g.supplyWaiters()
+		g.arrangeConnsForWaiters()
 		g.offerFreeSlots()
 	}
 }

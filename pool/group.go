@@ -121,7 +121,7 @@ func (g *Group) acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 			return nil, err
 		}
 		c.Lent = true
-		if g.reachesWatchedServer(c) { // the node's address may have moved to another server since c was assigned
+		if g.isConnToCurrentServer(c) { // the node's address may have moved to another server since c was assigned
 			return c, nil
 		}
 		g.Destroy(c)
@@ -136,10 +136,10 @@ func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	if g.mu.queue.length > 0 {
 		return nil
 	}
-	for i := g.bestIdleLocked(l, r); i >= 0; i = g.bestIdleLocked(l, r) {
+	for i := g.bestIdleConnLocked(l, r); i >= 0; i = g.bestIdleConnLocked(l, r) {
 		c := g.removeIdleLocked(i)
 		c.Net.OnReady(nil)
-		if isOpenAndDrained(c) && g.reachesWatchedServer(c) {
+		if isOpenAndDrained(c) && g.isConnToCurrentServer(c) {
 			g.mu.stat.Lent++
 			g.mu.lastUseAt = l.Now()
 			c.Lent = true
@@ -152,12 +152,12 @@ func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	return nil
 }
 
-// bestIdleLocked returns the index of the best idle connection for request r on event loop l, or
+// bestIdleConnLocked returns the index of the best idle connection for request r on event loop l, or
 // -1. It prefers the session's home connection (the one whose process ID the client knows), then
 // one that already has the session's settings, then the most recently used. It never returns
 // another session's home connection, because a signal sent to that session's process ID would hit
 // the wrong query.
-func (g *Group) bestIdleLocked(l *reactor.Loop, r *Request) int {
+func (g *Group) bestIdleConnLocked(l *reactor.Loop, r *Request) int {
 	free := -1
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
 		c := g.mu.idle[i].Conn
@@ -186,7 +186,7 @@ func (g *Group) HasRoom(r *Request) bool {
 	if g.mu.full.err != nil {
 		return false
 	}
-	return g.mu.openConn < g.limits().Size && !g.hasSharedLimit() || g.findUnownedIdleLocked(r) >= 0
+	return g.mu.openConn < g.limits().Size && !g.hasSharedLimit() || g.findUnassignedIdleConnLocked(r) >= 0
 }
 
 // Room calls HasRoom with a request that has only a fingerprint.
@@ -214,7 +214,7 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 			if r.Brief || !r.Fallback && g.isHeldByFallback() {
 				g.openSpareConn(w)
 			}
-			g.supplyWaiters() // the waiter may now be entitled to a reserve connection
+			g.arrangeConnsForWaiters() // the waiter may now be entitled to a reserve connection
 			if r.Alternative != nil && r.Alternative.Exists() {
 				leave = ErrAlternative
 			}
@@ -233,7 +233,7 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 		}
 		if c.Net.Loop() != t.Loop() {
 			if err := c.Adopt(t.Loop()); err != nil {
-				g.recordClosed()
+				g.recordConnClosed()
 				return nil, err
 			}
 		}
@@ -270,7 +270,7 @@ func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
 	if g.limits().Min > 0 {
 		g.mu.lastRequest, g.mu.lastLoop = Request{Login: w.request.Login, Fingerprint: w.request.Fingerprint}, w.loop
 	}
-	g.supplyWaitersLocked()
+	g.arrangeConnsForWaitersLocked()
 	return w
 }
 

@@ -19,7 +19,7 @@ func TestIdleLimit(t *testing.T) {
 		})
 	}
 	now := time.Now()
-	g.closeExpired(now.Add(time.Hour - time.Minute))
+	g.closeExpiredConns(now.Add(time.Hour - time.Minute))
 	if s := r.awaitQuiescence(g); s.Open != 4 {
 		t.Errorf("%+v", s)
 	}
@@ -28,9 +28,9 @@ func TestIdleLimit(t *testing.T) {
 		g.mu.idle[i].since = now.Add(-2 * time.Minute)
 	}
 	g.mu.Unlock()
-	g.closeExpired(now.Add(time.Hour - time.Minute))
+	g.closeExpiredConns(now.Add(time.Hour - time.Minute))
 	eventually(t, "two are closed", func() bool { return g.stat().Open == 2 })
-	g.closeExpired(now.Add(time.Hour + time.Minute))
+	g.closeExpiredConns(now.Add(time.Hour + time.Minute))
 	eventually(t, "all are closed", func() bool { return g.stat().Open == 0 })
 	eventually(t, "the backends have exited", func() bool { return countBackends(t, app) == 0 })
 	if s := r.awaitQuiescence(g); s.Destroyed != 4 {
@@ -65,7 +65,7 @@ func TestTemplate(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 2, Min: 1, Idle: time.Hour}})
 	g, app := r.defaultGroup(), newApplicationName()
 	r.runTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, newRequest(app))) })
-	g.closeExpired(time.Now().Add(time.Minute))
+	g.closeExpiredConns(time.Now().Add(time.Minute))
 	if s := r.awaitQuiescence(g); s.Idle != 1 {
 		t.Errorf("no template yet: %+v", s)
 	}
@@ -122,11 +122,11 @@ func TestLifetime(t *testing.T) {
 	if s := r.awaitQuiescence(g); s.Open != 1 || s.Destroyed != 1 {
 		t.Errorf("%+v", s)
 	}
-	g.closeExpired(time.Now().Add(time.Hour - time.Minute))
+	g.closeExpiredConns(time.Now().Add(time.Hour - time.Minute))
 	if s := r.awaitQuiescence(g); s.Open != 1 {
 		t.Errorf("%+v", s)
 	}
-	g.closeExpired(time.Now().Add(time.Hour + time.Minute))
+	g.closeExpiredConns(time.Now().Add(time.Hour + time.Minute))
 	eventually(t, "it is closed", func() bool { return g.stat().Open == 0 })
 	r.awaitQuiescence(g)
 }
@@ -138,7 +138,7 @@ func TestExpiredUnderWaiter(t *testing.T) {
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
 	for i := range 20 {
 		r.runTask(i, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) })
-		g.closeExpired(time.Now().Add(2 * time.Hour))
+		g.closeExpiredConns(time.Now().Add(2 * time.Hour))
 		must(t, g.checkInvariants())
 		r.runTask(i/2, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) })
 	}

@@ -33,8 +33,8 @@ func (p *Pool) dialVerified(ctx context.Context, node int, address string, login
 	return c, server, err
 }
 
-// reachesWatchedServer reports whether c's node still refers to the server that c is connected to.
-func (g *Group) reachesWatchedServer(c *backend.Conn) bool {
+// isConnToCurrentServer reports whether c's node still refers to the server that c is connected to.
+func (g *Group) isConnToCurrentServer(c *backend.Conn) bool {
 	m := g.pool.monitor
 	return m == nil || m.Watches(c.Node, c.Idle.(*idleWatcher).server)
 }

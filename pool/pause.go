@@ -18,7 +18,7 @@ func (g *Group) matchesDatabase(database string) bool {
 func (p *Pool) Drain(database string) (left int) {
 	for _, g := range p.Groups() {
 		if g.matchesDatabase(database) {
-			g.disableIdleFor(forever)
+			g.closeIdleConnsFor(forever)
 			left += g.stat().Open
 		}
 	}

@@ -176,9 +176,9 @@ func (p *Pool) maintenanceLoop() {
 			return
 		case now := <-time.After(topology.UntilTick(maintenanceInterval)):
 			for _, g := range p.Groups() {
-				g.closeExpired(now)
+				g.closeExpiredConns(now)
 				g.openMinConns()
-				g.supplyWaiters() // retries dialing if the server was full
+				g.arrangeConnsForWaiters() // retries dialing if the server was full
 			}
 		}
 	}
@@ -216,10 +216,10 @@ func (p *Pool) Stat() []Stat {
 func (g *Group) isIdleExpired(x idleConn, open int, now time.Time) bool {
 	limits := g.limits()
 	idleTimeout, least := limits.Idle, limits.Min
-	if g.isTemplate() {
+	if g.isTemplateDatabase() {
 		idleTimeout, least = templateIdleTimeout, 0
 	}
-	unused := idleTimeout > 0 && now.Sub(x.since) > idleTimeout && (g.isTemplate() || !x.Irreplaceable())
+	unused := idleTimeout > 0 && now.Sub(x.since) > idleTimeout && (g.isTemplateDatabase() || !x.Irreplaceable())
 	return unused && open > least || open > limits.Size || g.isObsolete(x.Conn, now)
 }
 
@@ -238,7 +238,7 @@ func (p *Pool) SetTemplate(database string, is bool) {
 	}
 }
 
-func (g *Group) isTemplate() bool {
+func (g *Group) isTemplateDatabase() bool {
 	_, is := g.pool.templates.Load(g.key.serverDBName())
 	return is
 }
@@ -247,7 +247,7 @@ func (g *Group) isTemplate() bool {
 // server, or it has exceeded Limits.Lifetime.
 func (g *Group) isObsolete(c *backend.Conn, now time.Time) bool {
 	lifetime := g.limits().Lifetime
-	return g.Outdated(c) || !g.reachesWatchedServer(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
+	return g.Outdated(c) || !g.isConnToCurrentServer(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
 }
 
 // Resting describes an idle connection.

@@ -27,7 +27,7 @@ func (g *Group) Destroy(c *backend.Conn) {
 	markReleased(c)
 	g.ReleasePermit(c)
 	c.Close()
-	g.recordClosed()
+	g.recordConnClosed()
 }
 
 // markReleased marks c as no longer acquired. It panics on a double release, because two sessions
@@ -54,24 +54,24 @@ func (g *Group) putConn(c *backend.Conn, wasPending bool) {
 		}
 		c.Close()
 		if wasPending {
-			g.recordPendingClosed(c.Fingerprint)
+			g.recordPendingConnClosed(c.Fingerprint)
 		} else {
-			g.recordClosed()
+			g.recordConnClosed()
 		}
 		return
 	}
-	next, keep := g.assignOrIdle(c, wasPending, now)
+	next, keep := g.assignConnOrMakeIdle(c, wasPending, now)
 	if !keep {
 		c.Close()
-		g.recordClosed()
+		g.recordConnClosed()
 	}
 	next.WakeOn(l)
 }
 
-// assignOrIdle assigns c to the first waiter that it can serve and returns that waiter's waker, or
+// assignConnOrMakeIdle assigns c to the first waiter that it can serve and returns that waiter's waker, or
 // adds c to the idle list. If the result keep is false, it has done neither, and the caller must
 // close c.
-func (g *Group) assignOrIdle(c *backend.Conn, wasPending bool, now time.Time) (next reactor.Waker, keep bool) {
+func (g *Group) assignConnOrMakeIdle(c *backend.Conn, wasPending bool, now time.Time) (next reactor.Waker, keep bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.mu.lastUseAt = now
@@ -145,19 +145,19 @@ func wasTerminated(c *backend.Conn) bool {
 	return bytes.Contains(b[:n], []byte("\x00C57P01\x00"))
 }
 
-// recordClosed frees the slot of a closed connection and offers it to the waiters of this group and
+// recordConnClosed frees the slot of a closed connection and offers it to the waiters of this group and
 // of groups that share a limit.
-func (g *Group) recordClosed() {
+func (g *Group) recordConnClosed() {
 	g.mu.Lock()
-	g.recordClosedLocked()
+	g.recordConnClosedLocked()
 	g.mu.Unlock()
 	g.offerFreeSlots()
 }
 
-func (g *Group) recordClosedLocked() {
+func (g *Group) recordConnClosedLocked() {
 	g.releaseSlotsLocked()
 	g.mu.stat.Destroyed++
-	g.supplyWaitersLocked()
+	g.arrangeConnsForWaitersLocked()
 }
 
 // idleWatcher handles an idle connection that becomes readable, which normally means that the
@@ -170,13 +170,13 @@ type idleWatcher struct {
 
 // Run implements reactor.Runner.
 func (w *idleWatcher) Run(*reactor.Task) {
-	if w.group.takeIdle(w.conn) {
+	if w.group.takeIdleConn(w.conn) {
 		w.group.putConn(w.conn, false)
 	}
 }
 
-// takeIdle removes c from the idle list. It returns false if c is not in the list.
-func (g *Group) takeIdle(c *backend.Conn) bool {
+// takeIdleConn removes c from the idle list. It returns false if c is not in the list.
+func (g *Group) takeIdleConn(c *backend.Conn) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for i := range g.mu.idle {
@@ -191,7 +191,7 @@ func (g *Group) takeIdle(c *backend.Conn) bool {
 // Enter acquires the specific connection c, for a query that must run in that backend process. It
 // returns false if c is not idle. It must be called on the connection's event loop.
 func (g *Group) Enter(c *backend.Conn) bool {
-	if !g.takeIdle(c) {
+	if !g.takeIdleConn(c) {
 		return false
 	}
 	c.Net.OnReady(nil)
@@ -199,9 +199,9 @@ func (g *Group) Enter(c *backend.Conn) bool {
 	return true
 }
 
-// closeExpired closes the idle connections that are obsolete, have reached the idle timeout, or
+// closeExpiredConns closes the idle connections that are obsolete, have reached the idle timeout, or
 // exceed a size limit (which includes reserve connections).
-func (g *Group) closeExpired(now time.Time) {
+func (g *Group) closeExpiredConns(now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	open, over := g.mu.openConn, g.excessConns()
@@ -220,7 +220,7 @@ func (g *Group) closeExpired(now time.Time) {
 func (p *Pool) Vacate(node int, database string) {
 	for _, g := range p.Groups() {
 		if g.key.Node == node && g.key.serverDBName() == database {
-			g.disableIdleFor(vacateDuration)
+			g.closeIdleConnsFor(vacateDuration)
 		}
 	}
 }
@@ -230,7 +230,7 @@ func (p *Pool) Vacate(node int, database string) {
 func (p *Pool) Leave(node int, while time.Duration) {
 	for _, g := range p.Groups() {
 		if g.key.Node == node {
-			g.disableIdleFor(while)
+			g.closeIdleConnsFor(while)
 		}
 	}
 }
@@ -274,9 +274,9 @@ func (g *Group) Forgotten() bool { return g.forgotten.Load() }
 // vacateDuration is how long DROP DATABASE and CREATE DATABASE wait for other connections to close.
 const vacateDuration = 5 * time.Second
 
-// disableIdleFor closes the idle connections, and keeps released connections from becoming idle for
+// closeIdleConnsFor closes the idle connections, and keeps released connections from becoming idle for
 // the given duration.
-func (g *Group) disableIdleFor(while time.Duration) {
+func (g *Group) closeIdleConnsFor(while time.Duration) {
 	g.mu.Lock()
 	if until := time.Now().Add(while); until.After(g.mu.noIdleUntil) {
 		g.mu.noIdleUntil = until
@@ -290,7 +290,7 @@ func (g *Group) disableIdleFor(while time.Duration) {
 func (g *Group) closeOnLoop(c *backend.Conn) {
 	g.postToLoop(c.Net.Loop(), func() {
 		closeIdleConn(c)
-		g.recordClosed()
+		g.recordConnClosed()
 	})
 }
 

@@ -140,11 +140,11 @@ func (s *sharedLimit) nextGroup() *Group {
 	return nil
 }
 
-// claimConn reports whether a connection that group g has released must be closed to free a slot,
+// shouldEvictConn reports whether a connection that group g has released must be closed to free a slot,
 // and records the closing. It must be closed if the limit is exceeded, or if another group is
 // waiting. If g has waiters of its own (the argument busy), the other group must first have waited
 // for fairnessDelay.
-func (s *sharedLimit) claimConn(g *Group, busy bool, now time.Time) bool {
+func (s *sharedLimit) shouldEvictConn(g *Group, busy bool, now time.Time) bool {
 	if !s.isLimited() {
 		return false
 	}
@@ -198,7 +198,7 @@ func (g *Group) releaseSlotsLocked() {
 // shared limit.
 func (g *Group) yieldToOtherGroupLocked(now time.Time) bool {
 	for _, s := range g.sharedLimits {
-		if s.claimConn(g, g.mu.queue.length > 0, now) {
+		if s.shouldEvictConn(g, g.mu.queue.length > 0, now) {
 			return true
 		}
 	}
@@ -210,7 +210,7 @@ func (g *Group) yieldToOtherGroupLocked(now time.Time) bool {
 func (g *Group) offerFreeSlots() {
 	for _, s := range g.sharedLimits {
 		for next := s.nextGroup(); next != nil; next = s.nextGroup() {
-			next.supplyWaiters()
+			next.arrangeConnsForWaiters()
 			if s.nextGroup() == next { // the group did not take the slot, so it no longer needs one
 				s.dequeue(next)
 			}
@@ -218,11 +218,11 @@ func (g *Group) offerFreeSlots() {
 	}
 }
 
-// supplyWaiters locks the group and calls supplyWaitersLocked.
-func (g *Group) supplyWaiters() {
+// arrangeConnsForWaiters locks the group and calls arrangeConnsForWaitersLocked.
+func (g *Group) arrangeConnsForWaiters() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.supplyWaitersLocked()
+	g.arrangeConnsForWaitersLocked()
 }
 
 // reclaimSlots frees a slot in each per-database or per-user limit that g is waiting for, by

@@ -34,7 +34,7 @@ func TestReserve(t *testing.T) {
 	}
 	done = append(done, r.startTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) }))
 	r.awaitWaiters(g, 1)
-	g.supplyWaiters()
+	g.arrangeConnsForWaiters()
 	if s := g.stat(); s.Open != 2 || s.Waiting != 1 {
 		t.Errorf("the reserve is used up: %+v", s)
 	}
@@ -58,7 +58,7 @@ func TestMin(t *testing.T) {
 	r.runTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, newRequest(app))) })
 	there := func() bool { return g.stat().Idle == 3 && countBackends(t, app) == 3 }
 	eventually(t, "three connections", there)
-	g.closeExpired(time.Now().Add(time.Hour))
+	g.closeExpiredConns(time.Now().Add(time.Hour))
 	if s := r.awaitQuiescence(g); s.Open != 3 {
 		t.Errorf("after a while: %+v", s)
 	}

@@ -80,7 +80,7 @@ func runStress(t *testing.T, loops int, d time.Duration) {
 			w.(reactor.Waker).Wake()
 		}
 		if n%200 == 0 {
-			g.closeExpired(time.Now().Add(time.Hour)) // must close nothing, since no idle timeout or lifetime is set
+			g.closeExpiredConns(time.Now().Add(time.Hour)) // must close nothing, since no idle timeout or lifetime is set
 			most = max(most, countBackends(t, app))
 		}
 		time.Sleep(100 * time.Microsecond)

@@ -10,10 +10,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// supplyWaitersLocked starts opening or fetching a connection for each waiter that has none on the
+// arrangeConnsForWaitersLocked starts opening or fetching a connection for each waiter that has none on the
 // way, in queue order and as far as the limits allow. It is called whenever a waiter is added, a
 // slot becomes free, or a connection that was on the way is lost.
-func (g *Group) supplyWaitersLocked() {
+func (g *Group) arrangeConnsForWaitersLocked() {
 	if g.mu.closed {
 		return
 	}
@@ -24,19 +24,19 @@ func (g *Group) supplyWaitersLocked() {
 	for w := g.mu.queue.first; w != nil; w = w.next {
 		if f := w.request.Fingerprint; left[f] > 0 {
 			left[f]--
-		} else if !g.supplyWaiterLocked(w) {
+		} else if !g.arrangeConnForWaiterLocked(w) {
 			return
 		}
 	}
 }
 
-// supplyWaiterLocked starts getting a connection for the waiter w. In order of preference, it
+// arrangeConnForWaiterLocked starts getting a connection for the waiter w. In order of preference, it
 // fetches an idle connection from the event loop that has it, dials a new one, or makes room by
 // closing the oldest idle connection that cannot serve w. It returns false if none of these is
 // possible.
-func (g *Group) supplyWaiterLocked(w *waiter) bool {
+func (g *Group) arrangeConnForWaiterLocked(w *waiter) bool {
 	f := w.request.Fingerprint
-	i := g.findIdleLocked(&w.request)
+	i := g.findIdleConnLocked(&w.request)
 	switch {
 	case i >= 0:
 		c := g.removeIdleLocked(i)
@@ -51,7 +51,7 @@ func (g *Group) supplyWaiterLocked(w *waiter) bool {
 		c := g.removeIdleLocked(0)
 		g.postToLoop(c.Net.Loop(), func() {
 			closeIdleConn(c)
-			g.recordPendingClosed(f) // frees the slot, so that a new connection is dialed
+			g.recordPendingConnClosed(f) // frees the slot, so that a new connection is dialed
 		})
 	default:
 		return false
@@ -107,7 +107,7 @@ func (g *Group) openSpareConn(w *waiter) {
 func (g *Group) openMinConns() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.isTemplate() || time.Now().Before(g.mu.noIdleUntil) {
+	if g.isTemplateDatabase() || time.Now().Before(g.mu.noIdleUntil) {
 		return
 	}
 	for g.mu.lastLoop != nil && g.mu.openConn < g.limits().Min && !g.mu.closed && g.mu.queue.length == 0 {
@@ -127,13 +127,13 @@ func (g *Group) openMinConns() {
 func (g *Group) startDialLocked(l *reactor.Loop, r *Request) {
 	g.mu.openConn++
 	g.pool.work.Add(1)
-	own := *r                  // copied because the waiter may be served and recycled before the dial ends
-	go g.dialForQueue(l, &own) // this goroutine ends within Options.Connect; Pool.Close waits for it
+	own := *r                    // copied because the waiter may be served and recycled before the dial ends
+	go g.dialForWaiters(l, &own) // this goroutine ends within Options.Connect; Pool.Close waits for it
 }
 
-// findIdleLocked returns the index of the most recently used idle connection that can serve r, or
+// findIdleConnLocked returns the index of the most recently used idle connection that can serve r, or
 // -1.
-func (g *Group) findIdleLocked(r *Request) int {
+func (g *Group) findIdleConnLocked(r *Request) int {
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
 		if g.canServeLocked(g.mu.idle[i].Conn, r) {
 			return i
@@ -151,9 +151,9 @@ func (g *Group) canServeLocked(c *backend.Conn, r *Request) bool {
 	return r.accepts(c) && (home == nil || home == r.Home || g.mu.full.err != nil)
 }
 
-// findUnownedIdleLocked returns the index of the most recently used idle connection that r accepts
+// findUnassignedIdleConnLocked returns the index of the most recently used idle connection that r accepts
 // and whose process ID has not been given to a client. It returns -1 if there is none.
-func (g *Group) findUnownedIdleLocked(r *Request) int {
+func (g *Group) findUnassignedIdleConnLocked(r *Request) int {
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
 		if c := g.mu.idle[i].Conn; r.accepts(c) && c.Home() == nil {
 			return i
@@ -193,9 +193,9 @@ func (p *Pool) Dial(t *reactor.Task, node int, address string, login backend.Log
 	return c, c.Adopt(t.Loop())
 }
 
-// dialForQueue opens a connection for the waiting sessions, attaches it to event loop l, and passes
+// dialForWaiters opens a connection for the waiting sessions, attaches it to event loop l, and passes
 // it to putConn. It runs on its own goroutine.
-func (g *Group) dialForQueue(l *reactor.Loop, r *Request) {
+func (g *Group) dialForWaiters(l *reactor.Loop, r *Request) {
 	defer g.pool.work.Done()
 	ctx, cancel := context.WithTimeout(g.pool.ctx, g.pool.options().Connect)
 	defer cancel()
@@ -210,18 +210,18 @@ func (g *Group) dialForQueue(l *reactor.Loop, r *Request) {
 			g.handleDialError(r, err)
 			return
 		}
-		g.recordOpened()
+		g.recordConnOpened()
 		g.putConn(c, true)
 	})
 	if !posted {
 		c.Close()
-		g.recordOpened()
-		g.recordPendingClosed(r.Fingerprint)
+		g.recordConnOpened()
+		g.recordPendingConnClosed(r.Fingerprint)
 	}
 }
 
-// recordOpened counts a successful dial and clears the group's failure state.
-func (g *Group) recordOpened() {
+// recordConnOpened counts a successful dial and clears the group's failure state.
+func (g *Group) recordConnOpened() {
 	g.mu.Lock()
 	g.mu.stat.Opened++
 	recovered := g.mu.failing
@@ -248,7 +248,7 @@ func (g *Group) handleDialError(r *Request, err error) {
 	if !g.recordServerFullLocked(err) {
 		wakers = g.failWaitersLocked(err, all, r.Fingerprint)
 	}
-	g.supplyWaitersLocked()
+	g.arrangeConnsForWaitersLocked()
 	g.mu.Unlock()
 	if firstFailure {
 		g.pool.options().Log.Warn("could not connect to server", g.logAttr(), "error", err)
@@ -277,12 +277,12 @@ func wakeAll(all []reactor.Waker) {
 	}
 }
 
-// recordPendingClosed is called when a connection that was meant for the waiting sessions has been
+// recordPendingConnClosed is called when a connection that was meant for the waiting sessions has been
 // closed. It frees the connection's slot, and gets a replacement if a waiter needs one.
-func (g *Group) recordPendingClosed(fingerprint string) {
+func (g *Group) recordPendingConnClosed(fingerprint string) {
 	g.mu.Lock()
 	g.removePendingLocked(fingerprint)
-	g.recordClosedLocked()
+	g.recordConnClosedLocked()
 	g.mu.Unlock()
 	g.offerFreeSlots()
 }

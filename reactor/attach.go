@@ -134,7 +134,7 @@ func (c *Conn) Detach() {
 	if c.reader != nil || c.writer != nil {
 		panic("reactor: Detach of a connection that a task waits for")
 	}
-	c.clearExpected()
+	c.clearInFlight()
 	c.loop.poller.detach(c)
 	c.loop.freeSlot(c.key)
 	c.loop, c.onReady, c.ready = nil, nil, 0

@@ -84,7 +84,7 @@ func (c *Conn) Unread() bool {
 // up or is closed. The runner is not started if a task is waiting to read the connection. A nil r
 // cancels the request. The runner may find nothing to read.
 func (c *Conn) OnReady(r Runner) {
-	c.clearExpected()
+	c.clearInFlight()
 	c.onReady = r
 	switch {
 	case c.loop != nil && c.isReady(false):
@@ -103,8 +103,8 @@ func (c *Conn) Expect(r Runner) {
 	}
 }
 
-// clearExpected stops counting the connection as a request in flight.
-func (c *Conn) clearExpected() {
+// clearInFlight stops counting the connection as a request in flight.
+func (c *Conn) clearInFlight() {
 	if c.expectsResponse {
 		c.expectsResponse = false
 		c.loop.expected--
@@ -126,7 +126,7 @@ func (c *Conn) Dead() bool { return c.ready&dead != 0 }
 // startOnReady starts the runner that OnReady registered, if any, and clears the registration.
 func (c *Conn) startOnReady() {
 	if r := c.onReady; r != nil {
-		c.clearExpected()
+		c.clearInFlight()
 		c.onReady = nil
 		c.loop.Start(r)
 	}
@@ -210,7 +210,7 @@ func (c *Conn) readRaw(p []byte) (int, error) {
 	case c.ready&canRead == 0:
 		return 0, ErrAgain
 	}
-	c.countOp()
+	c.countIOOperation()
 	if c.buffered != nil && len(c.buffered.unread) > 0 {
 		n := copy(p, c.buffered.unread)
 		c.buffered.unread = c.buffered.unread[n:]
@@ -252,7 +252,7 @@ func (c *Conn) writeRaw(p []byte) (int, error) {
 	}
 	done := 0
 	for done < len(p) && c.Writable() {
-		c.countOp()
+		c.countIOOperation()
 		rest := p[done:min(len(p), done+maxTransfer)]
 		n, errno := c.loop.poller.write(c, rest)
 		if errno != 0 && errno != unix.EAGAIN {
@@ -266,8 +266,8 @@ func (c *Conn) writeRaw(p []byte) (int, error) {
 	return done, nil
 }
 
-// countOp charges one read or write to the current task's opBudget.
-func (c *Conn) countOp() {
+// countIOOperation charges one read or write to the current task's opBudget.
+func (c *Conn) countIOOperation() {
 	if t := c.loop.current; t != nil {
 		t.opsUsed++
 	}

@@ -45,7 +45,7 @@ type Loop struct {
 	asleep  bool         // the loop is blocked in the poller, or about to be; guarded by mu
 	stopped bool         // the loop accepts no more posts; guarded by mu
 
-	batch []postedWork // the posted work that runPosted is processing
+	batch []postedWork // the posted work that runPostedFuncs is processing
 	spare []postedWork // an empty slice that is reused for the next list of posted work
 
 	// Counts of the posted functions and tasks that have started and finished on this loop. See
@@ -150,12 +150,12 @@ func (l *Loop) run() {
 	l.batchSched = newBatchScheduling()
 	defer l.batchSched.close()
 	l.poller.start()
-	l.runTurns()
+	l.runUntilStopped()
 }
 
-// runTurns runs the loop until the engine stops. Each turn runs the posted work, expires timers,
+// runUntilStopped runs the loop until the engine stops. Each turn runs the posted work, expires timers,
 // resumes ready tasks and polls for events.
-func (l *Loop) runTurns() {
+func (l *Loop) runUntilStopped() {
 	ended := false
 	defer func() {
 		if !ended {
@@ -166,15 +166,15 @@ func (l *Loop) runTurns() {
 				l.current = nil
 				l.finishTask(t)
 			}
-			l.runTurns()
+			l.runUntilStopped()
 		}
 	}()
 	for {
 		l.clock = now()
-		l.activity.recordTurn(l.clock)
-		l.runPosted()
+		l.activity.recordIteration(l.clock)
+		l.runPostedFuncs()
 		l.expireTimers()
-		l.resumeQueued()
+		l.resumeQueuedTasks()
 		if l.tryStop() {
 			break
 		}
@@ -204,7 +204,7 @@ func (l *Loop) Since(clock time.Duration) time.Duration { return time.Duration(n
 // reschedule runs at most once per yieldInterval. It updates the thread's scheduling policy and, if
 // the loop is busy, yields to the Go scheduler (see scheduler.go).
 func (l *Loop) reschedule() {
-	if !l.activity.claimYield(l.clock) {
+	if !l.activity.isYieldDue(l.clock) {
 		return
 	}
 	l.count.batchScheduled.Store(l.batchSched.update(len(l.tasks) - l.residents + l.expected))
@@ -244,8 +244,8 @@ func (l *Loop) beginShutdown() {
 	}
 }
 
-// runPosted runs the functions and delivers the wake-ups that were posted to the loop.
-func (l *Loop) runPosted() {
+// runPostedFuncs runs the functions and delivers the wake-ups that were posted to the loop.
+func (l *Loop) runPostedFuncs() {
 	l.mu.Lock()
 	l.asleep = false
 	if len(l.batch) == 0 { // the batch is non-empty only if runtime.Goexit interrupted its processing
@@ -262,7 +262,7 @@ func (l *Loop) runPosted() {
 		l.batch[0] = postedWork{}
 		l.batch = l.batch[1:]
 		if p.fn != nil {
-			l.callPosted(p.fn)
+			l.callPostedFunc(p.fn)
 		} else if p.task.generation == p.generation {
 			p.task.wake(p.why)
 		}
@@ -273,8 +273,8 @@ func (l *Loop) runPosted() {
 	l.clock = now()
 }
 
-// callPosted runs a posted function, and logs and counts a panic in it.
-func (l *Loop) callPosted(fn func()) {
+// callPostedFunc runs a posted function, and logs and counts a panic in it.
+func (l *Loop) callPostedFunc(fn func()) {
 	defer l.finished.Add(1)
 	defer func() {
 		if v := recover(); v != nil {
@@ -294,9 +294,9 @@ func (l *Loop) expireTimers() {
 	}
 }
 
-// resumeQueued runs the queued tasks, including tasks queued meanwhile, up to maxResumesPerTurn. It
+// resumeQueuedTasks runs the queued tasks, including tasks queued meanwhile, up to maxResumesPerTurn. It
 // records a stall for each task that runs longer than Options.Stall.
-func (l *Loop) resumeQueued() {
+func (l *Loop) resumeQueuedTasks() {
 	for _, t := range l.yielded {
 		l.unpark(t, proceed)
 	}

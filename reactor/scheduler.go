@@ -37,7 +37,7 @@ const (
 // long waits.
 type activityTracker struct {
 	lastTurnAt     int64 // instant at which the last turn began
-	lastYieldAt    int64 // instant at which claimYield last returned true
+	lastYieldAt    int64 // instant at which isYieldDue last returned true
 	turns          int   // turns since the last long wait
 	scaledAvgTurns int   // moving average of the turns between long waits, times avgWindow
 }
@@ -45,8 +45,8 @@ type activityTracker struct {
 // avgWindow is roughly how many long waits the moving average covers.
 const avgWindow = 8
 
-// recordTurn records that an iteration of the loop begins at the given time.
-func (r *activityTracker) recordTurn(now int64) {
+// recordIteration records that an iteration of the loop begins at the given time.
+func (r *activityTracker) recordIteration(now int64) {
 	if r.turns < 4*busyTurns { // capped, so that the average recovers quickly after a busy period
 		r.turns++
 	}
@@ -62,10 +62,10 @@ func (r *activityTracker) isIdle() bool {
 	return r.scaledAvgTurns < avgWindow*busyTurns && r.turns < 2*busyTurns
 }
 
-// claimYield reports whether yieldInterval has passed since it last returned true. Yielding more
+// isYieldDue reports whether yieldInterval has passed since it last returned true. Yielding more
 // often would be expensive, because a goroutine that is locked to its thread yields by way of a
 // second thread.
-func (r *activityTracker) claimYield(now int64) bool {
+func (r *activityTracker) isYieldDue(now int64) bool {
 	if now-r.lastYieldAt < int64(yieldInterval) {
 		return false
 	}

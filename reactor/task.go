@@ -186,7 +186,7 @@ type Interest struct {
 // applies, Wait returns at once. Each wake-up is reported once. Ready means only that a read or
 // write is worth trying. Two tasks must not wait for the same direction of a connection.
 func (t *Task) Wait(deadline time.Time, on ...Interest) Cause {
-	why := t.pendingCauses(on)
+	why := t.pendingWakeReasons(on)
 	if why != 0 {
 		t.opsUsed++
 		t.maybeYield()
@@ -199,11 +199,11 @@ func (t *Task) Wait(deadline time.Time, on ...Interest) Cause {
 	for _, i := range on {
 		i.Conn.setWaiter(nil, i.Write)
 	}
-	return why | t.pendingCauses(on)
+	return why | t.pendingWakeReasons(on)
 }
 
-// pendingCauses returns the causes that already apply, and consumes a pending wake-up.
-func (t *Task) pendingCauses(on []Interest) Cause {
+// pendingWakeReasons returns the causes that already apply, and consumes a pending wake-up.
+func (t *Task) pendingWakeReasons(on []Interest) Cause {
 	var why Cause
 	for _, i := range on {
 		if i.Conn.isReady(i.Write) {

@@ -18,8 +18,8 @@ type body struct {
 	strings sourceFacts // found inside string literals; counts only if the body can run dynamic SQL
 }
 
-// allWords returns the names in the code and in the string literals.
-func (b *body) allWords() []string { return slices.Concat(b.code.words, b.strings.words) }
+// allNames returns the names in the code and in the string literals.
+func (b *body) allNames() []string { return slices.Concat(b.code.words, b.strings.words) }
 
 // sourceFacts is what the analysis finds in the tokens of one text.
 type sourceFacts struct {

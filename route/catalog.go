@@ -207,7 +207,7 @@ func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
 func (b *builder) build() *Catalog {
 	for b.changed = true; b.changed; {
 		b.changed = false
-		b.propagateOnce()
+		b.propagateEffectsOnce()
 	}
 	b.finish()
 	b.recordOrigins()
@@ -230,7 +230,7 @@ func (b *builder) addRow(row []string) error {
 	if row[colMark] == "held" { // a view, policy or write effect that a lock made unreadable
 		b.addWriteEffect(row[colName], unknownEffect)
 		if row[colKind] != "fires" {
-			b.mergeWithReason(b.relations, row[colName], unknownEffect, ReasonRelation)
+			b.mergeEffectWithReason(b.relations, row[colName], unknownEffect, ReasonRelation)
 		}
 		return nil
 	}
@@ -313,7 +313,7 @@ func (b *builder) addFunction(row []string) {
 		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed})
 		return
 	}
-	e, ok := specialEffect(function)
+	e, ok := effectOverride(function)
 	if !ok {
 		e = volatilityEffect(row[colMark], ReasonVolatile)
 		if is("c") {
@@ -342,7 +342,7 @@ func (b *builder) addFunction(row []string) {
 
 // builtinEffect returns the effect of a function of pg_catalog.
 func builtinEffect(function, volatility string) effect {
-	e, ok := specialEffect(function)
+	e, ok := effectOverride(function)
 	if !ok {
 		e = volatilityEffect(volatility, ReasonVolatile)
 		if _, ok := reviewedFunctions[function]; !ok {
@@ -389,8 +389,8 @@ func isWordOnly(name string) bool {
 	return !strings.ContainsFunc(name, func(c rune) bool { return c != '_' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
 }
 
-// propagateOnce propagates every effect by one step.
-func (b *builder) propagateOnce() {
+// propagateEffectsOnce propagates every effect by one step.
+func (b *builder) propagateEffectsOnce() {
 	for _, source := range b.bodies {
 		e := b.effectOfSource(source)
 		e.hiddenReads = b.mayReadTables(&source.code)
@@ -399,7 +399,7 @@ func (b *builder) propagateOnce() {
 	for _, source := range b.writeSources {
 		b.addWriteEffect(source.name, b.effectOf(source.body))
 	}
-	b.linkUnnamedTypes()
+	b.propagateImplicitTypeEffects()
 	for i := range b.queries {
 		q := &b.queries[i]
 		if b.isUpToDate(q) {
@@ -419,9 +419,9 @@ func (b *builder) propagateOnce() {
 			hiddenReads: !class.Footprint.Known,
 		}
 		if row[colKind] == "domain" {
-			b.addConversion(row[colName], e)
+			b.addConversionEffect(row[colName], e)
 		} else {
-			b.mergeWithReason(b.relations, row[colName], e, ReasonRelation)
+			b.mergeEffectWithReason(b.relations, row[colName], e, ReasonRelation)
 		}
 	}
 	for _, row := range b.links {
@@ -429,9 +429,9 @@ func (b *builder) propagateOnce() {
 	}
 }
 
-// mergeWithReason is like mergeEffect, but if e keeps a statement from being a read, it uses r as
+// mergeEffectWithReason is like mergeEffect, but if e keeps a statement from being a read, it uses r as
 // the reason.
-func (b *builder) mergeWithReason(table map[string]effect, name string, e effect, r Reason) {
+func (b *builder) mergeEffectWithReason(table map[string]effect, name string, e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
 	}
@@ -491,7 +491,7 @@ func (c *Catalog) effectOfCommands(found *sourceFacts, readOnly bool) effect {
 			e = e.merge(r)
 		}
 		if !readOnly {
-			e = e.merge(c.writeEffects[word].orHarmless())
+			e = e.merge(c.writeEffects[word].orNoEffect())
 		}
 	}
 	return e
@@ -504,18 +504,18 @@ func (b *builder) propagateLink(row []string) {
 		if b.relations[row[colName]].nextval {
 			b.mergeEffect(b.relations, row[colDetail], effect{reason: ReasonRead, nextval: true})
 		}
-		b.mergeWithReason(b.relations, row[colDetail], b.relations[row[colName]].orHarmless(), ReasonRelation)
-		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orHarmless())
+		b.mergeEffectWithReason(b.relations, row[colDetail], b.relations[row[colName]].orNoEffect(), ReasonRelation)
+		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orNoEffect())
 	case "cascades": // a write to a referenced table cascades to the referencing table
-		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orHarmless())
+		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orNoEffect())
 	default:
-		b.linkType(row)
+		b.propagateTypeEffect(row)
 	}
 }
 
-// orHarmless returns e, or noEffect if e is the zero value. A map lookup yields the zero value for
+// orNoEffect returns e, or noEffect if e is the zero value. A map lookup yields the zero value for
 // a name that has no entry.
-func (e effect) orHarmless() effect {
+func (e effect) orNoEffect() effect {
 	if e == (effect{}) {
 		return noEffect
 	}

@@ -84,7 +84,7 @@ func (b *builder) missingRelations() (names []string) {
 	}
 	for _, list := range [][]source{b.bodies, b.writeSources} {
 		for _, source := range list {
-			for _, word := range source.allWords() {
+			for _, word := range source.allNames() {
 				mention(word)
 			}
 		}
@@ -123,8 +123,8 @@ func (c *Catalog) isUnloaded(name string) bool {
 // loaded. Names that do not fit are reported after the first ones have been loaded.
 const maxUnseen = 4 << 10
 
-// recordUnloaded adds name to Class.Unseen if a partial Catalog has not looked it up.
-func (w *walker) recordUnloaded(name []byte) {
+// recordUnloadedRelation adds name to Class.Unseen if a partial Catalog has not looked it up.
+func (w *walker) recordUnloadedRelation(name []byte) {
 	if w.cat.loadedNames == nil || len(name) == 0 || len(w.class.Unseen) > maxUnseen {
 		return
 	}
@@ -138,9 +138,9 @@ func (c *Class) UnseenNames() func(yield func(string) bool) {
 	return strings.FieldsFuncSeq(c.Unseen, func(r rune) bool { return r == 0 })
 }
 
-// joinUnseen concatenates two lists of unloaded relations (Class.Unseen). It omits the second list
+// joinUnloadedNames concatenates two lists of unloaded relations (Class.Unseen). It omits the second list
 // if the first already ends with it, as happens for a Parse and its Bind.
-func joinUnseen(a, b string) string {
+func joinUnloadedNames(a, b string) string {
 	if strings.HasSuffix(a, b) || len(a) > maxUnseen {
 		return a
 	}

@@ -133,12 +133,12 @@ func TestSettledQueries(t *testing.T) {
 		}
 		for b.changed = true; b.changed; {
 			b.changed = false
-			b.propagateOnce()
+			b.propagateEffectsOnce()
 		}
 		for i := range b.queries {
 			b.queries[i].seen = 0
 		}
-		if b.propagateOnce(); b.changed {
+		if b.propagateEffectsOnce(); b.changed {
 			t.Errorf("classifying all queries again changed the effects of %q", b.changedNames[b.queries[0].seen:])
 		}
 	}

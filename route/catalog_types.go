@@ -24,70 +24,70 @@ var typeAliases = map[string]string{
 // convertByArgument are the functions that convert to a type whose name or OID is an argument.
 var convertByArgument = []string{"pg_input_is_valid", "pg_input_error_info", "array_in", "record_in", "domain_in", "range_in", "multirange_in"}
 
-// linkType propagates an effect along one row of catalog_types.sql.
-func (b *builder) linkType(row []string) {
+// propagateTypeEffect propagates an effect along one row of catalog_types.sql.
+func (b *builder) propagateTypeEffect(row []string) {
 	switch row[colKind] {
 	case "carries": // the name column is a type; the mark and detail columns are the volatility and name of a function
-		b.addToType(row[colName], b.effectOfCall(row))
+		b.addTypeEffect(row[colName], b.effectOfCall(row))
 	case "cast": // the name column is the target type; the text column is castcontext, plus "b" if the type is built in
-		b.linkCast(row)
+		b.propagateCastEffect(row)
 	case "operator": // the text column says why the operator is used implicitly, if it is
 		e := b.effectOfCall(row)
 		if _, builtin := fallbackCatalog.operators[row[colName]]; builtin || row[colText] != "" {
-			e = b.refineBySource(row[colDetail], e)
+			e = b.refineEffectFromSource(row[colDetail], e)
 		}
-		b.mergeWithReason(b.operators, row[colName], e, ReasonOperator)
+		b.mergeEffectWithReason(b.operators, row[colName], e, ReasonOperator)
 		if row[colText] != "" {
-			b.addEverywhere(b.operators[row[colName]], ReasonOperator)
+			b.addGlobalEffect(b.operators[row[colName]], ReasonOperator)
 		}
 	case "support": // a support function of an operator class, called to sort, group and compare
-		b.addEverywhere(b.refineBySource(row[colDetail], b.effectOfCall(row)), ReasonOperator)
+		b.addGlobalEffect(b.refineEffectFromSource(row[colDetail], b.effectOfCall(row)), ReasonOperator)
 	case "uses": // the type in the name column contains the type in the detail column
-		b.addToType(row[colName], b.types[row[colDetail]].orHarmless())
-		b.mergeWithReason(b.conversions, row[colName], b.conversions[row[colDetail]].orHarmless(), ReasonType)
+		b.addTypeEffect(row[colName], b.types[row[colDetail]].orNoEffect())
+		b.mergeEffectWithReason(b.conversions, row[colName], b.conversions[row[colDetail]].orNoEffect(), ReasonType)
 		if b.Has(row[colName]) { // a view, a rule or a foreign key may write the table
-			b.addWriteEffect(row[colName], b.types[row[colName]].orHarmless())
+			b.addWriteEffect(row[colName], b.types[row[colName]].orNoEffect())
 		}
 	case "signature": // a function takes or returns the type in the detail column
-		b.mergeWithReason(b.functions, row[colName], b.effectOfUse(row), ReasonType)
+		b.mergeEffectWithReason(b.functions, row[colName], b.effectOfTypeUse(row), ReasonType)
 		if b.functions[row[colName]].userCode && b.types[row[colDetail]].hiddenReads { // the function's source may operate on the argument
 			b.mergeEffect(b.functions, row[colName], hiddenReads)
 		}
 	case "operand": // an operator takes or returns the type in the detail column
-		b.mergeWithReason(b.operators, row[colName], b.effectOfUse(row), ReasonOperator)
+		b.mergeEffectWithReason(b.operators, row[colName], b.effectOfTypeUse(row), ReasonOperator)
 	}
 }
 
-func (b *builder) linkCast(row []string) {
+func (b *builder) propagateCastEffect(row []string) {
 	e := b.effectOfCall(row)
 	if strings.HasSuffix(row[colText], "b") {
-		e = b.refineBySource(row[colDetail], e)
+		e = b.refineEffectFromSource(row[colDetail], e)
 	}
-	b.addConversion(row[colName], e)
+	b.addConversionEffect(row[colName], e)
 	for alias := range strings.FieldsSeq(typeAliases[row[colName]]) {
-		b.addConversion(alias, e)
+		b.addConversionEffect(alias, e)
 	}
 	switch row[colText] {
 	case "ib":
-		b.addEverywhere(e, ReasonType)
+		b.addGlobalEffect(e, ReasonType)
 	case "ab":
 		b.anyWriteRunsCode = true
 	}
 }
 
-// effectOfUse returns the effect on a function or operator of taking or returning the row's type.
+// effectOfTypeUse returns the effect on a function or operator of taking or returning the row's type.
 // It includes the effect of converting an argument to that type.
-func (b *builder) effectOfUse(row []string) effect {
+func (b *builder) effectOfTypeUse(row []string) effect {
 	if row[colText] == "result" {
-		return b.types[row[colDetail]].orHarmless()
+		return b.types[row[colDetail]].orNoEffect()
 	}
-	return b.conversions[row[colDetail]].orHarmless()
+	return b.conversions[row[colDetail]].orNoEffect()
 }
 
 // effectOfCall returns the effect of the function that implements a cast, an operator or an
 // operator class. If that function is trusted like a built-in one, the row names no function.
 func (b *builder) effectOfCall(row []string) effect {
-	e := volatilityEffect(row[colMark], ReasonVolatile).merge(b.functions[row[colDetail]].orHarmless())
+	e := volatilityEffect(row[colMark], ReasonVolatile).merge(b.functions[row[colDetail]].orNoEffect())
 	e.userCode = e.userCode || row[colMark] == "v"
 	e.hiddenReads = e.hiddenReads || row[colMark] == "v" && b.sources[row[colDetail]] == nil
 	return e
@@ -98,11 +98,11 @@ func (b *builder) effectOfCall(row []string) effect {
 var writingWords = strings.Fields(`insert update delete merge truncate copy lock share notify call do grant revoke comment
 	security refresh reindex cluster analyze analyse vacuum checkpoint import reassign`)
 
-// refineBySource takes e, the effect of a function that unrelated statements may appear to call,
+// refineEffectFromSource takes e, the effect of a function that unrelated statements may appear to call,
 // and removes the effect of VOLATILE if the function's source shows no write. VOLATILE is the
 // default, so it says little. The source must have no exception handler, because a handler could
 // hide that a follower has refused a write.
-func (b *builder) refineBySource(function string, e effect) effect {
+func (b *builder) refineEffectFromSource(function string, e effect) effect {
 	if e.reason != ReasonVolatile || b.sources[function] == nil || b.withoutSource[function] {
 		return e
 	}
@@ -117,31 +117,31 @@ func (b *builder) refineBySource(function string, e effect) effect {
 }
 
 // refinedCatalog returns a Catalog that has only the given functions, with their effects from
-// refineBySource.
+// refineEffectFromSource.
 func (b *builder) refinedCatalog(functions []string) *Catalog {
 	c := *b.Catalog
 	c.functions = make(map[string]effect)
 	for _, function := range append([]string{"set_config"}, functions...) { // sourceFacts.calls omits set_config
 		if e, ok := b.functions[function]; ok {
-			c.functions[function] = b.refineBySource(function, e)
+			c.functions[function] = b.refineEffectFromSource(function, e)
 		}
 	}
 	return &c
 }
 
-// addToType records an effect that a value of the type may have.
-func (b *builder) addToType(typ string, e effect) {
-	b.mergeWithReason(b.types, typ, e, ReasonType)
+// addTypeEffect records an effect that a value of the type may have.
+func (b *builder) addTypeEffect(typ string, e effect) {
+	b.mergeEffectWithReason(b.types, typ, e, ReasonType)
 }
 
-// addConversion records an effect of converting a value to the type.
-func (b *builder) addConversion(typ string, e effect) {
-	b.addToType(typ, e)
-	b.mergeWithReason(b.conversions, typ, e, ReasonType)
+// addConversionEffect records an effect of converting a value to the type.
+func (b *builder) addConversionEffect(typ string, e effect) {
+	b.addTypeEffect(typ, e)
+	b.mergeEffectWithReason(b.conversions, typ, e, ReasonType)
 }
 
-// addEverywhere records an effect that any expression may have.
-func (b *builder) addEverywhere(e effect, r Reason) {
+// addGlobalEffect records an effect that any expression may have.
+func (b *builder) addGlobalEffect(e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
 	}
@@ -153,15 +153,15 @@ func (b *builder) addEverywhere(e effect, r Reason) {
 	}
 }
 
-// linkUnnamedTypes combines the effects of all types, and gives the result to the functions that
+// propagateImplicitTypeEffects combines the effects of all types, and gives the result to the functions that
 // take a type as an argument.
-func (b *builder) linkUnnamedTypes() {
+func (b *builder) propagateImplicitTypeEffects() {
 	for _, e := range b.types {
 		b.anyType = b.anyType.merge(e)
 	}
 	for _, function := range convertByArgument {
 		if _, ok := b.functions[function]; ok {
-			b.mergeWithReason(b.functions, function, b.anyType, ReasonType)
+			b.mergeEffectWithReason(b.functions, function, b.anyType, ReasonType)
 		}
 	}
 }

@@ -212,7 +212,7 @@ func (b *builder) recordOrigins() {
 	}
 	for _, q := range b.queries {
 		name, what := q.row[colName], "view"
-		if q.row[colKind] == "domain" || b.relations[name].orHarmless().reason == ReasonRead {
+		if q.row[colKind] == "domain" || b.relations[name].orNoEffect().reason == ReasonRead {
 			continue
 		}
 		if q.row[colKind] == "policy" {
@@ -225,7 +225,7 @@ func (b *builder) recordOrigins() {
 		}
 	}
 	for _, row := range b.links {
-		if child := row[colName]; row[colKind] == "inherits" && b.relations[child].orHarmless().reason != ReasonRead {
+		if child := row[colName]; row[colKind] == "inherits" && b.relations[child].orNoEffect().reason != ReasonRead {
 			from := b.originOf(object{relationObject, row[colDetail]}, "table")
 			from.uses = addObstacle(from.uses, obstacle{object{relationObject, child}, ReasonRelation})
 		}
@@ -247,7 +247,7 @@ func (b *builder) recordRelationOrigin(name, mark string) {
 
 func (b *builder) recordFunctionOrigin(s source) {
 	from := b.originOf(object{functionObject, s.name}, "function")
-	_, special := specialEffect(s.name)
+	_, special := effectOverride(s.name)
 	from.permanent = from.permanent || special || b.withoutSource[s.name] || s.code.templates
 	if !s.readOnly {
 		from.what, from.command = "volatile function", markStable
@@ -260,7 +260,7 @@ func (b *builder) recordFunctionOrigin(s source) {
 		case "lock", "share", "call", "copy", "analyze": // a STABLE function may not run these commands either
 			from.permanent = from.permanent || !s.readOnly
 		}
-		if e := b.relations[word].orHarmless(); e.reason != ReasonRead {
+		if e := b.relations[word].orNoEffect(); e.reason != ReasonRead {
 			from.uses = addObstacle(from.uses, obstacle{object{relationObject, word}, e.reason})
 		}
 	}
@@ -268,7 +268,7 @@ func (b *builder) recordFunctionOrigin(s source) {
 		if _, varies := harmlessVolatile[call]; varies && !s.readOnly { // STABLE would be untrue of a function that calls random()
 			from.permanent = true
 		}
-		if e := b.functions[call].orHarmless(); e.reason != ReasonRead && call != s.name {
+		if e := b.functions[call].orNoEffect(); e.reason != ReasonRead && call != s.name {
 			from.uses = addObstacle(from.uses, obstacle{object{functionObject, call}, e.reason})
 		}
 	}

@@ -93,7 +93,7 @@ func (w *walker) classify() Class {
 		}
 		at := int(w.cur.From)
 		one := w.readStatement()
-		if !one.hasFootprint() {
+		if !one.readsOnlyKnownTables() {
 			one.Footprint = Footprint{}
 		}
 		if w.cur.Kind == lex.TBad {
@@ -143,7 +143,7 @@ func (w *walker) readStatement() Class {
 		w.readDynamicArguments(first)
 	}
 	if !w.class.Bare && w.mayEvaluate() {
-		w.applyUnnamed(first)
+		w.applyImplicitCallEffects(first)
 	}
 	switch w.class.Reason {
 	case ReasonRead:
@@ -151,9 +151,9 @@ func (w *walker) readStatement() Class {
 			w.markNotReadAt(first, ReasonCursor)
 		}
 	case ReasonUtility:
-		w.applyEffect(w.writeEffect.orHarmless().merge(w.cat.writeEffects[""].orHarmless()))
+		w.applyEffect(w.writeEffect.orNoEffect().merge(w.cat.writeEffects[""].orNoEffect()))
 	default:
-		w.applyEffect(w.writeEffect.orHarmless())
+		w.applyEffect(w.writeEffect.orNoEffect())
 	}
 	w.class.SetsOnly = w.class.SetsOnly && !declares
 	if w.class.Reason == ReasonRead {
@@ -162,8 +162,8 @@ func (w *walker) readStatement() Class {
 	return w.class
 }
 
-// applyUnnamed adds the effects of code that the statement may run without calling it by name.
-func (w *walker) applyUnnamed(first lex.Token) {
+// applyImplicitCallEffects adds the effects of code that the statement may run without calling it by name.
+func (w *walker) applyImplicitCallEffects(first lex.Token) {
 	if w.fields.reason != ReasonUnreadable && (w.functionInFrom || w.sourceList) {
 		w.applyEffectAt(first, w.fields)
 	}
@@ -485,8 +485,8 @@ func (w *walker) readDo() {
 		}
 	}
 	body := readSource(source, otherLanguage)
-	for _, word := range body.allWords() {
-		w.recordUnloaded([]byte(word))
+	for _, word := range body.allNames() {
+		w.recordUnloadedRelation([]byte(word))
 	}
 	e := w.cat.effectOf(body)
 	w.applyEffect(e)

@@ -71,9 +71,9 @@ func (e effect) merge(o effect) effect {
 	return e
 }
 
-// specialEffect returns the effect of a function whose volatility in pg_proc does not describe it.
+// effectOverride returns the effect of a function whose volatility in pg_proc does not describe it.
 // A function with such a name in any schema is treated as the built-in one.
-func specialEffect(name string) (effect, bool) {
+func effectOverride(name string) (effect, bool) {
 	if e, ok := specialFunctions[name]; ok {
 		return e, true
 	}

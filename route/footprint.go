@@ -55,8 +55,8 @@ func (f *Footprint) add(key uint16) {
 	}
 }
 
-// addToFootprint records that the statement reads the relation with this folded name.
-func (w *walker) addToFootprint(name []byte) {
+// recordTableRead records that the statement reads the relation with this folded name.
+func (w *walker) recordTableRead(name []byte) {
 	if len(name) >= len(systemPrefix) && string(name[:len(systemPrefix)]) == systemPrefix {
 		w.class.Footprint = Footprint{}
 	} else if !w.definitionText {
@@ -67,9 +67,9 @@ func (w *walker) addToFootprint(name []byte) {
 // systemPrefix begins the names of all system catalogs and system views.
 const systemPrefix = "pg_"
 
-// hasFootprint reports whether statements of this kind read only the relations that the classifier
+// readsOnlyKnownTables reports whether statements of this kind read only the relations that the classifier
 // found in their text.
-func (c *Class) hasFootprint() bool {
+func (c *Class) readsOnlyKnownTables() bool {
 	switch c.Reason {
 	case ReasonRead, ReasonTransaction, ReasonSavepoint, ReasonSetting, ReasonOwn:
 		return true

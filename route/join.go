@@ -41,7 +41,7 @@ func Join(a, b Class) Class {
 		Sets:    Union(Union(a.Sets, a.Made()), Union(b.Sets, b.Made())),
 		Reads:   Union(a.Reads, b.Reads),
 		Owns:    a.Owns,
-		Unseen:  joinUnseen(a.Unseen, b.Unseen),
+		Unseen:  joinUnloadedNames(a.Unseen, b.Unseen),
 		Empties: a.Empties,
 	}
 	if !strings.HasSuffix(a.Owns, b.Owns) { // if a.Owns already ends with b.Owns, b is the Bind of a Parse that a includes

@@ -34,18 +34,18 @@ func NewLongText(c *Catalog) *LongText {
 // Add examines the next piece of the text.
 func (t *LongText) Add(piece []byte) {
 	t.pending = append(t.pending, piece...)
-	t.examine(len(t.pending) - lookahead)
+	t.examinePendingWords(len(t.pending) - lookahead)
 }
 
 // Class finishes the scan and returns the class of the text. After the text has run, the caller
 // must still query the server for all session state that the server can list.
 func (t *LongText) Class() Class {
-	t.examine(len(t.pending))
+	t.examinePendingWords(len(t.pending))
 	return Class{Reason: ReasonUnreadable, Pin: t.found.pin, Sets: Union(t.found.sets, AnySetting)}
 }
 
-// examine examines the pending words that begin before end, and drops them from the buffer.
-func (t *LongText) examine(end int) {
+// examinePendingWords examines the pending words that begin before end, and drops them from the buffer.
+func (t *LongText) examinePendingWords(end int) {
 	text, i := t.pending, 0
 	for i < end {
 		from := i

@@ -20,7 +20,7 @@ func (w *walker) readIdentifier(f *frame) {
 		w.target = false
 		e, ok := w.cat.relations[string(w.foldedName(w.cur))]
 		if !ok {
-			w.recordUnloaded(w.foldedName(w.cur))
+			w.recordUnloadedRelation(w.foldedName(w.cur))
 		}
 		w.class.Nextval = w.class.Nextval || !ok || e.nextval
 		w.class.UserCode = w.class.UserCode || !ok || e.userCode || w.cat.anyWriteRunsCode
@@ -56,19 +56,19 @@ func (w *walker) readIdentifier(f *frame) {
 // called like a column (value.f).
 func (w *walker) checkImplicitEffects(f *frame) {
 	if w.anyNameIsTarget {
-		w.recordUnloaded(w.foldedName(w.cur))
+		w.recordUnloadedRelation(w.foldedName(w.cur))
 	}
 	column := w.isColumnReference(f)
 	if len(w.cat.writeEffects) > 0 && !column {
 		if e, ok := w.cat.writeEffects[string(w.foldedName(w.cur))]; ok {
-			w.writeEffect = w.writeEffect.orHarmless().merge(e)
+			w.writeEffect = w.writeEffect.orNoEffect().merge(e)
 		}
 	}
 	dotted := w.prev.Kind == lex.TDot && w.next.Kind != lex.TOpen
 	if len(w.cat.types) > 0 && (!column || dotted) {
 		switch e, ok := w.cat.types[string(w.foldedName(w.cur))]; {
 		case ok && column: // value.type is a cast
-			w.applyField(e)
+			w.applyFieldAccessEffect(e)
 		case ok:
 			w.applyEffect(e)
 		}
@@ -78,7 +78,7 @@ func (w *walker) checkImplicitEffects(f *frame) {
 		case ok && e.ofRow:
 			w.applyEffect(e.effect)
 		case ok:
-			w.applyField(e.effect)
+			w.applyFieldAccessEffect(e.effect)
 		}
 	}
 }
@@ -98,14 +98,14 @@ func (w *walker) isColumnReference(f *frame) bool {
 	return w.before.Kind == lex.TComma || w.before.Kind == lex.TOpen || w.before.Kind == lex.TOperator
 }
 
-// applyField applies the effect e of an expression x.name, which may call the function "name" on a
+// applyFieldAccessEffect applies the effect e of an expression x.name, which may call the function "name" on a
 // value x that is not a row. If x is an identifier, it can be such a value only if it is the alias
 // of a function in FROM, so the effect is deferred.
-func (w *walker) applyField(e effect) {
+func (w *walker) applyFieldAccessEffect(e effect) {
 	if w.before.Kind == lex.TDot {
 		w.applyEffect(e)
 	} else {
-		w.fields = w.fields.orHarmless().merge(e)
+		w.fields = w.fields.orNoEffect().merge(e)
 	}
 }
 
@@ -127,12 +127,12 @@ func (w *walker) readRelation() {
 	if w.prev.Kind != lex.TDot && w.isCTE(name) {
 		return
 	}
-	w.addToFootprint(name)
+	w.recordTableRead(name)
 	if e, ok := w.cat.relations[string(name)]; ok {
 		w.applyEffect(e)
 		return
 	}
-	w.recordUnloaded(name) // matters only if the statement turns out to write
+	w.recordUnloadedRelation(name) // matters only if the statement turns out to write
 	if !w.cat.tables.has(name) {
 		w.markNotRead(ReasonUnknownRelation)
 	}

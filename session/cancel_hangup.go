@@ -56,7 +56,7 @@ func (s *session) handleClientHangUp() {
 func (s *session) checkHangUp() (recheckAt time.Time, err error) {
 	switch remaining := halfCloseProbeDelay - topology.Now().Since(s.hungUpAt); {
 	case s.client.Dead():
-		if !s.canEndWithoutLoss() {
+		if !s.canEndWithoutLosingWrite() {
 			return noDeadline, nil
 		}
 		return noDeadline, errSessionEnded
@@ -69,15 +69,15 @@ func (s *session) checkHangUp() (recheckAt time.Time, err error) {
 	}
 	s.hangUpProbed = true
 	_, err = s.client.Write(wire.AppendParameterStatus(nil, "server_encoding", s.reportedParams["server_encoding"]))
-	if err != nil && s.canEndWithoutLoss() {
+	if err != nil && s.canEndWithoutLosingWrite() {
 		return noDeadline, errSessionEnded
 	}
 	return noDeadline, nil
 }
 
-// canEndWithoutLoss reports whether the session can end now without losing a write that the server
+// canEndWithoutLosingWrite reports whether the session can end now without losing a write that the server
 // would have committed on a direct connection.
-func (s *session) canEndWithoutLoss() bool {
+func (s *session) canEndWithoutLosingWrite() bool {
 	return !s.batchMayCommit() || len(s.serverOut) == 0 && s.cycle.input != inputCopy
 }
 

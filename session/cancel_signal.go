@@ -18,7 +18,7 @@ import (
 // connection, so a signal to that process is always meant for this client.
 //
 // However, the client's statement may be running on another connection, usually on a follower. An
-// idle backend that is terminated reports it at once (handleHomeConnLost), but an idle backend
+// idle backend that is terminated reports it at once (handleAssignedBackendLost), but an idle backend
 // ignores a cancel. So before a statement that may call these functions, the proxy starts a
 // stand-in query on the home connection of each such client. The stand-in query contains the text
 // of the client's statement, and if it is cancelled, the proxy cancels that statement. The server
@@ -37,11 +37,11 @@ const standInSleepSeconds = "1"
 // sessions' home connections (the connections whose process IDs their clients received at login).
 const homeQueryTimeout = time.Second
 
-// startStandInQueries lets pg_cancel_backend reach clients whose statement is not running in the
+// startPlaceholderQueries lets pg_cancel_backend reach clients whose statement is not running in the
 // process whose ID they received at login. For each such client, it starts a sleeping query in that
 // process, to be cancelled in place of the statement.
-func (s *session) startStandInQueries() {
-	s.queryHomeConns(func(x *session) (sql string, ok bool) {
+func (s *session) startPlaceholderQueries() {
+	s.queryAssignedBackends(func(x *session) (sql string, ok bool) {
 		if !x.isBusy() || x == s {
 			return "", false
 		}
@@ -49,18 +49,18 @@ func (s *session) startStandInQueries() {
 	})
 }
 
-// pingHomeConns detects terminated backends. It sends an empty query on the home connection of
+// pingAssignedBackends detects terminated backends. It sends an empty query on the home connection of
 // every other session (the connection whose process ID the client received at login), if that
 // connection is idle, and waits for the responses.
-func (s *session) pingHomeConns() {
-	s.queryHomeConns(func(x *session) (sql string, ok bool) { return "", x != s })
+func (s *session) pingAssignedBackends() {
+	s.queryAssignedBackends(func(x *session) (sql string, ok bool) { return "", x != s })
 }
 
-// queryHomeConns calls the function sql for each session, and runs the returned query, if any, on
+// queryAssignedBackends calls the function sql for each session, and runs the returned query, if any, on
 // that session's idle home connection (the connection whose process ID the client received at
 // login). It returns when the server has begun to respond to every query, or after
 // homeQueryTimeout.
-func (s *session) queryHomeConns(sql func(*session) (string, bool)) {
+func (s *session) queryAssignedBackends(sql func(*session) (string, bool)) {
 	waker, remaining := s.waker(), new(atomic.Int64)
 	done := func() {
 		if remaining.Add(-1) == 0 {
@@ -141,7 +141,7 @@ func (q *homeQuery) Run(*reactor.Task) {
 	switch {
 	case err != nil:
 		q.group.Destroy(q.conn)
-		q.owner.handleHomeConnLost(q.conn.PID(), code == sqlstate.AdminShutdown)
+		q.owner.handleAssignedBackendLost(q.conn.PID(), code == sqlstate.AdminShutdown)
 	default:
 		q.conn.Statements.Unnamed = 0
 		q.group.Release(q.conn)

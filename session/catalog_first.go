@@ -20,9 +20,9 @@ func (s *session) shouldAwaitFirstCatalog() bool {
 	})
 }
 
-// catalogNote returns a note that is appended to the value of lsnproxy.node if a statement ran on
+// describeMissingCatalog returns a note that is appended to the value of lsnproxy.node if a statement ran on
 // the leader because the catalog was missing or incomplete. It returns "" for other statements.
-func catalogNote(why placement.Why, reason route.Reason) string {
+func describeMissingCatalog(why placement.Why, reason route.Reason) string {
 	switch {
 	case why == placement.WhyNoCatalog:
 		return " (the proxy was loading the catalog, as it does after a start and after DDL)"

@@ -59,25 +59,27 @@ func (s *session) nextCatalogMayResolve(c *route.Class) bool {
 	return wanted
 }
 
-// batchHasUnresolved reports whether the batch has statements whose effect on the session state is
+// batchHasUnresolvedStatements reports whether the batch has statements whose effect on the session state is
 // unknown until the catalog is reloaded. It is always false on a follower, because a session never
 // keeps a follower connection to wait for a catalog.
-func (s *session) batchHasUnresolved() bool { return len(s.cycle.unresolved) > 0 && s.onLeader }
+func (s *session) batchHasUnresolvedStatements() bool {
+	return len(s.cycle.unresolved) > 0 && s.onLeader
+}
 
 // settingsToQueryNow returns those of the listed settings whose values must be queried from the
 // server now. The query for changes to arbitrary settings is postponed if the batch has statements
 // that await a catalog reload.
 func (s *session) settingsToQueryNow(sets string) string {
-	if s.batchHasUnresolved() {
+	if s.batchHasUnresolvedStatements() {
 		return route.Without(sets, route.AnySetting)
 	}
 	return sets
 }
 
-// saveUnresolved stores in the session those statements of the finished batch whose effect on the
+// saveUnresolvedStatements stores in the session those statements of the finished batch whose effect on the
 // session state is not yet known. Outside a transaction it also pins the connection and starts
 // waiting for the next catalog.
-func (s *session) saveUnresolved() {
+func (s *session) saveUnresolvedStatements() {
 	c := &s.cycle
 	failed := c.failedWithoutEffect() && !c.class.Multi && s.txnStatus == wire.Idle
 	if c.hasBind && !(failed && !(c.class.Nextval && s.user.usesCurrval.Load())) { // the effect of nextval survives a failure
@@ -138,8 +140,8 @@ func (s *session) NotifyLoadDone() {
 	})
 }
 
-// clearUnresolved forgets the unresolved statements and removes their pin.
-func (s *session) clearUnresolved() {
+// clearUnresolvedStatements forgets the unresolved statements and removes their pin.
+func (s *session) clearUnresolvedStatements() {
 	if s.unresolved != nil {
 		s.db.RemoveWaiter(s)
 		if s.unresolved.timer != nil {
@@ -159,13 +161,13 @@ func (s *session) resolveStatements() error {
 	if load.Load < u.catalogLoad && time.Now().Before(u.deadline) {
 		return nil
 	}
-	class := s.classifyUnresolved(u, load.Catalog)
+	class := s.classifyUnresolvedStatements(u, load.Catalog)
 	if class.Unseen != "" && time.Now().Before(u.deadline) {
 		u.catalogLoad = load.Load + 1
 		s.db.LoadRelations(class)
 		return s.resolveStatements()
 	}
-	s.clearUnresolved()
+	s.clearUnresolvedStatements()
 	if u.endedWithDiscardAll && class.Pin != route.PinNone {
 		s.discardConn()
 		s.setPins(route.PinNone)
@@ -192,9 +194,9 @@ func (s *session) resolveStatements() error {
 	return nil
 }
 
-// classifyUnresolved returns the combined class of all unresolved statements under the given
+// classifyUnresolvedStatements returns the combined class of all unresolved statements under the given
 // catalog.
-func (s *session) classifyUnresolved(u *unresolvedStatements, catalog *route.Catalog) *route.Class {
+func (s *session) classifyUnresolvedStatements(u *unresolvedStatements, catalog *route.Catalog) *route.Class {
 	var all batch
 	read := 0
 	for text, info := range u.texts {
@@ -246,7 +248,7 @@ func (s *session) resolveAfterConnLoss() error {
 			}
 			continue
 		}
-		if class = s.classifyUnresolved(u, load.Catalog); expired {
+		if class = s.classifyUnresolvedStatements(u, load.Catalog); expired {
 			break
 		}
 		u.catalogLoad = load.Load + 1

@@ -26,7 +26,7 @@ type heldConn struct {
 	onLeader        bool        // serverConn was acquired as a leader connection
 	pins            route.Pin   // reasons to hold serverConn beyond the transaction
 	recheckPins     bool        // pins may be out of date and must be checked on the server
-	sentinelPending bool        // a function may have run DEALLOCATE ALL; checkSentinel must find out
+	sentinelPending bool        // a function may have run DEALLOCATE ALL; checkDeallocateDetector must find out
 	briefUse        bool        // the next connection acquired is needed for one response only
 	// how the current batch depends on the default values of settings (see
 	// settings_startup_defaults.go)
@@ -50,7 +50,7 @@ const leaderRetryDelay = 50 * time.Millisecond
 func (s *session) acquireLeaderConn() (conn *backend.Conn, group *pool.Group, node int, err error) {
 	err = s.withLeaderNode(func(n int) (err error) {
 		node = n
-		if conn, group, err = s.acquireConn(n, true); err == nil && !s.bindLeaderEpoch(n) {
+		if conn, group, err = s.acquireConn(n, true); err == nil && !s.recordLeaderEpoch(n) {
 			group.Release(conn)
 			err = errLeaderChanged
 		}
@@ -108,15 +108,15 @@ func (s *session) awaitLeaderUntil(deadline time.Time) (int, error) {
 	if s.cancelled {
 		return noNode, errCancelled
 	}
-	return noNode, s.addClusterDetail(&wire.Error{
+	return noNode, s.addClusterStateToError(&wire.Error{
 		Code: sqlstate.CannotConnectNow, Message: "no leader is available to run this statement",
 		Detail: fmt.Sprintf("No node that accepts writes was found within %s.\n", s.srv.options().LeaderWait),
 	})
 }
 
-// addClusterDetail adds a hint to e. It adds the state of the nodes as well if the client is
+// addClusterStateToError adds a hint to e. It adds the state of the nodes as well if the client is
 // authenticated or on the proxy's own host.
-func (s *session) addClusterDetail(e *wire.Error) *wire.Error {
+func (s *session) addClusterStateToError(e *wire.Error) *wire.Error {
 	e.Hint = "No statement was run. Retry shortly. Run lsnproxy status on the proxy's host to see the state of each server."
 	if s.authenticated || login.IsLocal(s.remoteAddr()) {
 		e.Detail += s.srv.board.View().Text()
@@ -127,9 +127,9 @@ func (s *session) addClusterDetail(e *wire.Error) *wire.Error {
 // leaseRetryDelay is the interval at which a waiting session checks for a write lease.
 const leaseRetryDelay = 10 * time.Millisecond
 
-// bindLeaderEpoch records the leader epoch in which the session may use the given node as the
+// recordLeaderEpoch records the leader epoch in which the session may use the given node as the
 // leader. It returns false if this proxy may not write to that node.
-func (s *session) bindLeaderEpoch(node int) bool {
+func (s *session) recordLeaderEpoch(node int) bool {
 	epoch, ok := s.srv.writableEpoch(node)
 	if ok {
 		s.epoch = epoch

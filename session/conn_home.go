@@ -29,9 +29,9 @@ import (
 // process ID is sent to the client.
 const homeConnTimeout = time.Second
 
-// assignHomeConn gives the session a home connection, if one is available: a leader connection
+// assignBackendToClient gives the session a home connection, if one is available: a leader connection
 // whose process ID is sent to the client. It returns an error only if the server refuses the login.
-func (s *session) assignHomeConn() error {
+func (s *session) assignBackendToClient() error {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader {
 		return nil
@@ -52,37 +52,37 @@ func (s *session) assignHomeConn() error {
 		return clienterr.FromConnect(err)
 	}
 	if c.Home() == nil {
-		s.setHomeConn(c, g)
+		s.setAssignedBackend(c, g)
 		s.pid = c.PID()
 	}
 	g.Release(c)
 	return nil
 }
 
-// releaseHomeConn gives up the session's home connection (the connection whose process ID the
+// releaseAssignedBackend gives up the session's home connection (the connection whose process ID the
 // client received at login), so that other sessions can use it.
-func (s *session) releaseHomeConn() {
+func (s *session) releaseAssignedBackend() {
 	if s.home != nil && !s.home.Gone.Load() {
 		s.connSpec.closedHomes.add(s.pid, time.Now())
 		s.home.Gone.Store(true)
 	}
 }
 
-// setHomeConn makes c the session's home connection, the one whose process ID the client is given.
+// setAssignedBackend makes c the session's home connection, the one whose process ID the client is given.
 // The session must have acquired c.
-func (s *session) setHomeConn(c *backend.Conn, g *pool.Group) {
+func (s *session) setAssignedBackend(c *backend.Conn, g *pool.Group) {
 	if s.home == nil {
-		s.home = &backend.Home{Lost: s.handleHomeConnLost}
+		s.home = &backend.Home{Lost: s.handleAssignedBackendLost}
 	}
 	s.homeGroup = g
 	c.Settle(s.home)
 }
 
-// handleHomeConnLost is called when the server has closed the session's idle home connection. If an
+// handleAssignedBackendLost is called when the server has closed the session's idle home connection. If an
 // administrator terminated that process, the session must end too; after a server shutdown or crash
-// it continues. The session starts no statement until the cause is known. handleHomeConnLost may
+// it continues. The session starts no statement until the cause is known. handleAssignedBackendLost may
 // run on any loop.
-func (s *session) handleHomeConnLost(pid uint32, terminated bool) {
+func (s *session) handleAssignedBackendLost(pid uint32, terminated bool) {
 	if terminated {
 		s.postToLoop(func() { s.startTerminationCheck(pid) })
 	}

@@ -18,16 +18,16 @@ import (
 // applied, and returns the server's error. The client's batch has not run.
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 	s.clientOut.discard(s.serverConn)
-	s.releaseServerOut()
+	s.releaseServerWriteBuffer()
 	s.abandonSteps(len(s.cycle.steps))
 	s.discardConn()
 	return syncErr.cause
 }
 
-// handleLossInFollowUp handles a connection that was lost after the client's response was complete,
+// handleConnLossInFollowUpQuery handles a connection that was lost after the client's response was complete,
 // during a query that the proxy had appended to the batch. The WAL position of the batch's writes
 // is then taken from a later health check of the leader.
-func (s *session) handleLossInFollowUp() {
+func (s *session) handleConnLossInFollowUpQuery() {
 	if s.cycle.mayCommit {
 		s.recordWrite(s.serverConn.Node)
 	} else {
@@ -36,29 +36,29 @@ func (s *session) handleLossInFollowUp() {
 	s.clientOut.copyRange(s.serverConn)
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
-	s.releaseServerOut()
+	s.releaseServerWriteBuffer()
 	s.discardConn()
 }
 
-// handleLossAfterResponse handles a connection that was lost after the whole response had been
+// handleConnLossAfterResponse handles a connection that was lost after the whole response had been
 // forwarded. An open transaction is lost, which the client learns with its next request.
-func (s *session) handleLossAfterResponse(lost *connLostError) error {
+func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
 	s.txnStatus = s.cycle.readyStatus
 	s.clientOut.copyRange(s.serverConn)
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
-	s.releaseServerOut()
+	s.releaseServerWriteBuffer()
 	if err := s.flushToClient(); err != nil {
 		return err
 	}
 	return s.handleIdleConnLoss(lost)
 }
 
-// handleLossDuringBatch handles a connection that was lost before the response was complete. The
+// handleConnLossDuringBatch handles a connection that was lost before the response was complete. The
 // client gets an error, and its transaction is lost. The session continues unless the server
 // terminated it on purpose, session state was lost with the connection, or a message was only
 // partly forwarded.
-func (s *session) handleLossDuringBatch(l *connLostError) error {
+func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	c := &s.cycle
 	clientErr := connLossError(l.cause, c.fatalErr)
 	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
@@ -97,7 +97,7 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 	} else {
 		s.clientOut.copyRange(s.serverConn) // forward the part of the response that has arrived
 	}
-	s.releaseServerOut()
+	s.releaseServerWriteBuffer()
 	s.abandonSteps(len(c.steps))
 	hadState := s.discardLostConn()
 	if midMessage {

@@ -51,10 +51,10 @@ func (s *session) addBatchPins(class *route.Class) {
 		pin &= checkablePins // an advisory lock survives a failed statement
 	}
 	// A failure does not undo nextval.
-	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnresolved()) {
+	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnresolvedStatements()) {
 		pin |= route.PinSequence
 	}
-	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnresolved() {
+	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnresolvedStatements() {
 		s.recheckPins = true
 	}
 	s.setPins(s.pins | pin)

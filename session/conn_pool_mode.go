@@ -47,23 +47,23 @@ func (m Mode) String() string { return [...]string{"transaction", "session", "st
 // errTransactionBlock rejects a transaction block in statement mode. The message is PgBouncer's.
 var errTransactionBlock = &wire.Error{Code: sqlstate.FeatureNotSupported, Message: "transaction blocks not allowed in statement pooling mode"}
 
-// beginsForbiddenBlock reports whether the batch would begin a transaction block in statement mode.
-// A BEGIN inside a multi-statement batch is detected only afterwards, by inForbiddenBlock.
-func (s *session) beginsForbiddenBlock(b *batch) bool {
+// beginsTxnInStatementMode reports whether the batch would begin a transaction block in statement mode.
+// A BEGIN inside a multi-statement batch is detected only afterwards, by inTxnInStatementMode.
+func (s *session) beginsTxnInStatementMode(b *batch) bool {
 	return s.poolMode == ModeStatement && (b.class.Kind == route.Begin || b.class.Kind == route.BeginReadOnly)
 }
 
-// fatalBlockError returns the error that ends a session which has opened a transaction block in
+// txnInStatementModeError returns the error that ends a session which has opened a transaction block in
 // statement mode.
-func fatalBlockError() error {
+func txnInStatementModeError() error {
 	e := *errTransactionBlock
 	e.Severity = "FATAL"
 	return &e
 }
 
-// inForbiddenBlock reports whether the batch has left a transaction block open in statement mode.
+// inTxnInStatementMode reports whether the batch has left a transaction block open in statement mode.
 // The session then ends instead of sending ReadyForQuery.
-func (s *session) inForbiddenBlock() bool {
+func (s *session) inTxnInStatementMode() bool {
 	return s.poolMode == ModeStatement && s.cycle.readyStatus != wire.Idle && s.cycle.readyStatus != 0
 }
 
@@ -74,9 +74,9 @@ func (s *session) resetAndReleaseConn() {
 	if s.serverConn == nil || s.poolMode != ModeSession || s.txnStatus != wire.Idle {
 		return
 	}
-	s.releaseHomeConn() // if the connection stayed reserved for this client, no waiting session could get it
+	s.releaseAssignedBackend() // if the connection stayed reserved for this client, no waiting session could get it
 	var state byte
-	err := s.queryQuietly(func() error {
+	err := s.runInternalQueries(func() error {
 		_, err := s.queryValue("DISCARD ALL")
 		state = s.cycle.internalStatus
 		return err

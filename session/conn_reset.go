@@ -26,9 +26,9 @@ func (s *session) claimConn() (reset bool) {
 	return reset
 }
 
-// markUserCode records on the session's server connection that the current batch may run
+// markConnRanUserCode records on the session's server connection that the current batch may run
 // user-defined code, if that is the case.
-func (s *session) markUserCode() {
+func (s *session) markConnRanUserCode() {
 	if s.cycle.class.RunsUserCode() || s.ranDDL || s.db.Catalog() == nil {
 		s.serverConn.RanUserCode = true
 	}

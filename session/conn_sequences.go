@@ -15,9 +15,9 @@ import (
 // statement outside a transaction. From then on, any statement that may call nextval pins the
 // sessions of that role in that database.
 
-// sequenceResetForBatch returns the queries that must precede the batch to clear another session's
+// sequenceResetSQL returns the queries that must precede the batch to clear another session's
 // sequence state, if any. Unlike claimSequenceState, it may be called in a failed transaction.
-func (s *session) sequenceResetForBatch(b *batch) []string {
+func (s *session) sequenceResetSQL(b *batch) []string {
 	class := &s.cycle.class
 	switch {
 	case !s.onLeader:

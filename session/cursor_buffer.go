@@ -171,7 +171,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 	request = append(wire.AppendBindHead(request, nil, "", len(r.bindTail)), r.bindTail...)
 	request = append(request, describePortalMessage+"E\x00\x00\x00\x09\x00"...)
 	request = wire.AppendEmpty(binary.BigEndian.AppendUint32(request, maxCursorRows), wire.Sync)
-	result, err := s.runCaptured(request, bytesLeft)
+	result, err := s.runAndCaptureResponse(request, bytesLeft)
 	switch {
 	case err != nil:
 		return false, err
@@ -243,7 +243,7 @@ func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
 
 // moveCursorToLeader declares the cursor on the leader.
 func (s *session) moveCursorToLeader(c *bufferedCursor) error {
-	result, err := s.runCaptured(c.appendRestoreBatch(nil), 0)
+	result, err := s.runAndCaptureResponse(c.appendRestoreBatch(nil), 0)
 	if err == nil && result.err != nil {
 		return result.err
 	}

@@ -23,10 +23,10 @@ type capturedResponse struct {
 	bytesToSkip   int    // bytes of a dropped message that are still to come
 }
 
-// runCaptured serves a complete internal batch like a client's batch, with routing, retries and
+// runAndCaptureResponse serves a complete internal batch like a client's batch, with routing, retries and
 // pins, and returns its response. The client's current batch is saved and restored. The session
 // must be outside a transaction.
-func (s *session) runCaptured(request []byte, limit int) (*capturedResponse, error) {
+func (s *session) runAndCaptureResponse(request []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
 	in, savedCycle, unnamed := s.clientIn, s.cycle, s.unnamed
 	s.clientIn, s.cycle, s.unnamed, s.capture = wire.Buffer{}, cycle{}, nil, result

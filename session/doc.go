@@ -54,7 +54,7 @@
 //  4. initConnSpec records which server connections the session may use.
 //  5. resolveStartupSettings has a server check the client's startup settings, and gets the parameters that the
 //     server reports. Both results are cached.
-//  6. assignHomeConn picks a home connection if the pool has room. Server.registerSession applies the client limits
+//  6. assignBackendToClient picks a home connection if the pool has room. Server.registerSession applies the client limits
 //     of the database and the role, and creates the cancel key.
 //  7. appendLoginResponse builds the messages from AuthenticationOk to ReadyForQuery.
 //
@@ -62,14 +62,14 @@
 //
 //  1. readBatch reads the batch and classifies its statements. dispatchBatch chooses its policy, and calls serveRead
 //     if a follower may run it.
-//  2. placeRead computes the required position from the token and the level (levelPosition), and may lower it to
+//  2. chooseNodeForRead computes the required position from the token and the level (positionRequiredByLevel), and may lower it to
 //     the last commit that changed the read's tables (positionForTables). It picks a follower that has replayed
-//     that position, waits for one, or falls back as the policy says (placeFallback). If that follower has no free
+//     that position, waits for one, or falls back as the policy says (chooseFallbackNode). If that follower has no free
 //     connection, avoidFullFollower looks for another node, and so does a read that is already queued.
 //  3. acquireForRead acquires a connection. verifyReplayLSN confirms the position for that connection, because the
 //     follower may have restarted since it was sampled.
 //  4. syncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
-//  5. runBatch prepares the statements that the connection lacks and queues the messages. relayCycle sends them and
+//  5. runBatch prepares the statements that the connection lacks and queues the messages. relayUntilResponseEnds sends them and
 //     forwards the response, which it holds back until the first row.
 //  6. If the follower refuses the read or the connection is lost while the response is held back,
 //     prepareReadRetry prepares another attempt from step 2.
@@ -89,7 +89,7 @@
 //     queueFollowUpQueries appends a call for the leader's insert LSN.
 //  4. finishBatch calls updateToken, which makes that LSN the session's token. While other sessions read at level
 //     service, delayCommitAck waits briefly for a follower to replay the commit. If the LSN is not fetched,
-//     recordWrite records the time of the commit, and completeToken later uses the next sample of the leader.
+//     recordWrite records the time of the commit, and advanceTokenOverPendingAccess later uses the next sample of the leader.
 //  5. writeTokenAndReady sends the token and ReadyForQuery.
 //  6. keepOrReleaseConn releases the connection unless the session is in a transaction or pinned.
 //

@@ -44,8 +44,10 @@ func (p Policy) loginPolicy() login.Policy {
 // sessionHost implements login.Host for a session.
 type sessionHost struct{ s *session }
 
-func (h sessionHost) ReadMore() error                              { return h.s.readPreAuth() }
-func (h sessionHost) OnAnyNode(connect func(node int) error) error { return h.s.withAnyNode(connect) }
+func (h sessionHost) ReadMore() error { return h.s.readPreAuth() }
+func (h sessionHost) OnAnyNode(connect func(node int) error) error {
+	return h.s.withUsableNode(connect)
+}
 
 func (h sessionHost) OnLeader(connect func(node int) error) error { return h.s.withLeaderNode(connect) }
 

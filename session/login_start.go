@@ -18,7 +18,7 @@ import (
 // first client with a given login waits until a server connection has been opened with it. The
 // server thereby validates the login and supplies the parameters that are reported to the client.
 func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
-	if err := s.enterBarrierAtLogin(startup.Database); err != nil {
+	if err := s.waitIfPausedAtLogin(startup.Database); err != nil {
 		return err
 	}
 	if err := s.requireFollowerAtLogin(); err != nil {
@@ -64,7 +64,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 		}
 	}
 	s.internConnSpec()
-	if err := s.assignHomeConn(); err != nil {
+	if err := s.assignBackendToClient(); err != nil {
 		return err
 	}
 	if err := s.srv.registerSession(s, policy, startup.Version >= wire.Version32); err != nil {
@@ -112,16 +112,16 @@ func (s *session) appendLoginResponse(buf []byte, o *clientGreeting) []byte {
 	return wire.AppendReadyForQuery(buf, wire.Idle)
 }
 
-// withAnyNode calls connect with the index of a usable node, preferably the leader. It retries for
+// withUsableNode calls connect with the index of a usable node, preferably the leader. It retries for
 // up to LeaderWait while the node is unreachable.
-func (s *session) withAnyNode(connect func(node int) error) error {
+func (s *session) withUsableNode(connect func(node int) error) error {
 	deadline := time.Now().Add(s.srv.options().LeaderWait)
 	for {
-		hasUsableNode := func(v *topology.View) bool { return login.ServingNode(v) != noNode }
+		hasUsableNode := func(v *topology.View) bool { return login.LeaderOrFollower(v) != noNode }
 		if !s.awaitView(leaderSampleNeed, hasUsableNode, deadline) {
-			return s.addClusterDetail(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is available"})
+			return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is available"})
 		}
-		err := connect(login.ServingNode(s.srv.board.View()))
+		err := connect(login.LeaderOrFollower(s.srv.board.View()))
 		if err == nil {
 			return nil
 		}

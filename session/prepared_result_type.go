@@ -49,7 +49,7 @@ func (s *session) checkResultTypes() error {
 func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string) (errResponse []byte, err error) {
 	var newType string
 	err = s.queryBeforeBatch(func() error {
-		s.ensureServerOut()
+		s.ensureServerWriteBuffer()
 		s.ensurePrepared(s.serverConn, stmt, name)
 		s.queueDescribe(stmt, "")
 		err := s.sendSyncAndWait()
@@ -63,7 +63,7 @@ func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string)
 		return errResponse, nil
 	}
 	err = s.queryBeforeBatch(func() error {
-		s.ensureServerOut()
+		s.ensureServerWriteBuffer()
 		s.serverConn.Statements.Remove(stmt.id)
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.name)
 		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: stmt})
@@ -72,9 +72,9 @@ func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string)
 	return resultTypeChangedResponse, err
 }
 
-// queueFailingMessage replaces a Bind or Describe with one for a statement that does not exist. The
+// queueMessageThatFails replaces a Bind or Describe with one for a statement that does not exist. The
 // server then skips the rest of the batch and aborts the transaction, as for any error.
-func (s *session) queueFailingMessage(st *step, msg []byte) {
+func (s *session) queueMessageThatFails(st *step, msg []byte) {
 	if st.typ == wire.Describe {
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
 		return

@@ -65,7 +65,7 @@ func (s *session) prepareWithSettings(commands []string, prepare func()) error {
 	if s.txnStatus == wire.InTx {
 		begin, end = "SAVEPOINT lsnproxy_before", []string{"ROLLBACK TO SAVEPOINT lsnproxy_before", "RELEASE SAVEPOINT lsnproxy_before"}
 	}
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	s.queueQuery(begin)
 	for _, sql := range commands {
 		s.queueQuery(sql)
@@ -98,7 +98,7 @@ func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]s
 			continue
 		}
 		err := s.queryBeforeBatch(func() error {
-			s.ensureServerOut()
+			s.ensureServerWriteBuffer()
 			for _, sql := range preQueries {
 				s.queueQuery(sql)
 			}

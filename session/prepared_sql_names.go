@@ -18,7 +18,7 @@ import (
 // When no statement created by PREPARE remains, all statements on the connection are deallocated,
 // and names are translated again. For a single DEALLOCATE, an empty placeholder is prepared under
 // the client's name instead. An unknown function may run DEALLOCATE ALL, so an empty sentinel
-// statement is prepared before the call and looked up afterwards (checkSentinel).
+// statement is prepared before the call and looked up afterwards (checkDeallocateDetector).
 
 // prepareNamesUsedInSQL handles a batch whose SQL refers to prepared statements by name, as EXECUTE
 // does. It makes those statements available on the connection under the client's names. It must run
@@ -58,14 +58,14 @@ func (s *session) prepareNamesUsedInSQL() error {
 			return s.queryBeforeBatch(func() error { return s.preparePlaceholder(class.Name) })
 		}
 	}
-	if err := s.switchToClientNames(); err != nil || class.Prepared != route.PreparedExecute {
+	if err := s.useClientStatementNames(); err != nil || class.Prepared != route.PreparedExecute {
 		return err
 	}
 	return s.prepareForSQLExecute(class.Name)
 }
 
 // prepareForSQLExecute retries preparing a statement under the client's name, after
-// switchToClientNames failed to prepare it. If it fails again, EXECUTE reports that error, as it
+// useClientStatementNames failed to prepare it. If it fails again, EXECUTE reports that error, as it
 // would on a direct connection, instead of reporting a missing statement.
 func (s *session) prepareForSQLExecute(name string) error {
 	stmt := s.statements[name]
@@ -124,19 +124,19 @@ func (s *session) mergeExecutedClass(c *route.Class, st *statement) {
 // preparePlaceholder prepares an empty statement under the client's name, for DEALLOCATE to drop.
 // Parsing an empty statement cannot fail.
 func (s *session) preparePlaceholder(name string) error {
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	s.serverOut = wire.AppendParse(s.serverOut, name, []byte{0, 0, 0})
 	s.cycle.addInternalStep(step{typ: wire.Parse})
 	s.queueSync()
 	return s.awaitInternalResponses()
 }
 
-// switchToClientNames replaces the shared statements on the held connection with all of the
+// useClientStatementNames replaces the shared statements on the held connection with all of the
 // session's statements under the client's names. A statement that can no longer be prepared is
 // tried again when it is used.
-func (s *session) switchToClientNames() error {
+func (s *session) useClientStatementNames() error {
 	return s.queryBeforeBatch(func() error {
-		err := s.queryIgnoringErrors(func() { s.queueClientNames(s.queueSync) })
+		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.queueSync) })
 		for name, stmt := range s.statements {
 			if _, ok := s.serverConn.Statements.Own[name]; ok || err != nil {
 				continue
@@ -155,7 +155,7 @@ func (s *session) switchToClientNames() error {
 // queryIgnoringErrors calls the queue function to append internal messages, and runs them. In a
 // transaction it uses a savepoint, so that an error does not abort the client's transaction.
 func (s *session) queryIgnoringErrors(queue func()) error {
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	if s.txnStatus == wire.InTx {
 		s.queueQuery("SAVEPOINT lsnproxy_names")
 	}
@@ -173,12 +173,12 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 	return err
 }
 
-// queueClientNames queues messages that close the shared statements and prepare the session's
+// queueStatementsUnderClientNames queues messages that close the shared statements and prepare the session's
 // statements under the client's names. It calls the sync callback after each Parse. In the middle
 // of a pipeline that callback does nothing, so a statement that can no longer be prepared makes the
 // pipeline fail.
-func (s *session) queueClientNames(sync func()) {
-	stmts := s.statementsWithPending()
+func (s *session) queueStatementsUnderClientNames(sync func()) {
+	stmts := s.statementsIncludingPending()
 	s.setPins(s.pins | route.PinPrepared)
 	s.recheckPins = true
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, scratchStatement.name)
@@ -192,7 +192,7 @@ func (s *session) queueClientNames(sync func()) {
 		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
 	}
 	for name, stmt := range stmts {
-		// switchToClientNames later prepares the statements that need their original settings.
+		// useClientStatementNames later prepares the statements that need their original settings.
 		if _, onConn := s.serverConn.Statements.Own[name]; !onConn && !(s.cycle.internal && len(s.originalSettingsCommands(stmt)) > 0) {
 			s.queueParseWithClientName(s.serverConn, name, stmt)
 			sync()
@@ -200,9 +200,9 @@ func (s *session) queueClientNames(sync func()) {
 	}
 }
 
-// statementsWithPending returns the session's named statements as they will be after the pending
+// statementsIncludingPending returns the session's named statements as they will be after the pending
 // Parse and Close messages.
-func (s *session) statementsWithPending() map[string]*statement {
+func (s *session) statementsIncludingPending() map[string]*statement {
 	pending := s.cycle.steps[s.cycle.nextPending:]
 	if len(pending) == 0 {
 		return s.statements
@@ -255,7 +255,7 @@ func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []b
 		}
 		delete(connStmts.Own, st.name) // do not wait for the response: a Parse of the same name may follow
 	case usesStatement && st.stmt == nil:
-		s.closeForeignStatement(conn, []byte(st.name))
+		s.closeOtherSessionsStatement(conn, []byte(st.name))
 	case usesStatement && st.stmt.unnamed:
 		s.ensurePrepared(conn, st.stmt, "")
 	case usesStatement:
@@ -272,22 +272,24 @@ var sentinelStatement = &statement{id: 1, name: statementName(1), body: []byte{0
 
 // batchMayDeallocate reports whether the batch runs code that may deallocate prepared statements in
 // a way that the classifier cannot see.
-func (s *session) batchMayDeallocate() bool { return s.batchHasUnresolved() || s.cycle.class.Dynamic }
+func (s *session) batchMayDeallocate() bool {
+	return s.batchHasUnresolvedStatements() || s.cycle.class.Dynamic
+}
 
-// prepareSentinel prepares an empty marker statement on conn, so that checkSentinel can later
+// prepareDeallocateDetector prepares an empty marker statement on conn, so that checkDeallocateDetector can later
 // detect whether the batch ran DEALLOCATE ALL. It does nothing if there are no prepared statements
 // to lose.
-func (s *session) prepareSentinel(conn *backend.Conn) {
+func (s *session) prepareDeallocateDetector(conn *backend.Conn) {
 	if _, hasShared := conn.Statements.Oldest(0); conn.Statements.Own == nil && (hasShared || len(s.statements) > 0) {
 		s.ensurePrepared(conn, sentinelStatement, "")
 		s.sentinelPending = true
 	}
 }
 
-// checkSentinel checks whether the marker statement from prepareSentinel still exists. If not, a
+// checkDeallocateDetector checks whether the marker statement from prepareDeallocateDetector still exists. If not, a
 // function has run DEALLOCATE ALL, and the proxy forgets the prepared statements of both the
 // connection and the session.
-func (s *session) checkSentinel() error {
+func (s *session) checkDeallocateDetector() error {
 	s.sentinelPending = false
 	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(sentinelStatement.id) || s.unnamedTooLong {
 		return nil
@@ -304,9 +306,9 @@ func (s *session) checkSentinel() error {
 	return err
 }
 
-// switchToSharedNames deallocates the client-named statements on the connection, so that other
+// useSharedStatementNames deallocates the client-named statements on the connection, so that other
 // sessions can use it. The session forgets the statements that SQL had already deallocated.
-func (s *session) switchToSharedNames() error {
+func (s *session) useSharedStatementNames() error {
 	const names = "SELECT pg_catalog.string_agg(pg_catalog.encode(pg_catalog.convert_to(name, pg_catalog.pg_client_encoding()), 'hex'), ' ')" +
 		" FROM pg_catalog.pg_prepared_statements"
 	var remaining string

@@ -19,7 +19,7 @@ func (s *session) forwardClientInput() error {
 		}
 	}
 	s.lastInputAt = s.loop.Clock()
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	switch {
 	case c.clientBytesLeft > 0:
 		n := min(c.clientBytesLeft, s.clientIn.Len())
@@ -109,7 +109,7 @@ func (s *session) forwardOpenBatch() error {
 	}
 	s.clientIn.Consume(b.size)
 	s.cycle.awaitingSync = !b.complete
-	s.mergeCycleClass(b.class, b.numStatements)
+	s.mergeLateStatementClass(b.class, b.numStatements)
 	s.respondToLocalSteps()
 	return s.flushToClient()
 }
@@ -178,7 +178,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 			s.serverOut = wire.AppendBindHead(s.serverOut, portal, st.stmt.name, size-fixed)
 			rest = after
 		} else {
-			s.closeForeignStatement(s.serverConn, name)
+			s.closeOtherSessionsStatement(s.serverConn, name)
 		}
 	default:
 		return wire.ErrFraming
@@ -192,20 +192,20 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	}
 	s.clientIn.Consume(len(data))
 	s.cycle.hasBind, s.cycle.hasExecute = true, typ == wire.Query
-	s.mergeCycleClass(class, 1)
+	s.mergeLateStatementClass(class, 1)
 	return nil
 }
 
-// mergeCycleClass adds c to the combined class of the running request. It is used for statements
+// mergeLateStatementClass adds c to the combined class of the running request. It is used for statements
 // that arrive after the request was routed.
-func (s *session) mergeCycleClass(c route.Class, texts int) {
+func (s *session) mergeLateStatementClass(c route.Class, texts int) {
 	if texts == 0 {
 		return
 	}
 	all := batch{class: s.cycle.class, numStatements: 1}
 	all.mergeClass(c)
 	s.cycle.class = all.class
-	s.markUserCode()
+	s.markConnRanUserCode()
 }
 
 // discardRestOfBatch discards the rest of a batch after the client has been sent an error, up to

@@ -41,7 +41,7 @@ func (s *session) beginCopyIn(st *step) {
 // nothing, so abortCopyIn sends an empty message of the original type.
 func (s *session) abortCopyIn(typ byte) {
 	s.cycle.copyAbortType = typ
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	s.serverOut = wire.AppendEmpty(s.serverOut, typ)
 }
 

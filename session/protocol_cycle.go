@@ -155,7 +155,7 @@ func (ls *loopState) getStepSlice() []step {
 	return steps
 }
 
-// putStepSlice returns a step slice to the loop's free list. Like endCycle, it clears the used
+// putStepSlice returns a step slice to the loop's free list. Like cleanUpAfterBatch, it clears the used
 // steps so that they do not keep statements in memory.
 func (ls *loopState) putStepSlice(steps []step) {
 	if n := cap(steps); n >= initialStepCap && n <= maxPooledStepCap && len(ls.freeStepSlices) < cap(ls.freeStepSlices) {
@@ -211,7 +211,7 @@ func (c *cycle) addInternalStep(st step) {
 func (s *session) queueSteps(conn *backend.Conn, preQueries []string) {
 	c := &s.cycle
 	needsSentinel := s.batchMayDeallocate() && s.txnStatus != wire.Failed && c.input != inputSkip
-	if s.pendingSettings == nil && len(preQueries) == 0 && !c.needsClientNames && !needsSentinel && s.tryPassThrough(conn) {
+	if s.pendingSettings == nil && len(preQueries) == 0 && !c.needsClientNames && !needsSentinel && s.canForwardUnchanged(conn) {
 		first, last := &c.steps[c.nextUnsent], &c.steps[len(c.steps)-1]
 		s.serverOut = append(s.serverOut, s.clientIn.Bytes()[first.off:last.off+last.size]...)
 		c.nextUnsent = len(c.steps)
@@ -220,10 +220,10 @@ func (s *session) queueSteps(conn *backend.Conn, preQueries []string) {
 	s.queueTranslatedSteps(conn, preQueries, needsSentinel)
 }
 
-// tryPassThrough reports whether the batch's unsent messages can be copied from the client's buffer
+// canForwardUnchanged reports whether the batch's unsent messages can be copied from the client's buffer
 // to conn unchanged and in one piece. They can only if they use no named statement. It also records
 // how each message changes the connection's unnamed statement.
-func (s *session) tryPassThrough(conn *backend.Conn) bool {
+func (s *session) canForwardUnchanged(conn *backend.Conn) bool {
 	steps := s.cycle.steps[s.cycle.nextUnsent:]
 	if len(steps) == 0 || conn.Statements.Own != nil {
 		return false
@@ -274,10 +274,10 @@ func (s *session) queueTranslatedSteps(conn *backend.Conn, preQueries []string, 
 	}
 	if c.needsClientNames {
 		c.needsClientNames = false
-		s.queueClientNames(func() {})
+		s.queueStatementsUnderClientNames(func() {})
 	}
 	if needsSentinel {
-		s.prepareSentinel(conn)
+		s.prepareDeallocateDetector(conn)
 	}
 	for i := range unsent {
 		s.translateStep(conn, unsent[i])
@@ -325,7 +325,7 @@ func (s *session) translateStep(conn *backend.Conn, st step) {
 		s.queueParse(conn, st)
 		return
 	case st.errorOverride != nil:
-		s.queueFailingMessage(&st, msg)
+		s.queueMessageThatFails(&st, msg)
 	case st.typ == wire.Bind && st.stmt != nil:
 		if c := &s.cycle.class; c.Temporary && c.Multi { // a temporary object created earlier in the batch may shadow a name
 			connStmts.Expire(st.stmt.id)
@@ -348,7 +348,7 @@ func (s *session) translateStep(conn *backend.Conn, st step) {
 	case st.typ == wire.Close && st.targetType == 'S':
 		st.action = actionRespond
 	case st.typ == wire.Bind || st.typ == wire.Describe && st.targetType == 'S':
-		s.closeForeignStatement(conn, []byte(st.name))
+		s.closeOtherSessionsStatement(conn, []byte(st.name))
 		s.serverOut = append(s.serverOut, msg...)
 	default:
 		s.serverOut = append(s.serverOut, msg...)
@@ -366,24 +366,24 @@ var scratchStatement = &statement{name: statementPrefix + "taken"}
 // is a command that ends the transaction, the second Parse fails as a duplicate; otherwise the
 // first one fails.
 func (s *session) queueDuplicateParse(st *step, body []byte) {
-	s.queueScratchParse(body)
+	s.queueTemporaryParse(body)
 	s.serverOut = wire.AppendParse(s.serverOut, scratchStatement.name, body)
 	st.stmt = scratchStatement
 }
 
-// queueScratchParse queues a Parse with the given body under a throwaway statement name. The
+// queueTemporaryParse queues a Parse with the given body under a throwaway statement name. The
 // statement is never executed.
-func (s *session) queueScratchParse(body []byte) {
+func (s *session) queueTemporaryParse(body []byte) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, scratchStatement.name)
 	s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S'})
 	s.serverOut = wire.AppendParse(s.serverOut, scratchStatement.name, body)
 	s.cycle.addInternalStep(step{typ: wire.Parse})
 }
 
-// closeForeignStatement closes the statement with the given name on conn, in case another session
+// closeOtherSessionsStatement closes the statement with the given name on conn, in case another session
 // left one there, so that this session cannot use it. It does not close the session's own unnamed
 // statement if that was too long to store.
-func (s *session) closeForeignStatement(conn *backend.Conn, name []byte) {
+func (s *session) closeOtherSessionsStatement(conn *backend.Conn, name []byte) {
 	switch {
 	case len(name) == 0 && !s.unnamedTooLong && !s.cycle.hasPendingLongParse() && s.expectedUnnamedID() != 0:
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, "")
@@ -464,9 +464,9 @@ func (s *session) undoStep(st *step) {
 	}
 }
 
-// endCycle counts the cycle's steps in the statistics, releases the statements whose Parse
+// cleanUpAfterBatch counts the cycle's steps in the statistics, releases the statements whose Parse
 // did not succeed, and resets the cycle.
-func (s *session) endCycle() {
+func (s *session) cleanUpAfterBatch() {
 	s.recordQueries()
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]

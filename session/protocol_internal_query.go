@@ -12,7 +12,7 @@ import (
 // This file runs internal queries on the held connection. The wrapper to use depends on the state
 // of the client's batch:
 //
-//   - queryQuietly: the batch has been read but not sent. Notices and parameter reports are
+//   - runInternalQueries: the batch has been read but not sent. Notices and parameter reports are
 //     dropped, so the query can be repeated on another connection.
 //   - queryBeforeBatch: no client message awaits a response. The server's asynchronous messages are
 //     forwarded to the client in order.
@@ -34,9 +34,9 @@ const (
 	oidSnapshot  = 5061 // pg_current_snapshot()
 )
 
-// queryQuietly executes the proxy's own queries, by calling the run function, while the client's
+// runInternalQueries executes the proxy's own queries, by calling the run function, while the client's
 // batch waits. Any output that they produce for the client is discarded.
-func (s *session) queryQuietly(run func() error) error {
+func (s *session) runInternalQueries(run func() error) error {
 	saved := s.cycle
 	s.cycle = cycle{steps: s.loopState.getStepSlice()}
 	defer func() {
@@ -46,7 +46,7 @@ func (s *session) queryQuietly(run func() error) error {
 	err := run()
 	s.clientOut.discard(s.serverConn)
 	if err != nil {
-		s.releaseServerOut()
+		s.releaseServerWriteBuffer()
 	}
 	return err
 }
@@ -58,14 +58,14 @@ func (s *session) queryBeforeBatch(run func() error) error {
 	saved := s.cycle
 	s.cycle = cycle{internal: true}
 	if s.pendingSettings != nil {
-		s.ensureServerOut()
+		s.ensureServerWriteBuffer()
 		s.queuePendingSettings(false)
 	}
 	err := run()
 	saved.fatalErr = s.cycle.fatalErr
 	s.cycle = saved
 	if err != nil {
-		s.releaseServerOut()
+		s.releaseServerWriteBuffer()
 		return err
 	}
 	return s.flushToClient()
@@ -93,7 +93,7 @@ func (s *session) queryAfterBatch(run func() error) error {
 // resulting transaction status.
 func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 	err = s.queryBeforeBatch(func() error {
-		s.ensureServerOut()
+		s.ensureServerWriteBuffer()
 		queue()
 		err := s.awaitInternalResponses()
 		status = s.cycle.internalStatus
@@ -104,7 +104,7 @@ func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 
 // queryValue runs an internal query and returns the first column of its last row.
 func (s *session) queryValue(sql string) (string, error) {
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	s.queueQuery(sql)
 	err := s.awaitInternalResponses()
 	return string(s.cycle.resultValue), err
@@ -113,7 +113,7 @@ func (s *session) queryValue(sql string) (string, error) {
 // callFunction calls the function with the given OID and returns its result, or nil if the server
 // returned an error.
 func (s *session) callFunction(oid uint32) ([]byte, error) {
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	s.queueLSNCall(oid)
 	err := s.awaitInternalResponses()
 	s.cycle.lsnQueued = false
@@ -140,8 +140,8 @@ func (c *cycle) resultLSN() lsn.LSN {
 func (s *session) awaitInternalResponses() error {
 	s.cycle.nextUnsent = len(s.cycle.steps)
 	ready := s.cycle.readyStatus
-	s.cycle.readyStatus = wire.Idle // keeps relayCycle from waiting for the ReadyForQuery of a client request
-	err := s.relayCycle()
+	s.cycle.readyStatus = wire.Idle // keeps relayUntilResponseEnds from waiting for the ReadyForQuery of a client request
+	err := s.relayUntilResponseEnds()
 	s.cycle.readyStatus = ready
 	return err
 }

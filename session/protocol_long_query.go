@@ -23,7 +23,7 @@ func (s *session) continueLongQuery(piece []byte) {
 		return
 	}
 	if c.longQuery.Add(piece); c.clientBytesLeft == 0 {
-		s.mergeCycleClass(c.longQuery.Class(), 1)
+		s.mergeLateStatementClass(c.longQuery.Class(), 1)
 		c.longQuery = nil
 	}
 }

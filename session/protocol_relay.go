@@ -18,14 +18,14 @@ type connLostError struct {
 
 func (e *connLostError) Error() string { return "server connection lost: " + e.cause.Error() }
 
-// relayCycle relays the messages of the current request in both directions until the server has
+// relayUntilResponseEnds relays the messages of the current request in both directions until the server has
 // responded to all of them. It returns a connLostError if the connection is lost.
 //
 // It tries reading and writing on both sockets in turn, and parks the task only when none of these
 // can proceed. Otherwise the proxy and the server could deadlock, each blocked writing to the
 // other. A write to the client does block, so a client that does not read stops the proxy from
 // reading from the server.
-func (s *session) relayCycle() error {
+func (s *session) relayUntilResponseEnds() error {
 	c, server := &s.cycle, s.serverConn.Net
 	s.respondToLocalSteps()
 	if !c.responseHeld && c.awaitingSync {
@@ -39,7 +39,7 @@ func (s *session) relayCycle() error {
 			s.cycle.sentToServer = s.cycle.sentToServer || n > 0
 			s.serverOut = s.serverOut[n:]
 			if len(s.serverOut) == 0 {
-				s.releaseServerOut()
+				s.releaseServerWriteBuffer()
 			}
 			if err != nil && !server.Readable() {
 				return &connLostError{cause: err}
@@ -49,7 +49,7 @@ func (s *session) relayCycle() error {
 			if err := s.readServer(); err != nil {
 				return err
 			}
-			if err := s.flushUnlessHeld(); err != nil {
+			if err := s.flushResponseIfAllowed(); err != nil {
 				return err
 			}
 		}
@@ -101,7 +101,7 @@ func (s *session) awaitIO() (err error) {
 // are discarded when they arrive.
 func (s *session) padAbortedCopyData() {
 	n := min(s.cycle.clientBytesLeft, BufferSize)
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	s.serverOut = append(s.serverOut, make([]byte, n)...)
 	s.cycle.clientBytesLeft -= n
 	s.clientBytesToSkip += n
@@ -153,9 +153,9 @@ func (s *session) growServerBuffer() error {
 	return nil
 }
 
-// flushUnlessHeld writes the pending output to the client, unless the response must still be held
+// flushResponseIfAllowed writes the pending output to the client, unless the response must still be held
 // back.
-func (s *session) flushUnlessHeld() error {
+func (s *session) flushResponseIfAllowed() error {
 	c := &s.cycle
 	if c.responseHeld && c.retrySQLState == "" && c.readyStatus != 0 && c.clientStepsDone() {
 		c.responseHeld = false
@@ -173,7 +173,7 @@ func (s *session) flushUnlessHeld() error {
 // output tells the client of a commit, the commit is recorded first.
 func (s *session) flushToClient() error {
 	if s.recordReportedCommit(); s.ackAfter != 0 {
-		s.awaitProxyAnnounced()
+		s.awaitPeersKnowProxy()
 	}
 	data := s.clientOut.bytes(s.serverConn)
 	if s.capture != nil {
@@ -223,17 +223,17 @@ func (s *session) hasPartialMessage() bool {
 	return err == nil && (!ok || s.clientIn.Len() < s.clientBytesNeeded())
 }
 
-// releaseServerOut drops the output for the server and returns its buffer to the event loop.
-func (s *session) releaseServerOut() {
+// releaseServerWriteBuffer drops the output for the server and returns its buffer to the event loop.
+func (s *session) releaseServerWriteBuffer() {
 	if s.serverOutBuf != nil {
 		s.releaseBuffer(s.serverOutBuf)
 	}
 	s.serverOut, s.serverOutBuf = nil, nil
 }
 
-// ensureServerOut takes a buffer for output to the server from the event loop, unless the session
+// ensureServerWriteBuffer takes a buffer for output to the server from the event loop, unless the session
 // has one.
-func (s *session) ensureServerOut() {
+func (s *session) ensureServerWriteBuffer() {
 	if s.serverOutBuf == nil {
 		s.serverOutBuf = s.loop.Borrow()
 		s.serverOut = s.serverOutBuf[:0]

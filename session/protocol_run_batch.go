@@ -24,13 +24,13 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if s.onLeader && s.readOnly {
 		return errNowReadOnly
 	}
-	s.markUserCode()
+	s.markConnRanUserCode()
 	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.optimistic && s.onLeader && c.hasBind
 	c.mayCommit = s.needsCommitLSN(&c.class)
 	if c.mayCommit {
 		c.writeSentAt = topology.Now()
 	}
-	if err := s.prepareOtherConns(b); err != nil {
+	if err := s.preparePoolForBatch(b); err != nil {
 		return err
 	}
 	preQueries, err := s.prepareConnForBatch(b)
@@ -43,13 +43,13 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 		s.clientIn.Consume(c.batchLen)
 		c.batchLen = 0
 	}
-	return s.relayCycle()
+	return s.relayUntilResponseEnds()
 }
 
-// prepareOtherConns prepares the pool's other connections for a batch that affects them. Such a
+// preparePoolForBatch prepares the pool's other connections for a batch that affects them. Such a
 // batch either requires that a database has no connections, as DROP DATABASE does, or signals other
 // backends.
-func (s *session) prepareOtherConns(b *batch) error {
+func (s *session) preparePoolForBatch(b *batch) error {
 	class := &s.cycle.class
 	if class.Empties != "" {
 		s.srv.pool.Vacate(s.serverConn.Node, class.Empties)
@@ -58,7 +58,7 @@ func (s *session) prepareOtherConns(b *batch) error {
 		if err := s.prepareRelayedSignal(b); err != nil {
 			return err
 		}
-		s.startStandInQueries()
+		s.startPlaceholderQueries()
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 	if err = s.prepareWithOriginalSettings(); err != nil {
 		return nil, err
 	}
-	return s.prepareDescribedStatements(b, s.sequenceResetForBatch(b))
+	return s.prepareDescribedStatements(b, s.sequenceResetSQL(b))
 }
 
 // queueBatch queues the batch for the held connection, with the internal queries that go before and
@@ -101,7 +101,7 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 func (s *session) queueBatch(b *batch, preQueries []string) {
 	c := &s.cycle
 	c.responseHeld = c.retryable || s.pendingSettings != nil
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	shown := s.variablesToShow(b)
 	if preQueries = append(preQueries, s.variableSetQueries(shown)...); c.inReadOnlyBlock {
 		preQueries = append(preQueries, "BEGIN READ ONLY")

@@ -323,7 +323,7 @@ func (s *session) canForwardReady() bool {
 	case c.readyStatus == wire.Idle && (c.mayCommit && s.fetchesCommitLSNInline() || s.mayChangeSettings()):
 		return false
 	}
-	return !s.inForbiddenBlock()
+	return !s.inTxnInStatementMode()
 }
 
 // handleErrorResponse processes an ErrorResponse and drops the pending messages that the server

@@ -96,7 +96,7 @@ func (s *session) queueBlockedStep(st *step, msg []byte) {
 	if st.typ == wire.Query {
 		s.serverOut = wire.AppendQuery(s.serverOut, "statement blocked by lsnproxy") // a syntax error
 	} else {
-		s.queueFailingMessage(st, msg)
+		s.queueMessageThatFails(st, msg)
 	}
 }
 

@@ -50,14 +50,14 @@ func (s *session) serveRead(b *batch) error {
 func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 	beginsTxn, entryText := b.class.Kind == route.BeginReadOnly, ""
 	if beginsTxn {
-		s.transcript, entryText = transcript{policy: s.policy}, s.batchTranscriptText(&b.class)
+		s.transcript, entryText = transcript{policy: s.policy}, s.batchTextToRecord(&b.class)
 		s.attachPortalsToSteps(b)
 	}
 	for ; ; t.count++ {
 		if t.followerRefused && s.optimistic {
 			return errNeedsTransaction
 		}
-		r, err := s.placeBatch(b, &t)
+		r, err := s.chooseNodeForBatch(b, &t)
 		if err != nil {
 			return err
 		}
@@ -71,33 +71,33 @@ func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 			continue
 		}
 		if err = s.finishRead(b, &r, err); beginsTxn && err == nil {
-			s.recordInTranscript(entryText)
+			s.recordTxnStatement(entryText)
 		}
 		return err
 	}
 }
 
-// placeBatch chooses a node for a batch, taking into account the tables that it reads. A batch that
+// chooseNodeForBatch chooses a node for a batch, taking into account the tables that it reads. A batch that
 // begins a transaction is assumed to read any table.
-func (s *session) placeBatch(b *batch, t *readAttempts) (routeDecision, error) {
+func (s *session) chooseNodeForBatch(b *batch, t *readAttempts) (routeDecision, error) {
 	if isReadKind(b.class.Kind) {
-		s.setReadFootprint(b)
-		defer s.clearReadFootprint()
+		s.setTablesRead(b)
+		defer s.clearTablesRead()
 	}
-	return s.placeRead(t.failedNodes, t.followerRefused)
+	return s.chooseNodeForRead(t.failedNodes, t.followerRefused)
 }
 
-// setReadFootprint records the tables that the batch reads, so that the choice of a node considers
+// setTablesRead records the tables that the batch reads, so that the choice of a node considers
 // only changes to those tables.
-func (s *session) setReadFootprint(b *batch) {
+func (s *session) setTablesRead(b *batch) {
 	s.footprint, s.placingStatement = b.class.Footprint, true
 	if !s.cycle.hasBind { // preparing a statement reads only catalogs
 		s.footprint = route.Footprint{Known: true}
 	}
 }
 
-// clearReadFootprint undoes setReadFootprint.
-func (rs *requestState) clearReadFootprint() {
+// clearTablesRead undoes setTablesRead.
+func (rs *requestState) clearTablesRead() {
 	rs.footprint, rs.placingStatement = route.Footprint{}, false
 }
 
@@ -120,7 +120,7 @@ func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (a
 	case errors.Is(err, errLeaderChanged):
 		return false, nil
 	case err != nil:
-	case r.onLeader && (!s.bindLeaderEpoch(r.node) || s.epoch != epoch):
+	case r.onLeader && (!s.recordLeaderEpoch(r.node) || s.epoch != epoch):
 		group.Release(conn)
 		return false, nil
 	default:
@@ -201,7 +201,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	}
 	s.clientOut.discard(s.serverConn)
 	s.discardConn()
-	s.releaseServerOut()
+	s.releaseServerWriteBuffer()
 	c.resetForRetry()
 	t.markFailed(r.node)
 	return true

@@ -108,7 +108,7 @@ func (s *session) recordDryRun(b *batch) {
 	a.Count++
 	switch {
 	case onFollower && (s.dryRunTxn == dryRunOnFollower && !inTxn || s.dryRunTxn == dryRunOptimistic && isReadKind(b.class.Kind)):
-		s.startShadowRead(a, b)
+		s.startSimulatedRead(a, b)
 	case onFollower:
 		a.Followers++
 		for _, e := range s.cycle.appendQueryEntries(nil) {
@@ -116,7 +116,7 @@ func (s *session) recordDryRun(b *batch) {
 		}
 	}
 	if onFollower && isReadKind(b.class.Kind) {
-		s.loopState.startBalancerCheck(s.srv, s.tokenState.Token(), a, &s.cycle)
+		s.loopState.simulateRoundRobinRead(s.srv, s.tokenState.Token(), a, &s.cycle)
 	}
 }
 
@@ -162,11 +162,11 @@ type shadowRead struct {
 	owner       *loopState          // the event loop to whose free list the shadowRead is returned
 }
 
-// startShadowRead starts a task that finds out, in dry-run mode, whether a follower would have
+// startSimulatedRead starts a task that finds out, in dry-run mode, whether a follower would have
 // served the read and how long the read would have waited. The simulated follower must have
 // replayed only the session's writes. The session's earlier reads are ignored, because they ran on
 // the leader and saw more than they would have on a follower.
-func (s *session) startShadowRead(a *Advice, b *batch) {
+func (s *session) startSimulatedRead(a *Advice, b *batch) {
 	shadow := &shadowRead{}
 	if free := &s.loopState.freeShadowReads; len(*free) > 0 {
 		shadow, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
@@ -177,7 +177,7 @@ func (s *session) startShadowRead(a *Advice, b *batch) {
 	x := &shadow.session
 	x.requestState, x.db = &shadow.request, s.db
 	x.catalogID = s.catalogID
-	if x.clearReadFootprint(); isReadKind(b.class.Kind) {
+	if x.clearTablesRead(); isReadKind(b.class.Kind) {
 		x.footprint, x.placingStatement = b.class.Footprint, true
 	}
 	x.srv, x.loopState, x.loop, x.policy, x.followerSeed, x.tokenState = s.srv, &shadow.scratchLoop, s.loop, &shadow.policy, s.followerSeed, memory.New()
@@ -188,7 +188,7 @@ func (s *session) startShadowRead(a *Advice, b *batch) {
 // Run implements reactor.Runner.
 func (shadow *shadowRead) Run(t *reactor.Task) {
 	shadow.session.task = t
-	r, err := shadow.session.placeWithinBudget(0)
+	r, err := shadow.session.chooseNodeWithinTimeout(0)
 	if err != nil || r.onLeader {
 		shadow.advice.Late++
 	} else {
@@ -214,9 +214,9 @@ type balancerCheck struct {
 	queries    []*querystats.Entry // the statements of the read
 }
 
-// startBalancerCheck picks the next follower in round-robin order, and starts a check of whether a
+// simulateRoundRobinRead picks the next follower in round-robin order, and starts a check of whether a
 // read there would have missed a write of its own session.
-func (ls *loopState) startBalancerCheck(srv *Server, need lsn.Position, a *Advice, c *cycle) {
+func (ls *loopState) simulateRoundRobinRead(srv *Server, need lsn.Position, a *Advice, c *cycle) {
 	v := srv.board.View()
 	for range v.Nodes {
 		ls.roundRobinNode = (ls.roundRobinNode + 1) % len(v.Nodes)

@@ -30,12 +30,12 @@ const defaultVisibilityTimeout = time.Second
 // commitVisibilityDelay is the time allowed for an ordinary commit to become visible on the leader.
 const commitVisibilityDelay = 20 * time.Millisecond
 
-// visibilityNeed returns what must be visible on the leader before the session may use the leader.
+// requiredLeaderVisibility returns what must be visible on the leader before the session may use the leader.
 // Normally that is everything that the session's last read on a follower could have seen. At level
 // strong, it is everything that any follower has shown so far. That stricter rule does not apply to
 // a statement that writes, because such a statement sees the newest version of the rows that it
 // changes anyway. The result needed is false if there is nothing to wait for.
-func (s *session) visibilityNeed(class *route.Class) (need lagwatch.Need, needed bool) {
+func (s *session) requiredLeaderVisibility(class *route.Class) (need lagwatch.Need, needed bool) {
 	need.Leader, need.Node = true, noNode
 	switch {
 	case s.srv.options().IgnorePositions:
@@ -61,7 +61,7 @@ func mayReadData(class *route.Class) bool {
 // ensureLeaderVisibility waits until every commit that the session saw on followers is also visible
 // on the leader. It returns the epoch of that leader, or 0 if there is no leader.
 func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err error) {
-	need, needed := s.visibilityNeed(class)
+	need, needed := s.requiredLeaderVisibility(class)
 	v := s.srv.board.View()
 	if !needed {
 		return v.Epoch, nil

@@ -62,10 +62,10 @@ func (s *Server) Unplaced() []uint32 {
 	return unplaced
 }
 
-// levelPosition returns the WAL position that a follower must have replayed to satisfy the
+// positionRequiredByLevel returns the WAL position that a follower must have replayed to satisfy the
 // session's consistency level, apart from what the session's token requires. It returns false if
 // the position could not be determined by the deadline.
-func (s *session) levelPosition(deadline time.Time) (lsn.Position, bool) {
+func (s *session) positionRequiredByLevel(deadline time.Time) (lsn.Position, bool) {
 	level := s.policy.Level
 	if s.txnMayWriteLater() {
 		level = placement.LevelStrong
@@ -100,10 +100,10 @@ func (s *session) levelPosition(deadline time.Time) (lsn.Position, bool) {
 	}
 }
 
-// levelPositionNoWait is like levelPosition but never waits. The result known is false if a server
+// positionRequiredByLevelNoWait is like positionRequiredByLevel but never waits. The result known is false if a server
 // must be queried first. If the result speculative is true, the position is a guess that must be
 // confirmed before the read's response is forwarded.
-func (s *session) levelPositionNoWait() (at lsn.Position, known, speculative bool) {
+func (s *session) positionRequiredByLevelNoWait() (at lsn.Position, known, speculative bool) {
 	switch s.policy.Level {
 	case placement.LevelBounded:
 		return at, s.policy.MaxBytes == 0, false
@@ -217,8 +217,8 @@ func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) 
 	return &v.Nodes[v.Leader]
 }
 
-// placeFallback applies the fallback f to a read that no follower can serve at its level.
-func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
+// chooseFallbackNode applies the fallback f to a read that no follower can serve at its level.
+func (s *session) chooseFallbackNode(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
 	if s.readOnly && f != placement.FallbackError {
 		f = placement.FallbackStale
 		if err := s.awaitAnyFollower(tried); err != nil {
@@ -244,7 +244,7 @@ func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried u
 		return routeDecision{}, errNoFollower
 	}
 	s.countFallback(placement.FallbackLeader, why)
-	return s.placeOnLeader(why)
+	return s.routeToLeader(why)
 }
 
 // shouldTrackRead reports whether the session's later reads must see data at least as new as this

@@ -254,12 +254,12 @@ func (s *session) pickStaleFollower(tried uint64) int {
 	return d.Node
 }
 
-// levelPositionAtArrival is like levelPosition, but a read that has left a queue keeps its earlier
+// levelPositionAtArrival is like positionRequiredByLevel, but a read that has left a queue keeps its earlier
 // result. Otherwise new commits could keep the read from ever moving to a follower.
 func (s *session) levelPositionAtArrival(deadline time.Time) (lsn.Position, bool) {
 	q := &s.readQueue
 	if !q.hasLeftQueue() || !q.hasLevelPos {
-		q.levelPos, q.hasLevelPos = s.levelPosition(deadline)
+		q.levelPos, q.hasLevelPos = s.positionRequiredByLevel(deadline)
 	}
 	return q.levelPos, q.hasLevelPos
 }

@@ -28,7 +28,7 @@ var (
 // settings to it.
 func (s *session) holdFollowerConn(b *batch) (node int, err error) {
 	for t := (readAttempts{count: 1}); ; t.count++ {
-		r, err := s.placeRead(t.failedNodes, false)
+		r, err := s.chooseNodeForRead(t.failedNodes, false)
 		if err != nil {
 			return noNode, err
 		}

@@ -41,7 +41,7 @@ func (s *session) requireFollowerAtLogin() error {
 	if hasFollowerForStaleRead(s.srv.board.View(), 0) {
 		return nil
 	}
-	return s.addClusterDetail(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no follower is available for the read-only endpoint"})
+	return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no follower is available for the read-only endpoint"})
 }
 
 // reportAsStandby returns a copy of the messages of a greeting in which in_hot_standby is on.

@@ -23,28 +23,28 @@ import (
 // follower on that connection.
 //
 // Monotonic reads cost nothing while a session stays on one follower: the session records only the
-// node and the time of its last read. Before it switches, completeToken adds that node's position
+// node and the time of its last read. Before it switches, advanceTokenOverPendingAccess adds that node's position
 // to the token. A session also switches when the weights assign it to another follower
 // (Options.Return), or when its follower has no free connection (read_load.go).
 
 var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 
-// placeRead chooses the node for a read. It prefers the session's current follower, then another
+// chooseNodeForRead chooses the node for a read. It prefers the session's current follower, then another
 // follower that has replayed the required WAL position or does so within the wait budget. Otherwise
 // the policy's fallback applies. The caller must still confirm the position on the connection with
 // verifyReplayLSN.
-func (s *session) placeRead(tried uint64, refused bool) (routeDecision, error) {
+func (s *session) chooseNodeForRead(tried uint64, refused bool) (routeDecision, error) {
 	s.readQueue.beginPlacement(tried, &s.footprint)
 	if why := s.leaderOnlyReason(refused); why != placement.WhyNotRouted {
 		s.requiredPos = lsn.Position{}
-		return s.placeOnLeader(why)
+		return s.routeToLeader(why)
 	}
-	return s.placeWithinBudget(tried)
+	return s.chooseNodeWithinTimeout(tried)
 }
 
-// placeWithinBudget chooses a node for a read that may run on a follower, and records how long the
+// chooseNodeWithinTimeout chooses a node for a read that may run on a follower, and records how long the
 // read waited.
-func (s *session) placeWithinBudget(tried uint64) (routeDecision, error) {
+func (s *session) chooseNodeWithinTimeout(tried uint64) (routeDecision, error) {
 	s.requiredPos, s.soleProxy = lsn.Position{}, false
 	var deadline time.Time // set only when there is something to wait for
 	r, err := s.chooseFollower(tried, func() time.Time {
@@ -68,13 +68,13 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 	if need, lacks := s.followersLackKnownCommit(tried); lacks && !s.readQueue.hasLeftQueue() {
 		s.requiredPos = need
 		s.srv.watcher.Want(need)
-		return s.placeFallback(p.Spent, placement.WhyTablesChanged, tried)
+		return s.chooseFallbackNode(p.Spent, placement.WhyTablesChanged, tried)
 	}
 	var levelPos lsn.Position
 	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelAuto || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
 		var ok bool
 		if levelPos, ok = s.levelPositionAtArrival(s.sampleDeadline(deadline())); !ok {
-			return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
+			return s.chooseFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 		}
 	}
 	previousNode := noNode // the follower that the session is leaving, if it moves in order to balance the load
@@ -110,19 +110,19 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 		s.requiredPos = req.Need
 		switch {
 		case d.Why == placement.WhyFollowersBusy:
-			return s.placeFallback(placement.FallbackLeader, d.Why, tried)
+			return s.chooseFallbackNode(placement.FallbackLeader, d.Why, tried)
 		case d.Why == placement.WhyNoFollower:
-			return s.placeFallback(p.NoFollower, d.Why, tried)
+			return s.chooseFallbackNode(p.NoFollower, d.Why, tried)
 		case d.Wait && waited && awaitedPos == req.Need:
 			s.srv.watcher.Want(req.Need)
-			return s.placeFallbackUnlessCancelled(p.Spent, s.waitTimeoutReason(byTables), tried)
+			return s.chooseFallbackUnlessCancelled(p.Spent, s.waitTimeoutReason(byTables), tried)
 		case d.Wait && s.usesShortWait():
 			waited, awaitedPos = true, req.Need
 			s.awaitFollowerBriefly(v, req)
 			continue
 		case d.Wait && placement.AllFollowersLagBeyond(v, req, p.Budget()):
 			s.srv.watcher.Want(req.Need)
-			return s.placeFallback(p.Spent, placement.WhyFollowersTooFarBehind, tried)
+			return s.chooseFallbackNode(p.Spent, placement.WhyFollowersTooFarBehind, tried)
 		case d.Wait:
 			if node := s.pickWaitForLSNNode(v, req); node != noNode && (!mayMove || s.poolLoad(node).Free > 0) {
 				return routeDecision{node: node, why: placement.WhyWaited, level: p.Level, view: v, waitOnFollower: true}, nil
@@ -133,15 +133,15 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			}
 			continue
 		case s.switchesFollower(d.Node) && d.Why == placement.WhyLessLoaded:
-			mayMove = s.completeToken(time.Now().Add(minSampleWait)) // without the token, the read queues
+			mayMove = s.advanceTokenOverPendingAccess(time.Now().Add(minSampleWait)) // without the token, the read queues
 			continue
 		case s.switchesFollower(d.Node):
 			if d.Why == placement.WhyRebalanced {
 				previousNode = s.tokenState.PendingNode()
 			}
 			s.rebalanceCheckedAt = s.tokenState.PendingAt()
-			if !s.completeToken(s.sampleDeadline(deadline())) && d.Why != placement.WhyRebalanced {
-				return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
+			if !s.advanceTokenOverPendingAccess(s.sampleDeadline(deadline())) && d.Why != placement.WhyRebalanced {
+				return s.chooseFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 			}
 			continue
 		}
@@ -202,13 +202,13 @@ func (s *session) noFollowerReason() placement.Why {
 	}
 }
 
-// placeFallbackUnlessCancelled is like placeFallback, but fails with SQLSTATE 57014
+// chooseFallbackUnlessCancelled is like chooseFallbackNode, but fails with SQLSTATE 57014
 // (query_canceled) if the statement has been cancelled in the meantime.
-func (s *session) placeFallbackUnlessCancelled(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
+func (s *session) chooseFallbackUnlessCancelled(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
 	if s.cancelled {
 		return routeDecision{}, errCancelled
 	}
-	return s.placeFallback(f, why, tried)
+	return s.chooseFallbackNode(f, why, tried)
 }
 
 // placementRequest builds the session's input to placement.Pick. levelPos is the position that the
@@ -230,7 +230,7 @@ func (s *session) placementRequest(v *topology.View, tried uint64, levelPos lsn.
 	return a
 }
 
-func (s *session) placeOnLeader(why placement.Why) (routeDecision, error) {
+func (s *session) routeToLeader(why placement.Why) (routeDecision, error) {
 	node, err := s.awaitLeader(time.Now().Add(s.srv.options().LeaderWait))
 	return routeDecision{node: node, onLeader: true, why: why, level: s.policy.Level, view: s.srv.board.View()}, err
 }
@@ -280,7 +280,7 @@ func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	v := s.srv.board.View()
 	n := &v.Nodes[conn.Node]
 	if s.followerMayHaveRestarted() {
-		if !s.completeToken(time.Now().Add(s.policy.Budget())) || s.tokenState.HasUnreportedLoss() {
+		if !s.advanceTokenOverPendingAccess(time.Now().Add(s.policy.Budget())) || s.tokenState.HasUnreportedLoss() {
 			s.releaseConn()
 			return false, nil
 		}
@@ -330,7 +330,7 @@ func (s *session) isReplayConfirmed() bool {
 // It discards the connection on error.
 func (s *session) queryReplayLSN() (lsn.LSN, error) {
 	var at lsn.LSN
-	err := s.queryQuietly(func() (err error) {
+	err := s.runInternalQueries(func() (err error) {
 		at, err = s.queryLSN(oidReplayLSN)
 		return err
 	})

@@ -61,7 +61,7 @@ func (s *session) Try() (done bool) {
 		return true
 	case s.requestState != nil:
 		return s.shortcut.stage == stageSent && s.forwardShortcutResponse()
-	case !s.shortcutEligible() || !s.notInterrupted():
+	case !s.shortcutEligible() || !s.canContinueNormally():
 		return false
 	}
 	s.acquireRequestState()
@@ -77,9 +77,9 @@ func (s *session) shortcutEligible() bool {
 		s.pins == route.PinNone && !s.recheckPins && !s.sentinelPending && !s.ranDDLOrDrop && s.unresolvedOnLostConn == nil
 }
 
-// notInterrupted reports whether the session can continue normally: no termination, hang-up,
+// canContinueNormally reports whether the session can continue normally: no termination, hang-up,
 // shutdown, take-over or pause is pending.
-func (s *session) notInterrupted() bool {
+func (s *session) canContinueNormally() bool {
 	return !s.checkingTermination && !s.terminated && !s.client.HungUp() && !s.srv.drainUrgent.Load() && s.srv.successor.Load() == nil &&
 		!s.srv.barrier.blocks(s.connSpec.login.Database, true)
 }
@@ -96,7 +96,7 @@ func (s *session) readShortcutRequest() bool {
 	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
 	s.policy, s.cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
-	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.placeReadNoWait(&s.shortcut.route) {
+	if !s.matchSimpleRead(&s.shortcut.request) || s.srv.isBlocked(s.shortcut.request.fingerprint) || !s.chooseFollowerNoWait(&s.shortcut.route) {
 		s.shortcut = shortcutRead{}
 		return false
 	}
@@ -105,14 +105,14 @@ func (s *session) readShortcutRequest() bool {
 	return true
 }
 
-// placeReadNoWait chooses a follower for a read. It returns false if the read would have to wait,
+// chooseFollowerNoWait chooses a follower for a read. It returns false if the read would have to wait,
 // or needs extra work such as a report to the client.
-func (s *session) placeReadNoWait(r *routeDecision) bool {
+func (s *session) chooseFollowerNoWait(r *routeDecision) bool {
 	v, p := s.srv.board.View(), s.policy
 	if s.leaderOnlyReason(false) != placement.WhyNotRouted || !s.tokenState.HasNothingToReport(v) {
 		return false
 	}
-	levelPos, known, speculative := s.levelPositionNoWait()
+	levelPos, known, speculative := s.positionRequiredByLevelNoWait()
 	if !known {
 		return false
 	}
@@ -170,7 +170,7 @@ func (s *session) sendShortcutRequest() bool {
 	}
 	data := request.serverRequest(&s.clientIn)
 	if n, _ := c.Net.TryWrite(data); n < len(data) { // an error is ignored here, because the task's write will get it again
-		s.ensureServerOut()
+		s.ensureServerWriteBuffer()
 		s.serverOut = append(s.serverOut, data[n:]...)
 	}
 	return s.expectShortcutResponse()
@@ -214,7 +214,7 @@ func (s *session) forwardShortcutResponse() bool {
 	s.servingRequest = false
 	s.goIdle()
 	s.releaseRequestState()
-	return s.notInterrupted()
+	return s.canContinueNormally()
 }
 
 // finishShortcut records the effects and statistics of the read, and releases its connection.

@@ -86,7 +86,7 @@ func TestShortcutGuards(t *testing.T) {
 		s := &session{srv: new(Server), client: new(reactor.Conn)}
 		s.srv.config.Store(new(activeConfig))
 		s.db, s.config, s.syntax, s.connSpec = new(database), s.srv.options(), defaultSyntax, emptyConnSpec
-		if !s.shortcutEligible() || !s.notInterrupted() {
+		if !s.shortcutEligible() || !s.canContinueNormally() {
 			t.Fatal("an ordinary session is not eligible for the shortcut")
 		}
 		switch v := reflect.ValueOf(shortcutGuards(s)[i]).Elem(); {
@@ -101,7 +101,7 @@ func TestShortcutGuards(t *testing.T) {
 		default:
 			v.SetUint(1)
 		}
-		if s.shortcutEligible() && s.notInterrupted() {
+		if s.shortcutEligible() && s.canContinueNormally() {
 			t.Errorf("the session stays eligible for the shortcut after a change of guard %d", i)
 		}
 	}

@@ -63,15 +63,15 @@ func (s *session) resumeSentRead() error {
 	c.retryable, c.responseHeld, c.sentToServer = true, true, true
 	unsent, buf := s.serverOut, s.serverOutBuf
 	s.serverOut, s.serverOutBuf = nil, nil
-	s.ensureServerOut()
+	s.ensureServerWriteBuffer()
 	s.queueSteps(s.serverConn, nil) // called only to record which responses to expect; the queued bytes are dropped
-	s.releaseServerOut()
+	s.releaseServerWriteBuffer()
 	s.serverOut, s.serverOutBuf = unsent, buf
 	if err := s.scanServerMessages(); err != nil {
 		return err
 	}
-	if err := s.flushUnlessHeld(); err != nil {
+	if err := s.flushResponseIfAllowed(); err != nil {
 		return err
 	}
-	return s.relayCycle()
+	return s.relayUntilResponseEnds()
 }

@@ -120,7 +120,7 @@ const discardResponseTimeout = 50 * time.Millisecond
 func (s *session) abandonSpeculation(st *statement) {
 	if len(s.serverOut) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
 		s.cancelInBackground(s.serverConn)
-		s.releaseServerOut()
+		s.releaseServerWriteBuffer()
 		s.discardConn()
 		return
 	}

@@ -35,10 +35,10 @@ const (
 // changed one of the given tables. It also reports whether the WAL stream had that information.
 func (s *session) positionForTables(need lsn.Position, tables *route.Footprint) (lsn.Position, bool) {
 	s.srv.stream.NoteReader()
-	lowered, ok := s.db.Freshness().Reduce(need, tables)
+	lowered, ok := s.db.Freshness().RequiredPositionFor(need, tables)
 	// after DDL, the statement may read other tables than those found when it was classified
 	if ok && s.db.Catalog().ID() != s.catalogID {
-		return s.db.Freshness().Reduce(need, &route.Footprint{})
+		return s.db.Freshness().RequiredPositionFor(need, &route.Footprint{})
 	}
 	return lowered, ok
 }

@@ -43,9 +43,9 @@ type waitTracker struct {
 	lastOverlapAt topology.Instant // when the waits of two sessions last overlapped
 }
 
-// recordWaitIsAlone records that session s begins to wait for a follower. It returns true if no two
+// recordWaitAndCheckAlone records that session s begins to wait for a follower. It returns true if no two
 // sessions have recently waited at the same time.
-func (c *waitTracker) recordWaitIsAlone(s *session) bool {
+func (c *waitTracker) recordWaitAndCheckAlone(s *session) bool {
 	now := topology.Now()
 	if c.lastSessionID != s.id && now.Since(c.lastWaitAt) < concurrentWaitWindow {
 		c.lastOverlapAt = now
@@ -67,7 +67,7 @@ func (s *session) pickWaitForLSNNode(v *topology.View, req placement.Ask) int {
 		return noNode
 	}
 	if req.Need != s.lastCommit.position || s.tokenState.PendingNode() != noNode || !s.lastCommit.isRecent(v) ||
-		s.policy.Budget() < minPromotionTime || !s.loopState.waitTracker.recordWaitIsAlone(s) {
+		s.policy.Budget() < minPromotionTime || !s.loopState.waitTracker.recordWaitAndCheckAlone(s) {
 		return noNode
 	}
 	req.Need = lsn.Position{}
@@ -82,7 +82,7 @@ func (s *session) pickWaitForLSNNode(v *topology.View, req placement.Ask) int {
 func (s *session) runWaitForLSN(r *routeDecision) bool {
 	start := topology.Now()
 	var status string
-	err := s.queryQuietly(func() (err error) {
+	err := s.runInternalQueries(func() (err error) {
 		status, err = s.queryValue("WAIT FOR LSN '" + s.requiredPos.LSN.String() + "' WITH (TIMEOUT '" + waitForLSNTimeout + "', NO_THROW)")
 		return err
 	})

@@ -86,7 +86,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 func (s *session) dialLeader(login backend.Login) (conn *backend.Conn, err error) {
 	err = s.withLeaderNode(func(node int) (err error) {
 		conn, err = s.srv.pool.Dial(s.task, node, s.srv.board.View().Nodes[node].Address, login)
-		if err == nil && !s.bindLeaderEpoch(node) {
+		if err == nil && !s.recordLeaderEpoch(node) {
 			conn.Close()
 			err = errLeaderChanged
 		}

@@ -92,9 +92,9 @@ func pausedSet(b *barrierState) databaseSet    { return b.paused }
 func disabledSet(b *barrierState) databaseSet  { return b.disabled }
 func suspendedSet(b *barrierState) databaseSet { return b.suspended }
 
-// enterBarrier waits until no pause or suspension blocks the request, and then marks the session as
+// waitIfPaused waits until no pause or suspension blocks the request, and then marks the session as
 // serving a request.
-func (s *session) enterBarrier(database string, outsideTxn bool) error {
+func (s *session) waitIfPaused(database string, outsideTxn bool) error {
 	if err := s.awaitResume(database, outsideTxn); err != nil {
 		return err
 	}
@@ -153,13 +153,13 @@ func (s *session) awaitResumeBeforeAuth(database string) error {
 	return err
 }
 
-// enterBarrierAtLogin is enterBarrier for a client that is logging in. It fails if the database is
+// waitIfPausedAtLogin is waitIfPaused for a client that is logging in. It fails if the database is
 // disabled.
-func (s *session) enterBarrierAtLogin(database string) error {
+func (s *session) waitIfPausedAtLogin(database string) error {
 	if s.srv.barrier.isDisabled(database) {
 		return &wire.Error{Code: sqlstate.ObjectNotInPrerequisiteState, Message: `database "` + database + `" is not currently accepting connections`}
 	}
-	return s.enterBarrier(database, true)
+	return s.waitIfPaused(database, true)
 }
 
 // ErrResumed is returned by Pause and Suspend if Resume is called before they complete.

@@ -211,15 +211,15 @@ func (s *session) serveUntilIdle() error {
 // or the held server connection sends data.
 func (s *session) goIdle() {
 	s.idleSince = s.loop.Clock()
-	s.releaseClientIn()
+	s.releaseClientReadBuffer()
 	if s.serverConn != nil {
 		s.serverConn.Net.OnReady(s)
 	}
 	s.client.OnReady(s)
 }
 
-// releaseClientIn returns the client's input buffer to the loop if it is empty.
-func (s *session) releaseClientIn() {
+// releaseClientReadBuffer returns the client's input buffer to the loop if it is empty.
+func (s *session) releaseClientReadBuffer() {
 	if s.clientIn.Attached() && s.clientIn.Len() == 0 {
 		s.releaseBuffer(s.clientIn.Detach())
 	}
@@ -273,15 +273,15 @@ func (s *session) close(err error) {
 		s.discardConn()
 	}
 	s.setPins(route.PinNone)
-	s.releaseHomeConn()
+	s.releaseAssignedBackend()
 	s.client.OnReady(nil)
 	_ = s.client.Close()
 	if s.requestState != nil {
 		if s.clientIn.Attached() {
 			s.clientIn.Consume(s.clientIn.Len())
-			s.releaseClientIn()
+			s.releaseClientReadBuffer()
 		}
-		s.releaseServerOut()
+		s.releaseServerWriteBuffer()
 	}
 	s.forgetNamedStatements()
 	s.srv.removeSession(s)
@@ -322,7 +322,7 @@ func (s *session) releaseConn() {
 func (s *session) discardConn() {
 	c, g := s.serverConn, s.group
 	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
-	s.clearUnresolved()
+	s.clearUnresolvedStatements()
 	s.releaseBuffer(c.In.Detach())
 	g.Destroy(c)
 }

@@ -19,7 +19,7 @@ import (
 // corrects that. The client receives the token just before ReadyForQuery.
 //
 // If lsnproxy.delivery is lazy or off, there is no call. The session records when the commit was
-// acknowledged, and completeToken uses the first sample of the leader that began after that time.
+// acknowledged, and advanceTokenOverPendingAccess uses the first sample of the leader that began after that time.
 // The View keeps the samples of former leaders (topology.Reign).
 
 // finishBatch completes a batch; err is the result of running it. It first runs the proxy's own
@@ -39,11 +39,11 @@ func (s *session) finishBatch(b *batch, err error) error {
 			return err
 		}
 	}
-	if s.inForbiddenBlock() {
+	if s.inTxnInStatementMode() {
 		if err := s.flushToClient(); err != nil {
 			return err
 		}
-		return fatalBlockError()
+		return txnInStatementModeError()
 	}
 	s.txnStatus = c.readyStatus
 	if s.txnStatus == wire.Idle {
@@ -55,7 +55,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 	}
 	if c.class.Signals && c.hasBind {
 		s.deliverRelayedSignal()
-		s.pingHomeConns()
+		s.pingAssignedBackends()
 	}
 	if !c.readyForwarded && !c.endsWithProxySync {
 		s.writeTokenAndReady()
@@ -99,12 +99,12 @@ func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	syncErr, isSyncErr := errors.AsType[*settingsSyncError](err)
 	switch {
 	case isLost && s.cycle.readyStatus == wire.Idle && s.pins == route.PinNone && !s.mayChangeSettings():
-		s.handleLossInFollowUp() // the client's response is complete; only a query that the proxy had appended was lost
+		s.handleConnLossInFollowUpQuery() // the client's response is complete; only a query that the proxy had appended was lost
 		return false, nil
 	case isLost && s.cycle.readyForwarded:
-		return true, s.handleLossAfterResponse(lost)
+		return true, s.handleConnLossAfterResponse(lost)
 	case isLost:
-		return true, s.handleLossDuringBatch(lost)
+		return true, s.handleConnLossDuringBatch(lost)
 	case isSyncErr:
 		return true, s.handleSettingsSyncError(syncErr)
 	default:
@@ -161,7 +161,7 @@ func (s *session) updateToken() error {
 	v := s.srv.board.View()
 	if at == 0 { // the LSN query failed, so take the position from the leader's next health check
 		s.recordWrite(node)
-		s.completeToken(time.Now().Add(s.srv.options().LeaderWait))
+		s.advanceTokenOverPendingAccess(time.Now().Add(s.srv.options().LeaderWait))
 		return nil
 	}
 	written := lsn.Position{Timeline: v.TimelineOf(node), LSN: lsn.Normalize(at, v.Segment)}
@@ -169,7 +169,7 @@ func (s *session) updateToken() error {
 	s.lastCommit = commitRecord{position: written, sentAt: c.writeSentAt}
 	s.delayCommitAck(written)
 	s.srv.acked.RecordCommit(written)
-	s.deferAckUntilAnnounced()
+	s.deferAckUntilPeersKnowProxy()
 	return nil
 }
 
@@ -196,7 +196,7 @@ func (s *session) recordWrite(node int) {
 	timeline, now := s.srv.board.View().TimelineOf(node), topology.Now()
 	s.tokenState.RecordPendingWrite(node, timeline, now)
 	s.srv.acked.RecordUnresolvedCommit(timeline, now)
-	s.deferAckUntilAnnounced()
+	s.deferAckUntilPeersKnowProxy()
 }
 
 // keepOrReleaseConn updates the session's pins after a batch, and releases the connection unless
@@ -207,13 +207,13 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 		class.Pin |= route.PinMode
 	}
 	s.addBatchPins(class)
-	if s.unresolved != nil || s.batchHasUnresolved() {
-		s.saveUnresolved()
+	if s.unresolved != nil || s.batchHasUnresolvedStatements() {
+		s.saveUnresolvedStatements()
 	}
 	// In a transaction, check for DEALLOCATE ALL only right after a batch that may have run it. An
 	// earlier query would prevent the client from setting the isolation level.
 	if s.sentinelPending && (s.txnStatus == wire.Idle || s.txnStatus == wire.InTx && s.batchMayDeallocate() && !class.Multi) {
-		if err := s.checkSentinel(); err != nil || s.serverConn == nil {
+		if err := s.checkDeallocateDetector(); err != nil || s.serverConn == nil {
 			return err
 		}
 	}
@@ -244,7 +244,7 @@ func (s *session) releaseIfUnpinned() error {
 		}
 	}
 	if s.pins == route.PinNone && s.serverConn.Statements.Own != nil {
-		if err := s.switchToSharedNames(); err != nil || s.serverConn == nil {
+		if err := s.useSharedStatementNames(); err != nil || s.serverConn == nil {
 			return err
 		}
 	}

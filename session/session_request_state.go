@@ -30,7 +30,7 @@ type requestState struct {
 	placingStatement bool            // a node is being chosen for one statement, not for a whole transaction
 	mayWrite         bool            // the request has passed the write barrier (server_pause_writes.go)
 	soleProxy        bool            // at level auto, the node was chosen without querying the leader, because this is the only proxy
-	// until when a commit's acknowledgement may have to wait (see awaitProxyAnnounced); 0: no wait
+	// until when a commit's acknowledgement may have to wait (see awaitPeersKnowProxy); 0: no wait
 	ackAfter          topology.Instant
 	failedSpeculation speculation   // if the current read is a retry of a failed speculative read, the state of that attempt
 	txnStart          time.Duration // loop clock time at which the current transaction began

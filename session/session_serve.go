@@ -23,7 +23,7 @@ func (s *session) serveNextBatch() error {
 		s.cycle.steps = s.loopState.getStepSlice()
 	}
 	s.cycle.reset()
-	defer s.endCycle()
+	defer s.cleanUpAfterBatch()
 	if !s.onShortcut() {
 		s.catalogID = s.db.Catalog().ID()
 	}
@@ -65,7 +65,7 @@ func (s *session) serveNextBatch() error {
 // switches the session to the current configuration.
 func (s *session) beginServing() error {
 	s.startRequestTimer()
-	err := s.enterBarrier(s.connSpec.login.Database, s.serverConn == nil && (s.txnStatus == wire.Idle || s.optimistic))
+	err := s.waitIfPaused(s.connSpec.login.Database, s.serverConn == nil && (s.txnStatus == wire.Idle || s.optimistic))
 	s.lastInputAt = s.loop.Clock()
 	if o := s.srv.options(); o != s.config && s.txnStatus == wire.Idle {
 		s.applyConfig(o)
@@ -99,8 +99,8 @@ func (s *session) forceTxnFailure() {
 		s.txnLost, s.txnStatus = !s.optimistic, wire.Failed
 		return
 	}
-	err := s.queryQuietly(func() error {
-		s.ensureServerOut()
+	err := s.runInternalQueries(func() error {
+		s.ensureServerWriteBuffer()
 		// Describing a missing statement fails without side effects.
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
 		s.cycle.addInternalStep(step{typ: wire.Describe, targetType: 'S'})
@@ -126,7 +126,7 @@ func (s *session) dispatchBatch(b *batch) error {
 	if err := s.chooseBatchPolicy(b); err != nil {
 		return err
 	}
-	if s.beginsForbiddenBlock(b) {
+	if s.beginsTxnInStatementMode(b) {
 		return errTransactionBlock
 	}
 	endsTxn := b.class.Kind == route.Commit || b.class.Kind == route.Rollback
@@ -136,12 +136,12 @@ func (s *session) dispatchBatch(b *batch) error {
 		}
 	}
 	if b.shownVariables != nil {
-		if err := s.completeTokenForShow(b); err != nil {
+		if err := s.updateTokenBeforeShow(b); err != nil {
 			return err
 		}
 	}
 	s.briefUse = s.needsConnBriefly(b)
-	s.detectDefaultsUse()
+	s.recordStartupDefaultsUse()
 	if b.class.Reads != "" {
 		s.recordCustomReads(b.class.Reads)
 	}
@@ -274,9 +274,9 @@ func (s *session) recreateFailedTxn(b *batch) error {
 // argument err is the result of applying the session's settings to that connection.
 func (s *session) beginFailedTxn(err error) error {
 	if err == nil {
-		err = s.queryQuietly(func() error {
+		err = s.runInternalQueries(func() error {
 			if s.pendingSettings != nil { // apply the session's settings now, because that is not possible in a failed transaction
-				s.ensureServerOut()
+				s.ensureServerWriteBuffer()
 				s.queuePendingSettings(false)
 			}
 			_, err := s.queryValue("BEGIN")
@@ -298,7 +298,7 @@ func (s *session) beginFailedTxn(err error) error {
 // rollBackFailedFollowerTxn rolls back a failed transaction on a follower and marks it as lost, so
 // that it is recreated on the leader.
 func (s *session) rollBackFailedFollowerTxn() {
-	err := s.queryQuietly(func() error {
+	err := s.runInternalQueries(func() error {
 		_, err := s.queryValue("ROLLBACK")
 		return err
 	})
@@ -348,7 +348,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	}
 	err := s.finishBatch(b, s.runBatch(b, false))
 	if onFollower && err == nil {
-		s.recordInTranscript(entryText)
+		s.recordTxnStatement(entryText)
 	}
 	if s.cycle.endsWithProxySync && s.cycle.failed && err == nil {
 		var done bool
@@ -399,7 +399,7 @@ func (s *session) serveWrite(b *batch) error {
 			return s.finishBatch(b, err)
 		}
 		s.clientOut.discard(s.serverConn)
-		s.releaseServerOut()
+		s.releaseServerWriteBuffer()
 		s.discardConn()
 		s.cycle.resetsConn = false
 		if s.cycle.responseHeld { // the batch had already been sent, directly after the commands that apply the settings

@@ -194,7 +194,7 @@ func (s *session) endIdleSession(e *wire.Error) {
 }
 
 // abortTimedOutQuery cancels the running request on the server and closes its connection. The
-// session then ends in handleLossDuringBatch, which reports an unknown outcome if the request may
+// session then ends in handleConnLossDuringBatch, which reports an unknown outcome if the request may
 // have committed.
 //
 // The proxy does not wait for the response to the cancel request. The server may be unreachable, and

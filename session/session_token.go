@@ -32,10 +32,10 @@ type consistencyState struct {
 	rebalanceCheckedAt topology.Instant    // when the session last checked whether to return to its preferred follower
 }
 
-// completeToken advances the session's token to cover its reads and writes whose LSNs are not known
+// advanceTokenOverPendingAccess advances the session's token to cover its reads and writes whose LSNs are not known
 // yet, waiting for samples if necessary. It returns false if the LSNs cannot be determined by the
 // deadline.
-func (s *session) completeToken(deadline time.Time) bool {
+func (s *session) advanceTokenOverPendingAccess(deadline time.Time) bool {
 	m := &s.tokenState
 	return m.IsResolved() ||
 		s.awaitView(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.ResolvableFunc(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())

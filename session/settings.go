@@ -80,9 +80,9 @@ func (s *clientSettings) reportedParamNames() []string {
 	return names
 }
 
-// defaultDiffers reports whether RESET on the held connection would give the setting a value other
+// connDefaultDiffers reports whether RESET on the held connection would give the setting a value other
 // than the session's default.
-func (s *session) defaultDiffers(name string) bool {
+func (s *session) connDefaultDiffers(name string) bool {
 	base, known := s.settings.Base(name)
 	if !known {
 		return false
@@ -151,7 +151,7 @@ func (s *session) unreportedSettings(dirty string) []string {
 		value, reported := s.reportedParam(name)
 		// If the connection's default differs from the session's, the reported value does not show
 		// whether the command was SET or RESET.
-		return reported && setting.IsASCII(value) && !s.defaultDiffers(name)
+		return reported && setting.IsASCII(value) && !s.connDefaultDiffers(name)
 	})
 	slices.Sort(names)
 	return slices.Compact(names)
@@ -186,7 +186,7 @@ func (s *session) refreshSettings() error {
 		c.settingsRow = nil
 	}
 	for attempt := 0; ; attempt++ {
-		reset, names := s.resetMatcher(), s.unreportedSettings(s.dirtySettings)
+		reset, names := s.resetSettingsPredicate(), s.unreportedSettings(s.dirtySettings)
 		names = slices.DeleteFunc(names, reset)
 		if len(names) == 0 || c.settingsRow != nil {
 			s.storeQueriedSettings(reset)
@@ -197,7 +197,7 @@ func (s *session) refreshSettings() error {
 			s.dirtySettings = ""
 			return nil
 		}
-		s.ensureServerOut()
+		s.ensureServerWriteBuffer()
 		s.queueSettingsQuery(names, false)
 		if err := s.awaitInternalResponses(); err != nil {
 			return err
@@ -212,10 +212,10 @@ func (s *session) isFailedSet() bool {
 	return s.txnStatus == wire.Idle && c.hasExecute && c.failedWithoutEffect() && !c.class.Multi && c.class.Reason == route.ReasonSetting
 }
 
-// resetMatcher returns a function that reports whether the batch is known to have reset a setting
+// resetSettingsPredicate returns a function that reports whether the batch is known to have reset a setting
 // to the connection's default. For a custom setting that the client did not send at startup, the
 // function returns false, because the value must be queried.
-func (s *session) resetMatcher() func(name string) bool {
+func (s *session) resetSettingsPredicate() func(name string) bool {
 	class := s.cycle.class
 	succeeded := s.txnStatus == wire.Idle && s.cycle.hasExecute && !class.Multi && !s.cycle.failed
 	return func(name string) bool {
@@ -430,7 +430,7 @@ func (s *session) revertReportedParams() (messages []byte) {
 func (s *session) deferParamIfNeeded(name string, forwarded bool) bool {
 	name = strings.ToLower(name)
 	// With startup settings, defer all reports to keep their order.
-	mustDefer := !forwarded || s.settings.Brought != nil || s.defaultDiffers(name)
+	mustDefer := !forwarded || s.settings.Brought != nil || s.connDefaultDiffers(name)
 	if _, ok := s.deferred.params[name]; ok || !mustDefer {
 		return ok
 	}

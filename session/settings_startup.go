@@ -195,7 +195,7 @@ func (s *session) trySettingsOnServer(settings map[string]string) (canonical map
 func (s *session) withAnyConn(use func(*backend.Conn) error) error {
 	s.briefUse = true
 	defer func() { s.briefUse = false }()
-	return s.withAnyNode(func(node int) error {
+	return s.withUsableNode(func(node int) error {
 		c, g, err := s.acquireConn(node, node == s.srv.board.View().Leader)
 		if err != nil {
 			return err
@@ -248,12 +248,12 @@ func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, e
 	return value, nil
 }
 
-// differingDefaults returns the settings for which RESET on the held connection would not restore
+// settingsWithDifferentDefault returns the settings for which RESET on the held connection would not restore
 // the session's default.
-func (s *session) differingDefaults() (names []string) {
+func (s *session) settingsWithDifferentDefault() (names []string) {
 	for _, from := range [...]map[string]string{s.settings.Brought, s.settings.Begun, s.settings.Others} {
 		for name := range from {
-			if setting.IsSettable(name) && s.defaultDiffers(name) {
+			if setting.IsSettable(name) && s.connDefaultDiffers(name) {
 				names = append(names, name)
 			}
 		}

@@ -17,9 +17,9 @@ import (
 // client's settings. If the session already holds a connection, the proxy restores the value after
 // the batch.
 
-// detectDefaultsUse sets s.defaultsUse according to whether the current batch reads or resets the
+// recordStartupDefaultsUse sets s.defaultsUse according to whether the current batch reads or resets the
 // defaults of the client's startup settings.
-func (s *session) detectDefaultsUse() {
+func (s *session) recordStartupDefaultsUse() {
 	s.defaultsUse = setting.IgnoresDefaults
 	startupSettings, class := s.settings.Brought, &s.cycle.class
 	_, hasAppName := startupSettings["application_name"]
@@ -63,7 +63,7 @@ func (s *session) restoreStartupDefaults() error {
 	if c.readyStatus != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
 		return nil
 	}
-	names := s.differingDefaults()
+	names := s.settingsWithDifferentDefault()
 	// The batch is a single SET or RESET.
 	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "")
 	switch {

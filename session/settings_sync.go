@@ -49,8 +49,8 @@ func (s *session) syncSettings(b *batch) error {
 	if b.complete && !b.class.MayEndTransaction() {
 		return nil
 	}
-	return s.queryQuietly(func() error {
-		s.ensureServerOut()
+	return s.runInternalQueries(func() error {
+		s.ensureServerWriteBuffer()
 		s.queuePendingSettings(false)
 		return s.awaitInternalResponses()
 	})

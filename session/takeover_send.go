@@ -142,7 +142,7 @@ const exportTokenTimeout = time.Second
 // date. ok is false if that is not possible now, or if the state is too large.
 func (s *session) exportState() (state []byte, ok bool) {
 	s.cancelled, s.policy = false, s.sessionPolicy
-	if s.followerRead.Node() != noNode && s.ensureVisibilityForToken(&route.Class{Reason: route.ReasonDML}) != nil || !s.completeToken(time.Now().Add(exportTokenTimeout)) {
+	if s.followerRead.Node() != noNode && s.ensureVisibilityForToken(&route.Class{Reason: route.ReasonDML}) != nil || !s.advanceTokenOverPendingAccess(time.Now().Add(exportTokenTimeout)) {
 		return nil, false
 	}
 	v := s.srv.board.View()

@@ -104,7 +104,7 @@ func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 	if status == wire.Idle {
 		s.optimistic, s.transcript, s.explainPortals = false, transcript{}, nil
 	} else {
-		entryText := s.batchTranscriptText(&b.class)
+		entryText := s.batchTextToRecord(&b.class)
 		s.attachPortalsToSteps(b)
 		s.transcript.recordBatch(s, entryText)
 	}

@@ -10,9 +10,9 @@ import (
 // statements that need such setup. The proxy then rolls back itself, does the setup, and makes the
 // transaction fail again, so that the batch finds the transaction status that the client expects.
 
-// leadingTxnExit returns the batch's first statement if it is a COMMIT, ROLLBACK or savepoint
+// leadingCommitOrRollback returns the batch's first statement if it is a COMMIT, ROLLBACK or savepoint
 // command that the server will run. Otherwise text is nil.
-func (s *session) leadingTxnExit(b *batch) (text []byte, class route.Class, err error) {
+func (s *session) leadingCommitOrRollback(b *batch) (text []byte, class route.Class, err error) {
 	if s.syntax.asciiSafe && b.complete && s.executesFirstStatement() {
 		all := []byte(s.batchText())
 		text = route.First(all, s.syntax.standardStrings)
@@ -62,7 +62,7 @@ func (s *session) portalName(st *step) string {
 func (s *session) checkSyntax(text []byte) (ok bool, err error) {
 	query := s.cycle.steps[0].typ == wire.Query
 	err = s.queryBeforeBatch(func() error {
-		s.ensureServerOut()
+		s.ensureServerWriteBuffer()
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 		s.cycle.addInternalStep(step{typ: wire.Close})
 		s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, append(text, 0, 0, 0))
@@ -101,7 +101,7 @@ func (s *session) prepareInFailedTxn(b *batch) error {
 	if s.txnStatus != wire.Failed || !s.onLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
 		return nil
 	}
-	text, class, err := s.leadingTxnExit(b)
+	text, class, err := s.leadingCommitOrRollback(b)
 	if err != nil || text == nil {
 		return err
 	}
@@ -149,7 +149,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 		s.rollBackFailedFollowerTxn()
 		return nil
 	}
-	text, class, err := s.leadingTxnExit(b)
+	text, class, err := s.leadingCommitOrRollback(b)
 	switch {
 	case err != nil || text == nil:
 		return err

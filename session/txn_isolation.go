@@ -103,9 +103,9 @@ func (s *session) queryDefaultIsolation() (level string, err error) {
 	}
 	s.holdConn(conn, group, false)
 	status := s.txnStatus
-	s.txnStatus, s.onLeader = idleStatus, s.bindLeaderEpoch(leader)
+	s.txnStatus, s.onLeader = idleStatus, s.recordLeaderEpoch(leader)
 	defer func() { s.txnStatus = status }()
-	err = s.queryQuietly(func() error {
+	err = s.runInternalQueries(func() error {
 		if err := s.syncSettings(&batch{}); err != nil {
 			return err
 		}

@@ -130,7 +130,7 @@ func changesTxnState(class *route.Class) bool {
 // readOutsideTxn runs a read outside any transaction block, for a client whose transaction has not
 // begun on a server yet.
 func (s *session) readOutsideTxn(b *batch) error {
-	policy, entryText := s.policy, s.batchTranscriptText(&b.class)
+	policy, entryText := s.policy, s.batchTextToRecord(&b.class)
 	s.attachPortalsToSteps(b)
 	if !s.transcript.readOnly {
 		s.policy = s.transcript.policyForReads(policy)
@@ -208,7 +208,7 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 func (s *session) beginTxnOnFollower(b *batch) error {
 	s.transcript.policy, s.transcript.tokenAdvanced, s.readConflicted = s.policy, false, false
 	for t := (readAttempts{count: 1}); ; t.count++ {
-		r, err := s.placeRead(t.failedNodes, false)
+		r, err := s.chooseNodeForRead(t.failedNodes, false)
 		if err != nil {
 			return err
 		}
@@ -229,7 +229,7 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 			continue
 		}
 		if err = s.syncSettings(b); err == nil {
-			err = s.runTranscript(b)
+			err = s.rerunRecordedTxn(b)
 		}
 		if err == nil {
 			return nil

@@ -57,7 +57,7 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	}
 	class := s.classifyStatement(stmt)
 	text, _, _ := wire.CString(stmt.body)
-	p.entryText = transcriptText(&class, string(text))
+	p.entryText = statementTextToRecord(&class, string(text))
 	if class.Reason != route.ReasonCursor { // a cursor command cannot be repeated: the cursor may be closed, or would be reopened
 		p.stmt, p.bindTail = stmt, slices.Clone(rest)
 	}

@@ -87,9 +87,9 @@ const maxTranscriptEntries = 100
 // for that transaction, so any stricter level is checked again.
 var eventualPolicy = &placement.Policy{Level: placement.LevelEventual}
 
-// recordInTranscript records a successful batch of a transaction on a follower, so that the
+// recordTxnStatement records a successful batch of a transaction on a follower, so that the
 // transaction can be recreated on the leader.
-func (s *session) recordInTranscript(entryText string) {
+func (s *session) recordTxnStatement(entryText string) {
 	tr := &s.transcript
 	if s.serverConn == nil || s.onLeader || s.cycle.failed || s.txnStatus != wire.InTx {
 		return
@@ -173,9 +173,9 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	case s.txnStatus == wire.Idle:
 		return "", nil
 	case s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
-		return s.batchTranscriptText(class), nil
+		return s.batchTextToRecord(class), nil
 	case canStayOnFollower(class):
-		return s.batchTranscriptText(class), nil
+		return s.batchTextToRecord(class), nil
 	case s.txnStatus == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
 		return "", nil
 	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // a syntax error, which any server will report
@@ -219,11 +219,11 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 		if perStatement, err := s.hasPerStatementSnapshots(); err != nil || !perStatement {
 			return err
 		}
-		s.setReadFootprint(b)
-		defer s.clearReadFootprint()
+		s.setTablesRead(b)
+		defer s.clearTablesRead()
 	}
 	isCurrent := func() (bool, error) {
-		r, err := s.placeRead(^(1 << uint(s.serverConn.Node)), false)
+		r, err := s.chooseNodeForRead(^(1 << uint(s.serverConn.Node)), false)
 		return err == nil && (r.why == placement.WhyStale || !r.onLeader && s.isReplayConfirmed()), err
 	}
 	if current, err := isCurrent(); current || err != nil {
@@ -251,8 +251,8 @@ func (s *session) catchUpOrMoveTxn(b *batch) error {
 	tr, conn := &s.transcript, s.serverConn
 	// As in verifyReplayLSN: if the token does not yet cover activity on this node from before the
 	// connection was opened, bring the token up to date first.
-	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget()))
-	r, err := s.placeRead(^(1 << uint(conn.Node)), false)
+	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.advanceTokenOverPendingAccess(time.Now().Add(s.policy.Budget()))
+	r, err := s.chooseNodeForRead(^(1 << uint(conn.Node)), false)
 	if err != nil || r.why == placement.WhyStale {
 		return err
 	}
@@ -341,14 +341,14 @@ var objectNameSettings = []string{
 	"role", "session_authorization", "default_text_search_config", "default_tablespace", "temp_tablespaces", "default_table_access_method",
 }
 
-// batchTranscriptText returns the SQL to record for a batch that stays on the follower, so that the
+// batchTextToRecord returns the SQL to record for a batch that stays on the follower, so that the
 // transaction can later be recreated on the leader. Executed portals are recorded separately, by
 // recordPortals.
-func (s *session) batchTranscriptText(class *route.Class) string {
+func (s *session) batchTextToRecord(class *route.Class) string {
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
 		case st.typ == wire.Query && i == 0:
-			return transcriptText(class, s.batchText())
+			return statementTextToRecord(class, s.batchText())
 		case st.typ == wire.Query:
 			return readPlaceholder
 		case (st.typ == wire.Parse || st.typ == wire.Bind) && st.stmt != nil:
@@ -360,10 +360,10 @@ func (s *session) batchTranscriptText(class *route.Class) string {
 	return ""
 }
 
-// transcriptText returns the SQL to run in place of a statement when its transaction is recreated
+// statementTextToRecord returns the SQL to run in place of a statement when its transaction is recreated
 // on another server: readPlaceholder for a read, "" if there is nothing to repeat, and otherwise
 // the statement itself.
-func transcriptText(class *route.Class, text string) string {
+func statementTextToRecord(class *route.Class, text string) string {
 	switch {
 	case class.Kind == route.Empty || class.Kind == route.Own || class.Kind == route.Commit || class.Kind == route.Rollback || len(text) == 0:
 		return ""
@@ -451,7 +451,7 @@ func (s *session) beginTxnOnLeader(b *batch) error {
 			err = s.checkForLostWrites()
 		}
 		if err == nil {
-			err = s.runTranscript(b)
+			err = s.rerunRecordedTxn(b)
 		}
 		if err == nil {
 			return nil
@@ -482,15 +482,15 @@ func (s *session) beginTxnOnLeader(b *batch) error {
 func (s *session) discardConnAfterFailedBegin() {
 	if s.serverConn != nil {
 		s.clientOut.discard(s.serverConn)
-		s.releaseServerOut()
+		s.releaseServerWriteBuffer()
 		s.discardConn()
 	}
 	s.txnStatus, s.cycle.resetsConn = wire.Idle, false
 }
 
-// runTranscript recreates the client's transaction on the session's server connection by running
+// rerunRecordedTxn recreates the client's transaction on the session's server connection by running
 // the statements recorded for it.
-func (s *session) runTranscript(b *batch) (err error) {
+func (s *session) rerunRecordedTxn(b *batch) (err error) {
 	tr := &s.transcript
 	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
 	for _, e := range tr.entries {

@@ -33,7 +33,7 @@ func (s *session) rejectUnreplicatedRead(class *route.Class) error {
 	text := s.batchText()
 	var locked string
 	err := s.queryBeforeBatch(func() (err error) {
-		if err = s.queryIgnoringErrors(func() { s.queueScratchParse(append([]byte(text), 0, 0, 0)) }); err == nil {
+		if err = s.queryIgnoringErrors(func() { s.queueTemporaryParse(append([]byte(text), 0, 0, 0)) }); err == nil {
 			locked, err = s.queryValue(lockedSequencesQuery)
 		}
 		return err

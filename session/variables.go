@@ -68,10 +68,10 @@ func (s *session) variableValue(name string) string {
 	}
 }
 
-// completeTokenForShow updates the session's token before a batch runs SHOW lsnproxy.token. The
+// updateTokenBeforeShow updates the session's token before a batch runs SHOW lsnproxy.token. The
 // token always covers the session's writes, or an error is returned. It covers the session's reads
 // if their WAL position can be found within the wait budget.
-func (s *session) completeTokenForShow(b *batch) error {
+func (s *session) updateTokenBeforeShow(b *batch) error {
 	wait := s.policy.Budget()
 	if s.tokenState.HasPendingWrite() {
 		wait = s.srv.options().LeaderWait
@@ -82,7 +82,7 @@ func (s *session) completeTokenForShow(b *batch) error {
 			return err
 		}
 	}
-	if s.completeToken(time.Now().Add(wait)) || !s.tokenState.HasPendingWrite() || !shows {
+	if s.advanceTokenOverPendingAccess(time.Now().Add(wait)) || !s.tokenState.HasPendingWrite() || !shows {
 		return nil
 	}
 	if s.cancelled {
@@ -269,7 +269,7 @@ func (s *session) routeSummary() string {
 	if r.onLeader {
 		role = "leader"
 	}
-	return v.Nodes[r.node].Address + " " + role + ": " + r.why.String() + "; statement: " + r.reason.String() + catalogNote(r.why, r.reason)
+	return v.Nodes[r.node].Address + " " + role + ": " + r.why.String() + "; statement: " + r.reason.String() + describeMissingCatalog(r.why, r.reason)
 }
 
 // routeDetails returns the value of lsnproxy.route: how the previous statement was routed, one item
@@ -304,7 +304,7 @@ func (s *session) routeDetails() string {
 	line("served by", "%s", s.routeSummary())
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
-		line("node", "%s %v %v at %v, %s", n.Address, n.Role, n.State, n.Position, lagText(n))
+		line("node", "%s %v %v at %v, %s", n.Address, n.Role, n.State, n.Position, describeLag(n))
 	}
 	return strings.TrimSuffix(b.String(), "\n")
 }
@@ -322,8 +322,8 @@ func (r *routeDecision) levelText() string {
 	}
 }
 
-// lagText describes a node's replication lag.
-func lagText(n *topology.Node) string {
+// describeLag describes a node's replication lag.
+func describeLag(n *topology.Node) string {
 	switch {
 	case n.Role == topology.RoleLeader:
 		return "no lag"

@@ -14,18 +14,18 @@ import (
 // One topology.Lease after the commit, the other proxy's own samples of the leader cover it in any
 // case.
 
-// deferAckUntilAnnounced is called before the client learns of a commit. Another proxy that has not
-// noticed this one yet could miss the commit. In that case, deferAckUntilAnnounced sets the time
-// until which awaitProxyAnnounced delays the acknowledgement.
-func (s *session) deferAckUntilAnnounced() {
+// deferAckUntilPeersKnowProxy is called before the client learns of a commit. Another proxy that has not
+// noticed this one yet could miss the commit. In that case, deferAckUntilPeersKnowProxy sets the time
+// until which awaitPeersKnowProxy delays the acknowledgement.
+func (s *session) deferAckUntilPeersKnowProxy() {
 	if now := topology.Now(); !s.srv.board.View().Announced(now) && !s.srv.skipsAnnouncement.Load() {
 		s.ackAfter = now + topology.Instant(topology.Lease)
 	}
 }
 
-// awaitProxyAnnounced waits until other proxies must have noticed either this proxy or the
+// awaitPeersKnowProxy waits until other proxies must have noticed either this proxy or the
 // session's last commit. A cancel request does not end the wait, because the commit has happened.
-func (s *session) awaitProxyAnnounced() {
+func (s *session) awaitPeersKnowProxy() {
 	announced := func(v *topology.View) bool { return v.Announced(topology.Now()) }
 	for now := topology.Now(); now < s.ackAfter && !announced(s.srv.board.View()); now = topology.Now() {
 		wait := s.srv.watcher.AwaitTask(lagwatch.Need{Leader: true, Node: noNode}, announced, s.waker())

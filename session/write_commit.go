@@ -79,7 +79,7 @@ func (s *session) recordReportedCommit() {
 // CHAIN does. If the client must get its token now, it waits for the commit's LSN.
 func (s *session) finishChainedCommit() {
 	if s.recordReportedCommit(); s.fetchesCommitLSNInline() {
-		s.completeToken(time.Now().Add(s.srv.options().LeaderWait))
+		s.advanceTokenOverPendingAccess(time.Now().Add(s.srv.options().LeaderWait))
 	}
 }
 
@@ -89,7 +89,7 @@ func (s *session) recordNotification() {
 	if s.onLeader {
 		s.recordRead(s.serverConn.Node)
 		s.srv.acked.RecordExternalCommits(topology.Now())
-		s.deferAckUntilAnnounced()
+		s.deferAckUntilPeersKnowProxy()
 	}
 }
 

@@ -101,7 +101,7 @@ func (s *Server) fenceLoop() {
 		wait.Cancel()
 		if v := s.board.View(); v.Epoch != epoch {
 			epoch = v.Epoch
-			s.fenceOldEpochs(v)
+			s.closeOldEpochConns(v)
 		}
 		wasLeased := leased
 		if leased = s.hasWriteLease(); wasLeased && !leased {
@@ -124,10 +124,10 @@ func (s *Server) hasWriteLease() bool {
 	return m.MayFinish(epoch, now)
 }
 
-// fenceOldEpochs closes the leader connections that were acquired before the epoch of v. When none
+// closeOldEpochConns closes the leader connections that were acquired before the epoch of v. When none
 // is left, it acknowledges the new epoch to the cluster. It returns early if the epoch changes
 // again.
-func (s *Server) fenceOldEpochs(v *topology.View) {
+func (s *Server) closeOldEpochConns(v *topology.View) {
 	for s.closeFencedConns(v.Epoch) > 0 {
 		if s.sleep(fencePollInterval); s.ctx.Err() != nil || s.board.View().Epoch != v.Epoch {
 			return

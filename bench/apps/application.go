@@ -14,7 +14,7 @@ import (
 )
 
 // applications lists the applications in the order of the report's rows.
-var applications = []application{wagtail(false), wagtail(true), mlflow, spring, parse, graphile}
+var applications = []application{newWagtailApp(false), newWagtailApp(true), mlflow, spring, parse, graphile}
 
 // application says how to start an application and what its users do.
 type application struct {

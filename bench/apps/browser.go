@@ -62,8 +62,8 @@ type browser struct {
 // Each request opens a connection, so any worker of the application may get it.
 var transport = &http.Transport{DisableKeepAlives: true}
 
-// reopen returns a browser for the same site without cookies.
-func (b *browser) reopen() *browser {
+// withoutCookies returns a browser for the same site without cookies.
+func (b *browser) withoutCookies() *browser {
 	fresh := *b
 	jar, _ := cookiejar.New(nil) // cannot fail without options
 	fresh.client = &http.Client{
@@ -97,8 +97,8 @@ func (b *browser) expect(description string, r response, status int, texts ...st
 	return b.check(description, r, ok)
 }
 
-// browse requests pages that must exist.
-func (b *browser) browse(paths ...string) {
+// getPages requests pages that must exist.
+func (b *browser) getPages(paths ...string) {
 	for _, path := range paths {
 		b.expect("browse", b.get(path), http.StatusOK)
 	}

@@ -15,7 +15,7 @@ var graphile = application{
 	probe: "/",
 	scenario: func(b *browser, _ int, _ string) {
 		b.expect("the job finds the row that was committed with it", b.post("/", object{}), http.StatusOK, `"found":1`)
-		b.browse("/", "/", "/", "/", "/", "/")
+		b.getPages("/", "/", "/", "/", "/", "/")
 	},
 	repeat: 10,
 }

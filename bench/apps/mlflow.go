@@ -23,11 +23,11 @@ var mlflow = application{
 			"--artifacts-destination", "artifacts", "--host", "127.0.0.1", "--port", in.port, "--workers", "2")
 	},
 	probe:    mlflowAPI + "experiments/get?experiment_id=0",
-	scenario: useMLflow,
+	scenario: runMLflowScenario,
 	repeat:   1,
 }
 
-func useMLflow(b *browser, _ int, id string) {
+func runMLflowScenario(b *browser, _ int, id string) {
 	r := b.post(mlflowAPI+"experiments/create", object{"name": "experiment-" + id})
 	if !b.expect("create an experiment", r, http.StatusOK) {
 		return
@@ -48,9 +48,9 @@ func useMLflow(b *browser, _ int, id string) {
 		b.expect("the run shows what was logged", b.get(mlflowAPI+"runs/get?run_id="+run), http.StatusOK, `"loss"`, `"rate"`)
 	}
 	for range 2 {
-		b.browse(mlflowAPI+"runs/get?run_id="+run, mlflowAPI+"metrics/get-history?metric_key=loss&run_id="+run)
+		b.getPages(mlflowAPI+"runs/get?run_id="+run, mlflowAPI+"metrics/get-history?metric_key=loss&run_id="+run)
 		b.expect("search runs", b.post(mlflowAPI+"runs/search", object{"experiment_ids": []string{experiment}}), http.StatusOK, run)
 		b.expect("search experiments", b.post(mlflowAPI+"experiments/search", object{"max_results": 20}), http.StatusOK)
-		b.browse(mlflowAPI + "experiments/get-by-name?experiment_name=Default")
+		b.getPages(mlflowAPI + "experiments/get-by-name?experiment_name=Default")
 	}
 }

@@ -26,11 +26,11 @@ var parse = application{
 	setUp: func(b *browser) {
 		b.expect("create the class", b.post(parsePosts, object{"title": "first"}), http.StatusCreated)
 	},
-	scenario: useParse,
+	scenario: runParseScenario,
 	repeat:   2,
 }
 
-func useParse(b *browser, _ int, id string) {
+func runParseScenario(b *browser, _ int, id string) {
 	r := b.post("/parse/users", object{"username": "user-" + id, "password": "password"})
 	if !b.expect("sign up", r, http.StatusCreated) {
 		return
@@ -51,6 +51,6 @@ func useParse(b *browser, _ int, id string) {
 	b.expect("the post shows the edit", b.get(post), http.StatusOK, title+" final")
 	search := parsePosts + "?where=" + url.QueryEscape(`{"title":"first"}`)
 	for range 2 {
-		b.browse(post, parsePosts+"?limit=10&order=-createdAt", search, "/parse/users/me")
+		b.getPages(post, parsePosts+"?limit=10&order=-createdAt", search, "/parse/users/me")
 	}
 }

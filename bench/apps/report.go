@@ -113,10 +113,10 @@ func (a applicationResult) averageDirectCPU() time.Duration {
 // one for each combination of proxy count and lag.
 func (r report) writeTable(b *strings.Builder, title, directHeading string, direct func(applicationResult) string, proxied func(applicationResult, *result) string) {
 	fmt.Fprintf(b, "\n%s:\n\n| application | %s |", title, directHeading)
-	for _, s := range r.settings() {
+	for _, s := range r.proxySettings() {
 		fmt.Fprintf(b, " %v |", s)
 	}
-	fmt.Fprintf(b, "\n|---|--:|%s\n", strings.Repeat("--:|", len(r.settings())))
+	fmt.Fprintf(b, "\n|---|--:|%s\n", strings.Repeat("--:|", len(r.proxySettings())))
 	for _, app := range r.results {
 		fmt.Fprintf(b, "| %s | %s |", app.title, direct(app))
 		for _, run := range app.proxied {

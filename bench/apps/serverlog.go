@@ -48,17 +48,17 @@ func parseServerLog(log string) []statement {
 	var statements []statement
 	for _, entry := range logEntry.FindAllStringSubmatch(log, -1) {
 		millis, _ := strconv.ParseInt(entry[1]+entry[2], 10, 64) // the pattern matches only digits
-		for text := range strings.SplitSeq(normalize(entry[4]), ";") {
+		for text := range strings.SplitSeq(normalizeSQL(entry[4]), ";") {
 			if text = strings.TrimSpace(text); text != "" {
-				statements = append(statements, statement{time.UnixMilli(millis), entry[3], classify(text), text})
+				statements = append(statements, statement{time.UnixMilli(millis), entry[3], classifyStatement(text), text})
 			}
 		}
 	}
 	return statements
 }
 
-// normalize removes comments, and replaces constants and parameters with question marks.
-func normalize(sql string) string {
+// normalizeSQL removes comments, and replaces constants and parameters with question marks.
+func normalizeSQL(sql string) string {
 	sql = constantOrComment.ReplaceAllStringFunc(sql, func(match string) string {
 		switch match[0] {
 		case '"':
@@ -72,9 +72,9 @@ func normalize(sql string) string {
 	return strings.Join(strings.Fields(sql), " ")
 }
 
-// classify is deliberately independent of the proxy's classifier. It knows only as much
+// classifyStatement is deliberately independent of the proxy's classifier. It knows only as much
 // SQL as the applications of this suite send.
-func classify(text string) kind {
+func classifyStatement(text string) kind {
 	upper := strings.ToUpper(text)
 	switch first := word.FindString(upper); {
 	case first == "BEGIN" || first == "START":
@@ -156,9 +156,9 @@ func (c *readCounts) addLeader(statements []statement, lag time.Duration) {
 		case s.kind == kindRollback:
 			delete(open, s.pid)
 		case s.kind == kindWrite && t != nil:
-			t.hasWritten, t.tables = true, append(t.tables, findTargets(s.text)...)
+			t.hasWritten, t.tables = true, append(t.tables, findWrittenTables(s.text)...)
 		case s.kind == kindWrite:
-			commit(findTargets(s.text), s.at)
+			commit(findWrittenTables(s.text), s.at)
 		case s.kind != kindRead:
 		case t != nil && t.hasWritten:
 			c.afterWrite++
@@ -170,8 +170,8 @@ func (c *readCounts) addLeader(statements []statement, lag time.Duration) {
 	}
 }
 
-// findTargets returns the tables that a statement inserts into, updates or deletes from.
-func findTargets(text string) (tables []string) {
+// findWrittenTables returns the tables that a statement inserts into, updates or deletes from.
+func findWrittenTables(text string) (tables []string) {
 	for _, match := range writeTarget.FindAllStringSubmatch(text, -1) {
 		tables = append(tables, strings.ToLower(match[1]))
 	}

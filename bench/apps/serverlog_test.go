@@ -30,7 +30,7 @@ func TestClassify(t *testing.T) {
 		"commit":                                                        kindCommit,
 		"ROLLBACK":                                                      kindRollback,
 	} {
-		if got := classify(normalize(sql)); got != want {
+		if got := classifyStatement(normalizeSQL(sql)); got != want {
 			t.Errorf("%s: kind %d, want %d", sql, got, want)
 		}
 	}

@@ -20,11 +20,11 @@ var spring = application{
 			"--spring.datasource.url=jdbc:postgresql://127.0.0.1:"+in.dbPort+"/"+in.database, "--spring.datasource.username="+role)
 	},
 	probe:    "/total",
-	scenario: useSpring,
+	scenario: runSpringScenario,
 	repeat:   10,
 }
 
-func useSpring(b *browser, _ int, id string) {
+func runSpringScenario(b *browser, _ int, id string) {
 	name := "item-" + id
 	r := b.post("/items", object{"name": name})
 	if !b.expect("create an item", r, http.StatusCreated) {
@@ -39,5 +39,5 @@ func useSpring(b *browser, _ int, id string) {
 	for stock := 1; stock <= 2; stock++ {
 		b.expect("restock, with optimistic locking", b.post(item+"/restock", object{}), http.StatusOK, fmt.Sprint(`"stock":`, stock))
 	}
-	b.browse(item, "/items", "/total", search, item, "/items", item, "/search?name=x")
+	b.getPages(item, "/items", "/total", search, item, "/items", item, "/search?name=x")
 }

@@ -57,8 +57,8 @@ func (s setting) String() string {
 	}
 }
 
-// settings returns the configurations to measure that use proxies.
-func (o options) settings() []setting {
+// proxySettings returns the configurations to measure that use proxies.
+func (o options) proxySettings() []setting {
 	var all []setting
 	for _, proxies := range o.proxies {
 		for _, lag := range o.lags {
@@ -178,19 +178,19 @@ func (s *suite) runApplication(ctx context.Context, app application) (applicatio
 	}
 	defer server.Stop()
 	b := browser{ctx: ctx, site: &url.URL{Scheme: "http", Host: "127.0.0.1:" + in.port}, headers: app.headers, checks: &checks{}}
-	if err := awaitApplication(b.reopen(), app.probe, server); err != nil {
+	if err := awaitApplication(b.withoutCookies(), app.probe, server); err != nil {
 		return all, err
 	}
 	if app.setUp != nil {
-		if app.setUp(b.reopen()); b.checks.countFailures() > 0 {
+		if app.setUp(b.withoutCookies()); b.checks.countFailures() > 0 {
 			return all, fmt.Errorf("setting up: %v", b.checks.failures)
 		}
 	}
-	for _, next := range slices.Concat([]setting{{}}, s.settings(), []setting{{}}) {
+	for _, next := range slices.Concat([]setting{{}}, s.proxySettings(), []setting{{}}) {
 		if err := s.applySetting(ctx, next, logDir); err != nil {
 			return all, err
 		}
-		if err := awaitApplication(b.reopen(), app.probe, server); err != nil {
+		if err := awaitApplication(b.withoutCookies(), app.probe, server); err != nil {
 			return all, fmt.Errorf("%v: %w", next, err)
 		}
 		r, err := s.measure(ctx, app, b, next, logDir)
@@ -337,7 +337,7 @@ func (s *suite) runUsers(app application, b *browser, rounds int) {
 	for user := range s.users {
 		users.Go(func() {
 			for round := range rounds {
-				app.scenario(b.reopen(), user, fmt.Sprintf("%d-%d-%d", s.runs, user, round))
+				app.scenario(b.withoutCookies(), user, fmt.Sprintf("%d-%d-%d", s.runs, user, round))
 			}
 		})
 	}

@@ -12,15 +12,15 @@ import (
 	"sync"
 )
 
-// wagtail is Wagtail's project template under gunicorn with four workers. Django opens
+// newWagtailApp is Wagtail's project template under gunicorn with four workers. Django opens
 // a database connection for each request.
-func wagtail(atomicRequests bool) application {
+func newWagtailApp(atomicRequests bool) application {
 	app := application{
 		name: "wagtail", title: "Wagtail (Django, psycopg)",
 		source:   source{"wagtail", [][]string{createVenv, pipInstall, {"venv/bin/wagtail", "start", "mysite"}}},
 		migrate:  migrateWagtail,
 		probe:    "/",
-		scenario: useWagtail,
+		scenario: runWagtailScenario,
 		repeat:   1,
 	}
 	if atomicRequests {
@@ -76,13 +76,13 @@ func migrateWagtail(ctx context.Context, in instance) error {
 // collide in Wagtail's page tree, also on a direct connection.
 var wagtailPageTree sync.Mutex
 
-func useWagtail(b *browser, user int, id string) {
+func runWagtailScenario(b *browser, user int, id string) {
 	// A user whose login is lost tries again.
 	for attempt := 1; !logInToWagtail(b, user); attempt++ {
 		if attempt == 10 {
 			return
 		}
-		b = b.reopen()
+		b = b.withoutCookies()
 	}
 	slug := "page-" + id
 	page := func(title string) url.Values {
@@ -97,13 +97,13 @@ func useWagtail(b *browser, user int, id string) {
 		form := page(slug + " final")
 		form.Set("action-publish", "1")
 		b.expect("publish", postDjangoForm(b, editor, form), http.StatusFound)
-		b.expect("a visitor sees the published page", b.reopen().get("/"+slug+"/"), http.StatusOK, slug+" final")
+		b.expect("a visitor sees the published page", b.withoutCookies().get("/"+slug+"/"), http.StatusOK, slug+" final")
 	}
 	r = postDjangoForm(b, "/django-admin/auth/group/add/", url.Values{"name": {slug}, "_continue": {"1"}})
 	if b.expect("add a group in Django's admin", r, http.StatusFound) {
 		b.expect("the new group exists after the redirect", b.get(r.location), http.StatusOK)
 	}
-	b.browse("/", "/"+slug+"/", "/search/?query=page", "/admin/pages/3/", "/django-admin/auth/user/", "/", "/"+slug+"/", "/django-admin/auth/group/")
+	b.getPages("/", "/"+slug+"/", "/search/?query=page", "/admin/pages/3/", "/django-admin/auth/user/", "/", "/"+slug+"/", "/django-admin/auth/group/")
 }
 
 func logInToWagtail(b *browser, user int) bool {

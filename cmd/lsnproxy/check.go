@@ -13,7 +13,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/proxy"
 )
 
-func checkCommand() *cobra.Command {
+func newCheckCommand() *cobra.Command {
 	s := config.Source{DefaultHost: defaultHost}
 	user, offline, strict := "", false, false
 	cmd := &cobra.Command{
@@ -29,7 +29,7 @@ The exit status is 1 if the configuration is invalid, if servers respond but the
 proxy could use none of them, or if the role given with --user cannot log in.
 Otherwise it is 0, even if servers are unreachable. With --strict, it is 1 after
 any error or warning.`,
-		Args: fileArgument(&s),
+		Args: acceptConfigFileArg(&s),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := config.Load(s)
 			if err != nil {
@@ -59,7 +59,7 @@ any error or warning.`,
 					return err
 				}
 			}
-			return printVerdict(cmd.OutOrStdout(), &c, result, strict)
+			return printCheckResult(cmd.OutOrStdout(), &c, result, strict)
 		},
 	}
 	addSourceFlags(cmd, &s)
@@ -70,10 +70,10 @@ any error or warning.`,
 	return cmd
 }
 
-// printVerdict prints the result of `lsnproxy check` in one line, and returns the exit status as an
+// printCheckResult prints the result of `lsnproxy check` in one line, and returns the exit status as an
 // error unless it is 0. Scripts run the check before they start the proxy. So unless strict is set,
 // a problem is fatal only if no server is usable and one of them has refused the proxy.
-func printVerdict(w io.Writer, c *config.Config, r proxy.CheckResult, strict bool) error {
+func printCheckResult(w io.Writer, c *config.Config, r proxy.CheckResult, strict bool) error {
 	servers := r.Usable + r.Refusing + r.Unchecked
 	var status error
 	verdict := fmt.Sprintf("not ok: the proxy can use %d of %d servers; errors: %d, warnings: %d", r.Usable, servers, r.Errors, r.Warnings)

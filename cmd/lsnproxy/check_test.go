@@ -114,7 +114,7 @@ func TestUnreachableAddress(t *testing.T) {
 		for _, n := range c.nodes {
 			args = append(args, "--node", n)
 		}
-		checked := root()
+		checked := newRootCommand()
 		checked.SetArgs(args)
 		checked.SetOut(io.Discard)
 		checked.SetErr(io.Discard)

@@ -6,7 +6,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgbouncer/convert"
 )
 
-func convertCommand() *cobra.Command {
+func newConvertCommand() *cobra.Command {
 	var o convert.Options
 	cmd := &cobra.Command{
 		Use:   "convert PGBOUNCER.INI [USERLIST.TXT]",

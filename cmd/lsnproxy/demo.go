@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-func demoCommand() *cobra.Command {
+func newDemoCommand() *cobra.Command {
 	d := demo.Options{Source: config.Source{NodesFromCaller: true, DefaultHost: defaultHost}, Version: versionText(), StartCluster: startCluster}
 	cmd := &cobra.Command{
 		Use:   "demo [flags] [-- COMMAND [ARG ...]]",

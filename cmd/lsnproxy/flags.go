@@ -44,9 +44,9 @@ func addSourceFlags(cmd *cobra.Command, s *config.Source) {
 	addSettingFlags(cmd, s)
 }
 
-// fileArgument accepts the configuration file as a positional argument, as an alternative to
+// acceptConfigFileArg accepts the configuration file as a positional argument, as an alternative to
 // --config.
-func fileArgument(s *config.Source) cobra.PositionalArgs {
+func acceptConfigFileArg(s *config.Source) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		switch {
 		case len(args) == 0:

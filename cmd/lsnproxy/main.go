@@ -21,7 +21,7 @@ import (
 var defaultHost = "127.0.0.1"
 
 func main() {
-	err := root().Execute()
+	err := newRootCommand().Execute()
 	var status child.ExitStatus
 	switch {
 	case err == nil:
@@ -33,7 +33,7 @@ func main() {
 	}
 }
 
-func root() *cobra.Command {
+func newRootCommand() *cobra.Command {
 	r := &cobra.Command{
 		Use:   "lsnproxy",
 		Short: "A PostgreSQL connection pooler with read/write splitting",
@@ -51,8 +51,8 @@ To try it on a local cluster, run "lsnproxy demo".`,
 		Version:       versionText(),
 	}
 	r.SetVersionTemplate(versionLine())
-	r.AddCommand(serveCommand(), demoCommand(), checkCommand(), statusCommand(), showCommand(), voterCommand(), switchoverCommand(),
-		maintenanceCommand(), pauseCommand(), rejoinCommand(), reloadCommand(), convertCommand(), shareCommand(), versionCommand())
+	r.AddCommand(newServeCommand(), newDemoCommand(), newCheckCommand(), newStatusCommand(), newShowCommand(), newVoterCommand(), newSwitchoverCommand(),
+		newMaintenanceCommand(), newPauseCommand(), newRejoinCommand(), newReloadCommand(), newConvertCommand(), newShareCommand(), newVersionCommand())
 	r.AddCommand(controlCommands()...)
 	return r
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 )
 
-func maintenanceCommand() *cobra.Command {
+func newMaintenanceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "maintenance",
 		Short: "Suspend automatic failover during planned server restarts",

@@ -253,7 +253,7 @@ func checkCommandLine(args []string) error {
 	if i := slices.Index(args, "--"); i >= 0 {
 		args = args[:i]
 	}
-	program := root()
+	program := newRootCommand()
 	program.InitDefaultHelpCmd()
 	program.InitDefaultCompletionCmd()
 	cmd, rest, err := program.Find(args)

@@ -55,7 +55,7 @@ func runDuringPause(p *adminclient.Pause, wait time.Duration, command []string, 
 	return err
 }
 
-func pauseCommand() *cobra.Command {
+func newPauseCommand() *cobra.Command {
 	p := adminclient.Pause{DefaultHost: defaultHost}
 	var wait time.Duration
 	cmd := &cobra.Command{

@@ -13,7 +13,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-func rejoinCommand() *cobra.Command {
+func newRejoinCommand() *cobra.Command {
 	var r failover.Rejoin
 	noStart, options := false, ""
 	cmd := &cobra.Command{

@@ -11,7 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-func reloadCommand() *cobra.Command {
+func newReloadCommand() *cobra.Command {
 	var r adminclient.Client
 	cmd := &cobra.Command{
 		Use:   "reload [--http HOST:PORT]",

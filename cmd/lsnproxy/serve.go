@@ -7,7 +7,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/proxy"
 )
 
-func serveCommand() *cobra.Command {
+func newServeCommand() *cobra.Command {
 	s := config.Source{DefaultHost: defaultHost}
 	o := proxy.RunOptions{Version: versionText()}
 	cmd := &cobra.Command{
@@ -23,7 +23,7 @@ Signals:
                    in the old process for up to take_over.keep_clients
   SIGINT, SIGTERM  stop accepting clients, and exit after running transactions
                    finish or shutdown_grace expires; a second signal exits at once`,
-		Args: fileArgument(&s),
+		Args: acceptConfigFileArg(&s),
 		RunE: func(*cobra.Command, []string) error { return proxy.Run(s, o) },
 	}
 	addSourceFlags(cmd, &s)

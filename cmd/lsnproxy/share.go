@@ -8,19 +8,19 @@ import (
 	"github.com/spf13/cobra/doc"
 )
 
-// shareCommand returns the hidden command with which packagers generate manual pages and shell
+// newShareCommand returns the hidden command with which packagers generate manual pages and shell
 // completions.
-func shareCommand() *cobra.Command {
+func newShareCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:    "share DIR",
 		Short:  "Write the manual pages and shell completions in the layout of /usr/share",
 		Hidden: true,
 		Args:   cobra.ExactArgs(1),
-		RunE:   func(cmd *cobra.Command, args []string) error { return writeShare(cmd.Root(), args[0]) },
+		RunE:   func(cmd *cobra.Command, args []string) error { return writeManPagesAndCompletions(cmd.Root(), args[0]) },
 	}
 }
 
-func writeShare(r *cobra.Command, dir string) error {
+func writeManPagesAndCompletions(r *cobra.Command, dir string) error {
 	r.DisableAutoGenTag = true
 	pages := filepath.Join(dir, "man", "man1")
 	if err := os.MkdirAll(pages, 0o755); err != nil {

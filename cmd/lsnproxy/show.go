@@ -11,7 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 )
 
-func showCommand() *cobra.Command {
+func newShowCommand() *cobra.Command {
 	var r adminclient.Client
 	asJSON := false
 	cmd := &cobra.Command{

@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/child"
 )
 
-func statusCommand() *cobra.Command {
+func newStatusCommand() *cobra.Command {
 	var r adminclient.Client
 	asJSON := false
 	cmd := &cobra.Command{

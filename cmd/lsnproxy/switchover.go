@@ -11,7 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 )
 
-func switchoverCommand() *cobra.Command {
+func newSwitchoverCommand() *cobra.Command {
 	var r adminclient.Client
 	to := ""
 	cmd := &cobra.Command{

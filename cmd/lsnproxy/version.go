@@ -18,7 +18,7 @@ var version = ""
 //go:embed VERSION
 var release string
 
-func versionCommand() *cobra.Command {
+func newVersionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
 		Short: "Print the version",

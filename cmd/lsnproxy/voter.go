@@ -9,7 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 )
 
-func voterCommand() *cobra.Command {
+func newVoterCommand() *cobra.Command {
 	var r adminclient.Client
 	cmd := &cobra.Command{
 		Use:   "voter",

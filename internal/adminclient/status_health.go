@@ -32,7 +32,7 @@ func printHealth(w io.Writer, s *admin.Status) {
 		line("  hint: ", h.Verdict.Remedy)
 	}
 	for _, c := range h.Concerns {
-		if s.Failover == nil || !slices.Contains(s.Failover.Concerns, c) { // failoverText prints those
+		if s.Failover == nil || !slices.Contains(s.Failover.Concerns, c) { // formatFailoverStatus prints those
 			line("  - ", strings.TrimSpace(c.Node+" "+c.Why))
 			line("    hint: ", c.Remedy)
 		}

@@ -36,18 +36,18 @@ func printStatus(to io.Writer, s *admin.Status) error {
 	}
 	text := ""
 	if s.Reads != nil {
-		text = readsText(s.Reads)
+		text = formatFreshnessStatus(s.Reads)
 	}
 	if s.Failover != nil {
-		text += failoverText(s.Failover)
+		text += formatFailoverStatus(s.Failover)
 	}
 	_, err := io.WriteString(to, text)
 	return err
 }
 
-// failoverText formats the failover progress, the forecast for the next failover and the warnings,
+// formatFailoverStatus formats the failover progress, the forecast for the next failover and the warnings,
 // each with its suggested action.
-func failoverText(f *admin.FailoverState) string {
+func formatFailoverStatus(f *admin.FailoverState) string {
 	var b strings.Builder
 	entry := func(what, why, remedy string) {
 		fmt.Fprintf(&b, "%s", what)
@@ -134,8 +134,8 @@ func printMembers(w io.Writer, c *admin.Cluster) {
 	}
 }
 
-// readsText formats the state of the WAL stream and how level auto gets the leader's LSN.
-func readsText(s *admin.ReadsStatus) string {
+// formatFreshnessStatus formats the state of the WAL stream and how level auto gets the leader's LSN.
+func formatFreshnessStatus(s *admin.ReadsStatus) string {
 	text := "\nWAL stream: " + s.Stream.State
 	if s.Stream.State == string(walstream.Streaming) {
 		text += "; a read waits only for commits on its own tables\n"

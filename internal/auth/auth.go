@@ -47,7 +47,7 @@ func (e *Error) Error() string {
 // unexported fields, and follows pointers in them if the verb is wrong.
 type sealed[T any] func() *T
 
-func seal[T any](value *T) sealed[T] { return func() *T { return value } }
+func newRedacted[T any](value *T) sealed[T] { return func() *T { return value } }
 
 // redacted is embedded in every type that holds a secret. It makes the value print, log and marshal
 // as "***".

@@ -86,7 +86,7 @@ func (e *HBAEntry) AllowsPlainTCP() bool {
 func (e *HBAEntry) LocalOnly() bool {
 	a := e.address
 	return e.connectionType == "local" || a.keyword == "samehost" ||
-		a.ip.IsLoopback() && (a.ip.Is4() && a.mask.As4()[0] == 0xff || a.mask == maskOf(128, 128))
+		a.ip.IsLoopback() && (a.ip.Is4() && a.mask.As4()[0] == 0xff || a.mask == netmaskOfLength(128, 128))
 }
 
 func (e *HBAEntry) matches(c Connection, env Environment) (bool, error) {
@@ -192,8 +192,8 @@ func equalUnderMask(a, b, mask netip.Addr) bool {
 	return true
 }
 
-// maskOf returns a netmask with the given number of leading ones and the given total size in bits.
-func maskOf(ones, size int) netip.Addr {
+// netmaskOfLength returns a netmask with the given number of leading ones and the given total size in bits.
+func netmaskOfLength(ones, size int) netip.Addr {
 	b := make([]byte, size/8)
 	for i := range ones {
 		b[i/8] |= 0x80 >> (i % 8)

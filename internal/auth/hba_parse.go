@@ -115,7 +115,7 @@ func parseAddress(r *fieldReader) (a hbaAddress, err error) {
 		if err != nil || ones < 0 || ones > a.ip.BitLen() {
 			return a, fmt.Errorf("invalid CIDR mask in address %q", t.text)
 		}
-		a.mask = maskOf(ones, a.ip.BitLen())
+		a.mask = netmaskOfLength(ones, a.ip.BitLen())
 		return a, nil
 	}
 	if t, err = r.nextValue("netmask"); err != nil {

@@ -44,7 +44,7 @@ func (e *mapEntry) parse(r fieldReader) error {
 	if len(r) > 0 {
 		return errors.New("the line has more than three fields")
 	}
-	if err := errors.Join(e.systemUser.compilePattern(), e.role.compilePattern()); err != nil || !e.substitutes() {
+	if err := errors.Join(e.systemUser.compilePattern(), e.role.compilePattern()); err != nil || !e.usesCaptureGroup() {
 		return err
 	}
 	switch p := e.systemUser.pattern; {
@@ -58,8 +58,8 @@ func (e *mapEntry) parse(r fieldReader) error {
 	return nil
 }
 
-// substitutes reports whether the role's name contains a part of the system user's name.
-func (e *mapEntry) substitutes() bool {
+// usesCaptureGroup reports whether the role's name contains a part of the system user's name.
+func (e *mapEntry) usesCaptureGroup() bool {
 	return e.systemUser.pattern != nil && e.role.pattern == nil && !e.role.isGroup() && strings.Contains(e.role.text, `\1`)
 }
 
@@ -74,7 +74,7 @@ func (m *UserMaps) Allows(mapName, systemUser, user string, env Environment) (bo
 			continue
 		}
 		role := e.role
-		if e.substitutes() {
+		if e.usesCaptureGroup() {
 			group, ok := e.systemUser.pattern.firstGroup(systemUser)
 			if !ok {
 				return false, nil // PostgreSQL stops here with an error

@@ -31,16 +31,16 @@ func saslprep(password string) string {
 			mapped = append(mapped, c)
 		}
 	}
-	if !isPermitted(mapped) {
+	if !passesSASLprepChecks(mapped) {
 		return password
 	}
 	return norm.NFKC.String(string(mapped))
 }
 
-// isPermitted reports whether text passes SASLprep's checks for prohibited characters and
+// passesSASLprepChecks reports whether text passes SASLprep's checks for prohibited characters and
 // bidirectional text. The RFC and package stringprep check after normalization. PostgreSQL checks
 // before it, and its stored verifiers depend on that order.
-func isPermitted(text []rune) bool {
+func passesSASLprepChecks(text []rune) bool {
 	isProhibited := func(c rune) bool {
 		return slices.ContainsFunc(prohibitedTables, func(table stringprep.Set) bool { return table.Contains(c) })
 	}

@@ -54,11 +54,11 @@ func ParseVerifier(text string) (Verifier, error) {
 		if !ok {
 			return Verifier{}, errors.New("invalid SCRAM secret")
 		}
-		return Verifier{state: seal(&verifierState{method: SCRAM, scram: s})}, nil
+		return Verifier{state: newRedacted(&verifierState{method: SCRAM, scram: s})}, nil
 	case isMD5(text):
-		return Verifier{state: seal(&verifierState{method: MD5, text: text})}, nil
+		return Verifier{state: newRedacted(&verifierState{method: MD5, text: text})}, nil
 	}
-	return Verifier{state: seal(&verifierState{method: Password, text: text})}, nil
+	return Verifier{state: newRedacted(&verifierState{method: Password, text: text})}, nil
 }
 
 func parseSCRAMVerifier(text string) (scramVerifier, bool) {
@@ -84,7 +84,7 @@ func MockVerifier(secret []byte, role string, iterations int) Verifier {
 	if iterations <= 0 {
 		iterations = defaultIterations
 	}
-	return Verifier{state: seal(&verifierState{method: SCRAM, mock: true, scram: scramVerifier{
+	return Verifier{state: newRedacted(&verifierState{method: SCRAM, mock: true, scram: scramVerifier{
 		salt:       hmacSHA256(secret, "salt "+role)[:saltLength],
 		iterations: iterations,
 		storedKey:  hmacSHA256(secret, "client "+role),
@@ -122,9 +122,9 @@ func (v Verifier) CheckMD5(role, response string, salt [4]byte) bool {
 	known := NewSecret(role)
 	switch v.Method() {
 	case MD5:
-		known.LearnMD5(v.state().text)
+		known.SetMD5Hash(v.state().text)
 	case Password:
-		known.LearnPassword(v.state().text)
+		known.SetPassword(v.state().text)
 	}
 	expected, err := known.MD5(salt)
 	return err == nil && constantTimeEqual([]byte(response), []byte(expected))

@@ -51,7 +51,7 @@ func TestSecretsAreHidden(t *testing.T) {
 	c.HTTPToken, c.Cluster.Key, c.Monitor.Password, c.Failover.Password = "hidden", "hidden", "hidden", "hidden"
 	c.Users = []User{{Name: "app", Password: "hidden"}}
 	problems := 0
-	for _, s := range c.Settings("") {
+	for _, s := range c.ListSettings("") {
 		if strings.Contains(s.Value, "hidden") {
 			t.Errorf("%s is shown", s.Key)
 		}

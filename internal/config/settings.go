@@ -8,9 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// Settings lists every key with its value, its default and when a change takes effect. Secret
+// ListSettings lists every key with its value, its default and when a change takes effect. Secret
 // values are hidden.
-func (c *Config) Settings(defaultHost string) []admin.Setting {
+func (c *Config) ListSettings(defaultHost string) []admin.Setting {
 	all := flattenSettings(nil, "", reflect.ValueOf(*c))
 	defaults := make(map[string]string)
 	for _, s := range flattenSettings(nil, "", reflect.ValueOf(DefaultsFor(defaultHost))) {

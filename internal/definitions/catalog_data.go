@@ -25,9 +25,9 @@ type catalogData struct {
 	fromLeader   bool
 }
 
-// lacksAny reports whether one of the given relations has not been fetched. It is always false if
+// lacksAnyRelation reports whether one of the given relations has not been fetched. It is always false if
 // the whole catalog was loaded.
-func (p *catalogData) lacksAny(names map[string]struct{}) bool {
+func (p *catalogData) lacksAnyRelation(names map[string]struct{}) bool {
 	if p == nil || p.asked == nil {
 		return false
 	}
@@ -47,8 +47,8 @@ const largePgClassBytes = 2 << 20
 // queryFunc runs a query on one server connection and returns its rows.
 type queryFunc func(sql string) ([][]string, error)
 
-// loadWhole loads the whole catalog.
-func loadWhole(query queryFunc) (*catalogData, error) {
+// loadFullCatalog loads the whole catalog.
+func loadFullCatalog(query queryFunc) (*catalogData, error) {
 	views, err := loadSystemViews(query)
 	if err != nil {
 		return nil, err
@@ -63,9 +63,9 @@ func loadWhole(query queryFunc) (*catalogData, error) {
 	return &catalogData{catalog: catalog, digest: from}, err
 }
 
-// loadByName loads a partial catalog: the functions, operators and types, the list of ordinary
+// loadPartialCatalog loads a partial catalog: the functions, operators and types, the list of ordinary
 // tables, and then only the relations returned by the names function.
-func loadByName(query queryFunc, names func() []string) (*catalogData, error) {
+func loadPartialCatalog(query queryFunc, names func() []string) (*catalogData, error) {
 	rows, err := query(route.FunctionsQuery)
 	if err != nil {
 		return nil, err
@@ -96,7 +96,7 @@ func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogDat
 			rows, err := query(route.RelationsQuery(names))
 			switch {
 			case isEncodingError(err):
-				return loadWhole(query)
+				return loadFullCatalog(query)
 			case err != nil:
 				return nil, err
 			}

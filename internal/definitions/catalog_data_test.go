@@ -65,7 +65,7 @@ func TestRelationsByName(t *testing.T) {
 		"seen":   {{"relation", "seen", "", "", ""}, {"view", "seen", "", "", "SELECT i FROM hidden"}},
 		"hidden": {{"relation", "hidden", "unlogged", "", ""}},
 	}}
-	p, err := loadByName(f.query, func() []string { return []string{"plain", "caf\xe9"} })
+	p, err := loadPartialCatalog(f.query, func() []string { return []string{"plain", "caf\xe9"} })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestRelationsByName(t *testing.T) {
 // The whole catalog is loaded if a name has no equivalent in the database's encoding.
 func TestEncodingErrorLoadsWholeCatalog(t *testing.T) {
 	f := &fakeServer{refuses: true}
-	p, err := loadByName(f.query, func() []string { return []string{"łąka"} })
+	p, err := loadPartialCatalog(f.query, func() []string { return []string{"łąka"} })
 	if err != nil || p.asked != nil || f.asked[len(f.asked)-1] != "everything" {
 		t.Errorf("asked for %q, %v", f.asked, err)
 	}

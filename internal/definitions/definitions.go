@@ -176,7 +176,7 @@ func (d *Database) Generation() uint64 { return d.changes.Load() + d.differingLo
 // proxies.
 func (d *Database) RecordChange() {
 	d.changes.Add(1)
-	d.keeper.peers.announce(d.name, keepsCatalog)
+	d.keeper.peers.queueDDLNotice(d.name, keepsCatalog)
 }
 
 // RecordLogin stores the login of a client that a server has accepted. If no other login was stored, it
@@ -192,14 +192,14 @@ func (d *Database) RecordLogin(login backend.Login) {
 		default:
 		}
 		d.startFullLoad()
-		d.loadMap()
+		d.startRelationMapLoad()
 	}
 }
 
 // Invalidate discards the catalog because it may have changed, starts a reload and notifies the other
 // proxies. It returns the number of the load that will include the change.
 func (d *Database) Invalidate() uint64 {
-	d.keeper.peers.announce(d.name, staleCatalog)
+	d.keeper.peers.queueDDLNotice(d.name, staleCatalog)
 	return d.invalidateLocal()
 }
 
@@ -253,7 +253,7 @@ func (d *Database) LoadRelations(class *route.Class) {
 	for name := range class.UnseenNames() {
 		d.mu.requested[name] = struct{}{}
 	}
-	if len(d.mu.requested) > before && !d.mu.loading && d.mu.data.lacksAny(d.mu.requested) {
+	if len(d.mu.requested) > before && !d.mu.loading && d.mu.data.lacksAnyRelation(d.mu.requested) {
 		d.startLoadLocked()
 	}
 }

@@ -106,7 +106,7 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 		}
 	}
 	if rows[0][0] == "" { // no replay LSN: the node is the leader
-		if err := awaitVisible(ctx, query, w.xids); err != nil {
+		if err := awaitTransactionsEnded(ctx, query, w.xids); err != nil {
 			return nil, err
 		}
 	}
@@ -118,9 +118,9 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 	case w.base != nil:
 		return w.base.addRelations(query, w.names())
 	case size < largePgClassBytes:
-		return loadWhole(query)
+		return loadFullCatalog(query)
 	default:
-		return loadByName(query, w.names)
+		return loadPartialCatalog(query, w.names)
 	}
 }
 

@@ -10,8 +10,10 @@ import (
 // The generation increases only with reported DDL and with a load that finds a different catalog.
 func TestGeneration(t *testing.T) {
 	for name, read := range map[string]func(*fakeServer) (*catalogData, error){
-		"whole catalog":     func(f *fakeServer) (*catalogData, error) { return loadWhole(f.query) },
-		"relations by name": func(f *fakeServer) (*catalogData, error) { return loadByName(f.query, func() []string { return nil }) },
+		"whole catalog": func(f *fakeServer) (*catalogData, error) { return loadFullCatalog(f.query) },
+		"relations by name": func(f *fakeServer) (*catalogData, error) {
+			return loadPartialCatalog(f.query, func() []string { return nil })
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())

@@ -102,7 +102,7 @@ func (h *harness) awaitLoaded(d *Database) lsn.Position {
 	at := h.flushAndDecode()
 	pgtest.Eventually(h, "the catalog and the map are loaded", func() bool {
 		_, needed := d.Freshness().NeededLoad()
-		return d.Freshness().Watched() && !needed && d.Catalog() != nil
+		return d.Freshness().IsStreamActive() && !needed && d.Catalog() != nil
 	})
 	return at
 }
@@ -117,7 +117,7 @@ func (h *harness) changedSince(d *Database, since lsn.Position, relations string
 	now := h.flushAndDecode()
 	return strings.Join(slices.DeleteFunc(strings.Fields(relations), func(name string) bool {
 		f := route.Footprint{Keys: [23]uint16{route.RelationKey(name)}, Count: 1, Known: name != unknownFootprint}
-		need, reduced := d.Freshness().Reduce(now, &f)
+		need, reduced := d.Freshness().RequiredPositionFor(now, &f)
 		if !reduced {
 			h.Fatalf("%s is decoded, but was not reduced", now)
 		}

@@ -187,7 +187,7 @@ func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 		if l.full && len(d.mu.requested) > maxRequestedNames {
 			maps.DeleteFunc(d.mu.requested, func(name string, _ struct{}) bool { return !catalog.Has(name) })
 		}
-		if done = !d.mu.again && !catalog.Held() && !p.lacksAny(d.mu.requested); catalog.Held() {
+		if done = !d.mu.again && !catalog.Held() && !p.lacksAnyRelation(d.mu.requested); catalog.Held() {
 			d.mu.nextFullLoad, d.mu.next = d.mu.started+1, time.Now().Add(maxPause)
 		}
 	}

@@ -74,11 +74,11 @@ func (k *Keeper) StartNotices(send func(packet []byte)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.wake, p.pending = make(chan struct{}, 1), make(map[string]change)
-	k.running.Go(func() { k.sendNotices(send) }) // ends with ctx; Wait waits for the goroutine
+	k.running.Go(func() { k.sendDDLNotices(send) }) // ends with ctx; Wait waits for the goroutine
 }
 
-// announce queues a notice, if there are other proxies.
-func (p *peers) announce(database string, c change) {
+// queueDDLNotice queues a notice, if there are other proxies.
+func (p *peers) queueDDLNotice(database string, c change) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.wake == nil {
@@ -91,7 +91,7 @@ func (p *peers) announce(database string, c change) {
 	}
 }
 
-func (k *Keeper) sendNotices(send func([]byte)) {
+func (k *Keeper) sendDDLNotices(send func([]byte)) {
 	p := &k.peers
 	sender, number := rand.Uint64(), uint64(0)
 	repeat := time.NewTicker(repeatInterval)
@@ -125,7 +125,7 @@ func (k *Keeper) ReceiveNotice(packet []byte) bool {
 	if !ok {
 		return false
 	}
-	if k.peers.detectGap(n) {
+	if k.peers.detectMissedNotice(n) {
 		for _, d := range k.allDatabases() {
 			d.invalidateLocal()
 		}
@@ -144,9 +144,9 @@ func (k *Keeper) ReceiveNotice(packet []byte) bool {
 	return true
 }
 
-// detectGap records a notice's number, and reports whether an earlier notice from the same sender
+// detectMissedNotice records a notice's number, and reports whether an earlier notice from the same sender
 // is missing.
-func (p *peers) detectGap(n notice) bool {
+func (p *peers) detectMissedNotice(n notice) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	latest, known := p.latest[n.sender]

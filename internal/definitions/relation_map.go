@@ -32,20 +32,20 @@ type mapperState struct {
 	next    time.Time // the earliest start of the next load
 }
 
-// loadMap loads the relation map in the background if it is not current. It does not block.
-func (d *Database) loadMap() {
+// startRelationMapLoad loads the relation map in the background if it is not current. It does not block.
+func (d *Database) startRelationMapLoad() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.mapper.again = true
 	if d.mu.exists && !d.mu.mapper.running && d.keeper.ctx.Err() == nil {
 		d.mu.mapper.running = true
-		d.keeper.running.Go(d.runMapper) // ends when the map is current or ctx ends
+		d.keeper.running.Go(d.runRelationMapLoader) // ends when the map is current or ctx ends
 	}
 }
 
-func (d *Database) runMapper() {
+func (d *Database) runRelationMapLoader() {
 	k := d.keeper
-	for failures, warned := 0, false; d.awaitMapRequest(); {
+	for failures, warned := 0, false; d.awaitRelationMapRequest(); {
 		load, needed := d.freshness.NeededLoad()
 		if !needed {
 			continue
@@ -53,7 +53,7 @@ func (d *Database) runMapper() {
 		d.mu.Lock()
 		login := d.chooseLoginLocked()
 		d.mu.Unlock()
-		took, err := k.installMap(load, login)
+		took, err := k.installRelationMap(load, login)
 
 		pause := min(pauseFactor*took, max(maxPause, took))
 		switch {
@@ -82,9 +82,9 @@ func (d *Database) runMapper() {
 	}
 }
 
-// awaitMapRequest waits until the next load of the relation map may start. It returns false if no
+// awaitRelationMapRequest waits until the next load of the relation map may start. It returns false if no
 // load is requested; the loading goroutine must then end.
-func (d *Database) awaitMapRequest() bool {
+func (d *Database) awaitRelationMapRequest() bool {
 	d.mu.Lock()
 	m := &d.mu.mapper
 	running, next := m.again && d.mu.exists && d.keeper.ctx.Err() == nil, m.next
@@ -96,9 +96,9 @@ func (d *Database) awaitMapRequest() bool {
 	return running
 }
 
-// installMap makes one attempt to load and install a relation map, and returns how long the queries
+// installRelationMap makes one attempt to load and install a relation map, and returns how long the queries
 // took.
-func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time.Duration, err error) {
+func (k *Keeper) installRelationMap(load freshness.Load, login backend.Login) (took time.Duration, err error) {
 	k.o.Watch.Want(load.From) // no client waits for a relation map, so the moderate sampling rate of Want is enough
 	follower := k.awaitFollower(k.ctx, mapReplayTimeout, lagwatch.Need{Node: placement.NoNode}, load.From)
 	if follower == placement.NoNode {
@@ -112,7 +112,7 @@ func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time
 	ctx, cancel := context.WithTimeout(k.ctx, mapTimeout)
 	defer cancel()
 	start := time.Now()
-	m, replayed, err := k.queryMap(ctx, follower, login)
+	m, replayed, err := k.queryRelationMap(ctx, follower, login)
 	took = time.Since(start)
 	<-k.mapLoads
 	if err != nil {
@@ -127,8 +127,8 @@ func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time
 	return took, nil
 }
 
-// queryMap returns a follower's relation map, and the follower's replay LSN before the queries.
-func (k *Keeper) queryMap(ctx context.Context, follower int, login backend.Login) (*freshness.Map, lsn.LSN, error) {
+// queryRelationMap returns a follower's relation map, and the follower's replay LSN before the queries.
+func (k *Keeper) queryRelationMap(ctx context.Context, follower int, login backend.Login) (*freshness.Map, lsn.LSN, error) {
 	login.Params, login.Verify = loadParams, k.o.Watch.Verifier(follower)
 	line, err := backend.Open(ctx, k.o.Board.View().Nodes[follower].Address, login)
 	if err != nil {

@@ -30,7 +30,7 @@ func (o streamObserver) TemporaryChanged() {
 	o.mu.streamed.refresh = true
 }
 
-func (o streamObserver) MapNeeded() { o.loadMap() }
+func (o streamObserver) MapNeeded() { o.startRelationMapLoad() }
 
 // streamedChanges is what the WAL stream has reported about the catalog.
 type streamedChanges struct {
@@ -74,7 +74,7 @@ func (s *streamedChanges) endLoad(count int, fromLeader bool) {
 func (d *Database) refresh() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.freshness.Watched() || d.mu.streamed.refresh || time.Since(d.mu.loadedAt) >= streamingRefreshInterval {
+	if !d.freshness.IsStreamActive() || d.mu.streamed.refresh || time.Since(d.mu.loadedAt) >= streamingRefreshInterval {
 		d.mu.streamed.refresh = false
 		d.startFullLoadLocked()
 	}
@@ -82,10 +82,10 @@ func (d *Database) refresh() {
 
 var errNotVisible = errors.New("the last catalog change is not yet visible on the leader")
 
-// awaitVisible waits briefly until the given transactions have ended on the leader. The stream
+// awaitTransactionsEnded waits briefly until the given transactions have ended on the leader. The stream
 // shows a commit as soon as it is flushed, but snapshots on the leader show it only after the
 // synchronous standbys have confirmed it. A transaction holds the lock on its own ID until then.
-func awaitVisible(ctx context.Context, query queryFunc, xids []uint32) error {
+func awaitTransactionsEnded(ctx context.Context, query queryFunc, xids []uint32) error {
 	if len(xids) == 0 {
 		return nil
 	}

@@ -204,7 +204,7 @@ func TestDatabasesAreTrackedByOID(t *testing.T) {
 
 	h.exec("DROP DATABASE a WITH (FORCE)\nCREATE DATABASE a TEMPLATE c")
 	pgtest.Must(t, h.cluster.WaitStreaming(pgtest.Soon(t)))
-	pgtest.Eventually(t, "the new database has a map", func() bool { h.flushAndDecode(); return h.logIn("a").Freshness().Watched() })
+	pgtest.Eventually(t, "the new database has a map", func() bool { h.flushAndDecode(); return h.logIn("a").Freshness().IsStreamActive() })
 	expect("a", "one *")
 }
 

@@ -49,7 +49,7 @@ func TestSystemViews(t *testing.T) {
 	} {
 		run(step.before)
 		written = 0
-		p, err := loadWhole(ask)
+		p, err := loadFullCatalog(ask)
 		pgtest.Must(t, err)
 		if kind := route.Classify([]byte("TABLE pg_group"), true, p.catalog).Kind; kind != step.kind || written != step.written {
 			t.Errorf("after %q: %v, fetched %d times; want %v, %d", step.before, kind, written, step.kind, step.written)

@@ -137,7 +137,7 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 		d.config.Nodes = append(d.config.Nodes, n.Addr())
 	}
 	if d.Proxies > 1 {
-		return d.launchFleet(ctx)
+		return d.startProxyProcesses(ctx)
 	}
 	level := new(slog.LevelVar)
 	level.Set(d.config.Log.Level)
@@ -162,7 +162,7 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	return nil
 }
 
-func (d *demo) launchFleet(ctx context.Context) (err error) {
+func (d *demo) startProxyProcesses(ctx context.Context) (err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return err

@@ -15,7 +15,7 @@ const (
 	definitionChange               // any other change of the catalog
 )
 
-// classify determines whether a commit changed only data, only temporary tables, or other
+// classifyCommit determines whether a commit changed only data, only temporary tables, or other
 // definitions. The set created holds the permanent relations that may be newer than the map m. If
 // the map is outdated, a write to a file that it lacks is expected.
 //
@@ -24,7 +24,7 @@ const (
 // has storage that is created in WAL, or a row in a catalog that temporary tables do not write
 // (pg_rewrite, pg_partitioned_table, pg_foreign_table). ANALYZE names permanent relations too, but
 // it writes only statistics.
-func (m *Map) classify(c *wal.Commit, created *relationSet, outdated bool) effect {
+func (m *Map) classifyCommit(c *wal.Commit, created *relationSet, outdated bool) effect {
 	if c.CreatesStorage || c.DropsStorage {
 		return definitionChange
 	}
@@ -81,7 +81,7 @@ func (r *rowCounts) add(c *wal.Change, sign int64) {
 // zero Commit. It also adds the relations of all such commits to the set created.
 func (m *Map) lastDefinitionChange(a *databaseBacklog, created *relationSet) (last wal.Commit) {
 	for i := range a.commits {
-		if c := &a.commits[i]; m.classify(c, created, true) == definitionChange {
+		if c := &a.commits[i]; m.classifyCommit(c, created, true) == definitionChange {
 			created.add(c.Relations)
 			last = *c
 		}

@@ -76,11 +76,11 @@ type Database struct {
 	lastOID  uint32
 }
 
-// Reduce lowers a required WAL position for a read of the tables in f. It returns the position that
+// RequiredPositionFor lowers a required WAL position for a read of the tables in f. It returns the position that
 // a follower must have replayed to show these tables as they were at the required position, or
 // later. If the stream has not been decoded that far on the same timeline, it returns the required
 // position unchanged, and false.
-func (d *Database) Reduce(need lsn.Position, f *route.Footprint) (lsn.Position, bool) {
+func (d *Database) RequiredPositionFor(need lsn.Position, f *route.Footprint) (lsn.Position, bool) {
 	r := d.tracker.run.Load()
 	if r == nil || r.timeline != need.Timeline || r.decoded.get() < need.LSN {
 		return need, false
@@ -119,8 +119,8 @@ func (b *binding) lastWrite() lsn.LSN {
 	return max(b.run.clusterWide.get(), b.run.shared.get(), b.last.get())
 }
 
-// Watched reports whether the stream reports the database's catalog changes as they happen.
-func (d *Database) Watched() bool {
+// IsStreamActive reports whether the stream reports the database's catalog changes as they happen.
+func (d *Database) IsStreamActive() bool {
 	b := d.binding.Load()
 	return b != nil && b.run == d.tracker.run.Load()
 }

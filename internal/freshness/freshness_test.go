@@ -122,7 +122,7 @@ func TestReduceNeverMissesAWrite(t *testing.T) {
 				pending = func() { load.Install(newTestMap(snapshot.files[:]), history[before].at) }
 			}
 			for i, name := range []string{"t0", "t1", "t2", "t3", "v"} {
-				need, ok := d.Reduce(positionAt(now.at), footprint(name))
+				need, ok := d.RequiredPositionFor(positionAt(now.at), footprint(name))
 				if want := written[i%4]; !ok || need.LSN < want || need.LSN > now.at {
 					t.Fatalf("seed %d at %d: %s needs %d, %v; it was written at %d", seed, now.at, name, need.LSN, ok, want)
 				} else if total++; need.LSN == want {
@@ -147,19 +147,19 @@ func TestReduceNeedsTheDecodedTimeline(t *testing.T) {
 		{positionAt(11), positionAt(11), false},
 		{lsn.Position{Timeline: 2, LSN: 5}, lsn.Position{Timeline: 2, LSN: 5}, false},
 	} {
-		if got, ok := d.Reduce(c.need, footprint("t1")); got != c.want || ok != c.ok {
+		if got, ok := d.RequiredPositionFor(c.need, footprint("t1")); got != c.want || ok != c.ok {
 			t.Errorf("%v: %v, %v", c.need, got, ok)
 		}
 	}
-	if got, _ := d.Reduce(positionAt(7), footprint("t0")); got != positionAt(7) {
+	if got, _ := d.RequiredPositionFor(positionAt(7), footprint("t0")); got != positionAt(7) {
 		t.Errorf("a later commit raised the position to %v", got)
 	}
 	f := footprint("t0")
-	if allocations := testing.AllocsPerRun(10, func() { d.Reduce(positionAt(10), f) }); allocations > 0 {
+	if allocations := testing.AllocsPerRun(10, func() { d.RequiredPositionFor(positionAt(10), f) }); allocations > 0 {
 		t.Errorf("%v allocations", allocations)
 	}
 	tracker.Stop()
-	if _, ok := d.Reduce(positionAt(10), f); ok {
+	if _, ok := d.RequiredPositionFor(positionAt(10), f); ok {
 		t.Error("reduced without a stream")
 	}
 }
@@ -173,7 +173,7 @@ func TestConcurrentReaders(t *testing.T) {
 	running.Go(func() {
 		for f := footprint("v"); tracker.Decoded().LSN < last; {
 			need := tracker.Decoded()
-			if got, _ := d.Reduce(need, f); got != need {
+			if got, _ := d.RequiredPositionFor(need, f); got != need {
 				t.Errorf("%v was reduced to %v", need, got)
 				return
 			}
@@ -241,7 +241,7 @@ func FuzzLoadMap(f *testing.F) {
 			return
 		}
 		for number, file := range m.files {
-			if file.kind == tableFile && len(m.keysOf(file)) == 0 {
+			if file.kind == tableFile && len(m.relationKeys(file)) == 0 {
 				t.Errorf("file %d has no key", number)
 			}
 		}
@@ -252,7 +252,7 @@ func BenchmarkReduce(b *testing.B) {
 	tracker, d := newMappedTracker(b)
 	recordAndAdvance(tracker, newWriteCommit(10, firstFile))
 	for f := footprint("t1"); b.Loop(); {
-		d.Reduce(positionAt(10), f)
+		d.RequiredPositionFor(positionAt(10), f)
 	}
 }
 

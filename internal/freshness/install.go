@@ -65,7 +65,7 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 		b.created = relationSet{}
 		b.databaseWide.raise(changed)
 		for number, at := range a.files {
-			b.markFile(number, at)
+			b.recordFileWrite(number, at)
 		}
 		t.backlog.remove(m.oid)
 	}

@@ -67,7 +67,7 @@ type file struct {
 	kind  fileKind
 }
 
-func (m *Map) keysOf(f file) []uint16 { return m.keys[f.first:][:f.count] }
+func (m *Map) relationKeys(f file) []uint16 { return m.keys[f.first:][:f.count] }
 
 func (m *Map) isOpaque(key uint16) bool { return m.opaque[key/64]&(1<<(key%64)) != 0 }
 

@@ -102,7 +102,7 @@ func (t *Tracker) Start(at lsn.Position) {
 	r.last.raise(at.LSN)
 	r.decoded.raise(at.LSN)
 	t.shared = nil
-	t.forgetCatalogs(at, 0)
+	t.invalidateAllCatalogs(at, 0)
 	t.run.Store(r)
 }
 
@@ -111,7 +111,7 @@ func (t *Tracker) Stop() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.run.Store(nil)
-	t.unbindAll(0)
+	t.dropAllRelationMaps(0)
 }
 
 // Advance publishes that all commits up to a position have been recorded.
@@ -123,21 +123,21 @@ func (t *Tracker) Record(c *wal.Commit) {
 	defer t.mu.Unlock()
 	r := t.run.Load()
 	r.last.raise(c.End)
-	scope := max(t.recordShared(r, c), t.recordLocal(r, c))
+	scope := max(t.recordClusterWideEffects(r, c), t.recordDatabaseEffects(r, c))
 	if scope == ScopeCluster {
 		r.clusterWide.raise(c.End)
 	}
 	t.stat.Commits[scope]++
 }
 
-// recordShared records the effects of a commit that concern all databases.
-func (t *Tracker) recordShared(r *streamState, c *wal.Commit) Scope {
+// recordClusterWideEffects records the effects of a commit that concern all databases.
+func (t *Tracker) recordClusterWideEffects(r *streamState, c *wal.Commit) Scope {
 	at := lsn.Position{Timeline: r.timeline, LSN: c.End}
 	scope := ScopeNone
 	if c.Incomplete {
 		// Every change of a definition sends invalidation messages, and those are in the commit record itself.
 		if scope = ScopeCluster; c.Invalidates {
-			t.forgetCatalogs(at, c.XID)
+			t.invalidateAllCatalogs(at, c.XID)
 			return scope
 		}
 	}
@@ -151,15 +151,15 @@ func (t *Tracker) recordShared(r *streamState, c *wal.Commit) Scope {
 		case kind == ignoredFile:
 			continue
 		case kind == unmappedFile, kind == databaseCatalog && (change.Updates > 0 || change.Deletes > 0):
-			t.unbindAll(c.End) // a database name may now belong to a different database
+			t.dropAllRelationMaps(c.End) // a database name may now belong to a different database
 		}
 		scope = ScopeCluster
 	}
 	return scope
 }
 
-// recordLocal handles what a commit does to its own database.
-func (t *Tracker) recordLocal(r *streamState, c *wal.Commit) Scope {
+// recordDatabaseEffects handles what a commit does to its own database.
+func (t *Tracker) recordDatabaseEffects(r *streamState, c *wal.Commit) Scope {
 	oid := c.Database
 	if i := slices.IndexFunc(c.Changes, func(x wal.Change) bool { return x.Database != 0 }); i >= 0 {
 		oid = c.Changes[i].Database
@@ -173,7 +173,7 @@ func (t *Tracker) recordLocal(r *streamState, c *wal.Commit) Scope {
 	}
 	b := d.binding.Load()
 	b.last.raise(c.End)
-	switch b.relations.classify(c, &b.created, b.outdated) {
+	switch b.relations.classifyCommit(c, &b.created, b.outdated) {
 	case definitionChange:
 		b.created.add(c.Relations)
 		if !b.outdated {
@@ -194,18 +194,18 @@ func (t *Tracker) recordLocal(r *streamState, c *wal.Commit) Scope {
 	scope := ScopeNone
 	for i := range c.Changes {
 		if c.Changes[i].Database != 0 {
-			scope = max(scope, b.markFile(c.Changes[i].Number, c.End))
+			scope = max(scope, b.recordFileWrite(c.Changes[i].Number, c.End))
 		}
 	}
 	return scope
 }
 
-// markFile records a write to a relation file, for every relation name through which the file can
+// recordFileWrite records a write to a relation file, for every relation name through which the file can
 // be read.
-func (b *binding) markFile(number uint32, at lsn.LSN) Scope {
+func (b *binding) recordFileWrite(number uint32, at lsn.LSN) Scope {
 	switch f := b.relations.files[number]; f.kind {
 	case tableFile:
-		for _, key := range b.relations.keysOf(f) {
+		for _, key := range b.relations.relationKeys(f) {
 			b.run.tables[key+b.offset].raise(at)
 		}
 		return ScopeTables
@@ -223,18 +223,18 @@ func (t *Tracker) reportChange(d *Database, at lsn.Position, xid uint32) {
 	d.observer.CatalogChanged(at, xid)
 }
 
-// forgetCatalogs drops all maps and reports a catalog change in every database, at the given
+// invalidateAllCatalogs drops all maps and reports a catalog change in every database, at the given
 // position.
-func (t *Tracker) forgetCatalogs(at lsn.Position, xid uint32) {
-	t.unbindAll(at.LSN)
+func (t *Tracker) invalidateAllCatalogs(at lsn.Position, xid uint32) {
+	t.dropAllRelationMaps(at.LSN)
 	for _, d := range t.databases {
 		t.reportChange(d, at, xid)
 	}
 }
 
-// unbindAll drops the relation map of every database. The next maps must come from a follower that
+// dropAllRelationMaps drops the relation map of every database. The next maps must come from a follower that
 // has replayed up to the given LSN.
-func (t *Tracker) unbindAll(at lsn.LSN) {
+func (t *Tracker) dropAllRelationMaps(at lsn.LSN) {
 	t.backlog.reset(at)
 	for _, d := range t.byOID {
 		d.reported = at

@@ -171,7 +171,7 @@ type roleCache struct {
 	auth *Authenticator
 	loop *reactor.Loop
 
-	identServerRuns func() bool // the package function identServerRuns; tests replace it
+	identServerRuns func() bool // the package function mayHaveIdentServer; tests replace it
 
 	mu struct {
 		sync.Mutex
@@ -214,7 +214,7 @@ func (r *roleCache) wake() {
 }
 
 func newRoleCache(a *Authenticator, loop *reactor.Loop) *roleCache {
-	r := &roleCache{auth: a, loop: loop, identServerRuns: identServerRuns}
+	r := &roleCache{auth: a, loop: loop, identServerRuns: mayHaveIdentServer}
 	r.mu.trusted = newBoundedMap[string, time.Time](maxAccounts)
 	r.mu.accounts = newBoundedMap[accountKey, *Account](maxAccounts)
 	r.mu.credentials = newBoundedMap[string, *credential](maxAccounts)
@@ -245,7 +245,7 @@ func (r *roleCache) stop() {
 // unknownAccount, together with the cached credential marked as outdated (or nil if none is
 // cached). It fails only at shutdown or after a panic.
 func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) (*Account, *credential, error) {
-	batch := r.joinBatch(key, wantCredential, client)
+	batch := r.addToLookupBatch(key, wantCredential, client)
 	deadline := time.Now().Add(2 * lookupTimeout)
 	for !batch.done.Load() {
 		switch cause := client.Task.Wait(deadline); {
@@ -268,8 +268,8 @@ func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) 
 	return a, cred, nil
 }
 
-// joinBatch adds the client to the next batch and returns that batch.
-func (r *roleCache) joinBatch(key accountKey, wantCredential bool, client *Client) *lookupBatch {
+// addToLookupBatch adds the client to the next batch and returns that batch.
+func (r *roleCache) addToLookupBatch(key accountKey, wantCredential bool, client *Client) *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.mu.nextBatch == nil {
@@ -457,7 +457,7 @@ func (r *roleCache) queryOpenConn(sql string) ([][]string, error) {
 func (r *roleCache) withConn(run func() ([][]string, error)) ([][]string, error) {
 	for {
 		v := r.auth.env.Board.View()
-		node := ServingNode(v)
+		node := LeaderOrFollower(v)
 		if node == placement.NoNode {
 			return nil, errNoNode
 		}
@@ -603,9 +603,9 @@ func quoteLiteral(text string) string { return "'" + strings.ReplaceAll(text, "'
 
 var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}
 
-// ServingNode returns the node that logins use: the leader, or else a usable follower, or else
+// LeaderOrFollower returns the node that logins use: the leader, or else a usable follower, or else
 // placement.NoNode.
-func ServingNode(v *topology.View) int {
+func LeaderOrFollower(v *topology.View) int {
 	if v.Leader != topology.NoLeader {
 		return v.Leader
 	}

@@ -192,9 +192,9 @@ func (a *Authenticator) parseCredentials(config *Config) map[string]*credential 
 func addConfiguredPassword(secret *auth.Secret, v auth.Verifier, text string) {
 	switch v.Method() {
 	case auth.Password:
-		secret.LearnPassword(text)
+		secret.SetPassword(text)
 	case auth.MD5:
-		secret.LearnMD5(text)
+		secret.SetMD5Hash(text)
 	}
 }
 
@@ -223,7 +223,7 @@ func (a *Authenticator) roleLocked(user string) *roleState {
 // send AuthenticationOk.
 func (at *Attempt) Authenticate() error {
 	config := at.auth.config.Load()
-	required, err := at.findRequirement(&config.Auth)
+	required, err := at.findAuthRequirement(&config.Auth)
 	if err != nil {
 		return err
 	}

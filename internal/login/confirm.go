@@ -22,17 +22,17 @@ func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authentica
 	a := at.auth
 	at.client.Task.Offload(func() { a.verifySlots <- struct{}{} })
 	defer func() { <-a.verifySlots }()
-	err = at.dialServingNode(at.serverLogin(secret), func(conn *backend.Conn) { method, authenticated = conn.Demanded, true })
+	err = at.withLeaderOrFollowerConn(at.serverLogin(secret), func(conn *backend.Conn) { method, authenticated = conn.Demanded, true })
 	if err != nil {
 		method, authenticated = backend.Verdict(err)
 	}
 	return method, authenticated, err
 }
 
-// dialServingNode logs in to the leader or, without one, to a usable follower. It passes the
+// withLeaderOrFollowerConn logs in to the leader or, without one, to a usable follower. It passes the
 // connection to the function use and then closes it. It does not retry after a refusal, not even
 // for too many connections, because a direct client would get that error at once too.
-func (at *Attempt) dialServingNode(login backend.Login, use func(*backend.Conn)) error {
+func (at *Attempt) withLeaderOrFollowerConn(login backend.Login, use func(*backend.Conn)) error {
 	var refused error
 	err := at.client.Host.OnAnyNode(func(node int) error {
 		conn, err := at.auth.env.Pool.Dial(at.client.Task, node, at.auth.env.Board.View().Nodes[node].Address, login)
@@ -55,7 +55,7 @@ func (at *Attempt) dialServingNode(login backend.Login, use func(*backend.Conn))
 // decides whether the client may log in at all. It returns the error for the client if the server
 // refuses.
 func (at *Attempt) ProbeLogin(login backend.Login) error {
-	if err := at.dialServingNode(login, func(*backend.Conn) {}); err != nil {
+	if err := at.withLeaderOrFollowerConn(login, func(*backend.Conn) {}); err != nil {
 		return clienterr.FromConnect(err)
 	}
 	return nil
@@ -80,7 +80,7 @@ func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
 // secret, so that the role's sessions can log in to servers.
 func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret)) error {
 	if cred.outdated {
-		return at.confirmOutdated(cred, addKeys)
+		return at.confirmOutdatedCredential(cred, addKeys)
 	}
 	// Console users never log in to servers under their own role, nor do clients whose role the
 	// configuration replaces. A configured password is already in the role's secret.
@@ -131,30 +131,30 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 	if cred := at.auth.config.Load().credentials[at.key.user]; cred != nil {
 		var correct bool
 		at.client.Task.Offload(func() { correct = cred.CheckPassword(at.key.user, password) })
-		return at.concludePasswordCheck(correct, "the password is not the configured one")
+		return at.finishPasswordCheck(correct, "the password is not the configured one")
 	}
 	digest := a.passwordDigest(at.key.user, password)
 	if a.wasAccepted(at.key.user, digest, at.auth.RecheckInterval()) {
-		return at.concludePasswordCheck(true, "")
+		return at.finishPasswordCheck(true, "")
 	}
 	fresh := auth.NewSecret(at.key.user)
-	fresh.LearnPassword(password)
+	fresh.SetPassword(password)
 	method, authenticated, err := at.tryLogin(fresh)
 	switch {
 	case method != "" && !authenticated:
-		return at.concludePasswordCheck(false, "the server rejected the password")
+		return at.finishPasswordCheck(false, "the server rejected the password")
 	case method == "" && authenticated:
-		return at.concludePasswordCheck(false, "the server did not ask for the password, so it could not be verified")
+		return at.finishPasswordCheck(false, "the server did not ask for the password, so it could not be verified")
 	case !authenticated || err != nil && !backend.Full(err):
-		_ = at.concludePasswordCheck(true, "") // called only to apply the delay for addresses with many failed logins
+		_ = at.finishPasswordCheck(true, "") // called only to apply the delay for addresses with many failed logins
 		return clienterr.FromConnect(err)
 	}
 	a.mu.Lock()
 	r := a.roleLocked(at.key.user)
 	r.acceptedDigest, r.acceptedAt = digest, time.Now()
-	r.secret.LearnPassword(password)
+	r.secret.SetPassword(password)
 	a.mu.Unlock()
-	return at.concludePasswordCheck(true, "")
+	return at.finishPasswordCheck(true, "")
 }
 
 // passwordDigest returns a keyed hash by which a password can be recognized later.

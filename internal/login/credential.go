@@ -25,7 +25,7 @@ type credential struct {
 	iterations int    // the servers' scram_iterations; 0 if unknown
 
 	readAt   time.Time // when a server returned the credential
-	outdated bool      // taken from the cache because the lookup failed; see confirmOutdated
+	outdated bool      // taken from the cache because the lookup failed; see confirmOutdatedCredential
 }
 
 // canReadHashesSQL is an SQL expression that is true if the current role may read password hashes

@@ -30,7 +30,7 @@ func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method
 		if err := at.authenticateMD5(v, reason); err != nil {
 			return err
 		}
-		return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.LearnMD5(cred.text) })
+		return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.SetMD5Hash(cred.text) })
 	}
 	if v.Method() == "" {
 		v = auth.MockVerifier(at.auth.saltSeed, at.key.user, cred.iterations)
@@ -39,7 +39,7 @@ func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method
 	if err != nil {
 		return err
 	}
-	return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.LearnKeys(keys) })
+	return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.AddSCRAMKeys(keys) })
 }
 
 // finishAuthentication completes the login of a client whose password is correct. If the role may
@@ -90,7 +90,7 @@ func (at *Attempt) authenticateSCRAM(v auth.Verifier, reason string) (auth.Keys,
 	if err != nil && !errors.Is(err, auth.ErrInvalidProof) {
 		return auth.Keys{}, toWireError(err)
 	}
-	if err := at.concludePasswordCheck(err == nil, reason); err != nil {
+	if err := at.finishPasswordCheck(err == nil, reason); err != nil {
 		return auth.Keys{}, err
 	}
 	if _, err := at.client.Conn.Write(wire.AppendAuthenticationSASLFinal(nil, final)); err != nil {
@@ -108,7 +108,7 @@ func (at *Attempt) authenticateMD5(v auth.Verifier, reason string) error {
 	if err != nil {
 		return err
 	}
-	return at.concludePasswordCheck(v.CheckMD5(at.key.user, answer, salt), reason)
+	return at.finishPasswordCheck(v.CheckMD5(at.key.user, answer, salt), reason)
 }
 
 // requestPassword sends an authentication request and returns the text of the client's

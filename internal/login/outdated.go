@@ -15,9 +15,9 @@ import (
 // that was read last. That proves nothing by itself, because the password may have changed since.
 // A server has to accept the same proof on a new connection.
 
-// confirmOutdated decides whether to admit a client that was verified against a cached password
+// confirmOutdatedCredential decides whether to admit a client that was verified against a cached password
 // hash, which may be out of date because the lookup failed.
-func (at *Attempt) confirmOutdated(cred *credential, addKeys func(*auth.Secret)) error {
+func (at *Attempt) confirmOutdatedCredential(cred *credential, addKeys func(*auth.Secret)) error {
 	secret := auth.NewSecret(at.key.user)
 	addKeys(secret)
 	if at.Console {
@@ -35,18 +35,18 @@ func (at *Attempt) confirmOutdated(cred *credential, addKeys func(*auth.Secret))
 		return at.finishAuthentication(current, addKeys)
 	}
 	method, authenticated, err := at.tryLogin(secret)
-	if err := checkConfirmation(at, method, authenticated, err); err != nil {
+	if err := checkTrialLoginResult(at, method, authenticated, err); err != nil {
 		return err
 	}
 	addKeys(at.auth.RoleSecret(at.key.user))
 	return nil
 }
 
-// confirmForConsole is like confirmOutdated for a console client, which does not wait for a server.
+// confirmForConsole is like confirmOutdatedCredential for a console client, which does not wait for a server.
 // If no server is reachable, the cached credential is accepted if it was read within consoleGrace.
 func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) error {
 	v := at.auth.env.Board.View()
-	if node := ServingNode(v); node != placement.NoNode {
+	if node := LeaderOrFollower(v); node != placement.NoNode {
 		conn, err := at.auth.env.Pool.Dial(at.client.Task, node, v.Nodes[node].Address, at.serverLogin(secret))
 		method, authenticated := backend.Verdict(err)
 		if err == nil {
@@ -54,7 +54,7 @@ func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) erro
 			conn.Close()
 		}
 		if authenticated || !clienterr.IsUnreachable(err) {
-			return checkConfirmation(at, method, authenticated, err)
+			return checkTrialLoginResult(at, method, authenticated, err)
 		}
 	}
 	if time.Since(cred.readAt) >= consoleGrace {
@@ -63,9 +63,9 @@ func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) erro
 	return nil
 }
 
-// checkConfirmation returns nil if the outcome of a trial login shows that the server has verified
+// checkTrialLoginResult returns nil if the outcome of a trial login shows that the server has verified
 // the password and that the role may log in.
-func checkConfirmation(at *Attempt, method auth.Method, authenticated bool, err error) error {
+func checkTrialLoginResult(at *Attempt, method auth.Method, authenticated bool, err error) error {
 	switch {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
 		return wrongPasswordError(at, "the server does not accept the password")

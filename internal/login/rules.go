@@ -12,8 +12,8 @@ import (
 // This file decides how a client must authenticate, and refuses clients that the configuration
 // excludes regardless of their credentials.
 
-// findRequirement returns what the hba file, the rules or the default method require of the client.
-func (at *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
+// findAuthRequirement returns what the hba file, the rules or the default method require of the client.
+func (at *Attempt) findAuthRequirement(o *Options) (auth.Requirement, error) {
 	conn := auth.Connection{User: at.key.user, Database: at.Database, Address: at.ip, TLS: at.tls != nil, Proxied: at.client.Proxied}
 	if at.Replication == PhysicalReplication { // physical replication copies all databases, whichever one the client names
 		conn.Database = ""
@@ -112,7 +112,7 @@ func (at *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
 		if _, err := at.requestPassword(wire.AppendAuthenticationCleartext(nil)); err != nil {
 			return err
 		}
-		return at.concludePasswordCheck(false, reason)
+		return at.finishPasswordCheck(false, reason)
 	}
 	_, err := at.authenticateSCRAM(auth.MockVerifier(at.auth.saltSeed, at.key.user, 0), reason)
 	return err

@@ -64,11 +64,11 @@ func (t *throttle) exceedsLimit(a netip.Addr) bool {
 	return entry != nil && entry.count >= maxFailures && time.Since(entry.since) < failureWindow
 }
 
-// concludePasswordCheck returns nil if the password was correct. Otherwise it counts the failure
+// finishPasswordCheck returns nil if the password was correct. Otherwise it counts the failure
 // and returns a refusal; the reason argument goes only to the log. A remote client whose address
 // has had many failures is delayed in both cases, because the absence of a delay would reveal a
 // correct guess.
-func (at *Attempt) concludePasswordCheck(correct bool, reason string) error {
+func (at *Attempt) finishPasswordCheck(correct bool, reason string) error {
 	t := &at.auth.throttle
 	if !at.local && t.exceedsLimit(at.ip) {
 		at.auth.env.Delayed.Add(1)

@@ -53,8 +53,8 @@ func (t *Trial) IsReusable(maxAge time.Duration) bool {
 	return t != nil && (!t.done.Load() || t.err == nil && topology.Now().Since(t.started) < maxAge)
 }
 
-// startTrial calls the login function in the background, and returns a Trial for its result.
-func (a *Authenticator) startTrial(login func(context.Context) (admitted bool, err error)) *Trial {
+// startTrialLogin calls the login function in the background, and returns a Trial for its result.
+func (a *Authenticator) startTrialLogin(login func(context.Context) (admitted bool, err error)) *Trial {
 	t := &Trial{started: topology.Now()}
 	a.env.Background.Go(func() { // ends within trialTimeout
 		ctx, cancel := context.WithTimeout(a.ctx, trialTimeout)
@@ -86,20 +86,20 @@ func (t *Trial) Wait(task *reactor.Task) (admitted bool, err error) {
 	return t.admitted, t.err
 }
 
-// shareTrial returns the account's trial login for the given key, so that clients share it. It
+// sharedTrialLogin returns the account's trial login for the given key, so that clients share it. It
 // starts a new one if the last has expired.
-func (a *Authenticator) shareTrial(account *Account, key trialKey, login func(context.Context) (bool, error)) *Trial {
+func (a *Authenticator) sharedTrialLogin(account *Account, key trialKey, login func(context.Context) (bool, error)) *Trial {
 	account.mu.Lock()
 	defer account.mu.Unlock()
 	t := account.trials[key]
 	if !t.IsReusable(a.RecheckInterval()) {
-		t = a.startTrial(login)
-		account.storeTrialLocked(key, t)
+		t = a.startTrialLogin(login)
+		account.storeTrialLoginLocked(key, t)
 	}
 	return t
 }
 
-func (a *Account) storeTrialLocked(key trialKey, t *Trial) {
+func (a *Account) storeTrialLoginLocked(key trialKey, t *Trial) {
 	if a.trials == nil || len(a.trials) >= maxTrials {
 		a.trials = make(map[trialKey]*Trial)
 	}
@@ -115,10 +115,10 @@ func (a *Authenticator) RecheckInterval() time.Duration {
 	return o.Recheck
 }
 
-// trialFunc returns a function that makes a trial login: it opens a connection to the node and
+// newTrialLoginFunc returns a function that makes a trial login: it opens a connection to the node and
 // closes it. A server without free slots does not count as a refusal, because its limits apply to
 // server connections, and clients can share those that are open.
-func (a *Authenticator) trialFunc(node int, login backend.Login) func(context.Context) (bool, error) {
+func (a *Authenticator) newTrialLoginFunc(node int, login backend.Login) func(context.Context) (bool, error) {
 	address := a.env.Board.View().Nodes[node].Address
 	login.Verify = a.env.Watcher.Verifier(node)
 	return func(ctx context.Context) (bool, error) {
@@ -136,7 +136,7 @@ func (a *Authenticator) trialFunc(node int, login backend.Login) func(context.Co
 
 // StartTrial starts a trial login to node in the background.
 func (a *Authenticator) StartTrial(node int, login backend.Login) *Trial {
-	return a.startTrial(a.trialFunc(node, login))
+	return a.startTrialLogin(a.newTrialLoginFunc(node, login))
 }
 
 // Recheck returns the server's error if the server refuses a new connection with the given login.
@@ -145,7 +145,7 @@ func (a *Authenticator) StartTrial(node int, login backend.Login) *Trial {
 func (at *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) error {
 	return at.client.Host.OnAnyNode(func(node int) error {
 		key := trialKey{fingerprint: fingerprint, secret: login.Secret}
-		_, err := at.auth.shareTrial(a, key, at.auth.trialFunc(node, login)).Wait(at.client.Task)
+		_, err := at.auth.sharedTrialLogin(a, key, at.auth.newTrialLoginFunc(node, login)).Wait(at.client.Task)
 		return err
 	})
 }
@@ -155,5 +155,5 @@ func (at *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) 
 func (a *Account) RecordLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.storeTrialLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, newPassedTrial(dialed))
+	a.storeTrialLoginLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, newPassedTrial(dialed))
 }

@@ -43,7 +43,7 @@ func (at *Attempt) isTrusted() (trusted bool, err error) {
 		return at.isTrustedForConsole(), nil
 	}
 	err = at.client.Host.OnAnyNode(func(node int) (err error) {
-		trusted, err = at.trustTrial(node).Wait(at.client.Task)
+		trusted, err = at.passwordlessTrialLogin(node).Wait(at.client.Task)
 		return err
 	})
 	return trusted, err
@@ -52,8 +52,8 @@ func (at *Attempt) isTrusted() (trusted bool, err error) {
 // isTrustedForConsole is isTrusted for the console, which does not wait for a server. It returns no
 // error, because a user that the server refuses may still have a configured password.
 func (at *Attempt) isTrustedForConsole() bool {
-	if node := ServingNode(at.auth.env.Board.View()); node != placement.NoNode {
-		trusted, err := at.trustTrial(node).Wait(at.client.Task)
+	if node := LeaderOrFollower(at.auth.env.Board.View()); node != placement.NoNode {
+		trusted, err := at.passwordlessTrialLogin(node).Wait(at.client.Task)
 		if err == nil || !clienterr.IsUnreachable(err) {
 			at.auth.cache.recordTrust(at.key.user, trusted)
 			return trusted
@@ -79,11 +79,11 @@ func (r *roleCache) wasTrusted(user string) bool {
 	return time.Since(r.mu.trusted.get(user)) < consoleGrace
 }
 
-// trustTrial returns a trial login without a password, which shows whether the node trusts the
+// passwordlessTrialLogin returns a trial login without a password, which shows whether the node trusts the
 // proxy's host.
-func (at *Attempt) trustTrial(node int) *Trial {
+func (at *Attempt) passwordlessTrialLogin(node int) *Trial {
 	address, login := at.auth.env.Board.View().Nodes[node].Address, at.serverLogin(auth.NewSecret(at.key.user))
-	return at.auth.shareTrial(at.account, trialKey{replication: at.Replication}, func(ctx context.Context) (bool, error) {
+	return at.auth.sharedTrialLogin(at.account, trialKey{replication: at.Replication}, func(ctx context.Context) (bool, error) {
 		return at.auth.trustsHost(ctx, node, address, login)
 	})
 }
@@ -140,9 +140,9 @@ func singleValue(rows [][]string) string {
 	return rows[0][0]
 }
 
-// identServerRuns reports whether an ident server may be running on this host. Without one, a
+// mayHaveIdentServer reports whether an ident server may be running on this host. Without one, a
 // database server cannot tell the proxy's TCP connections from those of other local processes.
-func identServerRuns() bool {
+func mayHaveIdentServer() bool {
 	for _, name := range [...]string{"tcp", "tcp6"} {
 		table, err := os.Open("/proc/self/net/" + name)
 		if name == "tcp6" && errors.Is(err, fs.ErrNotExist) { // a kernel without IPv6

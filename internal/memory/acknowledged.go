@@ -36,7 +36,7 @@ const maxTimelines = 4
 func (a *AckedCommits) RecordCommit(p lsn.Position) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.raiseLocked(p)
+	a.extendToLocked(p)
 }
 
 // Reset forgets all commits, after a cutover to another cluster.
@@ -46,8 +46,8 @@ func (a *AckedCommits) Reset() {
 	a.ends, a.unresolved, a.unresolvedAt = nil, nil, 0
 }
 
-// raiseLocked raises the highest acknowledged position of p's timeline so that it covers p.
-func (a *AckedCommits) raiseLocked(p lsn.Position) {
+// extendToLocked raises the highest acknowledged position of p's timeline so that it covers p.
+func (a *AckedCommits) extendToLocked(p lsn.Position) {
 	n := len(a.ends)
 	if n == 0 || a.ends[n-1].Timeline < p.Timeline {
 		a.ends = append(a.ends[max(0, n+1-maxTimelines):], p)
@@ -88,7 +88,7 @@ func (a *AckedCommits) RecordExternalCommits(at topology.Instant) {
 func (a *AckedCommits) MarkResolved(p lsn.Position, at topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.raiseLocked(p)
+	a.extendToLocked(p)
 	if a.unresolvedAt <= at {
 		a.unresolvedAt = 0
 	}

@@ -74,9 +74,9 @@ var withoutDefault = []string{
 	"client_tls13_ciphers", "server_tls13_ciphers", "conffile", "service_name", "user", "verbose",
 }
 
-// startMain begins a [pgbouncer] section. PgBouncer applies its defaults at every such header, so
+// beginMainSection begins a [pgbouncer] section. PgBouncer applies its defaults at every such header, so
 // a second one, often in an included file, discards the earlier settings that have a default.
-func (p *parser) startMain() {
+func (p *parser) beginMainSection() {
 	p.hasMain = true
 	maps.DeleteFunc(p.config.Settings, func(key, _ string) bool { return !slices.Contains(withoutDefault, key) })
 }
@@ -97,7 +97,7 @@ func (p *parser) parseLine(line string) error {
 		p.section = name
 		switch name {
 		case "pgbouncer":
-			p.startMain()
+			p.beginMainSection()
 		case "databases", "users", "peers":
 		default:
 			return fmt.Errorf("PgBouncer has no section %q", name)

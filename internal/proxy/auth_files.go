@@ -22,7 +22,7 @@ func (p *Proxy) watchAuthFiles() {
 		previous := p.currentConfig()
 		if previous.authFiles.UserlistFiles.Changed() && (badUserlist == nil || badUserlist.Changed()) {
 			badUserlist = nil
-			if u, err := previous.Auth.ReadUserlist(); p.isSettled(u.UserlistFiles) {
+			if u, err := previous.Auth.ReadUserlist(); p.isAuthFileStable(u.UserlistFiles) {
 				if err != nil {
 					badUserlist = u.UserlistFiles
 					p.log.Error("could not reload auth.file; the previous users stay in effect", "error", err)
@@ -34,7 +34,7 @@ func (p *Proxy) watchAuthFiles() {
 		previous = p.currentConfig()
 		if previous.authFiles.HBAFiles.Changed() && (badHBA == nil || badHBA.Changed()) {
 			badHBA = nil
-			if rules, problem := previous.ReadHBA(); p.isSettled(rules.HBAFiles) {
+			if rules, problem := previous.ReadHBA(); p.isAuthFileStable(rules.HBAFiles) {
 				if problem != nil {
 					badHBA = rules.HBAFiles
 					p.log.Error("could not reload "+problem.Key+"; the previous rules stay in effect", "error", problem.Message)
@@ -46,7 +46,7 @@ func (p *Proxy) watchAuthFiles() {
 	}
 }
 
-func (p *Proxy) isSettled(files config.FileSet) bool {
+func (p *Proxy) isAuthFileStable(files config.FileSet) bool {
 	return p.sleep(authFilesSettleTime) && !files.Changed()
 }
 

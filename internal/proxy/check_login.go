@@ -262,8 +262,8 @@ func (c loginChecker) configuredVerifier(user string) (v auth.Verifier, where st
 // predictWithoutVerifier handles a user whose password hash is neither configured nor readable on
 // the servers.
 func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
-	grant := "in " + c.Monitor.Database + ": " + hashGrant(c.Monitor.User)
-	warning := "the monitoring role cannot read password hashes\n" + formatGrants(c.Monitor.Database, hashGrant(c.Monitor.User))
+	grant := "in " + c.Monitor.Database + ": " + passwordHashGrantSQL(c.Monitor.User)
+	warning := "the monitoring role cannot read password hashes\n" + formatGrants(c.Monitor.Database, passwordHashGrantSQL(c.Monitor.User))
 	if c.Auth.Lookup == "off" {
 		grant, warning = "auth.lookup: auto", "auth.lookup is off\n"
 	}

@@ -19,8 +19,8 @@ func formatGrants(database string, statements ...string) string {
 	return formatFix("Run on the leader, in the database "+quoteIdentifier(database)+":", statements...)
 }
 
-// hashGrant returns the statement that lets a role read password hashes.
-func hashGrant(role string) string {
+// passwordHashGrantSQL returns the statement that lets a role read password hashes.
+func passwordHashGrantSQL(role string) string {
 	return "GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO " + quoteIdentifier(role) + ";"
 }
 
@@ -92,7 +92,7 @@ func (s *serverCheck) checkHashLookup() {
 	}
 	s.findings = append(s.findings, finding{
 		requiresHash && !hasRules && !hasPasswords, "the monitoring role cannot read password hashes, so " + clients + " " + effect,
-		formatGrants(m.Database, hashGrant(m.User)),
+		formatGrants(m.Database, passwordHashGrantSQL(m.User)),
 	})
 }
 
@@ -120,7 +120,7 @@ func (s *serverCheck) checkReplication() {
 		if err == nil {
 			_ = conn.Close()
 		} else if isHBARefusal(err) {
-			alterRole += s.hbaFix("replication", login, "")
+			alterRole += s.suggestHBALine("replication", login, "")
 		}
 		s.findings = append(s.findings, finding{false, "the proxy cannot stream WAL: the monitoring role lacks the REPLICATION attribute" + effect, alterRole})
 		return
@@ -133,7 +133,7 @@ func (s *serverCheck) checkReplication() {
 		s.working = append(s.working, "WAL stream")
 	case strings.Contains(status.Reason, "pg_hba.conf"):
 		s.findings = append(s.findings, finding{
-			false, "the proxy cannot stream WAL: pg_hba.conf does not allow its replication connection" + effect, s.hbaFix("replication", login, ""),
+			false, "the proxy cannot stream WAL: pg_hba.conf does not allow its replication connection" + effect, s.suggestHBALine("replication", login, ""),
 		})
 	default:
 		f := finding{problem: "the proxy cannot stream WAL: " + status.Reason + effect}

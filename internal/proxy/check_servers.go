@@ -252,7 +252,7 @@ func (s *serverCheck) explainLoginError(err error, login backend.Login, section 
 	create := "CREATE ROLE " + role + " LOGIN REPLICATION PASSWORD '...' IN ROLE pg_monitor;"
 	switch refusal := backend.ErrorOf(err); {
 	case isHBARefusal(err):
-		f.fix = s.hbaFix(quoteIdentifier(login.Database), login, refusal.Message)
+		f.fix = s.suggestHBALine(quoteIdentifier(login.Database), login, refusal.Message)
 	case refusal.Code == sqlstate.InvalidPassword:
 		key := fmt.Sprintf("Set %[1]s.password or %[1]s.password_file to the password of the role %[2]s (%[1]s.user).", section, role)
 		if login.Password == "" {
@@ -278,10 +278,10 @@ func isHBARefusal(err error) bool {
 	return backend.Refused(err) && strings.Contains(backend.ErrorOf(err).Message, "pg_hba.conf")
 }
 
-// hbaFix returns a pg_hba.conf line that would admit the given login to the database. The refusal
+// suggestHBALine returns a pg_hba.conf line that would admit the given login to the database. The refusal
 // argument is the server's error message, which names the proxy's address and says whether the
 // connection was encrypted.
-func (s *serverCheck) hbaFix(database string, login backend.Login, refusal string) string {
+func (s *serverCheck) suggestHBALine(database string, login backend.Login, refusal string) string {
 	network := "PROXY-ADDRESS/32"
 	for _, text := range append([]string{s.facts.clientAddress}, strings.Split(refusal, `"`)...) {
 		if address, err := netip.ParseAddr(text); err == nil {

@@ -63,7 +63,7 @@ func (p *Proxy) adminSource() admin.Source {
 		Snapshot: p.metricsSnapshot, Counters: p.visitCounters, Ready: p.checkReady, Writes: p.checkWritable, Status: p.Status,
 		Vote: p.changeVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance,
 		Changes: p.observedLeaderChanges, Queries: p.listQueries, Backends: p.queryActivity,
-		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().Settings(p.defaultHost) },
+		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().ListSettings(p.defaultHost) },
 		Gate: controller{p}, Controls: p.listControls, Operator: operator{p}, HasDatabase: p.hasDatabase,
 	}
 }

@@ -28,7 +28,7 @@ func (p *Proxy) pgBouncerSource() *admin.PgBouncer {
 		Names: func() (databases, users []string) { return p.currentConfig().ConfiguredNames() },
 		Config: func() []admin.Setting {
 			c := p.currentConfig().Config
-			return append(c.SettingsAsPgBouncer(), c.Settings(p.defaultHost)...)
+			return append(c.SettingsAsPgBouncer(), c.ListSettings(p.defaultHost)...)
 		},
 	}
 }

@@ -95,7 +95,7 @@ func (g controller) Shutdown(wait admin.Awaited) error {
 	}
 	g.p.log.Info("refusing new clients", "command", "SHUTDOWN "+wait)
 	g.p.background.Go(func() { // ends when Close begins, at the latest
-		if g.waitForDrain(wait) == nil {
+		if g.awaitShutdownCondition(wait) == nil {
 			_ = syscall.Kill(syscall.Getpid(), syscall.SIGTERM)
 		}
 	})
@@ -104,9 +104,9 @@ func (g controller) Shutdown(wait admin.Awaited) error {
 
 func (g controller) Stopping() bool { return g.p.stage.Load() == stageStopping }
 
-// waitForDrain waits until all server connections are closed or until all clients have
+// awaitShutdownCondition waits until all server connections are closed or until all clients have
 // disconnected, depending on the argument. It fails if the proxy closes first.
-func (g controller) waitForDrain(wait admin.Awaited) error {
+func (g controller) awaitShutdownCondition(wait admin.Awaited) error {
 	if wait == admin.AwaitServers {
 		return g.p.server.Pause(g.p.ctx, "")
 	}

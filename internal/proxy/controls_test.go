@@ -263,7 +263,7 @@ func (k *controlCluster) testHeldWritePause(t *testing.T) {
 	if !k.p2.server.WritesPaused() || report.String() != "p1  applied\np2  applied\n" {
 		t.Errorf("paused on p2: %v, with the report %q", k.p2.server.WritesPaused(), &report)
 	}
-	if k.p1.takeOverBlocker(true) == "" || k.p2.takeOverBlocker(true) != "" || k.p2.takeOverBlocker(false) == "" {
+	if k.p1.reasonTakeOverBlocked(true) == "" || k.p2.reasonTakeOverBlocked(true) != "" || k.p2.reasonTakeOverBlocked(false) == "" {
 		t.Error("only the holder of the pause, or a new process that would drop it, must prevent a take-over")
 	}
 	resume()

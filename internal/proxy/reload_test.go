@@ -65,7 +65,7 @@ func TestReload(t *testing.T) {
 	}
 	inForce := func(key, value string) {
 		t.Helper()
-		for _, s := range p.currentConfig().Settings("") {
+		for _, s := range p.currentConfig().ListSettings("") {
 			if s.Key == key && s.Value != value {
 				t.Errorf("%s is %q, not %q", key, s.Value, value)
 			}

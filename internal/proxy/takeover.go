@@ -47,7 +47,7 @@ func (t *takeOver) connect(c config.Config, log *slog.Logger) (*predecessor, err
 	if path == TakeOverAuto {
 		path = handover.SocketPath(c.Listen)
 	}
-	b, err := dialPredecessor(path, identityOf(&c))
+	b, err := dialPredecessor(path, proxyIdentity(&c))
 	if err != nil {
 		return nil, fmt.Errorf("take-over failed: %w", err)
 	}

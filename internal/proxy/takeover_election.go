@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 )
 
-// identityOf returns the proxy's identity. Without cluster.bind there are no other proxies, so only
+// proxyIdentity returns the proxy's identity. Without cluster.bind there are no other proxies, so only
 // the failover mode matters.
-func identityOf(c *config.Config) handover.Identity {
+func proxyIdentity(c *config.Config) handover.Identity {
 	k, mode := &c.Cluster, c.Failover.Mode.String()
 	if k.Bind == "" {
 		return handover.Identity{Mode: mode}
@@ -21,10 +21,10 @@ func identityOf(c *config.Config) handover.Identity {
 	return handover.Identity{Mode: mode, ID: k.MemberID(), Bind: k.Bind, Advertise: k.Advertise, Label: k.Label, Key: k.Key, Data: k.Data}
 }
 
-// isShareable reports whether the old and the new process can run with this identity at the same
+// allowsTwoProcesses reports whether the old and the new process can run with this identity at the same
 // time. They can for a single proxy that does not promote: even if such a proxy follows Patroni, it
 // makes no decisions for other proxies.
-func isShareable(s handover.Identity) bool {
+func allowsTwoProcesses(s handover.Identity) bool {
 	return s.Bind == "" && s.Mode != failover.Promote.String()
 }
 

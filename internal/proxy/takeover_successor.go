@@ -51,7 +51,7 @@ func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <
 		for {
 			select {
 			case <-upgrades:
-				if why := p.takeOverBlocker(true); why != "" {
+				if why := p.reasonTakeOverBlocked(true); why != "" {
 					p.log.Error("not starting a new process; this process continues", "why", why)
 					continue
 				}
@@ -105,9 +105,9 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 	}
 }
 
-// takeOverBlocker returns why no take-over is possible now, or "" if one is possible. keepsControls
+// reasonTakeOverBlocked returns why no take-over is possible now, or "" if one is possible. keepsControls
 // says whether the new process continues a write pause and the pauses of single databases.
-func (p *Proxy) takeOverBlocker(keepsControls bool) string {
+func (p *Proxy) reasonTakeOverBlocked(keepsControls bool) string {
 	if p.successor.Load() != nil {
 		return "a new process has already taken over from this one"
 	}
@@ -123,13 +123,13 @@ func (p *Proxy) takeOverBlocker(keepsControls bool) string {
 	return ""
 }
 
-// takeOverRefusal returns why the new process that sent r cannot take over, or "" if it can.
-func (p *Proxy) takeOverRefusal(r handover.Request) string {
-	own := identityOf(&p.currentConfig().Config)
-	if key := own.FirstDifference(r.Identity); key != "" && !isShareable(own) {
+// reasonToRefuseTakeOver returns why the new process that sent r cannot take over, or "" if it can.
+func (p *Proxy) reasonToRefuseTakeOver(r handover.Request) string {
+	own := proxyIdentity(&p.currentConfig().Config)
+	if key := own.FirstDifference(r.Identity); key != "" && !allowsTwoProcesses(own) {
 		return "the new process has a different " + key + " than the running proxy and cannot replace it; stop the running proxy, then start the new one"
 	}
-	return p.takeOverBlocker(r.KeepsControls)
+	return p.reasonTakeOverBlocked(r.KeepsControls)
 }
 
 // negotiateTakeOver sends the listening sockets to the new process and returns when that process
@@ -149,7 +149,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 	}
 	o := handover.Offer{
 		Version: handover.ProtocolVersion, HasLeader: p.board.View().Leader != topology.NoLeader, CanWrite: p.checkWritable() == nil,
-		HasElectionState: !isShareable(identityOf(&p.currentConfig().Config)), Disabled: p.server.AllDisabled(),
+		HasElectionState: !allowsTwoProcesses(proxyIdentity(&p.currentConfig().Config)), Disabled: p.server.AllDisabled(),
 	}
 	paused, _, _ := p.server.Restrictions()
 	o.Paused = slices.Sorted(maps.Keys(paused))
@@ -159,7 +159,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 	case m.Kind != handover.KindRequest || r.Version != handover.ProtocolVersion:
 		o.Refusal = fmt.Sprintf("the running proxy uses take-over protocol version %d, but the new process uses version %d", handover.ProtocolVersion, r.Version)
 	default:
-		o.Refusal = p.takeOverRefusal(r)
+		o.Refusal = p.reasonToRefuseTakeOver(r)
 		if o.Refusal == "" {
 			o.Sockets, files, err = p.dupListeners()
 		}

@@ -72,7 +72,7 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces [
 		}
 	}
 	if walDir, err := os.Readlink(j.path("pg_wal")); err == nil { // pg_wal is a link to another directory
-		walDir = copyDirFor(walDir, stamp)
+		walDir = backupDirFor(walDir, stamp)
 		created = append(created, walDir)
 		args = append(args, "--waldir="+walDir)
 	}

@@ -22,11 +22,11 @@ archive_command = 'test ''a'' = b'
 primary_conninfo = 'password=''it''''s'''
 primary_slot_name = 'n1'
 `
-	if diff := cmp.Diff(after, standbyAutoConf(before, "password='it''s'", "n1")); diff != "" {
+	if diff := cmp.Diff(after, buildStandbyAutoConf(before, "password='it''s'", "n1")); diff != "" {
 		t.Error(diff)
 	}
 	const delayed = "recovery_min_apply_delay = '1h'\n"
-	if got := standbyAutoConf(delayed, "", ""); !strings.HasPrefix(got, delayed) {
+	if got := buildStandbyAutoConf(delayed, "", ""); !strings.HasPrefix(got, delayed) {
 		t.Errorf("a delay is gone: %s", got)
 	}
 }

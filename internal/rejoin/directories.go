@@ -32,8 +32,8 @@ var (
 // without it come from an earlier release, which kept all of them, so they are never removed.
 const oldDataDirMark = "Z"
 
-// copyDirFor returns the directory for a copy that replaces the contents of dir.
-func copyDirFor(dir, stamp string) string {
+// backupDirFor returns the directory for a copy that replaces the contents of dir.
+func backupDirFor(dir, stamp string) string {
 	if copyDirName.MatchString(filepath.Base(dir)) {
 		dir = filepath.Dir(dir)
 	}
@@ -64,7 +64,7 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 		s.tablespaceDirs = append(s.tablespaceDirs, t.location)
 		t.localDir, t.missing = s.mapTablespace(t.location), true
 		if here, err := os.Readlink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.usesDir(here) {
-			t.localDir, t.missing = copyDirFor(here, stamp), false
+			t.localDir, t.missing = backupDirFor(here, stamp), false
 		}
 		all = append(all, t)
 		return nil

@@ -51,15 +51,15 @@ func (h *localServer) copyLocalFiles(from, to string) error {
 		if err := os.RemoveAll(filepath.Join(to, e.Name())); err != nil {
 			return err
 		}
-		if err := h.linkTree(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())); err != nil {
+		if err := h.hardLinkTree(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// linkTree copies a file or a directory tree, using hard links where possible.
-func (h *localServer) linkTree(from, to string) error {
+// hardLinkTree copies a file or a directory tree, using hard links where possible.
+func (h *localServer) hardLinkTree(from, to string) error {
 	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -175,11 +175,11 @@ func (h *localServer) removeWorkDir() {
 
 var settingLine = regexp.MustCompile(`^\s*([A-Za-z_.]+)\s*=\s*'(.*)'\s*$`)
 
-// standbyAutoConf returns the given contents of postgresql.auto.conf with primary_conninfo and
+// buildStandbyAutoConf returns the given contents of postgresql.auto.conf with primary_conninfo and
 // primary_slot_name replaced. It removes recovery targets, which would end recovery. It also
 // removes two overrides that a failover may have left: default_transaction_read_only, and a
 // recovery_min_apply_delay of 0. All other settings are kept.
-func standbyAutoConf(conf, conninfo, slot string) string {
+func buildStandbyAutoConf(conf, conninfo, slot string) string {
 	var b strings.Builder
 	for line := range strings.Lines(conf) {
 		if m := settingLine.FindStringSubmatch(line); m != nil {

@@ -125,7 +125,7 @@ func (j *job) writeStandbyConfig(data string) error {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	text := standbyAutoConf(string(conf), j.upstream.String(), j.leader.slot)
+	text := buildStandbyAutoConf(string(conf), j.upstream.String(), j.leader.slot)
 	for _, line := range j.raisedSettings {
 		text += line + "\n"
 	}

@@ -102,7 +102,7 @@ func (r *reader) readFragment(p []byte) (*record, int, error) {
 	case r.length == 0:
 		r.length = le.Uint32(r.buffer)
 		if r.length < recordHeaderSize {
-			return nil, 0, corruptAt(r.start, "record length is %d", r.length)
+			return nil, 0, newCorruptionError(r.start, "record length is %d", r.length)
 		}
 		return nil, len(p), nil
 	case r.startedEarlier:
@@ -124,14 +124,14 @@ func (r *reader) discardFragments() {
 // first bytes or all of them, and crc covers all bytes after the record header.
 func (r *reader) finishRecord(data []byte, crc uint32) (*record, error) {
 	if crc32.Update(crc, castagnoli, data[:recordCRCOffset]) != le.Uint32(data[recordCRCOffset:]) {
-		return nil, corruptAt(r.start, "record has an incorrect CRC")
+		return nil, newCorruptionError(r.start, "record has an incorrect CRC")
 	}
 	if prev := le.Uint64(data[8:]); prev >= r.start || r.previous != 0 && prev != r.previous {
-		return nil, corruptAt(r.start, "record has the incorrect previous LSN %s", lsn.LSN(prev))
+		return nil, newCorruptionError(r.start, "record has the incorrect previous LSN %s", lsn.LSN(prev))
 	}
 	rec := &r.record
 	if !rec.parse(data, r.format) {
-		return nil, corruptAt(r.start, "record has invalid block headers")
+		return nil, newCorruptionError(r.start, "record has invalid block headers")
 	}
 	r.previous = r.start
 	r.skipTo = alignUp(r.next, recordAlignment)
@@ -173,13 +173,13 @@ func (r *reader) beginPage(header []byte, address uint64) error {
 	long := len(header) == longPageHeaderSize
 	switch {
 	case magic == 0 || magic != r.format.magic:
-		return corruptAt(address, "page has the magic number 0x%04X", magic)
+		return newCorruptionError(address, "page has the magic number 0x%04X", magic)
 	case flags&^pageAllFlags != 0 || long != (flags&pageLongHeader != 0):
-		return corruptAt(address, "page has the flags 0x%04X", flags)
+		return newCorruptionError(address, "page has the flags 0x%04X", flags)
 	case le.Uint64(header[8:]) != address:
-		return corruptAt(address, "page has the address %s", lsn.LSN(le.Uint64(header[8:])))
+		return newCorruptionError(address, "page has the address %s", lsn.LSN(le.Uint64(header[8:])))
 	case long && (uint64(le.Uint32(header[32:])) != r.segmentSize || uint64(le.Uint32(header[36:])) != r.blockSize):
-		return corruptAt(address, "segment size is %d and block size is %d, expected %d and %d",
+		return newCorruptionError(address, "segment size is %d and block size is %d, expected %d and %d",
 			le.Uint32(header[32:]), le.Uint32(header[36:]), r.segmentSize, r.blockSize)
 	}
 	if flags&pageOverwrites != 0 {
@@ -194,7 +194,7 @@ func (r *reader) beginPage(header []byte, address uint64) error {
 		r.length, r.startedEarlier = remaining, true
 	}
 	if want := r.length - r.received; remaining != want {
-		return corruptAt(address, "page continues a record with %d bytes, expected %d", remaining, want)
+		return newCorruptionError(address, "page continues a record with %d bytes, expected %d", remaining, want)
 	}
 	return nil
 }
@@ -202,6 +202,6 @@ func (r *reader) beginPage(header []byte, address uint64) error {
 // alignUp rounds n up to a multiple of unit, which is a power of two.
 func alignUp(n, unit uint64) uint64 { return (n + unit - 1) &^ (unit - 1) }
 
-func corruptAt(at uint64, format string, args ...any) error {
+func newCorruptionError(at uint64, format string, args ...any) error {
 	return fmt.Errorf("%w at %s: %s", ErrCorrupt, lsn.LSN(at), fmt.Sprintf(format, args...))
 }

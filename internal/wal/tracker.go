@@ -65,13 +65,13 @@ func (t *tracker) widenXID(xid uint32) uint64 {
 // apply processes one record and returns the commit to report for it, if any.
 func (t *tracker) apply(rec *record, f *format) *Commit {
 	if rec.startedEarlier {
-		c := t.applyUnknown(rec)
+		c := t.applyUnknownRecord(rec)
 		c.Invalidates = true // the unknown record may have been a commit record of any kind
 		return c
 	}
 	switch rec.manager {
 	case rmHeap, rmHeap2:
-		return t.applyHeap(rec)
+		return t.applyHeapRecord(rec)
 	case rmTransaction:
 		return t.applyTransaction(rec, f)
 	case rmBtree, rmHash, rmGin, rmGist, rmSPGist, rmBRIN, rmSequence,
@@ -83,7 +83,7 @@ func (t *tracker) apply(rec *record, f *format) *Commit {
 	case rmXLOG:
 		switch rec.info & typeMask {
 		case xlogUnusedC0, xlogUnusedF0:
-			return t.applyUnknown(rec)
+			return t.applyUnknownRecord(rec)
 		case xlogPageImage:
 			t.recordDatabase(rec)
 		}
@@ -100,7 +100,7 @@ func (t *tracker) apply(rec *record, f *format) *Commit {
 		switch kind := rec.info & typeMask; {
 		case kind == standbyRunningXacts && len(rec.data) >= 20:
 			// Removes transactions that ended without an abort record.
-			t.forgetBefore(t.widenXID(le.Uint32(rec.data[16:]))) // oldestRunningXid
+			t.removeTransactionsBefore(t.widenXID(le.Uint32(rec.data[16:]))) // oldestRunningXid
 			return nil
 		case kind == standbyLock, kind == standbyInvalidations:
 			return nil
@@ -108,21 +108,21 @@ func (t *tracker) apply(rec *record, f *format) *Commit {
 	}
 	// Other records include those for databases, tablespaces and relation maps, whose changes take
 	// effect as soon as they are replayed.
-	return t.applyUnknown(rec)
+	return t.applyUnknownRecord(rec)
 }
 
-// applyUnknown handles a record that may change anything, either at once or when
+// applyUnknownRecord handles a record that may change anything, either at once or when
 // its transaction commits.
-func (t *tracker) applyUnknown(rec *record) *Commit {
+func (t *tracker) applyUnknownRecord(rec *record) *Commit {
 	if rec.xid != 0 {
-		t.findOrBegin(rec.xid).incomplete = true
+		t.findOrAddTransaction(rec.xid).incomplete = true
 	}
 	c := t.resetCommit(rec)
 	c.Incomplete = true
 	return c
 }
 
-func (t *tracker) applyHeap(rec *record) *Commit {
+func (t *tracker) applyHeapRecord(rec *record) *Commit {
 	change := Change{File: rec.file}
 	switch operation := rec.info & operationMask; {
 	case rec.manager == rmHeap2:
@@ -130,7 +130,7 @@ func (t *tracker) applyHeap(rec *record) *Commit {
 			return nil
 		}
 		if len(rec.data) < 4 {
-			return t.applyUnknown(rec)
+			return t.applyUnknownRecord(rec)
 		}
 		change.Inserts = uint32(le.Uint16(rec.data[2:]))
 	case operation == heapInsert:
@@ -143,9 +143,9 @@ func (t *tracker) applyHeap(rec *record) *Commit {
 		return nil
 	}
 	if rec.xid == 0 || !rec.hasFile {
-		return t.applyUnknown(rec)
+		return t.applyUnknownRecord(rec)
 	}
-	tx := t.findOrBegin(rec.xid)
+	tx := t.findOrAddTransaction(rec.xid)
 	tx.database = cmp.Or(tx.database, rec.file.Database)
 	t.changes -= len(tx.changes)
 	tx.changes = addChange(tx.changes, change)
@@ -157,18 +157,18 @@ func (t *tracker) applyHeap(rec *record) *Commit {
 // of its own, as table access methods of extensions do.
 func (t *tracker) recordDatabase(rec *record) {
 	if rec.xid != 0 && rec.file.Database != 0 {
-		t.findOrBegin(rec.xid).database = rec.file.Database
+		t.findOrAddTransaction(rec.xid).database = rec.file.Database
 	}
 }
 
 func (t *tracker) recordNewFile(xid uint32, file File) {
 	if xid != 0 {
-		t.findOrBegin(xid).createsStorage = true
+		t.findOrAddTransaction(xid).createsStorage = true
 		return
 	}
 	if len(t.newFiles) >= maxNewFiles {
 		clear(t.newFiles)
-		t.forgetBefore(t.newest + 1)
+		t.removeTransactionsBefore(t.newest + 1)
 	}
 	t.newFiles[file] = struct{}{}
 }
@@ -178,7 +178,7 @@ func (t *tracker) applyTransaction(rec *record, f *format) *Commit {
 	case xactCommit, xactCommitPrepared:
 		return t.applyCommit(rec, f)
 	case xactAbort, xactAbortPrepared:
-		// If the record is cut off, forgetBefore removes the remaining entries later.
+		// If the record is cut off, removeTransactionsBefore removes the remaining entries later.
 		done, _ := parseCompletion(rec, f)
 		t.endTransactions(&done, nil)
 		for b := done.droppedFiles; len(b) > 0; b = b[fileLocatorSize:] {
@@ -188,7 +188,7 @@ func (t *tracker) applyTransaction(rec *record, f *format) *Commit {
 	case xactPrepare, xactAssignment, xactInvalidations:
 		return nil // the commit record repeats the contents of these records
 	}
-	return t.applyUnknown(rec)
+	return t.applyUnknownRecord(rec)
 }
 
 func (t *tracker) applyCommit(rec *record, f *format) *Commit {
@@ -251,11 +251,11 @@ func (t *tracker) endTransaction(xid uint32, c *Commit) {
 	t.remove(wide, tx)
 }
 
-// findOrBegin returns the entry for xid, and enforces the memory limits.
-func (t *tracker) findOrBegin(xid uint32) *transaction {
+// findOrAddTransaction returns the entry for xid, and enforces the memory limits.
+func (t *tracker) findOrAddTransaction(xid uint32) *transaction {
 	wide := t.widenXID(xid)
 	if len(t.open) >= maxTransactions || t.changes >= maxChanges {
-		t.forgetBefore(t.newest + 1)
+		t.removeTransactionsBefore(t.newest + 1)
 	}
 	tx := t.find(wide)
 	if tx == nil {
@@ -277,9 +277,9 @@ func (t *tracker) find(xid uint64) *transaction {
 	return t.open[xid]
 }
 
-// forgetBefore removes all transactions whose ID is lower than the given one. If one of them
+// removeTransactionsBefore removes all transactions whose ID is lower than the given one. If one of them
 // commits later, the commit is reported as Incomplete.
-func (t *tracker) forgetBefore(horizon uint64) {
+func (t *tracker) removeTransactionsBefore(horizon uint64) {
 	t.horizon = max(t.horizon, horizon)
 	for xid, tx := range t.open {
 		if xid < horizon {

@@ -51,7 +51,7 @@ func (s *Stream) connect(ctx context.Context, target leader) (*connection, error
 		return nil, err
 	}
 	defer line.Close()
-	if err := checkSenders(ctx, line, 0, s.followerCount()); err != nil {
+	if err := checkSpareWALSender(ctx, line, 0, s.followerCount()); err != nil {
 		return nil, err
 	}
 	verify := s.o.Watch.Verifier(target.node)
@@ -63,10 +63,10 @@ func (s *Stream) connect(ctx context.Context, target leader) (*connection, error
 	stop := context.AfterFunc(ctx, func() { _ = c.Socket.Close() })
 	defer stop()
 	if err = c.verify(verify); err == nil {
-		err = checkSenders(ctx, line, c.PID, s.followerCount()) // other proxies may have connected at the same time
+		err = checkSpareWALSender(ctx, line, c.PID, s.followerCount()) // other proxies may have connected at the same time
 	}
 	if err == nil {
-		c.config, err = queryStart(ctx, line)
+		c.config, err = queryStartLSN(ctx, line)
 	}
 	if err != nil {
 		c.close()
@@ -107,10 +107,10 @@ func (c *connection) verify(check func(servers.Identity) error) error {
 func (s *Stream) openLeader(ctx context.Context, target leader) (*backend.Line, error) {
 	login := s.o.Login()
 	login.Verify = s.o.Watch.Verifier(target.node)
-	return openLine(ctx, s.o.Board.View().Nodes[target.node].Address, login)
+	return openQueryConn(ctx, s.o.Board.View().Nodes[target.node].Address, login)
 }
 
-func openLine(ctx context.Context, address string, login backend.Login) (*backend.Line, error) {
+func openQueryConn(ctx context.Context, address string, login backend.Login) (*backend.Line, error) {
 	login.Params = []wire.Param{
 		{Name: "application_name", Value: "lsnproxy"},
 		{Name: "search_path", Value: "pg_catalog,pg_temp"},
@@ -137,8 +137,8 @@ func queryNumbers(ctx context.Context, line *backend.Line, sql string, count int
 	return numbers, nil
 }
 
-// queryStart chooses where the stream starts: at the page that the leader is flushing.
-func queryStart(ctx context.Context, line *backend.Line) (wal.Config, error) {
+// queryStartLSN chooses where the stream starts: at the page that the leader is flushing.
+func queryStartLSN(ctx context.Context, line *backend.Line) (wal.Config, error) {
 	row, err := queryNumbers(ctx, line, `SELECT pg_current_wal_flush_lsn() - '0/0',
  pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size')`, 3)
 	if err != nil {
@@ -168,9 +168,9 @@ const sendersQuery = `SELECT current_setting('max_wal_senders'),
  (SELECT (rolreplication OR rolsuper)::int FROM pg_roles WHERE rolname = session_user)
 FROM pg_stat_replication`
 
-// checkSenders returns an error unless the leader has a WAL sender to spare. pid is the process ID
+// checkSpareWALSender returns an error unless the leader has a WAL sender to spare. pid is the process ID
 // of this stream's WAL sender, or 0 if it has none yet.
-func checkSenders(ctx context.Context, line *backend.Line, pid uint32, followers int) error {
+func checkSpareWALSender(ctx context.Context, line *backend.Line, pid uint32, followers int) error {
 	row, err := queryNumbers(ctx, line, fmt.Sprintf(sendersQuery, pid), 5)
 	if err != nil {
 		return err
@@ -193,8 +193,8 @@ func checkSenders(ctx context.Context, line *backend.Line, pid uint32, followers
 
 func (s *Stream) followerCount() int { return s.o.Board.View().Servers() - 1 }
 
-// watchSenders repeats checkSenders until ctx ends, or until the stream must give up its WAL sender.
-func (s *Stream) watchSenders(ctx context.Context, target leader, pid uint32) error {
+// watchSpareWALSenders repeats checkSpareWALSender until ctx ends, or until the stream must give up its WAL sender.
+func (s *Stream) watchSpareWALSenders(ctx context.Context, target leader, pid uint32) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -204,7 +204,7 @@ func (s *Stream) watchSenders(ctx context.Context, target leader, pid uint32) er
 		limited, cancel := context.WithTimeout(ctx, connectTimeout)
 		line, err := s.openLeader(limited, target)
 		if err == nil {
-			err = checkSenders(limited, line, pid, s.followerCount())
+			err = checkSpareWALSender(limited, line, pid, s.followerCount())
 			line.Close()
 		}
 		cancel()

@@ -84,15 +84,15 @@ func (r *pacedReader) Read(p []byte) (int, error) {
 func (r *pacedReader) pause() {
 	r.pace.paused.Store(true)
 	defer r.pace.paused.Store(false)
-	r.setLowWater(batchBytes)
-	defer r.setLowWater(1)
+	r.setReceiveLowWaterMark(batchBytes)
+	defer r.setReceiveLowWaterMark(1)
 	select {
 	case <-r.pace.resume:
 	case <-time.After(batchPause):
 	}
 }
 
-func (r *pacedReader) setLowWater(bytes int) {
+func (r *pacedReader) setReceiveLowWaterMark(bytes int) {
 	if socket, ok := r.socket.(syscall.Conn); ok {
 		if raw, err := socket.SyscallConn(); err == nil {
 			_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVLOWAT, bytes) })

@@ -10,17 +10,17 @@ import (
 // number of followers, and disconnects again. The status is Streaming if the stream
 // could connect. ProbeServer returns an error if the server does not accept an ordinary connection.
 func ProbeServer(ctx context.Context, address string, login backend.Login, followers int) (Status, error) {
-	line, err := openLine(ctx, address, login)
+	line, err := openQueryConn(ctx, address, login)
 	if err != nil {
 		return Status{}, err
 	}
 	defer line.Close()
-	if err := checkSenders(ctx, line, 0, followers); err != nil {
-		return statusOf(err, login.User), nil
+	if err := checkSpareWALSender(ctx, line, 0, followers); err != nil {
+		return statusFromError(err, login.User), nil
 	}
 	c, err := openReplication(ctx, address, login, defaultLimits.senderTimeout)
 	if err != nil {
-		return statusOf(err, login.User), nil
+		return statusFromError(err, login.User), nil
 	}
 	c.close()
 	return Status{State: Streaming}, nil

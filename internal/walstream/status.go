@@ -62,9 +62,9 @@ var (
 	errFarBehind     = errors.New("the stream fell too far behind the leader")
 )
 
-// statusOf returns a Status that explains why the stream has stopped or did not start. The user
+// statusFromError returns a Status that explains why the stream has stopped or did not start. The user
 // argument is the role that the stream connects as.
-func statusOf(err error, user string) Status {
+func statusFromError(err error, user string) Status {
 	status := Status{State: Unavailable, Reason: err.Error()}
 	refusal, refused := errors.AsType[*pgconn.PgError](err)
 	shortage, short := errors.AsType[*senderShortage](err)

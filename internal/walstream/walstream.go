@@ -80,7 +80,7 @@ const (
 func New(o Options) *Stream {
 	s := &Stream{o: o, toggled: make(chan struct{}, 1), limits: defaultLimits}
 	s.pace.resume = make(chan struct{}, 1)
-	s.mu.status = statusOf(errDisabled, "")
+	s.mu.status = statusFromError(errDisabled, "")
 	return s
 }
 
@@ -138,7 +138,7 @@ func (s *Stream) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		s.setStatus(statusOf(err, s.o.Login().User))
+		s.setStatus(statusFromError(err, s.o.Login().User))
 		if time.Since(began) > stableAfter || errors.Is(err, errLeaderChanged) {
 			retry = minRetryDelay
 		}
@@ -217,7 +217,7 @@ func (s *Stream) streamFromLeader(ctx context.Context, target leader) error {
 	c, err := s.connect(ctx, target)
 	if err == nil {
 		var checker sync.WaitGroup
-		checker.Go(func() { cancel(s.watchSenders(ctx, target, c.PID)) })
+		checker.Go(func() { cancel(s.watchSpareWALSenders(ctx, target, c.PID)) })
 		err = s.receive(ctx, c)
 		c.close()
 		cancel(err)

@@ -101,46 +101,46 @@ type conversion struct {
 	notes    []string // other differences
 }
 
-func (c *conversion) refuse(what, why string) { c.refusals = append(c.refusals, what+": "+why) }
+func (c *conversion) addRefusal(what, why string) { c.refusals = append(c.refusals, what+": "+why) }
 
-func (c *conversion) note(what, why string) { c.notes = append(c.notes, what+": "+why) }
+func (c *conversion) addNote(what, why string) { c.notes = append(c.notes, what+": "+why) }
 
-// take returns a setting and marks it as handled.
-func (c *conversion) take(key string) (value string, isSet bool) {
+// consumeSetting returns a setting and marks it as handled.
+func (c *conversion) consumeSetting(key string) (value string, isSet bool) {
 	delete(c.remaining, key)
 	value, isSet = c.from.Settings[key]
 	return value, isSet
 }
 
-// takeText returns a setting whose value is free text.
-func (c *conversion) takeText(key, fallback string) string {
-	value, isSet := c.take(key)
+// consumeTextSetting returns a setting whose value is free text.
+func (c *conversion) consumeTextSetting(key, fallback string) string {
+	value, isSet := c.consumeSetting(key)
 	if !isSet {
 		return fallback
 	}
 	if pgbouncer.Unquote(value) != value {
-		c.refuse(key+" = "+value, "PgBouncer reads quotes and no-break spaces as part of the value; remove them")
+		c.addRefusal(key+" = "+value, "PgBouncer reads quotes and no-break spaces as part of the value; remove them")
 	}
 	return value
 }
 
-// takePath returns a setting that names a file, as an absolute path.
-func (c *conversion) takePath(key string) string {
-	if name := c.takeText(key, ""); name != "" {
+// consumePathSetting returns a setting that names a file, as an absolute path.
+func (c *conversion) consumePathSetting(key string) string {
+	if name := c.consumeTextSetting(key, ""); name != "" {
 		return c.options.resolvePath(name)
 	}
 	return ""
 }
 
-// takeKeyword returns a setting that must be one of the keywords, in any case. The first keyword
+// consumeKeywordSetting returns a setting that must be one of the keywords, in any case. The first keyword
 // is PgBouncer's default.
-func (c *conversion) takeKeyword(key string, keywords ...string) string {
-	value, isSet := c.take(key)
+func (c *conversion) consumeKeywordSetting(key string, keywords ...string) string {
+	value, isSet := c.consumeSetting(key)
 	if word := strings.ToLower(pgbouncer.Unquote(value)); slices.Contains(keywords, word) {
 		return word
 	}
 	if isSet {
-		c.refuse(key+" = "+value, "want one of "+strings.Join(keywords, ", "))
+		c.addRefusal(key+" = "+value, "want one of "+strings.Join(keywords, ", "))
 	}
 	return keywords[0]
 }

@@ -41,35 +41,35 @@ var catalogQuery = regexp.MustCompile(`(?i)^select\s+(\w|\s|[,<>=]|now\(\))+\sfr
 // convertAuth sets the sections auth, console and monitor.
 func (c *conversion) convertAuth() {
 	a := &c.access
-	a.authType = c.takeKeyword("auth_type", "md5", "scram-sha-256", "plain", "cert", "hba", "trust", "any")
-	a.authUser, a.authDBName = c.takeText("auth_user", ""), c.takeText("auth_dbname", "")
-	a.authQuery = c.takeText("auth_query", defaultAuthQuery)
+	a.authType = c.consumeKeywordSetting("auth_type", "md5", "scram-sha-256", "plain", "cert", "hba", "trust", "any")
+	a.authUser, a.authDBName = c.consumeTextSetting("auth_user", ""), c.consumeTextSetting("auth_dbname", "")
+	a.authQuery = c.consumeTextSetting("auth_query", defaultAuthQuery)
 	a.looksUp = slices.ContainsFunc(c.from.Databases, func(d pgbouncer.Entry) bool { return a.lookupUser(d) != "" })
 	// listed_users_only also applies to the console, for which PgBouncer runs auth_query only in
 	// auth_dbname.
 	a.listedUsersOnly = a.authType != "any" && (a.authUser == "" || a.authDBName == "")
 
 	c.convertConsole()
-	if hbaFile := c.takePath("auth_hba_file"); a.authType == "hba" {
-		c.put("auth.method", "reject")
+	if hbaFile := c.consumePathSetting("auth_hba_file"); a.authType == "hba" {
+		c.setOutputKey("auth.method", "reject")
 		c.convertHBA(hbaFile)
 	} else {
-		c.put("auth.method", c.convertMethod("auth_type = "+a.authType, a.authType))
+		c.setOutputKey("auth.method", c.convertMethod("auth_type = "+a.authType, a.authType))
 	}
 	if len(c.rules) > 0 {
-		c.put("auth.rules", c.rules)
+		c.setOutputKey("auth.rules", c.rules)
 	}
 	c.convertUserlist()
-	c.put("auth.listed_users_only", a.listedUsersOnly)
-	c.put("auth.listed_databases_only", true)
+	c.setOutputKey("auth.listed_users_only", a.listedUsersOnly)
+	c.setOutputKey("auth.listed_databases_only", true)
 	if a.looksUp {
 		c.convertLookup()
 	} else {
-		c.put("auth.lookup", "off")
+		c.setOutputKey("auth.lookup", "off")
 		c.convertMonitor(c.monitorCandidates())
 	}
-	c.put("replication.max_connections", 0)
-	c.note("replication connections", "they are refused, as by PgBouncer before 1.23; raise replication.max_connections to allow them")
+	c.setOutputKey("replication.max_connections", 0)
+	c.addNote("replication connections", "they are refused, as by PgBouncer before 1.23; raise replication.max_connections to allow them")
 }
 
 // convertMethod returns the lsnproxy authentication method that admits the same clients as the
@@ -80,36 +80,36 @@ func (c *conversion) convertMethod(what, method string) string {
 	case "any":
 		return "trust"
 	case "plain", "password":
-		c.note(what, "clients authenticate with the same passwords by md5 or SCRAM, not in cleartext. "+
+		c.addNote(what, "clients authenticate with the same passwords by md5 or SCRAM, not in cleartext. "+
 			"This also works for users with a SCRAM secret, whom PgBouncer accepts but may then fail to log in to the server")
 		return "md5"
 	case "trust", "cert", "peer":
 		c.access.passwordless = true
 		if c.access.looksUp {
-			c.refuse(what, "with auth_user, PgBouncer admits only the users that auth_query returns, and lsnproxy does not run the query for the method "+
+			c.addRefusal(what, "with auth_user, PgBouncer admits only the users that auth_query returns, and lsnproxy does not run the query for the method "+
 				method+"; list the users in auth_file and remove auth_user")
 		}
 		if method == "cert" {
-			c.note(what, "lsnproxy compares the user name with the common name of the certificate, not with its alternative names; see users[].certificates")
+			c.addNote(what, "lsnproxy compares the user name with the common name of the certificate, not with its alternative names; see users[].certificates")
 		}
 	}
 	return method
 }
 
 func (c *conversion) convertConsole() {
-	admins, watchers := splitList(c.takeText("admin_users", "")), splitList(c.takeText("stats_users", ""))
+	admins, watchers := splitList(c.consumeTextSetting("admin_users", "")), splitList(c.consumeTextSetting("stats_users", ""))
 	if slices.Contains(admins, "*") || slices.Contains(watchers, "*") {
-		c.refuse("admin_users and stats_users", "* is a user name for PgBouncer and a wildcard for lsnproxy; remove it")
+		c.addRefusal("admin_users and stats_users", "* is a user name for PgBouncer and a wildcard for lsnproxy; remove it")
 	}
 	if c.access.authType == "any" { // PgBouncer then lets every user name read the console
 		watchers = []string{"*"}
 	}
-	c.put("console.database", config.PgBouncerConsole)
+	c.setOutputKey("console.database", config.PgBouncerConsole)
 	if len(admins) > 0 {
-		c.put("console.users", admins)
+		c.setOutputKey("console.users", admins)
 	}
 	if len(watchers) > 0 {
-		c.put("console.watchers", watchers)
+		c.setOutputKey("console.watchers", watchers)
 	}
 	if _, hasWildcard := c.findDatabase(config.PgBouncerConsole); hasWildcard && len(admins)+len(watchers) == 0 {
 		// Without a console, the wildcard database entry would match the name of PgBouncer's
@@ -120,7 +120,7 @@ func (c *conversion) convertConsole() {
 
 // convertUserlist sets auth.file, if lsnproxy reads the same users from it as PgBouncer.
 func (c *conversion) convertUserlist() {
-	file := c.takePath("auth_file")
+	file := c.consumePathSetting("auth_file")
 	if c.options.Userlist != "" {
 		file = absolutePath(c.options.Userlist)
 	}
@@ -129,30 +129,30 @@ func (c *conversion) convertUserlist() {
 		return
 	case file == "":
 		if !c.access.looksUp {
-			c.refuse("auth_file", "neither it nor auth_user is set, so no client can log in; pass the user list as the second argument")
+			c.addRefusal("auth_file", "neither it nor auth_user is set, so no client can log in; pass the user list as the second argument")
 		}
 		return
 	}
-	c.put("auth.file", file)
+	c.setOutputKey("auth.file", file)
 	text, err := os.ReadFile(file)
 	if err != nil {
-		c.refuse("auth_file", err.Error()+"; pass the user list as the second argument")
+		c.addRefusal("auth_file", err.Error()+"; pass the user list as the second argument")
 		return
 	}
 	if err = pgbouncer.CheckUserlist(text); err == nil {
 		c.access.secrets, err = auth.ParseUserlist(text)
 	}
 	if err != nil {
-		c.refuse("auth_file "+file, err.Error())
+		c.addRefusal("auth_file "+file, err.Error())
 	}
 	for _, user := range sortedNames(c.access.secrets) {
 		switch a := &c.access; {
 		case a.secrets[user] != "":
 		case a.looksUp:
-			c.refuse("auth_file", "PgBouncer refuses "+user+", whose password is empty, and lsnproxy would look the password up; "+
+			c.addRefusal("auth_file", "PgBouncer refuses "+user+", whose password is empty, and lsnproxy would look the password up; "+
 				"set the password, or remove the line to accept that")
 		case a.authType == "scram-sha-256", a.authType == "hba":
-			c.note("auth_file", "the password of "+user+" is empty; PgBouncer can accept that with scram-sha-256, and lsnproxy, like PostgreSQL, does not")
+			c.addNote("auth_file", "the password of "+user+" is empty; PgBouncer can accept that with scram-sha-256, and lsnproxy, like PostgreSQL, does not")
 		}
 	}
 }
@@ -191,7 +191,7 @@ func (c *conversion) convertLookup() {
 		if name := cmp.Or(d.Parameters["auth_dbname"], a.authDBName); name != "" {
 			var found bool
 			if database, found = c.findDatabase(name); !found {
-				c.refuse("database "+d.Name, "auth_dbname "+name+" has no entry in [databases]")
+				c.addRefusal("database "+d.Name, "auth_dbname "+name+" has no entry in [databases]")
 			}
 		}
 		users, queries = append(users, a.lookupUser(d)), append(queries, cmp.Or(d.Parameters["auth_query"], a.authQuery))
@@ -205,18 +205,18 @@ func (c *conversion) convertLookup() {
 	query := queries[0]
 	switch {
 	case differ(users), differ(queries):
-		c.refuse("auth_user and auth_query", "they differ between databases, and lsnproxy runs one query as one role; use the same for all entries")
+		c.addRefusal("auth_user and auth_query", "they differ between databases, and lsnproxy runs one query as one role; use the same for all entries")
 	case !strings.Contains(query, "$1"):
-		c.refuse("auth_query", "want a query in which $1 is the user name")
+		c.addRefusal("auth_query", "want a query in which $1 is the user name")
 	case catalogQuery.MatchString(query):
 	case differ(databases), databases[0] == "":
-		c.refuse("auth_query", "PgBouncer runs it in each client's database, and lsnproxy in one; if it returns the same in all of them, set auth_dbname")
+		c.addRefusal("auth_query", "PgBouncer runs it in each client's database, and lsnproxy in one; if it returns the same in all of them, set auth_dbname")
 	case forced:
-		c.refuse("auth_query", "with user= it can admit names that are not roles, and lsnproxy looks up only roles; list those users in auth_file")
+		c.addRefusal("auth_query", "with user= it can admit names that are not roles, and lsnproxy looks up only roles; list those users in auth_file")
 	default:
-		c.note("auth_query", "lsnproxy admits a name that it returns only if a role has that name")
+		c.addNote("auth_query", "lsnproxy admits a name that it returns only if a role has that name")
 	}
-	c.put("auth.lookup", query)
+	c.setOutputKey("auth.lookup", query)
 	c.convertMonitor([]monitorLogin{{user: users[0], database: cmp.Or(databases...)}})
 }
 
@@ -269,19 +269,19 @@ func (c *conversion) convertMonitor(candidates []monitorLogin) {
 	case o.MonitorUser != "":
 		login.user, login.password = o.MonitorUser, ""
 	case o.MonitorPasswordFile != "":
-		c.refuse("--monitor-password-file", "it needs --monitor-user")
+		c.addRefusal("--monitor-password-file", "it needs --monitor-user")
 	case i >= 0:
-		c.note("monitor.user", "the proxy monitors the servers as "+login.user+"; give it a role of its own as docs/privileges.md describes")
+		c.addNote("monitor.user", "the proxy monitors the servers as "+login.user+"; give it a role of its own as docs/privileges.md describes")
 	case len(candidates) > 0 || len(c.refusals) == 0: // with no candidates and an earlier refusal, the missing login is only a consequence of that refusal
-		c.refuse("monitor.user", "lsnproxy needs a role with a plain password to monitor the servers, and these files contain none; "+
+		c.addRefusal("monitor.user", "lsnproxy needs a role with a plain password to monitor the servers, and these files contain none; "+
 			"pass --monitor-user and --monitor-password-file")
 	}
-	c.putText("monitor.user", login.user)
-	c.putText("monitor.password", login.password)
+	c.setOutputText("monitor.user", login.user)
+	c.setOutputText("monitor.password", login.password)
 	if file := c.options.MonitorPasswordFile; file != "" {
-		c.put("monitor.password_file", absolutePath(file))
+		c.setOutputKey("monitor.password_file", absolutePath(file))
 	}
-	c.putText("monitor.database", login.database)
+	c.setOutputText("monitor.database", login.database)
 }
 
 // passwordKind returns auth.Password, auth.MD5, auth.SCRAM, or "" for an empty password.

@@ -20,10 +20,10 @@ func (c *conversion) convertDatabases() {
 		what, user := "database "+d.Name, d.Parameters["user"]
 		switch {
 		case d.Name == config.PgBouncerConsole:
-			c.refuse(what, "this name is reserved for the console; remove the entry")
+			c.addRefusal(what, "this name is reserved for the console; remove the entry")
 			continue
 		case c.access.authType == "any" && user == "":
-			c.refuse(what, "with auth_type = any PgBouncer refuses all clients of an entry without user=; add it or remove the entry")
+			c.addRefusal(what, "with auth_type = any PgBouncer refuses all clients of an entry without user=; add it or remove the entry")
 			continue
 		}
 		entry := appendEntry(list, d.Name)
@@ -42,7 +42,7 @@ func (c *conversion) convertDatabases() {
 		c.checkSQL(what+": connect_query", d.Parameters["connect_query"])
 		c.convertParameters(entry, what, d, "host", "port", "dbname", "user", "password", "auth_user", "auth_dbname", "auth_query", "connect_query")
 	}
-	c.put("databases", list)
+	c.setOutputKey("databases", list)
 }
 
 func (c *conversion) convertForcedUser(entry *yaml.Node, d pgbouncer.Entry) {
@@ -50,10 +50,10 @@ func (c *conversion) convertForcedUser(entry *yaml.Node, d pgbouncer.Entry) {
 	appendKey(entry, "user", user)
 	if password != "" {
 		appendKey(entry, "password", password)
-		c.note(what, "its password is in the output; restrict the permissions of the file, or use password_file")
+		c.addNote(what, "its password is in the output; restrict the permissions of the file, or use password_file")
 	}
 	if passwordKind(password) == auth.SCRAM {
-		c.refuse(what, "password= is a SCRAM secret, which cannot log in to a server; give the plain password")
+		c.addRefusal(what, "password= is a SCRAM secret, which cannot log in to a server; give the plain password")
 	}
 }
 
@@ -66,9 +66,9 @@ func (c *conversion) convertUsers() {
 		// log in.
 		if _, listed := c.access.secrets[u.Name]; !listed && c.access.listedUsersOnly {
 			if c.access.passwordless {
-				c.refuse(what, "it is in [users] but not in auth_file, and only older versions of PgBouncer admit it; add it to auth_file or remove it")
+				c.addRefusal(what, "it is in [users] but not in auth_file, and only older versions of PgBouncer admit it; add it to auth_file or remove it")
 			} else if c.access.looksUp {
-				c.note(what, "its pool settings are left out, because an entry in users would admit it where only the users of auth_file may log in")
+				c.addNote(what, "its pool settings are left out, because an entry in users would admit it where only the users of auth_file may log in")
 				c.convertParameters(&yaml.Node{}, what, u)
 				continue
 			}
@@ -76,7 +76,7 @@ func (c *conversion) convertUsers() {
 		c.convertParameters(appendEntry(list, u.Name), what, u)
 	}
 	if len(list.Content) > 0 {
-		c.put("users", list)
+		c.setOutputKey("users", list)
 	}
 }
 
@@ -105,7 +105,7 @@ func (c *conversion) convertParameters(entry *yaml.Node, what string, from pgbou
 		}
 		converted, ok := c.convertValue(fmt.Sprintf("%s: %s=%s", what, key, value), value, p)
 		if written[p.Key] {
-			c.refuse(what+": "+key, "another parameter of this entry sets the same limit; remove one")
+			c.addRefusal(what+": "+key, "another parameter of this entry sets the same limit; remove one")
 		} else if inner, inPool := strings.CutPrefix(p.Key, "pool."); ok && inPool {
 			appendKey(ensureSection(entry, "pool"), inner, converted)
 		} else if ok {

@@ -13,19 +13,19 @@ import (
 // lsnproxy reads that as PostgreSQL does, and would apply the lines that PgBouncer skips.
 func (c *conversion) convertHBA(file string) {
 	if file == "" {
-		c.refuse("auth_type = hba", "it needs auth_hba_file")
+		c.addRefusal("auth_type = hba", "it needs auth_hba_file")
 		return
 	}
 	lines, err := pgbouncer.ParseHBA(file, os.ReadFile)
 	if err != nil {
-		c.refuse("auth_hba_file", err.Error())
+		c.addRefusal("auth_hba_file", err.Error())
 		return
 	}
-	c.note("auth_hba_file", "its lines are now auth.rules; lsnproxy does not read the file")
+	c.addNote("auth_hba_file", "its lines are now auth.rules; lsnproxy does not read the file")
 	for _, l := range lines {
 		what := fmt.Sprintf("auth_hba_file: line %d", l.Number)
 		if l.Ignored != "" {
-			c.note(what, "it is left out, as PgBouncer does not apply it: "+l.Ignored)
+			c.addNote(what, "it is left out, as PgBouncer does not apply it: "+l.Ignored)
 			continue
 		}
 		method := l.Method
@@ -55,7 +55,7 @@ func (c *conversion) convertHBANames(what string, tokens []pgbouncer.Token, keyw
 		isSpecial := t.Text == "" || strings.ContainsAny(t.Text[:1], "+@/") ||
 			slices.Contains([]string{"all", "sameuser", "samerole", "samegroup", "replication"}, t.Text)
 		if isSpecial && !isKeyword {
-			c.refuse(what, fmt.Sprintf("auth.rules cannot match %q as PgBouncer does", t.Text))
+			c.addRefusal(what, fmt.Sprintf("auth.rules cannot match %q as PgBouncer does", t.Text))
 		}
 		names = append(names, t.Text)
 	}

@@ -10,8 +10,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// put sets the key with the given dotted path in the output.
-func (c *conversion) put(path string, value any) {
+// setOutputKey sets the key with the given dotted path in the output.
+func (c *conversion) setOutputKey(path string, value any) {
 	at := &c.root
 	names := strings.Split(path, ".")
 	for _, name := range names[:len(names)-1] {

@@ -15,9 +15,9 @@ import (
 func (c *conversion) convertValue(what, value string, how config.KeyMapping) (converted any, ok bool) {
 	converted, err := how.Convert(pgbouncer.Unquote(value))
 	if _, harmless := errors.AsType[config.HarmlessError](err); harmless {
-		c.note(what, err.Error())
+		c.addNote(what, err.Error())
 	} else if err != nil {
-		c.refuse(what, err.Error())
+		c.addRefusal(what, err.Error())
 	}
 	return converted, err == nil
 }
@@ -25,14 +25,14 @@ func (c *conversion) convertValue(what, value string, how config.KeyMapping) (co
 // convertPlainSettings converts the settings that become one key each.
 func (c *conversion) convertPlainSettings() {
 	for _, s := range config.PgBouncerSettings {
-		value, isSet := c.take(s.Name)
+		value, isSet := c.consumeSetting(s.Name)
 		if !isSet {
 			if value = s.Default; value == "" {
 				continue
 			}
 		}
 		if converted, ok := c.convertValue(s.Name+" = "+value, value, s.KeyMapping); ok {
-			c.put(s.Key, converted)
+			c.setOutputKey(s.Key, converted)
 		}
 	}
 }
@@ -41,20 +41,20 @@ func (c *conversion) convertPlainSettings() {
 // each one, unless the setting is known not to affect who can log in or write.
 func (c *conversion) checkRemainingSettings() {
 	for _, key := range []string{"server_reset_query", "server_check_query"} {
-		if sql, _ := c.take(key); sql != "<empty>" {
+		if sql, _ := c.consumeSetting(key); sql != "<empty>" {
 			c.checkSQL(key, sql)
 		}
 	}
-	if value, isSet := c.take("disable_pqexec"); isSet {
+	if value, isSet := c.consumeSetting("disable_pqexec"); isSet {
 		if n, err := config.ParsePgBouncerInt(value); err != nil || n != 0 {
-			c.refuse("disable_pqexec = "+value, "lsnproxy cannot disable the simple query protocol")
+			c.addRefusal("disable_pqexec = "+value, "lsnproxy cannot disable the simple query protocol")
 		}
 	}
 	for _, key := range sortedNames(c.remaining) {
 		c.checkUnconverted(key, key, c.remaining[key])
 	}
 	if c.from.Peers > 0 {
-		c.note("[peers]", "proxies that share a cluster section forward cancel requests to each other")
+		c.addNote("[peers]", "proxies that share a cluster section forward cancel requests to each other")
 	}
 }
 
@@ -63,9 +63,9 @@ func (c *conversion) checkRemainingSettings() {
 func (c *conversion) checkUnconverted(what, key, value string) {
 	switch why, known := config.PgBouncerNotes[key]; {
 	case !known:
-		c.refuse(what, "convert does not know this name, so it cannot tell how it affects access; correct or remove it")
+		c.addRefusal(what, "convert does not know this name, so it cannot tell how it affects access; correct or remove it")
 	case why != "" && value != "":
-		c.note(what+" = "+value, why)
+		c.addNote(what+" = "+value, why)
 	}
 }
 
@@ -84,9 +84,9 @@ func (c *conversion) checkSQL(what, sql string) {
 		switch statement = strings.TrimSpace(statement); {
 		case resetSQL.MatchString(statement):
 		case tuningSQL.MatchString(statement):
-			c.note(what, "lsnproxy does not run "+statement+"; use ALTER DATABASE ... SET or ALTER ROLE ... SET")
+			c.addNote(what, "lsnproxy does not run "+statement+"; use ALTER DATABASE ... SET or ALTER ROLE ... SET")
 		default:
-			c.refuse(what, "lsnproxy does not run this SQL, which may restrict what sessions can do; "+
+			c.addRefusal(what, "lsnproxy does not run this SQL, which may restrict what sessions can do; "+
 				"replace it with ALTER DATABASE ... SET or ALTER ROLE ... SET, and remove it")
 			return
 		}

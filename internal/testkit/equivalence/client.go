@@ -53,7 +53,7 @@ func (c *client) runStep(step Step) (lines []string, err error) {
 	if c.sortsParameters {
 		sortParameters(received)
 	}
-	return append(lines, hoistNotifications(received, c.session)...), err
+	return append(lines, moveNotificationsFirst(received, c.session)...), err
 }
 
 // newStartup returns a startup packet for the user postgres and the database postgres.
@@ -172,11 +172,11 @@ func (c *client) readMessage() (string, error) {
 	return c.normalizer.formatMessage(head[0], body), nil
 }
 
-// hoistNotifications moves the notifications from other sessions to the front of a response. A
+// moveNotificationsFirst moves the notifications from other sessions to the front of a response. A
 // server sends them either while it is idle or at the end of the next request, so their position is
 // a race even without a proxy. The session's own notifications keep their position. Each payload
 // starts with the sender's session number.
-func hoistNotifications(lines []string, session int) []string {
+func moveNotificationsFirst(lines []string, session int) []string {
 	foreign := func(line string) bool {
 		return strings.HasPrefix(line, "A ") && !strings.Contains(line, fmt.Sprintf(`\x00from %d`, session))
 	}

@@ -78,20 +78,20 @@ var allTopics = []topic{
 	{"simple", 20, (*generator).genSimpleQuery},
 	{"extended", 30, (*generator).genExtendedQuery},
 	{"pipeline", 20, (*generator).genMessageMix},
-	{"transaction", 22, sqlTopic(transactions)},
+	{"transaction", 22, newSQLGenerator(transactions)},
 	{"readonly", 5, (*generator).genReadOnly},
 	{"copy", 6, (*generator).genCopy},
 	{"function", 3, (*generator).genFunctionCall},
 	{"malformed", 3, (*generator).genMalformed},
-	{"cursor", 6, sqlTopic(cursors)},
-	{"settings", 12, sqlTopic(settings)},
-	{"prepare", 6, sqlTopic(prepares)},
-	{"temporary", 4, sqlTopic(temporaries)},
-	{"notify", 4, sqlTopic(notifies)},
-	{"locks", 2, sqlTopic(locks)},
-	{"sequence", 3, sqlTopic(sequences)},
-	{"objects", 2, sqlTopic(largeObjects)},
-	{"discard", 1, sqlTopic(discards)},
+	{"cursor", 6, newSQLGenerator(cursors)},
+	{"settings", 12, newSQLGenerator(settings)},
+	{"prepare", 6, newSQLGenerator(prepares)},
+	{"temporary", 4, newSQLGenerator(temporaries)},
+	{"notify", 4, newSQLGenerator(notifies)},
+	{"locks", 2, newSQLGenerator(locks)},
+	{"sequence", 3, newSQLGenerator(sequences)},
+	{"objects", 2, newSQLGenerator(largeObjects)},
+	{"discard", 1, newSQLGenerator(discards)},
 	{"anew", 1, (*generator).genReconnect},
 }
 
@@ -110,20 +110,20 @@ func (s *generator) nextSteps(topics []topic) [][]message {
 	panic("bug: weights")
 }
 
-// oneStep returns a list with a single step that sends messages.
-func oneStep(messages ...message) [][]message { return [][]message{messages} }
+// singleStepList returns a list with a single step that sends messages.
+func singleStepList(messages ...message) [][]message { return [][]message{messages} }
 
 func newQuery(sql string) message { return message{wire.Query, sql + "\x00"} }
 
-// sqlTopic returns a generator function that sends one of texts, with the simple or the extended
+// newSQLGenerator returns a generator function that sends one of texts, with the simple or the extended
 // protocol.
-func sqlTopic(texts []string) func(*generator) [][]message {
+func newSQLGenerator(texts []string) func(*generator) [][]message {
 	return func(s *generator) [][]message {
 		sql := s.pickSQL(texts)
 		if s.IntN(3) > 0 {
-			return oneStep(newQuery(sql))
+			return singleStepList(newQuery(sql))
 		}
-		return oneStep(append(s.parseBindExecute("", sql, nil), message{wire.Sync, ""})...)
+		return singleStepList(append(s.parseBindExecute("", sql, nil), message{wire.Sync, ""})...)
 	}
 }
 
@@ -135,11 +135,11 @@ func (s *generator) genReadOnly() [][]message {
 	if s.IntN(3) == 0 {
 		begin, lists = "start transaction isolation level repeatable read, read only", [][]string{followerStatements, cursors[:2], {"fetch %d from c", "close c"}}
 	}
-	steps := sqlTopic([]string{begin})(s)
+	steps := newSQLGenerator([]string{begin})(s)
 	for range s.IntN(6) {
-		steps = append(steps, sqlTopic(pick(s, lists))(s)...)
+		steps = append(steps, newSQLGenerator(pick(s, lists))(s)...)
 	}
-	return append(steps, sqlTopic([]string{"commit", "rollback", "commit and chain; rollback"})(s)...)
+	return append(steps, newSQLGenerator([]string{"commit", "rollback", "commit and chain; rollback"})(s)...)
 }
 
 // pickSQL picks one of texts and fills in its placeholders: %s is a setting and %v a value for it,
@@ -193,12 +193,12 @@ func (s *generator) genSimpleQuery() [][]message {
 			texts = append(texts, s.pickSQL(transactions))
 		}
 	}
-	return oneStep(newQuery(strings.Join(texts, "; ")))
+	return singleStepList(newQuery(strings.Join(texts, "; ")))
 }
 
 // genReconnect generates a startup packet, which replaces the session with a new session.
 func (s *generator) genReconnect() [][]message {
-	return oneStep(newStartup(pick(s, [][]string{
+	return singleStepList(newStartup(pick(s, [][]string{
 		nil, nil,
 		{"application_name", "anew"},
 		{"application_name", "of " + fmt.Sprint(s.session), "options", "-c work_mem=3MB -c eq.mine=brought --bytea-output=escape"},

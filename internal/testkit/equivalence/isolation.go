@@ -20,19 +20,19 @@ const (
 var optionalTopics = []topic{
 	{Pipelining, 20, (*generator).genPipelinedBatches},
 	{Events, 3, (*generator).genEvent},
-	{Shadowing, 40, (*generator).genShadowing},
+	{Shadowing, 40, (*generator).genNameShadowing},
 	{Hidden, 30, (*generator).genHiddenState},
 	{Logins, 4, (*generator).genLogin},
 }
 
 // genPipelinedBatches sends several batches without waiting for their responses.
 func (s *generator) genPipelinedBatches() [][]message {
-	kinds := []func(*generator) [][]message{(*generator).genSimpleQuery, (*generator).genExtendedQuery, (*generator).genExtendedQuery, sqlTopic(transactions), sqlTopic(settings)}
+	kinds := []func(*generator) [][]message{(*generator).genSimpleQuery, (*generator).genExtendedQuery, (*generator).genExtendedQuery, newSQLGenerator(transactions), newSQLGenerator(settings)}
 	var all []message
 	for range 2 + s.IntN(6) {
 		all = append(all, slices.Concat(pick(s, kinds)(s)...)...)
 	}
-	return oneStep(all...)
+	return singleStepList(all...)
 }
 
 // genEvent generates a take-over or a reload. In the last of its variants, an open transaction
@@ -41,9 +41,9 @@ func (s *generator) genPipelinedBatches() [][]message {
 func (s *generator) genEvent() [][]message {
 	switch s.IntN(4) {
 	case 0, 1:
-		return oneStep(Reload.message())
+		return singleStepList(Reload.message())
 	case 2:
-		return oneStep(TakeOver.message())
+		return singleStepList(TakeOver.message())
 	}
 	return [][]message{{newQuery("begin")}, {TakeOver.message()}, append([]message{newQuery("commit")}, s.genPipelinedBatches()[0]...)}
 }
@@ -66,13 +66,13 @@ var shadowUses = []string{
 	"select origin from shade for share",
 }
 
-// genShadowing changes what a name resolves to, or prepares a statement that uses the name and runs
+// genNameShadowing changes what a name resolves to, or prepares a statement that uses the name and runs
 // it once. The statement is not run again, because a server resolves the names of an older
 // statement again only when its plan happens to be invalidated. A named statement stays prepared,
 // so that a proxy could share it with a later Parse.
-func (s *generator) genShadowing() [][]message {
+func (s *generator) genNameShadowing() [][]message {
 	if s.IntN(5) < 2 {
-		return oneStep(newQuery(s.pickSQL(shadowChanges)))
+		return singleStepList(newQuery(s.pickSQL(shadowChanges)))
 	}
 	name, sync := pick(s, []string{"", "shade1", "shade2", "shade3"}), message{wire.Sync, ""}
 	closing := []message{newDescribeOrClose(wire.Close, 'S', name), sync}
@@ -86,7 +86,7 @@ func (s *generator) genShadowing() [][]message {
 	if s.IntN(2) == 0 {
 		return [][]message{append(prepare, sync), run}
 	}
-	return oneStep(append(prepare, run...)...)
+	return singleStepList(append(prepare, run...)...)
 }
 
 // hiddenChanges are statements that change session state. They are sent as reversed strings to code
@@ -120,17 +120,17 @@ var hiddenProbes = []string{
 // queries that state.
 func (s *generator) genHiddenState() [][]message {
 	if s.IntN(2) == 0 {
-		return sqlTopic(hiddenProbes)(s)
+		return newSQLGenerator(hiddenProbes)(s)
 	}
 	code := []byte(s.pickSQL(hiddenChanges))
 	slices.Reverse(code)
 	sql := strings.Replace(pick(s, hiddenRunners), "%R", strings.ReplaceAll(string(code), "'", "''"), 1)
-	return sqlTopic([]string{sql})(s)
+	return newSQLGenerator([]string{sql})(s)
 }
 
 // genLogin replaces the session with a session of a random login role.
 func (s *generator) genLogin() [][]message {
-	return oneStep(newStartupAs(pick(s, []string{"postgres", "eq_ann", "eq_bob"}), nil))
+	return singleStepList(newStartupAs(pick(s, []string{"postgres", "eq_ann", "eq_bob"}), nil))
 }
 
 // isolationSetupSQL creates the objects that the optional topics need. Each login role has a schema

@@ -146,20 +146,20 @@ func (s *generator) genExtendedQuery() [][]message {
 	switch s.IntN(8) {
 	case 0:
 		sql, _ := s.pickStatement(name)
-		steps := oneStep(newParse(name, sql), newDescribeOrClose(wire.Describe, 'S', name), sync)
+		steps := singleStepList(newParse(name, sql), newDescribeOrClose(wire.Describe, 'S', name), sync)
 		return append(steps, []message{s.newBind("", name, s.IntN(3)), newExecute("", 0), sync})
 	case 1, 2:
 		portal := s.pickPortal(name)
-		return oneStep(s.newBind(portal, name, s.IntN(3)), newExecute(portal, s.IntN(3)), sync)
+		return singleStepList(s.newBind(portal, name, s.IntN(3)), newExecute(portal, s.IntN(3)), sync)
 	case 3:
 		sql, t := s.pickStatement(name)
-		return oneStep(append(append([]message{newDescribeOrClose(wire.Close, 'S', name)}, s.parseBindExecute(name, sql, t)...), sync)...)
+		return singleStepList(append(append([]message{newDescribeOrClose(wire.Close, 'S', name)}, s.parseBindExecute(name, sql, t)...), sync)...)
 	case 4: // resume a portal from an earlier step, which exists only inside a transaction
 		portal := pick(s, portalNames)
-		return oneStep(newExecute(portal, s.IntN(3)), sync)
+		return singleStepList(newExecute(portal, s.IntN(3)), sync)
 	default:
 		sql, t := s.pickStatement(name)
-		return oneStep(append(s.parseBindExecute(name, sql, t), sync)...)
+		return singleStepList(append(s.parseBindExecute(name, sql, t), sync)...)
 	}
 }
 
@@ -232,13 +232,13 @@ func (s *generator) genCopy() [][]message {
 		more := s.pickSQL(statements)
 		return [][]message{{newQuery(s.pickSQL(statements) + "; " + sql + "; " + more)}, data}
 	case 1:
-		return oneStep(append([]message{newQuery(sql)}, data...)...)
+		return singleStepList(append([]message{newQuery(sql)}, data...)...)
 	case 2:
 		begin := append(s.parseBindExecute(pick(s, statementNames), sql, nil), sync)
 		return [][]message{begin, append(data, sync)}
 	case 3:
 		m := []message{newParse("", sql), s.newBind("", "", 0), newExecute("", 0)}
-		return oneStep(append(append(m, data...), sync)...)
+		return singleStepList(append(append(m, data...), sync)...)
 	default:
 		return [][]message{{newQuery(sql)}, data}
 	}
@@ -251,7 +251,7 @@ func (s *generator) genFunctionCall() [][]message {
 		body := encodeInt32(oid) + encodeInt16(1) + encodeInt16(format) + encodeInt16(len(args))
 		return message{wire.FunctionCall, body + strings.Join(args, "") + encodeInt16(format)}
 	}
-	return oneStep(pick(s, []message{
+	return singleStepList(pick(s, []message{
 		call(177, 0, arg("2"), arg("3")),                       // int4pl
 		call(177, 1, arg(encodeInt32(2)), arg(encodeInt32(3))), // int4pl in binary format
 		call(154, 0, arg("1"), arg("0")),                       // int4div
@@ -296,7 +296,7 @@ func (s *generator) genMalformed() [][]message {
 	})
 	switch m.typ {
 	case wire.Query, wire.Sync, '?', 'p':
-		return oneStep(m)
+		return singleStepList(m)
 	}
-	return oneStep(m, sync)
+	return singleStepList(m, sync)
 }

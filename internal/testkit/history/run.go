@@ -148,7 +148,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	var slots sync.WaitGroup
 	for i := range r.options.Sessions {
 		// This goroutine ends when its pairs are done or ctx ends. Run waits for it below.
-		slots.Go(func() { r.runSlot(ctx, i) })
+		slots.Go(func() { r.runSessionsInSequence(ctx, i) })
 	}
 	slots.Wait()
 	cancel()
@@ -185,9 +185,9 @@ func (r *run) createTables(ctx context.Context) error {
 	return r.options.Ready(ctx)
 }
 
-// runSlot runs one session after another, until it has run Options.Pairs write-and-read pairs or
+// runSessionsInSequence runs one session after another, until it has run Options.Pairs write-and-read pairs or
 // the time is up.
-func (r *run) runSlot(ctx context.Context, i int) {
+func (r *run) runSessionsInSequence(ctx context.Context, i int) {
 	rng := rand.New(rand.NewPCG(r.options.Seed, uint64(i)))
 	reader, addresses := i < r.options.Readers, r.options.Addresses
 	if reader {
@@ -196,7 +196,7 @@ func (r *run) runSlot(ctx context.Context, i int) {
 		defer r.activeWriters.Add(-1)
 	}
 	pairs := 0
-	for try := i; r.canStartPair(ctx, pairs, reader); try++ {
+	for try := i; r.canStartWriteReadPair(ctx, pairs, reader); try++ {
 		c, err := connect(ctx, r.options, addresses[try%len(addresses)])
 		if err != nil {
 			r.countConnError(fmt.Errorf("connect: %w", err))
@@ -206,7 +206,7 @@ func (r *run) runSlot(ctx context.Context, i int) {
 				run: r, id: int(r.sessions.Add(1)), rng: rng, client: c,
 				reader: reader, addresses: addresses, addressIndex: try, pairs: pairs,
 			}
-			err = s.runPairs(ctx)
+			err = s.runWriteReadPairs(ctx)
 			s.client.close()
 			r.recordSessionEnd(s)
 			pairs = s.pairs
@@ -220,9 +220,9 @@ func (r *run) runSlot(ctx context.Context, i int) {
 	}
 }
 
-// canStartPair reports whether a client that has started the given number of write-and-read pairs
+// canStartWriteReadPair reports whether a client that has started the given number of write-and-read pairs
 // may start another.
-func (r *run) canStartPair(ctx context.Context, pairs int, reader bool) bool {
+func (r *run) canStartWriteReadPair(ctx context.Context, pairs int, reader bool) bool {
 	o := &r.options
 	within := o.Pairs == 0 || pairs < o.Pairs
 	if reader {

@@ -47,14 +47,14 @@ var (
 // never wait for a commit, and would otherwise starve the writers of CPU.
 const readersPause = 2 * time.Millisecond
 
-// runPairs repeats a write and its reads until Options.Pairs or Options.Duration is reached. It
+// runWriteReadPairs repeats a write and its reads until Options.Pairs or Options.Duration is reached. It
 // returns an error if the session ends earlier.
-func (s *session) runPairs(ctx context.Context) error {
-	for s.run.canStartPair(ctx, s.pairs, s.reader) {
+func (s *session) runWriteReadPairs(ctx context.Context) error {
+	for s.run.canStartWriteReadPair(ctx, s.pairs, s.reader) {
 		s.pairs++
-		err := s.runPair(s.run.pickProtocol(s.rng))
+		err := s.runWriteReadPair(s.run.pickProtocol(s.rng))
 		if err == nil || err == errRefused {
-			err = s.finishPair()
+			err = s.finishWriteReadPair()
 		}
 		if err == nil && s.run.options.Token != "" && s.pairs%s.run.options.MoveEvery == 0 {
 			err = s.moveToNextAddress(ctx)
@@ -73,9 +73,9 @@ func (s *session) runPairs(ctx context.Context) error {
 	return nil
 }
 
-// finishPair runs after a write and its reads, and rolls back any transaction that a failure has
+// finishWriteReadPair runs after a write and its reads, and rolls back any transaction that a failure has
 // left open. Once in Options.NodeEvery calls, it also queries which node served the last read.
-func (s *session) finishPair() error {
+func (s *session) finishWriteReadPair() error {
 	if s.client.status != 'I' {
 		if _, err := s.exec(Query, s.newStatement(rollback)); err != nil {
 			return err

@@ -186,8 +186,8 @@ func (r *tableRun) countError(err error) {
 	}
 }
 
-// claimTurn returns true for one caller per interval.
-func (r *tableRun) claimTurn(next *atomic.Int64, interval time.Duration) bool {
+// claimOncePerInterval returns true for one caller per interval.
+func (r *tableRun) claimOncePerInterval(next *atomic.Int64, interval time.Duration) bool {
 	expected, now := next.Load(), r.progress()
 	return interval > 0 && int64(now) >= expected && next.CompareAndSwap(expected, int64(now+interval))
 }
@@ -277,9 +277,9 @@ func (w *tableWorker) step(ctx context.Context) (err error) {
 		return err
 	}
 	switch n := w.rng.IntN(100); {
-	case !w.ReadOnly && r.claimTurn(&r.nextDDL, r.DDLInterval):
+	case !w.ReadOnly && r.claimOncePerInterval(&r.nextDDL, r.DDLInterval):
 		return w.runDDL(ctx)
-	case !w.ReadOnly && n < 8 && r.claimTurn(&r.nextQuiet, r.QuietInterval):
+	case !w.ReadOnly && n < 8 && r.claimOncePerInterval(&r.nextQuiet, r.QuietInterval):
 		return w.writeAndRead(ctx, pick(w.rng, r.updates))
 	case !w.ReadOnly && n < 20:
 		return w.writeAndRead(ctx, hotUpdate)

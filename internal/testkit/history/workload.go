@@ -131,9 +131,9 @@ func (s *session) readStatement(k Key) statement {
 	}
 }
 
-// runPair runs one write and the reads that follow it. errRefused ends only the pair; any other
+// runWriteReadPair runs one write and the reads that follow it. errRefused ends only the pair; any other
 // error ends the session.
-func (s *session) runPair(p Protocol) error {
+func (s *session) runWriteReadPair(p Protocol) error {
 	if s.reader {
 		return s.runReader(p)
 	}
