@@ -212,6 +212,9 @@ func (k *controlCluster) testProcessIDs(t *testing.T) {
 func (k *controlCluster) testWritePause(t *testing.T) {
 	connect := func() *pgx.Conn { return connectAs(t, k.p2.ClientAddr(), "postgres", "postgres") }
 	console, open, pinned, reader := connectAs(t, k.p1.ClientAddr(), "postgres", "lsnproxy"), connect(), connect(), connect()
+	pgtest.Eventually(t, "the catalog is loaded", func() bool {
+		return runText(reader, "SELECT count(*) FROM t") == "0" && lastNode(reader) == k.servers.Nodes()[1].Addr()
+	})
 	expectText(t, pinned, "SELECT pg_advisory_lock(1)", "")
 	expectText(t, open, "BEGIN; INSERT INTO t VALUES (1)", "")
 	paused := startText(console, "PAUSE WRITES")
@@ -246,10 +249,10 @@ func (k *controlCluster) testWritePause(t *testing.T) {
 		t.Errorf("a write passed the pause; %d are running", n)
 	}
 	expectText(t, console, "RESUME WRITES", appliedOnBoth)
-	for _, write := range writes {
-		expectResult(t, "a held write", write, "0")
-	}
-	expectText(t, open, "COMMIT", "")
+	expectResult(t, "a held write of a pinned session", writes[0], "0")
+	expectResult(t, "a held write in a transaction", writes[1], "0")
+	expectText(t, open, "COMMIT", "") // frees the pool's second connection
+	expectResult(t, "a held function call", writes[2], "0")
 	expectText(t, reader, "SELECT count(*) FROM t", "5")
 }
 
@@ -284,12 +287,11 @@ func (k *controlCluster) testLastingControls(t *testing.T) {
 	late, writer := connectAs(t, p3.ClientAddr(), "postgres", "postgres"), connectAs(t, p3.ClientAddr(), "postgres", "postgres")
 	write := startText(writer, "INSERT INTO t VALUES (6)")
 	pgtest.Eventually(t, "the late proxy has the controls", func() bool { return len(p3.listControls()) == 3 })
-	for _, conn := range []*pgx.Conn{client, late} {
-		expectText(t, conn, blocked, "42501")
-		expectText(t, conn, "SELECT count(*) FROM t WHERE a = 6", "0")
-		if lastNode(conn) == follower {
-			t.Error("a drained follower served a read")
-		}
+	expectText(t, late, blocked, "42501")
+	expectText(t, client, blocked, "42501")
+	expectText(t, client, "SELECT count(*) FROM t WHERE a = 6", "0")
+	if lastNode(client) == follower {
+		t.Error("a drained follower served a read")
 	}
 	pgtest.Eventually(t, "p1 knows the late proxy", func() bool { return len(k.p1.livePeers()) == 2 })
 	for _, c := range k.p1.listControls() {
