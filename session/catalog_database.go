@@ -50,7 +50,8 @@ func (s *Server) openDatabase(login backend.Login) (*database, *userState) {
 // times as much as a short statement. Many of them would delay the catalog load. So in a burst of
 // clients, as after a restart, batches wait briefly for the first catalog.
 const (
-	maxBatchesBeforeCatalog = 16 // more batches than this are a burst
+	pausedCatalogTimeout    = 10 * time.Second // longest wait for a catalog during a write pause
+	maxBatchesBeforeCatalog = 16               // more batches than this are a burst
 	// counted from the database's first login; after it, batches no longer wait for the catalog
 	firstCatalogTimeout = 500 * time.Millisecond
 )
@@ -67,18 +68,23 @@ func (s *session) awaitCatalog() {
 	}
 	d := s.db
 	if d.LastLoad().Load == 0 && s.serverConn == nil && s.shouldAwaitFirstCatalog() {
-		s.awaitFirstCatalog(d.firstLoginAt.Add(firstCatalogTimeout))
+		s.awaitCatalogLoad(d.firstLoginAt.Add(firstCatalogTimeout), func() bool { return d.LastLoad().Load != 0 })
+	}
+	// Without a catalog a read counts as a write, and would wait until the write pause ends.
+	if s.srv.WritesPaused() && s.serverConn == nil {
+		s.awaitCatalogLoad(time.Now().Add(pausedCatalogTimeout), func() bool { return d.Catalog() != nil })
 	}
 	s.awaitView(leaderSampleNeed, func(v *topology.View) bool {
 		return d.Catalog() != nil || v.Leader != topology.NoLeader
 	}, time.Now().Add(s.srv.options().LeaderWait))
 }
 
-func (s *session) awaitFirstCatalog(deadline time.Time) {
+// awaitCatalogLoad waits until done returns true after a load, the deadline passes, or the client cancels.
+func (s *session) awaitCatalogLoad(deadline time.Time, done func() bool) {
 	w := catalogWaiter(s.waker())
 	s.db.AddWaiter(w)
 	defer s.db.RemoveWaiter(w)
-	for s.db.LastLoad().Load == 0 && !s.cancelled && s.task.Wait(deadline) == reactor.Woken {
+	for !done() && !s.cancelled && s.task.Wait(deadline) == reactor.Woken {
 	}
 }
 

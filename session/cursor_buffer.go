@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
@@ -210,7 +211,7 @@ func (s *session) fetchBufferedCursor(c *bufferedCursor, r *cursorRequest) error
 		c.position = len(c.rows) + 1
 	}
 	s.lastRoute = c.route
-	return s.respondToCursorRequest(r, c.description, rows, "FETCH "+itoa(len(rows)))
+	return s.respondToCursorRequest(r, c.description, rows, "FETCH "+strconv.Itoa(len(rows)))
 }
 
 // respondToCursorRequest sends the response that a server would send. description is nil if the

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"slices"
+	"strconv"
 
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -82,8 +83,8 @@ func (c *bufferedCursor) appendRestoreBatch(p []byte) []byte {
 	var targets, parameters [][]byte
 	types := slices.Clone(count)
 	for i, column := range columns {
-		targets = append(targets, appendQuoted([]byte("column"+itoa(i+1)+" AS "), column.name, `"`))
-		parameters = append(parameters, []byte("$"+itoa(i+1)))
+		targets = append(targets, appendQuoted([]byte("column"+strconv.Itoa(i+1)+" AS "), column.name, `"`))
+		parameters = append(parameters, []byte("$"+strconv.Itoa(i+1)))
 		types = binary.BigEndian.AppendUint32(types, column.typ)
 	}
 	comma := []byte(", ")
@@ -107,7 +108,7 @@ func (c *bufferedCursor) appendRestoreBatch(p []byte) []byte {
 	p = wire.AppendParse(p, "", append(sql, types...))
 	p = wire.AppendExecute(append(wire.AppendBindHead(p, nil, "", len(nulls)), nulls...), "")
 	if c.position > 0 {
-		p = appendParseBindExecute(p, string(appendQuoted([]byte("MOVE FORWARD "+itoa(c.position)+" IN "), []byte(c.name), `"`)))
+		p = appendParseBindExecute(p, string(appendQuoted([]byte("MOVE FORWARD "+strconv.Itoa(c.position)+" IN "), []byte(c.name), `"`)))
 	}
 	return wire.AppendEmpty(p, wire.Sync)
 }

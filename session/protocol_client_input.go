@@ -2,6 +2,7 @@ package session
 
 import (
 	"errors"
+	"strconv"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -129,7 +130,7 @@ func (s *session) parseClientHeader(data []byte) (typ byte, size int, ok bool, e
 			return typ, size, ok, wire.ErrFraming
 		}
 	default:
-		return typ, size, ok, newProtocolError("invalid frontend message type " + itoa(int(typ)))
+		return typ, size, ok, newProtocolError("invalid frontend message type " + strconv.Itoa(int(typ)))
 	}
 	return typ, size, ok, nil
 }

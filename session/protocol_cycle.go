@@ -436,7 +436,7 @@ func (s *session) evictOldestStatement(conn *backend.Conn) {
 	s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
 }
 
-func statementName(id uint64) string { return statementPrefix + itoa(int(id)) }
+func statementName(id uint64) string { return statementPrefix + strconv.Itoa(int(id)) }
 
 // undoStep is called for a message that the server did not execute. It reverts that message's
 // changes to the proxy's record of the connection's prepared statements.

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"strconv"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
@@ -14,8 +13,6 @@ import (
 // A batch that is not a read runs only on the leader and, in a cluster of proxies, only under a
 // write lease (Mandate). Without a leader or a lease, the batch waits for up to LeaderWait and then
 // fails with SQLSTATE 57P03. The session holds the connection until the transaction ends.
-
-func itoa(n int) string { return strconv.Itoa(n) }
 
 // serveNextBatch reads one batch from the client and serves it.
 func (s *session) serveNextBatch() error {

@@ -3,6 +3,7 @@ package session
 import (
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"unique"
 
@@ -394,7 +395,9 @@ func (s *session) currentParseContext() string {
 
 // privateParseContext returns a parse context (the key under which prepared statements are shared)
 // that no other session has.
-func (s *session) privateParseContext() string { return s.parseContext + "\x00" + itoa(int(s.pid)) }
+func (s *session) privateParseContext() string {
+	return s.parseContext + "\x00" + strconv.Itoa(int(s.pid))
+}
 
 // hasSetAll reports whether the session has set all of the named settings. If so, they have the
 // same values on every node.

@@ -21,10 +21,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/child"
 	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/proxy"
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
-	"github.com/lsnproxy/lsnproxy/route"
 )
 
 // Options are the inputs of a demo.
@@ -221,7 +221,7 @@ func (d *demo) awaitCatalog(ctx context.Context) error {
 	for _, address := range clients {
 		for {
 			rows, err := backend.Ask(ctx, address, d.superuserLogin(), "EXPLAIN (LSNPROXY) SELECT 1")
-			if err == nil && !strings.Contains(fmt.Sprint(rows), route.WhyNoCatalog.String()) {
+			if err == nil && !strings.Contains(fmt.Sprint(rows), placement.WhyNoCatalog.String()) {
 				break
 			}
 			select {

@@ -109,7 +109,7 @@ func TestConsole(t *testing.T) {
 	if out := psql("postgres", true, "SHOW ACTIVITY"); strings.Count(out, "|query failed: ") != 2 {
 		t.Errorf("SHOW ACTIVITY with all servers down:\n%s", out)
 	}
-	if _, body := proxytest.Get(t, p.http.Addr().String(), "/show/activity"); !strings.Contains(body, "needs a POST request") {
+	if _, body := proxytest.Get(t, p.http.Addr().String(), "/show/activity"); strings.TrimSpace(body) != "[]" {
 		t.Errorf("unauthenticated HTTP reveals client queries:\n%s", body)
 	}
 	if out := psql("postgres", true, "SHOW FAILOVERS"); !strings.Contains(out, "|switchover|2|") {
