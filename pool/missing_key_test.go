@@ -19,7 +19,7 @@ func TestMissingSCRAMKey(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 2}})
 	g := r.groupAt(c.Leader().Addr())
 	secret := auth.NewSecret("postgres")
-	secret.AddSCRAMKeys(auth.Keys{Salt: []byte("of an older password"), Iterations: 4096, Client: make([]byte, 32), Server: make([]byte, 32)})
+	secret.LearnKeys(auth.Keys{Salt: []byte("of an older password"), Iterations: 4096, Client: make([]byte, 32), Server: make([]byte, 32)})
 	q := newRequest("keyless")
 	q.Login.Secret = secret
 	received := func() int {
@@ -37,7 +37,7 @@ func TestMissingSCRAMKey(t *testing.T) {
 		if got := received() - before; got < 1 || got > 4 {
 			t.Errorf("the server was asked %d times for 5 who wanted a connection", got)
 		}
-		secret.SetPassword(pgcluster.Password)
+		secret.LearnPassword(pgcluster.Password)
 		if conn := mustAcquire(t, task, g, q); conn != nil {
 			g.Destroy(conn)
 		}

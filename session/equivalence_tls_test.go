@@ -95,7 +95,7 @@ func forwardLogin(near net.Conn, far *tls.Conn) error {
 		return err
 	}
 	secret := auth.NewSecret("postgres")
-	secret.SetPassword(pgcluster.Password)
+	secret.LearnPassword(pgcluster.Password)
 	client, err := secret.SCRAM(sasl.AuthMechanisms, true, auth.NewBinding(far.ConnectionState().PeerCertificates[0]))
 	if err != nil {
 		return err

@@ -156,7 +156,7 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 	if p.ClientUser.raw != "" { // the password of a configured ServerUser is valid for this database only
 		login.Secret = auth.NewSecret(p.User.raw)
 	}
-	login.Secret.Import(p.Secret)
+	login.Secret.LearnCarried(p.Secret)
 	for _, v := range p.Params {
 		login.Params = append(login.Params, wire.Param{Name: v.Name.raw, Value: v.Value.raw})
 	}

@@ -148,7 +148,7 @@ func newSessionState(s *session) *sessionState {
 	login := &s.connSpec.login
 	state := &sessionState{
 		Version: stateVersion, PID: s.pid, Key: byteString{s.cancelKey}, Begun: s.connectedAt.Round(0),
-		User: byteString{login.User}, Database: byteString{login.Database}, DBName: byteString{login.DBName}, Triggers: login.Triggers, Secret: login.Secret.Export(),
+		User: byteString{login.User}, Database: byteString{login.Database}, DBName: byteString{login.DBName}, Triggers: login.Triggers, Secret: login.Secret.Carry(),
 		ClientUser: byteString{s.connSpec.clientUser}, Informed: toByteStringMap(s.reportedParams), Input: s.clientIn.Bytes(),
 	}
 	state.ReadOnlyEndpoint = s.readOnlyEndpoint

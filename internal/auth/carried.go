@@ -19,8 +19,8 @@ type CarriedKeys struct {
 	Server     []byte `json:"server"`
 }
 
-// Export exports the password, the MD5 hash and all SCRAM keys of s.
-func (s *Secret) Export() Carried {
+// Carry exports the password, the MD5 hash and all SCRAM keys of s.
+func (s *Secret) Carry() Carried {
 	k := s.lock()
 	defer k.mu.Unlock()
 	c := Carried{Password: k.password, MD5: k.md5}
@@ -30,9 +30,9 @@ func (s *Secret) Export() Carried {
 	return c
 }
 
-// Import imports the credentials that another process exported with Carry. Credentials that s
+// LearnCarried imports the credentials that another process exported with Carry. Credentials that s
 // already has count as newer and are kept.
-func (s *Secret) Import(c Carried) {
+func (s *Secret) LearnCarried(c Carried) {
 	k := s.lock()
 	defer k.mu.Unlock()
 	before := len(k.keys)

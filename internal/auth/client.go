@@ -105,7 +105,7 @@ func (c *Client) Verify(final []byte) error {
 		return errors.New("incorrect server signature")
 	}
 	if c.derived {
-		c.secret.AddSCRAMKeys(c.keys)
+		c.secret.LearnKeys(c.keys)
 	}
 	return nil
 }

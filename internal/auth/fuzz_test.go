@@ -37,7 +37,7 @@ func FuzzClient(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	secret.AddSCRAMKeys(keys)
+	secret.LearnKeys(keys)
 	f.Fuzz(func(t *testing.T, challenge, final []byte) {
 		client, err := secret.SCRAM([]string{mechanismPlain}, false, nil)
 		if err != nil {

@@ -99,7 +99,7 @@ CREATE ROLE foreigner LOGIN PASSWORD 'Ⅸ ü 😀';
 CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 	for role, password := range map[string]string{"ordinary": "pencil", "foreigner": "Ⅸ ü 😀", "hasty": "pencil"} {
 		byPassword := auth.NewSecret(role)
-		byPassword.SetPassword(password)
+		byPassword.LearnPassword(password)
 		for range 2 { // the second login uses the keys that the first one cached
 			pgtest.Must(t, p.login(t, role, byPassword))
 		}
@@ -109,13 +109,13 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 		keys, serverErr, clientErr := scramServer{verifier: v}.logInWithPgconn(t, password, "sslmode=disable")
 		pgtest.Must(t, errors.Join(serverErr, clientErr))
 		byKeys := auth.NewSecret(role)
-		byKeys.AddSCRAMKeys(keys)
+		byKeys.LearnKeys(keys)
 		if err := p.login(t, role, byKeys); err != nil {
 			t.Errorf("%s, by the keys of a client: %v", role, err)
 		}
 
 		wrong := auth.NewSecret(role)
-		wrong.SetPassword(password + "!")
+		wrong.LearnPassword(password + "!")
 		var refusal *serverError
 		if err := p.login(t, role, wrong); !errors.As(err, &refusal) || refusal.Code != "28P01" {
 			t.Errorf("%s, with a wrong password: %v", role, err)
@@ -133,7 +133,7 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 // testWrongCertificate simulates a man in the middle by binding a login to another certificate.
 func (p postgres) testWrongCertificate(t *testing.T) {
 	secret := auth.NewSecret("ordinary")
-	secret.SetPassword("pencil")
+	secret.LearnPassword("pencil")
 	pgtest.Must(t, p.login(t, "ordinary", secret))
 	between := auth.Binding(strings.Repeat("x", len(p.binding)))
 	var refusal *serverError
@@ -156,11 +156,11 @@ func (p postgres) testMD5(t *testing.T) {
 		t.Errorf("wrong method or password check for %s", stored)
 	}
 	byHash, byPassword := auth.NewSecret("hashed"), auth.NewSecret("hashed")
-	byHash.SetMD5Hash(stored)
-	byPassword.SetPassword("pencil")
+	byHash.LearnMD5(stored)
+	byPassword.LearnPassword("pencil")
 	pgtest.Must(t, p.login(t, "hashed", byHash))
 	pgtest.Must(t, p.login(t, "hashed", byPassword))
-	byPassword.SetPassword("crayon")
+	byPassword.LearnPassword("crayon")
 	if err := p.login(t, "hashed", byPassword); err == nil {
 		t.Error("a wrong password is accepted")
 	}

@@ -23,7 +23,7 @@ func mustParseVerifier(t testing.TB, text string) Verifier {
 
 func newPasswordSecret(text string) *Secret {
 	s := NewSecret("app")
-	s.SetPassword(text)
+	s.LearnPassword(text)
 	return s
 }
 
@@ -60,7 +60,7 @@ func TestLogin(t *testing.T) {
 			t.Fatal(err)
 		}
 		byKeys := NewSecret("app")
-		byKeys.AddSCRAMKeys(keys)
+		byKeys.LearnKeys(keys)
 		if _, err := runExchange(byKeys, NewServer(v, b != nil, b), b, noTampering); err != nil {
 			t.Errorf("by the keys: %v", err)
 		}
@@ -84,7 +84,7 @@ func TestKeysCachedAfterSuccess(t *testing.T) {
 	if len(secret.state().keys) != 0 {
 		t.Error("keys of a wrong password are kept")
 	}
-	secret.SetPassword("pencil")
+	secret.LearnPassword("pencil")
 	for range 2 {
 		if _, err := runExchange(secret, NewServer(v, false, nil), nil, noTampering); err != nil {
 			t.Fatal(err)
@@ -94,7 +94,7 @@ func TestKeysCachedAfterSuccess(t *testing.T) {
 		t.Errorf("%d keys are kept, not those of the one salt", len(secret.state().keys))
 	}
 	// A lagging follower accepts only the old password.
-	secret.SetPassword("changed")
+	secret.LearnPassword("changed")
 	if _, err := runExchange(secret, NewServer(v, false, nil), nil, noTampering); err != nil {
 		t.Errorf("at a server that still has the old password: %v", err)
 	}

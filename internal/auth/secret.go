@@ -36,9 +36,9 @@ func (s *Secret) lock() *secretState {
 	return k
 }
 
-// AddSCRAMKeys adds SCRAM keys, such as those recovered from a client's proof. It drops the oldest
+// LearnKeys adds SCRAM keys, such as those recovered from a client's proof. It drops the oldest
 // keys beyond maxKeySets.
-func (s *Secret) AddSCRAMKeys(keys Keys) {
+func (s *Secret) LearnKeys(keys Keys) {
 	k := s.lock()
 	defer k.mu.Unlock()
 	k.version++
@@ -49,9 +49,9 @@ func (s *Secret) AddSCRAMKeys(keys Keys) {
 	}
 }
 
-// SetPassword sets a password that is configured or that a server has accepted. It replaces any
+// LearnPassword sets a password that is configured or that a server has accepted. It replaces any
 // earlier password and MD5 hash.
-func (s *Secret) SetPassword(password string) {
+func (s *Secret) LearnPassword(password string) {
 	k := s.lock()
 	defer k.mu.Unlock()
 	k.version++
@@ -69,9 +69,9 @@ func (s *Secret) Learned() int {
 	return k.version
 }
 
-// SetMD5Hash sets the hash for servers that use MD5 authentication. verifier must be "md5" and 32 hex
+// LearnMD5 sets the hash for servers that use MD5 authentication. verifier must be "md5" and 32 hex
 // digits, as a server stores it; anything else is ignored.
-func (s *Secret) SetMD5Hash(verifier string) {
+func (s *Secret) LearnMD5(verifier string) {
 	if !isMD5(verifier) {
 		return
 	}

@@ -18,7 +18,7 @@ func TestSecretsAreRedacted(t *testing.T) {
 		t.Fatal(err)
 	}
 	secret := newPasswordSecret("pencil")
-	secret.AddSCRAMKeys(keys)
+	secret.LearnKeys(keys)
 	client, err := secret.SCRAM([]string{mechanismPlain}, false, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestSecret(t *testing.T) {
 	if _, err := s.MD5([4]byte{}); !errors.Is(err, ErrNoKeys) {
 		t.Errorf("md5 with nothing known: %v", err)
 	}
-	s.SetMD5Hash("md5")
+	s.LearnMD5("md5")
 	if s.Known() {
 		t.Error("an invalid MD5 hash was accepted")
 	}
@@ -72,12 +72,12 @@ func TestSecret(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.SetMD5Hash(stored)
+	s.LearnMD5(stored)
 	byHash, err := s.MD5([4]byte{1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.SetPassword("pencil")
+	s.LearnPassword("pencil")
 	if byPassword, err := s.MD5([4]byte{1}); err != nil || byPassword != byHash {
 		t.Errorf("%s by the password, %s by the hash: %v", byPassword, byHash, err)
 	}
@@ -91,7 +91,7 @@ func TestKeySetLimit(t *testing.T) {
 	s := NewSecret("app")
 	for i := range maxKeySets + 2 {
 		for range 2 {
-			s.AddSCRAMKeys(Keys{Salt: []byte{byte(i)}, Iterations: 1})
+			s.LearnKeys(Keys{Salt: []byte{byte(i)}, Iterations: 1})
 		}
 	}
 	for i := range maxKeySets + 2 {
@@ -107,11 +107,11 @@ func TestConcurrentUse(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range 8 {
 		all.Go(func() {
-			s.SetPassword("pencil")
+			s.LearnPassword("pencil")
 			if _, err := runExchange(s, NewServer(v, false, nil), nil, noTampering); err != nil {
 				t.Error(err)
 			}
-			s.AddSCRAMKeys(Keys{Salt: []byte{byte(i)}, Iterations: 1})
+			s.LearnKeys(Keys{Salt: []byte{byte(i)}, Iterations: 1})
 			if _, err := s.MD5([4]byte{}); err != nil || !s.Known() {
 				t.Error(err)
 			}

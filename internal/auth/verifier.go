@@ -122,9 +122,9 @@ func (v Verifier) CheckMD5(role, response string, salt [4]byte) bool {
 	known := NewSecret(role)
 	switch v.Method() {
 	case MD5:
-		known.SetMD5Hash(v.state().text)
+		known.LearnMD5(v.state().text)
 	case Password:
-		known.SetPassword(v.state().text)
+		known.LearnPassword(v.state().text)
 	}
 	expected, err := known.MD5(salt)
 	return err == nil && constantTimeEqual([]byte(response), []byte(expected))

@@ -192,9 +192,9 @@ func (a *Authenticator) parseCredentials(config *Config) map[string]*credential 
 func addConfiguredPassword(secret *auth.Secret, v auth.Verifier, text string) {
 	switch v.Method() {
 	case auth.Password:
-		secret.SetPassword(text)
+		secret.LearnPassword(text)
 	case auth.MD5:
-		secret.SetMD5Hash(text)
+		secret.LearnMD5(text)
 	}
 }
 

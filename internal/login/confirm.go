@@ -138,7 +138,7 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 		return at.finishPasswordCheck(true, "")
 	}
 	fresh := auth.NewSecret(at.key.user)
-	fresh.SetPassword(password)
+	fresh.LearnPassword(password)
 	method, authenticated, err := at.tryLogin(fresh)
 	switch {
 	case method != "" && !authenticated:
@@ -152,7 +152,7 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 	a.mu.Lock()
 	r := a.roleLocked(at.key.user)
 	r.acceptedDigest, r.acceptedAt = digest, time.Now()
-	r.secret.SetPassword(password)
+	r.secret.LearnPassword(password)
 	a.mu.Unlock()
 	return at.finishPasswordCheck(true, "")
 }

@@ -30,7 +30,7 @@ func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method
 		if err := at.authenticateMD5(v, reason); err != nil {
 			return err
 		}
-		return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.SetMD5Hash(cred.text) })
+		return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.LearnMD5(cred.text) })
 	}
 	if v.Method() == "" {
 		v = auth.MockVerifier(at.auth.saltSeed, at.key.user, cred.iterations)
@@ -39,7 +39,7 @@ func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method
 	if err != nil {
 		return err
 	}
-	return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.AddSCRAMKeys(keys) })
+	return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.LearnKeys(keys) })
 }
 
 // finishAuthentication completes the login of a client whose password is correct. If the role may

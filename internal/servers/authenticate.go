@@ -19,7 +19,7 @@ func (e *connector) authenticate(c *Conn) error {
 	secret := e.Secret
 	if secret == nil {
 		secret = auth.NewSecret(e.User)
-		secret.SetPassword(e.Password)
+		secret.LearnPassword(e.Password)
 	}
 	for {
 		msg, err := c.receive()

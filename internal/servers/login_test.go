@@ -171,7 +171,7 @@ func TestNoKeys(t *testing.T) {
 	for _, known := range []func(){
 		func() {},
 		func() {
-			login.Secret.AddSCRAMKeys(auth.Keys{Salt: []byte("another salt"), Iterations: 4096, Client: make([]byte, 32), Server: make([]byte, 32)})
+			login.Secret.LearnKeys(auth.Keys{Salt: []byte("another salt"), Iterations: 4096, Client: make([]byte, 32), Server: make([]byte, 32)})
 		},
 	} {
 		known()
@@ -182,7 +182,7 @@ func TestNoKeys(t *testing.T) {
 	if got := failures(); got != before {
 		t.Errorf("the server has logged %d failed logins", got-before)
 	}
-	login.Secret.SetPassword("wrong")
+	login.Secret.LearnPassword("wrong")
 	if _, err := servers.Open(soon(t), server.Addr(), &login); outcome(err, false) != "28P01" {
 		t.Errorf("with a wrong password: %v", err)
 	}
