@@ -45,8 +45,8 @@ func activityRows(s *Source) (rows [][]string) {
 	return rows
 }
 
-// registerActivityHandlers registers POST /show/activity. The request queries every server, so it is
-// a POST, which Guard treats as a command.
+// registerActivityHandlers registers POST /show/activity. The request queries every server, so it
+// uses POST, which needs the same authorization as an admin command.
 func (s *Source) registerActivityHandlers(mux *http.ServeMux) {
 	if s.Backends == nil {
 		return

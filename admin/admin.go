@@ -30,7 +30,8 @@ type Source struct {
 	// Status returns the state of the nodes and of the other proxies. If it is nil, /status is not
 	// served.
 	Status func() Status
-	// Vote adds a member to the voters or removes it. If it is nil, /voters/ID is not served.
+	// Vote adds the proxy with the given ID to the voters that elect the coordinator, or removes
+	// it. If the function is nil, /voters/ID is not served.
 	Vote func(ctx context.Context, id string, add bool) error
 	// Clients, Servers and Config return the rows of SHOW CLIENTS, SHOW SERVERS and SHOW CONFIG. A
 	// nil function gives an empty table, but Clients and Servers are required if the field
@@ -41,19 +42,22 @@ type Source struct {
 	// Writes returns an error that says why this proxy currently accepts no new writes, or nil if
 	// it accepts them. If the function is nil, writes are assumed to work.
 	Writes func() error
-	// VoteAlone makes this proxy the only voter. If it is nil, /voters/alone is not served.
+	// VoteAlone makes this proxy the only voter in the election of the coordinator. If the function
+	// is nil, /voters/alone is not served.
 	VoteAlone func(ctx context.Context) error
-	// Maintain starts a maintenance window of length d, or ends the window if d is 0. If it is nil,
-	// maintenance commands are not supported.
+	// Maintain starts a maintenance window of length d, during which an unresponsive leader is not
+	// replaced. A d of 0 ends the window. If the function is nil, maintenance commands are not
+	// supported.
 	Maintain func(ctx context.Context, d time.Duration) error
 	// Activity queries pg_stat_activity on the nodes, for SHOW ACTIVITY. The result includes the
 	// text of statements. If it is nil, the table is empty.
 	Activity func() []Activity
-	// Queries returns the statistics per statement, for SHOW QUERIES. Over HTTP they are served only
-	// to requests whose token [Guard] or [RequireToken] has verified. If it is nil, the table is empty.
+	// Queries returns the statistics per statement, for SHOW QUERIES. Over HTTP the statistics are
+	// served only to requests with a valid bearer token. If the function is nil, the table is
+	// empty.
 	Queries func() []Query
-	// Backends is like Activity, for POST /show/activity, which omits the text of statements. If it
-	// is nil, that route is not served.
+	// Backends queries pg_stat_activity on the nodes for the HTTP route POST /show/activity, which
+	// omits the text of statements. If the function is nil, that route is not served.
 	Backends func() []Activity
 	// Switchover promotes the given node, or the best candidate if the address is empty. If the
 	// function is nil, switchover is not supported.
@@ -61,16 +65,17 @@ type Source struct {
 	// Gate runs PAUSE, RESUME, RELOAD and the other control commands. If it is nil, they are
 	// refused.
 	Gate Gate
-	// Controls returns the operator's controls that are in force on this proxy. It may be nil.
+	// Controls returns the restrictions that an operator has put in force on this proxy, such as
+	// pauses and blocked statements. The function may be nil.
 	Controls func() []Control
 	// Operator runs the commands that affect all proxies of a cluster. If it is nil, they are
 	// refused.
 	Operator Operator
-	// HasDatabase reports whether clients can use a database of this name. If it is nil, the
-	// commands of Gate accept every name.
+	// HasDatabase reports whether clients can use a database of this name. If the function is nil,
+	// console commands such as PAUSE accept every database name.
 	HasDatabase func(ctx context.Context, name string) (bool, error)
-	// Changes returns the leader changes that this proxy has observed. It is used only if Status
-	// has no Cluster, and may be nil.
+	// Changes returns the leader changes that this proxy has observed. The function is used only if
+	// the proxy takes part in no election (Status.Cluster is nil), and may be nil.
 	Changes func() []Failover
 	// PgBouncer, if set, makes the console return PgBouncer's tables for the SHOW commands that
 	// PgBouncer has.

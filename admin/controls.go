@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Control is a restriction that an operator has put in force.
+// Control is a restriction that an operator has put in force, such as a pause, a blocked statement
+// or a drained follower.
 type Control struct {
 	Kind   string    `json:"kind"`
 	Target string    `json:"target,omitempty"` // a database, fingerprint or node; empty means all
@@ -50,15 +51,17 @@ func quoteIdentifier(name string) string { return `"` + strings.ReplaceAll(name,
 // per proxy, or an error if the command was refused. An error of type *Refusal keeps its SQLSTATE
 // on the console.
 type Operator interface {
-	// SetControl puts a control of kind ControlPauseWrites, ControlBlock or ControlDrain in force,
-	// or lifts it if on is false. For a write pause it returns when no write is running. If ctx
-	// ends first, that pause is lifted.
+	// SetControl pauses writes, blocks a statement or drains a follower, depending on kind. If the
+	// argument on is false, it lifts that restriction. When it pauses writes, it returns once no
+	// write is running; if ctx ends before that, it lifts the pause.
 	SetControl(ctx context.Context, kind, target string, on bool) ([]Outcome, error)
-	// HoldWritePause pauses writes until ctx ends or another command resumes them. It calls paused
-	// when no write is running. It fails if a running proxy does not confirm the pause.
+	// HoldWritePause pauses writes until ctx ends or another command resumes them. It calls the
+	// paused callback once no write is running. It fails if a running proxy does not confirm the
+	// pause.
 	HoldWritePause(ctx context.Context, paused func([]Outcome)) error
-	// SignalClient cancels the running statement of the client with an ID from SHOW CLIENTS, or
-	// disconnects the client if terminate is true. The only Outcome is that of the client's proxy.
+	// SignalClient cancels a client's running statement, or disconnects the client if terminate is
+	// true. The ID comes from SHOW CLIENTS. The result has one Outcome, for the proxy that serves
+	// the client.
 	SignalClient(ctx context.Context, id string, terminate bool) ([]Outcome, error)
 }
 

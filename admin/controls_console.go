@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// operatorCommands lists the console commands that an Operator runs, for SHOW HELP. KILL_CLIENT is
-// among gateCommands.
+// operatorCommands lists the syntax and the SHOW HELP text of the console commands that can affect
+// other proxies of the cluster. KILL_CLIENT is listed in gateCommands instead.
 var operatorCommands = []gateCommand{
 	{"CANCEL_CLIENT ID", "cancel the running statement of one client, by the id column of SHOW CLIENTS"},
 	{"BLOCK FINGERPRINT", "refuse a statement on all proxies, by the fingerprint column of SHOW QUERIES"},
@@ -22,7 +22,8 @@ var operatorCommands = []gateCommand{
 	{"RESUME WRITES", "continue after PAUSE WRITES"},
 }
 
-// controlCommands maps the first word of a command to the control that it sets or lifts.
+// controlCommands maps the first word of a console command to the kind of restriction that the
+// command sets or lifts.
 var controlCommands = map[string]struct {
 	kind string
 	on   bool
@@ -32,8 +33,8 @@ var controlCommands = map[string]struct {
 	"PAUSE": {ControlPauseWrites, true}, "RESUME": {ControlPauseWrites, false},
 }
 
-// tryOperatorCommand runs a command of operatorCommands. handled is false if words is any other
-// command.
+// tryOperatorCommand runs a console command that can affect other proxies, such as BLOCK, DRAIN or
+// PAUSE WRITES. It returns handled == false for any other command.
 func (s *Source) tryOperatorCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
 	command := strings.ToUpper(words[0])
 	i := slices.IndexFunc(operatorCommands, func(c gateCommand) bool { return strings.HasPrefix(c.syntax, command+" ") })
@@ -65,8 +66,9 @@ func (s *Source) tryOperatorCommand(ctx context.Context, words []string) (t Tabl
 	return t, true, toRefusal(err)
 }
 
-// isWritesKeyword reports whether the argument of PAUSE or RESUME is the keyword WRITES. Unless it
-// is in upper case, a database of that name takes precedence.
+// isWritesKeyword reports whether the argument of PAUSE or RESUME is the keyword WRITES rather than
+// a database name. In upper case it always is the keyword. Any other spelling is the keyword only
+// if no database has that name.
 func (s *Source) isWritesKeyword(ctx context.Context, word string) bool {
 	if word == "WRITES" || !strings.EqualFold(word, "writes") {
 		return word == "WRITES"
@@ -74,7 +76,8 @@ func (s *Source) isWritesKeyword(ctx context.Context, word string) bool {
 	if s.HasDatabase == nil {
 		return true
 	}
-	exists, _ := s.HasDatabase(ctx, word) // RESUME WRITES must work while no server responds
+	// ignore the error, because RESUME WRITES must work even if no server responds
+	exists, _ := s.HasDatabase(ctx, word)
 	return !exists
 }
 
@@ -91,7 +94,8 @@ func toRefusal(err error) error {
 	}
 }
 
-// checkDatabase returns an error if a command of Gate names a database that does not exist.
+// checkDatabase returns an error if a console command such as PAUSE or KILL names a database that
+// does not exist.
 func (s *Source) checkDatabase(ctx context.Context, command, name string) error {
 	if name == "" || s.HasDatabase == nil || !slices.Contains([]string{"PAUSE", "DISABLE", "ENABLE", "RECONNECT", "WAIT_CLOSE", "KILL"}, command) {
 		return nil

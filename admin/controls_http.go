@@ -8,8 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// registerOperatorHandlers registers the routes of Operator. Each responds with a JSON array of
-// Outcome.
+// registerOperatorHandlers registers the HTTP routes for the commands that can affect other proxies
+// of the cluster. Each route responds with a JSON array that has one result per proxy.
 func (s *Source) registerOperatorHandlers(mux *http.ServeMux) {
 	if s.Operator == nil {
 		return
@@ -28,11 +28,13 @@ func (s *Source) registerOperatorHandlers(mux *http.ServeMux) {
 			writeOutcomes(w, outcomes, err)
 		})
 	}
-	// Like POST /pause, this pause ends with the request, even if the caller crashes.
+	// The write pause lasts only while the HTTP request is open, so it ends even if the caller
+	// crashes.
 	mux.HandleFunc("POST /write-pause", func(w http.ResponseWriter, r *http.Request) {
 		err := s.Operator.HoldWritePause(r.Context(), func(outcomes []Outcome) {
 			writeOutcomes(w, outcomes, nil)
-			_ = http.NewResponseController(w).Flush() // a disconnect ends the request's context
+			// ignore the error: if the client has disconnected, the request's context is canceled
+			_ = http.NewResponseController(w).Flush()
 		})
 		if err != nil {
 			writeOutcomes(w, nil, err)

@@ -36,10 +36,11 @@ type Gate interface {
 	Kill(database string)
 	// KillClient disconnects the client with the given ID, and reports whether it exists.
 	KillClient(id uint64) bool
-	// Shutdown starts a shutdown as SIGTERM does, immediately or after the awaited condition holds.
-	// It does not block.
+	// Shutdown starts the same shutdown as SIGTERM, either immediately or once the given condition
+	// is met. It does not block.
 	Shutdown(Awaited) error
-	// Stopping reports whether a shutdown is waiting for its condition.
+	// Stopping reports whether a shutdown has been requested. The shutdown may still be waiting for
+	// clients or transactions to finish.
 	Stopping() bool
 	// Reload reloads the configuration and returns the changes. After an error the configuration is
 	// unchanged.
@@ -58,8 +59,8 @@ const (
 	AwaitServers Awaited = "WAIT_FOR_SERVERS" // all transactions have ended; no new ones start
 )
 
-// Change is a configuration key whose value changed in a reload, or a list or section that contains
-// such a key.
+// Change names a configuration key whose value changed in a reload. For a nested key, it may name
+// the enclosing list or section.
 type Change struct {
 	Key  string `json:"key"`
 	When string `json:"when"` // AtOnce, NewConnections or Restart
@@ -74,8 +75,8 @@ const (
 
 type gateCommand struct{ syntax, description string }
 
-// gateCommands lists the console commands that a Gate runs, with their syntax and their SHOW HELP
-// text.
+// gateCommands lists the control commands that the console shares with PgBouncer, with their syntax
+// and their SHOW HELP text.
 var gateCommands = []gateCommand{
 	{"PAUSE [DATABASE]", "wait for transactions to finish, close all server connections and hold new statements, for example to restart PostgreSQL"},
 	{"SUSPEND", "hold the next request of every client, even inside a transaction"},
@@ -94,8 +95,8 @@ var gateCommands = []gateCommand{
 	},
 }
 
-// tryControlCommand validates and runs a control command such as PAUSE (see gateCommands). The result
-// handled is false for any other command.
+// tryControlCommand validates and runs a PgBouncer-style control command such as PAUSE, KILL or
+// RELOAD. It returns handled == false for any other command.
 func (s *Source) tryControlCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
 	command, argument := strings.ToUpper(words[0]), unquoteIdentifier(strings.Join(words[1:], " "))
 	i := slices.IndexFunc(gateCommands, func(c gateCommand) bool { return strings.HasPrefix(c.syntax+" ", command+" ") })
@@ -120,7 +121,8 @@ func (s *Source) tryControlCommand(ctx context.Context, words []string) (t Table
 	return t, true, toRefusal(err)
 }
 
-// runControlCommand calls the Gate method for a command, and returns the notices for the client.
+// runControlCommand runs a validated control command such as PAUSE or RELOAD, and returns the
+// notices to send to the client.
 func (s *Source) runControlCommand(ctx context.Context, command, argument string) (notices []string, err error) {
 	switch command {
 	case "PAUSE":

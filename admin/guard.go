@@ -9,10 +9,10 @@ import (
 	"strings"
 )
 
-// Guard wraps handler with access control. GET and HEAD requests are allowed, except that the text
-// of statements always needs the token. A command must come from the proxy's own host or carry the
-// bearer token; if token is empty, only local commands are allowed. Cross-origin commands from a
-// browser are always refused.
+// Guard wraps handler with access control. GET and HEAD requests need no authorization, unless they
+// return the text of SQL statements, which always needs the bearer token. Any other request is a
+// command, and must come from the proxy's own host or carry the token. If token is empty, only
+// local commands are allowed. Cross-origin commands from a browser are always refused.
 func Guard(handler http.Handler, token string) http.Handler {
 	refusal := "a command from another host needs the proxy's http_token: " + howToSendToken
 	if token == "" {
@@ -51,8 +51,8 @@ func restrictCommandAccess(handler http.Handler, refusal string, allowed func(*h
 // authenticatedKey is the context key that marks a request with the right token.
 type authenticatedKey struct{}
 
-// markAuthenticated wraps handler so that authorizeStatementText can tell whether a request has the
-// token.
+// markAuthenticated wraps handler so that the context of a request records whether the request
+// carries the correct bearer token.
 func markAuthenticated(handler http.Handler, token string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if token != "" && hasBearerToken(r, token) {

@@ -8,12 +8,13 @@ import (
 	"time"
 )
 
-// Health is the proxy's health verdict with its details. The web UI, lsnproxy status, /readyz and
-// the health metrics all report this one value.
+// Health says whether reads and writes work through the proxy, and lists any problems and warnings.
+// The web UI, lsnproxy status, /readyz and the health metrics all report this one value.
 type Health struct {
 	Verdict  Verdict   `json:"verdict"`
-	Concerns []Concern `json:"concerns"`          // further problems, followed by warnings
-	Holders  []Holder  `json:"holders,omitempty"` // the clients that have held an exhausted pool longest
+	Concerns []Concern `json:"concerns"` // problems other than the most serious one, then warnings
+	// the clients that have held connections of an exhausted pool for the longest time
+	Holders []Holder `json:"holders,omitempty"`
 
 	problems []Verdict // everything that blocks clients, most serious first
 }
@@ -21,7 +22,8 @@ type Health struct {
 // Blocked reports whether clients currently wait or fail because of the proxy's state.
 func (h *Health) Blocked() bool { return h.Verdict.State == verdictBad }
 
-// healthInputs collects the inputs of the verdict, except for the clients.
+// healthInputs collects the data from which the proxy's health is computed, except for the list of
+// clients.
 func (s *Source) healthInputs(snapshot *Snapshot, status *Status) *healthState {
 	f := &healthState{Snapshot: snapshot, status: status, now: time.Now()}
 	if s.Ready != nil {
@@ -36,9 +38,10 @@ func (s *Source) healthInputs(snapshot *Snapshot, status *Status) *healthState {
 	return f
 }
 
-// detailedHealth returns the Health for a person to read. If clients are blocked, it lists all
-// clients to find out who waits and who holds connections. That costs too much for every probe and
-// scrape, and does not affect the verdict's state or reason.
+// detailedHealth computes the proxy's health with the details that an operator needs. If clients
+// are blocked, it lists all clients to find out which ones wait and which ones hold connections.
+// Readiness probes and metrics scrapes skip that step, because it is expensive and does not change
+// the health state.
 func (s *Source) detailedHealth(f *healthState) Health {
 	h := f.evaluate()
 	if h.Blocked() && s.Clients != nil {
@@ -81,10 +84,11 @@ func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
 }
 
 // readiness decides whether a load balancer should send clients to this proxy, and returns the text
-// of the response. A proxy that can only serve reads is ready unless write is set.
+// of the /readyz response. A proxy that can only serve reads is ready, unless the argument write or
+// strict is true.
 //
 // A pause or an exhausted pool appears in the text, but makes the proxy unready only if strict is
-// set. Both usually affect all proxies at once, so a balancer that reacted to them would refuse or
+// true. Both usually affect all proxies at once, so a balancer that reacted to them would refuse or
 // disconnect clients that only had to wait.
 func (f *healthState) readiness(write, strict bool) (text string, ready bool) {
 	h := f.evaluate()

@@ -59,13 +59,13 @@ func newHistogramMetric(name, help string, labels []string, collect func(*Snapsh
 	return m
 }
 
-// collectUnlabeled returns the collect function of a metric that has a single value and no labels.
+// collectUnlabeled returns a function that collects a metric with a single value and no labels.
 func collectUnlabeled[T int | int64 | uint64](value func(*Snapshot) T) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) { out(float64(value(s))) }
 }
 
-// collectFromLease returns the collect function of a metric that exists only if the proxy needs a write
-// lease.
+// collectFromLease returns a function that collects a metric about the proxy's write lease (its
+// time-limited permission to write). The metric is absent if the proxy needs no lease.
 func collectFromLease(value func(*WriteLease) float64) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		if s.Lease != nil {

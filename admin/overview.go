@@ -8,7 +8,7 @@ import "time"
 type Overview struct {
 	At      time.Time `json:"at"`
 	Version string    `json:"version"`
-	Proxy   string    `json:"proxy,omitempty"` // this proxy's member ID
+	Proxy   string    `json:"proxy,omitempty"` // this proxy's ID in the cluster of proxies
 
 	Verdict  Verdict   `json:"verdict"`
 	Concerns []Concern `json:"concerns"`
@@ -22,7 +22,8 @@ type Overview struct {
 	Waits      Spread             `json:"waits"` // time that reads waited for a follower
 	Fallbacks  []FallbackOverview `json:"fallbacks"`
 
-	Advice []AdviceOverview `json:"advice,omitempty"` // results of dry runs
+	// results of a dry run, which predicts how reads would be routed
+	Advice []AdviceOverview `json:"advice,omitempty"`
 
 	Changes     []Failover `json:"changes"` // leader changes, oldest first
 	Proxies     []Member   `json:"proxies"`
@@ -34,7 +35,7 @@ type NodeOverview struct {
 	Address  string   `json:"address"`
 	Role     string   `json:"role"`
 	State    string   `json:"state"`
-	Detail   string   `json:"detail,omitempty"` // the reason for State
+	Detail   string   `json:"detail,omitempty"` // why the node is in its current state
 	Leader   bool     `json:"leader"`           // writes are sent to this node
 	Timeline uint32   `json:"timeline,omitempty"`
 	Position uint64   `json:"position,omitempty"` // replay LSN of a follower, insert LSN of a leader
@@ -67,14 +68,16 @@ type PoolOverview struct {
 	Oldest   float64 `json:"oldest_wait_seconds"`
 }
 
-// FallbackOverview counts the reads that no follower could serve, for one fallback and reason.
+// FallbackOverview counts the reads that no follower could serve, for one reason and one outcome
+// (the read ran on the leader, ran on a stale follower, or failed).
 type FallbackOverview struct {
 	To     string `json:"to"`
 	Reason string `json:"reason"`
 	Count  uint64 `json:"count"`
 }
 
-// AdviceOverview holds the dry-run results for one kind of statement in one database.
+// AdviceOverview holds the results of a dry run for one kind of statement in one database. A dry
+// run predicts how reads would be routed to followers.
 type AdviceOverview struct {
 	Database  string `json:"database"`
 	Statement string `json:"statement"`

@@ -36,8 +36,8 @@ type Traffic struct {
 
 // Limits holds the pool settings and connection limits of a database or a user.
 type Limits struct {
-	// For a database: the leader's host and port, and the database's name on the server if that
-	// differs.
+	// Host, Port and DBName are set only for a database. They are the leader's host and port, and
+	// the database's name on the server if that differs from the name that clients use.
 	Host, Port, DBName         string
 	Size, Min, Reserve         int
 	Lifetime                   time.Duration
@@ -119,8 +119,8 @@ func numericColumns(prefix, names string) []string {
 	return []string{"numeric " + prefix + strings.Join(strings.Fields(names), " "+prefix)}
 }
 
-// showPgBouncerTable returns the result of PgBouncer's SHOW name, or false if PgBouncer has no such
-// command.
+// showPgBouncerTable returns the PgBouncer-compatible result of the SHOW command with the given
+// name, or false if PgBouncer has no such command.
 func (s *Source) showPgBouncerTable(name string) (Table, bool) {
 	t, ok := bouncerTables[strings.ToLower(name)]
 	if !ok {
@@ -135,7 +135,7 @@ func (s *Source) showPgBouncerTable(name string) (Table, bool) {
 	return result, true
 }
 
-// totalsRow returns the values for totalColumns.
+// totalsRow returns the values for the total_* columns of PgBouncer's SHOW STATS.
 func (t *Traffic) totalsRow() []string {
 	return []string{
 		formatNumber(t.Lent), formatNumber(t.Transactions), formatNumber(t.Queries), formatNumber(t.Received), formatNumber(t.Sent),
@@ -143,8 +143,9 @@ func (t *Traffic) totalsRow() []string {
 	}
 }
 
-// averagesRow returns the values for averageColumns, given one minute of traffic in t. Times are
-// averages per transaction, query or acquired connection; all other values are per second.
+// averagesRow returns the values for the avg_* columns of PgBouncer's SHOW STATS, given one minute
+// of traffic in t. Times are averages per transaction, query or acquired connection; all other
+// values are per second.
 func (t *Traffic) averagesRow() []string {
 	timePer := func(d time.Duration, n uint64) string { return formatMicros(d / time.Duration(max(n, 1))) }
 	perSecond := func(n uint64) string { return formatNumber(n / 60) }
@@ -252,7 +253,7 @@ func (s *Source) usageByPool() map[poolKey]*poolUsage {
 		x.idle += p.Idle
 		x.active += p.Open - p.Idle
 	}
-	delete(all, poolKey{}) // clients that have not sent a startup message yet
+	delete(all, poolKey{}) // omit clients that have not sent a startup message yet
 	return all
 }
 
@@ -286,7 +287,8 @@ func (s *Source) databaseNames() []string {
 	return slices.Compact(names)
 }
 
-// userNames returns the sorted names of the configured users and the users in pools.
+// userNames returns the sorted names of the configured users and of the users that appear in the
+// given pools.
 func (s *Source) userNames(pools map[poolKey]*poolUsage) []string {
 	_, names := s.PgBouncer.Names()
 	for k := range pools {
@@ -450,8 +452,8 @@ func formatConnID(kind string, id uint64) string { return kind + strconv.FormatU
 // formatPgBouncerTime formats t as PgBouncer does.
 func formatPgBouncerTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
-// splitAddress splits an address into host and port. A Unix socket has port 0. For a node that is
-// one of several with one DNS name ("name/IP:port"), the host is the IP address.
+// splitAddress splits an address into host and port. A Unix socket has port 0. If several nodes
+// share a DNS name, their addresses have the form "name/IP:port", and the host is the IP address.
 func splitAddress(address string) []string {
 	i := strings.LastIndexByte(address, ':')
 	if i < 0 {

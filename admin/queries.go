@@ -14,12 +14,16 @@ type Query struct {
 	Count, Errors, OnFollowers uint64
 	Total, P99                 time.Duration
 
-	Reason string // why the statement runs on the leader, or last did; empty if it never has
-	Remedy string // the commands that would let it run on followers, if any
+	// the most recent reason why the statement ran on the leader; empty if it never has
+	Reason string
+	// the commands that would let the statement run on followers, if any
+	Remedy string
 
-	DryRun          uint64 // executions in a dry run
-	DryRunFollowers uint64 // of those, the ones that would have run on a follower
-	DryRunStale     uint64 // of those, the ones that round-robin balancing would have made stale
+	// executions during a dry run, which only predicts how reads would be routed
+	DryRun          uint64
+	DryRunFollowers uint64 // dry-run executions that would have run on a follower
+	// dry-run executions that would have read stale data with round-robin balancing
+	DryRunStale uint64
 }
 
 var showQueries = showCommand{
@@ -36,7 +40,9 @@ func queryRows(s *Source) (rows [][]string) {
 		return nil
 	}
 	milliseconds := func(d time.Duration) string { return strconv.FormatFloat(1e3*d.Seconds(), 'f', 3, 64) }
-	percent := func(part, all uint64) string { // the part of a dry run may be counted before the whole
+	// The result is capped at 100%, because a dry run may update the partial count before the
+	// total.
+	percent := func(part, all uint64) string {
 		return strconv.FormatFloat(100*float64(min(part, all))/float64(max(all, 1)), 'f', 1, 64)
 	}
 	for _, q := range s.Queries() {

@@ -18,7 +18,8 @@ type Client struct {
 	ServerPID                      uint32
 	Token                          string
 	ID                             uint64 // unique among the clients of one proxy
-	Proxy                          string // member ID of the client's proxy; empty outside a cluster
+	// ID of the proxy that serves the client; empty outside a cluster of proxies
+	Proxy string
 
 	// The following fields are used only by the PgBouncer-compatible tables.
 	Local, Application string
@@ -29,7 +30,8 @@ type Client struct {
 	File, ServerFile   int    // file descriptors of the client and server connections; 0 if none
 	TLS                string // TLS version and cipher suite; empty without TLS
 
-	// These fields describe the client's server connection, for the health verdict.
+	// The following fields describe the client's server connection. The health report uses them to
+	// name the clients that exhaust a pool.
 	ServerUser string        // the role that the connection is logged in as
 	Held       time.Duration // how long the client has held the connection
 }
@@ -134,7 +136,8 @@ func (s *Source) status() Status {
 	return s.Status()
 }
 
-// electionState returns the state of the election, or false if this proxy takes part in none.
+// electionState returns the state of the proxies' election of a coordinator, or false if this proxy
+// takes part in no election.
 func (s *Source) electionState() (*Cluster, bool) {
 	c := s.status().Cluster
 	return c, c != nil

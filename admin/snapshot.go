@@ -9,45 +9,53 @@ type Snapshot struct {
 	Watch    Watch
 	Stream   Stream
 	Changes  Changes
-	Lease    *WriteLease // nil if this proxy needs no write lease
-	Pools    []Pool
-	Loops    []Loop
+	// the proxy's time-limited permission to write; nil if the proxy needs none
+	Lease *WriteLease
+	Pools []Pool
+	Loops []Loop
 
 	Databases  []Database
 	MaxClients int // 0 means no limit
 
 	Certificate *time.Duration // time until the TLS certificate for clients expires; nil without one
 
-	Advice []Advice // results of dry runs
+	// results of a dry run, which predicts how reads would be routed
+	Advice []Advice
 
 	health *Health // set only for a scrape of the metrics
 }
 
-// Sessions holds the statistics of client sessions. All fields except Connected, Replicating and
-// Pinned are totals.
+// Sessions holds the statistics of client sessions. Connected, Replicating and Pinned are current
+// values; all other fields are cumulative.
 type Sessions struct {
-	Connected, Replicating     int64  // current clients, and the replication connections among them
-	Clients, Replications      uint64 // accepted clients, and the replication connections among them
-	Reads                      []Reads
-	Fallbacks                  []Fallbacks
-	NotReads                   map[string]uint64 // statements that ran on the leader because they are not provably reads, by reason
-	Replays                    map[string]uint64 // reads that a follower rejected and that were retried, by SQLSTATE
-	Shortcuts                  uint64            // reads that the event loop served directly, without starting a task
-	Retries                    uint64            // reads retried after losing the server connection
-	Silent                     uint64            // connections closed because their follower stopped responding
-	Waits                      Histogram         // time that reads waited for a follower
-	WaitsSpent                 uint64            // waits for a follower that timed out
-	Guards, GuardsShort        uint64            // replay LSN checks before a read, and those that found the follower behind
-	Probes                     uint64            // LSN lookups after a commit
-	Aligned                    uint64            // times a session's settings were applied to a server connection
+	Connected, Replicating int64  // current clients, and the replication connections among them
+	Clients, Replications  uint64 // accepted clients, and the replication connections among them
+	Reads                  []Reads
+	Fallbacks              []Fallbacks
+	NotReads               map[string]uint64 // statements that ran on the leader because they are not provably reads, by reason
+	Replays                map[string]uint64 // reads that a follower rejected and that were retried, by SQLSTATE
+	// reads served by the fast path, in which the event loop forwards them without starting a
+	// coroutine
+	Shortcuts  uint64
+	Retries    uint64    // reads retried after losing the server connection
+	Silent     uint64    // connections closed because their follower stopped responding
+	Waits      Histogram // time that reads waited for a follower
+	WaitsSpent uint64    // waits for a follower that timed out
+	// checks of a follower's replay LSN before a read, and how many of the checks found the
+	// follower too far behind
+	Guards, GuardsShort        uint64
+	Probes                     uint64 // queries for the leader's LSN after a commit
+	Aligned                    uint64 // times a session's settings were applied to a server connection
 	OutcomeUnknown, LostWrites uint64
-	FatesUnknown               uint64 // sessions told that it is unknown whether a failover lost their write
-	StaleAllowed               uint64 // reads that fell back to a possibly stale follower
-	TokensImported             uint64 // tokens supplied by clients, for example with SET lsnproxy.token
-	TokensRefused              uint64
-	Cancels, Panics            uint64
-	Pins                       map[string]uint64 // times that a session was pinned to its server connection, by reason
-	Pinned                     int64             // sessions that are currently pinned
+	// times a session was told that a failover may or may not have lost its last write
+	FatesUnknown uint64
+	StaleAllowed uint64 // reads that fell back to a possibly stale follower
+	// session tokens supplied by clients, for example with SET lsnproxy.token
+	TokensImported  uint64
+	TokensRefused   uint64
+	Cancels, Panics uint64
+	Pins            map[string]uint64 // times that a session was pinned to its server connection, by reason
+	Pinned          int64             // sessions currently pinned to a server connection
 }
 
 // Reads counts the reads that ran on one node, at one consistency level and for one routing reason.
@@ -94,33 +102,37 @@ type Node struct {
 	LagBytes           uint64
 	Lag                time.Duration
 	LagKnown, AgeKnown bool
-	Age                time.Duration // time since the node's last sample
+	Age                time.Duration // time since the node's last successful health check
 }
 
 // Changes holds the failover state and statistics. The fields Blocked, Steps, Failures and Leaders
-// change only while this proxy is the coordinator.
+// change only while this proxy is the coordinator (the proxy that is elected to run failovers).
 type Changes struct {
 	Blocked         bool // a leader change is waiting for an operator or a server
 	Steps, Failures uint64
-	Leaders         uint64 // new leaders that this proxy has published
+	// new leaders that this proxy has announced to the other proxies
+	Leaders uint64
 
-	Foreseen    bool          // a failover forecast exists, so the field Stuck is valid
+	// the outcome of a failover has been predicted; the field Stuck is valid only then
+	Foreseen    bool
 	Stuck       bool          // no follower could be promoted if the leader failed now
 	Concerns    int           // number of warnings about the nodes
 	Maintenance time.Duration // time left in the maintenance window
 }
 
-// WriteLease holds the state of this proxy's write lease and of the election that grants it.
+// WriteLease holds the state of this proxy's time-limited permission to write to the leader, and of
+// the election that grants it.
 type WriteLease struct {
 	Left            time.Duration // remaining lease time; 0 if the proxy may not write
-	Coordinator     bool          // this proxy knows a coordinator
+	Coordinator     bool          // this proxy knows which proxy is the elected coordinator
 	Voters, Present int
 }
 
-// Watch holds the statistics of the watcher, which samples the nodes.
+// Watch holds the statistics of the watcher, the component that runs health checks on the nodes.
 type Watch struct {
-	Timeline              uint32 // highest timeline seen
-	Waiting               int    // number of callers now waiting for a change of the cluster snapshot
+	Timeline uint32 // highest timeline seen
+	// number of current waits for a change of the cluster state, such as a follower reaching an LSN
+	Waiting               int
 	Waits, Wakeups        uint64
 	Nudges, NudgeFailures uint64
 	Replicas              []Replica
@@ -145,9 +157,12 @@ type Pool struct {
 	Open, Idle, Waiting                       int
 	Opened, Failed, Destroyed, TimedOut, Lent uint64
 	Waited                                    time.Duration
-	Size                                      int           // maximum number of connections, without the reserve
-	OldestWait                                time.Duration // longest current wait for a connection
-	OnlyFallbacksWait                         bool          // all waiters are reads that have used up their share of the leader's pool
+	// maximum number of connections, not counting the reserve pool
+	Size       int
+	OldestWait time.Duration // longest current wait for a connection
+	// every waiting client has a read that fell back to the leader, and such reads have used up
+	// their share of the leader's pool (pool.fallback_share)
+	OnlyFallbacksWait bool
 }
 
 // Database holds the traffic statistics of one database.
@@ -155,10 +170,12 @@ type Database struct {
 	Name                                 string
 	Logins, Transactions, Received, Sent uint64 // Received and Sent are in bytes
 	InTransactions                       time.Duration
-	OnLeader, OnFollowers                Histogram // request durations, by where the last statement ran
+	// request durations, by the role of the node that ran the request's last statement
+	OnLeader, OnFollowers Histogram
 }
 
-// Advice holds the dry-run results for one kind of statement in one database.
+// Advice holds the results of a dry run for one kind of statement in one database. A dry run
+// predicts how reads would be routed to followers.
 type Advice struct {
 	Database, Statement string
 	Count               uint64

@@ -17,26 +17,30 @@ type Status struct {
 	Cluster  *Cluster       `json:"cluster,omitempty"` // nil if the proxy takes part in no election
 	Nodes    []NodeStatus   `json:"nodes"`
 	Failover *FailoverState `json:"failover,omitempty"` // nil if the proxy reports no failover state
-	Reads    *ReadsStatus   `json:"reads,omitempty"`    // nil in the response of an older release
+	Reads    *ReadsStatus   `json:"reads,omitempty"`    // nil if the response came from an older lsnproxy release
 
 	// ReadOnly says why this proxy currently accepts no writes. It is empty if the proxy accepts
 	// them.
 	ReadOnly string `json:"read_only,omitempty"`
 
-	// Health is added by the handler of GET /status. It is nil in the response of an older release.
+	// Health is added by the handler of GET /status. It is nil if the response came from an older
+	// lsnproxy release.
 	Health *Health `json:"health,omitempty"`
 }
 
-// FailoverState is the progress of a leader change, as the coordinator sees it.
+// FailoverState is the progress of a leader change, as seen by the coordinator (the proxy that is
+// elected to run failovers).
 type FailoverState struct {
-	Coordinates bool   `json:"coordinates"` // this proxy is the coordinator
+	Coordinates bool   `json:"coordinates"` // this is the proxy that is elected to run failovers
 	Phase       string `json:"phase"`
-	Blocked     bool   `json:"blocked"` // the change is waiting for an operator or a server
-	Why         string `json:"why"`
-	Remedy      string `json:"remedy,omitempty"` // suggested action if the change is blocked
+	// the leader change is waiting for an operator or a server
+	Blocked bool   `json:"blocked"`
+	Why     string `json:"why"`
+	Remedy  string `json:"remedy,omitempty"` // suggested action if the leader change is blocked
 
-	// The remaining fields are also set on a proxy that is not the coordinator.
-	Forecast    *Forecast  `json:"forecast,omitempty"` // nil without a leader, and before the first evaluation
+	// The following fields are set on every proxy, not only on the one that runs failovers.
+	// predicted outcome of a failover; nil if there is no leader or no prediction yet
+	Forecast    *Forecast  `json:"forecast,omitempty"`
 	Concerns    []Concern  `json:"concerns,omitempty"`
 	Maintenance *time.Time `json:"maintenance,omitempty"` // end of the maintenance window; nil without one
 }
@@ -49,7 +53,7 @@ type Forecast struct {
 	Remedy  string `json:"remedy,omitempty"`
 }
 
-// Concern is a warning about a problem that exists while there is a leader. Remedy is the suggested
+// Concern is a warning about a problem, such as a follower that is down. Remedy is the suggested
 // action.
 type Concern struct {
 	Node   string `json:"node"`
@@ -66,7 +70,7 @@ type NodeStatus struct {
 	Timeline uint32 `json:"timeline"`
 	Position string `json:"position"`         // replay LSN of a follower, insert LSN of a leader
 	Lag      string `json:"lag"`              // empty for a leader, or if the lag is unknown
-	Detail   string `json:"detail,omitempty"` // the reason for State
+	Detail   string `json:"detail,omitempty"` // why the node is in its current state
 }
 
 // Cluster is the state of the election among the proxies.
@@ -86,7 +90,7 @@ type Cluster struct {
 // Member is one proxy in a Cluster.
 type Member struct {
 	ID      string    `json:"id"`
-	Address string    `json:"address"` // gossip address
+	Address string    `json:"address"` // address for the gossip protocol between proxies
 	Client  string    `json:"client"`
 	HTTP    string    `json:"http"`
 	Version string    `json:"version"`
@@ -95,7 +99,7 @@ type Member struct {
 	Votes   bool      `json:"votes"`
 }
 
-// Decree is the leader record: the database leader that the proxies have agreed on.
+// Decree records which PostgreSQL server the proxies have agreed on as the leader.
 type Decree struct {
 	Epoch    uint64          `json:"epoch"`
 	SystemID uint64          `json:"system_id"`
@@ -104,7 +108,7 @@ type Decree struct {
 	Plan     json.RawMessage `json:"plan,omitempty"`
 }
 
-// Lease is this proxy's write lease.
+// Lease is this proxy's time-limited permission to write to the leader.
 type Lease struct {
 	Epoch    uint64  `json:"epoch"`
 	Seconds  float64 `json:"seconds"` // remaining time; 0 without a lease
@@ -127,17 +131,18 @@ type Failover struct {
 	Began      time.Time `json:"began"`
 	PromotedAt time.Time `json:"promoted_at"`
 	LostAtMost uint64    `json:"lost_at_most"`
-	// From is the timeline from which the new timeline branched, and Branch is the LSN at which it
-	// did. The old timeline's WAL after that LSN is lost.
+	// From is the timeline from which the new timeline branched, and Branch is the LSN of the
+	// branch point. The old timeline's WAL after that LSN is lost.
 	From   uint32 `json:"from"`
 	Branch string `json:"branch"`
-	// Unplaced means that more than LostAtMost bytes may be lost, because the LSN of an
-	// acknowledged commit or the branch point is unknown.
+	// Unplaced is true if the failover may have lost more WAL than the LostAtMost field says,
+	// because the LSN of an acknowledged commit or of the timeline's branch point is unknown.
 	Unplaced bool `json:"unplaced,omitempty"`
 }
 
-// Elsewhere is the error for a command that only the coordinator can run. HTTP is the coordinator's
-// HTTP address, with the prefix https:// if it uses TLS, or empty if it is unknown.
+// Elsewhere is the error returned when a command must run on another proxy, the elected
+// coordinator. HTTP is the coordinator's HTTP address, with the prefix https:// if it uses TLS, or
+// empty if the address is unknown.
 type Elsewhere struct{ Coordinator, HTTP string }
 
 func (e *Elsewhere) Error() string {
@@ -232,8 +237,9 @@ func (s *Source) registerSwitchoverHandler(mux *http.ServeMux) {
 	})
 }
 
-// Answer writes the HTTP response for the result of a command: 204 if err is nil, a redirect if err
-// is an Elsewhere with the coordinator's address, and otherwise 409 with the error text.
+// Answer writes the HTTP response for the result of a command. The status is 204 if err is nil. If
+// err is an *Elsewhere error with an address, the response redirects to the proxy that must run the
+// command. Otherwise the status is 409, with the error text.
 func Answer(w http.ResponseWriter, r *http.Request, err error) {
 	var elsewhere *Elsewhere
 	switch {

@@ -7,27 +7,32 @@ import (
 
 // ReadsStatus says how a proxy decides whether a follower is fresh enough for a read.
 type ReadsStatus struct {
-	Consistency  string       `json:"consistency"` // the value of the key reads.consistency
-	Alone        bool         `json:"alone"`       // no other proxy runs, so reads at level auto skip the leader's LSN query
+	Consistency string `json:"consistency"` // the value of the key reads.consistency
+	// no other proxy is running, so reads at the consistency level "auto" need not query the
+	// leader's LSN
+	Alone        bool         `json:"alone"`
 	OtherProxies int          `json:"other_proxies"`
 	Stream       StreamStatus `json:"wal_stream"`
 }
 
-// StreamStatus is the state of the stream of the leader's WAL.
+// StreamStatus is the state of the replication connection over which the proxy reads the leader's
+// WAL.
 type StreamStatus struct {
-	State     string `json:"state"`              // off, connecting, streaming or unavailable
-	Why       string `json:"why,omitempty"`      // why the proxy is not streaming
-	Remedy    string `json:"remedy,omitempty"`   // suggested action, such as a missing GRANT
-	Position  string `json:"position,omitempty"` // LSN up to which WAL is decoded
-	LagBytes  uint64 `json:"lag_bytes"`
-	Databases int    `json:"databases"` // number of databases whose commits are tracked by table
+	State    string `json:"state"`              // off, connecting, streaming or unavailable
+	Why      string `json:"why,omitempty"`      // why the proxy is not streaming
+	Remedy   string `json:"remedy,omitempty"`   // suggested action, such as a missing GRANT
+	Position string `json:"position,omitempty"` // LSN up to which WAL is decoded
+	LagBytes uint64 `json:"lag_bytes"`
+	// number of databases for which the proxy tracks which tables each commit changed
+	Databases int `json:"databases"`
 }
 
-// Stream holds the statistics of the stream of the leader's WAL. All fields except States,
-// LagBytes, Databases and Alone are totals.
+// Stream holds the statistics of the replication connection over which the proxy reads the leader's
+// WAL. States, LagBytes, Databases and Alone are current values; all other fields are cumulative.
 type Stream struct {
-	States                   map[string]bool   // true for the current state
-	Commits                  map[string]uint64 // by scope: none, tables, database or cluster
+	States map[string]bool // by state name; true only for the current state
+	// decoded commits, by how much they may have changed: "none", "tables", "database" or "cluster"
+	Commits                  map[string]uint64
 	Bytes, LagBytes          uint64
 	Restarts                 uint64
 	CatalogChanges, MapLoads uint64

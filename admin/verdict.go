@@ -12,7 +12,7 @@ import (
 
 // Verdict says whether reads and writes work, and if not, names the most serious problem.
 type Verdict struct {
-	State  string `json:"state"` // "good", "care" or "bad"
+	State  string `json:"state"` // "good", "care" (there are warnings) or "bad"
 	Title  string `json:"title"`
 	Why    string `json:"why,omitempty"`
 	Remedy string `json:"remedy,omitempty"` // suggested action
@@ -43,15 +43,15 @@ var problemReasons = []string{reasonNotReady, reasonNoLeader, reasonNoLease, rea
 type healthState struct {
 	*Snapshot
 	status             *Status
-	readyText          string // the text of Source.Ready
-	readyErr, writeErr error  // results of Source.Ready and Source.Writes
+	readyText          string // the description that the Source.Ready callback returned
+	readyErr, writeErr error  // the errors that the Source.Ready and Source.Writes callbacks returned
 	controls           []Control
 	clients            []Client // optional; used only to say who waits and who holds connections
 	now                time.Time
 }
 
-// evaluate computes the Health. It is a pure function of f, and the only place that decides whether
-// the proxy is healthy.
+// evaluate computes the proxy's health from the inputs in f, without side effects. It is the only
+// place that decides whether the proxy is healthy.
 func (f *healthState) evaluate() Health {
 	var h Health
 	switch {
@@ -75,7 +75,7 @@ func (f *healthState) evaluate() Health {
 	return h
 }
 
-// workingVerdict returns the Verdict for a proxy that blocks no client.
+// workingVerdict returns the health verdict for a proxy on which both reads and writes work.
 func (f *healthState) workingVerdict(warnings int) Verdict {
 	switch {
 	case warnings == 1:
@@ -149,7 +149,8 @@ func (f *healthState) readOnlyVerdict() Verdict {
 	return v
 }
 
-// coordinatorState returns the failover state if this proxy is the coordinator, and nil otherwise.
+// coordinatorState returns the failover state if this proxy is the one that runs failovers (the
+// coordinator), and nil otherwise.
 func (f *healthState) coordinatorState() *FailoverState {
 	if s := f.status.Failover; s != nil && s.Coordinates {
 		return s
@@ -204,7 +205,8 @@ func (f *healthState) listConcerns() []Concern {
 			add("", "no follower could be promoted if the leader failed now: "+next.Why, next.Remedy)
 		}
 		for _, c := range s.Concerns {
-			if n := f.findNode(c.Node); n == nil || n.isFine() { // the loop above has already reported the other nodes
+			// nodes in a bad state were already reported by the loop over f.Nodes
+			if n := f.findNode(c.Node); n == nil || n.isFine() {
 				add(c.Node, c.Why, c.Remedy)
 			}
 		}
@@ -222,8 +224,9 @@ func (f *healthState) listConcerns() []Concern {
 	return all
 }
 
-// isFine reports whether the node's state deserves no warning. A drain is deliberate: controlConcerns
-// reports an operator's, and one by Patroni's noloadbalance tag may be permanent.
+// isFine reports whether the node's state needs no warning. A drained node needs none here: a drain
+// by an operator is reported separately, and a drain by Patroni's noloadbalance tag may be
+// permanent.
 func (n *Node) isFine() bool { return n.Leader || n.servesReads() || n.State == "drained" }
 
 // servesReads reports whether the node is a follower that can serve reads.

@@ -11,11 +11,12 @@ import (
 // A short wait for a pooled connection is normal under load. These thresholds apply to the longest
 // current wait of a pool.
 const (
-	slowPoolWait      = 250 * time.Millisecond // a warning
-	exhaustedPoolWait = time.Second            // clients count as blocked
+	slowPoolWait      = 250 * time.Millisecond // a wait this long causes a warning
+	exhaustedPoolWait = time.Second            // after a wait this long, clients count as blocked
 )
 
-// The limits on what a Health lists.
+// The maximum numbers of exhausted pools, of clients that hold their connections, and of groups of
+// such clients that a health report lists.
 const (
 	maxExhaustedPools = 5
 	maxHolders        = 10
@@ -71,8 +72,8 @@ func (f *healthState) countWaiting(database string) (n int) {
 	return n
 }
 
-// controlConcerns returns a warning for each control that restricts clients without making them
-// wait.
+// controlConcerns returns a warning for each disabled database, blocked statement and drained
+// follower. Unlike pauses, these restrictions do not make clients wait.
 func (f *healthState) controlConcerns() (all []Concern) {
 	for _, c := range f.controls {
 		concern := Concern{Remedy: "to lift this, run " + c.Undo() + " on the console"}
@@ -92,8 +93,9 @@ func (f *healthState) controlConcerns() (all []Concern) {
 	return all
 }
 
-// poolProblems returns a Verdict for each of the most exhausted pools, and the clients that have
-// held their connections longest.
+// poolProblems returns a Verdict for each exhausted pool, up to a limit and with the longest wait
+// first. It also returns the clients that have held connections of those pools for the longest
+// time.
 func (f *healthState) poolProblems() (all []Verdict, holders []Holder) {
 	pools := slices.DeleteFunc(slices.Clone(f.Pools), func(p Pool) bool { return p.OldestWait < exhaustedPoolWait })
 	slices.SortStableFunc(pools, func(a, b Pool) int { return cmp.Compare(b.OldestWait, a.OldestWait) })
@@ -118,7 +120,8 @@ func (f *healthState) poolProblems() (all []Verdict, holders []Holder) {
 		all = append(all, v)
 	}
 	slices.SortFunc(clients, longestHeldFirst)
-	clients = slices.Compact(clients) // pools that share a limit have the same holders
+	// remove duplicates: a client can be listed for several pools that share a connection limit
+	clients = slices.Compact(clients)
 	for _, c := range clients[:min(len(clients), maxHolders)] {
 		holders = append(holders, Holder{
 			ID: c.ID, Address: c.Address, User: c.User, Database: c.Database, Application: c.Application, Node: c.Node,
@@ -128,18 +131,20 @@ func (f *healthState) poolProblems() (all []Verdict, holders []Holder) {
 	return all, holders
 }
 
-// describePoolWait describes the queue of a pool, in words that follow the node's address.
+// describePoolWait describes the clients that wait for a connection of the pool. The text is a
+// sentence without its subject, which is the node's address.
 func describePoolWait(p *Pool) string {
 	return fmt.Sprintf("has no free connection for %s of user %s in database %s: %d of %d are in use, and the longest wait is %v",
 		pluralize(p.Waiting, "client"), p.User, p.Database, p.Open-p.Idle, p.Size, roundForDisplay(p.OldestWait))
 }
 
-// isHeldBack reports whether a pool with waiters could open more connections but does not, usually
-// because of the limit of its database or user.
+// isHeldBack reports whether a pool with waiting clients stays below its maximum size, usually
+// because of the connection limit of its database or user.
 func (p *Pool) isHeldBack() bool { return p.Open < p.Size && !p.OnlyFallbacksWait }
 
-// holdersOf returns the clients that hold the pool's connections, longest first. If the pool is held
-// back, the other pools of its database and user count too.
+// holdersOf returns the clients that hold the pool's connections, with the longest-held connection
+// first. If a per-database or per-user limit may be keeping the pool below its size, the result
+// also covers the node's other pools of that database or user.
 func (f *healthState) holdersOf(p *Pool) (all []*Client) {
 	for i := range f.clients {
 		c := &f.clients[i]
@@ -156,8 +161,8 @@ func longestHeldFirst(a, b *Client) int {
 	return cmp.Or(cmp.Compare(b.Held, a.Held), cmp.Compare(a.ID, b.ID))
 }
 
-// summarizeHolders names the users and applications that hold the most connections. holders must be
-// sorted by longestHeldFirst.
+// summarizeHolders returns a text that names the users and applications that hold the most
+// connections. The clients must be sorted with the longest-held connection first.
 func summarizeHolders(holders []*Client) string {
 	type group struct {
 		longest *Client

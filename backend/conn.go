@@ -22,16 +22,18 @@ import (
 // that session's event loop may use it. Cancel is the exception and may be called from any
 // goroutine.
 type Conn struct {
-	Net       *reactor.Conn     // nil until Adopt
-	Node      int               // the node's ID in the View
-	Params    map[string]string // ParameterStatus values received when the connection was opened
-	Others    map[string]string // initial values of settings that the server does not report (see Default); nil for replication
+	Net    *reactor.Conn     // the socket on an event loop; nil until Conn.Adopt is called
+	Node   int               // the node's ID in the View
+	Params map[string]string // ParameterStatus values received when the connection was opened
+	// initial values of settings that the server does not report in ParameterStatus; nil on a
+	// replication connection
+	Others    map[string]string
 	Triggered map[string]string // settings made by login triggers, which RESET does not restore
 	Notices   []byte            // NoticeResponse messages received during login
 	Dialed    topology.Instant  // the time just before the connection attempt began
 	Opened    topology.Instant  // the time just after the server accepted the login
-	TLSInfo   string            // the result of DescribeTLS, set by Adopt
-	Floor     lsn.Position      // a position that this connection's server is known to have reached
+	TLSInfo   string            // TLS version and cipher suite, for display; set by Conn.Adopt
+	Floor     lsn.Position      // a WAL position that this connection's server is known to have reached
 
 	In         wire.Buffer       // input from the server that has not been processed yet
 	Statements Statements        // statements prepared on the server
@@ -39,22 +41,32 @@ type Conn struct {
 	Set        map[string]string // settings changed since the connection opened; the map is replaced, never modified
 	Made       map[string]bool   // custom settings created by any session; PostgreSQL cannot remove them
 	Cancels    int               // cancel requests in flight for this connection's server process
-	Unfit      bool              // an unclassified statement has run, so the connection is not reused
-	Hunted     bool              // a cancel request was not confirmed and may still arrive
+	// the connection must not be reused, because it ran a statement whose effects the proxy does
+	// not know
+	Unfit  bool
+	Hunted bool // a cancel request was not confirmed and may still arrive
 
-	Session     uint64 // the session whose statement ran last; 0 if none
+	Session     uint64 // ID of the session that last ran a statement here; 0 if none
 	RanUserCode bool   // user-defined code may have run since the last reset
-	Generation  uint64 // the database's catalog generation when the connection was last reset or ran its first statement
-	LibrariesOf uint64 // the ID of the catalog whose extension libraries are loaded; 0 if none
+	// the version number of the database's catalog when the connection was last reset or ran its
+	// first statement
+	Generation uint64
+	// the ID of the proxy's catalog snapshot whose extension libraries this connection has loaded;
+	// 0 if none
+	LibrariesOf uint64
 
-	Writer uint64 // the session whose values currval and lastval return here; 0 if none
+	// ID of the session whose sequence values currval() and lastval() return on this connection; 0
+	// if none
+	Writer uint64
 
 	// Fields maintained by the pool.
-	Fingerprint string         // identifies the startup parameters that the connection was opened with
-	Born        time.Time      // when the connection was opened
-	Lent        bool           // currently acquired by a session
-	Fallback    bool           // counts toward the pool's share for fallback reads
-	Idle        reactor.Runner // watches the connection while it is idle in the pool
+	Fingerprint string    // identifies the startup parameters that the connection was opened with
+	Born        time.Time // when the connection was opened
+	Lent        bool      // currently acquired by a session
+	// the connection runs a read on the leader for lack of a follower, and counts toward the pool's
+	// limit on such reads
+	Fallback bool
+	Idle     reactor.Runner // watches the connection while it is idle in the pool
 
 	home atomic.Pointer[Home]
 
@@ -66,14 +78,14 @@ type Conn struct {
 	peer      net.Addr // the server's resolved address, where cancel requests are sent
 	pid       uint32
 	cancelKey []byte
-	fd        int          // the socket until Adopt, then -1
-	tls       *reactor.TLS // the TLS state until Adopt; nil if not encrypted
+	fd        int          // the socket; -1 once Conn.Adopt has moved it to an event loop
+	tls       *reactor.TLS // the TLS state until Conn.Adopt is called; nil if not encrypted
 
 	encrypt func(context.Context, net.Conn) (net.Conn, error) // starts TLS for a cancel request; nil if not encrypted
 }
 
-// Home links a session to its preferred server connection: the one whose process ID the client was
-// given.
+// Home links a session to its preferred server connection, which is the connection whose backend
+// process ID the proxy reported to the client at login.
 type Home struct {
 	Gone atomic.Bool // the session has ended
 	// Lost is called when the server closes the connection while it is idle. The argument
@@ -83,7 +95,8 @@ type Home struct {
 	conn atomic.Pointer[Conn]
 }
 
-// Settle makes c the preferred connection of the session that h belongs to.
+// Settle makes c the preferred server connection of a session. The argument h is that session's
+// link to its preferred connection.
 func (c *Conn) Settle(h *Home) {
 	c.home.Store(h)
 	h.conn.Store(c)
@@ -95,7 +108,8 @@ func (h *Home) Conn() *Conn { return h.conn.Load() }
 // Homeless reports whether the session has no open preferred connection.
 func (h *Home) Homeless() bool { return h.conn.Load() == nil }
 
-// Home returns the Home of the live session that prefers this connection, or nil.
+// Home returns the link to the session that has c as its preferred server connection. It returns
+// nil if there is no such session or the session has ended.
 func (c *Conn) Home() *Home {
 	if h := c.home.Load(); h != nil && !h.Gone.Load() {
 		return h

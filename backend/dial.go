@@ -20,11 +20,13 @@ type TLS = servers.TLS
 // Login holds the credentials and parameters for opening a server connection.
 type Login struct {
 	User, Password, Database string
-	Secret                   *auth.Secret // used instead of Password; shared by the role's sessions and pools
-	TLS                      *TLS
-	Params                   []wire.Param // startup parameters, as the client gave them
-	Triggers                 bool         // the database has login event triggers
-	DBName                   string       // the database's name on the servers, if clients use an alias
+	// credentials that are used instead of the Password field; shared by the role's sessions and
+	// pools
+	Secret   *auth.Secret
+	TLS      *TLS
+	Params   []wire.Param // startup parameters, as the client gave them
+	Triggers bool         // the database has login event triggers
+	DBName   string       // the database's name on the servers, if clients use an alias
 
 	// Verify, if not nil, is given the identity of the server. If it returns an error the connection is not used.
 	// The query for the identity shares a round trip with the connection's first query.

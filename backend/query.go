@@ -13,13 +13,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// Size limits on a server's response to Ask, per message and in total. They are large because a
-// catalog query returns a row for each function, relation and type, and a row can hold a function's
-// source.
+// Size limits on a server's response to the proxy's own queries, per message and in total. They are
+// large because a catalog query returns a row for each function, relation and type, and a row can
+// hold a function's source.
 const (
 	maxResponseMessage = 64 << 20
 	maxResponse        = 256 << 20
-	maxLineMessage     = 1 << 20 // size limit for one message on a Line, unless Line.Long has been called
+	maxLineMessage     = 1 << 20 // default size limit for one message on a persistent connection (type Line)
 )
 
 // Ask opens a new connection to address, runs one simple query and closes the connection. It
@@ -51,13 +51,14 @@ func verifyServerAfterQuery(h *servers.Conn, check func(Identity) error, rows []
 	return rows, err
 }
 
-// Line is a persistent server connection for the proxy's own queries. Its methods block. One
-// goroutine at a time may use it, or after Attach one task. Login.Verify is called after every
-// query, so queries fail once the server is no longer the expected one.
+// Line is a persistent server connection for the proxy's own queries. Its methods block. Only one
+// goroutine may use it at a time; once it is attached to an event loop, only one task may. The
+// server's identity is checked (Login.Verify) after every query, so queries fail once the server is
+// no longer the expected one.
 type Line struct {
 	conn  *servers.Conn
-	loop  *reactor.Loop // nil until Attach
-	login *Login        // a pointer, so that Line stays comparable
+	loop  *reactor.Loop // nil until Line.Attach is called
+	login *Login        // a pointer, so that Line values can be compared with ==
 }
 
 // Open connects to address and returns a Line. It blocks.
@@ -82,11 +83,12 @@ func (l *Line) Attach(loop *reactor.Loop) error {
 // Interrupt aborts the wait for the running query. It must be called on the Line's loop.
 func (l *Line) Interrupt() { _ = l.conn.SetDeadline(time.Unix(1, 0)) }
 
-// Long allows long responses on the Line, by raising its size limits to those of the function Ask.
+// Long raises the connection's response size limits to maxResponseMessage and maxResponse, for
+// queries with large results.
 func (l *Line) Long() { l.conn.SetReadLimits(maxResponseMessage, maxResponse) }
 
-// Ask runs a simple query and returns its rows as the Ask function does. After any error other than
-// an error response from the server, the Line is unusable.
+// Ask runs a simple query and returns the rows of all results as text, with NULL as the empty
+// string. After any error other than an error response from the server, the connection is unusable.
 func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	if l.loop == nil {
 		rows, err := runQueryWithContext(ctx, l.conn, sql)
@@ -99,8 +101,9 @@ func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	return l.AskUntil(deadline, sql)
 }
 
-// AskUntil is like Ask for an attached Line. It takes a deadline, which avoids the cost of a
-// context with a timer.
+// AskUntil runs a simple query on a connection that is attached to an event loop, and returns the
+// rows as text. Unlike Line.Ask it takes a deadline, which avoids the cost of a context with a
+// timer.
 func (l *Line) AskUntil(deadline time.Time, sql string) ([][]string, error) {
 	if err := l.conn.SetDeadline(deadline); err != nil {
 		return nil, err

@@ -16,11 +16,13 @@ import (
 // Settings holds the run-time settings of a session. A Settings value is immutable, so comparing
 // two pointers tells whether a connection already has the session's settings.
 type Settings struct {
-	Begun   map[string]string // values that the server reported at login, by lower-case name
-	Others  map[string]string // values of settings that the server does not report, queried at login
-	Brought map[string]string // the client's startup settings, which are not sent when a server connection is opened
-	// Values holds the client's startup settings (Brought) and the settings that the session has
-	// changed since login. The values are as SHOW prints them, in the database's encoding.
+	Begun  map[string]string // values that the server reported at login, by lower-case name
+	Others map[string]string // values of settings that the server does not report, queried at login
+	// the settings in the client's startup message; the proxy does not pass them on when it opens a
+	// server connection
+	Brought map[string]string
+	// Values holds the settings from the client's startup message and the settings that the session
+	// has changed since login. The values are in the format of SHOW, in the database's encoding.
 	Values map[string]string
 }
 

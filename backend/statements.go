@@ -18,9 +18,9 @@ type Statements struct {
 	// far. It is 0 if there is none.
 	Unnamed uint64
 
-	// Own holds the statements that are prepared on the connection under the client's own names. It
-	// is nil until Expose is called. While it is not nil, the proxy's shared statement IDs are not
-	// used on this connection.
+	// Own holds the names of the statements that are prepared on the connection under names that
+	// the client chose. It is nil until Statements.Expose is called. While it is not nil, the
+	// statements that the proxy names and shares between sessions are not used on this connection.
 	Own map[string]struct{}
 
 	byID  map[uint64]*list.Element
@@ -29,8 +29,10 @@ type Statements struct {
 
 // preparedStatement is one statement prepared on a connection.
 type preparedStatement struct {
-	id         uint64
-	preparedAt uint64 // the logical time (see Tick) at which the statement was prepared; 0 after Expire
+	id uint64
+	// the logical clock value (see Tick) when the statement was prepared; 0 if it must be prepared
+	// again
+	preparedAt uint64
 }
 
 var tickCounter atomic.Uint64
@@ -38,8 +40,8 @@ var tickCounter atomic.Uint64
 // Tick advances a process-wide logical clock and returns a number greater than all earlier results.
 func Tick() uint64 { return tickCounter.Add(1) }
 
-// HasSince is like Has, but also requires that the statement was prepared after the given Tick and
-// has not expired.
+// HasSince reports whether statement id was prepared after the logical time tick and has not
+// expired. It also marks the statement as recently used.
 func (s *Statements) HasSince(id, tick uint64) bool {
 	e, ok := s.byID[id]
 	if !ok {
@@ -101,9 +103,9 @@ func (s *Statements) Clear() {
 	s.order.Init()
 }
 
-// Expose switches the connection to the statement names that the client chooses. It returns the IDs
-// of the statements prepared so far, which the caller must close on the server. Statements already
-// in Own are kept.
+// Expose switches the connection from proxy-generated statement names to the names that the client
+// chooses. It returns the IDs of the proxy-named statements, which the caller must close on the
+// server. Statements that already have client-chosen names are kept.
 func (s *Statements) Expose() []uint64 {
 	ids := slices.Collect(maps.Keys(s.byID))
 	s.byID = nil

@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// DescribeTLS returns a connection's protocol version and cipher suite as PgBouncer's tls column
-// begins, for example "TLSv1.3/TLS_AES_128_GCM_SHA256". It returns "" if state is nil.
+// DescribeTLS returns a connection's protocol version and cipher suite, for example
+// "TLSv1.3/TLS_AES_128_GCM_SHA256". The format matches the start of PgBouncer's tls column. It
+// returns "" if state is nil.
 func DescribeTLS(state *tls.ConnectionState) string {
 	if state == nil {
 		return ""

@@ -13,10 +13,10 @@ import (
 )
 
 // Decide replaces the current leader record (the argument from) with a new one (the argument to).
-// It works only on the coordinator, and returns nil once a majority has stored the record and this
-// proxy has applied it. The new record must have the next epoch, unless only the plan changes.
-// After an error other than ErrNotCoordinator and ErrChanged, the record may still take effect, now
-// or later; check State.
+// It works only on the coordinator (the proxy that is the Raft leader), and returns nil once a
+// majority has stored the record and this proxy has applied it. The new record must have the next
+// epoch, unless only its Plan field changes. After an error other than ErrNotCoordinator and
+// ErrChanged, the record may still take effect, now or later; call Node.State to find out.
 func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 	if !to.canFollow(from) {
 		return fmt.Errorf("a decree of epoch %d cannot follow one of epoch %d: any change other than the plan needs the next epoch", to.Epoch, from.Epoch)
@@ -55,9 +55,9 @@ func (n *Node) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) 
 	return l.Epoch, l.Until, !l.Retiring && now.Before(l.Until)
 }
 
-// MayFinish reports whether a write that began in the given epoch may continue. A newer epoch may
-// have begun, but no other node becomes writable until the write lease expires or Acknowledge gives
-// it up. It costs two atomic loads.
+// MayFinish reports whether a write that began in the given leader epoch may continue. That is safe
+// even after a newer epoch has begun, because no other server becomes writable until this proxy's
+// write lease expires or is given up with Node.Acknowledge. The call costs two atomic loads.
 func (n *Node) MayFinish(epoch uint64, now time.Time) bool {
 	l := &n.state.Load().Lease
 	return l.Epoch == epoch && now.Before(l.Until) && n.acknowledged.Load() <= epoch
@@ -110,9 +110,9 @@ func (n *Node) Fenced(ctx context.Context, epoch uint64) error {
 	}
 }
 
-// Report sets this proxy's report on the database, at most MaxReport bytes of JSON. The report is
-// sent to the coordinator within a heartbeat if it has changed, and with every lease renewal.
-// Report does not block.
+// Report sets the status report that this proxy sends to the coordinator. The body describes the
+// database as this proxy sees it, in at most MaxReport bytes of JSON. It is sent within a heartbeat
+// if it has changed, and with every lease renewal. The call does not block.
 func (n *Node) Report(body json.RawMessage) error {
 	if len(body) > MaxReport {
 		return fmt.Errorf("the report has %d bytes; the limit is %d", len(body), MaxReport)
@@ -126,9 +126,9 @@ func (n *Node) Report(body json.RawMessage) error {
 	return nil
 }
 
-// Reports returns the latest report of every proxy, including this one, sorted by ID. The old
-// process of a take-over has a separate report, without a vote. Only the coordinator has reports,
-// and only those received during its term.
+// Reports returns the latest status report of every proxy, including this one, sorted by proxy ID.
+// While a new process is taking over from an old one, the old process has a separate report, marked
+// as non-voting. Only the coordinator has reports, and only those received during its Raft term.
 func (n *Node) Reports() (all []Report) {
 	type author struct {
 		id    string
@@ -222,7 +222,8 @@ func (n *Node) Forward(to string, body []byte) error {
 	}
 }
 
-// sendForwardedMessage sends a message from Forward to its live recipients.
+// sendForwardedMessage sends an application message, queued by Node.Forward, to each recipient that
+// is alive.
 func (c *core) sendForwardedMessage(m outgoing) {
 	for _, p := range sortedPeers(c.members) {
 		if !p.gone && (m.to == "" || m.to == p.id) {

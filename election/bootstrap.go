@@ -15,17 +15,16 @@ import (
 
 // bootstrapState is the stored record of how this proxy's cluster was bootstrapped.
 //
-// A cluster is bootstrapped once. The initial voter with the smallest ID, the founder, proposes the
-// set of voters with their storage numbers. Each voter promises to join one founder only. With all
-// promises, the founder writes the initial state, and the others receive it through Raft. Two
-// groups that share a member can therefore never both bootstrap.
+// A cluster is bootstrapped once. The initial voter with the smallest ID, called the founder, sends
+// the others a proposal that lists the voters and their Raft IDs. Each voter accepts proposals from
+// only one founder. Once all have accepted, the founder writes the initial state, and the others
+// receive it through Raft. Two groups that share a member can therefore never both bootstrap.
 type bootstrapState struct {
 	Number  uint64 `json:"number"`  // the random number that identifies this proxy's data directory and serves as its Raft ID
 	Cluster uint64 `json:"cluster"` // the cluster that this proxy's data directory belongs to; 0 if none yet
-	// Raft ID of the bootstrapping proxy (the founder) that this proxy has promised to join; 0 if
-	// none
+	// Raft ID of the proxy whose proposal to bootstrap a cluster this proxy has accepted; 0 if none
 	Founder uint64 `json:"founder"`
-	Serial  uint64 `json:"serial"` // serial number of the proposal that this proxy has promised to join
+	Serial  uint64 `json:"serial"` // serial number of the bootstrap proposal that this proxy has accepted
 }
 
 // proposal lists the initial voters of a new cluster. It is sent by the proxy that bootstraps the
@@ -45,7 +44,7 @@ type promise struct {
 type pendingProposal struct {
 	proposal
 	promised map[uint64]bool
-	nextSend time.Duration // when to resend to the voters that have not promised
+	nextSend time.Duration // when to resend the proposal to the voters that have not accepted it
 }
 
 // clusterNumber derives a cluster's number from the Raft ID of the proxy that bootstraps it and the
@@ -151,7 +150,9 @@ func (c *core) handleProposal(from peer, p proposal) {
 	if c.self.cluster != 0 || !c.matchesConfig(from, p) {
 		return
 	}
-	own := f.Founder == c.self.number // this proxy may abandon its own proposal, which can then never complete
+	// This proxy may abandon its own bootstrap proposal and accept another. Its own proposal can
+	// then never complete.
+	own := f.Founder == c.self.number
 	again := f.Founder == from.number && f.Serial <= p.Serial
 	if f.Founder != 0 && !own && !again {
 		return
@@ -186,7 +187,8 @@ func (c *core) handlePromise(from peer, p promise) {
 	}
 }
 
-// finishBootstrap creates the cluster after all voters have promised.
+// finishBootstrap creates the cluster after all initial voters have accepted this proxy's bootstrap
+// proposal.
 func (c *core) finishBootstrap() {
 	r := replicatedState{Voters: c.pendingProposal.Voters, Hold: c.hold}
 	c.initCluster(r, clusterNumber(c.bootstrap.Founder, c.bootstrap.Serial))
@@ -229,7 +231,8 @@ func (c *core) setMembers(members map[string]peer) {
 // receive handles an untrusted message from the network.
 func (c *core) receive(b []byte) {
 	h, body, err := decode(b)
-	// only the old process of a take-over gets messages with its own ID, sent by the new process
+	// Ignore invalid messages and messages that carry this proxy's own ID. The exception is an old
+	// process that has been replaced by a new one: the two share one ID.
 	if err != nil || h.name == c.self.id && !c.sharing.isGuest {
 		return
 	}
@@ -262,7 +265,9 @@ func (c *core) receive(b []byte) {
 	case kindLeaseGrant:
 		decodeAndHandle(body, func(g leaseGrant) {
 			if _, own := c.client.sentAt[g.Nonce]; !own {
-				c.sendToOldProcess(h.name, kindLeaseGrant, g) // the grant is meant for the old process of a take-over, or has arrived late
+				// This process has no matching lease request. The grant has arrived late, or is
+				// meant for the old process that this one has replaced.
+				c.sendToOldProcess(h.name, kindLeaseGrant, g)
 				return
 			}
 			c.handleLeaseGrant(g)

@@ -9,15 +9,18 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// coordinator is the unreplicated state that the coordinator keeps during its term.
+// coordinator is the in-memory state that a proxy keeps while it is the Raft leader. It is not
+// replicated.
 type coordinator struct {
-	term               uint64        // the Raft term; 0 if this proxy is not the Raft leader
-	since              time.Duration // when the term began
-	holders            map[holderID]*leaseHolder
-	pending            []pendingLease // lease requests that wait for a majority to confirm leadership
-	reads              uint64         // number of the latest ReadIndex request
-	lastNotice         time.Duration
-	holdProposed       bool // a longer wait for earlier coordinators' leases (replicatedState.Hold) has been proposed
+	term       uint64        // the Raft term; 0 if this proxy is not the Raft leader
+	since      time.Duration // when the term began
+	holders    map[holderID]*leaseHolder
+	pending    []pendingLease // lease requests that wait for a majority to confirm leadership
+	reads      uint64         // number of the latest ReadIndex request
+	lastNotice time.Duration
+	// This proxy has proposed to increase the time that a new coordinator waits for earlier write
+	// leases to expire.
+	holdProposed       bool
 	voterChangePending bool // a voter change was proposed and is not applied yet
 }
 
@@ -28,7 +31,8 @@ type holderID struct {
 	incarnation uint64
 }
 
-// leaseHolder holds the leases granted to one process, and its latest acknowledgement and report.
+// leaseHolder is the coordinator's record of one proxy process: the write leases granted to it, the
+// latest epoch that it has acknowledged, and its latest status report.
 type leaseHolder struct {
 	number       uint64
 	acknowledged uint64
@@ -88,8 +92,8 @@ func (c *core) handleLeaseRequest(from peer, a leaseRequest) {
 	c.recoverRaftPanic(func() { c.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, p.read)) })
 }
 
-// leaseHolderFor returns the leaseHolder of a process, creating it if necessary. It returns nil if there
-// are already maxHolders active ones.
+// leaseHolderFor returns the coordinator's record of the leases of one proxy process, creating the
+// record if necessary. It returns nil if the limit of maxHolders active records has been reached.
 func (c *core) leaseHolderFor(id holderID) *leaseHolder {
 	all := c.coordinator.holders
 	if h := all[id]; h != nil {
@@ -110,7 +114,8 @@ func (c *core) leaseHolderFor(id holderID) *leaseHolder {
 	return h
 }
 
-// confirmLeaseRequests marks the lease request whose ReadIndex a majority has confirmed.
+// confirmLeaseRequests handles the result of a Raft ReadIndex request, which shows that a majority
+// still accepts this proxy as the Raft leader. It marks the matching lease request as confirmed.
 func (c *core) confirmLeaseRequests(r raft.ReadState) {
 	for i := range c.coordinator.pending {
 		p := &c.coordinator.pending[i]
@@ -120,8 +125,9 @@ func (c *core) confirmLeaseRequests(r raft.ReadState) {
 	}
 }
 
-// grantConfirmedLeases grants the confirmed lease requests whose Raft log index has been applied.
-// It also sends any state notices that are due immediately.
+// grantConfirmedLeases grants each pending lease request for which a majority has confirmed this
+// proxy's leadership, once the Raft log is applied up to the index of that confirmation. It also
+// sends any changed state to the non-voting members.
 func (c *core) grantConfirmedLeases() {
 	if c.coordinator.term == 0 || !c.isCoordinator() {
 		return
@@ -164,15 +170,17 @@ func (c *core) grantLease(p pendingLease) {
 		return
 	}
 	if p.to.id == c.self.id {
-		c.sendToOldProcess(c.self.id, kindLeaseGrant, g) // the request came from the old process of a take-over, through this one
+		// The request has this proxy's own ID, so it came from the old process that this one has
+		// replaced.
+		c.sendToOldProcess(c.self.id, kindLeaseGrant, g)
 		return
 	}
 	c.send(p.to.id, kindLeaseGrant, g)
 }
 
-// maxLeaseDuration returns the longest lease that may be granted. It must fit within
-// replicatedState.Hold, the time for which every later coordinator waits for earlier leases to
-// expire.
+// maxLeaseDuration returns the duration of the longest write lease that may be granted. A lease
+// must not outlast the time for which a new coordinator waits for earlier leases to expire
+// (replicatedState.Hold).
 func (c *core) maxLeaseDuration() time.Duration {
 	if c.hold <= c.state.Hold {
 		return c.lease
@@ -234,8 +242,8 @@ func (c *core) sendStateToNonVoters() {
 	}
 }
 
-// submitCommand proposes a command. Its result appears in effects.results, in this step or a later
-// one.
+// submitCommand proposes a command to Raft and returns the ID of the request. The result is
+// reported under that ID in the state machine's output, now or later.
 func (c *core) submitCommand(x command) requestID {
 	c.requests++
 	x.ID = requestID{c.self.incarnation, c.requests}
@@ -255,9 +263,9 @@ func (c *core) propose(x command) (err error) {
 	return err
 }
 
-// proposeVoterChange proposes adding or removing a voter; the result appears in effects.results. It
-// fails with ErrVoting while an earlier change is not applied, because raft would silently drop the
-// second one.
+// proposeVoterChange proposes to Raft that a voter be added or removed, and returns the ID under
+// which the result will be reported. The request fails with ErrVoting while an earlier change is
+// not applied, because the raft library would silently drop the second change.
 func (c *core) proposeVoterChange(t pb.ConfChangeType, number uint64, name string) requestID {
 	c.requests++
 	x := command{ID: requestID{c.self.incarnation, c.requests}, Voter: name}

@@ -14,9 +14,9 @@ import (
 // Messages are untrusted: decoding is bounded, and input that would make raft panic is rejected.
 
 // core is the election's deterministic state machine: Raft, the replicated state and the write
-// lease rules. It reads no clock, starts no goroutine and does no I/O. Its step method takes the
-// time and an event, and returns the effects to carry out. A core is not safe for concurrent use.
-// Times are durations since an arbitrary start, on a monotonic clock.
+// lease rules. It reads no clock, starts no goroutine and does no I/O. The caller passes it the
+// time and an event, and gets back the disk writes and messages to carry out. It is not safe for
+// concurrent use. Times are durations since an arbitrary start, on a monotonic clock.
 type core struct {
 	settings
 	self peer
@@ -50,7 +50,7 @@ type core struct {
 	bugs injectedBugs
 }
 
-// settings holds the parts of Options that core uses.
+// settings holds the options that the election's state machine uses.
 type settings struct {
 	heartbeat, election, lease time.Duration
 	hold                       time.Duration // the lease duration plus the allowance for clock drift
@@ -103,31 +103,32 @@ type diskWrite struct {
 type outgoing struct {
 	to      string
 	body    []byte
-	toGuest bool // send to the old process of a take-over, whoever the recipient is
+	toGuest bool // deliver to the old process that this one has replaced, and ignore the recipient field
 }
 
-// requestResult is the outcome of a request submitted to core.
+// requestResult is the outcome of a request submitted to the election's state machine.
 type requestResult struct {
 	to  requestID
 	err error
 }
 
-// delivery is a message for Options.Received.
+// delivery is an application message from another proxy, to be passed to the Options.Received
+// callback.
 type delivery struct {
 	from string
 	body []byte
 }
 
-// storedState is the state that a core starts from, normally read from disk.
+// storedState is the state that the election's state machine starts from, normally read from disk.
 type storedState struct {
 	bootstrap bootstrapState
 	hardState *pb.HardState
 	snapshot  *pb.Snapshot // nil until the cluster is bootstrapped and its state has arrived
 	entries   []*pb.Entry
-	handover  *handoverState // from the old process of a standalone proxy's take-over; otherwise nil
+	handover  *handoverState // state inherited from the process that this one replaces; set only for a standalone proxy
 }
 
-// newCore returns a core that resumes from the stored state k.
+// newCore returns an election state machine that resumes from the given stored state.
 func newCore(s settings, self peer, k storedState) *core {
 	if s.warn == nil {
 		s.warn = func(string, ...any) {}
@@ -142,8 +143,8 @@ func newCore(s settings, self peer, k storedState) *core {
 	}
 	must(c.storage.Append(k.entries))
 	if k.hardState != nil {
-		// A change of only the commit index is not persisted, but a snapshot is known to be
-		// committed.
+		// The stored commit index may be out of date, because a change of that index alone is not
+		// written to disk. Raise it to the snapshot's index, which is known to be committed.
 		k.hardState.Commit = new(max(k.hardState.GetCommit(), k.snapshot.GetMetadata().GetIndex()))
 		must(c.storage.SetHardState(k.hardState))
 	}
@@ -275,7 +276,8 @@ func (c *core) persistRaftReady(rd raft.Ready) {
 	}
 }
 
-// hardStateToPersist returns h, without the vote if the dropVotes bug is injected.
+// hardStateToPersist returns the Raft hard state to write to disk. That is h itself, unless a test
+// has injected the bug of not storing votes.
 func (c *core) hardStateToPersist(h *pb.HardState) *pb.HardState {
 	if c.bugs.dropVotes {
 		return &pb.HardState{Term: new(h.GetTerm()), Vote: new(uint64), Commit: new(h.GetCommit())}

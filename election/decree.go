@@ -11,8 +11,8 @@ import (
 // Decree is the leader record: it names the database leader. The coordinator proposes it, and it
 // takes effect once a majority of the voters has stored it.
 type Decree struct {
-	// Epoch increases by one whenever a field other than Plan changes. It is 0 before the first
-	// decree.
+	// Epoch is the version number of the leader record. It increases by one whenever a field other
+	// than Plan changes, and is 0 before the first record.
 	Epoch uint64 `json:"epoch"`
 	// SystemID is the PostgreSQL cluster's system identifier (pg_control_system).
 	SystemID uint64 `json:"system_id,omitempty"`
@@ -25,16 +25,16 @@ type Decree struct {
 	Plan json.RawMessage `json:"plan,omitempty"`
 }
 
-// Equal reports whether two decrees are equal, comparing the plans byte for byte.
+// Equal reports whether two leader records are equal, comparing their Plan fields byte for byte.
 func (d Decree) Equal(o Decree) bool { return d.equalExceptPlan(o) && bytes.Equal(d.Plan, o.Plan) }
 
-// equalExceptPlan reports whether two decrees are equal in all fields but Plan.
+// equalExceptPlan reports whether two leader records are equal in all fields but Plan.
 func (d Decree) equalExceptPlan(o Decree) bool {
 	return d.Epoch == o.Epoch && d.SystemID == o.SystemID && d.Leader == o.Leader && d.Timeline == o.Timeline
 }
 
-// canFollow reports whether decree d may replace the given earlier decree: d must have the next
-// epoch, or differ only in its plan.
+// canFollow reports whether the leader record d may replace the given earlier record: d must have
+// the next epoch, or differ only in its Plan field.
 func (d Decree) canFollow(from Decree) bool {
 	if d.Epoch == from.Epoch {
 		return d.equalExceptPlan(from)
@@ -73,5 +73,6 @@ func (m Maintenance) On(now time.Time) bool { return now.Before(m.Until) }
 // maxFailovers is the number of entries that the failover history keeps.
 const maxFailovers = 100
 
-// maxPlan limits the size of Decree.Plan, which must fit in one message.
+// maxPlan is the size limit, in bytes, of the description of a leader change in progress
+// (Decree.Plan), which must fit in one message.
 const maxPlan = 64 << 10

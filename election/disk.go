@@ -26,9 +26,9 @@ var (
 	snapshotKey  = []byte("snapshot")
 )
 
-// openDisk opens or creates the state file in dir and returns its contents. A new file gets a
-// random storage number, which the proxy uses as its Raft ID. A proxy that loses the file therefore
-// loses its vote.
+// openDisk opens or creates the election's state file in dir and returns its contents. A new file
+// gets a random number, which the proxy uses as its Raft ID. A proxy that loses the file therefore
+// stops being a voter.
 func openDisk(dir string) (*disk, storedState, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, storedState{}, err

@@ -61,9 +61,9 @@ type meta struct {
 }
 
 const (
-	maxText       = 80   // maximum length of each string in meta
+	maxText       = 80   // maximum length of each string in a member's gossip metadata
 	maxDatagram   = 1200 // largest message that is sent over UDP
-	maxLargeQueue = 64   // capacity of member.largeQueue
+	maxLargeQueue = 64   // maximum number of messages that wait to be sent to one member over TCP
 	joinInterval  = 2 * time.Second
 )
 
@@ -245,8 +245,9 @@ func (g *gossip) close(timeout time.Duration) {
 	g.wait.Wait()
 }
 
-// closeWithoutLeaving closes the port without a leave message, because a new process is about to open it.
-// It does not wait for gossip's goroutines.
+// closeWithoutLeaving closes the gossip port without telling the other members that this proxy is
+// leaving, because a new process is about to open the port under the same ID. It does not wait for
+// the gossip goroutines to end.
 func (g *gossip) closeWithoutLeaving() {
 	close(g.stop)
 	_ = g.list.Shutdown()
@@ -320,8 +321,8 @@ func (g *gossip) updateMember(n *memberlist.Node, health Health) {
 	g.changed()
 }
 
-// snapshotMembers returns the other members by ID, both as Member values for State and as peer
-// values for the state machine (core).
+// snapshotMembers returns a copy of the list of other members, keyed by ID, in two forms: one for
+// the published State, and one for the election's state machine.
 func (g *gossip) snapshotMembers() (map[string]Member, map[string]peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

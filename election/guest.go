@@ -20,11 +20,12 @@ type identitySharing struct {
 	isGuest  bool // this is the old process of a take-over; the new one has the member identity
 	hasGuest bool // this process took the member identity from an older one
 
-	notifiedEpoch uint64        // epoch in the last state notice sent to the old process
-	nextNotice    time.Duration // when the next state notice to the old process is due
+	notifiedEpoch uint64        // leader epoch in the last state update sent to the old process
+	nextNotice    time.Duration // when the next state update to the old process is due
 }
 
-// handoverState is what the old process passes to the new one, in addition to the disk.
+// handoverState is the election state that the old process passes to the new one in a take-over, in
+// addition to the state on disk.
 type handoverState struct {
 	Cluster uint64           `json:"cluster"`
 	Join    []string         `json:"join,omitempty"`   // gossip addresses of the live members
@@ -54,7 +55,7 @@ func (c *core) newGuestCore() *core {
 // member identity, starting from the stored state k.
 func (c *core) newMemberCore(s settings, k storedState) *core {
 	if k.handover != nil && c.client.decree.Epoch > k.handover.Record.Decree.Epoch {
-		k.handover.Record.Decree = c.client.decree // the new process has made a newer leader record
+		k.handover.Record.Decree = c.client.decree // the new process has stored a newer leader record
 	}
 	h := newCore(s, peer{id: c.self.id, number: k.bootstrap.Number, incarnation: c.self.incarnation}, k)
 	current := h.client.decree
@@ -62,21 +63,23 @@ func (c *core) newMemberCore(s settings, k storedState) *core {
 	h.sharing.isGuest = false
 	h.client.storeDecree(current)
 	if s.standalone && current.Leader != "" {
-		h.client.lease = lease{} // updateStandaloneLease will replace this empty lease with one that does not expire
+		// Clear the write lease. As a standalone proxy, this process then grants itself a lease
+		// that does not expire.
+		h.client.lease = lease{}
 	}
 	return h
 }
 
 // copyProcessState copies the per-process state from the state machine that c replaces.
 func (c *core) copyProcessState(old *core) {
-	old.failRequests(ErrUnknown) // the new core cannot complete the old core's requests
+	old.failRequests(ErrUnknown) // the new state machine cannot complete the old one's requests
 	c.bugs, c.sharing, c.client = old.bugs, old.sharing, old.client
 	c.now, c.nextTick, c.requests = old.now, old.nextTick, old.requests
 	c.out.results = old.out.results
 }
 
-// notifyOldProcess sends the old process of a take-over the state notice that non-voting members get
-// from the coordinator. It does so at every heartbeat, and immediately after the leader record
+// notifyOldProcess sends the current leader record and the list of voters to the old process that
+// this one has replaced. It does so at every heartbeat, and immediately after the leader record
 // changes.
 func (c *core) notifyOldProcess() {
 	k, from := &c.sharing, c.coordinatorID()

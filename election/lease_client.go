@@ -45,8 +45,9 @@ func (w *leaseClient) storeDecree(d Decree) bool {
 	return newer
 }
 
-// storeDecreeIfNewer stores a leader record that arrived in a lease grant or a notice, and reports
-// whether it did. Such a record lacks its Plan field, so it is stored only if its epoch is new.
+// storeDecreeIfNewer stores a leader record that arrived in a message from the coordinator rather
+// than through Raft, and reports whether it did. Such a record lacks its Plan field, so it is
+// stored only if its epoch is new.
 func (w *leaseClient) storeDecreeIfNewer(d Decree) bool {
 	return d.Epoch > w.decree.Epoch && w.storeDecree(d)
 }
@@ -179,7 +180,8 @@ func (c *core) acknowledgeEpoch(epoch uint64) {
 	c.out.stateChanged = true
 }
 
-// setReport sets the report that lease requests carry. A changed report is sent within a heartbeat.
+// setReport sets the status report that this proxy sends to the coordinator with each lease
+// request. A changed report is sent within a heartbeat.
 func (c *core) setReport(body json.RawMessage) {
 	w := &c.client
 	if !bytes.Equal(w.report, body) {
@@ -206,8 +208,8 @@ func (c *core) resignLeadership() {
 	}
 }
 
-// bestTransferTarget returns the Raft ID (storage number) of the other live voter with the longest
-// Raft log, or 0 if there is none.
+// bestTransferTarget returns the Raft ID of the best voter to hand Raft leadership to: the other
+// live voter with the longest Raft log. It returns 0 if there is none.
 func (c *core) bestTransferTarget() uint64 {
 	var best, match uint64
 	for _, p := range sortedPeers(c.members) {
@@ -221,8 +223,8 @@ func (c *core) bestTransferTarget() uint64 {
 	return best
 }
 
-// receivedNotice is the latest notice that this non-voting member has received from the
-// coordinator.
+// receivedNotice is the latest state update that this proxy, as a non-voting member, has received
+// from the coordinator.
 type receivedNotice struct {
 	from   string
 	term   uint64
@@ -232,8 +234,9 @@ type receivedNotice struct {
 	maintenance Maintenance
 }
 
-// applyCoordinatorNotice applies a state notice from the coordinator. If the notice is from an older Raft
-// term, only its leader record is used, and only if that record is newer.
+// applyCoordinatorNotice applies a state update that the coordinator sends to non-voting members.
+// If the update is from an older Raft term, only its leader record is used, and only if that record
+// is newer.
 func (c *core) applyCoordinatorNotice(from string, n notice) {
 	if c.client.storeDecreeIfNewer(n.Decree) {
 		c.out.stateChanged = true
@@ -247,7 +250,8 @@ func (c *core) applyCoordinatorNotice(from string, n notice) {
 	c.notice = receivedNotice{from, n.Term, c.now, n.Voters, n.Maintenance}
 }
 
-// expire forgets the coordinator if no notice has arrived for two election timeouts.
+// expire forgets which proxy is the coordinator if no state update has arrived from it for two
+// election timeouts.
 func (n *receivedNotice) expire(c *core) {
 	if n.from != "" && c.now > n.at+2*c.election {
 		n.from = ""

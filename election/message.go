@@ -11,15 +11,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A message is a header followed by a body. The header holds the format version, the kind, the
-// cluster number (0 before the bootstrap), and the sender's storage number and ID:
-//
-//	version kind cluster(8) sender(8) length(1) name body
+// A message is a header followed by a body. The header holds, in order: the format version (1
+// byte), the message kind (1 byte), the cluster number (8 bytes; 0 before the bootstrap), the Raft
+// ID of the sender (8 bytes), the length of its member ID (1 byte), and that member ID.
 const (
 	formatVersion = 1
 	minHeaderSize = 19
-	// maxMessage is the largest message that is decoded. It fits a snapshot with the largest plan
-	// and a full failover history.
+	// maxMessage is the size limit of a received message, in bytes. It is large enough for the
+	// largest possible Raft snapshot.
 	maxMessage = 1 << 20
 )
 
@@ -30,9 +29,9 @@ const (
 	kindRaft         kind = iota + 1 // a Raft message in protobuf encoding
 	kindLeaseRequest                 // a leaseRequest in JSON
 	kindLeaseGrant                   // a leaseGrant in JSON
-	kindNotice                       // a notice in JSON
-	kindPropose                      // a proposal in JSON
-	kindPromise                      // a promise in JSON
+	kindNotice                       // the coordinator's state update for non-voting members, in JSON
+	kindPropose                      // a proposal to bootstrap a cluster, in JSON
+	kindPromise                      // a voter's acceptance of a bootstrap proposal, in JSON
 	kindForward                      // application data, passed to Options.Received
 )
 
@@ -43,12 +42,12 @@ type header struct {
 	name    string
 }
 
-// leaseRequest asks the coordinator for a write lease, and carries the sender's acknowledgement and
-// report.
+// leaseRequest asks the coordinator for a write lease. It also carries the latest leader epoch that
+// the sender has acknowledged, and the sender's status report.
 type leaseRequest struct {
 	Nonce        uint64          `json:"nonce"` // unique for each request
 	Incarnation  uint64          `json:"incarnation"`
-	Acknowledged uint64          `json:"acknowledged"`       // the sender has stopped writing under earlier epochs
+	Acknowledged uint64          `json:"acknowledged"`       // the sender has stopped writing in all leader epochs before this one
 	Released     bool            `json:"released,omitempty"` // the sender has stopped writing permanently
 	Report       json.RawMessage `json:"report,omitempty"`
 }

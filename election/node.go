@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Node is this proxy's participant in the election. It runs the election's state machine (core) on
-// one goroutine, the loop, and supplies the clock, disk and network for it. Its exported methods
+// Node is this proxy's participant in the election. It runs the election's state machine on one
+// goroutine (the event loop), and supplies the clock, disk and network for it. Its exported methods
 // are safe for concurrent use.
 type Node struct {
 	options Options
@@ -18,7 +18,7 @@ type Node struct {
 	acknowledged   atomic.Uint64
 	report         atomic.Pointer[[]byte]
 	membersChanged atomic.Bool   // gossip has a new member list
-	wakeup         chan struct{} // wakes the loop when the acknowledgement, the report or the member list has changed
+	wakeup         chan struct{} // wakes the event loop when the acknowledged epoch, the status report or the member list has changed
 
 	inbox     chan []byte
 	calls     chan loopCall
@@ -27,19 +27,19 @@ type Node struct {
 	stop      chan struct{}
 	stopped   chan struct{} // closed when the loop has ended
 
-	// Only the loop uses these fields while it runs.
+	// Only the event loop's goroutine uses these fields while it runs.
 	gossip     *gossip      // nil for a standalone proxy, and after the member identity was handed to a new process
 	disk       *disk        // nil for a standalone proxy, and after the member identity was handed to a new process
 	sendToHost func([]byte) // sends to the new process of a take-over; nil unless this is the old process
 
-	oldGossip sync.WaitGroup // goroutines of an earlier gossip instance, which Leave has closed
+	oldGossip sync.WaitGroup // goroutines of the gossip instance that was closed for a take-over
 
 	mu struct {
 		sync.Mutex
 		changed  chan struct{} // closed at the next change of State
 		waiting  map[requestID]chan<- error
 		closing  bool
-		released bool // Release has been called, so the loss of the lease is no news
+		released bool // the write lease was given up on purpose, so its loss is not logged
 	}
 }
 
@@ -101,7 +101,8 @@ func (n *Node) enqueueMessage(b []byte) {
 	}
 }
 
-// wakeLoop makes the loop call applyPendingInputs.
+// wakeLoop wakes the event loop, so that it picks up the latest acknowledged epoch, status report
+// and member list.
 func (n *Node) wakeLoop() {
 	select {
 	case n.wakeup <- struct{}{}:
@@ -158,8 +159,8 @@ func (n *Node) loop(c *core) {
 	}
 }
 
-// applyPendingInputs passes the latest acknowledgement, report and member list to the state
-// machine.
+// applyPendingInputs passes the latest acknowledged epoch, status report and member list to the
+// election's state machine.
 func (n *Node) applyPendingInputs(c *core) {
 	c.acknowledgeEpoch(n.acknowledged.Load())
 	if r := n.report.Load(); r != nil {
@@ -222,8 +223,8 @@ func (n *Node) deliverResult(a requestResult) {
 	}
 }
 
-// publishState stores a new State. If the changed argument is true, it also closes the channel that
-// Changed has returned.
+// publishState stores a new snapshot of the election state. If the changed argument is true, it
+// also wakes the goroutines that wait on the channel from Node.Changed.
 func (n *Node) publishState(c *core, changed bool) {
 	n.state.Store(n.buildState(c))
 	if changed {
@@ -261,7 +262,7 @@ func (n *Node) publishStoppedState(err error) {
 type loopCall struct {
 	run          func(*core)
 	betweenSteps bool          // run the function between two steps of the state machine, not inside one
-	done         chan struct{} // closed once the call's effects are applied
+	done         chan struct{} // closed once the function has run and the resulting disk writes and messages are carried out
 }
 
 // runOnLoopAndUpdateState runs f on the loop, as part of a step of the state machine. It returns false if the
@@ -274,8 +275,8 @@ func (n *Node) runOnLoopBetweenUpdates(f func(*core)) bool {
 	return n.runOnLoop(loopCall{run: f, betweenSteps: true})
 }
 
-// runOnLoop runs a call on the loop and waits until its effects are applied: State is updated and
-// its messages are sent. It returns false if the loop had already ended.
+// runOnLoop runs a function on the event loop, and waits until the resulting state is published and
+// the resulting messages are sent. It returns false if the loop had already ended.
 func (n *Node) runOnLoop(e loopCall) bool {
 	e.done = make(chan struct{})
 	select {

@@ -47,9 +47,10 @@ type Options struct {
 	// block.
 	Received func(from string, body []byte)
 
-	// Seat and Guest are set in the new process of a take-over. Seat is the member identity: the
-	// data that Node.Leave returned in the old process, or nil. The function Guest must deliver its
-	// argument to Node.Hear in the old process, and must not block for long.
+	// Seat and Guest are set only in a new process that takes over from an old one. The field Seat
+	// holds the old process's election state, as returned there by Node.Leave, or nil. The field
+	// Guest is a function that sends a message to the old process, which must pass it to Node.Hear.
+	// That function must not block for long.
 	Seat  []byte
 	Guest func([]byte)
 

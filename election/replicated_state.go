@@ -13,9 +13,9 @@ import (
 )
 
 // replicatedState is the state that Raft replicates. Its maps and slices are replaced and never
-// modified, because published States share them.
+// modified, because the published State snapshots share them.
 type replicatedState struct {
-	Voters    map[uint64]string `json:"voters"` // member IDs, keyed by Raft ID (storage number)
+	Voters    map[uint64]string `json:"voters"` // member IDs, keyed by Raft ID
 	Decree    Decree            `json:"decree"`
 	Failovers []Failover        `json:"failovers,omitempty"`
 	// Hold is how long a new coordinator must assume that its predecessors' leases are valid: the
@@ -124,8 +124,8 @@ func (r *replicatedState) applyVoterChange(c *pb.ConfChange, name string) {
 	}
 }
 
-// voterNumber returns the Raft ID (storage number) of the voter with the given member ID, and
-// whether there is such a voter.
+// voterNumber returns the Raft ID of the voter with the given member ID, and whether there is such
+// a voter.
 func (r *replicatedState) voterNumber(name string) (uint64, bool) {
 	for number, n := range r.Voters {
 		if n == name {

@@ -13,7 +13,7 @@ type State struct {
 	Voters  []Voter  // sorted by ID; empty before the bootstrap
 
 	Coordinator string // the coordinator's ID; "" if none is known
-	Coordinates bool   // this proxy is the coordinator and has applied all earlier decisions
+	Coordinates bool   // this proxy is the coordinator and has applied all Raft log entries of earlier terms
 	Term        uint64
 	// Quorum reports whether this proxy is in contact with a coordinator that has a majority.
 	Quorum bool
@@ -56,7 +56,7 @@ const (
 // Voter is a member that takes part in electing the coordinator and in storing the leader record.
 type Voter struct {
 	ID      string `json:"id"`
-	Present bool   `json:"present"` // the member is alive and still has the storage that holds its vote
+	Present bool   `json:"present"` // the voter is alive and has not lost its data directory
 }
 
 // Lease is the write lease: the right to write to the leader during one epoch.
@@ -68,7 +68,7 @@ type Lease struct {
 	Retiring bool
 }
 
-// Report is the latest data that one proxy has sent to the coordinator with Node.Report.
+// Report is the latest status report that one proxy has sent to the coordinator.
 type Report struct {
 	Member string
 	Votes  bool

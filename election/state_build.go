@@ -47,8 +47,8 @@ func (n *Node) buildState(c *core) *State {
 	return s
 }
 
-// knownVoters returns the voters from the coordinator's notice if that is current, and otherwise
-// from the replicated state.
+// knownVoters returns the voters' IDs, keyed by Raft ID. They come from the coordinator's latest
+// update to non-voting members if that is current, and otherwise from the replicated state.
 func (c *core) knownVoters() map[uint64]string {
 	if c.hasFreshCoordinatorNotice() {
 		return c.notice.voters
@@ -59,8 +59,8 @@ func (c *core) knownVoters() map[uint64]string {
 	return c.state.Voters
 }
 
-// hasFreshCoordinatorNotice reports whether this proxy has an unexpired state notice from the coordinator,
-// sent in this proxy's Raft term or a later one.
+// hasFreshCoordinatorNotice reports whether this proxy, as a non-voting member, has an unexpired
+// state update from the coordinator, sent in this proxy's Raft term or a later one.
 func (c *core) hasFreshCoordinatorNotice() bool {
 	return c.notice.from != "" && c.notice.term >= c.raft.BasicStatus().GetTerm()
 }

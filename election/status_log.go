@@ -60,8 +60,9 @@ func (w *statusLogger) newLogLines(s *State, now time.Time) (lines []logLine) {
 	return lines
 }
 
-// logStatusChanges logs changes of the lease and of Trouble, until the node releases its lease
-// at a shutdown or after a take-over.
+// logStatusChanges logs when the write lease expires or is reacquired, and when a cluster problem
+// begins or ends. It logs nothing once this process has given up its lease, at a shutdown or after
+// a take-over.
 func (n *Node) logStatusChanges(w *statusLogger) {
 	for _, l := range w.newLogLines(n.State(), time.Now()) {
 		n.mu.Lock()

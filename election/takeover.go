@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// memberResources are the disk and the gossip port. During a take-over, only the process that has
-// the member identity holds them.
+// memberResources are the election's state file and the gossip port. During a take-over, only one
+// of the two processes has them open.
 type memberResources struct {
 	disk   *disk
 	gossip *gossip
@@ -81,8 +81,9 @@ func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
 	return handover, nil
 }
 
-// Return undoes Leave, given the data that Leave returned. It retries until no other process holds
-// the disk and the gossip port, or until ctx ends.
+// Return cancels a take-over: this process becomes the cluster member again. The handover argument
+// is the data that Node.Leave returned. The method retries until no other process holds the state
+// file and the gossip port, or until ctx ends.
 func (n *Node) Return(ctx context.Context, handover []byte) error {
 	old, err := decodeHandover(handover)
 	if err != nil {
@@ -115,8 +116,8 @@ func (n *Node) Return(ctx context.Context, handover []byte) error {
 	return nil
 }
 
-// Hear delivers a message that the new process of a take-over passed to its Options.Guest. It does
-// not block.
+// Hear passes a message from the new process of a take-over to the election in this process, the
+// old one. It does not block.
 func (n *Node) Hear(b []byte) { n.enqueueMessage(b) }
 
 // HearGuest delivers a message that the old process of a take-over has sent to this process. It

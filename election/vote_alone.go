@@ -43,7 +43,7 @@ func (c *core) becomeOnlyVoter() error {
 	r.Voters = map[uint64]string{c.self.number: c.self.id}
 	r.Hold = max(r.Hold, c.hold)
 	if c.client.decree.Epoch > r.Decree.Epoch {
-		r.Decree = c.client.decree // the coordinator's notice had a newer leader record
+		r.Decree = c.client.decree // this proxy has learned of a newer leader record from the coordinator, outside Raft
 	}
 	c.failRequests(ErrUnknown)
 	c.bootstrap.Founder, c.bootstrap.Serial = c.self.number, c.bootstrap.Serial+1
@@ -52,8 +52,9 @@ func (c *core) becomeOnlyVoter() error {
 	return nil
 }
 
-// recoveryCandidate returns the proxy on which VoteAlone should be run: this one if it votes or no
-// voter is present, and otherwise the first present voter.
+// recoveryCandidate returns the ID of the proxy that the operator should make the only voter after
+// a majority is lost. That is this proxy if it is a voter or no voter is alive, and otherwise the
+// first live voter.
 func (c *core) recoveryCandidate(present []string) string {
 	if _, votes := c.knownVoters()[c.self.number]; votes || len(present) == 0 {
 		return c.self.id

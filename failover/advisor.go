@@ -9,8 +9,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// checkObservedLeader applies in mode Observe, in which another tool promotes. If the leader is
-// unreachable, it returns a Step that is blocked until that tool has promoted a node.
+// checkObservedLeader checks the leader when failover.mode is observe, that is, when another tool
+// does the promotions. If the leader is unreachable, it returns a blocked Step, which waits for
+// that tool to promote a node.
 func (in *Input) checkObservedLeader() Step {
 	own := in.Sights[0]
 	if !in.isLeaderUnreachable() || in.Maintenance {
@@ -25,8 +26,8 @@ func (s *Step) isIdle() bool {
 	return s.Do == Wait && (s.Phase == Steady || s.Phase == Maintained || s.Phase == Unled)
 }
 
-// advisor computes the failover forecast and the warnings about nodes. Only the Runner's main
-// goroutine uses it.
+// advisor predicts what a failover would do if the leader were lost now, and computes warnings
+// about nodes. Only the Runner's main goroutine uses it.
 type advisor struct {
 	Forecast
 	Concerns []Concern

@@ -15,16 +15,15 @@ func (n *Node) isSameServer(o *Node) bool {
 	return n.System == o.System && (n.Identity.hasSameStartTime(o.Identity) || n.isRestartOf(o) || o.isRestartOf(n))
 }
 
-// isRestartOf reports whether n and o are the same server, with n showing it after a restart.
-// Node o still shows the state before the restart, because its address is unreachable.
+// isRestartOf reports whether n and o are two addresses of one server that has restarted: n was
+// checked after the restart, while o is unreachable and still holds the state from before it.
 func (n *Node) isRestartOf(o *Node) bool {
 	return o.Failed != "" && o.Seen < n.Began && slices.Contains(n.Runs, o.Identity.Run)
 }
 
-// earlierStartTimes returns the start times that n's server had before its restarts (the new value of
-// Node.Runs), given the node's previous state. A restarted server counts as the same server if its
-// address is unchanged and it has lost no WAL. If the node is now a different server, the result is
-// nil.
+// earlierStartTimes returns the start times that n's server had before its restarts, given the
+// node's previous state. A restarted server counts as the same server if its address is unchanged
+// and it has lost no WAL. If the node is now a different server, the result is nil.
 func (n *Node) earlierStartTimes(was *Node) []int64 {
 	switch {
 	case n.Identity.hasSameStartTime(was.Identity):

@@ -101,16 +101,17 @@ func (in *Input) ackedLSN(timeline uint32) (end lsn.LSN) {
 	return end
 }
 
-// isPromotable reports whether n is a reachable follower of this cluster, on the former leader's
-// timeline, that has not refused promotion and is not tagged nofailover. A follower on an older
-// timeline may have diverged, and promoting it would reuse a timeline number.
+// isPromotable reports whether n may be promoted. It must be a reachable follower of this cluster
+// and be on the former leader's timeline. It must not have refused promotion or have the Patroni
+// tag nofailover. A follower on an older timeline may have diverged, and promoting it would reuse a
+// timeline number.
 func (in *Input) isPromotable(n *Node) bool {
 	unread := n.Unread && n.Refused[StopReceiver] == ""
 	return in.inCluster(n) && n.isReachable() && n.Follower && !n.NoFailover && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
 }
 
-// bestCandidate returns the promotable node with the highest receive LSN, or nil. isPreferred
-// breaks ties.
+// bestCandidate returns the promotable node with the highest receive LSN, or nil. In a tie, the
+// node at the requested address is preferred.
 func (in *Input) bestCandidate(want string) *Node {
 	var best *Node
 	for i := range in.Nodes {

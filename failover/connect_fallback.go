@@ -13,9 +13,9 @@ import (
 )
 
 // connectWithFallback connects to a node. If the node has reached max_connections, it opens a
-// replication connection instead. Those count against max_wal_senders and can run SQL with the
-// simple query protocol, so even a full follower can be promoted. The last WAL sender slot is left
-// free for standbys.
+// replication connection instead. Such connections count against max_wal_senders and can run SQL
+// with the simple query protocol, so even a follower with no free connection slot can be promoted.
+// The last WAL sender slot is left free for standbys.
 func connectWithFallback(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, error) {
 	conn, err := pgx.ConnectConfig(ctx, c)
 	refused, ok := errors.AsType[*pgconn.PgError](err)

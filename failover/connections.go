@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// connSet tracks the open connections to the nodes. A server in smart shutdown keeps serving
-// existing connections and waits for them to end. So they are closed once the watcher sees that the
-// server rejects new ones (topology.Rejecting). The server then counts as unreachable and can
-// finish its shutdown. A connSet is safe for concurrent use.
+// connSet tracks this package's open connections to the nodes, so that they can be closed when a
+// server starts to reject new connections. A server in smart shutdown keeps serving existing
+// connections and waits for them to end. Once they are closed, the server counts as unreachable and
+// can finish its shutdown. A connSet is safe for concurrent use.
 type connSet struct {
 	mu   sync.Mutex
 	open map[*trackedConn]struct{}

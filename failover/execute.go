@@ -39,7 +39,7 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		return nil // the node has just been removed from the configuration
 	}
 	err := r.executeOnNode(ctx, p, in, s)
-	if errors.Is(err, errOtherServer) { // the step was planned for another server, so plan again
+	if errors.Is(err, errOtherServer) { // the address now leads to a different server than the one the action was planned for, so plan again
 		p.requestCheck()
 		return err
 	}
@@ -161,7 +161,8 @@ func (r *Runner) withConn(ctx context.Context, address string, f func(*pgx.Conn)
 	return r.withVerifiedConn(ctx, address, r.probedStartTime(address), f)
 }
 
-// withVerifiedConn is like withConn, but fails unless the server has the given start time (run).
+// withVerifiedConn calls f with a new connection to address. It fails if the server there does not
+// have the expected start time; 0 accepts any server.
 func (r *Runner) withVerifiedConn(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
 	conn, err := r.connectVerifyingStartTime(ctx, address, "", run)
 	if err != nil {
@@ -244,8 +245,8 @@ func ensureSlot(ctx context.Context, conn *pgx.Conn, name string) error {
 }
 
 // createMarkerSlot gives the server a new marker slot: an unused replication slot whose random name
-// identifies the server. It drops the previous marker, named by the former argument. It creates no
-// slot if another coordinator has already created one.
+// identifies the server. It first drops the previous marker slot, whose name is given. It creates
+// no slot if another coordinator has already created one.
 func createMarkerSlot(ctx context.Context, conn *pgx.Conn, former string) error {
 	_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", former)
 	if err != nil {
@@ -319,8 +320,8 @@ func prepareLeader(ctx context.Context, conn *pgx.Conn, names string) error {
 	return alterSystem(ctx, conn, "default_transaction_read_only", nil)
 }
 
-// commitDecree proposes the new leader record in s, and waits until a majority of the voters has
-// stored it.
+// commitDecree proposes the new leader record that the step contains, and waits until a majority of
+// the voters has stored it.
 func (r *Runner) commitDecree(ctx context.Context, state *election.State, in *Input, s Step) error {
 	d := election.Decree{Epoch: s.Decree.Epoch, SystemID: s.Decree.System, Leader: s.Decree.Leader, Timeline: s.Decree.Timeline}
 	if s.Decree.Change != nil {

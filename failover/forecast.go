@@ -15,7 +15,7 @@ import (
 
 // Forecast is the predicted outcome of a failover if the leader were lost now.
 type Forecast struct {
-	Leader  string // the node that would be promoted; in mode Observe, the recommended node
+	Leader  string // the node that would be promoted; if another tool promotes, the recommended node
 	Blocked bool   // the failover would need an operator's intervention
 	Why     string
 	Remedy  string // what the operator can do now so that a failover would not be blocked
@@ -25,9 +25,10 @@ type Forecast struct {
 // and checked.
 func (f *Forecast) Known() bool { return f.Leader != "" || f.Blocked }
 
-// forecastFailover runs the failover plan as if the leader were lost and the other nodes were as
-// last seen. The argument end is the leader's flush LSN from before the followers were checked.
-// LSNs are capped at that value, so that WAL in transit from a busy leader does not count as lag.
+// forecastFailover simulates a failover as if the leader were lost now and the other nodes were as
+// last seen. The LSN argument is the leader's flush LSN, read before the followers were checked.
+// All LSNs are capped at that value, so that WAL in transit from a busy leader does not count as
+// lag.
 func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	c := in.newChange(Failover, "")
 	c.End, c.Sync = end, c.Sync.cappedAt(end)

@@ -8,10 +8,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 )
 
-// The WAL lost in a leader change is bounded by the former leader's highest known LSN. That comes
-// from the proxies' health checks and from the commits that they acknowledged to clients
-// (Options.Acknowledged). A partitioned proxy may report its commits later, so each history entry
-// stores the LSN at which the new timeline began, and updateLostBytes corrects the entry.
+// The WAL lost in a leader change is computed from the former leader's highest known LSN. That LSN
+// comes from the proxies' health checks and from the commits that they acknowledged to clients. A
+// partitioned proxy may report its commits later. Each history entry therefore stores the LSN at
+// which the new timeline began, so that the loss can be computed again.
 
 // schema creates the history tables. They are written on the leader and replicated to the
 // followers.
@@ -45,8 +45,8 @@ var schema = []string{
 	`CREATE INDEX IF NOT EXISTS failover_log_promoted ON lsnproxy.failover_log (promoted_at)`,
 }
 
-// recordLeaderChange adds the completed change to the failover history that the election replicates. The
-// historyWriter later copies it to the database.
+// recordLeaderChange adds a completed leader change to the failover history, which Raft replicates
+// among the proxies. A background goroutine later copies the entry to the database.
 func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
 	c := in.Decree.Change
 	f := election.Failover{
@@ -56,8 +56,8 @@ func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
 	}
 	if n := in.nodeAt(in.Decree.Leader); n != nil && n.Switched != 0 {
 		f.Branch = n.Switched
-		// the timeline's start LSN (Node.Switched) may have been unknown when the new leader was
-		// published
+		// Compute the lost WAL again, because the LSN at which the new timeline began may have been
+		// unknown when the new leader was recorded.
 		if f.Timeline != f.From {
 			f.LostAtMost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
 		}

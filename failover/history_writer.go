@@ -38,7 +38,7 @@ type historyWriter struct {
 // historyUpdate is the data for one update of the history tables.
 type historyUpdate struct {
 	decree  Decree
-	observe bool // mode Observe: write only if the schema already exists
+	observe bool // failover.mode is observe, so write only if the schema already exists
 	nodes   []Node
 	changes []election.Failover
 }
@@ -58,7 +58,7 @@ func (k *historyWriter) submitUpdateIfDue(in *Input, changes []election.Failover
 	}
 }
 
-// scheduleUpdate makes the next call of submitUpdateIfDue submit an update.
+// scheduleUpdate makes an update of the history tables due immediately.
 func (k *historyWriter) scheduleUpdate() { k.nextDue = time.Time{} }
 
 // run writes submitted updates until ctx ends. It closes the connection when it has been idle for
@@ -126,8 +126,8 @@ func (k *historyWriter) writeOnce(ctx context.Context, p *historyUpdate) error {
 	return nil
 }
 
-// prepareSchema sets up the connection and creates or upgrades the tables. ready is false if no
-// history is to be written.
+// prepareSchema sets up the connection and creates or upgrades the history tables. Its first result
+// is false if no history is to be written.
 func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready bool, err error) {
 	// These writes need not be durable, and must work even if the database defaults to read-only.
 	_, err = k.conn.Exec(ctx, "SET synchronous_commit = off; SET default_transaction_read_only = off")
@@ -180,8 +180,9 @@ func (p *historyUpdate) buildBatch(hasLagComplete bool, written []election.Failo
  SELECT role, address, apply_lsn::pg_lsn, heard FROM unnest($1::text[], $2::text[], $3::text[], $4::timestamptz[]) AS new (role, address, apply_lsn, heard)
  ON CONFLICT (address) DO UPDATE SET role = excluded.role, apply_lsn = COALESCE(excluded.apply_lsn, n.apply_lsn),
   last_heartbeat_at = COALESCE(excluded.last_heartbeat_at, n.last_heartbeat_at)`, roles, addresses, applied, heard)
-	// Epochs restart at 1 when the proxies are bootstrapped again. Existing rows are kept, and the
-	// new epoch is numbered after them. If the leader is unchanged, its last row is extended.
+	// Epochs restart at 1 when the proxy cluster is bootstrapped again, so the table may already
+	// have a row for this epoch or a later one. In that case, extend the lease in the last row if
+	// it names the same leader, and otherwise add a row with the next epoch number.
 	b.Queue(`WITH leader AS (SELECT id FROM lsnproxy.replication_node WHERE address = $2),
   last AS (SELECT epoch, leader_id FROM lsnproxy.leader_lease ORDER BY epoch DESC LIMIT 1)
  INSERT INTO lsnproxy.leader_lease (epoch, leader_id, lease_granted_at, lease_expires_at)

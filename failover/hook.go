@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// Hooks are external commands that receive an Event as JSON on standard input. The hooks Promote,
-// Repoint and Fence run as a fallback when a node refuses the corresponding SQL, and must succeed.
-// The hooks Suspect, Fence and Rejoin run as notifications, in the background. An empty command is
+// Hooks are external commands that receive an Event as JSON on standard input. The promote, repoint
+// and fence hooks run as a fallback when a node refuses the corresponding SQL, and must succeed.
+// The suspect, fence and rejoin hooks run in the background, as notifications. An empty command is
 // not run.
 type Hooks struct {
 	Suspect, Fence, Promote, Repoint, Rejoin []string
@@ -24,7 +24,7 @@ type Hooks struct {
 type Event struct {
 	Hook      string  `json:"hook"`
 	Node      string  `json:"node,omitempty"`   // the node that the event concerns
-	Leader    string  `json:"leader,omitempty"` // the leader that Node should follow
+	Leader    string  `json:"leader,omitempty"` // the leader that the affected node should follow
 	OldLeader string  `json:"old_leader,omitempty"`
 	Timeline  uint32  `json:"timeline"` // the timeline in the current leader record
 	Epoch     uint64  `json:"epoch"`
@@ -73,7 +73,8 @@ func (h *hookRunner) hasFallback(do Do) bool {
 	return fallbackHookName(do) != "" && len(h.command(fallbackHookName(do))) > 0
 }
 
-// runFallback runs a hook in place of SQL that has failed. The argument why is the SQL's error.
+// runFallback runs a hook command in place of an SQL statement that has failed with the given
+// error.
 func (h *hookRunner) runFallback(ctx context.Context, e Event, why error) error {
 	e.Why = firstLine(why)
 	if err := h.run(context.WithoutCancel(ctx), e); err != nil {
@@ -125,8 +126,8 @@ func (r *Runner) hookEvent(s Step, in *Input) Event {
 	return e
 }
 
-// notifyHooks runs the suspect, fence and rejoin notification hooks, each at most once per epoch
-// and node.
+// notifyHooks runs the user's hook commands that announce a suspected leader failure, a fenced
+// leader, or a node that must rejoin. Each runs at most once per epoch and node.
 func (r *Runner) notifyHooks(s Step, in *Input) {
 	once := func(key string, e Event) {
 		if r.notified == nil {

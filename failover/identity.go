@@ -10,18 +10,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 )
 
-// The plan is based on what a probe saw on its connection, but steps run on other connections. A
-// moving address or a load balancer must not send a step to a different server. A probe reconnects
-// when the watcher finds a new server at its address. An address that resolves to several servers
-// is treated like a server that refuses connections: it is neither lost nor a candidate.
+// Errors for an address that does not lead to the expected server. Actions are planned from health
+// checks but run on other connections, and a virtual IP address or a load balancer must not send
+// them to a different server. The health checks reconnect when a new server appears at an address.
+// An address that resolves to several servers is treated like a server that refuses connections: it
+// neither counts as lost nor can be promoted.
 
 var (
 	errOtherServer = errors.New("the connection reached another server than the one that was examined")
 	errAmbiguous   = errors.New("the address leads to several servers")
 )
 
-// connectVerifyingStartTime connects to address, and returns errOtherServer unless the server has the expected
-// start time, given by the argument run. If that argument is 0, any server is accepted.
+// connectVerifyingStartTime connects to address, and returns errOtherServer unless the server has
+// the expected start time. An expected start time of 0 accepts any server.
 func (r *Runner) connectVerifyingStartTime(ctx context.Context, address, replication string, run int64) (*pgx.Conn, error) {
 	conn, err := r.connect(ctx, address, replication)
 	if err != nil || run == 0 {
@@ -71,8 +72,8 @@ func (r *Runner) probedStartTime(address string) int64 {
 	return n.serverStartTime()
 }
 
-// watcherServer returns the start time of the server that package lagwatch sees at this node's
-// address, and whether it sees several servers there (see Options.Watched).
+// watcherServer returns the start time of the server that the replication lag monitor (package
+// lagwatch) sees at this node's address, and whether the monitor sees several servers there.
 func (p *probe) watcherServer() (run int64, ambiguous bool) {
 	if p.r.o.Watched == nil {
 		return 0, false
@@ -80,8 +81,8 @@ func (p *probe) watcherServer() (run int64, ambiguous bool) {
 	return p.r.o.Watched(p.address)
 }
 
-// watcherSeesOtherServer reports whether package lagwatch sees a different server at this node's address
-// than the probe does, or several servers.
+// watcherSeesOtherServer reports whether the replication lag monitor (package lagwatch) sees
+// several servers at this node's address, or a different server than this probe's health checks do.
 func (p *probe) watcherSeesOtherServer() bool {
 	run, ambiguous := p.watcherServer()
 	return ambiguous || run != 0 && run != p.snapshot().Identity.Run

@@ -24,7 +24,7 @@ type Node struct {
 	Answered topology.Instant // time of the last response, even a refusal
 	Down     topology.Instant // since when the port has been closed; 0 if it may be open
 	Led      topology.Instant // when the node was last seen as a leader
-	Ended    topology.Instant // for a former leader, when it was first found to be no longer leading; 0 until then
+	Ended    topology.Instant // for a former leader, when it was first seen to have stopped being the leader; 0 until then
 	Began    topology.Instant // when the server was first seen since its latest start
 
 	Host     string // the server's own IP address (inet_server_addr)
@@ -36,19 +36,19 @@ type Node struct {
 	Timeline uint32           // the newest timeline seen on the node
 	Received lsn.LSN          // follower: the greater of receive and replay LSN; leader: flush LSN
 	Replayed lsn.LSN          // follower: replay LSN; leader: insert LSN
-	Still    topology.Instant // when Received last changed
-	Calm     topology.Instant // when Replayed last changed
+	Still    topology.Instant // when the receive LSN (for a leader, the flush LSN) last changed
+	Calm     topology.Instant // when the replay LSN (for a leader, the insert LSN) last changed
 	Switched lsn.LSN          // leader: the LSN at which its timeline began; 0 if unknown
-	Asked    bool             // leader: the query for the start of its timeline (Switched) has not finished yet
+	Asked    bool             // for a leader: the LSN at which its timeline began is still being queried
 
 	// The following fields apply to followers.
 	Unread    bool             // the follower has not reached the end of its local WAL since it started
-	Quieted   bool             // the follower is detached: the StopReceiver action has stopped its WAL receiver
+	Quieted   bool             // a proxy has stopped the follower's WAL receiver by changing primary_conninfo
 	QuietedIn uint64           // the epoch in which the follower's WAL receiver was stopped
 	Alone     topology.Instant // when the follower stopped streaming; 0 while it streams
 	Streaming bool             // the follower's WAL receiver is streaming
 	Receiving bool             // the follower's WAL receiver is connected, whether or not it streams
-	Heard     time.Duration    // age of the WAL receiver's last message; valid only if Receiving
+	Heard     time.Duration    // age of the WAL receiver's last message; valid only while the receiver is connected
 	Sender    string           // host:port that the WAL receiver is connected to
 	Held      bool             // replay is paused
 	Delayed   bool             // recovery_min_apply_delay is set
@@ -65,8 +65,9 @@ type Node struct {
 	Fenced bool   // default_transaction_read_only was set by ALTER SYSTEM
 	Names  string // synchronous_standby_names
 
-	// Denial is the response of the node's Patroni agent if the agent says that the node is not the
-	// primary, and "" otherwise. Denied is when the agent first said so.
+	// Denial holds the response of the node's Patroni agent if the agent says that the node is not
+	// the primary, and is "" otherwise. The field Denied holds the time at which the agent first
+	// said so.
 	Denial string
 	Denied topology.Instant
 
@@ -123,8 +124,8 @@ const (
 	Closed                 // the host is up, but the port is closed
 )
 
-// Without returns the node's state after a failed health check. The argument why is the error
-// message.
+// Without returns the node's new state after a failed health check, given the time, the kind of
+// failure and the error message.
 func (n Node) Without(now topology.Instant, how Silence, why string) Node {
 	n.Failed, n.Streaming, n.Receiving = why, false, false
 	switch how {

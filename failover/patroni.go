@@ -10,10 +10,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// pollPatroni asks the node's Patroni agent periodically whether the node is the primary, and for the
-// node's tags, until ctx ends. GET /primary returns 200 if the node is the primary and holds the leader lock ("Patroni
-// REST API" in Patroni's documentation). The agent can only veto a leader. An unreachable agent
-// vetoes nothing, and is logged after Timeout.
+// pollPatroni periodically asks the node's Patroni agent whether the node is the primary, and reads
+// the node's tags, until ctx ends. GET /primary returns 200 if the node is the primary and holds
+// the leader lock ("Patroni REST API" in Patroni's documentation). The response can only prevent a
+// node from being used as the leader. An unreachable agent prevents nothing, and is logged after
+// the failover timeout.
 func (p *probe) pollPatroni(ctx context.Context, url string) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig = &tls.Config{RootCAs: p.r.o.PatroniCA, MinVersion: tls.VersionTLS12}

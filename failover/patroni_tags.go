@@ -40,7 +40,8 @@ func (p *probe) refreshPatroniTags(ctx context.Context, client *http.Client, url
 	return nil
 }
 
-// publishNoLoadBalance passes the nodes that are tagged noloadbalance to Options.NoLoadBalance.
+// publishNoLoadBalance calls the Options.NoLoadBalance callback with the addresses of the nodes
+// that have the Patroni tag noloadbalance.
 func (r *Runner) publishNoLoadBalance() {
 	if r.o.NoLoadBalance == nil {
 		return
@@ -94,7 +95,8 @@ func parsePatroniTags(body []byte) (patroniTags, error) {
 	return tags, nil
 }
 
-// isTagSet reports whether a tag's value is true in Python, where every non-empty string is.
+// isTagSet reports whether a Patroni tag's value counts as true. It follows Python's rules, in
+// which every non-empty string is true.
 func isTagSet(value any) bool {
 	switch v := value.(type) {
 	case bool:

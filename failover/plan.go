@@ -66,9 +66,10 @@ const (
 // Phase is the stage that a leader change has reached.
 type Phase string
 
-// The values of Phase. Only three are stored in a Change: Fence (writes are stopped and no node is
-// chosen yet), Promotion (only Change.Target may be promoted) and Repoint (Change.Target is the
-// leader). The others appear only in status and logs.
+// The values of Phase. Only three are stored with a leader change: the phase Fence (writes are
+// stopped and no node is chosen yet), the phase Promotion (only the chosen node may be promoted)
+// and the phase Repoint (the chosen node is the leader). The others appear only in the status and
+// in logs.
 const (
 	Steady    Phase = "steady"
 	Suspect   Phase = "suspect"
@@ -83,7 +84,7 @@ const (
 	Record    Phase = "record"
 
 	Maintained Phase = "maintenance" // the leader is unreachable during a maintenance window
-	Unled      Phase = "unled"       // mode Observe: there is no leader, and none was promoted yet
+	Unled      Phase = "unled"       // there is no leader, and the proxies are waiting for another tool to promote one
 )
 
 // Change is the progress of one leader change. It is stored as JSON in the replicated leader
@@ -106,11 +107,12 @@ type Change struct {
 
 	Target   string  `json:"target,omitempty"`
 	Position lsn.LSN `json:"position,omitempty"` // the receive LSN of the node to promote, at the time when it was chosen
-	Lost     uint64  `json:"lost,omitempty"`     // bytes of WAL lost: End minus Position
+	Lost     uint64  `json:"lost,omitempty"`     // bytes of the former leader's WAL that the promoted node lacks
 	Promoted int64   `json:"promoted,omitempty"` // when the promoted node was published as the leader, in Unix milliseconds
 }
 
-// Decree is the leader record that a majority of the proxies has stored, with its plan decoded.
+// Decree is the leader record that a majority of the proxies has stored: the current leader, its
+// epoch, and any leader change in progress.
 type Decree struct {
 	Epoch    uint64
 	System   uint64
@@ -133,28 +135,31 @@ type Sight struct {
 	Sync     Sync     `json:"sync"`
 }
 
-// Wish is a switchover request.
+// Wish is an operator's request for a switchover.
 type Wish struct {
 	To string `json:"to"` // the target's address; "" for the best follower
 }
 
-// Input is everything that Next bases its decision on.
+// Input holds the settings and the cluster state from which the function Next plans the next
+// failover action.
 type Input struct {
 	Settings
 	Now    topology.Instant
 	Wall   int64 // wall clock time in Unix milliseconds
 	Decree Decree
 	Fenced bool             // every proxy has acknowledged the current leader record, or its write lease for an earlier epoch has expired
-	Since  topology.Instant // when Fenced was first true in this epoch
+	Since  topology.Instant // when all writes of earlier epochs were first known to have stopped
 	Voters int
 	Sights []Sight // recent reports of the voters; this proxy's comes first
-	// Acked combines Sight.Acked of all proxies that have reported to this coordinator.
+	// Acked holds the highest positions of the commits acknowledged to clients, collected from all
+	// proxies that have reported to this coordinator.
 	Acked    []lsn.Position
-	Unplaced []uint32 // the timelines in Sight.Unplaced of all proxies that have reported to this coordinator
+	Unplaced []uint32 // timelines on which some proxy acknowledged commits with an unknown LSN
 	Nodes    []Node
 	Wish     *Wish
 	// Mark is the former leader's flush LSN after all proxies stopped writing. In a switchover, the
-	// node to promote must reach this LSN. It is 0 until this coordinator has run FlushWAL.
+	// node to promote must reach this LSN. It is 0 until this coordinator has flushed the former
+	// leader's WAL.
 	Mark lsn.LSN
 	// Recorded is set once this coordinator has added the current change to the failover history.
 	Recorded bool
@@ -170,20 +175,20 @@ type Do uint8
 const (
 	Wait          Do = iota // do nothing for now
 	Decide                  // store Step.Decree as the new leader record
-	StopReceiver            // detach Node: stop its WAL receiver
-	ReadOnly                // turn on default_transaction_read_only on Node
-	FlushWAL                // flush the WAL of Node, the former leader, and store its end in Input.Mark
-	ResumeReplay            // resume paused replay on Node
-	PromoteNode             // promote Node
-	PrepareLeader           // make Node writable and set its synchronous_standby_names to Step.To
-	RepointNode             // make Node stream from Step.To
-	DropSlot                // drop the replication slot Step.To on Node
+	StopReceiver            // stop the node's WAL receiver
+	ReadOnly                // turn on default_transaction_read_only on the node
+	FlushWAL                // flush the former leader's WAL and record the LSN of its end
+	ResumeReplay            // resume paused replay on the node
+	PromoteNode             // promote the node
+	PrepareLeader           // make the node writable and set its synchronous_standby_names to the value in Step.To
+	RepointNode             // make the node stream from the address in Step.To
+	DropSlot                // drop the node's replication slot that is named in Step.To
 	RecordChange            // add the change to the failover history
 	Refuse                  // reject the switchover request
-	// create a slot that identifies the server (Identity.Mark) on Step.Node, replacing the slot
-	// Step.To if that is set
+	// create a replication slot whose name identifies the server, replacing the slot named in
+	// Step.To, if any
 	CreateMarkerSlot
-	SetStandbySlots // set synchronized_standby_slots on Node to Step.To
+	SetStandbySlots // set the node's synchronized_standby_slots to the value in Step.To
 )
 
 func (d Do) String() string {
@@ -195,8 +200,8 @@ type Step struct {
 	Do      Do
 	Phase   Phase
 	Node    string // address of the node to act on
-	To      string // the action's argument; see the constants of Do
-	Decree  Decree // the new leader record, if the action is Decide
+	To      string // the action's argument: an address, a slot name or a setting's value
+	Decree  Decree // the new leader record, if the action is to store one
 	Blocked bool   // no progress is possible until an operator acts or a node returns
 	Why     string
 }
@@ -369,7 +374,7 @@ func (in *Input) waitForFence() Step {
 	return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
 }
 
-// newChange returns a Change that starts to replace the current leader.
+// newChange returns the initial state of a leader change that replaces the current leader.
 func (in *Input) newChange(trigger Trigger, why string) *Change {
 	c := &Change{
 		Trigger: trigger, Phase: Fence, Why: why, Began: in.Wall,

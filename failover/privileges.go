@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// privilegeAudit records which privileges for a failover the proxy's role lacks, by node address
-// and action. The result affects only the forecast and the warnings; a failover attempts every
-// action anyway. It is safe for concurrent use.
+// privilegeAudit records which of the privileges needed for a failover the proxy's role lacks, by
+// node address and action. The result affects only the predicted outcome of a failover and the
+// warnings; a real failover attempts every action anyway. It is safe for concurrent use.
 type privilegeAudit struct {
 	missing atomic.Pointer[map[string]map[Do]string]
 }
@@ -68,8 +68,8 @@ func (r *Runner) missingPrivileges(ctx context.Context, address string) (map[Do]
 	return missing, err
 }
 
-// applyTo returns a copy of the input in which each action that lacks a privilege is marked as
-// refused by its node.
+// applyTo returns a copy of the failover planner's input in which each node is marked as refusing
+// the actions that the role lacks the privileges for.
 func (r *privilegeAudit) applyTo(in Input) *Input {
 	missing := r.missing.Load()
 	if missing == nil {

@@ -24,8 +24,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// probe runs periodic health checks on one node over its own connection. Its methods that use only
-// mu and the channels are safe for concurrent use.
+// probe runs periodic health checks on one node over its own connection. Methods that access only
+// the mutex-guarded fields and the channels are safe for concurrent use.
 type probe struct {
 	r           *Runner
 	address     string
@@ -34,21 +34,21 @@ type probe struct {
 	fastPolling atomic.Bool
 	wake        chan struct{} // requests an immediate check; has capacity 1
 
-	// The cache of cachedReplayTimeline: the replay LSN at the last query, and the result. Only the
-	// probe's goroutine uses these.
+	// These fields cache the timeline that the follower is replaying, with the replay LSN at which
+	// it was queried. Only the probe's goroutine uses them.
 	timelineQueriedAt lsn.LSN
 	replayTimeline    uint32
 
 	mu struct {
 		sync.Mutex
 		Node
-		answered topology.Instant // when the node last responded other than as a follower; 0 if never
+		answered topology.Instant // when the node last responded as a leader or with an error that shows it is running; 0 if never
 		began    topology.Instant // when the probe started
-		history  uint32           // the timeline for which the start LSN (Node.Switched) was queried
+		history  uint32           // the timeline whose start LSN has been queried
 		sync     Sync             // synchronous replication state when the node was last a leader
 		refused  map[Do]refusal
-		denial   string           // see Node.Denial
-		denied   topology.Instant // see Node.Denied
+		denial   string           // the Patroni agent's response if it says that the node is not the primary; otherwise ""
+		denied   topology.Instant // when the Patroni agent first said that the node is not the primary
 		tags     patroniTags      // the last tags that the Patroni agent reported
 	}
 }
@@ -76,7 +76,8 @@ func newProbe(r *Runner, address, agent string) *probe {
 	return p
 }
 
-// snapshot returns the node's current state, with the refusals that have not expired.
+// snapshot returns a copy of the node's current state, including the actions that have recently
+// failed on it.
 func (p *probe) snapshot() Node {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -115,9 +116,9 @@ func (p *probe) resetUnreachableTimer() {
 	p.mu.answered = topology.Now()
 }
 
-// leaderReachability returns this proxy's report on the node in its role as the leader. The argument awake
-// is the time at which this process last resumed after a stall; missing responses before that time
-// do not count.
+// leaderReachability returns this proxy's report on the leader: how long it has not responded, its
+// flush LSN and its synchronous standbys. Time during or before this process's latest stall does
+// not count as unresponsive; the caller passes the time at which that stall ended.
 func (p *probe) leaderReachability(timeline uint32, now, awake topology.Instant, interval time.Duration) Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -203,7 +204,8 @@ func firstLine(err error) string {
 	return line
 }
 
-// wakeRunner makes the Runner plan again.
+// wakeRunner wakes the Runner's main goroutine, so that it plans the next action from the latest
+// health checks.
 func (p *probe) wakeRunner() {
 	select {
 	case p.r.wake <- struct{}{}:
@@ -259,9 +261,9 @@ func (p *probe) sleepUntilNextCheck(ctx context.Context) bool {
 	return true
 }
 
-// checksPerTimeout is the number of health checks per Settings.Timeout while Settings.Sync is set
-// and a follower is not streaming. At the default timeout this keeps the list of the leader's
-// standbys at most 100 ms old. A server can start and catch up in about that time.
+// checksPerTimeout is the number of health checks per failover timeout while durability is sync and
+// a follower is not streaming. At the default timeout this keeps the list of the leader's standbys
+// at most 100 ms old. A server can start and catch up in about that time.
 const checksPerTimeout = 30
 
 // cachedReplayTimeline returns the timeline that a follower without a WAL receiver is replaying. It

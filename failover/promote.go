@@ -67,10 +67,11 @@ func (in *Input) publishLeader(n *Node) Step {
 	return in.newDecreeStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
 }
 
-// standbyNamesFor returns the synchronous_standby_names that the new leader n needs. If
-// Settings.Sync is set, the value is derived from the former leader's, because the setting is not
-// replicated. Otherwise it is n's current value. The former leader's standby name is the one
-// recorded while it was the leader, since a different server may now be at its address.
+// standbyNamesFor returns the value of synchronous_standby_names that the new leader n needs. With
+// synchronous durability, it is derived from the former leader's value, because the setting is not
+// replicated. Otherwise it is n's current value. The former leader is listed under the
+// application_name that it had while it was the leader, since a different server may now be at its
+// address.
 func (in *Input) standbyNamesFor(n *Node) string {
 	if !in.Sync {
 		return n.Names

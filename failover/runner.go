@@ -52,12 +52,12 @@ type Options struct {
 	// whenever that list may have changed. Calls do not overlap.
 	NoLoadBalance func(addresses []string)
 
-	// Rejects reports whether a node rejects new connections, and so may be waiting in a smart
-	// shutdown. It may be nil.
+	// Rejects reports whether a node rejects new connections, as a server does during a smart
+	// shutdown. The function may be nil.
 	Rejects func(address string) bool
-	// Watched returns the start time of the server that package lagwatch currently sees at an
-	// address, and whether it sees several servers there (topology.View.ServerAt). It is nil if no
-	// watcher runs.
+	// Watched returns the start time of the server that the replication lag monitor (package
+	// lagwatch) currently sees at an address, and whether the monitor sees several servers there.
+	// The function is nil if no monitor runs.
 	Watched func(address string) (run int64, ambiguous bool)
 
 	Hooks       Hooks
@@ -87,9 +87,9 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Runner checks the nodes and reports the leader's state to the coordinator. While this proxy is
-// the coordinator, it also executes the steps that Next returns. Its exported methods are safe for
-// concurrent use.
+// Runner runs health checks on the nodes and reports the leader's state to the coordinator. While
+// this proxy is the coordinator, it also plans and executes failovers and switchovers. Its exported
+// methods are safe for concurrent use.
 type Runner struct {
 	tagsMu sync.Mutex // serializes the calls of Options.NoLoadBalance
 
@@ -102,7 +102,7 @@ type Runner struct {
 	switchovers    chan *switchoverRequest
 	hooks          hookRunner
 	stalls         stallDetector
-	standbyMissing atomic.Bool // Settings.Sync is set, and some follower is not streaming
+	standbyMissing atomic.Bool // durability is sync, and some follower is not streaming
 
 	// lifecycleMu serializes Start, SetNodes and Close.
 	lifecycleMu sync.Mutex
@@ -132,12 +132,12 @@ type Runner struct {
 type epochState struct {
 	epoch    uint64
 	fencedAt topology.Instant
-	mark     lsn.LSN // see Input.Mark
+	mark     lsn.LSN // the former leader's flush LSN after all proxies stopped writing; 0 until known
 	recorded bool
 	notified map[string]bool
 }
 
-// counters back the metrics in Stat.
+// counters holds the event counts that Runner.Stat reports as metrics.
 type counters struct {
 	steps, failures, changes atomic.Uint64
 }
@@ -152,12 +152,13 @@ type Status struct {
 	Change      *Change
 	Nodes       []Node
 
-	Forecast    Forecast // based on this proxy's checks, even if it is not the coordinator
+	Forecast    Forecast // predicted outcome of a failover, based on this proxy's own health checks
 	Concerns    []Concern
 	Maintenance time.Time // end of the maintenance window; zero if there is none
 }
 
-// Stat is a snapshot for metrics. Its counters start at 0 in New.
+// Stat is a snapshot of a Runner's status and counters, for metrics. The counters start at 0 when
+// the Runner is created.
 type Stat struct {
 	Status
 	Steps    uint64 // actions executed, including updates of the leader record
@@ -295,7 +296,8 @@ func (r *Runner) setPollingRate(s Step) {
 	}
 }
 
-// buildInput collects the input for Next.
+// buildInput collects the leader record, the node states and the proxies' reports from which the
+// next action is planned.
 func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	d := Decree{Epoch: state.Decree.Epoch, System: state.Decree.SystemID, Leader: state.Decree.Leader, Timeline: state.Decree.Timeline}
 	if len(state.Decree.Plan) > 0 {
@@ -311,8 +313,8 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 			p.clearRefusals()
 		}
 	}
-	// compare with lastEpoch, because epochState.epoch is reset in every iteration on a proxy that
-	// is not the coordinator
+	// Detect a new epoch with r.lastEpoch. r.epoch cannot be used, because it is reset in every
+	// iteration on a proxy that is not the coordinator.
 	if r.lastEpoch != d.Epoch {
 		r.lastEpoch = d.Epoch
 		if p := r.probeFor(d.Leader); p != nil {
@@ -363,14 +365,13 @@ func (r *Runner) leaderReachability(d *Decree, now topology.Instant) Sight {
 }
 
 // addPeerReports adds the other proxies' reports to the planner's input. Acknowledged commits are
-// taken from all reports, but observations of the leader (Sights) only from recent reports of
-// voters.
+// taken from all reports, but observations of the leader only from recent reports of voters.
 func (r *Runner) addPeerReports(in *Input, self string) {
 	for _, other := range r.decider.Reports() {
 		age := time.Since(other.At)
 		var sight Sight
-		// Skip the coordinator's own report. A report with its ID but no vote is from the old
-		// process of a take-over.
+		// Skip this process's own report. A non-voting report with the same proxy ID is kept: it
+		// comes from the old process that this one has replaced.
 		if other.Member == self && other.Votes || json.Unmarshal(other.Body, &sight) != nil {
 			continue
 		}

@@ -58,7 +58,7 @@ type Sync struct {
 	Identity Identity  `json:"identity,omitzero"`  // the leader's identity
 	Standbys []Standby `json:"standbys,omitempty"` // the standbys that may have a commit that the others lack
 	// Least is the lowest receive LSN that a follower must have to be promoted. Commits up to this
-	// LSN may have been confirmed by servers that are not in Standbys.
+	// LSN may have been confirmed by standbys that are no longer tracked individually.
 	Least lsn.LSN `json:"least,omitempty"`
 }
 
@@ -68,8 +68,8 @@ type Standby struct {
 	Name     string   `json:"name"`
 	PID      int32    `json:"pid,omitempty"`     // process ID of its WAL sender on the leader
 	Identity Identity `json:"identity,omitzero"` // zero if unknown or not a configured node
-	// Shared is set if several standbys have this name. Identity may then belong to one of the
-	// others.
+	// Shared is set if several standbys use this application name. The Identity field may then
+	// describe one of the other standbys.
 	Shared bool `json:"shared,omitempty"`
 	// Replayed is the standby's replay LSN. A server that later shows a lower LSN was restored from
 	// an older copy of its disk.
@@ -82,10 +82,10 @@ type Standby struct {
 // maxStandbys limits the length of Sync.Standbys, which is sent in reports.
 const maxStandbys = 32
 
-// After returns the synchronous replication state after a new health check of the leader. The
-// argument since is the start of the previous check. PostgreSQL identifies standbys only by name,
-// so a WAL sender is matched to a configured node only if the configured nodes that stream under
-// that name account for all senders with the name.
+// After returns the synchronous replication state after a new health check of the leader. The time
+// argument is the start of the previous check. PostgreSQL identifies standbys only by name, so a
+// WAL sender is matched to a configured node only if every WAL sender with that name belongs to a
+// configured node.
 func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	next := Sync{
 		Seen: true, Names: leader.Names, At: max(leader.Received, 1), Clock: leader.Clock,
@@ -164,8 +164,10 @@ func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 			continue
 		}
 		count++
-		// Match by either address: a node may reach the leader under another address, or stream
-		// from elsewhere while an unconfigured server uses its name.
+		// Accept a match on either the leader's address or the standby's IP address. The name alone
+		// is not enough: a node may stream from elsewhere while an unconfigured server uses its
+		// name. The leader's address alone is too strict: a node may reach the leader under another
+		// address.
 		if !slices.ContainsFunc(found, func(n *Node) bool { return n.Sender == leader.Address || n.Host == s.Host }) {
 			return nil
 		}
@@ -176,7 +178,8 @@ func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 	return found
 }
 
-// cappedAt returns a copy of s in which the standbys' LSNs and s.Least do not exceed the given LSN.
+// cappedAt returns a copy of s in which the standbys' LSNs and the minimum LSN required for
+// promotion do not exceed the given LSN.
 func (s Sync) cappedAt(end lsn.LSN) Sync {
 	s.Least, s.Standbys = min(s.Least, end), slices.Clone(s.Standbys)
 	for i := range s.Standbys {
@@ -252,9 +255,9 @@ func (in *Input) checkSyncCommits(best *Node) string {
 		c.Old, sync.Names, strings.Join(missing, " and "), c.Old)
 }
 
-// hasReceivedAtLeast reports whether the server with the given identity can be promoted and has received
-// WAL at least up to the given LSN. If several nodes have its marker slot, all of them must be
-// promotable.
+// hasReceivedAtLeast reports whether the server with the given identity can be promoted and has
+// received WAL at least up to the given LSN. If several nodes match the identity, as after a disk
+// was copied, all of them must be promotable.
 func (in *Input) hasReceivedAtLeast(id Identity, least lsn.LSN) bool {
 	matches, furthest := 0, lsn.LSN(0)
 	for i := range in.Nodes {
@@ -331,7 +334,7 @@ func (in *Input) mayHaveReconnected(n, old *Node) bool {
 	case old.Ended != 0 && old.Ended-old.Led <= topology.Instant(in.Timeout/2):
 		return false // the leader stopped right after its last check
 	}
-	// The node is unreachable like the leader. A proxy that is partitioned with them may have kept
-	// writing.
+	// Both this node and the former leader are unreachable. Unless every voter has reported, a
+	// proxy on their side of a network partition may have kept writing.
 	return len(in.Sights) < in.Voters
 }

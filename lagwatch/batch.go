@@ -10,19 +10,21 @@ import (
 // reads can share its result.
 const maxBatchDelay = time.Millisecond
 
-// sampleBatcher makes more reads share one sample (Need.Next) when the proxy or the leader is short
-// of CPU time, as commit_delay does for WAL flushes. A shortage shows as samples that take longer
-// than the fastest one. The next sample is postponed by that difference, but only until as many
-// reads are waiting as at the end of the last sample. So a single client is never delayed, and no
-// client is delayed on machines with spare CPU time.
+// sampleBatcher delays the leader's next health check (sample) so that more waiting reads share its
+// result, as commit_delay does for WAL flushes. It does so only when the proxy or the leader is
+// short of CPU time, which shows as samples that take longer than the fastest sample. The next
+// sample is postponed by that extra time, but only until the expected number of reads is waiting.
+// So a single client is never delayed, and no client is delayed on machines with spare CPU time.
 type sampleBatcher struct {
-	waiting  int // reads that have arrived since the last sample began
-	served   int // reads that were waiting when the last sample began
-	expected int // the number of reads to wait for: those that the last sample served plus those waiting when it ended
+	waiting int // number of reads that have arrived since the last health check began
+	served  int // number of reads that were waiting when the last health check began
+	// the number of reads to wait for: the reads that the last health check served, plus the reads
+	// that were waiting when it ended
+	expected int
 
 	connOpenedAt topology.Instant // when the last sample's connection was opened
-	fastest      time.Duration    // duration of the fastest sample on that connection
-	queueing     time.Duration    // moving average of how much longer samples take than the fastest one
+	fastest      time.Duration    // duration of the fastest health check on the current connection
+	queueing     time.Duration    // moving average of how much longer health checks take than the fastest one
 }
 
 func (b *sampleBatcher) beginSample() { b.served, b.waiting = b.waiting, 0 }

@@ -12,12 +12,12 @@ import (
 // these rules:
 //
 //   - While the leader's snapshot is unchanged, no transaction has ended there. So the insert LSN
-//     of the first sample with that snapshot still covers all ended transactions.
+//     of the first health check that saw this snapshot still covers all ended transactions.
 //   - A commit can be visible on a follower before its transaction has ended on the leader (see
 //     visibility.go), but only after the leader has flushed it.
-//   - A nudge is flushed before its transaction ends. If it counted like other transactions, each
-//     nudge would move the LSN to the unflushed WAL of an open transaction, and so cause the next
-//     nudge.
+//   - The watcher's own transaction that forces a WAL flush is ignored; it is flushed before it
+//     ends. Otherwise each forced flush would move the LSN to the unflushed WAL of an open
+//     transaction, and so cause another forced flush.
 
 // transactionID identifies a transaction by the server's start time (topology.Node.Run) and the
 // xid.

@@ -26,12 +26,12 @@ import (
 // Only close may be called concurrently with other methods.
 type monitorConn struct {
 	conn             *servers.Conn
-	raw              *reactor.Conn // the socket under conn; set by attach
+	raw              *reactor.Conn // the underlying socket; nil until attached to an event loop
 	ctx              context.Context
 	frontend         *pgproto3.Frontend
 	timeout          time.Duration // for one round trip
 	opened           topology.Instant
-	server           servers.Identity // set by prepareSampling and dialIdentified
+	server           servers.Identity // identity of the connected server; zero until it has been queried
 	lacksMonitorRole bool             // the role lacks the privilege to see a follower's timeline
 
 	// the login error that made the watcher fall back to a replication connection; nil for an
@@ -92,10 +92,11 @@ func (l *monitorConn) close() {
 }
 
 // closeOnCancel closes the connection when ctx ends, unless the returned release function is called
-// first. No goroutine is left running after that function returns.
+// first. No goroutine is left running after the release function returns.
 func (l *monitorConn) closeOnCancel(ctx context.Context) (release func()) {
 	closed := make(chan struct{})
-	// If AfterFunc has started its goroutine, release waits for it.
+	// If context.AfterFunc has already started closing the connection, the returned function waits
+	// for that to finish.
 	stop := context.AfterFunc(ctx, func() {
 		l.close()
 		close(closed)
@@ -216,8 +217,8 @@ const serverFactsQuery = `SELECT system_identifier, bytes_per_wal_segment, wal_b
  ` + servers.IdentityColumns + `
  FROM pg_control_system(), pg_control_init()`
 
-// prepareSampling prepares the statements for querySample, and returns a sample that holds only the
-// constant server properties.
+// prepareSampling prepares the health check statements on the connection. It returns a sample that
+// holds only the server properties that are constant for the connection.
 func (l *monitorConn) prepareSampling() (sample, error) {
 	row, err := l.queryRow(serverFactsQuery)
 	if err != nil {
@@ -276,8 +277,8 @@ const blockSize = 8192
 type sampleRequests struct {
 	full              []byte // runs sampleQuery
 	leader            []byte // runs leaderSampleQuery
-	count             []byte // runs sampleQuery and peersQuery
-	countUnprivileged []byte // runs sampleQuery, dropPrivileges and peersQuery
+	count             []byte // runs the health check and lists the proxies' monitor connections
+	countUnprivileged []byte // like the field count, but lists the connections as a less privileged role
 }
 
 var preparedRequests = sampleRequests{

@@ -27,10 +27,11 @@ import (
 // connectProbe tracks whether a node accepts new connections. The node's task and its probe
 // goroutine share it.
 type connectProbe struct {
-	probeNow       chan struct{}              // requests an immediate probe; capacity 1
-	connected      atomic.Bool                // the monitor connection is open
-	rejection      atomic.Pointer[loginError] // set when a probe finds that the server rejects all new connections
-	loginSucceeded atomic.Bool                // a probe has logged in since the monitor connection was opened
+	probeNow  chan struct{}              // requests an immediate probe; capacity 1
+	connected atomic.Bool                // true while the node's health check connection is open
+	rejection atomic.Pointer[loginError] // set when a probe finds that the server rejects all new connections
+	// a test connection has logged in since the health check connection was opened
+	loginSucceeded atomic.Bool
 }
 
 // errSlotAvailable ends a monitor connection that occupies a WAL sender slot, once the server has
@@ -40,8 +41,8 @@ var errSlotAvailable = errors.New("server has free connection slots again")
 // connectProbeInterval is the time between test connections to a node.
 const connectProbeInterval = 5 * time.Second
 
-// Doubt reports that the caller failed to connect to a node, which makes the watcher probe the node
-// immediately. It does not block.
+// Doubt tells the watcher that the caller failed to connect to a node. The watcher then opens a
+// test connection to the node immediately. Doubt does not block.
 func (w *Watcher) Doubt(node int) {
 	select {
 	case (*w.nodes.Load())[node].probeNow <- struct{}{}:
@@ -61,7 +62,7 @@ func (n *node) runConnectProbes(ctx context.Context) {
 		}
 		if n.connected.Load() {
 			n.probeConnect(ctx)
-			sleep(ctx, n.w.currentOptions().Interval) // limits how often calls of Watcher.Doubt can trigger a test connection
+			sleep(ctx, n.w.currentOptions().Interval) // rate-limits the test connections that failed dials can request
 		}
 	}
 }
@@ -74,7 +75,7 @@ func (n *node) probeConnect(ctx context.Context) {
 	if err == nil {
 		l.close()
 		n.loginSucceeded.Store(true)
-		_ = verify(l.server) // if the identity does not match, the node's sampling task investigates
+		_ = verify(l.server) // on a mismatch, verify itself asks the node's monitor to investigate
 	}
 	err = wrapLoginError(err)
 	r := asLoginError(err)

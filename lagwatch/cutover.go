@@ -35,7 +35,7 @@ func Identify(ctx context.Context, addresses []string, o Options) []Identificati
 }
 
 func querySystem(ctx context.Context, address string, o *Options) (system uint64, primary bool, err error) {
-	l, err := dial(ctx, address, o, map[string]string{"application_name": "lsnproxy"}) // not counted as a proxy's monitor connection
+	l, err := dial(ctx, address, o, map[string]string{"application_name": "lsnproxy"}) // with this name, other proxies do not count the connection as a proxy
 	if err != nil {
 		return 0, false, err
 	}
@@ -54,10 +54,11 @@ func querySystem(ctx context.Context, address string, o *Options) (system uint64
 	return uint64(signed), row[1] == "f", nil
 }
 
-// Cutover replaces all nodes by the servers at addresses, which belong to the cluster with the
-// given system identifier, and forgets the WAL of the previous cluster. The caller must discard
-// every position that it has from earlier Views. Cutover must not be used together with Rule, or
-// concurrently with SetNodes. If there are too many nodes, it fails and changes nothing.
+// Cutover switches the watcher to another PostgreSQL cluster. It replaces all nodes by the servers
+// at addresses, which have the given system identifier, and forgets the WAL positions of the
+// previous cluster. The caller must discard every position that it has from earlier Views. Cutover
+// must not be used on a watcher whose leader is set with Watcher.Rule, or concurrently with
+// Watcher.SetNodes. If there are too many nodes, it fails and changes nothing.
 func (w *Watcher) Cutover(addresses []string, system uint64) error {
 	w.lifecycle.Lock()
 	_, err := w.assignIDs(slices.Clone(*w.nodes.Load()), addresses)

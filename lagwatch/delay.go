@@ -8,14 +8,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// replayDelay estimates the time from a read's first request for a position until a follower has
-// replayed that position (topology.Node.ReplayDelay). It measures one position at a time, and is
-// guarded by Watcher.mu.
+// replayDelay estimates how long a follower takes to replay a WAL position, counted from when a
+// read first asks for that position. It measures one position at a time, and is guarded by
+// Watcher.mu.
 //
-// Samples give only two bounds: the last sample that lacked the position, and the first that had
-// it. A measurement is the value within those bounds that is nearest to the current estimate, so
-// infrequent samples do not distort the estimate. The estimate is the median of the latest
-// measurements, so a single stall does not distort it either.
+// Health checks give only two bounds: the last check before the position was replayed, and the
+// first check after. A measurement is the value within those bounds that is nearest to the current
+// estimate, so infrequent checks do not distort the estimate. The estimate is the median of the
+// latest measurements, so a single stall does not distort it either.
 type replayDelay struct {
 	position   lsn.Position // the position being measured; zero if no measurement is in progress
 	startedAt  topology.Instant
@@ -54,7 +54,8 @@ func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) t
 	case d.position.LSN <= flushed:
 		d.lowerBound = d.elapsed(s.begun)
 		return max(d.estimate, d.lowerBound)
-	case d.elapsed(s.begun) < wantLifetime: // keep measuring; after wantLifetime, the position is assumed not to exist
+	// Keep measuring. Once wantLifetime has passed, assume that the WAL position does not exist.
+	case d.elapsed(s.begun) < wantLifetime:
 		d.lowerBound = d.elapsed(s.begun)
 		return d.estimate
 	}

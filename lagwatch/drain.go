@@ -19,7 +19,8 @@ func (w *Watcher) SetDrained(cause topology.DrainCause, addresses []string) {
 	w.publish(func(b *viewBuilder, v *topology.View) { b.setDrained(v, cause, addresses) })
 }
 
-// setDrained implements Watcher.SetDrained.
+// setDrained replaces the list of addresses that receive no reads for the given cause, and updates
+// the node states in v.
 func (b *viewBuilder) setDrained(v *topology.View, cause topology.DrainCause, addresses []string) {
 	if b.drained == nil {
 		b.drained = make(map[topology.DrainCause][]string)
@@ -31,8 +32,9 @@ func (b *viewBuilder) setDrained(v *topology.View, cause topology.DrainCause, ad
 	b.updateStates(v)
 }
 
-// updateDrained sets Drained for every node of v, and adds the causes to Detail. A server that has
-// several addresses is drained if any of them is listed.
+// updateDrained marks the followers in v that are out of read rotation: it sets Node.Drained and
+// appends the reasons to Node.Detail. A server that has several addresses is drained if any of them
+// is listed.
 func (b *viewBuilder) updateDrained(v *topology.View) {
 	for i := range v.Nodes {
 		v.Nodes[i].Drained = 0

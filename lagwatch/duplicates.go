@@ -6,9 +6,9 @@ import (
 
 // Several nodes may refer to one server: a host name and a virtual address, or a Kubernetes service
 // and its pod. Names, settings and files (which may be copied) cannot identify a server, so its
-// start time in microseconds is used. Each server is used through one canonical node, and its other
-// nodes are Duplicate. If the canonical node fails or leads to another server, a duplicate replaces
-// it without a change of leader or epoch.
+// start time in microseconds is used. The proxy uses each server through only one node, called the
+// canonical node; the server's other nodes have the state Duplicate. If the canonical node fails or
+// leads to another server, a duplicate replaces it without a change of leader or epoch.
 
 // chooseCanonicalNodes groups the nodes that refer to the same server. In each group it makes the
 // highest-ranked node the canonical one, through which the server is used, and stores its ID in
@@ -52,7 +52,8 @@ func (b *viewBuilder) handleServerRestart(was *nodeRecord, s *sample) {
 	}
 }
 
-// noCanonicalID is the canonicalID of a node whose address has just moved to another server.
+// noCanonicalID is a placeholder node ID. It marks a node whose address has just moved to another
+// server, until the nodes are grouped by server again.
 const noCanonicalID = -1
 
 // isSameServer reports whether both nodes refer to the same running server.

@@ -19,11 +19,14 @@ type historyCache struct {
 	cached   lsn.History
 	failedAt topology.Instant // time of the last failed fetch; 0 if none has failed
 
-	promotionQueried bool // a leader's timeline cannot change while conn lives, so one query is enough
+	// whether the leader's promotion LSN has been queried; once is enough, because the timeline
+	// cannot change while the connection is open
+	promotionQueried bool
 }
 
-// fillSample sets the history of a leader's sample and, if that history is not known, the LSN of
-// the leader's promotion. It fails only if the monitor connection does.
+// fillSample adds the timeline history to a health check result of a leader. If the history is not
+// known, it adds the LSN of the leader's promotion instead. It returns an error only if the monitor
+// connection fails.
 func (p *historyCache) fillSample(ctx context.Context, s *sample) (err error) {
 	s.history = lsn.History{}
 	if !s.leader {

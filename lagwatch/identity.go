@@ -29,7 +29,9 @@ const (
 	startProbes        = 2           // number of test connections that confirm a node's identity before its first use
 	roundProbes        = 8           // number of test connections in one round of identity checks
 	probeRoundInterval = time.Second // time between rounds of test connections while a node's address leads to several servers
-	agreeingRounds     = 3           // consecutive rounds that must reach one server to end the Ambiguous state
+	// number of consecutive rounds of test connections that must reach the same server before an
+	// ambiguous address is used again
+	agreeingRounds = 3
 )
 
 // mismatch describes a connection that reached a different server than the one that the watcher
@@ -126,7 +128,7 @@ func (n *node) switchToConnectedServer(ctx context.Context, l *monitorConn, s *s
 // unexpected server. After an error the caller must close the monitoring connection l.
 func (n *node) checkMismatch(ctx context.Context, l *monitorConn) error {
 	m := n.mismatch.Swap(nil)
-	if m == nil || m.server == l.server || m.dialedAt < l.opened { // an older connection may have reached the previous server
+	if m == nil || m.server == l.server || m.dialedAt < l.opened { // a connection older than l may have reached the previous server
 		return nil
 	}
 	return n.investigateMismatch(ctx, l, m.server)

@@ -14,23 +14,24 @@ type flushMark struct {
 	lsn lsn.LSN
 }
 
-// maxMarks limits the number of recorded (time, LSN) pairs in a flushHistory or a leaderHistory.
+// maxMarks is the maximum number of (time, LSN) pairs in each history of the leader's LSNs.
 const maxMarks = 256
 
-// flushHistory records the leader's flush LSN over time. A follower's lag in time is the age of the
-// latest mark that it has replayed, relative to the leader's latest sample. So no heartbeat table
-// is needed, and an idle leader causes no lag. The flush LSN is used, not the insert LSN, because
-// followers receive only flushed WAL, and the WAL of an open transaction may stay unflushed for
-// many seconds.
+// flushHistory records the leader's flush LSN over time, as (time, LSN) pairs. A follower's lag in
+// time is the age of the latest pair whose LSN it has replayed, relative to the leader's latest
+// health check. So no heartbeat table is needed, and an idle leader causes no lag. The flush LSN is
+// used, not the insert LSN, because followers receive only flushed WAL, and the WAL of an open
+// transaction may stay unflushed for many seconds.
 type flushHistory struct {
-	markInterval time.Duration // minimum time between two entries of marks
+	markInterval time.Duration // minimum time between two recorded (time, LSN) pairs
 	latest       flushMark
 	marks        []flushMark // oldest first; time and LSN both increase
-	recent       []flushMark // the latest samples, regardless of markInterval
+	recent       []flushMark // the flush LSNs of the latest health checks, however close in time
 }
 
-// maxRecentSamples limits flushHistory.recent. That list gives a finer resolution than markInterval
-// while waiting reads cause frequent samples of the leader.
+// maxRecentSamples is how many of the leader's latest flush LSNs are kept without being thinned
+// out. They allow a more precise lag measurement while waiting reads cause frequent health checks
+// of the leader.
 const maxRecentSamples = 64
 
 // add records the flush LSN of a sample of the leader that began at the given instant.
@@ -52,8 +53,8 @@ func (t *flushHistory) add(at topology.Instant, l lsn.LSN) {
 	case n > 0 && t.marks[n-1].lsn == l:
 		t.marks[n-1].at = at
 	case n > 0 && at.Since(t.marks[n-1].at) < t.markInterval:
-		// Skip this mark. A follower that reaches it is measured by the previous mark, which
-		// slightly overstates its lag.
+		// Do not record this LSN: the previous entry is too recent. A follower that reaches this
+		// LSN is measured against the previous entry, which slightly overstates its lag.
 	default:
 		if n == maxMarks {
 			copy(t.marks, t.marks[1:])
@@ -84,8 +85,9 @@ const (
 )
 
 // measureLag returns the lag of a follower with the given replay LSN and receive LSN. The lag in
-// time is overstated by at most markInterval plus one sampling interval of the leader. It is
-// understated only if the unreplayed WAL is assumed to be a partial record.
+// time is overstated by at most the interval between recorded flush LSNs plus one health check
+// interval of the leader. It is understated only if the unreplayed WAL is assumed to be a partial
+// record.
 func (t *flushHistory) measureLag(l, received lsn.LSN) lag {
 	if len(t.marks) == 0 {
 		return lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}

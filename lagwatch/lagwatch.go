@@ -26,21 +26,23 @@ type Options struct {
 	//
 	// Deprecated: use ServerTLS, which takes precedence.
 	TLS *tls.Config
-	// ServerTLS configures the encryption of connections to the nodes. If it is nil, TLS applies.
+	// ServerTLS configures the encryption of connections to the nodes. If it is nil, the deprecated
+	// TLS field is used.
 	ServerTLS *servers.TLS
 
 	Interval       time.Duration // time between samples of a node; default 250ms, and at most a quarter of MaxLag
-	DemandInterval time.Duration // minimum time between samples while a caller of Await needs them; default 200us
+	DemandInterval time.Duration // minimum time between health checks while a caller is waiting for one; default 200us
 	Timeout        time.Duration // for connecting and for each response, after which the node is Down; default 2s
 	MaxLagBytes    uint64        // a follower with more lag serves no reads; 0 for no limit
-	MaxLag         time.Duration // like MaxLagBytes, for lag in time; 0 for no limit
+	MaxLag         time.Duration // a follower with more lag in time serves no reads; 0 for no limit
 	// WeightOf returns the load-balancing weight of the node with the given address. If it is nil,
-	// Weights applies, which is indexed by node ID. A node without an entry has weight 1.
+	// the weights come from the Weights slice, which is indexed by node ID. A node without an entry
+	// has weight 1.
 	WeightOf  func(address string) uint
 	Weights   []uint
 	SlowStart time.Duration // time over which a recovered follower ramps up to its full weight; 0 disables the ramp
-	// how long a caller of Await waits for unflushed WAL before the leader is made to flush it;
-	// default 5ms
+	// how long a caller may wait for unflushed WAL before the watcher forces the leader to flush
+	// it; default 5ms
 	NudgeAfter time.Duration
 
 	// Forget releases all resources held for a node that SetNodes has removed. It reports whether
@@ -80,8 +82,8 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Watcher samples the nodes of a Board and publishes the results there. Its methods are safe for
-// concurrent use.
+// Watcher runs health checks on the cluster's nodes and publishes each result as a new cluster
+// snapshot (topology.View). Its methods are safe for concurrent use.
 type Watcher struct {
 	options atomic.Pointer[Options] // replaced by SetOptions
 	board   *topology.Board
@@ -89,7 +91,7 @@ type Watcher struct {
 	nodes   atomic.Pointer[[]*node] // indexed by node ID; SetNodes replaces the slice and never modifies it
 	nudger  nudger
 
-	onChange atomic.Pointer[func(node int)] // set by OnServerChange
+	onChange atomic.Pointer[func(node int)] // the callback registered with Watcher.OnServerChange
 
 	// lifecycle serializes Start, SetNodes and Close.
 	lifecycle struct {
@@ -101,22 +103,24 @@ type Watcher struct {
 	cancel  context.CancelFunc
 	workers sync.WaitGroup // counts the watcher's tasks and goroutines
 
-	// mu serializes the publication of Views. The goroutine that holds it may change the builder
-	// and the board, and sees every Wait that began earlier. No code blocks while holding mu;
-	// waiters are woken and changes are logged after it is released.
+	// mu serializes the publication of cluster snapshots (Views). A goroutine that holds mu may
+	// build and publish a new View, and sees every waiter that registered earlier. No code blocks
+	// while holding mu; waiters are woken and changes are logged after it is released.
 	mu struct {
 		sync.Mutex
 		builder *viewBuilder
 		waits   waitSet
 	}
 
-	wantedLSN atomic.Uint64 // copy of the LSN in mu.waits.wanted, which Want reads without the lock
+	// the highest LSN recently passed to Watcher.Want; a copy of the value in mu.waits.wanted that
+	// can be read without the lock
+	wantedLSN atomic.Uint64
 
-	waitsBegun, waitsWoken atomic.Uint64 // counters for Stat
+	waitsBegun, waitsWoken atomic.Uint64 // numbers of waits started and satisfied, for metrics
 }
 
-// New returns a Watcher for the nodes of board, which it samples on the event loops of engine.
-// Sampling begins with Start.
+// New returns a Watcher that checks the nodes listed in board, using the event loops of engine. The
+// health checks begin when Watcher.Start is called.
 func New(board *topology.Board, engine *reactor.Engine, o Options) *Watcher {
 	o = o.withDefaults()
 	w := &Watcher{board: board, engine: engine}
@@ -146,9 +150,9 @@ func (w *Watcher) Start() {
 	w.workers.Go(func() { w.nudger.run(w.ctx) }) // runs until Close, which waits for it
 }
 
-// Close stops sampling and returns when all goroutines have ended and all connections are closed.
-// The board keeps its last View. Open Waits are not woken. Close must not be called on an event
-// loop.
+// Close stops the health checks and returns when all goroutines have ended and all connections are
+// closed. The last published View stays available. Callers that are still waiting are not woken.
+// Close must not be called on an event loop.
 func (w *Watcher) Close() {
 	w.lifecycle.Lock()
 	defer w.lifecycle.Unlock()
@@ -173,13 +177,14 @@ func (w *Watcher) Rule(r Ruling) {
 }
 
 // publish applies the change function to a copy of the View and publishes the result. It wakes the
-// callers of Await whose condition the new View satisfies, and logs the differences.
+// waiting callers whose condition the new View satisfies, and logs the differences.
 func (w *Watcher) publish(change func(b *viewBuilder, v *topology.View)) {
 	w.publishFromLoop(nil, change, func([]*Wait) {})
 }
 
-// publishFromLoop is like publish, for a caller that runs on the event loop l. It also passes the Waits
-// that the new View satisfies to onReady, while holding w.mu.
+// publishFromLoop applies the change function to a copy of the View and publishes the result, for a
+// caller that runs on the event loop l (nil if on none). It passes the waits that the new View
+// satisfies to onReady, while holding w.mu, and then wakes their callers.
 func (w *Watcher) publishFromLoop(l *reactor.Loop, change func(b *viewBuilder, v *topology.View), onReady func(ready []*Wait)) {
 	w.mu.Lock()
 	before := w.board.View()
@@ -241,13 +246,14 @@ type NodeStat struct {
 	Samples, Failures uint64
 }
 
-// Stat is a snapshot of the watcher's state for metrics. Its counters start at 0 in New.
+// Stat is a snapshot of the watcher's state for metrics. Its counters are totals since the Watcher
+// was created.
 type Stat struct {
 	Nodes    []NodeStat
 	Timeline uint32    // highest timeline seen
-	Waiting  int       // Waits currently open
-	Waits    uint64    // total Waits begun
-	Wakeups  uint64    // Waits that were satisfied
+	Waiting  int       // number of callers that are waiting now
+	Waits    uint64    // total number of waits that have begun
+	Wakeups  uint64    // total number of waits whose condition was met
 	Nudges   uint64    // WAL flushes forced on the leader
 	Replicas []Replica // the leader's pg_stat_replication, up to about ten seconds old
 	// NudgeFailures counts failed attempts to force a WAL flush.

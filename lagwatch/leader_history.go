@@ -12,9 +12,11 @@ import (
 // upper bound for a commit whose LSN was never queried: the first LSN sampled after the commit.
 // That bound can be checked against the new timeline history.
 type leaderHistory struct {
-	markInterval time.Duration // minimum time between marks, except between the last two
+	markInterval time.Duration // minimum time between recorded LSNs; the last two may be closer
 	node         int
-	marks        []topology.Mark // oldest first; time and LSN never decrease; the last mark is the latest sample
+	// (time, LSN) pairs, oldest first; neither value ever decreases, and the last pair is from the
+	// latest health check
+	marks []topology.Mark
 }
 
 // add records the insert LSN of a sample of the leader that began at the given instant.
@@ -34,7 +36,7 @@ func (r *leaderHistory) add(node int, at topology.Instant, l lsn.LSN) {
 	r.marks = append(r.marks[:n], topology.Mark{At: at, LSN: l})
 }
 
-// maxReigns is how many former leaders' histories View.Reigns keeps.
+// maxReigns is the maximum number of former leaders whose LSN history is kept.
 const maxReigns = 8
 
 // archive is called when a leader's timeline has ended. It moves the recorded (time, LSN) pairs to

@@ -40,8 +40,8 @@ const (
 	// it must be the same in all proxies.
 	announcementValidity = 2500 * time.Millisecond
 
-	// A proxy that assumes it is the only one applies both durations with a safety margin of 5% for
-	// clock drift.
+	// A proxy that assumes it is the only proxy shortens its lease by 5%, and observes the leader
+	// 5% longer beforehand, to allow for clock drift.
 	leaseDuration = topology.Lease - topology.Lease/20
 	chainDuration = announcementValidity + announcementValidity/20
 )
@@ -58,7 +58,7 @@ type leaseSample struct {
 	leader               leaderRun
 	opened, begun, ended topology.Instant // when the connection was opened, and when the sample began and ended
 	peers                peerCount
-	decreed              bool // the leader is named by the proxies' agreed leader record (Ruling)
+	decreed              bool // the proxies have agreed that this node is the leader
 }
 
 // lease records whether this proxy may assume that it is the only one (it is "alone"), and whether
@@ -68,7 +68,9 @@ type lease struct {
 	leader      leaderRun
 	leaderSince topology.Instant // when the first sample of this leader ended
 
-	chainStart topology.Instant // when the current series of samples without other proxies started; 0 if there is none
+	// when the current unbroken series of health checks that found no other proxy began; 0 if there
+	// is no such series
+	chainStart topology.Instant
 	lastCount  topology.Instant // start of the last sample that counted the other proxies
 	peers      int
 
@@ -124,7 +126,7 @@ func (b *viewBuilder) updateLease(v *topology.View) {
 		leader: leaderRun{s.run, s.position.Timeline}, opened: s.connOpenedAt, begun: s.begun, ended: s.ended, peers: s.peers, decreed: b.ruling != nil,
 	})
 	v.AnnouncedUntil, v.Proxies = b.lease.announcedUntil, b.lease.peers
-	if s.begun >= b.lease.lastCount { // another node for the same server can have an older sample
+	if s.begun >= b.lease.lastCount { // if two nodes refer to the leader, this node's health check may be the older one
 		v.AloneUntil = b.lease.soleProxyUntil()
 	}
 }

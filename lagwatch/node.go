@@ -15,8 +15,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// node samples one configured server. It runs as a task on an event loop. A goroutine would need
-// five times as much CPU time, because the Go scheduler would park and wake it twice per sample.
+// node runs the health checks of one configured server. It runs as a task on an event loop. A
+// goroutine would need five times as much CPU time, because the Go scheduler would park and wake it
+// twice per check.
 type node struct {
 	w       *Watcher
 	id      int
@@ -28,14 +29,14 @@ type node struct {
 	// The following fields are used only on the node's event loop.
 	task     *reactor.Task
 	conn     *monitorConn // nil while disconnected
-	closed   bool         // the engine is closing
+	closed   bool         // the event loops are shutting down
 	panicked bool         // the previous task ended in a panic
 
 	peerCounter peerCounter
 
 	server   servers.Identity // identity of the server that the latest monitor connection reached
 	peer     string           // remote network address of the latest monitor connection
-	departed bool             // the server was still running when the address began to lead elsewhere
+	departed bool             // the node's address began to lead to another server while the old one was still running
 
 	// the latest report of a connection that reached an unexpected server, until it is investigated
 	mismatch atomic.Pointer[mismatch]
@@ -48,11 +49,13 @@ type node struct {
 	replicasQueriedAt  topology.Instant          // 0 before the first query
 	conflictsQueriedAt topology.Instant          // 0 before the first query on the current connection
 
-	removedAt topology.Instant // used only by SetNodes
+	removedAt topology.Instant // when the node was removed; used only by Watcher.SetNodes
 
-	removed  bool // set by SetNodes; this field and the following ones are guarded by Watcher.mu
-	waker    reactor.Waker
-	backends []string // the node's latest monitor connections, as peersQuery identifies them
+	removed bool // set by SetNodes; this field and the following ones are guarded by Watcher.mu
+	waker   reactor.Waker
+	// process ID and start time of this node's latest monitor connections, so that they are not
+	// counted as other proxies
+	backends []string
 	schedule
 }
 
@@ -84,7 +87,8 @@ func (n *node) Panicked(any) {
 	n.loop.Start(n)
 }
 
-// reconnectLoop calls connectAndSample repeatedly and publishes its failures, until the node stops.
+// reconnectLoop connects to the server and runs health checks. After each failure it publishes the
+// error and reconnects, until monitoring of the node stops.
 func (n *node) reconnectLoop(ctx context.Context) {
 	for n.isRunning() {
 		lived, err := n.connectAndSample(ctx)
@@ -234,10 +238,10 @@ func (n *node) takeSample(l *monitorConn, s *sample) error {
 	return nil
 }
 
-// checkVisibility runs when a caller waits for a follower's commits to become visible on the leader
-// (Need.Shown). It asks the follower about the transactions that may still be running on the
-// leader. If none of them has committed on the follower, everything visible there is also visible
-// on the leader, and it advances the follower's Node.Shown.
+// checkVisibility runs when a caller waits for the commits that are visible on a follower to become
+// visible on the leader. It asks the follower about the transactions that may still be running on
+// the leader. If none of them has committed on the follower, everything visible there is also
+// visible on the leader. That fact is then recorded in the View.
 func (n *node) checkVisibility(l *monitorConn, s *sample) error {
 	xids, leader := n.xidsToCheck(s)
 	if len(xids) == 0 {

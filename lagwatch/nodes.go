@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// newNode returns the sampler for one server. Sampling begins when its start method is called.
+// newNode returns the monitor for one server. Health checks begin when its start method is called.
 func (w *Watcher) newNode(id int, address string) *node {
 	loops := w.engine.Loops()
 	n := &node{w: w, id: id, address: address, loop: loops[id%len(loops)], connectProbe: connectProbe{probeNow: make(chan struct{}, 1)}}
@@ -22,13 +22,14 @@ func (w *Watcher) newNode(id int, address string) *node {
 // context, and Watcher.Close waits for them.
 func (n *node) start() {
 	n.w.workers.Add(1)
-	if !n.loop.Post(func() { n.loop.Start(n) }) { // the engine has ended
+	if !n.loop.Post(func() { n.loop.Start(n) }) { // the event loop has already stopped
 		n.w.workers.Done()
 	}
 	n.w.workers.Go(func() { n.runConnectProbes(n.ctx) })
 }
 
-// publish applies the change function through Watcher.publish, unless the node has been removed.
+// publish applies the change function to the View and publishes the result, unless the node has
+// been removed.
 func (n *node) publish(change func(b *viewBuilder, v *topology.View)) {
 	n.w.publish(n.skipIfRemoved(change))
 }
@@ -80,7 +81,7 @@ func (w *Watcher) SetNodes(addresses []string) error {
 }
 
 // assignIDs returns a node ID for each address. An address keeps the ID that it has or once had.
-// Otherwise it gets the reclaimed ID of a removed node, or else a new ID. assignIDs fails if more
+// Otherwise it gets the reclaimed ID of a removed node, or else a new ID. It is an error if more
 // than topology.MaxNodes IDs are needed.
 func (w *Watcher) assignIDs(nodes []*node, addresses []string) ([]int, error) {
 	ids, next := make([]int, len(addresses)), len(nodes)

@@ -14,13 +14,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// nudger forces a WAL flush (a nudge) on an idle leader when reads are waiting. A token may include
-// WAL that stays unflushed for many seconds, such as that of another session's open transaction or
-// of an asynchronous commit, and followers receive only flushed WAL. Committing a transaction that
-// has an xid flushes all earlier WAL, so one nudge serves all waiting reads.
+// nudger forces a WAL flush on an idle leader when reads are waiting. The LSN that a read waits for
+// may include WAL that stays unflushed for many seconds, such as that of another session's open
+// transaction or of an asynchronous commit, and followers receive only flushed WAL. Committing a
+// transaction that has an xid flushes all earlier WAL, so one such commit serves all waiting reads.
 //
-// The nudger has one goroutine and one connection, which is opened on first use and kept. It sends
-// one nudge at a time, and at most one for each Wait.
+// It has one goroutine and one connection, which is opened on first use and kept. It forces one
+// flush at a time, and at most one for each waiting caller.
 type nudger struct {
 	w      *Watcher
 	wakeup chan struct{} // signals that a forced WAL flush may be due; capacity 1
@@ -32,7 +32,8 @@ type nudger struct {
 	nudges, failures atomic.Uint64
 }
 
-// wake makes the nudger's goroutine check the open Waits again. It does not block.
+// wake makes the background goroutine check again whether a waiting caller needs a WAL flush. It
+// does not block.
 func (d *nudger) wake() {
 	select {
 	case d.wakeup <- struct{}{}:
@@ -76,8 +77,8 @@ func sleepBriefly(d time.Duration) {
 	_ = syscall.Nanosleep(&t, nil) // the caller checks the time again
 }
 
-// pendingWaits returns the Waits that need a WAL flush, the highest LSN among them, and the
-// earliest time at which a flush must be forced.
+// pendingWaits returns the waits for WAL that the leader has not flushed yet, the highest LSN among
+// them, and the earliest time at which a flush must be forced.
 func (d *nudger) pendingWaits() (covered []*Wait, target lsn.LSN, due topology.Instant) {
 	d.w.mu.Lock()
 	defer d.w.mu.Unlock()
@@ -90,8 +91,8 @@ func (d *nudger) pendingWaits() (covered []*Wait, target lsn.LSN, due topology.I
 	return covered, target, due
 }
 
-// flushForWaits makes the leader flush WAL up to target and marks the covered Waits as flushed.
-// After a failure it sleeps for one sampling interval.
+// flushForWaits makes the leader flush WAL up to target, and records in each of the given waits
+// that its WAL is flushed. After a failure it sleeps for one health check interval.
 func (d *nudger) flushForWaits(ctx context.Context, covered []*Wait, target lsn.LSN) {
 	nudged, err := d.flushLeader(ctx, target)
 	if ctx.Err() != nil {

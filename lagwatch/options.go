@@ -9,8 +9,8 @@ import (
 // currentOptions returns the options in effect. The caller must not modify them.
 func (w *Watcher) currentOptions() *Options { return w.options.Load() }
 
-// SetOptions replaces the options. Connection settings apply to new connections, and all others
-// immediately. Newest, Newer and Log are not changed.
+// SetOptions replaces the options. Connection settings apply to new connections, and all other
+// settings apply immediately. The fields Newest, Newer and Log keep their old values.
 func (w *Watcher) SetOptions(o Options) {
 	was := w.currentOptions()
 	o.Newest, o.Newer, o.Log = was.Newest, was.Newer, was.Log
@@ -22,11 +22,11 @@ func (w *Watcher) SetOptions(o Options) {
 	})
 }
 
-// markInterval returns the minimum time between two recorded (time, LSN) pairs in a flushHistory or
-// a leaderHistory.
+// markInterval returns the minimum time between two (time, LSN) pairs in the recorded histories of
+// the leader's LSNs.
 func (o *Options) markInterval() time.Duration {
 	if o.MaxLag > 0 {
-		return o.MaxLag / 64 // so that a full history of maxMarks entries spans four times MaxLag
+		return o.MaxLag / 64 // so that a full LSN history (maxMarks entries) spans four times MaxLag
 	}
 	return o.Interval
 }
@@ -34,7 +34,7 @@ func (o *Options) markInterval() time.Duration {
 func (o *Options) lagLimits() lagLimits {
 	return lagLimits{
 		bytes: o.MaxLagBytes, time: o.MaxLag,
-		stablePeriod: 2 * o.Interval, // three consecutive periodic samples
+		stablePeriod: 2 * o.Interval, // long enough for three consecutive periodic health checks
 	}
 }
 

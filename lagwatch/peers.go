@@ -8,8 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Values of application_name. Other proxies count the connections that have monitorName, so only the connections
-// that sample a node use it. Older versions use it for all connections.
+// Values of application_name for the watcher's connections. Proxies detect each other by counting
+// the connections named monitorName, so only the health check connections use that name. Older
+// versions use it for all connections.
 const (
 	monitorName = "lsnproxy-watch"
 	probeName   = "lsnproxy-probe"
@@ -23,12 +24,12 @@ const (
 const peersQuery = `SELECT pid = pg_catalog.pg_backend_pid(), pg_catalog.concat(pid, ' ', extract(epoch FROM backend_start))
  FROM pg_catalog.pg_stat_get_activity(NULL) WHERE pg_catalog.starts_with(application_name, '` + monitorName + `')`
 
-// dropPrivileges switches to a less privileged role to speed up peersQuery, which follows in the
-// same transaction. It returns no row. For each backend whose details the role may see,
-// pg_stat_get_activity searches the list of all processes, so its time is quadratic: with 1,000
-// backends it takes 3 ms instead of 0.8. The chosen role is included in pg_monitor. That role
-// cannot see backend start times, so dropPrivileges is used only while the server lists no other
-// monitor connection.
+// dropPrivileges is SQL that switches to a less privileged role, to speed up the query for other
+// proxies (peersQuery) that follows in the same transaction. It returns no row. For each backend
+// whose details the role may see, pg_stat_get_activity searches the list of all processes, so its
+// time is quadratic: with 1,000 backends it takes 3 ms instead of 0.8. The chosen role is included
+// in pg_monitor, but cannot see backend start times. So dropPrivileges is used only while the
+// server lists no other monitor connection.
 const dropPrivileges = `SELECT WHERE CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'MEMBER')
  THEN pg_catalog.set_config('role', 'pg_read_all_settings', true) IS NULL END`
 
@@ -57,9 +58,9 @@ type peerCount struct {
 	others int
 }
 
-// peerList is the result of peersQuery.
+// peerList holds the monitor connections of all proxies, as one server lists them.
 type peerList struct {
-	unprivileged bool // run dropPrivileges before the query
+	unprivileged bool // run the query as a less privileged role, which is faster
 
 	self     string // identifier of the querying connection; "" if the server did not list it
 	backends []string
@@ -80,9 +81,9 @@ func (p *peerList) addRow(row [][]byte) error {
 
 // peerCounter schedules the counting of other proxies on one monitor connection.
 type peerCounter struct {
-	due             topology.Instant // time of the next count; 0 means with the next sample
+	due             topology.Instant // when to count the other proxies next; 0 means with the next health check
 	onlySelf        bool             // the last count listed no other connection
-	needsPrivileges bool             // peersQuery has failed after dropPrivileges
+	needsPrivileges bool             // counting other proxies has failed under the less privileged role
 	failed          bool             // the last count failed
 }
 
@@ -110,7 +111,7 @@ func (n *node) countProxies(list *peerList, now topology.Instant) peerCount {
 		list.err = errors.New("the server does not list the monitor connection under its application_name")
 	}
 	if list.err != nil && list.unprivileged {
-		n.peerCounter.needsPrivileges = true // the next sample retries without dropPrivileges
+		n.peerCounter.needsPrivileges = true // the next health check retries with full privileges
 		return peerCount{}
 	}
 	if list.err != nil {

@@ -17,17 +17,18 @@ import (
 //     differ in pg_last_wal_receive_lsn(), which is null unless the server has been a streaming
 //     standby since its shared memory was last initialized.
 //   - The parent of T is lower than T, and a running standby never returns to a lower timeline. So
-//     the parent is T-1 if T is 2, or if the same server run was sampled as a follower on T-1.
+//     the parent is T-1 if T is 2, or if the server was seen as a follower on T-1 and has not
+//     restarted since.
 //
-// In any other case the history stays unknown. A mere lower bound of the switch point is not used,
-// because View.Kept would then lower a position below commits that survived.
+// In any other case the history stays unknown. A lower bound of the switch point is not used,
+// because commits that survived the failover would then be treated as lost (see View.Kept).
 
 // promotionQuery returns the LSN at which a leader was promoted, or no row if the server has not
 // been promoted since it started.
 const promotionQuery = `SELECT pg_last_wal_replay_lsn() WHERE pg_last_wal_receive_lsn() IS NOT NULL AND NOT pg_is_in_recovery()`
 
 // queryPromotionLSN returns the LSN at which the leader's timeline began, or 0 if the server does
-// not tell. It fails only if the connection does.
+// not report it. It returns an error only if the connection fails.
 func (l *monitorConn) queryPromotionLSN() (lsn.LSN, error) {
 	row, err := l.queryRow(promotionQuery)
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.SeverityUnlocalized == "ERROR" {
@@ -39,17 +40,17 @@ func (l *monitorConn) queryPromotionLSN() (lsn.LSN, error) {
 	return lsn.Parse(row[0])
 }
 
-// inferHistory returns the history of a leader's timeline as far as the rules above prove it.
-// promotedAt is the result of queryPromotionLSN, and followed is the highest timeline on which the
-// same server run was sampled as a follower. previous supplies the older ancestors if it is the
-// history of the parent timeline.
+// inferHistory derives the history of a leader's timeline without its history file, by the rules at
+// the top of this file. The argument promotedAt is the LSN of the promotion, and followed is the
+// highest timeline on which the server was seen as a follower since it started. The argument
+// previous supplies the older ancestors if it is the history of the parent timeline.
 func inferHistory(timeline uint32, promotedAt lsn.LSN, followed uint32, previous lsn.History) lsn.History {
 	h, parent := lsn.History{Timeline: timeline}, max(followed, 1)
 	if promotedAt == 0 || timeline != parent+1 {
 		return h
 	}
 	if previous.Timeline == parent {
-		for _, a := range previous.Ancestors { // the server may have been promoted before its replay reached the parent
+		for _, a := range previous.Ancestors { // the server may have been promoted before it replayed up to the parent timeline
 			h.Ancestors = append(h.Ancestors, lsn.Switch{Timeline: a.Timeline, End: min(a.End, promotedAt)})
 		}
 	}
@@ -89,7 +90,8 @@ func (b *viewBuilder) updateHistory(v *topology.View) {
 	}
 }
 
-// recordFollowedTimeline updates followedTimeline with s, before s replaces the node's sample.
+// recordFollowedTimeline tracks the highest timeline on which the server has been a follower since
+// it started. Call it before the new health check result s replaces the previous result.
 func (r *nodeRecord) recordFollowedTimeline(s *sample) {
 	if s.run != r.run {
 		r.followedTimeline = 0

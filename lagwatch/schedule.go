@@ -6,15 +6,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// schedule determines when a node is sampled next. It is guarded by Watcher.mu.
+// schedule determines when a node's next health check (sample) runs. It is guarded by Watcher.mu.
 //
 // On a busy machine, samples take CPU time from the WAL replay that reads are waiting for. So a
 // follower is sampled only when it can be expected to have replayed the awaited position, followers
-// take turns, and sampling takes at most half of the time. These limits do not apply to Waits that
-// need only the next sample (Need.Next).
+// take turns, and sampling takes at most half of the time. These limits do not apply to callers
+// that wait only for the next sample, whatever its result.
 type schedule struct {
 	nextSampleAt   topology.Instant // 0 while a sample is in progress
-	periodic       bool             // the next sample is periodic, not requested by a Wait
+	periodic       bool             // the next health check is a periodic one; no waiting caller requested it
 	lastSampleAt   topology.Instant // when the last sample ended
 	lastSampleTime time.Duration
 	// how long this follower has recently taken to replay a position, counted from when a caller
@@ -25,9 +25,9 @@ type schedule struct {
 }
 
 const (
-	// The interval between samples is at least the age of the newest Wait divided by
-	// backoffDivisor, up to maxBackoff. This lengthens a wait only slightly, and avoids many
-	// useless samples during a long stall.
+	// Health checks back off during a long wait: their interval is at least the time that the
+	// newest caller has waited, divided by backoffDivisor, up to maxBackoff. This lengthens a wait
+	// only slightly, and avoids many useless checks during a long stall.
 	backoffDivisor = 8
 	maxBackoff     = 10 * time.Millisecond
 )
@@ -74,8 +74,8 @@ func (n *node) planNextSample(now topology.Instant) topology.Instant {
 	return at
 }
 
-// nextSampleTime returns when the next sample is due, given the Waits that are open now. It also sets
-// n.periodic.
+// nextSampleTime returns when the next health check is due, given the callers that are waiting now.
+// It also sets n.periodic to whether that check is a periodic one.
 func (n *node) nextSampleTime(v *topology.View, now topology.Instant) topology.Instant {
 	o := n.w.currentOptions()
 	first, youngest, anyFollower := n.w.mu.waits.summarizeWaitsOnNode(v, n)
@@ -92,7 +92,8 @@ func (n *node) nextSampleTime(v *topology.View, now topology.Instant) topology.I
 	}
 }
 
-// nextPeriodicSampleTime returns when the next sample is due if no Wait needs the node.
+// nextPeriodicSampleTime returns when the next health check is due if no caller is waiting for this
+// node.
 func (n *node) nextPeriodicSampleTime(v *topology.View) topology.Instant {
 	at := n.lastSampleAt.NextTick(n.w.currentOptions().Interval)
 	if n.shouldCountProxies(v) {
@@ -116,8 +117,8 @@ func (n *node) nextSampleTimeForWaiter(first topology.Instant, anyFollower bool,
 	return at
 }
 
-// nextImmediateSampleTime returns when to sample the node for Waits that need only the next sample
-// (Need.Next).
+// nextImmediateSampleTime returns when to run the node's next health check for callers that need
+// only a new check, whatever its result.
 func (n *node) nextImmediateSampleTime() topology.Instant {
 	return n.lastSampleAt + topology.Instant(max(n.batcher.delay(), n.w.currentOptions().DemandInterval-n.lastSampleTime))
 }
@@ -141,7 +142,7 @@ func (w *Watcher) expediteSamples(v *topology.View, wait *Wait) {
 	}
 }
 
-// hasWaiters reports whether an open Wait needs a sample of the node.
+// hasWaiters reports whether any caller is waiting for a health check of the node.
 func (n *node) hasWaiters() bool {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -170,9 +171,9 @@ func (n *node) publishSample(s sample) {
 	})
 }
 
-// updateExpectedDelay adjusts the follower's expected replay delay after a sample that began at the
-// given instant. The slice ready holds the Waits that the sample satisfied, and the slice open
-// holds the others.
+// updateExpectedDelay adjusts the follower's expected replay delay after a health check that began
+// at the given instant. The argument ready lists the waits that the check satisfied, and the
+// argument open lists the waits that continue.
 func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) {
 	const most = topology.Instant(maxBackoff)
 	least := most
@@ -187,8 +188,8 @@ func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) 
 			longest = max(longest, min(begun-wait.begun, most))
 		}
 	}
-	// A sample that satisfies a Wait gives only an upper bound on the delay, so aim slightly
-	// earlier each time.
+	// A health check that ends a wait gives only an upper bound on the replay delay, so lower the
+	// estimate slightly each time.
 	if earlier := max(0, time.Duration(least)*7/8); earlier < n.schedule.expectedDelay {
 		n.schedule.expectedDelay -= (n.schedule.expectedDelay - earlier) / 8
 	}

@@ -14,7 +14,8 @@ type readShares struct {
 	slowStart time.Duration
 }
 
-// shareUnit is the share of a follower of weight 1.
+// shareUnit converts weights to relative shares of load-balanced reads: a follower of weight 1 has
+// this share.
 const shareUnit = 1000
 
 // shareOf returns the node's share of load-balanced reads at the given time. usableAgainAt is when

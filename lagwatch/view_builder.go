@@ -31,21 +31,24 @@ type sample struct {
 	position lsn.Position
 	received lsn.LSN     // receive LSN of a follower, flush LSN of a leader
 	history  lsn.History // set only for a leader
-	commits  lsn.LSN     // for a leader, an LSN that covers all its commits; set by the viewBuilder (see latestCommitLSN)
+	commits  lsn.LSN     // for a leader, an LSN that covers all its commits; computed when the View is built
 	snapshot topology.Snapshot
 	peers    peerCount
 
-	promotedAt lsn.LSN       // where a leader's timeline began; set only if history is not known, and 0 if unknown
+	// the LSN at which a leader was promoted; queried only if its timeline history is unavailable,
+	// and 0 if unknown
+	promotedAt lsn.LSN
 	lastNudge  transactionID // the watcher's last transaction that forced a WAL flush; set by the viewBuilder
 
 	hasWALSource         bool // the follower's WAL receiver is connected, or the follower does not use streaming replication
 	paused               bool // WAL replay is paused
-	avoidsConflicts      bool // see topology.Node.Patient
+	avoidsConflicts      bool // the follower is configured to avoid cancelling reads for recovery conflicts
 	timelineFromReceiver bool // the WAL receiver reported the timeline; if false, the real timeline may be newer
 }
 
-// nodeRecord is the viewBuilder's state for one node. After the monitor connection is lost, the
-// embedded sample only records what the node last claimed to be.
+// nodeRecord holds what is known about one node, for building the View. After the monitor
+// connection is lost, the embedded health check result only records what the node last claimed to
+// be.
 type nodeRecord struct {
 	checked bool // at least one health check has succeeded or failed
 	up      bool
@@ -54,10 +57,10 @@ type nodeRecord struct {
 	warning          string // why the server, although up, refuses new monitor connections; "" if it accepts them
 	sample
 	highestTimeline  uint32 // highest timeline that the node has reported for its current system identifier
-	followedTimeline uint32 // highest timeline on which the current server run was sampled as a follower
+	followedTimeline uint32 // highest timeline on which the server has been seen as a follower since it started
 	receiverState
 	lagStatus
-	reason string // explains lagStatus
+	reason string // why the follower's lag keeps it from serving reads; "" if it does not
 
 	removed bool // SetNodes has removed the node
 
@@ -98,35 +101,35 @@ type viewBuilder struct {
 	// reported. A node that claims to lead an older timeline is a former leader regardless of its
 	// LSN, since it may have written more WAL than the new leader.
 	highestTimeline uint32
-	initialTimeline Timeline // from Options.Newest
+	initialTimeline Timeline // the newest timeline seen before this Watcher was created
 	// disputed is set while more than one node claims to lead the highest timeline. Their histories
 	// differ, so the dispute continues even if one of them becomes unreachable.
 	disputed      bool
 	ruling        *Ruling // the proxies' agreed leader record; nil if the roles that the nodes report determine the leader
 	lastLeader    leaderTerm
-	lastLeaderRun int64 // start time of the server in lastLeader
+	lastLeaderRun int64 // start time of the most recent leader's server
 	copies        leaderCopies
 	lease         lease
 
 	lastNudge transactionID
 }
 
-// leaderTerm identifies a leader by node and timeline. In viewBuilder.lastLeader, a zero timeline
-// means that several nodes claimed to be the leader.
+// leaderTerm identifies a leader by node and timeline. In the record of the most recent leader
+// (viewBuilder.lastLeader), a zero timeline means that several nodes claimed to be the leader.
 type leaderTerm struct {
 	node     int
 	timeline uint32
 }
 
-// Ruling is the proxies' agreed record of which node is the leader. Package election calls it a
-// decree.
+// Ruling is the leader record: the proxies' agreement on which node is the leader.
 type Ruling struct {
 	Epoch    uint64 // epoch of the leader record
 	Leader   string // the leader's address; "" if there is no leader
 	Timeline uint32 // the leader's timeline
 }
 
-// applyLeaderDecision makes r determine the leader from now on, and updates v accordingly.
+// applyLeaderDecision stores r, the leader record that the proxies have agreed on, and updates the
+// leader and the node states in v to match it.
 func (b *viewBuilder) applyLeaderDecision(v *topology.View, r Ruling) {
 	b.ruling = &r
 	b.chooseCanonicalNodes(v)
@@ -305,7 +308,7 @@ func (b *viewBuilder) advanceEpoch(v *topology.View) {
 	case v.Leader != topology.NoLeader:
 		leader := &b.nodes[v.Leader]
 		led.timeline = leader.position.Timeline
-		if led.timeline == b.lastLeader.timeline && leader.run != 0 && leader.run == b.lastLeaderRun { // same server
+		if led.timeline == b.lastLeader.timeline && leader.run != 0 && leader.run == b.lastLeaderRun { // the same server, possibly under another node ID
 			b.lastLeader.node = v.Leader
 		}
 		b.lastLeaderRun = leader.run
@@ -360,7 +363,9 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 		if r.belongsToCluster(v) && r.leader && r.canonicalID == i && !b.isClonedLeader(r) && r.position.Timeline == b.highestTimeline && (r.up || b.disputed) {
 			claims++
 			leader = i
-			if !b.historySource.isInferred() && r.hasConflictingHistory(v.History) { // conflicts with an earlier leader of this timeline, even an unreachable one
+			// A history that differs from that of an earlier leader of this timeline counts as a
+			// second claim, even if that leader is unreachable.
+			if !b.historySource.isInferred() && r.hasConflictingHistory(v.History) {
 				claims++
 			}
 		}
@@ -416,8 +421,8 @@ func (r *nodeRecord) isOnLeaderHistory(v *topology.View) bool {
 	return r.up && !r.leader && r.belongsToCluster(v) && v.History.Timeline != 0 && v.History.Contains(end)
 }
 
-// updateStates writes the state of every node into v, and also until when this proxy may assume
-// that it is the only one.
+// updateStates writes the state of every node into v. It also updates the time until which this
+// proxy may assume that no other proxy is running.
 func (b *viewBuilder) updateStates(v *topology.View) {
 	b.updateLease(v)
 	for i := range b.nodes {

@@ -20,8 +20,8 @@ import (
 // maxCheckedXIDs is the most transactions whose status one query checks on a follower.
 const maxCheckedXIDs = 1000
 
-// updateVisibility runs after a node has been sampled. For each follower whose visible commits are
-// now all visible on the leader too, it records that fact by advancing Node.Shown.
+// updateVisibility runs after a node's health check. For each follower whose visible commits are
+// now all visible on the leader too, it records in v the time up to which that holds.
 func (b *viewBuilder) updateVisibility(v *topology.View, id int) {
 	if v.Leader == topology.NoLeader {
 		return
@@ -46,7 +46,8 @@ func (b *viewBuilder) resetVisibility(v *topology.View, before leaderTerm) {
 	for i := range v.Nodes {
 		v.Nodes[i].Shown = 0
 		if i != v.Leader {
-			// this placeholder snapshot confirms nothing; the node's next sample replaces it
+			// no leader's snapshot can reach this Xmax, so nothing counts as visible until the
+			// node's next health check
 			b.nodes[i].snapshot = topology.Snapshot{Xmax: math.MaxUint64}
 		}
 	}

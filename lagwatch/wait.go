@@ -10,27 +10,28 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Need specifies which nodes are sampled more often while a caller of Await is waiting. Set Node to
-// -1 unless the caller waits for one specific node.
+// Need specifies which nodes get more frequent health checks while a caller of Watcher.Await is
+// waiting. Set the Node field to -1 unless the caller waits for one specific node.
 type Need struct {
 	Leader    bool // sample the leader
 	Followers bool // sample every usable follower
 	Node      int  // ID of a node to sample; -1 for none
-	// Shown, if not 0, is an instant. The caller waits until all commits that were visible on the
-	// selected followers at that instant are also visible on the leader (see topology.Node.Shown).
+	// Shown, if not 0, is a point in time. The caller waits until all commits that were visible on
+	// the selected followers at that time are also visible on the leader.
 	Shown topology.Instant
 	// Position is the WAL position being waited for, or zero for none. The watcher forces the
 	// leader to flush it if necessary.
 	Position lsn.Position
-	// Next means that the very next sample normally ends the wait, whatever it shows, so that
-	// sample should not be delayed.
+	// Next is true if the caller needs only a new health check, whatever its result. That check
+	// should not be delayed.
 	Next bool
-	// Flush makes the leader flush Position almost immediately, instead of after
-	// Options.NudgeAfter. It works even if no node is selected.
+	// Flush makes the leader flush its WAL up to Need.Position almost immediately, instead of after
+	// the usual delay (Options.NudgeAfter). It works even if no node is selected for health checks.
 	Flush bool
 }
 
-// Wait is a pending call of Await. The caller must always call Cancel.
+// Wait represents a caller that is waiting, through Watcher.Await, for a condition on the cluster's
+// state. The caller must always call Wait.Cancel.
 type Wait struct {
 	w     *Watcher
 	need  Need
@@ -39,8 +40,8 @@ type Wait struct {
 	waker reactor.Waker
 	begun topology.Instant
 
-	// index and flushed are guarded by Watcher.mu.
-	index   int  // index in waitSet.open; -1 once the Wait has ended
+	// The fields index and flushed are guarded by Watcher.mu.
+	index   int  // position in the list of pending waits; -1 once the wait has ended
 	flushed bool // the leader is known to have flushed need.Position
 }
 
@@ -57,7 +58,8 @@ func (w *Watcher) Await(need Need, ready func(*topology.View) bool, wake func())
 	return w.beginWait(&Wait{w: w, need: need, ready: ready, wake: wake})
 }
 
-// AwaitTask is like Await, but wakes a task instead of calling a function.
+// AwaitTask is like Watcher.Await, but wakes the task t, instead of calling a function, once the
+// ready function returns true for a published View.
 func (w *Watcher) AwaitTask(need Need, ready func(*topology.View) bool, t reactor.Waker) *Wait {
 	return w.beginWait(&Wait{w: w, need: need, ready: ready, waker: t})
 }
@@ -66,8 +68,8 @@ func (w *Watcher) beginWait(wait *Wait) *Wait {
 	w.waitsBegun.Add(1)
 	wait.begun, wait.index = topology.Now(), -1
 
-	// The lock prevents a lost wake-up: either this call sees the View that a node is about to
-	// publish, or that node sees this Wait.
+	// The lock prevents a lost wake-up: either this call sees the View that a health check is about
+	// to publish, or the publisher sees this new waiter.
 	w.mu.Lock()
 	v := w.board.View()
 	done := wait.ready(v)
@@ -110,7 +112,8 @@ func (wait *Wait) Cancel() {
 	}
 }
 
-// includesNode reports whether the Need asks for samples of the node with the given ID.
+// includesNode reports whether the waiting caller has asked for health checks of the node with the
+// given ID.
 func (need *Need) includesNode(v *topology.View, id int) bool {
 	return need.Node == id ||
 		need.Leader && id == v.Leader ||
@@ -160,7 +163,7 @@ func (wait *Wait) needsSampleOf(v *topology.View, n *node) bool {
 
 const recentSampleAge = topology.Instant(2 * time.Millisecond)
 
-// waitSet holds the open Waits. It is guarded by Watcher.mu.
+// waitSet holds the pending calls of Watcher.Await. It is guarded by Watcher.mu.
 type waitSet struct {
 	open       []*Wait
 	lastTurnAt topology.Instant // when the latest sample of any usable follower began
@@ -181,9 +184,9 @@ func (s *waitSet) remove(wait *Wait) {
 	wait.index = -1
 }
 
-// summarizeWaitsOnNode summarizes the Waits that need a sample of node n. It returns the earliest time at
-// which a sample is useful, the start time of the newest such Wait (0 if there is none), and
-// whether every one of these Waits can be satisfied by any follower.
+// summarizeWaitsOnNode summarizes the waits that need a health check of node n. It returns the
+// earliest time at which a check is useful, the start time of the newest such wait (0 if there is
+// none), and whether any follower could satisfy each of these waits.
 func (s *waitSet) summarizeWaitsOnNode(v *topology.View, n *node) (first, youngest topology.Instant, anyFollower bool) {
 	anyFollower = true
 	for _, wait := range s.open {
@@ -199,14 +202,15 @@ func (s *waitSet) summarizeWaitsOnNode(v *topology.View, n *node) (first, younge
 	return first, youngest, anyFollower
 }
 
-// needsNextSample reports whether a Wait with Need.Next is waiting for the next sample of node n.
+// needsNextSample reports whether a caller is waiting for the very next health check of node n,
+// whatever its result.
 func (s *waitSet) needsNextSample(v *topology.View, n *node) bool {
 	return slices.ContainsFunc(s.open, func(wait *Wait) bool {
 		return wait.need.Next && wait.begun > v.Nodes[n.id].Sampled && wait.needsSampleOf(v, n)
 	})
 }
 
-// removeSatisfied removes and returns the Waits that v satisfies.
+// removeSatisfied removes and returns the waits whose condition is true for the View v.
 func (s *waitSet) removeSatisfied(v *topology.View) []*Wait {
 	var ready []*Wait
 	for i := 0; i < len(s.open); {
@@ -221,7 +225,7 @@ func (s *waitSet) removeSatisfied(v *topology.View) []*Wait {
 	return ready
 }
 
-// needingFlush yields the Waits for a position that the leader is not known to have flushed.
+// needingFlush yields the waits whose WAL position the leader is not known to have flushed.
 func (s *waitSet) needingFlush(v *topology.View) iter.Seq[*Wait] {
 	return func(yield func(*Wait) bool) {
 		flushed := flushedLSN(v)
@@ -253,7 +257,8 @@ func (wait *Wait) needsFlush(v *topology.View, flushed lsn.LSN) bool {
 	return v.Leader != topology.NoLeader && !wait.flushed && p.LSN > flushed && p.Timeline == v.History.Timeline
 }
 
-// urgentNudgeDelay caps Options.NudgeAfter for Waits with Need.Flush.
+// urgentNudgeDelay is the longest delay before a WAL flush is forced on the leader for a caller
+// that asked for an immediate flush.
 const urgentNudgeDelay = 500 * time.Microsecond
 
 // forcedFlushTime returns when the leader should be made to flush WAL for the Wait.

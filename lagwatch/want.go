@@ -8,24 +8,26 @@ import (
 )
 
 const (
-	// wantLifetime is how long the followers are sampled more often for a WAL position after it was
-	// first passed to Watcher.Want.
+	// wantLifetime is how long the followers get extra health checks after a read has asked for a
+	// WAL position that they have not replayed (see Watcher.Want).
 	wantLifetime = 2 * time.Second
-	// minWantPause and maxWantPause bound the interval between the extra samples that Watcher.Want
-	// causes, across all followers. Within these bounds the interval is a quarter of the expected
-	// replay delay.
+	// minWantPause and maxWantPause bound the interval, across all followers, between the extra
+	// health checks that look for a requested WAL position (see Watcher.Want). Within these bounds
+	// the interval is a quarter of the expected replay delay.
 	minWantPause, maxWantPause = time.Millisecond, 3 * time.Millisecond
-	// wantNudgeInterval is the minimum time between two WAL flushes that Watcher.Want forces on the
-	// leader. It can be long because no read waits for these flushes.
+	// wantNudgeInterval is the minimum time between two WAL flushes that are forced on the leader
+	// only so that later reads can use a follower (see Watcher.Want). It can be long because no
+	// read waits for these flushes.
 	wantNudgeInterval = 50 * time.Millisecond
 )
 
-// wantedPosition is the newest position that Want was called for. It is guarded by Watcher.mu.
+// wantedPosition is the newest WAL position that a read needed but no follower had replayed (see
+// Watcher.Want). It is guarded by Watcher.mu.
 type wantedPosition struct {
 	position lsn.Position // zero if no position is wanted
 	since    topology.Instant
-	// flush is a placeholder Wait that asks the nudger to flush the position. It is not in
-	// waitSet.open.
+	// flush is a placeholder wait, with no caller, that makes the watcher force a WAL flush up to
+	// the position. It is not in the list of pending waits.
 	flush *Wait
 }
 
@@ -55,9 +57,9 @@ func (w *Watcher) Want(p lsn.Position) {
 	}
 }
 
-// updateWantedPosition maintains the position last passed to Want. It clears the position if it has expired
-// or the timeline has changed, and requests a WAL flush on the leader if the position may be
-// unflushed. The caller holds w.mu.
+// updateWantedPosition maintains the newest WAL position that a read has requested through
+// Watcher.Want. It clears the position if it has expired or the timeline has changed, and requests
+// a WAL flush on the leader if the position may be unflushed. The caller holds w.mu.
 func (w *Watcher) updateWantedPosition(v *topology.View, now topology.Instant) {
 	wanted := &w.mu.waits.wanted
 	if now.Since(wanted.since) > wantLifetime || wanted.position.Timeline != v.History.Timeline {
@@ -76,9 +78,9 @@ func (w *Watcher) updateWantedPosition(v *topology.View, now topology.Instant) {
 	}
 }
 
-// nextSampleTimeForWantedLSN returns when to sample the node for the position last passed to Want, or false if
-// no sample is needed. The followers take turns, so that the total rate of samples does not grow
-// with their number.
+// nextSampleTimeForWantedLSN returns when to check whether the node has replayed the newest WAL
+// position that a read has requested, or false if no check is needed. The followers take turns, so
+// that the total rate of checks does not grow with their number.
 func (n *node) nextSampleTimeForWantedLSN(v *topology.View, now topology.Instant) (topology.Instant, bool) {
 	if !lacksPosition(v, n.id, n.w.mu.waits.wanted.position) {
 		return 0, false

@@ -10,32 +10,35 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// Reads that run on the leader for lack of a follower must leave connections for writes. So a
-// fallback request first takes a permit, and only then asks for a connection like any other
-// request. A group and each of its shared limits have permits for Limits.FallbackShare percent of
-// their connections. Requests that wait for a permit have their own queue, where they delay nobody
-// else.
+// Fallback requests, which are reads that run on the leader for lack of a follower, must leave
+// connections for writes. So a fallback request first takes a permit, as from a semaphore, and only
+// then asks for a connection like any other request. The number of permits is Limits.FallbackShare
+// percent of the group's size, and likewise of its per-database and per-user limits. Requests that
+// wait for a permit have their own queue, so they delay no other request.
 
-// permits coordinates the fallback permits of all groups. Its lock guards every permitState and
-// sharedLimit.permits, and is never held together with another lock.
+// permits coordinates, across all groups, the permits that limit how many reads may run on the
+// leader for lack of a follower. Its lock guards every permitState and sharedLimit.permits, and is
+// never held together with another lock.
 type permits struct {
 	sync.Mutex
 	waiting []*Group // groups with requests that wait for a permit, least recently served first
 }
 
-// permitState holds the fallback permits of one group.
+// permitState tracks one group's permits for fallback reads (reads on the leader for lack of a
+// follower): how many are held, and which requests are waiting.
 type permitState struct {
 	held       int
 	queue      waitQueue
 	lastTakeAt time.Time
 }
 
-// permitCount returns how many of limit connections fallback requests may hold. It is at least 1,
-// so that reads can always run, and otherwise less than limit unless percent is 100.
+// permitCount returns how many connections, out of the given limit, may be used by reads that run
+// on the leader for lack of a follower. The result is at least 1, so that reads can always run.
+// Apart from that, it is less than the limit unless percent is 100.
 func permitCount(limit, percent int) int { return max(1, limit*percent/100) }
 
-// freePermitsLocked returns how many more permits the group may take. The caller holds the permits
-// lock.
+// freePermitsLocked returns how many more of the group's reads may run on the leader for lack of a
+// follower. The caller holds the lock of Pool.permits.
 func (g *Group) freePermitsLocked() int {
 	l := g.limits()
 	if l.FallbackShare == 0 || l.FallbackShare >= 100 {
@@ -61,7 +64,8 @@ func (g *Group) addPermitsLocked(n int) {
 	}
 }
 
-// acquireFallback implements Acquire for a fallback request.
+// acquireFallback acquires a connection for a read that runs on the leader for lack of a follower.
+// It first waits for a permit, which limits the number of such reads.
 func (g *Group) acquireFallback(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	own := *r
 	if w := g.takePermitOrEnqueue(t, r); w != nil {
@@ -79,7 +83,8 @@ func (g *Group) acquireFallback(t *reactor.Task, r *Request) (*backend.Conn, err
 	return c, nil
 }
 
-// takePermitOrEnqueue takes a permit and returns nil, or adds task t to the queue for one.
+// takePermitOrEnqueue takes a permit to run a read on the leader and returns nil. If no permit is
+// available, it queues task t and returns its queue entry.
 func (g *Group) takePermitOrEnqueue(t *reactor.Task, r *Request) *waiter {
 	p := &g.pool.permits
 	p.Lock()
@@ -112,7 +117,7 @@ func (g *Group) waitForPermit(t *reactor.Task, w *waiter) error {
 		case r.Alternative != nil && r.Alternative.Exists():
 			reason = ErrAlternative
 		default:
-			g.pool.grantPermits(t.Loop()) // Configure may have raised a limit
+			g.pool.grantPermits(t.Loop()) // a configuration change may have raised a limit
 		}
 		if done, err := g.pollPermit(w, reason); done {
 			return err
@@ -120,8 +125,8 @@ func (g *Group) waitForPermit(t *reactor.Task, w *waiter) error {
 	}
 }
 
-// pollPermit reports whether w's wait for a permit is over: w has a permit, or else reason is not
-// nil and is returned as the error.
+// pollPermit reports whether w has finished waiting for a permit. If w has been granted a permit,
+// the error is nil. Otherwise a non-nil reason ends the wait and is returned as the error.
 func (g *Group) pollPermit(w *waiter, reason error) (done bool, err error) {
 	p := &g.pool.permits
 	p.Lock()
@@ -159,8 +164,9 @@ func (g *Group) dequeuePermitLocked(w *waiter) {
 	}
 }
 
-// ReleasePermit stops counting the acquired connection c toward Limits.FallbackShare. It must be
-// called on the connection's event loop. Release and Destroy include it.
+// ReleasePermit stops counting the acquired connection c toward the limit on reads that run on the
+// leader for lack of a follower. It must be called on the connection's event loop. Group.Release
+// and Group.Destroy do this automatically.
 func (g *Group) ReleasePermit(c *backend.Conn) {
 	if c.Fallback {
 		c.Fallback = false
@@ -168,7 +174,8 @@ func (g *Group) ReleasePermit(c *backend.Conn) {
 	}
 }
 
-// releasePermit frees one of the group's permits and passes it on. It runs on event loop l.
+// releasePermit frees one of the group's permits for reads on the leader, and grants it to a
+// waiting request, if any. It runs on event loop l.
 func (g *Group) releasePermit(l *reactor.Loop) {
 	p := &g.pool.permits
 	p.Lock()
@@ -176,7 +183,9 @@ func (g *Group) releasePermit(l *reactor.Loop) {
 	next, ok := p.grantOneLocked()
 	more := len(p.waiting) > 1
 	p.Unlock()
-	if next.WakeOn(l); ok && more { // the database's permit and the user's may go to different groups
+	// One permit each was freed in the per-database and the per-user limit, and they may go to
+	// different groups.
+	if next.WakeOn(l); ok && more {
 		g.pool.grantPermits(l)
 	}
 }
@@ -207,8 +216,9 @@ func (p *permits) grantOneLocked() (next reactor.Waker, ok bool) {
 	return next, false
 }
 
-// isHeldByFallback reports whether the group's size is 1 and a fallback request holds its
-// connection. Such a group cannot keep a connection for other requests, so they may use the spare.
+// isHeldByFallback reports whether the group's size is 1 and its only connection is held by a read
+// that runs on the leader for lack of a follower. Other requests may then use one extra connection
+// beyond the limit.
 func (g *Group) isHeldByFallback() bool {
 	if l := g.limits(); l.Size > 1 || l.FallbackShare == 0 || l.FallbackShare >= 100 {
 		return false
@@ -219,7 +229,7 @@ func (g *Group) isHeldByFallback() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for w := g.mu.queue.first; w != nil && held; w = w.next {
-		held = !w.request.Fallback // the permit's holder may still be waiting
+		held = !w.request.Fallback // a queued fallback read has its permit but no connection yet
 	}
 	return held
 }

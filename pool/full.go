@@ -26,8 +26,8 @@ type fullState struct {
 type missingKeyState struct {
 	until time.Time // dials fail immediately until this time, so that reads move to another node
 	err   error
-	// the version of the role's credentials (Secret.Learned) at the failure; a new version allows
-	// an immediate retry
+	// the version number of the role's credentials when the login failed; a new version allows an
+	// immediate retry
 	secretVersion int
 }
 

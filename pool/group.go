@@ -29,9 +29,9 @@ type Group struct {
 
 	permits permitState // guarded by Pool.permits
 
-	forgotten atomic.Bool // set by Pool.Forget
+	forgotten atomic.Bool // the group's node was removed, and Pool.Forget has deleted the group
 
-	renewedAt atomic.Int64 // topology.Instant of the last Renew; older connections are closed on release
+	renewedAt atomic.Int64 // time of the last Pool.Renew call, as a topology.Instant; older connections are closed on release
 
 	mu struct {
 		sync.Mutex
@@ -55,7 +55,9 @@ type Group struct {
 		lastRequest Request
 		lastLoop    *reactor.Loop
 
-		openConn int // idle, acquired, pending and closing connections; at most Size + Reserve, plus one spare
+		// number of idle, acquired, opening and closing connections; at most Limits.Size +
+		// Limits.Reserve + 1
+		openConn int
 		full     fullState
 		failing  bool // the server was unavailable, and no dial has succeeded since
 		closed   bool
@@ -77,25 +79,26 @@ type Request struct {
 	Since       topology.Instant  // connections dialed before this instant are not accepted
 	Exclude     []uint32          // backend PIDs of connections that are not accepted
 	Interrupted func() bool       // called whenever the waiting task wakes; true ends the wait with ErrInterrupted
-	Within      time.Duration     // wait timeout; 0 means Limits.Wait
+	Within      time.Duration     // how long to wait for a connection; 0 selects the default, Limits.Wait
 	Settings    *backend.Settings // a connection that already has these settings is preferred
-	// the connection whose process ID the client knows (its home connection); preferred if the
-	// group is HomeIn
+	// the session's preferred connection, whose process ID the client knows; the field HomeIn is
+	// the group that holds this connection
 	Home   *backend.Home
 	HomeIn *Group
 	// Deprecated: Fresh is ignored. Any request may get any connection whose process ID was not
 	// given to another client.
 	Fresh bool
-	Brief bool // the connection will be released after one response, regardless of the client
+	Brief bool // the connection will be released after one response, without waiting for the client
 
-	Fallback    bool        // a read on the leader for lack of a follower; Acquire applies Limits.FallbackShare
-	Alternative Alternative // if not nil, can end the wait with ErrAlternative
+	Fallback    bool        // a read on the leader for lack of a follower; such reads are limited by Limits.FallbackShare
+	Alternative Alternative // if not nil, ends the wait when another server could serve the request sooner
 	// QueuedAt, if not zero, is when the request began to wait, possibly in another group. It
 	// determines the request's place in the queue and its timeout.
 	QueuedAt time.Time
 }
 
-// accepts reports whether c matches the request's Fingerprint, Since and Exclude.
+// accepts reports whether the request may use c: c has the same startup parameters, was opened
+// recently enough, and is not on the request's list of excluded backends.
 func (r *Request) accepts(c *backend.Conn) bool {
 	return c.Fingerprint == r.Fingerprint && c.Dialed >= r.Since && !slices.Contains(r.Exclude, c.PID())
 }
@@ -110,7 +113,8 @@ func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	return g.acquire(t, r)
 }
 
-// acquire is Acquire without regard to Limits.FallbackShare.
+// acquire returns a connection for task t, waiting for one if necessary. It does not apply the
+// limit on reads that fall back to the leader.
 func (g *Group) acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	if c := g.TryAcquire(t.Loop(), r); c != nil {
 		return c, nil
@@ -189,7 +193,8 @@ func (g *Group) HasRoom(r *Request) bool {
 	return g.mu.openConn < g.limits().Size && !g.hasSharedLimit() || g.findUnassignedIdleConnLocked(r) >= 0
 }
 
-// Room calls HasRoom with a request that has only a fingerprint.
+// Room reports whether a request with the given fingerprint of startup parameters can get a
+// connection without waiting for other sessions.
 //
 // Deprecated: use HasRoom.
 func (g *Group) Room(fingerprint string) bool {
@@ -241,8 +246,9 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 	}
 }
 
-// nextWakeup returns when waiter w must wake next: at its deadline, or earlier to request a reserve
-// or spare connection or to look for an Alternative.
+// nextWakeup returns when waiter w must wake next. That is its deadline, or earlier if it may then
+// open a connection beyond the group's size or must check whether another server could serve it
+// sooner.
 func (g *Group) nextWakeup(w *waiter, now, deadline time.Time) time.Time {
 	next := deadline
 	limits := g.limits()
@@ -297,7 +303,7 @@ func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, leave error) (*backen
 	default:
 		return nil, nil
 	}
-	if w.err != ErrAlternative { // otherwise the next group counts the whole wait
+	if w.err != ErrAlternative { // a request that moves to another server has its whole wait counted there
 		g.mu.stat.Waited += time.Since(w.since)
 	}
 	c, err := w.conn, w.err

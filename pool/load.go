@@ -12,7 +12,7 @@ type Load struct {
 	// negative if requests are already waiting for one.
 	Free int
 
-	// The remaining fields are set only if Free is not positive.
+	// The remaining fields are set only if the group has no free capacity (Free <= 0).
 	Stalled time.Duration // time since a connection was last acquired, released or opened
 	Oldest  time.Duration // how long the first waiter has been waiting
 }
@@ -49,8 +49,9 @@ func (g *Group) Load() Load {
 	return load
 }
 
-// otherGroupsIdle returns the number of idle connections in the other groups of shared limit s,
-// whose slots g could take, and when one of those groups was last used. The caller holds no lock.
+// otherGroupsIdle returns the number of idle connections in the other groups that share the limit s
+// with g, and when one of those groups was last used. These connections could be closed to make
+// room for g. The caller holds no lock.
 func (g *Group) otherGroupsIdle(s *sharedLimit) (idle int, lastUseAt time.Time) {
 	for _, other := range g.pool.Groups() {
 		if other != g && slices.Contains(other.sharedLimits[:], s) {
@@ -62,7 +63,8 @@ func (g *Group) otherGroupsIdle(s *sharedLimit) (idle int, lastUseAt time.Time) 
 	return idle, lastUseAt
 }
 
-// FallbackLoad is like Load for a fallback request, which also needs a permit.
+// FallbackLoad returns the group's load as seen by a read that runs on the leader for lack of a
+// follower. It takes the limit on such reads (Limits.FallbackShare) into account.
 func (g *Group) FallbackLoad() Load {
 	load := g.Load()
 	g.pool.permits.Lock()
@@ -77,9 +79,9 @@ func (g *Group) FallbackLoad() Load {
 	return load
 }
 
-// HasRoomForOverflow reports whether a read that could wait for another server may use this group
-// instead: the group has a FallbackShare, the read would not wait, and a connection would remain
-// for a write.
+// HasRoomForOverflow reports whether this group can take a read that would otherwise wait for
+// another server. That requires that Limits.FallbackShare is set, that the read would not wait
+// here, and that a connection would remain for a write.
 func (g *Group) HasRoomForOverflow() bool {
 	return g.limits().FallbackShare > 0 && g.Load().Free > 1 && g.FallbackLoad().Free > 0
 }
@@ -91,14 +93,16 @@ type Alternative interface {
 	Exists() bool
 }
 
-// Bounds of the interval at which a waiting request looks for an Alternative.
+// Bounds of the interval at which a waiting request checks whether another server could serve it
+// sooner.
 const (
 	minRecheckInterval = 5 * time.Millisecond
 	maxRecheckInterval = 100 * time.Millisecond
 )
 
-// nextRecheck returns when a request that has waited since the given time next looks for an
-// Alternative. The interval grows with the wait, so that a long queue costs little CPU time.
+// nextRecheck returns when a request that has waited since the given time next checks whether
+// another server could serve it sooner. The interval grows with the wait, so that a long queue
+// costs little CPU time.
 func nextRecheck(since, now time.Time) time.Time {
 	return now.Add(min(max(now.Sub(since)/4, minRecheckInterval), maxRecheckInterval))
 }

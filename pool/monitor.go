@@ -15,8 +15,8 @@ type Monitor interface {
 	Watches(node int, server backend.Identity) bool
 }
 
-// SetMonitor restricts the pool to connections to the servers that m watches. It must be called
-// before the pool opens a connection.
+// SetMonitor makes the pool use a connection only if m confirms that it reaches the node's current
+// server. It must be called before the pool opens a connection.
 func (p *Pool) SetMonitor(m Monitor) { p.monitor = m }
 
 // dialVerified calls backend.Dial and also returns the server's identity. It fails if the

@@ -13,8 +13,8 @@ func (g *Group) matchesDatabase(database string) bool {
 }
 
 // Drain closes the idle connections to a database on all nodes, and keeps closing released
-// connections until Refill. An empty name means all databases. It returns the number of connections
-// that are still open or closing. Acquire continues to work.
+// connections until Pool.Refill is called. An empty name means all databases. It returns the number
+// of connections that are still open or closing. Sessions can still acquire connections.
 func (p *Pool) Drain(database string) (left int) {
 	for _, g := range p.Groups() {
 		if g.matchesDatabase(database) {
@@ -51,7 +51,8 @@ func (p *Pool) Renew(database string) {
 	}
 }
 
-// Outdated reports whether c was dialed before the last Renew of its database.
+// Outdated reports whether c was opened before Pool.Renew was last called to replace the
+// connections to its database.
 func (g *Group) Outdated(c *backend.Conn) bool { return int64(c.Dialed) < g.renewedAt.Load() }
 
 // closeIdleConns closes all idle connections of the group.

@@ -20,8 +20,8 @@ import (
 type Limits struct {
 	Size     int           // maximum connections to one node for one database and user
 	Min      int           // connections kept open after the group's first use
-	Reserve  int           // extra connections allowed beyond Size, for sessions that have waited longer than the duration in Pressed
-	Pressed  time.Duration // how long a session waits before it may use the reserve
+	Reserve  int           // extra connections allowed beyond Size, for sessions that have waited a long time
+	Pressed  time.Duration // how long a session waits before it may use a reserve connection
 	Wait     time.Duration // how long a session waits for a connection
 	Idle     time.Duration // idle timeout; 0 disables it
 	Lifetime time.Duration // maximum age, after which a connection is closed once it is not in use; 0 disables it
@@ -30,8 +30,9 @@ type Limits struct {
 	// them for a user, across all databases. 0 means no limit.
 	OfDatabase, OfUser int
 
-	// FallbackShare is the percentage of Size, OfDatabase and OfUser that requests with
-	// Request.Fallback may hold. 0 and 100 mean no limit; see also HasRoomForOverflow.
+	// FallbackShare is the percentage of each connection limit (per group, per database and per
+	// user) that may be used by reads that run on the leader for lack of a follower. 0 and 100 mean
+	// no limit; see also Group.HasRoomForOverflow.
 	FallbackShare int
 }
 
@@ -61,7 +62,8 @@ var (
 	ErrClosed      = errors.New("the pool is closed")
 	ErrAlternative = errors.New("another server can serve the request sooner")
 
-	// ErrFallbackTimeout is the ErrTimeout of a request that waited because of Limits.FallbackShare.
+	// ErrFallbackTimeout means that a read timed out because too many reads were already running on
+	// the leader for lack of a follower (see Limits.FallbackShare). It wraps ErrTimeout.
 	ErrFallbackTimeout = fmt.Errorf("%w for a read on the leader", ErrTimeout)
 )
 
@@ -100,7 +102,7 @@ func New(o Options) *Pool {
 	p.mu.sharedLimits = make(map[sharedLimitKey]weak.Pointer[sharedLimit])
 	p.SetTemplate("template1", true) // the default template of CREATE DATABASE
 	p.work.Add(1)
-	go p.maintenanceLoop() // owned by the pool: ends with p.ctx, Close waits for it
+	go p.maintenanceLoop() // this goroutine ends when p.ctx is cancelled; Pool.Close waits for it
 	return p
 }
 
@@ -197,8 +199,8 @@ type Stat struct {
 	Size   int           // the group's Limits.Size
 	Oldest time.Duration // how long the first waiter has been waiting
 
-	Fallback        int // fallback requests that count toward Limits.FallbackShare
-	FallbackWaiting int // the part of Waiting that waits because of Limits.FallbackShare
+	Fallback        int // reads that are running on the leader for lack of a follower
+	FallbackWaiting int // waiting requests that are blocked by the limit on such fallback reads
 }
 
 // Stat returns the statistics of every group.
@@ -243,8 +245,8 @@ func (g *Group) isTemplateDatabase() bool {
 	return is
 }
 
-// isObsolete reports whether c must not be reused: it predates Renew, its node refers to another
-// server, or it has exceeded Limits.Lifetime.
+// isObsolete reports whether c must not be reused: it was opened before the last call of
+// Pool.Renew, its node refers to another server, or it has exceeded Limits.Lifetime.
 func (g *Group) isObsolete(c *backend.Conn, now time.Time) bool {
 	lifetime := g.limits().Lifetime
 	return g.Outdated(c) || !g.isConnToCurrentServer(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
@@ -257,7 +259,7 @@ type Resting struct {
 	PID         uint32 // backend process ID
 	Born, Since time.Time
 	File        int    // the socket's file descriptor
-	TLS         string // see backend.DescribeTLS
+	TLS         string // TLS version and cipher suite; "" if not encrypted
 }
 
 // Resting returns all idle connections of the pool.

@@ -20,8 +20,8 @@ type waiter struct {
 	err     error
 	request Request
 
-	granted     bool // the waiter was in the queue for fallback permits, and has got one
-	mayUseSpare bool // the spare connection may serve the waiter
+	granted     bool // the waiter has been granted its permit to run a read on the leader
+	mayUseSpare bool // the waiter may use the one extra connection allowed beyond the group's limit
 }
 
 // waitQueue is a doubly linked list of waiters, oldest first, guarded by its owner's lock. Waiters
@@ -37,8 +37,9 @@ type waitQueue struct {
 // maxFreeWaiters is how many unused waiters a queue keeps for reuse.
 const maxFreeWaiters = 64
 
-// add puts task t into the queue and returns its waiter. A request with QueuedAt is placed before
-// those that began to wait later.
+// add puts task t into the queue and returns its waiter. The queue is ordered by the time at which
+// waiting began, so a request that has already waited elsewhere (Request.QueuedAt) may be placed
+// ahead of others.
 func (l *waitQueue) add(t *reactor.Task, r *Request) (w *waiter) {
 	if last := len(l.free) - 1; last >= 0 {
 		w, l.free = l.free[last], l.free[:last]

@@ -14,7 +14,9 @@ import (
 // called on the connection's event loop.
 func (g *Group) Release(c *backend.Conn) {
 	markReleased(c)
-	if c.Fallback { // deferred, so that the permit's next holder finds the connection
+	// Release the permit for fallback reads last, so that the read that gets it finds this
+	// connection available.
+	if c.Fallback {
 		c.Fallback = false
 		defer g.releasePermit(c.Net.Loop())
 	}
@@ -42,8 +44,9 @@ func markReleased(c *backend.Conn) {
 
 // putConn gives an unused connection to the first waiter that it can serve, or adds it to the idle
 // list. It closes the connection instead if it is obsolete, the server has closed it, or its slot
-// is needed for another connection. wasPending says that c is counted in mu.pending. putConn runs
-// on the connection's event loop.
+// is needed for another connection. The argument wasPending is true if c was opened or fetched for
+// the waiting sessions, rather than released by a session. putConn runs on the connection's event
+// loop.
 func (g *Group) putConn(c *backend.Conn, wasPending bool) {
 	l := c.Net.Loop()
 	now := l.Now()
@@ -105,13 +108,13 @@ func (g *Group) assignConnOrMakeIdle(c *backend.Conn, wasPending bool, now time.
 // The same rules apply to groups that wait for a per-database or per-user limit.
 const fairnessDelay = 50 * time.Millisecond
 
-// nextWaiterLocked returns the first waiter that c can serve, or nil. keep is false if c should be
-// closed to free its slot, which happens in three cases:
+// nextWaiterLocked returns the first waiter that c can serve, or nil. The result keep is false if c
+// should be closed to free its slot, which happens in three cases:
 //
-//   - c can serve no waiter, and some waiter has no pending connection.
-//   - An earlier waiter that c cannot serve has no pending connection and has waited for
+//   - c can serve no waiter, and some waiter has no connection being opened or fetched for it.
+//   - An earlier waiter that c cannot serve has no such connection on the way, and has waited for
 //     fairnessDelay.
-//   - The group is over its limit, and c can serve no waiter that may use the spare.
+//   - The group is over its limit, and c can serve no waiter that may exceed the limit.
 func (g *Group) nextWaiterLocked(c *backend.Conn, now time.Time) (w *waiter, keep bool) {
 	var left map[string]int
 	if g.mu.queue.length > 0 && len(g.mu.pending) > 0 {
@@ -165,7 +168,7 @@ func (g *Group) recordConnClosedLocked() {
 type idleWatcher struct {
 	group  *Group
 	conn   *backend.Conn
-	server backend.Identity // identity of conn's server; zero if the pool has no Monitor
+	server backend.Identity // identity of the connected server; zero if the pool does not verify identities
 }
 
 // Run implements reactor.Runner.
@@ -267,8 +270,8 @@ func (g *Group) removeIfUnused() bool {
 	return true
 }
 
-// Forgotten reports whether Forget has deleted the group. If so, its sessions must look up a new
-// group.
+// Forgotten reports whether the group was deleted from the pool because its node was removed. If
+// so, its sessions must look up a new group.
 func (g *Group) Forgotten() bool { return g.forgotten.Load() }
 
 // vacateDuration is how long DROP DATABASE and CREATE DATABASE wait for other connections to close.

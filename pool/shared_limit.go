@@ -17,7 +17,9 @@ import (
 // connection of a busy group after fairnessDelay.
 type sharedLimit struct {
 	maxConns atomic.Int64 // 0 means no limit and no waiting groups; written only under mu
-	permits  int          // fallback permits that the groups hold; guarded by Pool.permits
+	// number of permits that the groups hold for running reads on the leader for lack of a
+	// follower; guarded by Pool.permits
+	permits int
 
 	mu struct {
 		sync.Mutex
@@ -140,10 +142,10 @@ func (s *sharedLimit) nextGroup() *Group {
 	return nil
 }
 
-// shouldEvictConn reports whether a connection that group g has released must be closed to free a slot,
-// and records the closing. It must be closed if the limit is exceeded, or if another group is
-// waiting. If g has waiters of its own (the argument busy), the other group must first have waited
-// for fairnessDelay.
+// shouldEvictConn reports whether a connection that group g has released must be closed to free a
+// slot. That is the case if the limit is exceeded, or if another group is waiting for a slot; in
+// the latter case it also records the time. If g has waiters of its own (the argument busy), the
+// other group must first have waited for fairnessDelay.
 func (s *sharedLimit) shouldEvictConn(g *Group, busy bool, now time.Time) bool {
 	if !s.isLimited() {
 		return false
@@ -218,7 +220,8 @@ func (g *Group) offerFreeSlots() {
 	}
 }
 
-// arrangeConnsForWaiters locks the group and calls arrangeConnsForWaitersLocked.
+// arrangeConnsForWaiters starts opening or fetching a connection for each waiting session that
+// still needs one, as far as the limits allow. It takes the group's lock.
 func (g *Group) arrangeConnsForWaiters() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

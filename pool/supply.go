@@ -86,11 +86,12 @@ func (g *Group) maxConns() int {
 // (Request.Brief) waits before an extra connection is opened for it.
 const briefRequestDelay = 100 * time.Millisecond
 
-// openSpareConn opens one connection beyond the group's limits for a brief request. This prevents a
-// deadlock: for example, a client may hold all connections in open transactions, and wait for a
-// Parse on another session before it continues them. The spare connection serves only brief
-// requests, so it is never held for long. The exception is a group of size 1 whose connection a
-// fallback read holds (isHeldByFallback).
+// openSpareConn opens one connection beyond the group's limits for a request that needs it for only
+// one response. This prevents a deadlock: for example, a client may hold all connections in open
+// transactions, and wait for a Parse on another session before it continues them. The extra
+// connection serves only such requests, so it is never held for long. The exception is a group of
+// size 1 whose connection is held by a read that fell back to the leader; there, other requests may
+// use it too.
 func (g *Group) openSpareConn(w *waiter) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -142,10 +143,10 @@ func (g *Group) findIdleConnLocked(r *Request) int {
 	return -1
 }
 
-// canServeLocked reports whether request r accepts connection c, and c is not another session's
-// home connection (one whose process ID a client knows). While the server is full, home connections
-// are shared too: a freed server slot may go to another client, and the risk of a misdirected
-// signal is better than having no connection.
+// canServeLocked reports whether request r accepts connection c, and c is not reserved for another
+// session. A connection is reserved for the session whose client knows its process ID. While the
+// server has no free slots, reserved connections are shared too: a freed server slot may go to
+// another client, and the risk of a misdirected signal is better than having no connection.
 func (g *Group) canServeLocked(c *backend.Conn, r *Request) bool {
 	home := c.Home()
 	return r.accepts(c) && (home == nil || home == r.Home || g.mu.full.err != nil)
@@ -193,8 +194,8 @@ func (p *Pool) Dial(t *reactor.Task, node int, address string, login backend.Log
 	return c, c.Adopt(t.Loop())
 }
 
-// dialForWaiters opens a connection for the waiting sessions, attaches it to event loop l, and passes
-// it to putConn. It runs on its own goroutine.
+// dialForWaiters opens a connection, attaches it to event loop l, and gives it to a waiting session
+// or adds it to the idle list. It runs on its own goroutine.
 func (g *Group) dialForWaiters(l *reactor.Loop, r *Request) {
 	defer g.pool.work.Done()
 	ctx, cancel := context.WithTimeout(g.pool.ctx, g.pool.options().Connect)

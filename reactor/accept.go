@@ -21,9 +21,9 @@ import (
 // descriptors or memory.
 const acceptRetryDelay = 100 * time.Millisecond
 
-// Accept is like Admit, but accepts on the engine's first loop only and passes each connection as a
-// non-blocking file descriptor. The callback owns the descriptor: it must close it or pass it to
-// Loop.Welcome.
+// Accept accepts the connections of ln on the engine's first loop only, and passes each to the
+// callback as a non-blocking file descriptor. The callback owns the descriptor: it must close it or
+// pass it to Loop.Welcome. In other respects Accept behaves like Engine.Admit.
 func (e *Engine) Accept(ln net.Listener, each func(fd int, remote net.Addr)) (stop func(), err error) {
 	return e.startAcceptors(ln, e.loops[:1], func(_ *Loop, c *Conn) { each(c.fd, c.RemoteAddr()) })
 }
@@ -40,8 +40,8 @@ func (e *Engine) Admit(ln net.Listener, each func(l *Loop, c *Conn)) (stop func(
 	return e.startAcceptors(ln, e.loops, each)
 }
 
-// startAcceptors starts an acceptor for ln on each of the given loops. It implements Accept and
-// Admit.
+// startAcceptors starts a task that accepts the connections of ln on each of the given loops. The
+// returned function stops these tasks.
 func (e *Engine) startAcceptors(ln net.Listener, loops []*Loop, each func(*Loop, *Conn)) (stop func(), err error) {
 	socket, ok := ln.(syscall.Conn)
 	if !ok {
@@ -107,7 +107,7 @@ type acceptor struct {
 
 	// Accepted connections inherit the options of the listening socket (tcp(7)), with two
 	// exceptions. First, an MPTCP listener rejects some options, and inheritsOptions is then false.
-	// Second, connections that were already in the backlog when Admit set the options do not have
+	// Second, connections that were already in the backlog when the options were set do not have
 	// them. Those connections are accepted first, and backlogDrained is set once they are gone.
 	inheritsOptions bool
 	backlogDrained  bool
@@ -122,7 +122,7 @@ func (a *acceptor) stop() {
 func (a *acceptor) Run(t *Task) {
 	t.Resident()
 	a.waker = t.Waker()
-	if a.socket.loop == nil { // already attached if Run restarts after a panic
+	if a.socket.loop == nil { // the socket is already attached if this task was restarted after a panic
 		_ = a.loop.Attach(a.socket) // fails only while the engine is closing
 	}
 	for !a.stopping && !a.loop.closing {
@@ -253,8 +253,8 @@ func isPerConnError(err error) bool {
 }
 
 // Take returns a duplicate of the file descriptor of c, and closes c. The caller owns the
-// descriptor and can pass it to Adopt. c must be a connection of package net, not of crypto/tls. No
-// input is lost, because package net does not read ahead.
+// descriptor and can attach it to an event loop with Loop.Adopt. c must be a connection of package
+// net, not of crypto/tls. No input is lost, because package net does not read ahead.
 func Take(c net.Conn) (fd int, err error) {
 	defer c.Close()
 	s, ok := c.(syscall.Conn)

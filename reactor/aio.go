@@ -14,7 +14,7 @@ import (
 // io_submit(2), which containers allow. On sockets the call is not asynchronous: all writes have
 // finished when it returns.
 type aioWriter struct {
-	context  *aioRing // nil if io_submit is unavailable: one system call per write
+	context  *aioRing // nil if io_submit is unavailable; each write then takes its own system call
 	blocks   [maxPendingWrites]iocb
 	pointers [maxPendingWrites]*iocb
 }
@@ -67,7 +67,8 @@ func (r *aioRing) collectResults(writes []pendingWrite) {
 	r.head.Store(tail)
 }
 
-// pendingWrite is a queued write to one socket. Sending it fills in sent and errno.
+// pendingWrite is a queued write to one socket. The fields sent and errno receive the result of the
+// write.
 type pendingWrite struct {
 	connKey
 	fd    int
@@ -93,7 +94,7 @@ func (a *aioWriter) open() {
 	}
 }
 
-var probeByte = []byte{0} // a global, because addressOf must not be given stack memory
+var probeByte = []byte{0} // a global, because the kernel is given its address and Go may move stack memory
 
 func (a *aioWriter) close() {
 	if a.context != nil {

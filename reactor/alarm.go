@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Special values for the deadline of a poller's wait. Any other value is a time in nanoseconds
-// since the variable epoch.
+// Special values for the deadline of a poller's wait. Any other value is a time in nanoseconds on
+// the monotonic clock.
 const (
 	noLimit = 0 // wait indefinitely; 0 also means "none" for deadlines
 	noWait  = -1

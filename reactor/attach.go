@@ -23,8 +23,8 @@ func (l *Loop) Adopt(fd int) (*Conn, error) {
 	return c, nil
 }
 
-// Welcome is like Adopt for a socket that came from Engine.Accept. The peer's address is known and
-// the options are already set, so it skips those system calls.
+// Welcome attaches a socket that came from Engine.Accept to the loop. Unlike Loop.Adopt, it neither
+// queries the peer's address nor sets socket options, because accepting has done both.
 func (l *Loop) Welcome(fd int, remote net.Addr) (*Conn, error) {
 	c := &Conn{fd: fd, unix: true}
 	if a, ok := remote.(*net.TCPAddr); ok {
@@ -80,7 +80,7 @@ func (l *Loop) Attach(c *Conn) error {
 	}
 	c.loop = l
 	// Assume that the socket is writable. It usually is, and the kernel would not report that until
-	// the next turn of the loop.
+	// the next iteration of the loop.
 	c.ready = canWrite
 	if c.buffered != nil && len(c.buffered.unread) > 0 {
 		c.ready |= canRead
@@ -125,8 +125,9 @@ func (c *Conn) Whole() bool {
 	return c.tls == nil && (c.buffered == nil || len(c.buffered.unread)+len(c.buffered.unsent) == 0)
 }
 
-// Detach removes the connection from its loop, so that another loop can Attach it. No data or
-// readiness is lost. It cancels OnReady, and panics if a task is waiting on the connection.
+// Detach removes the connection from its loop, so that it can be attached to another loop. No data
+// or readiness is lost. It cancels the callback registered with Conn.OnReady, and panics if a task
+// is waiting on the connection.
 func (c *Conn) Detach() {
 	if c.loop == nil || c.fd < 0 {
 		return

@@ -36,17 +36,17 @@ type Conn struct {
 	fd              int   // -1 once closed
 	key             connKey
 	ready           readiness // readiness that the poller has reported and that has not been used up yet
-	nonpark         bool      // Read returns ErrAgain instead of parking
+	nonpark         bool      // if set, Conn.Read returns ErrAgain instead of waiting for data
 	unix            bool
-	expectsResponse bool        // set by Expect; counted in Loop.expected
+	expectsResponse bool        // a response is due on this connection, so the loop counts it as a request in flight
 	isListener      bool        // the socket is a listening socket
 	tls             *TLS        // nil if the connection is not encrypted
-	buffered        *bufferedIO // data carried over from the previous loop, or nil
+	buffered        *bufferedIO // unread and unsent data kept while the connection moves between loops, or nil
 
 	onReady        Runner
 	onHangUp       func()
 	reader, writer *Task // the tasks waiting to read and to write, or nil
-	readDeadline   int64 // deadlines are in nanoseconds since the variable epoch; 0 means none
+	readDeadline   int64 // in nanoseconds on the monotonic clock; 0 means no deadline
 	writeDeadline  int64
 	remote         netip.AddrPort // cached, so that it can be logged after the peer has gone
 }
@@ -94,8 +94,9 @@ func (c *Conn) OnReady(r Runner) {
 	}
 }
 
-// Expect is like OnReady for an attached connection on which a response is due. Until the response
-// arrives, the loop counts the connection as a request in flight, as if a task were waiting for it.
+// Expect makes the loop start the runner r when a response arrives on this attached connection, as
+// Conn.OnReady does. Until then, the loop also counts the connection as a request in flight, as if
+// a task were waiting for it.
 func (c *Conn) Expect(r Runner) {
 	if c.OnReady(r); c.onReady != nil {
 		c.expectsResponse = true
@@ -123,7 +124,8 @@ func (c *Conn) HungUp() bool { return c.ready&hungUp != 0 }
 // it was reset or TCP timed out.
 func (c *Conn) Dead() bool { return c.ready&dead != 0 }
 
-// startOnReady starts the runner that OnReady registered, if any, and clears the registration.
+// startOnReady starts the runner that was registered with Conn.OnReady, if any, and clears the
+// registration.
 func (c *Conn) startOnReady() {
 	if r := c.onReady; r != nil {
 		c.clearInFlight()
@@ -266,7 +268,8 @@ func (c *Conn) writeRaw(p []byte) (int, error) {
 	return done, nil
 }
 
-// countIOOperation charges one read or write to the current task's opBudget.
+// countIOOperation counts one read or write toward the number of operations after which the current
+// task must yield.
 func (c *Conn) countIOOperation() {
 	if t := c.loop.current; t != nil {
 		t.opsUsed++
@@ -307,11 +310,11 @@ func (c *Conn) Write(p []byte) (int, error) {
 	}
 }
 
-// yieldAndCheckDeadline yields to other tasks if the current task has used up its opBudget. It then
-// returns os.ErrDeadlineExceeded if the deadline has passed.
+// yieldAndCheckDeadline yields to other tasks if the current task has done its maximum number of
+// I/O operations in a row. It then returns os.ErrDeadlineExceeded if the deadline has passed.
 func (c *Conn) yieldAndCheckDeadline(deadline int64) error {
 	if c.loop == nil {
-		return nil // TryRead and TryWrite return the error
+		return nil // the read or write that follows reports that the connection is detached
 	}
 	if t := c.loop.current; t != nil && t.opsUsed >= opBudget && !c.nonpark {
 		t.maybeYield()

@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Reserved slot numbers, under which the eventfd and the alarm are registered with epoll.
+// Reserved connection slot numbers, which identify the epoll events of the wake-up eventfd and of
+// the deadline timerfd.
 const (
 	wakeSlot = ^uint32(iota)
 	alarmSlot
@@ -27,7 +28,7 @@ type epoll struct {
 	events         [128]event
 	lastEventCount int // number of socket events that the last wait returned
 
-	writeQueue // see epoll_write.go
+	writeQueue // writes that are batched until the end of the loop iteration
 }
 
 func newEpoll() (*epoll, error) {

@@ -10,9 +10,9 @@ import (
 )
 
 // A write wakes the process that reads the socket, and on a busy machine that process takes the CPU
-// as soon as the system call returns. The loop resumes later, with cold caches. So when a turn of
-// the loop has several events to handle, short writes are queued and sent together at the end of
-// the turn.
+// as soon as the system call returns. The loop resumes later, with cold caches. So when an
+// iteration of the loop has several events to handle, small writes are queued and sent together at
+// the end of the iteration.
 
 // maxPendingWrites limits the number of queued writes, so that the first one is not delayed for
 // long.
@@ -22,7 +22,7 @@ const maxPendingWrites = 32
 // sockets.
 type writeQueue struct {
 	aio           aioWriter
-	writeBuf      []byte         // data of pendingWrites; never reallocated, since they point into it
+	writeBuf      []byte         // holds the bytes of the queued writes; never reallocated, since they point into it
 	pendingWrites []pendingWrite // at most one per socket, so that a short write cannot reorder data
 	partialWrites map[connKey]*partialWrite
 }
@@ -53,7 +53,8 @@ func (k *epoll) write(c *Conn, p []byte) (int, unix.Errno) {
 	return len(p), 0
 }
 
-// writeErrno returns the error for a new write to a socket that still has this partial write.
+// writeErrno returns the error for a new write to a socket whose previous write is still incomplete
+// or has failed.
 func (t *partialWrite) writeErrno() unix.Errno {
 	switch {
 	case t.errno != 0:

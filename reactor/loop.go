@@ -30,7 +30,7 @@ type Loop struct {
 	slots     []slot   // attached connections, indexed by connKey.slot
 	freeSlots []uint32 // indexes of the unused slots
 
-	queue    []runnable // run queue; entries before head have already run
+	queue    []runnable // run queue; the entries before index head have already run
 	head     int
 	yielded  []*Task // tasks that called Yield; they run after the next poll
 	tasks    []*Task // all tasks that are running, queued or parked
@@ -45,19 +45,19 @@ type Loop struct {
 	asleep  bool         // the loop is blocked in the poller, or about to be; guarded by mu
 	stopped bool         // the loop accepts no more posts; guarded by mu
 
-	batch []postedWork // the posted work that runPostedFuncs is processing
+	batch []postedWork // the posted functions and wake-ups that the loop is processing now
 	spare []postedWork // an empty slice that is reused for the next list of posted work
 
-	// Counts of the posted functions and tasks that have started and finished on this loop. See
-	// Engine.isQuiescent.
+	// Counts of the posted functions and tasks that have started and finished on this loop. At
+	// shutdown, the engine compares them to find out whether any work is left.
 	started, finished atomic.Uint64
 	count             counters
 	activity          activityTracker
 	clock             int64 // cached time at which this iteration began, or a task last parked or ended
 	batchSched        *batchScheduling
 	residents         int   // number of background tasks (see Task.Resident), which do not count as requests in flight
-	expected          int   // connections that await a response through Conn.Expect
-	lastStallLogAt    int64 // instant of the last debug message about a stall
+	expected          int   // number of connections on which a response is due but no task is waiting
+	lastStallLogAt    int64 // when a slow task was last logged at debug level
 }
 
 type slot struct {
@@ -72,7 +72,8 @@ type runnable struct {
 }
 
 // postedWork is a request from another goroutine. It asks the loop either to call a function, or to
-// resume a task with a given cause. A task is resumed only if its generation still matches.
+// resume a task for a given reason. The generation field lets the loop ignore a request for a task
+// that has since ended.
 type postedWork struct {
 	fn         func()
 	task       *Task
@@ -94,9 +95,10 @@ func (l *Loop) Post(fn func()) bool {
 	return false
 }
 
-// Call runs fn on the loop, as Post does, and waits until it has returned. It must not be called on a
-// loop. A panic in fn is logged and counted, and then Call panics too: its caller would otherwise go
-// on with a result that fn never produced. It returns false, and fn never runs, if the loop has ended.
+// Call runs fn on the loop, outside any task, and waits until it has returned. It must not be
+// called on a loop. If fn panics, the panic is logged and counted, and Call panics too, so that its
+// caller does not continue without a result. If the loop has ended, Call returns false and fn never
+// runs.
 func (l *Loop) Call(fn func()) bool {
 	done, returned := make(chan struct{}), false
 	posted := l.Post(func() {
@@ -129,8 +131,7 @@ func (l *Loop) enqueue(p postedWork) bool {
 	return true
 }
 
-// Start queues r to run as a task in this turn of the loop, on a pooled
-// coroutine.
+// Start queues r to run as a task in the current iteration of the loop, on a pooled coroutine.
 func (l *Loop) Start(r Runner) {
 	if r == nil {
 		panic("reactor: Start called with a nil runner")
@@ -153,8 +154,8 @@ func (l *Loop) run() {
 	l.runUntilStopped()
 }
 
-// runUntilStopped runs the loop until the engine stops. Each turn runs the posted work, expires timers,
-// resumes ready tasks and polls for events.
+// runUntilStopped runs the loop until the engine stops. Each iteration runs the posted work,
+// expires timers, resumes ready tasks and polls for events.
 func (l *Loop) runUntilStopped() {
 	ended := false
 	defer func() {
@@ -191,14 +192,14 @@ func (l *Loop) runUntilStopped() {
 }
 
 // Clock returns the loop's cached monotonic time, measured from an arbitrary origin. It is updated
-// when a turn begins and when a task parks. It costs less than reading the clock, and does not
-// advance while a task runs.
+// when an iteration of the loop begins and when a task parks. It costs less than reading the clock,
+// and does not advance while a task runs.
 func (l *Loop) Clock() time.Duration { return time.Duration(l.clock) }
 
-// Now returns Clock as a time.Time.
+// Now returns the loop's cached time (see Loop.Clock) as a time.Time.
 func (l *Loop) Now() time.Time { return epoch.Add(l.Clock()) }
 
-// Since returns the time elapsed since an earlier result of Clock.
+// Since returns the time elapsed since an earlier result of Loop.Clock.
 func (l *Loop) Since(clock time.Duration) time.Duration { return time.Duration(now()) - clock }
 
 // reschedule runs at most once per yieldInterval. It updates the thread's scheduling policy and, if
@@ -375,7 +376,8 @@ func (l *Loop) acquireTask(r Runner) *Task {
 	return t
 }
 
-// finishTask removes an ended task from the loop's list and counters, and invalidates its Wakers.
+// finishTask removes an ended task from the loop's list and counters, and makes later wake-ups for
+// it have no effect.
 func (l *Loop) finishTask(t *Task) {
 	t.generation++
 	t.woken = false
@@ -441,8 +443,8 @@ func (l *Loop) poll() {
 	}
 }
 
-// prepareWait returns the deadline for the poller's wait, which is noWait if work is pending.
-// Otherwise it marks the loop as asleep, so that enqueue wakes the poller.
+// prepareWait returns the deadline for the poller's wait, or noWait if work is pending. If the loop
+// may block, it is marked as asleep, so that a goroutine that posts work wakes the poller.
 func (l *Loop) prepareWait() int64 {
 	if len(l.queue)+len(l.yielded) > 0 {
 		return noWait

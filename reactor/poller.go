@@ -6,11 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// poller is the interface through which a loop does socket I/O and waits for events. It is
-// implemented by epoll and uring. All methods except wake and close are called only on the loop's
-// thread.
+// poller is the interface through which a loop does socket I/O and waits for events. There is one
+// implementation for epoll and one for io_uring. All methods except wake and close are called only
+// on the loop's thread.
 type poller interface {
-	// start is called once on the loop's thread, before the loop's first turn.
+	// start is called once on the loop's thread, before the loop's first iteration.
 	start()
 	// attach starts reporting the readiness of c's socket under c's key, beginning with its current
 	// state. Initial writability need not be reported, because the caller assumes it.
@@ -19,15 +19,15 @@ type poller interface {
 	// arrive. Any data of c that the poller holds moves to c.buffered.
 	detach(c *Conn)
 	// wait returns the pending events. If there are none, it blocks until the given deadline, which
-	// may also be noLimit or noWait. The slice is valid until the next wait. The result woken is
-	// true if wake was called since the previous wait. The argument idle is passed to
-	// blockingSyscall.
+	// may also be noLimit or noWait. The slice is valid until the next call. The result woken is
+	// true if the wake method was called since the previous call. The argument idle says that the
+	// loop is mostly idle, and should release its Go scheduler processor (P) before it blocks.
 	wait(until int64, idle bool) (events []event, woken bool, err error)
 	// wake makes the current or the next wait return. Any goroutine may call it.
 	wake()
-	// read and write never block. EAGAIN or a short write means that the socket is not ready, and a
-	// later event reports when it is. If the result more is true, another read is worth trying
-	// without waiting for an event.
+	// The methods read and write never block. EAGAIN or a short write means that the socket is not
+	// ready, and a later event reports when it is. If read returns more = true, another read is
+	// worth trying without waiting for an event.
 	//
 	// A write can fail after it was accepted; an event and the next read or write then report the
 	// failure. Accepted data is delivered to a peer that reads it, even if c is closed afterwards.
@@ -72,8 +72,9 @@ type event struct {
 type readiness uint8
 
 const (
-	canRead  readiness = 1 << iota
-	canWrite           // never reported alone after hungUp; the write returns the error
-	hungUp             // the peer has closed its side, or the connection is dead
-	dead               // the connection is closed in both directions
+	canRead readiness = 1 << iota
+	// never reported alone after the peer has hung up; a write then returns the error
+	canWrite
+	hungUp // the peer has closed its side, or the connection is dead
+	dead   // the connection is closed in both directions
 )

@@ -150,11 +150,11 @@ func (e *Engine) stopLoops() {
 	}
 }
 
-// epoch is the origin of instants. An instant is a number of nanoseconds on the monotonic clock.
-// The epoch lies just before the start of the process, so 0 can mean "none".
+// epoch is the origin of this package's timestamps, which are nanoseconds on the monotonic clock.
+// It lies just before the start of the process, so a timestamp of 0 can mean "none".
 var epoch = time.Now().Add(-time.Millisecond)
 
-// now returns the current time as an instant: nanoseconds since epoch.
+// now returns the current monotonic time, in nanoseconds since just before the process started.
 func now() int64 { return int64(time.Since(epoch)) }
 
 // toInstant converts a deadline to nanoseconds since epoch. The zero time becomes 0, meaning no
@@ -175,17 +175,17 @@ type Stat struct {
 // second are totals since the loop started.
 type LoopStat struct {
 	Connections int  // attached connections
-	Tasks       int  // tasks started and not yet ended, except resident tasks
+	Tasks       int  // tasks started and not yet ended, except permanent background tasks
 	Runnable    int  // tasks that are running or queued to run
 	Parked      int  // tasks that are waiting
 	Pooled      int  // idle coroutines kept for reuse
-	Buffers     int  // buffers acquired with Borrow and not yet returned
+	Buffers     int  // buffers acquired with Loop.Borrow and not yet released
 	Courteous   bool // the loop's thread runs as SCHED_BATCH
 
 	Turns   uint64 // iterations of the loop
-	Wakeups uint64 // turns caused by a wake-up from another goroutine
+	Wakeups uint64 // loop iterations caused by a wake-up from another goroutine
 	Resumes uint64 // times a task was started or resumed
-	Stalls  uint64 // times a task ran longer than Options.Stall between parks
+	Stalls  uint64 // times a task ran longer than Options.Stall without yielding the loop
 	Panics  uint64 // tasks and posted functions ended by a panic
 }
 

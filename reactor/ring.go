@@ -86,12 +86,12 @@ const (
 // ring is an io_uring instance: a submission queue and a completion queue shared with the kernel.
 type ring struct {
 	fd         int
-	ringMem    []byte // mapping of both queues; requestMem maps the submission entries
+	ringMem    []byte // memory mapping of the submission and completion queues
 	requestMem []byte
 	requests   *[ringRequests]request
-	tail       uint32 // tail counts the requests queued; submitted counts those that the kernel has taken
+	tail       uint32 // total requests queued; the field submitted counts those that the kernel has taken
 	submitted  uint32
-	idle       bool // the loop is mostly idle; passed to blockingSyscall
+	idle       bool // the loop is mostly idle, so it releases its Go scheduler processor before it blocks
 
 	sqTail, sqFlags, cqHead, cqTail *uint32
 	completions                     *[ringCompletions]completion

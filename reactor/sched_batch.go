@@ -14,8 +14,8 @@ import (
 
 const (
 	batchMinTasks = 6 // tasks in flight at which a loop switches to SCHED_BATCH
-	// number of calls of update between two choices of the scheduling policy; the calls are at
-	// least yieldInterval apart
+	// number of task-count measurements between two choices of the thread's scheduling policy; the
+	// measurements are at least yieldInterval apart
 	samplesPerDecision = 12
 	maxRunQueueWait    = 500 * time.Microsecond // highest average wait for a CPU that is tolerated under SCHED_BATCH
 	// number of policy decisions for which the loop stays in SCHED_NORMAL after it has waited too
@@ -38,9 +38,9 @@ type batchScheduling struct {
 	statFD  int  // the thread's schedstat file; -1 if unavailable, which disables SCHED_BATCH
 	enabled bool // the thread currently runs as SCHED_BATCH
 
-	samples, taskSum int       // calls of update since the last decision, and the sum of their task counts
-	lastStat         schedstat // schedstat at the last decision
-	backoff          int       // decisions left before SCHED_BATCH may be enabled again
+	samples, taskSum int       // number of task-count measurements since the policy was last chosen, and their sum
+	lastStat         schedstat // the thread's scheduler statistics when the policy was last chosen
+	backoff          int       // number of policy choices to skip before SCHED_BATCH may be enabled again
 }
 
 // schedstat holds how long a thread has waited for a CPU and how many timeslices it has run
@@ -50,7 +50,8 @@ type schedstat struct {
 	timeslices int64
 }
 
-// newBatchScheduling returns a batchScheduling for the calling thread.
+// newBatchScheduling returns an object that switches the calling thread between SCHED_NORMAL and
+// SCHED_BATCH.
 func newBatchScheduling() *batchScheduling {
 	path := fmt.Sprintf("/proc/self/task/%d/schedstat", unix.Gettid())
 	stat, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)

@@ -28,21 +28,23 @@ import (
 
 const (
 	yieldInterval = 8 * time.Millisecond // time between two yields of a busy loop
-	// after a wait this long, the Go runtime's monitor (sysmon) has probably taken the thread's P
+	// after a wait this long, the Go runtime has probably taken the thread's logical processor (P)
+	// away
 	longWait  = 12 * time.Millisecond
 	busyTurns = 24 // a loop counts as busy if it averages this many iterations between long waits
 )
 
-// activityTracker classifies a loop as busy or mostly idle, from the number of turns between its
-// long waits.
+// activityTracker classifies an event loop as busy or mostly idle, from the number of iterations
+// that it runs between long waits for events.
 type activityTracker struct {
-	lastTurnAt     int64 // instant at which the last turn began
-	lastYieldAt    int64 // instant at which isYieldDue last returned true
-	turns          int   // turns since the last long wait
-	scaledAvgTurns int   // moving average of the turns between long waits, times avgWindow
+	lastTurnAt     int64 // when the last loop iteration began
+	lastYieldAt    int64 // when the loop was last due to yield to the Go scheduler
+	turns          int   // loop iterations since the last long wait
+	scaledAvgTurns int   // moving average of the iterations between long waits, multiplied by avgWindow
 }
 
-// avgWindow is roughly how many long waits the moving average covers.
+// avgWindow is the approximate number of values in the moving average of loop iterations between
+// long waits.
 const avgWindow = 8
 
 // recordIteration records that an iteration of the loop begins at the given time.
@@ -57,7 +59,7 @@ func (r *activityTracker) recordIteration(now int64) {
 	r.lastTurnAt = now
 }
 
-// isIdle reports whether the loop is mostly idle: it runs only a few turns between long waits.
+// isIdle reports whether the loop is mostly idle: it runs only a few iterations between long waits.
 func (r *activityTracker) isIdle() bool {
 	return r.scaledAvgTurns < avgWindow*busyTurns && r.turns < 2*busyTurns
 }
@@ -87,8 +89,8 @@ func yieldToScheduler() {
 	}
 }
 
-// blockingSyscall makes a system call that may block. If idle is set, it releases the goroutine's P
-// first.
+// blockingSyscall makes a system call that may block. If idle is set, it first releases the
+// goroutine's P (the Go runtime's logical processor).
 func blockingSyscall(idle bool, trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
 	if idle {
 		return syscallReleasingP(trap, a1, a2, a3, a4)

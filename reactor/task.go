@@ -37,7 +37,7 @@ const (
 	Deadline                   // the deadline has passed
 	Closed                     // the engine is closing
 
-	proceed // internal: the task may continue after Yield or Offload
+	proceed // internal: the task may continue after Task.Yield or Task.Offload
 )
 
 func (c Cause) String() string {
@@ -58,14 +58,14 @@ func (c Cause) String() string {
 type Task struct {
 	loop   *Loop
 	runner Runner
-	// generation counts the runners that this coroutine has finished. It lets the loop ignore a
-	// wake-up that was meant for an earlier runner.
+	// generation is incremented each time this reusable coroutine finishes a task. It lets the loop
+	// ignore a wake-up that was meant for an earlier task.
 	generation uint64
 
 	waitingFor  Cause // causes that may resume the task; 0 while it runs or is queued
 	resumeCause Cause // the cause that last resumed the task
-	woken       bool  // Wake was called, and no Wait has reported it yet
-	opsUsed     int   // part of opBudget used since the task was last resumed
+	woken       bool  // a wake-up has arrived that Task.Wait has not reported yet
+	opsUsed     int   // reads, writes and waits since the task was last resumed; it yields after opBudget
 	timerPos    int   // 1 + the task's index in loop.timers; 0 if it has no timer
 	index       int   // the task's index in loop.tasks
 
@@ -73,7 +73,7 @@ type Task struct {
 
 	next  func() (struct{}, bool) // runs the coroutine until it yields
 	stop  func()                  // ends the idle coroutine
-	yield func(struct{}) bool     // returns control to the caller of next
+	yield func(struct{}) bool     // suspends the coroutine and returns control to the event loop
 }
 
 func newTask(l *Loop) *Task {
@@ -94,8 +94,8 @@ func (t *Task) runCoroutine(yield func(struct{}) bool) {
 	}
 }
 
-// errGoexit is passed to Panicked when Run ends by calling runtime.Goexit, as testing.T.FailNow
-// does.
+// errGoexit is reported as the panic value when a task ends by calling runtime.Goexit, as
+// testing.T.FailNow does.
 var errGoexit = errors.New("reactor: the task called runtime.Goexit")
 
 // runOnce calls the runner's Run method and recovers from a panic in it.
@@ -115,8 +115,8 @@ func (t *Task) runOnce() {
 	returned = true
 }
 
-// tryWithoutTask calls p.Try and reports whether the runner has finished. A panic also finishes the
-// runner.
+// tryWithoutTask runs the runner's fast path, p.Try, without starting a task, and reports whether
+// the runner has finished. A panic also finishes the runner.
 func (l *Loop) tryWithoutTask(p Prompt) (done bool) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -202,7 +202,8 @@ func (t *Task) Wait(deadline time.Time, on ...Interest) Cause {
 	return why | t.pendingWakeReasons(on)
 }
 
-// pendingWakeReasons returns the causes that already apply, and consumes a pending wake-up.
+// pendingWakeReasons returns the reasons for which the task need not wait: a ready connection, a
+// wake-up or a closing engine. It consumes a pending wake-up.
 func (t *Task) pendingWakeReasons(on []Interest) Cause {
 	var why Cause
 	for _, i := range on {
@@ -226,9 +227,9 @@ func (t *Task) Yield() {
 	t.park(proceed, 0)
 }
 
-// maybeYield yields if the task has used up its opBudget. It always yields while the engine is
-// closing: waits then return immediately, and a task that keeps retrying must not stop the others
-// from ending.
+// maybeYield yields if the task has done opBudget I/O operations since it was last resumed. It
+// always yields while the engine is closing: waits then return immediately, and a task that keeps
+// retrying must not stop the others from ending.
 func (t *Task) maybeYield() {
 	if t.opsUsed >= opBudget || t.loop.closing {
 		t.Yield()
@@ -268,8 +269,8 @@ func (t *Task) Offload(fn func()) {
 	}
 }
 
-// Waker returns a handle that wakes this task from Wait. Any code on the task's loop may call this
-// method.
+// Waker returns a handle that wakes this task while it is parked in Task.Wait. Any code on the
+// task's loop may call this method.
 func (t *Task) Waker() Waker { return Waker{t, t.generation} }
 
 // Waker wakes one task. The zero Waker does nothing. A Waker may be copied, compared, and kept
@@ -279,16 +280,16 @@ type Waker struct {
 	generation uint64
 }
 
-// Wake makes the task's current or next Wait return Woken. It does nothing if the task has ended.
-// Any goroutine may call it, and it never blocks.
+// Wake ends the task's current or next call of Task.Wait, which returns the cause Woken. It does
+// nothing if the task has ended. Any goroutine may call it, and it never blocks.
 func (w Waker) Wake() {
 	if w.task != nil {
 		w.task.loop.enqueue(postedWork{task: w.task, generation: w.generation, why: Woken})
 	}
 }
 
-// WakeOn is like Wake for a caller that runs on loop l. If the task belongs to l, it resumes in the
-// current turn, without another poll.
+// WakeOn wakes the task, for a caller that runs on loop l. If the task belongs to l, it resumes in
+// the current iteration of the loop, without another poll.
 func (w Waker) WakeOn(l *Loop) {
 	switch {
 	case w.task == nil:

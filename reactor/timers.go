@@ -7,7 +7,7 @@ package reactor
 type timerHeap []timer
 
 type timer struct {
-	at   int64 // the deadline, as an instant
+	at   int64 // the deadline, in nanoseconds on the monotonic clock
 	task *Task
 }
 

@@ -35,7 +35,7 @@ type TLS struct {
 	// The remaining fields are used only on a loop.
 	mayHaveData bool    // crypto/tls may hold buffered input or an error
 	hasPeeked   bool    // the field peeked holds a byte that the caller has not read yet
-	peeked      [1]byte // read ahead by isReadable
+	peeked      [1]byte // one byte that was read ahead to find out whether data is available
 	writeClosed bool    // CloseWrite was called
 }
 
@@ -53,11 +53,13 @@ func NewTLS(c net.Conn, config *tls.Config, client bool) *TLS {
 // Handshake runs the TLS handshake on a blocking connection.
 func (t *TLS) Handshake(ctx context.Context) error { return t.HandshakeContext(ctx) }
 
-// TakeTLS is like Take for a TLS connection whose handshake is complete. t is unusable until it and
-// the descriptor are passed to AdoptTLS.
+// TakeTLS extracts the socket of a TLS connection whose handshake is complete, and returns a
+// duplicate of its file descriptor. t is unusable until it and the descriptor are passed to
+// Loop.AdoptTLS.
 func TakeTLS(t *TLS) (fd int, err error) { return Take(t.transport.Conn) }
 
-// AdoptTLS is like Adopt for a descriptor returned by TakeTLS(t).
+// AdoptTLS attaches a TLS connection to the loop. fd is the descriptor that TakeTLS(t) returned. On
+// failure it closes fd.
 func (l *Loop) AdoptTLS(fd int, t *TLS) (*Conn, error) {
 	c, err := l.Adopt(fd)
 	if err != nil {
@@ -81,9 +83,9 @@ func (c *Conn) StartTLS(config *tls.Config, prefix ...byte) error {
 }
 
 // Show records cert as the server certificate of a TLS handshake, so that Conn.Certificate can
-// return it later. Call Show from the GetCertificate function of a tls.Config and return its
-// result. For an RSA key, the returned certificate signs on a separate goroutine, so that the loop
-// is not blocked.
+// return it later. The GetCertificate function of a tls.Config should call this function and return
+// its result. For an RSA key, the returned certificate signs on a separate goroutine, so that the
+// loop is not blocked.
 func Show(hello *tls.ClientHelloInfo, cert *tls.Certificate) *tls.Certificate {
 	f, ok := hello.Conn.(*tlsTransport)
 	if !ok {
@@ -112,7 +114,8 @@ func (o offloadedSigner) Sign(random io.Reader, digest []byte, opts crypto.Signe
 	return signature, err
 }
 
-// Certificate returns the server certificate that Show recorded during the handshake, or nil.
+// Certificate returns the server certificate that was presented in the TLS handshake. It returns
+// nil unless the handshake recorded the certificate by calling reactor.Show.
 func (c *Conn) Certificate() *x509.Certificate {
 	if c.tls == nil {
 		return nil
@@ -275,13 +278,13 @@ func (t *TLS) releaseBuffers() {
 }
 
 // tlsTransport is the net.Conn beneath crypto/tls. It forwards to a blocking connection at first,
-// and to a non-blocking Conn after enableTLS.
+// and to a non-blocking Conn once TLS runs on an event loop.
 type tlsTransport struct {
-	net.Conn                     // the blocking connection; nil after enableTLS
-	loopConn   *Conn             // the connection on a loop; nil before enableTLS
+	net.Conn                     // the blocking connection; nil once TLS runs on an event loop
+	loopConn   *Conn             // the non-blocking connection; nil until TLS runs on an event loop
 	prefix     []byte            // input that was read before the handshake began
 	unsent     []byte            // record data that the socket had no room for, in order
-	serverCert *x509.Certificate // the certificate recorded by Show
+	serverCert *x509.Certificate // the server certificate presented in the handshake, if it was recorded
 }
 
 // maxUnsent limits the buffered output. A peer could otherwise make crypto/tls produce replies,

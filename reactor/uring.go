@@ -13,17 +13,17 @@ import (
 
 const (
 	numRecvBuffers = 256      // buffers that the kernel receives into; must be a power of two
-	recvBufferSize = 16 << 10 // short messages touch only a buffer's first page
+	recvBufferSize = 16 << 10 // a large size is cheap, because short messages touch only a buffer's first page
 	maxHeldBuffers = 8        // a socket's multishot receive is cancelled once it has this many unread buffers
 	writeBufSize   = 256 << 10
 )
 
 // uring is the poller that uses io_uring. The kernel receives into the poller's buffers before a
-// task reads, and writes are submitted with the next wait. In the best case a turn of the loop
-// makes a single system call.
+// task reads, and writes are submitted with the next wait. In the best case an iteration of the
+// loop makes a single system call.
 //
-// In a turn with only one event there is nothing to batch, so writes are sent at once. The peer
-// then works while the task finishes, and has often responded before the loop would sleep.
+// In an iteration with only one event there is nothing to batch, so writes are sent at once. The
+// peer then works while the task finishes, and has often responded before the loop would sleep.
 //
 // If a socket receives data faster than its task reads, the multishot receive is cancelled. The
 // socket is then read with direct system calls, as with epoll, until it is drained.
@@ -45,13 +45,13 @@ type uring struct {
 	// most one queuedSend, so that a short write cannot reorder its data.
 	writeBuf    []byte
 	queuedSends []queuedSend
-	batch       uint32 // sequence number of the current set of queuedSends, starting at 1
+	batch       uint32 // sequence number of the current batch of queued writes, starting at 1
 
-	// partialWrites holds the data that sockets had no room for, keyed by the user data of the
-	// request that sends it.
+	// partialWrites holds the data that sockets had no room for, keyed by the user_data value of
+	// the io_uring request that sends it.
 	partialWrites map[uint64][]byte
 
-	accepted map[connKey][]int // accepted descriptors not yet returned by accept, per listening socket
+	accepted map[connKey][]int // per listening socket, descriptors that the kernel has accepted but the loop has not yet taken
 }
 
 // socketState is the io_uring poller's state for one attached socket.
@@ -59,9 +59,9 @@ type socketState struct {
 	generation      uint32
 	fd              int32 // -1 if the slot is unused
 	batch           uint32
-	first, last     uint16 // list of buffers with unread data, as buffer ID + 1; 0 if empty
+	first, last     uint16 // ends of the list of buffers with unread data, each as buffer ID + 1; 0 if empty
 	held            uint16 // number of buffers with unread data
-	readError       uint16 // errno that ended the input; valid if inputEnded
+	readError       uint16 // errno of a failed receive, or 0 for EOF; valid once the input has ended
 	writeError      uint16
 	inputEnded      bool // EOF or a receive error has occurred
 	armed           bool // a multishot receive or accept is active
@@ -69,8 +69,8 @@ type socketState struct {
 	pollingHangUp   bool // a poll request for a hang-up is active
 	hungUp          bool // the poll request for a hang-up has reported that the peer hung up
 	hasPartialWrite bool // the remainder of a short write is being sent
-	writeClosed     bool // closeWrite was called
-	detaching       bool // detach is in progress; cancelled requests are not restarted
+	writeClosed     bool // the sending side has been shut down, or will be after the unsent data
+	detaching       bool // the socket is leaving this loop, so cancelled requests are not restarted
 }
 
 // bufRingEntry is the kernel's struct io_uring_buf. The tail field of the first entry holds the
@@ -167,8 +167,8 @@ func (k *uring) start() {
 	k.pollReadable(k.alarm.fd, tagAlarm)
 }
 
-// pollReadable starts a multishot poll on the eventfd or the alarm. Each signal produces a
-// completion, so the descriptor never has to be read.
+// pollReadable starts a multishot poll on the wake-up eventfd or the deadline timerfd. Each signal
+// produces a completion, so the descriptor never has to be read.
 func (k *uring) pollReadable(fd int, tag uint64) {
 	k.queueRequest(request{op: opPoll, fd: int32(fd), length: pollMultishot, opFlags: unix.POLLIN, data: tag})
 }
@@ -401,8 +401,8 @@ func (k *uring) flushSocket(s *socketState) {
 	}
 }
 
-// writeNow writes p with a direct system call. After a short write, it hands a small further piece
-// of p to sendRemainder. The completion of that send signals that the socket is writable again.
+// writeNow writes p with a direct system call. After a short write, it queues a small further piece
+// of p as an io_uring send. The completion of that send signals that the socket is writable again.
 func (k *uring) writeNow(c *Conn, s *socketState, p []byte) (int, unix.Errno) {
 	n, errno := sendSocket(c.fd, p)
 	if errno != 0 && errno != unix.EAGAIN || n == min(len(p), maxTransfer) {
@@ -519,7 +519,7 @@ func (k *uring) handleRecv(id connKey, s *socketState, c completion) {
 	case c.result == 0:
 		s.inputEnded = true
 		ready |= hungUp
-	case errno == unix.ENOBUFS, errno == unix.ECANCELED: // read falls back to direct system calls
+	case errno == unix.ENOBUFS, errno == unix.ECANCELED: // not a socket error; later reads use direct system calls
 	default:
 		s.inputEnded, s.readError, s.writeError = true, uint16(errno), uint16(unix.EPIPE)
 		ready |= canWrite | hungUp | dead
@@ -545,7 +545,8 @@ func (k *uring) appendBuffer(s *socketState, id, n uint16) {
 	s.held++
 }
 
-// handleHangUp handles the completion of the poll that pollHangUp started.
+// handleHangUp handles the completion of a poll request that waits for the peer to close the
+// connection.
 func (k *uring) handleHangUp(id connKey, s *socketState, c completion) {
 	s.pollingHangUp = false
 	switch {
@@ -570,7 +571,7 @@ func (k *uring) handleShortSend(p *queuedSend, result int32) {
 	k.sendRemainder(p.connKey, s, k.writeBuf[p.from+max(0, int(result)):p.to])
 }
 
-// handleRemainderSent handles the completion of the send that sendRemainder started.
+// handleRemainderSent handles the completion of a request that sends the rest of a short write.
 func (k *uring) handleRemainderSent(id connKey, s *socketState, c completion) {
 	data := id.userData(tagPartialWrite)
 	left := k.partialWrites[data][max(0, c.result):]

@@ -37,8 +37,8 @@ func (k *uring) handleAccept(id connKey, s *socketState, c completion) {
 	k.addEvent(id, canRead)
 }
 
-// stopAccepting cancels the multishot accept and waits for it to end. It returns the descriptors
-// that the kernel accepted and accept has not yet returned.
+// stopAccepting cancels the multishot accept request and waits for it to end. It returns the
+// descriptors that the kernel has accepted but the loop has not yet taken.
 func (k *uring) stopAccepting(ln *Conn) (fds []int) {
 	s := &k.sockets[ln.key.slot]
 	if s.armed {

@@ -8,20 +8,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// The source of a function is split into tokens by the SQL lexer, which PL/pgSQL shares. The
-// analysis decides where a call is routed and whether its session is pinned. Isolation between
-// clients does not depend on it: see Class.RunsUserCode.
+// The source of a function is split into tokens by the SQL lexer, which PL/pgSQL shares. Analyzing
+// the tokens decides where a call is routed, and whether the session must keep its server
+// connection. Isolation between clients does not depend on this analysis: see Class.RunsUserCode.
 
 // body is the result of analyzing the source of a function, a DO block or an expression.
 type body struct {
-	code    sourceFacts // found outside string literals
-	strings sourceFacts // found inside string literals; counts only if the body can run dynamic SQL
+	code    sourceFacts // what the source does outside its string literals
+	strings sourceFacts // what its string literals would do as SQL; used only if the source can run dynamic SQL
 }
 
 // allNames returns the names in the code and in the string literals.
 func (b *body) allNames() []string { return slices.Concat(b.code.words, b.strings.words) }
 
-// sourceFacts is what the analysis finds in the tokens of one text.
+// sourceFacts holds the names, function calls, operators and side effects found in a piece of SQL
+// or PL/pgSQL code.
 type sourceFacts struct {
 	effect effect   // effect of the commands in the text, such as changed settings, temporary objects and DDL
 	calls  []string // distinct names that are followed by a parenthesis
@@ -48,8 +49,9 @@ const (
 // readBody analyzes SQL or PL/pgSQL source.
 func readBody(text string) body { return readSource(text, false) }
 
-// readSource is like readBody, but also accepts languages other than SQL and PL/pgSQL. Code in such
-// a language is treated as dynamic SQL, and its double-quoted tokens as string literals.
+// readSource analyzes the source code of a function or DO block. If otherLanguage is true, the code
+// is neither SQL nor PL/pgSQL: it is then assumed to run dynamic SQL, and its double-quoted tokens
+// are treated as string literals.
 func readSource(text string, otherLanguage bool) body {
 	b := body{code: sourceFacts{effect: noEffect}, strings: sourceFacts{effect: noEffect}}
 	r := sourceReader{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
@@ -67,7 +69,7 @@ var dynamicSQL = effect{reason: ReasonDynamic, dynamic: true, userCode: true, ne
 // sourceReader analyzes one text: a function body, or a string literal inside a body.
 type sourceReader struct {
 	found         *sourceFacts
-	strings       *sourceFacts // receives the facts from string literals in the text
+	strings       *sourceFacts // collects the names and side effects found inside string literals
 	otherLanguage bool
 	depth         int  // number of string literals that enclose the text
 	first         bool // the text may begin with a command
@@ -123,7 +125,7 @@ func tokenize(src []byte) (tokens []lex.Token, valid bool) {
 	return tokens, false
 }
 
-// kind returns the kind of token i; TEnd outside the text.
+// kind returns the kind of token i, or lex.TEnd if i is out of range.
 func (r *sourceReader) kind(i int) lex.Kind {
 	if i < 0 || i >= len(r.tokens) {
 		return lex.TEnd
@@ -191,7 +193,8 @@ func unquote(literal []byte) (content []byte, exact bool) {
 
 var escapeReplacer = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\r`, "\r", `\t`, "\t", `\'`, "''")
 
-// readName records token i, an identifier or keyword, and its effect.
+// readName records the identifier or keyword at token i, and any side effect that it implies, such
+// as a changed setting.
 func (r *sourceReader) readName(i int) {
 	name, call := r.name(i), r.kind(i+1) == lex.TOpen
 	switch {
@@ -224,7 +227,8 @@ func (c *sourceFacts) addWord(word string, call bool) {
 	c.called[word] = called || call
 }
 
-// readKeyword records the effect of word i if it is a relevant keyword.
+// readKeyword records the side effect of the word at token i, if it is a keyword such as EXECUTE or
+// TEMP, or begins a command.
 func (r *sourceReader) readKeyword(i int, word string) {
 	switch previous := r.name(i - 1); {
 	case word == "execute" && r.isQueryTemplate(i+1):
@@ -304,7 +308,8 @@ func (r *sourceReader) readCommand(i int, word string) {
 	}
 }
 
-// endCommand pins the session if the command created a temporary object without ON COMMIT DROP.
+// endCommand is called at the end of each command. If the command created a temporary object
+// without ON COMMIT DROP, it records that the session must keep its server connection.
 func (r *sourceReader) endCommand() {
 	if r.temporary {
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinTemporary})

@@ -61,8 +61,8 @@ func (r *sourceReader) readSetConfig(open int) {
 	}
 }
 
-// recordSettings records that the named settings are changed. If ok is false they cannot be
-// restored on another connection, and the session is pinned.
+// recordSettings records that the code changes the named settings. If ok is false, the settings
+// cannot be restored on another connection, so the session must keep its server connection.
 func (r *sourceReader) recordSettings(names string, ok bool) {
 	if !ok {
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinSetting})

@@ -7,11 +7,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// queryTemplate is the effect of executing a template: a query whose text is constant except for
-// quoted identifiers and literals. After other dynamic SQL the proxy must query the server for
-// session state, which costs milliseconds. A template does not need that, because its commands and
-// functions are in the source and are analyzed like the rest. Its tables are not known, so it runs
-// on the leader, and the connection is reset for the next client as after any user code.
+// queryTemplate is the effect of a PL/pgSQL EXECUTE whose query text is constant except for quoted
+// identifiers and literals. Such a query's commands and functions are visible in the source, so the
+// proxy need not ask the server for the session state afterwards, which costs milliseconds after
+// other dynamic SQL. The query's tables are not known, so it runs on the leader. The connection is
+// reset for the next client, as after any user code.
 
 var queryTemplate = effect{reason: ReasonDynamic, userCode: true, nextval: true, unreplicated: true}
 

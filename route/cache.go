@@ -8,7 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// classCache caches the classes of statements by their shape, the text without literals. Clients
+// classCache caches the classification of statements, keyed by their text without literals. Clients
 // send the same few statements repeatedly with different numbers and strings. It is safe for
 // concurrent use.
 type classCache [classCacheSlots]struct {
@@ -36,7 +36,7 @@ var shapeSeed = maphash.MakeSeed()
 // shapeBuffers avoids zeroing a buffer on the stack for each statement.
 var shapeBuffers = sync.Pool{New: func() any { return new([maxCachedText]byte) }}
 
-// classify returns the class of sql, and the cache entry if the class came from the cache.
+// classify classifies sql, using the cache. On a cache hit it also returns the cache entry.
 // standard_conforming_strings must be on.
 func (k *classCache) classify(sql []byte, c *Catalog) (Class, *cachedClass) {
 	buf := shapeBuffers.Get().(*[maxCachedText]byte)
@@ -48,28 +48,34 @@ func (k *classCache) classify(sql []byte, c *Catalog) (Class, *cachedClass) {
 		return t.class, t
 	}
 	class, literal := classifyUncached(sql, true, c)
-	// Texts that differ only in their literals share a cache entry, but offsets after the first
-	// literal differ between them. So a class with such an offset is not cached.
+	// Statements that differ only in their literals share a cache entry, but their byte offsets
+	// differ after the first literal. So the result is not cached if its offset (Class.At) lies
+	// after the first literal.
 	if !literal && class.At <= first && slot.last.Swap(hash) == hash {
 		slot.text.Store(&cachedClass{shape: string(shape), class: class, simpleRead: Mere(shape, &class), fingerprint: FingerprintOf(sql, true)})
 	}
 	return class, nil
 }
 
-// KnowsMere reports whether the cache knows sql, ignoring its literals, to be a simple read (see
-// Mere). It assumes that standard_conforming_strings is on. It never parses sql, which must contain
-// no zero byte. The argument room is scratch space, and should be as long as sql.
+// KnowsMere reports whether sql, ignoring its literals, is cached as a simple read: a read that
+// neither uses nor leaves session state. It never parses sql, which must contain no zero byte. It
+// assumes that standard_conforming_strings is on. The second argument is a scratch buffer, which
+// should be as long as sql.
 func (c *Catalog) KnowsMere(sql, room []byte) bool {
 	return c.LookUpRead(sql, room) != nil
 }
 
-// LookUpRead is KnowsMere, but returns the cached class, or nil. The caller must not modify it.
+// LookUpRead returns the cached classification of sql if it is a read that neither uses nor leaves
+// session state, and otherwise nil. The caller must not modify the result. The arguments are as for
+// KnowsMere.
 func (c *Catalog) LookUpRead(sql, room []byte) *Class {
 	class, _ := c.IdentifyRead(sql, room)
 	return class
 }
 
-// IdentifyRead is LookUpRead, but also returns the Fingerprint of a read that it finds.
+// IdentifyRead returns the cached classification and the fingerprint of sql if it is a read that
+// neither uses nor leaves session state. Otherwise the class is nil. The arguments are as for
+// KnowsMere.
 func (c *Catalog) IdentifyRead(sql, room []byte) (*Class, Fingerprint) {
 	if c.cache == nil || len(sql) > maxCachedText {
 		return nil, Unparsable

@@ -9,41 +9,48 @@ import (
 	"unicode"
 )
 
-// Catalog describes the functions, relations, operators and types of one database by their effect
-// on a statement that names them. Names are unqualified, and each has the combined effect of all
-// objects with that name in any schema, so search_path does not matter. A Catalog is immutable and
-// safe for concurrent use.
+// Catalog describes the functions, relations, operators and types of one database: whether a
+// statement that uses them may run on a follower, and which session state it may leave. Names are
+// unqualified, and each name stands for all objects with that name in any schema, so search_path
+// does not matter. A Catalog is immutable and safe for concurrent use.
 //
 // A Catalog assumes that functions marked STABLE or IMMUTABLE write nothing, unless their source
 // shows otherwise or they are built-in functions of a later PostgreSQL release. It also assumes
 // that C functions that support indexes and types write nothing. A statement that names an object
-// newer than the Catalog is not a Read. A known name may have been redefined, so the Catalog must
-// be reloaded after DDL (Class.Schema), and periodically for DDL that bypasses the proxy.
+// newer than the Catalog is not classified as a read. A known name may have been redefined, so the
+// Catalog must be reloaded after DDL (Class.Schema), and periodically for DDL that bypasses the
+// proxy.
 //
-// Temporary objects are left out: only the session that created them sees them, and that session is
-// pinned.
+// Temporary objects are left out: only the session that created them sees them, and that session
+// keeps its server connection.
 type Catalog struct {
-	functions    map[string]effect
-	relations    map[string]effect
-	operators    map[string]effect
-	types        map[string]effect         // types whose values may run code, and tables that contain them (catalog_types.go)
-	columns      map[string]columnFunction // functions with an effect that can be called as value.name
-	typeNames    map[string]bool           // all type names, which cast when called like functions; true if built in
-	writeEffects map[string]effect         // effect of writing each relation, if any; the key "" is for event triggers
-	native       bool                      // some C functions may keep state in the server process
-	incomplete   bool                      // some definitions could not be read because of locks
+	functions map[string]effect
+	relations map[string]effect
+	operators map[string]effect
+	types     map[string]effect         // types whose values may run code, and tables that contain them (catalog_types.go)
+	columns   map[string]columnFunction // functions with side effects that can be called in column notation, as value.name
+	// all type names, because typename(x) is a cast and not a function call; the value is true for
+	// built-in types
+	typeNames map[string]bool
+	// side effects of writing each relation, such as those of its triggers; the key "" is for event
+	// triggers
+	writeEffects map[string]effect
+	native       bool // some C functions may keep state in the server process
+	incomplete   bool // some definitions could not be read because of locks
 	builtin      *Catalog
 	loadedNames  map[string]struct{} // relation names that were looked up; nil if all relations are loaded
 	tables       Tables              // ordinary tables, which may be read without being loaded
 	cache        *classCache         // classes of recently classified statements
-	origins      map[object]*origin  // why functions and relations prevent a read (cause.go)
+	origins      map[object]*origin  // why each function or relation keeps a read from running on a follower
 
-	id               uint64
-	everywhere       effect   // effect of user-defined code for built-in types; any expression may run such code
-	anyType          effect   // combined effect of all types
+	id uint64
+	// side effects of user-defined casts and operators on built-in types, which any expression may
+	// run
+	everywhere       effect
+	anyType          effect   // union of the side effects of all types' casts, constraints and operators
 	anyWriteRunsCode bool     // an assignment cast between built-in types has user code
-	libraryTypes     bool     // see HasLibraryTypes
-	settings         []string // see CustomSettings
+	libraryTypes     bool     // an extension defines a type in a loadable library
+	settings         []string // custom settings that functions, views, policies and defaults read or set
 }
 
 // columnFunction is a function that can be called like a column, as value.name.
@@ -104,7 +111,8 @@ func (c *Catalog) Clone() *Catalog {
 	return &clone
 }
 
-// ID identifies the content of a Catalog without keeping it in memory. It is 0 for nil.
+// ID returns a number that identifies this Catalog and its clones, so that callers can detect a
+// different catalog without keeping the old one in memory. It returns 0 for a nil Catalog.
 func (c *Catalog) ID() uint64 {
 	if c == nil {
 		return 0
@@ -130,7 +138,8 @@ func (c *Catalog) Native() bool { return c.native }
 // Those objects are assumed to do anything, and the Catalog should be reloaded soon.
 func (c *Catalog) Held() bool { return c.incomplete }
 
-// unknownEffect is the effect of an object whose definition could not be read.
+// unknownEffect holds the worst-case side effects, which are assumed for an object whose definition
+// could not be read.
 var unknownEffect = effect{reason: ReasonUnknownFunction, sets: AnySetting, nextval: true, userCode: true, hiddenReads: true}
 
 // The columns of CatalogQuery. The row's kind determines the meaning of the other columns.
@@ -147,16 +156,18 @@ const (
 // function to the functions and views that call it, and from a view to the functions that read it.
 type builder struct {
 	*Catalog
-	bodies           []source
-	writeSources     []source
-	queries          []definitionQuery // queries of views, policies and domains
-	links            [][]string        // catalog rows that link two objects, so that an effect of one applies to the other
-	columnCallable   map[string]bool   // functions that value.name may call, and whether the value may be a row
-	builtinFunctions []string          // names of the functions in pg_catalog
-	changedNames     []string          // the names whose effects changed, in order of the changes
+	bodies       []source
+	writeSources []source
+	queries      []definitionQuery // queries of views, policies and domains
+	links        [][]string        // catalog rows for dependencies, through which one object inherits another's side effects
+	// functions that can be called in column notation (value.name); true if the value may be a
+	// table row
+	columnCallable   map[string]bool
+	builtinFunctions []string // names of the functions in pg_catalog
+	changedNames     []string // the names whose effects changed, in order of the changes
 	changed          bool
 
-	conversions   map[string]effect // for each type, the effect of converting a value to it
+	conversions   map[string]effect // for each type, the side effects of converting a value to it
 	sources       map[string][]body // the sources of all functions with each name
 	withoutSource map[string]bool   // function names for which at least one overload has no source
 }
@@ -167,7 +178,9 @@ type definitionQuery struct {
 	lower         string // the query's text in lower case
 	usesStartTime bool
 	calls         []string
-	seen          int // length of builder.changedNames at the last classification; 0 before the first
+	// how many name changes had been recorded when this query was last classified; 0 if it never
+	// was
+	seen int
 }
 
 // source is the code of a function and its argument defaults, or the code that runs when a relation
@@ -203,7 +216,8 @@ func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
 	return b, nil
 }
 
-// build propagates all effects and returns the finished Catalog.
+// build propagates side effects between dependent objects until nothing changes, and returns the
+// finished Catalog.
 func (b *builder) build() *Catalog {
 	for b.changed = true; b.changed; {
 		b.changed = false
@@ -227,7 +241,8 @@ func (b *builder) build() *Catalog {
 
 // addRow parses one row of CatalogQuery.
 func (b *builder) addRow(row []string) error {
-	if row[colMark] == "held" { // a view, policy or write effect that a lock made unreadable
+	// a lock kept a definition, such as that of a view, policy, rule or default, from being read
+	if row[colMark] == "held" {
 		b.addWriteEffect(row[colName], unknownEffect)
 		if row[colKind] != "fires" {
 			b.mergeEffectWithReason(b.relations, row[colName], unknownEffect, ReasonRelation)
@@ -237,13 +252,15 @@ func (b *builder) addRow(row []string) error {
 	switch row[colKind] {
 	case "function":
 		b.addFunction(row)
-	case "keyword": // a keyword of the server; one that is not listed here stays an unknown function
+	case "keyword": // an SQL keyword that looks like a function; unlisted keywords count as unknown functions
 		if e, ok := grammarFunctions[row[colName]]; ok {
 			b.mergeEffect(b.functions, row[colName], e)
 		} else if e, ok := grammarFunctionsSince16[row[colName]]; ok {
 			b.mergeEffect(b.functions, row[colName], e)
 		}
-	case "relation": // mark column: why only the leader can read the relation, if so; detail column: "n" if writes may call nextval
+	// colMark is not empty if only the leader can read the relation, and says why; colDetail is "n"
+	// if a write may call nextval
+	case "relation":
 		e := noEffect
 		e.nextval = row[colDetail] != ""
 		if row[colMark] != "" {
@@ -251,7 +268,7 @@ func (b *builder) addRow(row []string) error {
 			b.recordRelationOrigin(row[colName], row[colMark])
 		}
 		b.mergeEffect(b.relations, row[colName], e)
-	case "view", "policy", "domain": // the text column is a query
+	case "view", "policy", "domain": // row[colText] is the object's defining query
 		body := readBody(row[colText])
 		b.queries = append(b.queries, definitionQuery{row: row, lower: strings.ToLower(row[colText]), usesStartTime: body.code.effect.timed, calls: body.code.calls})
 		if row[colKind] == "view" { // a write to the view may reach its base tables
@@ -260,10 +277,10 @@ func (b *builder) addRow(row []string) error {
 	case "operator":
 		b.mergeEffect(b.operators, row[colName], noEffect)
 		b.links = append(b.links, row)
-	case "type": // detail: "b" for a built-in type, "l" for a type from a library
+	case "type": // row[colDetail] is "b" for a built-in type, "l" for a type from a library
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
-	case "fires": // the text column holds code that runs when the relation is written
+	case "fires": // row[colText] is code that runs when the relation is written
 		b.writeSources = append(b.writeSources, source{name: row[colName], body: readBody(strings.TrimPrefix(row[colText], "CREATE RULE "))})
 	case "held":
 		b.Catalog.incomplete = true
@@ -275,8 +292,8 @@ func (b *builder) addRow(row []string) error {
 	return nil
 }
 
-// volatilityEffect returns the effect of a provolatile value: the given reason for VOLATILE, and no
-// effect otherwise.
+// volatilityEffect converts a pg_proc.provolatile value to an effect. A VOLATILE function keeps a
+// statement off the followers, for the given reason. Other functions are harmless.
 func volatilityEffect(volatility string, reason Reason) effect {
 	if volatility == "v" {
 		return effect{reason: reason}
@@ -340,7 +357,8 @@ func (b *builder) addFunction(row []string) {
 	}
 }
 
-// builtinEffect returns the effect of a function of pg_catalog.
+// builtinEffect returns how a call of the given pg_catalog function affects routing and session
+// state.
 func builtinEffect(function, volatility string) effect {
 	e, ok := effectOverride(function)
 	if !ok {
@@ -356,8 +374,8 @@ func builtinEffect(function, volatility string) effect {
 	return e
 }
 
-// mergeEffect merges e into the effect stored for the given name in the map, and records whether
-// the stored effect changed.
+// mergeEffect adds the side effects in e to the map entry for the given name. If that changes the
+// entry, it records that another round of propagation is needed.
 func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
 	old, ok := table[name]
 	joined := e
@@ -372,9 +390,9 @@ func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
 }
 
 // isUpToDate reports whether classifying the query q again would give the same result. That is so
-// if its text contains no name whose effect has changed since the last classification. A changed
-// name that can be spelled in several ways is assumed to appear in every text. A domain is never up
-// to date, because it also depends on the sources of its functions.
+// if its text mentions no object whose side effects have changed since the last classification. An
+// object whose name has special characters is assumed to be mentioned in every text. A domain's
+// query is never up to date, because it also depends on the source code of its functions.
 func (b *builder) isUpToDate(q *definitionQuery) bool {
 	if q.seen == 0 || q.row[colKind] == "domain" || strings.Contains(q.lower, `\`) {
 		return false
@@ -389,7 +407,8 @@ func isWordOnly(name string) bool {
 	return !strings.ContainsFunc(name, func(c rune) bool { return c != '_' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
 }
 
-// propagateEffectsOnce propagates every effect by one step.
+// propagateEffectsOnce makes one pass over all objects, and adds to each the side effects of the
+// objects that it uses directly.
 func (b *builder) propagateEffectsOnce() {
 	for _, source := range b.bodies {
 		e := b.effectOfSource(source)
@@ -429,8 +448,8 @@ func (b *builder) propagateEffectsOnce() {
 	}
 }
 
-// mergeEffectWithReason is like mergeEffect, but if e keeps a statement from being a read, it uses r as
-// the reason.
+// mergeEffectWithReason adds the side effects in e to the map entry for the given name. If e keeps
+// a statement from running on a follower, r is stored as the reason for that.
 func (b *builder) mergeEffectWithReason(table map[string]effect, name string, e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
@@ -440,9 +459,10 @@ func (b *builder) mergeEffectWithReason(table map[string]effect, name string, e 
 	}
 }
 
-// addWriteEffect records an effect that writing the relation has on the session.
+// addWriteEffect records side effects on the session that a write to the relation can have, for
+// example through a trigger.
 func (b *builder) addWriteEffect(relation string, e effect) {
-	e.reason, e.timed, e.unreplicated, e.hiddenReads = ReasonRead, false, false, false // these matter only for routing reads
+	e.reason, e.timed, e.unreplicated, e.hiddenReads = ReasonRead, false, false, false // clear the fields that matter only for routing reads
 	if e != noEffect {
 		b.mergeEffect(b.writeEffects, relation, e)
 	}
@@ -497,7 +517,8 @@ func (c *Catalog) effectOfCommands(found *sourceFacts, readOnly bool) effect {
 	return e
 }
 
-// propagateLink propagates an effect along one row that links two objects.
+// propagateLink copies side effects from one object to another that depends on it, as described by
+// one catalog row.
 func (b *builder) propagateLink(row []string) {
 	switch row[colKind] {
 	case "inherits": // reading or writing a parent reads or writes its children
@@ -522,7 +543,8 @@ func (e effect) orNoEffect() effect {
 	return e
 }
 
-// finish fills in the fields that are derived from the final effects.
+// finish fills in the Catalog's derived fields, such as the list of custom settings, once
+// propagation has ended.
 func (b *builder) finish() {
 	b.operators["!="] = b.operators["<>"] // PostgreSQL's scanner converts != to <>
 	for name, ofRow := range b.columnCallable {

@@ -51,11 +51,11 @@ func RelationsQuery(names []string) string {
 // everyRelation is the condition in catalog.sql that RelationsQuery replaces with a list of names.
 const everyRelation = "WHERE true"
 
-// NewPart builds a partial Catalog, which has only the relations named in the set asked. Its input
-// is the rows of FunctionsQuery and of RelationsQuery for those names, and the result of
-// TablesQuery. If function sources, views, defaults and so on may name further relations, it
-// returns their names instead of a Catalog. The caller must then fetch those relations and call
-// NewPart again.
+// NewPart builds a partial Catalog, which has only the relations whose names are in the given set.
+// Its input is the rows of FunctionsQuery and of RelationsQuery for those names, and the result of
+// TablesQuery. If function sources, views or defaults may refer to further relations, it returns
+// their names instead of a Catalog. The caller must then fetch those relations and call NewPart
+// again.
 func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Catalog, more []string, err error) {
 	b, err := newBuilder(rows, asked)
 	if err != nil {
@@ -73,7 +73,8 @@ func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Cata
 // from running on a follower.
 func (c *Catalog) Odd() bool { return c.anyType.reason != ReasonRead }
 
-// missingRelations returns the names in the rows that may be relations and have not been loaded.
+// missingRelations returns the names that function sources, views and dependencies mention, and
+// that may be relations that have not been loaded yet.
 func (b *builder) missingRelations() (names []string) {
 	seen := make(map[string]struct{})
 	mention := func(name string) {
@@ -123,7 +124,8 @@ func (c *Catalog) isUnloaded(name string) bool {
 // loaded. Names that do not fit are reported after the first ones have been loaded.
 const maxUnseen = 4 << 10
 
-// recordUnloadedRelation adds name to Class.Unseen if a partial Catalog has not looked it up.
+// recordUnloadedRelation adds name to the statement's list of relations that must still be loaded
+// (Class.Unseen), if the Catalog is partial and has not looked that name up.
 func (w *walker) recordUnloadedRelation(name []byte) {
 	if w.cat.loadedNames == nil || len(name) == 0 || len(w.class.Unseen) > maxUnseen {
 		return
@@ -133,7 +135,8 @@ func (w *walker) recordUnloadedRelation(name []byte) {
 	}
 }
 
-// UnseenNames iterates over the names in c.Unseen.
+// UnseenNames iterates over the relations that the statement uses and that a partial Catalog has
+// not loaded yet.
 func (c *Class) UnseenNames() func(yield func(string) bool) {
 	return strings.FieldsFuncSeq(c.Unseen, func(r rune) bool { return r == 0 })
 }

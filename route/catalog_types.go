@@ -7,12 +7,13 @@ import (
 )
 
 // PostgreSQL calls some functions that a statement does not name: domain constraints, casts, the
-// operators behind IN, CASE and ORDER BY, and support functions of operator classes. Each is called
-// only for values of certain types. Its effect is therefore recorded under the name of that type, and
-// passed on to whatever can bring such a value into a statement: tables and types that contain the
-// type, and functions and operators that return it.
+// operators that implement IN, CASE and ORDER BY, and support functions of operator classes. Each
+// is called only for values of certain types. Its side effects are therefore recorded under the
+// name of that type. They are also attributed to the tables and types that contain the type, and to
+// the functions and operators that return it.
 //
-// Code for built-in types can run in any statement. Its effect is Catalog.everywhere.
+// Such code for built-in types can run in any statement, so its side effects are stored separately,
+// in Catalog.everywhere.
 
 // typeAliases are the words that the grammar accepts for built-in types.
 var typeAliases = map[string]string{
@@ -24,14 +25,19 @@ var typeAliases = map[string]string{
 // convertByArgument are the functions that convert to a type whose name or OID is an argument.
 var convertByArgument = []string{"pg_input_is_valid", "pg_input_error_info", "array_in", "record_in", "domain_in", "range_in", "multirange_in"}
 
-// propagateTypeEffect propagates an effect along one row of catalog_types.sql.
+// propagateTypeEffect copies side effects between a type and a function, operator or other type, as
+// described by one result row of catalog_types.sql.
 func (b *builder) propagateTypeEffect(row []string) {
 	switch row[colKind] {
-	case "carries": // the name column is a type; the mark and detail columns are the volatility and name of a function
+	// values of the type in colName may implicitly call the function in colDetail, whose volatility
+	// is in colMark
+	case "carries":
 		b.addTypeEffect(row[colName], b.effectOfCall(row))
-	case "cast": // the name column is the target type; the text column is castcontext, plus "b" if the type is built in
+	// colName is the target type; colText is pg_cast.castcontext, followed by "b" if the type is
+	// built in
+	case "cast":
 		b.propagateCastEffect(row)
-	case "operator": // the text column says why the operator is used implicitly, if it is
+	case "operator": // row[colText] is not empty if the operator may be used implicitly
 		e := b.effectOfCall(row)
 		if _, builtin := fallbackCatalog.operators[row[colName]]; builtin || row[colText] != "" {
 			e = b.refineEffectFromSource(row[colDetail], e)
@@ -42,18 +48,18 @@ func (b *builder) propagateTypeEffect(row []string) {
 		}
 	case "support": // a support function of an operator class, called to sort, group and compare
 		b.addGlobalEffect(b.refineEffectFromSource(row[colDetail], b.effectOfCall(row)), ReasonOperator)
-	case "uses": // the type in the name column contains the type in the detail column
+	case "uses": // the type row[colName] contains the type row[colDetail]
 		b.addTypeEffect(row[colName], b.types[row[colDetail]].orNoEffect())
 		b.mergeEffectWithReason(b.conversions, row[colName], b.conversions[row[colDetail]].orNoEffect(), ReasonType)
 		if b.Has(row[colName]) { // a view, a rule or a foreign key may write the table
 			b.addWriteEffect(row[colName], b.types[row[colName]].orNoEffect())
 		}
-	case "signature": // a function takes or returns the type in the detail column
+	case "signature": // a function takes or returns the type row[colDetail]
 		b.mergeEffectWithReason(b.functions, row[colName], b.effectOfTypeUse(row), ReasonType)
 		if b.functions[row[colName]].userCode && b.types[row[colDetail]].hiddenReads { // the function's source may operate on the argument
 			b.mergeEffect(b.functions, row[colName], hiddenReads)
 		}
-	case "operand": // an operator takes or returns the type in the detail column
+	case "operand": // an operator takes or returns the type row[colDetail]
 		b.mergeEffectWithReason(b.operators, row[colName], b.effectOfTypeUse(row), ReasonOperator)
 	}
 }
@@ -75,8 +81,9 @@ func (b *builder) propagateCastEffect(row []string) {
 	}
 }
 
-// effectOfTypeUse returns the effect on a function or operator of taking or returning the row's type.
-// It includes the effect of converting an argument to that type.
+// effectOfTypeUse returns the side effects that a function or operator inherits from the type in
+// the catalog row. For an argument type, these are the side effects of converting a value to that
+// type.
 func (b *builder) effectOfTypeUse(row []string) effect {
 	if row[colText] == "result" {
 		return b.types[row[colDetail]].orNoEffect()
@@ -84,8 +91,9 @@ func (b *builder) effectOfTypeUse(row []string) effect {
 	return b.conversions[row[colDetail]].orNoEffect()
 }
 
-// effectOfCall returns the effect of the function that implements a cast, an operator or an
-// operator class. If that function is trusted like a built-in one, the row names no function.
+// effectOfCall returns the side effects of the function that implements the cast, operator or
+// operator class in a catalog row. The row omits the function's name if the function is trusted
+// like a built-in one.
 func (b *builder) effectOfCall(row []string) effect {
 	e := volatilityEffect(row[colMark], ReasonVolatile).merge(b.functions[row[colDetail]].orNoEffect())
 	e.userCode = e.userCode || row[colMark] == "v"
@@ -98,10 +106,10 @@ func (b *builder) effectOfCall(row []string) effect {
 var writingWords = strings.Fields(`insert update delete merge truncate copy lock share notify call do grant revoke comment
 	security refresh reindex cluster analyze analyse vacuum checkpoint import reassign`)
 
-// refineEffectFromSource takes e, the effect of a function that unrelated statements may appear to call,
-// and removes the effect of VOLATILE if the function's source shows no write. VOLATILE is the
-// default, so it says little. The source must have no exception handler, because a handler could
-// hide that a follower has refused a write.
+// refineEffectFromSource returns e, the effect of a function, but ignores the function's VOLATILE
+// marking if its source shows no write. It is used for functions that almost any statement might
+// call implicitly. VOLATILE is the default, so it says little. A source with an exception handler
+// does not qualify, because the handler could hide that a follower has refused a write.
 func (b *builder) refineEffectFromSource(function string, e effect) effect {
 	if e.reason != ReasonVolatile || b.sources[function] == nil || b.withoutSource[function] {
 		return e
@@ -116,12 +124,12 @@ func (b *builder) refineEffectFromSource(function string, e effect) effect {
 	return e
 }
 
-// refinedCatalog returns a Catalog that has only the given functions, with their effects from
-// refineEffectFromSource.
+// refinedCatalog returns a copy of the Catalog that has only the given functions. In the copy, a
+// VOLATILE function counts as a read if its source shows no write.
 func (b *builder) refinedCatalog(functions []string) *Catalog {
 	c := *b.Catalog
 	c.functions = make(map[string]effect)
-	for _, function := range append([]string{"set_config"}, functions...) { // sourceFacts.calls omits set_config
+	for _, function := range append([]string{"set_config"}, functions...) { // add set_config, which the analysis of source code does not list as a call
 		if e, ok := b.functions[function]; ok {
 			c.functions[function] = b.refineEffectFromSource(function, e)
 		}
@@ -129,7 +137,7 @@ func (b *builder) refinedCatalog(functions []string) *Catalog {
 	return &c
 }
 
-// addTypeEffect records an effect that a value of the type may have.
+// addTypeEffect records side effects that a statement may have when it uses a value of the type.
 func (b *builder) addTypeEffect(typ string, e effect) {
 	b.mergeEffectWithReason(b.types, typ, e, ReasonType)
 }
@@ -148,13 +156,13 @@ func (b *builder) addGlobalEffect(e effect, r Reason) {
 	e = b.everywhere.merge(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, hiddenReads: e.hiddenReads})
 	if e != b.everywhere {
 		b.everywhere = e
-		b.changedNames = append(b.changedNames, "") // recording the empty name as changed forces every query to be classified again
+		b.changedNames = append(b.changedNames, "") // the empty name forces every view, policy and domain to be classified again
 		b.changed = true
 	}
 }
 
-// propagateImplicitTypeEffects combines the effects of all types, and gives the result to the functions that
-// take a type as an argument.
+// propagateImplicitTypeEffects combines the side effects of all types. It attributes the result to
+// functions such as pg_input_is_valid, which convert to a type that is chosen by an argument.
 func (b *builder) propagateImplicitTypeEffects() {
 	for _, e := range b.types {
 		b.anyType = b.anyType.merge(e)
@@ -169,10 +177,10 @@ func (b *builder) propagateImplicitTypeEffects() {
 // firstUserOID is FirstNormalObjectId in access/transam.h.
 const firstUserOID = 16384
 
-// ApplyParameterTypes adds to the class of a prepared statement the effects of the parameter types
-// that its Parse message declares. The types argument is the rest of that message after the SQL
-// text. The Catalog does not know OIDs, so any user-defined type is assumed to have the effects of
-// all types.
+// ApplyParameterTypes updates the classification of a prepared statement with the side effects of
+// the parameter types that its Parse message declares. The second argument is the rest of that
+// message after the SQL text. The Catalog does not know type OIDs, so a user-defined type is
+// assumed to have the side effects of all types together.
 func (c *Catalog) ApplyParameterTypes(class *Class, types []byte) {
 	if !c.HasCodeForParameters(types) {
 		return
@@ -186,7 +194,8 @@ func (c *Catalog) ApplyParameterTypes(class *Class, types []byte) {
 	}
 }
 
-// HasCodeForParameters reports whether ApplyParameterTypes may change a class.
+// HasCodeForParameters reports whether the parameter types of a Parse message may run user-defined
+// code, such as a domain constraint. If not, ApplyParameterTypes has no effect.
 func (c *Catalog) HasCodeForParameters(types []byte) bool {
 	if c == nil || len(c.types) == 0 || len(types) < 2 {
 		return false

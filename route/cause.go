@@ -7,18 +7,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// Cause explains to a person why a statement is not a Read. It has no influence on routing.
+// Cause explains to a person why a statement cannot run on a follower. It has no influence on
+// routing.
 type Cause struct {
-	// Text names the first obstacle, such as "view mine uses volatile function tenant_id". It
-	// contains no literal of the statement.
+	// Text names the first construct that keeps the statement on the leader, such as "view
+	// orders_view uses volatile function tenant_id". It contains no literal of the statement.
 	Text string
-	// Remedy gives the commands that would remove all obstacles. It is empty if there are none.
+	// Remedy gives the SQL commands that would let the statement run on a follower. It is empty if
+	// there are no such commands.
 	Remedy string
 	// OnlyReads means that the statement is a query, and that nothing it uses is known to write.
 	OnlyReads bool
 }
 
-// FindCause returns the reason why sql is a Write, or nil if it is of another Kind. The arguments
+// FindCause explains why sql is classified as a write, and returns nil if it is not. The arguments
 // are as for [Classify]. It is much slower than Classify.
 func FindCause(sql []byte, conforming bool, c *Catalog) *Cause {
 	if c == nil {
@@ -51,31 +53,34 @@ const (
 	operatorObject
 )
 
-// obstacle is one construct that prevents a read on a follower.
+// obstacle is a function, relation, operator or SQL construct that keeps a statement from running
+// on a follower.
 type obstacle struct {
 	object
 	reason Reason
 }
 
-// origin records why a function or relation prevents a read on a follower.
+// origin records why a function or relation keeps the statements that use it from running on a
+// follower.
 type origin struct {
-	what      string     // such as "view" or "volatile function"
-	uses      []obstacle // the obstacles in its definition
-	command   string     // the command that removes the object's own obstacle, with %s for its name
-	permanent bool       // no command removes the object's own obstacle
-	writes    bool       // its source has a command that writes
+	what      string     // the kind of object, such as "view" or "volatile function"
+	uses      []obstacle // the constructs in the object's definition that require the leader
+	command   string     // SQL that would make the object usable on a follower, with %s for its name
+	permanent bool       // no SQL command can make the object usable on a follower
+	writes    bool       // the function's source has a command that writes
 }
 
 const (
-	maxObstacles  = 32 // per statement or definition
-	maxCauseDepth = 4  // number of objects that Cause.Text names
-	maxRemedies   = 8  // number of commands in Cause.Remedy
+	maxObstacles  = 32 // most constructs requiring the leader that are listed for one statement
+	maxCauseDepth = 4  // maximum number of nested objects that an explanation names
+	maxRemedies   = 8  // maximum number of SQL commands that an explanation suggests
 
 	markStable = "ALTER FUNCTION %s STABLE"
 	setLogged  = "ALTER TABLE %s SET LOGGED"
 )
 
-// findObstacles classifies sql and returns its distinct obstacles in order.
+// findObstacles classifies sql, and returns the distinct constructs that keep it from running on a
+// follower, in order of appearance.
 func (c *Catalog) findObstacles(sql []byte, conforming, definitionText bool) (class Class, obstacles []obstacle) {
 	w := walkerPool.Get().(*walker)
 	w.lex, w.cat, w.definitionText, w.obstacles = lex.Lexer{Src: sql, Conforming: conforming}, c, definitionText, &obstacles
@@ -85,7 +90,7 @@ func (c *Catalog) findObstacles(sql []byte, conforming, definitionText bool) (cl
 	return class, obstacles
 }
 
-// recordObstacle records that the token t prevents a read.
+// recordObstacle records that the token t keeps the statement from running on a follower.
 func (w *walker) recordObstacle(t lex.Token, r Reason) {
 	o := obstacle{reason: r}
 	switch {
@@ -103,7 +108,8 @@ func (w *walker) recordObstacle(t lex.Token, r Reason) {
 	*w.obstacles = addObstacle(*w.obstacles, o)
 }
 
-// addObstacle appends o to list if it is new. A full list ends with an obstacle that has no remedy.
+// addObstacle appends o to list unless it is already there. If the list is full, it appends a
+// generic entry instead, for which no fix is suggested.
 func addObstacle(list []obstacle, o obstacle) []obstacle {
 	if len(list) >= maxObstacles {
 		o = obstacle{reason: ReasonUnreadable}
@@ -114,7 +120,8 @@ func addObstacle(list []obstacle, o obstacle) []obstacle {
 	return append(list, o)
 }
 
-// describe names an obstacle and what it uses, up to depth objects.
+// describe returns a text that explains why o requires the leader, such as "view v uses volatile
+// function f". The text names at most depth objects.
 func (c *Catalog) describe(o obstacle, depth int) string {
 	name := quoteName(o.name)
 	if from := c.origins[o.object]; from != nil {
@@ -151,14 +158,15 @@ func quoteName(name string) string {
 	return `"` + strings.ReplaceAll(name, `"`, `""`) + `"`
 }
 
-// remedySearch visits all obstacles of a statement, including those inside functions and views.
+// remedySearch collects the SQL commands that would let a statement run on a follower. It also
+// looks inside the functions and views that the statement uses.
 type remedySearch struct {
 	catalog   *Catalog
 	seen      map[object]bool
 	commands  []string
-	stable    bool // a command marks a function STABLE
-	permanent bool // some obstacle has no remedy
-	writes    bool // some obstacle is known to write, or is a command other than a query
+	stable    bool // one of the suggested commands marks a function STABLE
+	permanent bool // the statement uses something that no command can make usable on a follower
+	writes    bool // the statement may write, or is a command other than a query
 }
 
 func (s *remedySearch) visit(obstacles []obstacle) {
@@ -182,8 +190,9 @@ func (s *remedySearch) visit(obstacles []obstacle) {
 	}
 }
 
-// onlyReads reports whether an obstacle without an origin leaves its statement a plain query. A
-// volatile function without an origin is built in or compiled, like nextval, and may well write.
+// onlyReads reports whether o requires the leader but does not write. It is used for constructs
+// whose definition was not analyzed. It is false for a volatile function, which is then built in or
+// compiled, like nextval, and may well write.
 func (o obstacle) onlyReads() bool {
 	switch o.reason {
 	case ReasonRelation, ReasonUnknownRelation, ReasonOperator, ReasonType:
@@ -203,7 +212,7 @@ func (s *remedySearch) remedy() string {
 	return text
 }
 
-// recordOrigins fills Catalog.origins from the final effects.
+// recordOrigins records, for each function and relation that requires the leader, why it does.
 func (b *builder) recordOrigins() {
 	for _, s := range b.bodies {
 		if b.functions[s.name].reason != ReasonRead {
@@ -232,7 +241,8 @@ func (b *builder) recordOrigins() {
 	}
 }
 
-// recordRelationOrigin records a relation that only the leader can read. mark is from CatalogQuery.
+// recordRelationOrigin records why only the leader can read a relation. The mark argument is the
+// reason, such as "unlogged", "foreign" or "sequence".
 func (b *builder) recordRelationOrigin(name, mark string) {
 	what := mark + " table"
 	if mark == "sequence" {
@@ -265,7 +275,7 @@ func (b *builder) recordFunctionOrigin(s source) {
 		}
 	}
 	for _, call := range s.code.calls {
-		if _, varies := harmlessVolatile[call]; varies && !s.readOnly { // STABLE would be untrue of a function that calls random()
+		if _, varies := harmlessVolatile[call]; varies && !s.readOnly { // a function that calls random() or the like must not be marked STABLE
 			from.permanent = true
 		}
 		if e := b.functions[call].orNoEffect(); e.reason != ReasonRead && call != s.name {
@@ -277,7 +287,8 @@ func (b *builder) recordFunctionOrigin(s source) {
 	}
 }
 
-// originOf returns the origin of o, creating it if necessary.
+// originOf returns the record of why the object o requires the leader, and creates the record if
+// necessary.
 func (b *builder) originOf(o object, what string) *origin {
 	if b.origins[o] == nil {
 		b.origins[o] = &origin{what: what}

@@ -29,14 +29,15 @@ func (k Kind) String() string {
 // Reason says why a statement has its Kind.
 type Reason uint8
 
-// The reasons. For a Write, the reason names the first construct that is not provably a read.
+// The reasons for a statement's classification. For a statement that runs on the leader, the reason
+// names the first construct that is not provably a read.
 const (
 	ReasonUnreadable      Reason = iota // the statement is invalid or could not be parsed
 	ReasonRead                          // the statement only reads
 	ReasonEmpty                         // no statement
 	ReasonTransaction                   // transaction control
 	ReasonSavepoint                     // SAVEPOINT, RELEASE and ROLLBACK TO
-	ReasonCursor                        // a command on a cursor; for DECLARE, a cursor over a read
+	ReasonCursor                        // FETCH, MOVE, CLOSE, or DECLARE of a cursor for a read-only query
 	ReasonOwn                           // SHOW of a proxy variable
 	ReasonMultiple                      // several statements in one string
 	ReasonDML                           // INSERT, UPDATE, DELETE, MERGE
@@ -83,11 +84,12 @@ const (
 	PinBackend                   // the session has opened a connection from inside the server (dblink)
 	PinUnread                    // the statement could not be parsed, so it may have left any state
 	PinMode                      // the pool mode keeps the connection, regardless of statements
-	// the values of currval and lastval; package session adds this pin, if needed, for statements
-	// that may call nextval
+	// PinSequence keeps the connection for the values of currval and lastval. Package session sets
+	// it, if needed, after statements that may call nextval.
 	PinSequence
-	PinIdentity   // the client has learned the server's process ID
-	PinDefinition // the state that a statement left is not known yet, because the catalog has changed
+	PinIdentity // the client has learned the server's process ID
+	// the catalog has changed, so it is not yet known which session state a statement left
+	PinDefinition
 
 	PinNone Pin = 0
 )
@@ -110,8 +112,8 @@ func (p Pin) String() string {
 	return strings.Join(names, ", ")
 }
 
-// Reset says which session state a statement removes. For a string of several statements, it is the
-// widest of their resets.
+// Reset says which session state a statement removes. If a query string has several statements, it
+// describes the one that removes the most.
 type Reset uint8
 
 // The kinds of reset, from narrowest to widest.
@@ -119,7 +121,7 @@ const (
 	ResetNone          Reset = iota
 	ResetSettings            // RESET of the setting in Class.Name, or RESET ALL if that is empty
 	ResetDeallocate          // DEALLOCATE of the statement in Class.Name
-	ResetDeallocateAll       // DEALLOCATE ALL, or several DEALLOCATE in one string
+	ResetDeallocateAll       // DEALLOCATE ALL, or several DEALLOCATE statements in one query string
 	ResetDiscardAll          // DISCARD ALL
 )
 
@@ -131,7 +133,8 @@ func (r Reset) String() string {
 // to by their names on the server.
 type Prepared uint8
 
-// The uses of prepared statements. In a string of several statements, any use becomes PreparedAny.
+// The ways in which a statement can use prepared statements. In a query string with several
+// statements, any use is reported as PreparedAny.
 const (
 	PreparedNone       Prepared = iota
 	PreparedEnds                // deallocates all prepared statements
@@ -149,7 +152,8 @@ type Savepoint uint8
 
 // The savepoint commands. Class.Name is the name of the savepoint.
 const (
-	// not a savepoint command; also used if the command is invalid or one of several statements
+	// SavepointNone means that the statement is not a savepoint command, is invalid, or shares its
+	// query string with other statements.
 	SavepointNone     Savepoint = iota
 	SavepointDefine             // SAVEPOINT
 	SavepointRelease            // RELEASE
@@ -160,33 +164,38 @@ func (s Savepoint) String() string {
 	return [...]string{"", "define", "release", "rollback"}[s]
 }
 
-// Class is the result of Classify. A new field needs a rule in Join.
+// Class describes a query string: where it may run, and which session state it may use or change.
+// When adding a field, also update the function Join, which combines two classes.
 type Class struct {
 	Kind   Kind
 	Reason Reason
 	Pin    Pin  // session state that the statement may create
 	Frees  Pin  // existing session state that the statement may remove
 	CopyIn bool // the statement may put the server into copy-in mode
-	Bare   bool // SHOW, LOCK, LISTEN and the like, which have no expression that could call a function
+	// the statement has no expression that could call a function, as with SHOW, LOCK and LISTEN
+	Bare   bool
 	Plain  bool // BEGIN of a read-write transaction that asks for no isolation level above READ COMMITTED
 	Opens  bool // DECLARE of a cursor
-	Listen bool // only LISTEN and UNLISTEN
+	Listen bool // the query string has only LISTEN and UNLISTEN statements
 	Chain  bool // COMMIT or ROLLBACK ... AND CHAIN
-	Multi  bool // the string has several statements
+	Multi  bool // the query string has several statements
 	Schema bool // DDL that may change the Catalog
 	Drop   bool // DDL that may remove objects from the Catalog, but changes no others
 	Native bool // the statement may define C functions
-	Local  bool // SET LOCAL of the setting in Name, or set_config(..., true) of a custom setting
-	Reset  Reset
-	// Sets lists the settings that may be changed beyond the end of the transaction: in lower case,
-	// sorted and separated by spaces. AllSettings stands for RESET ALL, and AnySetting means that
-	// the list may be incomplete.
+	// the statement changes a setting for the current transaction only: SET LOCAL, or
+	// set_config(..., true) of a custom setting
+	Local bool
+	Reset Reset
+	// Sets lists the settings that the statement may change beyond the end of the transaction. The
+	// names are in lower case, sorted and separated by spaces. The entry "all" (AllSettings) stands
+	// for RESET ALL, and "?" (AnySetting) means that the list may be incomplete.
 	Sets string
-	// Reads lists the custom settings that the statement reads, in the same form as Sets.
+	// Reads lists the custom settings that the statement reads: in lower case, sorted and separated
+	// by spaces.
 	Reads string
 	// Empties names the database that must have no other connections: the target of DROP DATABASE
-	// or ALTER DATABASE, or the template of CREATE DATABASE. The field Copies is set in the last
-	// case.
+	// or ALTER DATABASE, or the template of CREATE DATABASE. For CREATE DATABASE, the field Copies
+	// is true as well.
 	Empties string
 	Copies  bool
 	// Owns lists the proxy variables that the statement sets, in order. Each is a zero byte
@@ -200,7 +209,7 @@ type Class struct {
 
 	Prepared Prepared
 	Currval  bool // the statement may call currval or lastval
-	Timed    bool // a function or view that the statement names may use the transaction's start time; see also Timely
+	Timed    bool // a function or view that the statement uses may read the transaction's start time
 	Nextval  bool // the statement may call nextval, perhaps through a default or a trigger
 	// Unseen lists the relations that the statement uses and that a partial Catalog has not loaded,
 	// each preceded by a zero byte. Such a statement may leave any session state.
@@ -221,13 +230,13 @@ type Class struct {
 	// Ends means that the text has several statements, one of which may end the transaction. See
 	// MayEndTransaction.
 	Ends bool
-	// SetsOnly means that the statement would be a Read except for its calls of set_config.
+	// SetsOnly means that the statement would be a plain read if it did not call set_config.
 	SetsOnly bool
 
 	Savepoint Savepoint
 	Footprint Footprint
 
-	At int // byte offset of the token that determined Reason
+	At int // byte offset of the token that determined the classification
 
 	// Name is set only for a single statement. For SET, RESET and a transaction-local set_config,
 	// it is the setting's name in lower case. For SHOW of a proxy variable (Kind Own), it is the
@@ -268,8 +277,9 @@ func (c *Class) MayEndTransaction() bool {
 // leave any session state.
 func (c *Class) Unknown() bool { return strings.Contains(c.Sets, AnySetting) }
 
-// Mere reports whether sql, whose class is c, is a simple read: it neither uses session state nor
-// is known to leave any, and it does not mention the proxy. It may run user code.
+// Mere reports whether sql, classified as c, is a simple read: it neither uses session state nor is
+// known to leave any, and its text does not contain "lsnproxy". A simple read may still run
+// user-defined code.
 func Mere(sql []byte, c *Class) bool {
 	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, UserCode: c.UserCode, Footprint: c.Footprint, At: c.At} && !mentionsProxy(sql)
 }

@@ -27,7 +27,8 @@ func Classify(sql []byte, conforming bool, c *Catalog) Class {
 	return class
 }
 
-// Identify is Classify, but also returns the statement's Fingerprint. Both are cached together.
+// Identify classifies sql like Classify, and also returns the statement's fingerprint. Both results
+// are cached together.
 func Identify(sql []byte, conforming bool, c *Catalog) (Class, Fingerprint) {
 	class, cached := classify(sql, conforming, c)
 	if cached != nil {
@@ -51,8 +52,8 @@ func classify(sql []byte, conforming bool, c *Catalog) (Class, *cachedClass) {
 	return class, nil
 }
 
-// classifyUncached is Classify without the cache. The result literal is true if the class may
-// depend on the values of the numbers or strings in the text.
+// classifyUncached classifies sql without using the cache. Its second result is true if the
+// classification may depend on the values of the numbers or strings in the text.
 func classifyUncached(sql []byte, conforming bool, c *Catalog) (class Class, literal bool) {
 	return walk(sql, conforming, c, false)
 }
@@ -73,8 +74,8 @@ func walk(sql []byte, conforming bool, c *Catalog, definitionText bool) (class C
 	return class, literal
 }
 
-// walkerPool reuses walkers, because zeroing their several kilobytes for each statement would be
-// slow.
+// walkerPool reuses classifier states, because zeroing their several kilobytes for each statement
+// would be slow.
 var walkerPool = sync.Pool{New: func() any { return new(walker) }}
 
 // classify reads all statements of the text and returns their combined class.
@@ -162,7 +163,8 @@ func (w *walker) readStatement() Class {
 	return w.class
 }
 
-// applyImplicitCallEffects adds the effects of code that the statement may run without calling it by name.
+// applyImplicitCallEffects adds to the statement's classification the side effects of functions
+// that it may call implicitly, such as casts and operator support functions.
 func (w *walker) applyImplicitCallEffects(first lex.Token) {
 	if w.fields.reason != ReasonUnreadable && (w.functionInFrom || w.sourceList) {
 		w.applyEffectAt(first, w.fields)
@@ -182,10 +184,10 @@ func (w *walker) mayEvaluate() bool {
 	return true
 }
 
-// readDynamicArguments analyzes the string literals of a statement that calls a function which runs
-// dynamic SQL, since the function may run those strings. The strings may also be mere data, so they
-// never pin the session to its connection. Instead, the proxy queries the server for the session
-// state.
+// readDynamicArguments analyzes a statement's string literals as SQL, because the statement calls a
+// function that may execute them. The strings may also be just data, so they never force the
+// session to keep its connection. Instead, the proxy queries the server for the session state
+// afterwards.
 func (w *walker) readDynamicArguments(first lex.Token) {
 	w.dependsOnLiteral = true
 	e := readBody(string(w.lex.Src[first.From:w.cur.From])).strings.effect
@@ -312,8 +314,8 @@ func (w *walker) isAnyWord(words ...string) bool {
 	return false
 }
 
-// readCopy reads COPY up to TO or FROM. COPY ... TO STDOUT is a read if its source is. COPY to a
-// file or program is specific to one server.
+// readCopy reads COPY up to TO or FROM. COPY ... TO STDOUT may run on a follower if its table or
+// query may. COPY to a file or program is specific to one server.
 func (w *walker) readCopy() {
 	w.advance()
 	if w.cur.Word == lex.WBinary {
@@ -376,7 +378,7 @@ func (w *walker) readDDL() {
 	}
 	if w.isAnyWord("database") {
 		w.readDatabaseDDL(create, drop)
-	} else if w.isAnyWord("role", "user") { // ALTER SYSTEM takes effect only at the reload
+	} else if w.isAnyWord("role", "user") { // ALTER SYSTEM is not handled here: it takes effect only when the configuration is reloaded
 		w.readSettingDefaults()
 	}
 	temporary := create && (w.cur.Word == lex.WTemp || w.cur.Word == lex.WTemporary)
@@ -433,7 +435,7 @@ func (w *walker) readTemplateName() string {
 	if w.advance(); w.cur.Word == lex.WWith {
 		w.advance()
 	}
-	for !w.atEnd() { // option [=] value
+	for !w.atEnd() { // each iteration reads one "option [=] value"
 		named := w.isAnyWord("template")
 		if w.advance(); w.isAnyWord("limit") {
 			w.advance()
@@ -460,8 +462,8 @@ func (w *walker) renamesOrMovesDatabase() bool {
 	return w.isAnyWord("rename") || w.cur.Word == lex.WSet && bytes.EqualFold(w.text(w.next), []byte("tablespace"))
 }
 
-// readSettingDefaults reads the rest of a command on a role or database, and sets Class.Defaults if
-// it contains SET or RESET.
+// readSettingDefaults reads the rest of a command on a role or database. If the command contains
+// SET or RESET, it records that the default settings of later sessions may change.
 func (w *walker) readSettingDefaults() {
 	for ; !w.atEnd(); w.readToken() {
 		w.class.Defaults = w.class.Defaults || w.cur.Word == lex.WSet || w.cur.Word == lex.WReset

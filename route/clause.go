@@ -25,8 +25,8 @@ func (w *walker) readWord(f *frame) {
 	}
 }
 
-// readClauseKeyword updates the frame's state for the current keyword. It returns false if the word
-// is not a keyword in this position.
+// readClauseKeyword updates the parser state f for the current keyword, such as FROM or WHERE. It
+// returns false if the word is not a keyword in this position.
 func (w *walker) readClauseKeyword(f *frame) bool {
 	switch w.cur.Word {
 	case lex.WSelect:
@@ -43,10 +43,10 @@ func (w *walker) readClauseKeyword(f *frame) bool {
 		lex.WLimit, lex.WOffset, lex.WFetch, lex.WReturning:
 		f.state = sExpr
 	case lex.WGroup:
-		if !(w.prev.Word == lex.WWithin && w.next.Kind == lex.TOpen) { // WITHIN GROUP (
+		if !(w.prev.Word == lex.WWithin && w.next.Kind == lex.TOpen) { // the GROUP of an aggregate's WITHIN GROUP does not begin GROUP BY
 			f.state = sGroup
 		}
-	case lex.WFor: // also the FOR of COLLATION FOR
+	case lex.WFor: // usually a locking clause, but FOR also appears in COLLATION FOR
 		switch w.next.Word {
 		case lex.WUpdate, lex.WShare, lex.WNo, lex.WKey:
 			w.markNotRead(ReasonRowLocking)

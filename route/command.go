@@ -46,8 +46,8 @@ func (w *walker) readSavepoint(command Savepoint) {
 	}
 }
 
-// readTransactionEnd reads COMMIT, ROLLBACK and their synonyms. ROLLBACK TO and the PREPARED forms
-// do not end the current transaction, and are Writes.
+// readTransactionEnd reads COMMIT, ROLLBACK and their synonyms. ROLLBACK TO, COMMIT PREPARED and
+// ROLLBACK PREPARED do not end the current transaction, and are classified as writes.
 func (w *walker) readTransactionEnd(k Kind) {
 	w.class.Kind, w.class.Reason = k, ReasonTransaction
 	for w.advance(); !w.atEnd(); w.advance() {
@@ -134,7 +134,7 @@ func (w *walker) readSet() {
 		w.advance()
 	}
 	if w.cur.Word == lex.WConstraints || w.cur.Word == lex.WTransaction && w.next.Kind == lex.TWord && w.next.Word != lex.WTo {
-		w.class.Reason = ReasonTransaction // lasts only until the end of the transaction
+		w.class.Reason = ReasonTransaction // SET CONSTRAINTS and SET TRANSACTION last only until the transaction ends
 		return
 	}
 	name, ok := w.readSettingName()
@@ -225,7 +225,7 @@ func (w *walker) readSettingName() (string, bool) {
 		w.advance()
 		w.advance()
 		return "session_authorization", true
-	case w.cur.Word == lex.WTransaction && w.next.Word == lex.WIsolation: // ISOLATION LEVEL
+	case w.cur.Word == lex.WTransaction && w.next.Word == lex.WIsolation: // TRANSACTION ISOLATION LEVEL
 		w.advance()
 		w.advance()
 		w.advance()

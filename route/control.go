@@ -6,15 +6,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// Control describes a BEGIN, COMMIT or ROLLBACK that every server accepts, so that the proxy can
-// respond to it without a server.
+// Control describes a BEGIN, COMMIT or ROLLBACK statement that is valid on every server, so that
+// the proxy can respond to it without contacting a server.
 type Control struct {
 	Tag      string // the command tag for CommandComplete
 	Snapshot bool   // the command asks for REPEATABLE READ or SERIALIZABLE
 }
 
-// ParseControl checks the whole grammar of a transaction command (TransactionStmt in gram.y), which
-// Classify does not. It reports false for any other text, and for AND CHAIN.
+// ParseControl parses a BEGIN, COMMIT or ROLLBACK statement. Unlike Classify, it checks the
+// statement's whole syntax (TransactionStmt in gram.y). It returns false for any other text, and
+// for AND CHAIN.
 func ParseControl(sql []byte) (Control, bool) {
 	p := controlParser{lexer: lex.Lexer{Src: sql, Conforming: true}}
 	p.token = p.lexer.Next()

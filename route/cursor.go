@@ -23,14 +23,15 @@ type CursorCommand struct {
 	Name string
 	Rows int // the row count of FETCH; math.MaxInt32 for ALL
 
-	// For DECLARE, Start and Query are the byte offsets of the command and its query, and
-	// Parameters says whether the query has parameters.
+	// Start, Query and Parameters describe a DECLARE: the byte offset of the command, the byte
+	// offset of its query, and whether the query has parameters such as $1.
 	Start, Query int
 	Parameters   bool
 }
 
-// ParseCursorCommand recognizes a text that is one command in the forms that drivers send. It does
-// not check the query of DECLARE. standard_conforming_strings must be on.
+// ParseCursorCommand parses a single DECLARE ... WITH HOLD, FETCH or CLOSE statement, in the forms
+// that drivers send. It does not check the query of DECLARE. standard_conforming_strings must be
+// on.
 func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
 	w := walkerPool.Get().(*walker)
 	defer func() {
@@ -67,8 +68,8 @@ func (w *walker) accept(word string) bool {
 	return true
 }
 
-// readCursorName reads a name that the server would not truncate. It rejects all keywords that need
-// quotes as a name, and some that do not.
+// readCursorName reads the name of a cursor, and reports whether it is acceptable. It rejects names
+// that the server would truncate, and unquoted keywords that may not be valid as a name.
 func (w *walker) readCursorName(command *CursorCommand) bool {
 	bare := w.cur.Kind == lex.TWord && w.cur.Word == lex.WNone &&
 		!w.isAnyWord("collation", "concurrently", "current_schema", "freeze", "isnull", "notnull", "similar", "system_user", "verbose")

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// effect describes what using a function, relation, operator or type does to a statement: whether
-// it prevents a read on a follower, and which session state it leaves. The zero effect has
-// ReasonUnreadable; a harmless object has noEffect.
+// effect describes the consequences of using a function, relation, operator or type in a statement:
+// whether the statement may still run on a follower, and which session state it leaves. The zero
+// value sends the statement to the leader; a harmless object has the value noEffect.
 type effect struct {
 	reason   Reason
 	pin      Pin
@@ -18,25 +18,28 @@ type effect struct {
 	currval  bool   // calls currval or lastval
 	timed    bool   // uses the transaction's start time
 	nextval  bool   // may call nextval; for a relation, when it is written
-	sets     string // see Class.Sets
-	reads    string // see Class.Reads
-	defaults bool   // see Class.Defaults
-	signals  bool   // see Class.Signals
+	sets     string // settings that may be changed, separated by spaces
+	reads    string // custom settings that are read, separated by spaces
+	defaults bool   // may change the default settings of later sessions
+	signals  bool   // may cancel or terminate other sessions
 
-	userCode     bool // see Class.UserCode
-	dynamic      bool // see Class.Dynamic
-	temporary    bool // see Class.Temporary
-	unreplicated bool // see Class.Unreplicated
-	hiddenReads  bool // may read tables that are missing from the statement's Footprint (its set of named relations)
+	userCode     bool // may run user-defined code
+	dynamic      bool // may run SQL that is computed at run time
+	temporary    bool // may create a temporary object
+	unreplicated bool // may read a sequence or an unlogged table
+	hiddenReads  bool // may read tables that the statement does not name
 }
 
-// argRule says how the effect of a call depends on its arguments.
+// argRule marks the functions whose side effects depend on their arguments: set_config and
+// current_setting.
 type argRule uint8
 
 const (
-	argNone    argRule = iota
-	argLocal           // set_config: argument 1 names the setting, and the change is local if argument 3 is TRUE
-	argSetting         // current_setting: harmless for a custom or node-independent setting
+	argNone  argRule = iota
+	argLocal         // set_config: argument 1 names the setting, and the change is local if argument 3 is TRUE
+	// current_setting: may run on a follower if the setting is a custom one, or has the same value
+	// on all servers
+	argSetting
 )
 
 var (
@@ -44,8 +47,8 @@ var (
 	hiddenReads = effect{reason: ReasonRead, hiddenReads: true}
 )
 
-// merge returns the combination of two effects. The result has the first of their reasons that
-// keeps a statement from being a read.
+// merge returns the union of the side effects in e and o. If both require the leader, the result
+// has e's reason.
 func (e effect) merge(o effect) effect {
 	if e.reason == ReasonRead {
 		e.reason = o.reason
@@ -71,8 +74,9 @@ func (e effect) merge(o effect) effect {
 	return e
 }
 
-// effectOverride returns the effect of a function whose volatility in pg_proc does not describe it.
-// A function with such a name in any schema is treated as the built-in one.
+// effectOverride returns the hard-coded side effects of a function for which the volatility in
+// pg_proc is not enough to route it, and false for other functions. It matches by name, in any
+// schema.
 func effectOverride(name string) (effect, bool) {
 	if e, ok := specialFunctions[name]; ok {
 		return e, true
@@ -170,7 +174,7 @@ var reviewedFunctions = newEffectTable(map[effect]string{noEffect: reviewedNames
 var reviewedNames string
 
 // commonFunctions lists the functions of pg_catalog that connection checks and tools use most.
-// Classify trusts them and harmlessVolatile even without a Catalog.
+// Classify treats them as safe on a follower even if no Catalog is loaded.
 var commonFunctions = newEffectTable(map[effect]string{
 	noEffect: `abs array_agg array_length array_to_string avg bool_and bool_or cardinality ceil concat concat_ws
 		count current_database current_schema current_schemas date_part date_trunc floor format

@@ -6,9 +6,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// Explained finds the proxy's option in EXPLAIN (LSNPROXY), and returns the byte range of the
-// option with its parentheses. It must be the only option, and sql must have no other statement.
-// Any other form goes to a server, which rejects it.
+// Explained reports whether sql is a single EXPLAIN (LSNPROXY) statement, and returns the byte
+// range of "(LSNPROXY)". LSNPROXY must be the only option. Any other form is sent to a server,
+// which rejects the unknown option.
 func Explained(sql []byte, conforming bool) (from, to int, ok bool) {
 	if !mayExplain(sql) {
 		return 0, 0, false

@@ -106,7 +106,7 @@ func printable(text string) string {
 type normalizer struct {
 	src    []byte
 	out    []byte
-	groups []group // the statement itself, then its open parentheses and brackets
+	groups []group // a stack: one entry for the statement, and one for each open parenthesis or bracket
 
 	prev      lex.Token
 	first     lex.Token // the first token of the current statement
@@ -117,7 +117,7 @@ type normalizer struct {
 // group is a statement, or the inside of a pair of parentheses or brackets.
 type group struct {
 	list     listKind
-	from     int // offset in out of the list's current element
+	from     int // offset in the output at which the list's current element begins
 	previous struct{ from, to int }
 }
 
@@ -235,7 +235,8 @@ func (n *normalizer) endElement(g *group) {
 	g.previous.from, g.previous.to = len(n.out)-len(element), len(n.out)
 }
 
-// trackSetClause updates hideWords after t. The value of a setting may be written as an identifier.
+// trackSetClause tracks, token by token, whether the normalizer is inside the value of a SET
+// clause. Identifiers there are values, and are replaced like literals.
 func (n *normalizer) trackSetClause(t lex.Token) {
 	switch {
 	case t.Word == lex.WSet:
@@ -243,7 +244,7 @@ func (n *normalizer) trackSetClause(t lex.Token) {
 	case !n.inSet:
 	case t.Word == lex.WTo || t.Kind == lex.TOperator:
 		n.hideWords = true
-	case t.Kind == lex.TOpen || t.Word == lex.WAs: // a list of options, or the body of a function
+	case t.Kind == lex.TOpen || t.Word == lex.WAs: // a list of options or a function body begins, which ends the SET clause
 		n.inSet, n.hideWords = false, false
 	}
 }

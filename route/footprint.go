@@ -13,12 +13,13 @@ import (
 // The zero value stands for the whole database. It is the footprint of every statement that may
 // read a table without naming it, and of every statement that reads the system catalogs.
 type Footprint struct {
-	Keys  [23]uint16 // the first Count elements are RelationKeys, in ascending order
+	Keys  [23]uint16 // the first Count elements are hashes of relation names, in ascending order
 	Count uint8
 	Known bool
 }
 
-// RelationKey returns the key of an unqualified relation name. Different names may share a key.
+// RelationKey returns a 16-bit hash of an unqualified relation name. Different names may have the
+// same hash.
 func RelationKey(name string) uint16 { return relationKey(name) }
 
 // relationKey is 32-bit FNV-1a, folded to 16 bits.
@@ -30,7 +31,7 @@ func relationKey[T string | []byte](name T) uint16 {
 	return uint16(hash>>16 ^ hash)
 }
 
-// Union returns the footprint of two statements.
+// Union returns the set of the relations that are in f or in g.
 func (f Footprint) Union(g Footprint) Footprint {
 	if !g.Known {
 		return Footprint{}
@@ -41,7 +42,8 @@ func (f Footprint) Union(g Footprint) Footprint {
 	return f
 }
 
-// add inserts a key. A footprint that has no room for it becomes the whole database.
+// add inserts the hash of a relation name. If the set is full, it becomes the zero Footprint, which
+// stands for all tables of the database.
 func (f *Footprint) add(key uint16) {
 	i, found := slices.BinarySearch(f.Keys[:f.Count], key)
 	switch {
@@ -55,7 +57,8 @@ func (f *Footprint) add(key uint16) {
 	}
 }
 
-// recordTableRead records that the statement reads the relation with this folded name.
+// recordTableRead records that the statement reads the named relation. The name must already be
+// unquoted or lower-cased.
 func (w *walker) recordTableRead(name []byte) {
 	if len(name) >= len(systemPrefix) && string(name[:len(systemPrefix)]) == systemPrefix {
 		w.class.Footprint = Footprint{}
@@ -76,7 +79,7 @@ func (c *Class) readsOnlyKnownTables() bool {
 	case ReasonCursor:
 		return c.Opens
 	case ReasonNodeSpecific:
-		return c.Bare // SHOW
+		return c.Bare // true for SHOW, which reads no table
 	default:
 		return c.SetsOnly
 	}

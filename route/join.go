@@ -2,9 +2,9 @@ package route
 
 import "strings"
 
-// Join returns the class of two statements that run one after the other, in one string or one
-// batch: a Write with the effects of both. Fields that describe a single statement, such as Name,
-// are cleared.
+// Join combines the classifications of two statements that run one after the other, in one query
+// string or one batch. The result is classified as a write, and has the side effects of both.
+// Fields that describe a single statement, such as Name, are cleared.
 func Join(a, b Class) Class {
 	both := Class{
 		Kind: Write, Reason: ReasonMultiple, Multi: true, At: b.At,
@@ -44,7 +44,8 @@ func Join(a, b Class) Class {
 		Unseen:  joinUnloadedNames(a.Unseen, b.Unseen),
 		Empties: a.Empties,
 	}
-	if !strings.HasSuffix(a.Owns, b.Owns) { // if a.Owns already ends with b.Owns, b is the Bind of a Parse that a includes
+	// a Bind has the same proxy variable assignments as its Parse, so do not append them twice
+	if !strings.HasSuffix(a.Owns, b.Owns) {
 		both.Owns += b.Owns
 	}
 	if a.Empties == "" {
@@ -62,8 +63,9 @@ func Join(a, b Class) Class {
 	return both
 }
 
-// Running returns the class of a statement of class c that runs a second statement, as EXECUTE
-// does. The result keeps c's kind, reason and name, and has the effects of both statements.
+// Running returns the classification of a statement that executes another one, as EXECUTE does. The
+// receiver describes the outer statement. The result keeps its kind, reason and name, and has the
+// side effects of both statements.
 func (c Class) Running(other Class) Class {
 	both := Join(c, other)
 	both.Kind, both.Reason, both.At = c.Kind, c.Reason, c.At

@@ -7,9 +7,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// LongText scans a query string that is too long to buffer, piece by piece, for the session state
-// that a server cannot list: custom settings, libraries, and the state of C functions. It does not
-// recognize strings and comments, so it may report state that the query does not create.
+// LongText scans a query string that is too long to buffer, piece by piece. It looks for session
+// state that the proxy cannot query from the server afterwards: custom settings, loaded libraries,
+// and the state of C functions. It does not recognize string literals and comments, so it may
+// report false positives.
 type LongText struct {
 	catalog *Catalog
 	pending []byte // the end of the text so far, which has not been examined
@@ -61,7 +62,8 @@ func (t *LongText) examinePendingWords(end int) {
 	t.pending = text[:copy(text, text[i:])]
 }
 
-// examineWord records the effect of one word. context is the text from the start of that word on.
+// examineWord records the session state that one word of the query may create. The second argument
+// is the text that begins with that word.
 func (t *LongText) examineWord(word, context []byte) {
 	var buf [lex.MaxName]byte
 	rest := bytes.TrimLeft(context[len(word):], " \t\r\n")
@@ -103,8 +105,9 @@ func mayNameCustomSetting(text []byte) bool {
 	return true
 }
 
-// beginsFileName reports whether text may begin with the argument of LOAD. A quote before punctuation
-// ends a string whose last word is "load".
+// beginsFileName reports whether text may begin with the quoted file name of a LOAD command. It
+// returns false for a quote followed by other punctuation, which more likely closes a string that
+// ends in the word "load".
 func beginsFileName(text []byte) bool {
 	if len(text) > 1 && lex.Lower[text[0]] == 'e' {
 		text = text[1:]

@@ -9,7 +9,9 @@ import (
 // readIdentifier reads a name, or one part of a qualified name.
 func (w *walker) readIdentifier(f *frame) {
 	if w.prev.Kind != lex.TDot || w.prev2.Kind != lex.TWord && w.prev2.Kind != lex.TQuoted {
-		w.before = w.prev // the previous token is a dot if the name is a field of a value such as (x) or $1
+		// remember the token before the name; it is a dot if the name is a field, as in (x).name or
+		// $1.name
+		w.before = w.prev
 	}
 	w.checkImplicitEffects(f)
 	if w.next.Kind == lex.TDot {
@@ -51,9 +53,9 @@ func (w *walker) readIdentifier(f *frame) {
 	}
 }
 
-// checkImplicitEffects looks the current name up among objects that run code without an explicit
-// call: relations with write effects such as triggers, types with code, and functions that can be
-// called like a column (value.f).
+// checkImplicitEffects checks whether the current name can run code without an explicit call, and
+// records that code's side effects. The name may be a relation with triggers, a type with casts or
+// constraints, or a function called in column notation (value.f).
 func (w *walker) checkImplicitEffects(f *frame) {
 	if w.anyNameIsTarget {
 		w.recordUnloadedRelation(w.foldedName(w.cur))
@@ -98,9 +100,10 @@ func (w *walker) isColumnReference(f *frame) bool {
 	return w.before.Kind == lex.TComma || w.before.Kind == lex.TOpen || w.before.Kind == lex.TOperator
 }
 
-// applyFieldAccessEffect applies the effect e of an expression x.name, which may call the function "name" on a
-// value x that is not a row. If x is an identifier, it can be such a value only if it is the alias
-// of a function in FROM, so the effect is deferred.
+// applyFieldAccessEffect records the side effects e of an expression x.name, which may mean the
+// call name(x) for an x that is not a table row. If x is a plain identifier, that is possible only
+// if x is the alias of a function in FROM. The side effects are then set aside until the whole
+// statement has been read.
 func (w *walker) applyFieldAccessEffect(e effect) {
 	if w.before.Kind == lex.TDot {
 		w.applyEffect(e)
@@ -109,8 +112,8 @@ func (w *walker) applyFieldAccessEffect(e effect) {
 	}
 }
 
-// readQualifier handles a schema name. pg_temp pins the session, and information_schema makes the
-// footprint unknown.
+// readQualifier handles the schema part of a qualified name. After pg_temp, the session must keep
+// its server connection. After information_schema, the statement is assumed to read any table.
 func (w *walker) readQualifier() {
 	switch name := w.foldedName(w.cur); {
 	case bytes.HasPrefix(name, []byte("pg_temp")):
@@ -138,7 +141,8 @@ func (w *walker) readRelation() {
 	}
 }
 
-// isCTE reports whether the folded name belongs to a WITH item that is in scope.
+// isCTE reports whether name, already unquoted or lower-cased, belongs to a WITH item that is in
+// scope.
 func (w *walker) isCTE(name []byte) bool {
 	if w.nctes == 0 || len(name) == 0 {
 		return false
@@ -197,7 +201,7 @@ func (w *walker) isExecutedCall() bool {
 // parenthesis as part of SQL syntax. Words such as COALESCE, which can never name a function, are
 // in the Catalog instead.
 func (w *walker) isSyntaxWord(f *frame) bool {
-	if w.class.Reason == ReasonDML && w.prev.Word == lex.WOn && w.isAnyWord("conflict") { // INSERT ... ON CONFLICT (
+	if w.class.Reason == ReasonDML && w.prev.Word == lex.WOn && w.isAnyWord("conflict") { // the conflict target of INSERT ... ON CONFLICT
 		return true
 	}
 	switch w.cur.Word {
@@ -205,7 +209,7 @@ func (w *walker) isSyntaxWord(f *frame) bool {
 		return w.prev.Kind == lex.TClose && w.tail == tailCall
 	case lex.WIlike, lex.WEscape:
 		return w.isInfixOperator()
-	case lex.WOperator: // closeParenthesis checks that an operator is inside
+	case lex.WOperator: // OPERATOR(...) syntax; its content is checked at the closing parenthesis
 		return true
 	case lex.WColumns: // COLUMNS of JSON_TABLE, after the path or the path's name
 		return w.prev.Kind == lex.TString || w.prev2.Word == lex.WAs
@@ -217,7 +221,7 @@ func (w *walker) isSyntaxWord(f *frame) bool {
 		return w.prev.Word == lex.WTime
 	case lex.WSets:
 		return w.prev.Word == lex.WGrouping
-	case lex.WVarying: // CHARACTER VARYING (
+	case lex.WVarying: // a type modifier, as in CHARACTER VARYING (10)
 		return w.prev.Kind == lex.TWord && !w.prev.Word.Reserved()
 	case lex.WCube, lex.WRollup:
 		begins := w.prev.Kind == lex.TComma || w.prev.Kind == lex.TOpen ||
@@ -278,6 +282,6 @@ func (w *walker) applyEffectAt(t lex.Token, e effect) {
 	w.class.Sets, w.class.Reads = Union(w.class.Sets, e.sets), Union(w.class.Reads, e.reads)
 }
 
-// foldedName returns the identifier that t stands for. The result is in w.name, and is valid until
-// the next call.
+// foldedName returns the identifier that t stands for: without its quotes if it is quoted, and
+// otherwise in lower case. The result is valid only until the next call.
 func (w *walker) foldedName(t lex.Token) []byte { return lex.Fold(w.name[:0], w.text(t)) }

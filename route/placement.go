@@ -78,13 +78,14 @@ const (
 // Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func Pick(v *topology.View, a Ask) Decision { return placement.Pick(v, a) }
 
-// HasPatient reports whether there is a usable follower, outside the set tried, that does not
-// cancel reads for recovery conflicts.
+// HasPatient reports whether there is a usable follower that does not cancel reads for recovery
+// conflicts. It skips the nodes in the given bit mask, which have already been tried.
 //
 // Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func HasPatient(v *topology.View, tried uint64) bool { return placement.HasPatientFollower(v, tried) }
 
-// Hopeless reports whether every eligible follower lagged by more than wait at its last sample.
+// Hopeless reports whether waiting for a follower is pointless, because every eligible follower
+// lagged by more than the given duration at its last health check.
 //
 // Deprecated: Placement is internal to the proxy. This function remains for compatibility.
 func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {

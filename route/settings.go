@@ -7,11 +7,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// AllSettings in Class.Sets stands for every setting of the session, as in RESET ALL.
+// AllSettings is a special entry in a statement's list of changed settings (Class.Sets). It stands
+// for every setting of the session, as in RESET ALL.
 const AllSettings = "all"
 
-// AnySetting in Class.Sets means that any setting may change, because the statement calls a
-// function that is not in the catalog.
+// AnySetting is a special entry in a statement's list of changed settings (Class.Sets). It means
+// that any setting may change, because the statement calls a function that is not in the catalog.
 const AnySetting = "?"
 
 // Union merges two lists of settings in the form of Class.Sets: sorted names separated by spaces.
@@ -40,7 +41,7 @@ const characteristicSettings = "default_transaction_deferrable default_transacti
 
 // settingsChangedBy returns the settings that change when the given setting is set or reset, and
 // whether they can be restored on another connection. The name must be in lower case. A setting can
-// be restored if its name consists of safeNameBytes and SHOW can return its value.
+// be restored if its name needs no escaping and SHOW can return its value.
 func settingsChangedBy(name string) (string, bool) {
 	switch name {
 	case "session_authorization": // also resets the role

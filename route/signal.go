@@ -13,8 +13,8 @@ type SignalCall struct {
 	PID       uint32 // the argument; 0 if it is the parameter $1
 }
 
-// ParseSignalCall recognizes a text that is one SELECT of such a call, with a positive constant or
-// $1 as the only argument. standard_conforming_strings must be on.
+// ParseSignalCall parses a single SELECT that only calls pg_cancel_backend or pg_terminate_backend,
+// with a positive constant or $1 as the only argument. standard_conforming_strings must be on.
 func ParseSignalCall(sql []byte) (call SignalCall, ok bool) {
 	w := walkerPool.Get().(*walker)
 	defer func() {

@@ -7,10 +7,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// Timely reports whether the text of a statement may ask for the start time of its transaction: by
-// now(), CURRENT_DATE and the like, by age() with one argument, or by a literal such as 'now'
-// ("Current Date/Time" and "Date/Time Input" in the manual). Class.Timed reports the same of the
-// functions and views that the statement names. The text ends at its first zero byte, if it has one.
+// Timely reports whether the text of a statement may use the start time of its transaction: through
+// now(), CURRENT_DATE and the like, age() with one argument, or a literal such as 'now' ("Current
+// Date/Time" and "Date/Time Input" in PostgreSQL's manual). It does not look inside functions and
+// views; Class.Timed covers those. The text ends at its first zero byte, if it has one.
 func Timely(text []byte) bool {
 	if end := bytes.IndexByte(text, 0); end >= 0 {
 		text = text[:end]
@@ -54,7 +54,8 @@ func usesStartTime(text []byte, conforming bool) bool {
 	return false
 }
 
-// hasOneArgument reports whether the argument list at l's position may end before its first comma.
+// hasOneArgument reports whether the argument list at the lexer's position may have just one
+// argument.
 func hasOneArgument(l lex.Lexer) bool {
 	depth := 0
 	for range maxArgumentTokens {
@@ -81,7 +82,8 @@ func TimelyValue(value []byte) bool {
 	if bytes.IndexByte(value, '\\') >= 0 { // arrays, ranges and rows may escape any character
 		value = bytes.ReplaceAll(value, []byte(`\`), nil)
 	}
-	// relative: the current element has a word such as "today"; others: its number of unknown words
+	// For the current element of the value, track whether it has a word such as "today", and how
+	// many unknown words it has.
 	relative, others := false, 0
 	for i := 0; i < len(value); i++ {
 		switch c := value[i]; {
@@ -166,7 +168,8 @@ func decodeLiteral(literal []byte, conforming bool) []byte {
 	return value
 }
 
-// skipContinuation skips the white space, the comments and the quote that continue a literal.
+// skipContinuation skips the gap between two parts of a string literal that continues on another
+// line: white space, comments and the opening quote of the next part.
 func skipContinuation(text []byte) []byte {
 	for comment := false; len(text) > 0; text = text[1:] {
 		switch c := text[0]; {

@@ -16,10 +16,10 @@ type walker struct {
 	lex                    lex.Lexer
 	cat                    *Catalog
 	prev2, prev, cur, next lex.Token
-	before                 lex.Token // the token before the current, possibly qualified, name
+	before                 lex.Token // the token that precedes the current name and its schema qualifier, if any
 
 	class       Class
-	writeEffect effect // combined effect of writing the relations named so far
+	writeEffect effect // side effects, such as triggers, of writing the relations named so far
 	depth       int    // nesting depth of parentheses and brackets; frames[depth] is the current frame
 	frames      [maxDepth]frame
 	ctes        [maxCTEs]span // the WITH names that are in scope
@@ -29,20 +29,26 @@ type walker struct {
 	anyNameIsTarget  bool    // any name in the statement may be a relation that it writes
 	evaluates        bool    // the following expressions are evaluated when the statement runs
 	calling          bool    // the next parenthesis holds the arguments of a call
-	arg              argRule // the argRule of the call that the next parenthesis belongs to
+	arg              argRule // whether the next parenthesis holds the arguments of set_config or current_setting
 	tail             tail    // what may follow the most recently closed parenthesis
 	atomic           int     // inside BEGIN ATOMIC: the number of ENDs still expected
 	dynamic          bool    // the statement calls a function that runs dynamic SQL
 	dependsOnLiteral bool    // the class depends on the value of a literal
 	name             [lex.MaxName]byte
 
-	fields         effect // deferred effect of expressions x.name, which are function calls if x is the alias of a function
+	// side effects of expressions x.name, which apply only if x turns out to be the alias of a
+	// function in FROM
+	fields         effect
 	functionInFrom bool
-	sourceList     bool // FROM or USING of a data modification has begun: any later name may be a relation
+	// the FROM or USING clause of an UPDATE, DELETE or MERGE has begun, so any later name may be a
+	// relation
+	sourceList bool
 
-	definitionText bool // the text defines a view, a policy or a domain, so no Footprint keys are needed
+	// the text defines a view, a policy or a domain, so the names of the tables that it reads are
+	// not recorded
+	definitionText bool
 
-	obstacles *[]obstacle // if not nil, collects what prevents a read (cause.go)
+	obstacles *[]obstacle // if not nil, collects the constructs that require the leader
 }
 
 const (
@@ -53,31 +59,33 @@ const (
 // span is the byte range of a name in the SQL text.
 type span struct{ from, to int32 }
 
-// frame is the walker's state for one level of parentheses.
+// frame is the classifier's state for one level of parentheses.
 type frame struct {
 	state     state
 	arg       argRule
-	fresh     bool // no token has been read in this frame yet
-	query     bool // the frame has a SELECT, so FROM begins a list of relations
-	recursive bool // the frame's WITH is WITH RECURSIVE
-	body      bool // the frame is the query of a WITH item
+	fresh     bool // no token has been read yet at this level of parentheses
+	query     bool // this level has a SELECT, so FROM begins a list of relations
+	recursive bool // the WITH clause at this level is WITH RECURSIVE
+	body      bool // these parentheses enclose the query of a WITH item
 	tail      tail
 	commas    int8 // number of commas so far, up to 3
-	ctes      int8 // number of WITH names in scope when the frame was opened
-	name      span // the current WITH item, or the setting in the arguments of set_config
+	ctes      int8 // number of WITH names in scope at the opening parenthesis
+	name      span // name of the current WITH item, or of the setting passed to set_config
 }
 
 // tail says what may follow a closing parenthesis.
 type tail uint8
 
 const (
-	tailOperand  tail = iota // whatever may follow an operand
-	tailCall                 // like tailOperand, but OVER and FILTER may follow too; used after arguments, WITHIN GROUP (...) or FILTER (...)
-	tailPrefix               // an expression: after DISTINCT ON (...)
-	tailOperator             // an expression: after OPERATOR (...)
+	tailOperand tail = iota // whatever may follow an operand
+	// anything that may follow an operand, and also OVER or FILTER; used after a call's arguments,
+	// WITHIN GROUP (...) and FILTER (...)
+	tailCall
+	tailPrefix   // an expression follows, as after DISTINCT ON (...)
+	tailOperator // an expression follows, as after OPERATOR (...)
 )
 
-// state says what the walker expects next in a frame.
+// state says which part of a query the classifier expects next at one level of parentheses.
 type state uint8
 
 const (
@@ -198,8 +206,8 @@ func (w *walker) readOperator() {
 	}
 }
 
-// text returns the source text of t. Reading a literal makes the class depend on its value, which
-// keeps the class out of the cache.
+// text returns the source text of t. If t is a literal, it also records that the classification
+// depends on the literal's value, and so must not be cached.
 func (w *walker) text(t lex.Token) []byte {
 	w.dependsOnLiteral = w.dependsOnLiteral || t.Kind == lex.TString || t.Kind == lex.TNumber
 	return w.lex.Src[t.From:t.To]
@@ -286,7 +294,7 @@ func (w *walker) checkOperatorSyntax(f *frame) {
 
 // addCTE brings the name of a WITH item into scope.
 func (w *walker) addCTE(name span) {
-	if w.nctes < maxCTEs { // further names are treated as relations
+	if w.nctes < maxCTEs { // WITH names beyond the limit are treated as ordinary relations
 		w.ctes[w.nctes] = name
 		w.nctes++
 	}

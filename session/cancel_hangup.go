@@ -29,7 +29,8 @@ type endState struct {
 	terminated          bool // an administrator terminated the session; it must end soon
 	ended               bool
 
-	// The following fields say what the end of the session must undo or log.
+	// The following fields record how far the login got, and so what to clean up or log when the
+	// session ends.
 	authenticated bool // the client has authenticated and counts toward Options.Clients
 	loggedIn      bool // the login is complete, so the disconnection is logged
 }
@@ -60,8 +61,8 @@ func (s *session) checkHangUp() (recheckAt time.Time, err error) {
 			return noDeadline, nil
 		}
 		return noDeadline, errSessionEnded
-	// A probe cannot be sent in the middle of a server message. The rest of that message then acts
-	// as the probe.
+	// The proxy cannot send its test message to the client while a server message is only partly
+	// forwarded. Forwarding the rest of the server message detects a dead client just as well.
 	case s.hangUpProbed || s.cycle.serverBytesLeft > 0:
 		return noDeadline, nil
 	case remaining > 0:

@@ -18,16 +18,20 @@ import (
 // anything.
 
 const (
-	// peerMark is appended to the key of a forwarded request, so that the receiver does not forward
-	// the request again. The list of peers may therefore include the sender.
+	// peerMark is a suffix that is appended to the secret key of a cancel request when it is
+	// forwarded to another proxy. The receiver does not forward such a request again, so a proxy
+	// may list itself as a peer.
 	peerMark = "/lsnproxy-peer"
 	// peerCancelTimeout limits the time to deliver a request to all peers.
 	peerCancelTimeout = 2 * time.Second
-	// maxPeerCancels limits the requests that are forwarded at a time, since anyone may send them.
+	// maxPeerCancels limits how many cancel requests are being forwarded to other proxies at once,
+	// because unauthenticated clients can send them.
 	maxPeerCancels = 256
 )
 
-// cutPeerMark returns the cancel request as the client sent it, and whether a peer forwarded it.
+// cutPeerMark removes the suffix that another proxy appends to the key of a cancel request when it
+// forwards the request. It returns the client's original packet, and whether the suffix was
+// present.
 func cutPeerMark(packet []byte) (original []byte, forwarded bool) {
 	pid, key, _ := wire.CancelRequest(packet)
 	if key, forwarded = bytes.CutSuffix(key, []byte(peerMark)); forwarded {

@@ -45,8 +45,9 @@ func (s *session) serveCancelRequest(packet []byte) {
 // identifies. It returns false if no session of this server matches. Any goroutine may call it.
 func (s *Server) Cancel(packet []byte) bool { return s.cancelLocalSession(packet, func() {}) }
 
-// cancelLocalSession implements Cancel. If a session matches, it calls done, on any goroutine, when
-// the request has finished.
+// cancelLocalSession cancels the running statement of the session that a CancelRequest packet
+// identifies, and reports whether such a session exists. If so, it calls done, on any goroutine,
+// when the request has finished.
 func (s *Server) cancelLocalSession(packet []byte, done func()) bool {
 	pid, key, ok := wire.CancelRequest(packet)
 	if !ok {

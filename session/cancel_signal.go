@@ -14,22 +14,22 @@ import (
 )
 
 // pg_cancel_backend and pg_terminate_backend identify a client by the process ID that it received
-// at login, which belongs to its home connection on the leader. No other session uses that
-// connection, so a signal to that process is always meant for this client.
+// at login. That ID belongs to a leader connection that is assigned to the client, called its home
+// connection. No other session uses that connection, so a signal to that process is always meant
+// for this client.
 //
 // However, the client's statement may be running on another connection, usually on a follower. An
-// idle backend that is terminated reports it at once (handleAssignedBackendLost), but an idle backend
-// ignores a cancel. So before a statement that may call these functions, the proxy starts a
-// stand-in query on the home connection of each such client. The stand-in query contains the text
-// of the client's statement, and if it is cancelled, the proxy cancels that statement. The server
-// thus decides which process is signalled and checks the privileges, however the calling statement
-// is written.
+// idle backend reports at once that it was terminated, but it ignores a cancel. So before a
+// statement that may call these functions, the proxy starts a pg_sleep query on the home connection
+// of each such client. The sleep query contains the text of the client's statement, and if it is
+// cancelled, the proxy cancels that statement. The server thus decides which process is signalled
+// and checks the privileges, however the calling statement is written.
 //
 // After the calling statement, and before its response is sent, the proxy pings every idle home
 // connection to detect the terminated ones.
 
-// standInSleepSeconds is the duration of a stand-in query: a sleep that receives pg_cancel_backend
-// on behalf of a client's statement on another connection. The proxy lets the sleep run out,
+// standInSleepSeconds is the duration of the pg_sleep query that the proxy runs in a client's idle
+// backend, to notice a pg_cancel_backend call for that client. The proxy lets the sleep finish,
 // because the server would log a cancellation.
 const standInSleepSeconds = "1"
 

@@ -14,9 +14,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The mechanism of cancel_signal.go misses two kinds of client: one whose process ID belongs to no
-// server process, and, for a cancel, one of another proxy. The proxy relays the signal to such a
-// client if the calling statement is a route.SignalCall, whose target is known before it runs.
+// The server cannot deliver pg_cancel_backend or pg_terminate_backend to a client whose process ID
+// belongs to no server process. A cancel also cannot reach a client of another proxy whose
+// statement is running in a different process. The proxy delivers the signal to such a client
+// itself, if the calling statement is a simple call whose target is known before it runs (a
+// route.SignalCall).
 //
 // The proxy first queries the caller's connection for the privileges that pg_signal_backend checks
 // (storage/ipc/signalfuncs.c). The statement then runs unchanged, so the server checks EXECUTE on
@@ -26,8 +28,8 @@ import (
 // PIDOwner describes the client that received a process ID at login.
 type PIDOwner struct {
 	Role          string // the role of the client's server connections
-	HasProcess    bool   // the ID belongs to the client's home connection
-	RunsElsewhere bool   // the client has a request that is not running in that process
+	HasProcess    bool   // the ID belongs to a real server process that is assigned to the client
+	RunsElsewhere bool   // the client has a request in progress, but not in its assigned server process
 }
 
 // PeerClients gives access to the clients of other proxies. Its methods may block until ctx ends,
@@ -43,8 +45,8 @@ type PeerClients interface {
 // proxies. It must be called before Serve.
 func (s *Server) SetPeerClients(peers PeerClients) { s.peerClients = peers }
 
-// FindPID describes the client that received a process ID, or returns false if there is none. It
-// must not be called on a loop.
+// FindPID describes the client that was given this process ID at login, or returns false if there
+// is none. It must not be called on an event loop.
 func (s *Server) FindPID(pid uint32) (owner PIDOwner, found bool) {
 	s.withSessionOfPID(pid, func(x *session) {
 		owner.Role, found = x.connSpec.login.User, true
@@ -57,8 +59,8 @@ func (s *Server) FindPID(pid uint32) (owner PIDOwner, found bool) {
 	return owner, found
 }
 
-// SignalPID cancels the statement of the client with a process ID and role, or terminates the
-// client. It must not be called on a loop.
+// SignalPID cancels the running statement of the client that has the given process ID and role. If
+// terminate is true, it ends that client's session instead. It must not be called on an event loop.
 func (s *Server) SignalPID(pid uint32, role string, terminate bool) {
 	s.withSessionOfPID(pid, func(x *session) {
 		if x.connSpec.login.User == role {
@@ -67,8 +69,8 @@ func (s *Server) SignalPID(pid uint32, role string, terminate bool) {
 	})
 }
 
-// withSessionOfPID calls f on the loop of the session with a process ID, if there is one. It skips
-// console and replication sessions.
+// withSessionOfPID finds the session that has the given process ID, if there is one, and calls f on
+// that session's event loop. It skips console and replication sessions.
 func (s *Server) withSessionOfPID(pid uint32, f func(*session)) {
 	s.mu.Lock()
 	x := s.mu.byPID[pid]
@@ -84,12 +86,12 @@ func (s *Server) withSessionOfPID(pid uint32, f func(*session)) {
 }
 
 // CancelClient cancels the running statement of the client with the given Client.ID, and reports
-// whether that client exists. It must not be called on a loop.
+// whether that client exists. It must not be called on an event loop.
 func (s *Server) CancelClient(id uint64) bool {
 	return s.sumOverLoops(func(ls *loopState) int {
 		for x := range ls.sessions {
 			if x.id == id {
-				if x.pid != 0 { // a login has no statement
+				if x.pid != 0 { // a client that is still logging in has no statement to cancel
 					x.signal(false)
 				}
 				return 1
@@ -108,16 +110,19 @@ func (s *session) signal(terminate bool) {
 	}
 }
 
-// relayedSignal is a signal that the proxy delivers after the calling statement has run.
+// relayedSignal is a pg_cancel_backend or pg_terminate_backend call whose target client the server
+// cannot reach. The proxy signals that client itself after the call has run.
 type relayedSignal struct {
 	route.SignalCall
 	owner   PIDOwner
 	isLocal bool // the target is a client of this process
-	due     bool // the statement's result calls for the delivery
+	due     bool // the call's result shows that the proxy must now signal the target client
 }
 
-// prepareRelayedSignal sets cycle.signal if the batch signals a client that the server cannot
-// reach. It returns an error for the client if the caller lacks the privilege.
+// prepareRelayedSignal checks whether the batch calls pg_cancel_backend or pg_terminate_backend for
+// a client that the server cannot reach. If so, it stores the call in s.cycle.signal so that the
+// proxy can deliver the signal. It returns an error for the client if the caller lacks the
+// privilege.
 func (s *session) prepareRelayedSignal(b *batch) error {
 	s.cycle.signal = nil
 	call, ok := s.parseSignalCall(b)
@@ -146,14 +151,15 @@ func (s *session) prepareRelayedSignal(b *batch) error {
 		return err
 	case verdict == "allowed":
 		s.cycle.signal = signal
-	case verdict != "" && !owner.HasProcess: // for a real process the server reports the error
+	case verdict != "" && !owner.HasProcess: // if the target is a real server process, the server itself reports the missing privilege
 		return signalDeniedError(call.Terminate, verdict == "superuser")
 	}
 	return nil
 }
 
-// findSignalTarget sets the signal's owner, and reports whether there is one. A local client takes
-// precedence. An ID that clients of several other proxies have received identifies none of them.
+// findSignalTarget looks up the client that has the signal's process ID, stores it in signal.owner,
+// and reports whether it was found. A client of this proxy takes precedence. If several other
+// proxies have a client with that ID, none is chosen.
 func (s *Server) findSignalTarget(signal *relayedSignal) bool {
 	if signal.owner, signal.isLocal = s.FindPID(signal.PID); signal.isLocal || s.peerClients == nil {
 		return signal.isLocal
@@ -165,8 +171,8 @@ func (s *Server) findSignalTarget(signal *relayedSignal) bool {
 	return len(owners) == 1
 }
 
-// signalPrivilegeQuery returns a query for whether the current role may signal a process of role.
-// Its result is "allowed", "superuser" if only a superuser may, or "denied".
+// signalPrivilegeQuery returns SQL that checks whether the current user may signal a backend of the
+// given role. The query returns "allowed", "denied", or "superuser" if only a superuser may do so.
 func signalPrivilegeQuery(role string) string {
 	return `SELECT CASE WHEN target.rolsuper AND NOT caller.rolsuper THEN 'superuser'
  WHEN pg_catalog.pg_has_role(target.oid, 'USAGE') OR pg_catalog.pg_has_role('pg_signal_backend', 'USAGE') THEN 'allowed' ELSE 'denied' END
@@ -188,7 +194,8 @@ func signalDeniedError(terminate, needsSuperuser bool) *wire.Error {
 	return e
 }
 
-// parseSignalCall returns the call if the batch executes one route.SignalCall and nothing else.
+// parseSignalCall returns the parsed call if the batch executes a single call of pg_cancel_backend
+// or pg_terminate_backend and nothing else.
 func (s *session) parseSignalCall(b *batch) (call route.SignalCall, ok bool) {
 	if !b.complete || !s.onLeader || s.txnStatus == wire.Failed || s.syntax != defaultSyntax {
 		return call, false
@@ -221,7 +228,8 @@ func (s *session) parseSignalCall(b *batch) (call route.SignalCall, ok bool) {
 	return call, ok && call.PID != 0 && bytes.Equal(bound, executed)
 }
 
-// boundPID returns the only parameter of a Bind message as a process ID, or 0 if it is none.
+// boundPID parses the only parameter of a Bind message as a process ID. It returns 0 if the message
+// does not have exactly one parameter that is a valid ID.
 func boundPID(bind []byte) uint32 {
 	_, rest, _ := wire.CString(bind)
 	_, rest, _ = wire.CString(rest)
@@ -251,9 +259,10 @@ func boundPID(bind []byte) uint32 {
 	return 0
 }
 
-// handleRow reads the call's result from its DataRow message, and changes false to true for a
-// client without a process. If the server has signalled a process although the client has none, the
-// ID was reused and the signal was not meant for the client.
+// handleRow reads the boolean result of pg_cancel_backend or pg_terminate_backend from a DataRow,
+// and decides whether the proxy must signal the target client. If that client has no server
+// process, the expected result is false, which handleRow changes to true. A result of true then
+// means that an unrelated process has the same ID, so the client is not signalled.
 func (r *relayedSignal) handleRow(msg []byte) {
 	body := wire.Body(msg)
 	if len(body) != 7 { // one column with one byte
@@ -274,7 +283,8 @@ func (r *relayedSignal) hidesNotice(msg []byte) bool {
 	return !r.owner.HasProcess && string(wire.Field(msg, 'R')) == "pg_signal_backend"
 }
 
-// deliverRelayedSignal sends the batch's relayed signal, if one is due.
+// deliverRelayedSignal carries out the batch's pg_cancel_backend or pg_terminate_backend call, if
+// it succeeded and its target is a client that the server cannot reach.
 func (s *session) deliverRelayedSignal() {
 	signal, srv := s.cycle.signal, s.srv
 	switch {
@@ -288,7 +298,7 @@ func (s *session) deliverRelayedSignal() {
 	}
 }
 
-// awaitBackground runs f in a goroutine and waits for it. It returns false if the loop closes
+// awaitBackground runs f in a goroutine and waits for it. It returns false if the event loop closes
 // first.
 func (s *session) awaitBackground(f func()) bool {
 	var done atomic.Bool

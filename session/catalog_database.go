@@ -46,19 +46,20 @@ func (s *Server) openDatabase(login backend.Login) (*database, *userState) {
 	return d, u
 }
 
-// Without a catalog, each statement is followed by internal queries that cost the leader twenty
-// times as much as a short statement. Many of them would delay the catalog load. So in a burst of
-// clients, as after a restart, batches wait briefly for the first catalog.
+// Until the proxy has loaded a database's catalog, it follows each statement with internal queries
+// that cost the leader twenty times as much as a short statement. Many such queries would delay the
+// catalog load. So when many clients arrive at once, as after a restart, their requests wait
+// briefly for the first load.
 const (
-	pausedCatalogTimeout    = 10 * time.Second // longest wait for a catalog during a write pause
-	maxBatchesBeforeCatalog = 16               // more batches than this are a burst
-	// counted from the database's first login; after it, batches no longer wait for the catalog
+	pausedCatalogTimeout    = 10 * time.Second // how long a request waits for the catalog to load while writes are paused
+	maxBatchesBeforeCatalog = 16               // once more batches than this have arrived, further ones wait for the first catalog load
+	// how long after the first login to a database requests may still wait for its catalog to load
 	firstCatalogTimeout = 500 * time.Millisecond
 )
 
-// awaitCatalog delays a request that arrives while the database has no catalog. It waits briefly
-// for the first catalog if shouldAwaitFirstCatalog says so. It also waits while there is no leader,
-// because without a catalog or a leader not even reads can be served.
+// awaitCatalog delays a request that arrives while the database's catalog is not loaded. It may
+// wait briefly for the first load. It also waits while there is no leader, because without a
+// catalog or a leader not even reads can be served.
 func (s *session) awaitCatalog() {
 	if s.clientIn.Len() == 0 { // read the request first, so that it can be cancelled
 		if s.readClient() != nil {
@@ -79,7 +80,8 @@ func (s *session) awaitCatalog() {
 	}, time.Now().Add(s.srv.options().LeaderWait))
 }
 
-// awaitCatalogLoad waits until done returns true after a load, the deadline passes, or the client cancels.
+// awaitCatalogLoad waits until the done function returns true, the deadline passes, or the client
+// cancels. It calls done again after each catalog load.
 func (s *session) awaitCatalogLoad(deadline time.Time, done func() bool) {
 	w := catalogWaiter(s.waker())
 	s.db.AddWaiter(w)

@@ -8,31 +8,33 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A statement runs at once, even if the catalog cannot resolve its names: DDL may have run a moment
-// ago, or bypassed the proxy. The session state that the statement creates decides whether the
-// session must keep its connection. The server cannot report all such state, for example the custom
-// settings that a function created, or the memory of a C function. So the session keeps the
-// connection until the next catalog is loaded, and sends no internal queries about that state until
-// then.
+// A statement runs at once, even if it uses tables or functions that are missing from the proxy's
+// catalog: DDL may have run a moment ago, or bypassed the proxy. Such a statement is called
+// unresolved. The session state that it creates decides whether the session must keep its
+// connection. The server cannot report all such state, for example the custom settings that a
+// function created, or the memory of a C function. So the session keeps the connection until the
+// catalog is reloaded, and sends no internal queries about that state until then.
 //
-// If the connection is lost in the meantime, the new catalog decides whether the session may
-// continue (resolveAfterConnLoss).
+// If the connection is lost in the meantime, the proxy classifies the statement with the new
+// catalog, and ends the session only if state was lost.
 
-// unresolvedStatements are the statements whose effect on the session state is not yet known.
+// unresolvedStatements holds statements that have run, but whose effect on the session state cannot
+// be determined until the catalog is reloaded.
 type unresolvedStatements struct {
 	texts               map[string]unresolvedInfo
 	size                int
-	overflow            route.Class // class of the statements that were too large to store, based on a scan of their words
+	overflow            route.Class // combined classification, from a keyword scan, of the statements that were too large to store
 	endedWithDiscardAll bool        // the last statement was DISCARD ALL
-	catalogLoad         uint64      // number of the catalog load that can resolve the statements
-	// addedInTxn is set if the current transaction added unresolved statements. A catalog load can
-	// see that transaction's DDL only after the transaction ends.
+	catalogLoad         uint64      // sequence number of the catalog load that is needed to classify the statements
+	// addedInTxn is set if some of the statements ran in the current transaction. A catalog load
+	// can see that transaction's DDL only after the transaction ends.
 	addedInTxn bool
 	deadline   time.Time   // when to stop waiting for the catalog and query the server
 	timer      *time.Timer // wakes the session at the deadline
 }
 
-// unresolvedInfo is what was known about a statement when it ran.
+// unresolvedInfo records what was known about a statement when it ran, for classifying it again
+// after a catalog reload.
 type unresolvedInfo struct {
 	standardStrings bool // the value of standard_conforming_strings
 	changesSchema   bool // the statement was known to be DDL
@@ -50,7 +52,7 @@ func (s *session) nextCatalogMayResolve(c *route.Class) bool {
 	switch {
 	case s.ranDDL: // the catalog is reloaded after the transaction
 		return true
-	// A load may be under way, or relations are being looked up.
+	// A catalog load may be in progress, or the statement's relations may be being looked up.
 	case d.Catalog() == nil, !c.Unknown():
 		return c.Unknown() || d.HasNativeFunctions() || s.ddlCatalogLoad > d.LastLoad().Load
 	}
@@ -66,9 +68,9 @@ func (s *session) batchHasUnresolvedStatements() bool {
 	return len(s.cycle.unresolved) > 0 && s.onLeader
 }
 
-// settingsToQueryNow returns those of the listed settings whose values must be queried from the
-// server now. The query for changes to arbitrary settings is postponed if the batch has statements
-// that await a catalog reload.
+// settingsToQueryNow returns the subset of the given settings whose values must be queried from the
+// server now. If the batch has statements that await a catalog reload, it leaves out the wildcard
+// route.AnySetting, so that query is postponed.
 func (s *session) settingsToQueryNow(sets string) string {
 	if s.batchHasUnresolvedStatements() {
 		return route.Without(sets, route.AnySetting)
@@ -118,9 +120,9 @@ func (u *unresolvedStatements) add(text string, info unresolvedInfo) bool {
 	return true
 }
 
-// recordUnresolvedOverflow handles an unresolved statement that is too large to store. It
-// classifies the statement by scanning its words, as for a very long Query, and marks the
-// connection as not reusable.
+// recordUnresolvedOverflow handles a statement that is too large to store until the next catalog
+// load. It classifies the statement now by scanning for keywords, and marks the connection as not
+// reusable.
 func (s *session) recordUnresolvedOverflow(text string) {
 	words := route.NewLongText(s.db.LastLoad().Catalog)
 	words.Add([]byte(text))
@@ -140,7 +142,8 @@ func (s *session) NotifyLoadDone() {
 	})
 }
 
-// clearUnresolvedStatements forgets the unresolved statements and removes their pin.
+// clearUnresolvedStatements forgets the statements that were waiting for a catalog reload, so that
+// they no longer pin the connection.
 func (s *session) clearUnresolvedStatements() {
 	if s.unresolved != nil {
 		s.db.RemoveWaiter(s)
@@ -194,8 +197,8 @@ func (s *session) resolveStatements() error {
 	return nil
 }
 
-// classifyUnresolvedStatements returns the combined class of all unresolved statements under the given
-// catalog.
+// classifyUnresolvedStatements classifies all statements in u with the given catalog, and returns
+// their combined classification.
 func (s *session) classifyUnresolvedStatements(u *unresolvedStatements, catalog *route.Catalog) *route.Class {
 	var all batch
 	read := 0
@@ -221,8 +224,8 @@ func (s *session) classifyUnresolvedStatements(u *unresolvedStatements, catalog 
 }
 
 // discardLostConn discards a lost connection and reports whether session state was lost with it. If
-// the connection was held only for statements that await a catalog reload, it returns false;
-// resolveAfterConnLoss then checks for lost state before the client's next request.
+// the connection was held only for statements that await a catalog reload, it returns false; the
+// check for lost state is then made before the client's next request.
 func (s *session) discardLostConn() (hadState bool) {
 	pinned, unresolved := s.pins, s.unresolved
 	s.discardConn()
@@ -233,8 +236,8 @@ func (s *session) discardLostConn() (hadState bool) {
 	return pinned != route.PinNone
 }
 
-// resolveAfterConnLoss waits for the catalog, and returns errSessionStateLost if the unresolved
-// statements had created session state on the lost connection.
+// resolveAfterConnLoss waits for the catalog reload that is needed to classify the statements that
+// ran on a lost connection. It returns errSessionStateLost if they had created session state.
 func (s *session) resolveAfterConnLoss() error {
 	u := s.unresolvedOnLostConn
 	s.db.AddWaiter(s)

@@ -22,12 +22,12 @@ type heldConn struct {
 	serverConn      *backend.Conn
 	group           *pool.Group // the pool group of serverConn
 	epoch           uint64      // the leader epoch in which serverConn was acquired, if it is a leader connection
-	queuedForLeader int         // the leader node whose pool the session is waiting on, or noNode
+	queuedForLeader int         // index of the leader node while the session waits for a connection to it; otherwise noNode
 	onLeader        bool        // serverConn was acquired as a leader connection
 	pins            route.Pin   // reasons to hold serverConn beyond the transaction
 	recheckPins     bool        // pins may be out of date and must be checked on the server
-	sentinelPending bool        // a function may have run DEALLOCATE ALL; checkDeallocateDetector must find out
-	briefUse        bool        // the next connection acquired is needed for one response only
+	sentinelPending bool        // a function may have run DEALLOCATE ALL, and the proxy has yet to check whether it did
+	briefUse        bool        // the next connection that the session acquires will be released after one response
 	// how the current batch depends on the default values of settings (see
 	// settings_startup_defaults.go)
 	defaultsUse setting.DefaultsUse
@@ -35,7 +35,7 @@ type heldConn struct {
 	unresolved *unresolvedStatements
 	// statements that need a newer catalog to be classified and whose connection was lost
 	unresolvedOnLostConn *unresolvedStatements
-	ddlCatalogLoad       uint64 // number of the catalog load that will include the session's DDL
+	ddlCatalogLoad       uint64 // sequence number of the first catalog load that will reflect the session's DDL
 
 	home              *backend.Home // the leader connection whose process ID the client received at login, or nil
 	homeGroup         *pool.Group
@@ -168,7 +168,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	if err != nil && clienterr.IsUnreachable(err) {
 		s.srv.watcher.Doubt(node)
 	}
-	if clienterr.IsLoginRefused(err) && s.db != nil { // during the login, every error ends the session
+	if clienterr.IsLoginRefused(err) && s.db != nil { // a session that is still logging in needs no check, because any error ends it
 		err = s.checkCredential(node, err)
 	}
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 // when the connection closes, so such a session ends with FATAL. Only a refusal by the leader
 // counts, because a follower may lag behind a change or have other authentication rules.
 
-// leaderLoginCacheTTL is how long the result of a trial login on the leader is cached. The proxy
-// makes the trial when a follower refuses a session's login.
+// leaderLoginCacheTTL is how long the proxy caches whether the leader accepts a session's
+// credentials. The proxy tests them on the leader when a follower has refused them.
 const leaderLoginCacheTTL = time.Second
 
 // checkCredential is called when a node has refused a new connection with the error loginErr. It

@@ -16,10 +16,10 @@ import (
 
 // A client receives a process ID at login. It may use the ID to recognize its own notifications, to
 // compare it with pg_backend_pid(), or to let another client cancel or terminate it. So while the
-// pool has room, each session is assigned a home connection to the leader at login. The client
-// receives that connection's process ID, and the session uses that connection whenever it is free.
-// If every connection is already a home connection, the client receives a synthetic ID that no
-// process has, so a signal sent to that ID hits no other session.
+// pool has room, each session is assigned one leader connection at login, called its home
+// connection. The client receives that connection's process ID, and the session uses that
+// connection whenever it is free. If every connection is already assigned, the client receives a
+// synthetic ID that no process has, so a signal sent to that ID hits no other session.
 //
 // If the pool is full of home connections and needs a new connection, it closes an idle one. The
 // process ID that its client received then no longer exists. Cancel requests also work for a
@@ -78,10 +78,10 @@ func (s *session) setAssignedBackend(c *backend.Conn, g *pool.Group) {
 	c.Settle(s.home)
 }
 
-// handleAssignedBackendLost is called when the server has closed the session's idle home connection. If an
-// administrator terminated that process, the session must end too; after a server shutdown or crash
-// it continues. The session starts no statement until the cause is known. handleAssignedBackendLost may
-// run on any loop.
+// handleAssignedBackendLost is called when the server has closed the idle connection whose process
+// ID the client received at login. If an administrator terminated that process, the session must
+// end too; after a server shutdown or crash it continues. The session starts no statement until the
+// cause is known. The method may run on any event loop.
 func (s *session) handleAssignedBackendLost(pid uint32, terminated bool) {
 	if terminated {
 		s.postToLoop(func() { s.startTerminationCheck(pid) })
@@ -110,8 +110,8 @@ func (s *session) startTerminationCheck(pid uint32) {
 	})
 }
 
-// finishTerminationCheck ends the session if pg_terminate_backend targeted it. It runs on the
-// session's loop.
+// finishTerminationCheck ends the session if the check found that its backend was ended by
+// pg_terminate_backend and not by a shutdown. It runs on the session's event loop.
 func (s *session) finishTerminationCheck(targeted bool) {
 	s.checkingTermination = false
 	if targeted {
@@ -137,6 +137,6 @@ func (s *session) terminate() {
 		s.terminated, s.closeCause = true, errTerminated
 		s.cancelInBackground(c)
 		_ = c.Net.Close()
-		s.waker().Wake() // the task may be waiting at a barrier, not for the socket
+		s.waker().Wake() // wake the task explicitly, because it may be waiting for something other than the closed socket
 	}
 }

@@ -8,15 +8,15 @@ import (
 
 // Applications tell connections apart by process ID, so a client that reconnects should get a new
 // ID. Only a new server connection has a new process ID, and a pool exists to avoid opening one. As
-// a compromise, a login avoids the home connections of the last few clients that disconnected.
-// Short-lived clients then rotate over maxClosedHomes+1 connections.
+// a compromise, a new client is not given the process ID of any of the last few clients that
+// disconnected. Short-lived clients then rotate over maxClosedHomes+1 connections.
 const (
 	maxClosedHomes = 8
 	closedHomeAge  = 5 * time.Second // how long new logins avoid the server process ID of a client that has disconnected
 )
 
-// closedHomes holds the process IDs of an account's most recently disconnected clients. It is safe
-// for concurrent use. Adding to a nil *closedHomes does nothing.
+// closedHomes holds the process IDs of the most recently disconnected clients of one role and
+// database. It is safe for concurrent use. Adding to a nil pointer does nothing.
 type closedHomes struct {
 	mu    sync.Mutex
 	homes []closedHome // newest first; guarded by mu
@@ -37,7 +37,8 @@ func (c *closedHomes) add(pid uint32, now time.Time) {
 	c.homes = slices.Insert(others[:min(len(others), maxClosedHomes-1)], 0, closedHome{pid, now})
 }
 
-// recentPIDs returns the process ids to avoid, the newest first.
+// recentPIDs returns the process IDs of recently disconnected clients, newest first. New clients
+// should not be given these IDs.
 func (c *closedHomes) recentPIDs(now time.Time) (pids []uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

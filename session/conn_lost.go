@@ -79,7 +79,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 		}
 	}
 	if c.sentToServer && (s.tracksReads || s.onLeader) {
-		s.recordRead(s.serverConn.Node) // the batch may have read data or taken effect
+		s.recordRead(s.serverConn.Node) // record the node as read from, because the batch may have read or changed data there
 	}
 	if s.recordReportedCommit(); outcomeUnknown {
 		s.recordDDL(&c.class)
@@ -87,7 +87,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	}
 	midMessage := c.serverBytesLeft > 0
 	inTransaction := s.txnStatus != wire.Idle && !endsTxn
-	if !timedOut { // logTimeout has logged the cause
+	if !timedOut { // a query timeout has already been logged
 		s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
 			"cause", l.cause, "told", clientErr.Code)
 	}

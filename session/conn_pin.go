@@ -7,13 +7,15 @@ import (
 
 // Server session state that cannot move to another connection (LISTEN, temporary tables, session
 // locks, cursors WITH HOLD, PREPARE and so on) pins the session to its connection. The reasons are
-// a route.Pin set. After a statement that may have changed the set, refreshPins queries the server
-// once the session is idle, and the connection is released if the set is empty. A pin that cannot
-// be queried, such as LOAD, lasts until DISCARD ALL or the end of the session.
+// kept as a route.Pin bit set. After a statement that may have changed them, the proxy queries the
+// server once the session is idle, and releases the connection if no reason remains. State that
+// cannot be queried, such as a library from LOAD, pins the session until DISCARD ALL or the end of
+// the session.
 
-// pinChecks lists the pins that can be checked on the server, each with a FROM clause that yields a
-// row if the state exists. Temporary objects are found by their dependency on the temporary schema,
-// as DISCARD TEMP finds them (RemoveTempRelations in catalog/namespace.c).
+// pinChecks lists the kinds of session state that pin a connection and can be queried on the
+// server. Each has a FROM clause that yields a row if the state exists. Temporary objects are found
+// by their dependency on the temporary schema, as DISCARD TEMP finds them (RemoveTempRelations in
+// catalog/namespace.c).
 var pinChecks = [...]struct {
 	pin    route.Pin
 	exists string
@@ -43,7 +45,7 @@ var checkablePins, pinCheckQuery = func() (all route.Pin, sql string) {
 // created. If the batch may have created or removed such state, it also schedules a check on the
 // server for when the session is idle.
 func (s *session) addBatchPins(class *route.Class) {
-	if !s.cycle.hasBind { // the batch only prepared statements
+	if !s.cycle.hasBind { // the batch executed nothing, so it created no session state
 		return
 	}
 	pin := class.Pin
@@ -60,7 +62,8 @@ func (s *session) addBatchPins(class *route.Class) {
 	s.setPins(s.pins | pin)
 }
 
-// setPins replaces the session's pins and updates the pin counters.
+// setPins replaces the set of reasons for which the session is pinned to its connection, and
+// updates the statistics.
 func (s *session) setPins(pins route.Pin) {
 	if pins == s.pins {
 		return
@@ -74,7 +77,7 @@ func (s *session) setPins(pins route.Pin) {
 	switch {
 	case s.pins == route.PinNone && pins != route.PinNone:
 		c.Pinned.Add(1)
-		if s.serverConn != nil && s.group != nil { // the connection is no longer held for a read
+		if s.serverConn != nil && s.group != nil { // a pinned connection no longer counts toward the pool limit for reads that fall back to the leader
 			s.group.ReleasePermit(s.serverConn)
 		}
 	case s.pins != route.PinNone && pins == route.PinNone:
@@ -87,7 +90,7 @@ func (s *session) setPins(pins route.Pin) {
 // and updates the session's pins to match. Pins that cannot be checked stay. If the query fails,
 // all pins stay.
 func (s *session) refreshPins() error {
-	if s.unnamedTooLong { // the query would destroy the unnamed statement, which cannot be prepared again
+	if s.unnamedTooLong { // the query would drop the unnamed statement, which was too long to store and so cannot be prepared again
 		return nil
 	}
 	var found string
@@ -116,9 +119,9 @@ func (s *session) refreshPins() error {
 	return nil
 }
 
-// recordUnexecutedPortals records the class of portals that were bound but not executed, if
-// executing them would change session state. A later batch of the transaction may execute these
-// portals, and that batch is then given the recorded class.
+// recordUnexecutedPortals remembers the classification of portals that were bound but not executed,
+// if executing them would change session state. A later batch of the transaction may execute these
+// portals, and then inherits that classification.
 func (s *session) recordUnexecutedPortals(class *route.Class) {
 	switch {
 	case s.txnStatus == wire.Idle:
@@ -137,7 +140,7 @@ func (s *session) applyDiscard(class *route.Class) {
 	failed := s.cycle.failedWithoutEffect()
 	switch {
 	case !s.cycle.hasExecute, class.Reset < route.ResetDeallocate:
-	case class.Multi: // the connection uses the client's statement names, so the server tracks them
+	case class.Multi: // nothing to do: the statements are prepared under the client's own names, so the server tracks them
 	case failed: // the command had no effect
 		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || class.Prepared == route.PreparedDeallocate
 	case class.Reset == route.ResetDeallocate:
@@ -150,7 +153,9 @@ func (s *session) applyDiscard(class *route.Class) {
 		// DISCARD ALL does not unload libraries or close connections that the backend itself has
 		// opened. Other sessions must not get a connection that has them.
 		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || s.pins&(route.PinLibrary|route.PinBackend|route.PinUnread) != route.PinNone
-		if !class.Multi { // A batch of several statements may have unresolved ones after its DISCARD ALL, which must come first.
+		// In a multi-statement batch, statements that await a catalog reload may follow the DISCARD
+		// ALL, so they are kept.
+		if !class.Multi {
 			s.cycle.unresolved = nil
 		}
 		if s.setPins(s.pins & route.PinDefinition); s.unresolved != nil {

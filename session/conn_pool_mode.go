@@ -47,8 +47,9 @@ func (m Mode) String() string { return [...]string{"transaction", "session", "st
 // errTransactionBlock rejects a transaction block in statement mode. The message is PgBouncer's.
 var errTransactionBlock = &wire.Error{Code: sqlstate.FeatureNotSupported, Message: "transaction blocks not allowed in statement pooling mode"}
 
-// beginsTxnInStatementMode reports whether the batch would begin a transaction block in statement mode.
-// A BEGIN inside a multi-statement batch is detected only afterwards, by inTxnInStatementMode.
+// beginsTxnInStatementMode reports whether the batch would begin a transaction block while the pool
+// mode is "statement". A BEGIN inside a multi-statement batch is detected only after the batch has
+// run.
 func (s *session) beginsTxnInStatementMode(b *batch) bool {
 	return s.poolMode == ModeStatement && (b.class.Kind == route.Begin || b.class.Kind == route.BeginReadOnly)
 }

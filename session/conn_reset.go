@@ -2,13 +2,14 @@ package session
 
 import "github.com/lsnproxy/lsnproxy/backend"
 
-// User code can change the server session in ways that no analysis shows, and PostgreSQL cannot
-// list custom settings. So a connection that has run user code is reset before a statement of
-// another client runs on it. The reset is part of the settings sync (settings_sync.go): it is sent
-// with that statement, and the statement does not run if the reset fails.
+// User-defined code can change the server session in ways that the proxy cannot detect, and
+// PostgreSQL cannot list custom settings. So a connection that has run such code is reset before a
+// statement of another client runs on it. The reset is sent together with that client's settings
+// and statement (settings_sync.go), and the statement does not run if the reset fails.
 //
-// Whether a statement runs user code is decided with the catalog, which may have been outdated. So
-// a connection is also reset if the catalog has changed since its last reset.
+// The proxy uses its catalog to decide whether a statement runs user-defined code, and the catalog
+// may have been outdated. So a connection is also reset if the catalog has changed since its last
+// reset.
 
 // connNeedsReset reports whether c may hold state of another session.
 func (s *session) connNeedsReset(c *backend.Conn) bool {
@@ -34,9 +35,9 @@ func (s *session) markConnRanUserCode() {
 	}
 }
 
-// mustReplaceConn reports whether c may hold state that no reset removes. It also reports true if c
-// needs a reset and has run a login trigger, because the reset would remove the trigger's custom
-// settings, which cannot be listed.
+// mustReplaceConn reports whether the session needs another connection because c may hold state
+// that a reset cannot remove. It also returns true if c needs a reset but has run a login trigger:
+// the reset would remove the trigger's custom settings, which cannot be listed and restored.
 func (s *session) mustReplaceConn(c *backend.Conn) bool {
 	if s.db == nil { // the client is still logging in
 		return false

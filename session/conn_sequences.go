@@ -15,8 +15,9 @@ import (
 // statement outside a transaction. From then on, any statement that may call nextval pins the
 // sessions of that role in that database.
 
-// sequenceResetSQL returns the queries that must precede the batch to clear another session's
-// sequence state, if any. Unlike claimSequenceState, it may be called in a failed transaction.
+// sequenceResetSQL returns the queries to send before the batch to clear the currval and lastval
+// state that another session left on the connection. It returns nil if none are needed or the
+// transaction has failed.
 func (s *session) sequenceResetSQL(b *batch) []string {
 	class := &s.cycle.class
 	switch {

@@ -11,17 +11,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// connSpec describes which server connections a session may use, and caches their pool groups.
-// During the login it belongs to one session. Afterwards, sessions on the same loop with equal
-// logins share one connSpec.
+// connSpec describes which server connections a session may use, and caches the pool group for each
+// node. While a client logs in, its connSpec is private. Afterwards, sessions on the same event
+// loop share one connSpec if their login parameters are equal.
 type connSpec struct {
 	login            backend.Login
-	fingerprint      string           // the loginFingerprint of login.User and login.Params
+	fingerprint      string           // identifies the combination of login.User and login.Params
 	minDialTime      topology.Instant // connections dialed before this instant are not used
 	groups           []*pool.Group    // indexed by node
 	clientUser       string           // the user name that the client sent, if the configuration replaces it with login.User
 	closedHomes      *closedHomes     // server process IDs of the account's recently disconnected clients; nil after a take-over
-	leaderLoginTrial *login.Trial     // the latest trial login that checkCredential started
+	leaderLoginTrial *login.Trial     // the latest test of whether the leader still accepts these credentials
 }
 
 // clientName returns the user name that the client has logged in with.
@@ -30,7 +30,8 @@ func (a *connSpec) clientName() string { return cmp.Or(a.clientUser, a.login.Use
 // emptyConnSpec is the connSpec of a client that has not logged in yet.
 var emptyConnSpec = new(connSpec)
 
-// connSpecKey identifies equal connSpecs. The fingerprint includes the user name.
+// connSpecKey is the map key under which sessions with equal login parameters share a connSpec. The
+// fingerprint field covers the user name.
 type connSpecKey struct {
 	database, dbname, fingerprint, clientUser string
 
@@ -40,8 +41,8 @@ type connSpecKey struct {
 	triggers    bool
 }
 
-// connSpecCache holds the shared connSpecs of one loop. The pointers are weak, so that a pool group
-// can be freed when its last session ends.
+// connSpecCache holds the connSpec values that the sessions of one event loop share. The pointers
+// are weak, so that a pool group can be freed when its last session ends.
 type connSpecCache map[connSpecKey]weak.Pointer[connSpec]
 
 // maxConnSpecs bounds a connSpecCache, because clients can send any number of different startup
@@ -71,8 +72,9 @@ func (s *session) initConnSpec(login backend.Login) {
 	s.followerSeed = randomSeed()
 }
 
-// internConnSpec replaces the session's connSpec with an equal one that sessions share, and creates
-// the pool group for every node. The shared connSpec must not be modified.
+// internConnSpec replaces the session's connection parameters (s.connSpec) with an equal copy that
+// is shared between sessions, and creates the pool group for every node. The shared copy must not
+// be modified.
 func (s *session) internConnSpec() {
 	s.connSpec = s.loopState.connSpecs.intern(s.connSpec)
 	nodes := s.srv.board.View().Nodes

@@ -29,7 +29,8 @@ func (s *session) serverEndedSession(fatal *wire.Error) bool {
 	return false
 }
 
-// serverUpCheckTimeout is the timeout for the query in serverStillUp.
+// serverUpCheckTimeout is the timeout for the query that checks whether a server is still up after
+// it has terminated a connection.
 const serverUpCheckTimeout = 5 * time.Second
 
 // serverStillUp reports whether the server of the held connection accepts connections and has not

@@ -41,9 +41,9 @@ func (c *Console) startupParams() map[string]string {
 	}
 }
 
-// serveConsole serves a console client until it disconnects. It always returns an error, which ends
-// the session. The task runs for the whole session, which is affordable because console clients are
-// few.
+// serveConsole serves an admin console client until it disconnects. It always returns an error,
+// which ends the session. Unlike an ordinary session, a console session keeps its task while idle,
+// which is affordable because console clients are few.
 func (s *session) serveConsole(startup wire.Startup) error {
 	c := s.srv.options().Console
 	if !c.Admits(startup.User) {
@@ -126,8 +126,8 @@ func (s *session) skipConsoleMessage(size int) error {
 }
 
 // handleConsoleMessage returns the response to one message. The extended protocol is rejected as in
-// PgBouncer's console: one error, and then no response until Sync. The console reuses s.txnLost to
-// mark that state.
+// PgBouncer's console: the client gets one error, and then no response until Sync. The field
+// s.txnLost is reused to record that the error has been sent.
 func (s *session) handleConsoleMessage(c *Console, typ byte, body []byte) (response []byte, err error) {
 	switch typ {
 	case wire.Terminate:

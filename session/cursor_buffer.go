@@ -30,7 +30,7 @@ const (
 // bufferedCursor is a WITH HOLD cursor whose rows are stored in the proxy.
 type bufferedCursor struct {
 	name        string
-	declaration string        // text of the DECLARE command before the query
+	declaration string        // the part of the DECLARE command that precedes the query
 	description []byte        // the RowDescription message
 	rows        [][]byte      // DataRow messages
 	size        int           // total size of rows in bytes
@@ -38,14 +38,15 @@ type bufferedCursor struct {
 	route       routeDecision // how the cursor's query was routed
 }
 
-// mayUseBufferedCursor reports whether the batch has to go through serveBufferedCursor.
+// mayUseBufferedCursor reports whether the batch may declare or use a cursor whose rows are stored
+// in the proxy.
 func (s *session) mayUseBufferedCursor(b *batch) bool {
 	return (len(s.cursors) > 0 || b.class.Opens) && s.capture == nil
 }
 
-// serveBufferedCursor responds to a batch that declares, describes, fetches from or closes a
-// buffered cursor. For any other batch it returns false, after moving the cursors to the leader if
-// the batch could use them.
+// serveBufferedCursor responds to a batch that declares, describes, fetches from or closes a cursor
+// whose rows are stored in the proxy. For any other batch it returns false; if that batch could use
+// the stored cursors, they are first recreated on the leader.
 func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 	s.startRequestTimer()
 	if c := s.describedCursor(); c != nil {
@@ -114,8 +115,8 @@ type cursorRequest struct {
 	route.CursorCommand
 	text             []byte
 	stmt             *statement // the unnamed statement; nil for a Query
-	paramTypes       []byte     // the rest of Parse after the text
-	bindTail         []byte     // the rest of Bind after the names
+	paramTypes       []byte     // the part of the Parse message after the SQL text
+	bindTail         []byte     // the part of the Bind message after the portal and statement names
 	wantsDescription bool       // the client expects a RowDescription
 }
 
@@ -147,7 +148,8 @@ func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
 	return r, ok && string(r.paramTypes) == "\x00\x00" && bytes.HasPrefix(r.bindTail, make([]byte, 4)) // no parameters
 }
 
-// requestsTextFormat reports whether the rest of a Bind message is valid and asks for all columns in text format.
+// requestsTextFormat reports whether a Bind message is valid and requests all result columns in
+// text format. The argument is the part of the message after the portal and statement names.
 func requestsTextFormat(bind []byte) bool {
 	if len(bind) < 2 || len(bind) < 2+2*int(binary.BigEndian.Uint16(bind)) {
 		return false
@@ -156,8 +158,8 @@ func requestsTextFormat(bind []byte) bool {
 	return ok && (string(formats) == "\x00\x00" || string(formats) == "\x00\x01\x00\x00")
 }
 
-// declareBufferedCursor runs the query of DECLARE as a read. It returns false if the cursor has to be
-// declared on the leader after all.
+// declareBufferedCursor runs the query of a DECLARE command as an ordinary read, and stores the
+// rows in the proxy. It returns false if the cursor must be declared on the leader instead.
 func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool, err error) {
 	bytesLeft := maxCursorBytes
 	for _, c := range s.cursors {
@@ -181,7 +183,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 	case result.err != nil: // declare the cursor on the leader instead, where it may succeed: for example, statement_timeout does not limit a holdable cursor
 		return false, nil
 	case !result.complete || !isRestorable(result.description):
-		s.noCursorBuffering = true // avoid running each of the session's large queries twice
+		s.noCursorBuffering = true // stop buffering cursors, or each large cursor query of this session would run twice
 		return false, nil
 	}
 	s.cursors = append(s.cursors, &bufferedCursor{
@@ -242,7 +244,7 @@ func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
 	return s.sendReadyForQuery(wire.Idle)
 }
 
-// moveCursorToLeader declares the cursor on the leader.
+// moveCursorToLeader recreates on the leader a cursor whose rows are stored in the proxy.
 func (s *session) moveCursorToLeader(c *bufferedCursor) error {
 	result, err := s.runAndCaptureResponse(c.appendRestoreBatch(nil), 0)
 	if err == nil && result.err != nil {

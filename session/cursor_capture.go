@@ -19,13 +19,14 @@ type capturedResponse struct {
 	limit         int    // maximum bytes of rows, and separately of notices
 	dropped       bool   // a message exceeded the limit
 	asyncMessages []byte // ParameterStatus and NotificationResponse messages, always sent to the client
-	partial       []byte // an incomplete message from the previous write
+	partial       []byte // the start of a message whose remaining bytes have not arrived yet
 	bytesToSkip   int    // bytes of a dropped message that are still to come
 }
 
-// runAndCaptureResponse serves a complete internal batch like a client's batch, with routing, retries and
-// pins, and returns its response. The client's current batch is saved and restored. The session
-// must be outside a transaction.
+// runAndCaptureResponse runs a batch that the proxy has built as if the client had sent it, with
+// the usual routing, retries and pinning. It returns the response instead of sending it to the
+// client. The client's current batch is saved and restored. The session must be outside a
+// transaction.
 func (s *session) runAndCaptureResponse(request []byte, limit int) (*capturedResponse, error) {
 	result := &capturedResponse{limit: limit}
 	in, savedCycle, unnamed := s.clientIn, s.cycle, s.unnamed
@@ -46,7 +47,7 @@ func (c *capturedResponse) write(data []byte) {
 	c.bytesToSkip -= skipped
 	data = append(c.partial, data[skipped:]...)
 	for {
-		typ, size, ok, _ := wire.Header(data) // scanServerMessages has checked the framing
+		typ, size, ok, _ := wire.Header(data) // the message lengths were validated when they were read from the server
 		switch {
 		case ok && (typ == wire.DataRow && c.size+size > c.limit || typ == wire.NoticeResponse && len(c.notices)+size > c.limit):
 			c.dropped, c.bytesToSkip = true, max(size-len(data), 0)

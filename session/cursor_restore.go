@@ -9,15 +9,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// restorableTypes are the built-in types, and their arrays, whose text converts back to the same
-// value (pg_type.dat). Pseudo-types such as record have no input function.
+// restorableTypes lists the OIDs of built-in types and array types whose values survive conversion
+// to text and back (pg_type.dat). Pseudo-types such as record are left out because they have no
+// input function.
 var restorableTypes = []uint32{
 	16, 17, 18, 19, 20, 21, 23, 25, 26, 114, 650, 700, 701, 829, 869, 1042, 1043, 1082, 1083, 1114, 1184, 1186, 1266, 1560, 1562,
 	1700, 2950, 3614, 3802, 3904, 3906, 3908, 3910, 3912, 3926,
 	199, 1000, 1001, 1005, 1007, 1009, 1015, 1016, 1021, 1022, 1115, 1182, 1185, 1231, 2951, 3807,
 }
 
-// firstUserOID is FirstNormalObjectId in access/transam.h.
+// firstUserOID is the lowest OID that a user-defined object can have (FirstNormalObjectId in
+// access/transam.h).
 const firstUserOID = 16384
 
 // resultColumn is a field of a RowDescription.
@@ -42,7 +44,8 @@ func parseRowDescription(description []byte) (columns []resultColumn) {
 	return columns
 }
 
-// isRestorable reports whether appendRestoreBatch can rebuild a result with these columns.
+// isRestorable reports whether all columns of a RowDescription have types that can be converted
+// back from text, which is required to recreate a cursor from its stored rows.
 func isRestorable(description []byte) bool {
 	columns := parseRowDescription(description)
 	return len(columns) > 0 && !slices.ContainsFunc(columns, func(c resultColumn) bool {
@@ -113,7 +116,9 @@ func (c *bufferedCursor) appendRestoreBatch(p []byte) []byte {
 	return wire.AppendEmpty(p, wire.Sync)
 }
 
-// appendQuoted appends an identifier or, with standard_conforming_strings on, a string literal.
+// appendQuoted appends text to p, enclosed in the given quote character and with embedded quotes
+// doubled. The result is an SQL identifier, or a string literal if standard_conforming_strings is
+// on.
 func appendQuoted(p, text []byte, quote string) []byte {
 	p = append(append(p, quote...), bytes.ReplaceAll(text, []byte(quote), []byte(quote+quote))...)
 	return append(p, quote...)

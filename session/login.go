@@ -13,7 +13,7 @@ import (
 // clientIdentity holds the client's identity and the results of its login.
 type clientIdentity struct {
 	poolMode Mode
-	readOnly bool // copy of Policy.ReadOnly
+	readOnly bool // the client may not write; copied from Policy.ReadOnly
 
 	readOnlyEndpoint bool // the client connected to the read-only endpoint
 	proxied          bool // the client's address comes from a PROXY protocol header
@@ -111,7 +111,7 @@ func (s *session) readStartup() (wire.Startup, error) {
 		case wire.SSLRequestCode, wire.GSSENCRequestCode:
 			seen[code] = true
 			s.clientIn.Consume(len(packet))
-			if s.clientIn.Len() > 0 { // data sent before the proxy's response: see CVE-2021-23214
+			if s.clientIn.Len() > 0 { // reject data that was sent before the proxy's response, since it is unencrypted (CVE-2021-23214)
 				return wire.Startup{}, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "received unencrypted data after SSL request"}
 			}
 			if code == wire.SSLRequestCode {

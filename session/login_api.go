@@ -15,15 +15,15 @@ type Auth = login.Options
 // password hash it has.
 type Role = login.Role
 
-// Inquire looks up the role with the given user name on the server at address, in the same way as a
-// client's login does. It connects with the monitor login. The lookup argument is the value of
-// Auth.Lookup.
+// Inquire looks up the role with the given user name on the server at address, as the proxy does
+// when a client logs in. It connects with the credentials in the monitor argument. The lookup
+// argument is the value of Auth.Lookup.
 func Inquire(ctx context.Context, address string, monitor backend.Login, lookup, user string) (role Role, err error) {
 	return login.LookUpRole(ctx, address, monitor, lookup, user)
 }
 
 // Memberships returns the given user and all roles that the user is a member of, according to the
-// server at address. It connects with the monitor login.
+// server at address. It connects with the credentials in the monitor argument.
 func Memberships(ctx context.Context, address string, monitor backend.Login, user string) ([]string, error) {
 	return login.LookUpMemberships(ctx, address, monitor, user)
 }

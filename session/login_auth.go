@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// This file connects sessions to the Authenticator.
+// This file adapts sessions to login.Authenticator, which authenticates clients.
 
 // authState holds the server's state for authenticating clients.
 type authState struct {
@@ -18,7 +18,8 @@ type authState struct {
 	addrOverride atomic.Pointer[net.Addr] // replaces the address of every client in tests; otherwise nil
 }
 
-// newAuthenticator returns the server's Authenticator, with its lookup task started.
+// newAuthenticator creates the Authenticator that authenticates the server's clients, and starts
+// its background task for role lookups.
 func (s *Server) newAuthenticator(o *Options) *login.Authenticator {
 	return login.New(s.ctx, login.Env{
 		Board: s.board, Watcher: s.watcher, Pool: s.pool, Loop: s.loops[0].loop, SaltSeed: o.Monitor.Password,

@@ -14,27 +14,30 @@ import (
 )
 
 // cachedAccount combines a login.Account with the data that sessions cache for that role and
-// database. A change in the catalog replaces the login.Account, and so drops the cached data.
+// database. When the role or database changes in the catalog, the login.Account is replaced and the
+// cached data is dropped with it.
 type cachedAccount struct {
 	*login.Account
 	closed closedHomes
 
 	mu              sync.Mutex
-	greetings       map[string]*serverGreeting // keyed by login fingerprint; guarded by mu
-	checkedSettings map[string]checkedSettings // keyed by settingsKey of the startup settings; guarded by mu
+	greetings       map[string]*serverGreeting // server login responses, keyed by user and startup parameters; guarded by mu
+	checkedSettings map[string]checkedSettings // results of validating startup settings, keyed by those settings; guarded by mu
 }
 
-// newCachedAccount returns the cachedAccount that all clients of the account a share.
+// newCachedAccount returns the cache that all clients of the given account share, and creates it on
+// first use.
 func newCachedAccount(a *login.Account) *cachedAccount {
 	return a.CallerData(func() any { return &cachedAccount{Account: a} }).(*cachedAccount)
 }
 
-// maxCachedGreetings bounds each cache of an account: clients may send any number of different startup parameters.
+// maxCachedGreetings limits the entries in each cache of login responses, because clients may send
+// any number of different startup parameters.
 const maxCachedGreetings = 1000
 
 // serverGreeting holds the parameters and notices that a server sends at login, and the resulting
-// initial settings, without any client's startup settings. It is shared between loops; only
-// byStartupSettings changes, under mu.
+// initial settings, before any client's startup settings are applied. Event loops share it. It is
+// immutable except for the map byStartupSettings, which mu guards.
 type serverGreeting struct {
 	reportedNames []string // names of the reported parameters, in the server's spelling
 	notices       []byte   // the NoticeResponse messages that the server sent at login
@@ -42,19 +45,21 @@ type serverGreeting struct {
 	settings      *backend.Settings
 
 	mu                sync.Mutex
-	byStartupSettings map[string]*clientGreeting // keyed by settingsKey of the client's startup settings
+	byStartupSettings map[string]*clientGreeting // cached login responses, keyed by the client's startup settings
 }
 
-// clientGreeting is a serverGreeting combined with a client's startup settings. It is immutable,
-// and clients with equal startup settings share it.
+// clientGreeting is the login response for a client: the server's parameters and notices, with the
+// client's startup settings applied. It is immutable, and clients with equal startup settings share
+// it.
 type clientGreeting struct {
 	settings     *backend.Settings
 	syntax       sqlSyntax
-	parseContext string // identifies the values in settings that affect how statements are parsed
+	parseContext string // identifies the values of the settings that affect how statements are parsed
 	messages     []byte // the notices, and a ParameterStatus for every reported parameter
 }
 
-// newServerGreeting returns a greeting for the parameters that a server has reported.
+// newServerGreeting builds the server's part of the login response from the ParameterStatus values
+// that the server has reported.
 func newServerGreeting(params map[string]string) *serverGreeting {
 	g := &serverGreeting{reportedNames: sortedKeys(params), syntax: defaultSyntax, settings: &backend.Settings{Begun: make(map[string]string, len(params))}}
 	for name, value := range params {
@@ -67,10 +72,10 @@ func newServerGreeting(params map[string]string) *serverGreeting {
 	return g
 }
 
-// resolveStartupSettings returns the server's login response for the account (its greeting), and
-// the client's startup settings in the form that SHOW prints. The params argument holds all startup
-// parameters, and the settings argument those that SET may be able to apply. If SET cannot apply
-// them, the session uses connections that are opened with all startup parameters. The server then
+// resolveStartupSettings returns the server's login response for the account, and the client's
+// startup settings in the form that SHOW prints. The params argument holds all startup parameters;
+// the settings argument holds the subset that might be applied with SET. If SET cannot apply them,
+// the session uses connections that are opened with all startup parameters. The server then
 // validates them, and the client gets the server's error.
 func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]string, params []wire.Param) (g *serverGreeting, startupSettings map[string]string, err error) {
 	s.connSpec.login.Triggers = a.HasLoginTriggers
@@ -152,7 +157,8 @@ func paramsValidlyEncoded(params map[string]string) bool {
 	return true
 }
 
-// forClient returns the greeting for a client with the given startup settings.
+// forClient returns the login response for a client with the given startup settings. The result is
+// cached.
 func (g *serverGreeting) forClient(startupSettings map[string]string) *clientGreeting {
 	key := settingsKey(startupSettings)
 	g.mu.Lock()

@@ -13,7 +13,7 @@ import (
 const (
 	// for this long after connecting, a client is not dropped to make room for other clients
 	pendingAuthGrace      = time.Second
-	defaultMaxPendingAuth = 1000 // the default of Auth.Strangers if Options.Clients is 0
+	defaultMaxPendingAuth = 1000 // default limit on unauthenticated clients (Auth.Strangers) if Options.Clients is 0
 )
 
 // readPreAuth reads more input from a client that has not authenticated. If the proxy is waiting
@@ -22,7 +22,7 @@ const (
 func (s *session) readPreAuth() error {
 	s.addPendingAuth()
 	defer s.removePendingAuth()
-	if !s.clientIn.Attached() { // attach a buffer only once the client sends something
+	if !s.clientIn.Attached() { // wait for data first, so that a silent client occupies no input buffer
 		s.task.Wait(s.connectedAt.Add(s.srv.options().LoginTimeout), reactor.Interest{Conn: s.client})
 	}
 	return s.readClient()
@@ -32,7 +32,7 @@ func (s *session) addPendingAuth() {
 	ls, srv := s.loopState, s.srv
 	s.pendingAuthElem = ls.pendingAuth.PushBack(s)
 	srv.numPendingAuth.Add(1)
-	for range 4 { // drop several clients per new one, so that the count falls to the limit
+	for range 4 { // drop up to four waiting clients for each new client, so that their number falls to the limit
 		x := ls.pendingAuth.Front().Value.(*session)
 		if srv.numPendingAuth.Load() <= srv.maxPendingAuth() || x == s || time.Since(x.connectedAt) <= pendingAuthGrace {
 			return

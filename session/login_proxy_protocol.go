@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A connection from one of Options.ProxyProtocolFrom must begin with a PROXY protocol header. If
-// the header were optional, a load balancer that fails to send it would let its clients send their
-// own.
+// A connection from a network listed in Options.ProxyProtocolFrom must begin with a PROXY protocol
+// header. If the header were optional, clients of a load balancer that omits it could forge their
+// address by sending a header themselves.
 
 // readProxyHeader reads the PROXY protocol header if the peer is a configured load balancer. The
 // address in the header then replaces the connection's remote address.

@@ -15,8 +15,9 @@ import (
 )
 
 // startSession attaches an authenticated session to its database and sends the login response. The
-// first client with a given login waits until a server connection has been opened with it. The
-// server thereby validates the login and supplies the parameters that are reported to the client.
+// first client with a given user, database and startup parameters waits until a server connection
+// has been opened with them. The server thereby validates them and supplies the parameters that are
+// reported to the client.
 func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err := s.waitIfPausedAtLogin(startup.Database); err != nil {
 		return err
@@ -58,7 +59,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err != nil {
 		return err
 	}
-	if account.MayLogIn && !account.HasLoginTriggers { // otherwise a server has just accepted this login
+	if account.MayLogIn && !account.HasLoginTriggers { // in the other cases a server has just accepted this login, so no recheck is needed
 		if err := c.Recheck(found, s.connSpec.login, s.connSpec.fingerprint); err != nil {
 			return err
 		}

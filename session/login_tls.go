@@ -20,7 +20,8 @@ import (
 type TLS struct {
 	// Config is called for each handshake, because certificates can change. If Config is nil, TLS
 	// is disabled. For channel binding to work, the GetCertificate function of the returned
-	// configuration must call reactor.Show; a certs.Keeper does so.
+	// configuration must report the chosen certificate by calling reactor.Show, as certs.Keeper
+	// does.
 	Config  func() *tls.Config
 	Genuine bool // clients can verify the certificate, so it is safe to request a cleartext password
 	Require bool // refuse TCP clients that do not use TLS
@@ -89,9 +90,9 @@ func (s *session) handleDirectTLS() error {
 // tlsHandshakeRecord is the first byte of a TLS connection (RFC 8446, 5.1).
 const tlsHandshakeRecord = 0x16
 
-// handshakeTLS performs the server side of the TLS handshake. alreadyRead holds the bytes of the
-// handshake that were read before. During the handshake the client counts as pending authentication
-// (see readPreAuth).
+// handshakeTLS performs the server side of the TLS handshake. The alreadyRead argument holds
+// handshake bytes that were already read from the socket. During the handshake the client counts
+// toward the limit on unauthenticated clients.
 func (s *session) handshakeTLS(alreadyRead ...byte) error {
 	s.addPendingAuth()
 	defer s.removePendingAuth()

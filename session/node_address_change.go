@@ -5,17 +5,18 @@ import (
 	"sync"
 )
 
-// The pool hands out only connections to the server that the watcher samples at a node's address
-// (lagwatch.Verifier). When the address starts to reach another server, the connections that
-// sessions hold to the old server are closed, as if it had stopped. Sessions record their reads and
-// writes by node, so they must stop using those connections.
+// The pool hands out a connection only if it leads to the same server that the health checks reach
+// at the node's address (lagwatch.Verifier). When the address starts to reach another server, the
+// connections that sessions hold to the old server are closed, as if it had stopped. Sessions
+// record their reads and writes by node, so they must stop using those connections.
 
 // errServerChanged is the cause of a connection loss when the node's address now reaches another
 // server.
 var errServerChanged = errors.New("node address now points to a different server")
 
-// subscribeToServerChanges makes the pool verify its connections with the watcher, and closes held
-// connections when a node's address reaches another server.
+// subscribeToServerChanges makes the pool verify that its connections reach the same servers as the
+// health checks. It also arranges to close the sessions' connections to a node when the node's
+// address starts to reach another server.
 func (s *Server) subscribeToServerChanges() {
 	s.pool.SetMonitor(s.watcher)
 	s.watcher.OnServerChange(s.closeHeldConnections)

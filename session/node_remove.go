@@ -21,8 +21,8 @@ func (s *session) poolGroup(node int) *pool.Group {
 }
 
 // Forget drops all state about a removed node, so that its number can be reused. It returns false
-// if connections to the node remain. It waits for every event loop, so it must not be called on
-// one.
+// if connections to the node remain. It waits for every event loop, so it must not be called from
+// an event loop.
 func (s *Server) Forget(node int) bool {
 	for _, ls := range s.loops {
 		forgotten := false
@@ -39,10 +39,13 @@ func (s *Server) Forget(node int) bool {
 	return s.pool.Forget(node)
 }
 
-// forgetNode implements Forget for one event loop. A session may keep the record of its last read
-// on the removed node. This is safe even if a new node reuses the number: that node's first health
-// check is later than the read, so the session takes the read's WAL position from the leader, as it
-// does after a follower restarts (see package memory).
+// forgetNode drops one event loop's state about a removed node. It returns false if a session still
+// holds a connection to the node.
+//
+// A session may keep the record of its last read on the removed node. This is safe even if a new
+// node reuses the number: that node's first health check is later than the read, so the session
+// takes the read's WAL position from the leader, as it does after a follower restarts (see package
+// memory).
 func (ls *loopState) forgetNode(node int) bool {
 	for x := range ls.sessions {
 		if x.serverConn != nil && x.serverConn.Node == node {

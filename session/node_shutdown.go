@@ -8,10 +8,10 @@ import (
 )
 
 // In a smart shutdown, a server refuses new connections and waits for the existing ones to end.
-// Most of them belong to the proxy, and no client can write while they stay open. So when the
-// watcher sees the shutdown (topology.Rejecting), the pool closes its idle connections, and held
-// connections are closed as soon as they are outside a transaction. The server then stops, and an
-// ordinary restart or failover follows.
+// Most of them belong to the proxy, and no client can write while they stay open. So when a health
+// check detects the shutdown (topology.Rejecting), the pool closes its idle connections, and
+// connections held by sessions are closed as soon as they are outside a transaction. The server
+// then stops, and an ordinary restart or failover follows.
 
 // errServerShuttingDown is the cause of a connection loss when the proxy closed the connection
 // because its server is shutting down.

@@ -9,20 +9,20 @@ import (
 )
 
 // A host that vanishes does not close its connections. A session that awaits a response from it
-// waits for the TCP timeout, which is about 15 minutes for unacknowledged data. The watcher samples
-// every server continuously and notices sooner. Reads that are waiting on an unresponsive follower
-// are then retried on another node. Connections to the leader are closed only by fenceLoop or by
-// TCP, because a write on them may have committed.
+// waits for the TCP timeout, which is about 15 minutes for unacknowledged data. The proxy's
+// continuous health checks notice sooner. Reads that are waiting on an unresponsive follower are
+// then retried on another node. Connections to the leader are closed only when the leader is fenced
+// or TCP times out, because a write on them may have committed.
 //
-// Options.Silence (reads.silence) sets when a server counts as unresponsive. A connection that has
-// received data within that time stays open.
+// Options.Silence (reads.silence) sets how long a server may stay silent before it counts as
+// unresponsive. A connection that has received data within that time stays open.
 
 // errServerUnresponsive is the cause of a connection loss when the proxy closed the connection
 // because its server stopped responding.
 var errServerUnresponsive = errors.New("server is not responding")
 
-// nodeCheckInterval is the longest interval between runs of nodeCheckLoop while connections to some
-// node may have to be closed.
+// nodeCheckInterval is the longest interval between checks for connections to close while some node
+// is unresponsive, shutting down or removed.
 const nodeCheckInterval = 250 * time.Millisecond
 
 // nodeCheckLoop closes connections to unresponsive followers, and to servers that are shutting down
@@ -50,8 +50,8 @@ func (s *Server) nodeCheckLoop() {
 	}
 }
 
-// idleNodeCheckInterval is the interval between runs of nodeCheckLoop while no node has connections
-// that may have to be closed.
+// idleNodeCheckInterval is the interval between checks for connections to close while no node is
+// unresponsive, shutting down or removed.
 const idleNodeCheckInterval = 5 * time.Second
 
 // awaitNextNodeCheck sleeps until the next node check is due. It returns false if the Server closes
@@ -71,7 +71,8 @@ func (s *Server) awaitNextNodeCheck() bool {
 	return true
 }
 
-// needsNodeCheck reports whether connections to some node may have to be closed.
+// needsNodeCheck reports whether any node is unresponsive, shutting down or removed, so that
+// connections to it may have to be closed.
 func needsNodeCheck(v *topology.View) bool {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.State == topology.Rejecting || n.State == topology.Removed || n.Silent != 0 {
@@ -81,8 +82,8 @@ func needsNodeCheck(v *topology.View) bool {
 	return false
 }
 
-// nodeCheckPeriod returns the interval between runs of nodeCheckLoop while connections to some node
-// may have to be closed.
+// nodeCheckPeriod returns the interval between checks for connections to close while some node is
+// unresponsive, shutting down or removed.
 func (o *Options) nodeCheckPeriod() time.Duration {
 	if o.Silence == 0 {
 		return nodeCheckInterval

@@ -15,7 +15,7 @@ import (
 // preparedStatements holds a session's prepared statements under the client's names.
 type preparedStatements struct {
 	statements     map[string]*statement // keyed by the client's name
-	parsedAt       map[string]uint64     // when the client parsed each statement, as a backend.Tick (see isPreparedOnConn)
+	parsedAt       map[string]uint64     // logical time (backend.Tick) of the client's Parse of each statement, keyed by name
 	unnamed        *statement
 	explainPortals map[string]bool // names of the portals that run EXPLAIN (LSNPROXY)
 }
@@ -25,7 +25,7 @@ type preparedStatements struct {
 type step struct {
 	typ        byte
 	action     stepAction
-	off        int // offset in the client's buffer; valid until the batch is consumed
+	off        int // offset of the message in the client's input buffer; valid until the batch is consumed
 	size       int
 	stmt       *statement // the statement that a Parse, Bind, Describe or Close refers to
 	name       string     // the client's name for the statement
@@ -34,13 +34,13 @@ type step struct {
 	purpose    stepPurpose
 	nameChange nameChange
 
-	applied             bool // the Parse or Close is already recorded in the session
+	applied             bool // the effect of this Parse or Close is already recorded in the session's statement list
 	rejectedAsMalformed bool // the server may have rejected the message as unreadable, without any effect
 	suspended           bool // the Execute ended with PortalSuspended
-	setsUnnamed         bool // the message replaces the connection's unnamed statement with the one identified by unnamedID
+	setsUnnamed         bool // the message replaces or drops the connection's unnamed statement; unnamedID is the new statement's ID
 	unnamedID           uint64
 
-	query *querystats.Entry // statistics of a Query's or Bind's statement (queries.go)
+	query *querystats.Entry // statistics entry for the statement that a Query or Bind runs
 	// the portal of a Bind, Execute or Close; set while the transaction is being recorded for
 	// replay on another server
 	portal *portal
@@ -54,13 +54,14 @@ type messageForm uint8
 const (
 	formNormal          messageForm = iota
 	formMalformed                   // forwarded unchanged, so that the server reports the error
-	formLongParse                   // a Parse too long to store: only this connection knows the statement
-	formDuplicateName               // a Parse of a name in use: the server must report the error
+	formLongParse                   // a Parse too long for the proxy to store, so the statement exists on one connection only
+	formDuplicateName               // a Parse of a statement name that is already in use; the server must report the error
 	formMaybeUnreadable             // a Query or FunctionCall that the server may be unable to decode
-	formBlocked                     // a Query or Bind of a blocked statement (queries_block.go)
+	formBlocked                     // a Query or Bind of a statement that an administrator has blocked
 )
 
-// stepPurpose identifies the steps whose responses the proxy treats specially.
+// stepPurpose marks a protocol message whose response needs special handling by the proxy, and says
+// which kind.
 type stepPurpose uint8
 
 const (
@@ -75,29 +76,31 @@ const (
 	purposeInternalQuery      // part of the proxy's own query; its errors are hidden from the client
 )
 
-// syncsSettings reports whether the step applies the session's settings to the connection.
+// syncsSettings reports whether the message is one that the proxy sends to apply the session's
+// settings to the connection.
 func (st *step) syncsSettings() bool {
 	return st.purpose == purposeSyncSettings || st.purpose == purposeEndSyncSettings || st.purpose == purposeSetApplicationName
 }
 
-// nameChange records how a message changed the set of statements that a connection has under the
-// client's own names. It allows the change to be reverted if the server skips the message.
+// nameChange records how a message changed the proxy's list of statements that are prepared on a
+// connection under the client's own names. It is used to revert the change if the server skips the
+// message.
 type nameChange uint8
 
 const (
 	namesUnchanged nameChange = iota
 	namesExposed              // the connection switched from the proxy's shared statement names to the client's own names
-	nameAdded                 // a Parse added the step's name
-	nameRemoved               // a Close removed the step's name
+	nameAdded                 // a Parse added the statement name to the connection
+	nameRemoved               // a Close removed the statement name from the connection
 )
 
-// stepBody returns the body of a step's client message. The message must still be in the client's
-// buffer.
+// stepBody returns the body of the client message that st describes. The message must still be in
+// the client's input buffer.
 func (s *session) stepBody(st *step) []byte {
 	return wire.Body(s.clientIn.Bytes()[st.off : st.off+st.size])
 }
 
-// stepAction says how the response to a step is handled.
+// stepAction says how the proxy handles the response to a protocol message.
 type stepAction uint8
 
 const (
@@ -111,7 +114,7 @@ const (
 type statement struct {
 	id      uint64
 	name    string         // name on the servers; empty for an unnamed statement
-	body    []byte         // Parse body after the name: text and parameter types
+	body    []byte         // the part of the Parse message after the name: SQL text and parameter types
 	textLen int            // length of the SQL text at the start of body
 	hint    *variable.Hint // routing hint in the text, or nil
 
@@ -124,23 +127,23 @@ type statement struct {
 	refs             int               // number of references from sessions; guarded by statementRegistry.mu
 	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
-	ddlCount         uint64 // the database's DDL count at the first Parse
+	ddlCount         uint64 // number of schema changes seen in the database when the statement was first parsed
 	shared           bool
 
-	unusualFingerprint atomic.Pointer[route.Fingerprint] // set if the statement was not parsed with defaultSyntax
+	unusualFingerprint atomic.Pointer[route.Fingerprint] // the statement's fingerprint if it was parsed under non-default syntax settings; otherwise nil
 }
 
 func (st *statement) text() []byte { return st.body[:st.textLen] }
 
-// parameterTypes returns the rest of the Parse message after the text.
+// parameterTypes returns the encoded list of parameter types from the statement's Parse message.
 func (st *statement) parameterTypes() []byte { return st.body[min(st.textLen+1, len(st.body)):] }
 
-// cachedClass is a statement's class according to one catalog.
+// cachedClass caches the routing classification of a statement for one version of the catalog.
 type cachedClass struct {
-	catalogID    uint64 // an ID, because a pointer would keep an old catalog in memory
+	catalogID    uint64 // identifies the catalog; a pointer would keep an outdated catalog in memory
 	class        route.Class
 	fingerprint  route.Fingerprint
-	isSimpleRead bool // only reads, and is not an EXPLAIN (LSNPROXY)
+	isSimpleRead bool // the statement only reads, and is not an EXPLAIN (LSNPROXY)
 }
 
 // classFor returns the statement's class according to catalog c. The result is cached until the
@@ -157,24 +160,24 @@ func (st *statement) classFor(c *route.Catalog) *cachedClass {
 	return k
 }
 
-// parseAcceptance records that a server accepted a statement's Parse. The record is valid only for
-// sessions with an equivalent login, and only until the catalog generation changes.
+// parseAcceptance records that a server parsed a statement without error. The record is valid only
+// for sessions with the same user and startup parameters, and only until the catalog changes.
 type parseAcceptance struct {
 	fingerprint string
 	generation  uint64
 }
 
-// isParseAccepted reports whether a server has accepted the statement for an equivalent login, with
-// no DDL since. If no connection is free, the proxy then responds to the Parse itself, and the
-// server sees the statement at the first Bind. pgbench needs this: it blocks on a Parse while its
-// other connections' open transactions hold all server connections.
+// isParseAccepted reports whether a server has parsed the statement without error for the same user
+// and startup parameters, with no DDL since. If so, and no connection is free, the proxy responds
+// to the Parse itself and sends the statement to a server at the first Bind. pgbench needs this: it
+// blocks on a Parse while its other clients' open transactions hold all server connections.
 func (s *session) isParseAccepted(st *statement) bool {
 	p := st.accepted.Load()
 	return p != nil && p.fingerprint == s.connSpec.fingerprint && p.generation == s.db.Generation() && st.shared
 }
 
-// markParseAccepted records that a server accepted a shared statement, unless the session is pinned
-// or in a transaction.
+// markParseAccepted records that a server parsed a shared prepared statement without error. It does
+// nothing if the session is pinned or in a transaction.
 func (s *session) markParseAccepted(st *statement) {
 	if st.shared && s.pins == route.PinNone && s.txnStatus == wire.Idle && !s.isParseAccepted(st) {
 		st.accepted.Store(&parseAcceptance{fingerprint: s.connSpec.fingerprint, generation: s.db.Generation()})
@@ -189,7 +192,7 @@ func (n *nameCache) intern(name []byte) string {
 	if len(name) == 0 || len(name) > 64 { // do not keep long names in memory
 		return string(name)
 	}
-	known := &n[int(name[len(name)-1])%len(n)] // most names end in a number
+	known := &n[int(name[len(name)-1])%len(n)] // hash on the last byte, because most statement names end in a number
 	if *known != string(name) {
 		*known = string(name)
 	}
@@ -212,9 +215,10 @@ type statementRegistry struct {
 	byBody map[string]*statement
 }
 
-// acquire returns the statement for a Parse body and increments its reference count. Sessions share
-// a statement only if preparing it again would give the same result: no DDL has run in between, the
-// parse contexts are equal, and the text has no constant that is evaluated at parse time.
+// acquire returns the prepared statement for the body of a Parse message, creating it if necessary,
+// and increments its reference count. Sessions share a statement only if preparing it again would
+// give the same result: no DDL has run in between, the settings that affect parsing are equal, and
+// the text has no constant that is evaluated at parse time.
 func (s *statementRegistry) acquire(parseContext string, settings *backend.Settings, body []byte, ddlCount uint64) *statement {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -302,7 +306,7 @@ func newStatement(parseContext string, body []byte) *statement {
 func (s *session) unnamedStatementFor(parseContext string, body []byte) *statement {
 	st := s.unnamed
 	if st == nil || s.txnStatus != wire.Idle || len(s.cycle.steps) > 0 || st.parseContext != parseContext || !bytes.Equal(st.body, body) {
-		return newUnnamedStatement(parseContext, body) // steps or portals may still refer to the old statement
+		return newUnnamedStatement(parseContext, body) // pending messages or portals may still refer to the old statement
 	}
 	st.id = lastStatementID.Add(1)
 	st.hadConflict.Store(false)
@@ -319,7 +323,7 @@ func (s *session) rememberStatement(name string, st *statement) {
 	if s.statements == nil {
 		s.statements = make(map[string]*statement)
 	}
-	s.forgetStatement(name) // releases a previous statement that SQL has deallocated
+	s.forgetStatement(name) // the name may still refer to an old statement that was deallocated with SQL
 	s.statements[name] = st
 }
 

@@ -7,14 +7,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// PostgreSQL resolves the names in a statement when it is parsed. It does not resolve them again
-// when a new table hides one of them, and the proxy cannot know of all DDL. So sessions share a
-// statement's name on the servers, but a session uses a connection's copy only if that copy was
-// prepared after the session's own Parse. An older copy is closed and prepared again, in the same
-// write as the message that needs it.
+// PostgreSQL resolves the object names in a statement when it is parsed. It does not resolve them
+// again when a new table shadows one of them, and the proxy cannot know of all DDL. Sessions share
+// prepared statements on the servers. So a session uses a statement that is already prepared on a
+// connection only if it was prepared there after the session's own Parse. Otherwise the statement
+// is closed and prepared again, in the same network write as the message that needs it.
 
-// isPreparedOnConn reports whether stmt is prepared on the session's server connection, in a copy
-// that this session may use. The name argument is the client's name for the statement.
+// isPreparedOnConn reports whether stmt was prepared on the session's server connection after the
+// client's own Parse, so that this session may use it. The name argument is the client's name for
+// the statement.
 func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
 	return s.serverConn.Statements.HasSince(stmt.id, s.parsedAt[name])
 }
@@ -50,8 +51,9 @@ func changesParseContext(class *route.Class) bool {
 	return class.Local || class.Sets != "" || class.Schema || class.Temporary
 }
 
-// queueParse queues a Parse of st.stmt on conn, after closing an older copy if there is one. It
-// also queues a Describe for the result type if the Parse is the client's or replaces a copy.
+// queueParse queues a Parse of st.stmt on conn. If the statement is already prepared there, it
+// queues a Close first. In that case, or if the Parse came from the client, it also queues a
+// Describe to learn the result type.
 func (s *session) queueParse(conn *backend.Conn, st step) {
 	stmt := st.stmt
 	replaces := conn.Statements.Has(stmt.id)
@@ -69,10 +71,10 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 	}
 }
 
-// splitSharedStatement is called when a shared statement, newly prepared on a connection, has a
-// different result type than the recorded one. This means that DDL has run without the proxy seeing
-// it. Sessions that already have the statement must not use the new copy, and compare the type at
-// their next use (see checkResultTypes). If this session's own Parse created the copy, the session
+// splitSharedStatement is called when a statement that sessions share has just been prepared on a
+// connection and its result type differs from the recorded one. This means that DDL has run without
+// the proxy seeing it. Sessions that prepared the statement earlier must not use the new version,
+// and will compare the type at their next use. If this session's client sent the Parse, the session
 // gets a new statement with the new type.
 func (s *session) splitSharedStatement(stmt *statement, name, result string) {
 	s.serverConn.Statements.Expire(stmt.id)

@@ -18,8 +18,9 @@ const missingStatementName = statementPrefix + "0"
 // Rails recognize it by the routine name, and prepare the statement again.
 var resultTypeChangedResponse = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
-// checkResultTypes prepares each of the batch's statements that the connection lacks and that DDL
-// may have affected. If a statement's result type has changed, its step is marked to fail.
+// checkResultTypes prepares each of the batch's statements that is not yet prepared on the
+// connection and that DDL may have affected. If a statement's result type has changed, the message
+// that uses it is marked to fail.
 func (s *session) checkResultTypes() error {
 	c := &s.cycle
 	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {

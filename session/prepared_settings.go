@@ -10,8 +10,8 @@ import (
 // for search_path (RevalidateCachedQuery in utils/cache/plancache.c). So when a connection must
 // prepare a session's statement after a SET, it does so under the statement's original settings.
 
-// originalSettingsCommands returns the commands that change the session's parser settings, other
-// than search_path, to those under which stmt was first prepared.
+// originalSettingsCommands returns the SQL commands that restore the settings that affect parsing,
+// except search_path, to the values they had when stmt was first prepared.
 func (s *clientSettings) originalSettingsCommands(stmt *statement) []string {
 	if stmt.settings == s.settings || stmt.settings == nil {
 		return nil
@@ -31,8 +31,9 @@ func (s *clientSettings) originalSettingsCommands(stmt *statement) []string {
 	return setting.Diff(current, original).Commands
 }
 
-// prepareWithOriginalSettings prepares each of the batch's statements that the connection lacks and
-// that was first prepared under different settings.
+// prepareWithOriginalSettings finds the batch's statements that are not yet prepared on the
+// connection and whose Parse ran under different settings, and prepares them under those original
+// settings.
 func (s *session) prepareWithOriginalSettings() error {
 	c := &s.cycle
 	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
@@ -79,9 +80,10 @@ func (s *session) prepareWithSettings(commands []string, prepare func()) error {
 }
 
 // prepareDescribedStatements prepares, in a separate round trip, the statements that the batch
-// describes and the connection lacks. A Parse takes a snapshot and a Describe does not, so a Parse
-// added to the batch would prevent a later SET TRANSACTION. If anything is prepared, preQueries run
-// first. It returns the preQueries that have not run.
+// describes but that are not yet prepared on the connection. A Parse takes a snapshot and a
+// Describe does not, so adding a Parse to the batch would make a later SET TRANSACTION fail. If
+// anything is prepared, the internal queries in preQueries run first. It returns the queries that
+// have not run.
 func (s *session) prepareDescribedStatements(b *batch, preQueries []string) ([]string, error) {
 	if s.txnStatus != wire.Idle || b.complete && !s.cycle.class.Multi {
 		return preQueries, nil

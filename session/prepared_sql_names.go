@@ -13,12 +13,12 @@ import (
 // Protocol-level statements are named lsnproxy:N on the servers, so that sessions can share them.
 // But PREPARE, EXECUTE, DEALLOCATE and pg_prepared_statements use the client's names. A session
 // that uses these is pinned, and its statements are prepared on that connection under the client's
-// names.
+// names. When no statement created by PREPARE remains, all statements on the connection are
+// deallocated, and the shared names are used again.
 //
-// When no statement created by PREPARE remains, all statements on the connection are deallocated,
-// and names are translated again. For a single DEALLOCATE, an empty placeholder is prepared under
-// the client's name instead. An unknown function may run DEALLOCATE ALL, so an empty sentinel
-// statement is prepared before the call and looked up afterwards (checkDeallocateDetector).
+// A single DEALLOCATE does not pin the session: the proxy prepares an empty statement under the
+// client's name for it to drop. An unknown function may run DEALLOCATE ALL, so the proxy prepares
+// an empty marker statement before the call and checks afterwards whether it still exists.
 
 // prepareNamesUsedInSQL handles a batch whose SQL refers to prepared statements by name, as EXECUTE
 // does. It makes those statements available on the connection under the client's names. It must run
@@ -64,8 +64,8 @@ func (s *session) prepareNamesUsedInSQL() error {
 	return s.prepareForSQLExecute(class.Name)
 }
 
-// prepareForSQLExecute retries preparing a statement under the client's name, after
-// useClientStatementNames failed to prepare it. If it fails again, EXECUTE reports that error, as it
+// prepareForSQLExecute prepares the statement that an SQL EXECUTE refers to under the client's
+// name, if an earlier attempt failed. If the Parse fails again, EXECUTE reports that error, as it
 // would on a direct connection, instead of reporting a missing statement.
 func (s *session) prepareForSQLExecute(name string) error {
 	stmt := s.statements[name]
@@ -91,8 +91,8 @@ func (s *session) prepareForSQLExecute(name string) error {
 	return err
 }
 
-// mergeExecutedClasses adds to c the effects of the protocol-level statements that it may run with
-// EXECUTE. Those statements can be any SQL command.
+// mergeExecutedClasses extends the classification c of an SQL EXECUTE with the effects of the
+// protocol-level prepared statements that it may run. Those statements can be any SQL command.
 func (s *session) mergeExecutedClasses(c *route.Class) {
 	switch c.Prepared {
 	case route.PreparedExecute:
@@ -106,7 +106,8 @@ func (s *session) mergeExecutedClasses(c *route.Class) {
 	}
 }
 
-// mergeExecutedClass adds the effects of st to c, the class of a statement that executes st.
+// mergeExecutedClass adds the effects of the prepared statement st to c, the classification of an
+// SQL EXECUTE that runs st.
 func (s *session) mergeExecutedClass(c *route.Class, st *statement) {
 	executed := unreadableClass // assumed if st cannot be classified or is itself an EXECUTE
 	if s.syntax == defaultSyntax {
@@ -173,10 +174,10 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 	return err
 }
 
-// queueStatementsUnderClientNames queues messages that close the shared statements and prepare the session's
-// statements under the client's names. It calls the sync callback after each Parse. In the middle
-// of a pipeline that callback does nothing, so a statement that can no longer be prepared makes the
-// pipeline fail.
+// queueStatementsUnderClientNames queues messages that close the shared statements on the
+// connection and prepare the session's statements under the client's names. It calls the sync
+// callback after each Parse, so that the caller can isolate errors with a Sync. In the middle of a
+// pipeline no Sync can be added, so one failed Parse makes the pipeline fail.
 func (s *session) queueStatementsUnderClientNames(sync func()) {
 	stmts := s.statementsIncludingPending()
 	s.setPins(s.pins | route.PinPrepared)
@@ -192,7 +193,8 @@ func (s *session) queueStatementsUnderClientNames(sync func()) {
 		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
 	}
 	for name, stmt := range stmts {
-		// useClientStatementNames later prepares the statements that need their original settings.
+		// Statements that must be prepared under their original settings are skipped here and
+		// prepared later.
 		if _, onConn := s.serverConn.Statements.Own[name]; !onConn && !(s.cycle.internal && len(s.originalSettingsCommands(stmt)) > 0) {
 			s.queueParseWithClientName(s.serverConn, name, stmt)
 			sync()
@@ -230,12 +232,13 @@ func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt
 	conn.Statements.Own[name] = struct{}{}
 }
 
-// translateWithClientNames is the variant of translateStep for a connection that uses the client's
-// statement names. The message is forwarded unchanged, and the server resolves the name.
+// translateWithClientNames queues one client message for a connection on which statements are
+// prepared under the client's own names. The message is forwarded unchanged, and the server
+// resolves the name.
 func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []byte) {
 	connStmts := &conn.Statements
 	usesStatement := st.typ == wire.Bind || st.typ == wire.Describe && st.targetType == 'S'
-	st.nameChange = namesUnchanged // an earlier attempt may have set it
+	st.nameChange = namesUnchanged // an earlier attempt to run the batch may have set the field
 	switch {
 	case st.typ == wire.Parse && st.stmt.unnamed:
 		st.setsUnnamed, st.unnamedID = true, st.stmt.id
@@ -276,8 +279,8 @@ func (s *session) batchMayDeallocate() bool {
 	return s.batchHasUnresolvedStatements() || s.cycle.class.Dynamic
 }
 
-// prepareDeallocateDetector prepares an empty marker statement on conn, so that checkDeallocateDetector can later
-// detect whether the batch ran DEALLOCATE ALL. It does nothing if there are no prepared statements
+// prepareDeallocateDetector prepares an empty marker statement on conn. If the marker is gone after
+// the batch, the batch has run DEALLOCATE ALL. It does nothing if there are no prepared statements
 // to lose.
 func (s *session) prepareDeallocateDetector(conn *backend.Conn) {
 	if _, hasShared := conn.Statements.Oldest(0); conn.Statements.Own == nil && (hasShared || len(s.statements) > 0) {
@@ -286,9 +289,9 @@ func (s *session) prepareDeallocateDetector(conn *backend.Conn) {
 	}
 }
 
-// checkDeallocateDetector checks whether the marker statement from prepareDeallocateDetector still exists. If not, a
-// function has run DEALLOCATE ALL, and the proxy forgets the prepared statements of both the
-// connection and the session.
+// checkDeallocateDetector checks whether the marker statement that was prepared before the batch
+// still exists. If not, a function has run DEALLOCATE ALL, and the proxy forgets the prepared
+// statements of both the connection and the session.
 func (s *session) checkDeallocateDetector() error {
 	s.sentinelPending = false
 	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(sentinelStatement.id) || s.unnamedTooLong {

@@ -14,16 +14,16 @@ import (
 )
 
 // A batch is the messages that a client sends before it waits for a response: a Query, or
-// extended-protocol messages up to a Sync. Each message becomes a step. A prepared statement caches
-// its class (route.Classify), so executing it again needs no classification. A batch that is
-// forwarded before it is complete, because of a Flush or because it is too long to buffer, goes to
-// the leader.
+// extended-protocol messages up to a Sync. Each message is tracked in a struct of type step until
+// its response arrives. A prepared statement caches its classification (route.Classify), so
+// executing it again does not parse the SQL. A batch that is forwarded before it is complete,
+// because of a Flush or because it is too long to buffer, goes to the leader.
 
 const (
 	// BufferSize is the buffer size that sessions expect the I/O engine to use.
 	BufferSize = 16 << 10
-	// maxHeldBytes limits how much of a batch or a response is held back so that the batch can be
-	// retried on another connection.
+	// maxHeldBytes limits how many bytes of a batch or its response the proxy buffers so that it
+	// can retry the batch on another connection.
 	maxHeldBytes = 256 << 10
 	// maxQueryLen is the longest Query message that is buffered and classified. A longer one is
 	// streamed to the leader without classification.
@@ -37,31 +37,32 @@ const (
 // up to a Sync or Flush.
 type batch struct {
 	size          int         // length in bytes, at the front of the client's buffer
-	class         route.Class // combined class of all statements
-	numStatements int         // number of statement classes merged into class
+	class         route.Class // combined routing classification of all statements in the batch
+	numStatements int         // number of statements whose classifications were merged into the class field
 	soleStmt      *statement  // set if all messages refer to this one prepared statement
 	needsServer   bool        // the proxy cannot respond without a server
 	complete      bool        // ends with a Query, FunctionCall or Sync
 	// mixesProtocols is set if a Query or FunctionCall follows extended-protocol messages without a
 	// Sync. After an error in those messages, the server still waits for a Sync.
 	mixesProtocols bool
-	endsWithFlush  bool             // ends with a Flush, or before possible COPY data
-	leadingBegin   bool             // the batch is a BEGIN that was split off the front of a longer request (see endsWithBegin)
+	endsWithFlush  bool             // the batch ends with a Flush, or was cut off before a message that may be COPY data
+	leadingBegin   bool             // the batch is a BEGIN that was split off the front of a longer request
 	numReads       uint64           // number of reads that the batch executes
 	lastKind       route.Kind       // kind of the most recently merged statement
-	shownVariables []string         // proxy variables that the batch reads with SHOW
+	shownVariables []string         // names of the lsnproxy.* settings that the batch reads with SHOW
 	hints          []*variable.Hint // routing hints in the statements' comments
-	hasUnhinted    bool             // at least one statement has no hint
-	setsPolicy     bool             // the batch's policy applies to the rest of its transaction
+	hasUnhinted    bool             // at least one statement has no routing hint
+	setsPolicy     bool             // the batch's routing policy also applies to the rest of its transaction
 
-	cause          *route.Cause // why the first statement that is not a read runs on the leader
+	cause          *route.Cause // why the batch's first non-read statement must run on the leader
 	numLeaderReads uint64       // number of queries that only read, but must run on the leader
-	hasWrite       bool         // some statement is neither a read nor such a query
-	startsBlocked  bool         // the first statement that the batch executes is blocked
+	hasWrite       bool         // some statement may write; read-only queries that need the leader do not count
+	startsBlocked  bool         // the first statement that the batch executes has been blocked by an administrator
 }
 
 // readBatch reads from the client until the buffer holds a complete batch, or the part of a batch
-// that must be forwarded now. It adds each message to s.cycle as a step that awaits a response.
+// that must be forwarded now. It appends each message to s.cycle.steps, the queue of messages that
+// await a response.
 func (s *session) readBatch() (batch, error) {
 	b := batch{}
 	for {
@@ -112,7 +113,7 @@ func (s *session) readBatch() (batch, error) {
 		if err := s.growAndReadClient(b.size + max(size, wire.HeaderLen)); err != nil {
 			return b, err
 		}
-		s.cancelled = false // the cancel request arrived before there was a query to cancel
+		s.cancelled = false // ignore a cancel request that arrived before there was a query to cancel
 	}
 }
 
@@ -258,7 +259,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		st.name = string(name)
 		if existing := s.lookupStatement(name); existing != nil {
 			st.stmt, st.form = existing, formDuplicateName
-			b.mergeClass(s.classifyText(text)) // the Parse succeeds if SQL has deallocated the old statement
+			b.mergeClass(s.classifyText(text)) // the name is in use, but the Parse still succeeds if DEALLOCATE has removed the old statement
 		} else {
 			parseContext := s.currentParseContext()
 			if changesParseContext(&b.class) || changesParseContext(&s.cycle.class) {
@@ -390,7 +391,7 @@ func (s *session) classifyText(text []byte) route.Class {
 	return c
 }
 
-// identifyText is classifyText, but also returns the fingerprint of the text.
+// identifyText returns the routing classification and the fingerprint of SQL text.
 func (s *session) identifyText(text []byte) (route.Class, route.Fingerprint) {
 	if !s.syntax.canScan(text) {
 		return unreadableClass, route.Unparsable
@@ -413,7 +414,8 @@ func (s *session) classifyStatement(st *statement) route.Class {
 	return c
 }
 
-// addSessionEffects adds to c the effects of the text that depend on the session's state.
+// addSessionEffects extends the classification c with effects that depend on the session, such as
+// those of the prepared statements that an EXECUTE runs.
 func (s *session) addSessionEffects(c *route.Class, text []byte, names *route.Catalog) {
 	s.markUnknownEffects(c, text, names)
 	s.mergeExecutedClasses(c)
@@ -425,8 +427,8 @@ func (s *session) addSessionEffects(c *route.Class, text []byte, names *route.Ca
 // markUnknownEffects marks a statement as possibly changing any setting if it calls an unknown
 // function, or if the triggers and views of its relations are unknown. It starts loading the
 // missing relations, and saves the statement to be classified again if a newer catalog may help.
-// The names argument is the catalog that produced the class c; a newer catalog may have been loaded
-// since.
+// The last argument is the catalog that produced the classification c; a newer catalog may have
+// been loaded since.
 func (s *session) markUnknownEffects(c *route.Class, text []byte, names *route.Catalog) {
 	if c.Unseen != "" {
 		s.db.LoadRelations(c)
@@ -455,8 +457,9 @@ func (s *session) lacksRelationInfo(c *route.Class) bool {
 	return c.Kind == route.Write && (c.Unseen != "" || s.db.Catalog() == nil) || s.ranDDL && (c.Kind == route.Write || c.Kind == route.Read)
 }
 
-// mergeClass merges one more statement's class into the batch's class. A batch of one statement has
-// that statement's class, and a batch of only reads is a read.
+// mergeClass merges the classification of one more statement into the batch's classification. A
+// batch of one statement is classified like that statement, and a batch that contains only reads
+// counts as a read.
 func (b *batch) mergeClass(c route.Class) {
 	b.numStatements++
 	b.soleStmt, b.lastKind = nil, c.Kind
@@ -469,7 +472,7 @@ func (b *batch) mergeClass(c route.Class) {
 	switch before := b.class; {
 	case b.numStatements == 1:
 		b.class = c
-	case before == c: // usually the Parse and Bind of one statement
+	case before == c: // nothing to merge; usually the Parse and the Bind of one statement
 	case isReadKind(before.Kind) && isReadKind(c.Kind):
 		b.class = route.Join(before, c)
 		b.class.Kind, b.class.Reason, b.class.Multi = route.Read, route.ReasonRead, false
@@ -478,8 +481,8 @@ func (b *batch) mergeClass(c route.Class) {
 	}
 }
 
-// mergeStatement merges a prepared statement's class and hint into the batch. Most batches have
-// several messages for a single statement, which is then classified only once.
+// mergeStatement merges a prepared statement's classification and routing hint into the batch. Most
+// batches have several messages for a single statement, which is then classified only once.
 func (s *session) mergeStatement(b *batch, st *statement) {
 	if b.soleStmt == st {
 		b.numStatements++
@@ -487,7 +490,7 @@ func (s *session) mergeStatement(b *batch, st *statement) {
 	}
 	b.mergeClass(s.classifyStatement(st))
 	b.addHint(st.hint)
-	if b.numStatements == 1 && b.class.Prepared == route.PreparedNone { // EXECUTE or DEALLOCATE may refer to another statement next time
+	if b.numStatements == 1 && b.class.Prepared == route.PreparedNone { // do not cache the class of EXECUTE or DEALLOCATE, whose target may be a different statement next time
 		b.soleStmt = st
 	}
 }

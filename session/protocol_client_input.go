@@ -197,8 +197,8 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	return nil
 }
 
-// mergeLateStatementClass adds c to the combined class of the running request. It is used for statements
-// that arrive after the request was routed.
+// mergeLateStatementClass merges the classification c into that of the running request. It is used
+// for statements that arrive after the request was routed.
 func (s *session) mergeLateStatementClass(c route.Class, texts int) {
 	if texts == 0 {
 		return

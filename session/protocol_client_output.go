@@ -12,7 +12,7 @@ import (
 type clientWriteBuffer struct {
 	start, end int    // range of the server's buffer to forward
 	scanned    int    // number of bytes of the server's buffer already processed
-	copied     []byte // holds the output in place of the range start:end, once the output is no longer contiguous
+	copied     []byte // a copy of the output, used once the output is no longer one contiguous range of the server's buffer
 }
 
 // forward adds the bytes from start to end of the server's buffer to the output.
@@ -36,8 +36,8 @@ func (o *clientWriteBuffer) appendMessage(c *backend.Conn, appendTo func([]byte)
 	o.copied = appendTo(o.copied)
 }
 
-// copyRange copies the bytes that are waiting in the server's buffer into o.copied, and clears
-// their range.
+// copyRange copies the pending output out of the server connection's input buffer into o.copied, so
+// that the output no longer refers to that buffer.
 func (o *clientWriteBuffer) copyRange(c *backend.Conn) {
 	if o.start < o.end {
 		o.copied = append(o.copied, c.In.Bytes()[o.start:o.end]...)

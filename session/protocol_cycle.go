@@ -29,9 +29,9 @@ type cycle struct {
 	forwardParams    bool // forward ParameterStatus messages even from internal queries
 	needsClientNames bool // the SQL text of the next messages refers to prepared statements by name, as EXECUTE does
 
-	// inReadOnlyBlock is set while the proxy wraps a read on the leader in a READ ONLY transaction
-	// block. It does so for a read whose client transaction has not begun on any server yet.
-	// Without the block, an unexpected write would be committed at once.
+	// inReadOnlyBlock is set while the proxy wraps a read on the leader in BEGIN READ ONLY and
+	// COMMIT. It does so when the client is in a transaction whose BEGIN the proxy has not sent to
+	// any server yet. Without the wrapping, an unexpected write would be committed at once.
 	inReadOnlyBlock bool
 }
 
@@ -67,8 +67,8 @@ type settingsSyncState struct {
 // retryState says whether the batch can be retried on another connection, and whether it must be.
 type retryState struct {
 	responseHeld bool // no response has reached the client, so a retry is possible
-	// keep withholding the response from the client even after the session's settings were applied,
-	// so that the batch can be retried
+	// retryable is set if the proxy buffers the response instead of sending it to the client at
+	// once, so that the batch can be retried on another connection.
 	retryable     bool
 	retrySQLState string // SQLSTATE of a follower's error that requires a retry
 }
@@ -80,13 +80,13 @@ type cycleOutcome struct {
 	failed          bool        // an error was forwarded to the client
 	paramReported   bool        // the server sent a ParameterStatus for the client
 	mustDiscardConn bool        // the connection's state is in doubt, so it must be closed
-	readyStatus     byte        // status in the client's ReadyForQuery; 0 until it arrives
+	readyStatus     byte        // transaction status in the ReadyForQuery for the client's batch; 0 until it arrives
 	readyForwarded  bool        // the ReadyForQuery for the client's batch has already been forwarded to the client
 	internalStatus  byte        // transaction status after the last internal query
 	fatalErr        *wire.Error // the FATAL error that the server sent, if any
-	hasFailedStep   bool        // a step has failed, and the client gets its error
-	textRejected    bool        // that error may mean that the statement is not valid SQL
-	failedStep      int         // index of that step
+	hasFailedStep   bool        // a message of the batch has failed, and the client gets its error
+	textRejected    bool        // the error of the failed message may mean that the statement is not valid SQL
+	failedStep      int         // index in cycle.steps of the message that failed
 	block           blockState
 	commit          commitState
 }
@@ -97,28 +97,28 @@ func (o *cycleOutcome) failedWithoutEffect() bool { return o.failed && !o.stmtCo
 
 // commitTracking is the state for finding the LSN of the batch's commit.
 type commitTracking struct {
-	mayCommit          bool             // the commit LSN is needed once the session is idle
+	mayCommit          bool             // the batch may commit, so its commit LSN must be determined once the session is idle
 	writeSentAt        topology.Instant // the time just before the write was sent to the server
-	lsnQueued          bool             // a call that returns an LSN is queued after the batch
-	snapshotPrefetched bool             // the last queued message fetches a snapshot; the client's response does not wait for it
+	lsnQueued          bool             // a function call that fetches the server's LSN is queued after the batch
+	snapshotPrefetched bool             // the last queued message calls pg_current_snapshot; the response to the client does not wait for its result
 }
 
 // batchInfo is what is known about a batch before it is sent. It is kept across retries.
 type batchInfo struct {
-	class             route.Class // combined class of the batch and of client messages that arrived while it was running
+	class             route.Class // combined classification of the batch and of any statements that arrived while it was running
 	batchLen          int         // length of the batch at the front of the client's buffer
 	hasBind           bool        // the batch has a Bind, Query or FunctionCall
 	unexecutedPortals int         // number of Bind messages minus number of Execute messages
 	hasExecute        bool        // the batch has an Execute, Query or FunctionCall
 
-	signal *relayedSignal // the signal that the proxy relays for the batch, or nil
+	signal *relayedSignal // the batch's pg_cancel_backend or pg_terminate_backend call, if the proxy must deliver it; otherwise nil
 
-	parsedAt uint64            // the time, as a backend.Tick, of the last Parse of a named statement
-	blocked  route.Fingerprint // the first blocked statement, if a step has formBlocked
+	parsedAt uint64            // logical time (backend.Tick) of the last Parse of a named statement
+	blocked  route.Fingerprint // fingerprint of the batch's first statement that an administrator has blocked, if any
 
 	// statements whose effects are unknown until the catalog is reloaded, keyed by SQL text
 	unresolved    map[string]unresolvedInfo
-	resolvingLoad uint64 // number of the catalog load that can classify the unresolved statements, if known
+	resolvingLoad uint64 // sequence number of the catalog load that is needed to classify the batch's statements, if known
 }
 
 // internalResults holds the server's responses to internal queries.
@@ -131,20 +131,22 @@ type internalResults struct {
 	errorResponse    []byte // ErrorResponse to an internal message, if any
 }
 
-// reset clears the cycle for the next batch, and keeps the capacity of its step slice.
+// reset clears the state for the next batch, but keeps the capacity of the steps slice.
 func (c *cycle) reset() {
 	*c = cycle{steps: c.steps[:0]}
 }
 
-// Limits for step slices. initialStepCap fits a typical extended-protocol batch with its internal
-// queries. A slice with a capacity above maxPooledStepCap is not reused.
+// Limits for the slices that track a batch's messages. initialStepCap fits a typical
+// extended-protocol batch with its internal queries. A slice with a capacity above maxPooledStepCap
+// is not reused.
 const (
-	initialStepCap    = 9 // 1 KB, including the allocator's header
+	initialStepCap    = 9 // nine elements fill 1 KB, including the allocator's header
 	maxPooledStepCap  = 64
 	maxFreeStepSlices = 64 // per event loop
 )
 
-// getStepSlice returns an empty step slice, from the loop's free list if possible.
+// getStepSlice returns an empty slice for tracking a batch's messages, from the event loop's free
+// list if possible.
 func (ls *loopState) getStepSlice() []step {
 	last := len(ls.freeStepSlices) - 1
 	if last < 0 {
@@ -155,8 +157,8 @@ func (ls *loopState) getStepSlice() []step {
 	return steps
 }
 
-// putStepSlice returns a step slice to the loop's free list. Like cleanUpAfterBatch, it clears the used
-// steps so that they do not keep statements in memory.
+// putStepSlice returns a slice to the event loop's free list. It clears the used elements so that
+// they do not keep prepared statements in memory.
 func (ls *loopState) putStepSlice(steps []step) {
 	if n := cap(steps); n >= initialStepCap && n <= maxPooledStepCap && len(ls.freeStepSlices) < cap(ls.freeStepSlices) {
 		clear(steps)
@@ -164,7 +166,7 @@ func (ls *loopState) putStepSlice(steps []step) {
 	}
 }
 
-// releaseBuffers frees the cycle's memory when the session goes idle.
+// releaseBuffers frees the memory used to track a batch. It is called when the session goes idle.
 func (c *cycle) releaseBuffers(ls *loopState) {
 	ls.putStepSlice(c.steps)
 	c.steps, c.unresolved = nil, nil
@@ -192,22 +194,22 @@ func (c *cycle) pendingStep() *step {
 	return nil
 }
 
-// clientStepsDone reports whether every message that the client's response depends on has received
-// its response.
+// clientStepsDone reports whether the server has responded to all messages of the batch, except
+// possibly a final snapshot query that the client need not wait for.
 func (c *cycle) clientStepsDone() bool {
 	return c.nextPending == len(c.steps) || c.snapshotPrefetched && c.nextPending == len(c.steps)-1
 }
 
-// addInternalStep appends a step for a message of the proxy's own. Its response is not forwarded to
-// the client.
+// addInternalStep records that a message generated by the proxy awaits a response. That response is
+// not forwarded to the client.
 func (c *cycle) addInternalStep(st step) {
 	st.action, st.setsUnnamed = actionConsume, st.setsUnnamed || st.typ == wire.Query
 	c.steps = append(c.steps, st)
 }
 
-// queueSteps translates the batch's unsent messages for the connection conn and appends them to
-// s.serverOut, after the internal queries in preQueries. It adds a Parse for each statement that is
-// not yet prepared on conn in a form that this session may use (see prepared_name_resolution.go).
+// queueSteps appends the batch's unsent messages to the output for conn, after the internal queries
+// in preQueries. It replaces the client's statement names with those used on the server, and adds a
+// Parse for each statement that must first be prepared on conn.
 func (s *session) queueSteps(conn *backend.Conn, preQueries []string) {
 	c := &s.cycle
 	needsSentinel := s.batchMayDeallocate() && s.txnStatus != wire.Failed && c.input != inputSkip
@@ -259,8 +261,8 @@ func (s *session) canForwardUnchanged(conn *backend.Conn) bool {
 	return true
 }
 
-// queueTranslatedSteps is the slow path of queueSteps. It handles messages that must be rewritten,
-// or that need the proxy's own messages before them.
+// queueTranslatedSteps queues the batch's unsent messages for conn one by one. It is the slow path,
+// used if messages must be rewritten or the proxy must insert its own messages before them.
 func (s *session) queueTranslatedSteps(conn *backend.Conn, preQueries []string, needsSentinel bool) {
 	c := &s.cycle
 	var buf [8]step
@@ -286,8 +288,8 @@ func (s *session) queueTranslatedSteps(conn *backend.Conn, preQueries []string, 
 }
 
 // expectedUnnamedID returns the ID of the unnamed statement that the connection will have after all
-// queued messages have run. It is computed from the pending steps, so messages that the server
-// skips after an error do not affect it.
+// queued messages have run. It is computed from the messages that still await a response, so
+// messages that the server has skipped after an error do not affect it.
 func (s *session) expectedUnnamedID() uint64 {
 	c := &s.cycle
 	for i := len(c.steps) - 1; i >= c.nextPending; i-- {
@@ -460,12 +462,12 @@ func (s *session) undoStep(st *step) {
 		}
 	case st.typ == wire.Close && st.action == actionConsume:
 		connStmts.Add(st.stmt.id)
-		connStmts.Expire(st.stmt.id) // the time of its Parse is no longer known
+		connStmts.Expire(st.stmt.id) // it is no longer known when the statement was prepared, so it must be prepared again before use
 	}
 }
 
-// cleanUpAfterBatch counts the cycle's steps in the statistics, releases the statements whose Parse
-// did not succeed, and resets the cycle.
+// cleanUpAfterBatch adds the batch's messages to the statistics, releases the statements whose
+// Parse did not succeed, and resets the per-batch state.
 func (s *session) cleanUpAfterBatch() {
 	s.recordQueries()
 	for i := range s.cycle.steps {
@@ -479,8 +481,9 @@ func (s *session) cleanUpAfterBatch() {
 	s.cycle.reset()
 }
 
-// forgetUnreportedParses forgets the named statements that this batch prepared. It is used when the
-// held-back response is dropped, so that the client never sees their ParseComplete.
+// forgetUnreportedParses removes from the session the named statements that this batch prepared. It
+// is called when the batch's buffered response is discarded, because the client then never receives
+// their ParseComplete.
 func (s *session) forgetUnreportedParses() {
 	for i := range s.cycle.steps {
 		if st := &s.cycle.steps[i]; st.typ == wire.Parse && st.applied && st.name != "" {

@@ -140,7 +140,7 @@ func (c *cycle) resultLSN() lsn.LSN {
 func (s *session) awaitInternalResponses() error {
 	s.cycle.nextUnsent = len(s.cycle.steps)
 	ready := s.cycle.readyStatus
-	s.cycle.readyStatus = wire.Idle // keeps relayUntilResponseEnds from waiting for the ReadyForQuery of a client request
+	s.cycle.readyStatus = wire.Idle // a nonzero status keeps the relay loop from waiting for the ReadyForQuery of a client request
 	err := s.relayUntilResponseEnds()
 	s.cycle.readyStatus = ready
 	return err
@@ -171,8 +171,8 @@ func (s *session) queueExtendedQuery(sql string) {
 }
 
 // queuePortalQuery queues an internal query that runs in the given portal. If the portal has a name
-// that the client chose, it stays open afterwards. The proxy's internal statement is also closed
-// before the query, because an earlier failed query leaves that statement prepared.
+// that the client chose, it stays open afterwards. The prepared statement for internal queries is
+// closed both before and after the query, because an earlier query that failed leaves it prepared.
 func (s *session) queuePortalQuery(portal string, parse, bind []byte) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, parse)

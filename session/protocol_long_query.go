@@ -2,10 +2,11 @@ package session
 
 import "github.com/lsnproxy/lsnproxy/route"
 
-// A Query longer than maxQueryLen is forwarded without being classified. The session stays pinned
-// only if the query has created session state. The proxy queries the server for the state that it
-// can list, and route.LongText detects the rest while the text is streamed. No other client gets
-// that connection.
+// A Query longer than maxQueryLen is streamed to the server without being classified first. The
+// session stays pinned to the connection only if the query has created session state. The proxy
+// asks the server about the kinds of state that the server can list, and detects the other kinds by
+// scanning the text for keywords as it is streamed (route.LongText). No other client gets that
+// connection.
 
 // beginLongQuery starts scanning a long Query, given the first bytes of its text, and marks the
 // connection as not reusable.
@@ -15,8 +16,9 @@ func (s *session) beginLongQuery(text []byte) {
 	s.continueLongQuery(text)
 }
 
-// continueLongQuery scans the next piece of a long Query, and merges its class after the last
-// piece. The caller must update cycle.clientBytesLeft first.
+// continueLongQuery scans the next piece of a Query that is too long to buffer. After the last
+// piece, it merges the Query's classification into that of the batch. The caller must update
+// cycle.clientBytesLeft first.
 func (s *session) continueLongQuery(piece []byte) {
 	c := &s.cycle
 	if c.longQuery == nil {

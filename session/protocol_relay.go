@@ -137,9 +137,10 @@ func (s *session) readServer() error {
 	return &connLostError{cause: err, endsSession: s.terminated}
 }
 
-// growServerBuffer makes room when the server's buffer is full. The buffer then holds either a
-// response that is being withheld in case of a retry, or one message that must be read whole. A
-// withheld response of maxHeldBytes or more is sent to the client instead.
+// growServerBuffer makes room when the input buffer of the server connection is full. The buffer
+// then contains either a response that is kept back in case the batch is retried, or one message
+// that must be read whole. If the kept response has reached maxHeldBytes, it is sent to the client
+// and the buffer does not grow.
 func (s *session) growServerBuffer() error {
 	in := &s.serverConn.In
 	if s.clientOut.scanned > 0 && in.Len() >= maxHeldBytes {
@@ -153,8 +154,8 @@ func (s *session) growServerBuffer() error {
 	return nil
 }
 
-// flushResponseIfAllowed writes the pending output to the client, unless the response must still be held
-// back.
+// flushResponseIfAllowed writes the pending output to the client. It does nothing while the batch
+// may still be retried, or while the proxy has work to do before it ends the response.
 func (s *session) flushResponseIfAllowed() error {
 	c := &s.cycle
 	if c.responseHeld && c.retrySQLState == "" && c.readyStatus != 0 && c.clientStepsDone() {
@@ -164,13 +165,13 @@ func (s *session) flushResponseIfAllowed() error {
 		return nil // withhold the response: the batch may still be retried, or the commit's LSN is about to arrive
 	}
 	if c.readyStatus != 0 && (!c.readyForwarded || c.nextPending == len(c.steps)) {
-		return nil // writeTokenAndReady sends the end of the response
+		return nil // the end of the response is sent later, together with any session token
 	}
 	return s.flushToClient()
 }
 
-// flushToClient writes the pending output to the client, or to s.capture if that is set. If the
-// output tells the client of a commit, the commit is recorded first.
+// flushToClient writes the pending output to the client, or to s.capture if the proxy is capturing
+// the response. If the output tells the client of a commit, the session records that commit first.
 func (s *session) flushToClient() error {
 	if s.recordReportedCommit(); s.ackAfter != 0 {
 		s.awaitPeersKnowProxy()

@@ -66,17 +66,17 @@ func (s *session) preparePoolForBatch(b *batch) error {
 // prepareConnForBatch sets up the connection state that the batch needs, and returns the queries to
 // send directly before the batch. The order matters:
 //
-//  1. In a failed transaction, do the setup that the statements after the rollback need. Load
+//   - In a failed transaction, do the setup that the statements after the rollback need. Then load
 //     libraries.
-//  2. Switch to the client's statement names if SQL uses them. The server then handles 3 and 4
-//     itself.
-//  3. Prepare statements whose result type may have changed, and compare the types. A statement
-//     that is already prepared on the connection is trusted, so this must precede 4.
-//  4. Prepare statements that predate a SET under their original settings.
-//  5. Add a query that discards other sessions' sequence state.
-//  6. After that query, prepare statements that the batch only describes. Preparing takes a
-//     snapshot, which inside the batch would prevent it from setting its transaction's
-//     characteristics.
+//   - If SQL refers to prepared statements by name, prepare them under the client's names. The next
+//     two items are then left to the server.
+//   - Prepare statements whose result type may have changed, and compare the types. This must
+//     precede the next item, because a statement that is already prepared on the connection is not
+//     checked.
+//   - Prepare statements that were parsed before a SET under their original settings.
+//   - Add a query that discards other sessions' sequence state.
+//   - After that query, prepare statements that the batch only describes. Preparing takes a
+//     snapshot, which inside the batch would make a later SET TRANSACTION fail.
 func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
 	if err = s.prepareInFailedTxn(b); err != nil {
 		return nil, err
@@ -125,8 +125,8 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 	s.queueVariableResets(b, shown)
 }
 
-// queueVariableResets queues a RESET of each proxy variable that was set on the connection for a
-// SHOW.
+// queueVariableResets queues a RESET of each lsnproxy.* setting that was set on the connection only
+// so that the client's SHOW could read it.
 func (s *session) queueVariableResets(b *batch, shown []string) {
 	if s.txnStatus == wire.Failed {
 		return
@@ -156,7 +156,7 @@ func (s *session) queueFollowUpQueries(b *batch) {
 	}
 	// the snapshot call must come last, because the client's response does not wait for it
 	if b.complete && s.shouldPrefetchSnapshot(&c.class) {
-		// the snapshot is valid only while the leader epoch stays the same
+		// the snapshot is valid only until the leader changes, so record the current epoch
 		s.followerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch)
 		s.queueSnapshotCall()
 		c.snapshotPrefetched = true
@@ -171,15 +171,16 @@ func (s *session) needsCommitLSN(class *route.Class) bool {
 		class.Kind != route.Rollback && class.Reason != route.ReasonSetting && !(class.Listen && s.txnStatus == wire.Idle)
 }
 
-// writesNothing reports whether a statement outside a transaction changes no data. FETCH can only
-// read a holdable cursor there, whose rows were computed when it was declared.
+// writesNothing reports whether a statement of this class changes no data when it runs outside a
+// transaction. That includes FETCH: outside a transaction it can only read a WITH HOLD cursor,
+// whose rows are already computed.
 func writesNothing(class *route.Class) bool {
 	return isReadKind(class.Kind) || class.SetsOnly || class.Reason == route.ReasonCursor
 }
 
-// commitsAndEndsIdle reports whether a statement of this class commits and leaves the session idle,
-// so that a FunctionCall can be sent directly after it. In copy-in mode a FunctionCall would be an
-// error.
+// commitsAndEndsIdle reports whether a statement of this class commits and leaves the session idle.
+// Only then can a FunctionCall for the commit LSN be sent directly after it; during COPY FROM
+// STDIN, for example, that call would be an error.
 func (t *txnState) commitsAndEndsIdle(class *route.Class) bool {
 	return t.endsIdle(class) && class.Kind != route.Rollback
 }

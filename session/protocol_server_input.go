@@ -149,7 +149,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) {
 			return nil
 		}
-		if !forward && !c.forwardParams { // the proxy has set a value that the client already has
+		if !forward && !c.forwardParams { // caused by the proxy's own query, which set a value that the client already knows
 			break
 		}
 		if len(s.reportedParams) >= maxReportedParams {
@@ -161,9 +161,9 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		switch prepares := st != nil && st.typ == wire.Parse && st.stmt != nil; {
 		case c.signal != nil && c.signal.hidesNotice(msg):
 			forward = false
-		case forward && prepares: // do not share the statement: other sessions must get the notice too
+		case forward && prepares: // stop sharing the statement, so that other sessions that parse it get the notice too
 			s.db.statements.unshare(st.stmt)
-		case !forward: // hide notices caused by the proxy's own settings queries, or by its preparing a statement again
+		case !forward: // hide notices from the proxy's own settings queries and repeated Parse messages
 			forward = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares
 		}
 	case wire.NotificationResponse:
@@ -217,7 +217,7 @@ func (s *session) completeStep() {
 	case st.typ == wire.Parse:
 		s.completeParse(st)
 		s.markParseAccepted(st.stmt)
-	case st.typ == wire.Close && st.targetType == 'S': // forwarded because the connection uses the client's statement names
+	case st.typ == wire.Close && st.targetType == 'S': // the server received this Close because the connection uses the client's statement names
 		s.forgetStatement(st.name)
 	}
 	s.respondToLocalSteps()
@@ -300,7 +300,7 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	}
 	c.readyStatus = wire.Body(msg)[0]
 	if c.inReadOnlyBlock {
-		c.readyStatus = wire.Idle // the status after the COMMIT that the proxy has queued
+		c.readyStatus = wire.Idle // the proxy has queued a COMMIT, after which the session will be idle
 	}
 	if s.canForwardReady() {
 		s.clientOut.forward(s.serverConn, offset, offset+len(msg))
@@ -309,8 +309,8 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	return nil
 }
 
-// canForwardReady reports whether the server's ReadyForQuery can go to the client at once, because
-// the proxy has nothing to query, check or send before it.
+// canForwardReady reports whether the server's ReadyForQuery can be forwarded to the client at
+// once. It can if the proxy has nothing left to query, check or send for this batch.
 func (s *session) canForwardReady() bool {
 	c := &s.cycle
 	switch {
@@ -352,7 +352,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	if st == nil {
 		return &connLostError{cause: errors.New("unexpected ErrorResponse")}
 	}
-	if st.purpose == purposeSetApplicationName { // for example, the SET was cancelled
+	if st.purpose == purposeSetApplicationName { // SET application_name failed, for example because it was cancelled
 		c.mustDiscardConn = true
 		return nil
 	}
@@ -388,7 +388,8 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		s.skipToSync()
 		return nil
 	}
-	// a query that the proxy appended to the batch fails whenever the client's statement has failed
+	// hide the error of a query that the proxy appended to the batch: such a query always fails
+	// after the client's statement has failed
 	if st.purpose == purposeInternalQuery {
 		s.skipToSync()
 		return nil
@@ -463,7 +464,8 @@ func (s *session) skipToSync() {
 	c.input, c.awaitingSync, c.responseHeld = inputSkip, true, false
 }
 
-// handleFunctionResult stores the result of an internal function call in the cycle.
+// handleFunctionResult stores the result of a function call that the proxy sent, as a snapshot if
+// it parses as one and otherwise as a raw value.
 func (s *session) handleFunctionResult(msg []byte) error {
 	value, err := wire.FunctionResult(msg)
 	if err != nil {

@@ -23,7 +23,7 @@ import (
 // QueryStat holds the statistics of one normalized statement in one database.
 type QueryStat struct {
 	Database    string
-	Fingerprint string // empty for the sums of unparsable and of evicted statements
+	Fingerprint string // empty in the two entries that total the unparsable statements and the evicted statements
 	Text        string // the statement without its literals
 
 	Count, Errors, OnFollowers uint64
@@ -32,13 +32,15 @@ type QueryStat struct {
 	Reason string // why the statement runs on the leader, or last did; empty if it never has
 	Remedy string // the commands that would let it run on followers, if any
 
-	DryRun          uint64 // executions in a dry run
-	DryRunFollowers uint64 // of those, the ones that would have run on a follower
-	DryRunStale     uint64 // of those, the ones that round-robin balancing would have made stale
+	DryRun          uint64 // executions in dry-run mode, in which everything runs on the leader
+	DryRunFollowers uint64 // dry-run executions that would have run on a follower
+	// DryRunStale counts the dry-run executions that would have returned stale data behind a
+	// round-robin load balancer.
+	DryRunStale uint64
 }
 
-// Queries returns the statistics per statement, by descending total time. It waits for every loop,
-// so it must not be called on one.
+// Queries returns the statistics per statement, by descending total time. It waits for every event
+// loop, so it must not be called from an event loop.
 func (s *Server) Queries() []QueryStat {
 	var sum querystats.Summary
 	for _, ls := range s.loops {
@@ -70,7 +72,8 @@ func (x sqlSyntax) canScan(text []byte) bool {
 	return x.asciiSafe || !bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf })
 }
 
-// recordParseSyntax fixes the fingerprint of a statement that is parsed with an unusual syntax.
+// recordParseSyntax stores the statement's fingerprint if the session has a non-default SQL syntax,
+// such as standard_conforming_strings = off, when the statement is prepared.
 func (st *statement) recordParseSyntax(x sqlSyntax) {
 	if x == defaultSyntax {
 		return
@@ -82,7 +85,8 @@ func (st *statement) recordParseSyntax(x sqlSyntax) {
 	st.unusualFingerprint.Store(&fingerprint)
 }
 
-// fingerprint returns the statement's fingerprint. k is its cached class.
+// fingerprint returns the statement's fingerprint. The argument k is the statement's cached
+// classification, which holds the fingerprint for the default SQL syntax.
 func (st *statement) fingerprint(k *cachedClass) route.Fingerprint {
 	if f := st.unusualFingerprint.Load(); f != nil {
 		return *f
@@ -90,9 +94,11 @@ func (st *statement) fingerprint(k *cachedClass) route.Fingerprint {
 	return k.fingerprint
 }
 
-// trackStatement prepares the statistics of a Query or Bind step, or marks the step as blocked.
+// trackStatement links a Query or Bind message to the statistics entry of its statement. If the
+// administrator has blocked the statement, it marks the message as blocked instead.
 func (s *session) trackStatement(b *batch, st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) {
-	// A read that comes from the shortcut was checked there, and may be running already.
+	// Skip the check for blocked statements if the read began on the fast path (the shortcut). That
+	// path has already done the check, and the read may be running.
 	if !s.onShortcut() && s.capture == nil && s.blockStep(st, text, class, fingerprint) {
 		b.startsBlocked = b.startsBlocked || !s.cycle.hasBind && !s.cycle.hasExecute
 		return
@@ -112,18 +118,21 @@ func (s *session) trackStatement(b *batch, st *step, text []byte, class *route.C
 	}
 }
 
-// trackBind is trackStatement for a Bind of a known statement.
+// trackBind links a Bind message to the statistics entry of its prepared statement, or marks the
+// message as blocked.
 func (s *session) trackBind(b *batch, st *step) {
 	k := st.stmt.classFor(s.db.CatalogOrBuiltin())
 	s.trackStatement(b, st, st.stmt.text(), &k.class, st.stmt.fingerprint(k))
 }
 
-// countsAsWrite reports whether a batch that was not placed as a read counts as a write.
+// countsAsWrite reports whether the statistics should count a batch as a write. It is called only
+// for batches that were not routed as reads.
 func (s *session) countsAsWrite(b *batch) bool {
 	return (b.hasWrite || b.numLeaderReads == 0) && (s.cycle.hasBind || s.cycle.hasExecute || !b.complete)
 }
 
-// queryEntry returns the statistics of a statement, with its current cause for running on the leader.
+// queryEntry returns the statistics entry of a statement, creating the entry if necessary. It also
+// updates the entry's explanation of why the statement must run on the leader.
 func (s *session) queryEntry(text []byte, class *route.Class, fingerprint route.Fingerprint) *querystats.Entry {
 	table, key := &s.loopState.counts.queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: fingerprint}
 	if fingerprint == route.Unparsable {
@@ -160,7 +169,8 @@ func (s *session) unparsableEntry() *querystats.Entry {
 	return table.Add(key, "(invalid or unreadable statements)")
 }
 
-// recordFailedStep records that the pending step has failed with the ErrorResponse msg.
+// recordFailedStep records that the server has answered the oldest pending message of the request
+// with the ErrorResponse msg. Only the first failure is recorded.
 func (c *cycle) recordFailedStep(msg []byte) {
 	if c.hasFailedStep {
 		return
@@ -170,8 +180,8 @@ func (c *cycle) recordFailedStep(msg []byte) {
 	c.textRejected = bytes.HasPrefix(code, []byte("42")) && string(code) != sqlstate.InsufficientPrivilege || isMalformedMessageCode(string(code))
 }
 
-// executedSteps returns the steps up to the last statement that the server has run or tried to run,
-// and whether that statement failed.
+// executedSteps returns the request's messages up to the last statement that the server has run or
+// tried to run. It also reports whether that statement failed.
 func (c *cycle) executedSteps() (steps []step, failed bool) {
 	startsStatement := func(st step) bool { return st.action != actionConsume && (st.typ == wire.Query || st.typ == wire.Bind) }
 	switch {
@@ -194,7 +204,8 @@ func (c *cycle) executedSteps() (steps []step, failed bool) {
 	return c.steps[:last+1], true
 }
 
-// recordQueries adds the statements of the finished cycle to the statistics.
+// recordQueries adds the statements of the finished request to the per-statement statistics, and
+// logs them if the request was slow.
 func (s *session) recordQueries() {
 	c, table := &s.cycle, &s.loopState.counts.queries
 	steps, failed := c.steps, false
@@ -235,7 +246,8 @@ func (s *session) recordQueries() {
 	}
 }
 
-// recordShortcutQuery is recordQueries for a read that finishes on the shortcut.
+// recordShortcutQuery adds a read that the event loop served on the fast path (the shortcut) to the
+// per-statement statistics, and logs the read if it was slow.
 func (s *session) recordShortcutQuery() {
 	r, took := &s.shortcut.request, s.loop.Clock()-s.requestStart
 	if e := s.recordQuery(s.queryEntry(r.text, r.class, r.fingerprint), took, true); s.isSlow(took) {
@@ -243,7 +255,8 @@ func (s *session) recordShortcutQuery() {
 	}
 }
 
-// recordQuery counts one execution, and returns the entry that has counted it.
+// recordQuery adds one execution of a statement to the statistics, and returns the entry that was
+// updated.
 func (s *session) recordQuery(e *querystats.Entry, took time.Duration, onServer bool) *querystats.Entry {
 	e = s.loopState.counts.queries.Record(e, took)
 	if s.policy.Advise {
@@ -259,7 +272,8 @@ func (s *session) recordQuery(e *querystats.Entry, took time.Duration, onServer 
 	return e
 }
 
-// appendQueryEntries appends the statistics entries of the cycle's statements to list.
+// appendQueryEntries appends the statistics entry of each statement in the current request to the
+// given list.
 func (c *cycle) appendQueryEntries(list []*querystats.Entry) []*querystats.Entry {
 	for i := range c.steps {
 		if e := c.steps[i].query; e != nil {
@@ -277,7 +291,8 @@ func (s *session) isSlow(took time.Duration) bool {
 	return limit > 0 && took >= limit
 }
 
-// logSlowQuery logs one of the count statements of a slow request.
+// logSlowQuery logs one statement of a slow request. The argument count is the number of statements
+// in that request.
 func (s *session) logSlowQuery(e *querystats.Entry, took time.Duration, count int, failed bool) {
 	node := ""
 	if nodes := s.srv.board.View().Nodes; s.lastRoute.node >= 0 && s.lastRoute.node < len(nodes) {
@@ -287,8 +302,9 @@ func (s *session) logSlowQuery(e *querystats.Entry, took time.Duration, count in
 		"statements", count, "failed", failed, "node", node, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", e.Database)
 }
 
-// showableCause returns text, which names database objects, in a form that can be sent in a string
-// literal whatever the session's encoding and syntax are.
+// showableCause replaces each backslash in the text with "?", and likewise each non-ASCII character
+// unless client_encoding is UTF8. The result is valid in a string literal under any session
+// settings.
 func (s *session) showableCause(text string) string {
 	isUTF8 := s.settings.Of("client_encoding") == "UTF8"
 	return string(bytes.Map(func(r rune) rune {

@@ -11,7 +11,8 @@ import (
 // its place and replaces the error. The server then skips the rest and aborts the transaction, as
 // after any error.
 
-// blockedSet is an immutable set of blocked fingerprints.
+// blockedSet is an immutable set of the fingerprints of statements that the administrator has
+// blocked.
 type blockedSet map[route.Fingerprint]struct{}
 
 // ParseFingerprint validates a fingerprint as [Server.Queries] lists it, and returns its canonical
@@ -53,8 +54,8 @@ func (s *Server) isBlocked(f route.Fingerprint) bool {
 	return ok
 }
 
-// blockStep marks a Query or Bind step as blocked if its text is, or contains, a blocked statement.
-// It reports whether it did.
+// blockStep marks a Query or Bind message as blocked if its SQL contains a statement that the
+// administrator has blocked. It returns true if it marked the message.
 func (s *session) blockStep(st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) bool {
 	if s.srv.blocked.Load() == nil {
 		return false
@@ -73,7 +74,8 @@ func (s *session) blockStep(st *step, text []byte, class *route.Class, fingerpri
 	return true
 }
 
-// findBlockedPart returns the first blocked statement in a string of several.
+// findBlockedPart returns the fingerprint of the first blocked statement in a multi-statement query
+// string.
 func (s *session) findBlockedPart(text []byte) (route.Fingerprint, bool) {
 	for part := range route.Statements(text, s.syntax.standardStrings) {
 		if f := route.FingerprintOf(part, s.syntax.standardStrings); s.srv.isBlocked(f) {
@@ -91,10 +93,11 @@ func isBlockable(class *route.Class) bool {
 	return class.Reason != route.ReasonTransaction && class.Reason != route.ReasonSavepoint && class.Kind != route.Empty
 }
 
-// queueBlockedStep queues a message that fails in place of the blocked Query or Bind msg.
+// queueBlockedStep replaces a blocked Query or Bind message with a message that is certain to fail
+// on the server, and queues the replacement.
 func (s *session) queueBlockedStep(st *step, msg []byte) {
 	if st.typ == wire.Query {
-		s.serverOut = wire.AppendQuery(s.serverOut, "statement blocked by lsnproxy") // a syntax error
+		s.serverOut = wire.AppendQuery(s.serverOut, "statement blocked by lsnproxy") // deliberately invalid SQL, so that the server reports an error
 	} else {
 		s.queueMessageThatFails(st, msg)
 	}

@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A follower's response is held back until the first row or the end of the response, so that the
-// read can still be retried. For example, a follower rejects a function that writes only after it
-// has sent RowDescription.
+// The proxy buffers a follower's response until the first row or the end of the response arrives,
+// so that the read can still be retried. For example, a follower rejects a function that writes
+// only after it has sent RowDescription.
 
 // maxReadAttempts limits how many times a read is attempted.
 const maxReadAttempts = 8
@@ -46,7 +46,8 @@ func (s *session) serveRead(b *batch) error {
 	return s.runReadAttempts(b, readAttempts{count: 1})
 }
 
-// runReadAttempts implements serveRead. The argument t records the attempts already made.
+// runReadAttempts runs a read, and retries it on other nodes if necessary. The argument t records
+// the attempts already made.
 func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 	beginsTxn, entryText := b.class.Kind == route.BeginReadOnly, ""
 	if beginsTxn {
@@ -96,7 +97,7 @@ func (s *session) setTablesRead(b *batch) {
 	}
 }
 
-// clearTablesRead undoes setTablesRead.
+// clearTablesRead forgets which tables the current read uses, once a node has been chosen for it.
 func (rs *requestState) clearTablesRead() {
 	rs.footprint, rs.placingStatement = route.Footprint{}, false
 }
@@ -129,8 +130,9 @@ func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (a
 	return s.verifyReadConn(r, t, err)
 }
 
-// verifyReadConn checks that the connection just acquired can serve the read. If none was acquired,
-// it handles the error acquireErr. It returns false if a node must be chosen again.
+// verifyReadConn checks that the connection just acquired can serve the read. If acquiring the
+// connection failed, it handles that error (acquireErr) instead. It returns false if a node must be
+// chosen again.
 func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr error) (acquired bool, err error) {
 	switch {
 	case errors.Is(acquireErr, pool.ErrAlternative):

@@ -17,10 +17,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// In a dry run (placement.Policy.Advise) every statement runs on the leader. The proxy works out in
-// the background where the statement would have run, without delaying the client. A session without
-// a client (shadowRead) places each read, and waits for a follower if necessary. Another task
-// (balancerCheck) checks whether a round-robin load balancer would have returned stale data.
+// In dry-run mode (placement.Policy.Advise) every statement runs on the leader. The proxy works out
+// in the background where the statement would have run, without delaying the client. One task
+// simulates the routing of each read, including any wait for a follower. Another task checks
+// whether a round-robin load balancer would have returned stale data.
 
 // Advice holds the results of dry-run mode for one kind of statement in one database. In that mode
 // every statement runs on the leader, and the proxy only works out where it would have run.
@@ -43,7 +43,7 @@ func (a *Advice) add(o *Advice) {
 	a.Stale += o.Stale
 }
 
-// adviceKey identifies a kind of statement in a database.
+// adviceKey identifies one row of the dry-run results: a kind of statement in a database.
 type adviceKey struct {
 	database string
 	reason   route.Reason
@@ -144,8 +144,9 @@ func (s *session) wouldStayOnFollower(class *route.Class) bool {
 	return isReadKind(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
 }
 
-// fetchesCommitLSNInline reports whether a commit is followed by a query for its LSN. A dry run
-// needs that LSN to judge the reads that follow.
+// fetchesCommitLSNInline reports whether the proxy queries the leader's LSN directly after each
+// commit. Dry-run mode always does so, because it needs the LSN to simulate the routing of later
+// reads.
 func (s *session) fetchesCommitLSNInline() bool {
 	return s.policy.Delivery == placement.DeliverInline || s.policy.Advise
 }
@@ -158,8 +159,8 @@ type shadowRead struct {
 	policy      placement.Policy
 	scratchLoop loopState // receives the simulated read's counts, to keep them out of the real statistics
 	advice      *Advice
-	queries     []*querystats.Entry // the statements of the read
-	owner       *loopState          // the event loop to whose free list the shadowRead is returned
+	queries     []*querystats.Entry // statistics entries of the read's statements
+	owner       *loopState          // the event loop that reuses this struct after the simulation
 }
 
 // startSimulatedRead starts a task that finds out, in dry-run mode, whether a follower would have
@@ -172,7 +173,7 @@ func (s *session) startSimulatedRead(a *Advice, b *batch) {
 		shadow, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
 	}
 	shadow.policy, shadow.advice, shadow.owner = *s.policy, a, s.loopState
-	shadow.policy.Lost = placement.LostError // so that no notice is sent; there is no client
+	shadow.policy.Lost = placement.LostError // the simulation has no client, so return an error instead of sending a notice
 	shadow.queries = s.cycle.appendQueryEntries(shadow.queries[:0])
 	x := &shadow.session
 	x.requestState, x.db = &shadow.request, s.db
@@ -185,7 +186,8 @@ func (s *session) startSimulatedRead(a *Advice, b *batch) {
 	s.loop.Start(shadow)
 }
 
-// Run implements reactor.Runner.
+// Run implements reactor.Runner. It chooses a node for the simulated read, and records the outcome
+// in the dry-run results.
 func (shadow *shadowRead) Run(t *reactor.Task) {
 	shadow.session.task = t
 	r, err := shadow.session.chooseNodeWithinTimeout(0)
@@ -211,7 +213,7 @@ type balancerCheck struct {
 	writtenPos lsn.Position // the position of the session's writes
 	startedAt  topology.Instant
 	advice     *Advice
-	queries    []*querystats.Entry // the statements of the read
+	queries    []*querystats.Entry // statistics entries of the read's statements
 }
 
 // simulateRoundRobinRead picks the next follower in round-robin order, and starts a check of whether a
@@ -229,11 +231,12 @@ func (ls *loopState) simulateRoundRobinRead(srv *Server, need lsn.Position, a *A
 	}
 }
 
-// balancerCheckTimeout is how long a balancerCheck waits for a sample of the follower.
+// balancerCheckTimeout is how long the dry-run simulation of a round-robin load balancer waits for
+// a health check of the follower.
 const balancerCheckTimeout = time.Second
 
-// Run requests an immediate health check of the follower. If the follower has not replayed the
-// session's write by then, it had not when the read arrived either.
+// Run requests an immediate health check of the follower. If that check shows that the follower
+// still lacks the session's write, the simulated read is counted as stale.
 func (b *balancerCheck) Run(t *reactor.Task) {
 	sampled := func(v *topology.View) bool { return v.Nodes[b.node].Sampled >= b.startedAt }
 	w := b.srv.watcher.AwaitTask(lagwatch.Need{Node: b.node}, sampled, t.Waker())

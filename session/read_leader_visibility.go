@@ -14,13 +14,13 @@ import (
 )
 
 // A commit can become visible on a follower before it is visible on the leader. So before a session
-// that has read on a follower uses the leader, it waits until the watcher confirms that everything
+// that has read on a follower uses the leader, it waits until health checks confirm that everything
 // the follower showed is visible on the leader.
 //
-// One sample of the follower serves all sessions that read there before the sample began. A session
-// that alternates between the two nodes avoids the wait: it fetches the follower's snapshot
-// together with its read (shouldPrefetchSnapshot), and compares it with a leader snapshot fetched
-// with any session's commit (leaderSnapshotCache).
+// One health check of the follower serves all sessions that read there before the check began. A
+// session that alternates between the two nodes avoids the wait: it fetches the follower's MVCC
+// snapshot together with its read, and compares it with a leader snapshot that was fetched with any
+// session's commit.
 
 // defaultVisibilityTimeout is the default of Options.Overtake: how long a session waits for a
 // commit that it saw on a follower to become visible on the leader. It bounds the delay caused by a
@@ -30,11 +30,12 @@ const defaultVisibilityTimeout = time.Second
 // commitVisibilityDelay is the time allowed for an ordinary commit to become visible on the leader.
 const commitVisibilityDelay = 20 * time.Millisecond
 
-// requiredLeaderVisibility returns what must be visible on the leader before the session may use the leader.
-// Normally that is everything that the session's last read on a follower could have seen. At level
-// strong, it is everything that any follower has shown so far. That stricter rule does not apply to
-// a statement that writes, because such a statement sees the newest version of the rows that it
-// changes anyway. The result needed is false if there is nothing to wait for.
+// requiredLeaderVisibility returns which commits must be visible on the leader before the session
+// may use the leader. Normally these are the commits that the session's last read on a follower
+// could have seen. At consistency level strong, they are all commits that any follower has shown so
+// far. That stricter rule does not apply to a statement that writes, because such a statement sees
+// the newest version of the rows that it changes anyway. The second result is false if there is
+// nothing to wait for.
 func (s *session) requiredLeaderVisibility(class *route.Class) (need lagwatch.Need, needed bool) {
 	need.Leader, need.Node = true, noNode
 	switch {
@@ -77,11 +78,12 @@ func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err 
 	return s.awaitLeaderVisibility(need)
 }
 
-// awaitLeaderVisibility is the slow path of ensureLeaderVisibility. If the wait times out, it
-// counts the timeout and lets the session continue.
+// awaitLeaderVisibility waits until the commits that the session saw on followers are visible on
+// the leader, and returns the leader's epoch. A timeout is counted but is not an error.
 func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err error) {
 	deadline := time.Now().Add(cmp.Or(s.srv.options().Overtake, defaultVisibilityTimeout))
-	// The leader's next snapshot is enough, unless a transaction runs for a long time.
+	// First wait only for the leader's next MVCC snapshot. It usually shows that the commits are
+	// visible, unless a long transaction is running.
 	if need.Node != noNode && s.followerRead.HasSnapshot() {
 		now := topology.Now()
 		s.awaitView(leaderSampleNeed, func(v *topology.View) bool {
@@ -139,15 +141,16 @@ type epochSnapshot struct {
 	epoch uint64
 }
 
-// A commit fetches a leader snapshot at most once per minSnapshotInterval, and only if a session
-// needed one within snapshotDemandWindow.
+// The proxy fetches the leader's MVCC snapshot together with a commit at most once per
+// minSnapshotInterval, and only if a session has needed a snapshot within the last
+// snapshotDemandWindow.
 const (
 	minSnapshotInterval  = topology.Instant(500 * time.Microsecond)
 	snapshotDemandWindow = topology.Instant(20 * time.Millisecond)
 )
 
-// claimRefresh reports whether the calling commit should fetch a new snapshot. Only one of several
-// concurrent callers gets true.
+// claimRefresh reports whether the caller, a committing session, should fetch a new MVCC snapshot
+// from the leader. Only one of several concurrent callers gets true.
 func (l *leaderSnapshotCache) claimRefresh() bool {
 	now := topology.Now()
 	queriedAt := l.queriedAt.Load()

@@ -41,10 +41,10 @@ type sharedConsistency struct {
 	commitDelay      commitDelayState
 	defaultIsolation isolationCache
 
-	streamStalledLSN  atomic.Uint64 // how far the WAL stream had advanced when a read last timed out waiting for it
+	streamStalledLSN  atomic.Uint64 // the LSN that the WAL stream had reached when a read last timed out waiting for the stream
 	shortWaitMissedAt atomic.Int64  // the instant at which a short wait for a follower last timed out
-	// set by tests, so that their first commit does not wait until other proxies have noticed this
-	// one
+	// skipsAnnouncement is set by tests. Without it, the first commit would wait until other
+	// proxies have noticed that this proxy is running.
 	skipsAnnouncement atomic.Bool
 }
 
@@ -55,8 +55,9 @@ func (s *Server) Acknowledged() []lsn.Position {
 	return placed
 }
 
-// Unplaced returns the past timelines that have acknowledged commits with an unknown LSN. Those
-// commits may be lost, whatever Acknowledged returns.
+// Unplaced returns the past timelines on which this proxy acknowledged commits without learning
+// their LSNs. Those commits may have been lost in a failover, even if every position from
+// [Server.Acknowledged] survived.
 func (s *Server) Unplaced() []uint32 {
 	_, unplaced := s.acked.ResolvePositions(s.board.View())
 	return unplaced
@@ -94,15 +95,16 @@ func (s *session) positionRequiredByLevel(deadline time.Time) (lsn.Position, boo
 			s.srv.acked.MarkResolved(leaderPos, unknownUntil)
 			at, _ = s.srv.acked.Latest()
 		}
-		return at, true // a lost commit is reported only to the session that wrote it
+		return at, true // no check for commits lost in a failover: only the session that wrote one is told
 	default:
 		return lsn.Position{}, true
 	}
 }
 
-// positionRequiredByLevelNoWait is like positionRequiredByLevel but never waits. The result known is false if a server
-// must be queried first. If the result speculative is true, the position is a guess that must be
-// confirmed before the read's response is forwarded.
+// positionRequiredByLevelNoWait returns, without waiting, the WAL position that a follower must
+// have replayed to satisfy the session's consistency level. The second result is false if a server
+// must be queried first. The third result is true if the position is a guess, which the leader must
+// confirm before the read's response is forwarded.
 func (s *session) positionRequiredByLevelNoWait() (at lsn.Position, known, speculative bool) {
 	switch s.policy.Level {
 	case placement.LevelBounded:
@@ -123,12 +125,14 @@ func (s *session) positionRequiredByLevelNoWait() (at lsn.Position, known, specu
 	}
 }
 
-// minSampleWait is the minimum time that a read at level auto waits for a sample of the leader.
+// minSampleWait is the minimum timeout for the health check of the leader that a read at
+// consistency level auto may have to wait for.
 const minSampleWait = 50 * time.Millisecond
 
 // sampleDeadline returns the time until which a read may wait for the leader to report the WAL
-// position that the read requires. At level auto this deadline may be later than the end of a short
-// wait budget, because a budget of 0 would otherwise send all reads to the leader.
+// position that the read requires. Normally that is the end of the read's configured wait time
+// (budgetEnd). At consistency level auto a very short wait time is extended, because a wait time of
+// 0 would otherwise send all reads to the leader.
 func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 	if s.policy.Level != placement.LevelAuto || s.policy.Budget() >= minSampleWait {
 		return budgetEnd
@@ -136,8 +140,8 @@ func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 	return budgetEnd.Add(minSampleWait)
 }
 
-// latestCommitIfSoleProxy returns the WAL position that level auto requires, and whether it is
-// known without querying the leader. It can be known only if no other proxy uses the leader.
+// latestCommitIfSoleProxy returns the WAL position of the latest commit, and whether that position
+// is known without querying the leader. It can be known only if no other proxy uses the leader.
 func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.hasOtherProcess() {
@@ -171,8 +175,8 @@ func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Po
 // acknowledged to clients. If the result unknownUntil is not 0, the position may miss commits that
 // were acknowledged up to that instant, because their LSNs are not known.
 func (s *session) ackedPosition() (at lsn.Position, unknownUntil topology.Instant) {
-	// A read that follows the session's own write must wait anyway, so it is no reason to delay the
-	// acknowledgement of other commits.
+	// The proxy delays commit acknowledgements to spare readers a wait for a follower. A read that
+	// follows its session's own write must wait anyway, so do not count it as such a reader.
 	if !s.tokenState.IsResolved() && !s.tokenState.HasPendingWrite() {
 		s.srv.commitDelay.recordRead()
 	}
@@ -192,8 +196,9 @@ func (s *session) awaitLeaderPosition(since topology.Instant, deadline time.Time
 	return lsn.Position{}, false
 }
 
-// awaitLeaderCommits is like awaitLeaderPosition, but the position need not cover the WAL of open
-// transactions.
+// awaitLeaderCommits returns a WAL position that covers all commits on the leader, from a health
+// check made after the given instant. The position may exclude the WAL of open transactions. The
+// second result is false if there is no such check by the deadline.
 func (s *session) awaitLeaderCommits(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
 	if n := s.awaitLeaderSample(since, deadline); n != nil {
 		return lsn.Position{Timeline: n.Position.Timeline, LSN: n.Commits}, true
@@ -217,7 +222,9 @@ func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) 
 	return &v.Nodes[v.Leader]
 }
 
-// chooseFallbackNode applies the fallback f to a read that no follower can serve at its level.
+// chooseFallbackNode handles a read that no follower can serve at the required consistency level.
+// Depending on the fallback f, it chooses the leader, chooses a stale follower, or returns an
+// error.
 func (s *session) chooseFallbackNode(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
 	if s.readOnly && f != placement.FallbackError {
 		f = placement.FallbackStale

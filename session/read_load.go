@@ -12,39 +12,41 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Load matters only when the node chosen for a read has no free connection. The read then goes to
-// another follower that is fresh enough, or overflows to the leader (findRelief). If it has to
-// queue, it repeats that search periodically, and leaves the queue to be placed again when the
-// search succeeds. Every move goes through chooseFollower, so the usual rules for freshness and
-// monotonic reads apply.
+// Load affects routing only when the node chosen for a read has no free connection. The read then
+// goes to another follower that has replayed enough WAL, or to the leader. If the read has to queue
+// for a connection, it periodically looks for such a node, and leaves the queue to be routed again
+// when it finds one. The usual rules for freshness and monotonic reads apply to every move.
 //
-// A read that runs on the leader for lack of a follower is a fallback request for the pool, which
-// limits those to a share of the leader's connections.
+// Reads that run on the leader because no follower can serve them are called fallback reads. The
+// pool limits them to a share of the leader's connections.
 
-// readQueue is the state of a read from its placement until it has a connection.
+// readQueue is the state of a read from the choice of its node until it has a connection.
 type readQueue struct {
-	node     int             // the node that the read was placed on
+	node     int             // the node chosen for the read
 	tried    uint64          // nodes on which the read has failed
 	tables   route.Footprint // the tables that the read uses
 	stale    bool            // the read may run on any follower, however stale
-	fellBack bool            // the read has been counted as a fallback
+	fellBack bool            // the statistics already count this read as one that no follower could serve
 
-	// These fields apply to the next call of acquireConn.
-	usesShare bool // the connection counts toward the leader's share for fallback reads
-	movable   bool // the read may leave the queue, with pool.ErrAlternative
+	// The next two fields apply to the next connection that the session requests from the pool.
+	usesShare bool // the connection counts toward the limit on leader connections for reads that no follower can serve
+	movable   bool // the read may stop waiting for a connection if another node can serve it sooner
 
-	// When the read leaves a queue, placeAgain is set and the caller must place it again. That
-	// placement keeps the remaining fields; every other placement begins with a new readQueue.
+	// placeAgain is set when the read has stopped waiting for a connection, and the caller must
+	// choose a node again. The other fields of this struct are then kept; otherwise they are reset
+	// before a node is chosen.
 	placeAgain  bool
-	queuedAt    time.Time    // when the read first began to wait; zero if it has not left a queue
-	levelPos    lsn.Position // the position that the level required when the read arrived
+	queuedAt    time.Time    // when the read first began to wait for a connection; zero until it abandons such a wait
+	levelPos    lsn.Position // the WAL position that the consistency level required when the read arrived
 	hasLevelPos bool
 }
 
-// hasLeftQueue reports whether the read has waited for a connection, and left to be placed again.
+// hasLeftQueue reports whether the read has abandoned a wait for a connection in order to try
+// another node.
 func (q *readQueue) hasLeftQueue() bool { return !q.queuedAt.IsZero() }
 
-// beginPlacement prepares q for the placement of a read.
+// beginPlacement initializes q before a node is chosen for a read. It keeps the earlier state if
+// the read has just abandoned a wait for a connection.
 func (q *readQueue) beginPlacement(tried uint64, tables *route.Footprint) {
 	if !q.placeAgain {
 		*q = readQueue{}
@@ -52,21 +54,25 @@ func (q *readQueue) beginPlacement(tried uint64, tables *route.Footprint) {
 	q.placeAgain, q.tried, q.tables = false, tried, *tables
 }
 
-// beginReadAcquire makes acquireConn treat its requests as those of the read placed by r, until
-// endReadAcquire.
+// beginReadAcquire sets the options for acquiring the connection of a read with the routing
+// decision r: whether the read may move to another node while it waits, and whether it counts
+// toward the limit on reads on the leader. Call endReadAcquire afterwards.
 func (s *session) beginReadAcquire(r *routeDecision) {
 	q := &s.readQueue
 	q.node, q.stale = r.node, r.why == placement.WhyStale
 	q.movable = !r.onLeader || r.why.IsFallback() && r.why != placement.WhyRefused
-	// A refused statement is probably a write, unless a recovery conflict was the cause.
+	// A statement that a follower refused is probably a write, so it is exempt from the limit on
+	// reads on the leader. A statement cancelled by a recovery conflict is not exempt.
 	q.usesShare = r.onLeader && r.why.IsFallback() && (r.why != placement.WhyRefused || s.readConflicted) && s.hasFollowerNodes()
 }
 
-// endReadAcquire ends the effect of beginReadAcquire and withFallbackShare.
+// endReadAcquire clears the options that apply only while the session acquires a connection for a
+// read.
 func (s *session) endReadAcquire() { s.readQueue.movable, s.readQueue.usesShare = false, false }
 
-// withFallbackShare calls begin, which begins a transaction on the leader because a follower could
-// not serve its read, and counts the connection toward the leader's share for fallback reads.
+// withFallbackShare calls the given function, which must begin a transaction on the leader because
+// no follower could serve the transaction's read. The connection that the function acquires counts
+// toward the limit on leader connections for such reads.
 func (s *session) withFallbackShare(begin func() error) error {
 	s.readQueue.usesShare = true
 	defer s.endReadAcquire()
@@ -77,8 +83,8 @@ func (s *session) withFallbackShare(begin func() error) error {
 // is the normal place for reads, and they may use its whole pool.
 func (s *session) hasFollowerNodes() bool { return s.srv.board.View().Servers() > 1 }
 
-// addReadQueueTo completes the pool request of a read. A brief request needs neither the share nor
-// an alternative, because it can use the pool's spare connection.
+// addReadQueueTo copies a read's queueing options into its pool request. Requests marked as Brief
+// are left unchanged, because they can use the pool's spare connection.
 func (s *session) addReadQueueTo(request *pool.Request) {
 	if s.requestState == nil || request.Brief {
 		return
@@ -90,8 +96,9 @@ func (s *session) addReadQueueTo(request *pool.Request) {
 	}
 }
 
-// recordQueueExit prepares the next placement if err says that the read has left the queue that it
-// joined at the loop's clock value start.
+// recordQueueExit checks whether the error means that the read abandoned its wait for a connection
+// to try another node. If so, it marks the read to be routed again, and records when the wait
+// began. The argument start is that time on the event loop's clock.
 func (s *session) recordQueueExit(err error, start time.Duration) {
 	if !errors.Is(err, pool.ErrAlternative) {
 		return
@@ -106,14 +113,16 @@ func (s *session) recordQueueExit(err error, start time.Duration) {
 // queuedRead is a session whose read waits for a connection.
 type queuedRead session
 
-// Exists implements pool.Alternative.
+// Exists implements pool.Alternative. It reports whether another node could serve the waiting read
+// sooner.
 func (r *queuedRead) Exists() bool {
 	s := (*session)(r)
 	load := s.poolLoad(s.readQueue.node)
-	return load.Free < 0 && s.hasRelief(load, true) // otherwise a connection is on its way
+	return load.Free < 0 && s.hasRelief(load, true) // if Free >= 0, the read is about to get a connection on this node
 }
 
-// hasRelief reports whether a read that has been placed on a full node should be placed again.
+// hasRelief reports whether another node would serve a read sooner than the chosen node, which has
+// no free connection.
 func (s *session) hasRelief(load placement.Load, hasWaited bool) bool {
 	v, q := s.srv.board.View(), &s.readQueue
 	req := s.placementRequest(v, q.tried, lsn.Position{})
@@ -124,8 +133,9 @@ func (s *session) hasRelief(load placement.Load, hasWaited bool) bool {
 	return s.findRelief(v, &req, q.node, load, hasWaited).node != noNode
 }
 
-// acquireForShortcut acquires a connection for a shortcut read that found none idle. It fails with
-// pool.ErrAlternative if the read should be placed again.
+// acquireForShortcut acquires a connection for a read that began on the fast path (the shortcut)
+// and found no idle connection. It fails with pool.ErrAlternative if another node would serve the
+// read sooner.
 func (s *session) acquireForShortcut() error {
 	r := &s.shortcut.route
 	s.readQueue = readQueue{tables: s.shortcut.request.class.Footprint}
@@ -141,7 +151,7 @@ func (s *session) acquireForShortcut() error {
 	return err
 }
 
-// poolLoad returns the load that a read of this session finds on node.
+// poolLoad returns the load of the connection pool that this session's reads use on the given node.
 func (s *session) poolLoad(node int) placement.Load {
 	if node == s.srv.board.View().Leader {
 		return placement.Load(s.poolGroup(node).FallbackLoad())
@@ -149,25 +159,28 @@ func (s *session) poolLoad(node int) placement.Load {
 	return placement.Load(s.poolGroup(node).Load())
 }
 
-// considersLoad reports whether the session places a read for which it will acquire a connection.
-// That is not so in a dry run, or for a transaction that already has one.
+// considersLoad reports whether pool load should affect the choice of a node. Load is irrelevant if
+// no connection will be acquired: in a dry-run simulation, or if the session already holds a
+// connection.
 func (s *session) considersLoad() bool { return s.client != nil && s.serverConn == nil }
 
-// relief is a node that would serve a read sooner than the full node that it was placed on.
+// relief is the result of a search for another node for a read whose chosen node has no free
+// connection.
 type relief struct {
 	node int // a follower, the leader, or noNode
-	// behind is set if a follower has a free connection, but is not known to be fresh enough. full
-	// then holds the followers without a free connection, as bits 1<<ID.
+	// The field behind is true if some follower has a free connection, but is not known to have
+	// replayed enough WAL. In that case the field full lists the followers without a free
+	// connection, as bits 1<<ID.
 	behind bool
 	full   uint64
 }
 
-// findRelief looks for another node for a read whose node, current, is full and has the given load.
-// It may lower req.Need to what the read's tables require. It never waits.
+// findRelief looks for another node for a read whose current node has no free connection. It may
+// lower req.Need to the WAL position that the read's tables require. It never waits.
 //
-// Leaving a follower costs a sample of that follower. So while the queue of current is moving, the
-// read moves only if that is free or the other follower is far less busy, and never to the leader or
-// to a follower of weight 0.
+// Leaving a follower may require a health check of that follower. So as long as the current node's
+// queue is advancing, the read moves only if no such check is needed or the other follower is far
+// less busy. In that situation it never moves to the leader or to a follower of weight 0.
 func (s *session) findRelief(v *topology.View, req *placement.Ask, current int, load placement.Load, hasWaited bool) relief {
 	urgent := hasWaited || load.IsSlow()
 	full, anyHasRoom := placement.FullFollowers(v, *req, s.poolLoad)
@@ -204,10 +217,13 @@ func (s *session) mayOverflow(v *topology.View, tried uint64) bool {
 	return hasLease && s.poolGroup(v.Leader).HasRoomForOverflow()
 }
 
-// avoidFullFollower returns d, or a better decision if the follower of d has no free connection.
-// The result is the leader only with the reason WhyFollowersBusy. It may lower req.Need like
-// findRelief. If mayWait is set and a follower with a free connection is about to catch up, it
-// waits briefly for that and returns waited, and the caller must start over with the current View.
+// avoidFullFollower returns the routing decision d, or a better one if the chosen follower has no
+// free connection. It chooses the leader only if the followers are busy. It may lower req.Need to
+// the WAL position that the read's tables require.
+//
+// If mayWait is true and a follower with a free connection is about to catch up, avoidFullFollower
+// waits briefly for that follower. The second result is then true, and the caller must start over
+// with the current cluster snapshot.
 func (s *session) avoidFullFollower(v *topology.View, req *placement.Ask, d placement.Decision, mayWait bool) (_ placement.Decision, waited bool) {
 	load := s.poolLoad(d.Node)
 	if load.Free > 0 {
@@ -254,8 +270,9 @@ func (s *session) pickStaleFollower(tried uint64) int {
 	return d.Node
 }
 
-// levelPositionAtArrival is like positionRequiredByLevel, but a read that has left a queue keeps its earlier
-// result. Otherwise new commits could keep the read from ever moving to a follower.
+// levelPositionAtArrival returns the WAL position that the session's consistency level requires. A
+// read that is routed again after waiting for a connection keeps its earlier position. Otherwise
+// new commits could keep the read from ever moving to a follower.
 func (s *session) levelPositionAtArrival(deadline time.Time) (lsn.Position, bool) {
 	q := &s.readQueue
 	if !q.hasLeftQueue() || !q.hasLevelPos {
@@ -264,7 +281,8 @@ func (s *session) levelPositionAtArrival(deadline time.Time) (lsn.Position, bool
 	return q.levelPos, q.hasLevelPos
 }
 
-// countFallback counts a read's fallback, but only once if the read is placed again after a wait.
+// countFallback counts a read that no follower could serve. A read that is routed again after
+// waiting for a connection is counted only once.
 func (s *session) countFallback(f placement.Fallback, why placement.Why) {
 	if !s.readQueue.fellBack || !s.readQueue.hasLeftQueue() {
 		s.loopState.counts.fallbacks[f][why]++

@@ -41,8 +41,8 @@ func (s *session) holdFollowerConn(b *batch) (node int, err error) {
 	}
 }
 
-// awaitAnyFollower waits up to Options.LeaderWait for a usable follower that has not been tried. It
-// fails only if the statement is cancelled.
+// awaitAnyFollower waits until a follower that the read has not tried yet is usable, or until the
+// timeout Options.LeaderWait expires. It fails only if the statement is cancelled.
 func (s *session) awaitAnyFollower(tried uint64) error {
 	usable := func(v *topology.View) bool { return hasFollowerForStaleRead(v, tried) }
 	s.awaitView(lagwatch.Need{Followers: true, Node: noNode}, usable, time.Now().Add(s.srv.options().LeaderWait))
@@ -52,8 +52,8 @@ func (s *session) awaitAnyFollower(tried uint64) error {
 	return nil
 }
 
-// hasFollowerForStaleRead reports whether a follower that is not in the mask tried can serve a read,
-// whatever it has replayed.
+// hasFollowerForStaleRead reports whether any follower can serve a read if replication lag is
+// ignored. The argument tried is a bit mask of nodes to exclude.
 func hasFollowerForStaleRead(v *topology.View, tried uint64) bool {
 	return placement.Pick(v, placement.Ask{Stay: noNode, Tried: tried, Stale: true}).Why != placement.WhyNoFollower
 }

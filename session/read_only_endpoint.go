@@ -12,12 +12,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The read-only endpoint is a listener on which every database is read-only (read_only_database.go).
-// To a driver's target_session_attrs it looks like a standby: the login reports in_hot_standby as
-// on, and a follower runs the queries that drivers use instead, SHOW transaction_read_only and
-// SELECT pg_is_in_recovery().
+// The read-only endpoint is a listener on which every database is read-only
+// (read_only_database.go). A driver that uses target_session_attrs sees the endpoint as a standby,
+// because in_hot_standby is reported as on at login. Some drivers run SHOW transaction_read_only or
+// SELECT pg_is_in_recovery() instead; those queries run on a follower.
 
-// ServeReadOnly is like Serve, but the sessions of ln run on followers only.
+// ServeReadOnly is like Serve, but clients that connect through this listener use only followers.
 func (s *Server) ServeReadOnly(ln net.Listener) error { return s.serve(ln, true) }
 
 // policyIn returns the session's policy for a user in a database under the configuration o.
@@ -44,7 +44,8 @@ func (s *session) requireFollowerAtLogin() error {
 	return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no follower is available for the read-only endpoint"})
 }
 
-// reportAsStandby returns a copy of the messages of a greeting in which in_hot_standby is on.
+// reportAsStandby returns a copy of the ParameterStatus messages sent at login, with in_hot_standby
+// changed to on.
 func reportAsStandby(messages []byte) []byte {
 	return bytes.Replace(messages, wire.AppendParameterStatus(nil, "in_hot_standby", "off"), wire.AppendParameterStatus(nil, "in_hot_standby", "on"), 1)
 }

@@ -11,21 +11,21 @@ import (
 )
 
 // placement.Pick chooses where a read runs: on the session's current follower, on another follower
-// that has the required position, or on the leader. If the read must wait, the watcher wakes its
-// task at the first View in which a usable follower has that position. After the wait budget, the
-// policy's fallback applies. On a quiet leader the position may lie in unflushed WAL, of an open
-// transaction or an asynchronous commit. One nudge (a forced WAL flush) then serves all waiting
-// reads.
+// that has replayed the required WAL position, or on the leader. If the read must wait, it is woken
+// when a health check shows that a usable follower has reached that position. If the wait times
+// out, the configured fallback applies. On a quiet leader the position may lie in the unflushed WAL
+// of an open transaction or an asynchronous commit. One forced WAL flush (a nudge) then serves all
+// waiting reads.
 //
 // A follower's replay LSN can go back when it restarts after a crash, and a restart closes every
-// connection. So a sample is valid for a connection only if it began after the connection was
-// opened (topology.View.Proves). If no sample confirms the position, verifyReplayLSN queries the
-// follower on that connection.
+// connection. So a health check is valid for a connection only if it began after the connection was
+// opened. If no health check confirms the position, the session queries the follower on that
+// connection.
 //
 // Monotonic reads cost nothing while a session stays on one follower: the session records only the
-// node and the time of its last read. Before it switches, advanceTokenOverPendingAccess adds that node's position
-// to the token. A session also switches when the weights assign it to another follower
-// (Options.Return), or when its follower has no free connection (read_load.go).
+// node and the time of its last read. Before the session switches to another follower, it adds the
+// old follower's position to its token. A session also switches when the weights assign it to
+// another follower (Options.Return), or when its follower has no free connection (read_load.go).
 
 var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 
@@ -82,8 +82,8 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 	// read uses
 	var fullPos, tablePos lsn.Position
 	byTables := false                                  // the WAL stream provided tablePos
-	var awaitedPos lsn.Position                        // the position last waited for; the token may grow after a wait
-	mayMove, waitedForRoom := s.considersLoad(), false // see avoidFullFollower
+	var awaitedPos lsn.Position                        // the WAL position last waited for; the required position may be higher after the wait
+	mayMove, waitedForRoom := s.considersLoad(), false // whether the read may move to a less busy node, and whether it has waited for one
 	for waited := false; ; {
 		v := s.srv.board.View()
 		if err := s.checkForLostWritesIn(v); err != nil { // the leader may have changed during a wait
@@ -133,7 +133,9 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			}
 			continue
 		case s.switchesFollower(d.Node) && d.Why == placement.WhyLessLoaded:
-			mayMove = s.advanceTokenOverPendingAccess(time.Now().Add(minSampleWait)) // without the token, the read queues
+			// If the position of the session's last read cannot be determined, the read stays on
+			// its follower and waits for a connection there.
+			mayMove = s.advanceTokenOverPendingAccess(time.Now().Add(minSampleWait))
 			continue
 		case s.switchesFollower(d.Node):
 			if d.Why == placement.WhyRebalanced {
@@ -211,8 +213,8 @@ func (s *session) chooseFallbackUnlessCancelled(f placement.Fallback, why placem
 	return s.chooseFallbackNode(f, why, tried)
 }
 
-// placementRequest builds the session's input to placement.Pick. levelPos is the position that the
-// level requires in addition to the token.
+// placementRequest builds the session's input to placement.Pick. The argument levelPos is the WAL
+// position that the consistency level requires, in addition to the session's own writes and reads.
 func (s *session) placementRequest(v *topology.View, tried uint64, levelPos lsn.Position) placement.Ask {
 	a := placement.Ask{Stay: s.tokenState.PendingNode(), Tried: tried, Turn: s.followerSeed, Nearest: s.srv.options().Nearest}
 	a.Patient = s.hasConflictFreeFollower(tried)
@@ -255,8 +257,8 @@ func (s *session) awaitFollower(v *topology.View, req placement.Ask, deadline ti
 	return ok
 }
 
-// awaitView waits until cond holds for the current View, the deadline passes or the statement is
-// cancelled. It reports whether cond holds.
+// awaitView waits until the current cluster snapshot satisfies the condition, the deadline passes,
+// or the statement is cancelled. It reports whether the condition is satisfied.
 func (s *session) awaitView(need lagwatch.Need, cond func(*topology.View) bool, deadline time.Time) bool {
 	for !cond(s.srv.board.View()) {
 		w := s.srv.watcher.AwaitTask(need, cond, s.waker()) // each registration wakes the task only once

@@ -37,11 +37,13 @@ type shortcutRead struct {
 type shortcutStage uint8
 
 const (
-	stageNone        shortcutStage = iota
-	stagePlaced                    // a follower has been chosen
-	stageSpeculating               // sent to the follower, but the leader has yet to confirm that the follower had the latest commit
-	stageSent                      // sent to the follower
-	stageFlushing                  // finished, but part of the response is not yet written to the client
+	stageNone   shortcutStage = iota
+	stagePlaced               // a follower has been chosen
+	// stageSpeculating means that the read has been sent, but the leader has not yet confirmed that
+	// the follower had replayed the latest commit.
+	stageSpeculating
+	stageSent     // sent to the follower
+	stageFlushing // finished, but part of the response is not yet written to the client
 )
 
 // onShortcut reports whether the event loop is serving a read for this session on the shortcut,
@@ -69,8 +71,8 @@ func (s *session) Try() (done bool) {
 }
 
 // shortcutEligible reports whether the session's state allows its next statement to be served
-// directly on the event loop, without a task (the shortcut). The session must have no requestState,
-// and therefore no server connection and no transaction.
+// directly on the event loop, without a task (the shortcut). Call it only for a session that is
+// idle outside a transaction and holds no server connection.
 func (s *session) shortcutEligible() bool {
 	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
 		s.txnScope.policy == nil && s.syntax == defaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.unnamedTooLong &&
@@ -134,7 +136,8 @@ func (s *session) chooseFollowerNoWait(r *routeDecision) bool {
 	}
 	*r = routeDecision{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, soleProxy: !speculative, requiredPos: s.requiredPos, view: v}
 	s.tracksReads = p.Remembers()
-	// before a likely switch to the leader, a task must fetch the follower's snapshot with the read
+	// If the session is likely to use the leader next, leave the fast path: the general path
+	// fetches the follower's MVCC snapshot together with the read.
 	return !s.tracksReads || !s.followerRead.IsNextReadLikelyLast()
 }
 
@@ -155,8 +158,8 @@ func (s *session) tryAcquireConn() bool {
 	return true
 }
 
-// sendShortcutRequest sends the read if the held connection needs no preparation. It returns false
-// if a task must take over.
+// sendShortcutRequest sends a fast-path read to the follower, if the session's connection needs no
+// setup first. It returns false if the read must continue on the general path, in a task.
 func (s *session) sendShortcutRequest() bool {
 	c, request := s.serverConn, &s.shortcut.request
 	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed() {
@@ -176,8 +179,8 @@ func (s *session) sendShortcutRequest() bool {
 	return s.expectShortcutResponse()
 }
 
-// expectShortcutResponse makes the event loop wait for the response. It returns false if other work
-// remains, which needs a task.
+// expectShortcutResponse makes the event loop wait for the response to a fast-path read. It returns
+// false if the read must continue on the general path, in a task.
 func (s *session) expectShortcutResponse() bool {
 	if s.shortcut.stage != stageSent || len(s.serverOut) > 0 || s.cancelledOrHungUp() {
 		return false
@@ -186,8 +189,9 @@ func (s *session) expectShortcutResponse() bool {
 	return true
 }
 
-// forwardShortcutResponse reads from the server and, if the whole response has arrived, forwards it
-// and finishes the read. It returns false if a task must take over.
+// forwardShortcutResponse reads the server's response to a fast-path read. If the whole response
+// has arrived, it forwards the response and finishes the read. It returns false if the read must
+// continue on the general path, in a task.
 func (s *session) forwardShortcutResponse() bool {
 	c := s.serverConn
 	if s.cancelledOrHungUp() {
@@ -217,7 +221,8 @@ func (s *session) forwardShortcutResponse() bool {
 	return s.canContinueNormally()
 }
 
-// finishShortcut records the effects and statistics of the read, and releases its connection.
+// finishShortcut updates the session's state and the statistics after a fast-path read, and
+// releases the server connection.
 func (s *session) finishShortcut() {
 	r := &s.shortcut.route
 	switch st := s.shortcut.request.stmt; {

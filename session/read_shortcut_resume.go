@@ -1,7 +1,8 @@
 package session
 
-// A task continues a read that cannot proceed on the shortcut (read_shortcut.go). The read keeps
-// its class, its follower, its connection, and the part of the response received so far.
+// If a read cannot finish on the fast path (the shortcut, see read_shortcut.go), a task continues
+// it on the general path. The read keeps its classification, its follower, its connection, and the
+// part of the response received so far.
 
 // resumeShortcut continues, in a task, a read that the event loop began on the shortcut (the path
 // without a task). The read returns to the shortcut if it only had to wait for a connection, or for
@@ -28,12 +29,12 @@ func (s *session) resumeShortcut() error {
 	return s.serveNextBatch()
 }
 
-// resumeShortcutRead is like serveRead, for a read that the event loop began without a task and
-// could not finish. The read has been parsed as batch b.
+// resumeShortcutRead finishes a read that the event loop began on the fast path and could not
+// complete, retrying on another node if necessary. The read has been parsed as batch b.
 func (s *session) resumeShortcutRead(b *batch) (err error) {
 	sc := s.shortcut
 	s.shortcut = shortcutRead{}
-	class := simpleReadClass // keep the class even if a newer catalog would change it
+	class := simpleReadClass // keep the classification as a read, even if a newer catalog would change it
 	class.UserCode, class.Footprint = sc.request.class.UserCode, sc.request.class.Footprint
 	b.class, s.cycle.class, s.cycle.unresolved = class, class, nil
 	r, t := &sc.route, &readAttempts{count: 1}
@@ -56,8 +57,8 @@ func (s *session) resumeShortcutRead(b *batch) (err error) {
 	return s.finishRead(b, r, err)
 }
 
-// resumeSentRead is like runBatch, for a read that the event loop has already sent to the server.
-// Any unsent bytes of the read are in s.serverOut.
+// resumeSentRead relays the response to a read that the event loop has already begun to send to the
+// server. Any unsent bytes of the read are in s.serverOut.
 func (s *session) resumeSentRead() error {
 	c := &s.cycle
 	c.retryable, c.responseHeld, c.sentToServer = true, true, true

@@ -17,10 +17,10 @@ import (
 //
 // The portal is unnamed and runs to completion.
 type simpleRead struct {
-	stmt          *statement // nil for a Query
+	stmt          *statement // nil for a simple-protocol Query message
 	parsedAt      uint64     // when the client prepared stmt, if it is named
 	text          []byte
-	bindTail      []byte // the part of the Bind message after the two names
+	bindTail      []byte // the part of the Bind message after the portal name and the statement name
 	expectedTypes string // message types of the expected response, without DataRow
 
 	class       *route.Class // shared, never modified
@@ -67,8 +67,9 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 	return false
 }
 
-// matchSimpleParse reports whether body, the part of a Parse message after the name, is a simple
-// read. If so, it sets r's statement.
+// matchSimpleParse reports whether a Parse message prepares a single statement that only reads. If
+// so, it stores the statement in r. The argument body is the part of the message after the
+// statement name.
 func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Catalog) (simple bool) {
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
 		k := st.classFor(catalog)
@@ -100,7 +101,7 @@ func (r *simpleRead) matchTail(rest []byte, expected, expectedWithDescribe strin
 
 // cutMessage splits the first message off data. typ is 0 if the message is incomplete or invalid.
 func cutMessage(data []byte) (typ byte, body, rest []byte) {
-	typ, size, ok, _ := wire.Header(data) // a task reports the framing error later
+	typ, size, ok, _ := wire.Header(data) // an invalid header is reported later, when the general path reads the message
 	if !ok || size > len(data) {
 		return 0, nil, nil
 	}
@@ -112,8 +113,9 @@ func (r *simpleRead) isPreparedOn(c *backend.Conn) bool {
 	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.unnamed || c.Statements.HasSince(r.stmt.id, r.parsedAt))
 }
 
-// serverRequest returns the bytes to send to the server: the client's request in the buffer, with a
-// named statement's name replaced by the shared name. It may use the buffer's free space.
+// serverRequest returns the bytes to send to the server. They are the client's request, except that
+// a prepared statement's name is replaced by the name that the proxy uses on servers. The result
+// may use the buffer's free space.
 func (r *simpleRead) serverRequest(in *wire.Buffer) []byte {
 	request := in.Bytes()
 	if r.stmt == nil || r.stmt.unnamed {
@@ -141,5 +143,5 @@ func (r *simpleRead) isCompleteResponse(data []byte) bool {
 	}
 }
 
-// simpleReadClass is the class of a simple read.
+// simpleReadClass is the classification of a statement that does nothing but read.
 var simpleReadClass = route.Class{Kind: route.Read, Reason: route.ReasonRead}

@@ -10,17 +10,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A read at level strong, or at level auto with several proxies, must see all commits that the
-// leader reports after the read arrived. Usually there are none beyond those already known. So a
-// read on the shortcut is sent at once to a follower that has the known commits, while the leader
-// is sampled. The response stays in the socket until the sample confirms the speculation. If it
-// does not, the response is discarded and the read starts again.
+// A read at consistency level strong, or at level auto with several proxies, must see all commits
+// that the leader reports after the read arrived. Usually there are none beyond those already
+// known. So the fast path sends the read at once to a follower that has the known commits, while
+// the leader is queried for newer ones. The response stays in the socket until the leader confirms
+// that the follower lacked no commit. Otherwise the response is discarded and the read starts
+// again.
 
 // speculation is the state of a read that is sent before the leader has reported its latest commit.
 type speculation struct {
 	arrivedAt   topology.Instant // when the read arrived; 0 if it is not speculative
 	followerPos lsn.Position     // the WAL position that the follower was known to have replayed when the read was sent
-	waited      time.Duration    // time spent waiting for the leader's sample
+	waited      time.Duration    // time spent waiting for the leader to report its latest commit
 }
 
 // speculationBudget tracks the recent success of an event loop's speculative reads, which are sent
@@ -30,7 +31,8 @@ type speculationBudget struct{ debt int }
 
 const (
 	speculationPenalty = 32
-	// the limit is large, because a single commit makes all speculative reads in flight fail
+	// Speculative reads stop when the penalties for failed ones add up to this limit. The limit is
+	// large, because a single commit makes all speculative reads in flight fail.
 	maxSpeculationDebt = 32 * speculationPenalty
 )
 

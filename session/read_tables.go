@@ -11,11 +11,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A level gives a read a position that its follower must have replayed. Once the leader's WAL stream
-// is decoded up to that position, the requirement drops to the last commit before it that changed
-// one of the read's tables. A follower that has that commit returns what the leader would have
-// returned at the full position. The session's token is not lowered, so a later read of another
-// table is held to it again.
+// The consistency level determines a WAL position that the follower must have replayed before it
+// serves a read. Once the proxy has decoded the leader's WAL up to that position, it lowers the
+// requirement to the last earlier commit that changed one of the read's tables. A follower that has
+// replayed that commit returns what the leader would have returned at the original position. The
+// session's token is not lowered, so a later read of another table still requires the original
+// position.
 
 const (
 	// walStreamTimeout limits how long a read waits for the WAL stream. A commit arrives on the
@@ -86,9 +87,9 @@ func (s *session) usesShortWait() bool {
 	return s.policy.WaitsBriefly() && !s.readOnly && s.placingStatement && (s.client == nil || !s.mustWaitForLeaderConn())
 }
 
-// followersLackKnownCommit reports whether the read will run on the leader because the followers
-// lack an already known commit. In that case the leader need not be sampled for newer commits. It
-// also returns the position that a follower would need.
+// followersLackKnownCommit reports whether the read will run on the leader because no follower has
+// replayed a commit that the proxy already knows about. In that case there is no need to query the
+// leader for newer commits. It also returns the WAL position that a follower would need.
 func (s *session) followersLackKnownCommit(tried uint64) (lsn.Position, bool) {
 	v, decoded := s.srv.board.View(), s.srv.stream.Decoded()
 	if decoded.IsZero() || !s.policy.WaitsBriefly() {
@@ -101,6 +102,7 @@ func (s *session) followersLackKnownCommit(tried uint64) (lsn.Position, bool) {
 }
 
 // waitTimeoutReason returns the routing reason for a read whose wait for a follower has timed out.
+// The argument byTables is true if the read waited only for commits that changed its tables.
 func (s *session) waitTimeoutReason(byTables bool) placement.Why {
 	switch {
 	case !s.usesShortWait():

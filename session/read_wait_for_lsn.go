@@ -9,9 +9,9 @@ import (
 )
 
 // Since PostgreSQL 19, a follower can wait for an LSN itself (WAIT FOR LSN). A read after the
-// session's own write then runs as early as possible, without sampling the follower. This costs one
-// statement per read, whereas one sample serves all waiting reads, so it is used only when a single
-// session is waiting.
+// session's own write then runs as early as possible, without a health check of the follower. This
+// costs one statement per read, whereas one health check serves all waiting reads, so it is used
+// only when a single session is waiting.
 //
 // The server compares LSNs regardless of timeline, and shows its timeline only to monitoring roles.
 // The proxy relies on timing instead: the leader acknowledged the write a moment ago, and no
@@ -28,7 +28,8 @@ const (
 	// another to it. That takes about 40 ms on loopback, not counting failure detection.
 	minPromotionTime = 10 * time.Millisecond
 	// waitForLSNTimeout is the timeout of a WAIT FOR LSN command. It is half of minPromotionTime. A
-	// read that must wait longer may need the watcher to force a WAL flush.
+	// read that must wait longer may be waiting for WAL that the leader has not flushed, so the
+	// proxy may have to force a flush.
 	waitForLSNTimeout = "5ms"
 	// concurrentWaitWindow is the interval within which two sessions' waits for a follower count as
 	// concurrent, so that one health check of the follower can serve both.
@@ -71,7 +72,7 @@ func (s *session) pickWaitForLSNNode(v *topology.View, req placement.Ask) int {
 		return noNode
 	}
 	req.Need = lsn.Position{}
-	if d := placement.Pick(v, req); !d.Wait && v.Nodes[d.Node].Waits { // the caller has found a usable follower
+	if d := placement.Pick(v, req); !d.Wait && v.Nodes[d.Node].Waits { // d.Node is valid, because the caller has already found a usable follower
 		return d.Node
 	}
 	return noNode

@@ -55,7 +55,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	if err != nil {
 		return err
 	}
-	s.serverConn, s.dedicatedTask, s.onLeader = conn, true, true // lets cancel requests and fenceLoop find the connection
+	s.serverConn, s.dedicatedTask, s.onLeader = conn, true, true // so that a cancel request or a leader change can find this connection
 	defer func() {
 		s.serverConn = nil
 		conn.Close()
@@ -81,8 +81,8 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	return s.relayReplication(&up, &down)
 }
 
-// dialLeader opens a connection to the leader outside the pool. It waits up to LeaderWait for a
-// reachable leader.
+// dialLeader opens a connection to the leader outside the pool. If no leader is reachable, it waits
+// for one until the timeout Options.LeaderWait expires.
 func (s *session) dialLeader(login backend.Login) (conn *backend.Conn, err error) {
 	err = s.withLeaderNode(func(node int) (err error) {
 		conn, err = s.srv.pool.Dial(s.task, node, s.srv.board.View().Nodes[node].Address, login)

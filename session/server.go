@@ -28,8 +28,8 @@ import (
 // Options configures a Server and all of its sessions.
 type Options struct {
 	// Passwords maps role names to passwords, which are used to log in to the servers and to
-	// authenticate clients. A password hash is sufficient for authenticating clients. Other roles
-	// are looked up as Auth specifies.
+	// authenticate clients. A password hash is sufficient for authenticating clients. The Auth
+	// field says how to look up roles that are not in this map.
 	Passwords map[string]string
 	Auth      Auth
 	TLS       TLS // TLS for client connections
@@ -40,14 +40,17 @@ type Options struct {
 	LoginTimeout time.Duration    // time limit for a client's login
 	Policy       placement.Policy // default read policy
 	Nearest      bool             // prefer the follower with the least lag, ignoring weights
-	Return       time.Duration    // how often a session tries to move back to its preferred follower, as given by the weights; 0: never
-	Silence      time.Duration    // time after which connections to an unresponsive follower are closed; 0: never
-	LeaderWait   time.Duration    // how long a statement waits while there is no leader
-	// how long a statement waits for a commit that it saw on a follower to become visible on the
-	// leader; 0: 1 s
+	// Return is how often a session tries to move back to the follower that the configured weights
+	// assign to it. Zero means never.
+	Return     time.Duration
+	Silence    time.Duration // time after which connections to an unresponsive follower are closed; 0: never
+	LeaderWait time.Duration // how long a statement waits while there is no leader
+	// Overtake is how long a statement waits for a commit that the session saw on a follower to
+	// become visible on the leader. Zero means 1 s.
 	Overtake time.Duration
-	// how long a commit's acknowledgement may wait for a follower to replay it, while other
-	// sessions read at level service; 0: 10 ms
+	// Escort is how long the proxy may delay a commit's acknowledgement until a follower has
+	// replayed the commit. The delay applies only while other sessions read at consistency level
+	// service. Zero means 10 ms.
 	Escort       time.Duration
 	Clients      int  // maximum number of clients; 0: no limit
 	Replications int  // maximum number of replication connections
@@ -68,11 +71,13 @@ type Options struct {
 
 	Console *Console // the admin console; nil disables it
 
-	Mandate   Mandate             // the write lease; nil: this proxy may always write to the leader
+	// Mandate is the write lease, which permits this proxy to write to the leader. If it is nil,
+	// the proxy may always write.
+	Mandate   Mandate
 	Elsewhere func(packet []byte) // forwards cancel requests for sessions of other proxies; may be nil
 
-	// CancelPeers lists the client ports (host:port) of other proxies. A cancel request that matches
-	// no session is forwarded to every address of each.
+	// CancelPeers lists the addresses (host:port) at which other proxies accept clients. A cancel
+	// request that matches no local session is forwarded to every IP address of these hosts.
 	CancelPeers []string
 
 	// IgnorePositions sends reads to any usable follower, which breaks every consistency guarantee.
@@ -106,11 +111,11 @@ type Server struct {
 	barrier           pauseBarrier
 	peerClients       PeerClients // nil if there are no other proxies
 	cutover           cutoverState
-	rejectedSettings  sync.Map // set of nodeSetting; see recordRejectedSetting
+	rejectedSettings  sync.Map // settings that a node has rejected; the keys have type nodeSetting
 	logLimiter        logLimiter
 	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
 	peerCancels       atomic.Int32               // cancel requests that are being forwarded to Options.CancelPeers
-	sweepRequests     chan struct{}              // wakes timeoutLoop
+	sweepRequests     chan struct{}              // wakes the goroutine that enforces timeouts
 	// disables the fast path for reads (the shortcut), for the test that compares it with the
 	// general path
 	noShortcut atomic.Bool
@@ -181,11 +186,11 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	})
 	s.auth = s.newAuthenticator(&o)
 	s.background.Add(3)
-	go s.fenceLoop()     // ends with s.ctx; Close waits for it
-	go s.nodeCheckLoop() // ends with s.ctx; Close waits for it
-	go s.statsLoop()     // ends with s.ctx; Close waits for it
+	go s.fenceLoop()     // exits when s.ctx is cancelled; Close waits for it
+	go s.nodeCheckLoop() // exits when s.ctx is cancelled; Close waits for it
+	go s.statsLoop()     // exits when s.ctx is cancelled; Close waits for it
 	s.background.Add(1)
-	go s.timeoutLoop() // ends with s.ctx; Close waits for it
+	go s.timeoutLoop() // exits when s.ctx is cancelled; Close waits for it
 	return s
 }
 
@@ -239,7 +244,8 @@ func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
 	return ls
 }
 
-// newSession creates the session for a client of ls. It runs on that loop.
+// newSession creates the session for a new client. It must run on the event loop that ls belongs
+// to.
 func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	x := &session{srv: s, loopState: ls, loop: ls.loop, client: client}
 	x.txnStatus, x.connSpec = idleStatus, emptyConnSpec
@@ -288,7 +294,8 @@ func (s *Server) registerSession(x *session, p Policy, longKey bool) error {
 	if err := s.countClientLocked(x, p); err != nil {
 		return err
 	}
-	// the session has no server process ID, or the ID still belongs to another session
+	// Assign a synthetic process ID if the session has none, or if another session still uses its
+	// ID.
 	for x.pid == 0 || s.mu.byPID[x.pid] != nil {
 		s.mu.lastPID++
 		x.pid = firstSyntheticPID + s.mu.lastPID%firstSyntheticPID
@@ -326,7 +333,7 @@ type Stat struct {
 	WrongGuesses                uint64
 	Silent                      uint64 // connections closed because a follower stopped responding
 	Waits, WaitsSpent           uint64
-	WaitTimes                   []uint64 // histogram of waits for a follower; see Durations.By for the buckets
+	WaitTimes                   []uint64 // histogram of waits for a follower; the Durations type defines the buckets
 	Waited                      time.Duration
 	Guards, GuardsShort, Probes uint64
 	Aligned                     uint64 // times that a session's settings were applied to a server connection
@@ -350,7 +357,8 @@ type Stat struct {
 	Advice      []Advice // results of dry runs
 }
 
-// Stat returns the current statistics. It waits for every loop, so it must not be called on one.
+// Stat returns the current statistics. It waits for every event loop, so it must not be called from
+// an event loop.
 func (s *Server) Stat() Stat {
 	c := &s.counters
 	st := Stat{

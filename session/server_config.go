@@ -18,7 +18,8 @@ type activeConfig struct {
 func (s *Server) options() *activeConfig { return s.config.Load() }
 
 // Configure replaces the server's options. They apply to new logins at once, and to each existing
-// session from its next transaction on. The options Mandate, Elsewhere and Log cannot be changed.
+// session from its next transaction on. It ignores changes to the write lease (Options.Mandate),
+// the forwarder of cancel requests (Options.Elsewhere) and the logger.
 func (s *Server) Configure(o Options) {
 	old := s.options()
 	o.Mandate, o.Elsewhere, o.Log = old.Mandate, old.Elsewhere, old.Log

@@ -16,32 +16,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A cutover moves the clients to another cluster during a pause, as after an upgrade by logical
-// replication. LSNs of different clusters cannot be compared, so every position is discarded. The
-// operator ensures that the new leader has all data before the pause ends. At that moment each
-// session counts as having read everything on the new leader, which keeps its reads off followers
-// that lack this data.
+// A cutover moves the clients to another cluster during a pause, for example after an upgrade by
+// logical replication. LSNs of different clusters cannot be compared, so every recorded WAL
+// position is discarded. The operator ensures that the new leader has all data before the pause
+// ends. At that moment each session counts as having read everything on the new leader, which keeps
+// its reads off followers that lack this data.
 
 // Cutover describes the cluster that Server.CutOver moves the clients to.
 type Cutover struct {
-	Nodes   []string     // the addresses of its servers
-	System  uint64       // its system identifier
-	Primary string       // the address among Nodes of its primary
-	TLS     *backend.TLS // for connections to its servers
+	Nodes   []string     // addresses of the new cluster's servers
+	System  uint64       // the new cluster's system identifier
+	Primary string       // address of the new cluster's primary; one of Nodes
+	TLS     *backend.TLS // TLS settings for connections to the new cluster
 }
 
-// cutoverState holds the Server's state for cutovers.
+// cutoverState holds the Server's state for moving clients to another cluster (a cutover).
 type cutoverState struct {
 	mu        sync.Mutex // held during a cutover, so that the pause cannot end
 	unresumed bool       // there has been a cutover in the current pause; guarded by mu
-	primary   int        // the node that was the primary at that cutover; guarded by mu
+	primary   int        // node index of the new cluster's primary at the last cutover; guarded by mu
 
 	formerSystems atomic.Pointer[[]uint64] // the system identifiers of earlier clusters, oldest first
 }
 
 const (
 	maxFormerSystems    = 8
-	cutoverLoginTimeout = 5 * time.Second // for each trial login on the new primary
+	cutoverLoginTimeout = 5 * time.Second // timeout for each test login on the new cluster's primary
 )
 
 // CutOver moves all clients to another cluster. All databases must be paused, and every client
@@ -85,7 +85,7 @@ func (s *Server) checkPausedForCutover() error {
 	}
 	busy := s.countBusySessions("")
 	s.forEachSession(func(x *session) {
-		if x.serverConn == nil && x.txnStatus != wire.Idle && !x.optimistic { // its connection was lost, and the pause does not block it
+		if x.serverConn == nil && x.txnStatus != wire.Idle && !x.optimistic { // a transaction that lost its connection; the pause does not block it
 			busy++
 		}
 	})
@@ -95,8 +95,9 @@ func (s *Server) checkPausedForCutover() error {
 	return nil
 }
 
-// checkClientLogins logs in to the new primary once for each role and database in use. A session
-// that authenticated by SCRAM has no password, only a key that fits the old cluster's verifier.
+// checkClientLogins logs in to the new primary once for each role and database in use. The login
+// can fail for a client that authenticated by SCRAM: the proxy has no password for it, only a key
+// that matches the old cluster's SCRAM verifier.
 func (s *Server) checkClientLogins(ctx context.Context, to Cutover) error {
 	type key struct {
 		user, database string
@@ -139,9 +140,10 @@ func (s *session) forgetPositions() {
 	s.lastCommit, s.lastRoute = commitRecord{}, routeDecision{}
 }
 
-// finishCutoverLocked makes all later reads see what the new leader has now, if there has been a
-// cutover. It is called just before the pause ends, because data may be copied until then. The
-// caller holds s.cutover.mu.
+// finishCutoverLocked makes all later reads see the data that the new leader has now. It does
+// nothing unless the clients were moved to another cluster during the current pause. It is called
+// just before the pause ends, because data may be copied until then. The caller must hold
+// s.cutover.mu.
 func (s *Server) finishCutoverLocked() {
 	if !s.cutover.unresumed {
 		return
@@ -159,7 +161,8 @@ func (s *Server) finishCutoverLocked() {
 	})
 }
 
-// recordFormerSystem adds former to the systems that were left by a cutover, and removes current.
+// recordFormerSystem updates the list of clusters that the clients have been moved away from. It
+// adds the system identifier of the old cluster and removes that of the new cluster.
 func (s *Server) recordFormerSystem(former, current uint64) {
 	var all []uint64
 	if known := s.cutover.formerSystems.Load(); known != nil {
@@ -169,7 +172,8 @@ func (s *Server) recordFormerSystem(former, current uint64) {
 	s.cutover.formerSystems.Store(&all)
 }
 
-// isFormerSystem reports whether a cutover has moved the clients away from the given system.
+// isFormerSystem reports whether the system identifier belongs to a cluster that the clients have
+// been moved away from.
 func (s *Server) isFormerSystem(system uint64) bool {
 	all := s.cutover.formerSystems.Load()
 	return all != nil && slices.Contains(*all, system)

@@ -22,8 +22,8 @@ import (
 // A pause waits for pinned sessions as it does for open transactions. It does not wait for
 // replication connections, which must handle a server restart anyway.
 
-// A suspension also stops clients inside transactions, between two requests. Their server
-// connections stay open.
+// A suspension (Server.Suspend) is stricter than a pause: it also blocks the next request of a
+// client that is inside a transaction. Such a client keeps its server connection.
 
 // pauseBarrier records which databases are paused, suspended or closed to new clients. For pauses
 // and suspensions, the name "" means all databases. It is safe for concurrent use.
@@ -31,10 +31,10 @@ type pauseBarrier struct {
 	state atomic.Pointer[barrierState] // nil if no database is paused, suspended or disabled
 	mu    sync.Mutex                   // serializes updates of state
 
-	writesPaused atomic.Bool // see server_pause_writes.go
+	writesPaused atomic.Bool // true while writes are paused but reads continue (server_pause_writes.go)
 }
 
-// barrierState is an immutable snapshot of the barrier's sets of database names.
+// barrierState is an immutable snapshot of which databases are paused, disabled or suspended.
 type barrierState struct{ paused, disabled, suspended databaseSet }
 
 // databaseSet maps database names to the time at which they were added.
@@ -62,8 +62,8 @@ func (pb *pauseBarrier) isDisabled(database string) bool {
 	return b != nil && b.disabled.has(database)
 }
 
-// setFlag adds the database to one of the barrier's sets, or removes it if the argument on is
-// false. The pick function selects the set. setFlag reports whether the set changed.
+// setFlag adds the database to the set of paused, disabled or suspended databases, or removes it
+// from that set. The function argument selects the set. setFlag reports whether the set changed.
 func (pb *pauseBarrier) setFlag(pick func(*barrierState) databaseSet, database string, on bool) bool {
 	pb.mu.Lock()
 	defer pb.mu.Unlock()
@@ -111,7 +111,9 @@ func (s *session) awaitResume(database string, outsideTxn bool) error {
 	return s.waitAtBarrier(outsideTxn, func() bool { return s.srv.barrier.blocks(database, outsideTxn) })
 }
 
-// waitAtBarrier waits while isBlocked is true. It fails as awaitResume does.
+// waitAtBarrier blocks the session for as long as the isBlocked function returns true. It fails if
+// the request is cancelled, the session ends, or the proxy shuts down while the session is outside
+// a transaction.
 func (s *session) waitAtBarrier(outsideTxn bool, isBlocked func() bool) (err error) {
 	for isBlocked() {
 		recheckAt := noDeadline
@@ -153,8 +155,8 @@ func (s *session) awaitResumeBeforeAuth(database string) error {
 	return err
 }
 
-// waitIfPausedAtLogin is waitIfPaused for a client that is logging in. It fails if the database is
-// disabled.
+// waitIfPausedAtLogin makes a client that is logging in wait while its database is paused or
+// suspended. It fails if the database is disabled.
 func (s *session) waitIfPausedAtLogin(database string) error {
 	if s.srv.barrier.isDisabled(database) {
 		return &wire.Error{Code: sqlstate.ObjectNotInPrerequisiteState, Message: `database "` + database + `" is not currently accepting connections`}
@@ -239,8 +241,8 @@ func (s *Server) countActiveRequests() int {
 	})
 }
 
-// Resume lifts the pause that Pause or Kill began with the same name, and reports whether there was
-// one. With the name "" it also lifts a suspension.
+// Resume ends the pause of a database, and reports whether there was one. The name must be the one
+// that was passed to [Server.Pause] or [Server.Kill]. With the name "" it also ends a suspension.
 func (s *Server) Resume(database string) bool {
 	s.cutover.mu.Lock()
 	defer s.cutover.mu.Unlock()
@@ -253,7 +255,7 @@ func (s *Server) Resume(database string) bool {
 	}
 	s.pool.Refill(database)
 	if b := s.barrier.state.Load(); b != nil {
-		for name := range b.paused { // Refill may have ended the draining of databases that are still paused
+		for name := range b.paused { // pool.Refill above may have stopped the draining of databases that are still paused
 			s.pool.Drain(name)
 		}
 	}
@@ -309,7 +311,7 @@ func (s *Server) Kill(database string) {
 	s.barrier.setFlag(pausedSet, database, true)
 	s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
-			// The last condition spares console sessions.
+			// The last condition excludes admin console sessions.
 			if x.inDatabase(database) && !x.atBarrier && !(x.dedicatedTask && x.serverConn == nil) {
 				x.terminate()
 			}
@@ -364,7 +366,7 @@ func (s *session) inDatabase(database string) bool {
 	return !s.ended && (database == "" || s.connSpec.login.Database == database)
 }
 
-// sumOverLoops runs f on each loop in turn and returns the sum of the results.
+// sumOverLoops runs f on each event loop in turn and returns the sum of the results.
 func (s *Server) sumOverLoops(f func(ls *loopState) int) (sum int) {
 	for _, ls := range s.loops {
 		ls.loop.Call(func() { sum += f(ls) })

@@ -11,24 +11,24 @@ import (
 // begins a transaction on the leader, waits before it acquires a connection. Transactions that are
 // already open on the leader finish.
 //
-// The pause does not change how a read is placed, so it cannot make a read stale. While there is no
-// leader, a read whose level needs the leader's position falls back as usual. If it then waits for
-// the leader, LeaderWait does not apply until the pause ends.
+// The pause does not change how a read is routed, so it cannot make a read stale. While there is no
+// leader, the configured fallback applies to a read that needs the leader's WAL position. If the
+// read then waits for a leader, the timeout Options.LeaderWait does not apply until the pause ends.
 
-// PauseWrites starts a write pause, or ends it if on is false. It does not wait for running writes;
-// see Writers.
+// PauseWrites pauses or resumes writes, while reads continue. It does not wait for running writes;
+// use [Server.Writers] to count them.
 func (s *Server) PauseWrites(on bool) {
 	if s.barrier.writesPaused.Swap(on) && !on {
 		s.wakePausedSessions()
 	}
 }
 
-// WritesPaused reports whether a write pause is in effect.
+// WritesPaused reports whether writes are paused.
 func (s *Server) WritesPaused() bool { return s.barrier.writesPaused.Load() }
 
 // Writers returns the number of sessions that are running a request that may write, or have a
-// transaction open on the leader. During a write pause, no other session can become one. Writers
-// waits for every loop, so it must not be called on one.
+// transaction open on the leader. While writes are paused, no further session can start such work.
+// Writers waits for every event loop, so it must not be called from an event loop.
 func (s *Server) Writers() int {
 	return s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
@@ -50,7 +50,8 @@ func (s *session) enterWriteBarrier() error {
 		return nil
 	}
 	if barrier := &s.srv.barrier; barrier.writesPaused.Load() && !s.mayWrite && !s.hasTxnOnLeader() {
-		// A full pause that begins meanwhile does not wait for this session, so it applies too.
+		// Also wait for a pause of the whole database that begins in the meantime, because such a
+		// pause can complete while this session is blocked here.
 		err := s.waitAtBarrier(true, func() bool {
 			return barrier.writesPaused.Load() || barrier.blocks(s.connSpec.login.Database, s.serverConn == nil)
 		})
@@ -63,8 +64,9 @@ func (s *session) enterWriteBarrier() error {
 	return nil
 }
 
-// enterWriteBarrierFor calls enterWriteBarrier, unless the batch is outside a transaction and can
-// neither write nor begin one. Sessions that only read also send SET and SHOW to the leader.
+// enterWriteBarrierFor waits until writes are not paused, unless the batch is outside a transaction
+// and can neither write nor begin a transaction. SET and SHOW do not wait, because sessions that
+// only read also send them to the leader.
 func (s *session) enterWriteBarrierFor(b *batch) error {
 	class := &b.class
 	onlyPrepares := !s.cycle.hasBind && !s.cycle.hasExecute
@@ -76,9 +78,9 @@ func (s *session) enterWriteBarrierFor(b *batch) error {
 	return s.enterWriteBarrier()
 }
 
-// holdReadOnLeader makes a batch that was placed on the leader as a read wait at the write
-// barrier, if a follower has refused the batch or if it begins a transaction. It reports whether
-// the batch may have waited, in which case it must be placed again.
+// holdReadOnLeader makes a read that was routed to the leader wait while writes are paused. This
+// applies only if a follower has refused the read, or if the read begins a transaction. It reports
+// whether the read may have waited, in which case a node must be chosen again.
 func (s *session) holdReadOnLeader(b *batch, t *readAttempts) (waited bool, err error) {
 	if !t.followerRefused && b.class.Kind != route.BeginReadOnly {
 		return false, nil
@@ -87,8 +89,9 @@ func (s *session) holdReadOnLeader(b *batch, t *readAttempts) (waited bool, err 
 	return waited, s.enterWriteBarrier()
 }
 
-// outlastsLeaderWait reports whether the request should keep waiting for a leader after LeaderWait.
-// A request that may write does not, because the pause is waiting for that request.
+// outlastsLeaderWait reports whether the request should keep waiting for a leader after the timeout
+// Options.LeaderWait, because writes are paused. A request that was already allowed to write must
+// time out, because the pause cannot complete until that request ends.
 func (s *session) outlastsLeaderWait() bool {
 	return s.srv.WritesPaused() && !s.mayWrite && !s.cancelledOrHungUp() && !s.srv.isStopping()
 }

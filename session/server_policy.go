@@ -9,7 +9,7 @@ import (
 // Policy holds the options for the sessions of one user in one database.
 type Policy struct {
 	Mode  Mode
-	Reads *placement.Policy // read policy; nil: Options.Policy
+	Reads *placement.Policy // read policy; if nil, Options.Policy applies
 
 	DBName string // the database's name on the servers, if clients use an alias
 
@@ -88,7 +88,7 @@ func (s *Server) uncountClientLocked(x *session) {
 			delete(s.mu.clientCounts, c)
 		}
 	}
-	if x.loggedIn { // not a client that was handed over
+	if x.loggedIn { // false for a client that was handed over to a new process
 		s.notifyRemainingChanged()
 	}
 }

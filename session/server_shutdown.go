@@ -25,9 +25,9 @@ const clientPollInterval = 5 * time.Millisecond
 // shutdownState tracks the progress of the server's shutdown and the goroutines that it waits for.
 type shutdownState struct {
 	listenerStops   []func()        // one function per listener, which stops accepting and closes it
-	refusingClients atomic.Bool     // set by Refuse
-	closing         atomic.Bool     // Close has begun
-	drainUrgent     atomic.Bool     // every client is disconnected at the end of its transaction
+	refusingClients atomic.Bool     // true once the server has stopped accepting clients (Server.Refuse)
+	closing         atomic.Bool     // true once Server.Close has been called
+	drainUrgent     atomic.Bool     // second phase of shutdown: every client is disconnected at the end of its transaction
 	graceExpired    atomic.Bool     // the grace period is over; open transactions are no longer served
 	ctx             context.Context // cancelled by Close, which stops the background goroutines
 	cancelCtx       context.CancelFunc
@@ -48,8 +48,8 @@ func (s *Server) Refuse() {
 	s.wakePausedSessions()
 }
 
-// isStopping reports whether Refuse or Close has been called, after which sessions no longer wait
-// for a pause to end.
+// isStopping reports whether the server has stopped accepting clients or is shutting down. Sessions
+// then no longer wait for a pause to end.
 func (s *Server) isStopping() bool { return s.refusingClients.Load() || s.closing.Load() }
 
 // Entered returns the number of authenticated clients, excluding console clients.
@@ -68,7 +68,7 @@ func (s *Server) drainClients(urgentAfter, grace time.Duration) {
 	s.stopAccepting()
 	s.postToEachLoop(func(ls *loopState) {
 		for x := range ls.sessions {
-			if x.dedicatedTask || x.atBarrier { // these tasks are not in a request and notice the shutdown only when woken
+			if x.dedicatedTask || x.atBarrier { // replication, console and paused sessions notice the shutdown only when woken
 				x.waker().Wake()
 			}
 		}

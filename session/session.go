@@ -54,9 +54,9 @@ type runState struct {
 	task              *reactor.Task  // nil while no task is running
 	dedicatedTask     bool           // a replication or console session, whose task runs until the session ends
 	atBarrier         bool           // the session is waiting for a pause or suspension to end (server_pause.go)
-	servingRequest    bool           // a request is in progress that no pause has blocked, and it may need a server
+	servingRequest    bool           // a request is in progress and has passed the check for a pause, so it may use a server
 	cancelled         bool           // a cancel request arrived while waiting for a connection or an LSN
-	noCursorBuffering bool           // one of the session's cursors could not be buffered (cursor_buffer.go)
+	noCursorBuffering bool           // the proxy failed to buffer the rows of one of the session's cursors (cursor_buffer.go)
 	noHandOver        bool           // the session must not be handed over to another process
 	unnamedTooLong    bool           // the unnamed statement is too long to store; only the held connection has it
 	dryRunTxn         dryRunLocation // where the transaction would run if dry-run mode were off (read_dry_run.go)
@@ -89,7 +89,7 @@ type routeDecision struct {
 	why            placement.Why
 	reason         route.Reason
 	level          placement.Level
-	soleProxy      bool // at level auto, the leader was not queried because this is the only proxy
+	soleProxy      bool // at consistency level auto, the leader was not queried because this is the only proxy
 	waitOnFollower bool // the follower itself must wait for requiredPos before it runs the read
 
 	// The remaining fields are set for reads, and shown by SHOW lsnproxy.route.
@@ -97,7 +97,7 @@ type routeDecision struct {
 	waited      time.Duration
 	view        *topology.View // the cluster snapshot from which the node was chosen
 
-	cause *route.Cause // why the statement is not a read; nil if it is one
+	cause *route.Cause // why the statement cannot run on a follower; nil for a read
 }
 
 // sqlSyntax holds the session settings that affect how SQL text is tokenized.
@@ -365,7 +365,7 @@ func (s *session) handleIdleConnLoss(lost *connLostError) error {
 	}
 	if lost.endsSession || hadState {
 		clientErr.Severity = "FATAL"
-		return clientErr // the server ended the session on purpose, or its state is lost
+		return clientErr // the server ended the session on purpose, or session state was lost with the connection
 	}
 	if s.txnStatus != wire.Idle {
 		s.txnLost, s.txnLostErr = true, clientErr

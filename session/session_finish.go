@@ -10,17 +10,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// After a write, the session's token is the leader's insert LSN, fetched by a function call that
-// starts after the commit was acknowledged. Only that function is correct for every value of
-// synchronous_commit, and only that moment is correct for every protocol. The call is sent together
-// with the batch if the batch is known to leave the session idle and cannot start COPY FROM STDIN;
-// otherwise it is sent after the response. At a WAL page boundary PostgreSQL reports an LSN after
-// the page header, which no follower reaches until the next record is written; lsn.Normalize
-// corrects that. The client receives the token just before ReadyForQuery.
+// After a write, the session's token becomes the leader's WAL insert LSN. The proxy fetches it with
+// a function call that starts after the commit was acknowledged. Only the insert LSN is correct for
+// every value of synchronous_commit, and only that moment is correct for every protocol. The call
+// is sent together with the batch if the batch is known to leave the session idle and cannot start
+// COPY FROM STDIN; otherwise it is sent after the response. At a WAL page boundary PostgreSQL
+// reports an LSN after the page header, which no follower reaches until the next record is written;
+// lsn.Normalize corrects that. The client receives the token just before ReadyForQuery.
 //
 // If lsnproxy.delivery is lazy or off, there is no call. The session records when the commit was
-// acknowledged, and advanceTokenOverPendingAccess uses the first sample of the leader that began after that time.
-// The View keeps the samples of former leaders (topology.Reign).
+// acknowledged, and later takes the LSN from the first health check of the leader that began after
+// that time. The cluster snapshot also keeps the health checks of former leaders for this purpose.
 
 // finishBatch completes a batch; err is the result of running it. It first runs the proxy's own
 // queries that follow the batch, then sends ReadyForQuery to the client, and finally keeps or
@@ -92,8 +92,8 @@ func (s *session) recordBatchEffects() error {
 }
 
 // handleConnFailure handles a connection that was lost, or on which the session's settings could
-// not be applied. If the result done is false, the response was complete and the batch can finish
-// normally.
+// not be applied. It returns false if the client's response was already complete, so that the batch
+// can finish normally.
 func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	lost, isLost := errors.AsType[*connLostError](err)
 	syncErr, isSyncErr := errors.AsType[*settingsSyncError](err)
@@ -139,7 +139,7 @@ func (s *session) updateToken() error {
 		s.finishChainedCommit()
 		return nil
 	}
-	c.commit = noCommit // the code below accounts for the commit
+	c.commit = noCommit // cleared because the rest of this function records the commit
 	if !s.onLeader || c.readyStatus != wire.Idle || !c.mayCommit {
 		if s.tracksReads && (!s.onLeader || c.readyStatus == wire.Idle && c.class.Reason != route.ReasonSetting) {
 			s.recordRead(node)
@@ -183,8 +183,8 @@ func (s *session) recordRead(node int) {
 	s.recordFollowerRead(node, now, s.cycle.snapshot.Xmax)
 }
 
-// recordFollowerRead is recordRead for a follower. xmax is the xmax of the follower's snapshot, or
-// 0 if it was not queried.
+// recordFollowerRead records that the session has just read from a follower. The argument xmax
+// comes from the follower's MVCC snapshot, and is 0 if the snapshot was not fetched.
 func (p *consistencyState) recordFollowerRead(node int, now topology.Instant, xmax uint64) {
 	p.tokenState.RecordRead(node, 0, now)
 	p.followerRead.Record(node, now, xmax)
@@ -199,8 +199,9 @@ func (s *session) recordWrite(node int) {
 	s.deferAckUntilPeersKnowProxy()
 }
 
-// keepOrReleaseConn updates the session's pins after a batch, and releases the connection unless
-// the session is pinned or in a transaction.
+// keepOrReleaseConn releases the server connection after a batch, unless the session is in a
+// transaction or has state on that connection (a pin), such as LISTEN. It first records any such
+// state that the batch created or removed.
 func (s *session) keepOrReleaseConn(class *route.Class) error {
 	s.applyDiscard(class)
 	if s.poolMode == ModeSession && (s.onLeader || s.readOnly) && !isReadKind(class.Kind) {
@@ -210,8 +211,9 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	if s.unresolved != nil || s.batchHasUnresolvedStatements() {
 		s.saveUnresolvedStatements()
 	}
-	// In a transaction, check for DEALLOCATE ALL only right after a batch that may have run it. An
-	// earlier query would prevent the client from setting the isolation level.
+	// Inside a transaction, check for DEALLOCATE ALL only right after a batch that may have run it.
+	// The check is a query, so running it earlier could prevent the client from setting the
+	// isolation level.
 	if s.sentinelPending && (s.txnStatus == wire.Idle || s.txnStatus == wire.InTx && s.batchMayDeallocate() && !class.Multi) {
 		if err := s.checkDeallocateDetector(); err != nil || s.serverConn == nil {
 			return err

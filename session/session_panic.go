@@ -68,8 +68,8 @@ func (s *session) atMessageBoundary() bool {
 	return !s.midMessage
 }
 
-// Panicked is called by the reactor after a panic in the query's task. The connection is then in an
-// unknown state.
+// Panicked is called by the reactor after a panic while this query was running. It closes the
+// query's connection, whose state is unknown.
 func (v *homeQuery) Panicked(any) {
 	if v.conn.Lent {
 		v.group.Destroy(v.conn)

@@ -26,17 +26,20 @@ type requestState struct {
 	pendingSettings  *setting.Change
 	requiredPos      lsn.Position    // the WAL position that a follower must have replayed to serve the current read
 	footprint        route.Footprint // the tables that the current read uses; the zero value means all
-	catalogID        uint64          // ID of the catalog that was current before the read was classified
+	catalogID        uint64          // ID of the catalog snapshot that was current just before the read was classified
 	placingStatement bool            // a node is being chosen for one statement, not for a whole transaction
-	mayWrite         bool            // the request has passed the write barrier (server_pause_writes.go)
-	soleProxy        bool            // at level auto, the node was chosen without querying the leader, because this is the only proxy
-	// until when a commit's acknowledgement may have to wait (see awaitPeersKnowProxy); 0: no wait
-	ackAfter          topology.Instant
-	failedSpeculation speculation   // if the current read is a retry of a failed speculative read, the state of that attempt
+	mayWrite         bool            // the request may write, and has passed the check for paused writes
+	soleProxy        bool            // at consistency level auto, the node was chosen without querying the leader, because this is the only proxy
+	// ackAfter is the time until which a commit's acknowledgement may be delayed, so that other
+	// proxies can notice that this proxy is running. It is 0 if no delay is needed.
+	ackAfter topology.Instant
+	// failedSpeculation describes the previous attempt of the current read, if that attempt was
+	// sent before the leader had reported its latest commit and had to be discarded.
+	failedSpeculation speculation
 	txnStart          time.Duration // loop clock time at which the current transaction began
 	closeCause        error         // why the proxy closed the held connection
 
-	cursors []*bufferedCursor // buffered holdable cursors (cursor_buffer.go)
+	cursors []*bufferedCursor // WITH HOLD cursors whose rows the proxy has buffered (cursor_buffer.go)
 	capture *capturedResponse // if not nil, the response is written here instead of to the client
 
 	// These fields are used only until the client has authenticated.
@@ -69,8 +72,8 @@ func (s *session) acquireRequestState() {
 	s.requestState = new(requestState)
 }
 
-// releaseRequestStateIfIdle clears the requestState and returns it to the loop, unless the session
-// still needs it.
+// releaseRequestStateIfIdle clears the session's per-request state and returns it to the event
+// loop's free list, unless the session still needs it.
 func (s *session) releaseRequestStateIfIdle() {
 	rs := s.requestState
 	if rs == nil {
@@ -94,8 +97,8 @@ func (s *session) releaseRequestState() {
 	s.requestState = nil
 }
 
-// hasPendingData reports whether rs holds buffered input or output, deferred reports, or a buffered
-// cursor.
+// hasPendingData reports whether the request state holds buffered input or output, unsent parameter
+// changes, or buffered cursor rows.
 func (rs *requestState) hasPendingData() bool {
 	return rs.clientIn.Attached() || rs.clientBytesToSkip > 0 || rs.serverOutBuf != nil || len(rs.clientOut.copied) > 0 || rs.deferred.hasAny() || len(rs.cursors) > 0
 }

@@ -10,9 +10,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A batch that is not a read runs only on the leader and, in a cluster of proxies, only under a
-// write lease (Mandate). Without a leader or a lease, the batch waits for up to LeaderWait and then
-// fails with SQLSTATE 57P03. The session holds the connection until the transaction ends.
+// A batch that is not a read runs only on the leader. In a cluster of proxies, this proxy must also
+// hold the write lease. Without a leader or a lease, the batch waits until the timeout
+// Options.LeaderWait expires, and then fails with SQLSTATE 57P03. The session holds the connection
+// until the transaction ends.
 
 // serveNextBatch reads one batch from the client and serves it.
 func (s *session) serveNextBatch() error {
@@ -171,7 +172,7 @@ func (s *session) dispatchBatch(b *batch) error {
 	}
 }
 
-// needsNoServer reports whether serveLocally can respond to a batch.
+// needsNoServer reports whether the proxy can respond to a batch without a server.
 func (s *session) needsNoServer(b *batch) bool {
 	// A batch that has a Parse but no Sync yet shares a transaction with the messages that follow,
 	// so it needs a server.
@@ -255,7 +256,7 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	if err != nil {
 		return err
 	}
-	if b.class.Chain || b.class.Multi { // the batch has more to run after it ends the transaction
+	if b.class.Chain || b.class.Multi { // the batch may run more statements after it ends the transaction
 		if err := s.checkForLostWrites(); err != nil {
 			group.Release(conn)
 			return err
@@ -307,10 +308,12 @@ func (s *session) rollBackFailedFollowerTxn() {
 	s.txnLost = true
 }
 
-// errTxnAborted is the response in a lost transaction that cannot be recreated.
+// errTxnAborted is sent to a client whose transaction lost its connection, if the proxy cannot
+// recreate the failed transaction on another connection.
 var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "current transaction is aborted, commands ignored until end of transaction block"}
 
-// serveOnHeldConn runs a batch on the connection that the session holds for a transaction or a pin.
+// serveOnHeldConn runs a batch on the connection that the session already holds, because of an open
+// transaction or session state such as LISTEN.
 func (s *session) serveOnHeldConn(b *batch) error {
 	s.serverConn.Net.OnReady(nil)
 	if s.onLeader {
@@ -405,7 +408,7 @@ func (s *session) serveWrite(b *batch) error {
 	}
 }
 
-// maxLeaderAttempts is the number of leader connections that serveWrite tries for one batch.
+// maxLeaderAttempts is the maximum number of leader connections on which one batch is attempted.
 const maxLeaderAttempts = 3
 
 // holdLeaderConn waits until the commits that the session has seen on followers are visible on the

@@ -9,9 +9,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A query sets no timer. Sessions only note the loop's cached clock, and while any timeout is in
-// effect, a sweep of each loop ends the sessions that have exceeded one. A timeout therefore fires
-// late by up to one sweep interval.
+// Timeouts use no timer per query. Sessions only record timestamps from their event loop's cached
+// clock. While any timeout is in effect, a periodic check (the sweep) ends the sessions that have
+// exceeded a timeout. A timeout therefore fires late by up to one sweep interval.
 //
 // The sweep also enforces PostgreSQL's idle_session_timeout. The server cannot, because an idle
 // client has no server session of its own.
@@ -68,18 +68,20 @@ var (
 		Hint: "The limit is the proxy's client_idle_timeout.",
 	}
 	errIdleSessionTimeout = &wire.Error{
-		Severity: "FATAL", Code: sqlstate.IdleSessionTimeout, Message: "terminating connection due to idle-session timeout", // PostgreSQL's text
+		Severity: "FATAL", Code: sqlstate.IdleSessionTimeout, Message: "terminating connection due to idle-session timeout", // same message as PostgreSQL's
 	}
 )
 
-// requestTimes holds the loop clock times that the sweep and the client list read.
+// requestTimes holds the timestamps, on the event loop's clock, that are used to enforce timeouts
+// and to list clients.
 type requestTimes struct {
 	heldSince     time.Duration // when the session acquired the held connection
-	lastInputAt   time.Duration // when the request passed the pause barrier, or more of it was forwarded
+	lastInputAt   time.Duration // when the proxy began to serve the request, or last forwarded more of its input
 	readingClient bool          // the task is blocked on the client, for example in the middle of a message
 }
 
-// The sweep runs ten times per shortest timeout, within these bounds.
+// Sessions are checked for timeouts at one tenth of the shortest timeout, but the interval stays
+// within these bounds.
 const (
 	minSweepInterval = 10 * time.Millisecond
 	maxSweepInterval = time.Second
@@ -88,8 +90,9 @@ const (
 // timeoutErrorGrace is how long a client has to read the error after a query timeout.
 const timeoutErrorGrace = time.Second
 
-// timeoutLoop sweeps the loops while any timeout is in effect, and otherwise sleeps until
-// requestSweep is called. It runs until the server's context ends; Close waits for it.
+// timeoutLoop periodically ends the sessions that have exceeded a timeout. While no timeout is in
+// effect, it sleeps until requestSweep is called. It runs until the server's context ends; Close
+// waits for it.
 func (s *Server) timeoutLoop() {
 	defer s.background.Done()
 	for {
@@ -107,7 +110,8 @@ func (s *Server) timeoutLoop() {
 	}
 }
 
-// requestSweep tells timeoutLoop that a timeout may have come into effect. It does not block.
+// requestSweep wakes the goroutine that enforces timeouts, because a timeout may have come into
+// effect. It does not block.
 func (s *Server) requestSweep() {
 	select {
 	case s.sweepRequests <- struct{}{}:
@@ -145,7 +149,7 @@ func (s *session) enforceTimeouts(t Timeouts) {
 		if now-s.lastInputAt > timeoutErrorGrace { // the task is blocked in a write to the client
 			_ = s.client.Close()
 		}
-	case !s.isBusy() && s.idleSince == 0: // just received from the old process of a take-over
+	case !s.isBusy() && s.idleSince == 0: // the session has just been handed over by the old proxy process, and has no idle time yet
 	case !s.isBusy() || s.readingClient:
 		if limit, e := s.idleLimit(t); limit > 0 && now-s.idleSince >= limit && !s.client.Readable() {
 			s.endIdleSession(e)
@@ -173,8 +177,8 @@ func (s *session) idleLimit(t Timeouts) (time.Duration, *wire.Error) {
 	return t.ClientIdle, errClientIdleTimeout
 }
 
-// endIdleSession sends e to a client that the proxy is waiting for, and disconnects it. Closing the
-// held connection rolls back an open transaction.
+// endIdleSession sends the timeout error to an idle client and disconnects it. Any open transaction
+// is rolled back, because the server connection is closed too.
 func (s *session) endIdleSession(e *wire.Error) {
 	if e == errIdleTransactionTimeout {
 		s.srv.counters.IdleTransactionTimeouts.Add(1)
@@ -204,7 +208,7 @@ func (s *session) abortTimedOutQuery() {
 	s.logTimeout(errQueryTimeout)
 	c := s.serverConn
 	s.terminated, s.cancelled, s.closeCause = true, true, errQueryTimeout
-	s.lastInputAt = s.loop.Clock() // starts timeoutErrorGrace
+	s.lastInputAt = s.loop.Clock() // starts the grace period in which the client can read the error
 	c.Hunted = true
 	s.cancelInBackground(c)
 	_ = c.Net.Close() // closing the socket wakes the session
@@ -223,7 +227,8 @@ func (s *clientSettings) idleSessionTimeout() time.Duration {
 	return time.Duration(s.idleSessionMillis) * time.Millisecond
 }
 
-// cacheIdleSessionTimeout stores the session's idle_session_timeout for the sweep.
+// cacheIdleSessionTimeout parses and stores the session's idle_session_timeout, for the periodic
+// timeout check.
 func (s *session) cacheIdleSessionTimeout() {
 	s.idleSessionMillis = parseShownMillis(s.settings.Of("idle_session_timeout"))
 	if s.idleSessionMillis > 0 {

@@ -18,8 +18,8 @@ import (
 type consistencyState struct {
 	policy           *placement.Policy     // policy of the current batch; all policies here are shared and immutable
 	config           *activeConfig         // the configuration that the session currently uses
-	basePolicy       *placement.Policy     // the configured policy with startupVariables applied
-	startupVariables []variable.Assignment // proxy variables from the client's startup packet
+	basePolicy       *placement.Policy     // the configured policy, overridden by lsnproxy.* startup parameters
+	startupVariables []variable.Assignment // lsnproxy.* settings from the client's startup packet
 	sessionPolicy    *placement.Policy     // basePolicy with the session's SET commands applied
 	txnScope         txnPolicyScope        // policy overrides of the current transaction
 
@@ -28,13 +28,13 @@ type consistencyState struct {
 	followerRead       memory.FollowerRead // the last read on a follower since the session last used the leader
 	readConflicted     bool                // a recovery conflict has cancelled the current read, or an earlier execution of the same statement
 	tracksReads        bool                // later reads must see at least what the current read sees
-	followerSeed       uint32              // selects the session's preferred follower; see placement.Ask
+	followerSeed       uint32              // random number that selects the session's preferred follower
 	rebalanceCheckedAt topology.Instant    // when the session last checked whether to return to its preferred follower
 }
 
-// advanceTokenOverPendingAccess advances the session's token to cover its reads and writes whose LSNs are not known
-// yet, waiting for samples if necessary. It returns false if the LSNs cannot be determined by the
-// deadline.
+// advanceTokenOverPendingAccess advances the session's token to cover the reads and writes whose
+// LSNs are not known yet. It waits for health checks of the nodes if necessary, and returns false
+// if the LSNs cannot be determined by the deadline.
 func (s *session) advanceTokenOverPendingAccess(deadline time.Time) bool {
 	m := &s.tokenState
 	return m.IsResolved() ||
@@ -49,7 +49,8 @@ func (s *session) reportsTokens() bool { return s.policy.Delivery != placement.D
 // client that the write's status is unknown (LS003).
 func (s *session) checkForLostWrites() error { return s.checkForLostWritesIn(s.srv.board.View()) }
 
-// checkForLostWritesIn is checkForLostWrites with a given View.
+// checkForLostWritesIn tells the client, once, if the cluster snapshot v shows that a failover has
+// lost, or may have lost, something that the session wrote or read.
 func (s *session) checkForLostWritesIn(v *topology.View) error {
 	var e *wire.Error
 	switch fate, at := s.tokenState.CheckLoss(v, s.reportsTokens()); fate {
@@ -65,8 +66,8 @@ func (s *session) checkForLostWritesIn(v *topology.View) error {
 	return s.reportLostWrite(e)
 }
 
-// reportLostWrite returns e if the policy demands an error for lost writes. Otherwise it sends e as
-// a warning.
+// reportLostWrite returns the given error if the session's policy treats lost writes as errors.
+// Otherwise it sends the error to the client as a warning.
 func (s *session) reportLostWrite(e *wire.Error) error {
 	if s.policy.Lost == placement.LostError {
 		return e

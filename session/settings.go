@@ -15,13 +15,14 @@ import (
 )
 
 // A session's settings follow it from connection to connection. After a statement that may have
-// changed them, their values are queried once the session is idle, when SET and ROLLBACK have taken
-// effect. A connection that was last used with other settings is synced before the next statement.
+// changed them, the proxy queries their values once the session is idle, when SET and ROLLBACK have
+// taken effect. If a connection was last used with other settings, the proxy applies the session's
+// settings before the next statement.
 //
-// Values are queried from the server, not inferred from the SQL text. Package route says which
-// settings a statement may change (by SET, set_config, or the functions that it calls), and one
-// follow-up query fetches their values. Parameters that the server reports by ParameterStatus need
-// no query. A setting that still has its value from the login is not stored.
+// Values are queried from the server, not inferred from the SQL text. The route package determines
+// which settings a statement may change (by SET, set_config, or the functions that it calls), and
+// one follow-up query fetches their values. Parameters that the server reports by ParameterStatus
+// need no query. A setting that still has its value from the login is not stored.
 
 // clientSettings holds the settings that a session applies to each connection that it uses.
 type clientSettings struct {
@@ -31,12 +32,12 @@ type clientSettings struct {
 	idleSessionMillis   int32             // the value of idle_session_timeout
 	reportedParams      map[string]string // last reported values that differ from the session's defaults, by lower-case name
 	dirtySettings       string            // space-separated names of settings to query once the session is idle
-	parseContext        string            // key of the settings that affect how statements are parsed
+	parseContext        string            // encoded values of the settings that affect how statements are parsed
 	searchPath          string            // the value of search_path
 }
 
-// recordParameterStatus records a ParameterStatus that is forwarded to the client without delay, at
-// the point where a direct connection would deliver it.
+// recordParameterStatus records the new value of a parameter whose ParameterStatus message is
+// forwarded to the client immediately.
 func (s *session) recordParameterStatus(name, value string) {
 	s.syntax.applyParameter(name, value)
 	s.setReportedParam(strings.ToLower(name), value)
@@ -56,8 +57,8 @@ func (s *clientSettings) setReportedParam(name, value string) {
 	s.reportedParams[name] = value
 }
 
-// reportedParam returns the value of a parameter that was last reported to the client. reported is
-// false if servers do not report the parameter.
+// reportedParam returns the value of a parameter that was last reported to the client. The second
+// result is false if servers do not send ParameterStatus for that parameter.
 func (s *clientSettings) reportedParam(name string) (value string, reported bool) {
 	if value, reported = s.reportedParams[name]; reported {
 		return value, true
@@ -127,12 +128,13 @@ func (t *txnState) endsIdle(class *route.Class) bool {
 	return class.Kind == route.Commit || class.Kind == route.Rollback
 }
 
-// unreportedSettings returns those of the possibly changed settings (the dirty list) whose values
-// must be queried, because ParameterStatus messages do not provide them reliably.
+// unreportedSettings takes the space-separated names of settings that may have changed. It returns
+// the settings that must be queried, because ParameterStatus messages do not provide their values
+// reliably.
 func (s *session) unreportedSettings(dirty string) []string {
 	var names []string
 	for name := range strings.FieldsSeq(dirty) {
-		// the server does not list settings that were reset, so query them by name
+		// pg_settings does not show which settings were reset, so query them by name
 		if name == route.AllSettings || name == route.AnySetting {
 			names = append(append(names, slices.Collect(maps.Keys(s.serverConn.Set))...), slices.Collect(maps.Keys(s.settings.Values))...)
 			if s.sessionPolicy != s.basePolicy {
@@ -141,7 +143,7 @@ func (s *session) unreportedSettings(dirty string) []string {
 				}
 			}
 		}
-		if name == route.AnySetting { // the server lists neither the role nor custom settings
+		if name == route.AnySetting { // pg_settings lists neither the role nor custom settings
 			names = append(append(names, "role"), s.db.customSettingNames()...)
 		}
 		if name != route.AllSettings {
@@ -171,7 +173,7 @@ func (s *session) queueSettingsQuery(names []string, set bool) {
 }
 
 // refreshSettings updates the session's settings after a batch, querying the server if necessary.
-// Inside a transaction it only records which settings are dirty.
+// Inside a transaction it only records which settings may have changed.
 func (s *session) refreshSettings() error {
 	c := &s.cycle
 	s.dirtySettings = route.Union(s.dirtySettings, s.settingsToQueryNow(c.class.Sets))
@@ -183,7 +185,7 @@ func (s *session) refreshSettings() error {
 		s.storeQueriedSettings(func(string) bool { return false }) // store only the parameters that the server has reported
 		return nil
 	}
-	if c.failed && c.stmtCompleted { // the query assumed that the SET succeeded
+	if c.failed && c.stmtCompleted { // discard the result of the settings query, which assumed that the SET would succeed
 		c.settingsRow = nil
 	}
 	for attempt := 0; ; attempt++ {
@@ -206,8 +208,8 @@ func (s *session) refreshSettings() error {
 	}
 }
 
-// isFailedSet reports whether the batch was a single SET that failed. Then no setting has changed,
-// and the name may be invalid.
+// isFailedSet reports whether the batch was a single SET that failed. In that case no setting has
+// changed, and the setting's name may be invalid.
 func (s *session) isFailedSet() bool {
 	c := &s.cycle
 	return s.txnStatus == wire.Idle && c.hasExecute && c.failedWithoutEffect() && !c.class.Multi && c.class.Reason == route.ReasonSetting
@@ -372,8 +374,8 @@ func (s *session) handleSettingsChange() {
 	}
 }
 
-// maySetLocalSettings reports whether a statement of this class may change settings until
-// the end of the transaction.
+// maySetLocalSettings reports whether a statement of this class may change settings for the rest of
+// the transaction, as SET LOCAL does.
 func maySetLocalSettings(class *route.Class) bool {
 	switch class.Reason {
 	case route.ReasonSetting, route.ReasonSessionState, route.ReasonCursor, route.ReasonMultiple, route.ReasonUnreadable:
@@ -410,8 +412,9 @@ func (s *clientSettings) hasSetAll(names string) bool {
 	return true
 }
 
-// revertReportedParams reverts the parameter changes that were reported to the client but lost with
-// a connection. It returns the ParameterStatus messages that restore the session's values.
+// revertReportedParams is called after a connection was lost together with parameter changes that
+// the client had already been told about. It undoes those changes, and returns the ParameterStatus
+// messages that tell the client the restored values.
 func (s *session) revertReportedParams() (messages []byte) {
 	s.dirtySettings = ""
 	for _, name := range s.reportedParamNames() {
@@ -432,7 +435,8 @@ func (s *session) revertReportedParams() (messages []byte) {
 // value other than the session's default.
 func (s *session) deferParamIfNeeded(name string, forwarded bool) bool {
 	name = strings.ToLower(name)
-	// With startup settings, defer all reports to keep their order.
+	// If the client sent settings at startup, defer every ParameterStatus message so that the
+	// messages stay in order.
 	mustDefer := !forwarded || s.settings.Brought != nil || s.connDefaultDiffers(name)
 	if _, ok := s.deferred.params[name]; ok || !mustDefer {
 		return ok

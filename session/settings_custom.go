@@ -13,10 +13,10 @@ import (
 
 // A custom setting does not exist until it is set ("Customized Options" in the PostgreSQL manual).
 // From then on it exists until the server session ends, at least as an empty string, because
-// PostgreSQL cannot undefine it. A session that has defined one applies it to each connection. A
-// session that has not must not see it. So once a session has read a custom setting without
-// defining it, a connection that has the setting is closed rather than given to a session that
-// lacks it. If no session reads it that way, no connection is closed.
+// PostgreSQL cannot undefine it. A session that has defined a custom setting applies it to each
+// connection, and other sessions must not see it. So once any session has read a custom setting
+// without defining it, a connection that has the setting is closed rather than given to a session
+// that lacks it. Until such a read happens, no connection is closed.
 //
 // Settings made by a login trigger (PostgreSQL 17) belong to the session from the start. A
 // trigger's custom settings cannot be listed, so with login triggers a connection on which another
@@ -30,12 +30,14 @@ const maxCustomNames = 1000
 // safe for concurrent use. When it is full it is cleared, which is safe because each statement
 // records its names again before it acquires a connection.
 type customSettingReads struct {
-	mu             sync.RWMutex
-	readWhileUnset map[string]bool // by name: whether a session has read the setting without defining it
+	mu sync.RWMutex
+	// readWhileUnset maps a setting's name to whether any session has read the setting without
+	// defining it.
+	readWhileUnset map[string]bool
 }
 
-// record records a read of the named setting. unset is true if the reading session has not defined
-// it.
+// record notes that a session has read the named custom setting. The argument unset is true if that
+// session has not defined the setting.
 func (r *customSettingReads) record(name string, unset bool) {
 	r.mu.RLock()
 	before, known := r.readWhileUnset[name]
@@ -98,8 +100,8 @@ func (s *session) hasForeignCustomSetting(c *backend.Conn) bool {
 	return false
 }
 
-// recordCustomSettings records each custom setting that is set on the connection (c.Set) as defined
-// on it (c.Made).
+// recordCustomSettings marks every custom setting that currently has a value on the connection as
+// defined there. The definition outlasts a later RESET.
 func recordCustomSettings(c *backend.Conn) {
 	for name := range c.Set {
 		recordCustomSetting(c, name)

@@ -7,8 +7,9 @@ import (
 )
 
 // An extension defines its settings when a server process loads its library, at the first use of
-// one of its functions. The session may have used it on another connection. So before a statement
-// reads a custom setting that the session has not set, the connection loads the libraries.
+// one of its functions. The session may have used the extension only on another connection. So
+// before a statement reads a custom setting that the session has not set, the proxy makes the
+// server load the extension libraries.
 
 // loadLibrariesQuery makes the server load the library of each type that is defined in C, by
 // looking up the type's input function. Unlike LOAD, it needs no privilege.

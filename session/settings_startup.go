@@ -15,9 +15,9 @@ import (
 
 // Clients send settings at login, such as an application_name per process or a tenant's
 // search_path. If server connections were opened with these startup settings, each client would
-// need its own. So connections are opened without them, and the settings sync applies them like
-// settings made later. RESET on such a connection does not restore the client's startup value; see
-// settings_startup_defaults.go and storeQueriedSettings.
+// need its own connections. So connections are opened without them, and the proxy applies them with
+// SET, like settings made later. RESET on such a connection does not restore the client's startup
+// value; see settings_startup_defaults.go.
 //
 // Some parameters cannot be applied by SET, or would have a different effect: those that are fixed
 // once connected, switches other than -c and --, a role, and a partial DateStyle if the role or the
@@ -26,14 +26,13 @@ import (
 //
 // A server validates the startup settings in a transaction that is rolled back, and the result is
 // cached per account. ParameterStatus messages that arrive while startup values are being restored
-// are deferred to the end of the batch (deferredReports), so that the client receives only its own
-// values.
+// are deferred to the end of the batch, so that the client receives only its own values.
 
 // splitStartupParams splits the startup parameters into the settings that SET can apply, with
 // lower-case names, and the rest, which must be sent when a connection is opened.
 func splitStartupParams(params []wire.Param) (settings map[string]string, rest []wire.Param) {
 	settings = make(map[string]string)
-	for _, p := range params { // options come first, as on a server (process_startup_options in utils/init/postinit.c)
+	for _, p := range params { // the "options" parameter is processed first, as in PostgreSQL (process_startup_options in utils/init/postinit.c)
 		if p.Name == "options" && !parseOptionsParam(p.Value, settings) {
 			rest = append(rest, p)
 		}
@@ -80,9 +79,9 @@ func parseOptionsParam(text string, settings map[string]string) bool {
 	return true
 }
 
-// isSettableAfterStartup reports whether SET may have the same effect on a setting as a startup
-// parameter. Other exceptions are found by trySettingsOnServer. A role is excluded because it
-// changes privileges and RESET ALL does not reset it.
+// isSettableAfterStartup reports whether SET can be expected to have the same effect as sending the
+// setting as a startup parameter. A later trial on a server may still reject the setting. The role
+// is excluded, because it changes privileges and RESET ALL does not reset it.
 func isSettableAfterStartup(name string) bool {
 	switch name {
 	case "", "role", "session_authorization", "replication":
@@ -116,9 +115,9 @@ func addHostToApplicationName(settings map[string]string, address string) {
 }
 
 // checkStartupSettings has a server validate the settings, and returns their values as SHOW prints
-// them. ok is false if SET rejects them. The result is cached in the account. A plain
-// application_name needs no check and is not part of the cache key, because it may differ for every
-// client.
+// them. The result ok is false if SET rejects them. The result is cached for the client's account.
+// A short, printable ASCII application_name is neither checked nor part of the cache key, because
+// it may differ for every client.
 func (s *session) checkStartupSettings(a *cachedAccount, settings map[string]string) (canonical map[string]string, ok bool, err error) {
 	name, hasAppName := settings["application_name"]
 	if hasAppName = hasAppName && isPlainApplicationName(name); hasAppName {
@@ -262,7 +261,7 @@ func (s *session) settingsWithDifferentDefault() (names []string) {
 	return slices.Compact(names)
 }
 
-// settingsKey encodes settings as a map key.
+// settingsKey encodes a set of settings as a string, for use as a map key.
 func settingsKey(settings map[string]string) string {
 	var b strings.Builder
 	for _, name := range sortedKeys(settings) {
@@ -271,8 +270,8 @@ func settingsKey(settings map[string]string) string {
 	return b.String()
 }
 
-// checkedSettings is a cached result of trySettingsOnServer. It expires, because the value of a
-// setting may name a database object that can change.
+// checkedSettings is the cached result of validating a client's startup settings on a server. It
+// expires, because the value of a setting may name a database object that can change.
 type checkedSettings struct {
 	values    map[string]string
 	checkedAt time.Time

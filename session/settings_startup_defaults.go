@@ -11,11 +11,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// On a direct connection, startup settings are the defaults that RESET restores. On a shared
-// connection they are not, and no command changes a default. So a batch that reads a default, or
-// resets a setting and then runs more statements, acquires a connection that was opened with the
-// client's settings. If the session already holds a connection, the proxy restores the value after
-// the batch.
+// On a direct connection, the client's startup settings are the defaults that RESET restores. A
+// pooled connection has other defaults, and no command can change them. So a batch that reads a
+// default, or resets a setting and then runs more statements, acquires a connection that was opened
+// with the client's settings. If the session already holds a connection, the proxy restores the
+// value after the batch.
 
 // recordStartupDefaultsUse sets s.defaultsUse according to whether the current batch reads or resets the
 // defaults of the client's startup settings.
@@ -56,7 +56,7 @@ func (s *session) restoreStartupDefaults() error {
 	c := &s.cycle
 	resets := c.class.Reset != route.ResetNone
 	if !resets && s.defaultsUse != setting.IgnoresDefaults && c.hasExecute && !c.failedWithoutEffect() {
-		// The class may not name the settings that were reset, so query all startup settings once
+		// It may be unknown which settings the batch has reset, so query all startup settings once
 		// the session is idle.
 		s.dirtySettings = route.Union(s.dirtySettings, strings.Join(sortedKeys(s.settings.Brought), " "))
 	}
@@ -103,8 +103,9 @@ func (s *session) restoreStartupDefaults() error {
 	return err
 }
 
-// queryResetSettings returns the settings in names that currently have the connection's default. A
-// custom setting is not in pg_settings; its default is the empty string.
+// queryResetSettings asks the server which of the named settings currently have the connection's
+// default value, and returns their names. Custom settings are not in pg_settings; their default is
+// the empty string.
 func (s *session) queryResetSettings(names []string) (reset []string, err error) {
 	err = s.queryBeforeBatch(func() error {
 		list, err := s.queryValue("SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" +

@@ -10,15 +10,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A session's settings are an immutable value, and each connection points to the value that it was
-// last synced with. So a pointer comparison shows that no sync is needed. Otherwise the sync
+// A session's settings are an immutable value, and each connection points to the value that was
+// last applied to it. If the two pointers are equal, there is nothing to apply. Otherwise the SET
 // commands precede the next statement in the same network write, in their own transaction, which is
-// begun with the extended protocol. If a command fails, the statement is skipped or meets a failed
-// transaction, so no statement ever runs with another session's role. If the batch could end that
-// transaction, or is not yet complete, the proxy waits for the sync's response first.
+// begun with the extended protocol. If a command fails, the statement is skipped or finds the
+// transaction aborted, so no statement ever runs with another session's role. If the batch could
+// end that transaction, or is not yet complete, the proxy first waits for the responses to the SET
+// commands.
 //
-// A connection whose sync fails is discarded. A read then moves to another node. On the leader,
-// another connection is tried before the client gets the error.
+// If the settings cannot be applied, the connection is discarded. A read then moves to another
+// node. On the leader, another connection is tried before the client gets the error.
 
 // syncSettings applies the session's settings to its server connection before the batch runs. The
 // SET commands are sent together with the batch if their failure is certain to keep the batch from

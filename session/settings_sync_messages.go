@@ -71,9 +71,9 @@ func (s *session) queueSettingsInReadTxn(commands []string) {
 	s.cycle.syncInClientTxn = true
 }
 
-// revertSettingsSync is called after the client's transaction has failed. If the session's settings
-// were applied in that transaction, the server has undone them, so it restores the proxy's record
-// of the connection's previous settings.
+// revertSettingsSync restores the proxy's record of the connection's previous settings, if the
+// session's settings were applied inside a client transaction that has now failed. The server has
+// rolled those settings back.
 func (s *session) revertSettingsSync() {
 	if s.cycle.syncInClientTxn {
 		s.serverConn.Settings, s.serverConn.Set = nil, s.cycle.previousSettings

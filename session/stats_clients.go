@@ -27,7 +27,7 @@ type Client struct {
 	Waits       time.Duration // how long the current request has been waiting
 
 	File int    // file descriptor of the client's socket
-	TLS  string // see backend.DescribeTLS; "" during the login
+	TLS  string // description of the client's TLS connection, from backend.DescribeTLS; "" during the login
 
 	// Holds reports whether the session holds a server connection. If so, the following fields
 	// describe that connection.
@@ -41,7 +41,8 @@ type Client struct {
 	Held       time.Duration // how long the session has held the connection; 0 for replication
 }
 
-// List returns all connected clients. It waits for every loop, so it must not be called on one.
+// List returns all connected clients. It waits for every event loop, so it must not be called from
+// an event loop.
 func (s *Server) List() []Client {
 	var all []Client
 	for _, ls := range s.loops {

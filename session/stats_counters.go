@@ -26,22 +26,22 @@ type counters struct {
 	IdleTransactionTimeouts atomic.Uint64 `name:"idle_transaction_timeouts_total" help:"Clients disconnected by idle_transaction_timeout."`
 	ClientIdleTimeouts      atomic.Uint64 `name:"client_idle_timeouts_total" help:"Clients disconnected by client_idle_timeout or by their idle_session_timeout."`
 
-	// These fields have no tags, because they reach the metrics through Stat and the public type
-	// admin.Sessions.
+	// The following fields have no struct tags, because their metrics are exported through
+	// Server.Stat and admin.Sessions instead.
 	Clients, Replications            atomic.Uint64 // connections accepted
 	SilentConnections                atomic.Uint64 // connections closed because a follower stopped responding
 	Retries                          atomic.Uint64 // reads retried after their connection was lost
 	ReplayChecks, ReplayChecksFailed atomic.Uint64 // queries for a follower's replay LSN before a read
-	SettingsSyncs                    atomic.Uint64 // connections that were given a session's settings
+	SettingsSyncs                    atomic.Uint64 // times that a session's settings were applied to a connection
 	UnknownOutcomes                  atomic.Uint64 // connections lost during a commit
-	LostWrites, UnknownWriteStatuses atomic.Uint64 // errors LS001 and LS003
+	LostWrites, UnknownWriteStatuses atomic.Uint64 // writes lost in a failover (SQLSTATE LS001), and writes that may have been lost (LS003)
 	TokensImported, TokensRefused    atomic.Uint64
 	Cancels, Panics                  atomic.Uint64
 	Pins                             [route.PinCount]atomic.Uint64 // times a session was pinned, by reason
 	Pinned                           atomic.Int64                  // sessions that are pinned now
 }
 
-// serverStats holds the statistics that are not kept per loop in loopCounts.
+// serverStats holds the statistics that all event loops share.
 type serverStats struct {
 	counters   counters
 	lastMinute atomic.Pointer[[]Traffic] // traffic of the last complete minute

@@ -34,7 +34,8 @@ func (s *Server) logStats(traffic []Traffic, interval time.Duration) {
 		"mean_transaction", mean(t.InTransactions, t.Transactions), "mean_query", mean(t.InQueries, t.Queries), "mean_wait", mean(t.Waited, t.Lent))
 }
 
-// logConnect marks the session as logged in, and logs that if Logging.Connections is set.
+// logConnect marks the session as logged in. It also logs the connection if Logging.Connections is
+// set.
 func (s *session) logConnect() {
 	s.loggedIn = true
 	if !s.srv.options().Logging.Connections {
@@ -112,8 +113,9 @@ func (r *logLimiter) warn(log *slog.Logger, now time.Time, message string, args 
 	log.Warn(message, args...)
 }
 
-// logSummaries logs the repeat count of each message that was last logged at least
-// logSummaryInterval ago. A message without repeats is logged as stopped and forgotten.
+// logSummaries logs how often each message has been repeated, for messages last logged at least
+// logSummaryInterval ago. If a message has not been repeated, it logs that fact and stops tracking
+// the message.
 func (r *logLimiter) logSummaries(log *slog.Logger, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -22,7 +22,7 @@ type loopCounts struct {
 
 	databases map[string]*Traffic   // traffic by database; "" for clients that have not logged in
 	advice    map[adviceKey]*Advice // results of dry runs
-	queries   querystats.Table      // statistics per statement; summed by Server.Queries, not by add
+	queries   querystats.Table      // statistics per statement; only Server.Queries sums this field over the event loops
 }
 
 type nodeCounts struct {
@@ -40,7 +40,7 @@ func (s *session) countStatements(b *batch, why placement.Why) {
 	}
 }
 
-// WaitBounds are the inclusive upper bounds of the buckets of Durations.
+// WaitBounds are the inclusive upper bounds of the buckets of a [Durations] histogram.
 var WaitBounds = [...]time.Duration{
 	100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond,
 	time.Millisecond, 2 * time.Millisecond, 5 * time.Millisecond,
@@ -107,7 +107,8 @@ type NotReads struct {
 	Count  uint64
 }
 
-// nonReadsByReason returns the non-zero counts in c.nonReads.
+// nonReadsByReason returns, for each reason that has occurred, how many statements ran on the
+// leader because they could not be proven to be reads.
 func (c *loopCounts) nonReadsByReason() (list []NotReads) {
 	for reason, count := range c.nonReads {
 		if count > 0 {
@@ -117,8 +118,8 @@ func (c *loopCounts) nonReadsByReason() (list []NotReads) {
 	return list
 }
 
-// sumLoopCounts returns the sum of all loops' counters. It waits for every loop, so it must not be
-// called on one.
+// sumLoopCounts returns the sum of the counters of all event loops. It waits for every event loop,
+// so it must not be called from an event loop.
 func (s *Server) sumLoopCounts() loopCounts {
 	all := loopCounts{nodes: make([]nodeCounts, maxNodes)}
 	for _, ls := range s.loops {

@@ -37,8 +37,8 @@ type trafficState struct {
 
 const statsInterval = time.Minute
 
-// statsLoop computes the traffic of each minute, stores it for Lately, and logs it if enabled. It
-// runs until the server's context ends; Close waits for it.
+// statsLoop computes the traffic statistics of each minute, stores them, and logs them if enabled.
+// It runs until the server's context ends; Close waits for it.
 func (s *Server) statsLoop() {
 	defer s.background.Done()
 	tick := time.NewTicker(statsInterval)
@@ -188,7 +188,7 @@ func (s *session) countQuery() {
 }
 
 // Traffic returns the statistics of each database that has had clients, sorted by name. It waits
-// for every loop, so it must not be called on one.
+// for every event loop, so it must not be called from an event loop.
 func (s *Server) Traffic() []Traffic {
 	all := s.sumLoopCounts()
 	return all.sortedTraffic()

@@ -29,8 +29,8 @@ type Arrivals struct {
 	ddlCounts map[string]uint64            // for each database, the old process's count of DDL changes, as last received
 }
 
-// Inherit prepares the server to receive clients from a process that calls HandOver. The caller
-// must call Done on the result.
+// Inherit prepares the server to receive clients from an old proxy process during a take-over. The
+// caller must call [Arrivals.Done] when the old process serves no more clients.
 func (s *Server) Inherit() *Arrivals {
 	s.predecessorActive.Store(true)
 	return &Arrivals{srv: s, settings: make(map[string]*backend.Settings), ddlCounts: make(map[string]uint64)}
@@ -44,9 +44,9 @@ func (a *Arrivals) Done() {
 }
 
 // Take creates a session from a client's socket and its exported state. If it fails, it closes the
-// socket. Otherwise it returns a function, begin. The session does not read from the client until
-// begin(true) is called, which must happen only after the old process knows that the client was
-// accepted. begin(false) leaves the client to the old process.
+// socket. Otherwise it returns a function that completes the hand-over. Call that function with
+// true to start serving the client, but only after the old process knows that the client was
+// accepted. Call it with false to leave the client to the old process.
 func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) {
 	p, err := decodeSessionState(state)
 	var settings []*backend.Settings
@@ -97,7 +97,7 @@ func (a *Arrivals) adoptClient(ls *loopState, socket int, p *sessionState, setti
 		return nil, err
 	}
 	x := a.srv.newSession(ls, client)
-	x.noHandOver = true // a third process must not get the client while the old process may still keep it
+	x.noHandOver = true // do not hand the client over again until the old process has given it up
 	restored := false
 	defer func() {
 		if !restored {
@@ -111,7 +111,8 @@ func (a *Arrivals) adoptClient(ls *loopState, socket int, p *sessionState, setti
 	return x, nil
 }
 
-// decodeSettings decodes the settings in p. Equal settings are shared between sessions.
+// decodeSettings decodes the settings in a handed-over session's state. Equal settings are shared
+// between sessions.
 func (a *Arrivals) decodeSettings(p *sessionState) ([]*backend.Settings, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -153,7 +154,7 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 		return err
 	}
 	login := backend.Login{User: p.User.raw, Database: p.Database.raw, DBName: p.DBName.raw, Secret: s.srv.auth.RoleSecret(p.User.raw), Triggers: p.Triggers}
-	if p.ClientUser.raw != "" { // the password of a configured ServerUser is valid for this database only
+	if p.ClientUser.raw != "" { // the role is a configured ServerUser, whose password applies to this database only
 		login.Secret = auth.NewSecret(p.User.raw)
 	}
 	login.Secret.LearnCarried(p.Secret)
@@ -227,8 +228,8 @@ func (s *session) restoreToken(p *sessionState) (err error) {
 	return err
 }
 
-// registerRestored is registerSession for a client that keeps its process ID and cancel key from
-// the old process.
+// registerRestored registers a session that the old process has handed over. The session keeps its
+// process ID and cancel key. It fails if another session has that process ID.
 func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -245,13 +246,13 @@ func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 	return nil
 }
 
-// outdatedDDLCount is the DDL count given to restored statements that were prepared before the
-// latest schema change. It never equals a real count.
+// outdatedDDLCount marks a handed-over prepared statement that was prepared before the latest
+// schema change. It never equals a database's real count of schema changes.
 const outdatedDDLCount = math.MaxUint64
 
-// acquireRestored is like acquire, for a statement that the old process has handed over. The
-// statement keeps its recorded result type. If it was prepared before a schema change, or the
-// shared entry has another result type, the session gets a private entry.
+// acquireRestored returns the registry entry for a prepared statement that the old process has
+// handed over. The statement keeps its recorded result type. If it was prepared before a schema
+// change, or the shared entry has another result type, the session gets a private entry.
 func (s *statementRegistry) acquireRestored(p *preparedState, settings *backend.Settings, ddlCount uint64) *statement {
 	body := []byte(p.Body.raw)
 	if p.Name.raw == "" {

@@ -12,9 +12,9 @@ import (
 // time. The old process disconnects them when they are idle, and the new process counts them toward
 // its client limits.
 
-// CloseIdleClients disconnects the clients that cannot be handed over and have been idle outside a
-// transaction for at least idle. It spares pinned sessions, which may be waiting for a notification
-// or holding an advisory lock.
+// CloseIdleClients disconnects the clients that cannot be handed over to the new process and have
+// been idle outside a transaction for at least the given duration. It skips pinned sessions, which
+// may be waiting for a notification or holding an advisory lock.
 func (s *Server) CloseIdleClients(idle time.Duration) {
 	s.sumOverLoops(func(ls *loopState) int {
 		for x := range ls.sessions {
@@ -67,11 +67,12 @@ func (s *Server) RemainingClients() ClientCounts {
 	return c
 }
 
-// RemainingClientsChanged returns a channel that receives a value when RemainingClients may have
-// decreased. It is valid after HandOver.
+// RemainingClientsChanged returns a channel that receives a value when the counts from
+// [Server.RemainingClients] may have decreased. Call it only after [Server.HandOver].
 func (s *Server) RemainingClientsChanged() <-chan struct{} { return s.remainingChanged }
 
-// notifyRemainingChanged signals RemainingClientsChanged. It does not block.
+// notifyRemainingChanged signals, during a take-over, that the number of clients that remain in
+// this process may have changed. It does not block.
 func (s *Server) notifyRemainingChanged() {
 	if s.successor.Load() != nil {
 		select {
@@ -81,20 +82,21 @@ func (s *Server) notifyRemainingChanged() {
 	}
 }
 
-// remainsInTakeOver reports whether more than an open transaction keeps the session in the old
-// process. Other sessions are about to move, and would be counted by both processes.
+// remainsInTakeOver reports whether the session will stay in the old process of a take-over even
+// after its transaction ends. Other sessions are about to be handed over, and must not be counted
+// by both processes.
 func (s *session) remainsInTakeOver() bool {
 	return s.noHandOver || s.dedicatedTask || s.pins != route.PinNone || s.client.TLS() != nil
 }
 
-// SetRemainingClients records the old process's RemainingClients, which then count toward the
-// client limits of this process. The caller must not modify c afterwards.
+// SetRemainingClients records how many clients remain in the old process. They count toward the
+// client limits of this process. The caller must not modify the maps in c afterwards.
 func (a *Arrivals) SetRemainingClients(c ClientCounts) {
 	a.srv.predecessorClients.Store(&c)
 	a.srv.notifyRemainingChanged()
 }
 
-// clientsOfPredecessor returns the counts that the old process reported last.
+// clientsOfPredecessor returns the client counts that the old process of a take-over last reported.
 func (s *Server) clientsOfPredecessor() ClientCounts {
 	if c := s.predecessorClients.Load(); c != nil {
 		return *c

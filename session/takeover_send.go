@@ -23,16 +23,16 @@ type Successor func(socket int, state []byte) bool
 // limit keeps the queue short for busy clients, whose requests wait during their hand-over.
 const maxConcurrentHandOvers = 32
 
-// quietHandOverInterval is the interval at which idle sessions are examined while no hand-over is
-// in progress. A busy session hands itself over at the end of its transaction.
+// quietHandOverInterval is how often a take-over looks for idle sessions to hand over while no
+// hand-over is in progress. A busy session hands itself over at the end of its transaction.
 const quietHandOverInterval = 200 * time.Millisecond
 
 // takeOverState holds the server's state during a take-over.
 type takeOverState struct {
-	successor          atomic.Pointer[Successor]    // set by HandOver; nil before
-	remainingChanged   chan struct{}                // see RemainingClientsChanged; created before successor is set
+	successor          atomic.Pointer[Successor]    // passes clients to the new process; nil until a take-over begins
+	remainingChanged   chan struct{}                // signals that fewer clients may remain in this process; created before the successor field is set
 	predecessorActive  atomic.Bool                  // the process that this one took over from is still serving clients
-	predecessorClients atomic.Pointer[ClientCounts] // the clients that remain in that process; nil if none were reported
+	predecessorClients atomic.Pointer[ClientCounts] // counts of the clients that remain in the old process; nil if it has reported none
 
 	// successorRejectsInput is set when the new process has refused a session that had unprocessed
 	// client input. From then on, a session is offered only when it has no such input.
@@ -116,7 +116,7 @@ func (s *session) handOver() error {
 	switch {
 	case s.clientIn.Len() > 0:
 		s.srv.successorRejectsInput.Store(true)
-	case s.proxied: // an older version refuses the address, which is only displayed after the login
+	case s.proxied: // an older version may have refused the PROXY protocol address; retry without it, since it is now only for display
 		s.proxied = false
 	default:
 		s.noHandOver = true
@@ -133,8 +133,8 @@ func (s *session) reattachClient() error {
 	return nil
 }
 
-// exportTokenTimeout is how long a hand-over waits for the session's token to be completed. After a
-// timeout, the hand-over is tried again between later transactions.
+// exportTokenTimeout is how long a hand-over waits to learn the LSNs of the session's latest reads
+// and writes. After a timeout, the hand-over is tried again between later transactions.
 const exportTokenTimeout = time.Second
 
 // exportState returns the session's encoded state for the new process. That process learns of the

@@ -38,27 +38,31 @@ type sessionState struct {
 	// the user name that the client sent, if the configuration replaces it with User
 	ClientUser byteString `json:"client_user,omitzero"`
 
-	// A process that does not know ReadOnlyEndpoint refuses the client, and so never lets it write.
+	// ReadOnlyEndpoint is true if the client connected to the read-only listener. An older version
+	// that does not know this field refuses the client, and so never lets the client write.
 	ReadOnlyEndpoint bool           `json:"read_only_endpoint,omitempty"`
 	ProxiedAddr      netip.AddrPort `json:"proxied_addr,omitzero"` // the client's address, if a load balancer conveyed it
 
-	Variables []startupParam `json:"variables,omitempty"` // proxy variables from the client's startup packet
+	Variables []startupParam `json:"variables,omitempty"` // lsnproxy.* settings from the client's startup packet
 
-	// The token state, as in memory.ExportedState: Told is the last reported token, and Owed means
-	// that a report is due.
+	// These fields hold the session's token state. Token is the current token, Told is the token
+	// last reported to the client, and Lost is the position of a lost write. Owed is true if the
+	// token must be reported again.
 	Token string `json:"token,omitempty"`
 	Told  string `json:"told,omitempty"`
 	Lost  string `json:"lost,omitempty"`
 	Owed  bool   `json:"owed,omitempty"`
 
-	Definitions uint64 `json:"definitions,omitempty"` // the sending process's DDL count for the database
+	Definitions uint64 `json:"definitions,omitempty"` // number of schema changes that the sending process has seen in the database
 
-	Settings   []json.RawMessage         `json:"settings"` // settingsState values: the session's first, then those of its prepared statements
+	// Settings holds encoded settingsState values. The first is the session's own; the others
+	// belong to its prepared statements.
+	Settings   []json.RawMessage         `json:"settings"`
 	Informed   map[byteString]byteString `json:"informed,omitempty"`
 	Statements []preparedState           `json:"statements,omitempty"`
 
-	// Input is what was read from the client and has not been processed. It begins at a message
-	// boundary and may end anywhere.
+	// Input holds the bytes that were read from the client but not yet processed. It begins at a
+	// message boundary and may end anywhere.
 	Input []byte `json:"input,omitempty"`
 
 	// Unread is the field in which the first release of lsnproxy sends the client's unprocessed
@@ -70,7 +74,7 @@ type sessionState struct {
 
 const stateVersion = 1
 
-// startupParam is the JSON form of a startup parameter or proxy variable.
+// startupParam is the JSON form of a startup parameter, including the lsnproxy.* parameters.
 type startupParam struct {
 	Name  byteString `json:"name"`
 	Value byteString `json:"value"`
@@ -170,7 +174,7 @@ func newSessionState(s *session) *sessionState {
 			return i
 		}
 		seen = append(seen, settings)
-		w, _ := json.Marshal(settingsState{toByteStringMap(settings.Begun), toByteStringMap(settings.Others), toByteStringMap(settings.Brought), toByteStringMap(settings.Values)}) // this type always marshals
+		w, _ := json.Marshal(settingsState{toByteStringMap(settings.Begun), toByteStringMap(settings.Others), toByteStringMap(settings.Brought), toByteStringMap(settings.Values)}) // marshalling this type cannot fail
 		state.Settings = append(state.Settings, w)
 		return len(seen) - 1
 	}

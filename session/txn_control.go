@@ -7,9 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The proxy responds to the transaction commands of an optimistic transaction itself, but only to
-// messages that a server would certainly accept. Anything else goes to a server, which reports any
-// error.
+// While a client's transaction has not begun on any server (an optimistic transaction), the proxy
+// responds to its transaction commands itself. It does so only for messages that a server would
+// certainly accept. Anything else goes to a server, which reports any error.
 
 // parseTxnControl returns the current batch's BEGIN, COMMIT or ROLLBACK, if the proxy can respond
 // to it without a server.
@@ -97,8 +97,9 @@ func (s *session) endsWithBegin(b *batch) bool {
 	return b.leadingBegin
 }
 
-// respondToTxnControl generates the response to a transaction command without a server, and sets
-// the session's transaction status. isPlainCommand must have accepted the batch.
+// respondToTxnControl responds to a BEGIN, COMMIT, ROLLBACK or savepoint command without a server,
+// and sets the session's transaction status. The caller must have checked the batch with
+// isPlainCommand.
 func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 	c := &s.cycle
 	if status == wire.Idle {

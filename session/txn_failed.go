@@ -7,8 +7,9 @@ import (
 
 // In a failed transaction the proxy cannot prepare statements, discard state or move to another
 // server. But a batch may begin with ROLLBACK, COMMIT or ROLLBACK TO SAVEPOINT and continue with
-// statements that need such setup. The proxy then rolls back itself, does the setup, and makes the
-// transaction fail again, so that the batch finds the transaction status that the client expects.
+// statements that need such setup. The proxy then sends its own rollback, does the setup, and makes
+// the transaction fail again, so that the batch finds the transaction status that the client
+// expects.
 
 // leadingCommitOrRollback returns the batch's first statement if it is a COMMIT, ROLLBACK or savepoint
 // command that the server will run. Otherwise text is nil.
@@ -153,7 +154,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	switch {
 	case err != nil || text == nil:
 		return err
-	case class.Reason != route.ReasonSavepoint: // a failed transaction has lost its characteristics (AbortTransaction in access/transam/xact.c)
+	case class.Reason != route.ReasonSavepoint: // a failed transaction has lost its isolation level and access mode (AbortTransaction in access/transam/xact.c)
 		s.rollBackFailedFollowerTxn()
 		return nil
 	}

@@ -16,7 +16,8 @@ import (
 // configuration with a similar delay.
 const isolationTTL = 100 * time.Millisecond
 
-// maxIsolationDefaults bounds the cache. It is emptied when it is full.
+// maxIsolationDefaults is the maximum number of cached default isolation levels. The cache is
+// emptied when it is full.
 const maxIsolationDefaults = 10_000
 
 // isolationCache caches the default isolation level per database and login. It is safe for

@@ -15,15 +15,16 @@ import (
 // At READ COMMITTED every statement takes a new snapshot, so nothing ties a transaction to a server
 // while it has only read. An optimistic transaction (placement.Policy.Optimistic) therefore holds
 // no connection. The proxy responds to BEGIN, savepoint commands, COMMIT and ROLLBACK itself
-// (txn_control.go) and records them in the transcript. Each read is routed separately and runs
-// outside a transaction block. The first statement that needs the transaction begins it on a
-// server, by running the transcript.
+// (txn_control.go), and records BEGIN and the savepoint commands. Each read is routed separately
+// and runs outside a transaction block. At the first statement that needs a real transaction, the
+// proxy runs the recorded commands on a server.
 //
 // A transaction's writes may depend on its reads. So unless it is READ ONLY, each of its reads must
-// see every earlier commit, whatever the session's level. Otherwise updates would be lost.
+// see every earlier commit, whatever the session's consistency level. Otherwise updates would be
+// lost.
 //
-// While such a read runs, s.txnStatus is the server's status, idle. The client gets the status from
-// clientTxnStatus.
+// While such a read runs, s.txnStatus holds the server's status, which is idle. The client is still
+// told that it is in a transaction.
 
 // errNeedsTransaction reports that a server rejected a read that the proxy ran outside the client's
 // transaction, perhaps because the statement writes.
@@ -39,10 +40,11 @@ func (s *session) mayDeferBegin(class *route.Class) bool {
 // proxy does not begin on a server as long as it only reads. It ignores dry-run mode.
 func (s *session) wouldBeOptimistic(b *batch) bool {
 	return s.mayDeferBegin(&b.class) && s.policy.Optimistic && s.policy.Level != placement.LevelLeader &&
-		(b.class.Kind == route.Begin || s.policy.Remembers()) // otherwise a later read could see older data on another follower
+		(b.class.Kind == route.Begin || s.policy.Remembers()) // READ ONLY needs a level with monotonic reads, or a later read could see older data on another follower
 }
 
-// deferBegin responds to a BEGIN that needs no server yet, and reports whether it did.
+// deferBegin responds to a BEGIN without a server, if the transaction can begin on a server later.
+// It returns true if it has responded.
 func (s *session) deferBegin(b *batch) (bool, error) {
 	optimistic := !s.policy.Advise && s.wouldBeOptimistic(b)
 	if !optimistic && !b.leadingBegin {
@@ -109,7 +111,8 @@ func (s *session) applyTxnControl(b *batch) (tag string, status byte, ok bool) {
 	return tag, wire.InTx, tag != ""
 }
 
-// mayReadOutsideTxn reports whether a batch has the same result outside the transaction.
+// mayReadOutsideTxn reports whether the batch is a read that would give the same result if it ran
+// outside the client's transaction.
 func (s *session) mayReadOutsideTxn(b *batch) bool {
 	class := &b.class
 	if strings.Contains(s.searchPath, "pg_temp") { // current_schema() may create the temporary schema

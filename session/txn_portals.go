@@ -129,9 +129,9 @@ func (tr *transcript) recordPortals(s *session) {
 }
 
 // restorablePortals returns the names of the portals that can be recreated on another server, each
-// quoted and preceded by a comma. The result lost is true if the unnamed portal is unfinished and
-// the next batch may still use it. The argument replaced is true if the next batch replaces the
-// unnamed portal.
+// quoted and preceded by a comma. The second result is true if a move would lose an unfinished
+// unnamed portal that the next batch may still use. The argument says whether the next batch
+// replaces the unnamed portal.
 func (tr *transcript) restorablePortals(replaced bool) (names string, lost bool) {
 	for _, p := range tr.portals {
 		switch {

@@ -15,16 +15,16 @@ import (
 // A transaction that begins READ ONLY runs on a follower. Some statements that it may contain fail
 // there, behave differently, or create state that must be on the leader: LISTEN, SET TRANSACTION
 // READ WRITE, advisory locks and unknown functions. For such a statement the transaction moves: the
-// proxy recreates it on the leader by running its transcript. Earlier reads need not be repeated,
-// because at READ COMMITTED each statement has its own snapshot, and the proxy waits until the
-// leader shows everything that the follower showed. The snapshot of a REPEATABLE READ transaction
-// or of an open cursor cannot be transferred, so such a transaction cannot move once it has read.
-// After a move, now() returns a different value.
+// proxy recreates it on the leader by running the statements that it has recorded. Earlier reads
+// need not be repeated, because at READ COMMITTED each statement has its own snapshot, and the
+// proxy waits until the leader shows everything that the follower showed. The snapshot of a
+// REPEATABLE READ transaction or of an open cursor cannot be transferred, so such a transaction
+// cannot move once it has read. After a move, now() returns a different value.
 //
-// A transaction also moves if a new token or level requires newer data, and the follower does not
-// catch up in time (catchUpOrMoveTxn). On a follower, the messages up to a Flush form a separate
-// batch. The proxy ends it with a Sync, which has no effect inside a transaction block, so the
-// later messages can still move to the leader.
+// A transaction also moves if a new token or consistency level requires newer data, and the
+// follower does not catch up in time. On a follower, the messages up to a Flush form a separate
+// batch. The proxy ends that batch with a Sync, which has no effect inside a transaction block, so
+// the later messages can still move to the leader.
 
 // txnState is the state of the session's current transaction.
 type txnState struct {
@@ -42,7 +42,7 @@ type txnState struct {
 // transcript records the statements needed to recreate a transaction on another server. It is kept
 // for a transaction that runs on a follower or has not begun on any server yet.
 type transcript struct {
-	entries    []transcriptEntry // in order; the first is the BEGIN
+	entries    []transcriptEntry // the recorded statements in order; the first is the BEGIN
 	incomplete bool              // a statement could not be recorded, so the transaction cannot be recreated on the leader
 	portals    []*portal
 
@@ -54,8 +54,8 @@ type transcript struct {
 	// The following fields are used only while the transaction has not begun on any server.
 	readOnly        bool              // the transaction was begun READ ONLY
 	needsServer     bool              // the next statement must begin the transaction on a server
-	savepoints      []string          // oldest first
-	readsPolicy     *placement.Policy // cached result of policyForReads
+	savepoints      []string          // names of the open savepoints, oldest first
+	readsPolicy     *placement.Policy // cached policy for the reads of a transaction that may write
 	readsPolicyBase *placement.Policy // the policy that readsPolicy was derived from
 }
 
@@ -83,8 +83,9 @@ const readPlaceholder = "SELECT 1"
 // transaction on another server.
 const maxTranscriptEntries = 100
 
-// eventualPolicy is the recorded policy of a transaction begun by AND CHAIN. No follower was chosen
-// for that transaction, so any stricter level is checked again.
+// eventualPolicy is the weakest read policy. It is recorded for a transaction begun by AND CHAIN,
+// which inherits its follower unchecked, so that any stricter consistency level triggers a check of
+// that follower.
 var eventualPolicy = &placement.Policy{Level: placement.LevelEventual}
 
 // recordTxnStatement records a successful batch of a transaction on a follower, so that the
@@ -109,7 +110,8 @@ func (tr *transcript) recordBatch(s *session, text string) {
 	tr.recordPortals(s)
 }
 
-// hasRoom reports whether a batch with this text can be recorded.
+// hasRoom reports whether a batch with this SQL text can be recorded: the list of statements must
+// not be nearly full, and the text must contain no "$", which may be a parameter.
 func (tr *transcript) hasRoom(text string) bool {
 	const entriesPerBatch = 3
 	return len(tr.entries)+entriesPerBatch <= maxTranscriptEntries && !strings.Contains(text, "$")
@@ -126,7 +128,7 @@ func (tr *transcript) addEntry(e transcriptEntry) {
 	}
 }
 
-// countReads returns the number of readPlaceholder entries.
+// countReads returns the number of recorded entries that stand for reads.
 func (tr *transcript) countReads() (n int) {
 	for i := range tr.entries {
 		if tr.entries[i].text == readPlaceholder {
@@ -198,7 +200,8 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 // level has become stricter, since the follower was chosen.
 func (s *session) needsFresherData(class *route.Class) bool {
 	tr := &s.transcript
-	// The usual case; tr.policy is nil if the server began the transaction implicitly.
+	// Usually neither the policy nor the token has changed. The recorded policy (tr.policy) is nil
+	// if the server began the transaction implicitly.
 	if s.policy == tr.policy && !tr.tokenAdvanced || s.txnStatus != wire.InTx || tr.policy == nil {
 		return false
 	}
@@ -249,8 +252,8 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 // otherwise moves to the leader. If neither is possible, the result is errSnapshotOnFollower.
 func (s *session) catchUpOrMoveTxn(b *batch) error {
 	tr, conn := &s.transcript, s.serverConn
-	// As in verifyReplayLSN: if the token does not yet cover activity on this node from before the
-	// connection was opened, bring the token up to date first.
+	// The follower may have restarted between the session's last read there and the opening of this
+	// connection. In that case, first advance the token to cover that read.
 	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.advanceTokenOverPendingAccess(time.Now().Add(s.policy.Budget()))
 	r, err := s.chooseNodeForRead(^(1 << uint(conn.Node)), false)
 	if err != nil || r.why == placement.WhyStale {
@@ -327,7 +330,7 @@ func canStayOnFollower(class *route.Class) bool {
 	switch class.Reason {
 	case route.ReasonSavepoint, route.ReasonCursor, route.ReasonSessionState: // ReasonSessionState here means transaction-local settings
 		return true
-	case route.ReasonRowLocking: // the leader also rejects it in a READ ONLY transaction (ExecCheckXactReadOnly in executor/execMain.c)
+	case route.ReasonRowLocking: // the leader also rejects row locks in a READ ONLY transaction (ExecCheckXactReadOnly in executor/execMain.c)
 		return true
 	case route.ReasonSetting:
 		return !slices.Contains(objectNameSettings, class.Name)
@@ -496,8 +499,8 @@ func (s *session) rerunRecordedTxn(b *batch) (err error) {
 	for _, e := range tr.entries {
 		switch p := e.portal; {
 		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder):
-			// A completed portal is recreated, unless it is a read's unnamed portal and the batch
-			// replaces it.
+			// Recreate a portal that ran to completion. The exception is the unnamed portal of a
+			// read, if the current batch replaces that portal anyway.
 			err = s.rerunPortalEntry(e)
 		case e.text != "" && !(e.text == readPlaceholder && snapshot):
 			s.txnStatus, err = s.queryTxnStatus(func() { s.queueQuery(e.text) })

@@ -7,8 +7,8 @@ import (
 )
 
 // errUnreplicatedRead rejects a read of a sequence or an unlogged table in a transaction that
-// cannot move to the leader. A follower shows a sequence up to 32 values ahead, and cannot read an
-// unlogged table.
+// cannot move to the leader. On a follower, a sequence may appear up to 32 values ahead of the
+// leader's value, and an unlogged table cannot be read.
 
 var errUnreplicatedRead = &wire.Error{
 	Code: sqlstate.FeatureNotSupported, Message: "cannot read a sequence or an unlogged table, or run dynamic SQL, in a transaction that must stay on a follower",

@@ -16,9 +16,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Servers treat the proxy's variables as custom settings. So a server handles their SET, RESET and
-// SHOW in any protocol, format and transaction state, and a rollback undoes a SET. For SHOW, the
-// proxy sets the value on the connection just before the statement and resets it afterwards.
+// Servers treat the proxy's variables (lsnproxy.*) as custom settings. So a server handles their
+// SET, RESET and SHOW in any protocol, format and transaction state, and a rollback undoes a SET.
+// For SHOW, the proxy sets the value on the connection just before the statement and resets it
+// afterwards.
 
 // showableVariables lists the proxy variables that SHOW accepts.
 var showableVariables = append([]string{"token", "node", "pinned", "route"}, variable.Names...)
@@ -94,7 +95,7 @@ func (s *session) updateTokenBeforeShow(b *batch) error {
 	return &wire.Error{Code: sqlstate.CannotConnectNow, Message: "could not determine the WAL position of the last write", Detail: "No leader is available.", Hint: "Try again in a moment."}
 }
 
-// variablesSetBy returns the assignments to proxy variables that statements of this class make.
+// variablesSetBy returns the assignments to lsnproxy.* settings in the classified statement.
 func variablesSetBy(class *route.Class) (all []variable.Assignment) {
 	for set := range strings.SplitSeq(class.Owns[1:], "\x00") {
 		name, value, _ := strings.Cut(set, "=")
@@ -103,9 +104,9 @@ func variablesSetBy(class *route.Class) (all []variable.Assignment) {
 	return all
 }
 
-// setVariables applies assignments of proxy variables to the current batch's policy. An assigned
-// token stays in effect even if the transaction rolls back, because requiring a later WAL position
-// is always safe.
+// setVariables applies assignments of lsnproxy.* settings to the current batch's read policy. An
+// assigned token stays in effect even if the transaction rolls back, because requiring a later WAL
+// position is always safe.
 func (s *session) setVariables(all []variable.Assignment) error {
 	p := *s.policy
 	for _, v := range all {
@@ -137,13 +138,14 @@ func (s *session) setVariables(all []variable.Assignment) error {
 	return nil
 }
 
-// errNoStalenessBound rejects level bounded when no staleness limit is set.
+// errNoStalenessBound rejects the consistency level "bounded" when no staleness limit is set.
 var errNoStalenessBound = &wire.Error{
 	Code: sqlstate.InvalidParameterValue, Message: "lsnproxy.consistency cannot be \"bounded\" without a staleness limit",
 	Hint: "Set lsnproxy.staleness first, to a time such as 500ms or a size such as 16MB.",
 }
 
-// txnPolicyScope holds the policy that results from variables set in the current transaction.
+// txnPolicyScope holds the read policy that results from lsnproxy.* settings changed in the current
+// transaction.
 type txnPolicyScope struct {
 	policy    *placement.Policy // nil if the transaction has set no variable
 	strictest *placement.Policy // the strictest policy that the transaction has had
@@ -224,7 +226,7 @@ func (s *session) importToken(text string) error {
 	v := s.srv.board.View()
 	if !anyNodeHasToken(v, t) {
 		leader, ok := s.awaitLeaderPosition(topology.Now(), time.Now().Add(s.srv.options().LeaderWait))
-		if s.srv.isFormerSystem(t.System) { // the leader has the old cluster's writes, at unknown positions
+		if s.srv.isFormerSystem(t.System) { // token from the cluster before a cutover: the new leader has its writes, so use the leader's position
 			t = s.srv.board.View().Token(leader)
 		}
 		switch v = s.srv.board.View(); {
@@ -309,8 +311,8 @@ func (s *session) routeDetails() string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// levelText returns the consistency level of a read. For level auto it adds how the required
-// position was found.
+// levelText returns the name of the read's consistency level. For the level "auto" it adds how the
+// required WAL position was found.
 func (r *routeDecision) levelText() string {
 	switch {
 	case r.level != placement.LevelAuto || r.requiredPos.IsZero() || r.why == placement.WhyTablesChanged:
@@ -359,7 +361,8 @@ func (s *session) applyStartupVariables(params []wire.Param) (tokens []variable.
 	return tokens, err
 }
 
-// addHint records a statement's hint in the batch. h is nil if the statement has none.
+// addHint records a statement's routing hint (an lsnproxy comment in the SQL) in the batch. The
+// argument is nil if the statement has no hint.
 func (b *batch) addHint(h *variable.Hint) {
 	switch {
 	case h == nil:

@@ -57,7 +57,7 @@ func (p *preparedStatements) executesExplainPortal(msg []byte) bool {
 // writeExplainRows adds the result rows of an EXPLAIN (LSNPROXY) to the output, before its
 // CommandComplete.
 func (s *session) writeExplainRows() {
-	for line := range strings.SplitSeq(s.routeDetails(), "\n") { // type text is encoded the same in text and binary format
+	for line := range strings.SplitSeq(s.routeDetails(), "\n") { // values of type text have the same encoding in text and binary format
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, line) })
 	}
 }

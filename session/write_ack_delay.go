@@ -11,22 +11,22 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// At level service, every acknowledged commit makes all readers wait until a follower has replayed
-// it. It is cheaper for the writer to wait instead. So while other sessions read at that level, a
-// commit is acknowledged only when a follower has replayed it. If that takes too long, the commit
-// is acknowledged anyway and the readers wait.
+// At consistency level service, every acknowledged commit makes all readers wait until a follower
+// has replayed it. It is cheaper for the writer to wait instead. So while other sessions read at
+// that level, a commit is acknowledged only when a follower has replayed it. If that takes too
+// long, the commit is acknowledged anyway and the readers wait.
 
-// defaultCommitAckDelay is the longest delay of a commit's acknowledgement, unless Options.Escort
-// is set.
+// defaultCommitAckDelay is the default limit on how long a commit's acknowledgement waits for a
+// follower to replay the commit. The configuration can override it (Options.Escort).
 const defaultCommitAckDelay = 10 * time.Millisecond
 
 // commitDelayState decides whether commit acknowledgements are delayed. It is safe for concurrent
 // use. Readers update it at most once per readStampInterval, to limit contention.
 type commitDelayState struct {
-	lastReadAt    atomic.Int64 // instant of the last read at level service
+	lastReadAt    atomic.Int64 // time of the last read at consistency level service
 	lastTimeoutAt atomic.Int64 // instant at which a wait for a follower last timed out
-	// for how long after the last timeout commits are acknowledged without delay; 0 after a
-	// successful wait
+	// backoff is how long the proxy stops delaying commit acknowledgements after a wait for a
+	// follower has timed out. A successful wait resets it to 0.
 	backoff atomic.Int64
 }
 
@@ -61,8 +61,8 @@ func (r *commitDelayState) recordResult(inTime bool, start, now topology.Instant
 	}
 }
 
-// delayCommitAck waits briefly for a follower to replay a commit that is about to be acknowledged,
-// if sessions are reading at level service.
+// delayCommitAck waits briefly for a follower to replay a commit that is about to be acknowledged.
+// It waits only if sessions have recently read at consistency level service.
 func (s *session) delayCommitAck(written lsn.Position) {
 	start := topology.Now()
 	if !s.srv.commitDelay.shouldDelay(start) {

@@ -8,15 +8,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// At level auto, a proxy that sees no other proxy on the leader does not query the leader before a
-// read. So a proxy must not acknowledge a commit while another proxy may still believe that it is
-// the only one. That is the case briefly after this proxy starts or loses its monitor connection.
-// One topology.Lease after the commit, the other proxy's own samples of the leader cover it in any
-// case.
+// At consistency level auto, a proxy that sees no other proxy on the leader does not query the
+// leader before a read. So a proxy must not acknowledge a commit while another proxy may still
+// believe that it is the only one. That is the case briefly after this proxy starts or loses its
+// monitor connection. The delay lasts at most topology.Lease, because by then the other proxy's own
+// health checks of the leader have seen the commit.
 
-// deferAckUntilPeersKnowProxy is called before the client learns of a commit. Another proxy that has not
-// noticed this one yet could miss the commit. In that case, deferAckUntilPeersKnowProxy sets the time
-// until which awaitPeersKnowProxy delays the acknowledgement.
+// deferAckUntilPeersKnowProxy schedules a delay of a commit's acknowledgement if other proxies may
+// not have noticed this proxy yet, because their reads could then miss the commit. It must be
+// called before the client learns of the commit. It does not wait; awaitPeersKnowProxy does.
 func (s *session) deferAckUntilPeersKnowProxy() {
 	if now := topology.Now(); !s.srv.board.View().Announced(now) && !s.srv.skipsAnnouncement.Load() {
 		s.ackAfter = now + topology.Instant(topology.Lease)

@@ -9,11 +9,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Most commits leave the session idle, and updateToken asks for their LSN on the same connection.
-// The others show only in what the server reports: the command tag of COMMIT AND CHAIN, of
-// "COMMIT; BEGIN" or of a COMMIT before a Flush, and a notification. They are recorded before the
-// client receives that message. Their LSN comes from the monitor's next sample of the leader,
-// because a query in the next transaction would take that transaction's snapshot.
+// Most commits leave the session idle, and the proxy then queries their LSN on the same connection.
+// Other commits can be detected only from the server's messages: a notification, or the command tag
+// of COMMIT AND CHAIN, of "COMMIT; BEGIN" or of a COMMIT before a Flush. These commits are recorded
+// before the client receives that message. Their LSN comes from the next health check of the
+// leader, because a query in the next transaction would take that transaction's snapshot.
 
 // blockState says whether the command tags of the current request have shown a transaction block to
 // begin or to end.
@@ -53,7 +53,8 @@ func mayHaveCommitted(tag []byte, block blockState, status byte) (bool, blockSta
 	return block == blockEnded || block == blockUnchanged && status == wire.Idle, block
 }
 
-// recordCommandTag examines a CommandComplete message that is about to be passed to the client.
+// recordCommandTag notes whether a CommandComplete message, which is about to be forwarded to the
+// client, indicates that a transaction may have committed.
 func (s *session) recordCommandTag(msg []byte) {
 	c := &s.cycle
 	tag, _, _ := wire.CString(wire.Body(msg))
@@ -64,7 +65,8 @@ func (s *session) recordCommandTag(msg []byte) {
 	}
 }
 
-// recordReportedCommit records a commit that the client is about to learn of, and its DDL.
+// recordReportedCommit records a commit that a command tag has indicated, before the client learns
+// of it. If the transaction may have run DDL, it also invalidates the cached catalog.
 func (s *session) recordReportedCommit() {
 	if s.cycle.commit != commitReported || s.serverConn == nil {
 		return

@@ -10,16 +10,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Each View has an epoch: that of the decree (the leader record) or, if the proxies do not manage
-// failover, a count of the leaders seen. A session records the epoch in which it acquired its
-// leader connection. It checks that epoch before each batch that it sends and each response that it
-// receives (mayContinueOnLeader). So a proxy that was suspended never reports a former leader's
-// response as a success.
+// The epoch is a number that increases when the leader changes. It comes from the proxies' shared
+// leader record (the decree) or, if the proxies do not manage failover, counts the leaders seen. A
+// session records the epoch in which it acquired its leader connection. It checks that epoch before
+// each batch that it sends and each response that it receives. So a proxy that was suspended never
+// reports a former leader's response as a success.
 //
-// fenceLoop closes the connections that sessions hold to a former leader: idle ones at once, and
-// all of them when the write lease expires or the server is down. Until then, transactions may
-// finish. Sessions that are waiting for a connection are woken. When no connection is left,
-// fenceLoop acknowledges the decree, which the coordinator is waiting for.
+// A background goroutine (fenceLoop) closes the connections that sessions hold to a former leader:
+// idle ones at once, and all of them when the write lease expires or the server is down. Until
+// then, transactions may finish. Sessions that are waiting for a connection are woken. When no
+// connection is left, the goroutine acknowledges the new leader record to the coordinator.
 
 // Mandate is the write lease: this proxy's permission to write, in a cluster of proxies. Its
 // methods must be safe for concurrent use and must not block.
@@ -37,7 +37,8 @@ type Mandate interface {
 // the leader changed or the write lease ended.
 var errLeaderChanged = clienterr.ErrLeaderChanged
 
-// leaderChangedError is sent to a client whose server connection was closed with errLeaderChanged.
+// leaderChangedError is sent to a client whose server connection the proxy closed because the
+// leader changed or the write lease ended.
 var leaderChangedError = wire.Error{
 	Code: sqlstate.ConnectionFailure, Message: "the leader changed or the proxy's write lease expired",
 	Hint: "Retry the transaction.",
@@ -68,10 +69,10 @@ func (s *session) mayContinueOnLeader() bool {
 	return s.epoch == s.srv.board.View().Epoch
 }
 
-// leasePollInterval is how often fenceLoop checks whether the write lease has expired.
+// leasePollInterval is how often the proxy checks whether the write lease has expired.
 const leasePollInterval = 20 * time.Millisecond
 
-// fencePollInterval is how often fenceLoop checks whether the transactions on a former leader have
+// fencePollInterval is how often the proxy checks whether the transactions on a former leader have
 // ended.
 const fencePollInterval = 2 * time.Millisecond
 
@@ -162,7 +163,9 @@ func (s *Server) closeFencedConns(epoch uint64) int {
 	return remaining
 }
 
-// closeFencedConns implements Server.closeFencedConns for the sessions of one event loop.
+// closeFencedConns closes the leader connections that this event loop's sessions hold from an
+// earlier epoch or without a write lease. It returns how many such connections the sessions still
+// hold.
 func (ls *loopState) closeFencedConns(epoch uint64) int {
 	remaining := 0
 	for x := range ls.sessions {

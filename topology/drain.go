@@ -8,7 +8,7 @@ type DrainCause uint8
 // The reasons for draining a follower.
 const (
 	DrainedByOperator DrainCause = 1 << iota
-	DrainedByPatroni             // the member has the tag noloadbalance
+	DrainedByPatroni             // the node has the tag noloadbalance in Patroni
 )
 
 // String describes the causes in the set, or returns "" if the set is empty.

@@ -33,9 +33,9 @@ func (here *Snapshot) Passed(xmax uint64) bool {
 	return here.Xmax >= xmax && !slices.ContainsFunc(here.Running, func(xid uint64) bool { return xid < xmax })
 }
 
-// Behind returns the transactions below the given xmax that have not ended in this snapshot: those
-// in its Running list, and all from its own Xmax on. It stops adding the latter once the result is
-// longer than the given limit.
+// Behind returns the transaction IDs below the argument xmax that have not ended in this snapshot.
+// These are the running transactions, and all IDs from the snapshot's own Xmax upward. It stops
+// adding IDs of the second kind once the result is longer than the given limit.
 func (here *Snapshot) Behind(xmax uint64, most int) []uint64 {
 	var xids []uint64
 	for _, xid := range here.Running {

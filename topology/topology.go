@@ -35,7 +35,8 @@ func (i Instant) NextTick(period time.Duration) Instant {
 	return i - i%Instant(period) + Instant(period)
 }
 
-// UntilTick returns the time from now to the NextTick.
+// UntilTick returns the time from now until the monotonic clock reaches the next multiple of
+// period.
 func UntilTick(period time.Duration) time.Duration {
 	now := Now()
 	return now.NextTick(period).Since(now)
@@ -73,7 +74,7 @@ const (
 	// claims to be the leader, but is contradicted by a newer timeline, another such node, or the
 	// proxies' leader record
 	Superseded
-	Diverged // its timeline or LSN is not on the leader's timeline history
+	Diverged // the node's timeline or LSN is not on the leader's timeline history
 	Lagging  // exceeds a lag limit, has paused replay, or has only just caught up
 	Usable
 	Rejecting // responds, but rejects new connections because it is starting or shutting down
@@ -103,8 +104,8 @@ type Node struct {
 	// the node must report.
 	Port int
 
-	// Position is the replay position of a follower, or the normalized insert position of a leader,
-	// at the last sample.
+	// Position is the timeline and LSN at the last health check: the replay LSN of a follower, or
+	// the insert LSN of a leader, adjusted by lsn.Normalize.
 	Position lsn.Position
 	// Sampled is the instant just before the last sample was requested. Position covers all WAL
 	// that the node had applied by then.
@@ -122,9 +123,9 @@ type Node struct {
 	// LSN (never less than its replay LSN).
 	Received lsn.LSN
 
-	// Commits is set for a leader. It is an LSN that covers every commit that was visible on the
-	// leader or any follower at the instant in Sampled. Unlike Position, it may exclude later WAL
-	// of open transactions.
+	// Commits is set only for a leader. It is an LSN that covers every commit that was visible on
+	// the leader or any follower when the last health check began. Unlike the insert LSN, it may
+	// exclude later WAL of open transactions.
 	Commits lsn.LSN
 
 	// LagBytes and Lag are how far a Usable or Lagging follower was behind the leader's flush LSN
@@ -136,12 +137,13 @@ type Node struct {
 	// it. It only guides the decision whether to wait, and guarantees nothing. It is 0 until
 	// measured.
 	ReplayDelay time.Duration
-	// Fresh is set for a Usable or Lagging follower. The follower has replayed all WAL that the
-	// leader had flushed by this instant. It is 0 if unknown.
+	// Fresh is a time by which the follower is up to date: it has replayed all WAL that the leader
+	// had flushed by then. It is set only in the states Usable and Lagging, and is 0 if unknown.
 	Fresh Instant
 
-	// Shown is set for a follower. Every commit that was visible on the follower by this instant is
-	// also visible on the leader. LSNs cannot establish this; see lagwatch/visibility.go.
+	// Shown is a time, set only for a follower. Every commit that was visible on the follower by
+	// that time is also visible on the leader. LSNs cannot establish this; see
+	// lagwatch/visibility.go.
 	Shown Instant
 
 	// Waits reports whether the server supports WAIT FOR LSN.
@@ -186,8 +188,8 @@ type View struct {
 	Over   Snapshot // the leader's transaction snapshot at its last sample
 	Reigns []Reign  // LSN histories of former leaders, oldest first
 
-	// AloneUntil is the instant until which this proxy may assume that it is the only proxy (see
-	// Lease), or 0 if it may not. Before that instant, the leader's Node.Commits in this View
+	// AloneUntil is the time until which this proxy may assume that no other proxy is running, or 0
+	// if it may not (see Lease). Until then, the leader's commit LSN in this View (Node.Commits)
 	// covers every commit that another proxy has acknowledged.
 	AloneUntil Instant
 	// AnnouncedUntil is the instant until which this proxy may assume that all other proxies have
@@ -239,8 +241,9 @@ func (v *View) Written(timeline uint32, at Instant) (lsn.Position, bool) {
 	return lsn.Position{}, false
 }
 
-// Kept returns the position up to which the WAL before p survives on the current timeline history.
-// That is p itself, unless the history left p's timeline before p; then it is that switch point.
+// Kept returns how much of the WAL up to position p has survived failovers. The result is p itself,
+// unless the current timeline history branched off p's timeline before p; then it is the position
+// of that branch.
 func (v *View) Kept(p lsn.Position) lsn.Position {
 	h := &v.History
 	if p.IsZero() || p.Timeline >= h.Timeline || h.Contains(p) {
@@ -259,8 +262,8 @@ func (v *View) Kept(p lsn.Position) lsn.Position {
 }
 
 // TimelineOf returns the timeline on which a node accepts writes, or most recently accepted them.
-// While there is no leader, the last leader's timeline is not in Reigns yet, so an older entry
-// there for the same node must not be used.
+// While there is no leader, the last leader is not yet in the list of former leaders (View.Reigns),
+// so an older entry there for the same node must not be used.
 func (v *View) TimelineOf(node int) uint32 {
 	last := len(v.Reigns) - 1
 	if v.isLeader(node) || v.Leader == NoLeader && (last < 0 || v.Reigns[last].Node != node) {
@@ -306,13 +309,14 @@ func (v *View) Token(p lsn.Position) lsn.Token {
 	return lsn.Token{System: v.System, Position: p}
 }
 
-// Proves reports whether the last sample of node n proves that the server behind a live connection
-// has applied the given WAL position. The argument opened is when that connection was opened.
+// Proves reports whether the last health check of node n proves that the server at the other end of
+// an open connection has applied the given WAL position. The argument opened is when that
+// connection was opened.
 //
 // A follower's position can move backward when it restarts after a crash, and a restart ends every
-// connection. So if a sample began after the connection was opened, there was no restart between
-// the two, and positions only grow between restarts. An earlier sample may describe the server
-// before a restart.
+// connection. So if a health check began after the connection was opened, there was no restart
+// between the two, and positions only grow between restarts. An earlier health check may describe
+// the server before a restart.
 func (v *View) Proves(n *Node, opened Instant, need lsn.Position) bool {
 	if need.IsZero() {
 		return true

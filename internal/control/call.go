@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// Request is a question or command for another proxy.
+// Request is a query or command that one proxy sends to another.
 type Request struct {
 	Action    string `json:"action"`
-	Entry     *Entry `json:"entry,omitempty"`  // merged before the request is handled
+	Entry     *Entry `json:"entry,omitempty"`  // an operator command that the recipient stores before it handles the request
 	Client    uint64 `json:"client,omitempty"` // a client's ID
 	PID       uint32 `json:"pid,omitempty"`    // the process ID that a client received
 	Role      string `json:"role,omitempty"`   // the role that the client with PID must have
@@ -20,23 +20,24 @@ type Request struct {
 
 // The values of Request.Action.
 const (
-	Confirm      = "confirm"       // report whether Entry is applied
-	SignalClient = "signal client" // cancel or disconnect Client
-	FindPID      = "find pid"      // describe the clients with PID
-	SignalPID    = "signal pid"    // cancel or disconnect the client with PID and Role
+	Confirm      = "confirm"       // report whether the operator command in Request.Entry has taken effect
+	SignalClient = "signal client" // cancel the query of the client with the given ID, or disconnect it
+	FindPID      = "find pid"      // describe the clients that were given the process ID
+	SignalPID    = "signal pid"    // cancel the query of the client with the given process ID and role, or disconnect it
 	getDigest    = "digest"
 )
 
 // Response is the result of a Request.
 type Response struct {
 	Error   string  `json:"error,omitempty"`
-	Writers int     `json:"writers,omitempty"` // for Confirm: sessions that a write pause still waits for
-	Found   bool    `json:"found,omitempty"`   // for SignalClient: the client exists
-	Owners  []Owner `json:"owners,omitempty"`  // for FindPID
+	Writers int     `json:"writers,omitempty"` // number of sessions that must finish writing before a write pause is complete
+	Found   bool    `json:"found,omitempty"`   // the client to cancel or disconnect exists
+	Owners  []Owner `json:"owners,omitempty"`  // the clients that were given the requested process ID
 	Digest  uint64  `json:"digest,omitempty"`
 }
 
-// Owner describes the client that received a process ID. It mirrors session.PIDOwner.
+// Owner describes a client to which a proxy has given a particular backend process ID. It mirrors
+// session.PIDOwner.
 type Owner struct {
 	Role          string `json:"role"`
 	HasProcess    bool   `json:"has_process,omitempty"`
@@ -81,8 +82,8 @@ func (n *Node) Call(ctx context.Context, peers []string, r Request) map[string]R
 	return responses
 }
 
-// Sync exchanges entries with the peers until all of them have the same entries as this Node, or
-// ctx ends.
+// Sync exchanges the stored operator commands with the peers until all of them have the same
+// commands as this proxy, or ctx ends.
 func (n *Node) Sync(ctx context.Context, peers []string) {
 	for {
 		n.options.Send("", message{Digest: n.digest()}.encode())
@@ -120,11 +121,13 @@ type handledRequest struct {
 	response []byte // nil while the handler runs
 }
 
-// maxHandlers limits the requests that are handled at once. The sender repeats a dropped request.
+// maxHandlers limits the number of requests that are handled at once. Further requests are dropped,
+// and their senders repeat them.
 const maxHandlers = 16
 
 // handleRequest starts a handler for a new request, or repeats the response to an earlier one. The
-// handler has its own goroutine because it may use Call, which needs Run to continue.
+// handler has its own goroutine because it may itself send requests to peers, and the main loop
+// must stay free to receive their responses.
 func (n *Node) handleRequest(ctx context.Context, d delivery, handlers *sync.WaitGroup) {
 	if d.Request.Entry != nil {
 		n.Merge([]Entry{*d.Request.Entry})
@@ -148,7 +151,7 @@ func (n *Node) handleRequest(ctx context.Context, d delivery, handlers *sync.Wai
 	slot := &h.ring[h.next]
 	*slot, h.next = handledRequest{id: d.ID}, (h.next+1)%len(h.ring)
 	h.running++
-	handlers.Go(func() { // ends with ctx; Run waits for it
+	handlers.Go(func() { // this goroutine ends with ctx, and Node.Run waits for it
 		response := n.options.Handle(ctx, *d.Request)
 		packet := message{ID: d.ID, Response: &response}.encode()
 		n.options.Send(d.from, packet)

@@ -14,21 +14,22 @@ type Options struct {
 	Self string // this proxy's ID
 	// Send sends a packet to one peer, or to all peers if to is empty. It must not block.
 	Send func(to string, packet []byte)
-	// Apply is called with the entries in force whenever they change. Calls do not overlap, and
-	// must not call the Node.
+	// Apply is called with the active operator commands whenever they change. Calls do not overlap,
+	// and must not call methods of the Node.
 	Apply func(inForce []Entry)
 	// Handle returns the response to a peer's request. Calls may overlap.
 	Handle func(ctx context.Context, r Request) Response
 }
 
-// Node is one proxy's part in the exchange. It is safe for concurrent use.
+// Node exchanges operator commands, such as a write pause, with the other proxies. Each proxy has
+// one Node. It is safe for concurrent use.
 type Node struct {
 	options Options
 	inbox   chan delivery
 
 	mu        sync.Mutex // guards the fields below
 	entries   state
-	renewedAt map[Key]time.Time    // when each held entry in force last changed
+	renewedAt map[Key]time.Time    // when each active command that needs renewal was last issued or renewed
 	heardAt   map[string]time.Time // when each peer last sent a packet
 	calls     map[uint64]chan delivery
 	handled   handledRequests
@@ -40,18 +41,22 @@ type delivery struct {
 }
 
 const (
-	// SyncInterval is how often a Node sends its digest, and how often a held entry must be renewed.
+	// SyncInterval is how often a proxy sends a hash of its operator commands to its peers. It is
+	// also the renewal interval of commands that expire.
 	SyncInterval = time.Second
-	// HoldTimeout is how long a held entry stays in force without a renewal.
+	// HoldTimeout is how long an operator command that needs renewal stays active without being
+	// renewed.
 	HoldTimeout = 10 * time.Second
-	// inboxSize limits the received packets that wait for Run. Further packets are dropped.
+	// inboxSize limits the number of received packets that wait to be handled. Further packets are
+	// dropped.
 	inboxSize = 256
 )
 
-// ErrUnchanged is returned by Put for a control that is in force, and by Lift for one that is not.
+// ErrUnchanged is returned when a control, such as a write pause, is activated while it is already
+// active, or deactivated while it is not.
 var ErrUnchanged = errors.New("the control already has this state")
 
-// New returns a Node without entries. The caller must call Run.
+// New returns a Node that knows no operator commands yet. The caller must call Node.Run.
 func New(o Options) *Node {
 	return &Node{
 		options: o, inbox: make(chan delivery, inboxSize), entries: state{}, renewedAt: map[Key]time.Time{},
@@ -59,7 +64,8 @@ func New(o Options) *Node {
 	}
 }
 
-// Run handles received packets and sends digests until ctx ends.
+// Run handles received packets until ctx ends. It also periodically sends the peers a hash of the
+// stored commands, so that they can detect differences.
 func (n *Node) Run(ctx context.Context) {
 	var handlers sync.WaitGroup
 	defer handlers.Wait()
@@ -109,7 +115,8 @@ func (n *Node) handleMessage(ctx context.Context, d delivery, handlers *sync.Wai
 	}
 }
 
-// IsListening reports whether a peer has recently sent a packet. Earlier versions never do.
+// IsListening reports whether a peer has recently sent a packet of this protocol. Proxies of
+// earlier versions never do.
 func (n *Node) IsListening(peer string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -117,21 +124,22 @@ func (n *Node) IsListening(peer string) bool {
 	return heard
 }
 
-// Entries returns all entries, including those of lifted controls.
+// Entries returns the latest operator command for every control (such as a write pause), including
+// controls that are no longer active.
 func (n *Node) Entries() []Entry {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.entries.sorted()
 }
 
-// InForce returns the entries of the controls in force, the oldest first.
+// InForce returns the operator commands that are currently active, oldest first.
 func (n *Node) InForce() []Entry {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.entries.inForce()
 }
 
-// IsCurrent reports whether the command that made e still applies: it has neither been replaced nor
+// IsCurrent reports whether the operator command e still applies: it has neither been replaced nor
 // expired.
 func (n *Node) IsCurrent(e Entry) bool {
 	n.mu.Lock()
@@ -150,7 +158,7 @@ func (n *Node) digest() uint64 {
 	return n.entries.digest()
 }
 
-// Merge stores the entries that are newer than the known ones.
+// Merge stores each given operator command that is newer than the stored command with the same key.
 func (n *Node) Merge(entries []Entry) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -173,20 +181,22 @@ func (n *Node) mergeLocked(entries ...Entry) {
 	}
 }
 
-// publishLocked stores an entry and sends it to all peers.
+// publishLocked stores an operator command and sends it to all peers. The caller must hold n.mu.
 func (n *Node) publishLocked(e Entry) Entry {
 	n.mergeLocked(e)
 	n.options.Send("", message{Entries: []Entry{e}}.encode())
 	return e
 }
 
-// newEntryLocked returns an entry that replaces the known entry for key.
+// newEntryLocked returns a new operator command whose version is higher than that of the stored
+// command for key. The caller must hold n.mu.
 func (n *Node) newEntryLocked(key Key, lifted bool) Entry {
 	return Entry{Key: key, Lifted: lifted, Version: max(time.Now().UnixMicro(), n.entries[key].Version+1), By: n.options.Self}
 }
 
-// Put puts a control in force. If held is true, the caller must call Renew every SyncInterval. If
-// the control is in force already, Put returns its entry and ErrUnchanged.
+// Put activates a control, such as a write pause, and tells all peers. If the boolean argument is
+// true, the control expires unless the caller calls Node.Renew every SyncInterval. If the control
+// is already active, the result is its existing entry and ErrUnchanged.
 func (n *Node) Put(key Key, held bool) (Entry, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -209,7 +219,8 @@ func (n *Node) Put(key Key, held bool) (Entry, error) {
 	return n.publishLocked(e), nil
 }
 
-// Lift lifts a control. It returns ErrUnchanged if the control is not in force.
+// Lift deactivates a control, such as a write pause, and tells all peers. It returns ErrUnchanged
+// if the control is not active.
 func (n *Node) Lift(key Key) (Entry, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -219,7 +230,8 @@ func (n *Node) Lift(key Key) (Entry, error) {
 	return n.publishLocked(n.newEntryLocked(key, true)), nil
 }
 
-// Withdraw lifts the control of an entry from Put, unless another command has replaced the entry.
+// Withdraw undoes the operator command e by deactivating its control, unless a later command has
+// replaced e.
 func (n *Node) Withdraw(e Entry) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -228,8 +240,8 @@ func (n *Node) Withdraw(e Entry) {
 	}
 }
 
-// Renew extends a held entry from Put. It returns false if the entry has been replaced or has
-// expired.
+// Renew postpones the expiry of the operator command e. It returns false if the command has been
+// replaced or has already expired.
 func (n *Node) Renew(e Entry) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -242,7 +254,8 @@ func (n *Node) Renew(e Entry) bool {
 	return true
 }
 
-// expire lifts the held entries that are no longer renewed, and forgets silent peers.
+// expire deactivates the operator commands that were not renewed in time, and forgets peers that
+// have sent nothing recently.
 func (n *Node) expire() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 )
 
-// packetPrefix starts every packet, and the JSON of a message follows. The same transport carries
-// cancel requests, whose content a client chooses. None can have this prefix, because its second
-// four bytes are the cancel request code.
+// packetPrefix starts every packet, and is followed by a message in JSON. The same transport also
+// carries PostgreSQL cancel requests, whose content a client chooses. A cancel request cannot have
+// this prefix, because its bytes 4 to 7 are always the cancel request code.
 const packetPrefix = "lsnpctl1"
 
 // MaxPacket is the size of the largest packet that a Node sends, in bytes.
@@ -15,8 +15,8 @@ const MaxPacket = 1024
 
 // message is the content of a packet.
 type message struct {
-	Entries []Entry `json:"entries,omitempty"` // merged before the rest of the message is handled
-	Digest  uint64  `json:"digest,omitempty"`  // digest of the sender's entries
+	Entries []Entry `json:"entries,omitempty"` // operator commands that the recipient stores before it handles the rest of the message
+	Digest  uint64  `json:"digest,omitempty"`  // hash of all operator commands that the sender has stored
 
 	ID       uint64    `json:"id,omitempty"` // matches a response with its request
 	Request  *Request  `json:"request,omitempty"`
@@ -28,8 +28,8 @@ func (m message) encode() []byte {
 	return append([]byte(packetPrefix), text...)
 }
 
-// decode returns the message of a packet. isControl is false for a packet of another protocol. A
-// malformed packet gives an empty message.
+// decode returns the message in a packet. The second result is false for a packet of another
+// protocol. A malformed packet gives an empty message.
 func decode(packet []byte) (m message, isControl bool) {
 	text, isControl := bytes.CutPrefix(packet, []byte(packetPrefix))
 	if !isControl || json.Unmarshal(text, &m) != nil {
@@ -38,7 +38,8 @@ func decode(packet []byte) (m message, isControl bool) {
 	return m, true
 }
 
-// encodeEntries returns packets that contain all the entries.
+// encodeEntries encodes the entries into as many packets as are needed to stay within MaxPacket
+// bytes each.
 func encodeEntries(entries []Entry) (packets [][]byte) {
 	for len(entries) > 0 {
 		n := 1

@@ -9,22 +9,25 @@ import (
 	"time"
 )
 
-// Key identifies a control.
+// Key identifies a control: something that an operator can activate on all proxies, such as a write
+// pause.
 type Key struct {
 	Kind   string `json:"kind"`
 	Target string `json:"target,omitempty"`
 }
 
-// Entry is the latest command for one control.
+// Entry is the latest operator command that activated or deactivated one control, such as a write
+// pause.
 type Entry struct {
 	Key
 	Lifted bool `json:"lifted,omitempty"`
-	// Version is the time of the command in microseconds since the Unix epoch, raised if necessary
-	// to exceed the version that the command replaces. So clocks need not agree.
+	// Version is the time of the command in microseconds since the Unix epoch. If necessary, it is
+	// raised above the version of the command that it replaces, so the proxies' clocks need not
+	// agree.
 	Version int64  `json:"version"`
 	By      string `json:"by,omitempty"` // the proxy that received the command
-	// Renewals is 0 for an entry that lasts until it is lifted. Otherwise the entry is held: it
-	// expires unless its author keeps increasing this number.
+	// Renewals is 0 for a command that lasts until it is undone. Otherwise the command expires
+	// unless the proxy that issued it keeps increasing this number.
 	Renewals uint32 `json:"renewals,omitempty"`
 }
 
@@ -37,24 +40,27 @@ func (e Entry) IsHeld() bool { return e.Renewals > 0 }
 // isSameCommand reports whether two entries for one key come from the same command.
 func (e Entry) isSameCommand(other Entry) bool { return e.Version == other.Version && e.By == other.By }
 
-// replaces reports whether e is newer than an entry for the same key. Expiry only sets Lifted, so a
-// later renewal overrides the expiry on a proxy that was cut off from the author.
+// replaces reports whether e is newer than the given entry for the same key. An expiry does not
+// change an entry's version. So if an entry expires on a proxy that is cut off from the issuing
+// proxy, a later renewal makes it active again.
 func (e Entry) replaces(old Entry) bool {
 	order := cmp.Or(cmp.Compare(e.Version, old.Version), cmp.Compare(e.By, old.By), cmp.Compare(e.Renewals, old.Renewals))
 	return order > 0 || order == 0 && e.Lifted && !old.Lifted
 }
 
 const (
-	// MaxTargets limits the controls of one kind that can be in force.
+	// MaxTargets is the maximum number of operator commands of one kind that can be active at once.
 	MaxTargets = 100
-	// maxLifted limits the entries of lifted controls. The oldest are forgotten, so a proxy that was
-	// cut off during that many later commands can bring a lifted control back.
+	// maxLifted is the number of deactivated controls that are remembered; older ones are
+	// forgotten. A proxy that was disconnected during more deactivations than this can make a
+	// forgotten control active again.
 	maxLifted = 100
-	// maxEntries leaves room for commands that several proxies accept at the same time.
+	// maxEntries limits the total number of stored commands. It is higher than the other limits
+	// require, because several proxies may accept commands at the same time.
 	maxEntries = 1000
 )
 
-// state holds the newest entry for each control.
+// state holds the newest operator command for each control, such as a write pause.
 type state map[Key]Entry
 
 // merge stores e if it is newer than the known entry, and reports whether it was.
@@ -77,7 +83,7 @@ func (s state) sorted() []Entry {
 	})
 }
 
-// inForce returns the entries that are not lifted, the oldest first.
+// inForce returns the operator commands that are currently active, oldest first.
 func (s state) inForce() []Entry {
 	return slices.DeleteFunc(s.sorted(), func(e Entry) bool { return e.Lifted })
 }

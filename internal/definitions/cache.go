@@ -13,8 +13,8 @@ import (
 // Most loads return the same rows as an earlier load: nothing has changed since the last refresh,
 // or many tenants have identical databases. Such catalogs are built once and share their memory.
 
-// catalogCache holds the most recently used catalogs, newest first. A catalog depends only on its
-// rows, so all Keepers share the cache.
+// catalogCache holds the most recently used catalogs, newest first. A catalog depends only on the
+// query result that it was built from, so the whole process shares one cache.
 var catalogCache struct {
 	sync.Mutex
 	all []cachedCatalog
@@ -27,7 +27,8 @@ type cachedCatalog struct {
 	catalog *route.Catalog
 }
 
-// buildCatalog is route.NewCatalog with a cache. The second argument is the digest of the rows.
+// buildCatalog builds a catalog from the rows of the catalog queries. It reuses a cached catalog if
+// one was built from rows with the same hash, which is the second argument.
 func buildCatalog(rows [][]string, from digest) (c *route.Catalog, err error) {
 	if c = findCachedCatalog(from); c == nil {
 		if c, err = route.NewCatalog(rows); err != nil {

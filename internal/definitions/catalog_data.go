@@ -15,13 +15,15 @@ import (
 // relations that they depend on.
 type catalogData struct {
 	catalog *route.Catalog
-	load    uint64              // number of the full load that produced this data, which later loads may have extended
-	rows    [][]string          // the rows that the catalog was built from
-	asked   map[string]struct{} // names of the relations that were fetched; nil if all were
-	tables  route.Tables        // ordinary tables, which can be read without being fetched
+	// sequence number of the last full catalog load; later loads may have added relations to its
+	// result
+	load   uint64
+	rows   [][]string          // the rows that the catalog was built from
+	asked  map[string]struct{} // names of the relations that were fetched; nil if all were
+	tables route.Tables        // ordinary tables, which can be read without being fetched
 
 	tablesDigest digest // digest of the rows from which the list of ordinary tables was built
-	digest       digest // digest of all rows; equal digests mean equal catalogs
+	digest       digest // hash of all rows; equal hashes mean equal catalogs
 	fromLeader   bool
 }
 
@@ -39,9 +41,9 @@ func (p *catalogData) lacksAnyRelation(names map[string]struct{}) bool {
 	return false
 }
 
-// largePgClassBytes is the size of pg_class from which relations are loaded by name. pg_class also
-// has a row for each index and TOAST table, so this is about 3,000 tables, which take a server a
-// quarter of a second to read.
+// largePgClassBytes is the size of pg_class above which the proxy loads only the relations that
+// statements name, instead of all relations. It corresponds to about 3,000 tables (with their
+// indexes and TOAST tables), which take a server a quarter of a second to read.
 const largePgClassBytes = 2 << 20
 
 // queryFunc runs a query on one server connection and returns its rows.

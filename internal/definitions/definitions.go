@@ -22,8 +22,8 @@ type Options struct {
 	Board  *topology.Board
 	Watch  *lagwatch.Watcher
 	Stream *walstream.Stream // must stop when the Keeper's context ends
-	// MonitorLogin returns the login to use if no client's login works. Its TLS options apply to all
-	// connections.
+	// MonitorLogin returns the credentials of the monitoring role, which are used to load a catalog
+	// if no client's credentials work. Their TLS options apply to all connections.
 	MonitorLogin func() backend.Login
 	// OnTemplateStatus is called at each catalog load, and is told whether the database is a
 	// template that CREATE DATABASE may copy.
@@ -62,8 +62,8 @@ func (k *Keeper) Wait() {
 	k.running.Wait()
 }
 
-// Database returns the entry for the named database, and creates it if necessary. Its catalog is
-// not loaded until a client has logged in to the database.
+// Database returns the catalog state of the named database, and creates that state on first use.
+// The catalog itself is not loaded until a client has logged in to the database.
 func (k *Keeper) Database(name string) *Database {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -79,7 +79,7 @@ func (k *Keeper) Database(name string) *Database {
 	return d
 }
 
-// allDatabases returns the entries of all databases.
+// allDatabases returns the catalog state of every known database.
 func (k *Keeper) allDatabases() []*Database {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -120,20 +120,24 @@ type Database struct {
 	native         atomic.Bool
 	changes        atomic.Uint64
 	differingLoads atomic.Uint64 // counts loads whose result differed from the previous load's
-	firstLogin     chan struct{} // signaled when a client logs in while no login is stored for loading the catalog
+	// signaled when a client logs in and so supplies the first credentials with which the catalog
+	// can be loaded
+	firstLogin chan struct{}
 
 	mu struct {
 		sync.Mutex
-		logins       logins // client logins with which the catalog can be loaded
-		exists       bool   // a client has logged in, and no load has found the database dropped since
-		loading      bool
-		again        bool      // another load is needed after the current one
-		started      uint64    // number of loads started
-		due          uint64    // sequence number of the first catalog load that will include all changes so far
-		loadedAt     time.Time // when the last up-to-date full load ended
-		next         time.Time // earliest start of the next load
-		waiters      map[Waiter]struct{}
-		nextFullLoad uint64              // data from a load with a lower sequence number must be replaced, not extended
+		logins   logins // client logins with which the catalog can be loaded
+		exists   bool   // a client has logged in, and no load has found the database dropped since
+		loading  bool
+		again    bool      // another load is needed after the current one
+		started  uint64    // number of loads started
+		due      uint64    // sequence number of the first catalog load that will include all changes so far
+		loadedAt time.Time // when the last up-to-date full load ended
+		next     time.Time // earliest time at which the next load may start
+		waiters  map[Waiter]struct{}
+		// sequence number of the latest required full load; catalog data from an earlier load must
+		// be reloaded completely
+		nextFullLoad uint64
 		data         *catalogData        // result of the last successful load
 		requested    map[string]struct{} // relations that statements named and that the catalog lacked
 
@@ -168,8 +172,9 @@ func (d *Database) MarkNativeFunctions() { d.native.Store(true) }
 // proxy's sessions or by another proxy.
 func (d *Database) ChangeCount() uint64 { return d.changes.Load() }
 
-// Generation increases whenever DDL is reported, by a session, another proxy or the WAL stream, and whenever a load
-// finds that the catalog differs from the previous one. It increases before such a catalog is published.
+// Generation returns a counter of catalog changes. The counter increases when a session, another
+// proxy or the WAL stream reports DDL. It also increases when a reload returns a different catalog,
+// before that catalog is published.
 func (d *Database) Generation() uint64 { return d.changes.Load() + d.differingLoads.Load() }
 
 // RecordChange counts a DDL statement without invalidating the catalog, and notifies the other
@@ -179,8 +184,9 @@ func (d *Database) RecordChange() {
 	d.keeper.peers.queueDDLNotice(d.name, keepsCatalog)
 }
 
-// RecordLogin stores the login of a client that a server has accepted. If no other login was stored, it
-// starts loading the catalog and the relation map.
+// RecordLogin stores the credentials of a client that a server has accepted, for use in catalog
+// loads. If they are the only credentials, it starts loading the catalog and the map from data
+// files to tables.
 func (d *Database) RecordLogin(login backend.Login) {
 	d.mu.Lock()
 	first := d.mu.logins.add(login)
@@ -244,8 +250,9 @@ func (d *Database) ReloadForFunction() (load uint64, wanted bool) {
 // relation. DDL that bypassed this proxy may have created the relation.
 func (d *Database) ReloadForRelation() { d.reloadIfOlder(relationReloadAge) }
 
-// LoadRelations adds the relations in class.Unseen to those that are loaded by name, and starts a
-// load if one is needed and none is running.
+// LoadRelations requests that the catalog be extended with the relations that a statement uses but
+// that are not loaded yet (class.Unseen). It starts a catalog load if one is needed and none is
+// running.
 func (d *Database) LoadRelations(class *route.Class) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -29,11 +29,11 @@ var loadParams = []wire.Param{
 	{Name: "default_transaction_isolation", Value: "read committed"},
 }
 
-// fetchCatalog loads the catalog from a follower that has replayed up to the leader's current
-// position. That spares the leader the work, and an open snapshot that would keep VACUUM from
-// removing old rows and marking pages all-visible. It uses the leader instead in three cases: no
-// follower is usable; sessions have no catalog and the followers lag; or the number of consecutive
-// attempts is a multiple of triesPerLeaderTry.
+// fetchCatalog loads the catalog, preferably from a follower that has replayed up to the leader's
+// current position. That spares the leader the work, and an open snapshot that would keep VACUUM
+// from removing old rows and marking pages all-visible. It uses the leader instead if no follower
+// is usable, or if sessions have no catalog and the followers lag. After repeated failures, every
+// fifth attempt also uses the leader.
 func (k *Keeper) fetchCatalog(login backend.Login, try int, w *loadRequest) (*catalogData, error) {
 	ctx, cancel := context.WithTimeout(k.ctx, loadTimeout)
 	defer cancel()
@@ -72,16 +72,18 @@ const nodeStateQuery = "SELECT pg_catalog.pg_last_wal_replay_lsn(), datistemplat
 
 // loadRequest describes what one load must fetch.
 type loadRequest struct {
-	base  *catalogData    // the current catalog data, which the load extends; nil for a full load
-	names func() []string // returns the relations to fetch, if they are loaded by name
+	base *catalogData // the current catalog data, which the load extends; nil for a full load
+	// returns the names of the relations to fetch, if the database is too large to load all
+	// relations
+	names func() []string
 
 	urgent bool         // sessions have no catalog until this load ends
 	after  lsn.Position // the last catalog change in the WAL stream
 	xids   []uint32     // transactions that changed the catalog since the last load
 }
 
-// fetchFromNode loads the catalog from one node. If a required position is given and the node has
-// not replayed up to it, it returns errBehind.
+// fetchFromNode loads the catalog from one node. It returns errBehind if the node has not replayed
+// up to the required WAL position. A zero position disables this check.
 func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Login, required lsn.Position, w *loadRequest) (*catalogData, error) {
 	v := k.o.Board.View()
 	login.Verify = k.o.Watch.Verifier(node)
@@ -142,16 +144,17 @@ func (k *Keeper) awaitReplay(ctx context.Context, at lsn.Position) int {
 	return k.awaitFollower(ctx, catchUpTimeout, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, at)
 }
 
-// awaitFollower is like awaitReplay, but the caller chooses the timeout and the nodes that are
-// sampled during the wait.
+// awaitFollower waits until a usable follower has replayed up to the given position, or the timeout
+// expires. It returns that follower, or placement.NoNode. The need argument says which nodes are
+// polled during the wait.
 func (k *Keeper) awaitFollower(ctx context.Context, timeout time.Duration, need lagwatch.Need, at lsn.Position) int {
 	covers := func(n *topology.Node, v *topology.View) bool { return v.History.Covers(n.Position, at) }
 	k.awaitView(ctx, timeout, need, func(v *topology.View) bool { return usableFollower(v, covers) != placement.NoNode })
 	return usableFollower(k.o.Board.View(), covers)
 }
 
-// awaitView blocks until the wanted function returns true for a View, or the timeout expires. It
-// reports whether the function returns true for the current View.
+// awaitView blocks until the cluster's state satisfies the given condition, or the timeout expires.
+// It reports whether the condition holds for the current state.
 func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagwatch.Need, wanted func(*topology.View) bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -166,7 +169,8 @@ func anyFollower(*topology.Node, *topology.View) bool { return true }
 // replaysPromptly reports whether a follower can be expected to replay a new commit well within
 // catchUpTimeout.
 func replaysPromptly(n *topology.Node, _ *topology.View) bool {
-	// the limit on Lag is generous, because Lag includes the time between two samples
+	// the limit on the measured lag is generous, because the measurement includes the time between
+	// two health checks
 	return n.ReplayDelay < catchUpTimeout/2 && n.Lag < time.Second
 }
 

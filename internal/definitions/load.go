@@ -19,8 +19,10 @@ const (
 	pauseFactor              = 4           // the pause between loads is this many times the duration of the last load
 	maxPause                 = time.Second // upper limit of the pause between loads
 
-	functionReloadAge = time.Second            // an unknown function reloads only a catalog that is at least this old
-	relationReloadAge = 5 * time.Second        // an unknown relation reloads only a catalog that is at least this old
+	// a call of an unknown function triggers a reload only if the catalog is at least this old
+	functionReloadAge = time.Second
+	// a reference to an unknown relation triggers a reload only if the catalog is at least this old
+	relationReloadAge = 5 * time.Second
 	catchUpTimeout    = 200 * time.Millisecond // how long a load waits for a follower to catch up
 	triesPerLeaderTry = 5                      // every fifth attempt uses the leader; failures are logged from the fifth on
 )
@@ -39,8 +41,9 @@ func (d *Database) startFullLoadLocked() uint64 {
 	return d.startLoadLocked()
 }
 
-// startLoadLocked is like startFullLoadLocked, but the load may extend the current data instead of
-// replacing it.
+// startLoadLocked starts a catalog load in the background, or queues one if a load is running, and
+// returns the sequence number of that load. Unless a full load is due, the load may just add
+// relations to the current catalog.
 func (d *Database) startLoadLocked() uint64 {
 	switch {
 	case !d.mu.exists:
@@ -96,22 +99,23 @@ type loadAttempt struct {
 	login backend.Login
 	took  time.Duration
 	full  bool // the load replaces all earlier data
-	xids  int  // how many of the catalog-changing transactions in streamedChanges.xids this load includes
+	xids  int  // number of catalog-changing transactions, reported by the WAL stream, that this load includes
 }
 
-// maxRequestedNames is a limit on the relation names that statements have asked to be loaded. Above
-// it, the names of relations that do not exist are dropped.
+// maxRequestedNames limits the set of relation names that are loaded on demand. When the set grows
+// larger, the names of relations that do not exist are removed from it.
 const maxRequestedNames = 10000
 
-// requestedNames returns the names of the relations that statements have asked to be loaded.
+// requestedNames returns the names of the relations that are loaded on demand because statements
+// have used them.
 func (d *Database) requestedNames() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Collect(maps.Keys(d.mu.requested))
 }
 
-// chooseLoginLocked returns the login for a load: the most recent client login, or the monitor's
-// login if none is stored.
+// chooseLoginLocked returns the credentials for a catalog load: those of the client that logged in
+// last, or those of the monitoring role if no client's are stored.
 func (d *Database) chooseLoginLocked() backend.Login {
 	login, ok := d.mu.logins.mostRecent()
 	if !ok {
@@ -122,8 +126,8 @@ func (d *Database) chooseLoginLocked() backend.Login {
 	}
 }
 
-// pause sleeps for the duration t. It returns early if the Keeper stops, or if a client logs in
-// while no login is stored for loading the catalog.
+// pause sleeps for the duration t between catalog loads. It returns early at shutdown, or when a
+// client's login supplies the first credentials for loading the catalog.
 func (d *Database) pause(t time.Duration) {
 	select {
 	case <-d.keeper.ctx.Done():
@@ -159,7 +163,7 @@ func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 	done := true
 	switch {
 	case d.keeper.ctx.Err() != nil:
-	case isDatabaseMissing(err): // start from scratch if a database of this name is created again
+	case isDatabaseMissing(err): // forget the catalog and credentials: a new database may later get the same name
 		d.mu.exists, d.mu.logins, d.mu.data = false, logins{}, nil
 		d.catalog.Store(nil)
 	case err != nil:

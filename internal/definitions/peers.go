@@ -18,12 +18,13 @@ import (
 const (
 	noticePause    = 5 * time.Millisecond   // minimum time between two batches of notices
 	repeatInterval = 500 * time.Millisecond // how often a process repeats the sequence number of its latest notice
-	maxSenders     = 1024                   // maximum number of processes for which the latest notice number is stored
-	maxNoticeLen   = 1024                   // longest packet that the cluster forwards
+	// maximum number of other proxy processes whose latest sequence number is remembered
+	maxSenders   = 1024
+	maxNoticeLen = 1024 // longest packet, in bytes, that proxies can send to each other
 )
 
-// change is the kind of DDL that a notice to other proxies reports. A greater value implies the
-// lesser ones.
+// change is the kind of DDL that one proxy reports to the others. The values are ordered by
+// severity, so two reports can be merged by taking the greater.
 type change byte
 
 const (
@@ -32,7 +33,7 @@ const (
 	staleCatalog               // DDL that invalidates the catalog
 )
 
-// notice is one message to the other proxies.
+// notice is a datagram that tells the other proxies about DDL in one database.
 type notice struct {
 	sender   uint64 // random ID of the sending process
 	number   uint64
@@ -59,12 +60,12 @@ func decodeNotice(packet []byte) (notice, bool) {
 	return notice{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), change(b[16]), string(b[17:])}, true
 }
 
-// peers is a Keeper's state for exchanging notices with other proxies.
+// peers holds the state for exchanging DDL notifications with other proxies.
 type peers struct {
 	mu      sync.Mutex
 	wake    chan struct{}     // signals that there are unsent changes; nil until notices are enabled
 	pending map[string]change // unsent changes, by database
-	latest  map[uint64]uint64 // the highest number received, by sender
+	latest  map[uint64]uint64 // the highest sequence number received from each sender
 }
 
 // StartNotices makes the Keeper report DDL to the other proxies by calling send. The send function
@@ -77,7 +78,8 @@ func (k *Keeper) StartNotices(send func(packet []byte)) {
 	k.running.Go(func() { k.sendDDLNotices(send) }) // ends with ctx; Wait waits for the goroutine
 }
 
-// queueDDLNotice queues a notice, if there are other proxies.
+// queueDDLNotice queues a message that tells the other proxies about DDL in the database. It does
+// nothing if such messages are not enabled.
 func (p *peers) queueDDLNotice(database string, c change) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -144,8 +146,8 @@ func (k *Keeper) ReceiveNotice(packet []byte) bool {
 	return true
 }
 
-// detectMissedNotice records a notice's number, and reports whether an earlier notice from the same sender
-// is missing.
+// detectMissedNotice records the sequence number of a DDL notification, and reports whether an
+// earlier notification from the same proxy was lost.
 func (p *peers) detectMissedNotice(n notice) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

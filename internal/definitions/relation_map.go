@@ -28,7 +28,7 @@ var errOutdatedMap = errors.New("the catalog changed during the load")
 // mapperState is the state of the goroutine that loads a Database's relation map.
 type mapperState struct {
 	running bool
-	again   bool      // a map was requested after the goroutine last checked
+	again   bool      // another load was requested since the loading goroutine last checked
 	next    time.Time // the earliest start of the next load
 }
 
@@ -99,7 +99,9 @@ func (d *Database) awaitRelationMapRequest() bool {
 // installRelationMap makes one attempt to load and install a relation map, and returns how long the queries
 // took.
 func (k *Keeper) installRelationMap(load freshness.Load, login backend.Login) (took time.Duration, err error) {
-	k.o.Watch.Want(load.From) // no client waits for a relation map, so the moderate sampling rate of Want is enough
+	// no client waits for this load, so polling the followers' replay positions at a moderate rate
+	// is enough
+	k.o.Watch.Want(load.From)
 	follower := k.awaitFollower(k.ctx, mapReplayTimeout, lagwatch.Need{Node: placement.NoNode}, load.From)
 	if follower == placement.NoNode {
 		return 0, errBehind

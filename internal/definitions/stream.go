@@ -35,19 +35,20 @@ func (o streamObserver) MapNeeded() { o.startRelationMapLoad() }
 // streamedChanges is what the WAL stream has reported about the catalog.
 type streamedChanges struct {
 	last lsn.Position // position of the last catalog change
-	xids []uint32     // transactions with catalog changes that no load is known to include
-	// xidsIncomplete is set if the list xids lacks the transaction of some catalog change. A
-	// follower's replay position still proves that it has the change, but there is no way to check
-	// that the change is visible on the leader.
+	xids []uint32     // catalog-changing transactions that the loaded catalog may not reflect yet
+	// xidsIncomplete is set if the transaction ID of some catalog change was not recorded. The
+	// proxy then cannot check that the change is visible on the leader. On a follower, the replay
+	// position still proves it.
 	xidsIncomplete bool
-	// refresh forces the next periodic reload of the catalog. It is set after DDL on temporary
-	// tables, because a new type created in the same transaction can look like a part of those
-	// tables. It is also set after a load from the leader that could not be checked for
-	// completeness.
+	// refresh keeps the next periodic reload of the catalog from being skipped. It is set after DDL
+	// on temporary tables, because the same transaction may have created a permanent type, which
+	// the WAL does not tell apart from their row types. It is also set after a load from the leader
+	// that may have missed a change.
 	refresh bool
 }
 
-// maxXIDs bounds streamedChanges.xids.
+// maxXIDs is the maximum number of catalog-changing transactions that are remembered until the next
+// catalog load.
 const maxXIDs = 1024
 
 func (s *streamedChanges) add(at lsn.Position, xid uint32) {
@@ -59,18 +60,20 @@ func (s *streamedChanges) add(at lsn.Position, xid uint32) {
 	}
 }
 
-// beginLoad returns the position and the transactions that a load starting now must include.
+// beginLoad returns what a catalog load that starts now must include: the WAL position of the last
+// catalog change, and the IDs of the transactions that changed the catalog.
 func (s *streamedChanges) beginLoad() (after lsn.Position, xids []uint32) { return s.last, s.xids }
 
-// endLoad records that a catalog load has finished. The argument count is how many of the listed
-// transactions, from the start of the list, the load includes.
+// endLoad records that a catalog load has finished. It forgets the oldest count catalog-changing
+// transactions, whose changes the load included.
 func (s *streamedChanges) endLoad(count int, fromLeader bool) {
 	s.xids = s.xids[count:]
 	s.refresh = s.refresh || s.xidsIncomplete && fromLeader
 	s.xidsIncomplete = s.xidsIncomplete && len(s.xids) > 0
 }
 
-// refresh loads the catalog again, unless the WAL stream would have reported a change.
+// refresh performs the periodic reload of the catalog. It usually skips the reload while the WAL
+// stream is active, because the stream reports catalog changes as they happen.
 func (d *Database) refresh() {
 	d.mu.Lock()
 	defer d.mu.Unlock()

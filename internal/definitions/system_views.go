@@ -20,7 +20,8 @@ type systemViewRows struct {
 	rows    [][]string
 }
 
-// cachedSystemViews holds the system views that any Keeper fetched last.
+// cachedSystemViews holds the most recently fetched definitions of the system views. All databases
+// share it.
 var cachedSystemViews atomic.Pointer[systemViewRows]
 
 // loadSystemViews returns the result of route.SystemViewsQuery, from the cache if possible. The

@@ -7,31 +7,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// maxBacklog limits the memory for commits that await a new relation map, in units of about 20
-// bytes.
+// maxBacklog limits the memory for commits that are buffered while a database's map from files to
+// tables is being reloaded. The unit is about 20 bytes.
 const maxBacklog = 1 << 18
 
-// backlog holds the commits of databases that have no current relation map (see Map), so that they
-// can be processed once the next map is loaded. Without the backlog, a new map would be useless
-// until the followers had replayed the last commit before the map was installed. Also, a steady
-// flow of temporary tables would look like catalog changes during every load of a map.
+// backlog buffers the commits of databases whose map from files to tables (Map) is missing or
+// outdated. The commits are processed once the next map is loaded. Without the buffer, a new map
+// could not be used until the followers had replayed all commits that preceded its installation.
+// Also, temporary tables created during the load would be mistaken for catalog changes.
 type backlog struct {
 	since     lsn.LSN // the backlog has all commits that end after this LSN
 	databases map[uint32]*databaseBacklog
 	size      int
 }
 
-// databaseBacklog is the backlog of one database.
+// databaseBacklog holds the commits of one database that are buffered until its map from files to
+// tables is loaded.
 type databaseBacklog struct {
 	since   lsn.LSN
 	last    lsn.LSN
 	files   map[uint32]lsn.LSN // the last write to each file
-	commits []wal.Commit       // the commits that may have changed a definition
+	commits []wal.Commit       // the commits that may contain DDL
 	size    int
 }
 
-// The sizes of an empty databaseBacklog and of a commit without its lists, in the units of
-// maxBacklog.
+// Approximate memory use, in units of 20 bytes, of an empty per-database buffer and of a buffered
+// commit without its slices.
 const (
 	activitySize = 16
 	commitSize   = 5
@@ -39,7 +40,7 @@ const (
 
 func (b *backlog) reset(at lsn.LSN) { *b = backlog{since: at} }
 
-// restart empties a database's backlog, and begins it again at the given LSN.
+// restart discards the buffered commits of a database, and starts buffering again at the given LSN.
 func (b *backlog) restart(oid uint32, at lsn.LSN) *databaseBacklog {
 	b.remove(oid)
 	if b.databases == nil {
@@ -58,7 +59,7 @@ func (b *backlog) remove(oid uint32) {
 	}
 }
 
-// forDatabase returns a database's backlog, which may be empty.
+// forDatabase returns the buffered commits of one database, of which there may be none.
 func (b *backlog) forDatabase(oid uint32) *databaseBacklog {
 	if a := b.databases[oid]; a != nil {
 		return a

@@ -15,15 +15,16 @@ const (
 	definitionChange               // any other change of the catalog
 )
 
-// classifyCommit determines whether a commit changed only data, only temporary tables, or other
-// definitions. The set created holds the permanent relations that may be newer than the map m. If
-// the map is outdated, a write to a file that it lacks is expected.
+// classifyCommit determines whether a commit changed only data, only temporary tables, or the
+// permanent catalog. The argument "created" holds the permanent relations that may be newer than
+// the map m. If the map is outdated, a write to a file that it lacks is not by itself a sign of
+// DDL.
 //
-// Temporary tables write the same catalogs as permanent ones. But the commit record names every
-// relation whose definition it changes, and a permanent relation is either known or new. A new one
-// has storage that is created in WAL, or a row in a catalog that temporary tables do not write
-// (pg_rewrite, pg_partitioned_table, pg_foreign_table). ANALYZE names permanent relations too, but
-// it writes only statistics.
+// DDL on temporary tables writes the same system catalogs as DDL on permanent ones. To tell them
+// apart, the function uses the commit record, which names every relation whose definition changed.
+// An existing permanent relation is recognized by its OID. A new one creates storage in the WAL, or
+// writes a catalog that temporary tables do not write (pg_rewrite, pg_partitioned_table,
+// pg_foreign_table). ANALYZE names permanent relations too, but it writes only statistics.
 func (m *Map) classifyCommit(c *wal.Commit, created *relationSet, outdated bool) effect {
 	if c.CreatesStorage || c.DropsStorage {
 		return definitionChange
@@ -77,8 +78,8 @@ func (r *rowCounts) add(c *wal.Change, sign int64) {
 	r.deletes += sign * int64(c.Deletes)
 }
 
-// lastDefinitionChange returns the last commit in the backlog that changes a definition, or the
-// zero Commit. It also adds the relations of all such commits to the set created.
+// lastDefinitionChange returns the last buffered commit that contains DDL on permanent objects, or
+// the zero Commit. It also adds the relations that such commits name to the given set.
 func (m *Map) lastDefinitionChange(a *databaseBacklog, created *relationSet) (last wal.Commit) {
 	for i := range a.commits {
 		if c := &a.commits[i]; m.classifyCommit(c, created, true) == definitionChange {
@@ -89,10 +90,11 @@ func (m *Map) lastDefinitionChange(a *databaseBacklog, created *relationSet) (la
 	return last
 }
 
-// maxCreated bounds a relationSet.
+// maxCreated is the maximum number of OIDs that a relationSet stores.
 const maxCreated = 1 << 14
 
-// relationSet is a set of OIDs. When it is full it contains every OID.
+// relationSet is a set of relation OIDs with a size limit. Once the limit is reached, it
+// conservatively reports every OID as a member.
 type relationSet struct{ oids map[uint32]struct{} }
 
 func (s *relationSet) add(oids []uint32) {

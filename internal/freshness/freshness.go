@@ -3,13 +3,13 @@
 // leader's WAL.
 //
 // The input is the leader's commits in WAL order (Tracker.Record) and, for each database, a Map
-// from file numbers to the names under which a read can reach a file. Missing knowledge widens the
-// scope of a commit from tables to the database, and from the database to the cluster. The package
-// does no I/O, and readers take no lock.
+// from file numbers to the tables and views that read each file. If it is not known which tables a
+// commit changed, the commit counts as a write to the whole database, or even the whole cluster.
+// The package does no I/O, and readers take no lock.
 //
-// freshness.go has the read side (Database.Reduce), and tracker.go the write side. map.go and
-// query.go build maps, install.go and backlog.go install them while commits continue, and
-// classify.go tells DDL from the use of temporary tables.
+// freshness.go has the lookups for reads, and tracker.go records commits. map.go and query.go build
+// maps, install.go and backlog.go install them while commits continue, and classify.go tells DDL
+// from the use of temporary tables.
 package freshness
 
 import (
@@ -36,9 +36,11 @@ func (m *watermark) raise(to lsn.LSN) {
 // streamState is the state of one uninterrupted WAL stream. For each commit, all per-table and
 // per-database LSNs are raised before the decoded position advances beyond the commit.
 type streamState struct {
-	timeline    uint32
-	decoded     watermark
-	clusterWide watermark // the last commit that counts as a write to every table; at first the start of the stream
+	timeline uint32
+	decoded  watermark
+	// LSN of the last commit that counts as a write to every table; initially the start of the WAL
+	// stream
+	clusterWide watermark
 	shared      watermark // the last write to a shared catalog
 	last        watermark // the last commit
 
@@ -48,7 +50,8 @@ type streamState struct {
 	tables [keyCount]watermark
 }
 
-// binding ties a database's name to its OID during one uninterrupted WAL stream.
+// binding holds one database's OID, its map from files to tables, and the LSNs of its last commits.
+// It is valid only until the WAL stream is interrupted.
 type binding struct {
 	run          *streamState
 	oid          uint32
@@ -59,8 +62,8 @@ type binding struct {
 
 	// The other fields are protected by Tracker.mu.
 
-	// outdated is set after a catalog change. The relation map then serves only to recognize
-	// further catalog changes.
+	// outdated is set after a catalog change. The map from files to tables is then used only to
+	// recognize further catalog changes, not to find the tables that a commit wrote.
 	outdated bool
 	created  relationSet // permanent relations that may have been created after the relation map was loaded
 }
@@ -69,17 +72,19 @@ type binding struct {
 type Database struct {
 	tracker  *Tracker
 	observer Observer
-	binding  atomic.Pointer[binding] // nil until a relation map has supplied the database's OID
+	binding  atomic.Pointer[binding] // nil until the database's OID and its map from files to tables are loaded
 
 	// The other fields are protected by Tracker.mu.
-	reported lsn.LSN // while the database's OID is unknown: the observer has been told of all catalog changes up to this LSN
+	// LSN up to which all catalog changes have been reported to the observer; used only while the
+	// database's OID is unknown
+	reported lsn.LSN
 	lastOID  uint32
 }
 
-// RequiredPositionFor lowers a required WAL position for a read of the tables in f. It returns the position that
-// a follower must have replayed to show these tables as they were at the required position, or
-// later. If the stream has not been decoded that far on the same timeline, it returns the required
-// position unchanged, and false.
+// RequiredPositionFor returns the WAL position that a follower must have replayed for the tables in
+// f to be at least as fresh as at the given position. The result is earlier than the given position
+// if those tables have not changed recently. If the WAL stream has not been decoded that far on the
+// same timeline, it returns the given position and false.
 func (d *Database) RequiredPositionFor(need lsn.Position, f *route.Footprint) (lsn.Position, bool) {
 	r := d.tracker.run.Load()
 	if r == nil || r.timeline != need.Timeline || r.decoded.get() < need.LSN {

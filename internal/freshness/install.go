@@ -2,12 +2,12 @@ package freshness
 
 import "github.com/lsnproxy/lsnproxy/lsn"
 
-// Load is one attempt to load a database's map. The caller
-//
-//  1. waits until a follower has replayed From,
-//  2. asks that follower for its replay position and then runs the queries (LoadMap),
-//  3. waits until every commit that the follower may have shown has been recorded, and
-//  4. calls Install.
+// Load is one attempt to load a database's map from files to tables. The caller must take these
+// steps in order:
+//   - wait until a follower has replayed up to the position in the From field
+//   - read that follower's replay LSN, and then query the map with LoadMap
+//   - wait until the Tracker has recorded every commit that the follower may have shown
+//   - call Install
 type Load struct {
 	From lsn.Position
 
@@ -33,9 +33,9 @@ func (d *Database) NeededLoad() (Load, bool) {
 	return Load{From: lsn.Position{Timeline: r.timeline, LSN: from}, database: d, run: r}, true
 }
 
-// Install makes m the database's relation map, and reports whether it did. The argument replayed is
-// the follower's replay LSN from before the map was queried. The map is rejected if a definition
-// may have changed after that LSN.
+// Install makes m the database's map from files to tables, and reports whether it did. The second
+// argument is the follower's replay LSN from just before the map was queried. The map is rejected
+// if DDL may have been committed after that LSN.
 func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 	d, r, t := l.database, l.run, l.database.tracker
 	t.mu.Lock()

@@ -6,7 +6,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// fileKind says which reads or definitions a write to a relation file can affect.
+// fileKind classifies a relation file by what a write to it can affect: one table, the whole
+// database, or the catalog.
 type fileKind uint8
 
 const (
@@ -15,18 +16,21 @@ const (
 	// a write may affect any read; used for an extension's table, or a table that too many
 	// relations depend on
 	wholeDatabaseFile
-	ignoredFile       // a write affects only reads whose set of tables is not known
-	definitionCatalog // a write changes a definition
+	// a write affects no user table; it matters only to queries for which the proxy cannot tell
+	// which tables they read
+	ignoredFile
+	definitionCatalog // a system catalog; any write to it counts as DDL
 	databaseCatalog   // pg_database
 
-	// Temporary tables write these catalogs too.
+	// DDL on temporary tables also writes the following system catalogs.
 	classCatalog    // pg_class
 	typeCatalog     // pg_type
-	untypedCatalog  // a catalog whose rows each belong to a relation that has no row type
+	untypedCatalog  // pg_index and pg_sequence, which describe relations that have no row type
 	relationCatalog // the other catalogs that describe relations
 )
 
-// catalogKinds has the system catalogs that are not of kind definitionCatalog.
+// catalogKinds classifies the system catalogs in which a write does not always mean DDL on a
+// permanent object.
 var catalogKinds = map[string]fileKind{
 	"pg_database": databaseCatalog,
 
@@ -40,12 +44,12 @@ var catalogKinds = map[string]fileKind{
 	"pg_replication_origin": ignoredFile, "pg_subscription_rel": ignoredFile,
 }
 
-// maxKeys is the largest number of relations that are marked individually as changed by a write to
-// one file.
+// maxKeys limits how many relations (a table and the views that read it) are tracked for one file.
+// With more, a write to the file counts as a write to the whole database.
 const maxKeys = 256
 
-// Map maps the relation files of one database to the relations whose reads a write to the file can
-// affect. It is immutable.
+// Map maps each data file of one database to the tables and views whose contents can change when
+// the file is written. It is immutable.
 type Map struct {
 	oid       uint32
 	files     map[uint32]file
@@ -53,14 +57,16 @@ type Map struct {
 	keys      []uint16
 	relations []uint32 // sorted OIDs of the permanent relations, except indexes and TOAST tables
 
-	// opaque is a bit set, indexed by relation key. It marks the relations whose rows can change
-	// without a write to any of the files that are mapped to them.
+	// opaque is a bit set, indexed by the hash of a relation's name. It marks the relations whose
+	// dependencies are not fully known, such as foreign tables and views that call user-defined
+	// functions.
 	opaque [keyCount / 64]uint64
 	// otherStorage is set if a table has an access method other than heap.
 	otherStorage bool
 }
 
-// file is a file's kind and its range in Map.keys.
+// file describes one relation file: its kind, and the range of Map.keys that holds the name hashes
+// of the relations that read it.
 type file struct {
 	first uint32
 	count uint16
@@ -88,7 +94,8 @@ type relation struct {
 	visitedFor *relation
 }
 
-// relationClass is the third column of relationsQuery.
+// relationClass is a one-letter code for the category of a relation, such as TOAST table or shared
+// catalog.
 type relationClass byte
 
 const (
@@ -150,8 +157,8 @@ func catalogKind(name string) fileKind {
 	return definitionCatalog
 }
 
-// addTable adds the relation keys of a table, and of all views and other relations that read it
-// directly or indirectly.
+// addTable stores the name hashes of a table, and of all views and other relations that read it
+// directly or indirectly. It returns the entry for the table's file.
 func (m *Map) addTable(table *relation) file {
 	if table.extension { // the extension's functions can read the table without a statement naming it
 		return file{kind: wholeDatabaseFile}
@@ -177,8 +184,8 @@ func (m *Map) addTable(table *relation) file {
 	return f
 }
 
-// markOpaque marks in m.opaque the relations whose reads may read any table, and all relations that
-// read them.
+// markOpaque marks the relations whose dependencies are not fully known, and all relations that
+// read them. A query on such a relation may read any table.
 func (m *Map) markOpaque(relations []relation) {
 	var queue []*relation
 	for i := range relations {

@@ -10,8 +10,9 @@ import (
 
 const databaseQuery = `SELECT oid FROM pg_database WHERE datname = current_database()`
 
-// relationsQuery returns the OID, file number, relationClass and name of each permanent relation. The file number
-// of some catalogs is not in pg_class.
+// relationsQuery returns the OID, file number, one-letter category and name of each permanent
+// relation. It calls pg_relation_filenode for the system catalogs whose file number is not in
+// pg_class.
 const relationsQuery = `SELECT oid,
  CASE WHEN relkind NOT IN ('r', 'm', 't') THEN 0 WHEN relfilenode = 0 THEN pg_relation_filenode(oid) ELSE relfilenode END,
  CASE WHEN relkind = 't' THEN CASE WHEN relisshared THEN 'u' ELSE 't' END
@@ -23,12 +24,14 @@ const relationsQuery = `SELECT oid,
  CASE WHEN relkind = 't' THEN '' ELSE relname::text END
 FROM pg_class WHERE relpersistence <> 't' AND relkind NOT IN ('i', 'I')`
 
-// readsSystemRelation matches a stored query that reads a relation with an OID below 16384. pg_depend does not
-// record dependencies on system catalogs.
+// readsSystemRelation is a regular expression that matches the stored parse tree of a query that
+// reads a built-in relation (OID below 16384). It is needed because pg_depend does not record
+// dependencies on system catalogs.
 const readsSystemRelation = `':relid ([1-9][0-9]{0,3}|1[0-5][0-9]{3}|16[0-2][0-9]{2}|163[0-7][0-9]|1638[0-3]) '`
 
-// dependenciesQuery returns facts about relations: ('reads', A, B) if a read of A also reads B, ('opaque', A, 0)
-// if a read of A may read anything, and ('extension', A, 0). An IMMUTABLE function in C reads no user table.
+// dependenciesQuery returns three kinds of rows: ('reads', A, B) if reading relation A also reads
+// relation B, ('opaque', A, 0) if reading A may read any table, and ('extension', A, 0) if A
+// belongs to an extension. IMMUTABLE functions written in C are assumed to read no user table.
 const dependenciesQuery = `WITH stored(relation, classid, objid, tree) AS (
   SELECT r.ev_class, r.tableoid, r.oid, r.ev_action FROM pg_rewrite r JOIN pg_class c ON c.oid = r.ev_class
    WHERE c.relkind = 'v' AND c.oid >= 16384 AND r.ev_type = '1'

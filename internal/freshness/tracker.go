@@ -13,12 +13,13 @@ import (
 // held, and before the decoded position advances beyond the commit that caused the event. They must
 // not block or call the Tracker.
 type Observer interface {
-	// CatalogChanged reports that definitions may have changed at or before a position. xid is the
-	// transaction that changed them, or 0 if it is not known.
+	// CatalogChanged reports that the catalog may have changed at or before a WAL position. xid is
+	// the transaction that changed it, or 0 if that is not known.
 	CatalogChanged(at lsn.Position, xid uint32)
 	// TemporaryChanged reports a catalog write that concerns no permanent table, view or function.
 	TemporaryChanged()
-	// MapNeeded reports that the database has no current relation map, so that one must be loaded.
+	// MapNeeded reports that the database's map from files to tables is missing or outdated, and
+	// must be loaded.
 	MapNeeded()
 }
 
@@ -44,7 +45,7 @@ type Tracker struct {
 	mu        sync.Mutex
 	databases []*Database
 	byOID     map[uint32]*Database // the databases whose OID is known
-	shared    map[uint32]fileKind  // the files of shared catalogs, from the latest map
+	shared    map[uint32]fileKind  // the files of shared catalogs, by file number, as of the latest load
 	backlog   backlog
 	stat      Stat
 }
@@ -52,9 +53,9 @@ type Tracker struct {
 // Stat holds a Tracker's counters.
 type Stat struct {
 	Commits        [ScopeCount]uint64
-	CatalogChanges uint64 // reported to observers
+	CatalogChanges uint64 // number of catalog changes detected in the WAL
 	MapLoads       uint64
-	Mapped         int // databases that have a current map
+	Mapped         int // number of databases whose map from files to tables is up to date
 }
 
 // Stat returns the counters.
@@ -70,8 +71,8 @@ func (t *Tracker) Stat() Stat {
 	return stat
 }
 
-// NewDatabase starts to track a database. Its OID is learned from the first relation map that is
-// installed.
+// NewDatabase starts to track a database. The database's OID is not known until its first map from
+// files to tables is installed.
 func (t *Tracker) NewDatabase(o Observer) *Database {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -92,8 +93,8 @@ func (t *Tracker) Decoded() lsn.Position {
 	return lsn.Position{Timeline: r.timeline, LSN: r.decoded.get()}
 }
 
-// Start begins a stream that reports every commit that ends after the given position. Anything may
-// have changed before that position.
+// Start tells the tracker that a WAL stream has begun, and will report every commit that ends after
+// the given position. Every table and catalog is assumed to have changed at that position.
 func (t *Tracker) Start(at lsn.Position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -130,12 +131,14 @@ func (t *Tracker) Record(c *wal.Commit) {
 	t.stat.Commits[scope]++
 }
 
-// recordClusterWideEffects records the effects of a commit that concern all databases.
+// recordClusterWideEffects records a commit's writes to shared catalogs, and its unknown changes,
+// which may affect all databases. It returns the scope of these changes.
 func (t *Tracker) recordClusterWideEffects(r *streamState, c *wal.Commit) Scope {
 	at := lsn.Position{Timeline: r.timeline, LSN: c.End}
 	scope := ScopeNone
 	if c.Incomplete {
-		// Every change of a definition sends invalidation messages, and those are in the commit record itself.
+		// All DDL sends cache invalidation messages, and the commit record lists them. So DDL is
+		// detected even if the transaction's other records were missed.
 		if scope = ScopeCluster; c.Invalidates {
 			t.invalidateAllCatalogs(at, c.XID)
 			return scope
@@ -158,7 +161,8 @@ func (t *Tracker) recordClusterWideEffects(r *streamState, c *wal.Commit) Scope 
 	return scope
 }
 
-// recordDatabaseEffects handles what a commit does to its own database.
+// recordDatabaseEffects records a commit's table writes and DDL in the transaction's own database.
+// It returns the scope of these changes.
 func (t *Tracker) recordDatabaseEffects(r *streamState, c *wal.Commit) Scope {
 	oid := c.Database
 	if i := slices.IndexFunc(c.Changes, func(x wal.Change) bool { return x.Database != 0 }); i >= 0 {
@@ -200,8 +204,8 @@ func (t *Tracker) recordDatabaseEffects(r *streamState, c *wal.Commit) Scope {
 	return scope
 }
 
-// recordFileWrite records a write to a relation file, for every relation name through which the file can
-// be read.
+// recordFileWrite records a write to a relation file as a change of the file's table, and of every
+// view or other relation that reads the table.
 func (b *binding) recordFileWrite(number uint32, at lsn.LSN) Scope {
 	switch f := b.relations.files[number]; f.kind {
 	case tableFile:
@@ -223,8 +227,8 @@ func (t *Tracker) reportChange(d *Database, at lsn.Position, xid uint32) {
 	d.observer.CatalogChanged(at, xid)
 }
 
-// invalidateAllCatalogs drops all maps and reports a catalog change in every database, at the given
-// position.
+// invalidateAllCatalogs reports a catalog change at the given position for every database, and
+// discards their maps from files to tables.
 func (t *Tracker) invalidateAllCatalogs(at lsn.Position, xid uint32) {
 	t.dropAllRelationMaps(at.LSN)
 	for _, d := range t.databases {

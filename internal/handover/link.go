@@ -114,7 +114,7 @@ func (l *Link) SetReadTimeout(timeout time.Duration) {
 // be received.
 func (l *Link) CloseRead() { _ = l.conn.CloseRead() }
 
-// Close closes the link and unblocks a pending Receive.
+// Close closes the connection and unblocks a pending call of Receive.
 func (l *Link) Close() error { return l.conn.Close() }
 
 // parseUnixRights returns the file descriptors in a buffer of socket control messages.

@@ -11,11 +11,12 @@ import (
 // Kinds of messages from the old process to the new process.
 const (
 	KindOffer         = 'o' // an Offer as JSON, with the listening sockets in the order of Offer.Sockets
-	KindElectionState = 'l' // the election state, opaque to this package
+	KindElectionState = 'l' // the proxy's state in the election of a coordinator; opaque to this package
 	KindClient        = 'c' // an 8-byte client ID and the session state, with the client's socket
-	KindCommandDone   = 'd' // the text of a KindCommand message whose command has completed
-	KindClientCounts  = 'n' // session.ClientCounts as JSON: the clients that remain in the old process
-	KindDDLNotice     = 'f' // a DDL notice, as proxies exchange them
+	// reports that a forwarded operator command has completed; the body repeats the command
+	KindCommandDone  = 'd'
+	KindClientCounts = 'n' // session.ClientCounts as JSON: the clients that remain in the old process
+	KindDDLNotice    = 'f' // a notice that a client ran DDL, in the format that proxies exchange
 )
 
 // Kinds of messages from the new process to the old process.
@@ -25,24 +26,27 @@ const (
 	KindServing              = 's' // no body; the new process now accepts clients
 	KindClientAccepted       = 't' // the client ID
 	KindClientRefused        = 'r' // the client ID, followed by the reason
-	KindCancel               = 'k' // a cancel request packet as the client sent it, or a DDL notice
-	KindCommand              = 'g' // an operator command for all clients, such as PAUSE
+	// a cancel request packet as the client sent it, or a notice that a client ran DDL
+	KindCancel  = 'k'
+	KindCommand = 'g' // an operator command for all clients, such as PAUSE
 )
 
-// KindElection is sent in both directions and carries messages between the election nodes of the
-// two processes.
+// KindElection is the kind of message that carries coordinator-election traffic between the old and
+// the new process. It is sent in both directions.
 const KindElection = 'e'
 
-// KindControl is a packet of package control. Both processes send it, but only after KindServing.
-// Earlier versions ignore it.
+// KindControl is the kind of message that carries a packet about operator restrictions, such as a
+// write pause (see package control). Both processes send it, but only after the new process has
+// begun to serve. Earlier versions of lsnproxy ignore it.
 const KindControl = 'p'
 
-// Request is the first message of the new process.
+// Request is the first message of a take-over, which the new process sends to the old process.
 type Request struct {
 	Version  int      `json:"version"`
 	Identity Identity `json:"seat"`
 
-	// KeepsControls is true if the new process applies Offer.Paused and Offer.Controls.
+	// KeepsControls is true if the new process can continue the old process's database pauses and
+	// other operator restrictions.
 	KeepsControls bool `json:"keeps_controls,omitempty"`
 }
 
@@ -55,13 +59,14 @@ type Offer struct {
 	HasElectionState bool     `json:"seat,omitempty"`    // the new process must request the election state
 	Sockets          []string `json:"sockets,omitempty"` // names of the attached listening sockets
 
-	Disabled []string        `json:"disabled,omitempty"` // databases that accept no new clients
-	Paused   []string        `json:"paused,omitempty"`   // databases that are paused by name
-	Controls json.RawMessage `json:"controls,omitempty"` // the entries of package control
+	Disabled []string `json:"disabled,omitempty"` // databases that accept no new clients
+	Paused   []string `json:"paused,omitempty"`   // databases that are paused by name
+	// operator restrictions such as blocked statements, as a list of control.Entry
+	Controls json.RawMessage `json:"controls,omitempty"`
 }
 
-// ProtocolVersion is the version of the take-over protocol. The session state in KindClient has its
-// own version.
+// ProtocolVersion is the version of the take-over protocol. The serialized session state of a
+// transferred client has its own version.
 const ProtocolVersion = 1
 
 // SocketPath returns the path of the take-over socket of a proxy that listens at address. The
@@ -76,8 +81,8 @@ func SocketPath(address string) string {
 }
 
 // Identity is the part of the configuration by which other proxies recognize a proxy. If the proxy
-// votes or may promote a server, only one process at a time can have its identity, and a take-over
-// requires the same identity.
+// votes in elections or may promote a server, only one process at a time can use its identity, and
+// a new process can take over only if its identity is the same.
 type Identity struct {
 	Mode      string `json:"mode"` // the value of failover.mode
 	ID        string `json:"id,omitempty"`

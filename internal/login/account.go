@@ -20,41 +20,48 @@ import (
 )
 
 // A login through the proxy must have the same outcome as a direct login at that moment. So each
-// login queries the leader, over a connection that stays open, with a query that starts after the
-// client has arrived. One query runs at a time and serves all clients that arrived during the
-// previous one. That costs a login one round trip, and the server no new process. If the result
-// differs from the previous one, the Account is replaced: new clients then use no older server
-// connections, and everything that was cached with the Account is dropped.
+// login reads the role's catalog state from the leader, over a connection that stays open, with a
+// query that starts after the client has arrived. One query runs at a time and serves all clients
+// that arrived during the previous query. That costs a login one round trip, and the server no new
+// process. If the result differs from the previous result, the cached Account is replaced: new
+// clients then use no older server connections, and everything that was cached with the Account is
+// dropped.
 //
-// If the result does not admit a client, or the query fails, a server decides on a new connection.
-// Checks that the catalog does not show are covered by trial logins (trial.go). Existing sessions
-// keep the state that they began with, as on a direct connection.
+// If the result does not admit a client, or the query fails, the proxy opens a new server
+// connection for the client and lets the server decide. For checks that the catalog does not show,
+// such as LDAP, the proxy makes test logins (trial.go). Existing sessions keep the state that they
+// began with, as on a direct connection.
 
 // Account is what the catalog says about one role in one database. The exported fields are
 // immutable, and the methods are safe for concurrent use.
 type Account struct {
-	catalogState  string           // the catalog rows that affect a login, as text; compared to detect changes
-	configVersion configVersion    // the version of the leader's configuration files
-	ChangedAt     topology.Instant // when this state was first seen; older connections may reflect another state
-	MayLogIn      bool             // nothing in the catalog prevents the login
+	catalogState  string        // the catalog rows that affect a login, as text; compared to detect changes
+	configVersion configVersion // the version of the leader's configuration files
+	// when the proxy first saw this catalog state; server connections opened earlier may have
+	// outdated settings or privileges
+	ChangedAt topology.Instant
+	MayLogIn  bool // nothing in the catalog prevents the login
 
 	unknown          bool // the lookup failed, so the other fields assume the worst
 	HasLoginTriggers bool // the database has login triggers, which may refuse any login and change any setting
-	// HasDateStyle is true if the role or database sets DateStyle. This matters for a DateStyle
-	// value that gives only the style or only the order: SET takes the missing part from that
-	// setting, but a startup packet does not.
+	// HasDateStyle is true if ALTER ROLE or ALTER DATABASE has set DateStyle. This matters when a
+	// client specifies only one part of DateStyle (the output format or the field order). A SET
+	// command takes the other part from the role's or database's setting, but a startup packet does
+	// not.
 	HasDateStyle bool
 
 	callerOnce sync.Once
-	callerData any // see CallerData
+	callerData any // a value that the caller caches with the account
 
-	mu             sync.Mutex
-	passwordDigest string // a digest of the role's password hash, if the monitor can read that
+	mu sync.Mutex
+	// a digest of the role's password hash; empty if the monitoring role cannot read password
+	// hashes
+	passwordDigest string
 	trials         map[trialKey]*Trial
 }
 
-// CallerData returns a value that the caller stores with the account. On the first call, it calls
-// the create function to get that value. The value is dropped together with the account, so it is
+// CallerData returns a value that the caller caches with the account. The first call runs the
+// create function to get that value. The value is dropped together with the account, so it is
 // suitable for data that a catalog change invalidates.
 func (a *Account) CallerData(create func() any) any {
 	a.callerOnce.Do(func() { a.callerData = create() })
@@ -67,8 +74,8 @@ func unknownAccount() *Account {
 	return &Account{MayLogIn: true, unknown: true, HasLoginTriggers: true}
 }
 
-// setPasswordDigest records the digest of the role's password hash, and discards the trial logins
-// if it has changed.
+// setPasswordDigest records the digest of the role's password hash. If the digest has changed, it
+// discards the cached results of test logins.
 func (a *Account) setPasswordDigest(digest string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -77,9 +84,9 @@ func (a *Account) setPasswordDigest(digest string) {
 	}
 }
 
-// configVersion is when the leader started and when it last loaded its configuration files. Each
-// backend process reports the time of its own reload, so only a later loadedAt means that the files
-// were reloaded.
+// configVersion holds the times at which the leader started and last loaded its configuration
+// files. Each backend process reports the time of its own reload, so times can differ between
+// connections. Only an increase of loadedAt means that the files were reloaded.
 type configVersion struct{ startedAt, loadedAt string }
 
 // differsFrom reports whether the leader has restarted, been replaced or reloaded its configuration
@@ -88,28 +95,29 @@ func (v configVersion) differsFrom(current configVersion) bool {
 	return current.startedAt != v.startedAt || current.loadedAt > v.loadedAt
 }
 
-// accountKey identifies an Account by the names that the servers use.
+// accountKey identifies an Account by its role name and its database name on the servers.
 type accountKey struct{ user, database string }
 
-// maxTrials limits the cached trial logins of one account, because clients may send any number of
-// different startup parameters. maxAccounts limits the caches of accounts and roles; it is larger
-// than the number that a cluster normally has.
+// maxTrials limits the cached test login results of one account, because clients may send any
+// number of different startup parameters. maxAccounts limits the caches of accounts and roles; it
+// is larger than the number of accounts that a cluster normally has.
 const (
 	maxTrials   = 1000
 	maxAccounts = 50_000
 )
 
-// featuresQuery reports which optional parts accountQuery can have: parameter privileges and
-// password hashes.
+// featuresQuery checks whether the server has privileges on parameters, and whether the current
+// role may read password hashes. The query that looks up accounts reads these only if they are
+// available.
 const featuresQuery = "SELECT to_regclass('pg_parameter_acl') IS NOT NULL, " + canReadHashesSQL // pg_parameter_acl exists from PostgreSQL 15
 
 // accountQuery returns the PREPARE statement for looking up an account. The parameters are a
 // number, which is returned as the first column, and the names of the user and the database. The
 // query is prepared because planning it costs more than running it.
 //
-// Role memberships affect the startup parameter role, ALTER ROLE ... SET role, privileges on
+// Role memberships affect the startup parameter "role", ALTER ROLE ... SET role, privileges on
 // parameters and +group in pg_hba.conf. So the result covers every role that the user is a direct
-// or indirect member of, and every grant on the way with its options.
+// or indirect member of, and each of those membership grants with its options.
 func accountQuery(parameterPrivileges, hashes bool) string {
 	privileges, password := "NULL", "NULL"
 	if parameterPrivileges {
@@ -146,32 +154,34 @@ var lookupParams = []wire.Param{
 	{Name: "TimeZone", Value: "UTC"},
 }
 
-// The lookup connection keeps the monitor role's own search path, which a configured lookup query
-// may rely on. Every query string starts with one of these two commands, whose effect lasts until
-// the end of the string.
+// Every query string on the connection that looks up roles starts with one of these two commands,
+// which set the search path until the end of the string. The connection's default stays the
+// monitoring role's own search path, because a query configured in auth.lookup may rely on it.
 const (
 	setCatalogPath = "SET LOCAL search_path = pg_catalog;"
 	setMonitorPath = "SET LOCAL search_path TO DEFAULT;"
 )
 
-// lookupTimeout bounds one lookup, including the time to connect.
+// lookupTimeout limits one lookup of roles on a server, including the time to connect.
 const lookupTimeout = 2 * time.Second
 
-// redialDelay is how long the roleCache waits before it connects again after a server has refused
-// the monitor's login.
+// redialDelay is how long the proxy waits before it reopens the connection that looks up roles,
+// after a server has refused the monitoring role's login.
 const redialDelay = time.Second
 
-// maxAccountAge is how long a login may keep using the Account that was looked up for it.
+// maxAccountAge is how long a client that is logging in may reuse the result of its catalog lookup.
 const maxAccountAge = time.Second
 
-// roleCache looks up accounts and credentials, and keeps the latest results. It runs as a task on
-// an event loop, like the sessions that wait for it, so that a lookup needs no thread switch.
-// Of its mutable fields, other tasks may use only those in mu.
+// roleCache looks up accounts and password hashes on a server, and keeps the latest results. It
+// runs as a task (a coroutine) on an event loop, like the sessions that wait for it, so that a
+// lookup needs no thread switch. Other tasks may use only those mutable fields that are inside the
+// mu struct.
 type roleCache struct {
 	auth *Authenticator
 	loop *reactor.Loop
 
-	identServerRuns func() bool // the package function mayHaveIdentServer; tests replace it
+	// reports whether an ident server may be running on this host; tests replace the function
+	identServerRuns func() bool
 
 	mu struct {
 		sync.Mutex
@@ -180,10 +190,12 @@ type roleCache struct {
 		accounts    boundedMap[accountKey, *Account]
 		credentials boundedMap[string, *credential] // the credential that was last read for each role
 
-		trusted boundedMap[string, time.Time] // for each console user, when a server last accepted this host without a password
+		// for each console user, when a server last accepted a login from this host without a
+		// password
+		trusted boundedMap[string, time.Time]
 	}
 
-	// Only the lookup task uses the remaining fields.
+	// The following fields are used only by the task that runs the lookups.
 	task          *reactor.Task
 	line          *backend.Line
 	address       string        // the address of the server that the lookup connection leads to
@@ -191,15 +203,15 @@ type roleCache struct {
 	deadline      time.Time     // for the lookup in progress
 	hashStatement               // the statement for reading password hashes that is prepared on the lookup connection
 
-	lastRefusal error // the error with which a server last refused the monitor's login
+	lastRefusal error // the server's error for the last refused login of the monitoring role
 	refusedAt   time.Time
 }
 
 // lookupBatch is one lookup, shared by all clients that arrived before it started.
 type lookupBatch struct {
 	accounts map[accountKey]*Account // a value is nil until the result arrives, and stays nil if the lookup fails
-	// by user, for clients that need a credential; a value is nil until the result arrives, or if
-	// the lookup fails
+	// credentials holds the password hashes by user, for the clients that need one. A value is nil
+	// until the result arrives, and stays nil if the lookup fails.
 	credentials map[string]*credential
 	waiting     []reactor.Waker
 	done        atomic.Bool
@@ -221,10 +233,10 @@ func newRoleCache(a *Authenticator, loop *reactor.Loop) *roleCache {
 	return r
 }
 
-// start starts the lookup task on its loop.
+// start starts the task that looks up roles, on the cache's event loop.
 func (r *roleCache) start() {
 	r.auth.env.Background.Add(1)
-	if !r.loop.Post(func() { r.loop.Start(r) }) { // the loop has stopped
+	if !r.loop.Post(func() { r.loop.Start(r) }) { // Post fails if the event loop has stopped
 		r.auth.env.Background.Done()
 	}
 }
@@ -241,9 +253,9 @@ func (r *roleCache) stop() {
 }
 
 // lookUp adds the client to the next batch of lookups and waits for the result. It returns the
-// account and, if wantCredential is set, the role's credential. If no server responds, it returns
-// unknownAccount, together with the cached credential marked as outdated (or nil if none is
-// cached). It fails only at shutdown or after a panic.
+// account and, if wantCredential is true, the role's password hash. If no server responds, it
+// returns a placeholder account that forces a new server connection, and the cached hash marked as
+// outdated (nil if none is cached). It fails only at shutdown or after a panic.
 func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) (*Account, *credential, error) {
 	batch := r.addToLookupBatch(key, wantCredential, client)
 	deadline := time.Now().Add(2 * lookupTimeout)
@@ -293,7 +305,8 @@ func (r *roleCache) hasCredential(user string) bool {
 	return r.mu.credentials.get(user) != nil
 }
 
-// outdatedCredential returns the credential that was read last, marked as outdated, or nil.
+// outdatedCredential returns a copy of the user's cached password hash, marked as outdated, or nil
+// if none is cached.
 func (r *roleCache) outdatedCredential(user string) *credential {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -306,7 +319,8 @@ func (r *roleCache) outdatedCredential(user string) *credential {
 	return &cred
 }
 
-// Run implements reactor.Runner. It runs one batch after another until the proxy shuts down.
+// Run implements reactor.Runner. It runs one batch of role lookups after another until the proxy
+// shuts down.
 func (r *roleCache) Run(t *reactor.Task) {
 	t.Resident()
 	r.task = t
@@ -327,7 +341,8 @@ func (r *roleCache) Run(t *reactor.Task) {
 	r.auth.env.Background.Done()
 }
 
-// Panicked implements the reactor's hook: the task starts again with a new connection.
+// Panicked is called by the event loop after the lookup task has panicked. It closes the task's
+// server connection and restarts the task.
 func (r *roleCache) Panicked(any) {
 	line := r.line
 	r.line, r.prepared = nil, false
@@ -337,7 +352,8 @@ func (r *roleCache) Panicked(any) {
 	}
 }
 
-// takeBatch returns the waiting batch, or nil. Clients that arrive later start a new batch.
+// takeBatch removes and returns the pending batch of lookups, or nil if there is none. Clients that
+// arrive later start a new batch.
 func (r *roleCache) takeBatch() *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -408,7 +424,7 @@ func (r *roleCache) queryAccounts(accounts map[accountKey]*Account, keys []accou
 		return nil
 	}
 	rows, err := r.query(accountsSQL(keys))
-	if r.line != nil && err != nil && backend.ErrorOf(err).Code == sqlstate.InsufficientPrivilege { // the monitor has lost access to password hashes
+	if r.line != nil && err != nil && backend.ErrorOf(err).Code == sqlstate.InsufficientPrivilege { // the monitoring role has lost access to password hashes
 		r.closeConn()
 		rows, err = r.query(accountsSQL(keys))
 	}
@@ -442,8 +458,8 @@ func (r *roleCache) query(sql string) ([][]string, error) {
 	return r.withConn(func() ([][]string, error) { return r.queryOpenConn(sql) })
 }
 
-// queryOpenConn runs sql on the connection that is already open. It must be called within withConn
-// or dial.
+// queryOpenConn runs sql on the lookup connection. The caller must have opened the connection and
+// set r.deadline.
 func (r *roleCache) queryOpenConn(sql string) ([][]string, error) {
 	if err := r.auth.ctx.Err(); err != nil {
 		return nil, err
@@ -451,9 +467,9 @@ func (r *roleCache) queryOpenConn(sql string) ([][]string, error) {
 	return r.line.AskUntil(r.deadline, sql)
 }
 
-// withConn makes sure that the lookup connection to the leader or a usable follower is open, and
-// then calls the run function. If a reused connection turns out to be lost, it tries once more with
-// a new one.
+// withConn opens the lookup connection to the leader or a usable follower if necessary, and then
+// calls the run function. If an existing connection turns out to be broken, it tries once more with
+// a new connection.
 func (r *roleCache) withConn(run func() ([][]string, error)) ([][]string, error) {
 	for {
 		v := r.auth.env.Board.View()
@@ -488,8 +504,9 @@ func (r *roleCache) withConn(run func() ([][]string, error)) ([][]string, error)
 	}
 }
 
-// reconnect applies a new configuration. It keeps the open connection if no other can be opened:
-// the monitor's password may have changed on the server before it has in the configuration.
+// reconnect reopens the lookup connection with the reloaded configuration. It keeps the old
+// connection if the new login fails, because the monitoring role's password may have changed on the
+// server but not yet in the configuration.
 func (r *roleCache) reconnect(node int) {
 	old, prepared, before := r.line, r.prepared, r.config
 	r.config, r.lastRefusal = r.auth.config.Load(), nil
@@ -506,7 +523,8 @@ func (r *roleCache) reconnect(node int) {
 	old.Close()
 }
 
-// monitorLogin returns the login for the proxy's own queries about roles on node.
+// monitorLogin returns the monitoring role's login settings for the proxy's own queries about roles
+// on the given node.
 func (a *Authenticator) monitorLogin(node int) backend.Login {
 	user, password, database := a.env.Watcher.Login()
 	return backend.Login{
@@ -515,9 +533,9 @@ func (a *Authenticator) monitorLogin(node int) backend.Login {
 	}
 }
 
-// dial opens the lookup connection and prepares the account query, unless a connection is open. For
-// redialDelay after a server has refused the monitor's login, it returns that error without
-// connecting.
+// dial opens the lookup connection and prepares the account query, unless a connection is open. If
+// a server refused the monitoring role's login less than redialDelay ago, it returns that error
+// without connecting.
 func (r *roleCache) dial(node int, address string) (err error) {
 	if r.line != nil {
 		return nil
@@ -584,8 +602,8 @@ func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accou
 		}
 		key, mayLogIn, triggers, state, version := keys[i-1], row[1] == "t", row[2] == "t", row[3], configVersion{row[4], row[5]}
 		a := r.mu.accounts.get(key)
-		// the leader's configuration files are unchanged, or the response came from a follower,
-		// whose files are ignored
+		// Keep the cached configuration version if the leader has not reloaded its configuration
+		// files, or if the row came from a follower, whose files are ignored.
 		if a != nil && (version.startedAt == "" || !a.configVersion.differsFrom(version)) {
 			version = a.configVersion
 		}

@@ -12,7 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Host is the session in which a client logs in. Its methods run on the client's task.
+// Host is the interface through which a login uses the client's session. Its methods run on the
+// task (coroutine) that serves the client.
 type Host interface {
 	// ReadMore waits for more bytes from the client and appends them to Client.In.
 	ReadMore() error
@@ -32,21 +33,24 @@ type Client struct {
 	Loop *reactor.Loop // the event loop that runs the client's task
 	Addr net.Addr      // the client's address
 
-	// Proxied is true if a load balancer conveyed Addr. Such a client never counts as local.
+	// Proxied is true if the client's address came from a load balancer, through the PROXY
+	// protocol. Such a client never counts as local.
 	Proxied bool
 
 	// Binding and VerifiableCert are used only if Conn uses TLS.
-	Binding        auth.Binding // channel binding data of the proxy's certificate
-	VerifiableCert bool         // the certificate is a configured one, which the client can verify
+	Binding auth.Binding // channel binding data of the proxy's certificate
+	// the proxy's certificate comes from configured files, so the client can verify it
+	VerifiableCert bool
 }
 
 // Request is what a client asks for in its startup packet, with the policy that applies to it.
 type Request struct {
-	User        string
-	Database    string // the name that the client uses; see Policy.DBName
-	Console     bool   // the requested database is the admin console
+	User string
+	// the database name that the client sent, which may differ from the name on the servers
+	Database    string
+	Console     bool // the requested database is the admin console
 	Replication Replication
-	Policy      Policy // zero for the console
+	Policy      Policy // the zero value for a login to the admin console
 }
 
 // Replication is the kind of replication connection that a client asks for.
@@ -61,10 +65,11 @@ const (
 
 // Policy is the part of the configuration for one database and user that affects a login.
 type Policy struct {
-	DBName          string // the database's name on the servers; "": the name that the client uses
-	Unlisted        bool   // clients are told that the database does not exist
-	ListedUsersOnly *bool  // nil: Options.ListedUsersOnly applies
-	ReadOnly        bool   // replication connections are refused
+	// the database's name on the servers; empty if it is the name that the client sent
+	DBName          string
+	Unlisted        bool  // clients are told that the database does not exist
+	ListedUsersOnly *bool // if not nil, overrides Options.ListedUsersOnly
+	ReadOnly        bool  // replication connections are refused
 
 	// ServerUser, if set, is the role that server connections log in as, in place of the client's
 	// own (the "forced user"). ServerPassword is that role's password or MD5 hash. If it is empty,
@@ -72,25 +77,29 @@ type Policy struct {
 	ServerUser, ServerPassword string
 }
 
-// Attempt is one client's login. Only the client's task may use it.
+// Attempt holds the state of one client's login. Only the task (coroutine) that serves the client
+// may use it.
 type Attempt struct {
 	Request
-	// ClientUser is the name that the client authenticated with, if the configuration has replaced
-	// it with another role in User. Otherwise it is "".
+	// ClientUser is the name that the client authenticated with, if the configuration forces
+	// another role for its server connections. The User field then holds the forced role. Otherwise
+	// ClientUser is empty.
 	ClientUser string
 
 	auth   *Authenticator
 	client Client
-	key    accountKey // the user and database by the names that the servers use
+	key    accountKey // the role and database names on the servers
 
 	ip    netip.Addr // the client's IP address; invalid for a Unix socket
 	local bool       // the client is on the proxy's host, so it could also connect to the servers from there
 	tls   *tls.ConnectionState
 
-	account    *Account    // the result of the last lookup; nil before the first
-	credential *credential // the credential that isTrusted has already looked up, if any
-	lookedUpAt time.Time   // when the lookup that produced the account field started
-	memberOf   *[]string   // the user's role memberships; nil until a rule needs them
+	account *Account // the result of the last lookup; nil before the first
+	// the password hash, if it was already read while checking for trust authentication
+	credential *credential
+	lookedUpAt time.Time // when the last catalog lookup for this login started
+	// the user's role memberships; nil until an entry of the hba or ident file needs them
+	memberOf *[]string
 }
 
 // NewAttempt begins the login of a client whose startup packet has been read.
@@ -108,8 +117,8 @@ func (a *Authenticator) NewAttempt(client Client, r Request) *Attempt {
 	return at
 }
 
-// Account returns what the catalog says about the client's role and database. It reuses the
-// result that Authenticate got if that is recent, and otherwise queries a server.
+// Account returns what the catalog says about the client's role and database. It reuses the result
+// of the lookup made during authentication if that is recent, and otherwise queries a server.
 func (at *Attempt) Account() (*Account, error) {
 	// limit the age of the result, because a client may be slow to authenticate
 	if a := at.account; a != nil && !a.unknown && time.Since(at.lookedUpAt) <= maxAccountAge {

@@ -22,34 +22,38 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Clients are verified against the password hash that the servers store (credential.go). A SCRAM
-// proof reveals the client key, with which the proxy can log in to every server that stores the
-// same verifier (auth.Secret). Keys are kept by salt, so a follower that has not replayed a
-// password change yet still accepts the old key. The first time a hash is used, a server must
-// confirm it with a real login; otherwise pooled connections would admit a client that no server
-// would.
+// The proxy verifies a client's password against the hash that the servers store (credential.go).
+// From the client's SCRAM proof it recovers the ClientKey, with which it can log in to every server
+// that stores the same SCRAM verifier (auth.Secret). The proxy keeps one key per salt, so it can
+// still log in to a follower that has not replayed a password change yet. The first time a hash is
+// used, the proxy also logs in to a server to confirm the hash. Otherwise a client that the servers
+// would reject could get in through a pooled connection.
 
 // Options says how clients authenticate. The zero value chooses a method for each client
 // automatically.
 type Options struct {
-	// Method applies to clients that match none of Rules; "" means auth.Auto.
+	// Method is the authentication method for clients that match no rule. The default is auth.Auto.
 	Method auth.Method
 	Rules  []auth.Rule // the first matching rule applies
 
-	HBA      *auth.HBA      // if not nil, replaces Method and Rules
+	// parsed pg_hba.conf-style file; if not nil, it is used instead of the Method and Rules fields
+	HBA      *auth.HBA
 	UserMaps *auth.UserMaps // the user name maps (pg_ident.conf) that the map= option of HBA entries refers to
 
-	ListedUsersOnly    bool            // refuse users that are in neither Secrets nor the configured passwords
-	ClientCert         auth.ClientCert // required of every TCP client, in addition to its method
-	PasswordWithoutTLS bool            // the method "password" may ask for a cleartext password even from remote clients without TLS
+	// refuse users that have no entry in the Secrets map or among the configured passwords
+	ListedUsersOnly bool
+	// the client certificate check that every TCP client must pass, in addition to its
+	// authentication method
+	ClientCert         auth.ClientCert
+	PasswordWithoutTLS bool // the method "password" may ask for a cleartext password even from remote clients without TLS
 
-	// Lookup says how password hashes are read with the monitor's login. "auto" or "" uses
-	// pg_authid or a known PgBouncer lookup function, whichever the monitor has access to. "off"
-	// disables the lookup. Any other value is a query that returns the name and password hash of
-	// the role $1, like PgBouncer's auth_query.
+	// Lookup says how the monitoring role reads password hashes. "auto" or "" uses pg_authid or a
+	// known PgBouncer lookup function, whichever that role has access to. "off" disables the
+	// lookup. Any other value is a query that returns the name and password hash of the role $1,
+	// like PgBouncer's auth_query.
 	Lookup string
-	// Secrets maps a role to its password, MD5 hash or SCRAM verifier. These roles are not looked
-	// up, nor are those with a configured password.
+	// Secrets maps a role to its password, MD5 hash or SCRAM verifier. The proxy does not read a
+	// password hash from the servers for these roles, or for roles with a configured password.
 	Secrets map[string]string
 	// Certificates maps a role to the certificate common names that may log in as it, in addition
 	// to the role's own name.
@@ -58,8 +62,8 @@ type Options struct {
 	// authentication, in addition to the user with the role's name.
 	SystemUsers map[string][]string
 
-	// Recheck is how long a server's acceptance of a cleartext password or a trial login is reused;
-	// 0 means 30 seconds.
+	// Recheck is how long the proxy relies on a successful server login, made to verify a cleartext
+	// password or to test a login, before it asks a server again. 0 means 30 seconds.
 	Recheck time.Duration
 	// Strangers is the maximum number of connected clients that have not authenticated yet. 0 means
 	// a quarter of the limit on clients, or 1000 if there is no such limit.
@@ -71,7 +75,7 @@ const defaultRecheck = 30 * time.Second
 // Env holds the parts of the proxy that an Authenticator depends on. All fields are required.
 type Env struct {
 	Board   *topology.Board
-	Watcher *lagwatch.Watcher // provides the monitor's login and verifies the identity of servers
+	Watcher *lagwatch.Watcher // provides the monitoring role's credentials and verifies the identity of servers
 	Pool    *pool.Pool
 	Loop    *reactor.Loop // runs the task that looks up roles
 
@@ -85,21 +89,24 @@ type Env struct {
 	Log          *slog.Logger
 	WarnRepeated func(message string, args ...any) // logs a warning that may recur at every login
 
-	// Counters of refused logins, of responses that the throttle delayed, and of role lookups.
+	// Counters of refused logins, of logins that were delayed after many wrong passwords, and of
+	// role lookups.
 	Refused, Delayed, Lookups *atomic.Uint64
 }
 
 // Config is the part of an Authenticator's configuration that a reload can change.
 type Config struct {
-	Auth      Options
-	Passwords map[string]string // by user; these take precedence over Options.Secrets
-	ServerTLS *backend.TLS      // for all connections to servers
+	Auth Options
+	// configured passwords by user name; they take precedence over Options.Secrets
+	Passwords map[string]string
+	ServerTLS *backend.TLS // for all connections to servers
 }
 
 // activeConfig is a Config with its passwords parsed. It is immutable.
 type activeConfig struct {
 	Config
-	credentials map[string]*credential // by user, for those with a configured password or hash
+	// the configured passwords and password hashes, by user name
+	credentials map[string]*credential
 }
 
 // Authenticator authenticates the clients of one proxy. It is safe for concurrent use.
@@ -109,13 +116,15 @@ type Authenticator struct {
 	config atomic.Pointer[activeConfig]
 	cache  *roleCache
 
-	saltSeed    []byte        // seeds the salts of mock verifiers; see Env.SaltSeed
-	digestKey   []byte        // random HMAC key for passwordDigest
-	verifySlots chan struct{} // semaphore that limits concurrent calls of tryLogin
+	saltSeed    []byte        // seeds the fake SCRAM salts that are shown for roles that do not exist
+	digestKey   []byte        // random HMAC key for digests of cleartext passwords
+	verifySlots chan struct{} // semaphore that limits concurrent server logins that verify a password
 	throttle    throttle
 
-	memberships   membershipLookup
-	forcedSecrets sync.Map // maps a forcedLogin to its *auth.Secret; cleared when the configuration changes
+	memberships membershipLookup
+	// *auth.Secret values for the server roles and passwords that databases are configured with;
+	// cleared when the configuration changes
+	forcedSecrets sync.Map
 
 	mu    sync.Mutex
 	roles boundedMap[string, *roleState]
@@ -127,7 +136,7 @@ type roleState struct {
 	secret        *auth.Secret // the credentials with which the proxy logs in to servers as this role
 	confirmedHash string       // the password hash that a server last confirmed
 
-	// The digest of the last cleartext password that a server accepted, and the time when it did.
+	// The digest of the last cleartext password that a server accepted, and the time of that login.
 	acceptedDigest [sha256.Size]byte
 	acceptedAt     time.Time
 }
@@ -157,8 +166,9 @@ func New(ctx context.Context, env Env, config Config) *Authenticator {
 // Stop interrupts the lookup task. The context given to New must have been canceled.
 func (a *Authenticator) Stop() { a.cache.stop() }
 
-// LeaveRejectingNode makes the lookup task close its connection if that leads to a node that no
-// longer accepts connections. An open connection would delay that server's shutdown.
+// LeaveRejectingNode closes the connection that looks up roles if its server no longer accepts
+// connections, because an open connection would delay that server's shutdown. The connection is
+// closed asynchronously.
 func (a *Authenticator) LeaveRejectingNode() { a.cache.wake() }
 
 // Configure replaces the configuration. It takes effect at once, also for logins in progress.
@@ -187,8 +197,8 @@ func (a *Authenticator) parseCredentials(config *Config) map[string]*credential 
 	return credentials
 }
 
-// addConfiguredPassword adds a configured password or md5 hash to a secret. A SCRAM secret cannot be
-// used to log in.
+// addConfiguredPassword adds a configured password or MD5 hash to the credentials for server
+// logins. It ignores a SCRAM verifier, which cannot be used to log in.
 func addConfiguredPassword(secret *auth.Secret, v auth.Verifier, text string) {
 	switch v.Method() {
 	case auth.Password:
@@ -261,7 +271,7 @@ func (config *Config) admitsUser(at *Attempt) bool {
 
 func (at *Attempt) authenticateByMethod(o *Options, required auth.Requirement) error {
 	switch required.Method {
-	case auth.Trust, auth.Cert: // Authenticate checks the certificate
+	case auth.Trust, auth.Cert: // the caller checks the client certificate afterwards
 		return nil
 	case auth.Peer:
 		return at.authenticatePeer(o, required)
@@ -279,19 +289,19 @@ func (at *Attempt) authenticateByMethod(o *Options, required auth.Requirement) e
 }
 
 // allowsCleartext reports whether this client may be asked for a cleartext password even if it is
-// on another host. If an hba file is used, the connection type of the matching entry has already
-// decided that.
+// on another host. With an hba file it always may, because the matching entry (host or hostssl) has
+// already decided whether TLS is required.
 func (o *Options) allowsCleartext(at *Attempt) bool {
 	return at.tls != nil || o.PasswordWithoutTLS || o.HBA != nil
 }
 
-// authenticateAuto implements the method auto. A local client needs no password if the servers
-// trust this host. Other clients use SCRAM or MD5, or a cleartext password if the proxy cannot read
-// password hashes.
+// authenticateAuto implements the authentication method "auto". A local client needs no password if
+// the servers trust this host. Other clients use SCRAM or MD5, or a cleartext password if the proxy
+// cannot read password hashes.
 func (at *Attempt) authenticateAuto() error {
-	// A server may require no password for the client's own role, and that role need not even
-	// exist. This does not entitle the client to the privileges of a different role that the
-	// configuration substitutes for it.
+	// Skip the trust check if the configuration forces another server role. A server may trust the
+	// name that the client sent, even if no such role exists, and that must not give the client the
+	// forced role's privileges.
 	if at.local && !at.hasForcedUser() {
 		if open, err := at.isTrusted(); open || err != nil {
 			return err
@@ -307,8 +317,8 @@ func (at *Attempt) authenticateAuto() error {
 	return at.authenticateByCredential(cred, auth.Auto)
 }
 
-// findCredential returns the credential to verify the client against: the configured one, or else
-// the one that the servers store.
+// findCredential returns the password or hash to verify the client against. It comes from the
+// configuration if the user has an entry there, and otherwise from a server.
 func (at *Attempt) findCredential() (*credential, error) {
 	if cred := at.auth.config.Load().credentials[at.key.user]; cred != nil {
 		return cred, nil
@@ -326,7 +336,8 @@ func (at *Attempt) findCredential() (*credential, error) {
 		return err
 	}
 	err := lookUp(placement.NoNode)
-	if err != nil && !at.Console { // the console does not wait for a server: it is needed during outages
+	// a console login does not wait for a server, because operators need the console during outages
+	if err != nil && !at.Console {
 		err = at.client.Host.OnAnyNode(lookUp)
 	}
 	return cred, err
@@ -344,9 +355,9 @@ func (at *Attempt) checkCertificateName(o *Options, required auth.Requirement) e
 	return authenticationError(at, required.Method, "the client's certificate is for "+name)
 }
 
-// mapsToUser reports whether the given name, of a system user or in a certificate, may log in as
-// the client's user. If a user name map is required, the map decides. Otherwise the name must equal
-// the user or one of the user's aliases.
+// mapsToUser reports whether an external name (an operating system user or a name in a certificate)
+// may log in as the role that the client requested. If the authentication rule names a user name
+// map, the map decides. Otherwise the name must equal the role's name or one of its aliases.
 func (at *Attempt) mapsToUser(o *Options, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
 	switch {
 	case name == "":

@@ -12,12 +12,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// This file has the checks that only a server can make: whether it accepts a role with a given
-// secret.
+// This file has the checks that log in to a server to find out whether it accepts a role's password
+// or SCRAM keys.
 
-// tryLogin logs in to a server under the client's name, using only the given secret. It returns the
-// method that the server required and whether authentication succeeded. Both are valid even if the
-// server then refuses the login.
+// tryLogin logs in to a server as the client's role, using only the given credentials. It returns
+// the authentication method that the server required and whether authentication succeeded. Both
+// results are valid even if the server then refuses the login.
 func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authenticated bool, err error) {
 	a := at.auth
 	at.client.Task.Offload(func() { a.verifySlots <- struct{}{} })
@@ -29,9 +29,9 @@ func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authentica
 	return method, authenticated, err
 }
 
-// withLeaderOrFollowerConn logs in to the leader or, without one, to a usable follower. It passes the
-// connection to the function use and then closes it. It does not retry after a refusal, not even
-// for too many connections, because a direct client would get that error at once too.
+// withLeaderOrFollowerConn logs in to the leader or, if there is none, to a usable follower. It
+// passes the connection to the callback and then closes it. It does not retry after a refusal, not
+// even for too many connections, because a direct client would get that error at once too.
 func (at *Attempt) withLeaderOrFollowerConn(login backend.Login, use func(*backend.Conn)) error {
 	var refused error
 	err := at.client.Host.OnAnyNode(func(node int) error {
@@ -61,8 +61,8 @@ func (at *Attempt) ProbeLogin(login backend.Login) error {
 	return nil
 }
 
-// serverLogin returns a server login that combines the given secret with the client's user,
-// database and kind of replication.
+// serverLogin returns the settings for logging in to a server with the given credentials and with
+// the client's user, database and replication mode.
 func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
 	login := backend.Login{User: at.key.user, Database: at.key.database, Secret: secret, TLS: at.auth.config.Load().ServerTLS}
 	switch {
@@ -75,15 +75,17 @@ func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
 }
 
 // confirmWithServer logs in to a server to confirm the password hash that the client was verified
-// against, unless a server has confirmed that hash before. The hash may differ from the server's
-// own, and pooled connections would hide the difference. On success it calls addKeys on the role's
-// secret, so that the role's sessions can log in to servers.
+// against, unless a server has confirmed that hash before. The hash may differ from the one that
+// the server uses, and reusing a pooled connection would not reveal that. On success the addKeys
+// callback stores the client's keys in the role's credentials, so that the role's sessions can log
+// in to servers.
 func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret)) error {
 	if cred.outdated {
 		return at.confirmOutdatedCredential(cred, addKeys)
 	}
-	// Console users never log in to servers under their own role, nor do clients whose role the
-	// configuration replaces. A configured password is already in the role's secret.
+	// No confirmation is needed for console users or for clients with a forced server role, because
+	// neither logs in to a server under its own role. It is also not needed for a configured
+	// cleartext password, which the proxy already uses for server logins.
 	if at.Console || at.hasForcedUser() || cred.Method() == auth.Password {
 		return nil
 	}
@@ -114,8 +116,8 @@ func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret
 
 // authenticateCleartext asks the client for its password, and verifies it against the configured
 // password or else by logging in to a server. Such a login proves the password only if the server
-// asks for it. If the argument private is false, the connection is not safe for a password, and
-// only a local client is asked.
+// asks for it. The argument says whether the connection is safe for a cleartext password; if it is
+// not, remote clients are refused.
 func (at *Attempt) authenticateCleartext(private bool) error {
 	if !private && !at.local {
 		return &refusal{&wire.Error{
@@ -165,8 +167,8 @@ func (a *Authenticator) passwordDigest(user, password string) (sum [sha256.Size]
 	return sum
 }
 
-// wasAccepted reports whether a server has accepted, within the last maxAge, the password that has
-// this digest.
+// wasAccepted reports whether a server has accepted the user's password with this digest within the
+// last maxAge.
 func (a *Authenticator) wasAccepted(user string, digest [sha256.Size]byte, maxAge time.Duration) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

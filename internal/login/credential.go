@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 )
 
-// Clients are verified against the password hashes that the servers store, which are read with the
-// monitor's login. A hash is read after the account, in the same lookup batch. So it is always read
-// after the client has arrived, and a password change takes effect at once.
+// The proxy verifies clients against the password hashes that the servers store, which it reads as
+// the monitoring role. It reads the hash for each login, with a query that starts after the client
+// has arrived, so a password change takes effect at once.
 
 // credential is a role's password hash with the attributes that affect authentication. It is
 // immutable.
@@ -25,18 +25,18 @@ type credential struct {
 	iterations int    // the servers' scram_iterations; 0 if unknown
 
 	readAt   time.Time // when a server returned the credential
-	outdated bool      // taken from the cache because the lookup failed; see confirmOutdatedCredential
+	outdated bool      // taken from the cache because the lookup failed, so the password may have changed
 }
 
 // canReadHashesSQL is an SQL expression that is true if the current role may read password hashes
 // from pg_authid.
 const canReadHashesSQL = "has_column_privilege('pg_authid', 'rolname', 'SELECT') AND has_column_privilege('pg_authid', 'rolpassword', 'SELECT')"
 
-// hashSourcesQuery finds out how the monitor can read password hashes. It returns scram_iterations,
-// whether pg_authid is readable, and a query that calls one of the lookup functions commonly
-// installed for PgBouncer. Such a function must be SECURITY DEFINER and owned by a superuser. Any
-// role that may create functions could replace it by one that returns hashes of its own choice, so
-// the returned query repeats that check each time.
+// hashSourcesQuery finds out how the monitoring role can read password hashes. It returns
+// scram_iterations, whether pg_authid is readable, and a query that calls one of the lookup
+// functions commonly installed for PgBouncer. Such a function must be SECURITY DEFINER and owned by
+// a superuser. The returned query checks that again on every call, because a role that may create
+// functions could substitute a function that returns forged hashes.
 const hashSourcesQuery = "SELECT current_setting('scram_iterations', true)," + // NULL before PostgreSQL 16
 	" " + canReadHashesSQL + "," +
 	" (SELECT format('SELECT * FROM %I.%I($1::%s) WHERE EXISTS (SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_roles o ON o.oid = p.proowner" +
@@ -52,10 +52,10 @@ const hashSourcesQuery = "SELECT current_setting('scram_iterations', true)," + /
 // catalogHashQuery reads a role's password hash from pg_authid.
 const catalogHashQuery = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid WHERE rolname = $1::pg_catalog.name"
 
-// verifierQuery returns the PREPARE statement for looking up a credential. Both parameters are the
-// role's name. source is a query that returns a role's name and password hash, as PgBouncer's
-// auth_query does. The text around it qualifies every type, function and operator, because it may
-// run with any search path.
+// verifierQuery returns the PREPARE statement for looking up a role's password hash. Both
+// parameters of the statement are the role's name. The source argument is a query that returns a
+// role's name and password hash, as PgBouncer's auth_query does. The SQL that wraps it
+// schema-qualifies every type, function and operator, because it may run with any search path.
 func verifierQuery(source string) string {
 	return "PREPARE verifier(pg_catalog.unknown, pg_catalog.text) AS SELECT r.rolname, r.rolcanlogin," +
 		" (r.rolvaliduntil OPERATOR(pg_catalog.>) pg_catalog.now()) IS FALSE, q.secret" +
@@ -70,9 +70,9 @@ type hashStatement struct {
 	iterations int    // the server's scram_iterations; 0 if unknown
 }
 
-// prepareHashQuery prepares the statement that reads password hashes. It runs its SQL with the
-// query function. The lookup argument is Options.Lookup. If the hashes cannot be read, it returns
-// nil and h.prepared stays false.
+// prepareHashQuery prepares the statement that reads password hashes, using the query callback to
+// run SQL. The lookup argument is the value of the setting auth.lookup. If the hashes cannot be
+// read, it returns nil and h.prepared stays false.
 func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) ([][]string, error)) error {
 	if h.prepared || lookup == "off" {
 		return nil

@@ -2,19 +2,21 @@ package login
 
 import "github.com/lsnproxy/lsnproxy/internal/auth"
 
-// A database can force the role that server connections log in as (Policy.ServerUser). The client
-// first authenticates as itself. After that the session belongs to the forced role in every
-// respect: account check, pools and limits.
+// The configuration of a database can force the role that its server connections log in as
+// (Policy.ServerUser). The client first authenticates as itself. After that, the catalog checks,
+// pools and limits of the forced role apply to the session.
 
-// hasForcedUser reports whether the session will use other credentials than the client's own.
+// hasForcedUser reports whether the database's configuration makes the session log in to servers
+// with a role or password other than the client's own.
 func (at *Attempt) hasForcedUser() bool {
 	p := &at.Policy
 	return p.ServerUser != "" && (p.ServerUser != at.key.user || p.ServerPassword != "")
 }
 
-// WithForcedUser returns the Attempt with which an authenticated client continues. If the database
-// does not force a server role (Policy.ServerUser), that is the same Attempt. Otherwise it is a new
-// one for the forced role, without the lookup results for the client's own role.
+// WithForcedUser returns the login state to use after the client has authenticated. If the
+// database's configuration forces a server role (Policy.ServerUser), it returns a new Attempt for
+// that role, without the lookup results for the client's own role. Otherwise it returns the
+// receiver.
 func (at *Attempt) WithForcedUser() *Attempt {
 	if !at.hasForcedUser() {
 		return at

@@ -43,12 +43,12 @@ const (
 	membershipIdleTimeout = time.Second     // an idle connection is closed after this, so that it delays no server's shutdown
 )
 
-// membershipLookup queues the requests for role memberships. A goroutine serves them, and runs only
-// while there are any.
+// membershipLookup queues the requests for role memberships. A goroutine serves them; it starts on
+// demand and exits when it has been idle for a while.
 type membershipLookup struct {
 	mu      sync.Mutex
 	pending []*membershipRequest // at most one per client that is logging in
-	wake    chan struct{}        // nil while the goroutine does not run
+	wake    chan struct{}        // wakes the goroutine that serves the requests; nil while it is not running
 }
 
 type membershipRequest struct {
@@ -74,7 +74,8 @@ func (at *Attempt) queryMemberships(user string) (roles []string, err error) {
 		roles = r.roles
 		return r.err
 	})
-	// the error concerns the monitor's login, so it is logged and not shown to the client
+	// The error concerns the monitoring role's connection, so it is logged and not shown to the
+	// client.
 	if err != nil && !errors.Is(err, clienterr.ErrShutdown) {
 		err = newRefusal(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "could not query the leader for role memberships: "+err.Error())
 	}
@@ -133,7 +134,8 @@ func (a *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
 	}
 }
 
-// membershipConn is the monitor's connection to the leader for membership queries.
+// membershipConn is the monitoring role's connection to the leader for queries about role
+// memberships.
 type membershipConn struct {
 	auth   *Authenticator
 	line   *backend.Line

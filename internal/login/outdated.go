@@ -11,9 +11,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// While the monitor cannot query the servers, the client is challenged with the password hash
-// that was read last. That proves nothing by itself, because the password may have changed since.
-// A server has to accept the same proof on a new connection.
+// While the proxy cannot read password hashes from the servers, it authenticates a client against
+// the hash that it read last. That alone is not enough, because the password may have changed
+// since. So the proxy also opens a new server connection with the credentials that it obtained from
+// the client, and admits the client only if the server accepts them.
 
 // confirmOutdatedCredential decides whether to admit a client that was verified against a cached password
 // hash, which may be out of date because the lookup failed.
@@ -42,8 +43,9 @@ func (at *Attempt) confirmOutdatedCredential(cred *credential, addKeys func(*aut
 	return nil
 }
 
-// confirmForConsole is like confirmOutdatedCredential for a console client, which does not wait for a server.
-// If no server is reachable, the cached credential is accepted if it was read within consoleGrace.
+// confirmForConsole checks with a server that the cached password hash of a console client is still
+// valid. It does not wait for a server to become available. If none is reachable, it accepts a hash
+// that was read less than consoleGrace ago.
 func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) error {
 	v := at.auth.env.Board.View()
 	if node := LeaderOrFollower(v); node != placement.NoNode {
@@ -63,8 +65,9 @@ func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) erro
 	return nil
 }
 
-// checkTrialLoginResult returns nil if the outcome of a trial login shows that the server has verified
-// the password and that the role may log in.
+// checkTrialLoginResult returns nil if the outcome of a test login to a server shows that the
+// server has verified the password and that the role may log in. Otherwise it returns the error for
+// the client.
 func checkTrialLoginResult(at *Attempt, method auth.Method, authenticated bool, err error) error {
 	switch {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:

@@ -16,9 +16,9 @@ type Role struct {
 	Method   auth.Method // the kind of the role's password hash; "" if it has none or the hash is not readable
 }
 
-// LookUpRole connects to the server at address with the given login, and looks up the role named by
-// user in the same way as a client's login does. The lookup argument is the value of
-// Options.Lookup.
+// LookUpRole connects to the server at address with the given login, and looks up the user's role
+// in the same way as a client's login does. The lookup argument is the value of the setting
+// auth.lookup, which says how to read password hashes.
 func LookUpRole(ctx context.Context, address string, login backend.Login, lookup, user string) (role Role, err error) {
 	login.Params = lookupParams
 	line, err := backend.Open(ctx, address, login)

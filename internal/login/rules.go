@@ -40,8 +40,8 @@ func (at *Attempt) findAuthRequirement(o *Options) (auth.Requirement, error) {
 	return entry.Requirement, nil
 }
 
-// ruleMessage is the beginning of one of PostgreSQL's pg_hba.conf errors, for an ordinary
-// connection and for physical replication.
+// ruleMessage holds the beginning of one of PostgreSQL's pg_hba.conf error messages, in two
+// variants: for an ordinary connection and for physical replication.
 type ruleMessage struct{ ordinary, physical string }
 
 var (
@@ -49,7 +49,8 @@ var (
 	noEntryMessage = ruleMessage{"no pg_hba.conf entry for", "no pg_hba.conf entry for replication connection from"}
 )
 
-// refuseByRule returns PostgreSQL's error with a hint that names the configuration key.
+// refuseByRule returns PostgreSQL's pg_hba.conf error for a client that the proxy's authentication
+// rules reject. The hint names the configuration key that holds the rules.
 func (at *Attempt) refuseByRule(m ruleMessage, key, reason string) error {
 	start, database, encryption := m.ordinary, `, database "`+at.Database+`"`, "no encryption"
 	if at.Replication == PhysicalReplication {
@@ -96,8 +97,9 @@ func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 	return all, nil
 }
 
-// refuseUnlisted refuses a user that is not listed. The client goes through the exchange that a
-// listed user with a wrong password would, so it cannot tell which users are listed.
+// refuseUnlisted refuses a user that is not listed in the configuration. The client sees the same
+// authentication exchange as a listed user with a wrong password, so it cannot tell which users are
+// listed.
 func (at *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
 	const reason = "the user is not listed in users or auth.file"
 	switch method {
@@ -107,7 +109,9 @@ func (at *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
 		return at.authenticateMD5(auth.Verifier{}, reason)
 	case auth.Password:
 		if !o.allowsCleartext(at) && !at.local {
-			return at.authenticateCleartext(false) // this call refuses every user before it asks for a password
+			// this call refuses the client without asking for a password, as it would for a listed
+			// user
+			return at.authenticateCleartext(false)
 		}
 		if _, err := at.requestPassword(wire.AppendAuthenticationCleartext(nil)); err != nil {
 			return err
@@ -118,8 +122,8 @@ func (at *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
 	return err
 }
 
-// authenticationError returns the error that PostgreSQL reports when authentication by method
-// fails.
+// authenticationError returns the error that PostgreSQL reports when the given authentication
+// method fails.
 func authenticationError(at *Attempt, method auth.Method, reason string) error {
 	name, ok := map[auth.Method]string{auth.Trust: `"trust"`, auth.Cert: "certificate", auth.Peer: "Peer"}[method]
 	if !ok {
@@ -128,8 +132,8 @@ func authenticationError(at *Attempt, method auth.Method, reason string) error {
 	return newRefusal(sqlstate.InvalidAuthorization, name+` authentication failed for user "`+at.key.user+`"`, reason)
 }
 
-// checkDatabase refuses an authenticated client whose database is not listed, or does not allow
-// its kind of connection.
+// checkDatabase refuses an authenticated client if its database is not listed in the configuration,
+// or does not allow the requested kind of replication connection.
 func (at *Attempt) checkDatabase() error {
 	switch {
 	case at.Policy.Unlisted:

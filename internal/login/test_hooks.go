@@ -6,7 +6,8 @@ package login
 // be called before the first login.
 func (a *Authenticator) AssumeIdentServer() { a.cache.identServerRuns = func() bool { return true } }
 
-// BreakLookups makes the lookup task panic when it stores an account, until repair is called.
+// BreakLookups is a test hook that makes role lookups panic when they cache an account, until the
+// returned function is called.
 func (a *Authenticator) BreakLookups() (repair func()) {
 	set := func(entries map[accountKey]*Account) {
 		a.cache.mu.Lock()

@@ -13,9 +13,9 @@ import (
 
 const (
 	maxFailures           = 10          // failed password checks from one address after which responses are delayed
-	failureWindow         = time.Minute // how long failures are counted, starting at the first
+	failureWindow         = time.Minute // how long failed logins are counted, starting at the first failure
 	failureDelay          = time.Second // the delay of each response to a throttled address
-	maxThrottledAddresses = 10_000      // the most addresses whose failures are counted
+	maxThrottledAddresses = 10_000      // maximum number of addresses whose failures are counted
 )
 
 // throttle counts failed password checks by client address. It is safe for concurrent use.
@@ -55,8 +55,8 @@ func (t *throttle) recordFailure(a netip.Addr) {
 	entry.count++
 }
 
-// exceedsLimit reports whether the address a has had at least maxFailures within the current
-// failureWindow.
+// exceedsLimit reports whether the address has had so many recent failed password checks
+// (maxFailures within failureWindow) that its logins must be delayed.
 func (t *throttle) exceedsLimit(a netip.Addr) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

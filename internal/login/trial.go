@@ -13,11 +13,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// The catalog does not show everything that a server checks at login: LDAP, the validity of a
-// token, an extension's hook. The proxy finds out with a trial login. All sessions that need the
-// same check share one trial, and its result expires.
+// The catalog does not show everything that a server checks at login, for example LDAP, an expiring
+// access token or an extension's hook. So the proxy makes a trial login: it opens a server
+// connection only to see whether the server accepts it. All sessions that need the same check share
+// one trial login, and its result expires.
 
-// trialTimeout bounds one trial login.
+// trialTimeout limits a login that is made only to see whether a server accepts it.
 const trialTimeout = 5 * time.Second
 
 // Trial is a login to a server that is made only to see whether the server accepts it. It may be
@@ -33,27 +34,32 @@ type Trial struct {
 	waiting []reactor.Waker
 }
 
-// trialKey groups the trial logins of an account that must have the same result.
+// trialKey is the key under which an account caches the result of a test login to a server. Logins
+// with equal keys must have the same result.
 type trialKey struct {
 	fingerprint string       // identifies the startup parameters
-	secret      *auth.Secret // nil: the trial has no password
-	replication Replication  // set only for a trial without a password, which has no other parameters
+	secret      *auth.Secret // credentials of the test login; nil if it has no password
+	// replication mode; set only for a test login without a password, which sends no other startup
+	// parameters
+	replication Replication
 }
 
-// newPassedTrial returns a finished, successful Trial for a connection that was dialed for another
-// purpose.
+// newPassedTrial returns the result of a successful test login, for a server connection that was
+// opened for another purpose at the given time.
 func newPassedTrial(dialed topology.Instant) *Trial {
 	t := &Trial{started: dialed, admitted: true}
 	t.done.Store(true)
 	return t
 }
 
-// IsReusable reports whether t is running, or finished without an error and is younger than maxAge.
+// IsReusable reports whether another client can share this test login: it is still running, or it
+// finished without an error and started less than maxAge ago.
 func (t *Trial) IsReusable(maxAge time.Duration) bool {
 	return t != nil && (!t.done.Load() || t.err == nil && topology.Now().Since(t.started) < maxAge)
 }
 
-// startTrialLogin calls the login function in the background, and returns a Trial for its result.
+// startTrialLogin calls the login function in the background, and returns a handle on which callers
+// can wait for the result.
 func (a *Authenticator) startTrialLogin(login func(context.Context) (admitted bool, err error)) *Trial {
 	t := &Trial{started: topology.Now()}
 	a.env.Background.Go(func() { // ends within trialTimeout
@@ -71,7 +77,8 @@ func (a *Authenticator) startTrialLogin(login func(context.Context) (admitted bo
 	return t
 }
 
-// Wait parks task until the trial has finished, and returns its result.
+// Wait suspends the given task until the test login has finished, and returns whether the server
+// accepted it.
 func (t *Trial) Wait(task *reactor.Task) (admitted bool, err error) {
 	t.mu.Lock()
 	if !t.done.Load() {
@@ -86,8 +93,9 @@ func (t *Trial) Wait(task *reactor.Task) (admitted bool, err error) {
 	return t.admitted, t.err
 }
 
-// sharedTrialLogin returns the account's trial login for the given key, so that clients share it. It
-// starts a new one if the last has expired.
+// sharedTrialLogin returns the account's cached test login for the given key, so that clients share
+// its result. It starts a new test login if none is cached, or if the cached one has failed or
+// expired.
 func (a *Authenticator) sharedTrialLogin(account *Account, key trialKey, login func(context.Context) (bool, error)) *Trial {
 	account.mu.Lock()
 	defer account.mu.Unlock()
@@ -115,9 +123,9 @@ func (a *Authenticator) RecheckInterval() time.Duration {
 	return o.Recheck
 }
 
-// newTrialLoginFunc returns a function that makes a trial login: it opens a connection to the node and
-// closes it. A server without free slots does not count as a refusal, because its limits apply to
-// server connections, and clients can share those that are open.
+// newTrialLoginFunc returns a function that tests a login by opening a connection to the node and
+// closing it. A "too many connections" error does not count as a refusal, because clients can share
+// the server connections that are already open.
 func (a *Authenticator) newTrialLoginFunc(node int, login backend.Login) func(context.Context) (bool, error) {
 	address := a.env.Board.View().Nodes[node].Address
 	login.Verify = a.env.Watcher.Verifier(node)
@@ -134,14 +142,14 @@ func (a *Authenticator) newTrialLoginFunc(node int, login backend.Login) func(co
 	}
 }
 
-// StartTrial starts a trial login to node in the background.
+// StartTrial starts a background login to the node, only to see whether the server accepts it.
 func (a *Authenticator) StartTrial(node int, login backend.Login) *Trial {
 	return a.startTrialLogin(a.newTrialLoginFunc(node, login))
 }
 
-// Recheck returns the server's error if the server refuses a new connection with the given login.
-// For RecheckInterval, the result is shared among those clients of the account that have the same
-// secret and the same startup parameters.
+// Recheck tests whether a server accepts a new connection with the given login, and returns the
+// server's error if not. Clients of the account that have the same credentials and startup
+// parameters share a successful result for a limited time (RecheckInterval).
 func (at *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) error {
 	return at.client.Host.OnAnyNode(func(node int) error {
 		key := trialKey{fingerprint: fingerprint, secret: login.Secret}
@@ -150,8 +158,9 @@ func (at *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) 
 	})
 }
 
-// RecordLogin records that a server accepted a connection with the given login, dialed at the given
-// time. Recheck then needs no trial login for the same secret and startup parameters.
+// RecordLogin records that a server accepted a connection with the given login, opened at the given
+// time. Later clients with the same credentials and startup parameters then need no separate test
+// login.
 func (a *Account) RecordLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

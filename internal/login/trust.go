@@ -17,10 +17,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 )
 
-// A client on the proxy's own host could connect to the servers itself. So if they trust that
-// host, the method auto asks such a client for nothing. A server may also ask for no password
-// because it has identified the proxy, by peer, ident or a certificate. That is not trust: the
-// client would gain the proxy's identity.
+// A client on the proxy's own host could connect to the servers directly. So if the servers use
+// trust authentication for that host, the authentication method "auto" asks such a client for no
+// password. A server may also skip the password because it has identified the proxy by peer, ident
+// or certificate authentication. That must not count as trust, because the client would gain the
+// proxy's identity.
 
 // consoleGrace is how long the console relies on the last lookup result for a user while no server
 // is reachable. Operators need the console most during an outage.
@@ -49,7 +50,8 @@ func (at *Attempt) isTrusted() (trusted bool, err error) {
 	return trusted, err
 }
 
-// isTrustedForConsole is isTrusted for the console, which does not wait for a server. It returns no
+// isTrustedForConsole reports whether the servers accept a console client's role from this host
+// without a password. If no server is reachable, it uses the last known result. It returns no
 // error, because a user that the server refuses may still have a configured password.
 func (at *Attempt) isTrustedForConsole() bool {
 	if node := LeaderOrFollower(at.auth.env.Board.View()); node != placement.NoNode {
@@ -62,7 +64,8 @@ func (at *Attempt) isTrustedForConsole() bool {
 	return at.auth.cache.wasTrusted(at.key.user)
 }
 
-// recordTrust remembers for the console whether a server trusts this host for user.
+// recordTrust records whether a server accepts the user from this host without a password. Console
+// logins use the record while no server is reachable.
 func (r *roleCache) recordTrust(user string, trusted bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -72,15 +75,16 @@ func (r *roleCache) recordTrust(user string, trusted bool) {
 	}
 }
 
-// wasTrusted reports whether a server has trusted this host for user within consoleGrace.
+// wasTrusted reports whether a server recently (within consoleGrace) accepted the user from this
+// host without a password.
 func (r *roleCache) wasTrusted(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return time.Since(r.mu.trusted.get(user)) < consoleGrace
 }
 
-// passwordlessTrialLogin returns a trial login without a password, which shows whether the node trusts the
-// proxy's host.
+// passwordlessTrialLogin starts or reuses a test login to the node without a password. Its result
+// shows whether the node uses trust authentication for the proxy's host.
 func (at *Attempt) passwordlessTrialLogin(node int) *Trial {
 	address, login := at.auth.env.Board.View().Nodes[node].Address, at.serverLogin(auth.NewSecret(at.key.user))
 	return at.auth.sharedTrialLogin(at.account, trialKey{replication: at.Replication}, func(ctx context.Context) (bool, error) {
@@ -104,8 +108,9 @@ func (a *Authenticator) trustsHost(ctx context.Context, node int, address string
 	case !authenticated:
 		return false, err
 	}
-	// If the server refused the login after authentication, the client gets that error later in its
-	// login. A console user does not have to be a role.
+	// If the server refused the login after authentication, the client gets that error at a later
+	// step of its login. A console client does not get it, because a console user need not exist as
+	// a role.
 	if strings.HasPrefix(address, "/") || login.TLS != nil && login.TLS.Certificate != nil {
 		return false, err
 	}
@@ -126,7 +131,8 @@ func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool
 	return singleValue(rows) == "t", err == nil, err
 }
 
-// lacksIdentRules reports whether the monitor can read pg_hba.conf and finds no ident line there.
+// lacksIdentRules reports whether the server's pg_hba.conf is known to have no line with the ident
+// method. It returns false if the monitoring role cannot read the rules.
 func (a *Authenticator) lacksIdentRules(ctx context.Context, node int, address string) bool {
 	rows, err := backend.Ask(ctx, address, a.monitorLogin(node),
 		setCatalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")

@@ -17,7 +17,7 @@ type AckedCommits struct {
 	// timelines.
 	ends []lsn.Position
 	// unresolvedAt is the last time that a commit with an unknown LSN was acknowledged, or 0 if all
-	// LSNs are known. Any later sample of the leader covers that commit.
+	// LSNs are known. Any WAL position read from the leader after that time includes the commit.
 	unresolvedAt topology.Instant
 	// unresolved has the last commit with an unknown LSN on each of the latest timelines.
 	unresolved []unresolvedCommit
@@ -94,9 +94,9 @@ func (a *AckedCommits) MarkResolved(p lsn.Position, at topology.Instant) {
 	}
 }
 
-// ResolvePositions returns WAL positions that cover the acknowledged commits. A commit with an
-// unknown LSN is covered by the first later sample of its leader. The second result lists the past
-// timelines that have a commit without such a sample.
+// ResolvePositions returns WAL positions that include all acknowledged commits. For a commit with
+// an unknown LSN, it uses the first position that was read from its leader after the commit. The
+// second result lists the past timelines with a commit for which no such position exists.
 func (a *AckedCommits) ResolvePositions(v *topology.View) (resolved []lsn.Position, unresolved []uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

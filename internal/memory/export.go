@@ -2,8 +2,9 @@ package memory
 
 import "github.com/lsnproxy/lsnproxy/lsn"
 
-// ExportedState is the part of a Memory that a take-over passes to the new process. WAL positions
-// are valid in both processes, but instants and node numbers are not, so they are left out.
+// ExportedState is the part of a session's read and write history that is passed to the new proxy
+// process during an online restart (take-over). It holds WAL positions, but no monotonic times or
+// node numbers, which are valid only within one process.
 type ExportedState struct {
 	Token, Reported, Lost lsn.Position
 	ReportDue             bool
@@ -14,7 +15,7 @@ func (m *Memory) Export() ExportedState {
 	return ExportedState{Token: m.token, Reported: m.reported, Lost: m.lost, ReportDue: m.reportDue}
 }
 
-// Memory restores the Memory from which c was exported.
+// Memory rebuilds a session's read and write history from its exported state.
 func (c ExportedState) Memory() Memory {
 	return Memory{pending: noAccess, token: c.Token, reported: c.Reported, lost: c.Lost, reportDue: c.ReportDue}
 }

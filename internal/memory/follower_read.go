@@ -10,11 +10,11 @@ type FollowerRead struct {
 	at   topology.Instant
 
 	// xmax is the xmax of the follower's snapshot after the read, or 0 if it was not queried. epoch
-	// is the View's epoch at the time of that query.
+	// is the leader epoch at that time, a number that increases with each change of leader.
 	xmax, epoch uint64
 
-	// number of follower reads since the session last used the leader, and the number in the
-	// previous such series
+	// reads counts the follower reads since the session last used the leader. previousReads is the
+	// count that was reached before that use of the leader.
 	reads, previousReads int
 }
 
@@ -38,18 +38,20 @@ func (s *FollowerRead) At() topology.Instant { return s.at }
 // follower's snapshot together with that read.
 func (s *FollowerRead) IsNextReadLikelyLast() bool { return s.reads+1 == s.previousReads }
 
-// RecordSnapshotEpoch records the View's epoch at the time that the follower's snapshot is queried.
+// RecordSnapshotEpoch records the leader epoch, a number that increases with each change of leader,
+// at the time that the follower's snapshot is queried.
 func (s *FollowerRead) RecordSnapshotEpoch(epoch uint64) { s.epoch = epoch }
 
 // HasSnapshot reports whether the follower's snapshot after the read is known.
 func (s *FollowerRead) HasSnapshot() bool { return s.xmax != 0 }
 
-// Epoch returns the View's epoch at the time that the follower's snapshot was queried.
+// Epoch returns the leader epoch, a number that increases with each change of leader, from when the
+// follower's snapshot was queried.
 func (s *FollowerRead) Epoch() uint64 { return s.epoch }
 
-// IsVisibleOnLeader reports whether every commit that the follower showed is visible in a snapshot
-// of the leader from the epoch of v. It first checks the snapshot in v. If that is too old, it
-// calls leaderShows, which checks a newer one.
+// IsVisibleOnLeader reports whether every commit that the session saw on the follower is also
+// visible on the leader. It first checks the leader's snapshot stored in v. If that snapshot is too
+// old, it calls leaderShows to check a newer one.
 func (s *FollowerRead) IsVisibleOnLeader(v *topology.View, leaderShows func(xmax, epoch uint64) bool) bool {
 	return s.node != NoNode && s.xmax != 0 && s.epoch == v.Epoch && (v.Over.Passed(s.xmax) || leaderShows(s.xmax, v.Epoch))
 }

@@ -13,9 +13,11 @@ const NoNode = -1
 // Memory tracks what one session has written and read. Create one with New. It is not safe for
 // concurrent use.
 type Memory struct {
-	token   lsn.Position  // covers all of the session's reads and writes, except one whose position is not known yet
+	// the session token: a WAL position that includes all of the session's reads and writes, except
+	// a last one whose position is not known yet
+	token   lsn.Position
 	lost    lsn.Position  // a position that a failover lost and that the client must be told about
-	pending pendingAccess // the last read or write, if the token does not cover it yet
+	pending pendingAccess // the last read or write, if its WAL position is not known yet
 
 	reported  lsn.Position // the token that was last reported to the client
 	reportDue bool         // the client must be sent the current token
@@ -35,18 +37,20 @@ var noAccess = pendingAccess{node: NoNode}
 // New returns the Memory of a session that has not read or written anything.
 func New() Memory { return Memory{pending: noAccess} }
 
-// Token returns the position that a server must have replayed to show everything that the session
-// has written and read, except for a pending read or write.
+// Token returns the WAL position that a server must have replayed to show everything that the
+// session has written and read. It excludes a last read or write whose position is not known yet.
 func (m *Memory) Token() lsn.Position { return m.token }
 
-// IsResolved reports whether the token covers all reads and writes, so that none is pending.
+// IsResolved reports whether the WAL positions of all of the session's reads and writes are known,
+// and so are included in the session token.
 func (m *Memory) IsResolved() bool { return m.pending.node == NoNode }
 
 // PendingNode returns the node of the last read or write if its WAL position is not known yet, and
 // otherwise NoNode. Until the position is known, the session may continue only on this node.
 func (m *Memory) PendingNode() int { return m.pending.node }
 
-// PendingAt returns the time of the pending read or write.
+// PendingAt returns the time of the session's last read or write whose WAL position is not known
+// yet.
 func (m *Memory) PendingAt() topology.Instant { return m.pending.at }
 
 // HasPendingWrite reports whether the session has committed a write whose LSN is not known yet.
@@ -74,12 +78,13 @@ func (m *Memory) RecordCommit(v *topology.View, at lsn.Position) {
 	m.reportDue = m.token != m.reported
 }
 
-// ImportToken raises the token to a position that came from outside the session.
+// ImportToken raises the session token to a WAL position that came from outside the session, such
+// as a token that the client supplied.
 func (m *Memory) ImportToken(v *topology.View, at lsn.Position) { m.raiseToken(v, at) }
 
-// ResolvableFunc returns a predicate on Views. The predicate is true if the View gives the WAL
-// position of the session's last read or write, or shows that this position can never be found. It
-// may be called from any goroutine.
+// ResolvableFunc returns a function that reports whether a snapshot of the cluster's state gives
+// the WAL position of the session's last read or write, or shows that this position can never be
+// found. The returned function may be called from any goroutine.
 func (m *Memory) ResolvableFunc() func(*topology.View) bool {
 	last := m.pending
 	return func(v *topology.View) bool {
@@ -88,9 +93,9 @@ func (m *Memory) ResolvableFunc() func(*topology.View) bool {
 	}
 }
 
-// ResolvePending raises the token so that it covers the last read or write, whose position was not
-// known so far. It returns false if v has no sample that covers it. If reportWrite is true and it
-// was a write, the new token must be reported to the client.
+// ResolvePending looks up the WAL position of the session's last read or write in v, and raises the
+// session token to it. It returns false if v does not have that position yet. If the last access
+// was a write and reportWrite is true, the new token is scheduled to be sent to the client.
 func (m *Memory) ResolvePending(v *topology.View, reportWrite bool) bool {
 	if m.IsResolved() {
 		return true
@@ -102,17 +107,17 @@ func (m *Memory) ResolvePending(v *topology.View, reportWrite bool) bool {
 	return ok
 }
 
-// mergePending raises the token to the given position, which covers the last read or write, and
-// marks that access as resolved.
+// mergePending raises the session token to the given WAL position, which must include the session's
+// last read or write. That read or write is then no longer pending.
 func (m *Memory) mergePending(v *topology.View, at lsn.Position, reportWrite bool) {
 	m.raiseToken(v, at)
 	m.reportDue = m.reportDue || m.pending.written && reportWrite && m.token != m.reported
 	m.pending = noAccess
 }
 
-// raiseToken makes the token cover the given position. Positions are comparable only within one
-// timeline history. So if a failover has removed the position from v's history, the token is raised
-// only to the part that survived, and the position is saved in m.lost.
+// raiseToken raises the session token to the given WAL position. If a failover has removed that
+// position from the leader's timeline history, the token is raised only to the last position that
+// survived, and the lost position is saved for reporting to the client.
 func (m *Memory) raiseToken(v *topology.View, at lsn.Position) {
 	for _, p := range [...]*lsn.Position{&m.token, &at} {
 		if kept := v.Kept(*p); kept != *p {
@@ -125,9 +130,9 @@ func (m *Memory) raiseToken(v *topology.View, at lsn.Position) {
 // LossStatus says whether a failover has lost anything that a session wrote or read.
 type LossStatus uint8
 
-// The values for whether a failover has lost data.
+// The possible results of checking whether a failover has lost a session's data.
 const (
-	NotLost   LossStatus = iota // everything is in the leader's history
+	NotLost   LossStatus = iota // the current leader has everything that the session wrote or read
 	Lost                        // a failover has lost some of the data
 	MaybeLost                   // a failover may have lost a write whose LSN was not determined in time
 )
@@ -153,17 +158,18 @@ func (m *Memory) CheckLoss(v *topology.View, reportWrite bool) (LossStatus, lsn.
 		}
 		fate = Lost
 	}
-	m.lost, m.reportDue = lsn.Position{}, true // the client's token stands for lost data, so it needs a new one
+	m.lost, m.reportDue = lsn.Position{}, true // the client's session token points into lost WAL, so the client needs a new token
 	return fate, lost
 }
 
-// HasNothingToReport reports whether, given the View v, there is no lost write to check for or
-// report, and no token to send to the client.
+// HasNothingToReport reports whether the client needs no message: a failover cannot have lost any
+// of the session's data, and no new session token is waiting to be sent.
 func (m *Memory) HasNothingToReport(v *topology.View) bool {
 	return !m.reportDue && m.lost.IsZero() && !m.pending.mayBeLost(v) && v.Kept(m.token) == m.token
 }
 
-// HasUnreportedLoss reports whether a lost position has been found and not yet reported.
+// HasUnreportedLoss reports whether a failover has lost data that the session wrote or read, and
+// the client has not been told yet.
 func (m *Memory) HasUnreportedLoss() bool { return !m.lost.IsZero() }
 
 // IsTokenReportDue reports whether the client must be sent the token.
@@ -178,11 +184,11 @@ func (m *Memory) TakeTokenReport() lsn.Position {
 	return m.token
 }
 
-// coveringPosition returns a WAL position that covers this read or write, and false if v has none.
-// Normally the position comes from a later sample of the same node. If there is no such sample, or
-// the node may have restarted since, a later sample of the leader is used. For an access on a
-// former leader, that leader's recorded samples are used. If those do not help either, a read is
-// covered by the surviving part of the timeline, but a write is not.
+// coveringPosition returns a WAL position that includes this read or write, or false if v has none.
+// Normally this is the position from a later health check of the same node. If there was no such
+// check, or the node may have restarted since, a later check of the leader is used. For an access
+// on a former leader, that leader's recorded positions are used. Failing that, a read gets the last
+// surviving position of the old timeline, and a write gets false.
 func (g *pendingAccess) coveringPosition(v *topology.View) (lsn.Position, bool) {
 	if g.isOnFormerLeader(v) {
 		if at, ok := v.Written(g.timeline, g.at); ok {

@@ -25,15 +25,17 @@ type Conninfo []Keyword
 // Keyword is one name=value pair of a connection string.
 type Keyword struct{ Name, Value string }
 
-// DetachedDir is a socket directory that does not exist. A follower whose primary_conninfo points
-// below it receives no WAL.
+// DetachedDir is a Unix socket directory that does not exist. Setting the host in a follower's
+// primary_conninfo to a path under it stops the follower from receiving WAL.
 const DetachedDir = "/nobody-chosen-by-lsnproxy"
 
-// DetachedHost returns the host value that detaches a follower in the given epoch.
+// DetachedHost returns a host value for primary_conninfo that stops a follower from receiving WAL.
+// It is a nonexistent socket directory whose name includes the given leader epoch.
 func DetachedHost(epoch uint64) string { return DetachedDir + "/" + strconv.FormatUint(epoch, 10) }
 
-// DetachedEpoch returns the epoch in which the follower was detached. ok is false if the host did
-// not come from DetachedHost.
+// DetachedEpoch returns the leader epoch in which a proxy stopped the follower's WAL receiver, as
+// encoded in the connection string's host. The second result is false if the host is not such a
+// value.
 func (c Conninfo) DetachedEpoch() (epoch uint64, ok bool) {
 	text, ok := strings.CutPrefix(c.Get("host"), DetachedDir+"/")
 	epoch, err := strconv.ParseUint(text, 10, 64)

@@ -11,12 +11,13 @@ import (
 type Load struct {
 	Outstanding int           // requests that hold a connection or wait for one
 	Free        int           // requests that could start without waiting; negative if some are waiting
-	Stalled     time.Duration // for a full pool, the time since a connection last changed hands
+	Stalled     time.Duration // for a full pool, the time since a connection was last passed to another request
 	Oldest      time.Duration // how long the first waiting request has been waiting
 }
 
-// QueuePatience is the longest expected wait for a connection that a read accepts in order to avoid
-// the cost of a move, which is a sample of the node that the session leaves.
+// QueuePatience is how long a read is willing to wait for a connection on its current follower
+// before it moves to another node. Moving has a cost: the proxy must first query the WAL position
+// of the node that the session leaves.
 const QueuePatience = 5 * time.Millisecond
 
 // IsSlow reports whether a read that joins the queue of this full pool can expect to wait longer
@@ -37,12 +38,13 @@ const (
 	stallFactor = 4
 )
 
-// PickByLoad chooses a follower for a read whose node, current, has no free connection. It returns
-// NoNode if no follower that is fresh enough would serve the read sooner.
+// PickByLoad chooses another follower for a read whose current node has no free connection. It
+// returns NoNode if no follower that is fresh enough would serve the read sooner.
 //
-// Among the followers with a free connection it prefers a.Stay, and then the one with the fewest
-// outstanding requests for its share. If all are full and current is stalled, it chooses a follower
-// whose queue is moving. hasRoom reports whether the chosen follower has a free connection.
+// Among the followers with a free connection, it prefers the one that served the session's last
+// read, and then the one with the fewest outstanding requests relative to its weight. If all pools
+// are full and the current node's queue is stalled, it chooses a follower whose queue is moving.
+// The second result reports whether the chosen follower has a free connection.
 func PickByLoad(v *topology.View, a Ask, current int, loadOf func(node int) Load) (node int, hasRoom bool) {
 	free, moving := NoNode, NoNode
 	var freeLoad, movingLoad Load
@@ -70,8 +72,9 @@ func PickByLoad(v *topology.View, a Ask, current int, loadOf func(node int) Load
 	return NoNode, false
 }
 
-// isLighter reports whether one more request is a smaller load for a node with load a and share
-// shareA than for one with load b and share shareB. A node with share 0 comes after all others.
+// isLighter reports whether the first node would have fewer outstanding requests per unit of weight
+// than the second, if each got one more request. shareA and shareB are the weights. A node with
+// weight 0 counts as the most loaded.
 func isLighter(a Load, shareA uint, b Load, shareB uint) bool {
 	if shareA == shareB {
 		return a.Outstanding < b.Outstanding
@@ -79,8 +82,9 @@ func isLighter(a Load, shareA uint, b Load, shareB uint) bool {
 	return uint64(a.Outstanding+1)*uint64(shareB) < uint64(b.Outstanding+1)*uint64(shareA)
 }
 
-// FullFollowers returns the eligible followers that have no free connection, as bits 1<<ID, and
-// whether there is also one that has a free connection. It ignores their positions.
+// FullFollowers returns a bit mask, by node ID, of the followers that may serve the read but have
+// no free connection. It also reports whether any follower that may serve the read has a free
+// connection. It ignores replication lag.
 func FullFollowers(v *topology.View, a Ask, loadOf func(node int) Load) (full uint64, anyHasRoom bool) {
 	for i := range v.Nodes {
 		switch {
@@ -94,8 +98,9 @@ func FullFollowers(v *topology.View, a Ask, loadOf func(node int) Load) (full ui
 	return full, anyHasRoom
 }
 
-// AllowsOverflow reports whether the leader may serve a read because the followers are busy. Both
-// fallbacks must be the leader.
+// AllowsOverflow reports whether the leader may serve a read because the followers are busy. That
+// requires a policy that falls back to the leader both after a wait timeout and when no follower is
+// usable.
 func (p *Policy) AllowsOverflow() bool {
 	return p.Spent == FallbackLeader && p.NoFollower == FallbackLeader
 }

@@ -23,7 +23,7 @@ const (
 	WhyNotRead                          // the statement may write, or is not provably a read
 	WhyRefused                          // a follower refused the statement, so it runs again on the leader
 	WhyNoCatalog                        // the database's catalog is not loaded at the moment
-	WhyLevel                            // the consistency level requires the leader
+	WhyLevel                            // the consistency level requires that the read run on the leader
 	WhySameFollower                     // the follower that served the session's last read is still fresh enough
 	WhyFollowerCaughtUp                 // the follower has replayed the position that the read requires
 	WhyWaited                           // the follower replayed the required position while the read waited
@@ -33,11 +33,15 @@ const (
 	WhyFollowersTooFarBehind            // every follower is known to lag by more than the wait timeout
 	WhyTokenUnresolved                  // the position of the session's last read or write was not determined in time
 	WhyStale                            // no follower is fresh enough, and the policy allows a stale read
-	WhyDryRun                           // in a dry run everything runs on the leader
-	WhyTablesChanged                    // no follower replayed the last commit that changed the read's tables within ShortWait
-	WhyUntracked                        // no follower replayed the last commit within ShortWait, and it is not known which tables that commit changed
-	WhyLessLoaded                       // the follower that the session would have used has no free connection
-	WhyFollowersBusy                    // no follower that is fresh enough has a free connection
+	WhyDryRun                           // dry-run mode sends every statement to the leader
+	// no follower replayed the last commit on the read's tables within the default wait of a few
+	// milliseconds
+	WhyTablesChanged
+	// no follower replayed the last commit within the default wait, and it is not known which
+	// tables that commit changed
+	WhyUntracked
+	WhyLessLoaded    // the follower that the session would have used has no free connection
+	WhyFollowersBusy // no follower that is fresh enough has a free connection
 )
 
 // WhyCount is the number of Why values.
@@ -62,15 +66,15 @@ type Ask struct {
 	Tried uint64       // nodes on which this statement has failed, as bits 1<<ID
 	Turn  uint32       // a random number, fixed for each session, that spreads sessions over the followers
 
-	// MaxAge is the maximum staleness of the node, measured at the time in the field Now; 0 means
-	// no limit.
+	// MaxAge is the maximum staleness of the chosen node's data, as of the time Ask.Now; 0 means no
+	// limit.
 	MaxAge time.Duration
 	Now    topology.Instant
 
 	Patient bool // use only followers that do not cancel reads for recovery conflicts
 	Nearest bool // prefer the follower with the highest replay LSN, regardless of weights
-	Stale   bool // also accept followers in the state Lagging
-	Return  bool // leave the current follower (Stay) if the weights assign the session to another one
+	Stale   bool // also accept followers that are marked as lagging
+	Return  bool // leave the session's current follower if load-balancing weights assign it to another
 }
 
 // NoNode stands for no node.
@@ -84,9 +88,10 @@ type Decision struct {
 }
 
 // Pick chooses the node for a read: the session's current follower if it is still fresh enough,
-// otherwise another follower that is. If there is none, it returns the leader, with Wait set if a
-// follower may still catch up. Pick relies on the View alone, so the caller must still verify the
-// position for the connection that it acquires (topology.View.Proves).
+// otherwise another follower that is. If there is none, it returns the leader, and sets
+// Decision.Wait if a follower may still catch up. Pick uses only the cluster snapshot v, so the
+// caller must still verify the WAL position for the connection that it acquires
+// (topology.View.Proves).
 func Pick(v *topology.View, a Ask) Decision {
 	usable, best := 0, NoNode
 	total := uint(0)
@@ -145,16 +150,18 @@ func HasPatientFollower(v *topology.View, tried uint64) bool {
 	return false
 }
 
-// isFreshEnough reports whether node i has replayed a.Need and is within a.MaxAge.
+// isFreshEnough reports whether node i has replayed the WAL position that the read requires, and is
+// within the read's staleness limit.
 func isFreshEnough(v *topology.View, i int, a *Ask) bool {
 	n := &v.Nodes[i]
 	return v.History.Covers(n.Position, a.Need) &&
 		(a.MaxAge == 0 || n.Fresh > 0 && a.Now.Since(n.Fresh) <= a.MaxAge)
 }
 
-// pickByWeight chooses among the suitable followers in proportion to their shares, whose sum is
-// total. The shares divide a line into segments, and a.Turn is a point on that line. So a change of
-// one share moves few sessions, and only between neighboring followers.
+// pickByWeight chooses among the suitable followers in proportion to their weights, which add up to
+// the argument total. Each follower gets a range of numbers as wide as its weight, and the
+// session's fixed random number (a.Turn) selects a range. So changing one weight moves few
+// sessions, and only between neighboring followers.
 func pickByWeight(v *topology.View, a *Ask, total uint) int {
 	point := uint(uint64(a.Turn) * uint64(total) >> 32)
 	for i := range v.Nodes {
@@ -190,7 +197,8 @@ func ReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
 	return false
 }
 
-// recentSample is the age up to which a follower's sample always counts as its current position.
+// recentSample is how long the result of a follower's health check is always treated as the
+// follower's current WAL position.
 const recentSample = 2 * time.Millisecond
 
 // SampledRecently reports whether every usable follower was sampled so recently that a new sample

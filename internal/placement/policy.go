@@ -27,8 +27,9 @@ var levelNames = [LevelCount]string{"session", "leader", "strong", "service", "b
 
 func (l Level) String() string { return levelNames[l] }
 
-// strictness orders the levels. Each level gives the guarantees of all lower levels, except that
-// session, service and auto do not guarantee the limit of bounded.
+// strictness ranks the consistency levels from weakest to strongest. Each level gives the
+// guarantees of all lower levels, except that "session", "service" and "auto" do not guarantee the
+// staleness limit of "bounded".
 var strictness = [LevelCount]int{
 	LevelEventual: 0, LevelBounded: 1, LevelSession: 2, LevelService: 3, LevelAuto: 4, LevelStrong: 5, LevelLeader: 6,
 }
@@ -56,7 +57,8 @@ func (l *Level) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// Fallback says what happens to a read that no follower can serve. The zero Fallback is the leader.
+// Fallback says what happens to a read that no follower can serve. The zero value sends the read to
+// the leader.
 type Fallback uint8
 
 // The fallbacks.
@@ -85,7 +87,8 @@ func (f *Fallback) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// Delivery says when the session token is reported to the client. The zero Delivery is inline.
+// Delivery says when the session token is reported to the client. The zero value reports it in the
+// response to each write.
 type Delivery uint8
 
 // The modes of token reporting.
@@ -156,9 +159,11 @@ type Policy struct {
 	MaxAge   time.Duration
 	MaxBytes uint64
 
-	Wait       time.Duration // how long a read waits for a follower to catch up
-	Waits      [LevelCount]LevelWait
-	ShortWait  bool     // the field Wait holds the default, not a configured value; see FollowerWait
+	Wait  time.Duration // how long a read waits for a follower to catch up
+	Waits [LevelCount]LevelWait
+	// true if no wait timeout was configured, so that Policy.Wait holds the default; reads may then
+	// wait less (see FollowerWait)
+	ShortWait  bool
 	Spent      Fallback // the fallback that applies when the wait for a follower times out
 	NoFollower Fallback // applies when no follower is usable at all
 
@@ -185,7 +190,7 @@ func (p *Policy) Remembers() bool {
 	}
 }
 
-// Unbounded reports whether the level is bounded but no staleness limit is set.
+// Unbounded reports whether the consistency level is "bounded" although no staleness limit is set.
 func (p *Policy) Unbounded() bool {
 	return p.Level == LevelBounded && p.MaxAge == 0 && p.MaxBytes == 0
 }
@@ -219,7 +224,8 @@ func tighterBound[T time.Duration | uint64](a, b T) T {
 	return min(a, b)
 }
 
-// LevelWait overrides Policy.Wait for one level, if Set is true.
+// LevelWait is the wait timeout for reads at one consistency level. If its Set field is true, it
+// replaces the general timeout, Policy.Wait.
 type LevelWait struct {
 	Set  bool
 	Time time.Duration
@@ -237,13 +243,15 @@ func (p *Policy) Budget() time.Duration {
 // timeout was configured.
 const ShortWait = 3 * time.Millisecond
 
-// WaitsBriefly reports whether reads wait only ShortWait for a follower. With a level other than
-// auto, an explicit timeout or a fallback other than the leader, they wait for the whole Budget.
+// WaitsBriefly reports whether reads wait only a few milliseconds (ShortWait) for a follower before
+// they run on the leader. That is the case at consistency level "auto", if no wait timeout is
+// configured and the fallback is the leader.
 func (p *Policy) WaitsBriefly() bool {
 	return p.ShortWait && p.Level == LevelAuto && p.Spent == FallbackLeader && !p.Waits[LevelAuto].Set
 }
 
-// FollowerWait returns the part of Budget that a read may spend waiting for a follower's replay.
+// FollowerWait returns how long a read may wait for a follower to catch up. It is at most the
+// policy's wait timeout.
 func (p *Policy) FollowerWait() time.Duration {
 	if p.WaitsBriefly() {
 		return min(p.Wait, ShortWait)
@@ -251,8 +259,9 @@ func (p *Policy) FollowerWait() time.Duration {
 	return p.Budget()
 }
 
-// ForWritingTransaction returns the policy for reads that a later write may depend on. It raises
-// levels below service to auto, and falls back only to the leader. The wait timeout stays the same.
+// ForWritingTransaction returns the policy for reads that a later write may depend on. Consistency
+// levels weaker than "service" are replaced by "auto", and the only fallback is the leader. The
+// wait timeout stays the same.
 func (p Policy) ForWritingTransaction() Policy {
 	wait := p.Waits[p.Level]
 	if strictness[p.Level] < strictness[LevelService] {

@@ -9,8 +9,8 @@ import (
 )
 
 // activatedListeners returns the TCP listeners that systemd passed to this process by socket
-// activation, keyed by listenerKey. takeActivatedListener removes a listener from the map when it
-// is used.
+// activation, keyed by their normalized address. A listener is removed from the map when it is put
+// to use.
 var activatedListeners = sync.OnceValues(func() (*sync.Map, error) {
 	var all sync.Map
 	listeners, err := activation.Listeners()

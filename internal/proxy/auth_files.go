@@ -60,8 +60,8 @@ func (p *Proxy) sleep(d time.Duration) bool {
 	}
 }
 
-// replaceAuthFiles puts files into effect, unless a reload has replaced the previous configuration
-// in the meantime.
+// replaceAuthFiles puts the newly read authentication files into effect. It does nothing if a
+// reload has replaced the given configuration in the meantime.
 func (p *Proxy) replaceAuthFiles(previous *activeConfig, files config.AuthFiles, key string) {
 	p.reload.mu.Lock()
 	defer p.reload.mu.Unlock()
@@ -71,8 +71,8 @@ func (p *Proxy) replaceAuthFiles(previous *activeConfig, files config.AuthFiles,
 	next := *previous
 	next.authFiles = files
 	if from := p.reload.source; from != nil && previous.Monitor.PasswordFile == "" {
-		// The monitor's password may come from auth.file, so load it again. Errors in other files
-		// do not affect the password and are ignored.
+		// The monitoring role's password may come from auth.file, so load it again. Errors in other
+		// files do not affect the password and are ignored.
 		if c, _ := config.Load(*from); c.Monitor.User == previous.Monitor.User && c.Monitor.Password != "" {
 			next.Monitor.Password = c.Monitor.Password
 		}

@@ -31,8 +31,8 @@ type loginReport struct {
 // loginChecker predicts the outcome of a login under a configuration.
 type loginChecker struct{ *config.Config }
 
-// CheckLogin writes to w how user authenticates from this host. If the user cannot log in, it
-// returns an error that says what is missing. It connects to the servers.
+// CheckLogin writes to w how the given user would authenticate from this host. If the user cannot
+// log in, it returns an error that says what is missing. It connects to the servers.
 func CheckLogin(w io.Writer, c *config.Config, user string) error {
 	e, err := loginChecker{c}.predictLogin(user)
 	if err != nil {
@@ -109,8 +109,9 @@ func (c loginChecker) predictLogin(user string) (loginReport, error) {
 	return e, nil
 }
 
-// findMethod returns the authentication method for a client on 127.0.0.1 in the monitor's database,
-// and the configuration key or hba line that selects the method.
+// findMethod returns the authentication method for a client that connects from 127.0.0.1 to the
+// database in monitor.database. It also returns the configuration key or hba line that selects the
+// method.
 func (c loginChecker) findMethod(user string) (method auth.Method, decidedBy string, err error) {
 	conn := auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"}
 	if required, ok := auth.MatchRules(c.Auth.ParsedRules(), conn); ok {
@@ -155,7 +156,7 @@ func (e checkEnvironment) Roles() ([]string, error) {
 }
 
 func (c loginChecker) isListedUser(user string) bool {
-	secrets, _ := c.Auth.ReadSecrets() // the configuration is already validated
+	secrets, _ := c.Auth.ReadSecrets() // ignore the error: the configuration is already validated
 	_, inFile := secrets[user]
 	return inFile || slices.ContainsFunc(c.Users, func(u config.User) bool { return u.Name == user })
 }
@@ -199,8 +200,8 @@ func (c loginChecker) lookUpRole(user string) (node string, role session.Role, e
 	return "", role, fmt.Errorf("could not look up the role %s on any server:\n%w", user, errs)
 }
 
-// predictPasswordLogin handles md5 and SCRAM logins, in which the proxy verifies the password
-// itself against a hash from the configuration or the server.
+// predictPasswordLogin predicts the outcome of an md5 or SCRAM login, in which the proxy itself
+// verifies the password against a hash from the configuration or the server.
 func (c loginChecker) predictPasswordLogin(node, user string, role session.Role, method auth.Method) (loginReport, error) {
 	configured, where, err := c.configuredVerifier(user)
 	if err != nil {
@@ -259,8 +260,8 @@ func (c loginChecker) configuredVerifier(user string) (v auth.Verifier, where st
 	return v, where, err
 }
 
-// predictWithoutVerifier handles a user whose password hash is neither configured nor readable on
-// the servers.
+// predictWithoutVerifier predicts the outcome of a login for a user whose password hash is neither
+// configured nor readable on the servers.
 func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
 	grant := "in " + c.Monitor.Database + ": " + passwordHashGrantSQL(c.Monitor.User)
 	warning := "the monitoring role cannot read password hashes\n" + formatGrants(c.Monitor.Database, passwordHashGrantSQL(c.Monitor.User))
@@ -278,7 +279,8 @@ func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
 	return e
 }
 
-// predictCleartextLogin handles a login with a cleartext password, which only a server can verify.
+// predictCleartextLogin predicts the outcome of a login with a cleartext password, which only a
+// server can verify.
 func (c loginChecker) predictCleartextLogin() loginReport {
 	e := loginReport{method: "with a cleartext password, over TLS or from this host", verifiedBy: "a server that requires a password", credential: auth.Password}
 	if len(c.TLS.KeyPairs()) == 0 && !config.IsLoopback(c.Listen) {
@@ -287,8 +289,8 @@ func (c loginChecker) predictCleartextLogin() loginReport {
 	return e
 }
 
-// missingServerCredential returns what the proxy lacks to log in to a server for a client that
-// sends no password, or "" if it lacks nothing.
+// missingServerCredential describes what must be configured so that the proxy can log in to a
+// server for a client that sends no password. It returns "" if nothing is missing.
 func (c loginChecker) missingServerCredential(node, user string) string {
 	if configured, _, _ := c.configuredVerifier(user); configured.Method() == auth.Password {
 		return ""

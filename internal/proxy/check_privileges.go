@@ -24,10 +24,10 @@ func passwordHashGrantSQL(role string) string {
 	return "GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO " + quoteIdentifier(role) + ";"
 }
 
-// revokedFunctionsQuery lists the monitoring functions that the role may not execute. By default
-// every role may execute them. The query covers the functions that a single health check does not
-// exercise: those needed only once a follower becomes the leader or the reverse, and those of a
-// forced WAL flush, which would be a write.
+// revokedFunctionsQuery lists the monitoring functions that the current role may not execute. By
+// default every role may execute them. The query includes functions that a single health check does
+// not call: those that are needed only after a server changes its role, and those that force a WAL
+// flush, which the check must not do because it is a write.
 const revokedFunctionsQuery = `SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace
  AND proname IN ('pg_control_system', 'pg_control_init', 'pg_control_checkpoint', 'pg_stat_get_wal_receiver', 'pg_stat_get_activity',
   'pg_is_in_recovery', 'pg_is_wal_replay_paused', 'pg_last_wal_replay_lsn', 'pg_last_wal_receive_lsn', 'pg_current_wal_lsn',
@@ -96,8 +96,8 @@ func (s *serverCheck) checkHashLookup() {
 	})
 }
 
-// checkReplication tests the replication connection of the WAL stream, and the privilege to read
-// the timeline history.
+// checkReplication tests whether the proxy can open a replication connection to stream WAL, and
+// whether it may read the timeline history.
 func (s *serverCheck) checkReplication() {
 	const effect = ". Reads stay correct, but fewer run on followers"
 	login := s.monitorLogin()
@@ -144,8 +144,9 @@ func (s *serverCheck) checkReplication() {
 	}
 }
 
-// checkFailover tests the failover login, its health check and, with failover.mode promote, its
-// privileges. A single proxy in observe mode needs none of these.
+// checkFailover tests whether the failover role can log in and run its health check and, with
+// failover.mode promote, whether it has the necessary privileges. A single proxy in observe mode
+// needs none of these.
 func (s *serverCheck) checkFailover() {
 	c := s.config
 	if !c.NeedsFailover() {
@@ -201,7 +202,8 @@ type privilege struct {
 	required bool // failover does not work without the privilege
 }
 
-// failoverPrivileges returns the privileges that login needs under the configuration.
+// failoverPrivileges returns the privileges that the failover role needs under the current
+// configuration.
 func (s *serverCheck) failoverPrivileges(login backend.Login) []privilege {
 	f, role := &s.config.Failover, quoteIdentifier(login.User)
 	membership := func(name string, required bool) privilege {

@@ -11,7 +11,7 @@ import (
 type CheckResult struct {
 	Errors    int // problems that keep the proxy from using a server or from working as configured
 	Warnings  int
-	Usable    int // servers that accept the monitor's login and pass a health check
+	Usable    int // servers that accept the monitoring role's login and pass a health check
 	Refusing  int // servers that respond, but that the proxy cannot use
 	Unchecked int // servers that do not respond, or accept no connections at the moment
 }
@@ -20,7 +20,7 @@ type CheckResult struct {
 type finding struct {
 	isError bool
 	problem string
-	fix     string // indented lines
+	fix     string // instructions for fixing the problem, as indented lines
 }
 
 // formatFix returns an instruction followed by lines that are ready to paste.
@@ -33,7 +33,7 @@ func formatFix(instruction string, lines ...string) string {
 }
 
 // printReport prints what works on each server, and then each distinct problem with the servers
-// that it applies to. The argument general holds the problems of the cluster as a whole.
+// that it applies to. The last argument holds the problems of the cluster as a whole.
 func printReport(w io.Writer, checks []*serverCheck, general []finding) (result CheckResult) {
 	findings, servers := general, make(map[finding][]string)
 	for _, s := range checks {

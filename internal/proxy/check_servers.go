@@ -43,8 +43,8 @@ func CheckServers(w io.Writer, c *config.Config) CheckResult {
 	return printReport(w, checks, general)
 }
 
-// checkCluster returns the problems found if the usable servers do not form one cluster with one
-// leader.
+// checkCluster checks that the usable servers form one cluster with exactly one leader, and returns
+// the problems that it finds.
 func checkCluster(checks []*serverCheck) []finding {
 	var leaders []string
 	var first *serverCheck
@@ -100,7 +100,8 @@ type serverCheck struct {
 	findings    []finding
 }
 
-// serverFacts describes a server and the monitor's connection to it.
+// serverFacts holds a server's version, the properties of the proxy's connection to it, and the
+// privileges of the monitoring role.
 type serverFacts struct {
 	version        int    // server_version_num
 	clientAddress  string // the proxy's address as the server sees it; "" if unknown
@@ -144,7 +145,7 @@ func (s *serverCheck) run() {
 	s.checkFailover()
 }
 
-// recordFailure records that the proxy cannot use the server. It reports the given finding, unless
+// recordFailure records that the proxy cannot use the server. It reports the given problem, unless
 // err only means that the server is unavailable.
 func (s *serverCheck) recordFailure(err error, refusal finding) {
 	s.outcome, s.description = serverRefusing, "not usable"
@@ -160,8 +161,8 @@ func (s *serverCheck) recordError(test string, err error) {
 	s.findings = append(s.findings, finding{isError: !isUnavailable(err), problem: test + " failed: " + err.Error()})
 }
 
-// isUnavailable reports whether err says nothing about the configuration: the server does not
-// respond, is starting or stopping, or has no free connection slot.
+// isUnavailable reports whether err means that the server does not respond, is starting or
+// stopping, or has no free connection slot. Such an error says nothing about the configuration.
 func isUnavailable(err error) bool {
 	if backend.Refused(err) {
 		return backend.Full(err) || strings.HasPrefix(backend.ErrorOf(err).Code, "57P")
@@ -181,7 +182,7 @@ func (s *serverCheck) monitorLogin() backend.Login {
 	return backend.Login{User: m.User, Password: m.Password, Database: m.Database, TLS: s.config.Servers.TLSOptions(), Params: checkParams}
 }
 
-// stepContext returns the context for one login or query.
+// stepContext returns a context with the timeout for one login or query.
 func (s *serverCheck) stepContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), s.config.Monitor.Timeout)
 }
@@ -210,7 +211,8 @@ func (s *serverCheck) queryRow(line *backend.Line, sql string, columns int) ([]s
 	return rows[0], nil
 }
 
-// checkHealth runs the watcher's health check and reads the server's facts.
+// checkHealth runs the same health check as a running proxy, and then reads the server's version
+// and the monitoring role's privileges.
 func (s *serverCheck) checkHealth(line *backend.Line) (err error) {
 	o := watchOptions(*s.config, nil)
 	o.ServerTLS = s.config.Servers.TLSOptions()
@@ -244,8 +246,8 @@ func (s *serverCheck) describeServer() string {
 	return fmt.Sprintf("%s, PostgreSQL %d.%d, %s", role, s.facts.version/10000, s.facts.version%10000, transport)
 }
 
-// explainLoginError returns the finding for a failed login. section is the configuration section
-// that has the login's user, password and database.
+// explainLoginError describes a failed login and how to fix it. The section argument names the
+// configuration section that has the login's user, password and database.
 func (s *serverCheck) explainLoginError(err error, login backend.Login, section string) finding {
 	role := quoteIdentifier(login.User)
 	f := finding{isError: true, problem: fmt.Sprintf("the %s login fails: %v", section, err)}
@@ -272,8 +274,9 @@ func (s *serverCheck) explainLoginError(err error, login backend.Login, section 
 	return f
 }
 
-// isHBARefusal reports whether no line of the server's pg_hba.conf admits the connection. The
-// file's name is the same in all translations of the message.
+// isHBARefusal reports whether err means that the server's pg_hba.conf does not admit the
+// connection. It looks for the file's name, which is the same in all translations of the error
+// message.
 func isHBARefusal(err error) bool {
 	return backend.Refused(err) && strings.Contains(backend.ErrorOf(err).Message, "pg_hba.conf")
 }

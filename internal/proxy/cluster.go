@@ -13,9 +13,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 )
 
-// startElection joins the election of a coordinator, if the configuration needs one. httpListener
-// is advertised to the other proxies for forwarded commands, and may be nil. electionState is what
-// the old process handed over in a take-over, or nil.
+// startElection joins the proxies' election of a coordinator, if the configuration needs one. The
+// address of httpListener, which may be nil, is advertised so that other proxies can forward
+// commands to this one. electionState is the state received from the old process in a take-over, or
+// nil.
 func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electionState []byte) (err error) {
 	if !c.NeedsElection() {
 		return nil
@@ -47,8 +48,8 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 	return nil
 }
 
-// forwardDecrees passes each new decree (the agreed leader record) to the watcher until
-// p.lease.stop is closed.
+// forwardDecrees tells the watcher, which runs the health checks, about each new leader that the
+// proxies agree on. It runs until p.lease.stop is closed.
 func (p *Proxy) forwardDecrees() {
 	for {
 		changed := p.election.Changed()
@@ -62,16 +63,20 @@ func (p *Proxy) forwardDecrees() {
 	}
 }
 
-// leaseSource gives sessions the write lease that this proxy gets from the election. Before the
-// election has started there is no lease. Its methods are safe for concurrent use.
+// leaseSource gives sessions access to the write lease: the time-limited permission to write that
+// this proxy gets from the election. Before the election has started there is no lease. Its methods
+// are safe for concurrent use.
 type leaseSource struct {
-	node      atomic.Pointer[election.Node]
-	withheld  atomic.Bool // no new writes may start, because the controls of the cluster are not known yet
+	node atomic.Pointer[election.Node]
+	// no new writes may start, because this proxy does not know yet whether an operator has paused
+	// writes in the cluster
+	withheld  atomic.Bool
 	stop      chan struct{}
 	forwarder sync.WaitGroup
 }
 
-// MayWrite implements session.Mandate.
+// MayWrite reports whether this proxy's write lease allows a new write to start at the given time.
+// It also returns the lease's epoch and expiry time.
 func (m *leaseSource) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) {
 	if n := m.node.Load(); n != nil {
 		epoch, until, ok = n.MayWrite(now)
@@ -80,37 +85,40 @@ func (m *leaseSource) MayWrite(now time.Time) (epoch uint64, until time.Time, ok
 	return 0, time.Time{}, false
 }
 
-// MayFinish implements session.Mandate.
+// MayFinish reports whether a write that started under the lease of the given epoch may still
+// complete at the given time.
 func (m *leaseSource) MayFinish(epoch uint64, now time.Time) bool {
 	n := m.node.Load()
 	return n != nil && n.MayFinish(epoch, now)
 }
 
-// Acknowledge implements session.Mandate.
+// Acknowledge tells the other proxies that this proxy has stopped writing in all epochs before the
+// given one, so that a failover need not wait for its old write lease to expire.
 func (m *leaseSource) Acknowledge(epoch uint64) {
 	if n := m.node.Load(); n != nil {
 		n.Acknowledge(epoch)
 	}
 }
 
-// receiveFromSuccessor passes an election message from the new process of a take-over to the
-// election node.
+// receiveFromSuccessor handles an election message that the new process of a take-over sent to this
+// process.
 func (m *leaseSource) receiveFromSuccessor(message []byte) {
 	if n := m.node.Load(); n != nil {
 		n.Hear(message)
 	}
 }
 
-// receiveFromPredecessor passes an election message from the old process of a take-over to the
-// election node.
+// receiveFromPredecessor handles an election message that the old process of a take-over sent to
+// this process.
 func (m *leaseSource) receiveFromPredecessor(message []byte) {
 	if n := m.node.Load(); n != nil {
 		n.HearGuest(message)
 	}
 }
 
-// broadcast sends a packet to all other proxies. The packet is a DDL notice or a cancel request. A
-// cancel request goes to all, because only the proxy that has the session can check its key.
+// broadcast sends a packet to all other proxies. The packet is a cancel request or a notice that a
+// client ran DDL. A cancel request goes to all proxies, because only the proxy that has the session
+// can check its key.
 func (m *leaseSource) broadcast(packet []byte) {
 	if n := m.node.Load(); n != nil {
 		_ = n.Forward("", packet) // best effort, like any cancel request

@@ -112,8 +112,8 @@ func (p *Proxy) switchoverOrForward(ctx context.Context, to string) error {
 	return p.forwardToCoordinator(p.switchover(ctx, to), http.MethodPost, "/switchover?to="+url.QueryEscape(to))
 }
 
-// forwardToCoordinator sends the HTTP request to the coordinator if err is an *admin.Elsewhere with
-// the coordinator's address. Otherwise it returns err.
+// forwardToCoordinator forwards a command over HTTP to the elected coordinator, if err says that
+// the command must run there and gives the coordinator's address. Otherwise it returns err.
 func (p *Proxy) forwardToCoordinator(err error, method, path string) error {
 	var elsewhere *admin.Elsewhere
 	if !errors.As(err, &elsewhere) || elsewhere.HTTP == "" {

@@ -94,7 +94,7 @@ func (g controller) Shutdown(wait admin.Awaited) error {
 		return errors.New("the proxy is already shutting down")
 	}
 	g.p.log.Info("refusing new clients", "command", "SHUTDOWN "+wait)
-	g.p.background.Go(func() { // ends when Close begins, at the latest
+	g.p.background.Go(func() { // this goroutine ends at the latest when the proxy closes
 		if g.awaitShutdownCondition(wait) == nil {
 			_ = syscall.Kill(syscall.Getpid(), syscall.SIGTERM)
 		}

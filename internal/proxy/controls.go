@@ -18,10 +18,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// operator implements admin.Operator and session.PeerClients.
+// operator runs the commands that can affect other proxies of the cluster, such as BLOCK, DRAIN and
+// canceling a client's statement. It implements admin.Operator and session.PeerClients.
 type operator struct{ p *Proxy }
 
-// listControls returns the controls that are in force on this proxy.
+// listControls returns the operator's restrictions that are in force on this proxy, such as pauses,
+// blocked statements and drained followers.
 func (p *Proxy) listControls() (all []admin.Control) {
 	add := func(kind string, databases map[string]time.Time) {
 		for _, name := range slices.Sorted(maps.Keys(databases)) {
@@ -38,8 +40,8 @@ func (p *Proxy) listControls() (all []admin.Control) {
 	return all
 }
 
-// applyControls makes the server and the watcher follow the controls in force, and logs the
-// changes.
+// applyControls enforces the given cluster-wide restrictions (write pause, blocked statements and
+// drained followers) on this proxy, and logs the changes.
 func (p *Proxy) applyControls(inForce []control.Entry) {
 	keys, targets := make([]control.Key, len(inForce)), map[string][]string{}
 	for i, e := range inForce {
@@ -48,7 +50,7 @@ func (p *Proxy) applyControls(inForce []control.Entry) {
 			p.log.Warn("control is in force", "kind", e.Kind, "target", e.Target, "by", e.By)
 		}
 	}
-	if slices.Equal(keys, p.controls.applied) { // a renewal
+	if slices.Equal(keys, p.controls.applied) { // nothing has changed, at most an expiry time
 		return
 	}
 	for _, key := range p.controls.applied {
@@ -64,7 +66,8 @@ func (p *Proxy) applyControls(inForce []control.Entry) {
 	p.server.PauseWrites(len(targets[admin.ControlPauseWrites]) > 0)
 }
 
-// confirmControl returns this process's response to a request to confirm an entry.
+// confirmControl reports to the requester whether this process has applied the restriction e. For a
+// write pause, the response includes the number of writes that are still running.
 func (p *Proxy) confirmControl(e control.Entry) control.Response {
 	switch {
 	case !p.controls.node.IsCurrent(e):
@@ -84,7 +87,8 @@ func (p *Proxy) confirmControl(e control.Entry) control.Response {
 	return control.Response{}
 }
 
-// findNodes returns the IDs of the nodes with an address, as shown or as configured.
+// findNodes returns the IDs of the nodes that have the given address, either as SHOW NODES prints
+// it or as it is configured.
 func findNodes(v *topology.View, address string) (ids []int) {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.State != topology.Removed && (n.Address == address || servers.ConfiguredAddress(n.Address) == address) {
@@ -98,8 +102,8 @@ func invalidArgument(hint, format string, args ...any) error {
 	return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: fmt.Sprintf(format, args...), Hint: hint}
 }
 
-// checkServing returns an error while the proxy starts or stops, when it cannot tell which proxies
-// a command reaches.
+// checkServing returns an error while the proxy is starting or stopping. Cluster-wide commands are
+// refused then, because the proxy cannot tell which other proxies they would reach.
 func (p *Proxy) checkServing() error {
 	switch p.stage.Load() {
 	case stageStarting:
@@ -110,14 +114,16 @@ func (p *Proxy) checkServing() error {
 	return nil
 }
 
-// controlKey validates a command and returns the key of its control.
+// controlKey validates a command that sets or lifts a restriction, and returns the key that
+// identifies the restriction.
 func (p *Proxy) controlKey(kind, target string, on bool) (key control.Key, err error) {
 	switch v := p.board.View(); {
 	case kind == admin.ControlBlock:
 		if target, err = session.ParseFingerprint(target); err != nil {
 			return key, invalidArgument("Use the fingerprint column of SHOW QUERIES.", "%v", err)
 		}
-	case kind != admin.ControlDrain || !on: // a drained node may have been removed since
+	// only DRAIN needs an existing node; UNDRAIN may name a node that has been removed since
+	case kind != admin.ControlDrain || !on:
 	case len(findNodes(v, target)) == 0:
 		return key, invalidArgument("Use the node column of SHOW NODES.", "node %q does not exist", target)
 	case slices.Equal(findNodes(v, target), []int{v.Leader}):
@@ -126,7 +132,8 @@ func (p *Proxy) controlKey(kind, target string, on bool) (key control.Key, err e
 	return control.Key{Kind: kind, Target: target}, p.checkServing()
 }
 
-// SetControl implements admin.Operator. Repeating a command reports its state again.
+// SetControl implements admin.Operator. Setting a restriction that is already in force is not an
+// error: it returns each proxy's result again.
 func (o operator) SetControl(ctx context.Context, kind, target string, on bool) ([]admin.Outcome, error) {
 	key, err := o.p.controlKey(kind, target, on)
 	if err != nil {
@@ -170,7 +177,8 @@ func (o operator) HoldWritePause(ctx context.Context, paused func([]admin.Outcom
 	defer node.Withdraw(e)
 	ctx, stop := context.WithCancel(ctx)
 	ended := make(chan struct{})
-	go func() { // the deferred call below ends it and waits for it
+	// this goroutine renews the pause; the deferred call below stops it and waits for it
+	go func() {
 		defer close(ended)
 		for sleep(ctx, control.SyncInterval) && node.Renew(e) {
 		}
@@ -204,13 +212,14 @@ func sleep(ctx context.Context, d time.Duration) bool {
 // writersPollInterval is how often a write pause asks the proxies whether writes are still running.
 const writersPollInterval = 20 * time.Millisecond
 
-// awaitConfirmation asks all proxies whether they have applied an entry. For a write pause it asks
-// again until none of them has a running write.
+// awaitConfirmation asks all proxies whether they have applied the restriction e. For a write pause
+// it asks again until none of them has a running write.
 func (o operator) awaitConfirmation(ctx context.Context, e control.Entry) ([]admin.Outcome, error) {
 	p, request := o.p, control.Request{Action: control.Confirm, Entry: &e}
 	responses := map[string]control.Response{}
 	for pending := append(p.livePeers(), p.controls.self); len(pending) > 0; {
-		for _, proxy := range pending { // an earlier response says nothing about a proxy that is now silent
+		// discard earlier responses, so that a proxy that stops responding is noticed
+		for _, proxy := range pending {
 			delete(responses, proxy)
 		}
 		maps.Copy(responses, p.callProxies(ctx, pending, request))

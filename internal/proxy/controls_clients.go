@@ -55,8 +55,9 @@ func (p *Proxy) signalLocalClient(id uint64, terminate bool) bool {
 // proxies.
 const pidLookupTimeout = time.Second
 
-// callForPID sends a request about a process ID to the old process of a take-over and to the other
-// proxies. It skips earlier versions, so that they do not delay every call.
+// callForPID sends a request about a client's process ID to the other proxies and to the old
+// process of a take-over. It skips those that run an lsnproxy version without this request, because
+// waiting for them would delay every call.
 func (p *Proxy) callForPID(ctx context.Context, r control.Request) map[string]control.Response {
 	ctx, cancel := context.WithTimeout(ctx, pidLookupTimeout)
 	defer cancel()

@@ -13,20 +13,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 )
 
-// controlState connects the proxy to package control. The peers of a process are the other members
-// of its cluster, and the other process of a take-over.
+// controlState holds the state for exchanging operator restrictions, such as a write pause, with
+// peer processes. The peers are the other proxies of the cluster and, during a take-over, the old
+// or the new process.
 type controlState struct {
-	node        *control.Node
-	self        string        // this proxy's member ID; empty outside a cluster
-	applied     []control.Key // accessed only by applyControls
-	heldPauses  atomic.Int32  // running calls of HoldWritePause
-	loggedPause atomic.Int64  // version of the last write pause for which logWriters ran
+	node *control.Node
+	self string // this proxy's ID in its cluster; empty outside a cluster
+	// the restrictions that are enforced now; accessed only by applyOperatorRestrictions
+	applied     []control.Key
+	heldPauses  atomic.Int32 // number of write pauses that open HTTP requests are holding
+	loggedPause atomic.Int64 // version of the last write pause for which the blocking clients were logged
 
-	// The links to the other process of a take-over are set once the new process serves.
+	// toOld and toNew are the send queues to the old and the new process of a take-over. They are
+	// nil until the new process serves clients.
 	toOld, toNew atomic.Pointer[controlLink]
 }
 
-// The peer names of the other process of a take-over.
+// The names under which the old and the new process of a take-over are addressed, in place of a
+// proxy ID.
 const (
 	oldProcess = "\x00old process"
 	newProcess = "\x00new process"
@@ -35,15 +39,15 @@ const (
 // controlLink queues packets for the other process of a take-over.
 type controlLink struct{ outbox chan []byte }
 
-// startControlLink starts a goroutine that sends queued packets over link until done is closed or
-// Close begins.
+// startControlLink starts a goroutine that sends queued packets to the other process of a
+// take-over, until the done channel is closed or the proxy closes.
 func (p *Proxy) startControlLink(link *handover.Link, done <-chan struct{}) *controlLink {
 	l := &controlLink{make(chan []byte, outboxSize)}
 	p.background.Go(func() {
 		for {
 			select {
 			case packet := <-l.outbox:
-				_ = link.Send(handover.Message{Kind: handover.KindControl, Body: packet}) // package control repeats lost packets
+				_ = link.Send(handover.Message{Kind: handover.KindControl, Body: packet}) // ignore the error: package control resends lost packets
 			case <-done:
 				return
 			case <-p.ctx.Done():
@@ -64,7 +68,8 @@ func (l *controlLink) send(packet []byte) {
 	}
 }
 
-// startControls starts the exchange of controls. The server and the watcher must exist.
+// startControls starts exchanging operator restrictions, such as a write pause, with other proxies.
+// p.server and p.watcher must already be set.
 func (p *Proxy) startControls(c config.Config) {
 	if c.Cluster.Bind != "" {
 		p.controls.self = c.Cluster.MemberID()
@@ -81,13 +86,14 @@ func (p *Proxy) startControls(c config.Config) {
 	}
 }
 
-// fetchTimeout limits how long a starting proxy waits for the controls of the other proxies.
-// Earlier versions never respond.
+// fetchTimeout limits how long a starting proxy waits for the other proxies to send the operator
+// restrictions that are in force. Older lsnproxy versions never respond.
 const fetchTimeout = time.Second
 
-// fetchControls gets the controls of the other proxies, and then lets sessions use the write lease.
-// Otherwise a proxy that starts during a write pause would write before it learns of the pause.
-// There is no lease without a coordinator, so the wait for one delays nothing.
+// fetchControls gets the operator restrictions from the other proxies, and only then lets sessions
+// write. Otherwise a proxy that starts during a write pause would write before it learns of the
+// pause. It first waits until a coordinator is elected, which costs nothing because no proxy can
+// get a write lease before that.
 func (p *Proxy) fetchControls() {
 	defer p.lease.withheld.Store(false)
 	for sleep(p.ctx, 5*time.Millisecond) {
@@ -113,7 +119,7 @@ func (p *Proxy) sendControlPacket(to string, packet []byte) {
 	}
 	// After a take-over, the new process represents this proxy in the cluster.
 	if n := p.lease.node.Load(); n != nil && to != oldProcess && to != newProcess && p.controls.toNew.Load() == nil {
-		_ = n.Forward(to, packet) // package control repeats lost packets
+		_ = n.Forward(to, packet) // ignore the error: package control resends lost packets
 	}
 }
 
@@ -144,8 +150,9 @@ func (p *Proxy) livePeers() (ids []string) {
 	return ids
 }
 
-// callTimeout is how long a command waits for another proxy. A proxy waits half as long for its own
-// old process, so that it can still report that the old process is silent.
+// callTimeout is how long a command waits for another proxy's response. During a take-over, that
+// proxy waits half as long for its old process, so that it still has time to report that the old
+// process did not respond.
 const callTimeout = 2 * time.Second
 
 // callProxies runs a request on the proxies with the given IDs, which may include this one, and
@@ -161,7 +168,8 @@ func (p *Proxy) callProxies(ctx context.Context, ids []string, r control.Request
 	return responses
 }
 
-// outcomeOf describes a proxy's response, or its absence.
+// outcomeOf returns the result of a command on the proxy with the given ID, based on that proxy's
+// response or the lack of one.
 func (p *Proxy) outcomeOf(id string, responses map[string]control.Response) admin.Outcome {
 	o := admin.Outcome{Proxy: id, Result: admin.NotApplied}
 	if id == "" {
@@ -182,11 +190,14 @@ func (p *Proxy) outcomeOf(id string, responses map[string]control.Response) admi
 	return o
 }
 
-// handleControlRequest runs a request in this process, and also in the old process of a take-over
-// while that still has clients.
+// handleControlRequest runs an operator's request, such as confirming a write pause or canceling a
+// statement, in this process. It also runs the request in the old process of a take-over while that
+// process still has clients.
 func (p *Proxy) handleControlRequest(ctx context.Context, r control.Request) (response control.Response) {
 	switch {
-	case r.Action == control.SignalClient: // the ID is from SHOW CLIENTS, which lists only this process
+	// not forwarded to the old process: the client ID comes from SHOW CLIENTS, which lists only the
+	// clients of this process
+	case r.Action == control.SignalClient:
 		return control.Response{Found: p.signalLocalClient(r.Client, r.Terminate)}
 	case r.Action == control.Confirm && r.Entry != nil:
 		response = p.confirmControl(*r.Entry)

@@ -12,15 +12,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// applyNodes passes the servers of a reloaded configuration to the watcher. If they form another
-// cluster, it cuts over to that cluster or returns why it cannot. On an error nothing has changed.
+// applyNodes starts monitoring the servers of a reloaded configuration. If they belong to a
+// different PostgreSQL cluster, it switches the proxy to that cluster or returns why it cannot. On
+// an error nothing has changed.
 func (p *Proxy) applyNodes(next *activeConfig, servers []string) error {
 	v := p.board.View()
 	keepsNode := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool {
 		return n.State != topology.Removed && n.State != topology.Foreign && slices.Contains(servers, n.Address)
 	})
-	// The system identifier can change until the first leader is found. During a pause the servers
-	// are always identified, because an unchanged name may now lead to another cluster.
+	// Check which cluster the new servers belong to only if the current system identifier is known.
+	// Unless the proxy is paused, also skip the check if the new list keeps a current node, or if
+	// no leader has been found yet (the identifier can still change then). During a pause the check
+	// is needed, because an unchanged host name may now lead to another cluster.
 	if v.System == 0 || (keepsNode || v.History.Timeline == 0) && !p.server.Paused("") {
 		return p.watcher.SetNodes(servers)
 	}
@@ -53,13 +56,15 @@ func (p *Proxy) applyNodes(next *activeConfig, servers []string) error {
 	return nil
 }
 
-// errCutoverWithElection refuses a cutover while a decree names the leader. The decree, the write
-// lease and the positions that proxies exchange do not say which cluster they refer to.
+// errCutoverWithElection refuses a switch to another PostgreSQL cluster while the proxies keep an
+// agreed record of the leader. That record, the write lease and the LSNs that proxies exchange do
+// not say which cluster they refer to.
 var errCutoverWithElection = errors.New("with cluster.bind, failover.mode promote or failover.patroni, the recorded leader belongs to the old cluster: " +
 	"stop all proxies, empty their cluster.data directories, and start them with the new nodes")
 
-// planCutover returns the cluster that the identified servers form, if that is not the current
-// one. It returns nil if any server belongs to the current cluster, or if none has responded.
+// planCutover returns the PostgreSQL cluster to switch to, given the system identifiers that the
+// new servers reported. It returns nil if any server belongs to the current cluster, or if none has
+// responded.
 func planCutover(current uint64, found []lagwatch.Identification) (*session.Cutover, error) {
 	found = slices.DeleteFunc(slices.Clone(found), func(s lagwatch.Identification) bool { return s.Err != nil })
 	if len(found) == 0 || slices.ContainsFunc(found, func(s lagwatch.Identification) bool { return s.System == current }) {
@@ -80,7 +85,8 @@ func planCutover(current uint64, found []lagwatch.Identification) (*session.Cuto
 	return to, nil
 }
 
-// isLoginRejected reports whether a server is running but does not accept the monitor's login.
+// isLoginRejected reports whether a server is running but does not accept the monitoring role's
+// login.
 func isLoginRejected(s lagwatch.Identification) bool {
 	switch backend.ErrorOf(s.Err).Code {
 	case sqlstate.InvalidAuthorization, sqlstate.InvalidPassword, sqlstate.InvalidCatalogName, sqlstate.InsufficientPrivilege:

@@ -11,7 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// startFailover starts the failover runner, if the configuration needs one.
+// startFailover starts the component that detects a failed leader and runs failovers, if the
+// configuration needs it.
 func (p *Proxy) startFailover(c config.Config) {
 	if !c.NeedsFailover() {
 		return
@@ -54,7 +55,7 @@ func (p *Proxy) stopFailover() {
 	}
 }
 
-// failoverState returns the failover runner's state for `lsnproxy status`.
+// failoverState returns the failover section of `lsnproxy status`.
 func (p *Proxy) failoverState() *admin.FailoverState {
 	s := p.failover.Status()
 	f := &admin.FailoverState{Coordinates: s.Coordinates, Phase: string(s.Phase), Blocked: s.Blocked, Why: s.Why, Remedy: s.Remedy}
@@ -70,8 +71,9 @@ func (p *Proxy) failoverState() *admin.FailoverState {
 	return f
 }
 
-// switchover makes the node at the given address the leader, or the best follower if the address is
-// empty. It returns an *admin.Elsewhere if this proxy is not the coordinator.
+// switchover promotes the node at the given address, or the best follower if the address is empty.
+// If another proxy is the elected coordinator, it returns an *admin.Elsewhere error that names that
+// proxy.
 func (p *Proxy) switchover(ctx context.Context, to string) error {
 	if p.stage.Load() == stageStarting || p.failover == nil {
 		return errors.New("switchover is not available: failover.mode is observe")

@@ -28,8 +28,8 @@ func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 	return err
 }
 
-// setMaintenanceOrForward calls setMaintenance, or forwards the request if another proxy is the
-// coordinator.
+// setMaintenanceOrForward starts or ends a maintenance window, or forwards the request if another
+// proxy is the elected coordinator.
 func (p *Proxy) setMaintenanceOrForward(ctx context.Context, d time.Duration) error {
 	method, path := http.MethodDelete, "/maintenance"
 	if d > 0 {
@@ -38,7 +38,7 @@ func (p *Proxy) setMaintenanceOrForward(ctx context.Context, d time.Duration) er
 	return p.forwardToCoordinator(p.setMaintenance(ctx, d), method, path)
 }
 
-// becomeOnlyVoter makes this proxy the only voter.
+// becomeOnlyVoter makes this proxy the only voter in the election of the coordinator.
 func (p *Proxy) becomeOnlyVoter(ctx context.Context) error {
 	if p.stage.Load() == stageStarting || p.election == nil {
 		return errors.New("this proxy is not part of a cluster: its configuration has no cluster section")

@@ -14,8 +14,8 @@ import (
 // which imports none of those components.
 func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	sessions := p.server.Stat()
-	// read the watcher's statistics after the sessions', so that they include every node that
-	// sessions have used
+	// Read the node statistics after the session statistics, so that they include every node that
+	// the session statistics refer to.
 	watch := p.watcher.Stat()
 	s := admin.Snapshot{
 		Sessions: admin.Sessions{
@@ -112,7 +112,8 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	return s
 }
 
-// visitCounters calls visit for each counter that carries its own metric name and help text.
+// visitCounters calls the visit function with the metric name, help text and value of each counter
+// that is not part of admin.Snapshot.
 func (p *Proxy) visitCounters(visit func(name, help string, value uint64)) { p.server.Counters(visit) }
 
 func toHistogram(d *session.Durations) admin.Histogram {

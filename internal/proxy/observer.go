@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// observedFailoverState returns the failover section of `lsnproxy status` for a single proxy in
-// observe mode, which has no failover runner. It lists problems with the servers and names the
-// follower to promote if the leader fails.
+// observedFailoverState returns the failover section of `lsnproxy status` for a single proxy with
+// failover.mode observe, which runs no failovers itself. It lists problems with the servers and
+// names the follower to promote if the leader fails.
 func observedFailoverState(v *topology.View) *admin.FailoverState {
 	f := &admin.FailoverState{Coordinates: true, Phase: string(failover.Steady)}
 	next := mostAdvancedFollower(v)
@@ -58,8 +58,8 @@ func (p *Proxy) observedLeaderChanges() []admin.Failover {
 	return leaderChanges(p.board.View(), func(at topology.Instant) time.Time { return now.Add(-instant.Since(at)) })
 }
 
-// leaderChanges returns the leader changes recorded in v. wallTime converts an instant to
-// wall-clock time.
+// leaderChanges returns the leader changes recorded in the cluster snapshot v. The wallTime
+// function converts a monotonic timestamp to wall-clock time.
 func leaderChanges(v *topology.View, wallTime func(topology.Instant) time.Time) (all []admin.Failover) {
 	for i := range v.Reigns {
 		former := &v.Reigns[i]

@@ -41,14 +41,14 @@ type Proxy struct {
 
 	predecessor *predecessor              // the old process of a take-over; nil after a normal start
 	listeners   []namedListener           // all listening sockets, to pass on in a take-over
-	successor   atomic.Pointer[successor] // the new process that has taken over from this one; nil before
-	ddlNotices  sync.Once                 // see startDDLNotices
+	successor   atomic.Pointer[successor] // the new process that has taken over from this one; nil until then
+	ddlNotices  sync.Once                 // ensures that reporting DDL to other proxies starts only once
 
 	clientListener   net.Listener
 	readOnlyListener net.Listener     // nil if listen_read_only is not set
 	http             *admin.Port      // nil if the HTTP port is disabled
 	election         *election.Node   // nil if the configuration needs no election
-	lease            leaseSource      // the write lease from the election
+	lease            leaseSource      // this proxy's time-limited permission to write, granted by the election
 	failover         *failover.Runner // nil if the configuration needs no election
 	failoverMode     failover.Mode
 	timelineFile     timelineFile
@@ -61,7 +61,7 @@ type Proxy struct {
 
 	ctx        context.Context // canceled when Close begins
 	cancel     context.CancelFunc
-	background sync.WaitGroup // goroutines that end with ctx
+	background sync.WaitGroup // goroutines that exit when the proxy's context is canceled
 	stage      atomic.Int32
 }
 
@@ -79,7 +79,7 @@ type Options struct {
 	Log         *slog.Logger // required
 }
 
-// Start opens the client and HTTP ports and serves clients in the background until Close.
+// Start opens the client and HTTP ports and serves clients in the background until Close is called.
 func Start(c config.Config, o Options) (*Proxy, error) { return startWithPredecessor(nil, c, o) }
 
 // ClientAddr returns the TCP address on which the proxy accepts clients.
@@ -96,8 +96,8 @@ func (p *Proxy) HTTPAddr() net.Addr {
 // View returns the current snapshot of the cluster.
 func (p *Proxy) View() *topology.View { return p.board.View() }
 
-// startWithPredecessor builds and starts a proxy. If old is not nil, the proxy takes over the
-// sockets and clients of that process.
+// startWithPredecessor builds and starts a proxy. If the argument old is not nil, the proxy takes
+// over the sockets and clients of the running process that it refers to.
 func startWithPredecessor(old *predecessor, c config.Config, options Options) (*Proxy, error) {
 	log := options.Log
 	p := &Proxy{
@@ -164,8 +164,8 @@ func startWithPredecessor(old *predecessor, c config.Config, options Options) (*
 	return p, nil
 }
 
-// startServices starts the watcher, the election, the failover runner and the listeners, or takes
-// them over from the old process.
+// startServices starts the health checks, the election, failover handling and the listeners. In a
+// take-over, it takes them over from the old process.
 func (p *Proxy) startServices(c config.Config) error {
 	p.watchCertificates()
 	p.timelineFile.startWriter(p.board, p.log)
@@ -212,7 +212,7 @@ func (p *Proxy) listenHTTP(c config.Config) (net.Listener, error) {
 	return ln, nil
 }
 
-// serveHTTP serves the admin API on ln until Close. It does nothing if ln is nil.
+// serveHTTP serves the admin API on ln until the proxy closes. It does nothing if ln is nil.
 func (p *Proxy) serveHTTP(c config.Config, ln net.Listener) {
 	if ln != nil {
 		handler := admin.Handler(p.adminSource(), p.version, p.log)
@@ -266,7 +266,8 @@ func (p *Proxy) Close(grace time.Duration) {
 	p.reload.mu.Lock()
 	p.reload.closed = true
 	p.reload.mu.Unlock()
-	p.closeClientListeners() // needed if startup failed before the server got the listeners
+	// needed if startup failed before the session server took ownership of the listeners
+	p.closeClientListeners()
 	p.cancel()
 	awaitPredecessor := p.predecessor.beginShutdown(grace)
 	p.background.Wait()

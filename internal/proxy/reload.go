@@ -32,15 +32,17 @@ func (p *Proxy) currentConfig() *activeConfig { return p.active.Load() }
 
 // reloadState holds what is needed to load the configuration again.
 type reloadState struct {
-	mu               sync.Mutex // guards this struct and serializes configuration changes with Close
-	closed           bool
-	source           *config.Source // includes the file's text as last read; nil until enableReload
-	startupOverrides int            // how many of source.Overrides were given at startup; the rest come from SET
+	mu     sync.Mutex // guards this struct and serializes configuration changes with Close
+	closed bool
+	// where the configuration comes from, including the file's text as last read; nil until
+	// reloading is enabled
+	source           *config.Source
+	startupOverrides int // how many of source.Overrides were given at startup; the rest come from SET
 	logLevel         *slog.LevelVar
 }
 
-// enableReload records the source that Reload reads, and the variable through which a reload
-// changes the log level. level may be nil.
+// enableReload records where later reloads read the configuration from, and the variable through
+// which they change the log level. That variable may be nil.
 func (p *Proxy) enableReload(s config.Source, level *slog.LevelVar) {
 	p.reload.mu.Lock()
 	defer p.reload.mu.Unlock()
@@ -48,8 +50,8 @@ func (p *Proxy) enableReload(s config.Source, level *slog.LevelVar) {
 }
 
 // Reload reads the configuration again, applies it and returns the changed keys. It discards values
-// from SET. If the new configuration is invalid, nothing changes and Reload returns the reason.
-// Both outcomes are logged.
+// that were changed with the console's SET command. If the new configuration is invalid, nothing
+// changes and Reload returns the reason. Both outcomes are logged.
 func (p *Proxy) Reload() ([]admin.Change, error) {
 	notifySystemd(p.log, daemon.SdNotifyReloading)
 	defer notifySystemd(p.log, daemon.SdNotifyReady)
@@ -184,8 +186,8 @@ func (p *Proxy) applyConfig(c *config.Config) error {
 	return nil
 }
 
-// applyMonitorLogin passes the current credentials to the components that log in as the proxy
-// itself.
+// applyMonitorLogin passes the current credentials of the monitoring and failover roles to the
+// components that use them.
 func (p *Proxy) applyMonitorLogin() {
 	p.watcher.SetOptions(p.watchOptions())
 	if active := p.currentConfig(); p.failover != nil {

@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// nodeResolver resolves the DNS names and SRV records in the configuration key nodes to server
-// addresses, and caches the latest results. It is safe for concurrent use.
+// nodeResolver turns the DNS names and SRV records of the configured nodes into server addresses,
+// and caches the latest results. It is safe for concurrent use.
 type nodeResolver struct {
 	log *slog.Logger
 
@@ -29,7 +29,7 @@ type nodeResolver struct {
 	changed []string // nodes whose addresses changed at the latest lookup
 }
 
-// resolution is the result of resolving one entry of the configuration key nodes.
+// resolution is the result of the DNS lookup for one configured node.
 type resolution struct {
 	servers   []string
 	addresses []string // the addresses of a name that is treated as a single node
@@ -71,8 +71,8 @@ func (n *nodeResolver) resolveServers(ctx context.Context, c *config.Config) (al
 	}
 	n.changed = nil
 	for node, m := range known {
-		// A name that now resolves to several nodes is not marked as changed, because a health
-		// check by that name could reach any of them.
+		// A name that now resolves to several nodes is not marked as changed. Marking it would
+		// trigger a health check that connects by name, and so could reach any of those nodes.
 		if len(m.servers) == 1 && !slices.Equal(m.addresses, n.cache[node].addresses) {
 			n.changed = append(n.changed, node)
 		}
@@ -91,8 +91,8 @@ func (n *nodeResolver) addressChanged(node string) bool {
 	return slices.Contains(n.changed, node)
 }
 
-// resolveNode resolves one entry of the configuration key nodes. The argument previous is the
-// result of the last lookup, or nil if there was none.
+// resolveNode resolves one configured node to server addresses. The last argument is the result of
+// the previous lookup, or nil if there was none.
 func resolveNode(ctx context.Context, c *config.Config, node string, previous []string) resolution {
 	switch {
 	case config.IsSRVName(node):
@@ -107,15 +107,17 @@ func resolveNode(ctx context.Context, c *config.Config, node string, previous []
 	addresses, err := lookUpAddresses(ctx, node)
 	wasSingle := len(previous) == 0 || len(previous) == 1 && previous[0] == node
 	switch {
-	case wasSingle && len(addresses) <= 1: // each connection attempt resolves the name and reports its errors
+	// keep the name as the node's address; each connection attempt resolves it and reports any DNS
+	// error
+	case wasSingle && len(addresses) <= 1:
 		return resolution{servers: []string{node}, addresses: addresses}
 	case err != nil:
 		return resolution{servers: previous, err: err}
 	case c.Failover.Mode == failover.Promote:
 		return resolution{servers: []string{node}, addresses: addresses, err: fmt.Errorf("the name has %d addresses, but with failover.mode promote each server needs a name of its own: "+
 			"list the servers individually or use an SRV record", len(addresses))}
-	// Keep the name as a node until the next refresh, so that the watcher samples the new nodes
-	// before sessions need them.
+	// The name used to be one server and now has several addresses. Keep the name itself as a node
+	// until the next refresh, so that the new nodes get a health check before sessions need them.
 	case wasSingle && previous != nil:
 		addresses = append(addresses, node)
 	}
@@ -169,7 +171,7 @@ func lookUpSRV(ctx context.Context, record string) ([]string, error) {
 }
 
 // restartDNSRefresh stops the previous refresh goroutine. If the current nodes contain DNS names,
-// it starts a goroutine that resolves them every dns.refresh until Close.
+// it starts a goroutine that resolves them at the interval dns.refresh until the proxy closes.
 func (p *Proxy) restartDNSRefresh() {
 	if p.stopDNSRefresh != nil {
 		p.stopDNSRefresh()

@@ -14,10 +14,12 @@ import (
 
 // RunOptions are the inputs of Run other than the configuration.
 type RunOptions struct {
-	Version string // see Options.Version
+	// the lsnproxy version, reported in the status, on the console and to other proxies
+	Version string
 
-	// TakeOver is the path of the socket on which the process to be replaced listens. TakeOverAuto
-	// derives the path from the listen address. If TakeOver is empty, the proxy starts normally.
+	// TakeOver is the path of the socket on which the process to be replaced listens. The value
+	// "auto" (TakeOverAuto) derives the path from the listen address. If TakeOver is empty, the
+	// proxy starts normally.
 	TakeOver string
 }
 
@@ -71,7 +73,7 @@ func Run(s config.Source, o RunOptions) error {
 }
 
 // handleSignals reloads the configuration on each SIGHUP. It returns the first termination signal,
-// or nil when the channel replaced is closed because a new process has taken over.
+// or nil once a new process has taken over, which the last argument signals.
 func (p *Proxy) handleSignals(signals, hangups <-chan os.Signal, replaced <-chan struct{}) os.Signal {
 	for {
 		select {

@@ -82,7 +82,8 @@ func toAdminCluster(s *election.State, now time.Time) *admin.Cluster {
 	return c
 }
 
-// changeVoter adds a member to the voters or removes it.
+// changeVoter adds the proxy with the given ID to the voters that elect the coordinator, or removes
+// it.
 func (p *Proxy) changeVoter(ctx context.Context, id string, add bool) error {
 	if p.stage.Load() == stageStarting || p.election == nil {
 		return errors.New("this proxy is not part of a cluster: its configuration has no cluster section")
@@ -98,8 +99,8 @@ func (p *Proxy) changeVoter(ctx context.Context, id string, add bool) error {
 	return err
 }
 
-// notCoordinatorError returns an *admin.Elsewhere that names the coordinator, for commands that
-// only the coordinator can run.
+// notCoordinatorError returns the error for a command that only the elected coordinator can run.
+// The error is an *admin.Elsewhere, which names that proxy.
 func (p *Proxy) notCoordinatorError() error {
 	s := p.election.State()
 	e := &admin.Elsewhere{Coordinator: s.Coordinator}

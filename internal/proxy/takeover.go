@@ -20,9 +20,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// takeOver holds the take-over inputs of this process.
+// takeOver holds what this process needs to replace a running proxy without downtime, and to be
+// replaced in turn.
 type takeOver struct {
-	socket   string         // see RunOptions.TakeOver
+	// path of the running proxy's take-over socket, or "auto"; empty for a normal start
+	socket   string
 	upgrades chan os.Signal // receives SIGUSR2, which requests a new process
 }
 
@@ -76,7 +78,8 @@ func (p *Proxy) startNewProcess(path string) {
 	}()
 }
 
-// newProcessCommand returns the command that startNewProcess runs.
+// newProcessCommand returns the command that runs this program again with the same arguments, to
+// take over through the socket at path.
 func newProcessCommand(path string) (*exec.Cmd, error) {
 	program, err := exec.LookPath(os.Args[0])
 	if err != nil {
@@ -115,7 +118,8 @@ func (p *Proxy) listen(name string, open func() (net.Listener, error)) (net.List
 	return ln, err
 }
 
-// listenForClients is like listen, for a socket on which the event loops accept connections.
+// listenForClients inherits or opens a listening socket, and prepares it so that the event loops
+// can accept client connections on it.
 func (p *Proxy) listenForClients(name string, open func() (net.Listener, error)) (net.Listener, error) {
 	opened := false // false if the socket is inherited from the old process
 	ln, err := p.listen(name, func() (net.Listener, error) {
@@ -134,8 +138,8 @@ func (p *Proxy) listenForClients(name string, open func() (net.Listener, error))
 	return quiet, nil
 }
 
-// listenTCP is like listen, for a TCP port. The socket's name in a take-over is made of its purpose
-// and its address.
+// listenTCP inherits or opens a listening TCP socket. In a take-over, the socket is identified by
+// its purpose and its address.
 func (p *Proxy) listenTCP(purpose, address string) (net.Listener, error) {
 	return p.listen(purpose+" "+address, func() (net.Listener, error) { return openTCP(address) })
 }

@@ -10,10 +10,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// While the old process still has clients, the new process forwards the operator commands that
-// affect all clients to it. Otherwise those clients would notice a server restart during a pause.
+// While the old process of a take-over still has clients, the new process forwards operator
+// commands such as PAUSE to it. Otherwise the old process's clients would not be paused, and would
+// notice a server restart.
 
-// The commands that the new process forwards. On the wire, a database name follows the command.
+// The operator commands that the new process of a take-over forwards to the old process. In the
+// message, a database name follows the command.
 const (
 	commandPause     = "PAUSE "
 	commandSuspend   = "SUSPEND "
@@ -60,8 +62,8 @@ func (b *predecessor) sendCommand(command string) {
 	}
 }
 
-// resume forwards RESUME to the old process, and fails the pending PAUSE or SUSPEND with
-// session.ErrResumed.
+// resume forwards RESUME to the old process. A PAUSE or SUSPEND command that is still waiting for
+// that process fails with session.ErrResumed.
 func (b *predecessor) resume(database string) {
 	if b != nil {
 		b.sendCommand(commandResume + database)
@@ -72,9 +74,9 @@ func (b *predecessor) resume(database string) {
 	}
 }
 
-// beginPause starts a PAUSE or SUSPEND in this process and in the old process. The returned
-// function waits until nothing runs in either process. If its ctx ends first or another command
-// ends the pause, clients resume in both.
+// beginPause starts a PAUSE or SUSPEND in this process and in the old process of a take-over. The
+// returned function waits until the pause is complete in both processes. If its context ends first
+// or another command ends the pause, clients resume in both.
 func (g controller) beginPause(command string) (await func(ctx context.Context) error) {
 	b, database := g.p.predecessor, strings.TrimPrefix(command, commandPause)
 	waitLocal := func(ctx context.Context) error {
@@ -110,15 +112,15 @@ func (g controller) beginPause(command string) (await func(ctx context.Context) 
 	}
 }
 
-// runCommand runs a command that the new process forwarded. It waits for a pause in the background,
-// because the next command may end that pause.
+// runCommand runs an operator command that the new process forwarded. For PAUSE and SUSPEND it
+// waits for completion in the background, because the next command may be a RESUME.
 func (s *successor) runCommand(command string) {
 	g := controller{s.p}
 	verb, database, _ := strings.Cut(command, " ")
 	switch verb + " " {
 	case commandPause, commandSuspend:
 		await := g.beginPause(command)
-		s.p.background.Go(func() { // ends when Close begins, at the latest
+		s.p.background.Go(func() { // this goroutine ends at the latest when the proxy closes
 			if await(s.p.ctx) == nil {
 				_ = s.link.Send(handover.Message{Kind: handover.KindCommandDone, Body: []byte(command)})
 			}

@@ -11,8 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 )
 
-// proxyIdentity returns the proxy's identity. Without cluster.bind there are no other proxies, so only
-// the failover mode matters.
+// proxyIdentity returns the settings by which other proxies recognize this proxy. Without
+// cluster.bind there are no other proxies, so only the failover mode matters.
 func proxyIdentity(c *config.Config) handover.Identity {
 	k, mode := &c.Cluster, c.Failover.Mode.String()
 	if k.Bind == "" {
@@ -21,15 +21,16 @@ func proxyIdentity(c *config.Config) handover.Identity {
 	return handover.Identity{Mode: mode, ID: k.MemberID(), Bind: k.Bind, Advertise: k.Advertise, Label: k.Label, Key: k.Key, Data: k.Data}
 }
 
-// allowsTwoProcesses reports whether the old and the new process can run with this identity at the same
-// time. They can for a single proxy that does not promote: even if such a proxy follows Patroni, it
-// makes no decisions for other proxies.
+// allowsTwoProcesses reports whether the old and the new process of a take-over can act under this
+// identity at the same time. That is the case for a proxy that is not in a cluster and never
+// promotes a server. Even if such a proxy follows Patroni, it makes no decisions for other proxies.
 func allowsTwoProcesses(s handover.Identity) bool {
 	return s.Bind == "" && s.Mode != failover.Promote.String()
 }
 
 // handOverElection stops this process's part in the election and sends the election state to the
-// new process. It returns the state for resumeElection.
+// new process. It also returns the state, so that this process can rejoin the election if the
+// take-over fails.
 func (p *Proxy) handOverElection(link *handover.Link) (electionState []byte, err error) {
 	ctx, cancel := context.WithTimeout(p.ctx, 2*p.currentConfig().Cluster.Election)
 	defer cancel()
@@ -71,9 +72,9 @@ func (b *predecessor) requestElectionState() (electionState []byte, err error) {
 	}
 }
 
-// awaitLease waits until this process has a write lease, if the old process accepts writes.
-// Otherwise writes that work in the old process would block here. It returns at once during a
-// failover, when no proxy has a lease.
+// awaitLease waits until this process has a write lease (its permission to write), if the old
+// process accepts writes. Otherwise writes that work in the old process would block in this
+// process. It returns at once during a failover, when no proxy has a lease.
 func (p *Proxy) awaitLease(timeout time.Duration) error {
 	if !p.predecessor.canWrite {
 		return nil

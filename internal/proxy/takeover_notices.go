@@ -2,11 +2,13 @@ package proxy
 
 import "github.com/lsnproxy/lsnproxy/internal/handover"
 
-// A proxy reports its clients' DDL to the other proxies, so that they reload their catalogs. The
-// processes of a take-over form a chain, of which only the newest is connected to those proxies. So
-// each process relays a DDL notice onward, in the direction in which the notice travels.
+// A proxy sends a notice to the other proxies when one of its clients runs DDL, so that they reload
+// their cached catalogs. After one or more take-overs, several processes of a proxy may be running,
+// each connected to the next newer one. Only the newest is connected to the other proxies. So each
+// process passes a notice from an older process on to the newer one, and the reverse.
 
-// startDDLNotices makes this process report its clients' DDL. Further calls do nothing.
+// startDDLNotices makes this process notify other proxies and processes when one of its clients
+// runs DDL. Further calls do nothing.
 func (p *Proxy) startDDLNotices() {
 	p.ddlNotices.Do(func() {
 		p.server.ShareDefinitionChanges(func(notice []byte) {
@@ -16,8 +18,9 @@ func (p *Proxy) startDDLNotices() {
 	})
 }
 
-// sendNoticeOutward sends a DDL notice to the newer process or, if there is none, to the other
-// proxies. It does not block, and may drop the notice, which the receivers detect.
+// sendNoticeOutward sends a notice about a client's DDL to the process that has taken over from
+// this one or, if there is none, to the other proxies. It does not block and may drop the notice;
+// the receivers detect such a loss.
 func (p *Proxy) sendNoticeOutward(notice []byte) {
 	s := p.successor.Load()
 	if s == nil {
@@ -30,8 +33,9 @@ func (p *Proxy) sendNoticeOutward(notice []byte) {
 	}
 }
 
-// receivePacket handles a DDL notice or a cancel request from another proxy or from the newer
-// process. It forwards the packet to the older process, unless it cancelled a session here.
+// receivePacket handles a cancel request or a notice about DDL, sent by another proxy or by the new
+// process of a take-over. It also forwards the packet to the process that this one took over from,
+// unless the packet canceled a statement in this process.
 func (p *Proxy) receivePacket(packet []byte) {
 	if p.server.ReceiveDefinitionChange(packet) || !p.server.Cancel(packet) {
 		p.predecessor.forwardCancel(packet)

@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// predecessor is the new process's handle on the old process of a take-over. Without a take-over
-// the handle is nil, and the methods that are still called accept a nil receiver.
+// predecessor is the new process's connection to the old process of a take-over. Without a
+// take-over the pointer is nil, and the methods that are called in that case accept a nil receiver.
 type predecessor struct {
 	link             *handover.Link
 	sockets          map[string]*os.File   // inherited listening sockets that are not in use yet, by name
@@ -29,13 +29,13 @@ type predecessor struct {
 	hasElectionState bool                  // the old process has election state to hand over
 	disabled         []string              // databases that accept no new clients
 	paused           []string              // databases that are paused by name
-	controls         []control.Entry       // the old process's controls
+	controls         []control.Entry       // the operator restrictions that are in force in the old process
 	electionState    chan []byte           // receives the handed-over election state
-	outbox           chan handover.Message // messages queued for sendLoop
+	outbox           chan handover.Message // messages waiting to be sent to the old process
 	done             chan struct{}         // closed when the link to the old process has ended
 	commands         pendingCommands
-	loops            sync.WaitGroup // the goroutines that use the link; close waits for them
-	tookOver         atomic.Bool    // KindServing has been sent
+	loops            sync.WaitGroup // the goroutines that use the connection to the old process; shutdown waits for them
+	tookOver         atomic.Bool    // this process has told the old process that it now serves clients
 }
 
 // outboxSize limits the cancel requests and election messages that are queued for the old process.
@@ -106,7 +106,7 @@ func (b *predecessor) takeListener(name string) (net.Listener, error) {
 	return net.FileListener(f)
 }
 
-// closeUnusedSockets closes the inherited sockets that takeListener has not returned.
+// closeUnusedSockets closes the inherited listening sockets that this process has not put to use.
 func (b *predecessor) closeUnusedSockets() {
 	if b != nil {
 		for _, f := range b.sockets {
@@ -134,9 +134,9 @@ func (b *predecessor) awaitLeader(board *topology.Board) error {
 	return nil
 }
 
-// awaitAnnouncement waits until other proxies must have noticed this process's monitor connection
-// on the leader. Until then this process would have to delay every commit acknowledgement, whereas
-// the old process serves clients without delay.
+// awaitAnnouncement waits until the other proxies have had time to learn that this process exists,
+// which they do by seeing its monitoring connection on the leader. Until then this process would
+// have to delay its response to every commit, whereas the old process serves clients without delay.
 func awaitAnnouncement(board *topology.Board) {
 	for end := time.Now().Add(2 * topology.Lease); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if v := board.View(); v.Leader == topology.NoLeader || v.Announced(topology.Now()) {
@@ -187,8 +187,9 @@ func (p *Proxy) takeOverService(c config.Config) error {
 	return nil
 }
 
-// takeOverElection starts the election, the failover runner and the DNS refresh. If the old process
-// has election state, this process continues with that state and waits for its write lease.
+// takeOverElection starts the election, failover handling and the periodic DNS lookups during a
+// take-over. If the old process has election state, this process continues with that state and
+// waits until it has a write lease.
 func (p *Proxy) takeOverElection(c config.Config, httpListener net.Listener) error {
 	electionState, err := p.predecessor.requestElectionState()
 	if err != nil {
@@ -205,8 +206,9 @@ func (p *Proxy) takeOverElection(c config.Config, httpListener net.Listener) err
 	return p.awaitLease(c.Cluster.Lease)
 }
 
-// receiveFromPredecessor handles messages from the old process until the link ends. It restores
-// clients concurrently, because on a busy machine each one waits for an event loop.
+// receiveFromPredecessor handles messages from the old process until the connection ends. It
+// restores client sessions concurrently, because on a busy machine each restore has to wait for an
+// event loop.
 func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 	defer close(b.done)
 	arrivals := p.server.Inherit()
@@ -263,8 +265,8 @@ func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Messa
 		b.refuseClient(m, err.Error())
 		return false
 	}
-	// Start the session here only if Send succeeds. From then on the old process is certain to read
-	// the acceptance, even if this process dies.
+	// Start the session in this process only if the acceptance was sent successfully. The old
+	// process is then certain to read it, even if this process dies.
 	begin(b.link.Send(handover.Message{Kind: handover.KindClientAccepted, Body: number}) == nil)
 	return true
 }
@@ -275,13 +277,14 @@ func (b *predecessor) refuseClient(m handover.Message, why string) {
 }
 
 // beginShutdown tells the old process to shut down too. The returned function waits until that
-// process has no clients left or grace has elapsed, and closes the link. Until then the old process
-// still gets its write lease through this one.
+// process has no clients left or the grace period has elapsed, and then closes the connection to
+// it. Until then this process keeps relaying the old process's write lease, so its clients can
+// finish their writes.
 func (b *predecessor) beginShutdown(grace time.Duration) (finish func()) {
 	if b == nil {
 		return func() {}
 	}
-	timer := time.AfterFunc(grace, func() { _ = b.link.Close() }) // also ends a Send to a process that hangs
+	timer := time.AfterFunc(grace, func() { _ = b.link.Close() }) // closing also unblocks a send to an old process that hangs
 	if b.tookOver.Load() {
 		b.sendCommand(commandShutdown)
 	}
@@ -292,7 +295,7 @@ func (b *predecessor) beginShutdown(grace time.Duration) (finish func()) {
 	}
 }
 
-// sendLoop sends the messages from enqueue until the link ends.
+// sendLoop sends the queued messages to the old process until the connection ends.
 func (b *predecessor) sendLoop() {
 	for {
 		select {
@@ -304,8 +307,8 @@ func (b *predecessor) sendLoop() {
 	}
 }
 
-// forwardCancel queues a DDL notice, or a cancel request that matches no session here, for the old
-// process. It does not block.
+// forwardCancel queues a packet for the old process without blocking. The packet is a cancel
+// request that matches no session in this process, or a notice that a client ran DDL.
 func (b *predecessor) forwardCancel(packet []byte) { b.enqueue(handover.KindCancel, packet) }
 
 // enqueue queues a message for the old process. It drops the message if the queue is full or the

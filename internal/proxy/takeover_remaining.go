@@ -17,13 +17,15 @@ import (
 // remainingPollInterval is the interval at which the old process examines its remaining clients.
 const remainingPollInterval = 100 * time.Millisecond
 
-// poolCheckIdleTime is the idle time after which client-side pools test a connection before they
-// use it, with a margin. HikariCP tests after half a second, and pgxpool after one second.
+// poolCheckIdleTime is an idle time after which client-side pools test a connection before they use
+// it, so the proxy can close the connection without causing an error. HikariCP tests after half a
+// second and pgxpool after one second; this value adds a margin.
 const poolCheckIdleTime = 2 * time.Second
 
-// idleLimit returns how long a remaining client may be idle when elapsed has passed since the
-// take-over, or 0 for no limit. The limit drops in the last tenth of take_over.keep_clients, so that
-// few clients are left for the shutdown, which cannot wait for a moment that is safe for pools.
+// idleLimit returns how long a client of the old process may be idle before it is disconnected, or
+// 0 for no limit. The elapsed argument is the time since the take-over. The limit is lowered in the
+// last tenth of take_over.keep_clients, so that few clients remain for the final shutdown, which
+// may disconnect them at a moment when their pools would report an error.
 func idleLimit(c config.TakeOver, elapsed time.Duration) time.Duration {
 	switch {
 	case elapsed >= c.KeepClients-c.KeepClients/10:
@@ -34,8 +36,8 @@ func idleLimit(c config.TakeOver, elapsed time.Duration) time.Duration {
 	return max(c.KeepIdleClients, poolCheckIdleTime)
 }
 
-// serveRemainingClients waits while this process, or the one that it took over from, has clients.
-// It returns "" when all have left, or the reason to stop waiting before that.
+// serveRemainingClients waits until neither this process nor the process that it took over from has
+// clients, and then returns "". If it stops waiting early, it returns the reason.
 func (s *successor) serveRemainingClients() (why string) {
 	p, start := s.p, time.Now()
 	ticker := time.NewTicker(remainingPollInterval)
@@ -51,13 +53,16 @@ func (s *successor) serveRemainingClients() (why string) {
 			return "the connection to the new process was lost"
 		}
 		c, elapsed := p.currentConfig(), time.Since(start)
-		if elapsed >= c.TakeOver.KeepClients && !p.server.Barred() { // a shutdown would fail the statements that wait in a pause
+		// do not shut down during a pause, because the waiting statements would fail
+		if elapsed >= c.TakeOver.KeepClients && !p.server.Barred() {
 			return "take_over.keep_clients has expired"
 		}
 		if idle := idleLimit(c.TakeOver, elapsed); idle > 0 {
 			p.server.CloseIdleClients(idle)
 		}
-		if elapsed >= c.ShutdownGrace/2 { // a console here neither shows nor controls the new process
+		// close console sessions, because in the old process they neither show nor control the new
+		// process
+		if elapsed >= c.ShutdownGrace/2 {
 			p.server.CloseConsoles()
 		}
 	}
@@ -65,8 +70,8 @@ func (s *successor) serveRemainingClients() (why string) {
 }
 
 // reportClientsLoop sends the numbers of remaining clients to the new process whenever they change,
-// until the link ends. A departure is reported at once, because a pool that has just closed a
-// connection may need its place under a limit.
+// until the connection ends. A disconnect is reported at once, because a client-side pool may
+// immediately open a replacement connection, which must fit within the client limits.
 func (s *successor) reportClientsLoop() {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -75,7 +80,7 @@ func (s *successor) reportClientsLoop() {
 		text, _ := json.Marshal(s.p.server.RemainingClients()) // cannot fail for this type
 		if !bytes.Equal(text, sent) {
 			sent = text
-			_ = s.link.Send(handover.Message{Kind: handover.KindClientCounts, Body: text}) // receiveLoop notices a broken link
+			_ = s.link.Send(handover.Message{Kind: handover.KindClientCounts, Body: text}) // ignore the error: the receiving goroutine notices a broken connection
 		}
 		select {
 		case <-ticker.C:
@@ -86,8 +91,9 @@ func (s *successor) reportClientsLoop() {
 	}
 }
 
-// reconfigureLoop runs the forwarded RELOAD and SET commands in order, until the link ends. They may
-// wait for DNS, which must not delay the write lease messages in receiveLoop.
+// reconfigureLoop runs the forwarded RELOAD and SET commands in order, until the connection to the
+// new process ends. It has its own goroutine because these commands may wait for DNS, which must
+// not delay the messages that renew the write lease.
 func (s *successor) reconfigureLoop() {
 	for {
 		select {
@@ -106,7 +112,8 @@ func (s *successor) reconfigureLoop() {
 	}
 }
 
-// replacedPoolIdleTime is the longest idle time of a server connection in the old process.
+// replacedPoolIdleTime is how long the old process of a take-over keeps an idle server connection
+// open, at most.
 const replacedPoolIdleTime = 10 * time.Second
 
 // configurePool applies the current configuration to the pool. After a take-over the old process

@@ -20,25 +20,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// successor is the old process's handle on the new process of a take-over. It is safe for
+// successor is the old process's connection to the new process of a take-over. It is safe for
 // concurrent use.
 type successor struct {
 	p    *Proxy
 	link *handover.Link
-	done chan struct{} // closed when receiveLoop returns
+	done chan struct{} // closed when the connection to the new process has ended
 
 	shutdown         chan struct{}         // capacity 1; signals that the new process is stopping
-	reconfigurations chan string           // forwarded commands for reconfigureLoop
-	outbox           chan handover.Message // messages queued for sendLoop
+	reconfigurations chan string           // forwarded RELOAD and SET commands that have not run yet
+	outbox           chan handover.Message // messages waiting to be sent to the new process
 
 	mu      sync.Mutex
 	lastID  uint64               // ID of the client that was sent last; guarded by mu
 	pending map[uint64]chan bool // result channels of the clients in transfer, by ID; guarded by mu
 }
 
-// listenForSuccessor accepts take-overs in the background until Close, and starts a new process for
-// each signal on the upgrades channel. The returned channel is closed when a take-over is complete
-// and this process has no clients left.
+// listenForSuccessor waits in the background for a new process to take over, until the proxy
+// closes. It also starts a new process for each signal on the upgrades channel. The returned
+// channel is closed when a take-over is complete and this process has no clients left.
 func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <-chan struct{} {
 	replaced := make(chan struct{})
 	address := c.Listen
@@ -93,7 +93,9 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 			stop := context.AfterFunc(p.ctx, func() { _ = link.Close() })
 			var electionState []byte
 			electionState, err = p.negotiateTakeOver(link)
-			stop() // after a take-over, the link must stay open during a shutdown
+			// after a successful take-over, the connection to the new process must stay open while
+			// this process shuts down
+			stop()
 			if err == nil {
 				return link
 			}
@@ -222,8 +224,8 @@ func (p *Proxy) handOverClients(link *handover.Link) {
 	p.background.Go(s.sendLoop)
 	p.background.Go(s.reportClientsLoop)
 	p.background.Go(s.reconfigureLoop)
-	// Log this only after HandOver: a client that connects after this log line reaches the new
-	// process.
+	// Log only after the server has stopped accepting clients, so that a client that connects after
+	// this log line is sure to reach the new process.
 	p.log.Info("new process is serving; handing over clients", "clients", clients, "process", link.PeerPID)
 	if p.http != nil {
 		p.http.Close()
@@ -236,7 +238,9 @@ func (p *Proxy) handOverClients(link *handover.Link) {
 	p.server.Close(grace)
 	awaitPredecessor()
 	if p.election != nil {
-		p.election.Release() // Release sends a message through the new process, so it must come before the link is closed
+		// Release sends a message through the new process, so it must be called before the
+		// connection to that process is closed
+		p.election.Release()
 	}
 	_ = link.Close()
 }
@@ -245,7 +249,7 @@ func (p *Proxy) handOverClients(link *handover.Link) {
 const clientTransferTimeout = 30 * time.Second
 
 // transferClient sends a client's socket and session state to the new process, and reports whether
-// that process accepted the client. It implements session.Successor.
+// that process accepted the client.
 func (s *successor) transferClient(socket int, state []byte) bool {
 	result := make(chan bool, 1)
 	s.mu.Lock()
@@ -302,7 +306,7 @@ func (s *successor) receiveLoop() {
 	}
 }
 
-// sendLoop sends the messages from outbox until the link ends.
+// sendLoop sends the queued messages to the new process until the connection ends.
 func (s *successor) sendLoop() {
 	for {
 		select {

@@ -19,7 +19,7 @@ import (
 // replaced. One goroutine does all the writing.
 type timelineFile struct {
 	path       string        // empty if no file is configured
-	changed    chan struct{} // capacity 1; signals that the View may have a newer timeline than the file
+	changed    chan struct{} // capacity 1; signals that the proxy may know a newer timeline than the file
 	handedOver atomic.Bool   // set once the new process of a take-over writes the file
 	writer     sync.WaitGroup
 }
@@ -40,12 +40,14 @@ func readTimelineFile(file string) (t lagwatch.Timeline, err error) {
 	return t, nil
 }
 
-// startWriter starts a goroutine that stores the board's newest timeline after each notifyChanged.
+// startWriter starts a goroutine that writes the newest known timeline to the file whenever a
+// change is signaled.
 func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 	if m.path == "" {
 		return
 	}
-	m.writer.Go(func() { // runs until close is called
+	// this goroutine runs until the timelineFile is closed
+	m.writer.Go(func() {
 		for range m.changed {
 			if m.handedOver.Load() {
 				continue
@@ -58,7 +60,8 @@ func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 	})
 }
 
-// notifyChanged tells the writer that there is a newer timeline. It does not block.
+// notifyChanged tells the goroutine that writes the file that there is a newer timeline. It does
+// not block.
 func (m *timelineFile) notifyChanged() {
 	select {
 	case m.changed <- struct{}{}:

@@ -9,8 +9,8 @@ import (
 
 // startWatchdog sends systemd's watchdog notifications, three per WatchdogSec, as long as all event
 // loops respond. A hung loop therefore makes systemd restart the proxy. The loops run until the
-// last client has left, so the notifications continue during Close. They end only when the returned
-// function is called.
+// last client has left, so the notifications continue while the proxy shuts down. They end only
+// when the returned function is called.
 func (p *Proxy) startWatchdog() (stop func()) {
 	timeout, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {

@@ -28,8 +28,8 @@ func (h *histogram) add(o *histogram) {
 	h.longest = max(h.longest, o.longest)
 }
 
-// p99 returns the upper bound of the bucket with the 99th percentile of count observations, or the
-// longest duration if that is less.
+// p99 estimates the 99th percentile, given the total number of observations. It returns the upper
+// bound of the bucket that contains the percentile, but at most the longest observed duration.
 func (h *histogram) p99(count uint64) time.Duration {
 	remaining := count - count/100
 	for i, n := range h.buckets[:len(h.buckets)-1] {

@@ -28,18 +28,20 @@ type Key struct {
 // Entry holds the statistics of one statement. Only the owner of its Table may use it.
 type Entry struct {
 	Key
-	Text string // normalized
+	Text string // the statement's text with its literals replaced by placeholders
 	Counts
 
-	// Cause says why the statement is not a read, or is nil. CatalogID and Reason tell the owner
-	// when to compute it again.
+	// Cause explains why the statement is not classified as a read, or is nil. CatalogID and Reason
+	// record the catalog and the classification for which it was computed, so that it is recomputed
+	// when they change.
 	Cause     *route.Cause
 	CatalogID uint64
 	Reason    route.Reason
 
 	LeaderReason string // why the statement last ran on the leader
 
-	inherited time.Duration // Table.floor when the entry was added
+	// upper bound of the execution time that earlier evictions may have dropped for this statement
+	inherited time.Duration
 	inTable   bool
 }
 
@@ -50,8 +52,8 @@ type Counts struct {
 	Total         time.Duration
 
 	DryRun          uint64 // executions in a dry run
-	DryRunFollowers uint64 // of those, the ones that would have run on a follower
-	DryRunStale     uint64 // of those, the ones that round-robin balancing would have made stale
+	DryRunFollowers uint64 // dry-run executions that would have run on a follower
+	DryRunStale     uint64 // dry-run reads that round-robin balancing would have made stale
 
 	durations histogram
 }
@@ -74,14 +76,16 @@ func (c *Counts) add(o *Counts) {
 // concurrent use.
 type Table struct {
 	entries map[Key]*Entry
-	evicted Counts        // the sum of the evicted entries
-	floor   time.Duration // the highest rank that an evicted entry had; see evict
+	evicted Counts // the sum of the evicted entries
+	// the highest estimated total execution time of any evicted entry
+	floor time.Duration
 }
 
 // Find returns the entry for key, or nil.
 func (t *Table) Find(key Key) *Entry { return t.entries[key] }
 
-// Add creates the entry for a key that Find has not found. It is listed once it has been recorded.
+// Add creates the entry for a key that is not in the table. The entry appears in summaries only
+// after its first execution is recorded.
 func (t *Table) Add(key Key, text string) *Entry {
 	e := &Entry{Key: key, Text: text}
 	t.insert(e)
@@ -99,8 +103,9 @@ func (t *Table) insert(e *Entry) {
 	t.entries[e.Key] = e
 }
 
-// Record counts one execution. It returns the entry on which the caller counts the details, which
-// differs from e if e was evicted and replaced while the statement ran.
+// Record counts one execution of e's statement. It returns the entry on which the caller must
+// update any further counters. That is e, unless e was evicted and replaced while the statement
+// ran.
 func (t *Table) Record(e *Entry, took time.Duration) *Entry {
 	if !e.inTable {
 		if newer := t.entries[e.Key]; newer != nil {
@@ -115,7 +120,8 @@ func (t *Table) Record(e *Entry, took time.Duration) *Entry {
 	return e
 }
 
-// Discard removes e if it has never been recorded, because its text may not be valid SQL.
+// Discard removes e if no execution has been recorded for it, because its text may then not be
+// valid SQL.
 func (t *Table) Discard(e *Entry) {
 	if e.inTable && e.Count == 0 {
 		t.remove(e)
@@ -157,7 +163,7 @@ type Summary struct {
 	evicted Counts
 }
 
-// Add adds a copy of t. It must be called by t's owner.
+// Add adds the statistics in t to the summary. It must be called on the goroutine that owns t.
 func (s *Summary) Add(t *Table) {
 	if s.entries == nil {
 		s.entries = make(map[Key]*Entry)

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// replaceWithBackup replaces the data directory with a base backup of the leader. The argument why
-// is the reason that a rewind was not possible.
+// replaceWithBackup replaces the data directory with a base backup of the leader. The error
+// argument is the reason that a rewind was not possible.
 func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 	j.Log.Warn("cannot rewind the server; taking a base backup instead", "data", j.Data, "error", why)
 	// Wait for the next second, because an earlier backup may have used the current second in its
@@ -49,8 +49,8 @@ func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 	return os.RemoveAll(filepath.Join(j.workDir(), "own"))
 }
 
-// takeBaseBackup runs pg_basebackup into newDir and copies the server's local files there. It
-// returns the directories that the caller must remove if the rejoin fails.
+// takeBaseBackup runs pg_basebackup into newDir and copies the server's own configuration files and
+// certificates there. It returns the directories that the caller must remove if the rejoin fails.
 func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces []tablespace) (created []string, err error) {
 	args := []string{"--pgdata=" + newDir, "--checkpoint=fast"}
 	if j.NoSync {
@@ -86,8 +86,8 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces [
 	return created, j.copyLocalFiles(own, newDir)
 }
 
-// swapDataDir moves the data directory to the path old and puts newDir in its place. It keeps the
-// old directory only if that may hold data that no other server has.
+// swapDataDir moves the current data directory aside, to the given path, and puts newDir in its
+// place. It keeps the replaced directory only if it may hold data that no other server has.
 func (j *job) swapDataDir(newDir, old string) error {
 	if err := os.Rename(j.data, old); err != nil {
 		return err
@@ -114,8 +114,8 @@ func (j *job) isMountPoint() bool {
 	return here != above
 }
 
-// emptyDataDir saves the server's local files and deletes the contents of the data directory. It
-// fails unless Keep allows the old data to be lost.
+// emptyDataDir saves the server's own configuration files and certificates, and deletes the
+// contents of the data directory. It fails if the Keep option requires the old data to be kept.
 func (j *job) emptyDataDir() error {
 	if j.Keep > 0 {
 		return fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)

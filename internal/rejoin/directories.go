@@ -28,11 +28,12 @@ var (
 	oldDataDirSuffix = regexp.MustCompile(`\.\d{8}T\d{6}` + oldDataDirMark + `$`)
 )
 
-// oldDataDirMark is the suffix of a replaced data directory that may be removed later. Directories
-// without it come from an earlier release, which kept all of them, so they are never removed.
+// oldDataDirMark is the suffix that marks a replaced data directory as safe to remove later.
+// Directories without the suffix were left by an earlier release, and are never removed.
 const oldDataDirMark = "Z"
 
-// backupDirFor returns the directory for a copy that replaces the contents of dir.
+// backupDirFor returns the timestamped directory into which a base backup writes the new copy of
+// dir, a tablespace or WAL directory.
 func backupDirFor(dir, stamp string) string {
 	if copyDirName.MatchString(filepath.Base(dir)) {
 		dir = filepath.Dir(dir)
@@ -44,7 +45,7 @@ func backupDirFor(dir, stamp string) string {
 type tablespace struct {
 	location string // directory on the leader
 	localDir string
-	missing  bool   // this server does not have it yet
+	missing  bool   // the local server does not have this tablespace yet
 	size     uint64 // in bytes; 0 if the role may not read the size
 }
 
@@ -77,9 +78,9 @@ func (s *leaderConn) usesDir(dir string) bool {
 	return s.sameHost && slices.Contains(s.tablespaceDirs, dir)
 }
 
-// prepareNewTablespaces creates directories for the tablespaces that the leader added while the
-// server was away. WAL replay can create a tablespace only at the same path as on the leader. If
-// one is mapped to another path, a base backup is needed, and the result copyReason says why.
+// prepareNewTablespaces creates directories for the tablespaces that the leader has and the local
+// server lacks. WAL replay can create a tablespace only at the same path as on the leader. If a
+// tablespace is mapped to another path, a base backup is needed, and the first result says why.
 func (j *job) prepareNewTablespaces(ctx context.Context) (copyReason, err error) {
 	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
 	for _, t := range all {
@@ -200,7 +201,7 @@ func (j *job) removeOldDataDir(old string) error {
 		case slices.Contains(present, dir) || j.leader.usesDir(dir):
 		case copyDirName.MatchString(filepath.Base(dir)):
 			err = errors.Join(err, os.RemoveAll(dir))
-		default: // the directory also holds later copies, and possibly unrelated files
+		default: // remove only PostgreSQL's files: the directory also holds newer base backups, and possibly unrelated files
 			entries, _ := os.ReadDir(dir) // the directory may no longer exist
 			for _, e := range entries {
 				if postgresEntry.MatchString(e.Name()) {

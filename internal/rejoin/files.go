@@ -119,8 +119,8 @@ func (h *localServer) mkdir(path string) error {
 	return h.chown(path)
 }
 
-// workDir returns the directory that holds saved local files and WAL during a rewind. It is removed
-// afterwards, unless the rewind was interrupted.
+// workDir returns the directory that holds the server's saved configuration files and WAL during a
+// rewind. It is removed afterwards, unless the rewind was interrupted.
 func (h *localServer) workDir() string { return h.data + ".rejoin" }
 
 // saveLocalFiles moves the server-specific files, such as configuration and certificates, out of
@@ -150,7 +150,7 @@ func (h *localServer) saveLocalFiles() error {
 }
 
 // restoreLocalFiles detects an interrupted rewind and, unless the server is running, puts back the
-// local files that the rewind saved.
+// configuration files and certificates that were saved before the rewind.
 func (h *localServer) restoreLocalFiles(ctx context.Context) error {
 	own := filepath.Join(h.workDir(), "own")
 	if _, err := os.Stat(own); err != nil {
@@ -163,7 +163,8 @@ func (h *localServer) restoreLocalFiles(ctx context.Context) error {
 	return h.copyLocalFiles(own, h.data)
 }
 
-// removeWorkDir removes the work directory, unless it still holds the saved local files.
+// removeWorkDir removes the temporary work directory, unless it still holds the server's saved
+// configuration files.
 func (h *localServer) removeWorkDir() {
 	if _, err := os.Stat(filepath.Join(h.workDir(), "own")); err == nil {
 		return

@@ -100,7 +100,8 @@ func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error 
 }
 
 // checkPrivileges fails unless the role can read files, as pg_rewind does, and open a replication
-// connection. It also fails if the leader is the local server itself, and sets sameHost.
+// connection. It also fails if the leader is the local server itself, and records whether the
+// leader runs on this host.
 func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error {
 	var missing []string
 	err := s.conn.QueryRow(ctx, `SELECT COALESCE(array_agg(f), '{}') FROM unnest(ARRAY['pg_ls_dir(text, boolean, boolean)',
@@ -228,8 +229,9 @@ func (s *leaderConn) listWALFiles(ctx context.Context) ([]string, error) {
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 
-// runClient runs a program that connects to the leader, passing the connection string in the named
-// option. The password goes in the environment, where other users cannot see it.
+// runClient runs a PostgreSQL client program against the leader, passing the connection string in
+// the given command-line option. The password goes in the environment, where other users cannot see
+// it.
 func (s *leaderConn) runClient(ctx context.Context, program, option string, args ...string) (string, error) {
 	env := []string{"LC_ALL=C"}
 	if password := s.conn.Config().Password; password != "" {

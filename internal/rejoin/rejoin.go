@@ -85,8 +85,8 @@ func (r *Rejoin) Follow(ctx context.Context, options string) error {
 	return j.startAndAwaitStreaming(ctx, options)
 }
 
-// Start starts a server that Run has made a follower, with the given command-line options, and
-// waits until it accepts connections.
+// Start starts a server that Rejoin.Run has configured as a follower, and waits until it accepts
+// connections. The options are passed on the server's command line.
 func (r *Rejoin) Start(ctx context.Context, options string) error {
 	r.setDefaults()
 	h, err := r.findServer(ctx)
@@ -108,7 +108,7 @@ func (r *Rejoin) setDefaults() {
 	}
 }
 
-// job is the state of one rejoin of one server.
+// job is the state of one operation that turns the local server into a follower.
 type job struct {
 	*localServer
 	leader *leaderConn

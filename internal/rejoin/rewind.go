@@ -71,7 +71,7 @@ func (j *job) rewind(ctx context.Context) error {
 }
 
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before
-// the segment in which the servers diverged (the argument split).
+// the given segment, in which the servers diverged.
 func (j *job) runPgRewind(ctx context.Context, split uint64, args ...string) (string, error) {
 	if err := j.checkSegmentAvailable(ctx, split); err != nil {
 		return "", err

@@ -70,8 +70,9 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	})
 }
 
-// waitWhileProgressing polls the function done until it returns true. It fails if that function
-// fails, or if the progress text that it returns stays the same for Timeout.
+// waitWhileProgressing polls the given function until it returns true. It fails if that function
+// fails, or if the progress text that the function returns stays the same for longer than the
+// configured timeout.
 func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (yes bool, progress string, err error)) error {
 	last, changed := "", time.Now()
 	for {

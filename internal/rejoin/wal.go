@@ -122,8 +122,8 @@ func (j *job) restoreWAL(before uint64) error {
 var backupStartLine = regexp.MustCompile(`(?m)^START WAL LOCATION: ([0-9A-F]+/[0-9A-F]+) `)
 
 // firstNeededSegment returns the number of the first WAL segment that the server will request from
-// the leader. That is the last of the consecutive local segments that begin at the server's redo
-// location.
+// the leader. The server replays its local segments from the redo location up to the first gap, and
+// requests the last segment before that gap.
 func (j *job) firstNeededSegment(ctx context.Context) (uint64, error) {
 	control, err := j.readControlFile(ctx)
 	if err != nil {

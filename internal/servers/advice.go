@@ -13,7 +13,7 @@ func RunningServerAdvice(errorText string) string {
 	switch m := sqlstateInText.FindStringSubmatch(errorText); {
 	case m == nil || m[1][:3] == "57P":
 		return ""
-	case m[1][:2] == "28": // invalid authorization
+	case m[1][:2] == "28": // SQLSTATE class 28: invalid authorization
 		return "the server is running but refuses the login: " + LoginAdvice
 	}
 	return "the server is running but returns an error: run lsnproxy check"

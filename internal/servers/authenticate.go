@@ -76,10 +76,10 @@ func withAuthOutcome(err error, method auth.Method, authenticated bool) error {
 	return err
 }
 
-// AuthOutcome reports how far authentication got in a login that failed with err. The result method
-// is the method that the server required, or "" if it required no password. The result
-// authenticated is true if authentication succeeded and the server refused for another reason, such
-// as NOLOGIN, a missing CONNECT privilege or a connection limit. If both are zero, the login failed
+// AuthOutcome reports how far authentication got in a login that failed with err. The first result
+// is the authentication method that the server required, or "" if it required no password. The
+// second is true if authentication succeeded and the server refused for another reason, such as
+// NOLOGIN, a missing CONNECT privilege or a connection limit. If both are zero, the login failed
 // before authentication, or for a reason other than a refusal by the server.
 func AuthOutcome(err error) (method auth.Method, authenticated bool) {
 	if v, ok := errors.AsType[*loginError](err); ok {

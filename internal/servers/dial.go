@@ -11,10 +11,12 @@ import (
 // tried too (RFC 8305).
 const nextAddressDelay = 300 * time.Millisecond
 
-// dialer leaves keepalive off, because the event loop sets it when it adopts the socket.
+// dialer leaves TCP keepalive off, because the event loop configures keepalive when it takes over
+// the socket.
 var dialer = net.Dialer{KeepAlive: -1}
 
-// dialServer is like net.Dial for the networks tcp and unix, but resolves host names with LookupHost.
+// dialServer is like net.Dial for the networks tcp and unix, but falls back to a host's last known
+// addresses if DNS is slow or fails.
 func dialServer(ctx context.Context, network, address string) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(address)
 	if network != "tcp" || err != nil {
@@ -27,8 +29,9 @@ func dialServer(ctx context.Context, network, address string) (net.Conn, error) 
 	return dialAny(ctx, found, port)
 }
 
-// dialAny returns the first connection that succeeds to one of ips, which must not be empty. If all
-// attempts fail, it returns the error for the first address.
+// dialAny tries the IP addresses in overlapping attempts and returns the first connection that
+// succeeds. The list must not be empty. If all attempts fail, it returns the error for the first
+// address.
 func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
 	address := net.JoinHostPort(ips[0], port)
 	if len(ips) == 1 {
@@ -39,7 +42,7 @@ func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
 	var first net.Conn
 	var firstErr error
 	done := make(chan struct{})
-	go func() { // dialAny waits for it
+	go func() { // dialAny waits for this goroutine before it returns
 		defer close(done)
 		if first, firstErr = dialer.DialContext(ctx, "tcp", address); firstErr == nil {
 			cancel()

@@ -61,9 +61,9 @@ func negotiateTLS(ctx context.Context, c net.Conn, config *tls.Config, required 
 	return t, nil
 }
 
-// Dialer wraps dial so that connections to host use TLS as t requires. pgconn treats such a
-// connection like one that it has encrypted itself, including for channel binding and cancel
-// requests.
+// Dialer wraps a pgconn dial function so that connections to the host use TLS according to the
+// settings in t. pgconn treats such a connection like one that it has encrypted itself, including
+// for channel binding and cancel requests.
 func (t *TLS) Dialer(host string, dial pgconn.DialFunc) pgconn.DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		raw, err := dial(ctx, network, address)
@@ -98,9 +98,9 @@ func isRefusedByHBA(err error) bool {
 	return ok && refused.Code == sqlstate.InvalidAuthorization && method == "" && !authenticated
 }
 
-// MoreInformativeError returns the more informative result of two login attempts, the first with TLS and the
-// second without. That is the second result, unless it only says that pg_hba.conf refuses
-// unencrypted connections.
+// MoreInformativeError chooses which error to report after two login attempts, the first with TLS
+// and the second without. It returns the second attempt's error, unless that only says that
+// pg_hba.conf refuses unencrypted connections.
 func MoreInformativeError(encrypted, plain error) error {
 	if isRefusedByHBA(plain) {
 		return encrypted

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// responsePrefix holds the first bytes that a server sent. A server that cannot fork a process for
-// the connection reports that in the format of protocol version 2, an "E" followed by text
-// (report_fork_failure_to_client in postmaster.c).
+// responsePrefix holds the first bytes that a server sent. They are kept because a server that
+// cannot fork a process for the connection reports the error in the format of protocol version 2,
+// an "E" followed by text (report_fork_failure_to_client in postmaster.c).
 type responsePrefix []byte
 
 // maxResponsePrefix is the number of bytes that a responsePrefix keeps.
@@ -24,9 +24,10 @@ func (h *responsePrefix) add(b []byte) {
 	}
 }
 
-// forkFailure returns the error that the server sent in the format of protocol version 2, with the
-// SQLSTATE insufficient_resources, or nil if it sent none. That format can be told from version 3
-// because four bytes of its text, read as a length, exceed maxLoginBytes.
+// forkFailure returns the error that a server sends when it cannot fork a backend, with the
+// SQLSTATE insufficient_resources, or nil if the server sent no such error. The error has the
+// format of protocol version 2. It is recognized by the first four bytes of its text, which would
+// be an impossibly large message length in version 3.
 func (h responsePrefix) forkFailure() *pgconn.PgError {
 	if len(h) < 5 || h[0] != 'E' || binary.BigEndian.Uint32(h[1:]) <= maxLoginBytes {
 		return nil

@@ -22,7 +22,8 @@ type Identity struct {
 	Run  int64 // start time of the postmaster, in microseconds since the Unix epoch
 	Port int   // the server's port setting; distinguishes servers that started together on one host
 
-	// Physical replaces the other fields on a physical replication connection, which cannot run SQL.
+	// Physical is set instead of the other fields for a physical replication connection, which
+	// cannot run SQL.
 	Physical *Physical
 }
 
@@ -41,10 +42,11 @@ func (i Identity) String() string {
 // health checks see at that address.
 var ErrWrongServer = errors.New("the connection did not reach the server that the monitor watches")
 
-// IdentityQuery returns one row for ParseIdentity. Its result does not depend on the session's
-// settings: all names are qualified, and the time is in binary form. It also sets the isolation
-// level, because a hot standby refuses a serializable transaction. The statements run in one
-// implicit transaction, so they leave nothing in the session.
+// IdentityQuery returns the postmaster's start time and the port, which together identify a running
+// server. Its result does not depend on the session's settings: all names are qualified, and the
+// time is in binary form. It also sets the isolation level, because a hot standby refuses a
+// serializable transaction. The statements run in one implicit transaction, so they leave nothing
+// in the session.
 const IdentityQuery = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; SELECT " + IdentityColumns
 
 // IdentityColumns is the select list of IdentityQuery.
@@ -79,7 +81,7 @@ func parsePhysical(row []string, standby bool) (Identity, error) {
 
 // identityRequest is the state of a connection's query for the server's identity.
 type identityRequest struct {
-	pending  bool // the response has not been read
+	pending  bool // the query was queued, and its response has not been read yet
 	physical bool
 	identity Identity
 	err      error
@@ -104,8 +106,9 @@ func isPhysical(replication string) bool {
 	return v == "on" || v != "" && strings.ContainsRune("ty1", rune(v[0]))
 }
 
-// ReadIdentity flushes the request and reads its response, if one is pending. It returns an error
-// only if the connection failed; Identity returns the result.
+// ReadIdentity sends the queued query for the server's identity and reads the response, if such a
+// query is pending. It returns an error only if the connection failed. Call the Identity method to
+// get the result.
 func (c *Conn) ReadIdentity() error {
 	r := &c.request
 	if !r.pending {
@@ -155,5 +158,6 @@ func identityQueryError(msg *pgproto3.ErrorResponse) error {
 	return err
 }
 
-// Identity returns what ReadIdentity has read.
+// Identity returns the server's identity, or the error of the query for it. ReadIdentity must have
+// been called first.
 func (c *Conn) Identity() (Identity, error) { return c.request.identity, c.request.err }

@@ -29,12 +29,14 @@ type Login struct {
 	TLS            *TLS
 }
 
-// Conn is a server connection that has logged in. Its I/O blocks until Attach moves it to an event
-// loop. It is not safe for concurrent use.
+// Conn is a server connection that has logged in. It uses blocking I/O until the Attach method
+// moves it to an event loop. It is not safe for concurrent use.
 type Conn struct {
-	net.Conn     // a *reactor.TLS if the connection is encrypted
-	Frontend     *pgproto3.Frontend
-	Socket       net.Conn          // the connection below TLS, for socket options; invalid once the socket has moved to a loop
+	net.Conn // a *reactor.TLS if the connection is encrypted
+	Frontend *pgproto3.Frontend
+	// the underlying connection without TLS, for setting socket options; invalid once the socket
+	// has moved to an event loop
+	Socket       net.Conn
 	Peer         net.Addr          // the server's address
 	ServerParams map[string]string // the ParameterStatus values that the server sent during the login
 	Notices      []byte            // the NoticeResponse messages of the login
@@ -91,12 +93,12 @@ func Open(ctx context.Context, address string, login *Login) (*Conn, error) {
 // connector logs in to one server, with up to two attempts.
 type connector struct {
 	*Login
-	network, address, host string // host is the name that the certificate must match
-	encrypted              bool   // the last attempt that requested TLS was granted it
+	network, address, host string // the host field is the name that the server's certificate must match
+	encrypted              bool   // the server agreed to TLS in the last attempt that requested it
 }
 
-// connect opens one connection and logs in. If encrypted is true, it negotiates TLS as the login's
-// TLS options say.
+// connect opens one connection and logs in. If the boolean argument is true, it first negotiates
+// TLS according to the login's TLS settings.
 func (e *connector) connect(ctx context.Context, encrypted bool) (*Conn, error) {
 	raw, err := dialServer(ctx, e.network, e.address)
 	if err != nil {
@@ -164,8 +166,8 @@ func (c *Conn) awaitReady() error {
 	}
 }
 
-// receive returns the next message that needs a reaction during the login. It records parameters
-// and notices, and returns an ErrorResponse as an error.
+// receive returns the next server message that the login has to handle. It records ParameterStatus
+// and NoticeResponse messages without returning them, and returns an ErrorResponse as an error.
 func (c *Conn) receive() (pgproto3.BackendMessage, error) {
 	for {
 		msg, err := c.Frontend.Receive()
@@ -201,8 +203,8 @@ func (c *Conn) Attach(l *reactor.Loop) (*reactor.Conn, error) {
 	return attached, err
 }
 
-// Detach detaches the connection's file descriptor and TLS state, for Adopt. No buffered input is
-// lost as long as the last response has been read to its end.
+// Detach returns the connection's file descriptor and TLS state, so that they can be attached to an
+// event loop. No buffered input is lost as long as the last response has been read to its end.
 func (c *Conn) Detach() (fd int, t *reactor.TLS, err error) {
 	if t, ok := c.Conn.(*reactor.TLS); ok {
 		fd, err = reactor.TakeTLS(t)
@@ -221,8 +223,9 @@ func Adopt(l *reactor.Loop, fd int, t *reactor.TLS) (*reactor.Conn, error) {
 	return l.Adopt(fd)
 }
 
-// limitedReader is the Frontend's input. It reads from the Conn's current connection, enforces
-// readBudget and records the responsePrefix.
+// limitedReader is the reader from which pgproto3.Frontend gets the server's messages. It enforces
+// the connection's limit on bytes read, and keeps the first bytes so that a fork failure can be
+// recognized.
 type limitedReader struct{ c *Conn }
 
 var errReadLimit = errors.New("the server sent more data than the limit allows")

@@ -20,7 +20,7 @@ const (
 	maxCachedHosts = 1024
 )
 
-// hosts serves all server connections of the process.
+// hosts is the DNS cache that all server connections of the process share.
 var hosts = hostCache{
 	patience: lookupPatience,
 	query: func(ctx context.Context, host string) ([]netip.Addr, error) {
@@ -63,8 +63,9 @@ type hostCache struct {
 
 // hostEntry is the state of one host name. hostCache.mu guards it.
 type hostEntry struct {
-	known   []netip.Addr // the latest successful result; nil once DNS says that the name does not exist
-	wasSlow bool         // the latest lookup took longer than hostCache.patience
+	known []netip.Addr // the latest successful result; nil once DNS says that the name does not exist
+	// the latest lookup took longer than connections are willing to wait for DNS
+	wasSlow bool
 	running *lookup
 }
 
@@ -72,7 +73,7 @@ type hostEntry struct {
 type lookup struct {
 	host    string
 	started time.Time
-	done    chan struct{} // closed when found and err are set
+	done    chan struct{} // closed when the lookup has finished and its result is set
 	found   []netip.Addr
 	err     error
 }
@@ -95,8 +96,9 @@ func (c *hostCache) addresses(ctx context.Context, host string) ([]netip.Addr, e
 	return found, err
 }
 
-// startLookup returns the running lookup of host, which it starts if there is none, and the outcome
-// of the earlier lookups.
+// startLookup starts a DNS lookup of the host unless one is running, and returns the running
+// lookup. It also returns the host's last known addresses, and whether the previous lookup was
+// slow.
 func (c *hostCache) startLookup(host string) (l *lookup, known []netip.Addr, wasSlow bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

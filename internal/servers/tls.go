@@ -27,8 +27,9 @@ var Modes = []string{Disable, Prefer, Require, VerifyCA, VerifyFull}
 // TLS says how connections to servers are encrypted. A nil *TLS disables encryption. Unix sockets
 // are never encrypted.
 type TLS struct {
-	// Mode is one of Modes. The default, Prefer, encrypts if the server supports TLS. If Roots is
-	// set, Prefer means VerifyFull and, as in libpq, Require means VerifyCA.
+	// Mode is one of the TLS modes of libpq's sslmode. The default, "prefer", encrypts if the
+	// server supports TLS. If the Roots field is set, "prefer" acts as "verify-full" and, as in
+	// libpq, "require" acts as "verify-ca".
 	Mode string
 	// Roots are the CAs that server certificates are verified against. If it is nil, the modes that
 	// verify use the system's CAs.
@@ -36,18 +37,19 @@ type TLS struct {
 	// Certificate returns the proxy's client certificate. It is called for each connection on which
 	// the server asks for one. If it is nil, the proxy presents no certificate.
 	Certificate func() (*tls.Certificate, error)
-	// ServerName, if set, replaces each server's host as the name that is sent in the handshake and
-	// that VerifyFull requires in the certificate.
+	// ServerName, if set, is used instead of each server's host name, both in the TLS handshake
+	// (SNI) and for checking the certificate in the mode "verify-full".
 	ServerName string
 
 	fixed *tls.Config
 }
 
-// NewFixedTLS returns a TLS that always encrypts, with the configuration c. If c has no ServerName, the
-// certificate is verified against the server's host.
+// NewFixedTLS returns TLS settings that always encrypt and use the given tls.Config. If c has no
+// ServerName, the certificate is verified against the server's host.
 func NewFixedTLS(c *tls.Config) *TLS { return &TLS{Mode: Require, fixed: c} }
 
-// effectiveMode returns the mode that applies, after the defaults and the effect of Roots.
+// effectiveMode returns the TLS mode that applies. It fills in the default, and raises "prefer" and
+// "require" to a verifying mode if root CAs are configured.
 func (t *TLS) effectiveMode() string {
 	switch {
 	case t == nil:
@@ -81,7 +83,8 @@ func (t *TLS) Config(host string) (config *tls.Config, required bool) {
 		ServerName: host,
 		MinVersion: tls.VersionTLS12,
 		RootCAs:    t.Roots,
-		// Send a message that fits in one TLS record with one write.
+		// Use full-size TLS records, so that a message that fits in one record needs only one
+		// write.
 		DynamicRecordSizingDisabled: true,
 		// verifyCertificate replaces the built-in verification, which rejects certificates that
 		// have only a common name.
@@ -119,15 +122,16 @@ func (t *TLS) verifyCertificate(mode, host string, s tls.ConnectionState) error 
 	return nil
 }
 
-// verifyHost checks that a certificate is for host. As in libpq, the common name counts unless the
-// certificate has an alternative name of the host's kind, a DNS name or an IP address.
+// verifyHost checks that a certificate is valid for the host. As in libpq, the common name is used
+// only if the certificate has no subject alternative name of the same type as the host (DNS name or
+// IP address).
 func verifyHost(c *x509.Certificate, host string) error {
 	err := c.VerifyHostname(host)
 	if err == nil {
 		return nil
 	}
 	ip, name := net.ParseIP(host), c.Subject.CommonName
-	if ip != nil && slices.Contains(c.DNSNames, host) { // libpq compares DNS names with an address as text
+	if ip != nil && slices.Contains(c.DNSNames, host) { // libpq also accepts an IP address that is listed as a DNS name
 		return nil
 	}
 	if ip != nil && len(c.IPAddresses) > 0 || ip == nil && len(c.DNSNames) > 0 {

@@ -40,8 +40,9 @@ func (c *Change) Queries() []string {
 // Empty reports whether there is nothing to change.
 func (c *Change) Empty() bool { return c.Reset == "" && c.Encoding == "" && len(c.Commands) == 0 }
 
-// These commands are DISCARD ALL without its effect on prepared statements, which sessions share. A
-// connection to a follower cannot have LISTEN, temporary objects or sequence values.
+// These commands reset a server session like DISCARD ALL, but keep its prepared statements, which
+// clients share. The variant for followers is shorter, because a follower cannot have LISTEN,
+// temporary objects or sequence values.
 const (
 	resetFollower = "SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; CLOSE ALL; SELECT pg_catalog.pg_advisory_unlock_all(); "
 	resetLeader   = resetFollower + "UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; "
@@ -116,7 +117,7 @@ func SetSQL(name, value string) string {
 		quoted = "E" + strings.ReplaceAll(quoted, `\`, `\\`)
 	}
 	switch name {
-	case "search_path", "temp_tablespaces", "local_preload_libraries", "session_preload_libraries": // GUC_LIST_QUOTE in guc.h
+	case "search_path", "temp_tablespaces", "local_preload_libraries", "session_preload_libraries": // settings that hold a list of quoted names (GUC_LIST_QUOTE in guc.h)
 		return "SELECT pg_catalog.set_config('" + name + "', " + quoted + ", false)"
 	}
 	return "SET " + quotedName(name) + " TO " + quoted

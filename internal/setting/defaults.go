@@ -20,8 +20,8 @@ const (
 var sessionCommands = []string{"begin", "close", "commit", "deallocate", "discard", "end", "reset", "rollback", "set", "unlisten"}
 
 // UseOfDefaults reports how sql may depend on the default values of the settings named in the map.
-// It also searches strings and comments, because they may be code (DO, EXECUTE). So it can report a
-// use where there is none.
+// It also searches string literals and comments, because they may contain code (DO, EXECUTE). So it
+// can return false positives.
 func UseOfDefaults(sql []byte, settings map[string]string) DefaultsUse {
 	use := IgnoresDefaults
 	for statement := range bytes.SplitSeq(bytes.ToLower(sql), []byte(";")) {

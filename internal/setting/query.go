@@ -12,9 +12,9 @@ import (
 // because they may be in any encoding. If names[0] is route.AnySetting, the query also returns
 // every setting that pg_settings lists as set in the session.
 //
-// Unless the argument set is true, a setting whose source in pg_settings is not "session" is
-// returned without a value. The transaction that set it may have been rolled back, and the session
-// may lack the privilege to set such a value itself.
+// If the second argument is false, a setting whose source in pg_settings is not "session" is
+// returned without a value. This matters after a rolled-back SET: the setting has its default
+// again, which the session may lack the privilege to set explicitly.
 func ValuesQuery(names []string, set bool) string {
 	value := "COALESCE('=' OPERATOR(pg_catalog.||)" +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(n, true), pg_catalog.getdatabaseencoding()), 'hex'), '')"

@@ -24,9 +24,9 @@ type Assignment struct{ Name, Value string }
 // use the same names.
 var Names = []string{"consistency", "staleness", "wait", "fallback", "delivery", "lost_write", "optimistic"}
 
-// Apply returns the policy p with one variable set. The empty value (DEFAULT) restores the
-// variable's value from the base policy. An unknown name or invalid value gives a *wire.Error in
-// PostgreSQL's wording.
+// Apply returns a copy of the policy p with one variable set. An empty value means DEFAULT, and
+// takes the variable's value from the base policy. For an unknown name or an invalid value, it
+// returns a *wire.Error worded like PostgreSQL's.
 func Apply(p, base placement.Policy, name, value string) (placement.Policy, error) {
 	var err error
 	hint := ""

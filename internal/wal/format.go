@@ -10,12 +10,12 @@ type format struct {
 // formats lists the supported versions. Before adding one, compare its headers with
 // the constants below, and run scripts/regress.sh --wal on it.
 var formats = [...]format{
-	{magic: 0xD10D, compressedImage: 0x02},                    // 14
-	{magic: 0xD110, compressedImage: 0x1C, statsItemSize: 12}, // 15
-	{magic: 0xD113, compressedImage: 0x1C, statsItemSize: 12}, // 16
-	{magic: 0xD116, compressedImage: 0x1C, statsItemSize: 12}, // 17
-	{magic: 0xD118, compressedImage: 0x1C, statsItemSize: 16}, // 18
-	{magic: 0xD122, compressedImage: 0x1C, statsItemSize: 16}, // 19
+	{magic: 0xD10D, compressedImage: 0x02},                    // PostgreSQL 14
+	{magic: 0xD110, compressedImage: 0x1C, statsItemSize: 12}, // PostgreSQL 15
+	{magic: 0xD113, compressedImage: 0x1C, statsItemSize: 12}, // PostgreSQL 16
+	{magic: 0xD116, compressedImage: 0x1C, statsItemSize: 12}, // PostgreSQL 17
+	{magic: 0xD118, compressedImage: 0x1C, statsItemSize: 16}, // PostgreSQL 18
+	{magic: 0xD122, compressedImage: 0x1C, statsItemSize: 16}, // PostgreSQL 19
 }
 
 func findFormat(magic uint16) *format {
@@ -125,7 +125,8 @@ const (
 	xinfoInvalidations = 1 << 3
 	xinfoTwoPhase      = 1 << 4
 	xinfoDroppedStats  = 1 << 8
-	// The other known bits describe trailing sections or have no section.
+	// xinfoKnown has all xinfo flags that the decoder knows. The flags without a constant above add
+	// no data to the record, or only data after the parts that are parsed.
 	xinfoKnown = 0x1FF | 7<<29
 
 	invalidationSize     = 16

@@ -8,8 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// maxBuffered is how much of one record the reader keeps. A record can have up to
-// 1 GB. The rest contributes only to the CRC.
+// maxBuffered is how many bytes of one WAL record are kept in memory. A record can be up to 1 GB
+// long; bytes beyond this limit are only used to verify its CRC.
 const maxBuffered = 1 << 20
 
 var (
@@ -30,7 +30,8 @@ type reader struct {
 	pageHeader    [longPageHeaderSize]byte
 	pageHeaderLen int
 
-	// The record in progress, if it did not arrive in one piece.
+	// The following fields describe a WAL record that is being assembled from several pieces of
+	// input.
 	start          uint64
 	length         uint32 // xl_tot_len, or 0 until its four bytes have arrived
 	received       uint32
@@ -160,7 +161,8 @@ func (r *reader) readPageHeader(p []byte) (int, error) {
 	return n, r.beginPage(header, address)
 }
 
-// beginPage verifies a page header and matches it with the record in progress.
+// beginPage verifies a page header, and checks that its continuation length matches the missing
+// part of the record being assembled.
 func (r *reader) beginPage(header []byte, address uint64) error {
 	magic, flags, remaining := le.Uint16(header), le.Uint16(header[2:]), le.Uint32(header[16:])
 	first := r.format == nil

@@ -2,7 +2,7 @@ package wal
 
 import "github.com/lsnproxy/lsnproxy/lsn"
 
-// record holds the parts of a WAL record that the tracker needs.
+// record holds the parts of a WAL record that are needed to find which files a transaction changed.
 type record struct {
 	start, end     lsn.LSN
 	xid            uint32
@@ -85,7 +85,7 @@ type completion struct {
 func parseCompletion(rec *record, f *format) (completion, bool) {
 	done := completion{xid: rec.xid}
 	c := cursor{data: rec.data}
-	c.take(8) // time
+	c.take(8) // skip the timestamp
 	var xinfo uint32
 	if rec.info&xactHasInfo != 0 {
 		xinfo = c.uint32()
@@ -95,7 +95,7 @@ func parseCompletion(rec *record, f *format) (completion, bool) {
 	}
 	if xinfo&xinfoDatabase != 0 {
 		done.database = c.uint32()
-		c.take(4) // tablespace
+		c.take(4) // skip the tablespace OID
 	}
 	if xinfo&xinfoSubxacts != 0 {
 		done.subxacts = c.array(4)

@@ -6,15 +6,17 @@ import (
 	"slices"
 )
 
-// Limits on the memory for open transactions, about 20 MB in total. When one is
-// exceeded, all transactions that are open at that point commit as Incomplete.
+// Limits on the memory for tracking open transactions, about 20 MB in total. When a limit is
+// exceeded, the changes of all open transactions are forgotten, and their commits are reported with
+// Commit.Incomplete set.
 const (
 	maxTransactions = 1 << 15 // subtransactions count separately
 	maxChanges      = 1 << 18
 	maxNewFiles     = 1 << 12
 )
 
-// recentChanges is how many of a transaction's last changes are searched for a file.
+// recentChanges is how many entries at the end of a transaction's list of changed files are
+// searched for a duplicate before a file is appended.
 const recentChanges = 16
 
 // transaction is what one transaction or subtransaction has written so far.
@@ -25,8 +27,9 @@ type transaction struct {
 	createsStorage bool
 }
 
-// tracker collects the changes of open transactions until they commit or abort.
-// Its 64-bit transaction IDs do not wrap around. Their upper half is arbitrary.
+// tracker collects the changes of open transactions until they commit or abort. It extends
+// transaction IDs to 64 bits so that they do not wrap around. The upper 32 bits need not match the
+// server's XID epoch.
 type tracker struct {
 	open    map[uint64]*transaction
 	unused  []*transaction
@@ -153,8 +156,9 @@ func (t *tracker) applyHeapRecord(rec *record) *Commit {
 	return nil
 }
 
-// recordDatabase notes the database of a transaction that writes pages in a format
-// of its own, as table access methods of extensions do.
+// recordDatabase records which database the transaction of a WAL record belongs to. It is needed
+// for transactions that write no heap records, such as those that use an extension's table access
+// method.
 func (t *tracker) recordDatabase(rec *record) {
 	if rec.xid != 0 && rec.file.Database != 0 {
 		t.findOrAddTransaction(rec.xid).database = rec.file.Database
@@ -277,8 +281,8 @@ func (t *tracker) find(xid uint64) *transaction {
 	return t.open[xid]
 }
 
-// removeTransactionsBefore removes all transactions whose ID is lower than the given one. If one of them
-// commits later, the commit is reported as Incomplete.
+// removeTransactionsBefore forgets all open transactions whose ID is lower than the given one. If
+// one of them commits later, its commit is reported as having unknown changes (Commit.Incomplete).
 func (t *tracker) removeTransactionsBefore(horizon uint64) {
 	t.horizon = max(t.horizon, horizon)
 	for xid, tx := range t.open {
@@ -293,7 +297,7 @@ func (t *tracker) remove(xid uint64, tx *transaction) {
 	t.last = nil
 	t.changes -= len(tx.changes)
 	if cap(tx.changes) > recentChanges {
-		tx.changes = nil // unused entries must stay small
+		tx.changes = nil // do not keep a large slice in the free list
 	}
 	*tx = transaction{changes: tx.changes[:0]}
 	t.unused = append(t.unused, tx)

@@ -33,11 +33,11 @@ type Change struct {
 	Inserts, Updates, Deletes uint32
 }
 
-// Commit describes a committed transaction, including its committed
-// subtransactions. It and its slices are valid only during the callback.
+// Commit describes a committed transaction, including its committed subtransactions. A Commit and
+// its slices are valid only during the callback of Decoder.Write.
 //
-// A change that can become visible without a commit record, such as a new
-// database or relation map, is reported as an Incomplete commit with XID 0.
+// A change that can become visible without a commit record, such as a new database or relation map,
+// is reported as a Commit with XID 0 and the Incomplete flag.
 type Commit struct {
 	// End is the value of pg_last_wal_replay_lsn() after replay of the commit.
 	End lsn.LSN
@@ -51,8 +51,8 @@ type Commit struct {
 	// the transaction began before the stream did, exceeded a memory limit, or
 	// wrote a record that the decoder does not understand.
 	Incomplete bool
-	// Invalidates reports whether the commit has cache invalidation messages, as every
-	// change of a definition does. It is also set if the commit record cannot be read.
+	// Invalidates reports whether the commit record has cache invalidation messages, which all DDL
+	// produces. It is also set if the commit record cannot be read.
 	Invalidates bool
 	// Relations has the OIDs in the relation cache invalidation messages, sorted and
 	// without duplicates. OID 0 stands for all relations.
@@ -69,9 +69,9 @@ type Config struct {
 	Start       lsn.LSN
 	SegmentSize uint64 // wal_segment_size in bytes
 	BlockSize   uint64 // wal_block_size
-	// NextXID is the server's next unassigned transaction ID, read after the
-	// server's WAL reached Start. Commits of older transactions are Incomplete.
-	// See NextXIDQuery.
+	// NextXID is the server's next unassigned transaction ID, read with NextXIDQuery after the
+	// server's WAL reached the start LSN. Older transactions may have written before that LSN, so
+	// their commits are reported with Commit.Incomplete set.
 	NextXID uint32
 }
 

@@ -15,8 +15,8 @@ import (
 type waiter struct {
 	at    lsn.Position
 	waker reactor.Waker
-	// done, if not nil, is closed instead of waking a task. Such a waiter waits until the WAL is
-	// received, not decoded, so its position may lie in the middle of a record.
+	// done, if not nil, is closed when the wait ends. A waiter with this channel needs the WAL only
+	// to be received, not decoded, so its position may lie in the middle of a record.
 	done chan struct{}
 }
 
@@ -32,8 +32,9 @@ func (w *waiter) wake() {
 	w.waker.Wake()
 }
 
-// waiters are the open waits. A waiter is added before it checks the position, and the position is published
-// before the waiters are checked, so no wake-up is lost.
+// waiters is the set of callers that wait for the WAL stream to reach a position. No wake-up is
+// lost: a caller joins the set before it checks the position, and the stream publishes a position
+// before it checks the set.
 type waiters struct {
 	count atomic.Int64
 	mu    sync.Mutex
@@ -81,9 +82,9 @@ func (ws *waiters) wake(s *Stream) {
 	}
 }
 
-// Await wakes w once, when the stream has been decoded up to the given position or is not streaming
-// that position's timeline. This may happen immediately. The caller must always call the returned
-// cancel function.
+// Await wakes w once, as soon as the WAL has been decoded up to the given position, or the stream
+// is not on that position's timeline. This may happen immediately. The caller must always call the
+// returned cancel function.
 func (s *Stream) Await(at lsn.Position, w reactor.Waker) (cancel func()) {
 	return s.waiters.add(s, &waiter{at: at, waker: w})
 }

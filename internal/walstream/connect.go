@@ -151,7 +151,8 @@ func queryStartLSN(ctx context.Context, line *backend.Line) (wal.Config, error) 
 	return wal.Config{Start: lsn.LSN(row[0] &^ (row[2] - 1)), SegmentSize: row[1], BlockSize: row[2], NextXID: uint32(next[0])}, nil
 }
 
-// senderShortage means that the stream would take a WAL sender that something else may need.
+// senderShortage is the error for a leader that has no WAL sender to spare after those reserved for
+// followers and base backups.
 type senderShortage struct{ limit, needed uint64 }
 
 func (e *senderShortage) Error() string {

@@ -9,13 +9,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Each commit arrives as a packet of its own, and waking up for it costs more than decoding it. So while no read
-// depends on the stream, the socket is read in batches.
+// Each commit arrives in a separate packet, and waking up for a packet costs more than decoding it.
+// So while no client query is waiting for the WAL stream, the socket is read in batches, with
+// pauses in between.
 const (
 	batchPause = 100 * time.Millisecond
 	batchBytes = 256 << 10 // a batch of at least this size is not followed by a pause
-	// after a client's read has depended on the stream, WAL is decoded without pauses for one to
-	// two such windows
+	// readerWindow is the interval over which client demand is tracked. After a client query has
+	// needed the WAL stream, WAL is decoded without pauses for one to two such intervals.
 	readerWindow = 500 * time.Millisecond
 
 	// blockedRead is a threshold: a socket read that takes at least this long is assumed to have
@@ -25,13 +26,13 @@ const (
 
 // pace records whether clients' reads currently depend on the WAL stream.
 type pace struct {
-	noted  atomic.Bool // a read has depended on the stream in the current window
+	noted  atomic.Bool // a client query has needed the WAL stream in the current interval
 	paused atomic.Bool
 	resume chan struct{} // signaled to end a pause
 }
 
-// NoteReader records that a read depends on the stream, so that WAL is decoded without delay. It
-// usually costs one atomic load.
+// NoteReader records that a client query needs the WAL stream to be up to date, so that WAL is
+// decoded without pauses. It usually costs one atomic load.
 func (s *Stream) NoteReader() {
 	if !s.pace.noted.Load() {
 		s.pace.noted.Store(true)
@@ -42,7 +43,8 @@ func (s *Stream) NoteReader() {
 	}
 }
 
-// Paused reports whether WAL may be waiting in the socket because no read has needed it lately.
+// Paused reports whether reading from the replication socket is paused because no client query has
+// needed the WAL stream lately. Unread WAL may then be waiting in the socket.
 func (s *Stream) Paused() bool { return s.pace.paused.Load() }
 
 // pacedReader reads the replication connection, with a timeout and with pauses.
@@ -53,7 +55,7 @@ type pacedReader struct {
 	timeout time.Duration
 
 	windowEnd time.Time
-	readers   bool // a read depended on the stream in the previous window
+	readers   bool // a client query needed the WAL stream in the previous interval
 	drained   bool // the last read of the socket had to wait
 	batch     int  // bytes since the socket was last drained
 }

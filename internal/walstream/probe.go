@@ -6,9 +6,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 )
 
-// ProbeServer connects to a server as the stream would if that server were a leader with the given
-// number of followers, and disconnects again. The status is Streaming if the stream
-// could connect. ProbeServer returns an error if the server does not accept an ordinary connection.
+// ProbeServer tests whether WAL could be streamed from a server if it were the leader and had the
+// given number of followers. It opens a replication connection and closes it again, and returns the
+// state Streaming on success. It returns an error if the server does not accept an ordinary
+// connection.
 func ProbeServer(ctx context.Context, address string, login backend.Login, followers int) (Status, error) {
 	line, err := openQueryConn(ctx, address, login)
 	if err != nil {

@@ -113,7 +113,8 @@ func (r *receiver) handle(kind byte, body []byte) error {
 	case kind == 'd' && len(body) >= xlogDataHeader && body[0] == 'w':
 		return r.decode(lsn.LSN(binary.BigEndian.Uint64(body[1:])), lsn.LSN(binary.BigEndian.Uint64(body[9:])), body[xlogDataHeader:])
 	case kind == 'd' && len(body) == keepaliveLength && body[0] == 'k':
-		r.startTracker() // there is no WAL to send if the leader has flushed exactly up to the start
+		// the leader may have no WAL to send yet, so a keepalive also counts as a successful start
+		r.startTracker()
 		if body[keepaliveLength-1] != 0 {
 			return r.sendStatus(false)
 		}
@@ -134,8 +135,8 @@ func (r *receiver) handle(kind byte, body []byte) error {
 	return fmt.Errorf("unexpected replication message %q of %d bytes", kind, len(body))
 }
 
-// decode decodes WAL data that starts at the LSN from. The argument flushed is the leader's flush
-// LSN at the time when it sent the data.
+// decode decodes a chunk of WAL. The two LSN arguments are the start of the chunk, and the leader's
+// flush LSN when it sent the chunk.
 func (r *receiver) decode(from, flushed lsn.LSN, data []byte) error {
 	s := r.stream
 	if from != r.next {

@@ -18,10 +18,10 @@ type State string
 
 // The states of a Stream.
 const (
-	Off         State = "off"        // by configuration, or because there is no follower
+	Off         State = "off"        // streaming is disabled in the configuration, or there is no follower
 	Connecting  State = "connecting" // at the start, after an interruption, and while there is no leader
 	Streaming   State = "streaming"
-	Unavailable State = "unavailable" // until an operator changes something on the leader
+	Unavailable State = "unavailable" // streaming cannot start until an operator changes something on the leader
 )
 
 // States lists all states.
@@ -31,7 +31,7 @@ var States = []State{Off, Connecting, Streaming, Unavailable}
 type Status struct {
 	State  State
 	Reason string // why the stream is not running
-	Hint   string // what an operator can do about the Reason
+	Hint   string // what an operator can do to make the stream run
 }
 
 // Stat is the status and the counters of a Stream.
@@ -40,7 +40,7 @@ type Stat struct {
 	freshness.Stat
 	Position lsn.Position // position up to which WAL has been decoded
 	Bytes    uint64       // bytes of WAL received
-	LagBytes uint64       // flushed on the leader and not received, as of the last message
+	LagBytes uint64       // bytes flushed on the leader but not yet received, as of the last message
 	Restarts uint64
 }
 

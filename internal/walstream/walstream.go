@@ -32,7 +32,7 @@ import (
 type Options struct {
 	Board *topology.Board
 	Watch *lagwatch.Watcher
-	Login func() backend.Login // returns the monitor's login
+	Login func() backend.Login // returns the credentials of the monitoring role
 	Log   *slog.Logger
 }
 
@@ -44,14 +44,14 @@ type Stream struct {
 	pace    pace
 	limits  limits
 	running sync.WaitGroup
-	attempt sync.Mutex // held during each attempt to stream, for Halt
+	attempt sync.Mutex // held during each attempt to stream, so that Halt can wait for its end
 	filter  atomic.Pointer[func(*wal.Commit)]
 
 	received        atomic.Uint64 // the LSN up to which WAL has been passed to the decoder
 	bytes, lagBytes atomic.Uint64
 	starts          atomic.Uint64
 
-	toggled chan struct{} // signaled by Enable
+	toggled chan struct{} // signaled when streaming is turned on or off
 	mu      struct {
 		sync.Mutex
 		enabled bool
@@ -69,7 +69,8 @@ type limits struct {
 
 var defaultLimits = limits{senderTimeout: 4 * time.Second, maxBehind: 256 << 20, senderCheck: time.Minute}
 
-// The first and the longest pause between attempts. An attempt that lasted for stableAfter resets the pause.
+// The shortest and the longest delay between connection attempts. The delay returns to the minimum
+// after an attempt that lasted longer than stableAfter.
 const (
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = 10 * time.Second
@@ -87,8 +88,9 @@ func New(o Options) *Stream {
 // Tracker returns the tracker that the stream feeds.
 func (s *Stream) Tracker() *freshness.Tracker { return &s.tracker }
 
-// FilterCommits makes the stream pass each commit to filter before it is recorded. It breaks the guarantees: it
-// exists so that a test can show that the history checker would notice a missed write.
+// FilterCommits makes the stream pass each commit to filter, which may modify it, before the commit
+// is recorded. It is only for tests that deliberately hide a write, to show that the resulting
+// stale read would be detected.
 func (s *Stream) FilterCommits(filter func(*wal.Commit)) { s.filter.Store(&filter) }
 
 // Enable turns the stream on or off. If it is on and not connected, it tries again at once.
@@ -128,7 +130,8 @@ func (s *Stream) Decoded() lsn.Position {
 // Start keeps the stream connected, in the background, until ctx ends.
 func (s *Stream) Start(ctx context.Context) { s.running.Go(func() { s.run(ctx) }) }
 
-// Wait returns when the stream has stopped, after the context of Start has ended.
+// Wait blocks until the stream's goroutine has stopped, which happens after the context passed to
+// Start has ended.
 func (s *Stream) Wait() { s.running.Wait() }
 
 func (s *Stream) run(ctx context.Context) {

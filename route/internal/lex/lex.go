@@ -18,12 +18,12 @@ const (
 	TUnicode              // U&"identifier", whose escapes are not decoded, so its name is not known
 	TString               // a string, bit string or dollar-quoted literal
 	TNumber               //
-	TParam                // $1
+	TParam                // a parameter such as $1
 	TOperator             // an operator, * included
-	TCast                 // ::
-	TMark                 // := => .. and a single colon
-	TOpen                 // (
-	TClose                // )
+	TCast                 // the cast operator ::
+	TMark                 // one of the punctuation tokens ":=", "=>", ".." and ":"
+	TOpen                 // an opening parenthesis
+	TClose                // a closing parenthesis
 	TOpenBracket
 	TCloseBracket
 	TComma
@@ -31,7 +31,8 @@ const (
 	TDot
 )
 
-// Token is Src[From:To] of its Lexer. Word is set for a TWord that is a keyword.
+// Token is one token of SQL text, given by its byte range in the lexer's input. The Word field
+// identifies the keyword, if the token is one.
 type Token struct {
 	Kind     Kind
 	Word     Word
@@ -44,7 +45,7 @@ type Token struct {
 type Lexer struct {
 	Src        []byte // must not contain a zero byte
 	Conforming bool   // standard_conforming_strings
-	Junk       bool   // set along with a TBad token if some PostgreSQL version may accept the text
+	Junk       bool   // set after a lexical error if some PostgreSQL version may still accept the text
 	pos        int
 }
 
@@ -57,7 +58,7 @@ const (
 	cOperator       // op_chars of scan.l
 	cNonSQLOperator // an operator character that standard SQL operators do not use
 	cDigit
-	cShape // may begin a literal, a quoted identifier or a comment; used by Shape
+	cShape // may begin a literal, a quoted identifier or a comment
 )
 
 var classes [256]uint8
@@ -111,7 +112,8 @@ func (l *Lexer) emit(k Kind, to int) Token {
 // emitBad returns a TBad token for the rest of the text.
 func (l *Lexer) emitBad() Token { return l.emit(TBad, len(l.Src)) }
 
-// Next returns the next token. It returns TEnd at the end of the text and after a TBad.
+// Next returns the next token. At the end of the text, and after a lexical error, the token has
+// kind TEnd.
 func (l *Lexer) Next() Token {
 	if !l.skipSpace() {
 		return l.emitBad()
@@ -264,9 +266,9 @@ func (l *Lexer) scanWord() Token {
 	return t
 }
 
-// scanQuoted reads a literal or quoted identifier whose content begins at i. If doubled is set (it
-// is not for bit strings), two quotes stand for one. If escapes is set, a backslash escapes the
-// next byte.
+// scanQuoted reads a literal or quoted identifier whose content begins at offset i. If the argument
+// "escapes" is true, a backslash escapes the next byte. If "doubled" is true, two quotes stand for
+// one; it is false for bit strings.
 func (l *Lexer) scanQuoted(k Kind, i int, quote byte, escapes, doubled bool) Token {
 	for i < len(l.Src) {
 		switch c := l.Src[i]; {
@@ -427,7 +429,7 @@ func (l *Lexer) scanOperator() Token {
 	return l.emit(TOperator, i)
 }
 
-// MaxName is the longest name in bytes: NAMEDATALEN less its terminator.
+// MaxName is the maximum length of an identifier in bytes: NAMEDATALEN minus 1.
 const MaxName = 63
 
 // Fold appends to dst the name that an identifier in SQL text stands for: a quoted identifier loses

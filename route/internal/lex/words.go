@@ -1,6 +1,6 @@
 package lex
 
-// Word is a keyword, or WNone.
+// Word identifies an SQL keyword. It is WNone for a token that is not a keyword.
 type Word uint8
 
 // The keywords that the classifier uses.
