@@ -89,7 +89,7 @@ test:
 
 test-raced:
 	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' \
-		./session ./election ./pgcluster ./pool ./lagwatch ./cmd/lsnproxy ./internal/proxy ./failover ./internal/rejoin ./internal/proxy ./reactor ./bench ./...
+		./session ./election ./pgcluster ./pool ./lagwatch ./cmd/lsnproxy ./internal/proxy ./failover ./internal/rejoin ./reactor ./bench ./...
 
 test-meanwhile:
 	GOGC=400 nice $(MAKE) -j1 test-simulations test-nested build

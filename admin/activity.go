@@ -19,9 +19,9 @@ type Activity struct {
 	Database, Wait string
 }
 
-// activityRows returns the rows of SHOW ACTIVITY. For a backend that serves a client of this proxy,
+// buildShowActivityRows returns the rows of SHOW ACTIVITY. For a backend that serves a client of this proxy,
 // the row includes that client's address and PID.
-func activityRows(s *Source) (rows [][]string) {
+func buildShowActivityRows(s *Source) (rows [][]string) {
 	if s.Activity == nil {
 		return nil
 	}
@@ -52,7 +52,7 @@ func (s *Source) registerActivityHandlers(mux *http.ServeMux) {
 		return
 	}
 	mux.HandleFunc("POST /show/activity", func(w http.ResponseWriter, _ *http.Request) {
-		t, _ := (&Source{Activity: s.Backends, Clients: s.Clients}).showTable("activity")
+		t, _ := (&Source{Activity: s.Backends, Clients: s.Clients}).runShowCommand("activity")
 		query := slices.Index(t.Columns, "query")
 		columns := slices.Delete(slices.Clone(t.Columns), query, query+1)
 		rows := make([]jsonRow, len(t.Rows))

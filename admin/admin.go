@@ -128,10 +128,10 @@ func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	source.registerSwitchoverHandler(mux)
 	source.registerMaintenanceHandlers(mux)
 	source.registerControlHandlers(mux)
-	source.registerOperatorHandlers(mux)
+	source.registerClusterCommandHandlers(mux)
 	source.registerShowHandler(mux)
 	source.registerActivityHandlers(mux)
-	source.registerPageHandlers(mux)
+	source.registerWebUIHandlers(mux)
 	return mux
 }
 

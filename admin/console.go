@@ -52,20 +52,20 @@ func (s *Source) Console(ctx context.Context, statements string) (all []Table, e
 // runCommand runs one console command, given as a non-empty list of words.
 func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) {
 	wordIs := func(i int, word string) bool { return strings.EqualFold(words[i], word) }
-	if t, handled, err := s.tryOperatorCommand(ctx, words); handled {
+	if t, handled, err := s.tryRunClusterCommand(ctx, words); handled {
 		return t, err
 	}
-	if t, handled, err := s.tryControlCommand(ctx, words); handled {
+	if t, handled, err := s.tryRunControlCommand(ctx, words); handled {
 		return t, err
 	}
 	switch {
 	case wordIs(0, "show") && len(words) == 2:
 		if s.PgBouncer != nil {
-			if t, ok := s.showPgBouncerTable(words[1]); ok {
+			if t, ok := s.runPgBouncerShowCommand(words[1]); ok {
 				return t, nil
 			}
 		}
-		if t, ok := s.showTable(words[1]); ok {
+		if t, ok := s.runShowCommand(words[1]); ok {
 			return t, nil
 		}
 		return Table{}, &Refusal{sqlstate.UndefinedObject, fmt.Sprintf("unrecognized SHOW command %q", words[1]), helpHint}
@@ -74,29 +74,29 @@ func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) 
 	case wordIs(0, "switchover") && len(words) == 3 && wordIs(1, "to"):
 		return s.runSwitchover(ctx, strings.Trim(words[2], `'"`))
 	case wordIs(0, "maintenance") && len(words) == 2 && wordIs(1, "off"):
-		return s.setMaintenance(ctx, 0)
+		return s.runMaintenanceCommand(ctx, 0)
 	case wordIs(0, "maintenance") && wordIs(min(1, len(words)-1), "on") && (len(words) == 2 || len(words) > 3 && wordIs(2, "for")):
 		d, err := ParseMaintenance(strings.Trim(strings.Join(words[min(3, len(words)):], ""), `'"`))
 		if err != nil {
 			return Table{}, &Refusal{sqlstate.InvalidParameterValue, err.Error(), helpHint}
 		}
-		return s.setMaintenance(ctx, d)
+		return s.runMaintenanceCommand(ctx, d)
 	default:
 		return Table{}, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("unrecognized console command %q", strings.Join(words, " ")), helpHint}
 	}
 }
 
-func (s *Source) runSwitchover(ctx context.Context, to string) (Table, error) {
+func (s *Source) runSwitchover(ctx context.Context, targetAddress string) (Table, error) {
 	if s.Switchover == nil {
 		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "SWITCHOVER is not available in this session", adminUserHint}
 	}
-	if err := s.Switchover(ctx, to); err != nil {
+	if err := s.Switchover(ctx, targetAddress); err != nil {
 		return Table{}, &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), "Check SHOW NODES and SHOW FAILOVER for the current state."}
 	}
 	return Table{Tag: "SWITCHOVER"}, nil
 }
 
-func (s *Source) setMaintenance(ctx context.Context, d time.Duration) (Table, error) {
+func (s *Source) runMaintenanceCommand(ctx context.Context, d time.Duration) (Table, error) {
 	if s.Maintain == nil {
 		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "MAINTENANCE is not available in this session", adminUserHint}
 	}
@@ -113,9 +113,9 @@ type showCommand struct {
 	rows              func(*Source) [][]string
 }
 
-// showTable returns the result of SHOW name, or false if there is no such command.
-func (s *Source) showTable(name string) (Table, bool) {
-	all := append(slices.Clone(showCommands), showCommand{"help", "", []string{"command", "about"}, helpRows})
+// runShowCommand returns the result of SHOW name, or false if there is no such command.
+func (s *Source) runShowCommand(name string) (Table, bool) {
+	all := append(slices.Clone(showCommands), showCommand{"help", "", []string{"command", "about"}, buildShowHelpRows})
 	i := slices.IndexFunc(all, func(v showCommand) bool { return strings.EqualFold(v.name, name) })
 	if i < 0 {
 		return Table{}, false
@@ -123,7 +123,7 @@ func (s *Source) showTable(name string) (Table, bool) {
 	return Table{Columns: all[i].columns, Rows: all[i].rows(s), Tag: "SHOW"}, true
 }
 
-func helpRows(s *Source) [][]string {
+func buildShowHelpRows(s *Source) [][]string {
 	rows := [][]string{{"SHOW HELP", "list the console commands"}}
 	for _, v := range showCommands {
 		rows = append(rows, []string{"SHOW " + strings.ToUpper(v.name), v.description})
@@ -158,7 +158,7 @@ func (s *Source) registerShowHandler(mux *http.ServeMux) {
 		if strings.EqualFold(r.PathValue("name"), showQueries.name) && !authorizeStatementText(w, r) {
 			return
 		}
-		t, ok := s.showTable(r.PathValue("name"))
+		t, ok := s.runShowCommand(r.PathValue("name"))
 		if !ok {
 			http.Error(w, "unrecognized SHOW command; /show/help lists the available commands", http.StatusNotFound)
 			return

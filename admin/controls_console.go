@@ -33,9 +33,9 @@ var controlCommands = map[string]struct {
 	"PAUSE": {ControlPauseWrites, true}, "RESUME": {ControlPauseWrites, false},
 }
 
-// tryOperatorCommand runs a console command that can affect other proxies, such as BLOCK, DRAIN or
+// tryRunClusterCommand runs a console command that can affect other proxies, such as BLOCK, DRAIN or
 // PAUSE WRITES. It returns handled == false for any other command.
-func (s *Source) tryOperatorCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
+func (s *Source) tryRunClusterCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
 	command := strings.ToUpper(words[0])
 	i := slices.IndexFunc(operatorCommands, func(c gateCommand) bool { return strings.HasPrefix(c.syntax, command+" ") })
 	control := controlCommands[command]
@@ -50,7 +50,7 @@ func (s *Source) tryOperatorCommand(ctx context.Context, words []string) (t Tabl
 	argument := strings.Trim(words[1], `'"`)
 	if command == "CANCEL_CLIENT" {
 		_, err = s.Operator.SignalClient(ctx, argument, false)
-		return Table{Tag: command}, true, toRefusal(err)
+		return Table{Tag: command}, true, toConsoleError(err)
 	}
 	if control.kind == ControlPauseWrites {
 		argument = ""
@@ -63,7 +63,7 @@ func (s *Source) tryOperatorCommand(ctx context.Context, words []string) (t Tabl
 	if incomplete := CheckOutcomes(outcomes); incomplete != nil {
 		t.Notices = []string{incomplete.Error()}
 	}
-	return t, true, toRefusal(err)
+	return t, true, toConsoleError(err)
 }
 
 // isWritesKeyword reports whether the argument of PAUSE or RESUME is the keyword WRITES rather than
@@ -81,8 +81,8 @@ func (s *Source) isWritesKeyword(ctx context.Context, word string) bool {
 	return !exists
 }
 
-// toRefusal converts the error of a console command to a *Refusal. It returns nil for nil.
-func toRefusal(err error) error {
+// toConsoleError converts the error of a console command to a *Refusal. It returns nil for nil.
+func toConsoleError(err error) error {
 	var refused *Refusal
 	switch {
 	case err == nil, errors.As(err, &refused):
@@ -94,9 +94,9 @@ func toRefusal(err error) error {
 	}
 }
 
-// checkDatabase returns an error if a console command such as PAUSE or KILL names a database that
+// checkDatabaseExists returns an error if a console command such as PAUSE or KILL names a database that
 // does not exist.
-func (s *Source) checkDatabase(ctx context.Context, command, name string) error {
+func (s *Source) checkDatabaseExists(ctx context.Context, command, name string) error {
 	if name == "" || s.HasDatabase == nil || !slices.Contains([]string{"PAUSE", "DISABLE", "ENABLE", "RECONNECT", "WAIT_CLOSE", "KILL"}, command) {
 		return nil
 	}
@@ -107,7 +107,7 @@ func (s *Source) checkDatabase(ctx context.Context, command, name string) error 
 	return err
 }
 
-func controlRows(s *Source) (rows [][]string) {
+func buildShowControlsRows(s *Source) (rows [][]string) {
 	if s.Controls == nil {
 		return nil
 	}

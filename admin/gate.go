@@ -95,9 +95,9 @@ var gateCommands = []gateCommand{
 	},
 }
 
-// tryControlCommand validates and runs a PgBouncer-style control command such as PAUSE, KILL or
+// tryRunControlCommand validates and runs a PgBouncer-style control command such as PAUSE, KILL or
 // RELOAD. It returns handled == false for any other command.
-func (s *Source) tryControlCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
+func (s *Source) tryRunControlCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
 	command, argument := strings.ToUpper(words[0]), unquoteIdentifier(strings.Join(words[1:], " "))
 	i := slices.IndexFunc(gateCommands, func(c gateCommand) bool { return strings.HasPrefix(c.syntax+" ", command+" ") })
 	if i < 0 {
@@ -114,11 +114,11 @@ func (s *Source) tryControlCommand(ctx context.Context, words []string) (t Table
 	case s.Gate.Stopping() && slices.Contains([]string{"PAUSE", "SUSPEND", "RESUME"}, command):
 		return t, true, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "the proxy is shutting down", "Run SHUTDOWN without an option to stop waiting."}
 	}
-	if err = s.checkDatabase(ctx, command, argument); err == nil {
+	if err = s.checkDatabaseExists(ctx, command, argument); err == nil {
 		t.Notices, err = s.runControlCommand(ctx, command, argument)
 	}
 	t.Tag = command
-	return t, true, toRefusal(err)
+	return t, true, toConsoleError(err)
 }
 
 // runControlCommand runs a validated control command such as PAUSE or RELOAD, and returns the

@@ -22,10 +22,10 @@ type Health struct {
 // Blocked reports whether clients currently wait or fail because of the proxy's state.
 func (h *Health) Blocked() bool { return h.Verdict.State == verdictBad }
 
-// healthInputs collects the data from which the proxy's health is computed, except for the list of
+// collectHealthInputs collects the data from which the proxy's health is computed, except for the list of
 // clients.
-func (s *Source) healthInputs(snapshot *Snapshot, status *Status) *healthState {
-	f := &healthState{Snapshot: snapshot, status: status, now: time.Now()}
+func (s *Source) collectHealthInputs(snapshot *Snapshot, status *Status) *healthReportInputs {
+	f := &healthReportInputs{Snapshot: snapshot, status: status, now: time.Now()}
 	if s.Ready != nil {
 		f.readyText, f.readyErr = s.Ready()
 	}
@@ -38,15 +38,15 @@ func (s *Source) healthInputs(snapshot *Snapshot, status *Status) *healthState {
 	return f
 }
 
-// detailedHealth computes the proxy's health with the details that an operator needs. If clients
+// computeDetailedHealth computes the proxy's health with the details that an operator needs. If clients
 // are blocked, it lists all clients to find out which ones wait and which ones hold connections.
 // Readiness probes and metrics scrapes skip that step, because it is expensive and does not change
 // the health state.
-func (s *Source) detailedHealth(f *healthState) Health {
-	h := f.evaluate()
+func (s *Source) computeDetailedHealth(f *healthReportInputs) Health {
+	h := f.computeHealth()
 	if h.Blocked() && s.Clients != nil {
 		f.clients = s.Clients()
-		h = f.evaluate()
+		h = f.computeHealth()
 	}
 	return h
 }
@@ -55,7 +55,7 @@ func (s *Source) detailedHealth(f *healthState) Health {
 func (s *Source) statusWithHealth() Status {
 	status := s.Status()
 	if s.Snapshot != nil {
-		status.Health = new(s.detailedHealth(s.healthInputs(new(s.Snapshot()), &status)))
+		status.Health = new(s.computeDetailedHealth(s.collectHealthInputs(new(s.Snapshot()), &status)))
 	}
 	return status
 }
@@ -63,7 +63,7 @@ func (s *Source) statusWithHealth() Status {
 // snapshotWithHealth returns the Snapshot for a scrape of the metrics.
 func (s *Source) snapshotWithHealth() Snapshot {
 	snapshot := s.Snapshot()
-	snapshot.health = new(s.healthInputs(&snapshot, new(s.status())).evaluate())
+	snapshot.health = new(s.collectHealthInputs(&snapshot, new(s.currentStatus())).computeHealth())
 	return snapshot
 }
 
@@ -74,7 +74,7 @@ func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
 		snapshot = s.Snapshot()
 	}
 	query := r.URL.Query()
-	text, ready := s.healthInputs(&snapshot, new(s.status())).readiness(query.Has("write"), query.Has("strict"))
+	text, ready := s.collectHealthInputs(&snapshot, new(s.currentStatus())).checkReadiness(query.Has("write"), query.Has("strict"))
 	if !ready {
 		http.Error(w, "not ready: "+text, http.StatusServiceUnavailable)
 		return
@@ -83,15 +83,15 @@ func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
 	io.WriteString(w, "ready: "+text+"\n")
 }
 
-// readiness decides whether a load balancer should send clients to this proxy, and returns the text
+// checkReadiness decides whether a load balancer should send clients to this proxy, and returns the text
 // of the /readyz response. A proxy that can only serve reads is ready, unless the argument write or
 // strict is true.
 //
 // A pause or an exhausted pool appears in the text, but makes the proxy unready only if strict is
 // true. Both usually affect all proxies at once, so a balancer that reacted to them would refuse or
 // disconnect clients that only had to wait.
-func (f *healthState) readiness(write, strict bool) (text string, ready bool) {
-	h := f.evaluate()
+func (f *healthReportInputs) checkReadiness(write, strict bool) (text string, ready bool) {
+	h := f.computeHealth()
 	text = f.readyText
 	var blocked []string
 	for _, p := range h.problems {
@@ -119,22 +119,22 @@ func (f *healthState) readiness(write, strict bool) (text string, ready bool) {
 
 var healthMetrics = []metric{
 	newGauge("health", "The health verdict of the web UI and of lsnproxy status: 0 if healthy, 1 if there are warnings, 2 if clients are blocked.", nil,
-		fromHealth(func(h *Health, out emitFunc) {
+		newHealthCollectFunc(func(h *Health, out emitFunc) {
 			out(float64(slices.Index([]string{verdictGood, verdictWarning, verdictBad}, h.Verdict.State)))
 		})),
 	newGauge("health_problem", "1 while clients are blocked for this reason: "+strings.Join(problemReasons, ", ")+".", []string{"reason"},
-		fromHealth(func(h *Health, out emitFunc) {
+		newHealthCollectFunc(func(h *Health, out emitFunc) {
 			for _, reason := range problemReasons {
 				out(boolToFloat(h.hasProblem(reason)), reason)
 			}
 		})),
 	newGauge("paused", "1 while a pause of any kind is in force: PAUSE, SUSPEND, KILL or PAUSE WRITES.", nil,
-		fromHealth(func(h *Health, out emitFunc) {
+		newHealthCollectFunc(func(h *Health, out emitFunc) {
 			out(boolToFloat(h.hasProblem(reasonPaused) || h.hasProblem(reasonSuspended) || h.hasProblem(reasonWritesPaused)))
 		})),
 }
 
-func fromHealth(collect func(*Health, emitFunc)) func(*Snapshot, emitFunc) {
+func newHealthCollectFunc(collect func(*Health, emitFunc)) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		if s.health != nil {
 			collect(s.health, out)

@@ -98,7 +98,7 @@ func TestPoolHolders(t *testing.T) {
 	holder := func(id uint64, database, app string, held time.Duration) Client {
 		return Client{ID: id, Node: "n1", Database: database, User: "ann", ServerUser: "app", Application: app, Held: held}
 	}
-	f := healthState{
+	f := healthReportInputs{
 		Snapshot: &Snapshot{Pools: []Pool{{Node: "n1", Database: "shop", User: "app", Open: 13, Size: 13, Waiting: 2, OldestWait: 1234 * time.Millisecond}}},
 		status:   &Status{},
 		clients: []Client{
@@ -110,18 +110,18 @@ func TestPoolHolders(t *testing.T) {
 	for id := range uint64(12) {
 		f.clients = append(f.clients, holder(10+id, "shop", "web", time.Second))
 	}
-	h := f.evaluate()
+	h := f.computeHealth()
 	const want = `n1 has no free connection for 2 clients of user app in database shop: 13 of 13 are in use, and the longest wait is 1.2s. ` +
 		`Held by 12 clients of application "web" (user ann) for up to 1s; 1 client of application "report" (user ann) for up to 1m30s.`
 	if h.Verdict.Why != want || len(h.Holders) != maxHolders || h.Holders[0].ID != 1 || h.Holders[0].Seconds != 90 {
 		t.Errorf("%+v", h)
 	}
 	f.Pools[0].Size = 20 // a limit that the user's pools share is now the cause
-	if h := f.evaluate(); h.Holders[0].ID != 2 || !strings.Contains(h.Verdict.Remedy, "max_user_connections") {
+	if h := f.computeHealth(); h.Holders[0].ID != 2 || !strings.Contains(h.Verdict.Remedy, "max_user_connections") {
 		t.Errorf("%+v", h)
 	}
 	f.Pools[0].OnlyFallbacksWait = true
-	if h := f.evaluate(); h.Holders[0].ID != 1 || !strings.Contains(h.Verdict.Remedy, "pool.fallback_share") {
+	if h := f.computeHealth(); h.Holders[0].ID != 1 || !strings.Contains(h.Verdict.Remedy, "pool.fallback_share") {
 		t.Errorf("%+v", h)
 	}
 }

@@ -95,7 +95,7 @@ type Spread struct {
 	Sum    float64   `json:"sum_seconds"`
 }
 
-func (h *Histogram) toPercentiles() Spread {
+func (h *Histogram) toJSONHistogram() Spread {
 	s := Spread{Counts: h.Counts, Sum: h.Sum.Seconds()}
 	for _, b := range h.Bounds {
 		s.Bounds = append(s.Bounds, b.Seconds())
@@ -105,13 +105,13 @@ func (h *Histogram) toPercentiles() Spread {
 
 // buildOverview collects the current Overview from the Source.
 func (s *Source) buildOverview() Overview {
-	snapshot, status := s.Snapshot(), s.status()
-	f := s.healthInputs(&snapshot, &status)
+	snapshot, status := s.Snapshot(), s.currentStatus()
+	f := s.collectHealthInputs(&snapshot, &status)
 	o := Overview{
 		At: time.Now(), Version: status.Version, Clients: snapshot.Sessions.Connected, MaxClients: snapshot.MaxClients,
-		Waits: snapshot.Sessions.Waits.toPercentiles(),
+		Waits: snapshot.Sessions.Waits.toJSONHistogram(),
 	}
-	h := s.detailedHealth(f)
+	h := s.computeDetailedHealth(f)
 	o.Verdict, o.Concerns, o.Holders = h.Verdict, h.Concerns, h.Holders
 	reads := make(map[string]uint64)
 	for _, r := range snapshot.Sessions.Reads {
@@ -119,13 +119,13 @@ func (s *Source) buildOverview() Overview {
 	}
 	for i := range snapshot.Nodes {
 		n := &snapshot.Nodes[i]
-		o.Nodes = append(o.Nodes, n.toOverview(reads[n.Address], f.nodeDetail(n.Address)))
+		o.Nodes = append(o.Nodes, n.toOverview(reads[n.Address], f.nodeStateReason(n.Address)))
 	}
 	for i := range snapshot.Databases {
 		d := &snapshot.Databases[i]
 		o.Databases = append(o.Databases, DatabaseOverview{
 			Name: d.Name, Transactions: d.Transactions, Received: d.Received, Sent: d.Sent,
-			OnLeader: d.OnLeader.toPercentiles(), OnFollowers: d.OnFollowers.toPercentiles(),
+			OnLeader: d.OnLeader.toJSONHistogram(), OnFollowers: d.OnFollowers.toJSONHistogram(),
 		})
 	}
 	for _, p := range snapshot.Pools {
@@ -138,7 +138,7 @@ func (s *Source) buildOverview() Overview {
 	}
 	for i := range snapshot.Advice {
 		a := &snapshot.Advice[i]
-		o.Advice = append(o.Advice, AdviceOverview{a.Database, a.Statement, a.Count, a.Followers, a.Waits.toPercentiles(), a.Late, a.Stale})
+		o.Advice = append(o.Advice, AdviceOverview{a.Database, a.Statement, a.Count, a.Followers, a.Waits.toJSONHistogram(), a.Late, a.Stale})
 	}
 	if c := status.Cluster; c != nil {
 		o.Proxy, o.Coordinator, o.Proxies, o.Changes = c.Self, c.Coordinator, c.Members, c.Failovers

@@ -19,11 +19,11 @@ var pageFiles embed.FS
 // pageHTML is the web UI, which polls /overview, and pagePolicy is its Content-Security-Policy. The
 // UI is a single self-contained document, so that it works without internet access, behind a
 // reverse proxy, and as a saved copy.
-var pageHTML, pagePolicy = assemblePage()
+var pageHTML, pagePolicy = assembleWebUIPage()
 
-// assemblePage inlines the icon, style sheet and scripts into page.html. The returned
+// assembleWebUIPage inlines the icon, style sheet and scripts into page.html. The returned
 // Content-Security-Policy allows only that inline content, and connections only to the proxy.
-func assemblePage() (text, policy string) {
+func assembleWebUIPage() (text, policy string) {
 	file := func(name string) string {
 		b, err := pageFiles.ReadFile("page/" + name)
 		if err != nil {
@@ -44,8 +44,8 @@ func assemblePage() (text, policy string) {
 		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 }
 
-// registerPageHandlers registers GET / and GET /overview.
-func (s *Source) registerPageHandlers(mux *http.ServeMux) {
+// registerWebUIHandlers registers GET / and GET /overview.
+func (s *Source) registerWebUIHandlers(mux *http.ServeMux) {
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		h := w.Header()
 		h.Set("Content-Type", "text/html; charset=utf-8")

@@ -60,7 +60,7 @@ type bouncerTable struct {
 }
 
 var bouncerTables = map[string]bouncerTable{
-	"stats": {slices.Concat([]string{"text database"}, numericColumns("total_", totalColumns), numericColumns("avg_", averageColumns), []string{"numeric total_requests"}), (*Source).pgBouncerStatsRows},
+	"stats": {slices.Concat([]string{"text database"}, buildNumericColumnSpec("total_", totalColumns), buildNumericColumnSpec("avg_", averageColumns), []string{"numeric total_requests"}), (*Source).pgBouncerStatsRows},
 	"stats_totals": {[]string{
 		"text database", "numeric server_assignment_count xact_count query_count bytes_received bytes_sent xact_time query_time wait_time" +
 			" client_parse_count server_parse_count bind_count client_login_count",
@@ -92,10 +92,10 @@ var bouncerTables = map[string]bouncerTable{
 	"mem":            {[]string{"text name", "int4 size used free memtotal"}, (*Source).pgBouncerMemoryRows},
 	"state":          {[]string{"text key value"}, (*Source).pgBouncerStateRows},
 	"version":        {[]string{"text version"}, (*Source).pgBouncerVersionRows},
-	"dns_hosts":      {[]string{"text hostname", "int8 ttl", "text addrs"}, noRows},
-	"dns_zones":      {[]string{"text zonename", "int8 serial", "int4 count"}, noRows},
-	"peers":          {[]string{"int4 peer_id", "text host", "int4 port pool_size"}, noRows},
-	"peer_pools":     {[]string{"int4 peer_id cl_active_cancel_req cl_waiting_cancel_req sv_active_cancel sv_login"}, noRows},
+	"dns_hosts":      {[]string{"text hostname", "int8 ttl", "text addrs"}, buildEmptyRows},
+	"dns_zones":      {[]string{"text zonename", "int8 serial", "int4 count"}, buildEmptyRows},
+	"peers":          {[]string{"int4 peer_id", "text host", "int4 port pool_size"}, buildEmptyRows},
+	"peer_pools":     {[]string{"int4 peer_id cl_active_cancel_req cl_waiting_cancel_req sv_active_cancel sv_login"}, buildEmptyRows},
 }
 
 const (
@@ -113,15 +113,15 @@ var (
 	bufferColumns = []string{"int4 recv_pos pkt_pos pkt_remain send_pos send_remain pkt_avail send_avail"}
 )
 
-func noRows(*Source) [][]string { return nil }
+func buildEmptyRows(*Source) [][]string { return nil }
 
-func numericColumns(prefix, names string) []string {
+func buildNumericColumnSpec(prefix, names string) []string {
 	return []string{"numeric " + prefix + strings.Join(strings.Fields(names), " "+prefix)}
 }
 
-// showPgBouncerTable returns the PgBouncer-compatible result of the SHOW command with the given
+// runPgBouncerShowCommand returns the PgBouncer-compatible result of the SHOW command with the given
 // name, or false if PgBouncer has no such command.
-func (s *Source) showPgBouncerTable(name string) (Table, bool) {
+func (s *Source) runPgBouncerShowCommand(name string) (Table, bool) {
 	t, ok := bouncerTables[strings.ToLower(name)]
 	if !ok {
 		return Table{}, false
@@ -135,18 +135,18 @@ func (s *Source) showPgBouncerTable(name string) (Table, bool) {
 	return result, true
 }
 
-// totalsRow returns the values for the total_* columns of PgBouncer's SHOW STATS.
-func (t *Traffic) totalsRow() []string {
+// formatTotalsRow returns the values for the total_* columns of PgBouncer's SHOW STATS.
+func (t *Traffic) formatTotalsRow() []string {
 	return []string{
 		formatNumber(t.Lent), formatNumber(t.Transactions), formatNumber(t.Queries), formatNumber(t.Received), formatNumber(t.Sent),
 		formatMicros(t.InTransactions), formatMicros(t.InQueries), formatMicros(t.Waited), formatNumber(t.Parsed), formatNumber(t.Prepared), formatNumber(t.Bound), formatNumber(t.Logins),
 	}
 }
 
-// averagesRow returns the values for the avg_* columns of PgBouncer's SHOW STATS, given one minute
+// formatAveragesRow returns the values for the avg_* columns of PgBouncer's SHOW STATS, given one minute
 // of traffic in t. Times are averages per transaction, query or acquired connection; all other
 // values are per second.
-func (t *Traffic) averagesRow() []string {
+func (t *Traffic) formatAveragesRow() []string {
 	timePer := func(d time.Duration, n uint64) string { return formatMicros(d / time.Duration(max(n, 1))) }
 	perSecond := func(n uint64) string { return formatNumber(n / 60) }
 	return []string{
@@ -171,14 +171,14 @@ func (s *Source) pgBouncerStatsRows() (rows [][]string) {
 	lastMinute := s.lastMinuteTraffic()
 	for _, t := range s.PgBouncer.Traffic() {
 		mean := lastMinute[t.Database]
-		rows = append(rows, slices.Concat([]string{t.Database}, t.totalsRow(), mean.averagesRow(), []string{formatNumber(t.Queries)}))
+		rows = append(rows, slices.Concat([]string{t.Database}, t.formatTotalsRow(), mean.formatAveragesRow(), []string{formatNumber(t.Queries)}))
 	}
 	return rows
 }
 
 func (s *Source) pgBouncerStatsTotalsRows() (rows [][]string) {
 	for _, t := range s.PgBouncer.Traffic() {
-		rows = append(rows, append([]string{t.Database}, t.totalsRow()...))
+		rows = append(rows, append([]string{t.Database}, t.formatTotalsRow()...))
 	}
 	return rows
 }
@@ -187,7 +187,7 @@ func (s *Source) pgBouncerStatsAveragesRows() (rows [][]string) {
 	lastMinute := s.lastMinuteTraffic()
 	for _, t := range s.PgBouncer.Traffic() {
 		mean := lastMinute[t.Database]
-		rows = append(rows, append([]string{t.Database}, mean.averagesRow()...))
+		rows = append(rows, append([]string{t.Database}, mean.formatAveragesRow()...))
 	}
 	return rows
 }
@@ -196,10 +196,10 @@ func (s *Source) pgBouncerTotalsRows() (rows [][]string) {
 	names := strings.Fields("server_assignment_count xact_count query_count client_bytes server_bytes xact_time query_time wait_time" +
 		" ps_client_parse_count ps_server_parse_count ps_bind_count client_login_count")
 	all, lastMinute := sumTraffic(s.PgBouncer.Traffic()), sumTraffic(s.PgBouncer.Lately())
-	for i, value := range all.totalsRow() {
+	for i, value := range all.formatTotalsRow() {
 		rows = append(rows, []string{"total_" + names[i], value})
 	}
-	for i, value := range lastMinute.averagesRow() {
+	for i, value := range lastMinute.formatAveragesRow() {
 		rows = append(rows, []string{"avg_" + names[i], value})
 	}
 	return rows
@@ -489,13 +489,13 @@ func (s *Source) pgBouncerStateRows() [][]string {
 }
 
 func (s *Source) pgBouncerVersionRows() [][]string {
-	return [][]string{{"PgBouncer " + s.PgBouncer.Version + " (lsnproxy " + s.status().Version + ")"}}
+	return [][]string{{"PgBouncer " + s.PgBouncer.Version + " (lsnproxy " + s.currentStatus().Version + ")"}}
 }
 
 // addPgBouncerHelp adds PgBouncer's commands to the rows of SHOW HELP. Where the proxy has a command
 // of the same name, PgBouncer's replaces it.
-func (s *Source) addPgBouncerHelp(own [][]string) [][]string {
-	rows := slices.DeleteFunc(own, func(row []string) bool {
+func (s *Source) addPgBouncerHelp(helpTableRows [][]string) [][]string {
+	rows := slices.DeleteFunc(helpTableRows, func(row []string) bool {
 		_, hidden := bouncerTables[strings.ToLower(strings.TrimPrefix(row[0], "SHOW "))]
 		return hidden
 	})

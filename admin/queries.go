@@ -32,10 +32,10 @@ var showQueries = showCommand{
 		"fingerprint", "database", "count", "errors", "total_ms", "p99_ms", "followers_percent", "dry_run_followers_percent", "dry_run_stale",
 		"query", "reason", "remedy",
 	},
-	queryRows,
+	buildShowQueriesRows,
 }
 
-func queryRows(s *Source) (rows [][]string) {
+func buildShowQueriesRows(s *Source) (rows [][]string) {
 	if s.Queries == nil {
 		return nil
 	}

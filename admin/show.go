@@ -36,8 +36,8 @@ type Client struct {
 	Held       time.Duration // how long the client has held the connection
 }
 
-// clusterID returns the ID that identifies the client on every proxy of its cluster.
-func (c *Client) clusterID() string {
+// clusterWideID returns the ID that identifies the client on every proxy of its cluster.
+func (c *Client) clusterWideID() string {
 	if c.Proxy == "" {
 		return formatNumber(c.ID)
 	}
@@ -69,67 +69,67 @@ var showCommands = []showCommand{
 	{
 		"nodes", "PostgreSQL servers with their role, state, LSNs and replication lag",
 		[]string{"node", "role", "state", "leader", "timeline", "position", "received", "lag_bytes", "lag", "age", "reads", "writes", "detail"},
-		nodeRows,
+		buildShowNodesRows,
 	},
 	{
 		"pools", "connection pools, by node, database and user",
 		[]string{"node", "database", "user", "open", "idle", "active", "waiting", "opened", "failed", "destroyed", "timed_out", "lent", "waited"},
-		poolRows,
+		buildShowPoolsRows,
 	},
 	{
 		"clients", "client connections of this proxy",
 		[]string{"address", "user", "database", "state", "pid", "connected", "pinned", "node", "server_pid", "token", "id"},
-		clientRows,
+		buildShowClientsRows,
 	},
 	{
 		"servers", "server connections of this proxy",
 		[]string{"node", "database", "user", "state", "pid", "connected", "client"},
-		serverRows,
+		buildShowServersRows,
 	},
 	{
 		"activity", "pg_stat_activity of all nodes, including sessions that do not use this proxy",
 		[]string{"node", "pid", "database", "user", "application_name", "state", "wait", "since", "client", "client_pid", "query"},
-		activityRows,
+		buildShowActivityRows,
 	},
-	{"stats", "totals of each database since the proxy started", statsColumns, statsRows},
-	{"controls", "pauses, blocked statements and drained followers that are in force", []string{"kind", "target", "since", "by", "undo"}, controlRows},
+	{"stats", "totals of each database since the proxy started", statsColumns, buildShowStatsRows},
+	{"controls", "pauses, blocked statements and drained followers that are in force", []string{"kind", "target", "since", "by", "undo"}, buildShowControlsRows},
 	showQueries,
-	{"version", "version of this proxy", []string{"version"}, func(s *Source) [][]string { return [][]string{{s.status().Version}} }},
-	{"config", "configuration keys, their values, and when a change takes effect", []string{"key", "value", "default", "changes"}, configRows},
+	{"version", "version of this proxy", []string{"version"}, func(s *Source) [][]string { return [][]string{{s.currentStatus().Version}} }},
+	{"config", "configuration keys, their values, and when a change takes effect", []string{"key", "value", "default", "changes"}, buildShowConfigRows},
 	{
 		"members", "proxies that take part in the election",
 		[]string{"id", "votes", "health", "since", "address", "client", "http", "version", "coordinates"},
-		memberRows,
+		buildShowMembersRows,
 	},
 	{
 		"lease", "the leader that the proxies have agreed on, and this proxy's write lease",
 		[]string{"proxy", "epoch", "leader", "timeline", "lease_epoch", "lease_seconds", "retiring", "coordinator", "term", "quorum", "trouble"},
-		leaseRows,
+		buildShowLeaseRows,
 	},
 	{
 		"failover", "progress of the current leader change, and the predicted outcome if the leader failed now",
 		[]string{"coordinates", "phase", "blocked", "why", "remedy", "next_leader", "next_blocked", "next_why", "next_remedy", "maintenance_until"},
-		failoverRows,
+		buildShowFailoverRows,
 	},
-	{"concerns", "warnings about the nodes while there is a leader, with suggested actions", []string{"node", "why", "remedy"}, warningRows},
+	{"concerns", "warnings about the nodes while there is a leader, with suggested actions", []string{"node", "why", "remedy"}, buildShowConcernsRows},
 	{
 		"freshness", "state of the WAL stream, and whether reads at level auto query the leader's LSN",
 		[]string{"consistency", "alone", "other_proxies", "wal_stream", "position", "lag_bytes", "databases", "why", "remedy"},
-		freshnessRows,
+		buildShowFreshnessRows,
 	},
 	{
 		"advice", "dry-run results (reads.advise): how many statements would have run on followers, and how many would have been stale with round-robin balancing",
 		[]string{"database", "statement", "count", "followers", "waited", "wait_mean", "late", "stale"},
-		dryRunRows,
+		buildShowAdviceRows,
 	},
 	{
 		"failovers", "history of leader changes, available even while the database is down",
 		[]string{"epoch", "old_leader", "new_leader", "trigger", "timeline", "began", "promoted_at", "lag_at_promotion", "lag_complete"},
-		failoverHistoryRows,
+		buildShowFailoversRows,
 	},
 }
 
-func (s *Source) status() Status {
+func (s *Source) currentStatus() Status {
 	if s.Status == nil {
 		return Status{}
 	}
@@ -139,18 +139,18 @@ func (s *Source) status() Status {
 // electionState returns the state of the proxies' election of a coordinator, or false if this proxy
 // takes part in no election.
 func (s *Source) electionState() (*Cluster, bool) {
-	c := s.status().Cluster
+	c := s.currentStatus().Cluster
 	return c, c != nil
 }
 
-func nodeRows(s *Source) (rows [][]string) {
+func buildShowNodesRows(s *Source) (rows [][]string) {
 	snapshot := s.Snapshot()
 	reads := make(map[string]uint64)
 	for _, r := range snapshot.Sessions.Reads {
 		reads[r.Node] += r.Count
 	}
 	known := make(map[string]NodeStatus)
-	for _, n := range s.status().Nodes {
+	for _, n := range s.currentStatus().Nodes {
 		known[n.Address] = n
 	}
 	for _, n := range snapshot.Nodes {
@@ -170,7 +170,7 @@ func nodeRows(s *Source) (rows [][]string) {
 	return rows
 }
 
-func poolRows(s *Source) (rows [][]string) {
+func buildShowPoolsRows(s *Source) (rows [][]string) {
 	for _, p := range s.Snapshot().Pools {
 		rows = append(rows, []string{
 			p.Node, p.Database, p.User, formatNumber(p.Open), formatNumber(p.Idle), formatNumber(p.Open - p.Idle), formatNumber(p.Waiting),
@@ -180,7 +180,7 @@ func poolRows(s *Source) (rows [][]string) {
 	return sortRows(rows)
 }
 
-func clientRows(s *Source) (rows [][]string) {
+func buildShowClientsRows(s *Source) (rows [][]string) {
 	if s.Clients == nil {
 		return nil
 	}
@@ -191,12 +191,12 @@ func clientRows(s *Source) (rows [][]string) {
 		if c.Node != "" {
 			server = formatNumber(c.ServerPID)
 		}
-		rows = append(rows, []string{c.Address, c.User, c.Database, c.State, formatNumber(c.PID), formatTime(c.Begun), c.Pinned, c.Node, server, c.Token, c.clusterID()})
+		rows = append(rows, []string{c.Address, c.User, c.Database, c.State, formatNumber(c.PID), formatTime(c.Begun), c.Pinned, c.Node, server, c.Token, c.clusterWideID()})
 	}
 	return rows
 }
 
-func serverRows(s *Source) (rows [][]string) {
+func buildShowServersRows(s *Source) (rows [][]string) {
 	if s.Servers == nil {
 		return nil
 	}
@@ -206,7 +206,7 @@ func serverRows(s *Source) (rows [][]string) {
 	return sortRows(rows)
 }
 
-func configRows(s *Source) (rows [][]string) {
+func buildShowConfigRows(s *Source) (rows [][]string) {
 	if s.Config == nil {
 		return nil
 	}
@@ -216,7 +216,7 @@ func configRows(s *Source) (rows [][]string) {
 	return rows
 }
 
-func memberRows(s *Source) (rows [][]string) {
+func buildShowMembersRows(s *Source) (rows [][]string) {
 	c, ok := s.electionState()
 	if !ok {
 		return nil
@@ -227,7 +227,7 @@ func memberRows(s *Source) (rows [][]string) {
 	return rows
 }
 
-func leaseRows(s *Source) [][]string {
+func buildShowLeaseRows(s *Source) [][]string {
 	c, ok := s.electionState()
 	if !ok {
 		return nil
@@ -242,8 +242,8 @@ func leaseRows(s *Source) [][]string {
 	}}
 }
 
-func failoverRows(s *Source) [][]string {
-	f := s.status().Failover
+func buildShowFailoverRows(s *Source) [][]string {
+	f := s.currentStatus().Failover
 	if f == nil {
 		return nil
 	}
@@ -260,8 +260,8 @@ func failoverRows(s *Source) [][]string {
 	}}
 }
 
-func warningRows(s *Source) (rows [][]string) {
-	if f := s.status().Failover; f != nil {
+func buildShowConcernsRows(s *Source) (rows [][]string) {
+	if f := s.currentStatus().Failover; f != nil {
 		for _, c := range f.Concerns {
 			rows = append(rows, []string{c.Node, c.Why, c.Remedy})
 		}
@@ -269,9 +269,9 @@ func warningRows(s *Source) (rows [][]string) {
 	return rows
 }
 
-func dryRunRows(s *Source) (rows [][]string) {
+func buildShowAdviceRows(s *Source) (rows [][]string) {
 	for _, a := range s.Snapshot().Advice {
-		waited, mean := a.Waits.count(), ""
+		waited, mean := a.Waits.totalCount(), ""
 		if waited > 0 {
 			mean = (a.Waits.Sum / time.Duration(waited)).Round(time.Microsecond).String()
 		}
@@ -280,7 +280,7 @@ func dryRunRows(s *Source) (rows [][]string) {
 	return rows
 }
 
-func failoverHistoryRows(s *Source) (rows [][]string) {
+func buildShowFailoversRows(s *Source) (rows [][]string) {
 	c, ok := s.electionState()
 	if !ok {
 		return nil

@@ -78,7 +78,7 @@ type Histogram struct {
 	Sum    time.Duration
 }
 
-func (h *Histogram) count() (all uint64) {
+func (h *Histogram) totalCount() (all uint64) {
 	for _, n := range h.Counts {
 		all += n
 	}

@@ -47,11 +47,11 @@ var streamMetrics = []metric{
 				out(boolToFloat(s.Stream.States[state]), state)
 			}
 		}),
-	newCounter("wal_stream_bytes_total", "Bytes of WAL received from the leader.", nil, collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.Bytes })),
+	newCounter("wal_stream_bytes_total", "Bytes of WAL received from the leader.", nil, newUnlabeledCollectFunc(func(s *Snapshot) uint64 { return s.Stream.Bytes })),
 	newGauge("wal_stream_lag_bytes", "WAL that the leader had flushed and the proxy had not yet received, as of the leader's last message.", nil,
-		collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.LagBytes })),
+		newUnlabeledCollectFunc(func(s *Snapshot) uint64 { return s.Stream.LagBytes })),
 	newCounter("wal_stream_restarts_total", "Restarts of the WAL stream. The proxy treats each restart as a write to all tables.", nil,
-		collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.Restarts })),
+		newUnlabeledCollectFunc(func(s *Snapshot) uint64 { return s.Stream.Restarts })),
 	newCounter("wal_stream_commits_total", "Commits decoded from the WAL stream, by which reads must wait for them: none, reads of the changed tables, of the database, or of the cluster.", []string{"scope"},
 		func(s *Snapshot, out emitFunc) {
 			for _, scope := range slices.Sorted(maps.Keys(s.Stream.Commits)) {
@@ -59,16 +59,16 @@ var streamMetrics = []metric{
 			}
 		}),
 	newCounter("wal_stream_catalog_changes_total", "Times the WAL stream invalidated the proxy's cached catalog of a database.", nil,
-		collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.CatalogChanges })),
+		newUnlabeledCollectFunc(func(s *Snapshot) uint64 { return s.Stream.CatalogChanges })),
 	newCounter("wal_stream_map_loads_total", "Times a database's map from relation files to table names was loaded from a follower.", nil,
-		collectUnlabeled(func(s *Snapshot) uint64 { return s.Stream.MapLoads })),
-	newGauge("wal_stream_databases", "Databases whose commits are tracked by table.", nil, collectUnlabeled(func(s *Snapshot) int { return s.Stream.Databases })),
+		newUnlabeledCollectFunc(func(s *Snapshot) uint64 { return s.Stream.MapLoads })),
+	newGauge("wal_stream_databases", "Databases whose commits are tracked by table.", nil, newUnlabeledCollectFunc(func(s *Snapshot) int { return s.Stream.Databases })),
 	newGauge("alone", "1 if no other proxy serves the same cluster, so that reads at level auto need not query the leader's LSN.", nil,
 		func(s *Snapshot, out emitFunc) { out(boolToFloat(s.Stream.Alone)) }),
 }
 
-func freshnessRows(s *Source) [][]string {
-	r := s.status().Reads
+func buildShowFreshnessRows(s *Source) [][]string {
+	r := s.currentStatus().Reads
 	if r == nil {
 		return nil
 	}

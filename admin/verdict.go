@@ -39,8 +39,8 @@ const (
 
 var problemReasons = []string{reasonNotReady, reasonNoLeader, reasonNoLease, reasonSuspended, reasonPaused, reasonWritesPaused, reasonPoolExhausted}
 
-// healthState holds the inputs from which a Health is computed.
-type healthState struct {
+// healthReportInputs holds the inputs from which a Health is computed.
+type healthReportInputs struct {
 	*Snapshot
 	status             *Status
 	readyText          string // the description that the Source.Ready callback returned
@@ -50,9 +50,9 @@ type healthState struct {
 	now                time.Time
 }
 
-// evaluate computes the proxy's health from the inputs in f, without side effects. It is the only
+// computeHealth computes the proxy's health from the inputs in f, without side effects. It is the only
 // place that decides whether the proxy is healthy.
-func (f *healthState) evaluate() Health {
+func (f *healthReportInputs) computeHealth() Health {
 	var h Health
 	switch {
 	case f.readyErr != nil:
@@ -60,11 +60,11 @@ func (f *healthState) evaluate() Health {
 	case f.writeErr != nil:
 		h.problems = []Verdict{f.readOnlyVerdict()}
 	}
-	pools, holders := f.poolProblems()
-	h.problems, h.Holders = slices.Concat(h.problems, f.pauseProblems(), pools), holders
-	warnings := append(f.controlConcerns(), f.listConcerns()...)
+	pools, holders := f.listExhaustedPools()
+	h.problems, h.Holders = slices.Concat(h.problems, f.listPauseProblems(), pools), holders
+	warnings := append(f.listRestrictionWarnings(), f.listWarnings()...)
 	if len(h.problems) == 0 {
-		h.Verdict, h.Concerns = f.workingVerdict(len(warnings)), warnings
+		h.Verdict, h.Concerns = f.verdictWhenServing(len(warnings)), warnings
 		return h
 	}
 	h.Verdict = h.problems[0]
@@ -75,8 +75,8 @@ func (f *healthState) evaluate() Health {
 	return h
 }
 
-// workingVerdict returns the health verdict for a proxy on which both reads and writes work.
-func (f *healthState) workingVerdict(warnings int) Verdict {
+// verdictWhenServing returns the health verdict for a proxy on which both reads and writes work.
+func (f *healthReportInputs) verdictWhenServing(warnings int) Verdict {
 	switch {
 	case warnings == 1:
 		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: "1 warning needs attention."}
@@ -101,17 +101,17 @@ func (f *healthState) workingVerdict(warnings int) Verdict {
 }
 
 // notReadyVerdict returns the Verdict for a proxy that can serve neither reads nor writes.
-func (f *healthState) notReadyVerdict() Verdict {
+func (f *healthReportInputs) notReadyVerdict() Verdict {
 	why, _, _ := strings.Cut(f.readyErr.Error(), "\n") // the other lines describe the nodes, which the web UI shows separately
 	v := Verdict{State: verdictBad, Reason: reasonNotReady, Title: "This proxy cannot serve reads or writes", Why: toSentence(why)}
-	if failover := f.coordinatorState(); failover != nil {
+	if failover := f.failoverStateIfCoordinator(); failover != nil {
 		v.Remedy = toSentence(failover.Remedy)
 	}
 	return v
 }
 
 // readOnlyVerdict returns the Verdict for a proxy that serves reads but no writes.
-func (f *healthState) readOnlyVerdict() Verdict {
+func (f *healthReportInputs) readOnlyVerdict() Verdict {
 	v := Verdict{State: verdictBad, Reason: reasonNoLeader, Title: "Writes are unavailable", Why: toSentence(f.writeErr.Error())}
 	if f.leaderAddress() != "" {
 		v.Reason = reasonNoLease
@@ -119,7 +119,7 @@ func (f *healthState) readOnlyVerdict() Verdict {
 		v.Remedy = "Check the web UI of the other proxies: they may still accept writes."
 		return v
 	}
-	leaders, failover := f.claimedLeaders(), f.coordinatorState()
+	leaders, failover := f.listNodesClaimingLeadership(), f.failoverStateIfCoordinator()
 	switch {
 	case len(leaders) > 1:
 		v.Title = fmt.Sprintf("Writes are unavailable: %d servers claim to be the leader", len(leaders))
@@ -149,9 +149,9 @@ func (f *healthState) readOnlyVerdict() Verdict {
 	return v
 }
 
-// coordinatorState returns the failover state if this proxy is the one that runs failovers (the
+// failoverStateIfCoordinator returns the failover state if this proxy is the one that runs failovers (the
 // coordinator), and nil otherwise.
-func (f *healthState) coordinatorState() *FailoverState {
+func (f *healthReportInputs) failoverStateIfCoordinator() *FailoverState {
 	if s := f.status.Failover; s != nil && s.Coordinates {
 		return s
 	}
@@ -163,21 +163,21 @@ func (c *FailoverState) inProgress() bool {
 	return c != nil && !c.Blocked && c.Phase != "steady" && c.Phase != "maintenance"
 }
 
-// listConcerns returns warnings about nodes, slow pools, the client limit, failover and the TLS
+// listWarnings returns warnings about nodes, slow pools, the client limit, failover and the TLS
 // certificate, in that order.
-func (f *healthState) listConcerns() []Concern {
+func (f *healthReportInputs) listWarnings() []Concern {
 	var all []Concern
 	add := func(node, why, remedy string) { all = append(all, Concern{node, why, remedy}) }
 	for i := range f.Nodes {
 		n := &f.Nodes[i]
-		if n.isFine() {
+		if n.isHealthyOrDrained() {
 			continue
 		}
 		why, remedy := "is "+n.State, ""
 		if n.claimsLeadership() {
 			why = "claims to be the leader"
 		}
-		if detail := f.nodeDetail(n.Address); detail != "" {
+		if detail := f.nodeStateReason(n.Address); detail != "" {
 			why += ": " + detail
 		}
 		if s := f.status.Failover; s != nil {
@@ -206,7 +206,7 @@ func (f *healthState) listConcerns() []Concern {
 		}
 		for _, c := range s.Concerns {
 			// nodes in a bad state were already reported by the loop over f.Nodes
-			if n := f.findNode(c.Node); n == nil || n.isFine() {
+			if n := f.findNode(c.Node); n == nil || n.isHealthyOrDrained() {
 				add(c.Node, c.Why, c.Remedy)
 			}
 		}
@@ -224,15 +224,15 @@ func (f *healthState) listConcerns() []Concern {
 	return all
 }
 
-// isFine reports whether the node's state needs no warning. A drained node needs none here: a drain
+// isHealthyOrDrained reports whether the node's state needs no warning. A drained node needs none here: a drain
 // by an operator is reported separately, and a drain by Patroni's noloadbalance tag may be
 // permanent.
-func (n *Node) isFine() bool { return n.Leader || n.servesReads() || n.State == "drained" }
+func (n *Node) isHealthyOrDrained() bool { return n.Leader || n.servesReads() || n.State == "drained" }
 
 // servesReads reports whether the node is a follower that can serve reads.
 func (n *Node) servesReads() bool { return n.Follows && n.State == "usable" }
 
-func (f *healthState) leaderAddress() string {
+func (f *healthReportInputs) leaderAddress() string {
 	for i := range f.Nodes {
 		if f.Nodes[i].Leader {
 			return f.Nodes[i].Address
@@ -241,8 +241,8 @@ func (f *healthState) leaderAddress() string {
 	return ""
 }
 
-// claimedLeaders returns the addresses of the nodes that report themselves as a primary.
-func (f *healthState) claimedLeaders() (all []string) {
+// listNodesClaimingLeadership returns the addresses of the nodes that report themselves as a primary.
+func (f *healthReportInputs) listNodesClaimingLeadership() (all []string) {
 	for i := range f.Nodes {
 		if n := &f.Nodes[i]; n.claimsLeadership() {
 			all = append(all, n.Address)
@@ -251,7 +251,7 @@ func (f *healthState) claimedLeaders() (all []string) {
 	return all
 }
 
-func (f *healthState) findNode(address string) *Node {
+func (f *healthReportInputs) findNode(address string) *Node {
 	for i := range f.Nodes {
 		if f.Nodes[i].Address == address {
 			return &f.Nodes[i]
@@ -260,9 +260,9 @@ func (f *healthState) findNode(address string) *Node {
 	return nil
 }
 
-// nodeDetail returns the reason for a node's state. It removes the prefix of a dial error, which
+// nodeStateReason returns the reason for a node's state. It removes the prefix of a dial error, which
 // repeats the node's address.
-func (f *healthState) nodeDetail(address string) string {
+func (f *healthReportInputs) nodeStateReason(address string) string {
 	for i := range f.status.Nodes {
 		if f.status.Nodes[i].Address == address {
 			return dialErrorPrefix.ReplaceAllString(f.status.Nodes[i].Detail, "")

@@ -37,8 +37,8 @@ type Holder struct {
 	Seconds     float64 `json:"seconds"` // how long the client has held the connection
 }
 
-// pauseProblems returns a Verdict for each pause that is in force.
-func (f *healthState) pauseProblems() (all []Verdict) {
+// listPauseProblems returns a Verdict for each pause that is in force.
+func (f *healthReportInputs) listPauseProblems() (all []Verdict) {
 	for _, c := range f.controls {
 		v := Verdict{State: verdictBad, Remedy: "When the maintenance is finished, run " + c.Undo() + " on the console."}
 		switch {
@@ -54,7 +54,7 @@ func (f *healthState) pauseProblems() (all []Verdict) {
 			continue
 		}
 		v.Why += fmt.Sprintf(" for the last %v.", roundForDisplay(f.now.Sub(c.Since)))
-		if n := f.countWaiting(c.Target); n > 0 {
+		if n := f.countWaitingClients(c.Target); n > 0 {
 			v.Why += fmt.Sprintf(" Waiting now: %s.", pluralize(n, "client"))
 		}
 		all = append(all, v)
@@ -62,8 +62,8 @@ func (f *healthState) pauseProblems() (all []Verdict) {
 	return all
 }
 
-// countWaiting returns the number of waiting clients of a database, or of all if the name is "".
-func (f *healthState) countWaiting(database string) (n int) {
+// countWaitingClients returns the number of waiting clients of a database, or of all if the name is "".
+func (f *healthReportInputs) countWaitingClients(database string) (n int) {
 	for i := range f.clients {
 		if c := &f.clients[i]; c.Waiting && (database == "" || c.Database == database) {
 			n++
@@ -72,9 +72,9 @@ func (f *healthState) countWaiting(database string) (n int) {
 	return n
 }
 
-// controlConcerns returns a warning for each disabled database, blocked statement and drained
+// listRestrictionWarnings returns a warning for each disabled database, blocked statement and drained
 // follower. Unlike pauses, these restrictions do not make clients wait.
-func (f *healthState) controlConcerns() (all []Concern) {
+func (f *healthReportInputs) listRestrictionWarnings() (all []Concern) {
 	for _, c := range f.controls {
 		concern := Concern{Remedy: "to lift this, run " + c.Undo() + " on the console"}
 		switch c.Kind {
@@ -93,10 +93,10 @@ func (f *healthState) controlConcerns() (all []Concern) {
 	return all
 }
 
-// poolProblems returns a Verdict for each exhausted pool, up to a limit and with the longest wait
+// listExhaustedPools returns a Verdict for each exhausted pool, up to a limit and with the longest wait
 // first. It also returns the clients that have held connections of those pools for the longest
 // time.
-func (f *healthState) poolProblems() (all []Verdict, holders []Holder) {
+func (f *healthReportInputs) listExhaustedPools() (all []Verdict, holders []Holder) {
 	pools := slices.DeleteFunc(slices.Clone(f.Pools), func(p Pool) bool { return p.OldestWait < exhaustedPoolWait })
 	slices.SortStableFunc(pools, func(a, b Pool) int { return cmp.Compare(b.OldestWait, a.OldestWait) })
 	var clients []*Client
@@ -110,16 +110,16 @@ func (f *healthState) poolProblems() (all []Verdict, holders []Holder) {
 		case p.OnlyFallbacksWait:
 			v.Title = "Reads have exhausted their share of the leader's pool"
 			v.Remedy = "Find out why the followers do not serve these reads, or raise pool.fallback_share."
-		case p.isHeldBack():
+		case p.isCappedBelowPoolSize():
 			v.Remedy = "The pool is below pool.size. Check max_database_connections, max_user_connections, and whether the server accepts more connections."
 		}
-		if own := f.holdersOf(&p); len(own) > 0 {
-			v.Why += " Held by " + summarizeHolders(own) + "."
+		if own := f.listClientsHoldingPoolConns(&p); len(own) > 0 {
+			v.Why += " Held by " + summarizeConnHolders(own) + "."
 			clients = append(clients, own...)
 		}
 		all = append(all, v)
 	}
-	slices.SortFunc(clients, longestHeldFirst)
+	slices.SortFunc(clients, compareLongestHeldFirst)
 	// remove duplicates: a client can be listed for several pools that share a connection limit
 	clients = slices.Compact(clients)
 	for _, c := range clients[:min(len(clients), maxHolders)] {
@@ -138,32 +138,32 @@ func describePoolWait(p *Pool) string {
 		pluralize(p.Waiting, "client"), p.User, p.Database, p.Open-p.Idle, p.Size, roundForDisplay(p.OldestWait))
 }
 
-// isHeldBack reports whether a pool with waiting clients stays below its maximum size, usually
+// isCappedBelowPoolSize reports whether a pool with waiting clients stays below its maximum size, usually
 // because of the connection limit of its database or user.
-func (p *Pool) isHeldBack() bool { return p.Open < p.Size && !p.OnlyFallbacksWait }
+func (p *Pool) isCappedBelowPoolSize() bool { return p.Open < p.Size && !p.OnlyFallbacksWait }
 
-// holdersOf returns the clients that hold the pool's connections, with the longest-held connection
+// listClientsHoldingPoolConns returns the clients that hold the pool's connections, with the longest-held connection
 // first. If a per-database or per-user limit may be keeping the pool below its size, the result
 // also covers the node's other pools of that database or user.
-func (f *healthState) holdersOf(p *Pool) (all []*Client) {
+func (f *healthReportInputs) listClientsHoldingPoolConns(p *Pool) (all []*Client) {
 	for i := range f.clients {
 		c := &f.clients[i]
 		sameDatabase, sameUser := c.Database == p.Database, c.ServerUser == p.User
-		if c.Node == p.Node && c.State != "replication" && (sameDatabase && sameUser || p.isHeldBack() && (sameDatabase || sameUser)) {
+		if c.Node == p.Node && c.State != "replication" && (sameDatabase && sameUser || p.isCappedBelowPoolSize() && (sameDatabase || sameUser)) {
 			all = append(all, c)
 		}
 	}
-	slices.SortFunc(all, longestHeldFirst)
+	slices.SortFunc(all, compareLongestHeldFirst)
 	return all
 }
 
-func longestHeldFirst(a, b *Client) int {
+func compareLongestHeldFirst(a, b *Client) int {
 	return cmp.Or(cmp.Compare(b.Held, a.Held), cmp.Compare(a.ID, b.ID))
 }
 
-// summarizeHolders returns a text that names the users and applications that hold the most
+// summarizeConnHolders returns a text that names the users and applications that hold the most
 // connections. The clients must be sorted with the longest-held connection first.
-func summarizeHolders(holders []*Client) string {
+func summarizeConnHolders(holders []*Client) string {
 	type group struct {
 		longest *Client
 		count   int

@@ -74,7 +74,7 @@ func TestVerdict(t *testing.T) {
 		if c.change != nil {
 			c.change(&snapshot)
 		}
-		h := (&healthState{Snapshot: &snapshot, status: &c.status, readyErr: c.ready, writeErr: c.writes}).evaluate()
+		h := (&healthReportInputs{Snapshot: &snapshot, status: &c.status, readyErr: c.ready, writeErr: c.writes}).computeHealth()
 		v, concerns := h.Verdict, h.Concerns
 		if v.State != c.state || v.Title != c.title || !strings.Contains(v.Remedy, c.remedy) || len(concerns) != len(c.concerns) {
 			t.Errorf("%s: %+v, %+v", name, v, concerns)

@@ -141,7 +141,7 @@ func (c *Conn) Adopt(l *reactor.Loop) error {
 		return l.Attach(c.Net)
 	}
 	var err error
-	c.Net, err = servers.Adopt(l, c.fd, c.tls)
+	c.Net, err = servers.AttachToEventLoop(l, c.fd, c.tls)
 	c.fd, c.tls = -1, nil
 	if err == nil {
 		c.TLSInfo = DescribeTLS(c.Net.TLS())

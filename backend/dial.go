@@ -48,9 +48,9 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, cancelKey: h.Key, Demanded: h.AuthMethod, encrypt: newCancelTLSStarter(h, address, login)}
+	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, cancelKey: h.Key, Demanded: h.AuthMethod, encrypt: newCancelRequestTLSFunc(h, address, login)}
 	if err = c.loadInitialSettings(ctx, h, login); err == nil {
-		err = verifyServer(ctx, h, login.Verify)
+		err = readAndVerifyServerIdentity(ctx, h, login.Verify)
 	}
 	if err == nil {
 		err = drainReadBuffer(ctx, h)
@@ -74,18 +74,18 @@ func (c *Conn) loadInitialSettings(ctx context.Context, h *servers.Conn, login L
 	if slices.ContainsFunc(login.Params, func(p wire.Param) bool { return p.Name == "replication" }) {
 		return nil
 	}
-	c.Others, err = queryDefaults(ctx, h)
+	c.Others, err = queryDefaultSettings(ctx, h)
 	if err != nil || !login.Triggers {
 		return err
 	}
-	c.Triggered, err = queryTriggerSettings(ctx, h, c.Others)
+	c.Triggered, err = queryLoginTriggerSettings(ctx, h, c.Others)
 	c.Set = c.Triggered
 	return err
 }
 
-// verifyServer reads the identity of the connection's server and passes it to the check function.
+// readAndVerifyServerIdentity reads the identity of the connection's server and passes it to the check function.
 // It does nothing if that function is nil.
-func verifyServer(ctx context.Context, h *servers.Conn, check func(Identity) error) error {
+func readAndVerifyServerIdentity(ctx context.Context, h *servers.Conn, check func(Identity) error) error {
 	if check == nil {
 		return nil
 	}
@@ -94,12 +94,12 @@ func verifyServer(ctx context.Context, h *servers.Conn, check func(Identity) err
 	if err := h.ReadIdentity(); err != nil { // the identity is still unread if no other query was sent
 		return err
 	}
-	return checkIdentity(h, check)
+	return verifyServerIdentity(h, check)
 }
 
-// checkIdentity passes the server's identity to the check function, unless that is nil. The
+// verifyServerIdentity passes the server's identity to the check function, unless that is nil. The
 // identity must already have been read.
-func checkIdentity(h *servers.Conn, check func(Identity) error) error {
+func verifyServerIdentity(h *servers.Conn, check func(Identity) error) error {
 	if check == nil {
 		return nil
 	}
@@ -122,9 +122,9 @@ func drainReadBuffer(ctx context.Context, h *servers.Conn) error {
 	return nil
 }
 
-// newCancelTLSStarter returns a function that starts TLS on the connection for a cancel request, or nil
+// newCancelRequestTLSFunc returns a function that starts TLS on the connection for a cancel request, or nil
 // if h is not encrypted.
-func newCancelTLSStarter(h *servers.Conn, address string, login Login) func(context.Context, net.Conn) (net.Conn, error) {
+func newCancelRequestTLSFunc(h *servers.Conn, address string, login Login) func(context.Context, net.Conn) (net.Conn, error) {
 	if _, encrypted := h.Conn.(*reactor.TLS); !encrypted {
 		return nil
 	}

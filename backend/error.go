@@ -70,12 +70,12 @@ func ErrorOf(err error) *wire.Error {
 			Hint: "Connect again.",
 		}
 	}
-	return &wire.Error{Severity: "FATAL", Code: sqlstate.UnableToConnect, Message: "could not connect to the server", Detail: rootCause(err)}
+	return &wire.Error{Severity: "FATAL", Code: sqlstate.UnableToConnect, Message: "could not connect to the server", Detail: innermostErrorText(err)}
 }
 
-// rootCause returns the text of the innermost error. The wrapping errors contain the server's
+// innermostErrorText returns the text of the innermost error. The wrapping errors contain the server's
 // address, which clients need not see. If several addresses failed, it uses the last error.
-func rootCause(err error) string {
+func innermostErrorText(err error) string {
 	for {
 		var dns *net.DNSError
 		var inner error

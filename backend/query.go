@@ -44,7 +44,7 @@ func Ask(ctx context.Context, address string, login Login, sql string) ([][]stri
 // identity of the server that responded.
 func verifyServerAfterQuery(h *servers.Conn, check func(Identity) error, rows [][]string, err error) ([][]string, error) {
 	if err == nil || Refused(err) {
-		if identityErr := checkIdentity(h, check); identityErr != nil {
+		if identityErr := verifyServerIdentity(h, check); identityErr != nil {
 			return nil, identityErr
 		}
 	}

@@ -57,9 +57,9 @@ var unreportedSettings = []string{
 
 var errUnexpectedResult = errors.New("unexpected result from the server for a settings query")
 
-// queryDefaults returns the initial values of unreportedSettings on a new connection. It uses SHOW,
+// queryDefaultSettings returns the initial values of unreportedSettings on a new connection. It uses SHOW,
 // which reads no catalog and takes no snapshot, so it is very cheap.
-func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, error) {
+func queryDefaultSettings(ctx context.Context, h *servers.Conn) (map[string]string, error) {
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	names := slices.DeleteFunc(slices.Clone(unreportedSettings), func(name string) bool { _, reported := h.ServerParams[name]; return reported })
@@ -84,10 +84,10 @@ func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, err
 	}
 }
 
-// queryTriggerSettings returns the settings that login triggers have changed, and stores their
+// queryLoginTriggerSettings returns the settings that login triggers have changed, and stores their
 // RESET values in the defaults map. The values are transferred in hexadecimal, because they may be
 // in any encoding. Custom settings are missing, since pg_settings does not list them.
-func queryTriggerSettings(ctx context.Context, h *servers.Conn, defaults map[string]string) (map[string]string, error) {
+func queryLoginTriggerSettings(ctx context.Context, h *servers.Conn, defaults map[string]string) (map[string]string, error) {
 	const sql = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_catalog.lower(name)," +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name), pg_catalog.getdatabaseencoding()), 'hex')," +
 		" pg_catalog.encode(pg_catalog.convert_to(reset_val, pg_catalog.getdatabaseencoding()), 'hex')" +

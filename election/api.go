@@ -18,7 +18,7 @@ import (
 // epoch, unless only its Plan field changes. After an error other than ErrNotCoordinator and
 // ErrChanged, the record may still take effect, now or later; call Node.State to find out.
 func (n *Node) Decide(ctx context.Context, from, to Decree) error {
-	if !to.canFollow(from) {
+	if !to.canReplace(from) {
 		return fmt.Errorf("a decree of epoch %d cannot follow one of epoch %d: any change other than the plan needs the next epoch", to.Epoch, from.Epoch)
 	}
 	if len(to.Plan) > maxPlan {
@@ -35,7 +35,7 @@ func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 		}
 		*plan = same
 	}
-	return n.submitAndWait(ctx, func(c *core) requestID {
+	return n.submitAndWait(ctx, func(c *stateMachine) requestID {
 		return c.submitCommand(command{Decide: &decision{from, to}})
 	})
 }
@@ -43,7 +43,7 @@ func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 // Record adds a completed leader change to the failover history. It replaces an entry with the same
 // epoch, so it can be repeated. It works only on the coordinator.
 func (n *Node) Record(ctx context.Context, f Failover) error {
-	return n.submitAndWait(ctx, func(c *core) requestID { return c.submitCommand(command{Record: &f}) })
+	return n.submitAndWait(ctx, func(c *stateMachine) requestID { return c.submitCommand(command{Record: &f}) })
 }
 
 // MayWrite reports whether this proxy may start a write now, and returns the epoch and the expiry
@@ -74,7 +74,7 @@ func (n *Node) Acknowledge(epoch uint64) {
 			break
 		}
 	}
-	n.wakeLoop()
+	n.wakeEventLoop()
 }
 
 // IsFenced reports whether all writes of epochs before the given one have stopped: every proxy has
@@ -82,7 +82,7 @@ func (n *Node) Acknowledge(epoch uint64) {
 // proxy that is not the coordinator.
 func (n *Node) IsFenced(epoch uint64) bool {
 	fenced := false
-	n.runOnLoopAndUpdateState(func(c *core) { fenced = c.isFenced(epoch) })
+	n.runInStateMachine(func(c *stateMachine) { fenced = c.haveWritesStoppedBefore(epoch) })
 	return fenced
 }
 
@@ -93,7 +93,7 @@ func (n *Node) Fenced(ctx context.Context, epoch uint64) error {
 	defer every.Stop()
 	for {
 		fenced, coordinates := false, false
-		if !n.runOnLoopAndUpdateState(func(c *core) { fenced, coordinates = c.isFenced(epoch), c.isCoordinator() }) {
+		if !n.runInStateMachine(func(c *stateMachine) { fenced, coordinates = c.haveWritesStoppedBefore(epoch), c.isCoordinator() }) {
 			return ErrStopped
 		}
 		if fenced {
@@ -122,7 +122,7 @@ func (n *Node) Report(body json.RawMessage) error {
 		return fmt.Errorf("the report is not JSON: %w", err)
 	}
 	n.report.Store(&same)
-	n.wakeLoop()
+	n.wakeEventLoop()
 	return nil
 }
 
@@ -134,7 +134,7 @@ func (n *Node) Reports() (all []Report) {
 		id    string
 		votes bool
 	}
-	n.runOnLoopAndUpdateState(func(c *core) {
+	n.runInStateMachine(func(c *stateMachine) {
 		latest := map[author]*leaseHolder{}
 		for id, h := range c.coordinator.holders {
 			_, votes := c.state.Voters[h.number]
@@ -153,15 +153,15 @@ func (n *Node) Reports() (all []Report) {
 
 // Maintain starts or ends a maintenance window. It works only on the coordinator.
 func (n *Node) Maintain(ctx context.Context, m Maintenance) error {
-	return n.submitAndWait(ctx, func(c *core) requestID { return c.submitCommand(command{Maintenance: &m}) })
+	return n.submitAndWait(ctx, func(c *stateMachine) requestID { return c.submitCommand(command{Maintenance: &m}) })
 }
 
 // AddVoter makes a member a voter. It works only on the coordinator.
 func (n *Node) AddVoter(ctx context.Context, id string) error {
 	var refused error
-	err := n.submitAndWait(ctx, func(c *core) requestID {
+	err := n.submitAndWait(ctx, func(c *stateMachine) requestID {
 		p, known := c.members[id]
-		number, votes := c.state.voterNumber(id)
+		number, votes := c.state.voterRaftID(id)
 		switch {
 		case !c.isCoordinator(): // not the coordinator: skip the checks, since the local state may be stale; the request fails with ErrNotCoordinator
 			return c.proposeVoterChange(pb.ConfChangeAddNode, p.number, id)
@@ -184,8 +184,8 @@ func (n *Node) AddVoter(ctx context.Context, id string) error {
 // RemoveVoter makes a voter a non-voting member. It works only on the coordinator.
 func (n *Node) RemoveVoter(ctx context.Context, id string) error {
 	var refused error
-	err := n.submitAndWait(ctx, func(c *core) requestID {
-		number, votes := c.state.voterNumber(id)
+	err := n.submitAndWait(ctx, func(c *stateMachine) requestID {
+		number, votes := c.state.voterRaftID(id)
 		switch {
 		case !c.isCoordinator():
 			return c.proposeVoterChange(pb.ConfChangeRemoveNode, number, id)
@@ -215,7 +215,7 @@ func (n *Node) Forward(to string, body []byte) error {
 		return fmt.Errorf("%s is not another member", to)
 	}
 	select {
-	case n.forwards <- outgoing{to: to, body: slices.Clone(body)}:
+	case n.forwards <- outgoingMessage{to: to, body: slices.Clone(body)}:
 		return nil
 	default:
 		return errors.New("the forwarding queue is full")
@@ -224,10 +224,10 @@ func (n *Node) Forward(to string, body []byte) error {
 
 // sendForwardedMessage sends an application message, queued by Node.Forward, to each recipient that
 // is alive.
-func (c *core) sendForwardedMessage(m outgoing) {
+func (c *stateMachine) sendForwardedMessage(m outgoingMessage) {
 	for _, p := range sortedPeers(c.members) {
 		if !p.gone && (m.to == "" || m.to == p.id) {
-			c.sendRaw(p.id, kindForward, m.body)
+			c.queueMessage(p.id, kindForward, m.body)
 		}
 	}
 }

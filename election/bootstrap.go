@@ -34,8 +34,8 @@ type proposal struct {
 	Voters map[uint64]string `json:"voters"`
 }
 
-// promise is a voter's message that it accepts a proposal to bootstrap a cluster.
-type promise struct {
+// bootstrapAcceptance is a voter's message that it accepts a proposal to bootstrap a cluster.
+type bootstrapAcceptance struct {
 	Serial uint64 `json:"serial"`
 }
 
@@ -43,13 +43,13 @@ type promise struct {
 // voters to accept its proposal.
 type pendingProposal struct {
 	proposal
-	promised map[uint64]bool
-	nextSend time.Duration // when to resend the proposal to the voters that have not accepted it
+	acceptedBy map[uint64]bool
+	nextSend   time.Duration // when to resend the proposal to the voters that have not accepted it
 }
 
-// clusterNumber derives a cluster's number from the Raft ID of the proxy that bootstraps it and the
+// deriveClusterID derives a cluster's number from the Raft ID of the proxy that bootstraps it and the
 // serial number of that proxy's proposal.
-func clusterNumber(founder, serial uint64) uint64 {
+func deriveClusterID(founder, serial uint64) uint64 {
 	b := binary.BigEndian.AppendUint64(nil, founder)
 	h := sha256.Sum256(binary.BigEndian.AppendUint64(b, serial))
 	return binary.BigEndian.Uint64(h[:]) | 1
@@ -58,24 +58,24 @@ func clusterNumber(founder, serial uint64) uint64 {
 // mayJoin reports whether a proxy that belongs to no cluster yet may join the given one. Once it
 // has accepted a bootstrap proposal, it may join only that proposal's cluster.
 func (f bootstrapState) mayJoin(cluster uint64) bool {
-	return f.Founder == 0 || cluster == clusterNumber(f.Founder, f.Serial)
+	return f.Founder == 0 || cluster == deriveClusterID(f.Founder, f.Serial)
 }
 
 // joinCluster records on disk that this proxy belongs to the given cluster.
-func (c *core) joinCluster(cluster uint64) {
+func (c *stateMachine) joinCluster(cluster uint64) {
 	c.bootstrap.Cluster, c.self.cluster = cluster, cluster
-	c.persistBootstrap()
+	c.persistBootstrapState()
 	c.out.stateChanged = true
 }
 
-func (c *core) persistBootstrap() {
+func (c *stateMachine) persistBootstrapState() {
 	f := c.bootstrap
 	c.out.persist = append(c.out.persist, diskWrite{bootstrap: &f})
 }
 
 // initialVoters returns the voters with which to bootstrap the cluster, keyed by Raft ID. If the
 // cluster cannot be bootstrapped yet, the second result says why.
-func (c *core) initialVoters() (voters map[uint64]string, missing string) {
+func (c *stateMachine) initialVoters() (voters map[uint64]string, missing string) {
 	present := map[string]uint64{c.self.id: c.self.number}
 	for _, p := range sortedPeers(c.members) {
 		if p.cluster != 0 {
@@ -114,7 +114,7 @@ func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 // tryBootstrap advances the bootstrap if this proxy is the founder, that is, the initial voter with
 // the smallest ID. It sends the list of voters to the others, and creates the cluster once all have
 // accepted it.
-func (c *core) tryBootstrap() {
+func (c *stateMachine) tryBootstrap() {
 	if c.self.cluster != 0 || c.bootstrap.Founder != 0 && c.bootstrap.Founder != c.self.number {
 		return
 	}
@@ -125,10 +125,10 @@ func (c *core) tryBootstrap() {
 	a := &c.pendingProposal
 	if !maps.Equal(a.Voters, voters) {
 		c.bootstrap.Founder, c.bootstrap.Serial = c.self.number, c.bootstrap.Serial+1
-		c.persistBootstrap()
+		c.persistBootstrapState()
 		*a = pendingProposal{proposal{c.bootstrap.Serial, voters}, map[uint64]bool{c.self.number: true}, 0}
 	}
-	if len(a.promised) == len(a.Voters) {
+	if len(a.acceptedBy) == len(a.Voters) {
 		c.finishBootstrap()
 		return
 	}
@@ -137,17 +137,17 @@ func (c *core) tryBootstrap() {
 	}
 	a.nextSend = c.now + c.election
 	for _, number := range slices.Sorted(maps.Keys(voters)) {
-		if !a.promised[number] {
-			c.send(voters[number], kindPropose, a.proposal)
+		if !a.acceptedBy[number] {
+			c.queueJSONMessage(voters[number], kindBootstrapProposal, a.proposal)
 		}
 	}
 }
 
-// handleProposal accepts another proxy's proposal to bootstrap a cluster, unless this proxy has
+// handleBootstrapProposal accepts another proxy's proposal to bootstrap a cluster, unless this proxy has
 // already accepted one from a different proxy.
-func (c *core) handleProposal(from peer, p proposal) {
+func (c *stateMachine) handleBootstrapProposal(from peer, p proposal) {
 	f := &c.bootstrap
-	if c.self.cluster != 0 || !c.matchesConfig(from, p) {
+	if c.self.cluster != 0 || !c.proposalMatchesConfig(from, p) {
 		return
 	}
 	// This proxy may abandon its own bootstrap proposal and accept another. Its own proposal can
@@ -160,15 +160,15 @@ func (c *core) handleProposal(from peer, p proposal) {
 	if f.Founder != from.number || f.Serial != p.Serial {
 		f.Founder, f.Serial = from.number, p.Serial
 		c.pendingProposal = pendingProposal{}
-		c.persistBootstrap()
+		c.persistBootstrapState()
 		c.out.stateChanged = true
 	}
-	c.send(from.id, kindPromise, promise{p.Serial})
+	c.queueJSONMessage(from.id, kindBootstrapAcceptance, bootstrapAcceptance{p.Serial})
 }
 
-// matchesConfig reports whether a proposal includes this proxy, comes from the voter with the
+// proposalMatchesConfig reports whether a proposal includes this proxy, comes from the voter with the
 // smallest ID, and matches the configured voters.
-func (c *core) matchesConfig(from peer, p proposal) bool {
+func (c *stateMachine) proposalMatchesConfig(from peer, p proposal) bool {
 	names := slices.Sorted(maps.Values(p.Voters))
 	if p.Voters[c.self.number] != c.self.id || p.Voters[from.number] != from.id || names[0] != from.id {
 		return false
@@ -179,24 +179,24 @@ func (c *core) matchesConfig(from peer, p proposal) bool {
 	return slices.Equal(names, slices.Sorted(slices.Values(c.voters)))
 }
 
-// handlePromise records that a voter has accepted this proxy's proposal to bootstrap the cluster.
-func (c *core) handlePromise(from peer, p promise) {
+// handleBootstrapAcceptance records that a voter has accepted this proxy's proposal to bootstrap the cluster.
+func (c *stateMachine) handleBootstrapAcceptance(from peer, acceptance bootstrapAcceptance) {
 	a := &c.pendingProposal
-	if a.Voters[from.number] == from.id && a.Serial == p.Serial && c.bootstrap.Founder == c.self.number {
-		a.promised[from.number] = true
+	if a.Voters[from.number] == from.id && a.Serial == acceptance.Serial && c.bootstrap.Founder == c.self.number {
+		a.acceptedBy[from.number] = true
 	}
 }
 
 // finishBootstrap creates the cluster after all initial voters have accepted this proxy's bootstrap
 // proposal.
-func (c *core) finishBootstrap() {
+func (c *stateMachine) finishBootstrap() {
 	r := replicatedState{Voters: c.pendingProposal.Voters, Hold: c.hold}
-	c.initCluster(r, clusterNumber(c.bootstrap.Founder, c.bootstrap.Serial))
+	c.initCluster(r, deriveClusterID(c.bootstrap.Founder, c.bootstrap.Serial))
 }
 
 // initCluster starts a new cluster's Raft log with r as the initial state, and campaigns for
 // leadership.
-func (c *core) initCluster(r replicatedState, cluster uint64) {
+func (c *stateMachine) initCluster(r replicatedState, cluster uint64) {
 	s := &pb.Snapshot{Data: r.encode(), Metadata: &pb.SnapshotMetadata{
 		Index: new(uint64(1)), Term: new(uint64(1)),
 		ConfState: &pb.ConfState{Voters: slices.Sorted(maps.Keys(r.Voters)), AutoLeave: new(false)},
@@ -208,13 +208,13 @@ func (c *core) initCluster(r replicatedState, cluster uint64) {
 	c.pendingProposal = pendingProposal{}
 	c.joinCluster(cluster)
 	c.startRaft()
-	c.recoverRaftPanic(func() { _ = c.raft.Campaign() })
+	c.runWithRaftPanicRecovery(func() { _ = c.raft.Campaign() })
 }
 
 // initStandalone creates a cluster with this proxy as the only voter. After a take-over it
 // continues with the old process's state.
-func (c *core) initStandalone(handover *handoverState) {
-	r, cluster := replicatedState{}, clusterNumber(c.self.number, 1)
+func (c *stateMachine) initStandalone(handover *handoverState) {
+	r, cluster := replicatedState{}, deriveClusterID(c.self.number, 1)
 	if handover != nil && handover.Record != nil {
 		r, cluster = *handover.Record, handover.Cluster
 	}
@@ -223,14 +223,14 @@ func (c *core) initStandalone(handover *handoverState) {
 }
 
 // setMembers replaces the other members with the latest list from gossip.
-func (c *core) setMembers(members map[string]peer) {
+func (c *stateMachine) setMembers(members map[string]peer) {
 	c.members = members
 	c.out.stateChanged = true
 }
 
-// receive handles an untrusted message from the network.
-func (c *core) receive(b []byte) {
-	h, body, err := decode(b)
+// handleMessage handles an untrusted message from the network.
+func (c *stateMachine) handleMessage(b []byte) {
+	h, body, err := decodeMessage(b)
 	// Ignore invalid messages and messages that carry this proxy's own ID. The exception is an old
 	// process that has been replaced by a new one: the two share one ID.
 	if err != nil || h.name == c.self.id && !c.sharing.isGuest {
@@ -238,11 +238,11 @@ func (c *core) receive(b []byte) {
 	}
 	from := peer{id: h.name, number: h.sender, cluster: h.cluster}
 	switch h.kind {
-	case kindPropose:
-		decodeAndHandle(body, func(p proposal) { c.handleProposal(from, p) })
+	case kindBootstrapProposal:
+		decodeAndHandle(body, func(p proposal) { c.handleBootstrapProposal(from, p) })
 		return
-	case kindPromise:
-		decodeAndHandle(body, func(p promise) { c.handlePromise(from, p) })
+	case kindBootstrapAcceptance:
+		decodeAndHandle(body, func(p bootstrapAcceptance) { c.handleBootstrapAcceptance(from, p) })
 		return
 	case kindForward:
 		c.out.received = append(c.out.received, delivery{h.name, body})
@@ -258,10 +258,10 @@ func (c *core) receive(b []byte) {
 	}
 	switch h.kind {
 	case kindRaft:
-		c.receiveRaft(h, body)
+		c.handleRaftMessage(h, body)
 	case kindNotice:
 		c.joinClusterIfNone(h.cluster)
-		decodeAndHandle(body, func(n notice) { c.applyCoordinatorNotice(h.name, n) })
+		decodeAndHandle(body, func(n notice) { c.applyCoordinatorUpdate(h.name, n) })
 	case kindLeaseGrant:
 		decodeAndHandle(body, func(g leaseGrant) {
 			if _, own := c.client.sentAt[g.Nonce]; !own {
@@ -278,16 +278,16 @@ func (c *core) receive(b []byte) {
 }
 
 // joinClusterIfNone joins the given cluster if this proxy does not belong to one yet.
-func (c *core) joinClusterIfNone(cluster uint64) {
+func (c *stateMachine) joinClusterIfNone(cluster uint64) {
 	if c.self.cluster == 0 {
 		c.joinCluster(cluster)
 	}
 }
 
-func (c *core) receiveRaft(h header, body []byte) {
+func (c *stateMachine) handleRaftMessage(h header, body []byte) {
 	last, err := c.storage.LastIndex()
 	must(err)
-	m, err := decodeRaft(body, c.self.number, h.sender, last)
+	m, err := decodeRaftMessage(body, c.self.number, h.sender, last)
 	if err != nil {
 		return
 	}
@@ -295,7 +295,7 @@ func (c *core) receiveRaft(h header, body []byte) {
 	if len(c.names) < maxHolders {
 		c.names[h.sender] = h.name
 	}
-	c.recoverRaftPanic(func() { _ = c.raft.Step(m) }) // an error only means an unexpected message
+	c.runWithRaftPanicRecovery(func() { _ = c.raft.Step(m) }) // an error only means an unexpected message
 }
 
 // decodeAndHandle decodes a JSON body and passes the value to do. It ignores an invalid body.
@@ -306,10 +306,12 @@ func decodeAndHandle[T any](body []byte, do func(T)) {
 	}
 }
 
-// send queues a message with v encoded as JSON.
-func (c *core) send(to string, k kind, v any) { c.sendRaw(to, k, marshalJSON(v)) }
+// queueJSONMessage queues a message with v encoded as JSON.
+func (c *stateMachine) queueJSONMessage(to string, k kind, v any) {
+	c.queueMessage(to, k, mustMarshalJSON(v))
+}
 
-func (c *core) sendRaw(to string, k kind, body []byte) {
+func (c *stateMachine) queueMessage(to string, k kind, body []byte) {
 	h := header{kind: k, cluster: c.self.cluster, sender: c.self.number, name: c.self.id}
-	c.out.send = append(c.out.send, outgoing{to: to, body: encode(h, body)})
+	c.out.send = append(c.out.send, outgoingMessage{to: to, body: encodeMessage(h, body)})
 }

@@ -60,12 +60,12 @@ const (
 // handleLeaseRequest records a lease request and asks a majority to confirm that this proxy is
 // still the Raft leader. A lease counts from the time when its request was sent, so the
 // confirmation always comes after the lease's start.
-func (c *core) handleLeaseRequest(from peer, a leaseRequest) {
+func (c *stateMachine) handleLeaseRequest(from peer, a leaseRequest) {
 	if c.coordinator.term == 0 || !c.isRaftLeader() {
 		return
 	}
 	id := holderID{from.id, a.Incarnation}
-	h := c.leaseHolderFor(id)
+	h := c.getOrCreateLeaseHolder(id)
 	if h == nil {
 		return
 	}
@@ -89,12 +89,12 @@ func (c *core) handleLeaseRequest(from peer, a leaseRequest) {
 		return
 	}
 	c.coordinator.pending = append(c.coordinator.pending, p)
-	c.recoverRaftPanic(func() { c.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, p.read)) })
+	c.runWithRaftPanicRecovery(func() { c.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, p.read)) })
 }
 
-// leaseHolderFor returns the coordinator's record of the leases of one proxy process, creating the
+// getOrCreateLeaseHolder returns the coordinator's record of the leases of one proxy process, creating the
 // record if necessary. It returns nil if the limit of maxHolders active records has been reached.
-func (c *core) leaseHolderFor(id holderID) *leaseHolder {
+func (c *stateMachine) getOrCreateLeaseHolder(id holderID) *leaseHolder {
 	all := c.coordinator.holders
 	if h := all[id]; h != nil {
 		return h
@@ -114,9 +114,9 @@ func (c *core) leaseHolderFor(id holderID) *leaseHolder {
 	return h
 }
 
-// confirmLeaseRequests handles the result of a Raft ReadIndex request, which shows that a majority
+// markLeaseRequestConfirmed handles the result of a Raft ReadIndex request, which shows that a majority
 // still accepts this proxy as the Raft leader. It marks the matching lease request as confirmed.
-func (c *core) confirmLeaseRequests(r raft.ReadState) {
+func (c *stateMachine) markLeaseRequestConfirmed(r raft.ReadState) {
 	for i := range c.coordinator.pending {
 		p := &c.coordinator.pending[i]
 		if len(r.RequestCtx) == 8 && p.read == binary.BigEndian.Uint64(r.RequestCtx) {
@@ -128,7 +128,7 @@ func (c *core) confirmLeaseRequests(r raft.ReadState) {
 // grantConfirmedLeases grants each pending lease request for which a majority has confirmed this
 // proxy's leadership, once the Raft log is applied up to the index of that confirmation. It also
 // sends any changed state to the non-voting members.
-func (c *core) grantConfirmedLeases() {
+func (c *stateMachine) grantConfirmedLeases() {
 	if c.coordinator.term == 0 || !c.isCoordinator() {
 		return
 	}
@@ -149,7 +149,7 @@ func (c *core) grantConfirmedLeases() {
 
 // grantLease replies to a lease request with the current leader record. The reply is a write lease
 // only if that record names a leader.
-func (c *core) grantLease(p pendingLease) {
+func (c *stateMachine) grantLease(p pendingLease) {
 	h := c.coordinator.holders[p.to]
 	if h == nil {
 		return // the process has released its lease meanwhile
@@ -175,13 +175,13 @@ func (c *core) grantLease(p pendingLease) {
 		c.sendToOldProcess(c.self.id, kindLeaseGrant, g)
 		return
 	}
-	c.send(p.to.id, kindLeaseGrant, g)
+	c.queueJSONMessage(p.to.id, kindLeaseGrant, g)
 }
 
 // maxLeaseDuration returns the duration of the longest write lease that may be granted. A lease
 // must not outlast the time for which a new coordinator waits for earlier leases to expire
 // (replicatedState.Hold).
-func (c *core) maxLeaseDuration() time.Duration {
+func (c *stateMachine) maxLeaseDuration() time.Duration {
 	if c.hold <= c.state.Hold {
 		return c.lease
 	}
@@ -191,15 +191,15 @@ func (c *core) maxLeaseDuration() time.Duration {
 // proposeLongerLeaseWait proposes to increase the time for which a new coordinator waits for earlier
 // leases (replicatedState.Hold), if this proxy's configured lease needs that. Until the change is
 // applied, shorter leases are granted.
-func (c *core) proposeLongerLeaseWait() {
+func (c *stateMachine) proposeLongerLeaseWait() {
 	if c.hold > c.state.Hold && !c.coordinator.holdProposed {
 		c.coordinator.holdProposed = true
-		c.propose(command{Hold: &c.hold})
+		c.proposeToRaft(command{Hold: &c.hold})
 	}
 }
 
-// isFenced reports whether no process can still write in an epoch before the given one.
-func (c *core) isFenced(epoch uint64) bool {
+// haveWritesStoppedBefore reports whether no process can still write in an epoch before the given one.
+func (c *stateMachine) haveWritesStoppedBefore(epoch uint64) bool {
 	if !c.isCoordinator() || c.state.Decree.Epoch < epoch {
 		return false
 	}
@@ -227,7 +227,7 @@ func (c *core) isFenced(epoch uint64) bool {
 
 // sendStateToNonVoters sends the current leader record and the list of voters to the non-voting members,
 // twice per election timeout and immediately after a change.
-func (c *core) sendStateToNonVoters() {
+func (c *stateMachine) sendStateToNonVoters() {
 	if c.coordinator.term == 0 || !c.isCoordinator() || c.coordinator.lastNotice != 0 && c.now < c.coordinator.lastNotice+c.election/2 {
 		return
 	}
@@ -237,14 +237,14 @@ func (c *core) sendStateToNonVoters() {
 	n := notice{Term: c.coordinator.term, Decree: d, Voters: c.state.Voters, Maintenance: c.state.Maintenance}
 	for _, p := range sortedPeers(c.members) {
 		if _, votes := c.state.Voters[p.number]; !votes && !p.gone {
-			c.send(p.id, kindNotice, n)
+			c.queueJSONMessage(p.id, kindNotice, n)
 		}
 	}
 }
 
 // submitCommand proposes a command to Raft and returns the ID of the request. The result is
 // reported under that ID in the state machine's output, now or later.
-func (c *core) submitCommand(x command) requestID {
+func (c *stateMachine) submitCommand(x command) requestID {
 	c.requests++
 	x.ID = requestID{c.self.incarnation, c.requests}
 	c.waiting[x.ID] = struct{}{}
@@ -252,21 +252,21 @@ func (c *core) submitCommand(x command) requestID {
 		c.completeRequest(x.ID, ErrNotCoordinator)
 	} else if x.Decide != nil && !c.state.Decree.Equal(x.Decide.From) {
 		c.completeRequest(x.ID, ErrChanged) // the command would fail when applied
-	} else if err := c.propose(x); err != nil {
+	} else if err := c.proposeToRaft(x); err != nil {
 		c.completeRequest(x.ID, err)
 	}
 	return x.ID
 }
 
-func (c *core) propose(x command) (err error) {
-	c.recoverRaftPanic(func() { err = c.raft.Propose(marshalJSON(x)) })
+func (c *stateMachine) proposeToRaft(x command) (err error) {
+	c.runWithRaftPanicRecovery(func() { err = c.raft.Propose(mustMarshalJSON(x)) })
 	return err
 }
 
 // proposeVoterChange proposes to Raft that a voter be added or removed, and returns the ID under
 // which the result will be reported. The request fails with ErrVoting while an earlier change is
 // not applied, because the raft library would silently drop the second change.
-func (c *core) proposeVoterChange(t pb.ConfChangeType, number uint64, name string) requestID {
+func (c *stateMachine) proposeVoterChange(t pb.ConfChangeType, number uint64, name string) requestID {
 	c.requests++
 	x := command{ID: requestID{c.self.incarnation, c.requests}, Voter: name}
 	c.waiting[x.ID] = struct{}{}
@@ -280,8 +280,8 @@ func (c *core) proposeVoterChange(t pb.ConfChangeType, number uint64, name strin
 	}
 	c.coordinator.voterChangePending = true
 	var err error
-	c.recoverRaftPanic(func() {
-		err = c.raft.ProposeConfChange(&pb.ConfChange{Type: t.Enum(), NodeId: new(number), Context: marshalJSON(x)})
+	c.runWithRaftPanicRecovery(func() {
+		err = c.raft.ProposeConfChange(&pb.ConfChange{Type: t.Enum(), NodeId: new(number), Context: mustMarshalJSON(x)})
 	})
 	if err != nil {
 		c.coordinator.voterChangePending = false

@@ -13,11 +13,11 @@ import (
 
 // Messages are untrusted: decoding is bounded, and input that would make raft panic is rejected.
 
-// core is the election's deterministic state machine: Raft, the replicated state and the write
+// stateMachine is the election's deterministic state machine: Raft, the replicated state and the write
 // lease rules. It reads no clock, starts no goroutine and does no I/O. The caller passes it the
 // time and an event, and gets back the disk writes and messages to carry out. It is not safe for
 // concurrent use. Times are durations since an arbitrary start, on a monotonic clock.
-type core struct {
+type stateMachine struct {
 	settings
 	self peer
 	now  time.Duration
@@ -46,7 +46,7 @@ type core struct {
 	notice      receivedNotice
 	sharing     identitySharing
 
-	out  effects
+	out  stateMachineOutput
 	bugs injectedBugs
 }
 
@@ -79,11 +79,11 @@ type injectedBugs struct {
 	mergeGuestLease bool // treat the old and the new process of a take-over as one lease holder
 }
 
-// effects are the outputs of one step of the state machine. The disk writes in the field persist
+// stateMachineOutput are the outputs of one step of the state machine. The disk writes in the field persist
 // must be complete before any message, result or new State is released.
-type effects struct {
+type stateMachineOutput struct {
 	persist  []diskWrite
-	send     []outgoing
+	send     []outgoingMessage
 	results  []requestResult
 	received []delivery
 	// stateChanged means that State has changed. leaseRenewed means that only the lease's expiry
@@ -100,7 +100,7 @@ type diskWrite struct {
 	hardState    *pb.HardState
 }
 
-type outgoing struct {
+type outgoingMessage struct {
 	to      string
 	body    []byte
 	toGuest bool // deliver to the old process that this one has replaced, and ignore the recipient field
@@ -128,29 +128,29 @@ type storedState struct {
 	handover  *handoverState // state inherited from the process that this one replaces; set only for a standalone proxy
 }
 
-// newCore returns an election state machine that resumes from the given stored state.
-func newCore(s settings, self peer, k storedState) *core {
+// newStateMachine returns an election state machine that resumes from the given stored state.
+func newStateMachine(s settings, self peer, stored storedState) *stateMachine {
 	if s.warn == nil {
 		s.warn = func(string, ...any) {}
 	}
-	c := &core{
-		settings: s, self: self, bootstrap: k.bootstrap, storage: raft.NewMemoryStorage(),
+	c := &stateMachine{
+		settings: s, self: self, bootstrap: stored.bootstrap, storage: raft.NewMemoryStorage(),
 		members: map[string]peer{}, names: map[uint64]string{}, waiting: map[requestID]struct{}{},
 	}
-	c.self.cluster = k.bootstrap.Cluster
-	if k.snapshot != nil {
-		must(c.storage.ApplySnapshot(k.snapshot))
+	c.self.cluster = stored.bootstrap.Cluster
+	if stored.snapshot != nil {
+		must(c.storage.ApplySnapshot(stored.snapshot))
 	}
-	must(c.storage.Append(k.entries))
-	if k.hardState != nil {
+	must(c.storage.Append(stored.entries))
+	if stored.hardState != nil {
 		// The stored commit index may be out of date, because a change of that index alone is not
 		// written to disk. Raise it to the snapshot's index, which is known to be committed.
-		k.hardState.Commit = new(max(k.hardState.GetCommit(), k.snapshot.GetMetadata().GetIndex()))
-		must(c.storage.SetHardState(k.hardState))
+		stored.hardState.Commit = new(max(stored.hardState.GetCommit(), stored.snapshot.GetMetadata().GetIndex()))
+		must(c.storage.SetHardState(stored.hardState))
 	}
 	c.startRaft()
 	if s.standalone {
-		c.initStandalone(k.handover)
+		c.initStandalone(stored.handover)
 	}
 	return c
 }
@@ -163,7 +163,7 @@ func must(err error) {
 }
 
 // startRaft starts or restarts Raft from the in-memory storage.
-func (c *core) startRaft() {
+func (c *stateMachine) startRaft() {
 	s, err := c.storage.Snapshot()
 	must(err)
 	c.snapshot, c.votersChanged, c.snapshotsSent = s, false, nil
@@ -184,33 +184,33 @@ func (c *core) startRaft() {
 		Logger: raftLogger{},
 	})
 	must(err)
-	c.client.storeDecree(c.state.Decree)
+	c.client.storeLeaderRecord(c.state.Decree)
 	c.out.stateChanged = true
 }
 
-// step advances the state machine's clock to the given time, runs the given function if it is not
+// processEvent advances the state machine's clock to the given time, runs the given function if it is not
 // nil, and returns the resulting effects.
-func (c *core) step(now time.Duration, happened func()) effects {
+func (c *stateMachine) processEvent(now time.Duration, handleEvent func()) stateMachineOutput {
 	c.now = max(c.now, now)
-	c.tick()
-	if happened != nil {
-		happened()
+	c.runDueHeartbeats()
+	if handleEvent != nil {
+		handleEvent()
 	}
 	c.processRaftReady()
-	c.finishStep()
+	c.updateRoleAndLeases()
 	out := c.out
-	c.out = effects{}
+	c.out = stateMachineOutput{}
 	return out
 }
 
-// tick runs the heartbeats that are due. After a long pause it runs only those of the last two
+// runDueHeartbeats runs the heartbeats that are due. After a long pause it runs only those of the last two
 // election timeouts, which is enough for a stale leader to step down.
-func (c *core) tick() {
+func (c *stateMachine) runDueHeartbeats() {
 	if due := c.now - 2*c.election; c.nextTick < due {
 		c.nextTick = due
 	}
 	for ; c.nextTick <= c.now; c.nextTick += c.heartbeat {
-		c.recoverRaftPanic(c.raft.Tick)
+		c.runWithRaftPanicRecovery(c.raft.Tick)
 		c.reportSnapshotsSent()
 		c.processRaftReady()
 		c.tryBootstrap()
@@ -219,10 +219,10 @@ func (c *core) tick() {
 	}
 }
 
-// recoverRaftPanic runs f, which calls into raft. A malformed message can make raft panic; Raft is
+// runWithRaftPanicRecovery runs f, which calls into raft. A malformed message can make raft panic; Raft is
 // then restarted from storage, as after a crash. That is safe because messages are sent only after
 // their state is stored.
-func (c *core) recoverRaftPanic(f func()) {
+func (c *stateMachine) runWithRaftPanicRecovery(f func()) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.warn("restarting Raft after a panic", "reason", p, "stack", panics.Record(p))
@@ -234,7 +234,7 @@ func (c *core) recoverRaftPanic(f func()) {
 }
 
 // processRaftReady handles raft's Ready batches until there are no more, and then compacts the log.
-func (c *core) processRaftReady() {
+func (c *stateMachine) processRaftReady() {
 	for c.raft.HasReady() {
 		rd := c.raft.Ready()
 		c.persistRaftReady(rd)
@@ -245,7 +245,7 @@ func (c *core) processRaftReady() {
 			c.applyEntry(e)
 		}
 		for _, r := range rd.ReadStates {
-			c.confirmLeaseRequests(r)
+			c.markLeaseRequestConfirmed(r)
 		}
 		if rd.SoftState != nil {
 			c.out.stateChanged = true
@@ -256,7 +256,7 @@ func (c *core) processRaftReady() {
 }
 
 // persistRaftReady stores a Ready batch in the in-memory storage and queues it for the disk.
-func (c *core) persistRaftReady(rd raft.Ready) {
+func (c *stateMachine) persistRaftReady(rd raft.Ready) {
 	var w diskWrite
 	if !raft.IsEmptySnap(rd.Snapshot) {
 		w.snapshot, w.clearEntries = rd.Snapshot, true
@@ -278,7 +278,7 @@ func (c *core) persistRaftReady(rd raft.Ready) {
 
 // hardStateToPersist returns the Raft hard state to write to disk. That is h itself, unless a test
 // has injected the bug of not storing votes.
-func (c *core) hardStateToPersist(h *pb.HardState) *pb.HardState {
+func (c *stateMachine) hardStateToPersist(h *pb.HardState) *pb.HardState {
 	if c.bugs.dropVotes {
 		return &pb.HardState{Term: new(h.GetTerm()), Vote: new(uint64), Commit: new(h.GetCommit())}
 	}
@@ -286,18 +286,18 @@ func (c *core) hardStateToPersist(h *pb.HardState) *pb.HardState {
 }
 
 // restoreSnapshot replaces the replicated state with a snapshot from the Raft leader.
-func (c *core) restoreSnapshot(s *pb.Snapshot) {
+func (c *stateMachine) restoreSnapshot(s *pb.Snapshot) {
 	r, err := decodeState(s.GetData())
 	must(err) // the snapshot was validated on receipt
 	c.snapshot, c.votersChanged = s, false
 	c.state, c.applied, c.appliedTerm = r, s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
 	c.confState = s.GetMetadata().GetConfState()
-	c.client.storeDecree(c.state.Decree)
+	c.client.storeLeaderRecord(c.state.Decree)
 	c.out.stateChanged = true
 }
 
 // applyEntry applies a committed entry to the replicated state.
-func (c *core) applyEntry(e *pb.Entry) {
+func (c *stateMachine) applyEntry(e *pb.Entry) {
 	d, err := decodeEntry(e)
 	if err == nil && d.change != nil {
 		c.confState = c.raft.ApplyConfChange(d.change)
@@ -307,7 +307,7 @@ func (c *core) applyEntry(e *pb.Entry) {
 		err = c.state.apply(d.command)
 	}
 	c.applied, c.appliedTerm = e.GetIndex(), e.GetTerm()
-	if c.client.storeDecree(c.state.Decree) || d.command.Maintenance != nil {
+	if c.client.storeLeaderRecord(c.state.Decree) || d.command.Maintenance != nil {
 		c.coordinator.lastNotice = 0 // notify the non-voting members at once
 	}
 	c.completeRequest(d.command.ID, err)
@@ -323,7 +323,7 @@ const (
 
 // compactLog replaces old entries with a snapshot. It also takes one after every voter change,
 // because a new voter accepts only a snapshot that includes it.
-func (c *core) compactLog() {
+func (c *stateMachine) compactLog() {
 	last := c.snapshot.GetMetadata().GetIndex()
 	if c.applied < last+snapshotEvery && !c.votersChanged || c.applied <= last {
 		return
@@ -338,28 +338,28 @@ func (c *core) compactLog() {
 }
 
 // sendRaftMessage queues a Raft message, or drops it if the recipient is unknown.
-func (c *core) sendRaftMessage(m *pb.Message) {
-	name := c.memberIDByNumber(m.GetTo())
+func (c *stateMachine) sendRaftMessage(m *pb.Message) {
+	name := c.memberIDForRaftID(m.GetTo())
 	if m.GetType() == pb.MsgSnap {
 		c.snapshotsSent = append(c.snapshotsSent, m.GetTo())
 	}
 	if name == "" {
 		return
 	}
-	c.sendRaw(name, kindRaft, marshal(m))
+	c.queueMessage(name, kindRaft, mustMarshalProto(m))
 }
 
 // reportSnapshotsSent tells raft that the snapshots sent since the last heartbeat were delivered,
 // so that replication resumes. Raft detects a lost snapshot by itself.
-func (c *core) reportSnapshotsSent() {
+func (c *stateMachine) reportSnapshotsSent() {
 	for _, to := range c.snapshotsSent {
 		c.raft.ReportSnapshot(to, raft.SnapshotFinish)
 	}
 	c.snapshotsSent = nil
 }
 
-// memberIDByNumber returns the member ID of the proxy with the given Raft ID, or "" if it is unknown.
-func (c *core) memberIDByNumber(number uint64) string {
+// memberIDForRaftID returns the member ID of the proxy with the given Raft ID, or "" if it is unknown.
+func (c *stateMachine) memberIDForRaftID(number uint64) string {
 	if name, ok := c.state.Voters[number]; ok {
 		return name
 	}
@@ -372,20 +372,20 @@ func (c *core) memberIDByNumber(number uint64) string {
 }
 
 // isRaftLeader reports whether this proxy is the Raft leader.
-func (c *core) isRaftLeader() bool {
+func (c *stateMachine) isRaftLeader() bool {
 	return c.raft.BasicStatus().RaftState == raft.StateLeader
 }
 
 // isCoordinator reports whether this proxy is the Raft leader and has applied all entries of
 // earlier terms.
-func (c *core) isCoordinator() bool {
+func (c *stateMachine) isCoordinator() bool {
 	s := c.raft.BasicStatus()
 	return s.RaftState == raft.StateLeader && c.appliedTerm == s.GetTerm()
 }
 
-// finishStep ends a step of the state machine. It reacts to a change of Raft leadership, grants and
+// updateRoleAndLeases ends a step of the state machine. It reacts to a change of Raft leadership, grants and
 // renews leases, and sends the current state to the old process of a take-over.
-func (c *core) finishStep() {
+func (c *stateMachine) updateRoleAndLeases() {
 	if !c.isRaftLeader() {
 		c.stepDown()
 	} else if term := c.raft.BasicStatus().GetTerm(); c.coordinator.term != term {
@@ -393,14 +393,14 @@ func (c *core) finishStep() {
 		c.coordinator = coordinator{term: term, since: c.now, holders: map[holderID]*leaseHolder{}}
 	}
 	c.grantConfirmedLeases()
-	c.notice.expire(c)
+	c.notice.forgetSilentCoordinator(c)
 	c.client.updateLease(c)
 	c.notifyOldProcess()
 }
 
 // stepDown discards the coordinator's state, if there is any, and fails pending requests with
 // ErrUnknown.
-func (c *core) stepDown() {
+func (c *stateMachine) stepDown() {
 	if c.coordinator.term == 0 {
 		return
 	}
@@ -410,13 +410,13 @@ func (c *core) stepDown() {
 }
 
 // failRequests completes all pending requests with err.
-func (c *core) failRequests(err error) {
+func (c *stateMachine) failRequests(err error) {
 	for _, id := range slices.SortedFunc(maps.Keys(c.waiting), func(a, b requestID) int { return int(a.Number) - int(b.Number) }) {
 		c.completeRequest(id, err)
 	}
 }
 
-func (c *core) completeRequest(id requestID, err error) {
+func (c *stateMachine) completeRequest(id requestID, err error) {
 	if _, ok := c.waiting[id]; ok {
 		delete(c.waiting, id)
 		c.out.results = append(c.out.results, requestResult{id, err})

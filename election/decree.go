@@ -33,13 +33,13 @@ func (d Decree) equalExceptPlan(o Decree) bool {
 	return d.Epoch == o.Epoch && d.SystemID == o.SystemID && d.Leader == o.Leader && d.Timeline == o.Timeline
 }
 
-// canFollow reports whether the leader record d may replace the given earlier record: d must have
+// canReplace reports whether the leader record d may replace the given earlier record: d must have
 // the next epoch, or differ only in its Plan field.
-func (d Decree) canFollow(from Decree) bool {
-	if d.Epoch == from.Epoch {
-		return d.equalExceptPlan(from)
+func (d Decree) canReplace(previous Decree) bool {
+	if d.Epoch == previous.Epoch {
+		return d.equalExceptPlan(previous)
 	}
-	return d.Epoch == from.Epoch+1
+	return d.Epoch == previous.Epoch+1
 }
 
 // Failover is the history entry of a completed leader change.

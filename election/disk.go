@@ -14,9 +14,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// disk stores the Raft state, the Raft log and the bootstrap state in one bbolt file. A successful
+// diskStore stores the Raft state, the Raft log and the bootstrap state in one bbolt file. A successful
 // write survives a crash.
-type disk struct{ db *bbolt.DB }
+type diskStore struct{ db *bbolt.DB }
 
 var (
 	metaBucket   = []byte("meta")
@@ -26,10 +26,10 @@ var (
 	snapshotKey  = []byte("snapshot")
 )
 
-// openDisk opens or creates the election's state file in dir and returns its contents. A new file
+// openDiskStore opens or creates the election's state file in dir and returns its contents. A new file
 // gets a random number, which the proxy uses as its Raft ID. A proxy that loses the file therefore
 // stops being a voter.
-func openDisk(dir string) (*disk, storedState, error) {
+func openDiskStore(dir string) (*diskStore, storedState, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, storedState{}, err
 	}
@@ -38,7 +38,7 @@ func openDisk(dir string) (*disk, storedState, error) {
 	if err != nil {
 		return nil, storedState{}, fmt.Errorf("open %s (is another process using it?): %w", path, err)
 	}
-	d := &disk{db}
+	d := &diskStore{db}
 	k, err := d.load()
 	if err != nil {
 		db.Close()
@@ -47,16 +47,16 @@ func openDisk(dir string) (*disk, storedState, error) {
 	return d, k, nil
 }
 
-func (d *disk) close() error { return d.db.Close() }
+func (d *diskStore) close() error { return d.db.Close() }
 
-// randomNumber returns a random, nonzero 63-bit number for use as a unique ID.
-func randomNumber() uint64 {
+// newRandomID returns a random, nonzero 63-bit number for use as a unique ID.
+func newRandomID() uint64 {
 	var b [8]byte
 	rand.Read(b[:]) // never fails
 	return binary.BigEndian.Uint64(b[:])>>1 | 1
 }
 
-func (d *disk) load() (k storedState, err error) {
+func (d *diskStore) load() (k storedState, err error) {
 	err = d.db.Update(func(tx *bbolt.Tx) error {
 		meta, err := tx.CreateBucketIfNotExists(metaBucket)
 		if err != nil {
@@ -67,17 +67,17 @@ func (d *disk) load() (k storedState, err error) {
 			return err
 		}
 		if meta.Get(bootstrapKey) == nil {
-			if err := meta.Put(bootstrapKey, marshalJSON(bootstrapState{Number: randomNumber()})); err != nil {
+			if err := meta.Put(bootstrapKey, mustMarshalJSON(bootstrapState{Number: newRandomID()})); err != nil {
 				return err
 			}
 		}
-		k, err = loadFrom(meta, entries)
+		k, err = loadStoredState(meta, entries)
 		return err
 	})
 	return k, err
 }
 
-func loadFrom(meta, entries *bbolt.Bucket) (k storedState, err error) {
+func loadStoredState(meta, entries *bbolt.Bucket) (k storedState, err error) {
 	if err := json.Unmarshal(meta.Get(bootstrapKey), &k.bootstrap); err != nil {
 		return k, err
 	}
@@ -86,7 +86,7 @@ func loadFrom(meta, entries *bbolt.Bucket) (k storedState, err error) {
 		if err := proto.Unmarshal(b, k.snapshot); err != nil {
 			return k, err
 		}
-		if err := checkSnapshot(k.snapshot); err != nil {
+		if err := validateRaftSnapshot(k.snapshot); err != nil {
 			return k, err
 		}
 	}
@@ -116,7 +116,7 @@ func loadFrom(meta, entries *bbolt.Bucket) (k storedState, err error) {
 }
 
 // write applies all writes in one durable transaction.
-func (d *disk) write(all []diskWrite) error {
+func (d *diskStore) write(all []diskWrite) error {
 	if len(all) == 0 {
 		return nil
 	}
@@ -133,12 +133,12 @@ func (d *disk) write(all []diskWrite) error {
 
 func (w diskWrite) applyTo(meta, entries *bbolt.Bucket) error {
 	if w.bootstrap != nil {
-		if err := meta.Put(bootstrapKey, marshalJSON(w.bootstrap)); err != nil {
+		if err := meta.Put(bootstrapKey, mustMarshalJSON(w.bootstrap)); err != nil {
 			return err
 		}
 	}
 	if w.snapshot != nil {
-		if err := meta.Put(snapshotKey, marshal(w.snapshot)); err != nil {
+		if err := meta.Put(snapshotKey, mustMarshalProto(w.snapshot)); err != nil {
 			return err
 		}
 		index := w.snapshot.GetMetadata().GetIndex()
@@ -153,12 +153,12 @@ func (w diskWrite) applyTo(meta, entries *bbolt.Bucket) error {
 		}
 	}
 	for _, e := range w.entries {
-		if err := entries.Put(binary.BigEndian.AppendUint64(nil, e.GetIndex()), marshal(e)); err != nil {
+		if err := entries.Put(binary.BigEndian.AppendUint64(nil, e.GetIndex()), mustMarshalProto(e)); err != nil {
 			return err
 		}
 	}
 	if w.hardState != nil {
-		return meta.Put(hardStateKey, marshal(w.hardState))
+		return meta.Put(hardStateKey, mustMarshalProto(w.hardState))
 	}
 	return nil
 }

@@ -27,7 +27,7 @@
 //
 // # Files
 //
-// The type core is a deterministic state machine without I/O, which the tests run in a simulation:
+// The type stateMachine is a deterministic state machine without I/O, which the tests run in a simulation:
 //
 //	core.go              steps, effects and the Raft driver
 //	replicated_state.go  the state that Raft replicates, and its commands
@@ -38,7 +38,7 @@
 //	vote_alone.go        recovery from the loss of a majority
 //	message.go           the wire format
 //
-// [Node] connects a core to the clock, the disk and the network:
+// [Node] connects a stateMachine to the clock, the disk and the network:
 //
 //	node.go                   the loop, Start and Stop
 //	api.go, takeover.go       the other exported methods

@@ -10,22 +10,22 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// marshal encodes one of raft's protobuf values, which cannot fail.
-func marshal(m proto.Message) []byte {
+// mustMarshalProto encodes one of raft's protobuf values, which cannot fail.
+func mustMarshalProto(m proto.Message) []byte {
 	b, err := proto.Marshal(m)
 	must(err)
 	return b
 }
 
-// marshalJSON encodes one of this package's values. That cannot fail, because they hold only
+// mustMarshalJSON encodes one of this package's values. That cannot fail, because they hold only
 // numbers, strings and validated JSON.
-func marshalJSON(v any) []byte {
+func mustMarshalJSON(v any) []byte {
 	b, err := json.Marshal(v)
 	must(err)
 	return b
 }
 
-// sortedPeers returns the members sorted by ID, so that the election's state machine (core) behaves
+// sortedPeers returns the members sorted by ID, so that the election's state machine behaves
 // deterministically.
 func sortedPeers(members map[string]peer) []peer {
 	return slices.SortedFunc(maps.Values(members), func(a, b peer) int { return cmp.Compare(a.id, b.id) })

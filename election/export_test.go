@@ -68,11 +68,11 @@ func (p *proxy) Guest() *proxy {
 func (p *proxy) Coordinates() bool      { return p.core.isCoordinator() }
 func (p *proxy) Decree() Decree         { return p.core.client.decree }
 func (p *proxy) Voters() int            { return len(p.core.state.Voters) }
-func (p *proxy) Fenced(e uint64) bool   { return p.core.isFenced(e) }
+func (p *proxy) Fenced(e uint64) bool   { return p.core.haveWritesStoppedBefore(e) }
 func (p *proxy) Busy() bool             { return len(p.core.waiting) > 0 }
 func (p *proxy) Decide(from, to Decree) { p.core.submitCommand(command{Decide: &decision{from, to}}) }
 
-func (p *proxy) Report(body json.RawMessage) { p.core.setReport(body) }
+func (p *proxy) Report(body json.RawMessage) { p.core.setStatusReport(body) }
 
 // Reports returns the other voters' reports and their ages.
 func (p *proxy) Reports() (bodies []json.RawMessage, ages []time.Duration) {

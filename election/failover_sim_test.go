@@ -128,7 +128,7 @@ func (db *database) replicate() {
 	db.w.After(40*time.Millisecond, db.replicate)
 }
 
-// canFollow reports whether the WAL of s is a prefix of the WAL of up.
+// canReplace reports whether the WAL of s is a prefix of the WAL of up.
 func (s *server) canFollow(up *server) bool {
 	if s.timeline == up.timeline {
 		return s.received <= up.received

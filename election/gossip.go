@@ -69,7 +69,7 @@ const (
 
 // startGossip opens the gossip port and starts joining the other members.
 func startGossip(o Options, m meta, receive func([]byte), changed func()) (*gossip, error) {
-	if largest := marshalJSON(meta{m.Version, m.Client, m.Cancel, m.HTTP, math.MaxUint64, math.MaxUint64, math.MaxUint64, true}); len(largest) > memberlist.MetaMaxSize {
+	if largest := mustMarshalJSON(meta{m.Version, m.Client, m.Cancel, m.HTTP, math.MaxUint64, math.MaxUint64, math.MaxUint64, true}); len(largest) > memberlist.MetaMaxSize {
 		// memberlist would panic on metadata this long
 		return nil, errors.New("the version and addresses are too long for the gossip metadata")
 	}
@@ -83,13 +83,13 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	c.DeadNodeReclaimTime = 10 * time.Second // a proxy may restart with a different address
 	c.Logger = log.New(memberlistLogWriter{o.Log}, "", 0)
 	var err error
-	c.BindAddr, c.BindPort, err = splitAddress(o.Bind)
+	c.BindAddr, c.BindPort, err = resolveHostPort(o.Bind)
 	if err != nil {
 		return nil, err
 	}
 	c.AdvertisePort = c.BindPort
 	if o.Advertise != "" {
-		c.AdvertiseAddr, c.AdvertisePort, err = splitAddress(o.Advertise)
+		c.AdvertiseAddr, c.AdvertisePort, err = resolveHostPort(o.Advertise)
 		if err != nil {
 			return nil, err
 		}
@@ -109,9 +109,9 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	return g, nil
 }
 
-// splitAddress resolves host:port to an IP address and a port, because memberlist does not accept
+// resolveHostPort resolves host:port to an IP address and a port, because memberlist does not accept
 // host names.
-func splitAddress(address string) (string, int, error) {
+func resolveHostPort(address string) (string, int, error) {
 	a, err := net.ResolveTCPAddr("tcp", address)
 	if err != nil {
 		return "", 0, err
@@ -169,8 +169,8 @@ func (g *gossip) hasMissingMembers() bool {
 	return missing
 }
 
-// advertiseCluster sets the cluster number in this proxy's metadata.
-func (g *gossip) advertiseCluster(cluster uint64) {
+// advertiseClusterID sets the cluster number in this proxy's metadata.
+func (g *gossip) advertiseClusterID(cluster uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.meta.Cluster != cluster {
@@ -192,7 +192,7 @@ func (g *gossip) send(to string, body []byte) {
 		return
 	}
 	if len(body) > maxDatagram {
-		g.sendLarge(m, body)
+		g.queueTCPMessage(m, body)
 		g.mu.Unlock()
 		return
 	}
@@ -201,12 +201,12 @@ func (g *gossip) send(to string, body []byte) {
 	_ = g.list.SendBestEffort(&node, body)
 }
 
-// sendLarge queues a message for sending over TCP. The caller must hold mu.
-func (g *gossip) sendLarge(m *member, body []byte) {
+// queueTCPMessage queues a message for sending over TCP. The caller must hold mu.
+func (g *gossip) queueTCPMessage(m *member, body []byte) {
 	if m.largeQueue == nil {
 		m.largeQueue = make(chan []byte, maxLargeQueue)
 		// gossip.close stops this goroutine and waits for it.
-		g.wait.Go(func() { g.sendLargeLoop(m) })
+		g.wait.Go(func() { g.runTCPSendLoop(m) })
 	}
 	select {
 	case m.largeQueue <- body:
@@ -214,7 +214,7 @@ func (g *gossip) sendLarge(m *member, body []byte) {
 	}
 }
 
-func (g *gossip) sendLargeLoop(m *member) {
+func (g *gossip) runTCPSendLoop(m *member) {
 	for {
 		select {
 		case body := <-m.largeQueue:
@@ -258,7 +258,7 @@ func (g *gossip) closeWithoutLeaving() {
 func (g *gossip) NodeMeta(int) []byte {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return marshalJSON(g.mu.meta)
+	return mustMarshalJSON(g.mu.meta)
 }
 
 // NotifyMsg must neither keep b nor block.

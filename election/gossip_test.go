@@ -288,7 +288,7 @@ func TestReports(t *testing.T) {
 	g.waitFor("the state stays unchanged", func() bool {
 		changed := g.nodes["a"].Changed()
 		for i := range 10 {
-			if err := g.nodes["a"].Report(marshalJSON(i)); err != nil {
+			if err := g.nodes["a"].Report(mustMarshalJSON(i)); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -32,36 +32,36 @@ type handoverState struct {
 	Record  *replicatedState `json:"record,omitempty"` // set only by a standalone proxy, which has no disk
 }
 
-// newGuestCore returns the state machine with which this process continues after it has handed its
+// newOldProcessStateMachine returns the state machine with which this process continues after it has handed its
 // member identity to a new process. It keeps the write lease and the pending lease requests, so
 // each granted lease still counts from the time of its request.
-func (c *core) newGuestCore() *core {
+func (c *stateMachine) newOldProcessStateMachine() *stateMachine {
 	s := c.settings
 	s.standalone = false
-	g := newCore(s, peer{id: c.self.id, number: randomNumber(), incarnation: c.self.incarnation}, storedState{bootstrap: bootstrapState{Cluster: c.self.cluster}})
+	g := newStateMachine(s, peer{id: c.self.id, number: newRandomID(), incarnation: c.self.incarnation}, storedState{bootstrap: bootstrapState{Cluster: c.self.cluster}})
 	g.copyProcessState(c)
 	g.sharing.isGuest = true
 	// A standalone proxy's lease had no expiry so far, so give it one.
 	g.client.lease.until = min(g.client.lease.until, c.now+c.lease)
 	g.state.Failovers = c.state.Failovers
 	g.notice = c.notice
-	if !c.hasFreshCoordinatorNotice() {
+	if !c.hasRecentCoordinatorUpdate() {
 		g.notice = receivedNotice{c.coordinatorID(), c.raft.BasicStatus().GetTerm(), c.now, c.state.Voters, c.state.Maintenance}
 	}
 	return g
 }
 
-// newMemberCore returns the state machine with which the old process of a take-over resumes its
+// newResumedStateMachine returns the state machine with which the old process of a take-over resumes its
 // member identity, starting from the stored state k.
-func (c *core) newMemberCore(s settings, k storedState) *core {
-	if k.handover != nil && c.client.decree.Epoch > k.handover.Record.Decree.Epoch {
-		k.handover.Record.Decree = c.client.decree // the new process has stored a newer leader record
+func (c *stateMachine) newResumedStateMachine(s settings, stored storedState) *stateMachine {
+	if stored.handover != nil && c.client.decree.Epoch > stored.handover.Record.Decree.Epoch {
+		stored.handover.Record.Decree = c.client.decree // the new process has stored a newer leader record
 	}
-	h := newCore(s, peer{id: c.self.id, number: k.bootstrap.Number, incarnation: c.self.incarnation}, k)
+	h := newStateMachine(s, peer{id: c.self.id, number: stored.bootstrap.Number, incarnation: c.self.incarnation}, stored)
 	current := h.client.decree
 	h.copyProcessState(c)
 	h.sharing.isGuest = false
-	h.client.storeDecree(current)
+	h.client.storeLeaderRecord(current)
 	if s.standalone && current.Leader != "" {
 		// Clear the write lease. As a standalone proxy, this process then grants itself a lease
 		// that does not expire.
@@ -71,7 +71,7 @@ func (c *core) newMemberCore(s settings, k storedState) *core {
 }
 
 // copyProcessState copies the per-process state from the state machine that c replaces.
-func (c *core) copyProcessState(old *core) {
+func (c *stateMachine) copyProcessState(old *stateMachine) {
 	old.failRequests(ErrUnknown) // the new state machine cannot complete the old one's requests
 	c.bugs, c.sharing, c.client = old.bugs, old.sharing, old.client
 	c.now, c.nextTick, c.requests = old.now, old.nextTick, old.requests
@@ -81,13 +81,13 @@ func (c *core) copyProcessState(old *core) {
 // notifyOldProcess sends the current leader record and the list of voters to the old process that
 // this one has replaced. It does so at every heartbeat, and immediately after the leader record
 // changes.
-func (c *core) notifyOldProcess() {
+func (c *stateMachine) notifyOldProcess() {
 	k, from := &c.sharing, c.coordinatorID()
 	if d := c.client.decree; k.hasGuest && from != "" && (d.Epoch != k.notifiedEpoch || c.now >= k.nextNotice) {
 		k.notifiedEpoch, k.nextNotice = d.Epoch, c.now+c.heartbeat
 		d.Plan = nil
 		n := notice{Term: max(c.raft.BasicStatus().GetTerm(), c.notice.term), Decree: d, Voters: c.knownVoters(), Maintenance: c.state.Maintenance}
-		if c.hasFreshCoordinatorNotice() {
+		if c.hasRecentCoordinatorUpdate() {
 			n.Maintenance = c.notice.maintenance
 		}
 		c.sendToOldProcess(from, kindNotice, n)
@@ -96,15 +96,15 @@ func (c *core) notifyOldProcess() {
 
 // sendToOldProcess queues a message for the old process of a take-over. The message appears to come from
 // the coordinator with the given ID.
-func (c *core) sendToOldProcess(from string, k kind, v any) {
+func (c *stateMachine) sendToOldProcess(from string, k kind, v any) {
 	h := header{kind: k, cluster: c.self.cluster, sender: c.self.number, name: from}
-	c.out.send = append(c.out.send, outgoing{toGuest: true, body: encode(h, marshalJSON(v))})
+	c.out.send = append(c.out.send, outgoingMessage{toGuest: true, body: encodeMessage(h, mustMarshalJSON(v))})
 }
 
 // relayFromOldProcess forwards a lease request from the old process of a take-over to the coordinator.
 // It ignores that process's other messages.
-func (c *core) relayFromOldProcess(m outgoing) {
-	h, body, err := decode(m.body)
+func (c *stateMachine) relayFromOldProcess(m outgoingMessage) {
+	h, body, err := decodeMessage(m.body)
 	if err != nil || h.kind != kindLeaseRequest {
 		return
 	}
@@ -116,19 +116,19 @@ func (c *core) relayFromOldProcess(m outgoing) {
 			c.handleLeaseRequest(peer{id: h.name, number: h.sender}, a)
 			return
 		}
-		c.out.send = append(c.out.send, outgoing{to: m.to, body: encode(h, marshalJSON(a))})
+		c.out.send = append(c.out.send, outgoingMessage{to: m.to, body: encodeMessage(h, mustMarshalJSON(a))})
 	})
 }
 
 // encode prefixes the message with its recipient, so that the old process of a take-over can have
 // the new process forward it.
-func (m outgoing) encode() []byte {
+func (m outgoingMessage) encode() []byte {
 	return append(append([]byte{byte(len(m.to))}, m.to...), m.body...)
 }
 
-func decodeOutgoing(b []byte) (m outgoing, err error) {
+func decodeOutgoingMessage(b []byte) (m outgoingMessage, err error) {
 	if len(b) == 0 || len(b) < 1+int(b[0]) {
 		return m, errors.New("message has a truncated recipient")
 	}
-	return outgoing{to: string(b[1 : 1+b[0]]), body: b[1+b[0]:]}, nil
+	return outgoingMessage{to: string(b[1 : 1+b[0]]), body: b[1+b[0]:]}, nil
 }

@@ -31,9 +31,9 @@ type lease struct {
 	until time.Duration
 }
 
-// storeDecree stores a leader record from the replicated state, and reports whether its epoch is
+// storeLeaderRecord stores a leader record from the replicated state, and reports whether its epoch is
 // new. It ignores older records, which appear when the Raft log is replayed.
-func (w *leaseClient) storeDecree(d Decree) bool {
+func (w *leaseClient) storeLeaderRecord(d Decree) bool {
 	if d.Epoch < w.decree.Epoch {
 		return false
 	}
@@ -45,26 +45,26 @@ func (w *leaseClient) storeDecree(d Decree) bool {
 	return newer
 }
 
-// storeDecreeIfNewer stores a leader record that arrived in a message from the coordinator rather
+// storeLeaderRecordIfNewer stores a leader record that arrived in a message from the coordinator rather
 // than through Raft, and reports whether it did. Such a record lacks its Plan field, so it is
 // stored only if its epoch is new.
-func (w *leaseClient) storeDecreeIfNewer(d Decree) bool {
-	return d.Epoch > w.decree.Epoch && w.storeDecree(d)
+func (w *leaseClient) storeLeaderRecordIfNewer(d Decree) bool {
+	return d.Epoch > w.decree.Epoch && w.storeLeaderRecord(d)
 }
 
 // coordinatorID returns the coordinator's ID, or "" if none is known.
-func (c *core) coordinatorID() string {
+func (c *stateMachine) coordinatorID() string {
 	if lead := c.raft.BasicStatus().Lead; lead != 0 {
-		return c.memberIDOrOwn(lead)
+		return c.resolveRaftID(lead)
 	}
 	return c.notice.from
 }
 
-func (c *core) memberIDOrOwn(number uint64) string {
+func (c *stateMachine) resolveRaftID(number uint64) string {
 	if number == c.self.number {
 		return c.self.id
 	}
-	return c.memberIDByNumber(number)
+	return c.memberIDForRaftID(number)
 }
 
 // renewalsPerLease is the number of renewals within one lease duration.
@@ -73,7 +73,7 @@ const renewalsPerLease = 3
 // renewLease sends a lease request if one is due. A request is due a third of the lease duration
 // after the last granted request, two heartbeats after an unanswered request, and immediately after
 // the leader record or the coordinator has changed.
-func (c *core) renewLease() {
+func (c *stateMachine) renewLease() {
 	w := &c.client
 	to := c.coordinatorID()
 	if to != w.lastCoordinator {
@@ -101,24 +101,24 @@ func (c *core) renewLease() {
 
 // sendLeaseRequest sends a request to the coordinator, or handles it directly if that is this
 // process.
-func (c *core) sendLeaseRequest(to string, a leaseRequest) {
+func (c *stateMachine) sendLeaseRequest(to string, a leaseRequest) {
 	if to == c.self.id && !c.sharing.isGuest {
 		c.handleLeaseRequest(c.self, a)
 	} else {
-		c.send(to, kindLeaseRequest, a)
+		c.queueJSONMessage(to, kindLeaseRequest, a)
 	}
 }
 
 // handleLeaseGrant applies the coordinator's reply. The lease counts from when the request was
 // sent, so a delayed reply cannot extend it.
-func (c *core) handleLeaseGrant(g leaseGrant) {
+func (c *stateMachine) handleLeaseGrant(g leaseGrant) {
 	w := &c.client
 	asked, ok := w.sentAt[g.Nonce]
 	if !ok || w.released || g.Decree.Epoch < w.decree.Epoch || g.Lease <= 0 {
 		return
 	}
 	delete(w.sentAt, g.Nonce)
-	if w.storeDecreeIfNewer(g.Decree) {
+	if w.storeLeaderRecordIfNewer(g.Decree) {
 		c.out.stateChanged = true
 	}
 	length := min(time.Duration(g.Lease), c.lease)
@@ -139,7 +139,7 @@ func (c *core) handleLeaseGrant(g leaseGrant) {
 
 // updateLease runs after each step of the state machine. It clears an expired lease, and renews the
 // lease when that is due.
-func (w *leaseClient) updateLease(c *core) {
+func (w *leaseClient) updateLease(c *stateMachine) {
 	if c.standalone {
 		w.updateStandaloneLease(c)
 	}
@@ -153,7 +153,7 @@ func (w *leaseClient) updateLease(c *core) {
 // updateStandaloneLease manages the write lease of a proxy that is not in a cluster. The lease does not
 // expire while the leader record names a leader. If the record names none, the lease gets an expiry
 // time, so that running writes can finish.
-func (w *leaseClient) updateStandaloneLease(c *core) {
+func (w *leaseClient) updateStandaloneLease(c *stateMachine) {
 	switch {
 	case w.released || w.decree.Epoch == w.lease.epoch:
 	case w.decree.Leader != "":
@@ -167,7 +167,7 @@ func (w *leaseClient) updateStandaloneLease(c *core) {
 
 // acknowledgeEpoch records that this process has stopped writing in all epochs before the given one, and
 // drops any lease from those epochs.
-func (c *core) acknowledgeEpoch(epoch uint64) {
+func (c *stateMachine) acknowledgeEpoch(epoch uint64) {
 	w := &c.client
 	epoch = min(epoch, w.decree.Epoch)
 	if epoch <= w.acknowledged {
@@ -180,9 +180,9 @@ func (c *core) acknowledgeEpoch(epoch uint64) {
 	c.out.stateChanged = true
 }
 
-// setReport sets the status report that this proxy sends to the coordinator with each lease
+// setStatusReport sets the status report that this proxy sends to the coordinator with each lease
 // request. A changed report is sent within a heartbeat.
-func (c *core) setReport(body json.RawMessage) {
+func (c *stateMachine) setStatusReport(body json.RawMessage) {
 	w := &c.client
 	if !bytes.Equal(w.report, body) {
 		w.report = body
@@ -192,7 +192,7 @@ func (c *core) setReport(body json.RawMessage) {
 
 // releaseLease permanently gives up the write lease, tells the coordinator, and resigns as the
 // coordinator.
-func (c *core) releaseLease() {
+func (c *stateMachine) releaseLease() {
 	c.client.released, c.client.lease = true, lease{}
 	c.out.stateChanged = true
 	if to := c.coordinatorID(); to != "" {
@@ -202,15 +202,15 @@ func (c *core) releaseLease() {
 }
 
 // resignLeadership transfers Raft leadership, if this proxy has it, to the most up-to-date voter.
-func (c *core) resignLeadership() {
-	if target := c.bestTransferTarget(); target != 0 && c.isRaftLeader() {
-		c.recoverRaftPanic(func() { c.raft.TransferLeader(target) })
+func (c *stateMachine) resignLeadership() {
+	if target := c.pickNextRaftLeader(); target != 0 && c.isRaftLeader() {
+		c.runWithRaftPanicRecovery(func() { c.raft.TransferLeader(target) })
 	}
 }
 
-// bestTransferTarget returns the Raft ID of the best voter to hand Raft leadership to: the other
+// pickNextRaftLeader returns the Raft ID of the best voter to hand Raft leadership to: the other
 // live voter with the longest Raft log. It returns 0 if there is none.
-func (c *core) bestTransferTarget() uint64 {
+func (c *stateMachine) pickNextRaftLeader() uint64 {
 	var best, match uint64
 	for _, p := range sortedPeers(c.members) {
 		if _, votes := c.state.Voters[p.number]; !votes || p.gone {
@@ -234,11 +234,11 @@ type receivedNotice struct {
 	maintenance Maintenance
 }
 
-// applyCoordinatorNotice applies a state update that the coordinator sends to non-voting members.
+// applyCoordinatorUpdate applies a state update that the coordinator sends to non-voting members.
 // If the update is from an older Raft term, only its leader record is used, and only if that record
 // is newer.
-func (c *core) applyCoordinatorNotice(from string, n notice) {
-	if c.client.storeDecreeIfNewer(n.Decree) {
+func (c *stateMachine) applyCoordinatorUpdate(from string, n notice) {
+	if c.client.storeLeaderRecordIfNewer(n.Decree) {
 		c.out.stateChanged = true
 	}
 	if n.Term < c.notice.term || n.Term < c.raft.BasicStatus().GetTerm() {
@@ -250,9 +250,9 @@ func (c *core) applyCoordinatorNotice(from string, n notice) {
 	c.notice = receivedNotice{from, n.Term, c.now, n.Voters, n.Maintenance}
 }
 
-// expire forgets which proxy is the coordinator if no state update has arrived from it for two
+// forgetSilentCoordinator forgets which proxy is the coordinator if no state update has arrived from it for two
 // election timeouts.
-func (n *receivedNotice) expire(c *core) {
+func (n *receivedNotice) forgetSilentCoordinator(c *stateMachine) {
 	if n.from != "" && c.now > n.at+2*c.election {
 		n.from = ""
 		c.out.stateChanged = true

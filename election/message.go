@@ -26,13 +26,13 @@ const (
 type kind byte
 
 const (
-	kindRaft         kind = iota + 1 // a Raft message in protobuf encoding
-	kindLeaseRequest                 // a leaseRequest in JSON
-	kindLeaseGrant                   // a leaseGrant in JSON
-	kindNotice                       // the coordinator's state update for non-voting members, in JSON
-	kindPropose                      // a proposal to bootstrap a cluster, in JSON
-	kindPromise                      // a voter's acceptance of a bootstrap proposal, in JSON
-	kindForward                      // application data, passed to Options.Received
+	kindRaft                kind = iota + 1 // a Raft message in protobuf encoding
+	kindLeaseRequest                        // a leaseRequest in JSON
+	kindLeaseGrant                          // a leaseGrant in JSON
+	kindNotice                              // the coordinator's state update for non-voting members, in JSON
+	kindBootstrapProposal                   // a proposal to bootstrap a cluster, in JSON
+	kindBootstrapAcceptance                 // a voter's acceptance of a bootstrap proposal, in JSON
+	kindForward                             // application data, passed to Options.Received
 )
 
 type header struct {
@@ -69,8 +69,8 @@ type notice struct {
 	Maintenance Maintenance       `json:"maintenance,omitzero"`
 }
 
-// encode returns a message with the given header and body. h.name must be at most MaxID bytes long.
-func encode(h header, body []byte) []byte {
+// encodeMessage returns a message with the given header and body. h.name must be at most MaxID bytes long.
+func encodeMessage(h header, body []byte) []byte {
 	b := make([]byte, 0, minHeaderSize+len(h.name)+len(body))
 	b = append(b, formatVersion, byte(h.kind))
 	b = binary.BigEndian.AppendUint64(b, h.cluster)
@@ -80,8 +80,8 @@ func encode(h header, body []byte) []byte {
 	return append(b, body...)
 }
 
-// decode splits an untrusted message into its header and body.
-func decode(b []byte) (h header, body []byte, err error) {
+// decodeMessage splits an untrusted message into its header and body.
+func decodeMessage(b []byte) (h header, body []byte, err error) {
 	if len(b) < minHeaderSize || len(b) > maxMessage {
 		return h, nil, fmt.Errorf("invalid message length %d", len(b))
 	}
@@ -105,9 +105,9 @@ var acceptedRaftTypes = map[pb.MessageType]bool{
 	pb.MsgPreVoteResp: true, pb.MsgSnap: true, pb.MsgHeartbeat: true, pb.MsgHeartbeatResp: true, pb.MsgTimeoutNow: true,
 }
 
-// decodeRaft decodes a Raft message addressed to this node, and rejects input that would make raft
+// decodeRaftMessage decodes a Raft message addressed to this node, and rejects input that would make raft
 // panic. The argument last is the last index of the local Raft log.
-func decodeRaft(body []byte, self, sender, last uint64) (*pb.Message, error) {
+func decodeRaftMessage(body []byte, self, sender, lastLogIndex uint64) (*pb.Message, error) {
 	m := new(pb.Message)
 	if err := proto.Unmarshal(body, m); err != nil {
 		return nil, err
@@ -119,21 +119,21 @@ func decodeRaft(body []byte, self, sender, last uint64) (*pb.Message, error) {
 		return nil, errors.New("message has the wrong sender or recipient")
 	case m.GetTerm() == 0:
 		return nil, errors.New("message has no term")
-	case m.GetType() == pb.MsgHeartbeat && m.GetCommit() > last:
+	case m.GetType() == pb.MsgHeartbeat && m.GetCommit() > lastLogIndex:
 		return nil, errors.New("heartbeat commit index is beyond the local log")
 	case (m.GetType() == pb.MsgHeartbeat || m.GetType() == pb.MsgHeartbeatResp) && len(m.GetContext()) != 0 && len(m.GetContext()) != 8:
 		return nil, errors.New("heartbeat has an invalid context")
 	case m.GetType() == pb.MsgApp:
-		return m, checkEntries(m)
+		return m, validateRaftEntries(m)
 	case m.GetType() == pb.MsgSnap:
-		return m, checkSnapshot(m.GetSnapshot())
+		return m, validateRaftSnapshot(m.GetSnapshot())
 	}
 	return m, nil
 }
 
-// checkEntries checks that the entries of an append message are valid, with consecutive indexes and
+// validateRaftEntries checks that the entries of an append message are valid, with consecutive indexes and
 // nondecreasing terms.
-func checkEntries(m *pb.Message) error {
+func validateRaftEntries(m *pb.Message) error {
 	index, term := m.GetIndex(), m.GetLogTerm()
 	for _, e := range m.GetEntries() {
 		if e == nil || e.GetIndex() != index+1 || e.GetTerm() < term || e.GetTerm() > m.GetTerm() {
@@ -147,7 +147,7 @@ func checkEntries(m *pb.Message) error {
 	return nil
 }
 
-func checkSnapshot(s *pb.Snapshot) error {
+func validateRaftSnapshot(s *pb.Snapshot) error {
 	meta := s.GetMetadata()
 	if meta.GetIndex() == 0 || meta.GetTerm() == 0 || len(meta.GetConfState().GetVoters()) == 0 {
 		return errors.New("snapshot has no index, term or voters")

@@ -22,12 +22,12 @@ func TestHeader(t *testing.T) {
 			sender: rapid.Uint64().Draw(t, "sender"), name: string(rapid.SliceOfN(rapid.Byte(), 1, MaxID).Draw(t, "name")),
 		}
 		body := rapid.SliceOf(rapid.Byte()).Draw(t, "body")
-		b := encode(h, body)
-		if got, rest, err := decode(b); err != nil || got != h || !bytes.Equal(rest, body) {
+		b := encodeMessage(h, body)
+		if got, rest, err := decodeMessage(b); err != nil || got != h || !bytes.Equal(rest, body) {
 			t.Fatalf("%+v, %v, %v", got, rest, err)
 		}
 		for cut := range minHeaderSize + len(h.name) {
-			if _, _, err := decode(b[:cut]); err == nil {
+			if _, _, err := decodeMessage(b[:cut]); err == nil {
 				t.Fatalf("%d bytes of %d are taken for a message", cut, len(b))
 			}
 		}
@@ -41,10 +41,10 @@ func newRunningCoordinator(seed uint64) (*world, *proxy) {
 	p := &proxy{id: "p0", disk: &storedState{bootstrap: bootstrapState{Number: 7}}}
 	s := w.settings()
 	s.voters = []string{"p0"}
-	p.core = newCore(s, peer{id: "p0", number: 7, incarnation: 9}, storedState{bootstrap: p.disk.bootstrap})
+	p.core = newStateMachine(s, peer{id: "p0", number: 7, incarnation: 9}, storedState{bootstrap: p.disk.bootstrap})
 	for range 3 {
 		w.now += simHeartbeat
-		p.core.step(w.now, nil)
+		p.core.processEvent(w.now, nil)
 	}
 	return w, p
 }
@@ -59,7 +59,7 @@ func FuzzReceive(f *testing.F) {
 	h := header{cluster: c.self.cluster, sender: 8, name: "p1"}
 	add := func(k kind, body []byte) {
 		h.kind = k
-		f.Add(encode(h, body))
+		f.Add(encodeMessage(h, body))
 	}
 	for _, m := range []*pb.Message{
 		{Type: pb.MsgHeartbeat.Enum(), Commit: new(uint64(math.MaxUint64))},
@@ -74,22 +74,22 @@ func FuzzReceive(f *testing.F) {
 		{Type: pb.MsgAppResp.Enum(), Reject: new(true), RejectHint: new(uint64(math.MaxUint64))},
 	} {
 		m.To, m.From, m.Term = new(uint64(7)), new(uint64(8)), new(uint64(10))
-		add(kindRaft, marshal(m))
+		add(kindRaft, mustMarshalProto(m))
 	}
 	add(kindLeaseRequest, []byte(`{"nonce":1,"incarnation":2,"acknowledged":18446744073709551615,"report":{}}`))
 	add(kindLeaseGrant, []byte(`{"nonce":10,"lease":9223372036854775807,"decree":{"epoch":18446744073709551615,"leader":"x"}}`))
 	add(kindNotice, []byte(`{"term":99,"decree":{"epoch":9},"voters":{"8":"p1"}}`))
-	add(kindPropose, []byte(`{"serial":1,"voters":{}}`))
-	add(kindPromise, []byte(`{"serial":1}`))
+	add(kindBootstrapProposal, []byte(`{"serial":1,"voters":{}}`))
+	add(kindBootstrapAcceptance, []byte(`{"serial":1}`))
 	add(kindForward, []byte("anything"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		w, p := newRunningCoordinator(1)
 		for range 3 { // deliver duplicates as time passes
 			w.now += simHeartbeat
-			p.core.step(w.now, func() { p.core.receive(b) })
+			p.core.processEvent(w.now, func() { p.core.handleMessage(b) })
 		}
 		w.now += 10 * simElection
-		p.core.step(w.now, nil)
+		p.core.processEvent(w.now, nil)
 	})
 }
 
@@ -99,7 +99,7 @@ func TestReceiveMangled(t *testing.T) {
 	w := newWorld(t, 3)
 	var seen [][]byte
 	for _, p := range w.proxies {
-		p.spy = func(m outgoing) {
+		p.spy = func(m outgoingMessage) {
 			if len(seen) < 4000 {
 				seen = append(seen, m.body)
 			}
@@ -116,20 +116,20 @@ func TestReceiveMangled(t *testing.T) {
 		for range 1 + w.IntN(3) {
 			b[18+w.IntN(len(b)-18)] = byte(w.IntN(256))
 		}
-		p.core.step(w.clock(p), func() { p.core.receive(b) })
-		p.core.step(w.clock(p)+simHeartbeat, nil)
+		p.core.processEvent(w.clock(p), func() { p.core.handleMessage(b) })
+		p.core.processEvent(w.clock(p)+simHeartbeat, nil)
 	}
 }
 
-// decodeRaft rejects messages that would make raft panic.
+// decodeRaftMessage rejects messages that would make raft panic.
 func TestDecodeRaft(t *testing.T) {
 	good := func() *pb.Message {
 		return &pb.Message{Type: pb.MsgApp.Enum(), To: new(uint64(7)), From: new(uint64(8)), Term: new(uint64(3)), Index: new(uint64(4)), LogTerm: new(uint64(2)), Entries: []*pb.Entry{
-			{Index: new(uint64(5)), Term: new(uint64(2)), Data: marshalJSON(command{Record: &Failover{Epoch: 1}})},
+			{Index: new(uint64(5)), Term: new(uint64(2)), Data: mustMarshalJSON(command{Record: &Failover{Epoch: 1}})},
 			{Index: new(uint64(6)), Term: new(uint64(3))},
 		}}
 	}
-	if m, err := decodeRaft(marshal(good()), 7, 8, 4); err != nil || !proto.Equal(m, good()) {
+	if m, err := decodeRaftMessage(mustMarshalProto(good()), 7, 8, 4); err != nil || !proto.Equal(m, good()) {
 		t.Fatal(m, err)
 	}
 	for name, spoil := range map[string]func(*pb.Message){
@@ -146,7 +146,7 @@ func TestDecodeRaft(t *testing.T) {
 	} {
 		m := good()
 		spoil(m)
-		if _, err := decodeRaft(marshal(m), 7, 8, 4); err == nil {
+		if _, err := decodeRaftMessage(mustMarshalProto(m), 7, 8, 4); err == nil {
 			t.Errorf("taken: a message %s", name)
 		}
 	}
@@ -181,14 +181,14 @@ func TestBootstrapOnce(t *testing.T) {
 		w := &world{Rand: rand.New(rand.NewPCG(1, rand.Uint64())), disks: map[uint64]*storedState{}}
 		s := w.settings()
 		s.voters, s.expect = nil, 3
-		cores := map[string]*core{}
+		cores := map[string]*stateMachine{}
 		for i, id := range []string{"a", "b", "c", "d", "e"} {
-			cores[id] = newCore(s, peer{id: id, number: uint64(i + 1)}, storedState{bootstrap: bootstrapState{Number: uint64(i + 1)}})
+			cores[id] = newStateMachine(s, peer{id: id, number: uint64(i + 1)}, storedState{bootstrap: bootstrapState{Number: uint64(i + 1)}})
 		}
-		var mail []outgoing
-		step := func(id string, do func(c *core)) {
+		var mail []outgoingMessage
+		step := func(id string, do func(c *stateMachine)) {
 			c := cores[id]
-			mail = append(mail, c.step(w.now, func() { do(c) }).send...)
+			mail = append(mail, c.processEvent(w.now, func() { do(c) }).send...)
 		}
 		for range 400 {
 			w.now += simHeartbeat / 4
@@ -200,7 +200,7 @@ func TestBootstrapOnce(t *testing.T) {
 					}
 				}
 				if w.IntN(4) == 0 {
-					step(id, func(*core) { c.setMembers(sees) })
+					step(id, func(*stateMachine) { c.setMembers(sees) })
 				}
 			}
 			for len(mail) > 0 && w.IntN(8) > 0 {
@@ -208,7 +208,7 @@ func TestBootstrapOnce(t *testing.T) {
 				m := mail[i]
 				mail = slices.Delete(mail, i, i+1)
 				if w.IntN(4) > 0 {
-					step(m.to, func(c *core) { c.receive(m.body) })
+					step(m.to, func(c *stateMachine) { c.handleMessage(m.body) })
 				}
 			}
 		}
@@ -232,7 +232,7 @@ func TestBootstrapOnce(t *testing.T) {
 func TestDisk(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		dir := t.TempDir()
-		d, k, err := openDisk(dir)
+		d, k, err := openDiskStore(dir)
 		if err != nil {
 			r.Fatal(err)
 		}
@@ -260,7 +260,7 @@ func TestDisk(t *testing.T) {
 				}
 				var w diskWrite
 				for i := range uint64(rapid.IntRange(1, 5).Draw(r, "entries")) {
-					w.entries = append(w.entries, &pb.Entry{Index: new(first + i), Term: new(term), Data: marshalJSON(command{})})
+					w.entries = append(w.entries, &pb.Entry{Index: new(first + i), Term: new(term), Data: mustMarshalJSON(command{})})
 				}
 				all = append(all, w)
 			case 1:
@@ -283,7 +283,7 @@ func TestDisk(t *testing.T) {
 		if err := d.close(); err != nil {
 			r.Fatal(err)
 		}
-		d, got, err := openDisk(dir)
+		d, got, err := openDiskStore(dir)
 		if err != nil {
 			r.Fatal(err)
 		}

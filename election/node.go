@@ -22,14 +22,14 @@ type Node struct {
 
 	inbox     chan []byte
 	calls     chan loopCall
-	forwards  chan outgoing
-	fromGuest chan outgoing // messages from the old process of a take-over
+	forwards  chan outgoingMessage
+	fromGuest chan outgoingMessage // messages from the old process of a take-over
 	stop      chan struct{}
 	stopped   chan struct{} // closed when the loop has ended
 
 	// Only the event loop's goroutine uses these fields while it runs.
 	gossip     *gossip      // nil for a standalone proxy, and after the member identity was handed to a new process
-	disk       *disk        // nil for a standalone proxy, and after the member identity was handed to a new process
+	disk       *diskStore   // nil for a standalone proxy, and after the member identity was handed to a new process
 	sendToHost func([]byte) // sends to the new process of a take-over; nil unless this is the old process
 
 	oldGossip sync.WaitGroup // goroutines of the gossip instance that was closed for a take-over
@@ -60,7 +60,7 @@ func Start(o Options) (*Node, error) {
 	n := &Node{
 		options: o, began: time.Now(), wakeup: make(chan struct{}, 1),
 		inbox: make(chan []byte, maxInbox), calls: make(chan loopCall),
-		forwards: make(chan outgoing, maxForwards), fromGuest: make(chan outgoing, maxForwards),
+		forwards: make(chan outgoingMessage, maxForwards), fromGuest: make(chan outgoingMessage, maxForwards),
 		stop: make(chan struct{}), stopped: make(chan struct{}),
 	}
 	n.mu.changed, n.mu.waiting = make(chan struct{}), map[requestID]chan<- error{}
@@ -68,20 +68,20 @@ func Start(o Options) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	incarnation := randomNumber()
-	s, err := n.openResources(incarnation, handover)
+	incarnation := newRandomID()
+	s, err := n.openDiskAndGossip(incarnation, handover)
 	if err != nil {
 		return nil, err
 	}
 	n.gossip, n.disk = s.gossip, s.disk
-	c := newCore(o.settings(), peer{id: o.ID, number: s.stored.bootstrap.Number, incarnation: incarnation}, s.stored)
+	c := newStateMachine(o.settings(), peer{id: o.ID, number: s.stored.bootstrap.Number, incarnation: incarnation}, s.stored)
 	c.sharing.hasGuest = handover != nil
-	if err := n.applyCoreOutput(c, c.step(0, nil)); err != nil {
-		n.closeResources(0)
+	if err := n.applyStateMachineOutput(c, c.processEvent(0, nil)); err != nil {
+		n.closeDiskAndGossip(0)
 		return nil, err
 	}
 	// Stop ends the loop and waits for it.
-	go n.loop(c)
+	go n.runEventLoop(c)
 	return n, nil
 }
 
@@ -101,9 +101,9 @@ func (n *Node) enqueueMessage(b []byte) {
 	}
 }
 
-// wakeLoop wakes the event loop, so that it picks up the latest acknowledged epoch, status report
+// wakeEventLoop wakes the event loop, so that it picks up the latest acknowledged epoch, status report
 // and member list.
-func (n *Node) wakeLoop() {
+func (n *Node) wakeEventLoop() {
 	select {
 	case n.wakeup <- struct{}{}:
 	default:
@@ -113,13 +113,13 @@ func (n *Node) wakeLoop() {
 // onMembersChanged makes the loop read the member list again.
 func (n *Node) onMembersChanged() {
 	n.membersChanged.Store(true)
-	n.wakeLoop()
+	n.wakeEventLoop()
 }
 
-// loop runs the election's state machine until Stop is called or a disk write fails. After a failed
+// runEventLoop runs the election's state machine until Stop is called or a disk write fails. After a failed
 // write the proxy loses its write lease, because a proxy that cannot persist its vote must not take
 // part.
-func (n *Node) loop(c *core) {
+func (n *Node) runEventLoop(c *stateMachine) {
 	defer close(n.stopped)
 	heartbeat := time.NewTicker(n.options.Heartbeat)
 	defer heartbeat.Stop()
@@ -129,7 +129,7 @@ func (n *Node) loop(c *core) {
 		var e loopCall
 		select {
 		case b := <-n.inbox:
-			happened = func() { c.receive(b) }
+			happened = func() { c.handleMessage(b) }
 		case e = <-n.calls:
 			if e.betweenSteps {
 				e.run(c)
@@ -147,7 +147,7 @@ func (n *Node) loop(c *core) {
 			n.publishStoppedState(nil)
 			return
 		}
-		if err := n.applyCoreOutput(c, c.step(time.Since(n.began), happened)); err != nil {
+		if err := n.applyStateMachineOutput(c, c.processEvent(time.Since(n.began), happened)); err != nil {
 			n.options.Log.Error("could not write the election state; this proxy is leaving the election", "error", err)
 			n.publishStoppedState(err)
 			return
@@ -161,10 +161,10 @@ func (n *Node) loop(c *core) {
 
 // applyPendingInputs passes the latest acknowledged epoch, status report and member list to the
 // election's state machine.
-func (n *Node) applyPendingInputs(c *core) {
+func (n *Node) applyPendingInputs(c *stateMachine) {
 	c.acknowledgeEpoch(n.acknowledged.Load())
 	if r := n.report.Load(); r != nil {
-		c.setReport(*r)
+		c.setStatusReport(*r)
 	}
 	if n.gossip != nil && n.membersChanged.Swap(false) {
 		_, peers := n.gossip.snapshotMembers()
@@ -172,9 +172,9 @@ func (n *Node) applyPendingInputs(c *core) {
 	}
 }
 
-// applyCoreOutput carries out what one step of the state machine has requested. It writes to disk
+// applyStateMachineOutput carries out what one step of the state machine has requested. It writes to disk
 // first, and does nothing else if the write fails.
-func (n *Node) applyCoreOutput(c *core, e effects) error {
+func (n *Node) applyStateMachineOutput(c *stateMachine, e stateMachineOutput) error {
 	if n.disk != nil {
 		if err := n.disk.write(e.persist); err != nil {
 			return err
@@ -187,10 +187,10 @@ func (n *Node) applyCoreOutput(c *core, e effects) error {
 		n.send(m)
 	}
 	if n.gossip != nil {
-		n.gossip.advertiseCluster(c.self.cluster)
+		n.gossip.advertiseClusterID(c.self.cluster)
 	}
 	for _, a := range e.results {
-		n.deliverResult(a)
+		n.deliverRequestResult(a)
 	}
 	for _, r := range e.received {
 		if n.options.Received != nil {
@@ -201,7 +201,7 @@ func (n *Node) applyCoreOutput(c *core, e effects) error {
 }
 
 // send sends a message over gossip or, during a take-over, to or through the other process.
-func (n *Node) send(m outgoing) {
+func (n *Node) send(m outgoingMessage) {
 	switch {
 	case m.toGuest:
 		if n.options.Guest != nil {
@@ -214,7 +214,7 @@ func (n *Node) send(m outgoing) {
 	}
 }
 
-func (n *Node) deliverResult(a requestResult) {
+func (n *Node) deliverRequestResult(a requestResult) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if waiting, ok := n.mu.waiting[a.to]; ok {
@@ -225,7 +225,7 @@ func (n *Node) deliverResult(a requestResult) {
 
 // publishState stores a new snapshot of the election state. If the changed argument is true, it
 // also wakes the goroutines that wait on the channel from Node.Changed.
-func (n *Node) publishState(c *core, changed bool) {
+func (n *Node) publishState(c *stateMachine, changed bool) {
 	n.state.Store(n.buildState(c))
 	if changed {
 		n.notifyChanged()
@@ -260,18 +260,18 @@ func (n *Node) publishStoppedState(err error) {
 
 // loopCall is a function that the loop runs for another goroutine.
 type loopCall struct {
-	run          func(*core)
+	run          func(*stateMachine)
 	betweenSteps bool          // run the function between two steps of the state machine, not inside one
 	done         chan struct{} // closed once the function has run and the resulting disk writes and messages are carried out
 }
 
-// runOnLoopAndUpdateState runs f on the loop, as part of a step of the state machine. It returns false if the
+// runInStateMachine runs f on the loop, as part of a step of the state machine. It returns false if the
 // loop has ended.
-func (n *Node) runOnLoopAndUpdateState(f func(*core)) bool { return n.runOnLoop(loopCall{run: f}) }
+func (n *Node) runInStateMachine(f func(*stateMachine)) bool { return n.runOnLoop(loopCall{run: f}) }
 
-// runOnLoopBetweenUpdates is like runOnLoopAndUpdateState, but runs f between two steps of the state machine, so that f
+// runBetweenEvents is like runInStateMachine, but runs f between two steps of the state machine, so that f
 // may replace the state machine.
-func (n *Node) runOnLoopBetweenUpdates(f func(*core)) bool {
+func (n *Node) runBetweenEvents(f func(*stateMachine)) bool {
 	return n.runOnLoop(loopCall{run: f, betweenSteps: true})
 }
 
@@ -293,10 +293,10 @@ func (n *Node) runOnLoop(e loopCall) bool {
 
 // submitAndWait runs f, which submits a request to the state machine, and waits until the request
 // has a result or ctx ends.
-func (n *Node) submitAndWait(ctx context.Context, f func(*core) requestID) error {
+func (n *Node) submitAndWait(ctx context.Context, f func(*stateMachine) requestID) error {
 	outcome := make(chan error, 1)
 	var id requestID
-	ok := n.runOnLoopAndUpdateState(func(c *core) {
+	ok := n.runInStateMachine(func(c *stateMachine) {
 		id = f(c)
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -335,7 +335,7 @@ func (n *Node) Stop(ctx context.Context) {
 	if until, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(until))
 	}
-	n.closeResources(timeout)
+	n.closeDiskAndGossip(timeout)
 }
 
 // Release permanently gives up the write lease and starts to transfer the coordinator role, ahead
@@ -344,7 +344,7 @@ func (n *Node) Release() {
 	n.mu.Lock()
 	n.mu.released = true
 	n.mu.Unlock()
-	n.runOnLoopAndUpdateState((*core).releaseLease)
+	n.runInStateMachine((*stateMachine).releaseLease)
 }
 
 // awaitNewCoordinator waits up to one election timeout until another proxy is the coordinator. It
@@ -372,8 +372,8 @@ func (n *Node) awaitNewCoordinator(ctx context.Context) {
 	}
 }
 
-// closeResources closes gossip and the disk.
-func (n *Node) closeResources(timeout time.Duration) {
+// closeDiskAndGossip closes gossip and the disk.
+func (n *Node) closeDiskAndGossip(timeout time.Duration) {
 	if n.gossip != nil {
 		n.gossip.close(timeout)
 	}

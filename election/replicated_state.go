@@ -124,9 +124,9 @@ func (r *replicatedState) applyVoterChange(c *pb.ConfChange, name string) {
 	}
 }
 
-// voterNumber returns the Raft ID of the voter with the given member ID, and whether there is such
+// voterRaftID returns the Raft ID of the voter with the given member ID, and whether there is such
 // a voter.
-func (r *replicatedState) voterNumber(name string) (uint64, bool) {
+func (r *replicatedState) voterRaftID(name string) (uint64, bool) {
 	for number, n := range r.Voters {
 		if n == name {
 			return number, true

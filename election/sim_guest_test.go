@@ -12,7 +12,7 @@ func (w *world) takeOver(p *proxy) {
 		return
 	}
 	w.stat.replaced++
-	g := &proxy{index: p.index, id: p.id, host: p, generation: p.generation, epoch: p.epoch, core: p.core.newGuestCore()}
+	g := &proxy{index: p.index, id: p.id, host: p, generation: p.generation, epoch: p.epoch, core: p.core.newOldProcessStateMachine()}
 	p.core, p.guest = nil, g
 	w.tick(g, g.generation)
 	gap := time.Duration(w.ExpFloat64() * float64(simHeartbeat))
@@ -53,7 +53,7 @@ func (w *world) abortTakeOver(p *proxy) bool {
 	w.stat.returned++
 	p.generation++
 	p.frozen, p.epoch, p.term = false, g.epoch, 0
-	p.core = g.core.newMemberCore(w.settings(), cloneStored(p.disk))
+	p.core = g.core.newResumedStateMachine(w.settings(), cloneStored(p.disk))
 	p.endGuest(g)
 	w.startTimers(p)
 	return true
@@ -69,7 +69,7 @@ func (p *proxy) endGuest(g *proxy) {
 
 // sendLocal sends a message between a guest and its host. The message is lost if either process
 // ends.
-func (w *world) sendLocal(from *proxy, m outgoing) {
+func (w *world) sendLocal(from *proxy, m outgoingMessage) {
 	p, back := from, m.toGuest
 	if !back {
 		p = from.host
@@ -82,7 +82,7 @@ func (w *world) sendLocal(from *proxy, m outgoing) {
 		switch {
 		case p.guest != g || p.generation != born:
 		case back:
-			w.step(g, func() { g.core.receive(m.body) })
+			w.step(g, func() { g.core.handleMessage(m.body) })
 		default:
 			w.step(p, func() { p.core.relayFromOldProcess(m) })
 		}

@@ -50,7 +50,7 @@ type world struct {
 type proxy struct {
 	index      int
 	id         string
-	core       *core // nil while the process is down
+	core       *stateMachine // nil while the process is down
 	disk       *storedState
 	frozen     bool
 	rate       float64 // clock speed relative to true time; at least 1
@@ -59,7 +59,7 @@ type proxy struct {
 	epoch      uint64        // highest epoch that this process has seen
 	term       uint64        // last term in which this process became the coordinator
 	generation int           // counts process starts, so that stale events can be ignored
-	spy        func(outgoing)
+	spy        func(outgoingMessage)
 
 	guest          *proxy // the old process of a take-over, while it runs
 	host           *proxy // set if this process is a guest
@@ -160,7 +160,7 @@ func (w *world) start(p *proxy) {
 	p.generation++
 	p.frozen, p.epoch, p.term = false, 0, 0
 	k := cloneStored(p.disk)
-	p.core = newCore(w.settings(), peer{id: p.id, number: k.bootstrap.Number, incarnation: w.Uint64()}, k)
+	p.core = newStateMachine(w.settings(), peer{id: p.id, number: k.bootstrap.Number, incarnation: w.Uint64()}, k)
 	p.core.bugs = w.bugs
 	w.startTimers(p)
 }
@@ -226,7 +226,7 @@ func (w *world) step(p *proxy, happened func()) {
 		return
 	}
 	w.steps++
-	e := p.core.step(w.clock(p), happened)
+	e := p.core.processEvent(w.clock(p), happened)
 	if !w.healed && w.IntN(20_000) == 0 {
 		w.crash(p)
 		return
@@ -256,7 +256,7 @@ func (w *world) step(p *proxy, happened func()) {
 }
 
 // persistsVote reports whether the effects write Raft's hard state, which holds the vote.
-func persistsVote(e effects) bool {
+func persistsVote(e stateMachineOutput) bool {
 	return slices.ContainsFunc(e.persist, func(k diskWrite) bool { return k.hardState != nil })
 }
 
@@ -308,7 +308,7 @@ func (w *world) allVotersHaveDisks() bool {
 }
 
 // send sends a message, which may be lost, duplicated, delayed or reordered.
-func (w *world) send(from *proxy, m outgoing) {
+func (w *world) send(from *proxy, m outgoingMessage) {
 	to := w.proxies[m.to[1]-'0']
 	lost, late := 0.05, 5*time.Millisecond
 	if w.healed {
@@ -322,7 +322,7 @@ func (w *world) send(from *proxy, m outgoing) {
 		}
 		w.after(time.Duration(w.ExpFloat64()*float64(late)), func() {
 			if !w.cut[[2]int{from.index, to.index}] {
-				w.step(to, func() { to.core.receive(m.body) })
+				w.step(to, func() { to.core.handleMessage(m.body) })
 			}
 		})
 	}
@@ -379,7 +379,7 @@ func (w *world) repairVoters(p *proxy) {
 	}
 	for _, id := range []string{"p0", "p1", "p2"} {
 		m, known := c.members[id]
-		number, votes := c.state.voterNumber(id)
+		number, votes := c.state.voterRaftID(id)
 		switch {
 		case id == p.id || !known || m.gone:
 		case votes && number != m.number:
@@ -407,14 +407,14 @@ func simplePlan(w *world, p *proxy) {
 	case d.Epoch == 0:
 		w.promote("x", 1)
 		decide(Decree{Epoch: 1, Leader: "x", Timeline: 1})
-	case d.Leader == "" && !c.isFenced(d.Epoch):
+	case d.Leader == "" && !c.haveWritesStoppedBefore(d.Epoch):
 	case d.Leader == "":
 		w.promote(to, d.Timeline+1)
 		decide(Decree{Epoch: d.Epoch + 1, Leader: to, Timeline: d.Timeline + 1})
 		w.stat.publications++
 	case !w.healed && w.IntN(w.failoverPeriod) == 0:
 		next := string('x' + (d.Leader[0]-'x'+1+byte(w.IntN(2)))%3)
-		decide(Decree{Epoch: d.Epoch + 1, Timeline: d.Timeline, Plan: marshalJSON(next)})
+		decide(Decree{Epoch: d.Epoch + 1, Timeline: d.Timeline, Plan: mustMarshalJSON(next)})
 	}
 }
 

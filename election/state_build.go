@@ -9,7 +9,7 @@ import (
 )
 
 // buildState returns a new State, built from the state machine and the gossip member list.
-func (n *Node) buildState(c *core) *State {
+func (n *Node) buildState(c *stateMachine) *State {
 	members := map[string]Member{}
 	self := Member{
 		ID: n.options.ID, Version: n.options.Version, Client: n.options.Client, Cancel: n.options.Cancel, HTTP: n.options.HTTP,
@@ -25,7 +25,7 @@ func (n *Node) buildState(c *core) *State {
 		Coordinator: c.coordinatorID(), Coordinates: c.isCoordinator(), Term: c.raft.BasicStatus().GetTerm(),
 		Decree: c.client.decree, Failovers: c.state.Failovers, Trouble: c.describeElectionProblem(), Maintenance: c.state.Maintenance,
 	}
-	if c.hasFreshCoordinatorNotice() {
+	if c.hasRecentCoordinatorUpdate() {
 		s.Maintenance = c.notice.maintenance
 	}
 	s.Quorum = s.Coordinator != ""
@@ -49,8 +49,8 @@ func (n *Node) buildState(c *core) *State {
 
 // knownVoters returns the voters' IDs, keyed by Raft ID. They come from the coordinator's latest
 // update to non-voting members if that is current, and otherwise from the replicated state.
-func (c *core) knownVoters() map[uint64]string {
-	if c.hasFreshCoordinatorNotice() {
+func (c *stateMachine) knownVoters() map[uint64]string {
+	if c.hasRecentCoordinatorUpdate() {
 		return c.notice.voters
 	}
 	if len(c.state.Voters) == 0 { // this proxy has never received the replicated state
@@ -59,15 +59,15 @@ func (c *core) knownVoters() map[uint64]string {
 	return c.state.Voters
 }
 
-// hasFreshCoordinatorNotice reports whether this proxy, as a non-voting member, has an unexpired
+// hasRecentCoordinatorUpdate reports whether this proxy, as a non-voting member, has an unexpired
 // state update from the coordinator, sent in this proxy's Raft term or a later one.
-func (c *core) hasFreshCoordinatorNotice() bool {
+func (c *stateMachine) hasRecentCoordinatorUpdate() bool {
 	return c.notice.from != "" && c.notice.term >= c.raft.BasicStatus().GetTerm()
 }
 
 // describeElectionProblem returns the text of State.Trouble: why there is no coordinator, or why this proxy
 // has lost its vote.
-func (c *core) describeElectionProblem() string {
+func (c *stateMachine) describeElectionProblem() string {
 	if c.sharing.isGuest {
 		if c.coordinatorID() == "" {
 			return "the new process that took over from this one reports no coordinator"
@@ -76,7 +76,7 @@ func (c *core) describeElectionProblem() string {
 	}
 	if c.self.cluster == 0 {
 		if f := c.bootstrap.Founder; f != 0 && f != c.self.number {
-			return "the bootstrap is waiting for " + cmp.Or(c.memberIDByNumber(f), "another proxy") + ", to which this one has promised its vote"
+			return "the bootstrap is waiting for " + cmp.Or(c.memberIDForRaftID(f), "another proxy") + ", to which this one has promised its vote"
 		}
 		_, missing := c.initialVoters()
 		return missing
@@ -88,24 +88,24 @@ func (c *core) describeElectionProblem() string {
 		}
 		return ""
 	}
-	if other := c.memberOfOtherCluster(); other != "" {
+	if other := c.findMemberOfOtherCluster(); other != "" {
 		return fmt.Sprintf("no coordinator, and %s is in another cluster: to join that cluster, start this proxy with an empty cluster.data, then run lsnproxy voter add %s",
 			other, c.self.id)
 	}
-	present, absent := c.votersByPresence()
+	present, absent := c.splitVotersByLiveness()
 	if len(absent) == 0 {
 		return "no coordinator yet"
 	}
 	why := fmt.Sprintf("no coordinator: of %d voters, these are unreachable: %s", len(voters), strings.Join(absent, ", "))
 	if len(present) <= len(absent) {
-		why += "; start them or, if they are permanently lost, run lsnproxy voter alone on " + c.recoveryCandidate(present)
+		why += "; start them or, if they are permanently lost, run lsnproxy voter alone on " + c.pickProxyForQuorumRecovery(present)
 	}
 	return why
 }
 
-// votersByPresence returns the sorted IDs of the voters that gossip shows as alive, and of the
+// splitVotersByLiveness returns the sorted IDs of the voters that gossip shows as alive, and of the
 // others.
-func (c *core) votersByPresence() (present, absent []string) {
+func (c *stateMachine) splitVotersByLiveness() (present, absent []string) {
 	for number, id := range c.knownVoters() {
 		if p := c.members[id]; number == c.self.number || p.number == number && !p.gone {
 			present = append(present, id)
@@ -120,7 +120,7 @@ func (c *core) votersByPresence() (present, absent []string) {
 
 // newCompletedRequest returns the ID of a new request that has already succeeded. Callers that need no
 // Raft proposal use it, and report any error themselves.
-func (c *core) newCompletedRequest() requestID {
+func (c *stateMachine) newCompletedRequest() requestID {
 	c.requests++
 	id := requestID{c.self.incarnation, c.requests}
 	c.waiting[id] = struct{}{}

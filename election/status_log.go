@@ -26,8 +26,8 @@ type logLine struct {
 	why   string
 }
 
-// newLogLines returns the lines to log for the state s, and records them as logged.
-func (w *statusLogger) newLogLines(s *State, now time.Time) (lines []logLine) {
+// collectLinesToLog returns the lines to log for the state s, and records them as logged.
+func (w *statusLogger) collectLinesToLog(s *State, now time.Time) (lines []logLine) {
 	if s.Trouble != w.trouble {
 		w.trouble, w.since = s.Trouble, now
 	}
@@ -64,7 +64,7 @@ func (w *statusLogger) newLogLines(s *State, now time.Time) (lines []logLine) {
 // begins or ends. It logs nothing once this process has given up its lease, at a shutdown or after
 // a take-over.
 func (n *Node) logStatusChanges(w *statusLogger) {
-	for _, l := range w.newLogLines(n.State(), time.Now()) {
+	for _, l := range w.collectLinesToLog(n.State(), time.Now()) {
 		n.mu.Lock()
 		released := n.mu.released
 		n.mu.Unlock()

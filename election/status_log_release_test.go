@@ -22,9 +22,9 @@ func TestReleaseIsNotLogged(t *testing.T) {
 	if err := n.Decide(t.Context(), Decree{}, Decree{Epoch: 1, SystemID: 7, Leader: "a:5432", Timeline: 1}); err != nil {
 		t.Error(err)
 	}
-	n.runOnLoopAndUpdateState(func(*core) {}) // the loop logs after each step
+	n.runInStateMachine(func(*stateMachine) {}) // the loop logs after each step
 	n.Release()
-	n.runOnLoopAndUpdateState(func(*core) {})
+	n.runInStateMachine(func(*stateMachine) {})
 	n.Stop(context.Background())
 	if strings.Contains(log.String(), "lease") {
 		t.Error(log.String())

@@ -17,7 +17,7 @@ func TestVotersOneByOne(t *testing.T) {
 	var first, second requestID
 	step := func(happened func()) []requestResult {
 		w.now += simHeartbeat
-		return p.core.step(w.now, happened).results
+		return p.core.processEvent(w.now, happened).results
 	}
 	got := step(func() {
 		first = p.core.proposeVoterChange(pb.ConfChangeAddNode, 8, "p1")
@@ -64,7 +64,7 @@ func TestStatusLogger(t *testing.T) {
 			w := statusLogger{minDuration: 4 * time.Second}
 			var got []slog.Level
 			for i, s := range c.states {
-				for _, l := range w.newLogLines(&s, at(time.Duration(i))) {
+				for _, l := range w.collectLinesToLog(&s, at(time.Duration(i))) {
 					got = append(got, l.level)
 					t.Log(l)
 				}

@@ -12,20 +12,20 @@ import (
 // memberResources are the election's state file and the gossip port. During a take-over, only one
 // of the two processes has them open.
 type memberResources struct {
-	disk   *disk
+	disk   *diskStore
 	gossip *gossip
 	stored storedState
 }
 
-// openResources opens the disk and the gossip port, unless the proxy is standalone. handover is the
+// openDiskAndGossip opens the disk and the gossip port, unless the proxy is standalone. handover is the
 // old process's state in a take-over, and nil otherwise.
-func (n *Node) openResources(incarnation uint64, handover *handoverState) (s memberResources, err error) {
+func (n *Node) openDiskAndGossip(incarnation uint64, handover *handoverState) (s memberResources, err error) {
 	o := n.options
 	if o.Bind == "" {
-		s.stored = storedState{bootstrap: bootstrapState{Number: randomNumber()}, handover: handover}
+		s.stored = storedState{bootstrap: bootstrapState{Number: newRandomID()}, handover: handover}
 		return s, nil
 	}
-	s.disk, s.stored, err = openDisk(o.Dir)
+	s.disk, s.stored, err = openDiskStore(o.Dir)
 	if err != nil {
 		return s, err
 	}
@@ -50,10 +50,10 @@ func (n *Node) openResources(incarnation uint64, handover *handoverState) (s mem
 // new process. The host function must deliver its argument to HearGuest in the new process, and
 // must not block for long.
 func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
-	n.runOnLoopAndUpdateState((*core).resignLeadership)
+	n.runInStateMachine((*stateMachine).resignLeadership)
 	n.awaitNewCoordinator(ctx)
 	var handover []byte
-	ok := n.runOnLoopBetweenUpdates(func(c *core) {
+	ok := n.runBetweenEvents(func(c *stateMachine) {
 		s := handoverState{Cluster: c.self.cluster}
 		if c.standalone {
 			s.Record = &c.state
@@ -63,8 +63,8 @@ func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
 				s.Join = append(s.Join, m.Address)
 			}
 		}
-		handover = marshalJSON(s)
-		*c = *c.newGuestCore()
+		handover = mustMarshalJSON(s)
+		*c = *c.newOldProcessStateMachine()
 		n.sendToHost = host
 		if n.gossip != nil {
 			n.gossip.closeWithoutLeaving()
@@ -90,22 +90,22 @@ func (n *Node) Return(ctx context.Context, handover []byte) error {
 		return err
 	}
 	incarnation := uint64(0)
-	if !n.runOnLoopAndUpdateState(func(c *core) { incarnation = c.self.incarnation }) {
+	if !n.runInStateMachine(func(c *stateMachine) { incarnation = c.self.incarnation }) {
 		return ErrStopped
 	}
-	s, err := n.openResources(incarnation, old)
-	for ; err != nil; s, err = n.openResources(incarnation, old) {
+	s, err := n.openDiskAndGossip(incarnation, old)
+	for ; err != nil; s, err = n.openDiskAndGossip(incarnation, old) {
 		select {
 		case <-ctx.Done():
 			return err
 		case <-time.After(n.options.Heartbeat):
 		}
 	}
-	if !n.runOnLoopBetweenUpdates(func(c *core) {
-		*c = *c.newMemberCore(n.options.settings(), s.stored)
+	if !n.runBetweenEvents(func(c *stateMachine) {
+		*c = *c.newResumedStateMachine(n.options.settings(), s.stored)
 		n.gossip, n.disk, n.sendToHost = s.gossip, s.disk, nil
 		n.membersChanged.Store(true)
-		n.wakeLoop()
+		n.wakeEventLoop()
 	}) {
 		if s.gossip != nil {
 			s.gossip.close(0)
@@ -123,7 +123,7 @@ func (n *Node) Hear(b []byte) { n.enqueueMessage(b) }
 // HearGuest delivers a message that the old process of a take-over has sent to this process. It
 // does not block.
 func (n *Node) HearGuest(b []byte) {
-	m, err := decodeOutgoing(b)
+	m, err := decodeOutgoingMessage(b)
 	if err != nil {
 		return
 	}

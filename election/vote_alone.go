@@ -18,15 +18,15 @@ func (n *Node) VoteAlone(ctx context.Context) error {
 		return errors.New("this proxy is standalone")
 	}
 	var refused error
-	err := n.submitAndWait(ctx, func(c *core) requestID {
+	err := n.submitAndWait(ctx, func(c *stateMachine) requestID {
 		refused = c.becomeOnlyVoter()
 		return c.newCompletedRequest()
 	})
 	return errors.Join(refused, err)
 }
 
-func (c *core) becomeOnlyVoter() error {
-	present, absent := c.votersByPresence()
+func (c *stateMachine) becomeOnlyVoter() error {
+	present, absent := c.splitVotersByLiveness()
 	switch id := c.coordinatorID(); {
 	case c.self.cluster == 0:
 		return errors.New("this proxy is not in a cluster, so it has no state to continue from")
@@ -34,10 +34,10 @@ func (c *core) becomeOnlyVoter() error {
 		return fmt.Errorf("%s is the coordinator: use lsnproxy voter remove to remove the lost voters", id)
 	case len(present) > len(absent):
 		return fmt.Errorf("a majority of the voters is present (%s) and will elect a coordinator", strings.Join(present, ", "))
-	case c.memberOfOtherCluster() != "":
-		return fmt.Errorf("%s is in another cluster: start this proxy with an empty cluster.data, then run lsnproxy voter add %s", c.memberOfOtherCluster(), c.self.id)
-	case c.recoveryCandidate(present) != c.self.id:
-		return fmt.Errorf("%s is a voter and has more complete state: run the command on that proxy", c.recoveryCandidate(present))
+	case c.findMemberOfOtherCluster() != "":
+		return fmt.Errorf("%s is in another cluster: start this proxy with an empty cluster.data, then run lsnproxy voter add %s", c.findMemberOfOtherCluster(), c.self.id)
+	case c.pickProxyForQuorumRecovery(present) != c.self.id:
+		return fmt.Errorf("%s is a voter and has more complete state: run the command on that proxy", c.pickProxyForQuorumRecovery(present))
 	}
 	r := c.state
 	r.Voters = map[uint64]string{c.self.number: c.self.id}
@@ -48,22 +48,22 @@ func (c *core) becomeOnlyVoter() error {
 	c.failRequests(ErrUnknown)
 	c.bootstrap.Founder, c.bootstrap.Serial = c.self.number, c.bootstrap.Serial+1
 	c.notice, c.names, c.storage = receivedNotice{}, map[uint64]string{}, raft.NewMemoryStorage()
-	c.initCluster(r, clusterNumber(c.bootstrap.Founder, c.bootstrap.Serial))
+	c.initCluster(r, deriveClusterID(c.bootstrap.Founder, c.bootstrap.Serial))
 	return nil
 }
 
-// recoveryCandidate returns the ID of the proxy that the operator should make the only voter after
+// pickProxyForQuorumRecovery returns the ID of the proxy that the operator should make the only voter after
 // a majority is lost. That is this proxy if it is a voter or no voter is alive, and otherwise the
 // first live voter.
-func (c *core) recoveryCandidate(present []string) string {
+func (c *stateMachine) pickProxyForQuorumRecovery(present []string) string {
 	if _, votes := c.knownVoters()[c.self.number]; votes || len(present) == 0 {
 		return c.self.id
 	}
 	return present[0]
 }
 
-// memberOfOtherCluster returns the ID of a live member that belongs to another cluster, or "".
-func (c *core) memberOfOtherCluster() string {
+// findMemberOfOtherCluster returns the ID of a live member that belongs to another cluster, or "".
+func (c *stateMachine) findMemberOfOtherCluster() string {
 	for _, p := range sortedPeers(c.members) {
 		if !p.gone && p.cluster != 0 && p.cluster != c.self.cluster {
 			return p.id
@@ -74,7 +74,7 @@ func (c *core) memberOfOtherCluster() string {
 
 // maySwitchCluster reports whether this proxy may leave its cluster and join the given one. It may
 // if its own cluster has no coordinator and it has never taken part in that cluster's Raft group.
-func (c *core) maySwitchCluster(other uint64) bool {
+func (c *stateMachine) maySwitchCluster(other uint64) bool {
 	return c.self.cluster != 0 && other != 0 && other != c.self.cluster && c.coordinatorID() == "" &&
 		len(c.state.Voters) == 0 && c.raft.BasicStatus().GetTerm() == 0
 }

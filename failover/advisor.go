@@ -9,15 +9,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// checkObservedLeader checks the leader when failover.mode is observe, that is, when another tool
+// planObserveModeStep checks the leader when failover.mode is observe, that is, when another tool
 // does the promotions. If the leader is unreachable, it returns a blocked Step, which waits for
 // that tool to promote a node.
-func (in *Input) checkObservedLeader() Step {
+func (in *Input) planObserveModeStep() Step {
 	own := in.Sights[0]
 	if !in.isLeaderUnreachable() || in.Maintenance {
 		return Step{Phase: Steady}
 	}
-	why := fmt.Sprintf("%s is unreachable from %d of %d proxies, and failover.mode is observe: another tool must promote a follower", own.Leader, in.countVotersMissingLeader(own.Leader), in.Voters)
+	why := fmt.Sprintf("%s is unreachable from %d of %d proxies, and failover.mode is observe: another tool must promote a follower", own.Leader, in.countVotersUnableToReachLeader(own.Leader), in.Voters)
 	return Step{Phase: Unled, Blocked: true, Node: own.Leader, Why: why}
 }
 
@@ -46,9 +46,9 @@ type problem struct {
 	resolved bool
 }
 
-// update recomputes the warnings. It also recomputes the failover forecast, once every reachable
+// updateForecastAndWarnings recomputes the warnings. It also recomputes the failover forecast, once every reachable
 // follower has been checked since the leader's LSN was recorded.
-func (o *advisor) update(in *Input, pause time.Duration) {
+func (o *advisor) updateForecastAndWarnings(in *Input, checkInterval time.Duration) {
 	if o.epoch != in.Decree.Epoch {
 		*o = advisor{epoch: in.Decree.Epoch}
 	}
@@ -60,7 +60,7 @@ func (o *advisor) update(in *Input, pause time.Duration) {
 	}
 	if o.leaderLSNAt != 0 {
 		for i := range in.Nodes {
-			if n := &in.Nodes[i]; n != leader && n.isReachable() && n.Seen < o.leaderLSNAt+topology.Instant(pause/2) {
+			if n := &in.Nodes[i]; n != leader && n.isReachable() && n.Seen < o.leaderLSNAt+topology.Instant(checkInterval/2) {
 				return
 			}
 		}
@@ -69,9 +69,9 @@ func (o *advisor) update(in *Input, pause time.Duration) {
 	o.leaderLSN, o.leaderLSNAt = leader.Received, in.Now
 }
 
-// logLastingProblems logs each problem that has lasted for three times the failover timeout,
+// logPersistentProblems logs each problem that has lasted for three times the failover timeout,
 // together with its remedy. A problem is logged only once.
-func (o *advisor) logLastingProblems(in *Input, log func(text string, args ...any)) {
+func (o *advisor) logPersistentProblems(in *Input, log func(text string, args ...any)) {
 	if in.Maintenance || in.Decree.Leader == "" {
 		return
 	}

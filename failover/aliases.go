@@ -24,15 +24,15 @@ func (n *Node) isRestartOf(o *Node) bool {
 // earlierStartTimes returns the start times that n's server had before its restarts, given the
 // node's previous state. A restarted server counts as the same server if its address is unchanged
 // and it has lost no WAL. If the node is now a different server, the result is nil.
-func (n *Node) earlierStartTimes(was *Node) []int64 {
+func (n *Node) earlierStartTimes(previous *Node) []int64 {
 	switch {
-	case n.Identity.hasSameStartTime(was.Identity):
-		return was.Runs
-	case was.Identity.Run == 0 || n.System != was.System || n.Host != was.Host || n.Port != was.Port || n.Received < was.Received:
+	case n.Identity.hasSameStartTime(previous.Identity):
+		return previous.Runs
+	case previous.Identity.Run == 0 || n.System != previous.System || n.Host != previous.Host || n.Port != previous.Port || n.Received < previous.Received:
 		return nil
 	}
 	const most = 8
-	return append(slices.Clone(was.Runs[max(0, len(was.Runs)+1-most):]), was.Identity.Run)
+	return append(slices.Clone(previous.Runs[max(0, len(previous.Runs)+1-most):]), previous.Identity.Run)
 }
 
 // dedupNodes keeps one node for each server that is configured under several addresses. It prefers
@@ -42,7 +42,7 @@ func (d *Decree) dedupNodes(all []Node) []Node {
 	named := func(n *Node) bool {
 		return n.Address == d.Leader || d.Change != nil && (n.Address == d.Change.Old || n.Address == d.Change.Target)
 	}
-	// isPreferred reports whether node o should be kept instead of node n. The argument first is
+	// isBetterPromotionCandidate reports whether node o should be kept instead of node n. The argument first is
 	// true if o comes before n in the list.
 	isPreferred := func(o, n *Node, first bool) bool {
 		switch {
@@ -79,10 +79,10 @@ func (in *Input) mayBeLeaderAlias(n *Node) bool {
 	return n.isSameServer(leader) || unclear && in.Now.Since(max(leader.Answered, n.Began)) < in.Timeout
 }
 
-// checkLeaderRenamed detects that the leader is unreachable at its recorded address but responds
+// detectLeaderAddressChange detects that the leader is unreachable at its recorded address but responds
 // under another one. It then returns a Step that records the other address, without a failover. If
 // the server has restarted, the recorded address is first given Timeout to respond again.
-func (in *Input) checkLeaderRenamed() (Step, bool) {
+func (in *Input) detectLeaderAddressChange() (Step, bool) {
 	d, leader := &in.Decree, in.nodeAt(in.Decree.Leader)
 	if leader == nil || leader.isReachable() || !in.isLeaderUnreachable() {
 		return Step{}, false
@@ -97,15 +97,15 @@ func (in *Input) checkLeaderRenamed() (Step, bool) {
 			changed := *c
 			changed.Target, c = n.Address, &changed
 		}
-		return in.newDecreeStep(Steady, n.Address, n.Timeline, c, "the leader %s is now reachable as %s", leader.Address, n.Address), true
+		return in.newLeaderRecordStep(Steady, n.Address, n.Timeline, c, "the leader %s is now reachable as %s", leader.Address, n.Address), true
 	}
 	return Step{}, false
 }
 
 // firstSeenSinceRestart returns when the server was first seen since its latest start.
-func (n *Node) firstSeenSinceRestart(was *Node) topology.Instant {
-	if was.Seen != 0 && n.Identity.hasSameStartTime(was.Identity) {
-		return was.Began
+func (n *Node) firstSeenSinceRestart(previous *Node) topology.Instant {
+	if previous.Seen != 0 && n.Identity.hasSameStartTime(previous.Identity) {
+		return previous.Began
 	}
 	return n.Seen
 }

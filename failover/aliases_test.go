@@ -79,7 +79,7 @@ func TestAlias(t *testing.T) {
 		{"it lacks some of the log", gone(node("a", 1, 10, 5)), restarted(func(n *Node) { n.Received = 999 }), true},
 	} {
 		in.Nodes = []Node{c.a, c.b}
-		if _, disputed := in.checkExternalPromotion(); disputed != c.disputed {
+		if _, disputed := in.detectExternalPromotion(); disputed != c.disputed {
 			t.Errorf("%s: disputed %v", c.why, disputed)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 // waits for their final LSNs, and then selects the follower.
 func (in *Input) planFailover() Step {
 	if !in.Fenced {
-		return in.waitForFence()
+		return in.newWaitForFenceStep()
 	}
 	c := in.Decree.Change
 	if in.isOldLeaderBack() {
@@ -29,31 +29,31 @@ func (in *Input) planFailover() Step {
 			missing = append(missing, n.Address)
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver to get a final LSN"}
-		case n.Unread && (n.Held || n.Delayed) && in.hasFenceTimedOut():
+		case n.Unread && (n.Held || n.Delayed) && in.hasTimeoutPassedSinceFence():
 			missing = append(missing, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
-		case n.Follower && !in.hasFinalLSN(n):
+		case n.Follower && !in.isReceiveLSNFinal(n):
 			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}
 		}
 	}
-	if len(missing) > 0 && !in.hasFenceTimedOut() {
+	if len(missing) > 0 && !in.hasTimeoutPassedSinceFence() {
 		return Step{Phase: Measure, Why: "waiting for " + strings.Join(missing, ", ")}
 	}
 	if len(missing) > 0 && in.RequireAll {
 		return in.newBlockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
 	}
-	return in.selectTarget()
+	return in.selectPromotionTarget()
 }
 
-// selectTarget returns a Step that records the best follower as the one to promote. It returns a
+// selectPromotionTarget returns a Step that records the best follower as the one to promote. It returns a
 // blocked Step if promoting that follower would lose too much data.
-func (in *Input) selectTarget() Step {
+func (in *Input) selectPromotionTarget() Step {
 	c := in.Decree.Change
-	best := in.bestCandidate(c.Want)
+	best := in.bestPromotionCandidate(c.Want)
 	if best == nil {
-		return in.newBlockedStep("no follower on timeline %d can be promoted: %s", c.Timeline, in.describeCandidates())
+		return in.newBlockedStep("no follower on timeline %d can be promoted: %s", c.Timeline, in.explainUnpromotableNodes())
 	}
 	if in.Sync {
-		if why := in.checkSyncCommits(best); why != "" {
+		if why := in.explainSyncCommitRisk(best); why != "" {
 			return in.newBlockedStep("durability is sync: %s", why)
 		}
 	}
@@ -61,20 +61,20 @@ func (in *Input) selectTarget() Step {
 	if lost > in.MaxLost {
 		return in.newBlockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", best.Address, lost, c.Old, in.MaxLost)
 	}
-	return in.planRecordTarget(best, lost)
+	return in.planSavePromotionTarget(best, lost)
 }
 
 func (in *Input) newBlockedStep(why string, args ...any) Step {
 	return Step{Phase: Choose, Blocked: true, Why: fmt.Sprintf(why, args...)}
 }
 
-// planRecordTarget returns the Step that records n as the node to promote. From then on no other node
+// planSavePromotionTarget returns the Step that records n as the node to promote. From then on no other node
 // may be promoted.
-func (in *Input) planRecordTarget(n *Node, lost uint64) Step {
+func (in *Input) planSavePromotionTarget(n *Node, lostBytes uint64) Step {
 	c := *in.Decree.Change
-	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lost
+	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lostBytes
 	c.End = in.oldLeaderEndLSN()
-	return in.newDecreeStep(Choose, "", in.Decree.Timeline, &c, "%s has the highest receive LSN, %v", n.Address, n.Received)
+	return in.newLeaderRecordStep(Choose, "", in.Decree.Timeline, &c, "%s has the highest receive LSN, %v", n.Address, n.Received)
 }
 
 // oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. It uses
@@ -82,7 +82,7 @@ func (in *Input) planRecordTarget(n *Node, lost uint64) Step {
 // including those of unreachable followers.
 func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
-	end := max(c.End, in.Mark, in.ackedLSN(c.Timeline))
+	end := max(c.End, in.Mark, in.highestAckedCommitLSN(c.Timeline))
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline {
 			end = max(end, n.Received)
@@ -91,8 +91,8 @@ func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	return end
 }
 
-// ackedLSN returns the highest known LSN of a commit acknowledged to a client on the timeline.
-func (in *Input) ackedLSN(timeline uint32) (end lsn.LSN) {
+// highestAckedCommitLSN returns the highest known LSN of a commit acknowledged to a client on the timeline.
+func (in *Input) highestAckedCommitLSN(timeline uint32) (end lsn.LSN) {
 	for _, p := range in.Acked {
 		if p.Timeline == timeline {
 			end = max(end, p.LSN)
@@ -110,31 +110,31 @@ func (in *Input) isPromotable(n *Node) bool {
 	return in.inCluster(n) && n.isReachable() && n.Follower && !n.NoFailover && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
 }
 
-// bestCandidate returns the promotable node with the highest receive LSN, or nil. In a tie, the
+// bestPromotionCandidate returns the promotable node with the highest receive LSN, or nil. In a tie, the
 // node at the requested address is preferred.
-func (in *Input) bestCandidate(want string) *Node {
+func (in *Input) bestPromotionCandidate(preferredAddress string) *Node {
 	var best *Node
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if !in.isPromotable(n) {
 			continue
 		}
-		if best == nil || n.Received > best.Received || n.Received == best.Received && in.isPreferred(n, best, want) {
+		if best == nil || n.Received > best.Received || n.Received == best.Received && in.isBetterPromotionCandidate(n, best, preferredAddress) {
 			best = n
 		}
 	}
 	return best
 }
 
-// isPreferred reports whether n is a better target than other, which has the same receive LSN. The
+// isBetterPromotionCandidate reports whether n is a better target than other, which has the same receive LSN. The
 // criteria are, in order: being the requested node, being a synchronous standby, having no apply
 // delay, and having the higher replay LSN.
-func (in *Input) isPreferred(n, other *Node, want string) bool {
-	if n.Address == want || other.Address == want {
-		return n.Address == want
+func (in *Input) isBetterPromotionCandidate(n, other *Node, preferredAddress string) bool {
+	if n.Address == preferredAddress || other.Address == preferredAddress {
+		return n.Address == preferredAddress
 	}
 	if in.Sync {
-		now := in.latestSync(in.Decree.Change).Now
+		now := in.latestSyncReplicationState(in.Decree.Change).Now
 		if a, b := containsFold(now, n.Name), containsFold(now, other.Name); a != b {
 			return a
 		}
@@ -145,8 +145,8 @@ func (in *Input) isPreferred(n, other *Node, want string) bool {
 	return n.Replayed > other.Replayed
 }
 
-// describeCandidates lists the nodes, each with the reason that it cannot be promoted.
-func (in *Input) describeCandidates() string {
+// explainUnpromotableNodes lists the nodes, each with the reason that it cannot be promoted.
+func (in *Input) explainUnpromotableNodes() string {
 	var all []string
 	for i := range in.Nodes {
 		n := &in.Nodes[i]

@@ -104,7 +104,9 @@ func TestLatePromotion(t *testing.T) {
 	w.awaitValue(1, "SELECT count(*) FROM kept", "2")
 	late(before)
 	must(t, w.withConn(soon(t), address, func(conn *pgx.Conn) error {
-		return editPrimaryConninfo(soon(t), conn, func(c pgops.Conninfo) (pgops.Conninfo, error) { return c.WithHost(pgops.DetachedHost(12), ""), nil })
+		return editPrimaryConninfo(soon(t), conn, func(c pgops.Conninfo) (pgops.Conninfo, error) {
+			return c.WithHost(pgops.UnreachableHostForEpoch(12), ""), nil
+		})
 	}))
 	late(Node{})
 }
@@ -196,7 +198,7 @@ func TestSync(t *testing.T) {
 func (w *testCluster) awaitSyncStandbys(leader, n int) {
 	w.t.Helper()
 	eventually(w.t, "the proxy has seen the synchronous standbys", func() bool {
-		return len(w.probeFor(w.nodes[leader].Addr()).leaderReachability(1, 0, 0, time.Hour).Sync.Now) == n
+		return len(w.probeFor(w.nodes[leader].Addr()).buildLeaderReport(1, 0, 0, time.Hour).Sync.Now) == n
 	})
 }
 
@@ -243,10 +245,10 @@ func TestMissingPrivileges(t *testing.T) {
 	w.awaitLeader(2, 3)
 }
 
-// clearRefusals clears the recorded refusals of all nodes.
+// clearFailedActions clears the recorded refusals of all nodes.
 func (w *testCluster) clearRefusals() {
 	for _, p := range w.Runner.allProbes() {
-		p.clearRefusals()
+		p.clearFailedActions()
 	}
 }
 
@@ -401,7 +403,7 @@ func TestStallIsNotLeaderSilence(t *testing.T) {
 		{70 * second, 70 * second, 0},
 		{72 * second, 70 * second, 2 * time.Second},
 	} {
-		if got := p.leaderReachability(1, c.now, c.awake, 100*time.Millisecond).Silent; got != c.silent {
+		if got := p.buildLeaderReport(1, c.now, c.awake, 100*time.Millisecond).Silent; got != c.silent {
 			t.Errorf("at %v, awake since %v: silent for %v, want %v", c.now, c.awake, got, c.silent)
 		}
 	}
@@ -413,7 +415,7 @@ func TestRepointedAtOnce(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.cluster.WaitStreaming(soon(t)))
-	w.probeFor(w.nodes[2].Addr()).recordRefusal(RepointNode, "the leader is gone")
+	w.probeFor(w.nodes[2].Addr()).recordFailedAction(RepointNode, "the leader is gone")
 	must(t, w.nodes[0].Kill())
 	w.awaitLeader(1, 2)
 	if info, want := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"), w.nodes[1].Addr()[len("127.0.0.1:"):]; !strings.Contains(info, want) {
@@ -428,7 +430,7 @@ func TestLostWhileWaitedFor(t *testing.T) {
 	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.cluster.WaitStreaming(soon(t)))
 	astray := w.probeFor(w.nodes[2].Addr())
-	astray.recordRefusal(RepointNode, "not yet")
+	astray.recordFailedAction(RepointNode, "not yet")
 	must(t, w.nodes[2].Set(soon(t), "primary_conninfo", "host=127.0.0.1 port=1"))
 	eventually(t, "it is seen to follow nobody for long", func() bool {
 		n := astray.snapshot()

@@ -42,8 +42,8 @@ func connectWithFallback(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, err
 // server was full, before they try an ordinary connection again.
 const maxWALSenderUse = 10 * time.Second
 
-// heldWALSenderTooLong reports whether conn is a replication connection that has been open for
+// isReplicationConnExpired reports whether conn is a replication connection that has been open for
 // longer than maxWALSenderUse.
-func heldWALSenderTooLong(conn *pgx.Conn, opened time.Time) bool {
+func isReplicationConnExpired(conn *pgx.Conn, opened time.Time) bool {
 	return conn.Config().RuntimeParams["replication"] != "" && time.Since(opened) > maxWALSenderUse
 }

@@ -31,14 +31,14 @@ func (l *trackedConn) Close() error {
 	return l.Conn.Close()
 }
 
-// dialer returns a dial function whose connections are tracked under the given node address.
-func (s *connSet) dialer(to string) func(ctx context.Context, network, address string) (net.Conn, error) {
+// newTrackingDialer returns a dial function whose connections are tracked under the given node address.
+func (s *connSet) newTrackingDialer(nodeAddress string) func(ctx context.Context, network, address string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
-		l := &trackedConn{Conn: conn, address: to, set: s}
+		l := &trackedConn{Conn: conn, address: nodeAddress, set: s}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.open == nil {
@@ -65,17 +65,17 @@ func (r *Runner) closeConnsToRejectingNodes(ctx context.Context) {
 		}
 		for _, p := range r.allProbes() {
 			if r.o.Rejects(p.address) {
-				r.conns.closeAll(p.address)
+				r.conns.closeConnsTo(p.address)
 			}
 		}
 	}
 }
 
-func (s *connSet) closeAll(to string) {
+func (s *connSet) closeConnsTo(address string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for l := range s.open {
-		if l.address == to {
+		if l.address == address {
 			delete(s.open, l)
 			_ = l.Conn.Close() // the connection's user gets an error
 		}

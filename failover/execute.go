@@ -27,7 +27,7 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 	defer cancel()
 	switch s.Do {
 	case Decide:
-		return r.commitDecree(ctx, state, in, s)
+		return r.commitLeaderRecord(ctx, state, in, s)
 	case Refuse:
 		r.finishSwitchover(errors.New(s.Why))
 		return nil
@@ -40,20 +40,20 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 	}
 	err := r.executeOnNode(ctx, p, in, s)
 	if errors.Is(err, errOtherServer) { // the address now leads to a different server than the one the action was planned for, so plan again
-		p.requestCheck()
+		p.requestHealthCheck()
 		return err
 	}
-	if err != nil && ctx.Err() == nil && r.hooks.hasFallback(s.Do) {
-		err = r.hooks.runFallback(ctx, r.hookEvent(s, in), err)
+	if err != nil && ctx.Err() == nil && r.hooks.hasFallbackHook(s.Do) {
+		err = r.hooks.runFallbackHook(ctx, r.newHookEvent(s, in), err)
 	}
 	if err != nil && !isTimeout(err) {
-		p.recordRefusal(s.Do, firstLine(err))
+		p.recordFailedAction(s.Do, firstLine(err))
 	}
 	// The server's processes reload settings one after another, so the backend that serves the
 	// health checks may still have the old value. Check repeatedly.
 	for deadline := topology.Now() + topology.Instant(r.o.Timeout/2); ; time.Sleep(time.Millisecond) {
-		p.requestCheck()
-		if waitErr := p.awaitCheck(ctx, topology.Now()); err != nil || waitErr != nil {
+		p.requestHealthCheck()
+		if waitErr := p.awaitHealthCheck(ctx, topology.Now()); err != nil || waitErr != nil {
 			return errors.Join(err, waitErr)
 		}
 		n := p.snapshot()
@@ -61,7 +61,7 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 			return nil
 		}
 		if topology.Now() > deadline { // the setting may be overridden on the server's command line, or a hook may be slow
-			p.recordRefusal(s.Do, "it was done and has no effect yet")
+			p.recordFailedAction(s.Do, "it was done and has no effect yet")
 			return nil
 		}
 	}
@@ -93,9 +93,9 @@ func (s *Step) tookEffect(n *Node) bool {
 	}
 }
 
-// awaitCheck waits until the node has had a health check that began at or after the given instant,
+// awaitHealthCheck waits until the node has had a health check that began at or after the given instant,
 // or is unreachable. The next decision then sees the effect of the last action.
-func (p *probe) awaitCheck(ctx context.Context, since topology.Instant) error {
+func (p *probe) awaitHealthCheck(ctx context.Context, since topology.Instant) error {
 	for {
 		n := p.snapshot()
 		if n.Seen >= since || n.Failed != "" {
@@ -124,7 +124,7 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		switch s.Do {
 		case StopReceiver:
 			return editPrimaryConninfo(ctx, conn, func(c pgops.Conninfo) (pgops.Conninfo, error) {
-				return c.WithHost(pgops.DetachedHost(in.Decree.Epoch), ""), nil
+				return c.WithHost(pgops.UnreachableHostForEpoch(in.Decree.Epoch), ""), nil
 			})
 		case RepointNode:
 			if err := r.ensureSlotOnLeader(ctx, conn, s.To); err != nil {
@@ -145,9 +145,9 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		case PromoteNode:
 			return promoteNode(ctx, conn, in.Decree.Epoch, in.nodeAt(s.Node))
 		case PrepareLeader:
-			return prepareLeader(ctx, conn, s.To)
+			return prepareLeaderForWrites(ctx, conn, s.To)
 		case CreateMarkerSlot:
-			return createMarkerSlot(ctx, conn, s.To)
+			return createServerIdentitySlot(ctx, conn, s.To)
 		case SetStandbySlots:
 			return alterSystem(ctx, conn, "synchronized_standby_slots", s.To)
 		default:
@@ -158,13 +158,13 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 
 // withConn calls f with a new connection to the server that was last seen at address.
 func (r *Runner) withConn(ctx context.Context, address string, f func(*pgx.Conn) error) error {
-	return r.withVerifiedConn(ctx, address, r.probedStartTime(address), f)
+	return r.withVerifiedConn(ctx, address, r.lastSeenServerStartTime(address), f)
 }
 
 // withVerifiedConn calls f with a new connection to address. It fails if the server there does not
 // have the expected start time; 0 accepts any server.
-func (r *Runner) withVerifiedConn(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
-	conn, err := r.connectVerifyingStartTime(ctx, address, "", run)
+func (r *Runner) withVerifiedConn(ctx context.Context, address string, wantStartTime int64, f func(*pgx.Conn) error) error {
+	conn, err := r.connectVerifyingStartTime(ctx, address, "", wantStartTime)
 	if err != nil {
 		return err
 	}
@@ -244,11 +244,11 @@ func ensureSlot(ctx context.Context, conn *pgx.Conn, name string) error {
 	return err
 }
 
-// createMarkerSlot gives the server a new marker slot: an unused replication slot whose random name
+// createServerIdentitySlot gives the server a new marker slot: an unused replication slot whose random name
 // identifies the server. It first drops the previous marker slot, whose name is given. It creates
 // no slot if another coordinator has already created one.
-func createMarkerSlot(ctx context.Context, conn *pgx.Conn, former string) error {
-	_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", former)
+func createServerIdentitySlot(ctx context.Context, conn *pgx.Conn, oldSlotName string) error {
+	_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", oldSlotName)
 	if err != nil {
 		return err
 	}
@@ -290,7 +290,7 @@ func resumeReplay(ctx context.Context, conn *pgx.Conn) error {
 // the replay LSN is unchanged since the last health check; following another leader would have
 // advanced it. Otherwise nothing happens, and the next check shows why.
 func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
-	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+pgops.DetachedHost(epoch)+"'"
+	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+pgops.UnreachableHostForEpoch(epoch)+"'"
 	if n.Refused[StopReceiver] != "" {
 		statement, arg = "SELECT pg_promote(false) WHERE pg_last_wal_replay_lsn() = $1::text::pg_lsn", n.Replayed.String()
 	}
@@ -305,24 +305,24 @@ func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) err
 	return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
 }
 
-// prepareLeader sets synchronous_standby_names to the given value and resets
+// prepareLeaderForWrites sets synchronous_standby_names to the given value and resets
 // default_transaction_read_only.
-func prepareLeader(ctx context.Context, conn *pgx.Conn, names string) error {
+func prepareLeaderForWrites(ctx context.Context, conn *pgx.Conn, syncStandbyNames string) error {
 	var now string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('synchronous_standby_names')").Scan(&now); err != nil {
 		return err
 	}
-	if now != names {
-		if err := alterSystem(ctx, conn, "synchronous_standby_names", names); err != nil {
+	if now != syncStandbyNames {
+		if err := alterSystem(ctx, conn, "synchronous_standby_names", syncStandbyNames); err != nil {
 			return err
 		}
 	}
 	return alterSystem(ctx, conn, "default_transaction_read_only", nil)
 }
 
-// commitDecree proposes the new leader record that the step contains, and waits until a majority of
+// commitLeaderRecord proposes the new leader record that the step contains, and waits until a majority of
 // the voters has stored it.
-func (r *Runner) commitDecree(ctx context.Context, state *election.State, in *Input, s Step) error {
+func (r *Runner) commitLeaderRecord(ctx context.Context, state *election.State, in *Input, s Step) error {
 	d := election.Decree{Epoch: s.Decree.Epoch, SystemID: s.Decree.System, Leader: s.Decree.Leader, Timeline: s.Decree.Timeline}
 	if s.Decree.Change != nil {
 		text, err := json.Marshal(s.Decree.Change)

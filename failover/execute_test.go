@@ -34,8 +34,8 @@ func TestDocumentedPrivileges(t *testing.T) {
 	must(t, superuser.Ping(soon(t)))
 
 	for i := range w.nodes {
-		must(t, createMarkerSlot(soon(t), as(i, "failover"), ""))
-		must(t, createMarkerSlot(soon(t), as(i, "failover"), "")) // a second call changes nothing
+		must(t, createServerIdentitySlot(soon(t), as(i, "failover"), ""))
+		must(t, createServerIdentitySlot(soon(t), as(i, "failover"), "")) // a second call changes nothing
 		w.awaitValue(i, "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'lsnproxy_node_%' AND restart_lsn IS NULL", "1")
 	}
 }

@@ -29,9 +29,9 @@ func (f *Forecast) Known() bool { return f.Leader != "" || f.Blocked }
 // last seen. The LSN argument is the leader's flush LSN, read before the followers were checked.
 // All LSNs are capped at that value, so that WAL in transit from a busy leader does not count as
 // lag.
-func (in Input) forecastFailover(end lsn.LSN) Forecast {
-	c := in.newChange(Failover, "")
-	c.End, c.Sync = end, c.Sync.cappedAt(end)
+func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
+	c := in.newLeaderChange(Failover, "")
+	c.End, c.Sync = leaderFlushLSN, c.Sync.withLSNsCappedAt(leaderFlushLSN)
 	in.Decree.Leader, in.Decree.Change = "", c
 	in.Fenced, in.Since, in.Mark, in.Acked = true, in.Now-topology.Instant(in.Timeout), 0, nil
 	in.Nodes = slices.Clone(in.Nodes)
@@ -41,7 +41,7 @@ func (in Input) forecastFailover(end lsn.LSN) Forecast {
 			n.Failed = "lost"
 			continue
 		}
-		n.Received, n.Replayed = min(n.Received, end), min(n.Replayed, end)
+		n.Received, n.Replayed = min(n.Received, leaderFlushLSN), min(n.Replayed, leaderFlushLSN)
 		n.Refused = maps.Clone(n.Refused)
 		delete(n.Refused, StopReceiver)
 		n.Seen, n.Quieted, n.Receiving, n.Streaming = min(n.Seen, 1)*in.Now, true, false, false
@@ -52,7 +52,7 @@ func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	s := in.planFailover()
 	switch {
 	case s.Blocked:
-		return Forecast{Blocked: true, Why: s.Why, Remedy: in.adviseBeforeFailure()}
+		return Forecast{Blocked: true, Why: s.Why, Remedy: in.adviseOnBlockedForecast()}
 	case s.Do != Decide || s.Decree.Change == nil:
 		return Forecast{}
 	case in.Mode == Observe:
@@ -61,21 +61,21 @@ func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	return Forecast{Leader: s.Decree.Change.Target}
 }
 
-// adviseBeforeFailure returns what an operator can do, while the leader is up, so that a failover
+// adviseOnBlockedForecast returns what an operator can do, while the leader is up, so that a failover
 // would not be blocked.
-func (in *Input) adviseBeforeFailure() string {
+func (in *Input) adviseOnBlockedForecast() string {
 	c := in.Decree.Change
 	var advice []string
-	if r, ok := parseSyncRule(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
+	if r, ok := parseSyncStandbyNames(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
 		advice = append(advice, fmt.Sprintf("on %s: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (%s)'; SELECT pg_reload_conf()",
 			c.Old, strings.Join(in.followerNames(), ", ")))
-	} else if absent := r.missingNames(c.Sync.Now); in.Sync && len(absent) > 0 {
+	} else if absent := r.missingStandbyNames(c.Sync.Now); in.Sync && len(absent) > 0 {
 		advice = append(advice, "give the standbys the names (cluster_name or application_name) that synchronous_standby_names lists")
 	}
 	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Follower && n.NoFailover }) {
 		advice = append(advice, "remove the Patroni tag nofailover from a follower")
 	}
-	if advice = append(in.appendStartAdvice(advice), in.adviseMissingPrivileges()...); len(advice) == 0 {
+	if advice = append(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges()...); len(advice) == 0 {
 		return "check the followers' logs to see why they do not stream from " + c.Old
 	}
 	return strings.Join(advice, "; ")
@@ -88,7 +88,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	case !s.Blocked:
 		return ""
 	case s.Phase == Unled:
-		if advice := in.nodeAt(s.Node).adviseIfRunning(); advice != "" {
+		if advice := in.nodeAt(s.Node).adviseOnFailedHealthCheck(); advice != "" {
 			return advice
 		}
 		if f := in.forecastFailover(math.MaxUint64); f.Leader != "" {
@@ -96,24 +96,24 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		}
 		return "start " + s.Node
 	case c == nil || c.Trigger == Observed:
-		return in.adviseSingleLeader()
+		return in.adviseOnMissingOrDuplicateLeader()
 	case c.Phase == Promotion:
 		if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 			return strings.Join(grants, "; ")
 		}
 		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be", c.Target)
 	}
-	advice := in.appendStartAdvice([]string{fmt.Sprintf("start %s, which then remains the leader", c.Old)})
+	advice := in.appendAdviceToStartFollowers([]string{fmt.Sprintf("start %s, which then remains the leader", c.Old)})
 	advice = append(advice, in.adviseMissingPrivileges()...)
-	if n := in.furthestCandidate(); n != nil {
+	if n := in.mostAdvancedFollower(); n != nil {
 		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it", n.Address))
 	}
 	return strings.Join(advice, "; ")
 }
 
-// adviseSingleLeader returns advice on how to get exactly one leader, for setups in which the proxy
+// adviseOnMissingOrDuplicateLeader returns advice on how to get exactly one leader, for setups in which the proxy
 // only observes and does not promote.
-func (in *Input) adviseSingleLeader() string {
+func (in *Input) adviseOnMissingOrDuplicateLeader() string {
 	leaders, denied := 0, false
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Seen != 0 && !n.Follower && n.Timeline >= in.Decree.Timeline {
@@ -127,27 +127,27 @@ func (in *Input) adviseSingleLeader() string {
 		return "run patronictl list to see what Patroni is waiting for"
 	}
 	for i := range in.Nodes {
-		if advice := in.Nodes[i].adviseIfRunning(); advice != "" {
+		if advice := in.Nodes[i].adviseOnFailedHealthCheck(); advice != "" {
 			return advice
 		}
 	}
 	return "start the leader, or run SELECT pg_promote() on the follower that has received the most WAL"
 }
 
-// adviseIfRunning returns what to do if the node's server is running but fails its health check. It
+// adviseOnFailedHealthCheck returns what to do if the node's server is running but fails its health check. It
 // returns "" otherwise, and for a nil node.
-func (n *Node) adviseIfRunning() string {
-	if n == nil || servers.RunningServerAdvice(n.Failed) == "" {
+func (n *Node) adviseOnFailedHealthCheck() string {
+	if n == nil || servers.AdviceForHealthCheckError(n.Failed) == "" {
 		return ""
 	}
-	return n.Address + ": " + servers.RunningServerAdvice(n.Failed)
+	return n.Address + ": " + servers.AdviceForHealthCheckError(n.Failed)
 }
 
-// appendStartAdvice appends the advice to start each unreachable follower.
-func (in *Input) appendStartAdvice(advice []string) []string {
+// appendAdviceToStartFollowers appends the advice to start each unreachable follower.
+func (in *Input) appendAdviceToStartFollowers(advice []string) []string {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.isReachable() {
-			advice = append(advice, cmp.Or(n.adviseIfRunning(), "start "+n.Address))
+			advice = append(advice, cmp.Or(n.adviseOnFailedHealthCheck(), "start "+n.Address))
 		}
 	}
 	return advice
@@ -176,8 +176,8 @@ func (in *Input) followerNames() (names []string) {
 	return names
 }
 
-// furthestCandidate returns the promotable follower with the highest receive LSN, or nil.
-func (in *Input) furthestCandidate() (best *Node) {
+// mostAdvancedFollower returns the promotable follower with the highest receive LSN, or nil.
+func (in *Input) mostAdvancedFollower() (best *Node) {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; in.isPromotable(n) && (best == nil || n.Received > best.Received) {
 			best = n
@@ -186,19 +186,19 @@ func (in *Input) furthestCandidate() (best *Node) {
 	return best
 }
 
-// missingNames returns the names in synchronous_standby_names for which no standby is streaming.
+// missingStandbyNames returns the names in synchronous_standby_names for which no standby is streaming.
 // The argument lists the standbys that are synchronous now. With ANY, every streaming standby is
 // synchronous. With FIRST, a standby listed after the synchronous ones may be streaming as a
 // potential standby, so it counts as missing only if there are too few synchronous standbys.
-func (r syncRule) missingNames(now []string) (names []string) {
+func (r syncStandbyConfig) missingStandbyNames(currentSyncStandbys []string) (names []string) {
 	last := len(r.names) - 1
-	if !r.any && len(now) >= r.count {
-		for last >= 0 && !containsFold(now, r.names[last]) {
+	if !r.any && len(currentSyncStandbys) >= r.count {
+		for last >= 0 && !containsFold(currentSyncStandbys, r.names[last]) {
 			last--
 		}
 	}
 	for _, name := range r.names[:last+1] {
-		if name != "*" && !containsFold(now, name) {
+		if name != "*" && !containsFold(currentSyncStandbys, name) {
 			names = append(names, name)
 		}
 	}
@@ -228,8 +228,8 @@ func (in *Input) findWarnings() (all []Concern) {
 			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), RejoinCommand(n.Address, leader.Address)})
 		case in.needsRejoin(n):
 			all = append(all, Concern{n.Address, fmt.Sprintf("has replayed WAL that diverges from timeline %d", in.Decree.Timeline), RejoinCommand(n.Address, leader.Address)})
-		case n.adviseIfRunning() != "":
-			all = append(all, Concern{n.Address, "the health check fails: " + n.Failed, servers.RunningServerAdvice(n.Failed)})
+		case n.adviseOnFailedHealthCheck() != "":
+			all = append(all, Concern{n.Address, "the health check fails: " + n.Failed, servers.AdviceForHealthCheckError(n.Failed)})
 		case n.Failed != "":
 			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, "start the server; if it does not stream afterwards, " + RejoinCommand(n.Address, leader.Address)})
 		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:
@@ -251,12 +251,12 @@ func (in *Input) findWarnings() (all []Concern) {
 // missingStandbyWarning returns a warning if standbys listed in the leader's
 // synchronous_standby_names are not streaming.
 func (in *Input) missingStandbyWarning(leader *Node) (Concern, bool) {
-	sync := in.newChange(Failover, "").Sync
-	r, ok := parseSyncRule(sync.Names)
+	sync := in.newLeaderChange(Failover, "").Sync
+	r, ok := parseSyncStandbyNames(sync.Names)
 	if !ok || !leader.isReachable() || len(sync.Now) >= len(in.Nodes)-1 {
 		return Concern{}, false
 	}
-	absent := slices.DeleteFunc(r.missingNames(sync.Now), func(name string) bool { return strings.EqualFold(name, leader.Name) })
+	absent := slices.DeleteFunc(r.missingStandbyNames(sync.Now), func(name string) bool { return strings.EqualFold(name, leader.Name) })
 	why := fmt.Sprintf("synchronous_standby_names is %s, but no standby streams as %s", sync.Names, strings.Join(absent, ", "))
 	remedy := "start that standby, or set its cluster_name or application_name to that name"
 	if len(sync.Now) < r.count {

@@ -145,8 +145,8 @@ func TestLogLastingProblems(t *testing.T) {
 		for range seconds {
 			w.advance(time.Second)
 			in := w.buildInput()
-			o.update(&in, time.Second)
-			o.logLastingProblems(&in, func(text string, _ ...any) { log = append(log, text) })
+			o.updateForecastAndWarnings(&in, time.Second)
+			o.logPersistentProblems(&in, func(text string, _ ...any) { log = append(log, text) })
 		}
 	}
 	look(20)
@@ -171,7 +171,7 @@ func TestLogLastingProblems(t *testing.T) {
 	w.servers[0].up = false // the last forecast remains
 	w.checkServers()
 	in := w.buildInput()
-	if o.update(&in, time.Second); !o.Blocked || o.leaderLSNAt != topology.Instant(0) {
+	if o.updateForecastAndWarnings(&in, time.Second); !o.Blocked || o.leaderLSNAt != topology.Instant(0) {
 		t.Errorf("without the leader: %+v", o)
 	}
 }

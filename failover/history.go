@@ -59,7 +59,7 @@ func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
 		// Compute the lost WAL again, because the LSN at which the new timeline began may have been
 		// unknown when the new leader was recorded.
 		if f.Timeline != f.From {
-			f.LostAtMost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
+			f.LostAtMost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), n.Switched)
 		}
 	} else if c.Trigger == Observed && f.Timeline != f.From {
 		f.Unplaced = true // the node's LSN before its promotion is unknown
@@ -72,11 +72,11 @@ func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
 	return nil
 }
 
-// updateLostBytes raises the recorded loss of past changes when a proxy reports more acknowledged
+// updateLostWALEstimates raises the recorded loss of past changes when a proxy reports more acknowledged
 // commits, for example after a network partition.
-func (r *Runner) updateLostBytes(ctx context.Context, state *election.State, in *Input) {
+func (r *Runner) updateLostWALEstimates(ctx context.Context, state *election.State, in *Input) {
 	for _, f := range state.Failovers {
-		lost, unplaced := bytesBehind(in.ackedLSN(f.From), f.Branch), slices.Contains(in.Unplaced, f.From)
+		lost, unplaced := bytesBehind(in.highestAckedCommitLSN(f.From), f.Branch), slices.Contains(in.Unplaced, f.From)
 		if f.Timeline == f.From || lost <= f.LostAtMost && (f.Unplaced || !unplaced) {
 			continue
 		}

@@ -87,7 +87,7 @@ func (k *historyWriter) write(ctx context.Context, p *historyUpdate) {
 	}
 	limited, cancel := context.WithTimeout(ctx, historyInterval)
 	defer cancel()
-	err := k.writeOnce(limited, p)
+	err := k.connectAndWriteUpdate(limited, p)
 	switch {
 	case err == nil && k.failed:
 		k.failed = false
@@ -101,10 +101,10 @@ func (k *historyWriter) write(ctx context.Context, p *historyUpdate) {
 	}
 }
 
-// writeOnce writes an update, connecting first if necessary. It takes four round trips on a new
+// connectAndWriteUpdate writes an update, connecting first if necessary. It takes four round trips on a new
 // connection and one on an existing connection, whatever the size of the update.
-func (k *historyWriter) writeOnce(ctx context.Context, p *historyUpdate) error {
-	run := k.r.probedStartTime(p.decree.Leader)
+func (k *historyWriter) connectAndWriteUpdate(ctx context.Context, p *historyUpdate) error {
+	run := k.r.lastSeenServerStartTime(p.decree.Leader)
 	if k.conn == nil || k.conn.IsClosed() || k.address != p.decree.Leader || run != 0 && run != k.serverRun {
 		k.close()
 		conn, err := k.r.connectVerifyingStartTime(ctx, p.decree.Leader, "", run)
@@ -172,7 +172,7 @@ func (p *historyUpdate) buildBatch(hasLagComplete bool, written []election.Failo
 	var applied []*string
 	var heard []*time.Time
 	for i := range p.nodes {
-		role, at, when := p.nodeRow(&p.nodes[i])
+		role, at, when := p.buildNodeRow(&p.nodes[i])
 		roles, addresses = append(roles, role), append(addresses, p.nodes[i].Address)
 		applied, heard = append(applied, at), append(heard, when)
 	}
@@ -194,8 +194,8 @@ func (p *historyUpdate) buildBatch(hasLagComplete bool, written []election.Failo
 	return b
 }
 
-// nodeRow returns the replication_node values for a node. A nil value keeps the stored one.
-func (p *historyUpdate) nodeRow(n *Node) (role string, applied *string, heard *time.Time) {
+// buildNodeRow returns the replication_node values for a node. A nil value keeps the stored one.
+func (p *historyUpdate) buildNodeRow(n *Node) (role string, applied *string, heard *time.Time) {
 	role = "unknown"
 	switch {
 	case n.Address == p.decree.Leader:

@@ -53,7 +53,7 @@ func testHistoryRoundTrips(k *historyWriter, w *testCluster) {
 	write := func() time.Duration {
 		t.Helper()
 		began := time.Now()
-		must(t, k.writeOnce(soon(t), &p))
+		must(t, k.connectAndWriteUpdate(soon(t), &p))
 		return time.Since(began)
 	}
 	if all := len(p.buildBatch(true, nil).QueuedQueries); all != 5 {
@@ -84,7 +84,7 @@ func testHistoryAfterNewBootstrap(k *historyWriter, w *testCluster) {
 		p := historyUpdate{decree: Decree{Epoch: epoch, Leader: address}, nodes: nodes}
 		must(t, k.conn.SendBatch(soon(t), p.buildBatch(true, nil)).Close())
 	}
-	must(t, k.writeOnce(soon(t), &historyUpdate{decree: Decree{Epoch: 1, Leader: leader}, nodes: nodes}))
+	must(t, k.connectAndWriteUpdate(soon(t), &historyUpdate{decree: Decree{Epoch: 1, Leader: leader}, nodes: nodes}))
 	const all = "SELECT string_agg(epoch || ' ' || address, ', ' ORDER BY epoch) FROM lsnproxy.leader_lease JOIN lsnproxy.replication_node n ON n.id = leader_id"
 	write(1, leader)
 	write(3, "n2:1")
@@ -108,7 +108,7 @@ func testHistoryForeignTables(k *historyWriter, w *testCluster) {
 		t.Helper()
 		k.close()
 		k.written = nil
-		must(t, k.writeOnce(soon(t), &p))
+		must(t, k.connectAndWriteUpdate(soon(t), &p))
 	}
 	write()
 	w.awaitValue(0, "SELECT to_regnamespace('lsnproxy') IS NULL", "true")
@@ -142,7 +142,7 @@ func testHistoryServerHangs(k *historyWriter, w *testCluster) {
 	if took := time.Since(began); took > 5*time.Second {
 		t.Errorf("submitting took %v", took)
 	}
-	if err := k.writeOnce(ctx, k.pending.Load()); err == nil {
+	if err := k.connectAndWriteUpdate(ctx, k.pending.Load()); err == nil {
 		t.Error("it was written")
 	}
 }

@@ -56,8 +56,8 @@ func (h *hookRunner) command(hook string) []string {
 }
 
 // fallbackHookName returns the name of the hook that can replace the SQL of an action, or "".
-func fallbackHookName(do Do) string {
-	switch do {
+func fallbackHookName(action Do) string {
+	switch action {
 	case PromoteNode:
 		return "promote"
 	case RepointNode:
@@ -69,16 +69,16 @@ func fallbackHookName(do Do) string {
 	}
 }
 
-func (h *hookRunner) hasFallback(do Do) bool {
-	return fallbackHookName(do) != "" && len(h.command(fallbackHookName(do))) > 0
+func (h *hookRunner) hasFallbackHook(action Do) bool {
+	return fallbackHookName(action) != "" && len(h.command(fallbackHookName(action))) > 0
 }
 
-// runFallback runs a hook command in place of an SQL statement that has failed with the given
+// runFallbackHook runs a hook command in place of an SQL statement that has failed with the given
 // error.
-func (h *hookRunner) runFallback(ctx context.Context, e Event, why error) error {
-	e.Why = firstLine(why)
+func (h *hookRunner) runFallbackHook(ctx context.Context, e Event, sqlErr error) error {
+	e.Why = firstLine(sqlErr)
 	if err := h.run(context.WithoutCancel(ctx), e); err != nil {
-		return fmt.Errorf("%w; hook %s also failed: %w", why, e.Hook, err)
+		return fmt.Errorf("%w; hook %s also failed: %w", sqlErr, e.Hook, err)
 	}
 	return nil
 }
@@ -117,8 +117,8 @@ func (h *hookRunner) run(ctx context.Context, e Event) error {
 	return nil
 }
 
-// hookEvent builds the Event that describes a step.
-func (r *Runner) hookEvent(s Step, in *Input) Event {
+// newHookEvent builds the Event that describes a step.
+func (r *Runner) newHookEvent(s Step, in *Input) Event {
 	e := Event{Hook: fallbackHookName(s.Do), Node: s.Node, Leader: s.To, Timeline: in.Decree.Timeline, Epoch: in.Decree.Epoch, Why: s.Why}
 	if c := in.Decree.Change; c != nil {
 		e.OldLeader, e.Trigger = c.Old, c.Trigger
@@ -138,7 +138,7 @@ func (r *Runner) notifyHooks(s Step, in *Input) {
 			r.hooks.runAsync(e)
 		}
 	}
-	event := r.hookEvent(s, in)
+	event := r.newHookEvent(s, in)
 	c := in.Decree.Change
 	switch {
 	case s.Phase == Suspect, s.Phase == Agree, s.Do == Decide && s.Decree.Change != nil && s.Decree.Change.Trigger == Failover && in.Decree.Leader != "":

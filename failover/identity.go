@@ -23,13 +23,13 @@ var (
 
 // connectVerifyingStartTime connects to address, and returns errOtherServer unless the server has
 // the expected start time. An expected start time of 0 accepts any server.
-func (r *Runner) connectVerifyingStartTime(ctx context.Context, address, replication string, run int64) (*pgx.Conn, error) {
+func (r *Runner) connectVerifyingStartTime(ctx context.Context, address, replication string, wantStartTime int64) (*pgx.Conn, error) {
 	conn, err := r.connect(ctx, address, replication)
-	if err != nil || run == 0 {
+	if err != nil || wantStartTime == 0 {
 		return conn, err
 	}
 	server, err := queryIdentity(ctx, conn)
-	if err == nil && server.Run != run {
+	if err == nil && server.Run != wantStartTime {
 		err = errOtherServer
 	}
 	if err != nil {
@@ -61,9 +61,9 @@ func (n *Node) serverStartTime() int64 {
 	return n.Identity.Run
 }
 
-// probedStartTime returns the start time of the server at address as of its latest health check, or 0 if
+// lastSeenServerStartTime returns the start time of the server at address as of its latest health check, or 0 if
 // the server is unknown or unreachable.
-func (r *Runner) probedStartTime(address string) int64 {
+func (r *Runner) lastSeenServerStartTime(address string) int64 {
 	p := r.probeFor(address)
 	if p == nil {
 		return 0
@@ -72,18 +72,18 @@ func (r *Runner) probedStartTime(address string) int64 {
 	return n.serverStartTime()
 }
 
-// watcherServer returns the start time of the server that the replication lag monitor (package
+// startTimeFromLagMonitor returns the start time of the server that the replication lag monitor (package
 // lagwatch) sees at this node's address, and whether the monitor sees several servers there.
-func (p *probe) watcherServer() (run int64, ambiguous bool) {
+func (p *probe) startTimeFromLagMonitor() (run int64, ambiguous bool) {
 	if p.r.o.Watched == nil {
 		return 0, false
 	}
 	return p.r.o.Watched(p.address)
 }
 
-// watcherSeesOtherServer reports whether the replication lag monitor (package lagwatch) sees
+// lagMonitorSeesOtherServer reports whether the replication lag monitor (package lagwatch) sees
 // several servers at this node's address, or a different server than this probe's health checks do.
-func (p *probe) watcherSeesOtherServer() bool {
-	run, ambiguous := p.watcherServer()
+func (p *probe) lagMonitorSeesOtherServer() bool {
+	run, ambiguous := p.startTimeFromLagMonitor()
 	return ambiguous || run != 0 && run != p.snapshot().Identity.Run
 }

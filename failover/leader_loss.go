@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// checkLeaderLost returns false while this proxy can reach the leader. Otherwise it returns a Step.
+// detectLeaderLoss returns false while this proxy can reach the leader. Otherwise it returns a Step.
 // That Step starts a failover if a majority of the voters cannot reach the leader and no follower
 // receives messages from it; if not, the Step only waits. An overloaded leader still sends messages
 // to its followers, so it is not replaced.
-func (in *Input) checkLeaderLost() (Step, bool) {
+func (in *Input) detectLeaderLoss() (Step, bool) {
 	own := in.Sights[0]
 	if own.Leader != in.Decree.Leader || own.Silent < in.Timeout {
 		return Step{}, false
@@ -17,7 +17,7 @@ func (in *Input) checkLeaderLost() (Step, bool) {
 	if in.Maintenance {
 		return Step{Phase: Maintained, Node: own.Leader, Why: own.Leader + " is unreachable, but is not replaced during the maintenance window"}, true
 	}
-	silent := in.countVotersMissingLeader(own.Leader)
+	silent := in.countVotersUnableToReachLeader(own.Leader)
 	if 2*silent <= in.Voters {
 		return Step{Phase: Suspect, Node: own.Leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
 			own.Leader, own.Silent.Round(time.Millisecond), silent, in.Voters)}, true
@@ -26,25 +26,25 @@ func (in *Input) checkLeaderLost() (Step, bool) {
 		return Step{Phase: Agree, Node: own.Leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
 			own.Leader, n.Address, n.Heard)}, true
 	}
-	c := in.newChange(Failover, fmt.Sprintf("%s has not answered %d of %d proxies for %v", own.Leader, silent, in.Voters, own.Silent.Round(time.Millisecond)))
-	return in.newDecreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
+	c := in.newLeaderChange(Failover, fmt.Sprintf("%s has not answered %d of %d proxies for %v", own.Leader, silent, in.Voters, own.Silent.Round(time.Millisecond)))
+	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
 }
 
 // isNowFollower reports whether the former leader responds as a follower, after being rebuilt or
 // restarted as one. Messages from it then do not prove that a leader is alive.
-func (in *Input) isNowFollower(old *Node) bool {
-	return old.isReachable() && in.inCluster(old) && old.Follower
+func (in *Input) isNowFollower(formerLeader *Node) bool {
+	return formerLeader.isReachable() && in.inCluster(formerLeader) && formerLeader.Follower
 }
 
 // isLeaderUnreachable reports whether this proxy and a majority of the voters have been unable to
 // reach the leader for Timeout.
 func (in *Input) isLeaderUnreachable() bool {
 	own := in.Sights[0]
-	return own.Leader == in.Decree.Leader && own.Silent >= in.Timeout && 2*in.countVotersMissingLeader(own.Leader) > in.Voters
+	return own.Leader == in.Decree.Leader && own.Silent >= in.Timeout && 2*in.countVotersUnableToReachLeader(own.Leader) > in.Voters
 }
 
-// countVotersMissingLeader returns the number of voters that have been unable to reach leader for Timeout.
-func (in *Input) countVotersMissingLeader(leader string) int {
+// countVotersUnableToReachLeader returns the number of voters that have been unable to reach leader for Timeout.
+func (in *Input) countVotersUnableToReachLeader(leader string) int {
 	count := 0
 	for _, s := range in.Sights {
 		if s.Leader == leader && s.Silent >= in.Timeout {
@@ -62,7 +62,7 @@ func (in *Input) followerInContactWithLeader() *Node {
 		if !n.isReachable() || !n.Follower || !n.Streaming || in.Now.Since(n.Seen) > in.Timeout {
 			continue
 		}
-		if n.streamsFromOther(in.Decree.Leader, in.Nodes) {
+		if n.streamsFromNonLeader(in.Decree.Leader, in.Nodes) {
 			continue
 		}
 		if n.Heard+in.Now.Since(n.Seen) < in.Timeout {
@@ -97,13 +97,13 @@ func (in *Input) restoreOldLeader(why string) Step {
 	if old := in.nodeAt(c.Old); old != nil && old.Fenced && old.Refused[PrepareLeader] == "" {
 		return Step{Do: PrepareLeader, Phase: Publish, Node: c.Old, To: old.Names, Why: why}
 	}
-	return in.newDecreeStep(Publish, c.Old, c.Timeline, &c, "%s", why)
+	return in.newLeaderRecordStep(Publish, c.Old, c.Timeline, &c, "%s", why)
 }
 
-// hasFinalLSN reports whether the follower's receive LSN can no longer grow. That requires a health
+// isReceiveLSNFinal reports whether the follower's receive LSN can no longer grow. That requires a health
 // check, made after the proxies stopped writing, that found the WAL receiver stopped. If the
 // receiver cannot be stopped, the LSN must have been unchanged for a quarter of Timeout.
-func (in *Input) hasFinalLSN(n *Node) bool {
+func (in *Input) isReceiveLSNFinal(n *Node) bool {
 	if !n.isReachable() || n.Seen < in.Since {
 		return false
 	}
@@ -118,6 +118,6 @@ func (in *Input) hasFinalLSN(n *Node) bool {
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4
 }
 
-// hasFenceTimedOut reports whether Timeout has passed since all proxies stopped writing to the former
+// hasTimeoutPassedSinceFence reports whether Timeout has passed since all proxies stopped writing to the former
 // leader.
-func (in *Input) hasFenceTimedOut() bool { return in.Now.Since(in.Since) >= in.Timeout }
+func (in *Input) hasTimeoutPassedSinceFence() bool { return in.Now.Since(in.Since) >= in.Timeout }

@@ -142,20 +142,20 @@ func (n Node) Without(now topology.Instant, how Silence, why string) Node {
 	return n
 }
 
-// syncRule is a parsed synchronous_standby_names. Each commit must be confirmed by a certain number
+// syncStandbyConfig is a parsed synchronous_standby_names. Each commit must be confirmed by a certain number
 // (the field count) of the named standbys. See "Synchronous Replication" in the manual; the grammar
 // is syncrep_gram.y.
-type syncRule struct {
+type syncStandbyConfig struct {
 	any   bool // true for ANY, false for FIRST
 	count int
 	names []string // in lower case; "*" matches every standby
 }
 
-// parseSyncRule parses synchronous_standby_names. ok is false if the text is empty or invalid.
-func parseSyncRule(text string) (r syncRule, ok bool) {
+// parseSyncStandbyNames parses synchronous_standby_names. ok is false if the text is empty or invalid.
+func parseSyncStandbyNames(text string) (r syncStandbyConfig, ok bool) {
 	text = strings.TrimSpace(text)
 	if text == "" {
-		return syncRule{}, false
+		return syncStandbyConfig{}, false
 	}
 	r.count = 1
 	list := text
@@ -171,12 +171,12 @@ func parseSyncRule(text string) (r syncRule, ok bool) {
 		}
 		n, err := strconv.Atoi(number)
 		if err != nil || n < 1 {
-			return syncRule{}, false
+			return syncStandbyConfig{}, false
 		}
 		r.count = n
 		list = strings.TrimSuffix(strings.TrimSpace(text[open+1:]), ")")
 	}
-	r.names = splitNames(list)
+	r.names = splitIdentifierList(list)
 	return r, len(r.names) > 0
 }
 
@@ -193,9 +193,9 @@ func indexUnquotedParen(text string) int {
 	return -1
 }
 
-// splitNames splits a list of optionally quoted identifiers. It converts them to lower case,
+// splitIdentifierList splits a list of optionally quoted identifiers. It converts them to lower case,
 // because PostgreSQL compares them case-insensitively (pg_strcasecmp in syncrep.c).
-func splitNames(list string) []string {
+func splitIdentifierList(list string) []string {
 	var names []string
 	for list != "" {
 		list = strings.TrimLeft(list, ", \t\n")
@@ -220,19 +220,19 @@ func splitNames(list string) []string {
 	return names
 }
 
-// includes reports whether the rule matches the standby name.
-func (r syncRule) includes(name string) bool {
+// matchesStandbyName reports whether the rule matches the standby name.
+func (r syncStandbyConfig) matchesStandbyName(name string) bool {
 	return slices.Contains(r.names, "*") || slices.Contains(r.names, strings.ToLower(name))
 }
 
-// forNewLeader returns the synchronous_standby_names for a newly promoted leader. It replaces the
+// formatForNewLeader returns the synchronous_standby_names for a newly promoted leader. It replaces the
 // new leader's own name with the name of the old leader, because the old leader will become a
 // follower. A "*" is kept.
-func (r syncRule) forNewLeader(own, old string) string {
+func (r syncStandbyConfig) formatForNewLeader(newLeaderName, oldLeaderName string) string {
 	names := slices.Clone(r.names)
-	if i := slices.Index(names, strings.ToLower(own)); i >= 0 {
-		if old = strings.ToLower(old); old != "" && !slices.Contains(names, old) {
-			names[i] = old
+	if i := slices.Index(names, strings.ToLower(newLeaderName)); i >= 0 {
+		if oldLeaderName = strings.ToLower(oldLeaderName); oldLeaderName != "" && !slices.Contains(names, oldLeaderName) {
+			names[i] = oldLeaderName
 		} else {
 			names = slices.Delete(names, i, i+1)
 		}

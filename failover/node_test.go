@@ -22,19 +22,19 @@ func TestSyncRule(t *testing.T) {
 		{"ANY 1 (*)", true, 1, []string{"*"}, "ANY 1 (*)"},
 		{"*", false, 1, []string{"*"}, "FIRST 1 (*)"},
 	} {
-		r, ok := parseSyncRule(c.text)
+		r, ok := parseSyncStandbyNames(c.text)
 		if !ok || r.any != c.any || r.count != c.count || !slices.Equal(r.names, c.names) {
 			t.Errorf("%s is read as %+v, %v", c.text, r, ok)
 		}
-		if got := r.forNewLeader("B", "A"); got != c.without {
+		if got := r.formatForNewLeader("B", "A"); got != c.without {
 			t.Errorf("%s without b is %s, want %s", c.text, got, c.without)
 		}
-		if again, ok := parseSyncRule(c.without); !ok || again.any != r.any {
+		if again, ok := parseSyncStandbyNames(c.without); !ok || again.any != r.any {
 			t.Errorf("%s is read as %+v", c.without, again)
 		}
 	}
 	for _, none := range []string{"", "  ", "ANY x (a)", "ANY 0 (a)", "()", "2 ()"} {
-		if r, ok := parseSyncRule(none); ok {
+		if r, ok := parseSyncStandbyNames(none); ok {
 			t.Errorf("%q is read as %+v", none, r)
 		}
 	}

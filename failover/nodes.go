@@ -36,7 +36,7 @@ func (r *Runner) SetNodes(addresses []string, patroni map[string]string) {
 		}
 	}
 	r.probes.Store(&newProbes)
-	r.publishNoLoadBalance()
+	r.reportNodesTaggedNoLoadBalance()
 	if r.ctx == nil {
 		return
 	}

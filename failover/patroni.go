@@ -29,7 +29,7 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 	every := time.NewTicker(p.r.checkInterval())
 	defer every.Stop()
 	for {
-		denied, err := queryPatroniNotPrimary(ctx, client, url+"/primary")
+		denied, err := queryPatroniPrimaryStatus(ctx, client, url+"/primary")
 		switch {
 		case err == nil:
 			if warned {
@@ -65,9 +65,9 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 	}
 }
 
-// queryPatroniNotPrimary returns a description of the agent's response if it denies that its node is
+// queryPatroniPrimaryStatus returns a description of the agent's response if it denies that its node is
 // the primary, and "" otherwise.
-func queryPatroniNotPrimary(ctx context.Context, client *http.Client, url string) (string, error) {
+func queryPatroniPrimaryStatus(ctx context.Context, client *http.Client, url string) (string, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return "", err
@@ -83,9 +83,9 @@ func queryPatroniNotPrimary(ctx context.Context, client *http.Client, url string
 	return fmt.Sprintf("%s answers %s", url, response.Status), nil
 }
 
-// isDeniedByPatroni reports whether the leader's Patroni agent has been saying for at least Timeout
+// isLeadershipDeniedByPatroni reports whether the leader's Patroni agent has been saying for at least Timeout
 // that the node is not the primary. The delay rules out a brief transition. A leader that has lost
 // Patroni's lock is about to be stopped.
-func (in *Input) isDeniedByPatroni(leader *Node) bool {
+func (in *Input) isLeadershipDeniedByPatroni(leader *Node) bool {
 	return leader.Denial != "" && in.Now.Since(leader.Denied) >= in.Timeout
 }

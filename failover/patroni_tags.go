@@ -35,14 +35,14 @@ func (p *probe) refreshPatroniTags(ctx context.Context, client *http.Client, url
 	p.mu.Unlock()
 	if changed {
 		p.r.o.Log.Info("Patroni tags changed", "node", p.address, "noloadbalance", tags.noLoadBalance, "nofailover", tags.noFailover)
-		p.r.publishNoLoadBalance()
+		p.r.reportNodesTaggedNoLoadBalance()
 	}
 	return nil
 }
 
-// publishNoLoadBalance calls the Options.NoLoadBalance callback with the addresses of the nodes
+// reportNodesTaggedNoLoadBalance calls the Options.NoLoadBalance callback with the addresses of the nodes
 // that have the Patroni tag noloadbalance.
-func (r *Runner) publishNoLoadBalance() {
+func (r *Runner) reportNodesTaggedNoLoadBalance() {
 	if r.o.NoLoadBalance == nil {
 		return
 	}

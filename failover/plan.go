@@ -210,19 +210,19 @@ type Step struct {
 // execute the step.
 func Next(in Input) Step {
 	c := in.Decree.Change
-	if s, ok := in.checkLeaderRenamed(); ok {
+	if s, ok := in.detectLeaderAddressChange(); ok {
 		return s
 	}
-	if s, ok := in.checkExternalPromotion(); ok {
+	if s, ok := in.detectExternalPromotion(); ok {
 		return s
 	}
 	switch {
 	case c == nil && in.Decree.Leader == "":
 		return in.adoptExistingLeader()
 	case c == nil || c.Phase == Repoint:
-		return in.superviseLeader()
+		return in.planStepWithKnownLeader()
 	case c.Trigger == Observed:
-		return in.publishObservedLeader()
+		return in.planAdoptExternalLeader()
 	case c.Phase == Promotion:
 		return in.planPromotion()
 	case c.Trigger == Switchover:
@@ -236,21 +236,21 @@ func Next(in Input) Step {
 // is recorded and no change is in progress, as at the first start. A node on a timeline older than
 // the recorded one is a former leader and is ignored.
 func (in *Input) adoptExistingLeader() Step {
-	leader, why := in.soleLeader()
+	leader, why := in.findSoleLeader()
 	if leader == nil {
 		return Step{Phase: Choose, Blocked: why != reasonNotChecked, Why: why}
 	}
 	if !in.Fenced && in.Decree.Epoch > 0 {
 		return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
 	}
-	return in.newDecreeStep(Publish, leader.Address, leader.Timeline, nil, "leader found on timeline %d", leader.Timeline)
+	return in.newLeaderRecordStep(Publish, leader.Address, leader.Timeline, nil, "leader found on timeline %d", leader.Timeline)
 }
 
 const reasonNotChecked = "waiting for the first health check of every node"
 
-// soleLeader returns the only node that is a leader on the newest timeline, or else nil and the
+// findSoleLeader returns the only node that is a leader on the newest timeline, or else nil and the
 // reason.
-func (in *Input) soleLeader() (*Node, string) {
+func (in *Input) findSoleLeader() (*Node, string) {
 	newest := in.Decree.Timeline
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -289,25 +289,25 @@ func (in *Input) soleLeader() (*Node, string) {
 	return leader, ""
 }
 
-// superviseLeader plans the next action while a leader is recorded. In order, it checks whether the
+// planStepWithKnownLeader plans the next action while a leader is recorded. In order, it checks whether the
 // leader is lost, finishes the last leader change, starts a requested switchover, and does routine
 // maintenance.
-func (in *Input) superviseLeader() Step {
+func (in *Input) planStepWithKnownLeader() Step {
 	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil {
-		return in.newDecreeStep(Fence, "", in.Decree.Timeline, nil, "%s is no longer a configured node", in.Decree.Leader)
+		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, nil, "%s is no longer a configured node", in.Decree.Leader)
 	}
 	if in.Mode == Observe {
-		if in.isDeniedByPatroni(leader) {
-			c := in.newChange(Observed, fmt.Sprintf("Patroni denies that %s leads: %s", leader.Address, leader.Denial))
-			return in.newDecreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why)
+		if in.isLeadershipDeniedByPatroni(leader) {
+			c := in.newLeaderChange(Observed, fmt.Sprintf("Patroni denies that %s leads: %s", leader.Address, leader.Denial))
+			return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why)
 		}
 		if in.Decree.Change != nil {
 			return in.finishLeaderChange()
 		}
-		return in.checkObservedLeader()
+		return in.planObserveModeStep()
 	}
-	if s, lost := in.checkLeaderLost(); lost {
+	if s, lost := in.detectLeaderLoss(); lost {
 		return s
 	}
 	if in.Decree.Change != nil {
@@ -319,10 +319,10 @@ func (in *Input) superviseLeader() Step {
 	return in.planRoutineMaintenance()
 }
 
-// checkExternalPromotion detects a node that was promoted by someone other than the proxies: a
+// detectExternalPromotion detects a node that was promoted by someone other than the proxies: a
 // leader on a newer timeline than the recorded one, or a second leader on the same timeline. It
 // then returns a Step that stops all writes and replaces any leader change in progress.
-func (in *Input) checkExternalPromotion() (Step, bool) {
+func (in *Input) detectExternalPromotion() (Step, bool) {
 	d := &in.Decree
 	if d.Leader == "" && (d.Change == nil || d.Change.Trigger == Observed) {
 		return Step{}, false
@@ -339,24 +339,24 @@ func (in *Input) checkExternalPromotion() (Step, bool) {
 		var c *Change
 		why := fmt.Sprintf("%s leads timeline %d", n.Address, n.Timeline)
 		if d.Leader != "" {
-			c = in.newChange(Observed, why)
+			c = in.newLeaderChange(Observed, why)
 		} else {
 			changed := *d.Change
 			changed.Trigger, changed.Phase, changed.Why, changed.Target = Observed, Fence, why, ""
 			c = &changed
 		}
-		return in.newDecreeStep(Fence, "", d.Timeline, c, "%s", why), true
+		return in.newLeaderRecordStep(Fence, "", d.Timeline, c, "%s", why), true
 	}
 	return Step{}, false
 }
 
-// publishObservedLeader records an externally promoted node as the leader, once all proxies have
+// planAdoptExternalLeader records an externally promoted node as the leader, once all proxies have
 // stopped writing to the former leader.
-func (in *Input) publishObservedLeader() Step {
+func (in *Input) planAdoptExternalLeader() Step {
 	if !in.Fenced {
-		return in.waitForFence()
+		return in.newWaitForFenceStep()
 	}
-	leader, why := in.soleLeader()
+	leader, why := in.findSoleLeader()
 	if leader == nil {
 		return Step{Phase: Choose, Blocked: true, Why: why}
 	}
@@ -365,17 +365,17 @@ func (in *Input) publishObservedLeader() Step {
 	if leader.Address == c.Old && leader.Timeline == c.Timeline {
 		c.Trigger = Returned
 	} else if leader.Switched != 0 {
-		c.Lost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), leader.Switched)
+		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), leader.Switched)
 	}
-	return in.newDecreeStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
+	return in.newLeaderRecordStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
 }
 
-func (in *Input) waitForFence() Step {
+func (in *Input) newWaitForFenceStep() Step {
 	return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
 }
 
-// newChange returns the initial state of a leader change that replaces the current leader.
-func (in *Input) newChange(trigger Trigger, why string) *Change {
+// newLeaderChange returns the initial state of a leader change that replaces the current leader.
+func (in *Input) newLeaderChange(trigger Trigger, why string) *Change {
 	c := &Change{
 		Trigger: trigger, Phase: Fence, Why: why, Began: in.Wall,
 		Old: in.Decree.Leader, Timeline: in.Decree.Timeline,
@@ -385,14 +385,14 @@ func (in *Input) newChange(trigger Trigger, why string) *Change {
 			c.End = s.End
 		}
 	}
-	c.Sync = in.latestSync(c)
+	c.Sync = in.latestSyncReplicationState(c)
 	c.Returned = in.possiblyReconnectedStandbys(c)
 	return c
 }
 
-// newDecreeStep returns a Step that stores a new leader record. The epoch is incremented if the
+// newLeaderRecordStep returns a Step that stores a new leader record. The epoch is incremented if the
 // leader, the timeline or the system identifier changes.
-func (in *Input) newDecreeStep(phase Phase, leader string, timeline uint32, c *Change, why string, args ...any) Step {
+func (in *Input) newLeaderRecordStep(phase Phase, leader string, timeline uint32, c *Change, why string, args ...any) Step {
 	d := Decree{Epoch: in.Decree.Epoch, System: in.systemID(), Leader: leader, Timeline: timeline, Change: c}
 	if was := in.Decree; leader != was.Leader || timeline != was.Timeline || d.System != was.System {
 		d.Epoch++

@@ -57,7 +57,7 @@ func (r *Runner) missingPrivileges(ctx context.Context, address string) (map[Do]
 		if err != nil {
 			return err
 		}
-		if !canPromote && !r.hooks.hasFallback(PromoteNode) {
+		if !canPromote && !r.hooks.hasFallbackHook(PromoteNode) {
 			missing[PromoteNode] = "permission denied for function pg_promote"
 		}
 		if !canAlterSystem && r.o.Sync {
@@ -68,9 +68,9 @@ func (r *Runner) missingPrivileges(ctx context.Context, address string) (map[Do]
 	return missing, err
 }
 
-// applyTo returns a copy of the failover planner's input in which each node is marked as refusing
+// markUnauthorizedActions returns a copy of the failover planner's input in which each node is marked as refusing
 // the actions that the role lacks the privileges for.
-func (r *privilegeAudit) applyTo(in Input) *Input {
+func (r *privilegeAudit) markUnauthorizedActions(in Input) *Input {
 	missing := r.missing.Load()
 	if missing == nil {
 		return &in

@@ -60,17 +60,17 @@ type refusal struct {
 	at  topology.Instant
 }
 
-// refusalTTL returns how long a refused action is not retried. Nonessential actions wait longer,
+// failedActionRetryDelay returns how long a refused action is not retried. Nonessential actions wait longer,
 // because every failed attempt is logged.
-func refusalTTL(do Do) time.Duration {
-	if do == CreateMarkerSlot || do == SetStandbySlots {
+func failedActionRetryDelay(action Do) time.Duration {
+	if action == CreateMarkerSlot || action == SetStandbySlots {
 		return time.Hour
 	}
 	return 10 * time.Second
 }
 
-func newProbe(r *Runner, address, agent string) *probe {
-	p := &probe{r: r, address: address, patroniURL: agent, wake: make(chan struct{}, 1)}
+func newProbe(r *Runner, address, patroniURL string) *probe {
+	p := &probe{r: r, address: address, patroniURL: patroniURL, wake: make(chan struct{}, 1)}
 	p.mu.Address = address
 	p.mu.refused = make(map[Do]refusal)
 	return p
@@ -85,24 +85,24 @@ func (p *probe) snapshot() Node {
 	n.Denial, n.Denied, n.NoFailover = p.mu.denial, p.mu.denied, p.mu.tags.noFailover
 	n.Refused = make(map[Do]string, len(p.mu.refused))
 	now := topology.Now()
-	maps.DeleteFunc(p.mu.refused, func(do Do, why refusal) bool { return now.Since(why.at) > refusalTTL(do) })
+	maps.DeleteFunc(p.mu.refused, func(do Do, why refusal) bool { return now.Since(why.at) > failedActionRetryDelay(do) })
 	for do, why := range p.mu.refused {
 		n.Refused[do] = why.why
 	}
 	return n
 }
 
-// recordRefusal records that an action failed on the node.
-func (p *probe) recordRefusal(do Do, why string) {
+// recordFailedAction records that an action failed on the node.
+func (p *probe) recordFailedAction(action Do, why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.refused[do] = refusal{why, topology.Now()}
+	p.mu.refused[action] = refusal{why, topology.Now()}
 }
 
-// clearRefusals forgets which actions have failed on the node, because they may succeed once the
+// clearFailedActions forgets which actions have failed on the node, because they may succeed once the
 // leader record has changed. For example, repointing may have failed only because the former leader
 // was down.
-func (p *probe) clearRefusals() {
+func (p *probe) clearFailedActions() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	clear(p.mu.refused)
@@ -116,25 +116,25 @@ func (p *probe) resetUnreachableTimer() {
 	p.mu.answered = topology.Now()
 }
 
-// leaderReachability returns this proxy's report on the leader: how long it has not responded, its
+// buildLeaderReport returns this proxy's report on the leader: how long it has not responded, its
 // flush LSN and its synchronous standbys. Time during or before this process's latest stall does
 // not count as unresponsive; the caller passes the time at which that stall ended.
-func (p *probe) leaderReachability(timeline uint32, now, awake topology.Instant, interval time.Duration) Sight {
+func (p *probe) buildLeaderReport(timeline uint32, now, lastStallEnd topology.Instant, interval time.Duration) Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := Sight{Leader: p.address, Timeline: timeline, Sync: p.mu.sync}
 	if p.mu.Timeline == timeline && !p.mu.Follower {
 		s.End = p.mu.Received
 	}
-	since := max(p.mu.answered, p.mu.began, awake)
+	since := max(p.mu.answered, p.mu.began, lastStallEnd)
 	if silent := now.Since(since); p.mu.began != 0 && silent > 2*interval {
 		s.Silent = silent
 	}
 	return s
 }
 
-// requestCheck requests a health check as soon as possible.
-func (p *probe) requestCheck() {
+// requestHealthCheck requests a health check as soon as possible.
+func (p *probe) requestHealthCheck() {
 	select {
 	case p.wake <- struct{}{}:
 	default: // a request is already pending
@@ -147,7 +147,7 @@ func (p *probe) run(ctx context.Context) {
 	p.mu.began = topology.Now()
 	p.mu.Unlock()
 	for ctx.Err() == nil {
-		checks, err := p.pollConnection(ctx)
+		checks, err := p.connectAndRunHealthChecks(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -213,10 +213,10 @@ func (p *probe) wakeRunner() {
 	}
 }
 
-// pollConnection opens a connection and checks the node over it, until a check fails or the
+// connectAndRunHealthChecks opens a connection and checks the node over it, until a check fails or the
 // connection should be replaced. It returns the number of successful checks.
-func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
-	if _, ambiguous := p.watcherServer(); ambiguous {
+func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err error) {
+	if _, ambiguous := p.startTimeFromLagMonitor(); ambiguous {
 		return 0, errAmbiguous
 	}
 	dialing, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
@@ -227,11 +227,11 @@ func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
 	}
 	defer pgops.CloseConn(conn)
 	p.timelineQueriedAt, p.replayTimeline = 0, 0 // the address may lead to a different server now
-	for opened := time.Now(); !heldWALSenderTooLong(conn, opened) && (checks < 2 || !p.watcherSeesOtherServer()); checks++ {
-		if err := p.check(ctx, conn); err != nil {
+	for opened := time.Now(); !isReplicationConnExpired(conn, opened) && (checks < 2 || !p.lagMonitorSeesOtherServer()); checks++ {
+		if err := p.runHealthCheck(ctx, conn); err != nil {
 			return checks, err
 		}
-		p.updateSwitchPoint(ctx)
+		p.updateTimelineStartLSN(ctx)
 		p.wakeRunner()
 		if !p.sleepUntilNextCheck(ctx) {
 			return checks, ctx.Err()
@@ -279,8 +279,8 @@ func (p *probe) cachedReplayTimeline(ctx context.Context, n *Node) uint32 {
 // queryReplayTimeline returns a follower's replay timeline. Without a WAL receiver, only
 // IDENTIFY_SYSTEM reports it ("Streaming Replication Protocol" in the manual). The result is 0 on
 // any error, for example if the role lacks REPLICATION.
-func (p *probe) queryReplayTimeline(ctx context.Context, run int64) uint32 {
-	conn, err := p.r.connectVerifyingStartTime(ctx, p.address, "database", run)
+func (p *probe) queryReplayTimeline(ctx context.Context, wantStartTime int64) uint32 {
+	conn, err := p.r.connectVerifyingStartTime(ctx, p.address, "database", wantStartTime)
 	if err != nil {
 		return 0
 	}
@@ -293,9 +293,9 @@ func (p *probe) queryReplayTimeline(ctx context.Context, run int64) uint32 {
 	return uint32(timeline)
 }
 
-// updateSwitchPoint queries the LSN at which a leader's timeline began, once per timeline. It takes
+// updateTimelineStartLSN queries the LSN at which a leader's timeline began, once per timeline. It takes
 // at most half of Timeout, so that the leader does not appear unreachable meanwhile.
-func (p *probe) updateSwitchPoint(ctx context.Context) {
+func (p *probe) updateTimelineStartLSN(ctx context.Context) {
 	n := p.snapshot()
 	p.mu.Lock()
 	known := p.mu.history == n.Timeline
@@ -305,7 +305,7 @@ func (p *probe) updateSwitchPoint(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout/2)
 	defer cancel()
-	end, err := p.r.querySwitchPoint(ctx, p.address, n.Timeline)
+	end, err := p.r.queryTimelineStartLSN(ctx, p.address, n.Timeline)
 	if isTimeout(err) || err == errOtherServer {
 		return // retried after the next check
 	}
@@ -317,8 +317,8 @@ func (p *probe) updateSwitchPoint(ctx context.Context) {
 	p.mu.history, p.mu.Switched, p.mu.Asked = n.Timeline, end, false
 }
 
-func (r *Runner) querySwitchPoint(ctx context.Context, address string, timeline uint32) (lsn.LSN, error) {
-	conn, err := r.connectVerifyingStartTime(ctx, address, "database", r.probedStartTime(address))
+func (r *Runner) queryTimelineStartLSN(ctx context.Context, address string, timeline uint32) (lsn.LSN, error) {
+	conn, err := r.connectVerifyingStartTime(ctx, address, "database", r.lastSeenServerStartTime(address))
 	if err != nil {
 		return 0, err
 	}
@@ -367,8 +367,8 @@ const (
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system()`
 )
 
-// check runs one health check and records the result.
-func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
+// runHealthCheck runs one health check and records the result.
+func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
 	defer cancel()
 	n := Node{Address: p.address, Seen: topology.Now()}
@@ -405,7 +405,7 @@ func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 		return fmt.Errorf("%s: %w", p.address, err)
 	}
 	n.Upstream = c.Address()
-	n.QuietedIn, n.Quieted = c.DetachedEpoch()
+	n.QuietedIn, n.Quieted = c.ReceiverStoppedEpoch()
 	n.Name = c.Get("application_name")
 	if n.Name == "" {
 		n.Name = cluster
@@ -417,20 +417,20 @@ func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 		n.Received = max(n.Received, n.Replayed)
 		n.Timeline = max(n.Timeline, p.cachedReplayTimeline(ctx, &n))
 	}
-	p.recordCheck(n)
+	p.recordHealthCheck(n)
 	return nil
 }
 
 // isOwnAddress reports whether host refers to the server itself, given the server's own IP address.
 // A loopback host does, unless the server's own address is a different loopback address, as when
 // several servers share a machine.
-func isOwnAddress(host, own string) bool {
+func isOwnAddress(host, serverIP string) bool {
 	loopback := func(text string) bool { ip := net.ParseIP(text); return ip != nil && ip.IsLoopback() }
-	return host != "" && (host == own || host == "localhost" || host[0] == '/' || loopback(host) && !loopback(own))
+	return host != "" && (host == serverIP || host == "localhost" || host[0] == '/' || loopback(host) && !loopback(serverIP))
 }
 
-// recordCheck merges the result of a successful health check into the probe's state.
-func (p *probe) recordCheck(n Node) {
+// recordHealthCheck merges the result of a successful health check into the probe's state.
+func (p *probe) recordHealthCheck(n Node) {
 	var others []Node
 	if !n.Follower {
 		for _, o := range p.r.allProbes() {
@@ -475,7 +475,7 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	c.Host, c.Port, c.Fallbacks, c.LookupFunc = host, uint16(number), nil, servers.LookupHost
 	login := r.login.Load()
 	c.User, c.Password, c.Database = login.User, login.Password, r.o.Database
-	dial := r.conns.dialer(address)
+	dial := r.conns.newTrackingDialer(address)
 	c.DialFunc, c.AfterNetConnect = login.TLS.Dialer(name, dial), servers.ForbidRemoteCleartext
 	c.RuntimeParams = map[string]string{"application_name": "lsnproxy-failover", "statement_timeout": "0"}
 	if replication != "" {
@@ -487,7 +487,7 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	}
 	c.DialFunc = dial
 	conn, plainErr := connectWithFallback(ctx, c)
-	return conn, servers.MoreInformativeError(err, plainErr)
+	return conn, servers.ChooseLoginError(err, plainErr)
 }
 
 // baseConninfo is parsed to get an initial configuration, because pgx accepts only configurations

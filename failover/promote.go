@@ -13,7 +13,7 @@ import (
 // timeline with the same number.
 func (in *Input) planPromotion() Step {
 	if !in.Fenced {
-		return in.waitForFence()
+		return in.newWaitForFenceStep()
 	}
 	c := in.Decree.Change
 	n := in.nodeAt(c.Target)
@@ -22,7 +22,7 @@ func (in *Input) planPromotion() Step {
 		return Step{Phase: Promotion, Blocked: true, Why: c.Target + ", which was to be promoted, is not one of the nodes any more"}
 	case !n.isReachable() || n.Seen < in.Since:
 		return Step{
-			Phase: Promotion, Node: n.Address, Blocked: in.hasFenceTimedOut(),
+			Phase: Promotion, Node: n.Address, Blocked: in.hasTimeoutPassedSinceFence(),
 			Why: fmt.Sprintf("%s, which may have been promoted, does not answer: %s", n.Address, n.Failed),
 		}
 	case !n.Follower && n.Timeline > c.Timeline:
@@ -53,7 +53,7 @@ func (in *Input) hasReplayStopped(n *Node) bool {
 // publishLeader prepares the promoted node for writes and then records it as the leader.
 func (in *Input) publishLeader(n *Node) Step {
 	c := *in.Decree.Change
-	names := in.standbyNamesFor(n)
+	names := in.syncStandbyNamesForNewLeader(n)
 	if n.Refused[PrepareLeader] == "" && (n.Fenced || names != n.Names) {
 		return Step{Do: PrepareLeader, Phase: Promotion, Node: n.Address, To: names, Why: "preparing the new leader for writes"}
 	}
@@ -62,29 +62,29 @@ func (in *Input) publishLeader(n *Node) Step {
 	}
 	c.Phase, c.Promoted = Repoint, in.Wall
 	if n.Switched != 0 {
-		c.Lost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
+		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), n.Switched)
 	}
-	return in.newDecreeStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
+	return in.newLeaderRecordStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
 }
 
-// standbyNamesFor returns the value of synchronous_standby_names that the new leader n needs. With
+// syncStandbyNamesForNewLeader returns the value of synchronous_standby_names that the new leader n needs. With
 // synchronous durability, it is derived from the former leader's value, because the setting is not
 // replicated. Otherwise it is n's current value. The former leader is listed under the
 // application_name that it had while it was the leader, since a different server may now be at its
 // address.
-func (in *Input) standbyNamesFor(n *Node) string {
+func (in *Input) syncStandbyNamesForNewLeader(n *Node) string {
 	if !in.Sync {
 		return n.Names
 	}
-	sync := in.latestSync(in.Decree.Change)
-	r, ok := parseSyncRule(sync.Names)
+	sync := in.latestSyncReplicationState(in.Decree.Change)
+	r, ok := parseSyncStandbyNames(sync.Names)
 	if !ok {
 		return n.Names
 	}
-	if !r.includes(n.Name) || r.includes("*") {
+	if !r.matchesStandbyName(n.Name) || r.matchesStandbyName("*") {
 		return sync.Names
 	}
-	return r.forNewLeader(n.Name, sync.Own)
+	return r.formatForNewLeader(n.Name, sync.Own)
 }
 
 // finishLeaderChange completes a leader change: it repoints the followers, adds the change to the
@@ -99,7 +99,7 @@ func (in *Input) finishLeaderChange() Step {
 	if !in.Recorded {
 		return Step{Do: RecordChange, Phase: Record, Node: in.Decree.Leader, Why: "recording the change in the failover history"}
 	}
-	return in.newDecreeStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s is the leader on timeline %d", in.Decree.Leader, in.Decree.Timeline)
+	return in.newLeaderRecordStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s is the leader on timeline %d", in.Decree.Leader, in.Decree.Timeline)
 }
 
 // planRoutineMaintenance returns the next routine step while no change is in progress: repointing a follower,
@@ -119,32 +119,32 @@ func (in *Input) planRoutineMaintenance() Step {
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if in.Sync && n.isReachable() && in.inCluster(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.hasDuplicateMarkerSlot(i)) {
+		if in.Sync && n.isReachable() && in.inCluster(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.hasDuplicateIdentitySlot(i)) {
 			return Step{
 				Do: CreateMarkerSlot, Phase: Steady, Node: n.Address, To: n.Identity.Mark,
 				Why: "creating a marker slot that identifies the server",
 			}
 		}
 	}
-	return in.planStandbySlots()
+	return in.planSyncedSlotsCleanup()
 }
 
-// hasDuplicateMarkerSlot reports whether Nodes[i] has the same marker slot (a replication slot whose name
+// hasDuplicateIdentitySlot reports whether Nodes[i] has the same marker slot (a replication slot whose name
 // identifies a server) as a different server earlier in the list. That happens when a disk was
 // copied with its slots.
-func (in *Input) hasDuplicateMarkerSlot(i int) bool {
-	n := &in.Nodes[i]
-	return slices.ContainsFunc(in.Nodes[:i], func(o Node) bool {
+func (in *Input) hasDuplicateIdentitySlot(nodeIndex int) bool {
+	n := &in.Nodes[nodeIndex]
+	return slices.ContainsFunc(in.Nodes[:nodeIndex], func(o Node) bool {
 		return o.isReachable() && o.Identity.Mark == n.Identity.Mark && !o.Identity.hasSameStartTime(n.Identity)
 	})
 }
 
-// planStandbySlots removes one slot from the leader's synchronized_standby_slots: the slot that the
+// planSyncedSlotsCleanup removes one slot from the leader's synchronized_standby_slots: the slot that the
 // leader itself used when it was a follower. That slot is listed if all servers share one value of
 // the setting, and logical replication would wait for it forever.
-func (in *Input) planStandbySlots() Step {
+func (in *Input) planSyncedSlotsCleanup() Step {
 	n := in.nodeAt(in.Decree.Leader)
-	slots := splitNames(n.Awaited)
+	slots := splitIdentifierList(n.Awaited)
 	i := slices.Index(slots, n.Slot)
 	if i < 0 || !n.isReachable() || n.Refused[SetStandbySlots] != "" {
 		return Step{Phase: Steady}

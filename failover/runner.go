@@ -228,7 +228,7 @@ const fastInterval = 20 * time.Millisecond
 func (r *Runner) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := r.decider.Changed()
-		pause := r.runOnce(ctx)
+		pause := r.planAndExecuteStep(ctx)
 		timer := time.NewTimer(pause)
 		select {
 		case <-ctx.Done():
@@ -243,15 +243,15 @@ func (r *Runner) run(ctx context.Context) {
 	r.finishSwitchover(errors.New("this proxy is shutting down"))
 }
 
-// runOnce plans one step and executes it. It returns the longest time to wait before the next call.
-func (r *Runner) runOnce(ctx context.Context) time.Duration {
+// planAndExecuteStep plans one step and executes it. It returns the longest time to wait before the next call.
+func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 	state := r.decider.State()
-	in, err := r.buildInput(state)
+	in, err := r.buildPlannerInput(state)
 	if err != nil {
 		r.publishStatus(state, nil, Step{Phase: Steady, Blocked: true, Why: err.Error()})
 		return r.checkInterval()
 	}
-	r.advisor.update(r.privileges.applyTo(*in), r.checkInterval())
+	r.advisor.updateForecastAndWarnings(r.privileges.markUnauthorizedActions(*in), r.checkInterval())
 	r.logMaintenanceChange(in.Maintenance, state.Maintenance.Until)
 	r.sendReport(in.Sights[0])
 	r.checkSwitchoverOutcome(state, in.Decree)
@@ -263,12 +263,12 @@ func (r *Runner) runOnce(ctx context.Context) time.Duration {
 	}
 	step := Next(*in)
 	r.publishStatus(state, in, step)
-	r.advisor.logLastingProblems(in, r.o.Log.Warn)
+	r.advisor.logPersistentProblems(in, r.o.Log.Warn)
 	r.setPollingRate(step)
 	r.notifyHooks(step, in)
 	if step.Do == Wait {
 		if step.Phase == Steady {
-			r.updateLostBytes(ctx, state, in)
+			r.updateLostWALEstimates(ctx, state, in)
 			r.history.submitUpdateIfDue(in, state.Failovers)
 		}
 		if step.isIdle() {
@@ -291,14 +291,14 @@ func (r *Runner) setPollingRate(s Step) {
 	for _, p := range r.allProbes() {
 		on := !s.isIdle()
 		if p.fastPolling.Swap(on) != on && on {
-			p.requestCheck()
+			p.requestHealthCheck()
 		}
 	}
 }
 
-// buildInput collects the leader record, the node states and the proxies' reports from which the
+// buildPlannerInput collects the leader record, the node states and the proxies' reports from which the
 // next action is planned.
-func (r *Runner) buildInput(state *election.State) (*Input, error) {
+func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	d := Decree{Epoch: state.Decree.Epoch, System: state.Decree.SystemID, Leader: state.Decree.Leader, Timeline: state.Decree.Timeline}
 	if len(state.Decree.Plan) > 0 {
 		d.Change = new(Change)
@@ -310,7 +310,7 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	if r.epoch != d.Epoch {
 		r.epochState = epochState{epoch: d.Epoch}
 		for _, p := range r.allProbes() {
-			p.clearRefusals()
+			p.clearFailedActions()
 		}
 	}
 	// Detect a new epoch with r.lastEpoch. r.epoch cannot be used, because it is reset in every
@@ -334,7 +334,7 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 		in.Nodes = append(in.Nodes, p.snapshot())
 	}
 	in.Nodes = d.dedupNodes(in.Nodes)
-	own := r.leaderReachability(&d, now)
+	own := r.buildLeaderReport(&d, now)
 	if r.o.Acknowledged != nil {
 		own.Acked = r.o.Acknowledged()
 	}
@@ -349,16 +349,16 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	return in, nil
 }
 
-// leaderReachability returns this proxy's report on the recorded leader or, during a leader change, on the
+// buildLeaderReport returns this proxy's report on the recorded leader or, during a leader change, on the
 // former leader.
-func (r *Runner) leaderReachability(d *Decree, now topology.Instant) Sight {
+func (r *Runner) buildLeaderReport(d *Decree, now topology.Instant) Sight {
 	leader := d.Leader
 	if leader == "" && d.Change != nil {
 		leader = d.Change.Old
 	}
 	for _, p := range r.allProbes() {
 		if p.address == leader {
-			return p.leaderReachability(d.Timeline, now, r.stalls.tick(now), r.checkInterval())
+			return p.buildLeaderReport(d.Timeline, now, r.stalls.recordTick(now), r.checkInterval())
 		}
 	}
 	return Sight{Leader: leader}

@@ -24,7 +24,7 @@ func (w *stallDetector) run(ctx context.Context) {
 	beats := time.NewTicker(w.maxGap / 4)
 	defer beats.Stop()
 	for {
-		w.tick(topology.Now())
+		w.recordTick(topology.Now())
 		select {
 		case <-ctx.Done():
 			return
@@ -33,9 +33,9 @@ func (w *stallDetector) run(ctx context.Context) {
 	}
 }
 
-// tick records that the process is running and returns the end of the latest stall. Whichever
+// recordTick records that the process is running and returns the end of the latest stall. Whichever
 // goroutine calls it first after a stall detects that stall.
-func (w *stallDetector) tick(now topology.Instant) topology.Instant {
+func (w *stallDetector) recordTick(now topology.Instant) topology.Instant {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if now.Since(w.lastTick) > w.maxGap {

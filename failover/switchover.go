@@ -15,7 +15,7 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	if !leader.isReachable() || leader.Follower {
 		return refuse("the leader %s is unreachable: %s", leader.Address, leader.Failed)
 	}
-	c := in.newChange(Switchover, "asked for")
+	c := in.newLeaderChange(Switchover, "asked for")
 	c.Want = in.Wish.To
 	trial := *in
 	trial.Decree.Change = c
@@ -26,11 +26,11 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	case in.Wish.To != "" && in.nodeAt(in.Wish.To) == nil:
 		return refuse("%s is not a configured node", in.Wish.To)
 	case to == nil:
-		return refuse("no follower streams timeline %d: %s", c.Timeline, trial.describeCandidates())
+		return refuse("no follower streams timeline %d: %s", c.Timeline, trial.explainUnpromotableNodes())
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
 		return refuse("%s is %d bytes behind", to.Address, bytesBehind(leader.Received, to.Replayed))
 	}
-	return in.newDecreeStep(Fence, "", in.Decree.Timeline, c, "switchover to %s", to.Address)
+	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "switchover to %s", to.Address)
 }
 
 // maxSwitchoverLag is the largest replay lag in bytes at which a switchover may start. Writes are
@@ -65,23 +65,23 @@ func (in *Input) switchoverTarget() *Node {
 // the switchover becomes a failover.
 func (in *Input) planSwitchover() Step {
 	if !in.Fenced {
-		return in.waitForFence()
+		return in.newWaitForFenceStep()
 	}
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if in.Sights[0].Leader == c.Old && in.Sights[0].Silent >= in.Timeout && 2*in.countVotersMissingLeader(c.Old) > in.Voters || old != nil && in.isNowFollower(old) {
+	if in.Sights[0].Leader == c.Old && in.Sights[0].Silent >= in.Timeout && 2*in.countVotersUnableToReachLeader(c.Old) > in.Voters || old != nil && in.isNowFollower(old) {
 		d := *c
 		d.Trigger, d.Why = Failover, c.Old+" was lost during a switchover"
-		d.Sync = in.latestSync(c)
+		d.Sync = in.latestSyncReplicationState(c)
 		d.Returned = in.possiblyReconnectedStandbys(c)
-		return in.newDecreeStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
+		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
 	}
 	if old == nil || !old.isReachable() || old.Seen < in.Since {
 		return Step{Phase: Fence, Node: c.Old, Why: "waiting for a health check of the former leader"}
 	}
 	target := in.switchoverTarget()
 	if target == nil || in.Now.Since(in.Since) > in.Drain {
-		return in.restoreOldLeader("the switchover was aborted: " + in.describeCatchUp(target))
+		return in.restoreOldLeader("the switchover was aborted: " + in.describeReplayProgress(target))
 	}
 	if !old.Fenced && old.Refused[ReadOnly] == "" {
 		return Step{Do: ReadOnly, Phase: Fence, Node: old.Address, Why: "blocking writes that bypass the proxies"}
@@ -96,16 +96,16 @@ func (in *Input) planSwitchover() Step {
 	case in.Mark == 0:
 		return Step{Do: FlushWAL, Phase: Measure, Node: old.Address, Why: "flushing the former leader's WAL to find its end"}
 	case target.Seen < in.Since || target.Replayed < in.Mark:
-		return Step{Phase: Replay, Node: target.Address, Why: in.describeCatchUp(target)}
+		return Step{Phase: Replay, Node: target.Address, Why: in.describeReplayProgress(target)}
 	}
-	if other := in.candidateAheadOf(target); other != nil {
+	if other := in.findFollowerAheadOf(target); other != nil {
 		return Step{Phase: Replay, Node: target.Address, Why: fmt.Sprintf("%s has received %v, more than %v", other.Address, other.Received, target.Received)}
 	}
-	return in.planRecordTarget(target, 0)
+	return in.planSavePromotionTarget(target, 0)
 }
 
-// candidateAheadOf returns a promotable node with a higher receive LSN than n, or nil.
-func (in *Input) candidateAheadOf(n *Node) *Node {
+// findFollowerAheadOf returns a promotable node with a higher receive LSN than n, or nil.
+func (in *Input) findFollowerAheadOf(n *Node) *Node {
 	for i := range in.Nodes {
 		if o := &in.Nodes[i]; in.isPromotable(o) && o.Received > n.Received {
 			return o
@@ -114,7 +114,7 @@ func (in *Input) candidateAheadOf(n *Node) *Node {
 	return nil
 }
 
-func (in *Input) describeCatchUp(target *Node) string {
+func (in *Input) describeReplayProgress(target *Node) string {
 	if target == nil {
 		return "no suitable follower is streaming"
 	}

@@ -95,21 +95,21 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		// Earlier commits may have waited for other standbys, or for none.
 		s.Standbys, next.Least = nil, next.At
 	}
-	rule, _ := parseSyncRule(leader.Names)
+	rule, _ := parseSyncStandbyNames(leader.Names)
 	sameRun := s.Identity.hasSameStartTime(leader.Identity) // process IDs are comparable only if the server has not restarted
 	least := next.At                                        // lowest flush LSN among the connected standbys
 	for _, sender := range leader.Senders {
 		if sender.Sync {
 			next.Now = append(next.Now, sender.Name)
 		}
-		if !rule.includes(sender.Name) {
+		if !rule.matchesStandbyName(sender.Name) {
 			continue
 		}
 		standby := Standby{Name: sender.Name, PID: sender.PID, Replayed: sender.Replayed}
 		if i := slices.IndexFunc(s.Standbys, func(o Standby) bool { return sameRun && o.PID == sender.PID && o.Left == 0 }); i >= 0 {
 			standby.Identity, standby.Shared = s.Standbys[i].Identity, s.Standbys[i].Shared
 		}
-		if all := nodesStreamingAs(leader, sender.Name, nodes); len(all) > 0 {
+		if all := findNodesByApplicationName(leader, sender.Name, nodes); len(all) > 0 {
 			same := func(o Standby) bool { return strings.EqualFold(o.Name, sender.Name) }
 			before := len(slices.DeleteFunc(slices.Clone(next.Standbys), func(o Standby) bool { return !same(o) }))
 			standby.Identity, standby.Shared = all[before].Identity, len(all) > 1
@@ -121,7 +121,7 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	all := slices.Clone(s.Standbys)
 	for i := range nodes {
 		// A disconnected standby may have reconnected and left again between the two checks.
-		if n := &nodes[i]; n.Address != leader.Address && n.Name != "" && rule.includes(n.Name) && n.mayHaveStreamed(leader.Address, since, nodes) {
+		if n := &nodes[i]; n.Address != leader.Address && n.Name != "" && rule.matchesStandbyName(n.Name) && n.mayHaveStreamedFromLeader(leader.Address, since, nodes) {
 			all = slices.DeleteFunc(all, func(o Standby) bool { return o.Left != 0 && o.Identity.isSameServer(n.Identity) })
 			all = append(all, Standby{Name: n.Name, Identity: n.Identity, Left: next.At})
 		}
@@ -145,14 +145,14 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	return next
 }
 
-// nodesStreamingAs returns the nodes that stream from the leader under the given application name.
+// findNodesByApplicationName returns the nodes that stream from the leader under the given application name.
 // It returns nil unless they account for all of the leader's WAL senders with that name. If there
 // are several nodes, it is unknown which sender belongs to which.
-func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
+func findNodesByApplicationName(leader *Node, name string, nodes []Node) []*Node {
 	var found []*Node
 	for i := range nodes {
 		n := &nodes[i]
-		if n.Address == leader.Address || !n.isReachable() || !n.Streaming || !strings.EqualFold(n.Name, name) || n.streamsFromOther(leader.Address, nodes) ||
+		if n.Address == leader.Address || !n.isReachable() || !n.Streaming || !strings.EqualFold(n.Name, name) || n.streamsFromNonLeader(leader.Address, nodes) ||
 			slices.ContainsFunc(found, func(o *Node) bool { return o.Identity.hasSameStartTime(n.Identity) }) {
 			continue
 		}
@@ -178,9 +178,9 @@ func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 	return found
 }
 
-// cappedAt returns a copy of s in which the standbys' LSNs and the minimum LSN required for
+// withLSNsCappedAt returns a copy of s in which the standbys' LSNs and the minimum LSN required for
 // promotion do not exceed the given LSN.
-func (s Sync) cappedAt(end lsn.LSN) Sync {
+func (s Sync) withLSNsCappedAt(end lsn.LSN) Sync {
 	s.Least, s.Standbys = min(s.Least, end), slices.Clone(s.Standbys)
 	for i := range s.Standbys {
 		o := &s.Standbys[i]
@@ -194,9 +194,9 @@ func (s Sync) isNewerThan(o Sync) bool {
 	return s.At > o.At || s.At == o.At && s.Clock > o.Clock
 }
 
-// latestSync returns the newest synchronous replication state of the former leader that any proxy
+// latestSyncReplicationState returns the newest synchronous replication state of the former leader that any proxy
 // has seen.
-func (in *Input) latestSync(c *Change) Sync {
+func (in *Input) latestSyncReplicationState(c *Change) Sync {
 	last := c.Sync
 	for _, s := range in.Sights {
 		if s.Leader == c.Old && s.Timeline == c.Timeline && s.Sync.Seen && (!last.Seen || s.Sync.isNewerThan(last)) {
@@ -206,7 +206,7 @@ func (in *Input) latestSync(c *Change) Sync {
 	return last
 }
 
-// checkSyncCommits returns the reason why the candidate for promotion may lack a commit that
+// explainSyncCommitRisk returns the reason why the candidate for promotion may lack a commit that
 // synchronous standbys confirmed, or "" if it has all such commits.
 //
 // With FIRST n or ANY n, each commit is on at least n of the listed standbys, but the set varies
@@ -217,10 +217,10 @@ func (in *Input) latestSync(c *Change) Sync {
 // One risk remains. Between two checks of the leader, a disconnected standby may reconnect, be the
 // only one to confirm a commit, and be lost together with the leader. Checks are therefore frequent
 // while a standby is disconnected; see checksPerTimeout.
-func (in *Input) checkSyncCommits(best *Node) string {
+func (in *Input) explainSyncCommitRisk(best *Node) string {
 	c := in.Decree.Change
-	sync := in.latestSync(c)
-	rule, ok := parseSyncRule(sync.Names)
+	sync := in.latestSyncReplicationState(c)
+	rule, ok := parseSyncStandbyNames(sync.Names)
 	switch {
 	case !sync.Seen:
 		return c.Old + " was never asked for its synchronous standbys"
@@ -258,7 +258,7 @@ func (in *Input) checkSyncCommits(best *Node) string {
 // hasReceivedAtLeast reports whether the server with the given identity can be promoted and has
 // received WAL at least up to the given LSN. If several nodes match the identity, as after a disk
 // was copied, all of them must be promotable.
-func (in *Input) hasReceivedAtLeast(id Identity, least lsn.LSN) bool {
+func (in *Input) hasReceivedAtLeast(id Identity, minLSN lsn.LSN) bool {
 	matches, furthest := 0, lsn.LSN(0)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -266,14 +266,14 @@ func (in *Input) hasReceivedAtLeast(id Identity, least lsn.LSN) bool {
 			continue
 		}
 		if n.Identity.hasSameStartTime(id) {
-			return in.isPromotable(n) && n.Received >= least
+			return in.isPromotable(n) && n.Received >= minLSN
 		}
 		if !in.isPromotable(n) {
 			return false
 		}
 		matches, furthest = matches+1, max(furthest, n.Received)
 	}
-	return matches > 0 && furthest >= least
+	return matches > 0 && furthest >= minLSN
 }
 
 // describeStandby returns the standby's name and address for use in a message.
@@ -289,19 +289,19 @@ func (in *Input) describeStandby(s Standby) string {
 	return s.Name + " (which does not answer, or is not the server that it was)"
 }
 
-// mayHaveStreamed reports whether the node may have streamed from the given leader after the given
+// mayHaveStreamedFromLeader reports whether the node may have streamed from the given leader after the given
 // instant. That is so if the node responded in that time and its response did not rule out
 // streaming.
-func (n *Node) mayHaveStreamed(leader string, since topology.Instant, nodes []Node) bool {
+func (n *Node) mayHaveStreamedFromLeader(leader string, since topology.Instant, nodes []Node) bool {
 	if n.Answered == 0 || n.Answered < since {
 		return false
 	}
-	return n.Seen != n.Answered || n.Follower && n.Alone == 0 && !n.streamsFromOther(leader, nodes)
+	return n.Seen != n.Answered || n.Follower && n.Alone == 0 && !n.streamsFromNonLeader(leader, nodes)
 }
 
-// streamsFromOther reports whether the follower's WAL receiver is connected to a configured node
+// streamsFromNonLeader reports whether the follower's WAL receiver is connected to a configured node
 // other than leader.
-func (n *Node) streamsFromOther(leader string, nodes []Node) bool {
+func (n *Node) streamsFromNonLeader(leader string, nodes []Node) bool {
 	return n.Sender != leader && slices.ContainsFunc(nodes, func(o Node) bool { return o.Address == n.Sender })
 }
 
@@ -309,29 +309,29 @@ func (n *Node) streamsFromOther(leader string, nodes []Node) bool {
 // check but may have reconnected afterwards. It must be called when the leader has just been lost,
 // because those nodes may later fail or be rebuilt.
 func (in *Input) possiblyReconnectedStandbys(c *Change) (all []Standby) {
-	sync, old := in.latestSync(c), in.nodeAt(c.Old)
-	rule, _ := parseSyncRule(sync.Names)
+	sync, old := in.latestSyncReplicationState(c), in.nodeAt(c.Old)
+	rule, _ := parseSyncStandbyNames(sync.Names)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		known := slices.ContainsFunc(sync.Standbys, func(s Standby) bool {
 			return s.Left == 0 && (s.Identity.isSameServer(n.Identity) || s.Identity == (Identity{}) && strings.EqualFold(s.Name, n.Name))
 		})
-		if old != nil && n != old && !known && (n.Name == "" || rule.includes(n.Name)) && in.mayHaveReconnected(n, old) {
+		if old != nil && n != old && !known && (n.Name == "" || rule.matchesStandbyName(n.Name)) && in.mayHaveReconnected(n, old) {
 			all = append(all, Standby{Name: cmp.Or(n.Name, n.Address), Identity: n.Identity})
 		}
 	}
 	return all
 }
 
-func (in *Input) mayHaveReconnected(n, old *Node) bool {
+func (in *Input) mayHaveReconnected(n, formerLeader *Node) bool {
 	switch {
-	case n.mayHaveStreamed(old.Address, old.Led, in.Nodes):
+	case n.mayHaveStreamedFromLeader(formerLeader.Address, formerLeader.Led, in.Nodes):
 		return true
-	case n.isReachable(), n.Down != 0 && n.Down <= old.Led:
+	case n.isReachable(), n.Down != 0 && n.Down <= formerLeader.Led:
 		return false // the node was not streaming, or its port was closed the whole time
-	case old.Led == 0:
+	case formerLeader.Led == 0:
 		return true // this proxy never saw the former leader as a leader
-	case old.Ended != 0 && old.Ended-old.Led <= topology.Instant(in.Timeout/2):
+	case formerLeader.Ended != 0 && formerLeader.Ended-formerLeader.Led <= topology.Instant(in.Timeout/2):
 		return false // the leader stopped right after its last check
 	}
 	// Both this node and the former leader are unreachable. Unless every voter has reported, a

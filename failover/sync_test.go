@@ -316,8 +316,8 @@ func TestNonCoordinatorSeesSilence(t *testing.T) {
 	r := New(nonCoordinator{}, Options{Nodes: []string{"n1:5432"}, Settings: Settings{Timeout: 60 * time.Millisecond}})
 	r.allProbes()[0].mu.began = topology.Now()
 	eventually(t, "the leader is silent", func() bool {
-		r.runOnce(t.Context())
-		in, err := r.buildInput(r.decider.State())
+		r.planAndExecuteStep(t.Context())
+		in, err := r.buildPlannerInput(r.decider.State())
 		must(t, err)
 		return in.Sights[0].Silent >= r.o.Timeout
 	})

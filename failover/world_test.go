@@ -188,7 +188,7 @@ func (w *world) checkServers() {
 	if s := w.serverAt(about); s != nil && s.leader && w.seen[slices.Index(w.servers, s)].isReachable() {
 		w.sight.Silent, w.sight.End, w.sight.Timeline = 0, s.received, s.timeline
 		w.holders, w.needed = nil, 0
-		if r, ok := parseSyncRule(s.names); ok {
+		if r, ok := parseSyncStandbyNames(s.names); ok {
 			w.needed = r.count
 			for _, f := range w.standbys(s, r) {
 				if f.streamingRun == f.run && f.mark != "" && !w.sharesMarker(f) { // otherwise the standby cannot be identified later
@@ -205,19 +205,19 @@ func (w *world) checkServers() {
 	}
 }
 
-// hasDuplicateMarkerSlot reports whether another server has the same marker slot as s.
+// hasDuplicateIdentitySlot reports whether another server has the same marker slot as s.
 func (w *world) sharesMarker(s *server) bool {
 	return slices.ContainsFunc(w.servers, func(o *server) bool { return o != s && o.mark == s.mark })
 }
 
 // senders returns the leader's simulated pg_stat_replication.
 func (w *world) senders(leader *server) (all []Sender) {
-	r, _ := parseSyncRule(leader.names)
+	r, _ := parseSyncStandbyNames(leader.names)
 	synchronous := w.standbys(leader, r)
 	if !r.any {
 		synchronous = synchronous[:min(len(synchronous), r.count)]
 	}
-	for _, s := range w.standbys(leader, syncRule{names: []string{"*"}}) {
+	for _, s := range w.standbys(leader, syncStandbyConfig{names: []string{"*"}}) {
 		all = append(all, Sender{
 			PID: int32(s.run), Name: s.name, Host: s.address, Flushed: s.received, Replayed: s.replayed, Sync: slices.Contains(synchronous, s),
 		})
@@ -243,7 +243,7 @@ func (s *server) canFollow(up *server) bool {
 // standbys returns the leader's connected standbys that r lists, in FIRST priority order.
 // PostgreSQL counts connections, so two servers with one name count twice (syncrep.c). A frozen
 // standby stays connected.
-func (w *world) standbys(leader *server, r syncRule) []*server {
+func (w *world) standbys(leader *server, r syncStandbyConfig) []*server {
 	var all []*server
 	for _, name := range r.names {
 		for _, s := range w.servers {
@@ -277,7 +277,7 @@ func (w *world) acknowledge() {
 		return
 	}
 	flushed := leader.received
-	if r, ok := parseSyncRule(leader.names); ok {
+	if r, ok := parseSyncStandbyNames(leader.names); ok {
 		var all []lsn.LSN
 		for _, s := range w.standbys(leader, r) {
 			all = append(all, s.received)

@@ -37,8 +37,8 @@ func (b *sampleBatcher) endSample(connOpenedAt topology.Instant, took time.Durat
 	b.queueing += (min(took-b.fastest, 2*maxBatchDelay) - b.queueing) / 8
 }
 
-// delay returns the minimum time between the end of the last sample and the start of the next.
-func (b *sampleBatcher) delay() time.Duration {
+// delayBeforeNextSample returns the minimum time between the end of the last sample and the start of the next.
+func (b *sampleBatcher) delayBeforeNextSample() time.Duration {
 	if b.waiting >= b.expected {
 		return 0
 	}

@@ -27,7 +27,7 @@ func TestSampleBatching(t *testing.T) {
 			b.endSample(1, c.took)
 		}
 		b.waiting += c.after
-		if pause := b.delay(); pause < c.least || pause > c.most {
+		if pause := b.delayBeforeNextSample(); pause < c.least || pause > c.most {
 			t.Errorf("%s: pauses for %v, want %v to %v", name, pause, c.least, c.most)
 		}
 	}

@@ -21,9 +21,9 @@ func CheckServer(ctx context.Context, address string, o Options) (ServerCheck, e
 		return ServerCheck{}, err
 	}
 	defer conn.close()
-	s, err := conn.prepareSampling()
+	s, err := conn.prepareHealthCheck()
 	if err == nil {
-		err = conn.querySample(&s, nil)
+		err = conn.runHealthCheck(&s, nil)
 	}
 	if err == nil && s.unsupported != "" {
 		err = errors.New(s.unsupported)

@@ -31,7 +31,7 @@ type transactionID struct {
 func (s *sample) latestCommitLSN(previous *sample) lsn.LSN {
 	switch {
 	case !previous.leader || previous.connOpenedAt != s.connOpenedAt || previous.position.Timeline != s.position.Timeline,
-		s.hasNewlyEndedTransactions(&previous.snapshot):
+		s.hasTransactionEndedSince(&previous.snapshot):
 		return s.position.LSN
 	case s.received <= previous.commits:
 		return previous.commits
@@ -41,23 +41,23 @@ func (s *sample) latestCommitLSN(previous *sample) lsn.LSN {
 	return min(s.received, s.position.LSN)
 }
 
-// hasNewlyEndedTransactions reports whether a transaction has ended between the previous snapshot
+// hasTransactionEndedSince reports whether a transaction has ended between the previous snapshot
 // and this sample's snapshot. The watcher's own last transaction to force a WAL flush does not
 // count.
-func (s *sample) hasNewlyEndedTransactions(previous *topology.Snapshot) bool {
+func (s *sample) hasTransactionEndedSince(previous *topology.Snapshot) bool {
 	now := &s.snapshot
 	if now.Xmax == previous.Xmax && slices.Equal(now.Running, previous.Running) {
 		return false
 	}
 	nudge := s.lastNudge.xid
-	if s.lastNudge.run != s.run || now.Xmax < previous.Xmax || !hasEnded(now, nudge) || hasEnded(previous, nudge) {
+	if s.lastNudge.run != s.run || now.Xmax < previous.Xmax || !hasTransactionEnded(now, nudge) || hasTransactionEnded(previous, nudge) {
 		return true
 	}
 	open := previous.Behind(now.Xmax, len(now.Running)+1)
 	return !slices.Equal(slices.DeleteFunc(open, func(xid uint64) bool { return xid == nudge }), now.Running)
 }
 
-// hasEnded reports whether transaction xid has committed or aborted according to snapshot s.
-func hasEnded(s *topology.Snapshot, xid uint64) bool {
+// hasTransactionEnded reports whether transaction xid has committed or aborted according to snapshot s.
+func hasTransactionEnded(s *topology.Snapshot, xid uint64) bool {
 	return xid < s.Xmax && !slices.Contains(s.Running, xid)
 }

@@ -14,9 +14,9 @@ import (
 // hot_standby_feedback is a good place to retry such reads.
 const conflictSettingsQuery = `SELECT current_setting('hot_standby_feedback') = 'on' OR current_setting('max_standby_streaming_delay') = '-1'`
 
-// refreshConflictSettings runs conflictSettingsQuery on a follower, at most once per
+// refreshRecoveryConflictSettings runs conflictSettingsQuery on a follower, at most once per
 // maxRefreshInterval, and stores the result in s.
-func (n *node) refreshConflictSettings(l *monitorConn, s *sample) error {
+func (n *nodeMonitor) refreshRecoveryConflictSettings(l *monitorConn, s *sample) error {
 	now := topology.Now()
 	if s.leader || n.conflictsQueriedAt != 0 && now.Since(n.conflictsQueriedAt) < maxRefreshInterval {
 		return nil

@@ -41,8 +41,8 @@ type monitorConn struct {
 	requests sampleRequests
 }
 
-// attach moves the connection to an event loop. Afterwards only tasks of that loop may use it.
-func (l *monitorConn) attach(loop *reactor.Loop) (err error) {
+// attachToLoop moves the connection to an event loop. Afterwards only tasks of that loop may use it.
+func (l *monitorConn) attachToLoop(loop *reactor.Loop) (err error) {
 	l.raw, err = l.conn.Attach(loop)
 	return err
 }
@@ -108,9 +108,9 @@ func (l *monitorConn) closeOnCancel(ctx context.Context) (release func()) {
 	}
 }
 
-// beginRoundTrip sets the deadline for one round trip. It fails if the connection's context has
+// setRoundTripDeadline sets the deadline for one round trip. It fails if the connection's context has
 // ended.
-func (l *monitorConn) beginRoundTrip() error {
+func (l *monitorConn) setRoundTripDeadline() error {
 	if err := l.ctx.Err(); err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func (l *monitorConn) queryRow(sql string) ([]string, error) {
 // queryRows runs sql in the simple protocol and returns all rows as text. It fails if there are
 // more than maxRows.
 func (l *monitorConn) queryRows(sql string) ([][]string, error) {
-	if err := l.beginRoundTrip(); err != nil {
+	if err := l.setRoundTripDeadline(); err != nil {
 		return nil, err
 	}
 	l.frontend.SendQuery(&pgproto3.Query{String: sql})
@@ -217,9 +217,9 @@ const serverFactsQuery = `SELECT system_identifier, bytes_per_wal_segment, wal_b
  ` + servers.IdentityColumns + `
  FROM pg_control_system(), pg_control_init()`
 
-// prepareSampling prepares the health check statements on the connection. It returns a sample that
+// prepareHealthCheck prepares the health check statements on the connection. It returns a sample that
 // holds only the server properties that are constant for the connection.
-func (l *monitorConn) prepareSampling() (sample, error) {
+func (l *monitorConn) prepareHealthCheck() (sample, error) {
 	row, err := l.queryRow(serverFactsQuery)
 	if err != nil {
 		return sample{}, err
@@ -282,23 +282,23 @@ type sampleRequests struct {
 }
 
 var preparedRequests = sampleRequests{
-	full:              encodeExecute("sample"),
-	leader:            encodeExecute("leader"),
-	count:             encodeExecute("sample", "peers"),
-	countUnprivileged: encodeExecute("sample", "drop", "peers"),
+	full:              encodeExecuteMessages("sample"),
+	leader:            encodeExecuteMessages("leader"),
+	count:             encodeExecuteMessages("sample", "peers"),
+	countUnprivileged: encodeExecuteMessages("sample", "drop", "peers"),
 }
 
 // simpleRequests use the simple protocol, because a WAL sender cannot prepare statements.
 var simpleRequests = sampleRequests{
-	full:              mustEncode(&pgproto3.Query{String: binaryCursorQuery(sampleQuery)}),
-	leader:            mustEncode(&pgproto3.Query{String: binaryCursorQuery(leaderSampleQuery)}),
-	count:             mustEncode(&pgproto3.Query{String: binaryCursorQuery(sampleQuery) + "; " + peersQuery}),
-	countUnprivileged: mustEncode(&pgproto3.Query{String: binaryCursorQuery(sampleQuery) + "; " + dropPrivileges + "; " + peersQuery}),
+	full:              mustEncode(&pgproto3.Query{String: wrapInBinaryCursor(sampleQuery)}),
+	leader:            mustEncode(&pgproto3.Query{String: wrapInBinaryCursor(leaderSampleQuery)}),
+	count:             mustEncode(&pgproto3.Query{String: wrapInBinaryCursor(sampleQuery) + "; " + peersQuery}),
+	countUnprivileged: mustEncode(&pgproto3.Query{String: wrapInBinaryCursor(sampleQuery) + "; " + dropPrivileges + "; " + peersQuery}),
 }
 
-// encodeExecute returns the messages that run the named prepared statements in one transaction.
+// encodeExecuteMessages returns the messages that run the named prepared statements in one transaction.
 // Only the first statement returns binary results.
-func encodeExecute(first string, more ...string) []byte {
+func encodeExecuteMessages(first string, more ...string) []byte {
 	b := mustEncode(&pgproto3.Bind{PreparedStatement: first, ResultFormatCodes: []int16{pgproto3.BinaryFormat}}, &pgproto3.Execute{})
 	for _, name := range more {
 		b = append(b, mustEncode(&pgproto3.Bind{PreparedStatement: name}, &pgproto3.Execute{})...)
@@ -306,8 +306,8 @@ func encodeExecute(first string, more ...string) []byte {
 	return append(b, mustEncode(&pgproto3.Sync{})...)
 }
 
-// binaryCursorQuery wraps sql in a binary cursor, which makes a simple query return binary results.
-func binaryCursorQuery(sql string) string {
+// wrapInBinaryCursor wraps sql in a binary cursor, which makes a simple query return binary results.
+func wrapInBinaryCursor(sql string) string {
 	return "DECLARE sample BINARY CURSOR FOR " + sql + "; FETCH sample"
 }
 
@@ -322,9 +322,9 @@ func mustEncode(messages ...pgproto3.FrontendMessage) (b []byte) {
 	return b
 }
 
-// querySample runs one health check and updates the fields of s that change over time. If peers is
+// runHealthCheck runs one health check and updates the fields of s that change over time. If peers is
 // not nil, the same round trip also fills it with the monitoring connections of all proxies.
-func (l *monitorConn) querySample(s *sample, peers *peerList) error {
+func (l *monitorConn) runHealthCheck(s *sample, peers *proxyConnList) error {
 	request, read := l.requests.full, (*sample).decodeRow
 	switch {
 	case peers != nil && peers.unprivileged:
@@ -334,7 +334,7 @@ func (l *monitorConn) querySample(s *sample, peers *peerList) error {
 	case s.leader:
 		request, read = l.requests.leader, (*sample).decodeLeaderRow
 	}
-	if err := l.beginRoundTrip(); err != nil {
+	if err := l.setRoundTripDeadline(); err != nil {
 		return err
 	}
 	s.begun = topology.Now()

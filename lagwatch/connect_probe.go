@@ -50,9 +50,9 @@ func (w *Watcher) Doubt(node int) {
 	}
 }
 
-// runConnectProbes opens a test connection to the node periodically and on request, until ctx ends.
+// runTestConnectionLoop opens a test connection to the node periodically and on request, until ctx ends.
 // It probes only while the monitor connection is open.
-func (n *node) runConnectProbes(ctx context.Context) {
+func (n *nodeMonitor) runTestConnectionLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -61,17 +61,17 @@ func (n *node) runConnectProbes(ctx context.Context) {
 		case <-time.After(topology.UntilTick(connectProbeInterval)):
 		}
 		if n.connected.Load() {
-			n.probeConnect(ctx)
+			n.testNewConnection(ctx)
 			sleep(ctx, n.w.currentOptions().Interval) // rate-limits the test connections that failed dials can request
 		}
 	}
 }
 
-// probeConnect opens and closes one test connection. If the server refuses the login, it publishes
+// testNewConnection opens and closes one test connection. If the server refuses the login, it publishes
 // a warning or, if the server rejects all clients, makes the node's task disconnect.
-func (n *node) probeConnect(ctx context.Context) {
+func (n *nodeMonitor) testNewConnection(ctx context.Context) {
 	verify := n.w.Verifier(n.id)
-	l, err := dialIdentified(ctx, n.address, n.w.currentOptions(), nil)
+	l, err := dialAndQueryIdentity(ctx, n.address, n.w.currentOptions(), nil)
 	if err == nil {
 		l.close()
 		n.loginSucceeded.Store(true)
@@ -84,13 +84,13 @@ func (n *node) probeConnect(ctx context.Context) {
 	}
 	why := ""
 	switch {
-	case r != nil && r.rejectsAll():
+	case r != nil && r.isServerRejectingAllClients():
 		n.rejection.Store(r) // makes the node's task close the monitor connection
 		return
 	case r != nil:
 		why = r.Error()
 	}
-	n.publish(func(b *viewBuilder, v *topology.View) {
+	n.publishViewChange(func(b *viewBuilder, v *topology.View) {
 		if b.nodes[n.id].up {
 			b.setWarning(v, n.id, why)
 		}
@@ -101,7 +101,7 @@ func (n *node) probeConnect(ctx context.Context) {
 type loginError struct{ *pgconn.PgError }
 
 func (r *loginError) Error() string {
-	if r.rejectsAll() {
+	if r.isServerRejectingAllClients() {
 		return r.PgError.Error()
 	}
 	text := "server refuses new connections for the monitoring role: " + r.PgError.Error()
@@ -111,9 +111,9 @@ func (r *loginError) Error() string {
 	return text
 }
 
-// rejectsAll reports whether the server rejects all new connections, because it is starting,
+// isServerRejectingAllClients reports whether the server rejects all new connections, because it is starting,
 // recovering or shutting down.
-func (r *loginError) rejectsAll() bool { return r.Code == sqlstate.CannotConnectNow }
+func (r *loginError) isServerRejectingAllClients() bool { return r.Code == sqlstate.CannotConnectNow }
 
 // asLoginError returns the loginError in err's chain, or nil if there is none.
 func asLoginError(err error) *loginError {
@@ -121,10 +121,10 @@ func asLoginError(err error) *loginError {
 	return r
 }
 
-// dialWithFallback is like dial, but if the server has no free connection slot it opens a
+// dialWithReplicationFallback is like dial, but if the server has no free connection slot it opens a
 // replication connection instead. WAL senders have separate slots (max_wal_senders) and can run any
 // query in the simple protocol. The last free WAL sender slot is left for standbys.
-func dialWithFallback(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
+func dialWithReplicationFallback(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
 	l, err := dial(ctx, address, o, extraParams)
 	if pg, ok := errors.AsType[*pgconn.PgError](err); !ok || pg.Code != sqlstate.TooManyConnections {
 		return l, wrapLoginError(err)

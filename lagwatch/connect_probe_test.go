@@ -24,7 +24,7 @@ func TestLoginErrorClassification(t *testing.T) {
 		"57P01": "", "57P02": "",
 	} {
 		got := ""
-		if r := asLoginError(wrapLoginError(&pgconn.PgError{Code: code})); r != nil && r.rejectsAll() {
+		if r := asLoginError(wrapLoginError(&pgconn.PgError{Code: code})); r != nil && r.isServerRejectingAllClients() {
 			got = "rejects all clients"
 		} else if r != nil {
 			got = "refuses this login"

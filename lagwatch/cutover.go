@@ -26,7 +26,7 @@ func Identify(ctx context.Context, addresses []string, o Options) []Identificati
 	var queries sync.WaitGroup
 	for i, address := range addresses {
 		queries.Go(func() {
-			system, primary, err := querySystem(ctx, address, &o)
+			system, primary, err := querySystemIdentifier(ctx, address, &o)
 			all[i] = Identification{Address: address, System: system, Primary: primary, Err: err}
 		})
 	}
@@ -34,7 +34,7 @@ func Identify(ctx context.Context, addresses []string, o Options) []Identificati
 	return all
 }
 
-func querySystem(ctx context.Context, address string, o *Options) (system uint64, primary bool, err error) {
+func querySystemIdentifier(ctx context.Context, address string, o *Options) (system uint64, primary bool, err error) {
 	l, err := dial(ctx, address, o, map[string]string{"application_name": "lsnproxy"}) // with this name, other proxies do not count the connection as a proxy
 	if err != nil {
 		return 0, false, err
@@ -61,7 +61,7 @@ func querySystem(ctx context.Context, address string, o *Options) (system uint64
 // Watcher.SetNodes. If there are too many nodes, it fails and changes nothing.
 func (w *Watcher) Cutover(addresses []string, system uint64) error {
 	w.lifecycle.Lock()
-	_, err := w.assignIDs(slices.Clone(*w.nodes.Load()), addresses)
+	_, err := w.assignNodeIDs(slices.Clone(*w.nodes.Load()), addresses)
 	w.lifecycle.Unlock()
 	if err != nil {
 		return err
@@ -69,23 +69,23 @@ func (w *Watcher) Cutover(addresses []string, system uint64) error {
 	if err := w.SetNodes(nil); err != nil { // from now on no sample of the previous cluster is published
 		return err
 	}
-	w.publish(func(b *viewBuilder, v *topology.View) {
-		b.switchSystem(v, system)
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) {
+		b.resetForNewCluster(v, system)
 		w.mu.waits.wanted = wantedPosition{}
 		w.wantedLSN.Store(0)
 	})
 	return w.SetNodes(addresses)
 }
 
-// switchSystem makes system the cluster's system identifier, and clears the LSNs, timelines and
+// resetForNewCluster makes system the cluster's system identifier, and clears the LSNs, timelines and
 // transaction IDs of the previous system. All nodes must have been removed. v.Epoch keeps
 // increasing, so nothing that is cached by epoch stays valid.
-func (b *viewBuilder) switchSystem(v *topology.View, system uint64) {
+func (b *viewBuilder) resetForNewCluster(v *topology.View, system uint64) {
 	b.flushHistory = flushHistory{markInterval: b.flushHistory.markInterval}
-	b.leaderHistory = leaderHistory{markInterval: b.leaderHistory.markInterval}
+	b.leaderHistory = leaderLSNHistory{markInterval: b.leaderHistory.markInterval}
 	b.systemFixed, b.highestTimeline, b.disputed = true, 0, false
 	b.lastLeader, b.lastLeaderRun, b.copies = leaderTerm{}, 0, leaderCopies{}
-	b.lease, b.lastNudge = lease{}, transactionID{}
+	b.lease, b.lastNudge = soleProxyLease{}, transactionID{}
 	v.System, v.Segment, v.History, v.Reigns, v.Over = system, 0, lsn.History{}, nil, topology.Snapshot{}
 	v.AloneUntil, v.AnnouncedUntil = 0, 0
 }

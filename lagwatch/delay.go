@@ -8,7 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// replayDelay estimates how long a follower takes to replay a WAL position, counted from when a
+// replayDelayEstimator estimates how long a follower takes to replay a WAL position, counted from when a
 // read first asks for that position. It measures one position at a time, and is guarded by
 // Watcher.mu.
 //
@@ -16,7 +16,7 @@ import (
 // first check after. A measurement is the value within those bounds that is nearest to the current
 // estimate, so infrequent checks do not distort the estimate. The estimate is the median of the
 // latest measurements, so a single stall does not distort it either.
-type replayDelay struct {
+type replayDelayEstimator struct {
 	position   lsn.Position // the position being measured; zero if no measurement is in progress
 	startedAt  topology.Instant
 	lowerBound time.Duration
@@ -26,25 +26,25 @@ type replayDelay struct {
 	estimate time.Duration
 }
 
-// start begins to measure the delay of p, unless a measurement is in progress.
-func (d *replayDelay) start(p lsn.Position, now topology.Instant) {
+// startMeasurement begins to measure the delay of p, unless a measurement is in progress.
+func (d *replayDelayEstimator) startMeasurement(p lsn.Position, now topology.Instant) {
 	if d.position.IsZero() {
 		d.position, d.startedAt, d.lowerBound = p, now, 0
 	}
 }
 
-// elapsed returns how long the current measurement has lasted, or 0 if none is in progress.
-func (d *replayDelay) elapsed(now topology.Instant) time.Duration {
+// measurementDuration returns how long the current measurement has lasted, or 0 if none is in progress.
+func (d *replayDelayEstimator) measurementDuration(now topology.Instant) time.Duration {
 	if d.position.IsZero() {
 		return 0
 	}
 	return now.Since(d.startedAt)
 }
 
-// observe updates the estimate from a sample of the follower, and returns the replay delay to
+// updateEstimate updates the estimate from a sample of the follower, and returns the replay delay to
 // publish. The argument flushed is the leader's known flush LSN. Time spent waiting for WAL beyond
 // that LSN does not raise the published delay, because the follower cannot have received that WAL.
-func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) time.Duration {
+func (d *replayDelayEstimator) updateEstimate(s *sample, history lsn.History, flushed lsn.LSN) time.Duration {
 	switch {
 	case d.position.IsZero():
 		return d.estimate
@@ -52,18 +52,18 @@ func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) t
 	case history.Covers(s.position, d.position):
 		d.addMeasurement(min(max(d.estimate, d.lowerBound), s.ended.Since(d.startedAt)))
 	case d.position.LSN <= flushed:
-		d.lowerBound = d.elapsed(s.begun)
+		d.lowerBound = d.measurementDuration(s.begun)
 		return max(d.estimate, d.lowerBound)
 	// Keep measuring. Once wantLifetime has passed, assume that the WAL position does not exist.
-	case d.elapsed(s.begun) < wantLifetime:
-		d.lowerBound = d.elapsed(s.begun)
+	case d.measurementDuration(s.begun) < wantLifetime:
+		d.lowerBound = d.measurementDuration(s.begun)
 		return d.estimate
 	}
 	d.position = lsn.Position{}
 	return d.estimate
 }
 
-func (d *replayDelay) addMeasurement(measured time.Duration) {
+func (d *replayDelayEstimator) addMeasurement(measured time.Duration) {
 	d.recent[d.count%len(d.recent)] = max(measured, time.Microsecond) // 0 is reserved for "no estimate"
 	d.count++
 	sorted := d.recent
@@ -72,12 +72,12 @@ func (d *replayDelay) addMeasurement(measured time.Duration) {
 	d.estimate = sorted[(n-1)/2]
 }
 
-// startDelayMeasurements begins to measure the replay delay of p on each follower that has not
+// startReplayDelayMeasurements begins to measure the replay delay of p on each follower that has not
 // replayed p. The caller holds w.mu.
-func (w *Watcher) startDelayMeasurements(v *topology.View, p lsn.Position, now topology.Instant) {
+func (w *Watcher) startReplayDelayMeasurements(v *topology.View, p lsn.Position, now topology.Instant) {
 	for _, n := range *w.nodes.Load() {
-		if lacksPosition(v, n.id, p) {
-			n.delay.start(p, now)
+		if isFollowerBehindPosition(v, n.id, p) {
+			n.delay.startMeasurement(p, now)
 		}
 	}
 }

@@ -16,12 +16,12 @@ import (
 // it is a follower.
 func (w *Watcher) SetDrained(cause topology.DrainCause, addresses []string) {
 	addresses = slices.Clone(addresses)
-	w.publish(func(b *viewBuilder, v *topology.View) { b.setDrained(v, cause, addresses) })
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.setDrainedAddresses(v, cause, addresses) })
 }
 
-// setDrained replaces the list of addresses that receive no reads for the given cause, and updates
+// setDrainedAddresses replaces the list of addresses that receive no reads for the given cause, and updates
 // the node states in v.
-func (b *viewBuilder) setDrained(v *topology.View, cause topology.DrainCause, addresses []string) {
+func (b *viewBuilder) setDrainedAddresses(v *topology.View, cause topology.DrainCause, addresses []string) {
 	if b.drained == nil {
 		b.drained = make(map[topology.DrainCause][]string)
 	}
@@ -29,13 +29,13 @@ func (b *viewBuilder) setDrained(v *topology.View, cause topology.DrainCause, ad
 	if len(addresses) == 0 {
 		delete(b.drained, cause)
 	}
-	b.updateStates(v)
+	b.updateNodeStates(v)
 }
 
-// updateDrained marks the followers in v that are out of read rotation: it sets Node.Drained and
+// markDrainedNodes marks the followers in v that are out of read rotation: it sets Node.Drained and
 // appends the reasons to Node.Detail. A server that has several addresses is drained if any of them
 // is listed.
-func (b *viewBuilder) updateDrained(v *topology.View) {
+func (b *viewBuilder) markDrainedNodes(v *topology.View) {
 	for i := range v.Nodes {
 		v.Nodes[i].Drained = 0
 	}

@@ -14,7 +14,7 @@ func TestDrainedFollowerNeedsEveryCauseRemoved(t *testing.T) {
 	c.sampleFollower(1, 1, 100)
 	both := []string{"n0:5432", "n1:5432"}
 	drain := func(cause topology.DrainCause, addresses []string) {
-		c.board.Update(func(v *topology.View) { c.builder.setDrained(v, cause, addresses) })
+		c.board.Update(func(v *topology.View) { c.builder.setDrainedAddresses(v, cause, addresses) })
 	}
 	expect := func(state, detail string) {
 		t.Helper()

@@ -10,10 +10,10 @@ import (
 // canonical node; the server's other nodes have the state Duplicate. If the canonical node fails or
 // leads to another server, a duplicate replaces it without a change of leader or epoch.
 
-// chooseCanonicalNodes groups the nodes that refer to the same server. In each group it makes the
+// deduplicateNodes groups the nodes that refer to the same server. In each group it makes the
 // highest-ranked node the canonical one, through which the server is used, and stores its ID in
 // every member's canonicalID.
-func (b *viewBuilder) chooseCanonicalNodes(v *topology.View) {
+func (b *viewBuilder) deduplicateNodes(v *topology.View) {
 	done := make([]bool, len(b.nodes))
 	for i := range b.nodes {
 		if done[i] {
@@ -21,7 +21,7 @@ func (b *viewBuilder) chooseCanonicalNodes(v *topology.View) {
 		}
 		best := i
 		for j := i + 1; j < len(b.nodes); j++ {
-			if b.nodes[j].isSameServer(&b.nodes[i]) && b.canonicalRank(v, j) > b.canonicalRank(v, best) {
+			if b.nodes[j].isSameServer(&b.nodes[i]) && b.rankDuplicateNode(v, j) > b.rankDuplicateNode(v, best) {
 				best = j
 			}
 		}
@@ -61,11 +61,11 @@ func (r *nodeRecord) isSameServer(o *nodeRecord) bool {
 	return r.run != 0 && r.run == o.run && r.system == o.system
 }
 
-// canonicalRank scores a node for the choice among several nodes that refer to one server; the
+// rankDuplicateNode scores a node for the choice among several nodes that refer to one server; the
 // server is used through the node with the highest score. The criteria, in order of importance: the
 // node is up, it has the address in the leader record (which other proxies use), and it is the
 // current choice.
-func (b *viewBuilder) canonicalRank(v *topology.View, id int) (rank int) {
+func (b *viewBuilder) rankDuplicateNode(v *topology.View, id int) (rank int) {
 	if b.nodes[id].up {
 		rank += 4
 	}

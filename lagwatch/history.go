@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// historyCache fetches a leader's timeline history once for each timeline.
-type historyCache struct {
-	n    *node
+// timelineHistoryCache fetches a leader's timeline history once for each timeline.
+type timelineHistoryCache struct {
+	n    *nodeMonitor
 	conn *monitorConn // the leader's monitor connection
 
 	cached   lsn.History
@@ -24,15 +24,15 @@ type historyCache struct {
 	promotionQueried bool
 }
 
-// fillSample adds the timeline history to a health check result of a leader. If the history is not
+// addHistoryToSample adds the timeline history to a health check result of a leader. If the history is not
 // known, it adds the LSN of the leader's promotion instead. It returns an error only if the monitor
 // connection fails.
-func (p *historyCache) fillSample(ctx context.Context, s *sample) (err error) {
+func (p *timelineHistoryCache) addHistoryToSample(ctx context.Context, s *sample) (err error) {
 	s.history = lsn.History{}
 	if !s.leader {
 		return nil
 	}
-	s.history = p.historyOf(ctx, s.position.Timeline)
+	s.history = p.loadHistory(ctx, s.position.Timeline)
 	if !s.history.Known() && !p.promotionQueried {
 		p.promotionQueried = true
 		s.promotedAt, err = p.conn.queryPromotionLSN()
@@ -43,10 +43,10 @@ func (p *historyCache) fillSample(ctx context.Context, s *sample) (err error) {
 // historyRetryDelay is the time to wait after a failed fetch of the timeline history.
 const historyRetryDelay = time.Second
 
-// historyOf returns the history of timeline. If the fetch fails, it returns a history without
+// loadHistory returns the history of timeline. If the fetch fails, it returns a history without
 // ancestors (Known reports false), which contains no position of an older timeline. A later call
 // retries the fetch.
-func (p *historyCache) historyOf(ctx context.Context, timeline uint32) lsn.History {
+func (p *timelineHistoryCache) loadHistory(ctx context.Context, timeline uint32) lsn.History {
 	if p.cached.Timeline == timeline && p.cached.Known() {
 		return p.cached
 	}
@@ -56,7 +56,7 @@ func (p *historyCache) historyOf(ctx context.Context, timeline uint32) lsn.Histo
 	if timeline == 1 || p.failedAt != 0 && topology.Now().Since(p.failedAt) < historyRetryDelay {
 		return p.cached
 	}
-	h, err := p.fetch(ctx, timeline)
+	h, err := p.fetchHistoryFile(ctx, timeline)
 	if err == nil {
 		p.cached = h
 		return h
@@ -70,12 +70,12 @@ func (p *historyCache) historyOf(ctx context.Context, timeline uint32) lsn.Histo
 	return p.cached
 }
 
-// fetch reads the timeline history file with the TIMELINE_HISTORY replication command or, if that
+// fetchHistoryFile reads the timeline history file with the TIMELINE_HISTORY replication command or, if that
 // fails, with pg_read_file.
-func (p *historyCache) fetch(ctx context.Context, timeline uint32) (lsn.History, error) {
+func (p *timelineHistoryCache) fetchHistoryFile(ctx context.Context, timeline uint32) (lsn.History, error) {
 	var text string
 	var err error
-	p.n.task.Offload(func() { text, err = p.fetchByReplication(ctx, timeline) })
+	p.n.task.Offload(func() { text, err = p.fetchOverReplicationConn(ctx, timeline) })
 	if err != nil {
 		row, err2 := p.conn.queryRow(fmt.Sprintf("SELECT pg_read_file('pg_wal/%08X.history')", timeline))
 		if err2 != nil {
@@ -89,16 +89,16 @@ func (p *historyCache) fetch(ctx context.Context, timeline uint32) (lsn.History,
 	return lsn.ParseHistory(timeline, []byte(text))
 }
 
-// fetchByReplication runs TIMELINE_HISTORY on a new connection with replication=database. That kind
+// fetchOverReplicationConn runs TIMELINE_HISTORY on a new connection with replication=database. That kind
 // of replication connection matches the same pg_hba.conf entry as the monitor connection.
-func (p *historyCache) fetchByReplication(ctx context.Context, timeline uint32) (string, error) {
-	l, err := dialIdentified(ctx, p.n.address, p.n.w.currentOptions(), map[string]string{"replication": "database"})
+func (p *timelineHistoryCache) fetchOverReplicationConn(ctx context.Context, timeline uint32) (string, error) {
+	l, err := dialAndQueryIdentity(ctx, p.n.address, p.n.w.currentOptions(), map[string]string{"replication": "database"})
 	if err != nil {
 		return "", err
 	}
 	defer l.close()
 	if l.server != p.conn.server {
-		p.n.reportMismatch(mismatch{l.server, l.opened})
+		p.n.reportIdentityMismatch(identityMismatch{l.server, l.opened})
 		return "", servers.ErrWrongServer
 	}
 	defer l.closeOnCancel(ctx)()

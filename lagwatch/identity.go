@@ -34,9 +34,9 @@ const (
 	agreeingRounds = 3
 )
 
-// mismatch describes a connection that reached a different server than the one that the watcher
+// identityMismatch describes a connection that reached a different server than the one that the watcher
 // samples at that address.
-type mismatch struct {
+type identityMismatch struct {
 	server   servers.Identity
 	dialedAt topology.Instant // taken just before the connection was opened
 }
@@ -59,7 +59,7 @@ func (w *Watcher) Verifier(node int) func(servers.Identity) error {
 		case server.Physical != nil:
 			w.Doubt(node)
 		default:
-			(*w.nodes.Load())[node].reportMismatch(mismatch{server, dialed})
+			(*w.nodes.Load())[node].reportIdentityMismatch(identityMismatch{server, dialed})
 		}
 		return servers.ErrWrongServer
 	}
@@ -84,17 +84,17 @@ func (w *Watcher) OnServerChange(closeConnections func(node int)) {
 	w.onChange.Store(&closeConnections)
 }
 
-// reportMismatch records m and wakes the node's task to investigate it. Any goroutine may call it.
-func (n *node) reportMismatch(m mismatch) {
+// reportIdentityMismatch records m and wakes the node's task to investigate it. Any goroutine may call it.
+func (n *nodeMonitor) reportIdentityMismatch(m identityMismatch) {
 	n.mismatch.Store(&m)
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	n.waker.Wake()
 }
 
-// switchToConnectedServer records the server that a new monitoring connection has reached as the node's server.
+// recordConnectedServer records the server that a new monitoring connection has reached as the node's server.
 // If that is a different server than before, all connections to the previous one are closed.
-func (n *node) switchToConnectedServer(ctx context.Context, l *monitorConn, s *sample) error {
+func (n *nodeMonitor) recordConnectedServer(ctx context.Context, l *monitorConn, s *sample) error {
 	first, changed := n.server == servers.Identity{}, n.server != l.server
 	peer := l.conn.Peer.String()
 	switch {
@@ -109,7 +109,7 @@ func (n *node) switchToConnectedServer(ctx context.Context, l *monitorConn, s *s
 	n.server, n.peer, n.departed = l.server, peer, false
 	if changed {
 		// The previous server may still be running although its monitor connection has failed.
-		n.publish(func(_ *viewBuilder, v *topology.View) { v.Nodes[n.id].Run = 0 })
+		n.publishViewChange(func(_ *viewBuilder, v *topology.View) { v.Nodes[n.id].Run = 0 })
 		n.closeConnections()
 		s.connOpenedAt = topology.Now()
 	}
@@ -118,48 +118,48 @@ func (n *node) switchToConnectedServer(ctx context.Context, l *monitorConn, s *s
 	}
 	// The first sample can determine the cluster's system identifier, so confirm that the address
 	// leads to only one server.
-	if seen, _ := n.probeIdentities(ctx, l.server, startProbes); len(seen) > 0 && seen[len(seen)-1] != l.server {
-		return n.investigateMismatch(ctx, l, seen[len(seen)-1])
+	if seen, _ := n.probeServerIdentities(ctx, l.server, startProbes); len(seen) > 0 && seen[len(seen)-1] != l.server {
+		return n.investigateIdentityMismatch(ctx, l, seen[len(seen)-1])
 	}
 	return nil
 }
 
-// checkMismatch investigates the latest report, if any, that a connection to the node reached an
+// handleReportedIdentityMismatch investigates the latest report, if any, that a connection to the node reached an
 // unexpected server. After an error the caller must close the monitoring connection l.
-func (n *node) checkMismatch(ctx context.Context, l *monitorConn) error {
+func (n *nodeMonitor) handleReportedIdentityMismatch(ctx context.Context, l *monitorConn) error {
 	m := n.mismatch.Swap(nil)
 	if m == nil || m.server == l.server || m.dialedAt < l.opened { // a connection older than l may have reached the previous server
 		return nil
 	}
-	return n.investigateMismatch(ctx, l, m.server)
+	return n.investigateIdentityMismatch(ctx, l, m.server)
 }
 
-// investigateMismatch finds out why a new connection reached a different server than the monitoring
+// investigateIdentityMismatch finds out why a new connection reached a different server than the monitoring
 // connection l did, and updates the View. It always returns an error, after which the caller must
 // close l.
-func (n *node) investigateMismatch(ctx context.Context, l *monitorConn, other servers.Identity) error {
+func (n *nodeMonitor) investigateIdentityMismatch(ctx context.Context, l *monitorConn, other servers.Identity) error {
 	switch now, err := l.queryIdentity(); {
 	case err != nil:
 		return err
 	case now != l.server: // an intermediate pooler kept the connection open across a server restart
 		return errReconnect
 	}
-	seen, _ := n.probeIdentities(ctx, other, roundProbes)
+	seen, _ := n.probeServerIdentities(ctx, other, roundProbes)
 	found := appendUnique([]servers.Identity{other}, seen)
 	n.departed = true
 	if len(found) == 1 {
 		n.stopUsingServer(found, failure{moving: true, detail: "the address has moved to another server, " + other.String()})
 		return errReconnect
 	}
-	n.stopUsingServer(found, ambiguousAddressFailure(appendUnique([]servers.Identity{l.server}, found)))
+	n.stopUsingServer(found, newAmbiguousAddressFailure(appendUnique([]servers.Identity{l.server}, found)))
 	l.close()
 	n.connected.Store(false)
-	return n.awaitUnambiguousAddress(ctx)
+	return n.waitUntilAddressReachesOneServer(ctx)
 }
 
-// ambiguousAddressFailure returns the failure to report for a node whose address leads to all of the given
+// newAmbiguousAddressFailure returns the failure to report for a node whose address leads to all of the given
 // servers.
-func ambiguousAddressFailure(found []servers.Identity) failure {
+func newAmbiguousAddressFailure(found []servers.Identity) failure {
 	names := make([]string, len(found))
 	for i, server := range found {
 		names[i] = server.String()
@@ -173,29 +173,29 @@ func ambiguousAddressFailure(found []servers.Identity) failure {
 // stopUsingServer stops all use, through this node, of the server that the watcher has been sampling.
 // The argument others lists the servers that were found at the same address while that server was
 // running.
-func (n *node) stopUsingServer(others []servers.Identity, f failure) {
-	n.publish(func(b *viewBuilder, v *topology.View) { b.detachServer(v, n.id, others, f) })
+func (n *nodeMonitor) stopUsingServer(others []servers.Identity, f failure) {
+	n.publishViewChange(func(b *viewBuilder, v *topology.View) { b.forgetServerOfNode(v, n.id, others, f) })
 	n.closeConnections()
 }
 
 // closeConnections calls the function that OnServerChange registered, off the event loop, and waits
 // for it.
-func (n *node) closeConnections() {
+func (n *nodeMonitor) closeConnections() {
 	if closeConnections := n.w.onChange.Load(); closeConnections != nil {
 		n.task.Offload(func() { (*closeConnections)(n.id) })
 	}
 }
 
-// awaitUnambiguousAddress keeps opening test connections to a node whose address leads to several servers.
+// waitUntilAddressReachesOneServer keeps opening test connections to a node whose address leads to several servers.
 // When they consistently reach one server, it returns errReconnect. If none of them connects, it
 // returns the connection error.
-func (n *node) awaitUnambiguousAddress(ctx context.Context) error {
+func (n *nodeMonitor) waitUntilAddressReachesOneServer(ctx context.Context) error {
 	var last servers.Identity
 	for agreed := 0; agreed < agreeingRounds; {
 		if n.sleep(probeRoundInterval); !n.isRunning() {
 			return errReconnect
 		}
-		seen, err := n.probeIdentities(ctx, servers.Identity{}, roundProbes)
+		seen, err := n.probeServerIdentities(ctx, servers.Identity{}, roundProbes)
 		switch found := appendUnique(nil, seen); {
 		case len(found) == 0:
 			return err
@@ -211,15 +211,15 @@ func (n *node) awaitUnambiguousAddress(ctx context.Context) error {
 	return errReconnect
 }
 
-// probeIdentities opens up to count connections and returns the server identity of each. It stops
+// probeServerIdentities opens up to count connections and returns the server identity of each. It stops
 // at an error, or at the first identity that differs from the expected one. If the expected
 // identity is zero, the first identity found is expected. The connections stay open until the end,
 // because a least-connections load balancer would otherwise choose the same server each time.
-func (n *node) probeIdentities(ctx context.Context, expected servers.Identity, count int) (seen []servers.Identity, err error) {
+func (n *nodeMonitor) probeServerIdentities(ctx context.Context, expected servers.Identity, count int) (seen []servers.Identity, err error) {
 	n.task.Offload(func() {
 		for range count {
 			var l *monitorConn
-			if l, err = dialIdentified(ctx, n.address, n.w.currentOptions(), nil); err != nil {
+			if l, err = dialAndQueryIdentity(ctx, n.address, n.w.currentOptions(), nil); err != nil {
 				err = wrapLoginError(err)
 				return
 			}
@@ -246,9 +246,9 @@ func appendUnique(list, more []servers.Identity) []servers.Identity {
 	return list
 }
 
-// dialIdentified is like dial, but also queries the server's identity and stores it in the
+// dialAndQueryIdentity is like dial, but also queries the server's identity and stores it in the
 // connection.
-func dialIdentified(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
+func dialAndQueryIdentity(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
 	l, err := dial(ctx, address, o, extraParams)
 	if err != nil {
 		return nil, err
@@ -284,10 +284,10 @@ type leaderCopies struct {
 // maxCopies limits the number of servers in leaderCopies.
 const maxCopies = 64
 
-// detachServer records that a node's address no longer leads to the server that was sampled there.
+// forgetServerOfNode records that a node's address no longer leads to the server that was sampled there.
 // If that server is the leader, the other servers found at the address are remembered as possible
 // copies of it.
-func (b *viewBuilder) detachServer(v *topology.View, id int, others []servers.Identity, f failure) {
+func (b *viewBuilder) forgetServerOfNode(v *topology.View, id int, others []servers.Identity, f failure) {
 	r := &b.nodes[id]
 	if v.Leader != topology.NoLeader && r.isSameServer(&b.nodes[v.Leader]) {
 		if b.copies.timeline != r.position.Timeline {
@@ -305,12 +305,12 @@ func (b *viewBuilder) detachServer(v *topology.View, id int, others []servers.Id
 	b.applyFailure(v, id, f)
 }
 
-// isClonedLeader reports whether the node claims to lead a timeline that another server was leading
+// isUnpromotedCopyOfLeader reports whether the node claims to lead a timeline that another server was leading
 // at the same time.
-func (b *viewBuilder) isClonedLeader(r *nodeRecord) bool {
+func (b *viewBuilder) isUnpromotedCopyOfLeader(r *nodeRecord) bool {
 	return r.leader && r.position.Timeline == b.copies.timeline && slices.Contains(b.copies.runs, r.run)
 }
 
-func describeClonedLeader(timeline uint32) string {
+func describeUnpromotedLeaderCopy(timeline uint32) string {
 	return fmt.Sprintf("runs as a primary on timeline %d, as another server did at the same time; it is a copy that was not promoted", timeline)
 }

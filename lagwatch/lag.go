@@ -34,8 +34,8 @@ type flushHistory struct {
 // of the leader.
 const maxRecentSamples = 64
 
-// add records the flush LSN of a sample of the leader that began at the given instant.
-func (t *flushHistory) add(at topology.Instant, l lsn.LSN) {
+// recordFlushLSN records the flush LSN of a sample of the leader that began at the given instant.
+func (t *flushHistory) recordFlushLSN(at topology.Instant, l lsn.LSN) {
 	// After a failover, the new leader's LSN may be lower than the former leader's.
 	for len(t.marks) > 0 && t.marks[len(t.marks)-1].lsn > l {
 		t.marks = t.marks[:len(t.marks)-1]
@@ -123,10 +123,10 @@ func roundLag(d time.Duration) time.Duration {
 	return (d + time.Millisecond - 1).Truncate(time.Millisecond)
 }
 
-// check compares a follower's lag with the limits, each divided by divisor. It returns the reason
+// describeExceededLimit compares a follower's lag with the limits, each divided by divisor. It returns the reason
 // why the lag exceeds them, or "" if it does not. The result measured is false if the only reason
 // is that the lag is unknown.
-func (l lagLimits) check(g lag, divisor uint64) (why string, measured bool) {
+func (l lagLimits) describeExceededLimit(g lag, divisor uint64) (why string, measured bool) {
 	bytes, time := l.bytes/divisor, l.time/time.Duration(divisor)
 	switch {
 	case g.paused:
@@ -153,12 +153,12 @@ type lagStatus struct {
 	caughtUpSince topology.Instant
 }
 
-// nextStatus returns a follower's new status, given its previous status and current lag, and the
+// computeLagStatus returns a follower's new status, given its previous status and current lag, and the
 // reason if it is not Usable. One sample over a limit makes a follower Lagging. To become Usable
 // again it must stay under half of the limits for stablePeriod, so that a follower near a limit
 // does not flap. A follower's first evaluation needs no such period.
-func (l lagLimits) nextStatus(was lagStatus, g lag, now topology.Instant) (lagStatus, string) {
-	if why, measured := l.check(g, 1); why != "" {
+func (l lagLimits) computeLagStatus(was lagStatus, g lag, now topology.Instant) (lagStatus, string) {
+	if why, measured := l.describeExceededLimit(g, 1); why != "" {
 		if was.state == topology.Unknown && !measured {
 			return lagStatus{}, why
 		}
@@ -167,7 +167,7 @@ func (l lagLimits) nextStatus(was lagStatus, g lag, now topology.Instant) (lagSt
 	if was.state != topology.Lagging {
 		return lagStatus{state: topology.Usable}, ""
 	}
-	if why, _ := l.check(g, 2); why != "" {
+	if why, _ := l.describeExceededLimit(g, 2); why != "" {
 		return lagStatus{state: topology.Lagging}, "catching up, but lag is still above half of the limit: " + why
 	}
 	if was.caughtUpSince == 0 {

@@ -17,9 +17,9 @@ func TestMeasureLag(t *testing.T) {
 	if got := tr.measureLag(100, 100); got != (lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}) {
 		t.Errorf("with no leader seen the lag is %+v", got)
 	}
-	tr.add(1000*ms, 100)
-	tr.add(1250*ms, 200)
-	tr.add(1500*ms, 300)
+	tr.recordFlushLSN(1000*ms, 100)
+	tr.recordFlushLSN(1250*ms, 200)
+	tr.recordFlushLSN(1500*ms, 300)
 	for _, c := range []struct {
 		at   lsn.LSN
 		want lag
@@ -42,12 +42,12 @@ func TestMeasureLag(t *testing.T) {
 func TestIdleLeaderCausesNoLag(t *testing.T) {
 	tr := flushHistory{markInterval: 10 * time.Millisecond}
 	for at := topology.Instant(0); at < 3_600_000*ms; at += 250 * ms {
-		tr.add(at, 100)
+		tr.recordFlushLSN(at, 100)
 	}
 	if got := tr.measureLag(100, 100); got != (lag{freshAsOf: 3_599_750 * ms}) {
 		t.Errorf("behind an idle leader: %+v", got)
 	}
-	tr.add(3_600_000*ms, 108)
+	tr.recordFlushLSN(3_600_000*ms, 108)
 	if got := tr.measureLag(100, 100); got != (lag{bytes: 8, time: 250 * time.Millisecond, freshAsOf: 3_599_750 * ms}) {
 		t.Errorf("after the first write in an hour: %+v", got)
 	}
@@ -55,8 +55,8 @@ func TestIdleLeaderCausesNoLag(t *testing.T) {
 
 func TestUnfinishedRecordIsNoLag(t *testing.T) {
 	tr := flushHistory{}
-	tr.add(1000*ms, 3*walPageSize)
-	tr.add(2000*ms, 20*walPageSize)
+	tr.recordFlushLSN(1000*ms, 3*walPageSize)
+	tr.recordFlushLSN(2000*ms, 20*walPageSize)
 	for _, c := range []struct {
 		at, received lsn.LSN
 		late         bool
@@ -74,7 +74,7 @@ func TestUnfinishedRecordIsNoLag(t *testing.T) {
 			t.Errorf("%s: fresh as of %d", c.why, got.freshAsOf)
 		}
 	}
-	tr.add(3000*ms, 20*walPageSize+8)
+	tr.recordFlushLSN(3000*ms, 20*walPageSize+8)
 	if got := tr.measureLag(20*walPageSize-5000, 20*walPageSize+8); got.bytes == 0 {
 		t.Error("flushed up to the end of a record, and still no lag")
 	}
@@ -82,9 +82,9 @@ func TestUnfinishedRecordIsNoLag(t *testing.T) {
 
 func TestLagAfterFailover(t *testing.T) {
 	tr := flushHistory{}
-	tr.add(1000*ms, 100)
-	tr.add(2000*ms, 500)
-	tr.add(3000*ms, 300) // the new leader lacks the WAL after 300
+	tr.recordFlushLSN(1000*ms, 100)
+	tr.recordFlushLSN(2000*ms, 500)
+	tr.recordFlushLSN(3000*ms, 300) // the new leader lacks the WAL after 300
 	if got := tr.measureLag(300, 300); got != (lag{freshAsOf: 3000 * ms}) {
 		t.Errorf("level with the new leader: %+v", got)
 	}
@@ -103,7 +103,7 @@ func TestTimeLagBounds(t *testing.T) {
 		var longest time.Duration
 		now := flushMark{at: 1, lsn: 1}
 		for range rapid.IntRange(1, 300).Draw(t, "samples") {
-			tr.add(now.at, now.lsn)
+			tr.recordFlushLSN(now.at, now.lsn)
 			truth = append(truth, now)
 			pause := rapid.IntRange(1, 40).Draw(t, "pause")
 			longest = max(longest, time.Duration(pause))
@@ -194,7 +194,7 @@ func TestLagStatusTransitions(t *testing.T) {
 			lagging, "catching up, but lag is still above half of the limit: 501 bytes behind, limit 500",
 		},
 	} {
-		got, why := l.nextStatus(c.was, c.lag, c.now)
+		got, why := l.computeLagStatus(c.was, c.lag, c.now)
 		if got != c.want || why != c.why {
 			t.Errorf("%s: %+v %q, want %+v %q", c.name, got, why, c.want, c.why)
 		}
@@ -221,7 +221,7 @@ func TestReceiverDisconnectedTime(t *testing.T) {
 		{1450, true, 0, "there"},
 		{1550, false, 100, "missing since it was seen last"},
 	} {
-		if got := r.observe(c.there, c.now, 50); got != c.want {
+		if got := r.recordConnectionState(c.there, c.now, 50); got != c.want {
 			t.Errorf("%d: missing for %d, want %d: %s", c.now, got, c.want, c.why)
 		}
 	}
@@ -229,7 +229,7 @@ func TestReceiverDisconnectedTime(t *testing.T) {
 
 func TestNoLimits(t *testing.T) {
 	for _, was := range []topology.State{topology.Unknown, topology.Usable} {
-		got, why := lagLimits{}.nextStatus(lagStatus{state: was}, lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}, 1)
+		got, why := lagLimits{}.computeLagStatus(lagStatus{state: was}, lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}, 1)
 		if got.state != topology.Usable || why != "" {
 			t.Errorf("without limits, from %v: %v %q", was, got, why)
 		}

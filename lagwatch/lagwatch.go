@@ -85,11 +85,11 @@ func (o Options) withDefaults() Options {
 // Watcher runs health checks on the cluster's nodes and publishes each result as a new cluster
 // snapshot (topology.View). Its methods are safe for concurrent use.
 type Watcher struct {
-	options atomic.Pointer[Options] // replaced by SetOptions
-	board   *topology.Board
-	engine  *reactor.Engine
-	nodes   atomic.Pointer[[]*node] // indexed by node ID; SetNodes replaces the slice and never modifies it
-	nudger  nudger
+	options    atomic.Pointer[Options] // replaced by SetOptions
+	board      *topology.Board
+	engine     *reactor.Engine
+	nodes      atomic.Pointer[[]*nodeMonitor] // indexed by node ID; SetNodes replaces the slice and never modifies it
+	walFlusher walFlusher
 
 	onChange atomic.Pointer[func(node int)] // the callback registered with Watcher.OnServerChange
 
@@ -127,15 +127,15 @@ func New(board *topology.Board, engine *reactor.Engine, o Options) *Watcher {
 	w.options.Store(&o)
 	w.ctx, w.cancel = context.WithCancel(context.Background())
 	v := board.View()
-	nodes := make([]*node, len(v.Nodes))
+	nodes := make([]*nodeMonitor, len(v.Nodes))
 	for i, n := range v.Nodes {
-		nodes[i] = w.newNode(n.ID, n.Address)
+		nodes[i] = w.newNodeMonitor(n.ID, n.Address)
 	}
 	w.nodes.Store(&nodes)
-	w.mu.builder = newViewBuilder(len(v.Nodes), o.lagLimits(), flushHistory{markInterval: o.markInterval()})
-	w.mu.builder.shares = o.readShares(v)
+	w.mu.builder = newViewBuilder(len(v.Nodes), o.lagLimits(), flushHistory{markInterval: o.lsnHistoryInterval()})
+	w.mu.builder.shares = o.loadBalancingSettings(v)
 	w.mu.builder.initialTimeline = o.Newest
-	w.nudger = nudger{w: w, wakeup: make(chan struct{}, 1)}
+	w.walFlusher = walFlusher{w: w, wakeup: make(chan struct{}, 1)}
 	return w
 }
 
@@ -147,7 +147,7 @@ func (w *Watcher) Start() {
 	for _, n := range *w.nodes.Load() {
 		n.start()
 	}
-	w.workers.Go(func() { w.nudger.run(w.ctx) }) // runs until Close, which waits for it
+	w.workers.Go(func() { w.walFlusher.run(w.ctx) }) // runs until Close, which waits for it
 }
 
 // Close stops the health checks and returns when all goroutines have ended and all connections are
@@ -173,25 +173,25 @@ func (w *Watcher) Login() (user, password, database string) {
 // the leader. Before the first call, the leader is the only node that claims to lead the highest
 // timeline seen.
 func (w *Watcher) Rule(r Ruling) {
-	w.publish(func(b *viewBuilder, v *topology.View) { b.applyLeaderDecision(v, r) })
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.applyLeaderDecision(v, r) })
 }
 
-// publish applies the change function to a copy of the View and publishes the result. It wakes the
+// updateAndPublishView applies the change function to a copy of the View and publishes the result. It wakes the
 // waiting callers whose condition the new View satisfies, and logs the differences.
-func (w *Watcher) publish(change func(b *viewBuilder, v *topology.View)) {
-	w.publishFromLoop(nil, change, func([]*Wait) {})
+func (w *Watcher) updateAndPublishView(change func(b *viewBuilder, v *topology.View)) {
+	w.publishViewFromLoop(nil, change, func([]*Wait) {})
 }
 
-// publishFromLoop applies the change function to a copy of the View and publishes the result, for a
+// publishViewFromLoop applies the change function to a copy of the View and publishes the result, for a
 // caller that runs on the event loop l (nil if on none). It passes the waits that the new View
 // satisfies to onReady, while holding w.mu, and then wakes their callers.
-func (w *Watcher) publishFromLoop(l *reactor.Loop, change func(b *viewBuilder, v *topology.View), onReady func(ready []*Wait)) {
+func (w *Watcher) publishViewFromLoop(l *reactor.Loop, change func(b *viewBuilder, v *topology.View), onReady func(ready []*Wait)) {
 	w.mu.Lock()
 	before := w.board.View()
 	after := w.board.Update(func(v *topology.View) { change(w.mu.builder, v) })
 	ready := w.mu.waits.removeSatisfied(after)
 	onReady(ready)
-	stalled := w.mu.waits.isForcedFlushDue(after, w.currentOptions())
+	stalled := w.mu.waits.isForcedWALFlushDue(after, w.currentOptions())
 	w.mu.Unlock()
 
 	for _, wait := range ready {
@@ -199,14 +199,14 @@ func (w *Watcher) publishFromLoop(l *reactor.Loop, change func(b *viewBuilder, v
 	}
 	// a new leader may need a forced WAL flush that could not be requested earlier
 	if stalled || before.Leader != after.Leader {
-		w.nudger.wake()
+		w.walFlusher.wake()
 	}
-	w.logChanges(before, after)
+	w.logViewChanges(before, after)
 }
 
-// logChanges logs the differences between two Views, and calls Options.Newer if the timeline has
+// logViewChanges logs the differences between two Views, and calls Options.Newer if the timeline has
 // advanced.
-func (w *Watcher) logChanges(before, after *topology.View) {
+func (w *Watcher) logViewChanges(before, after *topology.View) {
 	for i := range before.Nodes { // SetNodes logs added and removed nodes
 		was, is := &before.Nodes[i], &after.Nodes[i]
 		troubled := is.State == topology.Usable && is.Detail != ""
@@ -265,7 +265,7 @@ func (w *Watcher) Stat() Stat {
 	v, nodes := w.board.View(), *w.nodes.Load()
 	s := Stat{
 		Waits: w.waitsBegun.Load(), Wakeups: w.waitsWoken.Load(),
-		Nudges: w.nudger.nudges.Load(), NudgeFailures: w.nudger.failures.Load(),
+		Nudges: w.walFlusher.nudges.Load(), NudgeFailures: w.walFlusher.failures.Load(),
 	}
 	for i := range v.Nodes {
 		n := nodes[i]

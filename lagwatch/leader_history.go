@@ -8,10 +8,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// leaderHistory records the current leader's insert LSN over time. After a failover, it gives an
+// leaderLSNHistory records the current leader's insert LSN over time. After a failover, it gives an
 // upper bound for a commit whose LSN was never queried: the first LSN sampled after the commit.
 // That bound can be checked against the new timeline history.
-type leaderHistory struct {
+type leaderLSNHistory struct {
 	markInterval time.Duration // minimum time between recorded LSNs; the last two may be closer
 	node         int
 	// (time, LSN) pairs, oldest first; neither value ever decreases, and the last pair is from the
@@ -19,8 +19,8 @@ type leaderHistory struct {
 	marks []topology.Mark
 }
 
-// add records the insert LSN of a sample of the leader that began at the given instant.
-func (r *leaderHistory) add(node int, at topology.Instant, l lsn.LSN) {
+// recordInsertLSN records the insert LSN of a sample of the leader that began at the given instant.
+func (r *leaderLSNHistory) recordInsertLSN(node int, at topology.Instant, l lsn.LSN) {
 	r.node = node
 	n := len(r.marks)
 	switch {
@@ -39,9 +39,9 @@ func (r *leaderHistory) add(node int, at topology.Instant, l lsn.LSN) {
 // maxReigns is the maximum number of former leaders whose LSN history is kept.
 const maxReigns = 8
 
-// archive is called when a leader's timeline has ended. It moves the recorded (time, LSN) pairs to
+// archiveInView is called when a leader's timeline has ended. It moves the recorded (time, LSN) pairs to
 // v.Reigns, the list of former leaders' histories.
-func (r *leaderHistory) archive(v *topology.View, timeline uint32) {
+func (r *leaderLSNHistory) archiveInView(v *topology.View, timeline uint32) {
 	if timeline == 0 || len(r.marks) == 0 {
 		return
 	}

@@ -13,18 +13,18 @@ import (
 // former leader, and that the numbers of marks and reigns stay bounded.
 func TestLeaderHistory(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
-	r := leaderHistory{markInterval: 10 * time.Millisecond}
+	r := leaderLSNHistory{markInterval: 10 * time.Millisecond}
 	var samples []topology.Mark
 	for at := topology.Instant(1); len(samples) < 5000; at += topology.Instant(random.IntN(int(20 * ms))) {
 		m := topology.Mark{At: at, LSN: lsn.LSN(100 + len(samples)/3)}
 		samples = append(samples, m)
-		r.add(2, m.At, m.LSN)
+		r.recordInsertLSN(2, m.At, m.LSN)
 	}
 	if len(r.marks) > maxMarks {
 		t.Errorf("%d marks", len(r.marks))
 	}
 	var v topology.View
-	r.archive(&v, 7)
+	r.archiveInView(&v, 7)
 	v.History.Timeline = 8
 	for i, m := range samples {
 		at, ok := v.Written(7, m.At)
@@ -43,8 +43,8 @@ func TestLeaderHistory(t *testing.T) {
 		t.Errorf("what was written on another timeline is covered by %v", at)
 	}
 	for timeline := range uint32(20) {
-		r.add(1, 1, 1)
-		r.archive(&v, timeline+8)
+		r.recordInsertLSN(1, 1, 1)
+		r.archiveInView(&v, timeline+8)
 	}
 	if len(v.Reigns) != maxReigns || v.Reigns[maxReigns-1].Timeline != 27 {
 		t.Errorf("%d reigns are shown, the last is %+v", len(v.Reigns), v.Reigns[len(v.Reigns)-1])

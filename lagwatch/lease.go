@@ -61,10 +61,10 @@ type leaseSample struct {
 	decreed              bool // the proxies have agreed that this node is the leader
 }
 
-// lease records whether this proxy may assume that it is the only one (it is "alone"), and whether
+// soleProxyLease records whether this proxy may assume that it is the only one (it is "alone"), and whether
 // other proxies must have noticed it (it is "announced"). The rules are at the top of this file.
 // The zero value is neither alone nor announced.
-type lease struct {
+type soleProxyLease struct {
 	leader      leaderRun
 	leaderSince topology.Instant // when the first sample of this leader ended
 
@@ -77,9 +77,9 @@ type lease struct {
 	announcedUntil topology.Instant
 }
 
-// withSample returns the lease state after a sample of the leader. Applying the same sample again
+// applyLeaderSample returns the lease state after a sample of the leader. Applying the same sample again
 // changes nothing.
-func (l lease) withSample(s leaseSample) lease {
+func (l soleProxyLease) applyLeaderSample(s leaseSample) soleProxyLease {
 	established := s.begun.Since(s.opened) >= topology.Lease
 	if s.leader != l.leader {
 		// If the previous leader was not stopped in time, another proxy may already assume, from
@@ -87,7 +87,7 @@ func (l lease) withSample(s leaseSample) lease {
 		if s.leader.timeline != l.leader.timeline && !established {
 			l.announcedUntil = 0
 		}
-		l = lease{leader: s.leader, leaderSince: s.ended, announcedUntil: l.announcedUntil}
+		l = soleProxyLease{leader: s.leader, leaderSince: s.ended, announcedUntil: l.announcedUntil}
 	}
 	if established && (s.decreed || s.begun.Since(l.leaderSince) >= topology.Lease) {
 		l.announcedUntil = max(l.announcedUntil, s.begun+topology.Instant(announcementValidity))
@@ -105,28 +105,28 @@ func (l lease) withSample(s leaseSample) lease {
 	return l
 }
 
-// soleProxyUntil returns the instant until which this proxy may assume that it is the only one, or 0 if
+// expiryTime returns the instant until which this proxy may assume that it is the only one, or 0 if
 // it has no lease.
-func (l lease) soleProxyUntil() topology.Instant {
+func (l soleProxyLease) expiryTime() topology.Instant {
 	if l.chainStart == 0 || l.lastCount.Since(l.chainStart) < chainDuration {
 		return 0
 	}
 	return l.lastCount + topology.Instant(leaseDuration)
 }
 
-// updateLease uses the leader's latest sample to work out until when this proxy may assume that it
+// updateSoleProxyLease uses the leader's latest sample to work out until when this proxy may assume that it
 // is the only one, and that other proxies have noticed it. It writes the result into v.
-func (b *viewBuilder) updateLease(v *topology.View) {
+func (b *viewBuilder) updateSoleProxyLease(v *topology.View) {
 	v.AloneUntil, v.Proxies = 0, 0
 	if v.Leader == topology.NoLeader {
 		return
 	}
 	s := &b.nodes[v.Leader].sample
-	b.lease = b.lease.withSample(leaseSample{
+	b.lease = b.lease.applyLeaderSample(leaseSample{
 		leader: leaderRun{s.run, s.position.Timeline}, opened: s.connOpenedAt, begun: s.begun, ended: s.ended, peers: s.peers, decreed: b.ruling != nil,
 	})
 	v.AnnouncedUntil, v.Proxies = b.lease.announcedUntil, b.lease.peers
 	if s.begun >= b.lease.lastCount { // if two nodes refer to the leader, this node's health check may be the older one
-		v.AloneUntil = b.lease.soleProxyUntil()
+		v.AloneUntil = b.lease.expiryTime()
 	}
 }

@@ -25,7 +25,7 @@ type simProxy struct {
 	opened       [2]time.Duration // when the connection to each server was opened; 0 if disconnected
 
 	leader   int // the server that this proxy considers the leader; -1 for none
-	lease    lease
+	lease    soleProxyLease
 	sampled  time.Duration // when the leader's sample in the View began
 	due      time.Duration
 	pending  *leaseSample // the sample in progress, or nil
@@ -43,7 +43,7 @@ func (p *simProxy) clock(now time.Duration) topology.Instant {
 // simFlaw deliberately breaks one lease rule, to show that the simulation detects it.
 type simFlaw struct {
 	sample        func(*leaseSample)
-	aloneUntil    func(lease) topology.Instant
+	aloneUntil    func(soleProxyLease) topology.Instant
 	skipsAnnounce bool
 }
 
@@ -150,7 +150,7 @@ func (s *simulation) advanceSample(p *simProxy) {
 		if s.flaw.sample != nil {
 			s.flaw.sample(p.pending)
 		}
-		p.lease = p.lease.withSample(*p.pending)
+		p.lease = p.lease.applyLeaderSample(*p.pending)
 		p.leader, p.sampled, p.due, p.pending = p.server, p.begun, p.begun+p.interval, nil
 	}
 }
@@ -175,7 +175,7 @@ func (s *simulation) advanceCommit(i int, p *simProxy) {
 func (s *simulation) checkLeases() error {
 	for i := range s.proxies {
 		p := &s.proxies[i]
-		until := p.lease.soleProxyUntil()
+		until := p.lease.expiryTime()
 		if s.flaw.aloneUntil != nil {
 			until = s.flaw.aloneUntil(p.lease)
 		}
@@ -221,11 +221,11 @@ func TestLeaseSimulationFindsFlaws(t *testing.T) {
 		"announced on a new leader":           {sample: func(s *leaseSample) { s.decreed = true }},
 		"other proxies are not seen":          {sample: func(s *leaseSample) { s.peers.others = 0 }},
 		"the chain survives a failover":       {sample: func(s *leaseSample) { s.leader = leaderRun{1, 1} }},
-		"no chain": {aloneUntil: func(l lease) topology.Instant {
+		"no chain": {aloneUntil: func(l soleProxyLease) topology.Instant {
 			l.chainStart = min(l.chainStart, 1)
-			return l.soleProxyUntil()
+			return l.expiryTime()
 		}},
-		"a longer lease": {aloneUntil: func(l lease) topology.Instant { return l.soleProxyUntil() + topology.Instant(topology.Lease/2) }},
+		"a longer lease": {aloneUntil: func(l soleProxyLease) topology.Instant { return l.expiryTime() + topology.Instant(topology.Lease/2) }},
 	} {
 		if _, _, err := simulate(flaw); err == nil {
 			t.Errorf("%s: no violation was found", name)

@@ -16,37 +16,37 @@ func millis(n int) topology.Instant { return topology.Instant(time.Duration(n) *
 
 // sampleUntil applies a sample that finds no other proxy every 250 ms. from and to are in
 // milliseconds.
-func sampleUntil(l lease, s leaseSample, from, to int) lease {
+func sampleUntil(l soleProxyLease, s leaseSample, from, to int) soleProxyLease {
 	for at := from; at <= to; at += 250 {
 		s.begun, s.ended, s.peers = millis(at), millis(at+1), peerCount{valid: true}
-		l = l.withSample(s)
+		l = l.applyLeaderSample(s)
 	}
 	return l
 }
 
 func TestLeaseRules(t *testing.T) {
 	first := leaseSample{leader: leaderRun{1, 1}, opened: millis(1000)}
-	steady := sampleUntil(lease{}, first, 1000, 10000)
+	steady := sampleUntil(soleProxyLease{}, first, 1000, 10000)
 	promoted := leaseSample{leader: leaderRun{2, 2}, opened: millis(1000)}
 	ruled, unknown := promoted, promoted
 	ruled.decreed, unknown.opened = true, millis(10100)
 	for name, c := range map[string]struct {
-		lease                      lease
+		lease                      soleProxyLease
 		aloneUntil, announcedUntil int
 	}{
-		"a new connection":                    {sampleUntil(lease{}, first, 1000, 1500), 0, 0},
-		"a short chain":                       {sampleUntil(lease{}, first, 1000, 3500), 0, 6000},
+		"a new connection":                    {sampleUntil(soleProxyLease{}, first, 1000, 1500), 0, 0},
+		"a short chain":                       {sampleUntil(soleProxyLease{}, first, 1000, 3500), 0, 6000},
 		"a long chain":                        {steady, 10570, 12500},
 		"a late count":                        {sampleUntil(steady, first, 10550, 10550), 11120, 13050},
 		"a gap":                               {sampleUntil(steady, first, 10600, 12000), 0, 14350},
-		"a sample that did not count":         {steady.withSample(leaseSample{leader: first.leader, begun: millis(10200)}), 10570, 12700},
-		"another proxy":                       {steady.withSample(leaseSample{leader: first.leader, begun: millis(10200), peers: peerCount{true, 1}}), 0, 12700},
+		"a sample that did not count":         {steady.applyLeaderSample(leaseSample{leader: first.leader, begun: millis(10200)}), 10570, 12700},
+		"another proxy":                       {steady.applyLeaderSample(leaseSample{leader: first.leader, begun: millis(10200), peers: peerCount{true, 1}}), 0, 12700},
 		"a quick failover":                    {sampleUntil(steady, promoted, 11000, 11000), 0, 12500},
 		"a slow failover":                     {sampleUntil(steady, promoted, 20000, 20750), 0, 23250},
 		"a slow failover under a ruling":      {sampleUntil(steady, ruled, 20000, 20000), 0, 22500},
 		"a failover to an unconnected server": {sampleUntil(steady, unknown, 10100, 10100), 0, 0},
 	} {
-		if alone := c.lease.soleProxyUntil(); alone != millis(c.aloneUntil) || c.lease.announcedUntil != millis(c.announcedUntil) {
+		if alone := c.lease.expiryTime(); alone != millis(c.aloneUntil) || c.lease.announcedUntil != millis(c.announcedUntil) {
 			t.Errorf("%s: alone until %v and announced until %v, want %d ms and %d ms",
 				name, alone.Since(0), c.lease.announcedUntil.Since(0), c.aloneUntil, c.announcedUntil)
 		}

@@ -15,10 +15,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// node runs the health checks of one configured server. It runs as a task on an event loop. A
+// nodeMonitor runs the health checks of one configured server. It runs as a task on an event loop. A
 // goroutine would need five times as much CPU time, because the Go scheduler would park and wake it
 // twice per check.
-type node struct {
+type nodeMonitor struct {
 	w       *Watcher
 	id      int
 	address string
@@ -39,7 +39,7 @@ type node struct {
 	departed bool             // the node's address began to lead to another server while the old one was still running
 
 	// the latest report of a connection that reached an unexpected server, until it is investigated
-	mismatch atomic.Pointer[mismatch]
+	mismatch atomic.Pointer[identityMismatch]
 
 	connectProbe
 
@@ -61,7 +61,7 @@ type node struct {
 
 // Run implements reactor.Runner. It samples the node, reconnecting as needed, until the node is
 // removed or the watcher closes.
-func (n *node) Run(t *reactor.Task) {
+func (n *nodeMonitor) Run(t *reactor.Task) {
 	n.task = t
 	t.Resident()
 	n.w.mu.Lock()
@@ -76,12 +76,12 @@ func (n *node) Run(t *reactor.Task) {
 
 // Panicked is called by the reactor after a panic in Run. It marks the node as Down and starts a
 // new task.
-func (n *node) Panicked(any) {
+func (n *nodeMonitor) Panicked(any) {
 	if n.conn != nil {
 		n.conn.raw.Close()
 	}
 	n.panicked = true
-	n.publish(func(b *viewBuilder, v *topology.View) {
+	n.publishViewChange(func(b *viewBuilder, v *topology.View) {
 		b.applyFailure(v, n.id, failure{detail: "internal error in the proxy while monitoring this node"})
 	})
 	n.loop.Start(n)
@@ -89,7 +89,7 @@ func (n *node) Panicked(any) {
 
 // reconnectLoop connects to the server and runs health checks. After each failure it publishes the
 // error and reconnects, until monitoring of the node stops.
-func (n *node) reconnectLoop(ctx context.Context) {
+func (n *nodeMonitor) reconnectLoop(ctx context.Context) {
 	for n.isRunning() {
 		lived, err := n.connectAndSample(ctx)
 		if !n.isRunning() {
@@ -112,14 +112,14 @@ func (n *node) reconnectLoop(ctx context.Context) {
 }
 
 // publishFailure publishes err as the reason why the node cannot be sampled.
-func (n *node) publishFailure(err error) {
-	n.publish(func(b *viewBuilder, v *topology.View) {
+func (n *nodeMonitor) publishFailure(err error) {
+	n.publishViewChange(func(b *viewBuilder, v *topology.View) {
 		f := failure{detail: err.Error()}
 		if n.mismatch.Swap(nil) != nil { // other connections have reached a server that was never sampled
 			b.nodes[n.id].mayHaveRestarted = true
 		}
 		switch r := asLoginError(err); {
-		case r != nil && !r.rejectsAll():
+		case r != nil && !r.isServerRejectingAllClients():
 			b.applyLoginError(v, n.id, f.detail)
 			return
 		case r != nil:
@@ -132,11 +132,11 @@ func (n *node) publishFailure(err error) {
 }
 
 // isRunning reports whether the node's task should continue.
-func (n *node) isRunning() bool { return !n.closed && n.ctx.Err() == nil }
+func (n *nodeMonitor) isRunning() bool { return !n.closed && n.ctx.Err() == nil }
 
 // interrupt aborts the task's current I/O or wait, so that it notices its cancelled context. It
 // runs on the node's event loop.
-func (n *node) interrupt() {
+func (n *nodeMonitor) interrupt() {
 	if n.conn != nil {
 		n.conn.conn.SetDeadline(time.Unix(1, 0))
 	}
@@ -158,17 +158,17 @@ func isUnresponsive(err error) bool {
 
 // connectAndSample opens a monitor connection and takes samples until an error occurs or the node
 // stops. It returns how long the connection was open, and the error.
-func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err error) {
+func (n *nodeMonitor) connectAndSample(ctx context.Context) (lived time.Duration, err error) {
 	var l *monitorConn
 	n.task.Offload(func() {
-		l, err = dialWithFallback(ctx, n.address, n.w.currentOptions(), map[string]string{"application_name": monitorName})
+		l, err = dialWithReplicationFallback(ctx, n.address, n.w.currentOptions(), map[string]string{"application_name": monitorName})
 	})
 	if err != nil {
 		return 0, err
 	}
 	n.rejection.Store(nil)
 	n.loginSucceeded.Store(false)
-	if err := l.attach(n.loop); err != nil {
+	if err := l.attachToLoop(n.loop); err != nil {
 		return 0, err
 	}
 	n.conn = l
@@ -180,34 +180,34 @@ func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err e
 		n.conn = nil
 	}()
 
-	s, err := l.prepareSampling()
+	s, err := l.prepareHealthCheck()
 	if err != nil {
 		return 0, err
 	}
-	if err := n.switchToConnectedServer(ctx, l, &s); err != nil {
+	if err := n.recordConnectedServer(ctx, l, &s); err != nil {
 		return 0, err
 	}
 	if l.lacksMonitorRole {
 		n.w.currentOptions().Log.Warn("monitoring role lacks pg_monitor; after a failover, a follower is treated as diverged "+
 			"until its next restartpoint", "node", n.address)
 	}
-	histories := historyCache{n: n, conn: l}
+	histories := timelineHistoryCache{n: n, conn: l}
 	n.conflictsQueriedAt, n.peerCounter = 0, peerCounter{}
 	for n.isRunning() {
 		if err := n.takeSample(l, &s); err != nil {
 			return 0, err
 		}
-		if err := histories.fillSample(ctx, &s); err != nil {
+		if err := histories.addHistoryToSample(ctx, &s); err != nil {
 			return 0, err
 		}
-		if err := n.refreshConflictSettings(l, &s); err != nil {
+		if err := n.refreshRecoveryConflictSettings(l, &s); err != nil {
 			return 0, err
 		}
 		n.publishSample(s)
-		if err := n.checkVisibility(l, &s); err != nil {
+		if err := n.checkCommitsVisibleOnLeader(l, &s); err != nil {
 			return 0, err
 		}
-		if err := n.refreshReplicas(l); err != nil {
+		if err := n.refreshReplicationStats(l); err != nil {
 			return 0, err
 		}
 		if r := n.rejection.Load(); r != nil {
@@ -217,7 +217,7 @@ func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err e
 			return 0, errSlotAvailable
 		}
 		n.waitForNextSample()
-		if err := n.checkMismatch(ctx, l); err != nil {
+		if err := n.handleReportedIdentityMismatch(ctx, l); err != nil {
 			return 0, err
 		}
 	}
@@ -225,9 +225,9 @@ func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err e
 }
 
 // takeSample updates s with a new sample, and counts the other proxies if a count is due.
-func (n *node) takeSample(l *monitorConn, s *sample) error {
-	peers := n.newProxyListIfDue()
-	if err := l.querySample(s, peers); err != nil {
+func (n *nodeMonitor) takeSample(l *monitorConn, s *sample) error {
+	peers := n.newProxyListIfCountDue()
+	if err := l.runHealthCheck(s, peers); err != nil {
 		return err
 	}
 	n.samples.Add(1)
@@ -238,33 +238,33 @@ func (n *node) takeSample(l *monitorConn, s *sample) error {
 	return nil
 }
 
-// checkVisibility runs when a caller waits for the commits that are visible on a follower to become
+// checkCommitsVisibleOnLeader runs when a caller waits for the commits that are visible on a follower to become
 // visible on the leader. It asks the follower about the transactions that may still be running on
 // the leader. If none of them has committed on the follower, everything visible there is also
 // visible on the leader. That fact is then recorded in the View.
-func (n *node) checkVisibility(l *monitorConn, s *sample) error {
-	xids, leader := n.xidsToCheck(s)
+func (n *nodeMonitor) checkCommitsVisibleOnLeader(l *monitorConn, s *sample) error {
+	xids, leader := n.listXIDsNotEndedOnLeader(s)
 	if len(xids) == 0 {
 		return nil
 	}
-	committed, err := l.anyCommitted(xids)
+	committed, err := l.isAnyTransactionCommitted(xids)
 	if refused := (*pgconn.PgError)(nil); errors.As(err, &refused) {
 		return nil // the server refused the query, so visibility stays unknown
 	}
 	if err == nil && !committed {
-		n.publish(func(b *viewBuilder, v *topology.View) { b.confirmVisibility(v, n.id, s.begun, leader) })
+		n.publishViewChange(func(b *viewBuilder, v *topology.View) { b.recordCommitsVisibleOnLeader(v, n.id, s.begun, leader) })
 	}
 	return err
 }
 
 // sleep parks the node's task for d, or until the node stops.
-func (n *node) sleep(d time.Duration) {
+func (n *nodeMonitor) sleep(d time.Duration) {
 	for end := time.Now().Add(d); n.isRunning() && time.Now().Before(end); {
 		n.waitUntil(end)
 	}
 }
 
-func (n *node) waitUntil(until time.Time) {
+func (n *nodeMonitor) waitUntil(until time.Time) {
 	n.closed = n.task.Wait(until)&reactor.Closed != 0
 }
 

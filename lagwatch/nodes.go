@@ -10,32 +10,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// newNode returns the monitor for one server. Health checks begin when its start method is called.
-func (w *Watcher) newNode(id int, address string) *node {
+// newNodeMonitor returns the monitor for one server. Health checks begin when its start method is called.
+func (w *Watcher) newNodeMonitor(id int, address string) *nodeMonitor {
 	loops := w.engine.Loops()
-	n := &node{w: w, id: id, address: address, loop: loops[id%len(loops)], connectProbe: connectProbe{probeNow: make(chan struct{}, 1)}}
+	n := &nodeMonitor{w: w, id: id, address: address, loop: loops[id%len(loops)], connectProbe: connectProbe{probeNow: make(chan struct{}, 1)}}
 	n.ctx, n.cancel = context.WithCancel(w.ctx)
 	return n
 }
 
 // start launches the node's sampling task and its probe goroutine. Both end with the node's
 // context, and Watcher.Close waits for them.
-func (n *node) start() {
+func (n *nodeMonitor) start() {
 	n.w.workers.Add(1)
 	if !n.loop.Post(func() { n.loop.Start(n) }) { // the event loop has already stopped
 		n.w.workers.Done()
 	}
-	n.w.workers.Go(func() { n.runConnectProbes(n.ctx) })
+	n.w.workers.Go(func() { n.runTestConnectionLoop(n.ctx) })
 }
 
-// publish applies the change function to the View and publishes the result, unless the node has
+// publishViewChange applies the change function to the View and publishes the result, unless the node has
 // been removed.
-func (n *node) publish(change func(b *viewBuilder, v *topology.View)) {
-	n.w.publish(n.skipIfRemoved(change))
+func (n *nodeMonitor) publishViewChange(change func(b *viewBuilder, v *topology.View)) {
+	n.w.updateAndPublishView(n.wrapToSkipIfRemoved(change))
 }
 
-// skipIfRemoved wraps the change function so that it does nothing once the node has been removed.
-func (n *node) skipIfRemoved(change func(b *viewBuilder, v *topology.View)) func(*viewBuilder, *topology.View) {
+// wrapToSkipIfRemoved wraps the change function so that it does nothing once the node has been removed.
+func (n *nodeMonitor) wrapToSkipIfRemoved(change func(b *viewBuilder, v *topology.View)) func(*viewBuilder, *topology.View) {
 	return func(b *viewBuilder, v *topology.View) {
 		if !n.removed {
 			change(b, v)
@@ -53,11 +53,11 @@ func (w *Watcher) SetNodes(addresses []string) error {
 		return errors.New("the watcher is closed")
 	}
 	nodes := slices.Clone(*w.nodes.Load())
-	ids, err := w.assignIDs(nodes, addresses)
+	ids, err := w.assignNodeIDs(nodes, addresses)
 	if err != nil {
 		return err
 	}
-	var removed, added []*node
+	var removed, added []*nodeMonitor
 	for _, n := range nodes {
 		if !n.removed && !slices.Contains(addresses, n.address) {
 			removed = append(removed, n)
@@ -70,7 +70,7 @@ func (w *Watcher) SetNodes(addresses []string) error {
 		if id == len(nodes) {
 			nodes = append(nodes, nil)
 		}
-		nodes[id] = w.newNode(id, addresses[i])
+		nodes[id] = w.newNodeMonitor(id, addresses[i])
 		added = append(added, nodes[id])
 	}
 	if len(removed)+len(added) > 0 {
@@ -80,17 +80,17 @@ func (w *Watcher) SetNodes(addresses []string) error {
 	return nil
 }
 
-// assignIDs returns a node ID for each address. An address keeps the ID that it has or once had.
+// assignNodeIDs returns a node ID for each address. An address keeps the ID that it has or once had.
 // Otherwise it gets the reclaimed ID of a removed node, or else a new ID. It is an error if more
 // than topology.MaxNodes IDs are needed.
-func (w *Watcher) assignIDs(nodes []*node, addresses []string) ([]int, error) {
+func (w *Watcher) assignNodeIDs(nodes []*nodeMonitor, addresses []string) ([]int, error) {
 	ids, next := make([]int, len(addresses)), len(nodes)
 	for i, address := range addresses {
-		ids[i] = slices.IndexFunc(nodes, func(n *node) bool { return n.address == address })
+		ids[i] = slices.IndexFunc(nodes, func(n *nodeMonitor) bool { return n.address == address })
 	}
 	for i := range ids {
 		if ids[i] < 0 {
-			ids[i] = slices.IndexFunc(nodes, func(n *node) bool { return !slices.Contains(ids, n.id) && w.tryReclaimID(n) })
+			ids[i] = slices.IndexFunc(nodes, func(n *nodeMonitor) bool { return !slices.Contains(ids, n.id) && w.tryReclaimNodeID(n) })
 		}
 		if ids[i] < 0 {
 			ids[i] = next
@@ -108,9 +108,9 @@ func (w *Watcher) assignIDs(nodes []*node, addresses []string) ([]int, error) {
 // is visible on the leader.
 const idReuseDelay = 5 * time.Second
 
-// tryReclaimID reports whether the ID of n may be reused. If the node has been removed for long
+// tryReclaimNodeID reports whether the ID of n may be reused. If the node has been removed for long
 // enough, it calls Options.Forget to release the node's resources.
-func (w *Watcher) tryReclaimID(n *node) bool {
+func (w *Watcher) tryReclaimNodeID(n *nodeMonitor) bool {
 	forget := w.currentOptions().Forget
 	if forget == nil || !n.removed || topology.Now().Since(n.removedAt) < idReuseDelay {
 		return false
@@ -129,8 +129,8 @@ func (b *viewBuilder) isFormerLeader(v *topology.View, id int) bool {
 
 // applyNodeChanges publishes a View with the nodes removed and added. It then stops sampling the
 // removed nodes and starts sampling the added ones.
-func (w *Watcher) applyNodeChanges(removed, added []*node) {
-	w.publish(func(b *viewBuilder, v *topology.View) {
+func (w *Watcher) applyNodeChanges(removed, added []*nodeMonitor) {
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) {
 		for _, n := range removed {
 			n.removed, n.removedAt = true, topology.Now()
 			b.removeNode(v, n.id)
@@ -138,10 +138,10 @@ func (w *Watcher) applyNodeChanges(removed, added []*node) {
 		for _, n := range added {
 			b.addNode(v, n.id, n.address)
 		}
-		b.shares = w.currentOptions().readShares(v)
-		b.chooseCanonicalNodes(v)
+		b.shares = w.currentOptions().loadBalancingSettings(v)
+		b.deduplicateNodes(v)
 		b.updateLeader(v)
-		b.updateStates(v)
+		b.updateNodeStates(v)
 	})
 	for _, n := range removed {
 		w.currentOptions().Log.Info("node removed", "node", n.address)

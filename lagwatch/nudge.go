@@ -14,14 +14,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// nudger forces a WAL flush on an idle leader when reads are waiting. The LSN that a read waits for
+// walFlusher forces a WAL flush on an idle leader when reads are waiting. The LSN that a read waits for
 // may include WAL that stays unflushed for many seconds, such as that of another session's open
 // transaction or of an asynchronous commit, and followers receive only flushed WAL. Committing a
 // transaction that has an xid flushes all earlier WAL, so one such commit serves all waiting reads.
 //
 // It has one goroutine and one connection, which is opened on first use and kept. It forces one
 // flush at a time, and at most one for each waiting caller.
-type nudger struct {
+type walFlusher struct {
 	w      *Watcher
 	wakeup chan struct{} // signals that a forced WAL flush may be due; capacity 1
 
@@ -34,7 +34,7 @@ type nudger struct {
 
 // wake makes the background goroutine check again whether a waiting caller needs a WAL flush. It
 // does not block.
-func (d *nudger) wake() {
+func (d *walFlusher) wake() {
 	select {
 	case d.wakeup <- struct{}{}:
 	default: // a wake-up is already pending
@@ -43,10 +43,10 @@ func (d *nudger) wake() {
 
 // run forces a WAL flush on the leader whenever a caller has waited too long for unflushed WAL. It
 // returns when ctx ends.
-func (d *nudger) run(ctx context.Context) {
+func (d *walFlusher) run(ctx context.Context) {
 	defer d.closeConn()
 	for ctx.Err() == nil {
-		covered, target, due := d.pendingWaits()
+		covered, target, due := d.findWaitsNeedingFlush()
 		var timeout <-chan time.Time
 		switch left := due.Since(topology.Now()); {
 		case len(covered) == 0:
@@ -54,7 +54,7 @@ func (d *nudger) run(ctx context.Context) {
 				d.closeConn() // the former leader may be waiting for this connection to close in order to shut down
 			}
 		case left <= 0:
-			d.flushForWaits(ctx, covered, target)
+			d.flushWALForWaiters(ctx, covered, target)
 			continue
 		case left <= urgentNudgeDelay:
 			sleepBriefly(left)
@@ -77,24 +77,24 @@ func sleepBriefly(d time.Duration) {
 	_ = syscall.Nanosleep(&t, nil) // the caller checks the time again
 }
 
-// pendingWaits returns the waits for WAL that the leader has not flushed yet, the highest LSN among
+// findWaitsNeedingFlush returns the waits for WAL that the leader has not flushed yet, the highest LSN among
 // them, and the earliest time at which a flush must be forced.
-func (d *nudger) pendingWaits() (covered []*Wait, target lsn.LSN, due topology.Instant) {
+func (d *walFlusher) findWaitsNeedingFlush() (covered []*Wait, target lsn.LSN, due topology.Instant) {
 	d.w.mu.Lock()
 	defer d.w.mu.Unlock()
 	due = math.MaxInt64
-	for wait := range d.w.mu.waits.needingFlush(d.w.board.View()) {
+	for wait := range d.w.mu.waits.waitsNeedingWALFlush(d.w.board.View()) {
 		covered = append(covered, wait)
 		target = max(target, wait.need.Position.LSN)
-		due = min(due, wait.forcedFlushTime(d.w.currentOptions()))
+		due = min(due, wait.forcedWALFlushTime(d.w.currentOptions()))
 	}
 	return covered, target, due
 }
 
-// flushForWaits makes the leader flush WAL up to target, and records in each of the given waits
+// flushWALForWaiters makes the leader flush WAL up to target, and records in each of the given waits
 // that its WAL is flushed. After a failure it sleeps for one health check interval.
-func (d *nudger) flushForWaits(ctx context.Context, covered []*Wait, target lsn.LSN) {
-	nudged, err := d.flushLeader(ctx, target)
+func (d *walFlusher) flushWALForWaiters(ctx context.Context, covered []*Wait, target lsn.LSN) {
+	nudged, err := d.forceLeaderWALFlush(ctx, target)
 	if ctx.Err() != nil {
 		return
 	}
@@ -119,16 +119,16 @@ func (d *nudger) flushForWaits(ctx context.Context, covered []*Wait, target lsn.
 	}
 }
 
-// flushLeader commits an empty logical message on the leader, unless the leader has already flushed
+// forceLeaderWALFlush commits an empty logical message on the leader, unless the leader has already flushed
 // up to target. It reports whether it committed a message.
-func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, err error) {
+func (d *walFlusher) forceLeaderWALFlush(ctx context.Context, target lsn.LSN) (nudged bool, err error) {
 	v := d.w.board.View()
 	if v.Leader == topology.NoLeader {
 		return false, errors.New("there is no leader")
 	}
 	sql := fmt.Sprintf("SELECT pg_current_xact_id(), pg_logical_emit_message(true, '', '') WHERE pg_current_wal_flush_lsn() < '%v'", target)
 	if d.conn != nil && d.w.Watches(v.Leader, d.conn.server) {
-		if nudged, err := d.commitFlushMessage(ctx, sql); err == nil {
+		if nudged, err := d.runFlushStatement(ctx, sql); err == nil {
 			return nudged, nil
 		}
 		// The idle connection may have been broken by a server restart, so reconnect and retry.
@@ -137,14 +137,14 @@ func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, 
 	if err := d.connect(ctx, &v.Nodes[v.Leader]); err != nil {
 		return false, err
 	}
-	return d.commitFlushMessage(ctx, sql)
+	return d.runFlushStatement(ctx, sql)
 }
 
 // connect opens the connection to the leader. It verifies the server's identity, because forcing a
 // WAL flush writes to the server.
-func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error) {
+func (d *walFlusher) connect(ctx context.Context, leader *topology.Node) (err error) {
 	verify := d.w.Verifier(leader.ID)
-	d.conn, err = dialWithFallback(ctx, leader.Address, d.w.currentOptions(), nudgeParameters)
+	d.conn, err = dialWithReplicationFallback(ctx, leader.Address, d.w.currentOptions(), nudgeParameters)
 	if err != nil {
 		return err
 	}
@@ -156,9 +156,9 @@ func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error)
 	return verify(d.conn.server)
 }
 
-// commitFlushMessage runs the statement that forces a WAL flush. If the statement wrote a logical message,
+// runFlushStatement runs the statement that forces a WAL flush. If the statement wrote a logical message,
 // it records the transaction's ID.
-func (d *nudger) commitFlushMessage(ctx context.Context, sql string) (nudged bool, err error) {
+func (d *walFlusher) runFlushStatement(ctx context.Context, sql string) (nudged bool, err error) {
 	defer d.conn.closeOnCancel(ctx)()
 	row, err := d.conn.queryRow(sql)
 	if err != nil || len(row) == 0 {
@@ -179,7 +179,7 @@ func (d *nudger) commitFlushMessage(ctx context.Context, sql string) (nudged boo
 var nudgeParameters = map[string]string{"synchronous_commit": "local"}
 
 // closeConn closes the connection to the leader, if one is open.
-func (d *nudger) closeConn() {
+func (d *walFlusher) closeConn() {
 	if d.conn != nil {
 		d.conn.close()
 		d.conn = nil

@@ -16,15 +16,15 @@ func (w *Watcher) SetOptions(o Options) {
 	o.Newest, o.Newer, o.Log = was.Newest, was.Newer, was.Log
 	o = o.withDefaults()
 	w.options.Store(&o)
-	w.publish(func(b *viewBuilder, v *topology.View) {
-		b.limits, b.flushHistory.markInterval, b.leaderHistory.markInterval = o.lagLimits(), o.markInterval(), o.markInterval()
-		b.shares = o.readShares(v)
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) {
+		b.limits, b.flushHistory.markInterval, b.leaderHistory.markInterval = o.lagLimits(), o.lsnHistoryInterval(), o.lsnHistoryInterval()
+		b.shares = o.loadBalancingSettings(v)
 	})
 }
 
-// markInterval returns the minimum time between two (time, LSN) pairs in the recorded histories of
+// lsnHistoryInterval returns the minimum time between two (time, LSN) pairs in the recorded histories of
 // the leader's LSNs.
-func (o *Options) markInterval() time.Duration {
+func (o *Options) lsnHistoryInterval() time.Duration {
 	if o.MaxLag > 0 {
 		return o.MaxLag / 64 // so that a full LSN history (maxMarks entries) spans four times MaxLag
 	}
@@ -38,7 +38,7 @@ func (o *Options) lagLimits() lagLimits {
 	}
 }
 
-func (o *Options) readShares(v *topology.View) readShares {
+func (o *Options) loadBalancingSettings(v *topology.View) readShares {
 	s := readShares{weights: o.Weights, slowStart: o.SlowStart}
 	if o.WeightOf != nil {
 		s.weights = make([]uint, len(v.Nodes))

@@ -58,8 +58,8 @@ type peerCount struct {
 	others int
 }
 
-// peerList holds the monitor connections of all proxies, as one server lists them.
-type peerList struct {
+// proxyConnList holds the monitor connections of all proxies, as one server lists them.
+type proxyConnList struct {
 	unprivileged bool // run the query as a less privileged role, which is faster
 
 	self     string // identifier of the querying connection; "" if the server did not list it
@@ -67,7 +67,7 @@ type peerList struct {
 	err      error // set if the server refused the query
 }
 
-func (p *peerList) addRow(row [][]byte) error {
+func (p *proxyConnList) addRow(row [][]byte) error {
 	if len(row) != 2 || len(p.backends) == maxRows {
 		return errors.New("unexpected response to the query for other proxies")
 	}
@@ -87,23 +87,23 @@ type peerCounter struct {
 	failed          bool             // the last count failed
 }
 
-// newProxyListIfDue returns an empty list for the next sample to fill with the proxies' monitor
+// newProxyListIfCountDue returns an empty list for the next sample to fill with the proxies' monitor
 // connections, or nil if counting them is not due. They are counted periodically on the leader, and
 // once on every new connection, so that the node can recognize its own backend later.
-func (n *node) newProxyListIfDue() *peerList {
+func (n *nodeMonitor) newProxyListIfCountDue() *proxyConnList {
 	c := &n.peerCounter
 	if c.due != 0 && (!n.shouldCountProxies(n.w.board.View()) || topology.Now() < c.due) {
 		return nil
 	}
-	return &peerList{unprivileged: c.onlySelf && !c.needsPrivileges}
+	return &proxyConnList{unprivileged: c.onlySelf && !c.needsPrivileges}
 }
 
 // shouldCountProxies reports whether the node's samples count the other proxies periodically.
-func (n *node) shouldCountProxies(v *topology.View) bool { return v.Leader == n.id }
+func (n *nodeMonitor) shouldCountProxies(v *topology.View) bool { return v.Leader == n.id }
 
 // countProxies returns the number of other proxies in a result of peersQuery, and schedules the next
 // count.
-func (n *node) countProxies(list *peerList, now topology.Instant) peerCount {
+func (n *nodeMonitor) countProxies(list *proxyConnList, now topology.Instant) peerCount {
 	o := n.w.currentOptions()
 	// If the server does not list this proxy's connection, it would not list those of other proxies
 	// either.
@@ -135,7 +135,7 @@ func (n *node) countProxies(list *peerList, now topology.Instant) peerCount {
 // countOtherProxies remembers the node's own backend and returns the number of listed backends that
 // belong to no node of this proxy. A server that is configured under two addresses has two
 // connections from this proxy.
-func (n *node) countOtherProxies(list *peerList) (count int) {
+func (n *nodeMonitor) countOtherProxies(list *proxyConnList) (count int) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	if !list.unprivileged && !slices.Contains(n.backends, list.self) {
@@ -143,7 +143,7 @@ func (n *node) countOtherProxies(list *peerList) (count int) {
 	}
 	nodes := *n.w.nodes.Load()
 	for _, backend := range list.backends {
-		if !slices.ContainsFunc(nodes, func(n *node) bool { return slices.Contains(n.backends, backend) }) {
+		if !slices.ContainsFunc(nodes, func(n *nodeMonitor) bool { return slices.Contains(n.backends, backend) }) {
 			count++
 		}
 	}

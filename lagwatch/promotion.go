@@ -40,11 +40,11 @@ func (l *monitorConn) queryPromotionLSN() (lsn.LSN, error) {
 	return lsn.Parse(row[0])
 }
 
-// inferHistory derives the history of a leader's timeline without its history file, by the rules at
+// inferTimelineHistory derives the history of a leader's timeline without its history file, by the rules at
 // the top of this file. The argument promotedAt is the LSN of the promotion, and followed is the
 // highest timeline on which the server was seen as a follower since it started. The argument
 // previous supplies the older ancestors if it is the history of the parent timeline.
-func inferHistory(timeline uint32, promotedAt lsn.LSN, followed uint32, previous lsn.History) lsn.History {
+func inferTimelineHistory(timeline uint32, promotedAt lsn.LSN, followed uint32, previous lsn.History) lsn.History {
 	h, parent := lsn.History{Timeline: timeline}, max(followed, 1)
 	if promotedAt == 0 || timeline != parent+1 {
 		return h
@@ -77,16 +77,16 @@ func (s historySource) isSameServer(other historySource) bool {
 	return other.node == s.node || other.run == s.run
 }
 
-// updateHistory writes the leader's timeline history into v. A known history of the same timeline
+// updateTimelineHistory writes the leader's timeline history into v. A known history of the same timeline
 // is kept even if it cannot be determined again over a new connection.
-func (b *viewBuilder) updateHistory(v *topology.View) {
+func (b *viewBuilder) updateTimelineHistory(v *topology.View) {
 	leader := &b.nodes[v.Leader]
 	source := historySource{v.Leader, leader.run, leader.promotedAt}
 	switch timeline := leader.history.Timeline; {
 	case leader.history.Known():
 		v.History, b.historySource = leader.history, historySource{}
 	case timeline != v.History.Timeline, b.historySource.isInferred() && !b.historySource.isSameServer(source):
-		v.History, b.historySource = inferHistory(timeline, leader.promotedAt, leader.followedTimeline, v.History), source
+		v.History, b.historySource = inferTimelineHistory(timeline, leader.promotedAt, leader.followedTimeline, v.History), source
 	}
 }
 

@@ -17,9 +17,9 @@ type receiverState struct {
 	lastStableAt   topology.Instant // last time the receiver had a stable connection, or when tracking began
 }
 
-// observe records whether the WAL receiver is connected now, and returns how long it has been
+// recordConnectionState records whether the WAL receiver is connected now, and returns how long it has been
 // without a stable connection. A connection is stable once it has lasted for stablePeriod.
-func (r *receiverState) observe(connected bool, now topology.Instant, stablePeriod time.Duration) time.Duration {
+func (r *receiverState) recordConnectionState(connected bool, now topology.Instant, stablePeriod time.Duration) time.Duration {
 	switch {
 	case !connected:
 		r.connectedSince = 0

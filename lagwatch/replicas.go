@@ -44,8 +44,8 @@ const (
 	maxRefreshInterval = 10 * time.Second
 )
 
-// refreshReplicas queries pg_stat_replication if the node is the leader and a refresh is due.
-func (n *node) refreshReplicas(l *monitorConn) error {
+// refreshReplicationStats queries pg_stat_replication if the node is the leader and a refresh is due.
+func (n *nodeMonitor) refreshReplicationStats(l *monitorConn) error {
 	now := topology.Now()
 	if n.w.board.View().Leader != n.id {
 		n.replicas.Store(nil)
@@ -65,7 +65,7 @@ func (n *node) refreshReplicas(l *monitorConn) error {
 		if len(row) != replicasColumns {
 			return fmt.Errorf("pg_stat_replication query returned %d columns", len(row))
 		}
-		r := Replica{Application: row[0], Address: row[1], Write: parseDistance(row[2:]), Flush: parseDistance(row[4:]), Replay: parseDistance(row[6:])}
+		r := Replica{Application: row[0], Address: row[1], Write: parseReplicationLag(row[2:]), Flush: parseReplicationLag(row[4:]), Replay: parseReplicationLag(row[6:])}
 		if last := len(replicas) - 1; last >= 0 && replicas[last].Application == r.Application && replicas[last].Address == r.Address {
 			replicas[last].mergeMaxLag(&r) // merge replicas with the same name and address, because nothing stable tells them apart
 			continue
@@ -76,8 +76,8 @@ func (n *node) refreshReplicas(l *monitorConn) error {
 	return err
 }
 
-// parseDistance parses a lag from two columns: bytes and seconds.
-func parseDistance(columns []string) Distance {
+// parseReplicationLag parses a lag from two columns: bytes and seconds.
+func parseReplicationLag(columns []string) Distance {
 	d := Distance{Time: -1}
 	if bytes, err := strconv.ParseFloat(columns[0], 64); err == nil {
 		d.Bytes = uint64(max(bytes, 0))

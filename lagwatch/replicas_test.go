@@ -53,7 +53,7 @@ func TestDistance(t *testing.T) {
 		{[]string{"1234", "0.000123"}, Distance{1234, 123 * time.Microsecond}},
 		{[]string{"-8", ""}, Distance{0, -1}},
 	} {
-		if diff := cmp.Diff(c.want, parseDistance(c.columns)); diff != "" {
+		if diff := cmp.Diff(c.want, parseReplicationLag(c.columns)); diff != "" {
 			t.Errorf("%q (-want +got):\n%s", c.columns, diff)
 		}
 	}

@@ -20,7 +20,7 @@ type schedule struct {
 	// how long this follower has recently taken to replay a position, counted from when a caller
 	// began to wait for it
 	expectedDelay time.Duration
-	delay         replayDelay
+	delay         replayDelayEstimator
 	batcher       sampleBatcher
 }
 
@@ -38,7 +38,7 @@ const noLeaderInterval = 10 * time.Millisecond
 
 // waitForNextSample parks the task until the next sample is due, an identity mismatch is reported,
 // or the node stops.
-func (n *node) waitForNextSample() {
+func (n *nodeMonitor) waitForNextSample() {
 	for n.isRunning() && n.mismatch.Load() == nil {
 		now := topology.Now()
 		at := n.planNextSample(now)
@@ -51,13 +51,13 @@ func (n *node) waitForNextSample() {
 
 // planNextSample returns when the next sample is due. If it is due now, it also marks the sample as
 // in progress.
-func (n *node) planNextSample(now topology.Instant) topology.Instant {
+func (n *nodeMonitor) planNextSample(now topology.Instant) topology.Instant {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	v := n.w.board.View()
 	wasPeriodic := n.periodic
 	at := n.nextSampleTime(v, now)
-	if wanted, ok := n.nextSampleTimeForWantedLSN(v, now); ok && wanted < at {
+	if wanted, ok := n.nextSampleTimeForRequestedLSN(v, now); ok && wanted < at {
 		at, n.periodic = wanted, false
 	}
 	if wasPeriodic && n.nextSampleAt != 0 && n.nextSampleAt <= now { // do not postpone a periodic sample that is already due
@@ -76,13 +76,13 @@ func (n *node) planNextSample(now topology.Instant) topology.Instant {
 
 // nextSampleTime returns when the next health check is due, given the callers that are waiting now.
 // It also sets n.periodic to whether that check is a periodic one.
-func (n *node) nextSampleTime(v *topology.View, now topology.Instant) topology.Instant {
+func (n *nodeMonitor) nextSampleTime(v *topology.View, now topology.Instant) topology.Instant {
 	o := n.w.currentOptions()
-	first, youngest, anyFollower := n.w.mu.waits.summarizeWaitsOnNode(v, n)
+	first, youngest, anyFollower := n.w.mu.waits.summarizeWaitsForNode(v, n)
 	n.periodic = youngest == 0
 	switch {
 	case !n.periodic && n.w.mu.waits.needsNextSample(v, n):
-		return n.nextImmediateSampleTime()
+		return n.nextUrgentSampleTime()
 	case !n.periodic:
 		return n.nextSampleTimeForWaiter(first, anyFollower, min(now.Since(youngest)/backoffDivisor, maxBackoff))
 	case v.Leader == topology.NoLeader:
@@ -94,7 +94,7 @@ func (n *node) nextSampleTime(v *topology.View, now topology.Instant) topology.I
 
 // nextPeriodicSampleTime returns when the next health check is due if no caller is waiting for this
 // node.
-func (n *node) nextPeriodicSampleTime(v *topology.View) topology.Instant {
+func (n *nodeMonitor) nextPeriodicSampleTime(v *topology.View) topology.Instant {
 	at := n.lastSampleAt.NextTick(n.w.currentOptions().Interval)
 	if n.shouldCountProxies(v) {
 		at = min(at, n.peerCounter.due)
@@ -105,7 +105,7 @@ func (n *node) nextPeriodicSampleTime(v *topology.View) topology.Instant {
 // nextSampleTimeForWaiter returns when to sample the node for a waiting caller. The result is no earlier
 // than the instant first, and leaves the given pause after the last sample. If anyFollower is set,
 // any follower can satisfy the caller, and the followers take turns.
-func (n *node) nextSampleTimeForWaiter(first topology.Instant, anyFollower bool, pause time.Duration) topology.Instant {
+func (n *nodeMonitor) nextSampleTimeForWaiter(first topology.Instant, anyFollower bool, pause time.Duration) topology.Instant {
 	o := n.w.currentOptions()
 	bounded := func(d time.Duration) topology.Instant {
 		return topology.Instant(min(max(o.DemandInterval, d, pause), max(o.Interval, o.DemandInterval)))
@@ -117,23 +117,23 @@ func (n *node) nextSampleTimeForWaiter(first topology.Instant, anyFollower bool,
 	return at
 }
 
-// nextImmediateSampleTime returns when to run the node's next health check for callers that need
+// nextUrgentSampleTime returns when to run the node's next health check for callers that need
 // only a new check, whatever its result.
-func (n *node) nextImmediateSampleTime() topology.Instant {
-	return n.lastSampleAt + topology.Instant(max(n.batcher.delay(), n.w.currentOptions().DemandInterval-n.lastSampleTime))
+func (n *nodeMonitor) nextUrgentSampleTime() topology.Instant {
+	return n.lastSampleAt + topology.Instant(max(n.batcher.delayBeforeNextSample(), n.w.currentOptions().DemandInterval-n.lastSampleTime))
 }
 
-// expediteSamples moves the next sample forward on each node that the new wait needs earlier than
+// scheduleEarlierSamples moves the next sample forward on each node that the new wait needs earlier than
 // planned. The caller holds w.mu.
-func (w *Watcher) expediteSamples(v *topology.View, wait *Wait) {
+func (w *Watcher) scheduleEarlierSamples(v *topology.View, wait *Wait) {
 	for _, n := range *w.nodes.Load() {
 		if !wait.needsSampleOf(v, n) {
 			continue
 		}
-		at := n.nextSampleTimeForWaiter(wait.earliestSampleAt(n), wait.isForAnyFollower(), 0)
+		at := n.nextSampleTimeForWaiter(wait.earliestUsefulSampleTime(n), wait.canAnyFollowerSatisfy(), 0)
 		if wait.need.Next {
 			n.batcher.waiting++
-			at = n.nextImmediateSampleTime()
+			at = n.nextUrgentSampleTime()
 		}
 		if n.nextSampleAt != 0 && at < n.nextSampleAt {
 			n.nextSampleAt = at
@@ -143,48 +143,48 @@ func (w *Watcher) expediteSamples(v *topology.View, wait *Wait) {
 }
 
 // hasWaiters reports whether any caller is waiting for a health check of the node.
-func (n *node) hasWaiters() bool {
+func (n *nodeMonitor) hasWaiters() bool {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	_, youngest, _ := n.w.mu.waits.summarizeWaitsOnNode(n.w.board.View(), n)
+	_, youngest, _ := n.w.mu.waits.summarizeWaitsForNode(n.w.board.View(), n)
 	return youngest != 0
 }
 
 // publishSample publishes s and updates the timing estimates that schedule the next samples.
-func (n *node) publishSample(s sample) {
+func (n *nodeMonitor) publishSample(s sample) {
 	ended := topology.Now()
 	change := func(b *viewBuilder, v *topology.View) {
 		b.applySample(v, n.id, s)
-		n.w.updateWantedPosition(v, ended)
+		n.w.expireOrFlushRequestedPosition(v, ended)
 		v.Nodes[n.id].ReplayDelay = 0
 		if !s.leader {
-			v.Nodes[n.id].ReplayDelay = n.delay.observe(&s, v.History, flushedLSN(v))
+			v.Nodes[n.id].ReplayDelay = n.delay.updateEstimate(&s, v.History, flushedLSN(v))
 		}
 	}
-	n.w.publishFromLoop(n.loop, n.skipIfRemoved(change), func(ready []*Wait) {
+	n.w.publishViewFromLoop(n.loop, n.wrapToSkipIfRemoved(change), func(ready []*Wait) {
 		n.lastSampleAt, n.lastSampleTime = ended, s.ended.Since(s.begun)
 		n.batcher.endSample(s.connOpenedAt, n.lastSampleTime)
 		if !s.leader {
-			n.updateExpectedDelay(s.begun, ready, n.w.mu.waits.open)
-			n.w.decayOtherDelays(n)
+			n.updateExpectedReplayDelay(s.begun, ready, n.w.mu.waits.open)
+			n.w.lowerOtherFollowersDelayEstimates(n)
 		}
 	})
 }
 
-// updateExpectedDelay adjusts the follower's expected replay delay after a health check that began
+// updateExpectedReplayDelay adjusts the follower's expected replay delay after a health check that began
 // at the given instant. The argument ready lists the waits that the check satisfied, and the
 // argument open lists the waits that continue.
-func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) {
+func (n *nodeMonitor) updateExpectedReplayDelay(begun topology.Instant, ready, open []*Wait) {
 	const most = topology.Instant(maxBackoff)
 	least := most
 	for _, wait := range ready {
-		if wait.isForAnyFollower() {
+		if wait.canAnyFollowerSatisfy() {
 			least = min(least, begun-wait.begun)
 		}
 	}
 	longest := topology.Instant(0)
 	for _, wait := range open {
-		if wait.isForAnyFollower() {
+		if wait.canAnyFollowerSatisfy() {
 			longest = max(longest, min(begun-wait.begun, most))
 		}
 	}
@@ -198,10 +198,10 @@ func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) 
 	}
 }
 
-// decayOtherDelays moves the expected replay delay of slower followers toward a value slightly
+// lowerOtherFollowersDelayEstimates moves the expected replay delay of slower followers toward a value slightly
 // below that of node n. Otherwise a follower that was once slow would never be sampled for waiting
 // reads again. Its estimate would never recover, and all reads would go to the other followers.
-func (w *Watcher) decayOtherDelays(n *node) {
+func (w *Watcher) lowerOtherFollowersDelayEstimates(n *nodeMonitor) {
 	sooner := n.schedule.expectedDelay * 7 / 8
 	for _, other := range *w.nodes.Load() {
 		if other != n && other.schedule.expectedDelay > sooner {

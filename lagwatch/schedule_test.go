@@ -19,18 +19,18 @@ func TestFollowersTakeTurns(t *testing.T) {
 	quick, slow := (*w.nodes.Load())[1], (*w.nodes.Load())[2]
 	quick.expectedDelay, slow.expectedDelay = replayed, maxBackoff
 	somewhere := lsn.Position{Timeline: 1, LSN: 1}
-	samples := map[*node]int{}
+	samples := map[*nodeMonitor]int{}
 	now := topology.Now()
 	for range 200 {
 		wait := &Wait{w: w, begun: now, need: Need{Followers: true, Node: -1, Position: somewhere}}
-		n, at := quick, quick.nextSampleTimeForWaiter(wait.earliestSampleAt(quick), true, 0)
-		if other := slow.nextSampleTimeForWaiter(wait.earliestSampleAt(slow), true, 0); other < at {
+		n, at := quick, quick.nextSampleTimeForWaiter(wait.earliestUsefulSampleTime(quick), true, 0)
+		if other := slow.nextSampleTimeForWaiter(wait.earliestUsefulSampleTime(slow), true, 0); other < at {
 			n, at = slow, other
 		}
 		samples[n]++
 		w.mu.waits.lastTurnAt, n.lastSampleAt, n.lastSampleTime = at, at+topology.Instant(took), took
-		n.updateExpectedDelay(wait.begun+topology.Instant(replayed), []*Wait{wait}, nil)
-		w.decayOtherDelays(n)
+		n.updateExpectedReplayDelay(wait.begun+topology.Instant(replayed), []*Wait{wait}, nil)
+		w.lowerOtherFollowersDelayEstimates(n)
 		now = n.lastSampleAt + topology.Instant(200*time.Microsecond)
 	}
 	if samples[slow] < 50 {

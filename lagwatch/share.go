@@ -6,7 +6,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// readShares determines how load-balanced reads are distributed among the followers.
+// loadBalancingSettings determines how load-balanced reads are distributed among the followers.
 type readShares struct {
 	weights []uint // indexed by node ID; a node without an entry has weight 1
 	// slowStart is the time over which the share of a recovered follower, whose caches are cold,
@@ -18,9 +18,9 @@ type readShares struct {
 // this share.
 const shareUnit = 1000
 
-// shareOf returns the node's share of load-balanced reads at the given time. usableAgainAt is when
+// computeNodeShare returns the node's share of load-balanced reads at the given time. usableAgainAt is when
 // the node last became usable again, or 0 if it has never had to recover.
-func (s *readShares) shareOf(id int, usableAgainAt, now topology.Instant) uint {
+func (s *readShares) computeNodeShare(id int, usableAgainAt, now topology.Instant) uint {
 	full := uint(shareUnit)
 	if id < len(s.weights) {
 		full *= s.weights[id]

@@ -89,7 +89,7 @@ type failure struct {
 type viewBuilder struct {
 	limits        lagLimits
 	flushHistory  flushHistory
-	leaderHistory leaderHistory
+	leaderHistory leaderLSNHistory
 	historySource historySource
 	shares        readShares
 	drained       map[topology.DrainCause][]string // addresses that are out of read rotation
@@ -109,7 +109,7 @@ type viewBuilder struct {
 	lastLeader    leaderTerm
 	lastLeaderRun int64 // start time of the most recent leader's server
 	copies        leaderCopies
-	lease         lease
+	lease         soleProxyLease
 
 	lastNudge transactionID
 }
@@ -132,9 +132,9 @@ type Ruling struct {
 // leader and the node states in v to match it.
 func (b *viewBuilder) applyLeaderDecision(v *topology.View, r Ruling) {
 	b.ruling = &r
-	b.chooseCanonicalNodes(v)
+	b.deduplicateNodes(v)
 	b.updateLeader(v)
-	b.updateStates(v)
+	b.updateNodeStates(v)
 }
 
 // lagNotMeasured is the detail of a follower that serves no reads because its lag has not been
@@ -142,7 +142,7 @@ func (b *viewBuilder) applyLeaderDecision(v *topology.View, r Ruling) {
 const lagNotMeasured = "lag has not been measured yet"
 
 func newViewBuilder(nodes int, l lagLimits, t flushHistory) *viewBuilder {
-	b := &viewBuilder{limits: l, flushHistory: t, leaderHistory: leaderHistory{markInterval: t.markInterval}, nodes: make([]nodeRecord, nodes)}
+	b := &viewBuilder{limits: l, flushHistory: t, leaderHistory: leaderLSNHistory{markInterval: t.markInterval}, nodes: make([]nodeRecord, nodes)}
 	for i := range b.nodes {
 		b.nodes[i].canonicalID = i
 	}
@@ -174,7 +174,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	}
 	r.checked, r.up, r.failure, r.mayHaveRestarted, r.sample = true, true, failure{}, false, s
 	if newServer {
-		b.chooseCanonicalNodes(v)
+		b.deduplicateNodes(v)
 	}
 	b.updateLeader(v)
 
@@ -189,28 +189,28 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	n.Lag, n.LagBytes, n.Fresh = 0, 0, 0
 	was := r.state
 	if v.Leader == id {
-		b.flushHistory.add(s.begun, s.received)
-		b.leaderHistory.add(id, s.begun, s.position.LSN)
-	} else if r.isOnLeaderHistory(v) {
+		b.flushHistory.recordFlushLSN(s.begun, s.received)
+		b.leaderHistory.recordInsertLSN(id, s.begun, s.position.LSN)
+	} else if r.isOnLeaderTimelineHistory(v) {
 		behind := b.flushHistory.measureLag(s.position.LSN, s.received)
 		if v.Leader == topology.NoLeader { // without a leader, the WAL receiver is expected to be disconnected
 			r.receiverState = receiverState{}
 		}
-		behind.disconnectedFor, behind.paused = r.observe(s.hasWALSource, s.begun, b.limits.stablePeriod), s.paused
+		behind.disconnectedFor, behind.paused = r.recordConnectionState(s.hasWALSource, s.begun, b.limits.stablePeriod), s.paused
 		n.Lag, n.LagBytes, n.Fresh = behind.time, behind.bytes, behind.freshAsOf
-		r.lagStatus, r.reason = b.limits.nextStatus(r.lagStatus, behind, s.begun)
-		r.recordUsableAgain(was, s.begun)
+		r.lagStatus, r.reason = b.limits.computeLagStatus(r.lagStatus, behind, s.begun)
+		r.recordRecoveryTime(was, s.begun)
 	} else {
 		r.lagStatus, r.reason = lagStatus{}, lagNotMeasured
 	}
-	n.Share = b.shares.shareOf(id, r.usableAgainAt, s.begun)
-	b.updateStates(v)
-	b.updateVisibility(v, id)
+	n.Share = b.shares.computeNodeShare(id, r.usableAgainAt, s.begun)
+	b.updateNodeStates(v)
+	b.updateCommitVisibility(v, id)
 }
 
-// recordUsableAgain records the time at which a formerly usable follower became usable again, which
+// recordRecoveryTime records the time at which a formerly usable follower became usable again, which
 // begins its slow start.
-func (r *nodeRecord) recordUsableAgain(was topology.State, at topology.Instant) {
+func (r *nodeRecord) recordRecoveryTime(was topology.State, at topology.Instant) {
 	if r.state != topology.Usable || was == topology.Usable {
 		return
 	}
@@ -236,9 +236,9 @@ func (b *viewBuilder) applyFailure(v *topology.View, id int, f failure) {
 	if f.silentAt != 0 {
 		n.Silent = cmp.Or(since, f.silentAt)
 	}
-	b.chooseCanonicalNodes(v)
+	b.deduplicateNodes(v)
 	b.updateLeader(v)
-	b.updateStates(v)
+	b.updateNodeStates(v)
 }
 
 // applyLoginError records that node id is running but refuses the watcher's attempt to reconnect,
@@ -261,7 +261,7 @@ func (b *viewBuilder) applyLoginError(v *topology.View, id int, why string) {
 // clears the warning.
 func (b *viewBuilder) setWarning(v *topology.View, id int, why string) {
 	b.nodes[id].warning = why
-	b.updateStates(v)
+	b.updateNodeStates(v)
 }
 
 // updateLeader determines the cluster's system identifier, leader and timeline history, and writes
@@ -271,7 +271,7 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 	if b.ruling != nil && v.Epoch != b.ruling.Epoch {
 		v.Epoch, v.Leader = b.ruling.Epoch, topology.NoLeader
 	}
-	defer b.resetVisibility(v, leaderAndTimeline(v))
+	defer b.resetCommitVisibilityIfLeaderChanged(v, leaderAndTimeline(v))
 	ruled := b.ruling != nil && b.systemFixed
 	if v.Leader == topology.NoLeader && !ruled && slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.checked }) {
 		return
@@ -291,9 +291,9 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 	b.systemFixed = true
 	v.Segment = leader.segmentSize
 	if v.History.Timeline != leader.history.Timeline {
-		b.leaderHistory.archive(v, v.History.Timeline)
+		b.leaderHistory.archiveInView(v, v.History.Timeline)
 	}
-	b.updateHistory(v)
+	b.updateTimelineHistory(v)
 }
 
 // advanceEpoch increments v.Epoch when the leader or its timeline changes, or when several nodes
@@ -355,12 +355,12 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 		}
 	}
 	if b.ruling != nil {
-		return b.decreedLeader(v)
+		return b.findAgreedLeader(v)
 	}
 	claims, leader := 0, topology.NoLeader
 	for i := range b.nodes {
 		r := &b.nodes[i]
-		if r.belongsToCluster(v) && r.leader && r.canonicalID == i && !b.isClonedLeader(r) && r.position.Timeline == b.highestTimeline && (r.up || b.disputed) {
+		if r.belongsToCluster(v) && r.leader && r.canonicalID == i && !b.isUnpromotedCopyOfLeader(r) && r.position.Timeline == b.highestTimeline && (r.up || b.disputed) {
 			claims++
 			leader = i
 			// A history that differs from that of an earlier leader of this timeline counts as a
@@ -383,12 +383,12 @@ func (r *nodeRecord) hasConflictingHistory(h lsn.History) bool {
 	return h.Timeline == r.history.Timeline && h.Known() && r.history.Known() && !slices.Equal(h.Ancestors, r.history.Ancestors)
 }
 
-// decreedLeader returns the node that the proxies' leader record names, if that node is up and
+// findAgreedLeader returns the node that the proxies' leader record names, if that node is up and
 // leads the recorded timeline. Otherwise it returns NoLeader. One proxy may know a server by a host
 // name and another by one of its IP addresses, until both have resolved the name again. So if no
 // node has exactly the recorded address, the only leader among the nodes with the same host name is
 // chosen.
-func (b *viewBuilder) decreedLeader(v *topology.View) int {
+func (b *viewBuilder) findAgreedLeader(v *topology.View) int {
 	ruled, leader := b.ruling.Leader, topology.NoLeader
 	exact := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.Address == ruled && !b.nodes[n.ID].removed })
 	for i := range b.nodes {
@@ -396,7 +396,7 @@ func (b *viewBuilder) decreedLeader(v *topology.View) int {
 			continue
 		}
 		i = b.nodes[i].canonicalID
-		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isClonedLeader(r) || r.position.Timeline != b.ruling.Timeline {
+		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isUnpromotedCopyOfLeader(r) || r.position.Timeline != b.ruling.Timeline {
 			continue
 		}
 		if leader != topology.NoLeader {
@@ -413,26 +413,26 @@ func (r *nodeRecord) belongsToCluster(v *topology.View) bool {
 	return r.system == v.System && r.unsupported == ""
 }
 
-// isOnLeaderHistory reports whether the node is a running follower whose WAL lies on the leader's
+// isOnLeaderTimelineHistory reports whether the node is a running follower whose WAL lies on the leader's
 // timeline history. That includes WAL that is received but not yet replayed, which the node may
 // replay at any moment.
-func (r *nodeRecord) isOnLeaderHistory(v *topology.View) bool {
+func (r *nodeRecord) isOnLeaderTimelineHistory(v *topology.View) bool {
 	end := lsn.Position{Timeline: r.position.Timeline, LSN: max(r.position.LSN, r.received)}
 	return r.up && !r.leader && r.belongsToCluster(v) && v.History.Timeline != 0 && v.History.Contains(end)
 }
 
-// updateStates writes the state of every node into v. It also updates the time until which this
+// updateNodeStates writes the state of every node into v. It also updates the time until which this
 // proxy may assume that no other proxy is running.
-func (b *viewBuilder) updateStates(v *topology.View) {
-	b.updateLease(v)
+func (b *viewBuilder) updateNodeStates(v *topology.View) {
+	b.updateSoleProxyLease(v)
 	for i := range b.nodes {
 		n := &v.Nodes[i]
-		n.State, n.Detail = b.nodeState(v, i)
+		n.State, n.Detail = b.computeNodeState(v, i)
 		if b.nodes[i].moved && (n.State == topology.Foreign || n.State == topology.Superseded || n.State == topology.Diverged) {
 			n.Detail = "the address has moved to another server: " + n.Detail
 		}
 	}
-	b.updateDrained(v)
+	b.markDrainedNodes(v)
 }
 
 // receiverGracePeriod is how long a restarted follower may take to connect to its leader; it
@@ -440,8 +440,8 @@ func (b *viewBuilder) updateStates(v *topology.View) {
 // known only from its latest restartpoint, which may be on the previous timeline.
 const receiverGracePeriod = 15 * time.Second
 
-// nodeState returns the state of node id and a human-readable explanation.
-func (b *viewBuilder) nodeState(v *topology.View, id int) (topology.State, string) {
+// computeNodeState returns the state of node id and a human-readable explanation.
+func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State, string) {
 	r := &b.nodes[id]
 	switch {
 	case r.removed:
@@ -468,8 +468,8 @@ func (b *viewBuilder) nodeState(v *topology.View, id int) (topology.State, strin
 		return topology.Usable, r.warning
 	case r.leader && r.position.Timeline < b.highestTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but the newer timeline %d exists", r.position.Timeline, b.highestTimeline)
-	case b.isClonedLeader(r):
-		return topology.Superseded, describeClonedLeader(r.position.Timeline)
+	case b.isUnpromotedCopyOfLeader(r):
+		return topology.Superseded, describeUnpromotedLeaderCopy(r.position.Timeline)
 	case r.leader && b.ruling != nil && b.ruling.Leader == "":
 		return topology.Unknown, fmt.Sprintf("runs as a primary on timeline %d, but the proxies have not agreed on a leader yet", r.position.Timeline)
 	case r.leader && b.ruling != nil:
@@ -478,9 +478,9 @@ func (b *viewBuilder) nodeState(v *topology.View, id int) (topology.State, strin
 		return topology.Superseded, fmt.Sprintf("more than one node runs as a primary on timeline %d", r.position.Timeline)
 	case v.History.Timeline == 0:
 		return topology.Unknown, "no leader has been found yet"
-	case !r.isOnLeaderHistory(v) && !r.timelineFromReceiver && !r.leader && r.begun.Since(r.connOpenedAt) < receiverGracePeriod:
+	case !r.isOnLeaderTimelineHistory(v) && !r.timelineFromReceiver && !r.leader && r.begun.Since(r.connOpenedAt) < receiverGracePeriod:
 		return topology.Unknown, "timeline is unknown until the WAL receiver connects"
-	case !r.isOnLeaderHistory(v):
+	case !r.isOnLeaderTimelineHistory(v):
 		return topology.Diverged, fmt.Sprintf("WAL replayed to %v and received to %v is not part of the history of the leader's timeline %d",
 			r.position, r.received, v.History.Timeline)
 	default:

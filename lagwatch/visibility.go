@@ -20,9 +20,9 @@ import (
 // maxCheckedXIDs is the most transactions whose status one query checks on a follower.
 const maxCheckedXIDs = 1000
 
-// updateVisibility runs after a node's health check. For each follower whose visible commits are
+// updateCommitVisibility runs after a node's health check. For each follower whose visible commits are
 // now all visible on the leader too, it records in v the time up to which that holds.
-func (b *viewBuilder) updateVisibility(v *topology.View, id int) {
+func (b *viewBuilder) updateCommitVisibility(v *topology.View, id int) {
 	if v.Leader == topology.NoLeader {
 		return
 	}
@@ -36,9 +36,9 @@ func (b *viewBuilder) updateVisibility(v *topology.View, id int) {
 	}
 }
 
-// resetVisibility clears all visibility information if the leader or its timeline has changed,
+// resetCommitVisibilityIfLeaderChanged clears all visibility information if the leader or its timeline has changed,
 // because on another timeline the same xids denote different transactions.
-func (b *viewBuilder) resetVisibility(v *topology.View, before leaderTerm) {
+func (b *viewBuilder) resetCommitVisibilityIfLeaderChanged(v *topology.View, before leaderTerm) {
 	if leaderAndTimeline(v) == before {
 		return
 	}
@@ -56,18 +56,18 @@ func (b *viewBuilder) resetVisibility(v *topology.View, before leaderTerm) {
 // leaderAndTimeline returns the leader and timeline of v.
 func leaderAndTimeline(v *topology.View) leaderTerm { return leaderTerm{v.Leader, v.History.Timeline} }
 
-// confirmVisibility records that all commits visible on follower id at the given instant are
+// recordCommitsVisibleOnLeader records that all commits visible on follower id at the given instant are
 // visible on the leader. It does nothing if the leader has changed.
-func (b *viewBuilder) confirmVisibility(v *topology.View, id int, by topology.Instant, leader leaderTerm) {
+func (b *viewBuilder) recordCommitsVisibleOnLeader(v *topology.View, id int, by topology.Instant, leader leaderTerm) {
 	if n := &v.Nodes[id]; leaderAndTimeline(v) == leader && b.nodes[id].up && !b.nodes[id].leader {
 		n.Shown = max(n.Shown, by)
 	}
 }
 
-// xidsToCheck returns the transactions that may have ended in the follower's sample s but not yet
+// listXIDsNotEndedOnLeader returns the transactions that may have ended in the follower's sample s but not yet
 // on the leader. It also returns the current leader and timeline. The list is nil if no caller is
 // waiting for the result, or if it would be longer than maxCheckedXIDs.
-func (n *node) xidsToCheck(s *sample) ([]uint64, leaderTerm) {
+func (n *nodeMonitor) listXIDsNotEndedOnLeader(s *sample) ([]uint64, leaderTerm) {
 	w := n.w
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -85,8 +85,8 @@ func (n *node) xidsToCheck(s *sample) ([]uint64, leaderTerm) {
 	return xids, leaderAndTimeline(v)
 }
 
-// anyCommitted reports whether any of the transactions has committed on the connection's server.
-func (l *monitorConn) anyCommitted(xids []uint64) (bool, error) {
+// isAnyTransactionCommitted reports whether any of the transactions has committed on the connection's server.
+func (l *monitorConn) isAnyTransactionCommitted(xids []uint64) (bool, error) {
 	sql := "SELECT count(*) FROM unnest('{"
 	for i, xid := range xids {
 		if i > 0 {

@@ -24,7 +24,7 @@ func TestVisibilityTracking(t *testing.T) {
 		if leader {
 			s.history = lsn.History{Timeline: timeline}
 		}
-		w.publish(func(b *viewBuilder, v *topology.View) { b.applySample(v, id, s) })
+		w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.applySample(v, id, s) })
 		return s.begun
 	}
 	shows := func(what string, by topology.Instant) {
@@ -38,11 +38,11 @@ func TestVisibilityTracking(t *testing.T) {
 	shows("all is over on the leader", first)
 	second := publishSample(1, false, 1, 95)
 	shows("one runs", first)
-	w.publish(func(b *viewBuilder, v *topology.View) { b.confirmVisibility(v, 1, second, leaderTerm{0, 1}) })
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.recordCommitsVisibleOnLeader(v, 1, second, leaderTerm{0, 1}) })
 	shows("it does not show it", second)
 	third := publishSample(1, false, 1, 105)
 	shows("the leader has not come so far", second)
-	w.publish(func(b *viewBuilder, v *topology.View) { b.confirmVisibility(v, 1, third, leaderTerm{0, 2}) })
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.recordCommitsVisibleOnLeader(v, 1, third, leaderTerm{0, 2}) })
 	shows("as another leader had it", second)
 	publishSample(0, true, 1, 105)
 	shows("now it has", third)

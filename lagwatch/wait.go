@@ -75,9 +75,9 @@ func (w *Watcher) beginWait(wait *Wait) *Wait {
 	done := wait.ready(v)
 	if !done {
 		w.mu.waits.add(wait)
-		w.expediteSamples(v, wait)
-		if wait.isForAnyFollower() {
-			w.startDelayMeasurements(v, wait.need.Position, wait.begun)
+		w.scheduleEarlierSamples(v, wait)
+		if wait.canAnyFollowerSatisfy() {
+			w.startReplayDelayMeasurements(v, wait.need.Position, wait.begun)
 		}
 	}
 	urgent := !done && wait.need.Flush && wait.needsFlush(v, flushedLSN(v))
@@ -86,7 +86,7 @@ func (w *Watcher) beginWait(wait *Wait) *Wait {
 		wait.notify(nil)
 	}
 	if urgent { // the next sample may come too late to trigger the forced WAL flush
-		w.nudger.wake()
+		w.walFlusher.wake()
 	}
 	return wait
 }
@@ -124,22 +124,22 @@ func isUsableFollower(v *topology.View, id int) bool {
 	return v.Nodes[id].Role == topology.RoleFollower && v.Nodes[id].State == topology.Usable
 }
 
-// isForAnyFollower reports whether the Wait ends when any follower has replayed its position.
-func (wait *Wait) isForAnyFollower() bool {
+// canAnyFollowerSatisfy reports whether the Wait ends when any follower has replayed its position.
+func (wait *Wait) canAnyFollowerSatisfy() bool {
 	return wait.need.Followers && !wait.need.Position.IsZero() && wait.need.Shown == 0
 }
 
-// earliestSampleAt returns the earliest time at which a sample of node n is expected to satisfy the
+// earliestUsefulSampleTime returns the earliest time at which a sample of node n is expected to satisfy the
 // Wait.
-func (wait *Wait) earliestSampleAt(n *node) topology.Instant {
-	if wait.isForAnyFollower() {
+func (wait *Wait) earliestUsefulSampleTime(n *nodeMonitor) topology.Instant {
+	if wait.canAnyFollowerSatisfy() {
 		return wait.begun + topology.Instant(n.expectedDelay)
 	}
 	return wait.begun
 }
 
 // needsSampleOf reports whether the Wait requires node n to be sampled.
-func (wait *Wait) needsSampleOf(v *topology.View, n *node) bool {
+func (wait *Wait) needsSampleOf(v *topology.View, n *nodeMonitor) bool {
 	need := &wait.need
 	if need.Shown == 0 {
 		return need.includesNode(v, n.id)
@@ -184,19 +184,19 @@ func (s *waitSet) remove(wait *Wait) {
 	wait.index = -1
 }
 
-// summarizeWaitsOnNode summarizes the waits that need a health check of node n. It returns the
+// summarizeWaitsForNode summarizes the waits that need a health check of node n. It returns the
 // earliest time at which a check is useful, the start time of the newest such wait (0 if there is
 // none), and whether any follower could satisfy each of these waits.
-func (s *waitSet) summarizeWaitsOnNode(v *topology.View, n *node) (first, youngest topology.Instant, anyFollower bool) {
+func (s *waitSet) summarizeWaitsForNode(v *topology.View, n *nodeMonitor) (first, youngest topology.Instant, anyFollower bool) {
 	anyFollower = true
 	for _, wait := range s.open {
 		if !wait.needsSampleOf(v, n) {
 			continue
 		}
-		if at := wait.earliestSampleAt(n); youngest == 0 || at < first {
+		if at := wait.earliestUsefulSampleTime(n); youngest == 0 || at < first {
 			first = at
 		}
-		anyFollower = anyFollower && wait.isForAnyFollower()
+		anyFollower = anyFollower && wait.canAnyFollowerSatisfy()
 		youngest = max(youngest, wait.begun)
 	}
 	return first, youngest, anyFollower
@@ -204,7 +204,7 @@ func (s *waitSet) summarizeWaitsOnNode(v *topology.View, n *node) (first, younge
 
 // needsNextSample reports whether a caller is waiting for the very next health check of node n,
 // whatever its result.
-func (s *waitSet) needsNextSample(v *topology.View, n *node) bool {
+func (s *waitSet) needsNextSample(v *topology.View, n *nodeMonitor) bool {
 	return slices.ContainsFunc(s.open, func(wait *Wait) bool {
 		return wait.need.Next && wait.begun > v.Nodes[n.id].Sampled && wait.needsSampleOf(v, n)
 	})
@@ -225,8 +225,8 @@ func (s *waitSet) removeSatisfied(v *topology.View) []*Wait {
 	return ready
 }
 
-// needingFlush yields the waits whose WAL position the leader is not known to have flushed.
-func (s *waitSet) needingFlush(v *topology.View) iter.Seq[*Wait] {
+// waitsNeedingWALFlush yields the waits whose WAL position the leader is not known to have flushed.
+func (s *waitSet) waitsNeedingWALFlush(v *topology.View) iter.Seq[*Wait] {
 	return func(yield func(*Wait) bool) {
 		flushed := flushedLSN(v)
 		for _, wait := range s.open {
@@ -240,10 +240,10 @@ func (s *waitSet) needingFlush(v *topology.View) iter.Seq[*Wait] {
 	}
 }
 
-// isForcedFlushDue reports whether any Wait for unflushed WAL has lasted long enough to force a flush.
-func (s *waitSet) isForcedFlushDue(v *topology.View, o *Options) bool {
-	for wait := range s.needingFlush(v) {
-		if wait.forcedFlushTime(o) < topology.Now() {
+// isForcedWALFlushDue reports whether any Wait for unflushed WAL has lasted long enough to force a flush.
+func (s *waitSet) isForcedWALFlushDue(v *topology.View, o *Options) bool {
+	for wait := range s.waitsNeedingWALFlush(v) {
+		if wait.forcedWALFlushTime(o) < topology.Now() {
 			return true
 		}
 	}
@@ -261,8 +261,8 @@ func (wait *Wait) needsFlush(v *topology.View, flushed lsn.LSN) bool {
 // that asked for an immediate flush.
 const urgentNudgeDelay = 500 * time.Microsecond
 
-// forcedFlushTime returns when the leader should be made to flush WAL for the Wait.
-func (wait *Wait) forcedFlushTime(o *Options) topology.Instant {
+// forcedWALFlushTime returns when the leader should be made to flush WAL for the Wait.
+func (wait *Wait) forcedWALFlushTime(o *Options) topology.Instant {
 	if wait.need.Flush {
 		return wait.begun + topology.Instant(min(urgentNudgeDelay, o.NudgeAfter))
 	}

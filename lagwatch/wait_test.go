@@ -23,7 +23,7 @@ func newManualWatcher(t *testing.T) (*Watcher, func(id int, l lsn.LSN)) {
 		if id == 0 {
 			s.leader, s.history = true, lsn.History{Timeline: 1}
 		}
-		w.publish(func(b *viewBuilder, v *topology.View) { b.applySample(v, id, s) })
+		w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.applySample(v, id, s) })
 	}
 	publishLSN(0, 1)
 	publishLSN(1, 1)
@@ -139,7 +139,7 @@ func TestSchedule(t *testing.T) {
 		{Need{Leader: true, Node: 1, Shown: 1 << 60}, interval, demand}, // the leader was sampled a moment ago
 		{Need{Leader: true, Node: 1, Shown: 1}, interval, interval},     // Node.Shown already satisfies the Wait
 	} {
-		w.publish(func(b *viewBuilder, v *topology.View) { v.Nodes[1].Shown, v.Nodes[0].Sampled = 1, topology.Now()+1<<40 })
+		w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { v.Nodes[1].Shown, v.Nodes[0].Sampled = 1, topology.Now()+1<<40 })
 		wait := w.Await(c.need, not, nil)
 		again := w.Await(c.need, not, nil)
 		again.Cancel()
@@ -160,24 +160,24 @@ func TestSchedule(t *testing.T) {
 	w.mu.waits.lastTurnAt = 0
 	expect(interval, time.Millisecond, 8*time.Millisecond, "after a while")
 	expect(interval, 10*time.Millisecond, time.Hour, "in a long stall")
-	w.publish(func(b *viewBuilder, v *topology.View) { b.applyFailure(v, 1, failure{detail: "gone"}) })
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.applyFailure(v, 1, failure{detail: "gone"}) })
 	expect(interval, interval, 0, "nobody hurries for a follower that is down")
-	w.publish(func(b *viewBuilder, v *topology.View) { b.applyFailure(v, 0, failure{detail: "gone"}) })
+	w.updateAndPublishView(func(b *viewBuilder, v *topology.View) { b.applyFailure(v, 0, failure{detail: "gone"}) })
 	expect(10*time.Millisecond, 10*time.Millisecond, 0, "without a leader")
 }
 
 // TestExpectedDelayConverges checks that expectedDelay converges on a follower's real replay delay.
 func TestExpectedDelayConverges(t *testing.T) {
 	const real = 900 * time.Microsecond
-	n := &node{}
+	n := &nodeMonitor{}
 	for range 200 { // one Wait at a time, first sampled after the expected delay
 		wait := &Wait{need: Need{Followers: true, Node: -1, Position: lsn.Position{Timeline: 1, LSN: 1}}}
 		for at := n.expectedDelay; ; at += 200 * time.Microsecond {
 			if at >= real {
-				n.updateExpectedDelay(topology.Instant(at), []*Wait{wait}, nil)
+				n.updateExpectedReplayDelay(topology.Instant(at), []*Wait{wait}, nil)
 				break
 			}
-			n.updateExpectedDelay(topology.Instant(at), nil, []*Wait{wait})
+			n.updateExpectedReplayDelay(topology.Instant(at), nil, []*Wait{wait})
 		}
 	}
 	if n.expectedDelay < real*3/4 || n.expectedDelay > real*5/4 {
@@ -251,7 +251,7 @@ func BenchmarkPublish(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				s.begun++
-				w.publish(func(builder *viewBuilder, v *topology.View) { builder.applySample(v, 1, s) })
+				w.updateAndPublishView(func(builder *viewBuilder, v *topology.View) { builder.applySample(v, 1, s) })
 			}
 		})
 	}

@@ -47,20 +47,20 @@ func (w *Watcher) Want(p lsn.Position) {
 		return
 	}
 	wanted.position, wanted.since = p, now
-	w.updateWantedPosition(v, now)
-	w.startDelayMeasurements(v, p, now)
+	w.expireOrFlushRequestedPosition(v, now)
+	w.startReplayDelayMeasurements(v, p, now)
 	for _, n := range *w.nodes.Load() {
-		if at, ok := n.nextSampleTimeForWantedLSN(v, now); ok && n.nextSampleAt != 0 && at < n.nextSampleAt {
+		if at, ok := n.nextSampleTimeForRequestedLSN(v, now); ok && n.nextSampleAt != 0 && at < n.nextSampleAt {
 			n.nextSampleAt, n.periodic = at, false
 			n.waker.Wake()
 		}
 	}
 }
 
-// updateWantedPosition maintains the newest WAL position that a read has requested through
+// expireOrFlushRequestedPosition maintains the newest WAL position that a read has requested through
 // Watcher.Want. It clears the position if it has expired or the timeline has changed, and requests
 // a WAL flush on the leader if the position may be unflushed. The caller holds w.mu.
-func (w *Watcher) updateWantedPosition(v *topology.View, now topology.Instant) {
+func (w *Watcher) expireOrFlushRequestedPosition(v *topology.View, now topology.Instant) {
 	wanted := &w.mu.waits.wanted
 	if now.Since(wanted.since) > wantLifetime || wanted.position.Timeline != v.History.Timeline {
 		wanted.position, wanted.flush = lsn.Position{}, nil
@@ -78,11 +78,11 @@ func (w *Watcher) updateWantedPosition(v *topology.View, now topology.Instant) {
 	}
 }
 
-// nextSampleTimeForWantedLSN returns when to check whether the node has replayed the newest WAL
+// nextSampleTimeForRequestedLSN returns when to check whether the node has replayed the newest WAL
 // position that a read has requested, or false if no check is needed. The followers take turns, so
 // that the total rate of checks does not grow with their number.
-func (n *node) nextSampleTimeForWantedLSN(v *topology.View, now topology.Instant) (topology.Instant, bool) {
-	if !lacksPosition(v, n.id, n.w.mu.waits.wanted.position) {
+func (n *nodeMonitor) nextSampleTimeForRequestedLSN(v *topology.View, now topology.Instant) (topology.Instant, bool) {
+	if !isFollowerBehindPosition(v, n.id, n.w.mu.waits.wanted.position) {
 		return 0, false
 	}
 	followers := time.Duration(0)
@@ -91,13 +91,13 @@ func (n *node) nextSampleTimeForWantedLSN(v *topology.View, now topology.Instant
 			followers++
 		}
 	}
-	delay := max(n.delay.estimate, n.delay.elapsed(now))
+	delay := max(n.delay.estimate, n.delay.measurementDuration(now))
 	turn := min(max(delay/4, minWantPause), maxWantPause)
 	pause := max(followers*turn, delay/10, n.lastSampleTime)
 	return max(n.lastSampleAt+topology.Instant(pause), n.w.mu.waits.lastTurnAt+topology.Instant(turn)), true
 }
 
-// lacksPosition reports whether node id is a usable follower that is not known to have replayed p.
-func lacksPosition(v *topology.View, id int, p lsn.Position) bool {
+// isFollowerBehindPosition reports whether node id is a usable follower that is not known to have replayed p.
+func isFollowerBehindPosition(v *topology.View, id int, p lsn.Position) bool {
 	return id < len(v.Nodes) && isUsableFollower(v, id) && !p.IsZero() && !v.History.Covers(v.Nodes[id].Position, p)
 }

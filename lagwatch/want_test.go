@@ -12,7 +12,7 @@ import (
 )
 
 func TestReplayDelay(t *testing.T) {
-	var d replayDelay
+	var d replayDelayEstimator
 	history, now, p := lsn.History{Timeline: 1}, millis(1000), lsn.Position{Timeline: 1}
 	// measure simulates a follower with a replay delay of delay ms that is sampled every pause ms.
 	// It returns the highest published estimate.
@@ -20,13 +20,13 @@ func TestReplayDelay(t *testing.T) {
 		for range times {
 			s := sample{position: p}
 			p.LSN++
-			d.start(p, now)
+			d.startMeasurement(p, now)
 			for arrives := now + millis(delay); s.position != p; {
 				if now += millis(pause); now >= arrives {
 					s.position = p
 				}
 				s.begun, s.ended = now, now
-				highest = max(highest, d.observe(&s, history, p.LSN))
+				highest = max(highest, d.updateEstimate(&s, history, p.LSN))
 			}
 		}
 		return highest
@@ -50,10 +50,10 @@ func TestReplayDelay(t *testing.T) {
 	measure(3, 1, 1)
 	expect("a shorter delay", 0, 1)
 
-	d.start(lsn.Position{Timeline: 1, LSN: 1 << 60}, now)
+	d.startMeasurement(lsn.Position{Timeline: 1, LSN: 1 << 60}, now)
 	for _, after := range []int{1000, 3000} {
 		s := sample{position: p, begun: now + millis(after)}
-		if published := d.observe(&s, history, p.LSN); published > time.Millisecond {
+		if published := d.updateEstimate(&s, history, p.LSN); published > time.Millisecond {
 			t.Errorf("%v for a position that the leader has not flushed", published)
 		}
 	}
@@ -76,7 +76,9 @@ func TestWant(t *testing.T) {
 		return w
 	}
 	arrived := func(p lsn.Position) func(*topology.View) bool {
-		return func(v *topology.View) bool { return !lacksPosition(v, 1, p) && !lacksPosition(v, 2, p) }
+		return func(v *topology.View) bool {
+			return !isFollowerBehindPosition(v, 1, p) && !isFollowerBehindPosition(v, 2, p)
+		}
 	}
 	setDelay := func(t *testing.T, d time.Duration) {
 		for _, n := range c.Followers() {

@@ -10,19 +10,19 @@ func (p *Pool) Configure(o Options) {
 	p.currentOptions.Store(&o)
 	groups := p.Groups() // a group created after this call already has the new options
 	for _, g := range groups {
-		limits := o.limitsOf(g.key)
+		limits := o.limitsForGroup(g.key)
 		g.currentLimits.Store(limits)
 		g.sharedLimits[0].setMax(limits.OfDatabase)
 		g.sharedLimits[1].setMax(limits.OfUser)
 	}
 	for _, g := range groups { // higher limits may allow connections for waiting sessions
 		g.arrangeConnsForWaiters()
-		g.offerFreeSlots()
+		g.offerFreeSlotsToWaitingGroups()
 	}
 }
 
-// limitsOf returns the limits for the group with key k. The result must not be modified.
-func (o *Options) limitsOf(k Key) *Limits {
+// limitsForGroup returns the limits for the group with key k. The result must not be modified.
+func (o *Options) limitsForGroup(k Key) *Limits {
 	limits := o.Limits
 	if o.LimitsOf != nil {
 		limits = o.LimitsOf(k.Database, k.User)

@@ -32,22 +32,22 @@ type permitState struct {
 	lastTakeAt time.Time
 }
 
-// permitCount returns how many connections, out of the given limit, may be used by reads that run
+// maxFallbackConns returns how many connections, out of the given limit, may be used by reads that run
 // on the leader for lack of a follower. The result is at least 1, so that reads can always run.
 // Apart from that, it is less than the limit unless percent is 100.
-func permitCount(limit, percent int) int { return max(1, limit*percent/100) }
+func maxFallbackConns(limit, percent int) int { return max(1, limit*percent/100) }
 
-// freePermitsLocked returns how many more of the group's reads may run on the leader for lack of a
+// countFreePermitsLocked returns how many more of the group's reads may run on the leader for lack of a
 // follower. The caller holds the lock of Pool.permits.
-func (g *Group) freePermitsLocked() int {
+func (g *Group) countFreePermitsLocked() int {
 	l := g.limits()
 	if l.FallbackShare == 0 || l.FallbackShare >= 100 {
 		return l.Size
 	}
-	free := permitCount(l.Size, l.FallbackShare) - g.permits.held
+	free := maxFallbackConns(l.Size, l.FallbackShare) - g.permits.held
 	for _, s := range g.sharedLimits {
 		if limit := int(s.maxConns.Load()); limit > 0 {
-			free = min(free, permitCount(limit, l.FallbackShare)-s.permits)
+			free = min(free, maxFallbackConns(limit, l.FallbackShare)-s.permits)
 		}
 	}
 	return free
@@ -64,13 +64,13 @@ func (g *Group) addPermitsLocked(n int) {
 	}
 }
 
-// acquireFallback acquires a connection for a read that runs on the leader for lack of a follower.
+// acquireForFallbackRead acquires a connection for a read that runs on the leader for lack of a follower.
 // It first waits for a permit, which limits the number of such reads.
-func (g *Group) acquireFallback(t *reactor.Task, r *Request) (*backend.Conn, error) {
+func (g *Group) acquireForFallbackRead(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	own := *r
-	if w := g.takePermitOrEnqueue(t, r); w != nil {
+	if w := g.takeFallbackPermitOrEnqueue(t, r); w != nil {
 		own.QueuedAt = w.since
-		if err := g.waitForPermit(t, w); err != nil {
+		if err := g.waitForFallbackPermit(t, w); err != nil {
 			return nil, err
 		}
 	}
@@ -83,14 +83,14 @@ func (g *Group) acquireFallback(t *reactor.Task, r *Request) (*backend.Conn, err
 	return c, nil
 }
 
-// takePermitOrEnqueue takes a permit to run a read on the leader and returns nil. If no permit is
+// takeFallbackPermitOrEnqueue takes a permit to run a read on the leader and returns nil. If no permit is
 // available, it queues task t and returns its queue entry.
-func (g *Group) takePermitOrEnqueue(t *reactor.Task, r *Request) *waiter {
+func (g *Group) takeFallbackPermitOrEnqueue(t *reactor.Task, r *Request) *waiter {
 	p := &g.pool.permits
 	p.Lock()
 	defer p.Unlock()
 	if g.permits.queue.length == 0 {
-		if g.freePermitsLocked() > 0 {
+		if g.countFreePermitsLocked() > 0 {
 			g.addPermitsLocked(1)
 			return nil
 		}
@@ -99,12 +99,12 @@ func (g *Group) takePermitOrEnqueue(t *reactor.Task, r *Request) *waiter {
 	return g.permits.queue.add(t, r)
 }
 
-// waitForPermit parks task t until its waiter w has a permit, or returns why the wait has ended.
-func (g *Group) waitForPermit(t *reactor.Task, w *waiter) error {
+// waitForFallbackPermit parks task t until its waiter w has a permit, or returns why the wait has ended.
+func (g *Group) waitForFallbackPermit(t *reactor.Task, w *waiter) error {
 	r := &w.request
 	deadline := w.since.Add(cmp.Or(r.Within, g.limits().Wait))
 	for {
-		cause := t.Wait(earlier(deadline, nextRecheck(w.since, time.Now())))
+		cause := t.Wait(earlierTime(deadline, nextAlternativeCheckTime(w.since, time.Now())))
 		var reason error
 		switch {
 		case cause&reactor.Closed != 0 || g.pool.ctx.Err() != nil:
@@ -119,20 +119,20 @@ func (g *Group) waitForPermit(t *reactor.Task, w *waiter) error {
 		default:
 			g.pool.grantPermits(t.Loop()) // a configuration change may have raised a limit
 		}
-		if done, err := g.pollPermit(w, reason); done {
+		if done, err := g.checkPermitWaitDone(w, reason); done {
 			return err
 		}
 	}
 }
 
-// pollPermit reports whether w has finished waiting for a permit. If w has been granted a permit,
+// checkPermitWaitDone reports whether w has finished waiting for a permit. If w has been granted a permit,
 // the error is nil. Otherwise a non-nil reason ends the wait and is returned as the error.
-func (g *Group) pollPermit(w *waiter, reason error) (done bool, err error) {
+func (g *Group) checkPermitWaitDone(w *waiter, reason error) (done bool, err error) {
 	p := &g.pool.permits
 	p.Lock()
 	granted, since := w.granted, w.since
 	if !granted && reason != nil {
-		g.dequeuePermitLocked(w)
+		g.removePermitWaiterLocked(w)
 	}
 	if granted || reason != nil {
 		g.permits.queue.recycle(w)
@@ -152,9 +152,9 @@ func (g *Group) pollPermit(w *waiter, reason error) (done bool, err error) {
 	return true, reason
 }
 
-// dequeuePermitLocked removes w from the queue for permits, and moves the group to the end of the
+// removePermitWaiterLocked removes w from the queue for permits, and moves the group to the end of the
 // waiting groups. The caller holds the permits lock.
-func (g *Group) dequeuePermitLocked(w *waiter) {
+func (g *Group) removePermitWaiterLocked(w *waiter) {
 	p := &g.pool.permits
 	g.permits.queue.remove(w)
 	i := slices.Index(p.waiting, g)
@@ -180,7 +180,7 @@ func (g *Group) releasePermit(l *reactor.Loop) {
 	p := &g.pool.permits
 	p.Lock()
 	g.addPermitsLocked(-1)
-	next, ok := p.grantOneLocked()
+	next, ok := p.grantNextPermitLocked()
 	more := len(p.waiting) > 1
 	p.Unlock()
 	// One permit each was freed in the per-database and the per-user limit, and they may go to
@@ -195,19 +195,19 @@ func (p *Pool) grantPermits(l *reactor.Loop) {
 	for ok := true; ok; {
 		var next reactor.Waker
 		p.permits.Lock()
-		next, ok = p.permits.grantOneLocked()
+		next, ok = p.permits.grantNextPermitLocked()
 		p.permits.Unlock()
 		next.WakeOn(l)
 	}
 }
 
-// grantOneLocked gives a permit to the first waiting request that may have one, and returns that
+// grantNextPermitLocked gives a permit to the first waiting request that may have one, and returns that
 // request's waker.
-func (p *permits) grantOneLocked() (next reactor.Waker, ok bool) {
+func (p *permits) grantNextPermitLocked() (next reactor.Waker, ok bool) {
 	for _, g := range p.waiting {
-		if g.freePermitsLocked() > 0 {
+		if g.countFreePermitsLocked() > 0 {
 			w := g.permits.queue.first
-			g.dequeuePermitLocked(w)
+			g.removePermitWaiterLocked(w)
 			g.addPermitsLocked(1)
 			w.granted = true
 			return w.waker, true
@@ -216,10 +216,10 @@ func (p *permits) grantOneLocked() (next reactor.Waker, ok bool) {
 	return next, false
 }
 
-// isHeldByFallback reports whether the group's size is 1 and its only connection is held by a read
+// isOnlyConnHeldByFallbackRead reports whether the group's size is 1 and its only connection is held by a read
 // that runs on the leader for lack of a follower. Other requests may then use one extra connection
 // beyond the limit.
-func (g *Group) isHeldByFallback() bool {
+func (g *Group) isOnlyConnHeldByFallbackRead() bool {
 	if l := g.limits(); l.Size > 1 || l.FallbackShare == 0 || l.FallbackShare >= 100 {
 		return false
 	}
@@ -234,8 +234,8 @@ func (g *Group) isHeldByFallback() bool {
 	return held
 }
 
-// addPermitStat adds the group's permits, and the requests that wait for one, to s.
-func (g *Group) addPermitStat(s *Stat) {
+// addFallbackStats adds the group's permits, and the requests that wait for one, to s.
+func (g *Group) addFallbackStats(s *Stat) {
 	g.pool.permits.Lock()
 	defer g.pool.permits.Unlock()
 	s.Fallback, s.FallbackWaiting = g.permits.held, g.permits.queue.length

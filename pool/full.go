@@ -41,7 +41,7 @@ func (g *Group) openConn(ctx context.Context, r *Request) (*backend.Conn, error)
 	if known.err != nil && known.secretVersion == learned && time.Now().Before(known.until) {
 		return nil, known.err
 	}
-	c, server, err := g.pool.dialVerified(ctx, g.key.Node, g.address, r.Login)
+	c, server, err := g.pool.dialAndVerifyServer(ctx, g.key.Node, g.address, r.Login)
 	if err == nil {
 		c.Idle = &idleWatcher{group: g, conn: c, server: server}
 	}

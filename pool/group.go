@@ -97,9 +97,9 @@ type Request struct {
 	QueuedAt time.Time
 }
 
-// accepts reports whether the request may use c: c has the same startup parameters, was opened
+// acceptsConn reports whether the request may use c: c has the same startup parameters, was opened
 // recently enough, and is not on the request's list of excluded backends.
-func (r *Request) accepts(c *backend.Conn) bool {
+func (r *Request) acceptsConn(c *backend.Conn) bool {
 	return c.Fingerprint == r.Fingerprint && c.Dialed >= r.Since && !slices.Contains(r.Exclude, c.PID())
 }
 
@@ -108,7 +108,7 @@ func (r *Request) accepts(c *backend.Conn) bool {
 // ErrTimeout, ErrInterrupted, ErrAlternative, ErrClosed or a dial error.
 func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	if r.Fallback {
-		return g.acquireFallback(t, r)
+		return g.acquireForFallbackRead(t, r)
 	}
 	return g.acquire(t, r)
 }
@@ -140,10 +140,10 @@ func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	if g.mu.queue.length > 0 {
 		return nil
 	}
-	for i := g.bestIdleConnLocked(l, r); i >= 0; i = g.bestIdleConnLocked(l, r) {
-		c := g.removeIdleLocked(i)
+	for i := g.findBestIdleConnLocked(l, r); i >= 0; i = g.findBestIdleConnLocked(l, r) {
+		c := g.removeIdleConnLocked(i)
 		c.Net.OnReady(nil)
-		if isOpenAndDrained(c) && g.isConnToCurrentServer(c) {
+		if isOpenWithNoUnreadInput(c) && g.isConnToCurrentServer(c) {
 			g.mu.stat.Lent++
 			g.mu.lastUseAt = l.Now()
 			c.Lent = true
@@ -156,16 +156,16 @@ func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	return nil
 }
 
-// bestIdleConnLocked returns the index of the best idle connection for request r on event loop l, or
+// findBestIdleConnLocked returns the index of the best idle connection for request r on event loop l, or
 // -1. It prefers the session's home connection (the one whose process ID the client knows), then
 // one that already has the session's settings, then the most recently used. It never returns
 // another session's home connection, because a signal sent to that session's process ID would hit
 // the wrong query.
-func (g *Group) bestIdleConnLocked(l *reactor.Loop, r *Request) int {
+func (g *Group) findBestIdleConnLocked(l *reactor.Loop, r *Request) int {
 	free := -1
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
 		c := g.mu.idle[i].Conn
-		if c.Net.Loop() != l || !r.accepts(c) {
+		if c.Net.Loop() != l || !r.acceptsConn(c) {
 			continue
 		}
 		switch home := c.Home(); {
@@ -204,11 +204,11 @@ func (g *Group) Room(fingerprint string) bool {
 // waitForConn queues task t and parks it until it gets a connection, which is attached to t's event
 // loop, or an error.
 func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) {
-	w := g.enqueue(t, r)
+	w := g.enqueueWaiter(t, r)
 	if w == nil {
 		return nil, ErrClosed
 	}
-	g.reclaimSlots()
+	g.evictIdleConnsOfOtherGroups()
 	deadline := w.since.Add(cmp.Or(r.Within, g.limits().Wait))
 	next := g.nextWakeup(w, t.Loop().Now(), deadline)
 	for {
@@ -216,8 +216,8 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 		cause := t.Wait(next)
 		if cause&reactor.Deadline != 0 && next != deadline {
 			cause &^= reactor.Deadline
-			if r.Brief || !r.Fallback && g.isHeldByFallback() {
-				g.openSpareConn(w)
+			if r.Brief || !r.Fallback && g.isOnlyConnHeldByFallbackRead() {
+				g.openConnBeyondLimit(w)
 			}
 			g.arrangeConnsForWaiters() // the waiter may now be entitled to a reserve connection
 			if r.Alternative != nil && r.Alternative.Exists() {
@@ -228,9 +228,9 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 		if r.Interrupted != nil && r.Interrupted() {
 			leave = ErrInterrupted
 		}
-		c, err := g.pollWaiter(w, cause, leave)
+		c, err := g.takeWaiterResult(w, cause, leave)
 		if err != nil {
-			g.offerFreeSlots()
+			g.offerFreeSlotsToWaitingGroups()
 			return nil, err
 		}
 		if c == nil {
@@ -256,17 +256,17 @@ func (g *Group) nextWakeup(w *waiter, now, deadline time.Time) time.Time {
 		next = pressed
 	}
 	if w.request.Brief || limits.Size == 1 && limits.FallbackShare > 0 {
-		next = earlier(next, now.Add(briefRequestDelay))
+		next = earlierTime(next, now.Add(briefRequestDelay))
 	}
 	if w.request.Alternative != nil {
-		next = earlier(next, nextRecheck(w.since, now))
+		next = earlierTime(next, nextAlternativeCheckTime(w.since, now))
 	}
 	return next
 }
 
-// enqueue adds task t to the queue of waiters and starts opening or fetching a connection for it.
+// enqueueWaiter adds task t to the queue of waiters and starts opening or fetching a connection for it.
 // It returns nil if the group is closed.
-func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
+func (g *Group) enqueueWaiter(t *reactor.Task, r *Request) *waiter {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.closed {
@@ -280,10 +280,10 @@ func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
 	return w
 }
 
-// pollWaiter returns the connection or error that ends w's wait, or two nils if w must keep
+// takeWaiterResult returns the connection or error that ends w's wait, or two nils if w must keep
 // waiting. leave, if not nil, is a reason to stop waiting. A connection that was already assigned
 // takes precedence over that reason and over a timeout.
-func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, leave error) (*backend.Conn, error) {
+func (g *Group) takeWaiterResult(w *waiter, cause reactor.Cause, leave error) (*backend.Conn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
@@ -293,13 +293,13 @@ func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, leave error) (*backen
 	case cause&reactor.Deadline != 0:
 		g.mu.stat.TimedOut++
 		w.err = g.timeoutErrorLocked()
-		g.dequeueLocked(w)
+		g.dequeueWaiterLocked(w)
 	case cause&reactor.Closed != 0:
 		w.err = ErrClosed
-		g.dequeueLocked(w)
+		g.dequeueWaiterLocked(w)
 	case leave != nil:
 		w.err = leave
-		g.dequeueLocked(w)
+		g.dequeueWaiterLocked(w)
 	default:
 		return nil, nil
 	}
@@ -311,9 +311,9 @@ func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, leave error) (*backen
 	return c, err
 }
 
-// dequeueLocked removes w from the queue. If that empties the queue, the group stops waiting for
+// dequeueWaiterLocked removes w from the queue. If that empties the queue, the group stops waiting for
 // slots in its shared limits.
-func (g *Group) dequeueLocked(w *waiter) {
+func (g *Group) dequeueWaiterLocked(w *waiter) {
 	g.mu.queue.remove(w)
 	if g.mu.queue.length == 0 {
 		for _, s := range g.sharedLimits {
@@ -322,7 +322,7 @@ func (g *Group) dequeueLocked(w *waiter) {
 	}
 }
 
-func (g *Group) removeIdleLocked(i int) *backend.Conn {
+func (g *Group) removeIdleConnLocked(i int) *backend.Conn {
 	c := g.mu.idle[i].Conn
 	copy(g.mu.idle[i:], g.mu.idle[i+1:])
 	g.mu.idle[len(g.mu.idle)-1] = idleConn{}
@@ -330,10 +330,10 @@ func (g *Group) removeIdleLocked(i int) *backend.Conn {
 	return c
 }
 
-// isOpenAndDrained reports whether c is open and the server has sent nothing since its last
+// isOpenWithNoUnreadInput reports whether c is open and the server has sent nothing since its last
 // response. It consumes one byte of any unexpected input, so after a false result c must be closed.
 // It runs on the connection's event loop.
-func isOpenAndDrained(c *backend.Conn) bool {
+func isOpenWithNoUnreadInput(c *backend.Conn) bool {
 	if !c.Net.Readable() {
 		_, err := c.Net.TryRead(nil)
 		return err == nil
@@ -351,6 +351,6 @@ func (g *Group) stat() Stat {
 	s.Open, s.Idle, s.Waiting = g.mu.openConn, len(g.mu.idle), g.mu.queue.length
 	s.Size, s.Oldest = g.limits().Size, g.mu.queue.oldestWait()
 	g.mu.Unlock()
-	g.addPermitStat(&s)
+	g.addFallbackStats(&s)
 	return s
 }

@@ -37,8 +37,8 @@ func (g *Group) Load() Load {
 		}
 		available := open - s.excessConns()
 		if available <= load.Outstanding {
-			idle, usedAt := g.otherGroupsIdle(s)
-			available, lastUseAt = available+idle, later(lastUseAt, usedAt)
+			idle, usedAt := g.countIdleConnsInOtherGroups(s)
+			available, lastUseAt = available+idle, laterTime(lastUseAt, usedAt)
 		}
 		capacity = min(capacity, available)
 	}
@@ -49,14 +49,14 @@ func (g *Group) Load() Load {
 	return load
 }
 
-// otherGroupsIdle returns the number of idle connections in the other groups that share the limit s
+// countIdleConnsInOtherGroups returns the number of idle connections in the other groups that share the limit s
 // with g, and when one of those groups was last used. These connections could be closed to make
 // room for g. The caller holds no lock.
-func (g *Group) otherGroupsIdle(s *sharedLimit) (idle int, lastUseAt time.Time) {
+func (g *Group) countIdleConnsInOtherGroups(s *sharedLimit) (idle int, lastUseAt time.Time) {
 	for _, other := range g.pool.Groups() {
 		if other != g && slices.Contains(other.sharedLimits[:], s) {
 			other.mu.Lock()
-			idle, lastUseAt = idle+len(other.mu.idle), later(lastUseAt, other.mu.lastUseAt)
+			idle, lastUseAt = idle+len(other.mu.idle), laterTime(lastUseAt, other.mu.lastUseAt)
 			other.mu.Unlock()
 		}
 	}
@@ -71,7 +71,7 @@ func (g *Group) FallbackLoad() Load {
 	defer g.pool.permits.Unlock()
 	queue := &g.permits.queue
 	load.Outstanding += queue.length
-	free := g.freePermitsLocked() - queue.length
+	free := g.countFreePermitsLocked() - queue.length
 	load.Free = min(load.Free, free)
 	if free <= 0 {
 		load.Stalled, load.Oldest = time.Since(g.permits.lastTakeAt), max(load.Oldest, queue.oldestWait())
@@ -100,21 +100,21 @@ const (
 	maxRecheckInterval = 100 * time.Millisecond
 )
 
-// nextRecheck returns when a request that has waited since the given time next checks whether
+// nextAlternativeCheckTime returns when a request that has waited since the given time next checks whether
 // another server could serve it sooner. The interval grows with the wait, so that a long queue
 // costs little CPU time.
-func nextRecheck(since, now time.Time) time.Time {
+func nextAlternativeCheckTime(since, now time.Time) time.Time {
 	return now.Add(min(max(now.Sub(since)/4, minRecheckInterval), maxRecheckInterval))
 }
 
-func earlier(a, b time.Time) time.Time {
+func earlierTime(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b
 	}
 	return a
 }
 
-func later(a, b time.Time) time.Time {
+func laterTime(a, b time.Time) time.Time {
 	if b.After(a) {
 		return b
 	}

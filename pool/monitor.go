@@ -19,9 +19,9 @@ type Monitor interface {
 // server. It must be called before the pool opens a connection.
 func (p *Pool) SetMonitor(m Monitor) { p.monitor = m }
 
-// dialVerified calls backend.Dial and also returns the server's identity. It fails if the
+// dialAndVerifyServer calls backend.Dial and also returns the server's identity. It fails if the
 // connection reaches a different server than the one that the Monitor sees at the node's address.
-func (p *Pool) dialVerified(ctx context.Context, node int, address string, login backend.Login) (c *backend.Conn, server backend.Identity, err error) {
+func (p *Pool) dialAndVerifyServer(ctx context.Context, node int, address string, login backend.Login) (c *backend.Conn, server backend.Identity, err error) {
 	if p.monitor != nil {
 		verify := p.monitor.Verifier(node)
 		login.Verify = func(reached backend.Identity) error {

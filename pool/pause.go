@@ -18,7 +18,7 @@ func (g *Group) matchesDatabase(database string) bool {
 func (p *Pool) Drain(database string) (left int) {
 	for _, g := range p.Groups() {
 		if g.matchesDatabase(database) {
-			g.closeIdleConnsFor(forever)
+			g.disallowIdleConnsFor(forever)
 			left += g.stat().Open
 		}
 	}
@@ -60,6 +60,6 @@ func (g *Group) closeIdleConns() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
-		g.closeOnLoop(g.removeIdleLocked(i))
+		g.closeConnOnItsLoop(g.removeIdleConnLocked(i))
 	}
 }

@@ -115,24 +115,24 @@ func (p *Pool) Group(k Key, address string) *Group {
 		return g
 	}
 	g := &Group{pool: p, key: k, address: address}
-	limits := p.options().limitsOf(k)
+	limits := p.options().limitsForGroup(k)
 	g.currentLimits.Store(limits)
 	g.sharedLimits = [...]*sharedLimit{
-		p.sharedLimitLocked(sharedLimitKey{node: k.Node, name: k.Database}, limits.OfDatabase),
-		p.sharedLimitLocked(sharedLimitKey{node: k.Node, user: true, name: k.User}, limits.OfUser),
+		p.getOrCreateSharedLimitLocked(sharedLimitKey{node: k.Node, name: k.Database}, limits.OfDatabase),
+		p.getOrCreateSharedLimitLocked(sharedLimitKey{node: k.Node, user: true, name: k.User}, limits.OfUser),
 	}
 	g.mu.closed = p.mu.closed
 	p.mu.groups[k] = weak.Make(g)
-	runtime.AddCleanup(g, p.removeCollectedGroup, k)
+	runtime.AddCleanup(g, p.removeGarbageCollectedGroup, k)
 	return g
 }
 
 // Address returns the address of the group's server.
 func (g *Group) Address() string { return g.address }
 
-// removeCollectedGroup deletes the map entry of a garbage-collected group, unless a new group has
+// removeGarbageCollectedGroup deletes the map entry of a garbage-collected group, unless a new group has
 // replaced it.
-func (p *Pool) removeCollectedGroup(k Key) {
+func (p *Pool) removeGarbageCollectedGroup(k Key) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.groups[k].Value() == nil {
@@ -213,16 +213,16 @@ func (p *Pool) Stat() []Stat {
 	return stats
 }
 
-// isIdleExpired reports whether the idle connection x should be closed at the given time. The
+// shouldCloseIdleConn reports whether the idle connection x should be closed at the given time. The
 // argument open is the group's total number of connections.
-func (g *Group) isIdleExpired(x idleConn, open int, now time.Time) bool {
+func (g *Group) shouldCloseIdleConn(x idleConn, open int, now time.Time) bool {
 	limits := g.limits()
 	idleTimeout, least := limits.Idle, limits.Min
 	if g.isTemplateDatabase() {
 		idleTimeout, least = templateIdleTimeout, 0
 	}
 	unused := idleTimeout > 0 && now.Sub(x.since) > idleTimeout && (g.isTemplateDatabase() || !x.Irreplaceable())
-	return unused && open > least || open > limits.Size || g.isObsolete(x.Conn, now)
+	return unused && open > least || open > limits.Size || g.isConnObsolete(x.Conn, now)
 }
 
 // templateIdleTimeout is the idle timeout for connections to a template database. PostgreSQL
@@ -245,9 +245,9 @@ func (g *Group) isTemplateDatabase() bool {
 	return is
 }
 
-// isObsolete reports whether c must not be reused: it was opened before the last call of
+// isConnObsolete reports whether c must not be reused: it was opened before the last call of
 // Pool.Renew, its node refers to another server, or it has exceeded Limits.Lifetime.
-func (g *Group) isObsolete(c *backend.Conn, now time.Time) bool {
+func (g *Group) isConnObsolete(c *backend.Conn, now time.Time) bool {
 	lifetime := g.limits().Lifetime
 	return g.Outdated(c) || !g.isConnToCurrentServer(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
 }

@@ -50,8 +50,8 @@ func markReleased(c *backend.Conn) {
 func (g *Group) putConn(c *backend.Conn, wasPending bool) {
 	l := c.Net.Loop()
 	now := l.Now()
-	obsolete := g.isObsolete(c, now)
-	if obsolete || !isOpenAndDrained(c) {
+	obsolete := g.isConnObsolete(c, now)
+	if obsolete || !isOpenWithNoUnreadInput(c) {
 		if home := c.Home(); home != nil && !obsolete {
 			home.Lost(c.PID(), wasTerminated(c))
 		}
@@ -79,12 +79,12 @@ func (g *Group) assignConnOrMakeIdle(c *backend.Conn, wasPending bool, now time.
 	defer g.mu.Unlock()
 	g.mu.lastUseAt = now
 	if wasPending {
-		g.removePendingLocked(c.Fingerprint)
+		g.decrementPendingConnsLocked(c.Fingerprint)
 	}
-	if g.mu.closed || g.yieldToOtherGroupLocked(now) {
+	if g.mu.closed || g.shouldCloseConnForSharedLimitLocked(now) {
 		return next, false
 	}
-	w, keep := g.nextWaiterLocked(c, now)
+	w, keep := g.findWaiterForConnLocked(c, now)
 	switch {
 	case !keep:
 	case w == nil && now.Before(g.mu.noIdleUntil):
@@ -93,7 +93,7 @@ func (g *Group) assignConnOrMakeIdle(c *backend.Conn, wasPending bool, now time.
 		g.mu.idle = append(g.mu.idle, idleConn{Conn: c, since: now})
 		c.Net.OnReady(c.Idle)
 	default:
-		g.dequeueLocked(w)
+		g.dequeueWaiterLocked(w)
 		if w.loop != c.Net.Loop() {
 			c.Net.Detach()
 		}
@@ -108,14 +108,14 @@ func (g *Group) assignConnOrMakeIdle(c *backend.Conn, wasPending bool, now time.
 // The same rules apply to groups that wait for a per-database or per-user limit.
 const fairnessDelay = 50 * time.Millisecond
 
-// nextWaiterLocked returns the first waiter that c can serve, or nil. The result keep is false if c
+// findWaiterForConnLocked returns the first waiter that c can serve, or nil. The result keep is false if c
 // should be closed to free its slot, which happens in three cases:
 //
 //   - c can serve no waiter, and some waiter has no connection being opened or fetched for it.
 //   - An earlier waiter that c cannot serve has no such connection on the way, and has waited for
 //     fairnessDelay.
 //   - The group is over its limit, and c can serve no waiter that may exceed the limit.
-func (g *Group) nextWaiterLocked(c *backend.Conn, now time.Time) (w *waiter, keep bool) {
+func (g *Group) findWaiterForConnLocked(c *backend.Conn, now time.Time) (w *waiter, keep bool) {
 	var left map[string]int
 	if g.mu.queue.length > 0 && len(g.mu.pending) > 0 {
 		left = maps.Clone(g.mu.pending)
@@ -126,7 +126,7 @@ func (g *Group) nextWaiterLocked(c *backend.Conn, now time.Time) (w *waiter, kee
 		f := w.request.Fingerprint
 		switch {
 		case spare && !w.mayUseSpare:
-		case g.canServeLocked(c, &w.request):
+		case g.canConnServeRequestLocked(c, &w.request):
 			return w, true
 		case left[f] > 0:
 			left[f]--
@@ -154,7 +154,7 @@ func (g *Group) recordConnClosed() {
 	g.mu.Lock()
 	g.recordConnClosedLocked()
 	g.mu.Unlock()
-	g.offerFreeSlots()
+	g.offerFreeSlotsToWaitingGroups()
 }
 
 func (g *Group) recordConnClosedLocked() {
@@ -184,7 +184,7 @@ func (g *Group) takeIdleConn(c *backend.Conn) bool {
 	defer g.mu.Unlock()
 	for i := range g.mu.idle {
 		if g.mu.idle[i].Conn == c {
-			g.removeIdleLocked(i)
+			g.removeIdleConnLocked(i)
 			return true
 		}
 	}
@@ -209,10 +209,10 @@ func (g *Group) closeExpiredConns(now time.Time) {
 	defer g.mu.Unlock()
 	open, over := g.mu.openConn, g.excessConns()
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
-		if over > 0 || g.isIdleExpired(g.mu.idle[i], open, now) {
+		if over > 0 || g.shouldCloseIdleConn(g.mu.idle[i], open, now) {
 			open--
 			over--
-			g.closeOnLoop(g.removeIdleLocked(i))
+			g.closeConnOnItsLoop(g.removeIdleConnLocked(i))
 		}
 	}
 }
@@ -223,7 +223,7 @@ func (g *Group) closeExpiredConns(now time.Time) {
 func (p *Pool) Vacate(node int, database string) {
 	for _, g := range p.Groups() {
 		if g.key.Node == node && g.key.serverDBName() == database {
-			g.closeIdleConnsFor(vacateDuration)
+			g.disallowIdleConnsFor(vacateDuration)
 		}
 	}
 }
@@ -233,7 +233,7 @@ func (p *Pool) Vacate(node int, database string) {
 func (p *Pool) Leave(node int, while time.Duration) {
 	for _, g := range p.Groups() {
 		if g.key.Node == node {
-			g.closeIdleConnsFor(while)
+			g.disallowIdleConnsFor(while)
 		}
 	}
 }
@@ -277,9 +277,9 @@ func (g *Group) Forgotten() bool { return g.forgotten.Load() }
 // vacateDuration is how long DROP DATABASE and CREATE DATABASE wait for other connections to close.
 const vacateDuration = 5 * time.Second
 
-// closeIdleConnsFor closes the idle connections, and keeps released connections from becoming idle for
+// disallowIdleConnsFor closes the idle connections, and keeps released connections from becoming idle for
 // the given duration.
-func (g *Group) closeIdleConnsFor(while time.Duration) {
+func (g *Group) disallowIdleConnsFor(while time.Duration) {
 	g.mu.Lock()
 	if until := time.Now().Add(while); until.After(g.mu.noIdleUntil) {
 		g.mu.noIdleUntil = until
@@ -288,9 +288,9 @@ func (g *Group) closeIdleConnsFor(while time.Duration) {
 	g.closeIdleConns()
 }
 
-// closeOnLoop closes c, which was just removed from the idle list, on its event loop and frees its
+// closeConnOnItsLoop closes c, which was just removed from the idle list, on its event loop and frees its
 // slot.
-func (g *Group) closeOnLoop(c *backend.Conn) {
+func (g *Group) closeConnOnItsLoop(c *backend.Conn) {
 	g.postToLoop(c.Net.Loop(), func() {
 		closeIdleConn(c)
 		g.recordConnClosed()
@@ -310,7 +310,7 @@ func (g *Group) close() {
 	g.mu.closed = true
 	wakers := g.failWaitersLocked(ErrClosed, true, "")
 	for _, x := range g.mu.idle {
-		g.closeOnLoop(x.Conn)
+		g.closeConnOnItsLoop(x.Conn)
 	}
 	g.mu.idle = nil
 	g.mu.Unlock()

@@ -38,20 +38,20 @@ type sharedLimitKey struct {
 	name string
 }
 
-// sharedLimitLocked returns the shared limit for k, creating it if necessary. It is created even if
+// getOrCreateSharedLimitLocked returns the shared limit for k, creating it if necessary. It is created even if
 // maxConns is 0, because Configure may set a limit later.
-func (p *Pool) sharedLimitLocked(k sharedLimitKey, maxConns int) *sharedLimit {
+func (p *Pool) getOrCreateSharedLimitLocked(k sharedLimitKey, maxConns int) *sharedLimit {
 	if s := p.mu.sharedLimits[k].Value(); s != nil {
 		return s
 	}
 	s := &sharedLimit{}
 	s.maxConns.Store(int64(maxConns))
 	p.mu.sharedLimits[k] = weak.Make(s)
-	runtime.AddCleanup(s, p.removeCollectedLimit, k)
+	runtime.AddCleanup(s, p.removeGarbageCollectedLimit, k)
 	return s
 }
 
-func (p *Pool) removeCollectedLimit(k sharedLimitKey) {
+func (p *Pool) removeGarbageCollectedLimit(k sharedLimitKey) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.sharedLimits[k].Value() == nil {
@@ -129,8 +129,8 @@ func (s *sharedLimit) dequeueLocked(g *Group) {
 	}
 }
 
-// nextGroup returns the first waiting group if a slot is free, and otherwise nil.
-func (s *sharedLimit) nextGroup() *Group {
+// nextGroupToGetSlot returns the first waiting group if a slot is free, and otherwise nil.
+func (s *sharedLimit) nextGroupToGetSlot() *Group {
 	if !s.isLimited() {
 		return nil
 	}
@@ -196,9 +196,9 @@ func (g *Group) releaseSlotsLocked() {
 	}
 }
 
-// yieldToOtherGroupLocked reports whether a released connection must be closed to free a slot in a
+// shouldCloseConnForSharedLimitLocked reports whether a released connection must be closed to free a slot in a
 // shared limit.
-func (g *Group) yieldToOtherGroupLocked(now time.Time) bool {
+func (g *Group) shouldCloseConnForSharedLimitLocked(now time.Time) bool {
 	for _, s := range g.sharedLimits {
 		if s.shouldEvictConn(g, g.mu.queue.length > 0, now) {
 			return true
@@ -207,13 +207,13 @@ func (g *Group) yieldToOtherGroupLocked(now time.Time) bool {
 	return false
 }
 
-// offerFreeSlots offers the free slots of the group's shared limits to the groups that wait for
+// offerFreeSlotsToWaitingGroups offers the free slots of the group's shared limits to the groups that wait for
 // them. The caller holds no lock.
-func (g *Group) offerFreeSlots() {
+func (g *Group) offerFreeSlotsToWaitingGroups() {
 	for _, s := range g.sharedLimits {
-		for next := s.nextGroup(); next != nil; next = s.nextGroup() {
+		for next := s.nextGroupToGetSlot(); next != nil; next = s.nextGroupToGetSlot() {
 			next.arrangeConnsForWaiters()
-			if s.nextGroup() == next { // the group did not take the slot, so it no longer needs one
+			if s.nextGroupToGetSlot() == next { // the group did not take the slot, so it no longer needs one
 				s.dequeue(next)
 			}
 		}
@@ -228,23 +228,23 @@ func (g *Group) arrangeConnsForWaiters() {
 	g.arrangeConnsForWaitersLocked()
 }
 
-// reclaimSlots frees a slot in each per-database or per-user limit that g is waiting for, by
+// evictIdleConnsOfOtherGroups frees a slot in each per-database or per-user limit that g is waiting for, by
 // closing an idle connection of another group. The caller holds no lock.
-func (g *Group) reclaimSlots() {
+func (g *Group) evictIdleConnsOfOtherGroups() {
 	for _, s := range g.sharedLimits {
-		if !s.isBlocking(g) {
+		if !s.isGroupBlocked(g) {
 			continue
 		}
 		for _, other := range g.pool.Groups() {
-			if other != g && slices.Contains(other.sharedLimits[:], s) && other.closeOldestIdle() {
+			if other != g && slices.Contains(other.sharedLimits[:], s) && other.closeOldestIdleConn() {
 				break
 			}
 		}
 	}
 }
 
-// isBlocking reports whether g is waiting for a slot and none is free.
-func (s *sharedLimit) isBlocking(g *Group) bool {
+// isGroupBlocked reports whether g is waiting for a slot and none is free.
+func (s *sharedLimit) isGroupBlocked(g *Group) bool {
 	if !s.isLimited() {
 		return false
 	}
@@ -253,14 +253,14 @@ func (s *sharedLimit) isBlocking(g *Group) bool {
 	return s.isFullLocked() && slices.Contains(s.mu.waiting, g)
 }
 
-// closeOldestIdle closes the connection that has been idle longest. It returns false if the group
+// closeOldestIdleConn closes the connection that has been idle longest. It returns false if the group
 // has no idle connection.
-func (g *Group) closeOldestIdle() bool {
+func (g *Group) closeOldestIdleConn() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if len(g.mu.idle) == 0 {
 		return false
 	}
-	g.closeOnLoop(g.removeIdleLocked(0))
+	g.closeConnOnItsLoop(g.removeIdleConnLocked(0))
 	return true
 }

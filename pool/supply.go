@@ -39,16 +39,16 @@ func (g *Group) arrangeConnForWaiterLocked(w *waiter) bool {
 	i := g.findIdleConnLocked(&w.request)
 	switch {
 	case i >= 0:
-		c := g.removeIdleLocked(i)
+		c := g.removeIdleConnLocked(i)
 		g.postToLoop(c.Net.Loop(), func() {
 			c.Net.OnReady(nil)
 			g.putConn(c, true)
 		})
-	case !g.isServerFullLocked() && g.canOpenLocked(w) && g.acquireSlotsLocked():
+	case !g.isServerFullLocked() && g.canOpenConnLocked(w) && g.acquireSlotsLocked():
 		g.startDialLocked(w.loop, &w.request)
 	case len(g.mu.idle) > 0:
 		g.mu.full.until = time.Time{} // closing this connection also frees a slot on a full server, so dialing may resume
-		c := g.removeIdleLocked(0)
+		c := g.removeIdleConnLocked(0)
 		g.postToLoop(c.Net.Loop(), func() {
 			closeIdleConn(c)
 			g.recordPendingConnClosed(f) // frees the slot, so that a new connection is dialed
@@ -56,22 +56,22 @@ func (g *Group) arrangeConnForWaiterLocked(w *waiter) bool {
 	default:
 		return false
 	}
-	g.addPendingLocked(f)
+	g.incrementPendingConnsLocked(f)
 	return true
 }
 
-// addPendingLocked increments the count of connections that are being opened or fetched for
+// incrementPendingConnsLocked increments the count of connections that are being opened or fetched for
 // requests with this fingerprint.
-func (g *Group) addPendingLocked(fingerprint string) {
+func (g *Group) incrementPendingConnsLocked(fingerprint string) {
 	if g.mu.pending == nil {
 		g.mu.pending = make(map[string]int)
 	}
 	g.mu.pending[fingerprint]++
 }
 
-// canOpenLocked reports whether the group's limits allow one more connection for w, including the
+// canOpenConnLocked reports whether the group's limits allow one more connection for w, including the
 // reserve if w has waited long enough.
-func (g *Group) canOpenLocked(w *waiter) bool {
+func (g *Group) canOpenConnLocked(w *waiter) bool {
 	l := g.limits()
 	return g.mu.openConn < l.Size || g.mu.openConn < l.Size+l.Reserve && time.Since(w.since) >= l.Pressed
 }
@@ -86,20 +86,20 @@ func (g *Group) maxConns() int {
 // (Request.Brief) waits before an extra connection is opened for it.
 const briefRequestDelay = 100 * time.Millisecond
 
-// openSpareConn opens one connection beyond the group's limits for a request that needs it for only
+// openConnBeyondLimit opens one connection beyond the group's limits for a request that needs it for only
 // one response. This prevents a deadlock: for example, a client may hold all connections in open
 // transactions, and wait for a Parse on another session before it continues them. The extra
 // connection serves only such requests, so it is never held for long. The exception is a group of
 // size 1 whose connection is held by a read that fell back to the leader; there, other requests may
 // use it too.
-func (g *Group) openSpareConn(w *waiter) {
+func (g *Group) openConnBeyondLimit(w *waiter) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	f := w.request.Fingerprint
 	w.mayUseSpare = true
 	if w.conn == nil && w.err == nil && g.mu.pending[f] == 0 && !g.isServerFullLocked() && g.mu.openConn <= g.maxConns() && g.acquireSlotsLocked() {
 		g.startDialLocked(w.loop, &w.request)
-		g.addPendingLocked(f)
+		g.incrementPendingConnsLocked(f)
 	}
 }
 
@@ -119,7 +119,7 @@ func (g *Group) openMinConns() {
 			return
 		}
 		g.startDialLocked(g.mu.lastLoop, &g.mu.lastRequest)
-		g.addPendingLocked(g.mu.lastRequest.Fingerprint)
+		g.incrementPendingConnsLocked(g.mu.lastRequest.Fingerprint)
 	}
 }
 
@@ -136,27 +136,27 @@ func (g *Group) startDialLocked(l *reactor.Loop, r *Request) {
 // -1.
 func (g *Group) findIdleConnLocked(r *Request) int {
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
-		if g.canServeLocked(g.mu.idle[i].Conn, r) {
+		if g.canConnServeRequestLocked(g.mu.idle[i].Conn, r) {
 			return i
 		}
 	}
 	return -1
 }
 
-// canServeLocked reports whether request r accepts connection c, and c is not reserved for another
+// canConnServeRequestLocked reports whether request r accepts connection c, and c is not reserved for another
 // session. A connection is reserved for the session whose client knows its process ID. While the
 // server has no free slots, reserved connections are shared too: a freed server slot may go to
 // another client, and the risk of a misdirected signal is better than having no connection.
-func (g *Group) canServeLocked(c *backend.Conn, r *Request) bool {
+func (g *Group) canConnServeRequestLocked(c *backend.Conn, r *Request) bool {
 	home := c.Home()
-	return r.accepts(c) && (home == nil || home == r.Home || g.mu.full.err != nil)
+	return r.acceptsConn(c) && (home == nil || home == r.Home || g.mu.full.err != nil)
 }
 
 // findUnassignedIdleConnLocked returns the index of the most recently used idle connection that r accepts
 // and whose process ID has not been given to a client. It returns -1 if there is none.
 func (g *Group) findUnassignedIdleConnLocked(r *Request) int {
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
-		if c := g.mu.idle[i].Conn; r.accepts(c) && c.Home() == nil {
+		if c := g.mu.idle[i].Conn; r.acceptsConn(c) && c.Home() == nil {
 			return i
 		}
 	}
@@ -186,7 +186,7 @@ func (p *Pool) Dial(t *reactor.Task, node int, address string, login backend.Log
 	t.Offload(func() {
 		ctx, cancel := context.WithTimeout(p.ctx, p.options().Connect)
 		defer cancel()
-		c, _, err = p.dialVerified(ctx, node, address, login)
+		c, _, err = p.dialAndVerifyServer(ctx, node, address, login)
 	})
 	if err != nil {
 		return nil, err
@@ -244,7 +244,7 @@ func (g *Group) handleDialError(r *Request, err error) {
 	g.mu.stat.Failed++
 	firstFailure := all && !g.mu.failing && !g.mu.closed && !backend.WrongServer(err) // the monitor logs identity mismatches
 	g.mu.failing = g.mu.failing || firstFailure
-	g.removePendingLocked(r.Fingerprint)
+	g.decrementPendingConnsLocked(r.Fingerprint)
 	var wakers []reactor.Waker
 	if !g.recordServerFullLocked(err) {
 		wakers = g.failWaitersLocked(err, all, r.Fingerprint)
@@ -255,7 +255,7 @@ func (g *Group) handleDialError(r *Request, err error) {
 		g.pool.options().Log.Warn("could not connect to server", g.logAttr(), "error", err)
 	}
 	wakeAll(wakers)
-	g.offerFreeSlots()
+	g.offerFreeSlotsToWaitingGroups()
 }
 
 // failWaitersLocked dequeues all waiters, or only the first with the given fingerprint, and sets
@@ -264,7 +264,7 @@ func (g *Group) failWaitersLocked(err error, all bool, fingerprint string) []rea
 	var wakers []reactor.Waker
 	for w := g.mu.queue.first; w != nil && (all || len(wakers) == 0); w = w.next {
 		if all || w.request.Fingerprint == fingerprint {
-			g.dequeueLocked(w)
+			g.dequeueWaiterLocked(w)
 			w.err = err
 			wakers = append(wakers, w.waker)
 		}
@@ -282,15 +282,15 @@ func wakeAll(all []reactor.Waker) {
 // closed. It frees the connection's slot, and gets a replacement if a waiter needs one.
 func (g *Group) recordPendingConnClosed(fingerprint string) {
 	g.mu.Lock()
-	g.removePendingLocked(fingerprint)
+	g.decrementPendingConnsLocked(fingerprint)
 	g.recordConnClosedLocked()
 	g.mu.Unlock()
-	g.offerFreeSlots()
+	g.offerFreeSlotsToWaitingGroups()
 }
 
-// removePendingLocked decrements the count of connections that are being opened or fetched for
+// decrementPendingConnsLocked decrements the count of connections that are being opened or fetched for
 // requests with this fingerprint.
-func (g *Group) removePendingLocked(fingerprint string) {
+func (g *Group) decrementPendingConnsLocked(fingerprint string) {
 	if g.mu.pending[fingerprint]--; g.mu.pending[fingerprint] == 0 {
 		delete(g.mu.pending, fingerprint)
 	}

@@ -55,9 +55,9 @@ func (r *aioRing) hasKnownLayout() bool {
 	return r.magic == aioMagic && r.incompatible == 0 && uintptr(r.length) == unsafe.Sizeof(*r)
 }
 
-// collectResults copies each completion from the ring into its entry of writes, and empties the
+// collectWriteResults copies each completion from the ring into its entry of writes, and empties the
 // ring.
-func (r *aioRing) collectResults(writes []pendingWrite) {
+func (r *aioRing) collectWriteResults(writes []pendingWrite) {
 	results := unsafe.Slice((*ioEvent)(unsafe.Add(unsafe.Pointer(r), r.length)), r.size)
 	tail := r.tail.Load()
 	for i := r.head.Load(); i != tail; i = (i + 1) % r.size {
@@ -129,6 +129,6 @@ func (a *aioWriter) submit(writes []pendingWrite) int {
 	if errno != 0 {
 		return 0
 	}
-	a.context.collectResults(writes)
+	a.context.collectWriteResults(writes)
 	return int(n)
 }

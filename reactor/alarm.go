@@ -36,9 +36,9 @@ func (a *alarm) close() {
 	}
 }
 
-// set arranges for the alarm to fire no later than the given deadline. It reports whether the
+// armForDeadline arranges for the alarm to fire no later than the given deadline. It reports whether the
 // caller may block: it may not if the deadline is noWait or has passed.
-func (a *alarm) set(until int64) (wait bool) {
+func (a *alarm) armForDeadline(until int64) (wait bool) {
 	switch {
 	case until == noWait:
 		return false

@@ -72,9 +72,9 @@ func (l *Loop) Attach(c *Conn) error {
 		c.Close()
 		return net.ErrClosed
 	}
-	c.key = l.allocSlot(c)
+	c.key = l.allocConnSlot(c)
 	if err := l.poller.attach(c); err != nil {
-		l.freeSlot(c.key)
+		l.freeConnSlot(c.key)
 		c.Close()
 		return err
 	}
@@ -88,8 +88,8 @@ func (l *Loop) Attach(c *Conn) error {
 	return nil
 }
 
-// allocSlot stores c in the loop's connection table and returns its key.
-func (l *Loop) allocSlot(c *Conn) connKey {
+// allocConnSlot stores c in the loop's connection table and returns its key.
+func (l *Loop) allocConnSlot(c *Conn) connKey {
 	if !c.isListener {
 		l.count.connections.Add(1)
 	}
@@ -104,9 +104,9 @@ func (l *Loop) allocSlot(c *Conn) connKey {
 	return connKey{n, l.slots[n].generation}
 }
 
-// freeSlot frees the slot of k and increments its generation, so that late events for the old
+// freeConnSlot frees the slot of k and increments its generation, so that late events for the old
 // connection are ignored.
-func (l *Loop) freeSlot(k connKey) {
+func (l *Loop) freeConnSlot(k connKey) {
 	if !l.slots[k.slot].conn.isListener {
 		l.count.connections.Add(-1)
 	}
@@ -135,8 +135,8 @@ func (c *Conn) Detach() {
 	if c.reader != nil || c.writer != nil {
 		panic("reactor: Detach of a connection that a task waits for")
 	}
-	c.clearInFlight()
+	c.stopExpectingResponse()
 	c.loop.poller.detach(c)
-	c.loop.freeSlot(c.key)
+	c.loop.freeConnSlot(c.key)
 	c.loop, c.onReady, c.ready = nil, nil, 0
 }

@@ -84,11 +84,11 @@ func (c *Conn) Unread() bool {
 // up or is closed. The runner is not started if a task is waiting to read the connection. A nil r
 // cancels the request. The runner may find nothing to read.
 func (c *Conn) OnReady(r Runner) {
-	c.clearInFlight()
+	c.stopExpectingResponse()
 	c.onReady = r
 	switch {
 	case c.loop != nil && c.isReady(false):
-		c.startOnReady()
+		c.startOnReadyRunner()
 	case c.tls != nil:
 		c.tls.releaseBuffers()
 	}
@@ -104,8 +104,8 @@ func (c *Conn) Expect(r Runner) {
 	}
 }
 
-// clearInFlight stops counting the connection as a request in flight.
-func (c *Conn) clearInFlight() {
+// stopExpectingResponse stops counting the connection as a request in flight.
+func (c *Conn) stopExpectingResponse() {
 	if c.expectsResponse {
 		c.expectsResponse = false
 		c.loop.expected--
@@ -124,11 +124,11 @@ func (c *Conn) HungUp() bool { return c.ready&hungUp != 0 }
 // it was reset or TCP timed out.
 func (c *Conn) Dead() bool { return c.ready&dead != 0 }
 
-// startOnReady starts the runner that was registered with Conn.OnReady, if any, and clears the
+// startOnReadyRunner starts the runner that was registered with Conn.OnReady, if any, and clears the
 // registration.
-func (c *Conn) startOnReady() {
+func (c *Conn) startOnReadyRunner() {
 	if r := c.onReady; r != nil {
-		c.clearInFlight()
+		c.stopExpectingResponse()
 		c.onReady = nil
 		c.loop.Start(r)
 	}
@@ -151,7 +151,7 @@ func (c *Conn) markReady(r readiness) {
 	if c.reader != nil {
 		c.loop.unpark(c.reader, Ready)
 	} else {
-		c.startOnReady()
+		c.startOnReadyRunner()
 	}
 }
 
@@ -286,7 +286,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 		if err != ErrAgain || c.nonpark {
 			return n, err
 		}
-		c.park(false, c.readDeadline)
+		c.parkUntilReady(false, c.readDeadline)
 	}
 }
 
@@ -305,7 +305,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 			return done, err
 		}
 		if n < len(part) || unsent {
-			c.park(true, c.writeDeadline)
+			c.parkUntilReady(true, c.writeDeadline)
 		}
 	}
 }
@@ -325,9 +325,9 @@ func (c *Conn) yieldAndCheckDeadline(deadline int64) error {
 	return nil
 }
 
-// park parks the current task until the connection is ready in the given direction, or the deadline
+// parkUntilReady parks the current task until the connection is ready in the given direction, or the deadline
 // passes or is changed.
-func (c *Conn) park(write bool, deadline int64) {
+func (c *Conn) parkUntilReady(write bool, deadline int64) {
 	t := c.loop.current
 	if t == nil {
 		panic("reactor: Read or Write outside a task would block the loop")
@@ -361,7 +361,7 @@ func (c *Conn) setDeadline(deadline *int64, waiter *Task, t time.Time) error {
 	if c.fd < 0 {
 		return net.ErrClosed
 	}
-	*deadline = toInstant(t)
+	*deadline = toMonotonicNanos(t)
 	if waiter != nil && waiter.waitingFor&Woken == 0 { // the waiting task is parked in Read or Write, not in Task.Wait
 		c.loop.unpark(waiter, Ready)
 	}
@@ -399,13 +399,13 @@ func (c *Conn) Close() error {
 	}
 	c.fd, c.ready, c.buffered = -1, 0, nil
 	if l := c.loop; l != nil {
-		l.freeSlot(c.key)
+		l.freeConnSlot(c.key)
 		for _, t := range [...]*Task{c.reader, c.writer} {
 			if t != nil {
 				l.unpark(t, Ready)
 			}
 		}
-		c.startOnReady()
+		c.startOnReadyRunner()
 	}
 	return err
 }

@@ -91,7 +91,7 @@ func (k *epoll) register(fd int, events uint32, id connKey) error {
 }
 
 func (k *epoll) detach(c *Conn) {
-	if t := k.flushConn(c); t != nil {
+	if t := k.flushQueuedWriteForConn(c); t != nil {
 		c.buffered = cmp.Or(c.buffered, &bufferedIO{})
 		c.buffered.unsent = t.remaining
 		delete(k.partialWrites, c.key)
@@ -105,7 +105,7 @@ func (k *epoll) wait(until int64, idle bool) (events []event, woken bool, err er
 	if len(k.pendingWrites) > 0 {
 		k.flushWrites()
 	}
-	got, errno := k.poll(k.alarm.set(until), idle)
+	got, errno := k.poll(k.alarm.armForDeadline(until), idle)
 	if errno == unix.EINTR {
 		return nil, false, nil
 	}

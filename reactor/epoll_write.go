@@ -38,8 +38,8 @@ type partialWrite struct {
 }
 
 func (k *epoll) write(c *Conn, p []byte) (int, unix.Errno) {
-	if t := k.flushConn(c); t != nil {
-		return 0, t.writeErrno()
+	if t := k.flushQueuedWriteForConn(c); t != nil {
+		return 0, t.errnoForNewWrite()
 	}
 	if len(p) > maxQueuedWriteSize || k.lastEventCount < minEventsToQueue {
 		return sendSocket(c.fd, p)
@@ -53,9 +53,9 @@ func (k *epoll) write(c *Conn, p []byte) (int, unix.Errno) {
 	return len(p), 0
 }
 
-// writeErrno returns the error for a new write to a socket whose previous write is still incomplete
+// errnoForNewWrite returns the error for a new write to a socket whose previous write is still incomplete
 // or has failed.
-func (t *partialWrite) writeErrno() unix.Errno {
+func (t *partialWrite) errnoForNewWrite() unix.Errno {
 	switch {
 	case t.errno != 0:
 		return t.errno
@@ -65,9 +65,9 @@ func (t *partialWrite) writeErrno() unix.Errno {
 	return unix.EAGAIN
 }
 
-// flushConn flushes the queue if it holds a write for c. It returns the partial write of c, or nil
+// flushQueuedWriteForConn flushes the queue if it holds a write for c. It returns the partial write of c, or nil
 // if everything was sent.
-func (k *epoll) flushConn(c *Conn) *partialWrite {
+func (k *epoll) flushQueuedWriteForConn(c *Conn) *partialWrite {
 	for i := range k.pendingWrites {
 		if k.pendingWrites[i].connKey == c.key {
 			k.flushWrites()
@@ -128,7 +128,7 @@ func (k *epoll) resumeWrite(id connKey) {
 }
 
 func (k *epoll) closeWrite(c *Conn) error {
-	if t := k.flushConn(c); t != nil {
+	if t := k.flushQueuedWriteForConn(c); t != nil {
 		t.shutdownPending = true
 		return nil
 	}
@@ -136,7 +136,7 @@ func (k *epoll) closeWrite(c *Conn) error {
 }
 
 func (k *epoll) closeSocket(c *Conn) error {
-	if t := k.flushConn(c); t != nil && t.errno == 0 {
+	if t := k.flushQueuedWriteForConn(c); t != nil && t.errno == 0 {
 		t.closePending = true
 		setLingerTimeout(c.fd)
 		return nil

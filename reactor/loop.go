@@ -54,7 +54,7 @@ type Loop struct {
 	count             counters
 	activity          activityTracker
 	clock             int64 // cached time at which this iteration began, or a task last parked or ended
-	batchSched        *batchScheduling
+	batchSched        *schedPolicySwitcher
 	residents         int   // number of background tasks (see Task.Resident), which do not count as requests in flight
 	expected          int   // number of connections on which a response is due but no task is waiting
 	lastStallLogAt    int64 // when a slow task was last logged at debug level
@@ -148,7 +148,7 @@ func (l *Loop) run() {
 	runtime.LockOSThread()
 	loopsRunning.Add(1)
 	defer loopsRunning.Add(-1)
-	l.batchSched = newBatchScheduling()
+	l.batchSched = newSchedPolicySwitcher()
 	defer l.batchSched.close()
 	l.poller.start()
 	l.runUntilStopped()
@@ -179,7 +179,7 @@ func (l *Loop) runUntilStopped() {
 		if l.tryStop() {
 			break
 		}
-		l.reschedule()
+		l.updateSchedPolicyAndYield()
 		l.poll()
 	}
 	_, _, _ = l.poller.wait(noWait, false) // send the writes that are still queued
@@ -202,14 +202,14 @@ func (l *Loop) Now() time.Time { return epoch.Add(l.Clock()) }
 // Since returns the time elapsed since an earlier result of Loop.Clock.
 func (l *Loop) Since(clock time.Duration) time.Duration { return time.Duration(now()) - clock }
 
-// reschedule runs at most once per yieldInterval. It updates the thread's scheduling policy and, if
+// updateSchedPolicyAndYield runs at most once per yieldInterval. It updates the thread's scheduling policy and, if
 // the loop is busy, yields to the Go scheduler (see scheduler.go).
-func (l *Loop) reschedule() {
+func (l *Loop) updateSchedPolicyAndYield() {
 	if !l.activity.isYieldDue(l.clock) {
 		return
 	}
-	l.count.batchScheduled.Store(l.batchSched.update(len(l.tasks) - l.residents + l.expected))
-	if !l.activity.isIdle() {
+	l.count.batchScheduled.Store(l.batchSched.updatePolicy(len(l.tasks) - l.residents + l.expected))
+	if !l.activity.isMostlyIdle() {
 		yieldToScheduler()
 	}
 }
@@ -220,7 +220,7 @@ func (l *Loop) tryStop() bool {
 	if !l.closing {
 		return false
 	}
-	if l.engine.isQuiescent() {
+	if l.engine.isAllWorkFinished() {
 		l.engine.stopLoops()
 	}
 	if !l.engine.ended.Load() || len(l.queue)+len(l.tasks) > 0 {
@@ -319,7 +319,7 @@ func (l *Loop) resumeQueuedTasks() {
 		runner := l.resumeTask(next)
 		l.clock = now()
 		if ran := time.Duration(l.clock - before); ran > l.engine.options.Stall {
-			l.recordStall(runner, ran, l.clock)
+			l.recordSlowTask(runner, ran, l.clock)
 		}
 	}
 	left := copy(l.queue, l.queue[l.head:])
@@ -405,11 +405,11 @@ func (l *Loop) recycleTask(t *Task) {
 	l.count.pooled.Add(1)
 }
 
-// recordStall counts and logs a task that held the loop longer than Options.Stall. A short stall
+// recordSlowTask counts and logs a task that held the loop longer than Options.Stall. A short stall
 // usually means that a busy machine had no free CPU, so it is logged at debug level, at most once
 // per second. A stall of 100 times the limit is noticeable to clients and is always logged as a
 // warning.
-func (l *Loop) recordStall(r Runner, elapsed time.Duration, at int64) {
+func (l *Loop) recordSlowTask(r Runner, elapsed time.Duration, at int64) {
 	n := l.count.stalls.Add(1)
 	level := slog.LevelDebug
 	switch {
@@ -426,7 +426,7 @@ func (l *Loop) recordStall(r Runner, elapsed time.Duration, at int64) {
 // poll fetches events from the poller and delivers them to the connections. It blocks if the loop
 // has nothing else to do.
 func (l *Loop) poll() {
-	events, woken, err := l.poller.wait(l.prepareWait(), l.activity.isIdle())
+	events, woken, err := l.poller.wait(l.preparePollerWait(), l.activity.isMostlyIdle())
 	if err != nil {
 		panic(fmt.Sprintf("reactor: %v", err)) // cannot fail while the poller's descriptor is valid
 	}
@@ -443,9 +443,9 @@ func (l *Loop) poll() {
 	}
 }
 
-// prepareWait returns the deadline for the poller's wait, or noWait if work is pending. If the loop
+// preparePollerWait returns the deadline for the poller's wait, or noWait if work is pending. If the loop
 // may block, it is marked as asleep, so that a goroutine that posts work wakes the poller.
-func (l *Loop) prepareWait() int64 {
+func (l *Loop) preparePollerWait() int64 {
 	if len(l.queue)+len(l.yielded) > 0 {
 		return noWait
 	}

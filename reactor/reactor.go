@@ -125,11 +125,11 @@ func (e *Engine) Close() {
 	})
 }
 
-// isQuiescent reports whether no loop has a task or a posted function left. It first sums the
+// isAllWorkFinished reports whether no loop has a task or a posted function left. It first sums the
 // loops' counts of finished work, and then their counts of started work. The finished count never
 // exceeds the started count, so equal sums mean that no work was running at some moment between the
 // two passes. Only running work can start more work.
-func (e *Engine) isQuiescent() bool {
+func (e *Engine) isAllWorkFinished() bool {
 	var finished, started uint64
 	for _, l := range e.loops {
 		finished += l.finished.Load()
@@ -157,9 +157,9 @@ var epoch = time.Now().Add(-time.Millisecond)
 // now returns the current monotonic time, in nanoseconds since just before the process started.
 func now() int64 { return int64(time.Since(epoch)) }
 
-// toInstant converts a deadline to nanoseconds since epoch. The zero time becomes 0, meaning no
+// toMonotonicNanos converts a deadline to nanoseconds since epoch. The zero time becomes 0, meaning no
 // deadline.
-func toInstant(t time.Time) int64 {
+func toMonotonicNanos(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}

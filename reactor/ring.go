@@ -163,8 +163,8 @@ func (r *ring) submit() {
 	}
 }
 
-// enter submits the queued requests and waits until at least minComplete completions are available.
-func (r *ring) enter(minComplete uintptr) unix.Errno {
+// submitAndWait submits the queued requests and waits until at least minComplete completions are available.
+func (r *ring) submitAndWait(minComplete uintptr) unix.Errno {
 	atomic.StoreUint32(r.sqTail, r.tail)
 	var n uintptr
 	var errno unix.Errno
@@ -193,6 +193,6 @@ func (r *ring) nextCompletion() (c completion, ok bool) {
 	return c, true
 }
 
-// hasOverflow reports whether the kernel holds completions that did not fit in the completion
+// hasCompletionOverflow reports whether the kernel holds completions that did not fit in the completion
 // queue.
-func (r *ring) hasOverflow() bool { return atomic.LoadUint32(r.sqFlags)&sqCQOverflow != 0 }
+func (r *ring) hasCompletionOverflow() bool { return atomic.LoadUint32(r.sqFlags)&sqCQOverflow != 0 }

@@ -23,7 +23,7 @@ const (
 	batchBackoff = 50
 )
 
-// batchScheduling switches a loop's thread between SCHED_NORMAL and SCHED_BATCH (sched(7)). It is
+// schedPolicySwitcher switches a loop's thread between SCHED_NORMAL and SCHED_BATCH (sched(7)). It is
 // used only on that thread.
 //
 // A normal thread that wakes up immediately preempts a thread that has run for a long time. With
@@ -34,7 +34,7 @@ const (
 //
 // The loop stays in SCHED_NORMAL when few tasks are in flight, since there is nothing to batch, and
 // when CPU-bound programs make it wait too long for a CPU.
-type batchScheduling struct {
+type schedPolicySwitcher struct {
 	statFD  int  // the thread's schedstat file; -1 if unavailable, which disables SCHED_BATCH
 	enabled bool // the thread currently runs as SCHED_BATCH
 
@@ -50,26 +50,26 @@ type schedstat struct {
 	timeslices int64
 }
 
-// newBatchScheduling returns an object that switches the calling thread between SCHED_NORMAL and
+// newSchedPolicySwitcher returns an object that switches the calling thread between SCHED_NORMAL and
 // SCHED_BATCH.
-func newBatchScheduling() *batchScheduling {
+func newSchedPolicySwitcher() *schedPolicySwitcher {
 	path := fmt.Sprintf("/proc/self/task/%d/schedstat", unix.Gettid())
 	stat, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		stat = -1
 	}
-	return &batchScheduling{statFD: stat}
+	return &schedPolicySwitcher{statFD: stat}
 }
 
-func (c *batchScheduling) close() {
+func (c *schedPolicySwitcher) close() {
 	if c.statFD >= 0 {
 		unix.Close(c.statFD)
 	}
 }
 
-// update records the number of tasks in flight and, every samplesPerDecision calls, chooses the
+// updatePolicy records the number of tasks in flight and, every samplesPerDecision calls, chooses the
 // calling thread's scheduling policy. It reports whether the thread runs as SCHED_BATCH.
-func (c *batchScheduling) update(tasks int) bool {
+func (c *schedPolicySwitcher) updatePolicy(tasks int) bool {
 	if c.statFD < 0 {
 		return false
 	}
@@ -80,7 +80,7 @@ func (c *batchScheduling) update(tasks int) bool {
 	}
 	after, ok := c.readSchedstat()
 	wait := (after.waited - c.lastStat.waited) / time.Duration(max(1, after.timeslices-c.lastStat.timeslices))
-	batch := ok && c.shouldEnable(c.taskSum/c.samples, wait)
+	batch := ok && c.shouldUseSchedBatch(c.taskSum/c.samples, wait)
 	c.lastStat, c.samples, c.taskSum = after, 0, 0
 	if batch != c.enabled {
 		if !setSchedPolicy(batch) { // for example, a sandbox forbids the call
@@ -92,9 +92,9 @@ func (c *batchScheduling) update(tasks int) bool {
 	return c.enabled
 }
 
-// shouldEnable reports whether the loop should run as SCHED_BATCH, given the average number of
+// shouldUseSchedBatch reports whether the loop should run as SCHED_BATCH, given the average number of
 // tasks in flight and the average wait for a CPU. It also starts and counts down the backoff.
-func (c *batchScheduling) shouldEnable(tasks int, wait time.Duration) bool {
+func (c *schedPolicySwitcher) shouldUseSchedBatch(tasks int, wait time.Duration) bool {
 	switch {
 	case tasks < batchMinTasks/2, tasks < batchMinTasks && !c.enabled:
 		return false
@@ -110,7 +110,7 @@ func (c *batchScheduling) shouldEnable(tasks int, wait time.Duration) bool {
 
 // readSchedstat reads the thread's schedstat file. Its three fields are the time on a CPU and the
 // time spent waiting, both in nanoseconds, and the number of timeslices.
-func (c *batchScheduling) readSchedstat() (s schedstat, ok bool) {
+func (c *schedPolicySwitcher) readSchedstat() (s schedstat, ok bool) {
 	var b [96]byte
 	n, err := unix.Pread(c.statFD, b[:], 0)
 	if err != nil {

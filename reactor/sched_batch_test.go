@@ -14,7 +14,7 @@ import (
 // CPU disables it for batchBackoff decisions.
 func TestBatchSchedulingDecision(t *testing.T) {
 	const short, long = maxRunQueueWait / 10, 2 * maxRunQueueWait
-	var c batchScheduling
+	var c schedPolicySwitcher
 	for i, step := range []struct {
 		tasks int
 		wait  time.Duration
@@ -32,18 +32,18 @@ func TestBatchSchedulingDecision(t *testing.T) {
 		{batchMinTasks, short, true},
 		{10 * batchMinTasks, long, false},
 	} {
-		c.enabled = c.shouldEnable(step.tasks, step.wait)
+		c.enabled = c.shouldUseSchedBatch(step.tasks, step.wait)
 		if c.enabled != step.want {
 			t.Fatalf("step %d: %+v: SCHED_BATCH is %t", i, step, c.enabled)
 		}
 	}
 	for n := range batchBackoff {
-		c.enabled = c.shouldEnable(10*batchMinTasks, short)
+		c.enabled = c.shouldUseSchedBatch(10*batchMinTasks, short)
 		if c.enabled {
 			t.Fatalf("SCHED_BATCH enabled again after %d of %d decisions", n, batchBackoff)
 		}
 	}
-	if !c.shouldEnable(batchMinTasks, short) {
+	if !c.shouldUseSchedBatch(batchMinTasks, short) {
 		t.Fatal("SCHED_BATCH not enabled after the backoff")
 	}
 }
@@ -59,7 +59,7 @@ func TestBatchSchedulingSetsPolicy(t *testing.T) {
 		return a.Policy, a.Nice
 	}
 	_, nice := policy()
-	c := newBatchScheduling()
+	c := newSchedPolicySwitcher()
 	defer c.close()
 	if before, ok := c.readSchedstat(); !ok || before.timeslices < 1 {
 		t.Fatalf("schedstat reads %+v, %t", before, ok)
@@ -72,7 +72,7 @@ func TestBatchSchedulingSetsPolicy(t *testing.T) {
 			if before, _ := policy(); before == step.want {
 				t.Fatalf("policy %d after %d of %d passes", before, n, samplesPerDecision)
 			}
-			c.update(step.tasks)
+			c.updatePolicy(step.tasks)
 		}
 		if got, kept := policy(); got != step.want || kept != nice {
 			t.Fatalf("with %d tasks in flight: policy %d, nice %d; want %d, %d", step.tasks, got, kept, step.want, nice)
@@ -82,9 +82,9 @@ func TestBatchSchedulingSetsPolicy(t *testing.T) {
 
 // Without a schedstat file, a loop never switches to SCHED_BATCH.
 func TestBatchSchedulingWithoutSchedstat(t *testing.T) {
-	c := &batchScheduling{statFD: -1}
+	c := &schedPolicySwitcher{statFD: -1}
 	for range 2 * samplesPerDecision {
-		if c.update(batchMinTasks) {
+		if c.updatePolicy(batchMinTasks) {
 			t.Fatal("SCHED_BATCH enabled without schedstat")
 		}
 	}

@@ -59,8 +59,8 @@ func (r *activityTracker) recordIteration(now int64) {
 	r.lastTurnAt = now
 }
 
-// isIdle reports whether the loop is mostly idle: it runs only a few iterations between long waits.
-func (r *activityTracker) isIdle() bool {
+// isMostlyIdle reports whether the loop is mostly idle: it runs only a few iterations between long waits.
+func (r *activityTracker) isMostlyIdle() bool {
 	return r.scaledAvgTurns < avgWindow*busyTurns && r.turns < 2*busyTurns
 }
 
@@ -93,18 +93,18 @@ func yieldToScheduler() {
 // goroutine's P (the Go runtime's logical processor).
 func blockingSyscall(idle bool, trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
 	if idle {
-		return syscallReleasingP(trap, a1, a2, a3, a4)
+		return releaseGoProcessorAndSyscall(trap, a1, a2, a3, a4)
 	}
 	n, _, errno := syscall.Syscall6(trap, a1, a2, a3, a4, 0, 0)
 	return n, errno
 }
 
-// syscallReleasingP releases the goroutine's P and makes a blocking system call. Without a P, the
+// releaseGoProcessorAndSyscall releases the goroutine's P and makes a blocking system call. Without a P, the
 // stack must not grow and the race detector must not be called.
 //
 //go:nosplit
 //go:norace
-func syscallReleasingP(trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
+func releaseGoProcessorAndSyscall(trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
 	entersyscallblock()
 	n, _, errno := syscall.RawSyscall6(trap, a1, a2, a3, a4, 0, 0)
 	exitsyscall()

@@ -19,7 +19,7 @@ func TestActivityTracker(t *testing.T) {
 			at += int64(2 * longWait)
 			for range turns {
 				at += int64(100 * time.Microsecond)
-				if r.recordIteration(at); r.isIdle() {
+				if r.recordIteration(at); r.isMostlyIdle() {
 					idle++
 				}
 			}

@@ -26,7 +26,7 @@ func recvSocket(fd int, p []byte) (int, unix.Errno) {
 		n, _, errno := syscall.RawSyscall6(unix.SYS_RECVFROM, uintptr(fd),
 			uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), unix.MSG_DONTWAIT, 0, 0)
 		if errno != unix.EINTR {
-			return byteCount(n, errno), errno
+			return bytesTransferred(n, errno), errno
 		}
 	}
 }
@@ -38,12 +38,12 @@ func sendSocket(fd int, p []byte) (int, unix.Errno) {
 		n, _, errno := syscall.RawSyscall6(unix.SYS_SENDTO, uintptr(fd),
 			uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, 0, 0)
 		if errno != unix.EINTR {
-			return byteCount(n, errno), errno
+			return bytesTransferred(n, errno), errno
 		}
 	}
 }
 
-func byteCount(n uintptr, errno unix.Errno) int {
+func bytesTransferred(n uintptr, errno unix.Errno) int {
 	if errno != 0 {
 		return 0
 	}

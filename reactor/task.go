@@ -86,7 +86,7 @@ func newTask(l *Loop) *Task {
 func (t *Task) runCoroutine(yield func(struct{}) bool) {
 	t.yield = yield
 	for {
-		t.runOnce()
+		t.runAndRecover()
 		t.runner = nil
 		if !yield(struct{}{}) {
 			return
@@ -98,8 +98,8 @@ func (t *Task) runCoroutine(yield func(struct{}) bool) {
 // testing.T.FailNow does.
 var errGoexit = errors.New("reactor: the task called runtime.Goexit")
 
-// runOnce calls the runner's Run method and recovers from a panic in it.
-func (t *Task) runOnce() {
+// runAndRecover calls the runner's Run method and recovers from a panic in it.
+func (t *Task) runAndRecover() {
 	returned := false
 	defer func() {
 		if returned {
@@ -195,7 +195,7 @@ func (t *Task) Wait(deadline time.Time, on ...Interest) Cause {
 	for _, i := range on {
 		i.Conn.setWaiter(t, i.Write)
 	}
-	why = t.park(Ready|Woken|Deadline|Closed, toInstant(deadline))
+	why = t.park(Ready|Woken|Deadline|Closed, toMonotonicNanos(deadline))
 	for _, i := range on {
 		i.Conn.setWaiter(nil, i.Write)
 	}

@@ -109,7 +109,9 @@ const (
 
 const bufRingSize = numRecvBuffers * int(unsafe.Sizeof(bufRingEntry{}))
 
-func (k connKey) userData(tag uint64) uint64 { return tag | uint64(k.slot)<<32 | uint64(k.generation) }
+func (k connKey) encodeUserData(tag uint64) uint64 {
+	return tag | uint64(k.slot)<<32 | uint64(k.generation)
+}
 
 func newUring() (*uring, error) {
 	r, err := newRing()
@@ -143,7 +145,7 @@ func newUring() (*uring, error) {
 		return nil, err
 	}
 	for id := range uint16(numRecvBuffers) {
-		k.provideBuffer(id)
+		k.provideRecvBuffer(id)
 	}
 	return k, nil
 }
@@ -163,29 +165,29 @@ func (k *uring) start() {
 	if err := k.register(registerEnable, nil, 0); err != nil {
 		panic(fmt.Sprintf("reactor: %v", err)) // the ring was created disabled, so enabling it cannot fail
 	}
-	k.pollReadable(k.eventfd, tagWake)
-	k.pollReadable(k.alarm.fd, tagAlarm)
+	k.startReadablePoll(k.eventfd, tagWake)
+	k.startReadablePoll(k.alarm.fd, tagAlarm)
 }
 
-// pollReadable starts a multishot poll on the wake-up eventfd or the deadline timerfd. Each signal
+// startReadablePoll starts a multishot poll on the wake-up eventfd or the deadline timerfd. Each signal
 // produces a completion, so the descriptor never has to be read.
-func (k *uring) pollReadable(fd int, tag uint64) {
+func (k *uring) startReadablePoll(fd int, tag uint64) {
 	k.queueRequest(request{op: opPoll, fd: int32(fd), length: pollMultishot, opFlags: unix.POLLIN, data: tag})
 }
 
 func (k *uring) wake() { signalEventfd(k.eventfd) }
 
-// provideBuffer gives the kernel the buffer with the given ID to receive into.
-func (k *uring) provideBuffer(id uint16) {
+// provideRecvBuffer gives the kernel the buffer with the given ID to receive into.
+func (k *uring) provideRecvBuffer(id uint16) {
 	o := &k.bufRing[k.bufRingTail%numRecvBuffers]
-	o.address, o.length, o.id = uint64(uintptr(unsafe.Pointer(&k.buffer(id)[0]))), recvBufferSize, id
+	o.address, o.length, o.id = uint64(uintptr(unsafe.Pointer(&k.recvBuffer(id)[0]))), recvBufferSize, id
 	k.bufRingTail++
 	// No memory barrier is needed: the kernel reads the tail only during this thread's system
 	// calls.
 	k.bufRing[0].tail = k.bufRingTail
 }
 
-func (k *uring) buffer(id uint16) []byte {
+func (k *uring) recvBuffer(id uint16) []byte {
 	return k.recvMem[bufRingSize+int(id)*recvBufferSize:][:recvBufferSize]
 }
 
@@ -209,12 +211,12 @@ func (k *uring) attach(c *Conn) error {
 // startRecv starts a multishot receive on the socket.
 func (k *uring) startRecv(id connKey, s *socketState) {
 	s.armed = true
-	k.queueRequest(request{op: opReceive, flags: sqeBufferSelect, priority: recvMultishot, fd: s.fd, data: id.userData(tagRecv)})
+	k.queueRequest(request{op: opReceive, flags: sqeBufferSelect, priority: recvMultishot, fd: s.fd, data: id.encodeUserData(tagRecv)})
 }
 
-// pollHangUp starts a poll for a hang-up on a socket that has no active receive. If the peer has
+// startHangUpPoll starts a poll for a hang-up on a socket that has no active receive. If the peer has
 // already closed its side, the poll waits for the connection to close completely.
-func (k *uring) pollHangUp(id connKey, s *socketState) {
+func (k *uring) startHangUpPoll(id connKey, s *socketState) {
 	if s.pollingHangUp || s.detaching {
 		return
 	}
@@ -223,7 +225,7 @@ func (k *uring) pollHangUp(id connKey, s *socketState) {
 	if !s.inputEnded && !s.hungUp {
 		events = unix.POLLRDHUP
 	}
-	k.queueRequest(request{op: opPoll, fd: s.fd, opFlags: events, data: id.userData(tagHangUp)})
+	k.queueRequest(request{op: opPoll, fd: s.fd, opFlags: events, data: id.encodeUserData(tagHangUp)})
 }
 
 func (k *uring) cancelRequest(data uint64) {
@@ -237,18 +239,18 @@ func (k *uring) detach(c *Conn) {
 	s := &k.sockets[c.key.slot]
 	k.flushSocket(s)
 	if s.armed {
-		k.cancelRequest(c.key.userData(tagRecv))
+		k.cancelRequest(c.key.encodeUserData(tagRecv))
 	}
 	if s.pollingHangUp {
-		k.cancelRequest(c.key.userData(tagHangUp))
+		k.cancelRequest(c.key.encodeUserData(tagHangUp))
 	}
-	partialID := c.key.userData(tagPartialWrite)
+	partialID := c.key.encodeUserData(tagPartialWrite)
 	if s.hasPartialWrite {
 		k.cancelRequest(partialID)
 	}
 	s.detaching = true
 	for s.armed || s.pollingHangUp || s.hasPartialWrite {
-		k.enter(1)
+		k.submitAndHandleCompletions(1)
 	}
 	if unsent := k.partialWrites[partialID]; s.first != 0 || len(unsent) > 0 {
 		if c.buffered == nil {
@@ -257,7 +259,7 @@ func (k *uring) detach(c *Conn) {
 		c.buffered.unsent = unsent
 		for s.first != 0 {
 			var b [recvBufferSize]byte
-			n := k.copyReceived(s, b[:])
+			n := k.copyReceivedData(s, b[:])
 			c.buffered.unread = append(c.buffered.unread, b[:n]...)
 		}
 	}
@@ -282,10 +284,10 @@ func (k *uring) closeSocket(c *Conn) error {
 		setLingerTimeout(c.fd)
 	}
 	if s.armed {
-		k.cancelRequest(c.key.userData(tagRecv))
+		k.cancelRequest(c.key.encodeUserData(tagRecv))
 	}
 	if s.pollingHangUp {
-		k.cancelRequest(c.key.userData(tagHangUp))
+		k.cancelRequest(c.key.encodeUserData(tagHangUp))
 	}
 	// Close through the ring, so that the descriptor number cannot be reused before the earlier
 	// requests that refer to it are submitted.
@@ -308,7 +310,7 @@ func (k *uring) unread(c *Conn) bool { return k.sockets[c.key.slot].first != 0 |
 
 func (k *uring) read(c *Conn, p []byte) (n int, more bool, errno unix.Errno) {
 	s := &k.sockets[c.key.slot]
-	n = k.copyReceived(s, p)
+	n = k.copyReceivedData(s, p)
 	switch {
 	case n > 0:
 		return n, s.first != 0 || !s.armed, 0
@@ -325,13 +327,13 @@ func (k *uring) read(c *Conn, p []byte) (n int, more bool, errno unix.Errno) {
 	return n, true, errno
 }
 
-// copyReceived copies data from the socket's receive buffers into p, and returns the number of
+// copyReceivedData copies data from the socket's receive buffers into p, and returns the number of
 // bytes.
-func (k *uring) copyReceived(s *socketState, p []byte) int {
+func (k *uring) copyReceivedData(s *socketState, p []byte) int {
 	n := 0
 	for n < len(p) && s.first != 0 {
 		r := &k.recvRanges[s.first-1]
-		taken := copy(p[n:], k.buffer(s.first - 1)[r.from:r.to])
+		taken := copy(p[n:], k.recvBuffer(s.first - 1)[r.from:r.to])
 		n += taken
 		r.from += uint16(taken)
 		if r.from == r.to {
@@ -346,12 +348,12 @@ func (k *uring) releaseFirstBuffer(s *socketState) {
 	id := s.first - 1
 	s.first = k.recvRanges[id].next
 	s.held--
-	k.provideBuffer(id)
+	k.provideRecvBuffer(id)
 }
 
 func (k *uring) write(c *Conn, p []byte) (int, unix.Errno) {
 	s := &k.sockets[c.key.slot]
-	if s.batch == k.batch && k.extendLastSend(c.key, p) {
+	if s.batch == k.batch && k.appendToLastQueuedSend(c.key, p) {
 		return len(p), 0
 	}
 	k.flushSocket(s)
@@ -366,7 +368,7 @@ func (k *uring) write(c *Conn, p []byte) (int, unix.Errno) {
 		return k.writeNow(c, s, p)
 	}
 	for len(k.writeBuf)+len(p) > writeBufSize { // queued requests point into writeBuf, so it must not be reallocated
-		k.enter(0)
+		k.submitAndHandleCompletions(0)
 	}
 	from := len(k.writeBuf)
 	k.writeBuf = append(k.writeBuf, p...)
@@ -381,9 +383,9 @@ func (k *uring) write(c *Conn, p []byte) (int, unix.Errno) {
 	return len(p), 0
 }
 
-// extendLastSend appends p to the last queued send and reports whether it could. That send must
+// appendToLastQueuedSend appends p to the last queued send and reports whether it could. That send must
 // belong to the same socket and must not have been submitted yet.
-func (k *uring) extendLastSend(id connKey, p []byte) bool {
+func (k *uring) appendToLastQueuedSend(id connKey, p []byte) bool {
 	last := &k.queuedSends[len(k.queuedSends)-1]
 	if last.connKey != id || last.request-k.submitted >= ringRequests || len(k.writeBuf)+len(p) > writeBufSize {
 		return false
@@ -397,7 +399,7 @@ func (k *uring) extendLastSend(id connKey, p []byte) bool {
 // flushSocket submits the socket's queued send, if any, and processes its result.
 func (k *uring) flushSocket(s *socketState) {
 	for s.batch == k.batch { // runs once, unless the kernel is short of memory
-		k.enter(0)
+		k.submitAndHandleCompletions(0)
 	}
 }
 
@@ -416,7 +418,7 @@ func (k *uring) writeNow(c *Conn, s *socketState, p []byte) (int, unix.Errno) {
 // sendRemainder copies p and asks the kernel to send it when the socket has room.
 func (k *uring) sendRemainder(id connKey, s *socketState, p []byte) {
 	p = bytes.Clone(p)
-	data := id.userData(tagPartialWrite)
+	data := id.encodeUserData(tagPartialWrite)
 	k.partialWrites[data] = p
 	s.hasPartialWrite = true
 	k.queueRequest(request{
@@ -431,10 +433,10 @@ func addressOf(b []byte) uint64 { return uint64(uintptr(unsafe.Pointer(unsafe.Sl
 
 func (k *uring) wait(until int64, idle bool) ([]event, bool, error) {
 	k.idle = idle
-	if len(k.events) == 0 && !k.woken && k.alarm.set(until) {
-		k.enter(1)
+	if len(k.events) == 0 && !k.woken && k.alarm.armForDeadline(until) {
+		k.submitAndHandleCompletions(1)
 	} else {
-		k.enter(0)
+		k.submitAndHandleCompletions(0)
 	}
 	k.events, k.lastEvents = k.lastEvents[:0], k.events
 	woken := k.woken
@@ -442,10 +444,10 @@ func (k *uring) wait(until int64, idle bool) ([]event, bool, error) {
 	return k.lastEvents, woken, nil
 }
 
-// enter submits the queued requests, waits for at least minComplete completions and handles all
+// submitAndHandleCompletions submits the queued requests, waits for at least minComplete completions and handles all
 // that are available.
-func (k *uring) enter(minComplete uintptr) {
-	if errno := k.ring.enter(minComplete); errno != 0 {
+func (k *uring) submitAndHandleCompletions(minComplete uintptr) {
+	if errno := k.ring.submitAndWait(minComplete); errno != 0 {
 		panic(fmt.Sprintf("reactor: io_uring_enter: %v", errno)) // cannot fail while the ring's descriptor is valid
 	}
 	sent := k.submitted == k.tail
@@ -453,10 +455,10 @@ func (k *uring) enter(minComplete uintptr) {
 		for c, ok := k.nextCompletion(); ok; c, ok = k.nextCompletion() {
 			k.handleCompletion(c)
 		}
-		if !k.hasOverflow() {
+		if !k.hasCompletionOverflow() {
 			break
 		}
-		k.ring.enter(0)
+		k.ring.submitAndWait(0)
 	}
 	if sent { // all queued sends were submitted, and the short ones have been handled
 		k.writeBuf, k.queuedSends = k.writeBuf[:0], k.queuedSends[:0]
@@ -472,13 +474,13 @@ func (k *uring) handleCompletion(c completion) {
 	case tagWake:
 		k.woken = true
 		if c.flags&cqeMore == 0 {
-			k.pollReadable(k.eventfd, tag)
+			k.startReadablePoll(k.eventfd, tag)
 		}
 		return
 	case tagAlarm:
 		k.alarm.markFired()
 		if c.flags&cqeMore == 0 {
-			k.pollReadable(k.alarm.fd, tag)
+			k.startReadablePoll(k.alarm.fd, tag)
 		}
 		return
 	case tagQueuedSend:
@@ -500,7 +502,7 @@ func (k *uring) handleCompletion(c completion) {
 	case s != nil:
 		k.handleHangUp(id, s, c)
 	case c.result > 0 && tag == tagRecv:
-		k.provideBuffer(uint16(c.flags >> 16))
+		k.provideRecvBuffer(uint16(c.flags >> 16))
 	}
 }
 
@@ -511,10 +513,10 @@ func (k *uring) handleRecv(id connKey, s *socketState, c completion) {
 	ready := canRead
 	switch errno := unix.Errno(-c.result); {
 	case c.result > 0:
-		k.appendBuffer(s, uint16(c.flags>>16), uint16(c.result))
+		k.appendUnreadBuffer(s, uint16(c.flags>>16), uint16(c.result))
 		if s.held >= maxHeldBuffers && !s.cancelling {
 			s.cancelling = true
-			k.cancelRequest(id.userData(tagRecv))
+			k.cancelRequest(id.encodeUserData(tagRecv))
 		}
 	case c.result == 0:
 		s.inputEnded = true
@@ -527,14 +529,14 @@ func (k *uring) handleRecv(id connKey, s *socketState, c completion) {
 	if c.flags&cqeMore == 0 {
 		s.armed, s.cancelling = false, false
 		if ready&dead == 0 {
-			k.pollHangUp(id, s)
+			k.startHangUpPoll(id, s)
 		}
 	}
 	k.addEvent(id, ready)
 }
 
-// appendBuffer adds a buffer with n received bytes to the socket's list of unread buffers.
-func (k *uring) appendBuffer(s *socketState, id, n uint16) {
+// appendUnreadBuffer adds a buffer with n received bytes to the socket's list of unread buffers.
+func (k *uring) appendUnreadBuffer(s *socketState, id, n uint16) {
 	k.recvRanges[id] = recvRange{to: n}
 	if s.first == 0 {
 		s.first = id + 1
@@ -556,7 +558,7 @@ func (k *uring) handleHangUp(id connKey, s *socketState, c completion) {
 	default:
 		k.addEvent(id, canRead|hungUp)
 		s.hungUp = true
-		k.pollHangUp(id, s)
+		k.startHangUpPoll(id, s)
 	}
 }
 
@@ -573,7 +575,7 @@ func (k *uring) handleShortSend(p *queuedSend, result int32) {
 
 // handleRemainderSent handles the completion of a request that sends the rest of a short write.
 func (k *uring) handleRemainderSent(id connKey, s *socketState, c completion) {
-	data := id.userData(tagPartialWrite)
+	data := id.encodeUserData(tagPartialWrite)
 	left := k.partialWrites[data][max(0, c.result):]
 	delete(k.partialWrites, data)
 	if s == nil {

@@ -22,7 +22,7 @@ func (k *uring) accept(ln *Conn) (*Conn, error) {
 	c, err := acceptSocket(ln.fd)
 	if err == unix.EAGAIN {
 		s.armed = true
-		k.queueRequest(request{op: opAccept, priority: acceptMultishot, fd: s.fd, opFlags: unix.SOCK_NONBLOCK | unix.SOCK_CLOEXEC, data: ln.key.userData(tagAccept)})
+		k.queueRequest(request{op: opAccept, priority: acceptMultishot, fd: s.fd, opFlags: unix.SOCK_NONBLOCK | unix.SOCK_CLOEXEC, data: ln.key.encodeUserData(tagAccept)})
 	}
 	return c, err
 }
@@ -42,10 +42,10 @@ func (k *uring) handleAccept(id connKey, s *socketState, c completion) {
 func (k *uring) stopAccepting(ln *Conn) (fds []int) {
 	s := &k.sockets[ln.key.slot]
 	if s.armed {
-		k.cancelRequest(ln.key.userData(tagAccept))
+		k.cancelRequest(ln.key.encodeUserData(tagAccept))
 	}
 	for s.armed {
-		k.enter(1)
+		k.submitAndHandleCompletions(1)
 	}
 	fds = k.accepted[ln.key]
 	delete(k.accepted, ln.key)

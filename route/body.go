@@ -14,16 +14,16 @@ import (
 
 // body is the result of analyzing the source of a function, a DO block or an expression.
 type body struct {
-	code    sourceFacts // what the source does outside its string literals
-	strings sourceFacts // what its string literals would do as SQL; used only if the source can run dynamic SQL
+	code    codeAnalysis // what the source does outside its string literals
+	strings codeAnalysis // what its string literals would do as SQL; used only if the source can run dynamic SQL
 }
 
 // allNames returns the names in the code and in the string literals.
 func (b *body) allNames() []string { return slices.Concat(b.code.words, b.strings.words) }
 
-// sourceFacts holds the names, function calls, operators and side effects found in a piece of SQL
+// codeAnalysis holds the names, function calls, operators and side effects found in a piece of SQL
 // or PL/pgSQL code.
-type sourceFacts struct {
+type codeAnalysis struct {
 	effect effect   // effect of the commands in the text, such as changed settings, temporary objects and DDL
 	calls  []string // distinct names that are followed by a parenthesis
 	words  []string // all distinct names
@@ -46,15 +46,15 @@ const (
 	maxOperators = 100
 )
 
-// readBody analyzes SQL or PL/pgSQL source.
-func readBody(text string) body { return readSource(text, false) }
+// analyzeSQLBody analyzes SQL or PL/pgSQL source.
+func analyzeSQLBody(text string) body { return analyzeFunctionSource(text, false) }
 
-// readSource analyzes the source code of a function or DO block. If otherLanguage is true, the code
+// analyzeFunctionSource analyzes the source code of a function or DO block. If otherLanguage is true, the code
 // is neither SQL nor PL/pgSQL: it is then assumed to run dynamic SQL, and its double-quoted tokens
 // are treated as string literals.
-func readSource(text string, otherLanguage bool) body {
-	b := body{code: sourceFacts{effect: noEffect}, strings: sourceFacts{effect: noEffect}}
-	r := sourceReader{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
+func analyzeFunctionSource(text string, otherLanguage bool) body {
+	b := body{code: codeAnalysis{effect: noEffect}, strings: codeAnalysis{effect: noEffect}}
+	r := codeAnalyzer{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
 	if valid := r.read([]byte(text)); !valid || otherLanguage {
 		b.code.effect = b.code.effect.merge(dynamicSQL)
 	}
@@ -66,10 +66,10 @@ func readSource(text string, otherLanguage bool) body {
 // dynamicSQL is the effect of running SQL that is computed at run time.
 var dynamicSQL = effect{reason: ReasonDynamic, dynamic: true, userCode: true, nextval: true}
 
-// sourceReader analyzes one text: a function body, or a string literal inside a body.
-type sourceReader struct {
-	found         *sourceFacts
-	strings       *sourceFacts // collects the names and side effects found inside string literals
+// codeAnalyzer analyzes one text: a function body, or a string literal inside a body.
+type codeAnalyzer struct {
+	found         *codeAnalysis
+	strings       *codeAnalysis // collects the names and side effects found inside string literals
 	otherLanguage bool
 	depth         int  // number of string literals that enclose the text
 	first         bool // the text may begin with a command
@@ -80,7 +80,7 @@ type sourceReader struct {
 }
 
 // read analyzes src, and reports whether it consists entirely of valid SQL tokens.
-func (r *sourceReader) read(src []byte) (valid bool) {
+func (r *codeAnalyzer) read(src []byte) (valid bool) {
 	r.src = src
 	r.tokens, valid = tokenize(src)
 	for i, t := range r.tokens {
@@ -96,7 +96,7 @@ func (r *sourceReader) read(src []byte) (valid bool) {
 				r.readLiteral(i)
 			}
 		case lex.TOperator:
-			r.readOperator(string(r.text(i)))
+			r.readOperator(string(r.tokenText(i)))
 		case lex.TUnicode: // Unicode escapes are not decoded, so the identifier may name anything
 			r.addEffect(dynamicSQL)
 		}
@@ -125,35 +125,35 @@ func tokenize(src []byte) (tokens []lex.Token, valid bool) {
 	return tokens, false
 }
 
-// kind returns the kind of token i, or lex.TEnd if i is out of range.
-func (r *sourceReader) kind(i int) lex.Kind {
+// tokenKind returns the kind of token i, or lex.TEnd if i is out of range.
+func (r *codeAnalyzer) tokenKind(i int) lex.Kind {
 	if i < 0 || i >= len(r.tokens) {
 		return lex.TEnd
 	}
 	return r.tokens[i].Kind
 }
 
-// text returns token i as it is written.
-func (r *sourceReader) text(i int) []byte {
-	if r.kind(i) == lex.TEnd {
+// tokenText returns token i as it is written.
+func (r *codeAnalyzer) tokenText(i int) []byte {
+	if r.tokenKind(i) == lex.TEnd {
 		return nil
 	}
 	return r.src[r.tokens[i].From:r.tokens[i].To]
 }
 
-// name returns the identifier or keyword that token i stands for, or "" for any other token.
-func (r *sourceReader) name(i int) string {
-	if k := r.kind(i); k != lex.TWord && k != lex.TQuoted {
+// identifierAt returns the identifier or keyword that token i stands for, or "" for any other token.
+func (r *codeAnalyzer) identifierAt(i int) string {
+	if k := r.tokenKind(i); k != lex.TWord && k != lex.TQuoted {
 		return ""
 	}
-	return string(lex.Fold(nil, r.text(i)))
+	return string(lex.AppendFoldedIdentifier(nil, r.tokenText(i)))
 }
 
-func (r *sourceReader) addEffect(e effect) { r.found.effect = r.found.effect.merge(e) }
+func (r *codeAnalyzer) addEffect(e effect) { r.found.effect = r.found.effect.merge(e) }
 
 // readOperator records an operator. A source with too many distinct operators counts as dynamic
 // SQL.
-func (r *sourceReader) readOperator(operator string) {
+func (r *codeAnalyzer) readOperator(operator string) {
 	switch {
 	case slices.Contains(r.found.operators, operator):
 	case len(r.found.operators) == maxOperators:
@@ -164,13 +164,13 @@ func (r *sourceReader) readOperator(operator string) {
 }
 
 // readLiteral analyzes the content of string literal i as SQL.
-func (r *sourceReader) readLiteral(i int) {
+func (r *codeAnalyzer) readLiteral(i int) {
 	if r.depth == maxNesting {
 		return
 	}
-	appended := string(r.text(i-1)) == "||"
-	inner := sourceReader{found: r.strings, strings: r.strings, depth: r.depth + 1, first: !appended}
-	content, _ := unquote(r.text(i))
+	appended := string(r.tokenText(i-1)) == "||"
+	inner := codeAnalyzer{found: r.strings, strings: r.strings, depth: r.depth + 1, first: !appended}
+	content, _ := unquote(r.tokenText(i))
 	inner.read(content)
 }
 
@@ -195,25 +195,25 @@ var escapeReplacer = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\r`, "\r", `\t`
 
 // readName records the identifier or keyword at token i, and any side effect that it implies, such
 // as a changed setting.
-func (r *sourceReader) readName(i int) {
-	name, call := r.name(i), r.kind(i+1) == lex.TOpen
+func (r *codeAnalyzer) readName(i int) {
+	name, call := r.identifierAt(i), r.tokenKind(i+1) == lex.TOpen
 	switch {
 	case name == "set_config" && call:
 		r.readSetConfig(i + 1)
 		return
 	case name == "current_setting" && call:
-		if setting := r.constantArgument(i + 1); isCustomSetting(setting) {
+		if setting := r.firstArgumentLiteral(i + 1); isCustomSetting(setting) {
 			r.addEffect(effect{reason: ReasonRead, reads: setting})
 		}
 	case strings.HasPrefix(name, "pg_temp"):
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinTemporary, temporary: true})
-	case r.kind(i) == lex.TWord:
+	case r.tokenKind(i) == lex.TWord:
 		r.readKeyword(i, name)
 	}
 	r.found.addWord(name, call)
 }
 
-func (c *sourceFacts) addWord(word string, call bool) {
+func (c *codeAnalysis) addWord(word string, call bool) {
 	if c.called == nil {
 		c.called = make(map[string]bool)
 	}
@@ -229,12 +229,12 @@ func (c *sourceFacts) addWord(word string, call bool) {
 
 // readKeyword records the side effect of the word at token i, if it is a keyword such as EXECUTE or
 // TEMP, or begins a command.
-func (r *sourceReader) readKeyword(i int, word string) {
-	switch previous := r.name(i - 1); {
-	case word == "execute" && r.isQueryTemplate(i+1):
+func (r *codeAnalyzer) readKeyword(i int, word string) {
+	switch previous := r.identifierAt(i - 1); {
+	case word == "execute" && r.isConstantQueryWithQuotedValues(i+1):
 		r.addEffect(queryTemplate)
 		r.found.templates = true
-	case word == "execute" && r.kind(i-1) != lex.TDot: // also matches the EXECUTE in RETURN QUERY, FOR ... IN and OPEN ... FOR
+	case word == "execute" && r.tokenKind(i-1) != lex.TDot: // also matches the EXECUTE in RETURN QUERY, FOR ... IN and OPEN ... FOR
 		// at the very start this is the SQL command EXECUTE, since a PL/pgSQL body would begin with
 		// a block
 		if r.addEffect(dynamicSQL); i == 0 && r.first {
@@ -258,23 +258,23 @@ func (r *sourceReader) readKeyword(i int, word string) {
 }
 
 // beginsCommand reports whether word i may be the first word of a command.
-func (r *sourceReader) beginsCommand(i int) bool {
-	switch r.kind(i + 1) {
+func (r *codeAnalyzer) beginsCommand(i int) bool {
+	switch r.tokenKind(i + 1) {
 	case lex.TMark, lex.TDot, lex.TComma, lex.TClose, lex.TSemicolon, lex.TOpen, lex.TOpenBracket, lex.TCast:
 		return false // the word is a variable, a column or a function
 	}
-	if string(r.text(i+1)) == "=" {
+	if string(r.tokenText(i+1)) == "=" {
 		return false
 	}
-	switch r.name(i - 1) {
+	switch r.identifierAt(i - 1) {
 	case "begin", "then", "else", "loop", "atomic", "as", "do":
 		return true
 	}
-	return i == 0 && r.first || r.kind(i-1) == lex.TSemicolon
+	return i == 0 && r.first || r.tokenKind(i-1) == lex.TSemicolon
 }
 
 // readCommand records the session state that the command beginning with word i creates or removes.
-func (r *sourceReader) readCommand(i int, word string) {
+func (r *codeAnalyzer) readCommand(i int, word string) {
 	switch word {
 	case "set", "reset":
 		r.readSet(i + 1)
@@ -291,15 +291,15 @@ func (r *sourceReader) readCommand(i int, word string) {
 	case "listen":
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinListen})
 	case "load":
-		if r.kind(i+1) != lex.TWord { // otherwise "load" is a column, as in THEN load END
+		if r.tokenKind(i+1) != lex.TWord { // otherwise "load" is a column, as in THEN load END
 			r.addEffect(effect{reason: ReasonSessionState, pin: PinLibrary})
 		}
 	case "create", "alter", "drop":
 		temporary := false
 		for j := i + 1; j <= i+4; j++ {
-			temporary = temporary || r.name(j) == "temp" || r.name(j) == "temporary"
+			temporary = temporary || r.identifierAt(j) == "temp" || r.identifierAt(j) == "temporary"
 		}
-		object := r.name(i + 1)
+		object := r.identifierAt(i + 1)
 		defaults := word == "alter" && (object == "role" || object == "user" || object == "database")
 		r.addEffect(effect{reason: ReasonUtility, schema: !temporary, defaults: defaults})
 		if word == "drop" {
@@ -310,7 +310,7 @@ func (r *sourceReader) readCommand(i int, word string) {
 
 // endCommand is called at the end of each command. If the command created a temporary object
 // without ON COMMIT DROP, it records that the session must keep its server connection.
-func (r *sourceReader) endCommand() {
+func (r *codeAnalyzer) endCommand() {
 	if r.temporary {
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinTemporary})
 	}

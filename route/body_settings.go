@@ -7,14 +7,14 @@ import (
 )
 
 // readSet records the setting that SET or RESET changes. Token i follows the command's first word.
-func (r *sourceReader) readSet(i int) {
-	if r.name(i) == "session" && r.kind(i+1) != lex.TDot {
-		switch i++; r.name(i) {
+func (r *codeAnalyzer) readSet(i int) {
+	if r.identifierAt(i) == "session" && r.tokenKind(i+1) != lex.TDot {
+		switch i++; r.identifierAt(i) {
 		case "authorization":
-			r.recordSettings(settingsChangedBy("session_authorization"))
+			r.recordChangedSettings(settingsChangedBy("session_authorization"))
 			return
 		case "characteristics":
-			r.recordSettings(characteristicSettings, true)
+			r.recordChangedSettings(characteristicSettings, true)
 			return
 		}
 	}
@@ -31,21 +31,21 @@ func (r *sourceReader) readSet(i int) {
 	case "xml":
 		name = "xmloption"
 	}
-	r.recordSettings(settingsChangedBy(name))
+	r.recordChangedSettings(settingsChangedBy(name))
 }
 
 // dottedName returns the name of a setting that begins with token i, in lower case. It returns ""
 // if the rest of the name may be computed, as in 'SET app.' || key and 'SET app.user_%s'.
-func (r *sourceReader) dottedName(i int) string {
-	name := r.name(i)
-	for ; r.kind(i+1) == lex.TDot; i += 2 {
-		if r.name(i+2) == "" {
+func (r *codeAnalyzer) dottedName(i int) string {
+	name := r.identifierAt(i)
+	for ; r.tokenKind(i+1) == lex.TDot; i += 2 {
+		if r.identifierAt(i+2) == "" {
 			return ""
 		}
-		name += "." + r.name(i+2)
+		name += "." + r.identifierAt(i+2)
 	}
 	if r.depth > 0 && strings.Contains(name, ".") {
-		if rest := r.src[r.tokens[i].To:]; len(rest) == 0 && r.name(0) == "set" || len(rest) > 0 && rest[0] == '%' {
+		if rest := r.src[r.tokens[i].To:]; len(rest) == 0 && r.identifierAt(0) == "set" || len(rest) > 0 && rest[0] == '%' {
 			return ""
 		}
 	}
@@ -54,16 +54,16 @@ func (r *sourceReader) dottedName(i int) string {
 
 // readSetConfig records the setting that set_config changes. open is the index of the call's
 // opening parenthesis.
-func (r *sourceReader) readSetConfig(open int) {
+func (r *codeAnalyzer) readSetConfig(open int) {
 	r.addEffect(effect{reason: ReasonSessionState})
 	if !r.lastArgumentIsTrue(open) {
-		r.recordSettings(settingsChangedBy(r.constantArgument(open)))
+		r.recordChangedSettings(settingsChangedBy(r.firstArgumentLiteral(open)))
 	}
 }
 
-// recordSettings records that the code changes the named settings. If ok is false, the settings
+// recordChangedSettings records that the code changes the named settings. If ok is false, the settings
 // cannot be restored on another connection, so the session must keep its server connection.
-func (r *sourceReader) recordSettings(names string, ok bool) {
+func (r *codeAnalyzer) recordChangedSettings(names string, ok bool) {
 	if !ok {
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinSetting})
 		return
@@ -71,17 +71,17 @@ func (r *sourceReader) recordSettings(names string, ok bool) {
 	r.addEffect(effect{reason: ReasonSessionState, sets: names})
 }
 
-// constantArgument returns the first argument of a call in lower case if it is one string literal
+// firstArgumentLiteral returns the first argument of a call in lower case if it is one string literal
 // with at most a cast, and "" otherwise. open is the index of the call's opening parenthesis.
-func (r *sourceReader) constantArgument(open int) string {
+func (r *codeAnalyzer) firstArgumentLiteral(open int) string {
 	end := open + 2
-	if r.kind(end) == lex.TCast {
+	if r.tokenKind(end) == lex.TCast {
 		end += 2
 	}
-	if r.kind(open+1) != lex.TString || r.kind(end) != lex.TComma && r.kind(end) != lex.TClose {
+	if r.tokenKind(open+1) != lex.TString || r.tokenKind(end) != lex.TComma && r.tokenKind(end) != lex.TClose {
 		return ""
 	}
-	content, exact := unquote(r.text(open + 1))
+	content, exact := unquote(r.tokenText(open + 1))
 	if !exact {
 		return ""
 	}
@@ -92,12 +92,12 @@ func (r *sourceReader) constantArgument(open int) string {
 // quadratic time.
 const maxArgumentTokens = 1000
 
-// closingParenthesis returns the index of the parenthesis that matches the opening one at the given
+// findClosingParenthesis returns the index of the parenthesis that matches the opening one at the given
 // index. It returns the number of tokens if there is none.
-func (r *sourceReader) closingParenthesis(open int) int {
+func (r *codeAnalyzer) findClosingParenthesis(open int) int {
 	depth := 0
 	for i := open; i < min(len(r.tokens), open+maxArgumentTokens); i++ {
-		switch r.kind(i) {
+		switch r.tokenKind(i) {
 		case lex.TOpen:
 			depth++
 		case lex.TClose:
@@ -111,7 +111,7 @@ func (r *sourceReader) closingParenthesis(open int) int {
 
 // lastArgumentIsTrue reports whether the last argument of a call is the keyword TRUE. open is the
 // index of the call's opening parenthesis.
-func (r *sourceReader) lastArgumentIsTrue(open int) bool {
-	end := r.closingParenthesis(open)
-	return r.kind(end) == lex.TClose && r.tokens[end-1].Word == lex.WTrue && r.kind(end-2) == lex.TComma
+func (r *codeAnalyzer) lastArgumentIsTrue(open int) bool {
+	end := r.findClosingParenthesis(open)
+	return r.tokenKind(end) == lex.TClose && r.tokens[end-1].Word == lex.WTrue && r.tokenKind(end-2) == lex.TComma
 }

@@ -24,45 +24,45 @@ var (
 	quoteFunctions = map[string]bool{"quote_ident": true, "quote_literal": true, "quote_nullable": true}
 )
 
-// isQueryTemplate reports whether the expression after EXECUTE, which begins at token i, is a query
+// isConstantQueryWithQuotedValues reports whether the expression after EXECUTE, which begins at token i, is a query
 // whose text is constant except for quoted identifiers and literals.
-func (r *sourceReader) isQueryTemplate(i int) bool {
+func (r *codeAnalyzer) isConstantQueryWithQuotedValues(i int) bool {
 	// the query text, with a byte 0 in place of each quoted value and a byte 1 after each constant
 	// part
 	var text strings.Builder
 	for {
 		switch {
-		case r.kind(i) == lex.TString:
-			content, exact := unquote(r.text(i))
+		case r.tokenKind(i) == lex.TString:
+			content, exact := unquote(r.tokenText(i))
 			if !exact {
 				return false
 			}
 			text.WriteString(strings.ToLower(string(content)) + "\x01")
 			i++
-		case r.kind(i+1) == lex.TOpen && quoteFunctions[r.name(i)]:
+		case r.tokenKind(i+1) == lex.TOpen && quoteFunctions[r.identifierAt(i)]:
 			text.WriteByte(0)
-			i = r.closingParenthesis(i+1) + 1
-		case r.kind(i+1) == lex.TOpen && r.name(i) == "format":
-			pattern := quotedFormat.ReplaceAllString(r.constantArgument(i+1), "\x00")
+			i = r.findClosingParenthesis(i+1) + 1
+		case r.tokenKind(i+1) == lex.TOpen && r.identifierAt(i) == "format":
+			pattern := quotedFormat.ReplaceAllString(r.firstArgumentLiteral(i+1), "\x00")
 			if pattern == "" || strings.Contains(pattern, "%") {
 				return false
 			}
 			text.WriteString(pattern + "\x01")
-			i = r.closingParenthesis(i+1) + 1
+			i = r.findClosingParenthesis(i+1) + 1
 		default:
 			return false
 		}
-		if string(r.text(i)) != "||" {
+		if string(r.tokenText(i)) != "||" {
 			break
 		}
 		i++
 	}
-	next, query := r.name(i), text.String()
+	next, query := r.identifierAt(i), text.String()
 	if splitToken.MatchString(query) { // a token that is split across two concatenated strings would escape the analysis
 		return false
 	}
 	query = strings.ReplaceAll(query, "\x01", "")
-	ends := r.kind(i) == lex.TSemicolon || next == "into" || next == "using" || next == "loop"
+	ends := r.tokenKind(i) == lex.TSemicolon || next == "into" || next == "using" || next == "loop"
 	return ends && beginsQuery.MatchString(query) && !strings.Contains(query, ";") &&
 		!computedCall.MatchString(insertedInto.ReplaceAllString(query, ""))
 }

@@ -41,7 +41,7 @@ var shapeBuffers = sync.Pool{New: func() any { return new([maxCachedText]byte) }
 func (k *classCache) classify(sql []byte, c *Catalog) (Class, *cachedClass) {
 	buf := shapeBuffers.Get().(*[maxCachedText]byte)
 	defer shapeBuffers.Put(buf)
-	shape, first := lex.Shape(buf[:0], sql)
+	shape, first := lex.AppendWithoutLiterals(buf[:0], sql)
 	hash := maphash.Bytes(shapeSeed, shape)
 	slot := &k[hash%classCacheSlots]
 	if t := slot.text.Load(); t != nil && t.shape == string(shape) {
@@ -80,7 +80,7 @@ func (c *Catalog) IdentifyRead(sql, room []byte) (*Class, Fingerprint) {
 	if c.cache == nil || len(sql) > maxCachedText {
 		return nil, Unparsable
 	}
-	shape, _ := lex.Shape(room[:0], sql)
+	shape, _ := lex.AppendWithoutLiterals(room[:0], sql)
 	t := c.cache[maphash.Bytes(shapeSeed, shape)%classCacheSlots].text.Load()
 	if t == nil || !t.simpleRead || t.shape != string(shape) {
 		return nil, Unparsable

@@ -13,7 +13,7 @@ import (
 // replaceLiterals returns a text with the same shape as sql, with the given number and string as
 // its literals.
 func replaceLiterals(sql []byte, number, text string) []byte {
-	shape, _ := lex.Shape(nil, sql)
+	shape, _ := lex.AppendWithoutLiterals(nil, sql)
 	var other []byte
 	for i, c := range shape {
 		switch {
@@ -47,8 +47,8 @@ func FuzzKnown(f *testing.F) {
 			return
 		}
 		other := replaceLiterals(one, strconv.FormatUint(n, 10), strings.NewReplacer("\x00", "", "'", "").Replace(text))
-		a, _ := lex.Shape(nil, one)
-		if b, _ := lex.Shape(nil, other); !bytes.Equal(a, b) {
+		a, _ := lex.AppendWithoutLiterals(nil, one)
+		if b, _ := lex.AppendWithoutLiterals(nil, other); !bytes.Equal(a, b) {
 			t.Fatalf("%q has another shape than %q: %q, not %q", other, one, b, a)
 		}
 		Classify(one, true, c)

@@ -38,10 +38,10 @@ type Catalog struct {
 	native       bool // some C functions may keep state in the server process
 	incomplete   bool // some definitions could not be read because of locks
 	builtin      *Catalog
-	loadedNames  map[string]struct{} // relation names that were looked up; nil if all relations are loaded
-	tables       Tables              // ordinary tables, which may be read without being loaded
-	cache        *classCache         // classes of recently classified statements
-	origins      map[object]*origin  // why each function or relation keeps a read from running on a follower
+	loadedNames  map[string]struct{}         // relation names that were looked up; nil if all relations are loaded
+	tables       Tables                      // ordinary tables, which may be read without being loaded
+	cache        *classCache                 // classes of recently classified statements
+	origins      map[object]*leaderOnlyCause // why each function or relation keeps a read from running on a follower
 
 	id uint64
 	// side effects of user-defined casts and operators on built-in types, which any expression may
@@ -73,7 +73,7 @@ var fallbackCatalog = func() *Catalog {
 	}
 	c.operators["!="] = noEffect
 	for name, e := range c.functions {
-		e.hiddenReads = readsStoredData(name)
+		e.hiddenReads = builtinMayReadStoredData(name)
 		c.functions[name] = e
 	}
 	c.relations["pg_prepared_statements"] = effect{reason: ReasonRelation, prepared: true}
@@ -93,7 +93,7 @@ func newCatalog() *Catalog {
 		columns:      make(map[string]columnFunction),
 		typeNames:    make(map[string]bool),
 		writeEffects: make(map[string]effect),
-		origins:      make(map[object]*origin),
+		origins:      make(map[object]*leaderOnlyCause),
 		everywhere:   noEffect,
 		anyType:      noEffect,
 		cache:        new(classCache),
@@ -152,9 +152,9 @@ const (
 	columnCount
 )
 
-// builder builds a Catalog by propagating effects until nothing changes. An effect passes from a
+// catalogBuilder builds a Catalog by propagating effects until nothing changes. An effect passes from a
 // function to the functions and views that call it, and from a view to the functions that read it.
-type builder struct {
+type catalogBuilder struct {
 	*Catalog
 	bodies       []source
 	writeSources []source
@@ -193,18 +193,18 @@ type source struct {
 
 // NewCatalog builds a Catalog from the rows of CatalogQuery.
 func NewCatalog(rows [][]string) (*Catalog, error) {
-	b, err := newBuilder(rows, nil)
+	b, err := newCatalogBuilder(rows, nil)
 	if err != nil {
 		return nil, err
 	}
 	return b.build(), nil
 }
 
-// newBuilder returns a builder that has parsed the rows.
-func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
-	b := &builder{Catalog: newCatalog(), columnCallable: make(map[string]bool)}
+// newCatalogBuilder returns a builder that has parsed the rows.
+func newCatalogBuilder(rows [][]string, loadedRelations map[string]struct{}) (*catalogBuilder, error) {
+	b := &catalogBuilder{Catalog: newCatalog(), columnCallable: make(map[string]bool)}
 	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
-	b.loadedNames = asked
+	b.loadedNames = loadedRelations
 	for i, row := range rows {
 		if len(row) != columnCount {
 			return nil, fmt.Errorf("catalog: row %d has %d columns, want %d", i, len(row), columnCount)
@@ -218,13 +218,13 @@ func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
 
 // build propagates side effects between dependent objects until nothing changes, and returns the
 // finished Catalog.
-func (b *builder) build() *Catalog {
+func (b *catalogBuilder) build() *Catalog {
 	for b.changed = true; b.changed; {
 		b.changed = false
 		b.propagateEffectsOnce()
 	}
 	b.finish()
-	b.recordOrigins()
+	b.recordLeaderOnlyCauses()
 	b.Catalog.builtin = newCatalog()
 	maps.Copy(b.builtin.functions, fallbackCatalog.functions)
 	for _, name := range b.builtinFunctions {
@@ -240,7 +240,7 @@ func (b *builder) build() *Catalog {
 }
 
 // addRow parses one row of CatalogQuery.
-func (b *builder) addRow(row []string) error {
+func (b *catalogBuilder) addRow(row []string) error {
 	// a lock kept a definition, such as that of a view, policy, rule or default, from being read
 	if row[colMark] == "held" {
 		b.addWriteEffect(row[colName], unknownEffect)
@@ -265,11 +265,11 @@ func (b *builder) addRow(row []string) error {
 		e.nextval = row[colDetail] != ""
 		if row[colMark] != "" {
 			e.reason, e.unreplicated = ReasonRelation, row[colMark] != "foreign"
-			b.recordRelationOrigin(row[colName], row[colMark])
+			b.recordLeaderOnlyRelation(row[colName], row[colMark])
 		}
 		b.mergeEffect(b.relations, row[colName], e)
 	case "view", "policy", "domain": // row[colText] is the object's defining query
-		body := readBody(row[colText])
+		body := analyzeSQLBody(row[colText])
 		b.queries = append(b.queries, definitionQuery{row: row, lower: strings.ToLower(row[colText]), usesStartTime: body.code.effect.timed, calls: body.code.calls})
 		if row[colKind] == "view" { // a write to the view may reach its base tables
 			b.writeSources = append(b.writeSources, source{name: row[colName], body: body})
@@ -281,7 +281,7 @@ func (b *builder) addRow(row []string) error {
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
 	case "fires": // row[colText] is code that runs when the relation is written
-		b.writeSources = append(b.writeSources, source{name: row[colName], body: readBody(strings.TrimPrefix(row[colText], "CREATE RULE "))})
+		b.writeSources = append(b.writeSources, source{name: row[colName], body: analyzeSQLBody(strings.TrimPrefix(row[colText], "CREATE RULE "))})
 	case "held":
 		b.Catalog.incomplete = true
 	case "inherits", "cascades", "uses", "signature", "operand", "carries", "cast", "support":
@@ -313,7 +313,7 @@ func volatilityEffect(volatility string, reason Reason) effect {
 //	d  can be called like a column of a row
 //	u  can be called like a column of another value
 //	h  its source could not be read because of a lock
-func (b *builder) addFunction(row []string) {
+func (b *catalogBuilder) addFunction(row []string) {
 	function, is := row[colName], func(letter string) bool { return strings.Contains(row[colDetail], letter) }
 	if is("d") || is("u") {
 		b.columnCallable[function] = b.columnCallable[function] || is("d")
@@ -324,7 +324,7 @@ func (b *builder) addFunction(row []string) {
 		b.mergeEffect(b.functions, function, builtinEffect(function, row[colMark]))
 		return
 	}
-	body := readSource(row[colText], is("o"))
+	body := analyzeFunctionSource(row[colText], is("o"))
 	_, listed := harmlessInExtensions[function]
 	if is("x") && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
 		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed})
@@ -370,13 +370,13 @@ func builtinEffect(function, volatility string) effect {
 			e = noEffect
 		}
 	}
-	e.hiddenReads = readsStoredData(function)
+	e.hiddenReads = builtinMayReadStoredData(function)
 	return e
 }
 
 // mergeEffect adds the side effects in e to the map entry for the given name. If that changes the
 // entry, it records that another round of propagation is needed.
-func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
+func (b *catalogBuilder) mergeEffect(table map[string]effect, name string, e effect) {
 	old, ok := table[name]
 	joined := e
 	if ok {
@@ -389,48 +389,48 @@ func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
 	}
 }
 
-// isUpToDate reports whether classifying the query q again would give the same result. That is so
+// isClassificationCurrent reports whether classifying the query q again would give the same result. That is so
 // if its text mentions no object whose side effects have changed since the last classification. An
 // object whose name has special characters is assumed to be mentioned in every text. A domain's
 // query is never up to date, because it also depends on the source code of its functions.
-func (b *builder) isUpToDate(q *definitionQuery) bool {
+func (b *catalogBuilder) isClassificationCurrent(q *definitionQuery) bool {
 	if q.seen == 0 || q.row[colKind] == "domain" || strings.Contains(q.lower, `\`) {
 		return false
 	}
 	return !slices.ContainsFunc(b.changedNames[q.seen:], func(name string) bool {
-		return name == "" || !isWordOnly(name) || strings.Contains(q.lower, strings.ToLower(name))
+		return name == "" || !hasOnlyWordCharacters(name) || strings.Contains(q.lower, strings.ToLower(name))
 	})
 }
 
-// isWordOnly reports whether name consists only of letters, digits and underscores.
-func isWordOnly(name string) bool {
+// hasOnlyWordCharacters reports whether name consists only of letters, digits and underscores.
+func hasOnlyWordCharacters(name string) bool {
 	return !strings.ContainsFunc(name, func(c rune) bool { return c != '_' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
 }
 
 // propagateEffectsOnce makes one pass over all objects, and adds to each the side effects of the
 // objects that it uses directly.
-func (b *builder) propagateEffectsOnce() {
+func (b *catalogBuilder) propagateEffectsOnce() {
 	for _, source := range b.bodies {
 		e := b.effectOfSource(source)
 		e.hiddenReads = b.mayReadTables(&source.code)
 		b.mergeEffect(b.functions, source.name, e)
 	}
 	for _, source := range b.writeSources {
-		b.addWriteEffect(source.name, b.effectOf(source.body))
+		b.addWriteEffect(source.name, b.effectOfFunctionBody(source.body))
 	}
 	b.propagateImplicitTypeEffects()
 	for i := range b.queries {
 		q := &b.queries[i]
-		if b.isUpToDate(q) {
+		if b.isClassificationCurrent(q) {
 			continue
 		}
 		q.seen = len(b.changedNames)
 		row := q.row
 		catalog := b.Catalog
 		if row[colKind] == "domain" {
-			catalog = b.refinedCatalog(q.calls)
+			catalog = b.catalogIgnoringReadOnlyVolatile(q.calls)
 		}
-		class := readDefinition(row[colText], catalog)
+		class := classifyDefinitionQuery(row[colText], catalog)
 		e := effect{
 			reason: class.Reason, pin: class.Pin, frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
 			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.usesStartTime,
@@ -444,13 +444,13 @@ func (b *builder) propagateEffectsOnce() {
 		}
 	}
 	for _, row := range b.links {
-		b.propagateLink(row)
+		b.propagateEffectAlongDependency(row)
 	}
 }
 
 // mergeEffectWithReason adds the side effects in e to the map entry for the given name. If e keeps
 // a statement from running on a follower, r is stored as the reason for that.
-func (b *builder) mergeEffectWithReason(table map[string]effect, name string, e effect, r Reason) {
+func (b *catalogBuilder) mergeEffectWithReason(table map[string]effect, name string, e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
 	}
@@ -461,15 +461,15 @@ func (b *builder) mergeEffectWithReason(table map[string]effect, name string, e 
 
 // addWriteEffect records side effects on the session that a write to the relation can have, for
 // example through a trigger.
-func (b *builder) addWriteEffect(relation string, e effect) {
+func (b *catalogBuilder) addWriteEffect(relation string, e effect) {
 	e.reason, e.timed, e.unreplicated, e.hiddenReads = ReasonRead, false, false, false // clear the fields that matter only for routing reads
 	if e != noEffect {
 		b.mergeEffect(b.writeEffects, relation, e)
 	}
 }
 
-// effectOf returns what a function does according to its source.
-func (c *Catalog) effectOf(body body) effect { return c.effectOfSource(source{body: body}) }
+// effectOfFunctionBody returns what a function does according to its source.
+func (c *Catalog) effectOfFunctionBody(body body) effect { return c.effectOfSource(source{body: body}) }
 
 func (c *Catalog) effectOfSource(s source) effect {
 	e := c.effectOfCommands(&s.code, s.readOnly)
@@ -481,7 +481,7 @@ func (c *Catalog) effectOfSource(s source) effect {
 
 // mayReadTables reports whether the source of a function may read a table. Any word may be the name
 // of a function or a type.
-func (c *Catalog) mayReadTables(code *sourceFacts) bool {
+func (c *Catalog) mayReadTables(code *codeAnalysis) bool {
 	if code.effect.dynamic || code.templates || c.everywhere.hiddenReads {
 		return true
 	}
@@ -497,7 +497,7 @@ func (c *Catalog) mayReadTables(code *sourceFacts) bool {
 	return slices.ContainsFunc(code.operators, func(operator string) bool { return c.operators[operator].hiddenReads })
 }
 
-func (c *Catalog) effectOfCommands(found *sourceFacts, readOnly bool) effect {
+func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool) effect {
 	e := found.effect
 	for _, call := range found.calls {
 		if called, ok := c.functions[call]; ok {
@@ -517,9 +517,9 @@ func (c *Catalog) effectOfCommands(found *sourceFacts, readOnly bool) effect {
 	return e
 }
 
-// propagateLink copies side effects from one object to another that depends on it, as described by
+// propagateEffectAlongDependency copies side effects from one object to another that depends on it, as described by
 // one catalog row.
-func (b *builder) propagateLink(row []string) {
+func (b *catalogBuilder) propagateEffectAlongDependency(row []string) {
 	switch row[colKind] {
 	case "inherits": // reading or writing a parent reads or writes its children
 		if b.relations[row[colName]].nextval {
@@ -545,7 +545,7 @@ func (e effect) orNoEffect() effect {
 
 // finish fills in the Catalog's derived fields, such as the list of custom settings, once
 // propagation has ended.
-func (b *builder) finish() {
+func (b *catalogBuilder) finish() {
 	b.operators["!="] = b.operators["<>"] // PostgreSQL's scanner converts != to <>
 	for name, ofRow := range b.columnCallable {
 		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode || e.hiddenReads {

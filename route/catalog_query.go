@@ -57,7 +57,7 @@ const everyRelation = "WHERE true"
 // their names instead of a Catalog. The caller must then fetch those relations and call NewPart
 // again.
 func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Catalog, more []string, err error) {
-	b, err := newBuilder(rows, asked)
+	b, err := newCatalogBuilder(rows, asked)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -75,10 +75,10 @@ func (c *Catalog) Odd() bool { return c.anyType.reason != ReasonRead }
 
 // missingRelations returns the names that function sources, views and dependencies mention, and
 // that may be relations that have not been loaded yet.
-func (b *builder) missingRelations() (names []string) {
+func (b *catalogBuilder) missingRelations() (names []string) {
 	seen := make(map[string]struct{})
 	mention := func(name string) {
-		if _, ok := seen[name]; !ok && b.isUnloaded(name) && utf8.ValidString(name) {
+		if _, ok := seen[name]; !ok && b.isRelationUnloaded(name) && utf8.ValidString(name) {
 			seen[name] = struct{}{}
 			names = append(names, name)
 		}
@@ -91,7 +91,7 @@ func (b *builder) missingRelations() (names []string) {
 		}
 	}
 	for _, q := range b.queries {
-		class := readDefinition(q.row[colText], b.Catalog)
+		class := classifyDefinitionQuery(q.row[colText], b.Catalog)
 		for name := range class.UnseenNames() {
 			mention(name)
 		}
@@ -110,9 +110,9 @@ func (c *Catalog) Has(name string) bool {
 	return ok
 }
 
-// isUnloaded reports whether c is a partial Catalog that has not looked up relations with this
+// isRelationUnloaded reports whether c is a partial Catalog that has not looked up relations with this
 // name.
-func (c *Catalog) isUnloaded(name string) bool {
+func (c *Catalog) isRelationUnloaded(name string) bool {
 	if c.loadedNames == nil {
 		return false
 	}
@@ -126,7 +126,7 @@ const maxUnseen = 4 << 10
 
 // recordUnloadedRelation adds name to the statement's list of relations that must still be loaded
 // (Class.Unseen), if the Catalog is partial and has not looked that name up.
-func (w *walker) recordUnloadedRelation(name []byte) {
+func (w *sqlClassifier) recordUnloadedRelation(name []byte) {
 	if w.cat.loadedNames == nil || len(name) == 0 || len(w.class.Unseen) > maxUnseen {
 		return
 	}

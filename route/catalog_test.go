@@ -117,7 +117,7 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 	mustQuery(t, conn, "RESET lock_timeout")
 }
 
-// TestSettledQueries checks that, in any order of the rows, classifying the queries that isUpToDate
+// TestSettledQueries checks that, in any order of the rows, classifying the queries that isClassificationCurrent
 // skipped would change nothing.
 func TestSettledQueries(t *testing.T) {
 	rows, err := storedRows()
@@ -127,7 +127,7 @@ func TestSettledQueries(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 10 {
 		rng.Shuffle(len(rows), func(i, j int) { rows[i], rows[j] = rows[j], rows[i] })
-		b, err := newBuilder(rows, nil)
+		b, err := newCatalogBuilder(rows, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

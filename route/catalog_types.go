@@ -27,27 +27,27 @@ var convertByArgument = []string{"pg_input_is_valid", "pg_input_error_info", "ar
 
 // propagateTypeEffect copies side effects between a type and a function, operator or other type, as
 // described by one result row of catalog_types.sql.
-func (b *builder) propagateTypeEffect(row []string) {
+func (b *catalogBuilder) propagateTypeEffect(row []string) {
 	switch row[colKind] {
 	// values of the type in colName may implicitly call the function in colDetail, whose volatility
 	// is in colMark
 	case "carries":
-		b.addTypeEffect(row[colName], b.effectOfCall(row))
+		b.addTypeEffect(row[colName], b.effectOfImplementingFunction(row))
 	// colName is the target type; colText is pg_cast.castcontext, followed by "b" if the type is
 	// built in
 	case "cast":
 		b.propagateCastEffect(row)
 	case "operator": // row[colText] is not empty if the operator may be used implicitly
-		e := b.effectOfCall(row)
+		e := b.effectOfImplementingFunction(row)
 		if _, builtin := fallbackCatalog.operators[row[colName]]; builtin || row[colText] != "" {
-			e = b.refineEffectFromSource(row[colDetail], e)
+			e = b.ignoreVolatileIfSourceIsReadOnly(row[colDetail], e)
 		}
 		b.mergeEffectWithReason(b.operators, row[colName], e, ReasonOperator)
 		if row[colText] != "" {
-			b.addGlobalEffect(b.operators[row[colName]], ReasonOperator)
+			b.addEffectToAllExpressions(b.operators[row[colName]], ReasonOperator)
 		}
 	case "support": // a support function of an operator class, called to sort, group and compare
-		b.addGlobalEffect(b.refineEffectFromSource(row[colDetail], b.effectOfCall(row)), ReasonOperator)
+		b.addEffectToAllExpressions(b.ignoreVolatileIfSourceIsReadOnly(row[colDetail], b.effectOfImplementingFunction(row)), ReasonOperator)
 	case "uses": // the type row[colName] contains the type row[colDetail]
 		b.addTypeEffect(row[colName], b.types[row[colDetail]].orNoEffect())
 		b.mergeEffectWithReason(b.conversions, row[colName], b.conversions[row[colDetail]].orNoEffect(), ReasonType)
@@ -64,10 +64,10 @@ func (b *builder) propagateTypeEffect(row []string) {
 	}
 }
 
-func (b *builder) propagateCastEffect(row []string) {
-	e := b.effectOfCall(row)
+func (b *catalogBuilder) propagateCastEffect(row []string) {
+	e := b.effectOfImplementingFunction(row)
 	if strings.HasSuffix(row[colText], "b") {
-		e = b.refineEffectFromSource(row[colDetail], e)
+		e = b.ignoreVolatileIfSourceIsReadOnly(row[colDetail], e)
 	}
 	b.addConversionEffect(row[colName], e)
 	for alias := range strings.FieldsSeq(typeAliases[row[colName]]) {
@@ -75,7 +75,7 @@ func (b *builder) propagateCastEffect(row []string) {
 	}
 	switch row[colText] {
 	case "ib":
-		b.addGlobalEffect(e, ReasonType)
+		b.addEffectToAllExpressions(e, ReasonType)
 	case "ab":
 		b.anyWriteRunsCode = true
 	}
@@ -84,17 +84,17 @@ func (b *builder) propagateCastEffect(row []string) {
 // effectOfTypeUse returns the side effects that a function or operator inherits from the type in
 // the catalog row. For an argument type, these are the side effects of converting a value to that
 // type.
-func (b *builder) effectOfTypeUse(row []string) effect {
+func (b *catalogBuilder) effectOfTypeUse(row []string) effect {
 	if row[colText] == "result" {
 		return b.types[row[colDetail]].orNoEffect()
 	}
 	return b.conversions[row[colDetail]].orNoEffect()
 }
 
-// effectOfCall returns the side effects of the function that implements the cast, operator or
+// effectOfImplementingFunction returns the side effects of the function that implements the cast, operator or
 // operator class in a catalog row. The row omits the function's name if the function is trusted
 // like a built-in one.
-func (b *builder) effectOfCall(row []string) effect {
+func (b *catalogBuilder) effectOfImplementingFunction(row []string) effect {
 	e := volatilityEffect(row[colMark], ReasonVolatile).merge(b.functions[row[colDetail]].orNoEffect())
 	e.userCode = e.userCode || row[colMark] == "v"
 	e.hiddenReads = e.hiddenReads || row[colMark] == "v" && b.sources[row[colDetail]] == nil
@@ -106,17 +106,17 @@ func (b *builder) effectOfCall(row []string) effect {
 var writingWords = strings.Fields(`insert update delete merge truncate copy lock share notify call do grant revoke comment
 	security refresh reindex cluster analyze analyse vacuum checkpoint import reassign`)
 
-// refineEffectFromSource returns e, the effect of a function, but ignores the function's VOLATILE
+// ignoreVolatileIfSourceIsReadOnly returns e, the effect of a function, but ignores the function's VOLATILE
 // marking if its source shows no write. It is used for functions that almost any statement might
 // call implicitly. VOLATILE is the default, so it says little. A source with an exception handler
 // does not qualify, because the handler could hide that a follower has refused a write.
-func (b *builder) refineEffectFromSource(function string, e effect) effect {
+func (b *catalogBuilder) ignoreVolatileIfSourceIsReadOnly(function string, e effect) effect {
 	if e.reason != ReasonVolatile || b.sources[function] == nil || b.withoutSource[function] {
 		return e
 	}
 	writes := func(word string) bool { return slices.Contains(writingWords, word) }
 	for _, body := range b.sources[function] {
-		if body.code.catches || b.effectOf(body).reason != ReasonRead || slices.ContainsFunc(body.code.words, writes) {
+		if body.code.catches || b.effectOfFunctionBody(body).reason != ReasonRead || slices.ContainsFunc(body.code.words, writes) {
 			return e
 		}
 	}
@@ -124,32 +124,32 @@ func (b *builder) refineEffectFromSource(function string, e effect) effect {
 	return e
 }
 
-// refinedCatalog returns a copy of the Catalog that has only the given functions. In the copy, a
+// catalogIgnoringReadOnlyVolatile returns a copy of the Catalog that has only the given functions. In the copy, a
 // VOLATILE function counts as a read if its source shows no write.
-func (b *builder) refinedCatalog(functions []string) *Catalog {
+func (b *catalogBuilder) catalogIgnoringReadOnlyVolatile(functions []string) *Catalog {
 	c := *b.Catalog
 	c.functions = make(map[string]effect)
 	for _, function := range append([]string{"set_config"}, functions...) { // add set_config, which the analysis of source code does not list as a call
 		if e, ok := b.functions[function]; ok {
-			c.functions[function] = b.refineEffectFromSource(function, e)
+			c.functions[function] = b.ignoreVolatileIfSourceIsReadOnly(function, e)
 		}
 	}
 	return &c
 }
 
 // addTypeEffect records side effects that a statement may have when it uses a value of the type.
-func (b *builder) addTypeEffect(typ string, e effect) {
+func (b *catalogBuilder) addTypeEffect(typ string, e effect) {
 	b.mergeEffectWithReason(b.types, typ, e, ReasonType)
 }
 
 // addConversionEffect records an effect of converting a value to the type.
-func (b *builder) addConversionEffect(typ string, e effect) {
+func (b *catalogBuilder) addConversionEffect(typ string, e effect) {
 	b.addTypeEffect(typ, e)
 	b.mergeEffectWithReason(b.conversions, typ, e, ReasonType)
 }
 
-// addGlobalEffect records an effect that any expression may have.
-func (b *builder) addGlobalEffect(e effect, r Reason) {
+// addEffectToAllExpressions records an effect that any expression may have.
+func (b *catalogBuilder) addEffectToAllExpressions(e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
 	}
@@ -163,7 +163,7 @@ func (b *builder) addGlobalEffect(e effect, r Reason) {
 
 // propagateImplicitTypeEffects combines the side effects of all types. It attributes the result to
 // functions such as pg_input_is_valid, which convert to a type that is chosen by an argument.
-func (b *builder) propagateImplicitTypeEffects() {
+func (b *catalogBuilder) propagateImplicitTypeEffects() {
 	for _, e := range b.types {
 		b.anyType = b.anyType.merge(e)
 	}

@@ -26,7 +26,7 @@ func FindCause(sql []byte, conforming bool, c *Catalog) *Cause {
 	if c == nil {
 		c = fallbackCatalog
 	}
-	class, obstacles := c.findObstacles(sql, conforming, false)
+	class, obstacles := c.findFollowerReadBlockers(sql, conforming, false)
 	switch {
 	case class.Kind != Write:
 		return nil
@@ -34,8 +34,8 @@ func FindCause(sql []byte, conforming bool, c *Catalog) *Cause {
 		return &Cause{Text: class.Reason.String()}
 	}
 	search := remedySearch{catalog: c, seen: make(map[object]bool)}
-	search.visit(obstacles)
-	return &Cause{Text: printable(c.describe(obstacles[0], maxCauseDepth)), Remedy: printable(search.remedy()), OnlyReads: !search.writes}
+	search.collectFixCommands(obstacles)
+	return &Cause{Text: replaceUnprintable(c.describeBlocker(obstacles[0], maxCauseDepth)), Remedy: replaceUnprintable(search.fixCommandsText()), OnlyReads: !search.writes}
 }
 
 // object is a function, relation or operator, by its unqualified name.
@@ -53,21 +53,21 @@ const (
 	operatorObject
 )
 
-// obstacle is a function, relation, operator or SQL construct that keeps a statement from running
+// followerReadBlocker is a function, relation, operator or SQL construct that keeps a statement from running
 // on a follower.
-type obstacle struct {
+type followerReadBlocker struct {
 	object
 	reason Reason
 }
 
-// origin records why a function or relation keeps the statements that use it from running on a
+// leaderOnlyCause records why a function or relation keeps the statements that use it from running on a
 // follower.
-type origin struct {
-	what      string     // the kind of object, such as "view" or "volatile function"
-	uses      []obstacle // the constructs in the object's definition that require the leader
-	command   string     // SQL that would make the object usable on a follower, with %s for its name
-	permanent bool       // no SQL command can make the object usable on a follower
-	writes    bool       // the function's source has a command that writes
+type leaderOnlyCause struct {
+	what      string                // the kind of object, such as "view" or "volatile function"
+	uses      []followerReadBlocker // the constructs in the object's definition that require the leader
+	command   string                // SQL that would make the object usable on a follower, with %s for its name
+	permanent bool                  // no SQL command can make the object usable on a follower
+	writes    bool                  // the function's source has a command that writes
 }
 
 const (
@@ -79,10 +79,10 @@ const (
 	setLogged  = "ALTER TABLE %s SET LOGGED"
 )
 
-// findObstacles classifies sql, and returns the distinct constructs that keep it from running on a
+// findFollowerReadBlockers classifies sql, and returns the distinct constructs that keep it from running on a
 // follower, in order of appearance.
-func (c *Catalog) findObstacles(sql []byte, conforming, definitionText bool) (class Class, obstacles []obstacle) {
-	w := walkerPool.Get().(*walker)
+func (c *Catalog) findFollowerReadBlockers(sql []byte, conforming, definitionText bool) (class Class, obstacles []followerReadBlocker) {
+	w := walkerPool.Get().(*sqlClassifier)
 	w.lex, w.cat, w.definitionText, w.obstacles = lex.Lexer{Src: sql, Conforming: conforming}, c, definitionText, &obstacles
 	class = w.classify()
 	w.lex.Src, w.cat, w.obstacles = nil, nil, nil
@@ -90,29 +90,29 @@ func (c *Catalog) findObstacles(sql []byte, conforming, definitionText bool) (cl
 	return class, obstacles
 }
 
-// recordObstacle records that the token t keeps the statement from running on a follower.
-func (w *walker) recordObstacle(t lex.Token, r Reason) {
-	o := obstacle{reason: r}
+// recordFollowerReadBlocker records that the token t keeps the statement from running on a follower.
+func (w *sqlClassifier) recordFollowerReadBlocker(t lex.Token, r Reason) {
+	o := followerReadBlocker{reason: r}
 	switch {
 	case t != w.cur:
 	case t.Kind == lex.TOperator && r == ReasonOperator:
 		o.object = object{operatorObject, string(w.text(t))}
 	case t.Kind == lex.TWord || t.Kind == lex.TQuoted:
-		name := string(lex.Fold(nil, w.text(t)))
+		name := string(lex.AppendFoldedIdentifier(nil, w.text(t)))
 		if w.next.Kind == lex.TOpen && (r == ReasonUnknownFunction || w.cat.functions[name].reason == r && r != ReasonUnreadable) {
 			o.object = object{functionObject, name}
 		} else if r == ReasonRelation || r == ReasonUnknownRelation {
 			o.object = object{relationObject, name}
 		}
 	}
-	*w.obstacles = addObstacle(*w.obstacles, o)
+	*w.obstacles = appendBlocker(*w.obstacles, o)
 }
 
-// addObstacle appends o to list unless it is already there. If the list is full, it appends a
+// appendBlocker appends o to list unless it is already there. If the list is full, it appends a
 // generic entry instead, for which no fix is suggested.
-func addObstacle(list []obstacle, o obstacle) []obstacle {
+func appendBlocker(list []followerReadBlocker, o followerReadBlocker) []followerReadBlocker {
 	if len(list) >= maxObstacles {
-		o = obstacle{reason: ReasonUnreadable}
+		o = followerReadBlocker{reason: ReasonUnreadable}
 	}
 	if slices.Contains(list, o) {
 		return list
@@ -120,9 +120,9 @@ func addObstacle(list []obstacle, o obstacle) []obstacle {
 	return append(list, o)
 }
 
-// describe returns a text that explains why o requires the leader, such as "view v uses volatile
+// describeBlocker returns a text that explains why o requires the leader, such as "view v uses volatile
 // function f". The text names at most depth objects.
-func (c *Catalog) describe(o obstacle, depth int) string {
+func (c *Catalog) describeBlocker(o followerReadBlocker, depth int) string {
 	name := quoteName(o.name)
 	if from := c.origins[o.object]; from != nil {
 		switch {
@@ -133,7 +133,7 @@ func (c *Catalog) describe(o obstacle, depth int) string {
 		case from.uses[0].kind == noObject:
 			return from.what + " " + name + " (" + from.uses[0].reason.String() + ")"
 		}
-		return from.what + " " + name + " uses " + c.describe(from.uses[0], depth-1)
+		return from.what + " " + name + " uses " + c.describeBlocker(from.uses[0], depth-1)
 	}
 	switch {
 	case o.kind == noObject:
@@ -169,12 +169,12 @@ type remedySearch struct {
 	writes    bool // the statement may write, or is a command other than a query
 }
 
-func (s *remedySearch) visit(obstacles []obstacle) {
+func (s *remedySearch) collectFixCommands(obstacles []followerReadBlocker) {
 	for _, o := range obstacles {
 		from := s.catalog.origins[o.object]
 		if from == nil {
 			s.permanent = true
-			s.writes = s.writes || !o.onlyReads()
+			s.writes = s.writes || !o.isReadOnly()
 			continue
 		}
 		if s.seen[o.object] {
@@ -186,14 +186,14 @@ func (s *remedySearch) visit(obstacles []obstacle) {
 			s.commands = append(s.commands, strings.Replace(from.command, "%s", quoteName(o.name), 1))
 			s.stable = s.stable || from.command == markStable
 		}
-		s.visit(from.uses)
+		s.collectFixCommands(from.uses)
 	}
 }
 
-// onlyReads reports whether o requires the leader but does not write. It is used for constructs
+// isReadOnly reports whether o requires the leader but does not write. It is used for constructs
 // whose definition was not analyzed. It is false for a volatile function, which is then built in or
 // compiled, like nextval, and may well write.
-func (o obstacle) onlyReads() bool {
+func (o followerReadBlocker) isReadOnly() bool {
 	switch o.reason {
 	case ReasonRelation, ReasonUnknownRelation, ReasonOperator, ReasonType:
 		return true
@@ -201,7 +201,7 @@ func (o obstacle) onlyReads() bool {
 	return o.reason == ReasonNodeSpecific && o.kind == functionObject
 }
 
-func (s *remedySearch) remedy() string {
+func (s *remedySearch) fixCommandsText() string {
 	if s.permanent || len(s.commands) == 0 || len(s.commands) > maxRemedies {
 		return ""
 	}
@@ -212,11 +212,11 @@ func (s *remedySearch) remedy() string {
 	return text
 }
 
-// recordOrigins records, for each function and relation that requires the leader, why it does.
-func (b *builder) recordOrigins() {
+// recordLeaderOnlyCauses records, for each function and relation that requires the leader, why it does.
+func (b *catalogBuilder) recordLeaderOnlyCauses() {
 	for _, s := range b.bodies {
 		if b.functions[s.name].reason != ReasonRead {
-			b.recordFunctionOrigin(s)
+			b.recordLeaderOnlyFunction(s)
 		}
 	}
 	for _, q := range b.queries {
@@ -227,36 +227,36 @@ func (b *builder) recordOrigins() {
 		if q.row[colKind] == "policy" {
 			what = "policy on table"
 		}
-		_, obstacles := b.findObstacles([]byte(q.row[colText]), true, true)
+		_, obstacles := b.findFollowerReadBlockers([]byte(q.row[colText]), true, true)
 		for _, o := range obstacles {
-			from := b.originOf(object{relationObject, name}, what)
-			from.uses = addObstacle(from.uses, o)
+			from := b.findOrAddCause(object{relationObject, name}, what)
+			from.uses = appendBlocker(from.uses, o)
 		}
 	}
 	for _, row := range b.links {
 		if child := row[colName]; row[colKind] == "inherits" && b.relations[child].orNoEffect().reason != ReasonRead {
-			from := b.originOf(object{relationObject, row[colDetail]}, "table")
-			from.uses = addObstacle(from.uses, obstacle{object{relationObject, child}, ReasonRelation})
+			from := b.findOrAddCause(object{relationObject, row[colDetail]}, "table")
+			from.uses = appendBlocker(from.uses, followerReadBlocker{object{relationObject, child}, ReasonRelation})
 		}
 	}
 }
 
-// recordRelationOrigin records why only the leader can read a relation. The mark argument is the
+// recordLeaderOnlyRelation records why only the leader can read a relation. The mark argument is the
 // reason, such as "unlogged", "foreign" or "sequence".
-func (b *builder) recordRelationOrigin(name, mark string) {
+func (b *catalogBuilder) recordLeaderOnlyRelation(name, mark string) {
 	what := mark + " table"
 	if mark == "sequence" {
 		what = mark
 	}
-	if from := b.originOf(object{relationObject, name}, what); mark == "unlogged" {
+	if from := b.findOrAddCause(object{relationObject, name}, what); mark == "unlogged" {
 		from.command = setLogged
 	} else {
 		from.permanent = true
 	}
 }
 
-func (b *builder) recordFunctionOrigin(s source) {
-	from := b.originOf(object{functionObject, s.name}, "function")
+func (b *catalogBuilder) recordLeaderOnlyFunction(s source) {
+	from := b.findOrAddCause(object{functionObject, s.name}, "function")
 	_, special := effectOverride(s.name)
 	from.permanent = from.permanent || special || b.withoutSource[s.name] || s.code.templates
 	if !s.readOnly {
@@ -271,7 +271,7 @@ func (b *builder) recordFunctionOrigin(s source) {
 			from.permanent = from.permanent || !s.readOnly
 		}
 		if e := b.relations[word].orNoEffect(); e.reason != ReasonRead {
-			from.uses = addObstacle(from.uses, obstacle{object{relationObject, word}, e.reason})
+			from.uses = appendBlocker(from.uses, followerReadBlocker{object{relationObject, word}, e.reason})
 		}
 	}
 	for _, call := range s.code.calls {
@@ -279,19 +279,19 @@ func (b *builder) recordFunctionOrigin(s source) {
 			from.permanent = true
 		}
 		if e := b.functions[call].orNoEffect(); e.reason != ReasonRead && call != s.name {
-			from.uses = addObstacle(from.uses, obstacle{object{functionObject, call}, e.reason})
+			from.uses = appendBlocker(from.uses, followerReadBlocker{object{functionObject, call}, e.reason})
 		}
 	}
 	if r := s.code.effect.reason; r != ReasonRead {
-		from.uses = addObstacle(from.uses, obstacle{reason: r})
+		from.uses = appendBlocker(from.uses, followerReadBlocker{reason: r})
 	}
 }
 
-// originOf returns the record of why the object o requires the leader, and creates the record if
+// findOrAddCause returns the record of why the object o requires the leader, and creates the record if
 // necessary.
-func (b *builder) originOf(o object, what string) *origin {
+func (b *catalogBuilder) findOrAddCause(o object, what string) *leaderOnlyCause {
 	if b.origins[o] == nil {
-		b.origins[o] = &origin{what: what}
+		b.origins[o] = &leaderOnlyCause{what: what}
 	}
 	return b.origins[o]
 }

@@ -55,17 +55,17 @@ func classify(sql []byte, conforming bool, c *Catalog) (Class, *cachedClass) {
 // classifyUncached classifies sql without using the cache. Its second result is true if the
 // classification may depend on the values of the numbers or strings in the text.
 func classifyUncached(sql []byte, conforming bool, c *Catalog) (class Class, literal bool) {
-	return walk(sql, conforming, c, false)
+	return runClassifier(sql, conforming, c, false)
 }
 
-// readDefinition classifies the query of a view, a policy or a domain.
-func readDefinition(sql string, c *Catalog) Class {
-	class, _ := walk([]byte(sql), true, c, true)
+// classifyDefinitionQuery classifies the query of a view, a policy or a domain.
+func classifyDefinitionQuery(sql string, c *Catalog) Class {
+	class, _ := runClassifier([]byte(sql), true, c, true)
 	return class
 }
 
-func walk(sql []byte, conforming bool, c *Catalog, definitionText bool) (class Class, literal bool) {
-	w := walkerPool.Get().(*walker)
+func runClassifier(sql []byte, conforming bool, c *Catalog, definitionText bool) (class Class, literal bool) {
+	w := walkerPool.Get().(*sqlClassifier)
 	w.lex, w.cat, w.dependsOnLiteral, w.definitionText = lex.Lexer{Src: sql, Conforming: conforming}, c, false, definitionText
 	class = w.classify()
 	literal = w.dependsOnLiteral
@@ -76,10 +76,10 @@ func walk(sql []byte, conforming bool, c *Catalog, definitionText bool) (class C
 
 // walkerPool reuses classifier states, because zeroing their several kilobytes for each statement
 // would be slow.
-var walkerPool = sync.Pool{New: func() any { return new(walker) }}
+var walkerPool = sync.Pool{New: func() any { return new(sqlClassifier) }}
 
 // classify reads all statements of the text and returns their combined class.
-func (w *walker) classify() Class {
+func (w *sqlClassifier) classify() Class {
 	w.prev2, w.prev, w.cur, w.next, w.before = lex.Token{}, lex.Token{}, lex.Token{}, lex.Token{}, lex.Token{}
 	w.tail = tailOperand
 	w.advance()
@@ -98,7 +98,7 @@ func (w *walker) classify() Class {
 			one.Footprint = Footprint{}
 		}
 		if w.cur.Kind == lex.TBad {
-			return w.unreadableClass()
+			return w.classForLexicalError()
 		}
 		if n++; n == 1 {
 			all = one
@@ -109,10 +109,10 @@ func (w *walker) classify() Class {
 	}
 }
 
-// unreadableClass returns the class of SQL text that has a lexical error. A server parses the whole
+// classForLexicalError returns the class of SQL text that has a lexical error. A server parses the whole
 // text before it runs any of it, so the text can create session state only if some PostgreSQL
 // version accepts it.
-func (w *walker) unreadableClass() Class {
+func (w *sqlClassifier) classForLexicalError() Class {
 	c := Class{CopyIn: true, At: int(w.cur.From)}
 	if w.lex.Junk {
 		c.Pin = PinUnread
@@ -121,13 +121,13 @@ func (w *walker) unreadableClass() Class {
 }
 
 // readStatement reads one statement, up to its semicolon or the end of the text.
-func (w *walker) readStatement() Class {
+func (w *sqlClassifier) readStatement() Class {
 	w.class = Class{Kind: Write, Reason: ReasonRead, Footprint: Footprint{Known: true}, At: int(w.cur.From)}
 	w.target, w.anyNameIsTarget, w.dynamic = false, false, false
 	w.depth, w.nctes, w.calling, w.arg, w.atomic = 0, 0, false, argNone, 0
 	w.writeEffect, w.evaluates = effect{}, false
 	w.fields, w.functionInFrom, w.sourceList = effect{}, false, false
-	w.frames[0] = frame{fresh: true}
+	w.frames[0] = parenthesisLevel{fresh: true}
 	w.prev = lex.Token{} // ignore the previous statement's last token
 	first := w.cur
 	w.readCommand()
@@ -141,9 +141,9 @@ func (w *walker) readStatement() Class {
 		return w.class
 	}
 	if w.dynamic {
-		w.readDynamicArguments(first)
+		w.analyzeLiteralsAsDynamicSQL(first)
 	}
-	if !w.class.Bare && w.mayEvaluate() {
+	if !w.class.Bare && w.mayEvaluateExpressions() {
 		w.applyImplicitCallEffects(first)
 	}
 	switch w.class.Reason {
@@ -165,7 +165,7 @@ func (w *walker) readStatement() Class {
 
 // applyImplicitCallEffects adds to the statement's classification the side effects of functions
 // that it may call implicitly, such as casts and operator support functions.
-func (w *walker) applyImplicitCallEffects(first lex.Token) {
+func (w *sqlClassifier) applyImplicitCallEffects(first lex.Token) {
 	if w.fields.reason != ReasonUnreadable && (w.functionInFrom || w.sourceList) {
 		w.applyEffectAt(first, w.fields)
 	}
@@ -175,8 +175,8 @@ func (w *walker) applyImplicitCallEffects(first lex.Token) {
 	w.class.UserCode = w.class.UserCode || w.class.Reason == ReasonUtility
 }
 
-// mayEvaluate reports whether the statement may evaluate expressions.
-func (w *walker) mayEvaluate() bool {
+// mayEvaluateExpressions reports whether the statement may evaluate expressions.
+func (w *sqlClassifier) mayEvaluateExpressions() bool {
 	switch w.class.Reason {
 	case ReasonTransaction, ReasonSavepoint, ReasonSetting:
 		return false
@@ -184,19 +184,19 @@ func (w *walker) mayEvaluate() bool {
 	return true
 }
 
-// readDynamicArguments analyzes a statement's string literals as SQL, because the statement calls a
+// analyzeLiteralsAsDynamicSQL analyzes a statement's string literals as SQL, because the statement calls a
 // function that may execute them. The strings may also be just data, so they never force the
 // session to keep its connection. Instead, the proxy queries the server for the session state
 // afterwards.
-func (w *walker) readDynamicArguments(first lex.Token) {
+func (w *sqlClassifier) analyzeLiteralsAsDynamicSQL(first lex.Token) {
 	w.dependsOnLiteral = true
-	e := readBody(string(w.lex.Src[first.From:w.cur.From])).strings.effect
+	e := analyzeSQLBody(string(w.lex.Src[first.From:w.cur.From])).strings.effect
 	w.applyEffect(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary})
 }
 
 // readCommand reads the leading words that identify the statement. The caller reads the remaining
 // tokens as expressions, to find function calls.
-func (w *walker) readCommand() {
+func (w *sqlClassifier) readCommand() {
 	switch w.cur.Word {
 	case lex.WSelect, lex.WValues, lex.WWith, lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge, lex.WExplain,
 		lex.WCall, lex.WCopy, lex.WDeclare, lex.WExecute, lex.WPrepare:
@@ -245,7 +245,7 @@ func (w *walker) readCommand() {
 		case lex.TOpen: // a query in parentheses
 		case lex.TWord:
 			w.markNotRead(ReasonUtility)
-			w.class.Bare = w.isAnyWord("notify", "checkpoint")
+			w.class.Bare = w.currentTokenIsOneOf("notify", "checkpoint")
 			w.class.Nextval, w.anyNameIsTarget = !w.class.Bare, !w.class.Bare
 		default:
 			w.markNotRead(ReasonUnreadable)
@@ -255,7 +255,7 @@ func (w *walker) readCommand() {
 
 // readExplain skips EXPLAIN and its options. Plans differ between servers, so EXPLAIN is routed
 // like the statement that it explains.
-func (w *walker) readExplain() {
+func (w *sqlClassifier) readExplain() {
 	w.advance()
 	if w.cur.Kind == lex.TOpen && !w.beginsQuery() {
 		for w.cur.Kind != lex.TClose && !w.atEnd() {
@@ -263,7 +263,7 @@ func (w *walker) readExplain() {
 		}
 		w.advance()
 	}
-	for w.cur.Kind == lex.TWord && w.isAnyWord("analyze", "analyse", "verbose") {
+	for w.cur.Kind == lex.TWord && w.currentTokenIsOneOf("analyze", "analyse", "verbose") {
 		w.advance()
 	}
 	w.prev = lex.Token{}
@@ -287,7 +287,7 @@ func (w *walker) readExplain() {
 
 // beginsQuery reports whether the current parenthesis encloses a query rather than options of
 // EXPLAIN, whose names may be any word.
-func (w *walker) beginsQuery() bool {
+func (w *sqlClassifier) beginsQuery() bool {
 	switch w.next.Word {
 	case lex.WSelect, lex.WTable, lex.WWith:
 		return true
@@ -299,9 +299,9 @@ func (w *walker) beginsQuery() bool {
 	}
 }
 
-// isAnyWord reports whether the current token is one of the given words, ignoring case. Use it for
+// currentTokenIsOneOf reports whether the current token is one of the given words, ignoring case. Use it for
 // words that have no lex.Word constant.
-func (w *walker) isAnyWord(words ...string) bool {
+func (w *sqlClassifier) currentTokenIsOneOf(words ...string) bool {
 	if w.cur.Kind != lex.TWord {
 		return false
 	}
@@ -316,7 +316,7 @@ func (w *walker) isAnyWord(words ...string) bool {
 
 // readCopy reads COPY up to TO or FROM. COPY ... TO STDOUT may run on a follower if its table or
 // query may. COPY to a file or program is specific to one server.
-func (w *walker) readCopy() {
+func (w *sqlClassifier) readCopy() {
 	w.advance()
 	if w.cur.Word == lex.WBinary {
 		w.advance()
@@ -341,14 +341,14 @@ func (w *walker) readCopy() {
 }
 
 // readCopyRelation reads the relation of COPY and its column list.
-func (w *walker) readCopyRelation() {
+func (w *sqlClassifier) readCopyRelation() {
 	for ; w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted || w.cur.Kind == lex.TDot; w.advance() {
 		switch {
 		case w.cur.Kind == lex.TDot:
 		case w.prev.Kind != lex.TDot && (w.cur.Word == lex.WTo || w.cur.Word == lex.WFrom):
 			return
 		case w.next.Kind == lex.TDot:
-			w.readQualifier()
+			w.readSchemaQualifier()
 		default:
 			w.readRelation()
 		}
@@ -360,7 +360,7 @@ func (w *walker) readCopyRelation() {
 }
 
 // readDDL reads CREATE, ALTER, DROP and IMPORT.
-func (w *walker) readDDL() {
+func (w *sqlClassifier) readDDL() {
 	w.markNotRead(ReasonUtility)
 	w.evaluates = false
 	create, drop := w.cur.Word == lex.WCreate, w.cur.Word == lex.WDrop
@@ -370,16 +370,16 @@ func (w *walker) readDDL() {
 		w.class.Frees |= PinTemporary
 	}
 	w.advance()
-	w.class.Schema = !w.isAnyWord("index", "unique", "role", "user", "group", "database", "tablespace",
+	w.class.Schema = !w.currentTokenIsOneOf("index", "unique", "role", "user", "group", "database", "tablespace",
 		"publication", "subscription", "statistics", "system", "collation", "conversion", "server")
-	w.class.Native = create && w.isAnyWord("extension")
+	w.class.Native = create && w.currentTokenIsOneOf("extension")
 	for w.cur.Word == lex.WOr || w.cur.Word == lex.WReplace || w.cur.Word == lex.WLocal || w.cur.Word == lex.WGlobal {
 		w.advance()
 	}
-	if w.isAnyWord("database") {
+	if w.currentTokenIsOneOf("database") {
 		w.readDatabaseDDL(create, drop)
-	} else if w.isAnyWord("role", "user") { // ALTER SYSTEM is not handled here: it takes effect only when the configuration is reloaded
-		w.readSettingDefaults()
+	} else if w.currentTokenIsOneOf("role", "user") { // ALTER SYSTEM is not handled here: it takes effect only when the configuration is reloaded
+		w.readRoleOrDatabaseSettings()
 	}
 	temporary := create && (w.cur.Word == lex.WTemp || w.cur.Word == lex.WTemporary)
 	w.class.Temporary = temporary
@@ -389,7 +389,7 @@ func (w *walker) readDDL() {
 			w.atomic = 1
 		case w.cur.Word == lex.WSelect: // CREATE TABLE ... AS SELECT: the keyword is not a column label here
 			w.evaluates, w.prev = true, lex.Token{}
-		case w.isAnyWord("language"):
+		case w.currentTokenIsOneOf("language"):
 			w.class.Native = w.class.Native || strings.EqualFold(strings.Trim(string(w.text(w.next)), `"'`), "c")
 		case w.cur.Word == lex.WCreate: // a nested CREATE in CREATE SCHEMA
 			w.evaluates = false
@@ -411,13 +411,13 @@ func (w *walker) readDDL() {
 }
 
 // readDatabaseDDL reads CREATE, ALTER and DROP DATABASE.
-func (w *walker) readDatabaseDDL(create, drop bool) {
+func (w *sqlClassifier) readDatabaseDDL(create, drop bool) {
 	w.advance()
 	if create {
-		w.class.Empties, w.class.Copies = w.readTemplateName(), true
+		w.class.Empties, w.class.Copies = w.readTemplateDatabaseName(), true
 		return
 	}
-	for w.isAnyWord("if", "exists") {
+	for w.currentTokenIsOneOf("if", "exists") {
 		w.advance()
 	}
 	if w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted {
@@ -425,19 +425,19 @@ func (w *walker) readDatabaseDDL(create, drop bool) {
 			w.class.Empties = name
 		}
 	}
-	w.readSettingDefaults()
+	w.readRoleOrDatabaseSettings()
 }
 
-// readTemplateName reads CREATE DATABASE from the name on, and returns the template database. The
+// readTemplateDatabaseName reads CREATE DATABASE from the name on, and returns the template database. The
 // default is template1 (createdb in commands/dbcommands.c).
-func (w *walker) readTemplateName() string {
+func (w *sqlClassifier) readTemplateDatabaseName() string {
 	copied := "template1"
 	if w.advance(); w.cur.Word == lex.WWith {
 		w.advance()
 	}
 	for !w.atEnd() { // each iteration reads one "option [=] value"
-		named := w.isAnyWord("template")
-		if w.advance(); w.isAnyWord("limit") {
+		named := w.currentTokenIsOneOf("template")
+		if w.advance(); w.currentTokenIsOneOf("limit") {
 			w.advance()
 		}
 		for w.cur.Kind == lex.TOperator {
@@ -457,21 +457,21 @@ func (w *walker) readTemplateName() string {
 
 // renamesOrMovesDatabase advances, and reports whether ALTER DATABASE continues with RENAME or SET
 // TABLESPACE. Both require that the database has no connections.
-func (w *walker) renamesOrMovesDatabase() bool {
+func (w *sqlClassifier) renamesOrMovesDatabase() bool {
 	w.advance()
-	return w.isAnyWord("rename") || w.cur.Word == lex.WSet && bytes.EqualFold(w.text(w.next), []byte("tablespace"))
+	return w.currentTokenIsOneOf("rename") || w.cur.Word == lex.WSet && bytes.EqualFold(w.text(w.next), []byte("tablespace"))
 }
 
-// readSettingDefaults reads the rest of a command on a role or database. If the command contains
+// readRoleOrDatabaseSettings reads the rest of a command on a role or database. If the command contains
 // SET or RESET, it records that the default settings of later sessions may change.
-func (w *walker) readSettingDefaults() {
+func (w *sqlClassifier) readRoleOrDatabaseSettings() {
 	for ; !w.atEnd(); w.readToken() {
 		w.class.Defaults = w.class.Defaults || w.cur.Word == lex.WSet || w.cur.Word == lex.WReset
 	}
 }
 
 // readDo reads a DO statement and analyzes the code in its string.
-func (w *walker) readDo() {
+func (w *sqlClassifier) readDo() {
 	w.markNotRead(ReasonUtility)
 	var source string
 	otherLanguage := false
@@ -486,11 +486,11 @@ func (w *walker) readDo() {
 			}
 		}
 	}
-	body := readSource(source, otherLanguage)
+	body := analyzeFunctionSource(source, otherLanguage)
 	for _, word := range body.allNames() {
 		w.recordUnloadedRelation([]byte(word))
 	}
-	e := w.cat.effectOf(body)
+	e := w.cat.effectOfFunctionBody(body)
 	w.applyEffect(e)
 	w.class.Nextval = w.class.Nextval || e.nextval
 }

@@ -4,7 +4,7 @@ import "github.com/lsnproxy/lsnproxy/route/internal/lex"
 
 // readWord reads an unquoted word: as a keyword where the grammar treats it as one, and otherwise
 // as a name.
-func (w *walker) readWord(f *frame) {
+func (w *sqlClassifier) readWord(f *parenthesisLevel) {
 	if w.cur.Word == lex.WNone {
 		w.readIdentifier(f)
 		return
@@ -27,7 +27,7 @@ func (w *walker) readWord(f *frame) {
 
 // readClauseKeyword updates the parser state f for the current keyword, such as FROM or WHERE. It
 // returns false if the word is not a keyword in this position.
-func (w *walker) readClauseKeyword(f *frame) bool {
+func (w *sqlClassifier) readClauseKeyword(f *parenthesisLevel) bool {
 	switch w.cur.Word {
 	case lex.WSelect:
 		f.query, f.state = true, sExpr
@@ -70,7 +70,7 @@ func (w *walker) readClauseKeyword(f *frame) bool {
 
 // readFrom begins a FROM list, unless FROM is part of IS DISTINCT FROM or of a function such as
 // EXTRACT, whose parentheses contain no SELECT.
-func (w *walker) readFrom(f *frame) {
+func (w *sqlClassifier) readFrom(f *parenthesisLevel) {
 	comparison := w.prev.Word == lex.WDistinct && (w.prev2.Word == lex.WIs || w.prev2.Word == lex.WNot)
 	if f.query && !comparison {
 		f.state = sItem
@@ -80,7 +80,7 @@ func (w *walker) readFrom(f *frame) {
 
 // readTable handles TABLE t, which means SELECT * FROM t, wherever a query may begin. After an
 // expression in a select list, the word is a column label instead.
-func (w *walker) readTable(f *frame) {
+func (w *sqlClassifier) readTable(f *parenthesisLevel) {
 	switch w.prev.Word {
 	case lex.WUnion, lex.WIntersect, lex.WExcept, lex.WAll, lex.WDistinct:
 		f.state = sItem
@@ -92,7 +92,7 @@ func (w *walker) readTable(f *frame) {
 }
 
 // readInto handles INTO, which means SELECT INTO unless it follows INSERT or MERGE.
-func (w *walker) readInto(f *frame) {
+func (w *sqlClassifier) readInto(f *parenthesisLevel) {
 	if !f.query && (w.prev.Word == lex.WInsert || w.prev.Word == lex.WMerge) {
 		w.target = true
 		return
@@ -107,7 +107,7 @@ func (w *walker) readInto(f *frame) {
 
 // readJoinKeyword handles the keywords of joins, which cannot be aliases, and reports whether the
 // current word is one.
-func (w *walker) readJoinKeyword(f *frame) bool {
+func (w *sqlClassifier) readJoinKeyword(f *parenthesisLevel) bool {
 	if f.state != sAfterItem && f.state != sOn {
 		return false
 	}
@@ -131,7 +131,7 @@ func (w *walker) readJoinKeyword(f *frame) bool {
 // isJoinKeyword reports whether the word JOIN, inside the condition of another join, begins a new
 // join. Otherwise it is a call of a function named "join". The previous token tells the two cases
 // apart.
-func (w *walker) isJoinKeyword() bool {
+func (w *sqlClassifier) isJoinKeyword() bool {
 	switch w.prev.Word {
 	case lex.WInner, lex.WCross, lex.WFull, lex.WNatural, lex.WOuter, lex.WLeft, lex.WRight,
 		lex.WEnd, lex.WNull, lex.WTrue, lex.WFalse:
@@ -143,7 +143,7 @@ func (w *walker) isJoinKeyword() bool {
 
 // readWithOrValuesKeyword handles the keywords of WITH, VALUES and ROWS FROM, and reports whether
 // the current word is one.
-func (w *walker) readWithOrValuesKeyword(f *frame) bool {
+func (w *sqlClassifier) readWithOrValuesKeyword(f *parenthesisLevel) bool {
 	switch w.cur.Word {
 	case lex.WRecursive:
 		if f.state != sCTE || w.next.Kind == lex.TOpen || w.next.Word == lex.WAs {
@@ -177,7 +177,7 @@ func (w *walker) readWithOrValuesKeyword(f *frame) bool {
 
 // readDMLKeyword handles INSERT, UPDATE, DELETE and MERGE, and reports whether the current word is
 // one of them. They are also valid names, but rare ones, so they count as writes in any position.
-func (w *walker) readDMLKeyword() bool {
+func (w *sqlClassifier) readDMLKeyword() bool {
 	switch w.cur.Word {
 	case lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge:
 		w.markNotRead(ReasonModifyingCTE)
@@ -189,7 +189,7 @@ func (w *walker) readDMLKeyword() bool {
 }
 
 // trackAtomicBlock counts CASE and END inside BEGIN ATOMIC, to find the END of the function body.
-func (w *walker) trackAtomicBlock() {
+func (w *sqlClassifier) trackAtomicBlock() {
 	switch {
 	case w.atomic == 0:
 	case w.cur.Word == lex.WCase:

@@ -10,7 +10,7 @@ import (
 
 // readBegin reads BEGIN and START TRANSACTION. A follower refuses SERIALIZABLE and READ WRITE even
 // if a later option overrides them.
-func (w *walker) readBegin() {
+func (w *sqlClassifier) readBegin() {
 	w.class.Kind, w.class.Reason = Begin, ReasonTransaction
 	only, writes, serializable, repeats := false, false, false, false
 	for w.advance(); !w.atEnd(); w.advance() {
@@ -21,7 +21,7 @@ func (w *walker) readBegin() {
 			writes = true
 		case w.cur.Word == lex.WSerializable:
 			serializable = true
-		case w.isAnyWord("repeatable"):
+		case w.currentTokenIsOneOf("repeatable"):
 			repeats = true
 		}
 	}
@@ -32,7 +32,7 @@ func (w *walker) readBegin() {
 }
 
 // readSavepoint reads the name that follows SAVEPOINT, RELEASE or ROLLBACK TO.
-func (w *walker) readSavepoint(command Savepoint) {
+func (w *sqlClassifier) readSavepoint(command Savepoint) {
 	w.advance()
 	if command != SavepointDefine && w.cur.Word == lex.WSavepoint && w.next.Kind != lex.TEnd && w.next.Kind != lex.TSemicolon {
 		w.advance()
@@ -48,7 +48,7 @@ func (w *walker) readSavepoint(command Savepoint) {
 
 // readTransactionEnd reads COMMIT, ROLLBACK and their synonyms. ROLLBACK TO, COMMIT PREPARED and
 // ROLLBACK PREPARED do not end the current transaction, and are classified as writes.
-func (w *walker) readTransactionEnd(k Kind) {
+func (w *sqlClassifier) readTransactionEnd(k Kind) {
 	w.class.Kind, w.class.Reason = k, ReasonTransaction
 	for w.advance(); !w.atEnd(); w.advance() {
 		switch w.cur.Word {
@@ -67,7 +67,7 @@ func (w *walker) readTransactionEnd(k Kind) {
 }
 
 // readSessionCommand reads the commands that use or change the state of the server session.
-func (w *walker) readSessionCommand() {
+func (w *sqlClassifier) readSessionCommand() {
 	w.markNotRead(ReasonSessionState)
 	switch w.cur.Word {
 	case lex.WSet:
@@ -96,7 +96,7 @@ func (w *walker) readSessionCommand() {
 		}
 	case lex.WExecute:
 		w.advance()
-		w.readPreparedName(PreparedExecute)
+		w.readPreparedStatementName(PreparedExecute)
 		w.class.Nextval, w.class.UserCode = true, true
 	case lex.WDeclare:
 		w.class.Reason, w.class.Opens = ReasonCursor, true
@@ -122,7 +122,7 @@ func (w *walker) readSessionCommand() {
 }
 
 // readSet reads SET up to the value (set_rest in gram.y).
-func (w *walker) readSet() {
+func (w *sqlClassifier) readSet() {
 	w.class.Reason = ReasonSetting
 	w.advance()
 	switch {
@@ -149,15 +149,15 @@ func (w *walker) readSet() {
 		w.class.Sets = characteristicSettings
 	case !w.class.Local || !ok:
 		w.recordSettingChange(name)
-		if w.readsDefaultValue() {
+		if w.acceptDefaultValue() {
 			w.class.Reset = ResetSettings
 		}
 	}
 }
 
-// readsDefaultValue skips TO or = after a setting's name, and reports whether the value is DEFAULT.
+// acceptDefaultValue skips TO or = after a setting's name, and reports whether the value is DEFAULT.
 // TIME ZONE LOCAL means the same (zone_value in gram.y).
-func (w *walker) readsDefaultValue() bool {
+func (w *sqlClassifier) acceptDefaultValue() bool {
 	zone := w.prev.Word == lex.WZone
 	if w.cur.Word == lex.WTo || w.cur.Kind == lex.TOperator && string(w.text(w.cur)) == "=" {
 		w.advance()
@@ -165,7 +165,7 @@ func (w *walker) readsDefaultValue() bool {
 	return w.cur.Word == lex.WDefault || zone && w.cur.Word == lex.WLocal
 }
 
-func (w *walker) recordReset(name string) {
+func (w *sqlClassifier) recordReset(name string) {
 	if own, found := strings.CutPrefix(name, variablePrefix); found && w.atEnd() {
 		w.class.Owns = "\x00" + own + "="
 	}
@@ -181,7 +181,7 @@ const variablePrefix = "lsnproxy."
 
 // readProxyVariable reads the value that SET gives a proxy variable. It ignores values that the
 // proxy cannot use, such as lists. To a server, the variable is an ordinary custom setting.
-func (w *walker) readProxyVariable(name string) {
+func (w *sqlClassifier) readProxyVariable(name string) {
 	if w.cur.Word != lex.WTo && !(w.cur.Kind == lex.TOperator && string(w.text(w.cur)) == "=") {
 		return
 	}
@@ -194,7 +194,7 @@ func (w *walker) readProxyVariable(name string) {
 
 // literalValue returns the current token as the value of a setting or option, and whether it could
 // be decoded. DEFAULT gives "".
-func (w *walker) literalValue() (string, bool) {
+func (w *sqlClassifier) literalValue() (string, bool) {
 	text := w.text(w.cur)
 	switch {
 	case w.cur.Word == lex.WDefault:
@@ -215,7 +215,7 @@ func (w *walker) literalValue() (string, bool) {
 // readSettingName reads the name of a setting as SET, RESET and SHOW accept it: dotted, or in one
 // of the SQL standard's forms. It returns the name in lower case, because PostgreSQL ignores the
 // case of setting names even if they are quoted.
-func (w *walker) readSettingName() (string, bool) {
+func (w *sqlClassifier) readSettingName() (string, bool) {
 	switch {
 	case w.cur.Word == lex.WTime && w.next.Word == lex.WZone:
 		w.advance()
@@ -246,10 +246,10 @@ func (w *walker) readSettingName() (string, bool) {
 	return w.readDottedName()
 }
 
-func (w *walker) readDottedName() (string, bool) {
+func (w *sqlClassifier) readDottedName() (string, bool) {
 	var name []byte
 	for w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted {
-		name = lex.Fold(name, w.text(w.cur))
+		name = lex.AppendFoldedIdentifier(name, w.text(w.cur))
 		if w.advance(); w.cur.Kind != lex.TDot {
 			return strings.ToLower(string(name)), true
 		}
@@ -260,7 +260,7 @@ func (w *walker) readDottedName() (string, bool) {
 }
 
 // readShow reads SHOW.
-func (w *walker) readShow() {
+func (w *sqlClassifier) readShow() {
 	show := w.cur
 	w.advance()
 	name, ok := w.readSettingName()
@@ -276,7 +276,7 @@ func (w *walker) readShow() {
 }
 
 // readDeallocate reads DEALLOCATE [PREPARE] name or ALL.
-func (w *walker) readDeallocate() {
+func (w *sqlClassifier) readDeallocate() {
 	w.advance()
 	if w.cur.Word == lex.WPrepare && (w.next.Kind == lex.TWord || w.next.Kind == lex.TQuoted) {
 		w.advance()
@@ -287,13 +287,13 @@ func (w *walker) readDeallocate() {
 		return
 	}
 	w.class.Reset = ResetDeallocate
-	if w.readPreparedName(PreparedDeallocate); w.class.Name == "" {
+	if w.readPreparedStatementName(PreparedDeallocate); w.class.Name == "" {
 		w.class.Reset = ResetDeallocateAll // the statement's name is not known
 	}
 }
 
-// readPreparedName reads the name of a prepared statement.
-func (w *walker) readPreparedName(p Prepared) {
+// readPreparedStatementName reads the name of a prepared statement.
+func (w *sqlClassifier) readPreparedStatementName(p Prepared) {
 	switch w.cur.Kind {
 	case lex.TWord, lex.TQuoted:
 		w.class.Prepared, w.class.Name = p, w.truncatedName()
@@ -304,7 +304,7 @@ func (w *walker) readPreparedName(p Prepared) {
 }
 
 // readDiscard reads DISCARD.
-func (w *walker) readDiscard() {
+func (w *sqlClassifier) readDiscard() {
 	w.advance()
 	switch {
 	case w.cur.Word == lex.WAll:
@@ -312,14 +312,14 @@ func (w *walker) readDiscard() {
 		w.class.Frees = ^PinNone
 	case w.cur.Word == lex.WTemp, w.cur.Word == lex.WTemporary:
 		w.class.Frees |= PinTemporary
-	case w.isAnyWord("sequences"):
+	case w.currentTokenIsOneOf("sequences"):
 		w.class.Frees |= PinSequence
 	}
 }
 
 // truncatedName returns the identifier that the current token stands for, truncated to the length
 // that a server keeps.
-func (w *walker) truncatedName() string {
+func (w *sqlClassifier) truncatedName() string {
 	text := w.text(w.cur)
 	var name []byte
 	if text[0] == '"' {

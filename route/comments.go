@@ -11,7 +11,7 @@ func Comments(sql []byte, conforming bool) (all [][]byte) {
 		ends := t.Kind == lex.TSemicolon || t.Kind == lex.TEnd
 		if edge || ends {
 			gap := lex.Lexer{Src: sql[from:t.From]}
-			for c := gap.Comment(); c != nil; c = gap.Comment() {
+			for c := gap.NextComment(); c != nil; c = gap.NextComment() {
 				all = append(all, c)
 			}
 		}

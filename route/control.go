@@ -17,17 +17,17 @@ type Control struct {
 // statement's whole syntax (TransactionStmt in gram.y). It returns false for any other text, and
 // for AND CHAIN.
 func ParseControl(sql []byte) (Control, bool) {
-	p := controlParser{lexer: lex.Lexer{Src: sql, Conforming: true}}
+	p := transactionCommandParser{lexer: lex.Lexer{Src: sql, Conforming: true}}
 	p.token = p.lexer.Next()
 	var c Control
 	switch {
 	case p.accept("begin"):
 		c.Tag = "BEGIN"
-		p.acceptOptionalWord()
-		return c, p.acceptModes(&c) && p.atEnd()
+		p.acceptWorkOrTransaction()
+		return c, p.acceptTransactionModes(&c) && p.atEnd()
 	case p.accept("start", "transaction"):
 		c.Tag = "START TRANSACTION"
-		return c, p.acceptModes(&c) && p.atEnd()
+		return c, p.acceptTransactionModes(&c) && p.atEnd()
 	case p.accept("commit"), p.accept("end"):
 		c.Tag = "COMMIT"
 	case p.accept("rollback"), p.accept("abort"):
@@ -35,18 +35,18 @@ func ParseControl(sql []byte) (Control, bool) {
 	default:
 		return c, false
 	}
-	p.acceptOptionalWord()
+	p.acceptWorkOrTransaction()
 	p.accept("and", "no", "chain")
 	return c, p.atEnd()
 }
 
-type controlParser struct {
+type transactionCommandParser struct {
 	lexer lex.Lexer
 	token lex.Token
 }
 
 // accept consumes the words if all of them come next.
-func (p *controlParser) accept(words ...string) bool {
+func (p *transactionCommandParser) accept(words ...string) bool {
 	l, t := p.lexer, p.token
 	for _, word := range words {
 		if t.Kind != lex.TWord || int(t.To-t.From) != len(word) || !bytes.EqualFold(l.Src[t.From:t.To], []byte(word)) {
@@ -58,11 +58,13 @@ func (p *controlParser) accept(words ...string) bool {
 	return true
 }
 
-// acceptOptionalWord consumes the optional WORK or TRANSACTION after a command.
-func (p *controlParser) acceptOptionalWord() { _ = p.accept("work") || p.accept("transaction") }
+// acceptWorkOrTransaction consumes the optional WORK or TRANSACTION after a command.
+func (p *transactionCommandParser) acceptWorkOrTransaction() {
+	_ = p.accept("work") || p.accept("transaction")
+}
 
-// acceptModes consumes a list of transaction modes, and reports false if it ends in a comma.
-func (p *controlParser) acceptModes(c *Control) bool {
+// acceptTransactionModes consumes a list of transaction modes, and reports false if it ends in a comma.
+func (p *transactionCommandParser) acceptTransactionModes(c *Control) bool {
 	for comma := false; ; {
 		switch {
 		case p.accept("isolation", "level", "repeatable", "read"), p.accept("isolation", "level", "serializable"):
@@ -79,7 +81,7 @@ func (p *controlParser) acceptModes(c *Control) bool {
 }
 
 // atEnd reports whether only semicolons are left.
-func (p *controlParser) atEnd() bool {
+func (p *transactionCommandParser) atEnd() bool {
 	for p.token.Kind == lex.TSemicolon {
 		p.token = p.lexer.Next()
 	}

@@ -33,7 +33,7 @@ type CursorCommand struct {
 // that drivers send. It does not check the query of DECLARE. standard_conforming_strings must be
 // on.
 func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
-	w := walkerPool.Get().(*walker)
+	w := walkerPool.Get().(*sqlClassifier)
 	defer func() {
 		w.lex.Src = nil
 		walkerPool.Put(w)
@@ -45,7 +45,7 @@ func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
 	switch {
 	case w.accept("declare"):
 		command.Verb = CursorDeclare
-		ok = w.readCursorName(&command) && w.readHoldableQuery(&command)
+		ok = w.readCursorName(&command) && w.readWithHoldCursorQuery(&command)
 	case w.accept("fetch"):
 		command.Verb, command.Rows = CursorFetch, w.readFetchCount()
 		ok = command.Rows > 0 && (w.accept("from") || w.accept("in")) && w.readCursorName(&command)
@@ -60,8 +60,8 @@ func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
 }
 
 // accept consumes the current token if it is the given word, and reports whether it was.
-func (w *walker) accept(word string) bool {
-	if !w.isAnyWord(word) {
+func (w *sqlClassifier) accept(word string) bool {
+	if !w.currentTokenIsOneOf(word) {
 		return false
 	}
 	w.advance()
@@ -70,9 +70,9 @@ func (w *walker) accept(word string) bool {
 
 // readCursorName reads the name of a cursor, and reports whether it is acceptable. It rejects names
 // that the server would truncate, and unquoted keywords that may not be valid as a name.
-func (w *walker) readCursorName(command *CursorCommand) bool {
+func (w *sqlClassifier) readCursorName(command *CursorCommand) bool {
 	bare := w.cur.Kind == lex.TWord && w.cur.Word == lex.WNone &&
-		!w.isAnyWord("collation", "concurrently", "current_schema", "freeze", "isnull", "notnull", "similar", "system_user", "verbose")
+		!w.currentTokenIsOneOf("collation", "concurrently", "current_schema", "freeze", "isnull", "notnull", "similar", "system_user", "verbose")
 	if !bare && w.cur.Kind != lex.TQuoted {
 		return false
 	}
@@ -83,7 +83,7 @@ func (w *walker) readCursorName(command *CursorCommand) bool {
 
 // readFetchCount reads the direction of FETCH and returns the number of rows. It returns 0 for a
 // count that is not a valid integer.
-func (w *walker) readFetchCount() int {
+func (w *sqlClassifier) readFetchCount() int {
 	if w.accept("next") {
 		return 1
 	}
@@ -101,8 +101,8 @@ func (w *walker) readFetchCount() int {
 	return 1
 }
 
-// readHoldableQuery reads DECLARE from after the name to the end of the statement.
-func (w *walker) readHoldableQuery(command *CursorCommand) bool {
+// readWithHoldCursorQuery reads DECLARE from after the name to the end of the statement.
+func (w *sqlClassifier) readWithHoldCursorQuery(command *CursorCommand) bool {
 	if no := w.accept("no"); !w.accept("scroll") && no {
 		return false
 	}
@@ -110,7 +110,7 @@ func (w *walker) readHoldableQuery(command *CursorCommand) bool {
 		return false
 	}
 	command.Query = int(w.cur.From)
-	if w.cur.Kind != lex.TOpen && !w.isAnyWord("select", "with", "values", "table") {
+	if w.cur.Kind != lex.TOpen && !w.currentTokenIsOneOf("select", "with", "values", "table") {
 		return false
 	}
 	for ; w.cur.Kind != lex.TSemicolon && w.cur.Kind != lex.TEnd && w.cur.Kind != lex.TBad; w.advance() {

@@ -10,7 +10,7 @@ import (
 // range of "(LSNPROXY)". LSNPROXY must be the only option. Any other form is sent to a server,
 // which rejects the unknown option.
 func Explained(sql []byte, conforming bool) (from, to int, ok bool) {
-	if !mayExplain(sql) {
+	if !mayBeginWithExplain(sql) {
 		return 0, 0, false
 	}
 	l := lex.Lexer{Src: sql, Conforming: conforming}
@@ -33,9 +33,9 @@ func Explained(sql []byte, conforming bool) (from, to int, ok bool) {
 	}
 }
 
-// mayExplain reports whether sql may begin with EXPLAIN, perhaps after a comment. The first letter
+// mayBeginWithExplain reports whether sql may begin with EXPLAIN, perhaps after a comment. The first letter
 // rules out nearly all statements.
-func mayExplain(sql []byte) bool {
+func mayBeginWithExplain(sql []byte) bool {
 	for _, c := range sql {
 		switch c {
 		case ' ', '\t', '\n', '\r', '\f', '\v':

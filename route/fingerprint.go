@@ -53,7 +53,7 @@ func Normalize(sql []byte, conforming bool) (string, Fingerprint) {
 	if len(n.out) > MaxNormalized {
 		text += "..."
 	}
-	return printable(text), hashText(n.out)
+	return replaceUnprintable(text), hashText(n.out)
 }
 
 // FingerprintOf returns the fingerprint that Normalize would return, without allocating.
@@ -92,8 +92,8 @@ func hashText(text []byte) Fingerprint {
 	return Fingerprint(max(hash, 1))
 }
 
-// printable replaces control characters and invalid UTF-8, which a quoted identifier may contain.
-func printable(text string) string {
+// replaceUnprintable replaces control characters and invalid UTF-8, which a quoted identifier may contain.
+func replaceUnprintable(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {
 			return unicode.ReplacementChar
@@ -183,7 +183,7 @@ func (n *normalizer) addToken(t lex.Token) {
 	g := &n.groups[len(n.groups)-1]
 	closes := t.Kind == lex.TClose || t.Kind == lex.TCloseBracket
 	if g.list == elementList && (t.Kind == lex.TComma || closes) {
-		n.endElement(g)
+		n.endListElement(g)
 	} else if g.list == rowList && t.Kind != lex.TComma && t.Kind != lex.TOpen {
 		g.list = notList
 	}
@@ -201,11 +201,11 @@ func (n *normalizer) addToken(t lex.Token) {
 	}
 	switch {
 	case t.Kind == lex.TOpen || t.Kind == lex.TOpenBracket:
-		n.groups = append(n.groups, group{list: n.listOpenedBy(t, g), from: len(n.out)})
+		n.groups = append(n.groups, group{list: n.listKindOpenedBy(t, g), from: len(n.out)})
 	case closes && len(n.groups) > 1:
 		n.groups = n.groups[:len(n.groups)-1]
 		if g = &n.groups[len(n.groups)-1]; g.list == rowList {
-			n.endElement(g)
+			n.endListElement(g)
 		}
 	case t.Word == lex.WValues:
 		*g = group{list: rowList}
@@ -216,8 +216,8 @@ func (n *normalizer) addToken(t lex.Token) {
 	n.prev = t
 }
 
-// listOpenedBy returns the kind of list that the parenthesis or bracket t begins inside outer.
-func (n *normalizer) listOpenedBy(t lex.Token, outer *group) listKind {
+// listKindOpenedBy returns the kind of list that the parenthesis or bracket t begins inside outer.
+func (n *normalizer) listKindOpenedBy(t lex.Token, outer *group) listKind {
 	nestedArray := outer.list == elementList && (n.prev.Kind == lex.TOpenBracket || n.prev.Kind == lex.TComma)
 	if t.Kind == lex.TOpen && n.isWord(n.prev, "in") || t.Kind == lex.TOpenBracket && (n.prev.Word == lex.WArray || nestedArray) {
 		return elementList
@@ -225,8 +225,8 @@ func (n *normalizer) listOpenedBy(t lex.Token, outer *group) listKind {
 	return notList
 }
 
-// endElement ends the current element of a list, and drops it if it repeats the previous one.
-func (n *normalizer) endElement(g *group) {
+// endListElement ends the current element of a list, and drops it if it repeats the previous one.
+func (n *normalizer) endListElement(g *group) {
 	element := n.out[min(g.from, len(n.out)):]
 	if len(element) > 0 && bytes.Equal(element, n.out[g.previous.from:g.previous.to]) {
 		n.out = n.out[:g.previous.to]

@@ -109,9 +109,9 @@ func FuzzNormalize(f *testing.F) {
 		if got, gotFingerprint := Normalize(changed, true); got != text || gotFingerprint != fingerprint {
 			t.Fatalf("%q gives %q, but %q gives %q", sql, text, changed, got)
 		}
-		shape, _ := lex.Shape(nil, []byte(sql))
+		shape, _ := lex.AppendWithoutLiterals(nil, []byte(sql))
 		sameShape := bytes.ReplaceAll(bytes.ReplaceAll(shape, []byte("'\x00"), []byte("'x'")), []byte{0}, []byte("7"))
-		if again, _ := lex.Shape(nil, sameShape); bytes.Equal(again, shape) && FingerprintOf(sameShape, true) != fingerprint {
+		if again, _ := lex.AppendWithoutLiterals(nil, sameShape); bytes.Equal(again, shape) && FingerprintOf(sameShape, true) != fingerprint {
 			t.Fatalf("%q and %q share a cache entry, but not a fingerprint", sql, sameShape)
 		}
 	})

@@ -59,7 +59,7 @@ func (f *Footprint) add(key uint16) {
 
 // recordTableRead records that the statement reads the named relation. The name must already be
 // unquoted or lower-cased.
-func (w *walker) recordTableRead(name []byte) {
+func (w *sqlClassifier) recordTableRead(name []byte) {
 	if len(name) >= len(systemPrefix) && string(name[:len(systemPrefix)]) == systemPrefix {
 		w.class.Footprint = Footprint{}
 	} else if !w.definitionText {
@@ -85,10 +85,10 @@ func (c *Class) readsOnlyKnownTables() bool {
 	}
 }
 
-// readsStoredData reports whether a built-in function may read large objects, transaction status or
+// builtinMayReadStoredData reports whether a built-in function may read large objects, transaction status or
 // system catalogs. Catalog lookups that only resolve types do not count. Function names are matched
 // by pattern, so that functions of later PostgreSQL releases are covered.
-func readsStoredData(function string) bool {
+func builtinMayReadStoredData(function string) bool {
 	switch function {
 	case "pg_typeof", "pg_sleep", "pg_sleep_for", "pg_sleep_until", "pg_size_pretty", "pg_size_bytes", "pg_client_encoding":
 		return false

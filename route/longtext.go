@@ -50,7 +50,7 @@ func (t *LongText) examinePendingWords(end int) {
 	text, i := t.pending, 0
 	for i < end {
 		from := i
-		for i < len(text) && lex.InName(text[i]) {
+		for i < len(text) && lex.IsIdentifierByte(text[i]) {
 			i++
 		}
 		if i == from {
@@ -70,7 +70,7 @@ func (t *LongText) examineWord(word, context []byte) {
 	quoted := len(context) > len(word) && context[len(word)] == '"'
 	name := word
 	if !quoted {
-		name = lex.Fold(buf[:0], word)
+		name = lex.AppendFoldedIdentifier(buf[:0], word)
 	}
 	if e, ok := t.catalog.writeEffects[string(name)]; ok {
 		t.addEffect(e)
@@ -79,7 +79,7 @@ func (t *LongText) examineWord(word, context []byte) {
 	case string(name) == "set" && mayNameCustomSetting(rest), string(name) == "set_config":
 		t.readSetting(context)
 	case len(rest) == 0:
-	case string(name) == "load" && beginsFileName(rest):
+	case string(name) == "load" && mayBeginWithFileName(rest):
 		t.addEffect(effect{pin: PinLibrary})
 	case rest[0] == '(' || rest[0] == '/' || rest[0] == '-' || quoted: // a call, perhaps after a comment
 		t.addEffect(t.catalog.functions[string(name)])
@@ -94,7 +94,7 @@ func mayNameCustomSetting(text []byte) bool {
 	for i, c := range text {
 		switch {
 		case c == ' ':
-		case !lex.InName(c):
+		case !lex.IsIdentifierByte(c):
 			return true
 		case i == 0 || text[i-1] == ' ':
 			if words++; words == 3 {
@@ -105,25 +105,25 @@ func mayNameCustomSetting(text []byte) bool {
 	return true
 }
 
-// beginsFileName reports whether text may begin with the quoted file name of a LOAD command. It
+// mayBeginWithFileName reports whether text may begin with the quoted file name of a LOAD command. It
 // returns false for a quote followed by other punctuation, which more likely closes a string that
 // ends in the word "load".
-func beginsFileName(text []byte) bool {
+func mayBeginWithFileName(text []byte) bool {
 	if len(text) > 1 && lex.Lower[text[0]] == 'e' {
 		text = text[1:]
 	}
-	return len(text) > 1 && (text[0] == '$' || text[0] == '\'') && (lex.InName(text[1]) || bytes.IndexByte([]byte("$/."), text[1]) >= 0)
+	return len(text) > 1 && (text[0] == '$' || text[0] == '\'') && (lex.IsIdentifierByte(text[1]) || bytes.IndexByte([]byte("$/."), text[1]) >= 0)
 }
 
 // readSetting records the custom setting that SET or set_config at the beginning of text may
 // change.
 func (t *LongText) readSetting(text []byte) {
-	r := sourceReader{found: &sourceFacts{effect: noEffect}, src: text}
+	r := codeAnalyzer{found: &codeAnalysis{effect: noEffect}, src: text}
 	r.tokens, _ = tokenize(text)
 	switch {
-	case r.name(0) == "set_config" && r.kind(1) == lex.TOpen:
+	case r.identifierAt(0) == "set_config" && r.tokenKind(1) == lex.TOpen:
 		r.readSetConfig(1)
-	case r.kind(2) == lex.TDot || r.name(1) == "session" && r.kind(3) == lex.TDot:
+	case r.tokenKind(2) == lex.TDot || r.identifierAt(1) == "session" && r.tokenKind(3) == lex.TDot:
 		r.readSet(1)
 	}
 	t.addEffect(r.found.effect)

@@ -7,15 +7,15 @@ import (
 )
 
 // readIdentifier reads a name, or one part of a qualified name.
-func (w *walker) readIdentifier(f *frame) {
+func (w *sqlClassifier) readIdentifier(f *parenthesisLevel) {
 	if w.prev.Kind != lex.TDot || w.prev2.Kind != lex.TWord && w.prev2.Kind != lex.TQuoted {
 		// remember the token before the name; it is a dot if the name is a field, as in (x).name or
 		// $1.name
 		w.before = w.prev
 	}
-	w.checkImplicitEffects(f)
+	w.checkNameForImplicitCalls(f)
 	if w.next.Kind == lex.TDot {
-		w.readQualifier()
+		w.readSchemaQualifier()
 		return
 	}
 	if w.target {
@@ -53,10 +53,10 @@ func (w *walker) readIdentifier(f *frame) {
 	}
 }
 
-// checkImplicitEffects checks whether the current name can run code without an explicit call, and
+// checkNameForImplicitCalls checks whether the current name can run code without an explicit call, and
 // records that code's side effects. The name may be a relation with triggers, a type with casts or
 // constraints, or a function called in column notation (value.f).
-func (w *walker) checkImplicitEffects(f *frame) {
+func (w *sqlClassifier) checkNameForImplicitCalls(f *parenthesisLevel) {
 	if w.anyNameIsTarget {
 		w.recordUnloadedRelation(w.foldedName(w.cur))
 	}
@@ -87,7 +87,7 @@ func (w *walker) checkImplicitEffects(f *frame) {
 
 // isColumnReference reports whether the current name, because of its position in a query or a data
 // modification, can name neither a type nor a relation.
-func (w *walker) isColumnReference(f *frame) bool {
+func (w *sqlClassifier) isColumnReference(f *parenthesisLevel) bool {
 	switch {
 	case !w.evaluates, w.target, w.sourceList, f.state == sItem, w.next.Kind == lex.TString, w.next.Kind == lex.TOpen,
 		w.class.Reason == ReasonUtility, w.class.Prepared != PreparedNone:
@@ -104,7 +104,7 @@ func (w *walker) isColumnReference(f *frame) bool {
 // call name(x) for an x that is not a table row. If x is a plain identifier, that is possible only
 // if x is the alias of a function in FROM. The side effects are then set aside until the whole
 // statement has been read.
-func (w *walker) applyFieldAccessEffect(e effect) {
+func (w *sqlClassifier) applyFieldAccessEffect(e effect) {
 	if w.before.Kind == lex.TDot {
 		w.applyEffect(e)
 	} else {
@@ -112,9 +112,9 @@ func (w *walker) applyFieldAccessEffect(e effect) {
 	}
 }
 
-// readQualifier handles the schema part of a qualified name. After pg_temp, the session must keep
+// readSchemaQualifier handles the schema part of a qualified name. After pg_temp, the session must keep
 // its server connection. After information_schema, the statement is assumed to read any table.
-func (w *walker) readQualifier() {
+func (w *sqlClassifier) readSchemaQualifier() {
 	switch name := w.foldedName(w.cur); {
 	case bytes.HasPrefix(name, []byte("pg_temp")):
 		w.markNotRead(ReasonSessionState)
@@ -125,7 +125,7 @@ func (w *walker) readQualifier() {
 }
 
 // readRelation reads the last part of a relation's name.
-func (w *walker) readRelation() {
+func (w *sqlClassifier) readRelation() {
 	name := w.foldedName(w.cur)
 	if w.prev.Kind != lex.TDot && w.isCTE(name) {
 		return
@@ -143,13 +143,13 @@ func (w *walker) readRelation() {
 
 // isCTE reports whether name, already unquoted or lower-cased, belongs to a WITH item that is in
 // scope.
-func (w *walker) isCTE(name []byte) bool {
+func (w *sqlClassifier) isCTE(name []byte) bool {
 	if w.nctes == 0 || len(name) == 0 {
 		return false
 	}
 	var buf [lex.MaxName]byte
 	for _, s := range w.ctes[:w.nctes] {
-		if bytes.Equal(name, lex.Fold(buf[:0], w.lex.Src[s.from:s.to])) {
+		if bytes.Equal(name, lex.AppendFoldedIdentifier(buf[:0], w.lex.Src[s.from:s.to])) {
 			return true
 		}
 	}
@@ -157,7 +157,7 @@ func (w *walker) isCTE(name []byte) bool {
 }
 
 // readCall reads the last part of a function's name, or a keyword that looks like a function call.
-func (w *walker) readCall(f *frame) {
+func (w *sqlClassifier) readCall(f *parenthesisLevel) {
 	e, ok := w.cat.functions[string(w.foldedName(w.cur))]
 	switch {
 	case ok:
@@ -166,22 +166,22 @@ func (w *walker) readCall(f *frame) {
 		w.class.SetsOnly = w.class.SetsOnly || setsOnly
 		w.class.Nextval = w.class.Nextval || e.nextval
 		w.dynamic = w.dynamic || e.dynamic
-	case w.isSyntaxWord(f):
+	case w.isKeywordBeforeParenthesis(f):
 		return
 	default:
 		w.markNotRead(ReasonUnknownFunction)
 		w.class.Nextval = true
-		if w.isExecutedCall() {
+		if w.isCallEvaluatedAtRunTime() {
 			w.class.Sets = Union(w.class.Sets, AnySetting)
 		}
 	}
 	w.calling, w.arg = true, e.arg
 }
 
-// isExecutedCall reports whether the current name is a function that is called when the statement
+// isCallEvaluatedAtRunTime reports whether the current name is a function that is called when the statement
 // runs. The name precedes a parenthesis but is not a known function. It is not a call if the
 // parenthesis holds columns, types or options, or if the name is a type used as a cast.
-func (w *walker) isExecutedCall() bool {
+func (w *sqlClassifier) isCallEvaluatedAtRunTime() bool {
 	if !w.evaluates || w.endsOperand(w.before) || w.cur.Word == lex.WInsert || w.cur.Word == lex.WSet {
 		return false
 	}
@@ -189,19 +189,19 @@ func (w *walker) isExecutedCall() bool {
 	case lex.WInto, lex.WExecute, lex.WPrepare:
 		return false
 	case lex.WOn:
-		return !w.isAnyWord("conflict")
+		return !w.currentTokenIsOneOf("conflict")
 	case lex.WTo: // INTERVAL '1' DAY TO SECOND (2)
-		return !w.isAnyWord("second")
+		return !w.currentTokenIsOneOf("second")
 	}
 	_, conversion := w.cat.typeNames[string(w.foldedName(w.cur))]
 	return !conversion
 }
 
-// isSyntaxWord reports whether the current word, which is not a known function, precedes a
+// isKeywordBeforeParenthesis reports whether the current word, which is not a known function, precedes a
 // parenthesis as part of SQL syntax. Words such as COALESCE, which can never name a function, are
 // in the Catalog instead.
-func (w *walker) isSyntaxWord(f *frame) bool {
-	if w.class.Reason == ReasonDML && w.prev.Word == lex.WOn && w.isAnyWord("conflict") { // the conflict target of INSERT ... ON CONFLICT
+func (w *sqlClassifier) isKeywordBeforeParenthesis(f *parenthesisLevel) bool {
+	if w.class.Reason == ReasonDML && w.prev.Word == lex.WOn && w.currentTokenIsOneOf("conflict") { // the conflict target of INSERT ... ON CONFLICT
 		return true
 	}
 	switch w.cur.Word {
@@ -234,7 +234,7 @@ func (w *walker) isSyntaxWord(f *frame) bool {
 
 // isInfixOperator reports whether the current word follows an operand, perhaps with NOT in between,
 // and so can only be an infix operator.
-func (w *walker) isInfixOperator() bool {
+func (w *sqlClassifier) isInfixOperator() bool {
 	if w.prev.Word == lex.WNot {
 		return w.endsOperand(w.prev2)
 	}
@@ -243,7 +243,7 @@ func (w *walker) isInfixOperator() bool {
 
 // endsOperand reports whether t, a token just before the current word, ends an operand. A function
 // call cannot directly follow such a token.
-func (w *walker) endsOperand(t lex.Token) bool {
+func (w *sqlClassifier) endsOperand(t lex.Token) bool {
 	switch t.Kind {
 	case lex.TString, lex.TNumber, lex.TParam, lex.TQuoted, lex.TCloseBracket:
 		return true
@@ -256,9 +256,9 @@ func (w *walker) endsOperand(t lex.Token) bool {
 	}
 }
 
-func (w *walker) applyEffect(e effect) { w.applyEffectAt(w.cur, e) }
+func (w *sqlClassifier) applyEffect(e effect) { w.applyEffectAt(w.cur, e) }
 
-func (w *walker) applyEffectAt(t lex.Token, e effect) {
+func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	if e.reason != ReasonRead {
 		w.markNotReadAt(t, e.reason)
 	}
@@ -284,4 +284,6 @@ func (w *walker) applyEffectAt(t lex.Token, e effect) {
 
 // foldedName returns the identifier that t stands for: without its quotes if it is quoted, and
 // otherwise in lower case. The result is valid only until the next call.
-func (w *walker) foldedName(t lex.Token) []byte { return lex.Fold(w.name[:0], w.text(t)) }
+func (w *sqlClassifier) foldedName(t lex.Token) []byte {
+	return lex.AppendFoldedIdentifier(w.name[:0], w.text(t))
+}

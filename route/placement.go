@@ -82,7 +82,9 @@ func Pick(v *topology.View, a Ask) Decision { return placement.Pick(v, a) }
 // conflicts. It skips the nodes in the given bit mask, which have already been tried.
 //
 // Deprecated: Placement is internal to the proxy. This function remains for compatibility.
-func HasPatient(v *topology.View, tried uint64) bool { return placement.HasPatientFollower(v, tried) }
+func HasPatient(v *topology.View, tried uint64) bool {
+	return placement.HasConflictFreeFollower(v, tried)
+}
 
 // Hopeless reports whether waiting for a follower is pointless, because every eligible follower
 // lagged by more than the given duration at its last health check.

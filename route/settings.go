@@ -58,7 +58,7 @@ const safeNameBytes = "abcdefghijklmnopqrstuvwxyz0123456789_.$"
 
 // recordSettingChange records that the statement changes a setting beyond the end of the
 // transaction.
-func (w *walker) recordSettingChange(name string) {
+func (w *sqlClassifier) recordSettingChange(name string) {
 	names, ok := settingsChangedBy(name)
 	if !ok {
 		w.addPin(PinSetting)
@@ -76,7 +76,7 @@ func isCustomSetting(name string) bool {
 
 // recordSettingRead records the setting that current_setting or SHOW reads. It returns false if the
 // setting must be read on the leader.
-func (w *walker) recordSettingRead(name string) bool {
+func (w *sqlClassifier) recordSettingRead(name string) bool {
 	if !isCustomSetting(name) {
 		return nodeIndependentSettings[name].reason == ReasonRead
 	}

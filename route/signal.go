@@ -16,7 +16,7 @@ type SignalCall struct {
 // ParseSignalCall parses a single SELECT that only calls pg_cancel_backend or pg_terminate_backend,
 // with a positive constant or $1 as the only argument. standard_conforming_strings must be on.
 func ParseSignalCall(sql []byte) (call SignalCall, ok bool) {
-	w := walkerPool.Get().(*walker)
+	w := walkerPool.Get().(*sqlClassifier)
 	defer func() {
 		w.lex.Src = nil
 		walkerPool.Put(w)
@@ -28,7 +28,7 @@ func ParseSignalCall(sql []byte) (call SignalCall, ok bool) {
 		return call, false
 	}
 	call.Terminate = w.accept("pg_terminate_backend")
-	if !call.Terminate && !w.accept("pg_cancel_backend") || !w.acceptKind(lex.TOpen) || !w.readSignalArgument(&call) || !w.acceptKind(lex.TClose) {
+	if !call.Terminate && !w.accept("pg_cancel_backend") || !w.acceptKind(lex.TOpen) || !w.readBackendPIDArgument(&call) || !w.acceptKind(lex.TClose) {
 		return call, false
 	}
 	if w.accept("as") && !w.acceptKind(lex.TWord) && !w.acceptKind(lex.TQuoted) {
@@ -39,8 +39,8 @@ func ParseSignalCall(sql []byte) (call SignalCall, ok bool) {
 	return call, w.cur.Kind == lex.TEnd
 }
 
-// readSignalArgument reads a number, a quoted number or $1, with an optional cast to integer.
-func (w *walker) readSignalArgument(call *SignalCall) bool {
+// readBackendPIDArgument reads a number, a quoted number or $1, with an optional cast to integer.
+func (w *sqlClassifier) readBackendPIDArgument(call *SignalCall) bool {
 	switch text := w.text(w.cur); {
 	case w.cur.Kind == lex.TParam && string(text) == "$1":
 	case w.cur.Kind == lex.TNumber, w.cur.Kind == lex.TString:
@@ -57,7 +57,7 @@ func (w *walker) readSignalArgument(call *SignalCall) bool {
 }
 
 // acceptKind consumes the current token if it is of the given kind, and reports whether it was.
-func (w *walker) acceptKind(kind lex.Kind) bool {
+func (w *sqlClassifier) acceptKind(kind lex.Kind) bool {
 	if w.cur.Kind != kind {
 		return false
 	}

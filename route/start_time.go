@@ -41,7 +41,7 @@ func usesStartTime(text []byte, conforming bool) bool {
 			if next.Kind != lex.TOpen && t.Word != lex.WReserved && !field {
 				continue
 			}
-			switch string(lex.Fold(buf[:0], token)) {
+			switch string(lex.AppendFoldedIdentifier(buf[:0], token)) {
 			case "now", "transaction_timestamp", "current_timestamp", "current_date", "current_time", "localtime", "localtimestamp":
 				return true
 			case "age":
@@ -123,7 +123,7 @@ const (
 
 func classifyDateWord(word []byte) dateWord {
 	var buf [lex.MaxName]byte
-	switch string(lex.Fold(buf[:0], word)) {
+	switch string(lex.AppendFoldedIdentifier(buf[:0], word)) {
 	case "now", "today", "tomorrow", "yesterday":
 		return relativeDate
 	case "am", "pm", "ad", "bc", "at", "on", "t", "dst", "allballs", "h", "mm", "s",
@@ -153,7 +153,7 @@ func decodeLiteral(literal []byte, conforming bool) []byte {
 		case c == '\'' && len(content) > 1 && content[1] == '\'':
 			n = 2
 		case c == '\'':
-			content = skipContinuation(content[1:])
+			content = skipLiteralContinuation(content[1:])
 			continue
 		case c != '\\' || len(content) == 1:
 		case prefix == 'u' && content[1] == '+':
@@ -168,9 +168,9 @@ func decodeLiteral(literal []byte, conforming bool) []byte {
 	return value
 }
 
-// skipContinuation skips the gap between two parts of a string literal that continues on another
+// skipLiteralContinuation skips the gap between two parts of a string literal that continues on another
 // line: white space, comments and the opening quote of the next part.
-func skipContinuation(text []byte) []byte {
+func skipLiteralContinuation(text []byte) []byte {
 	for comment := false; len(text) > 0; text = text[1:] {
 		switch c := text[0]; {
 		case c == '\'' && !comment:

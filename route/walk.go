@@ -6,13 +6,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// walker classifies SQL in one pass, without building a parse tree. It tracks only the outline of a
+// sqlClassifier classifies SQL in one pass, without building a parse tree. It tracks only the outline of a
 // query: which parenthesis is a subquery, where FROM and WITH lists are, and whether an identifier
 // is a relation, an alias or a function. Everything else is treated as expressions, in which an
 // identifier before a parenthesis is a call. It need only be right about texts that some PostgreSQL
 // version accepts, because all others fail on every server. So each of its rules relies on a rule
 // of src/backend/parser/gram.y.
-type walker struct {
+type sqlClassifier struct {
 	lex                    lex.Lexer
 	cat                    *Catalog
 	prev2, prev, cur, next lex.Token
@@ -21,7 +21,7 @@ type walker struct {
 	class       Class
 	writeEffect effect // side effects, such as triggers, of writing the relations named so far
 	depth       int    // nesting depth of parentheses and brackets; frames[depth] is the current frame
-	frames      [maxDepth]frame
+	frames      [maxDepth]parenthesisLevel
 	ctes        [maxCTEs]span // the WITH names that are in scope
 	nctes       int
 
@@ -48,7 +48,7 @@ type walker struct {
 	// not recorded
 	definitionText bool
 
-	obstacles *[]obstacle // if not nil, collects the constructs that require the leader
+	obstacles *[]followerReadBlocker // if not nil, collects the constructs that require the leader
 }
 
 const (
@@ -59,8 +59,8 @@ const (
 // span is the byte range of a name in the SQL text.
 type span struct{ from, to int32 }
 
-// frame is the classifier's state for one level of parentheses.
-type frame struct {
+// parenthesisLevel is the classifier's state for one level of parentheses.
+type parenthesisLevel struct {
 	state     state
 	arg       argRule
 	fresh     bool // no token has been read yet at this level of parentheses
@@ -103,36 +103,36 @@ const (
 	sSearchSet              // SEARCH or CYCLE of a WITH item, from SET on
 )
 
-func (w *walker) advance() {
+func (w *sqlClassifier) advance() {
 	w.prev2, w.prev, w.cur, w.next = w.prev, w.cur, w.next, w.lex.Next()
 }
 
-func (w *walker) frame() *frame { return &w.frames[min(w.depth, maxDepth-1)] }
+func (w *sqlClassifier) currentFrame() *parenthesisLevel { return &w.frames[min(w.depth, maxDepth-1)] }
 
 // markNotRead records why the statement is not a read. Only the first reason is kept.
-func (w *walker) markNotRead(r Reason) { w.markNotReadAt(w.cur, r) }
+func (w *sqlClassifier) markNotRead(r Reason) { w.markNotReadAt(w.cur, r) }
 
-func (w *walker) markNotReadAt(t lex.Token, r Reason) {
+func (w *sqlClassifier) markNotReadAt(t lex.Token, r Reason) {
 	switch r {
 	case ReasonUnreadable, ReasonUnknownFunction, ReasonUnknownRelation:
 		w.class.UserCode = true
 	}
 	w.class.SetsOnly = false
 	if w.obstacles != nil {
-		w.recordObstacle(t, r)
+		w.recordFollowerReadBlocker(t, r)
 	}
 	if w.class.Reason == ReasonRead {
 		w.class.Reason, w.class.At = r, int(t.From)
 	}
 }
 
-func (w *walker) addPin(p Pin) {
+func (w *sqlClassifier) addPin(p Pin) {
 	w.class.Pin |= p
 	w.class.Temporary = w.class.Temporary || p&PinTemporary != 0
 }
 
 // atEnd reports whether the statement ends before the current token.
-func (w *walker) atEnd() bool {
+func (w *sqlClassifier) atEnd() bool {
 	switch w.cur.Kind {
 	case lex.TEnd, lex.TBad:
 		return true
@@ -144,7 +144,7 @@ func (w *walker) atEnd() bool {
 }
 
 // readToEnd reads to the end of the statement.
-func (w *walker) readToEnd() {
+func (w *sqlClassifier) readToEnd() {
 	for !w.atEnd() {
 		w.readToken()
 	}
@@ -154,7 +154,7 @@ func (w *walker) readToEnd() {
 }
 
 // readParenthesized reads from an opening parenthesis through the matching closing one.
-func (w *walker) readParenthesized() {
+func (w *sqlClassifier) readParenthesized() {
 	for depth := w.depth; !w.atEnd(); {
 		w.readToken()
 		if w.depth <= depth {
@@ -164,8 +164,8 @@ func (w *walker) readParenthesized() {
 }
 
 // readToken reads one token.
-func (w *walker) readToken() {
-	f := w.frame()
+func (w *sqlClassifier) readToken() {
+	f := w.currentFrame()
 	switch w.cur.Kind {
 	case lex.TWord:
 		w.readWord(f)
@@ -194,7 +194,7 @@ func (w *walker) readToken() {
 	w.advance()
 }
 
-func (w *walker) readOperator() {
+func (w *sqlClassifier) readOperator() {
 	e, known := w.cat.operators[string(w.text(w.cur))]
 	if e.reason != ReasonRead {
 		w.markNotRead(ReasonOperator)
@@ -208,14 +208,14 @@ func (w *walker) readOperator() {
 
 // text returns the source text of t. If t is a literal, it also records that the classification
 // depends on the literal's value, and so must not be cached.
-func (w *walker) text(t lex.Token) []byte {
+func (w *sqlClassifier) text(t lex.Token) []byte {
 	w.dependsOnLiteral = w.dependsOnLiteral || t.Kind == lex.TString || t.Kind == lex.TNumber
 	return w.lex.Src[t.From:t.To]
 }
 
 // openParenthesis enters a parenthesis or bracket.
-func (w *walker) openParenthesis(f *frame) {
-	child := frame{fresh: true, arg: w.arg, ctes: int8(w.nctes)}
+func (w *sqlClassifier) openParenthesis(f *parenthesisLevel) {
+	child := parenthesisLevel{fresh: true, arg: w.arg, ctes: int8(w.nctes)}
 	switch {
 	case w.calling || w.prev.Word == lex.WGroup || w.prev.Word == lex.WFilter:
 		child.tail = tailCall
@@ -241,14 +241,14 @@ func (w *walker) openParenthesis(f *frame) {
 	w.depth++
 	if w.depth >= maxDepth {
 		w.markNotRead(ReasonUnreadable)
-		child = frame{}
+		child = parenthesisLevel{}
 	}
-	*w.frame() = child
+	*w.currentFrame() = child
 }
 
 // followsAlias reports whether the current parenthesis, after a FROM item, follows an alias or a
 // bare AS, and so lists the item's columns.
-func (w *walker) followsAlias() bool {
+func (w *sqlClassifier) followsAlias() bool {
 	switch {
 	case w.prev.Kind == lex.TQuoted, w.prev.Word == lex.WAs:
 		return true
@@ -258,7 +258,7 @@ func (w *walker) followsAlias() bool {
 }
 
 // closeParenthesis leaves a parenthesis or bracket.
-func (w *walker) closeParenthesis(f *frame) {
+func (w *sqlClassifier) closeParenthesis(f *parenthesisLevel) {
 	if w.depth == 0 {
 		w.markNotRead(ReasonUnreadable)
 		return
@@ -277,14 +277,14 @@ func (w *walker) closeParenthesis(f *frame) {
 	}
 	w.nctes, w.tail = int(f.ctes), f.tail
 	w.depth--
-	if parent := w.frame(); f.body && !parent.recursive {
+	if parent := w.currentFrame(); f.body && !parent.recursive {
 		w.addCTE(parent.name)
 	}
 }
 
 // checkOperatorSyntax checks that OPERATOR (...) contains an operator. Otherwise it is a call of an
 // unknown function with that name.
-func (w *walker) checkOperatorSyntax(f *frame) {
+func (w *sqlClassifier) checkOperatorSyntax(f *parenthesisLevel) {
 	star := w.prev2.Kind == lex.TOpen && string(w.text(w.prev)) == "*"
 	if w.prev.Kind != lex.TOperator || star {
 		w.markNotRead(ReasonUnknownFunction)
@@ -293,14 +293,14 @@ func (w *walker) checkOperatorSyntax(f *frame) {
 }
 
 // addCTE brings the name of a WITH item into scope.
-func (w *walker) addCTE(name span) {
+func (w *sqlClassifier) addCTE(name span) {
 	if w.nctes < maxCTEs { // WITH names beyond the limit are treated as ordinary relations
 		w.ctes[w.nctes] = name
 		w.nctes++
 	}
 }
 
-func (w *walker) readComma(f *frame) {
+func (w *sqlClassifier) readComma(f *parenthesisLevel) {
 	f.commas = min(f.commas+1, 3)
 	switch f.state {
 	case sAfterItem, sOn:
@@ -314,7 +314,7 @@ func (w *walker) readComma(f *frame) {
 // checkSettingArgument checks the first argument of current_setting or set_config, which ends at
 // the current token. It must be a single string literal, optionally with the ::text that PostgreSQL
 // adds when it prints an expression.
-func (w *walker) checkSettingArgument(f *frame) {
+func (w *sqlClassifier) checkSettingArgument(f *parenthesisLevel) {
 	last := w.prev
 	if w.prev2.Kind == lex.TCast && string(w.foldedName(w.prev)) == "text" {
 		last = lex.Token{To: w.prev2.From}
@@ -333,7 +333,7 @@ func (w *walker) checkSettingArgument(f *frame) {
 
 // isNodeIndependentSetting reports whether a follower may read the named setting, in any letter
 // case. It records the read of a custom setting.
-func (w *walker) isNodeIndependentSetting(name []byte) bool {
+func (w *sqlClassifier) isNodeIndependentSetting(name []byte) bool {
 	if len(name) > lex.MaxName {
 		return false
 	}

@@ -52,9 +52,9 @@ func (s *session) handleClientHangUp() {
 	s.waker().WakeOn(s.loop)
 }
 
-// checkHangUp checks whether a client that has hung up is gone. It returns errSessionEnded if the
+// checkClientDisconnect checks whether a client that has hung up is gone. It returns errSessionEnded if the
 // session must end, and otherwise the time of the next check, if one is needed.
-func (s *session) checkHangUp() (recheckAt time.Time, err error) {
+func (s *session) checkClientDisconnect() (recheckAt time.Time, err error) {
 	switch remaining := halfCloseProbeDelay - topology.Now().Since(s.hungUpAt); {
 	case s.client.Dead():
 		if !s.canEndWithoutLosingWrite() {

@@ -29,10 +29,10 @@ const (
 	maxPeerCancels = 256
 )
 
-// cutPeerMark removes the suffix that another proxy appends to the key of a cancel request when it
+// stripForwardedCancelSuffix removes the suffix that another proxy appends to the key of a cancel request when it
 // forwards the request. It returns the client's original packet, and whether the suffix was
 // present.
-func cutPeerMark(packet []byte) (original []byte, forwarded bool) {
+func stripForwardedCancelSuffix(packet []byte) (original []byte, forwarded bool) {
 	pid, key, _ := wire.CancelRequest(packet)
 	if key, forwarded = bytes.CutSuffix(key, []byte(peerMark)); forwarded {
 		return wire.AppendCancelRequest(nil, pid, key), true

@@ -15,7 +15,7 @@ import (
 // closed. done is called once the request can no longer cancel a statement that the client starts
 // later. Clients wait for that moment (PQcancel in libpq).
 func (s *Server) handleCancelRequest(packet []byte, done func()) {
-	packet, forwarded := cutPeerMark(packet)
+	packet, forwarded := stripForwardedCancelSuffix(packet)
 	if s.cancelLocalSession(packet, done) {
 		return
 	}
@@ -102,15 +102,15 @@ func (s *session) cancelQuery(retries int, done func()) {
 		if err != nil {
 			srv.log.Warn("could not send cancel request", "error", err)
 		}
-		s.postToLoop(func() { s.finishCancel(c, err) })
+		s.postToLoop(func() { s.recordCancelRequestResult(c, err) })
 	}()
 }
 
-// finishCancel records the outcome of a cancel request for the server connection c. If sending
+// recordCancelRequestResult records the outcome of a cancel request for the server connection c. If sending
 // failed, the request may still arrive and cancel another session's statement on c, so c is marked
-// as unsafe to reuse. finishCancel also wakes the session, which may be waiting to release the
+// as unsafe to reuse. recordCancelRequestResult also wakes the session, which may be waiting to release the
 // connection.
-func (s *session) finishCancel(c *backend.Conn, err error) {
+func (s *session) recordCancelRequestResult(c *backend.Conn, err error) {
 	c.Cancels--
 	c.Hunted = c.Hunted || err != nil
 	s.waker().Wake()

@@ -37,11 +37,11 @@ const standInSleepSeconds = "1"
 // sessions' home connections (the connections whose process IDs their clients received at login).
 const homeQueryTimeout = time.Second
 
-// startPlaceholderQueries lets pg_cancel_backend reach clients whose statement is not running in the
+// startSleepQueriesToDetectCancel lets pg_cancel_backend reach clients whose statement is not running in the
 // process whose ID they received at login. For each such client, it starts a sleeping query in that
 // process, to be cancelled in place of the statement.
-func (s *session) startPlaceholderQueries() {
-	s.queryAssignedBackends(func(x *session) (sql string, ok bool) {
+func (s *session) startSleepQueriesToDetectCancel() {
+	s.queryIdleBackendsOfSessions(func(x *session) (sql string, ok bool) {
 		if !x.isBusy() || x == s {
 			return "", false
 		}
@@ -49,18 +49,18 @@ func (s *session) startPlaceholderQueries() {
 	})
 }
 
-// pingAssignedBackends detects terminated backends. It sends an empty query on the home connection of
+// detectTerminatedBackends detects terminated backends. It sends an empty query on the home connection of
 // every other session (the connection whose process ID the client received at login), if that
 // connection is idle, and waits for the responses.
-func (s *session) pingAssignedBackends() {
-	s.queryAssignedBackends(func(x *session) (sql string, ok bool) { return "", x != s })
+func (s *session) detectTerminatedBackends() {
+	s.queryIdleBackendsOfSessions(func(x *session) (sql string, ok bool) { return "", x != s })
 }
 
-// queryAssignedBackends calls the function sql for each session, and runs the returned query, if any, on
+// queryIdleBackendsOfSessions calls the function sql for each session, and runs the returned query, if any, on
 // that session's idle home connection (the connection whose process ID the client received at
 // login). It returns when the server has begun to respond to every query, or after
 // homeQueryTimeout.
-func (s *session) queryAssignedBackends(sql func(*session) (string, bool)) {
+func (s *session) queryIdleBackendsOfSessions(sql func(*session) (string, bool)) {
 	waker, remaining := s.waker(), new(atomic.Int64)
 	done := func() {
 		if remaining.Add(-1) == 0 {
@@ -78,7 +78,7 @@ func (s *session) queryAssignedBackends(sql func(*session) (string, bool)) {
 				}
 				if text, ok := sql(x); ok && x.homeGroup.Enter(home.Conn()) {
 					remaining.Add(1)
-					ls.loop.Start(&homeQuery{owner: x, conn: home.Conn(), group: x.homeGroup, sql: text, onStarted: done})
+					ls.loop.Start(&idleBackendQuery{owner: x, conn: home.Conn(), group: x.homeGroup, sql: text, onStarted: done})
 				}
 			}
 		})
@@ -118,9 +118,9 @@ func (s *session) currentQueryText() string {
 	return strings.NewReplacer("*/", "* /", "/*", "/ *").Replace(plain)
 }
 
-// homeQuery runs one query on a session's home connection (the connection whose process ID the
+// idleBackendQuery runs one query on a session's home connection (the connection whose process ID the
 // client received at login) while the session is not using it.
-type homeQuery struct {
+type idleBackendQuery struct {
 	owner     *session
 	conn      *backend.Conn
 	group     *pool.Group
@@ -130,7 +130,7 @@ type homeQuery struct {
 
 // Run implements reactor.Runner. It runs on the event loop that serves both the connection and the
 // session that owns it.
-func (q *homeQuery) Run(*reactor.Task) {
+func (q *idleBackendQuery) Run(*reactor.Task) {
 	notified := false
 	code, err := q.exec(func() {
 		if !notified {
@@ -156,7 +156,7 @@ func (q *homeQuery) Run(*reactor.Task) {
 
 // exec runs the query and returns the SQLSTATE of the server's error, if any. A non-nil err means
 // that the connection is no longer usable.
-func (q *homeQuery) exec(onStarted func()) (code string, err error) {
+func (q *idleBackendQuery) exec(onStarted func()) (code string, err error) {
 	if _, err := q.conn.Net.Write(wire.AppendQuery(nil, q.sql)); err != nil {
 		return "", err
 	}

@@ -64,7 +64,7 @@ func (s *Server) FindPID(pid uint32) (owner PIDOwner, found bool) {
 func (s *Server) SignalPID(pid uint32, role string, terminate bool) {
 	s.withSessionOfPID(pid, func(x *session) {
 		if x.connSpec.login.User == role {
-			x.signal(terminate)
+			x.cancelOrTerminate(terminate)
 		}
 	})
 }
@@ -92,7 +92,7 @@ func (s *Server) CancelClient(id uint64) bool {
 		for x := range ls.sessions {
 			if x.id == id {
 				if x.pid != 0 { // a client that is still logging in has no statement to cancel
-					x.signal(false)
+					x.cancelOrTerminate(false)
 				}
 				return 1
 			}
@@ -101,8 +101,8 @@ func (s *Server) CancelClient(id uint64) bool {
 	}) > 0
 }
 
-// signal terminates the session or cancels its statement. It runs on the session's loop.
-func (s *session) signal(terminate bool) {
+// cancelOrTerminate terminates the session or cancels its statement. It runs on the session's loop.
+func (s *session) cancelOrTerminate(terminate bool) {
 	if terminate {
 		s.terminate()
 	} else {
@@ -110,28 +110,28 @@ func (s *session) signal(terminate bool) {
 	}
 }
 
-// relayedSignal is a pg_cancel_backend or pg_terminate_backend call whose target client the server
+// cancelOrTerminateCall is a pg_cancel_backend or pg_terminate_backend call whose target client the server
 // cannot reach. The proxy signals that client itself after the call has run.
-type relayedSignal struct {
+type cancelOrTerminateCall struct {
 	route.SignalCall
 	owner   PIDOwner
 	isLocal bool // the target is a client of this process
 	due     bool // the call's result shows that the proxy must now signal the target client
 }
 
-// prepareRelayedSignal checks whether the batch calls pg_cancel_backend or pg_terminate_backend for
+// authorizeCancelOrTerminateCall checks whether the batch calls pg_cancel_backend or pg_terminate_backend for
 // a client that the server cannot reach. If so, it stores the call in s.cycle.signal so that the
 // proxy can deliver the signal. It returns an error for the client if the caller lacks the
 // privilege.
-func (s *session) prepareRelayedSignal(b *batch) error {
+func (s *session) authorizeCancelOrTerminateCall(b *batch) error {
 	s.cycle.signal = nil
-	call, ok := s.parseSignalCall(b)
+	call, ok := s.parseCancelOrTerminateCall(b)
 	if !ok {
 		return nil
 	}
-	signal := &relayedSignal{SignalCall: call}
+	signal := &cancelOrTerminateCall{SignalCall: call}
 	found := false
-	if !s.awaitBackground(func() { found = s.srv.findSignalTarget(signal) }) {
+	if !s.runInGoroutineAndWait(func() { found = s.srv.findClientToSignal(signal) }) {
 		return errProxyShuttingDown
 	}
 	if s.cancelled {
@@ -143,7 +143,7 @@ func (s *session) prepareRelayedSignal(b *batch) error {
 	}
 	var verdict string
 	err := s.queryBeforeBatch(func() (err error) {
-		verdict, err = s.queryValue(signalPrivilegeQuery(owner.Role))
+		verdict, err = s.queryValue(buildSignalPrivilegeQuery(owner.Role))
 		return err
 	})
 	switch {
@@ -152,15 +152,15 @@ func (s *session) prepareRelayedSignal(b *batch) error {
 	case verdict == "allowed":
 		s.cycle.signal = signal
 	case verdict != "" && !owner.HasProcess: // if the target is a real server process, the server itself reports the missing privilege
-		return signalDeniedError(call.Terminate, verdict == "superuser")
+		return newSignalDeniedError(call.Terminate, verdict == "superuser")
 	}
 	return nil
 }
 
-// findSignalTarget looks up the client that has the signal's process ID, stores it in signal.owner,
+// findClientToSignal looks up the client that has the signal's process ID, stores it in signal.owner,
 // and reports whether it was found. A client of this proxy takes precedence. If several other
 // proxies have a client with that ID, none is chosen.
-func (s *Server) findSignalTarget(signal *relayedSignal) bool {
+func (s *Server) findClientToSignal(signal *cancelOrTerminateCall) bool {
 	if signal.owner, signal.isLocal = s.FindPID(signal.PID); signal.isLocal || s.peerClients == nil {
 		return signal.isLocal
 	}
@@ -171,16 +171,16 @@ func (s *Server) findSignalTarget(signal *relayedSignal) bool {
 	return len(owners) == 1
 }
 
-// signalPrivilegeQuery returns SQL that checks whether the current user may signal a backend of the
+// buildSignalPrivilegeQuery returns SQL that checks whether the current user may signal a backend of the
 // given role. The query returns "allowed", "denied", or "superuser" if only a superuser may do so.
-func signalPrivilegeQuery(role string) string {
+func buildSignalPrivilegeQuery(role string) string {
 	return `SELECT CASE WHEN target.rolsuper AND NOT caller.rolsuper THEN 'superuser'
  WHEN pg_catalog.pg_has_role(target.oid, 'USAGE') OR pg_catalog.pg_has_role('pg_signal_backend', 'USAGE') THEN 'allowed' ELSE 'denied' END
  FROM pg_catalog.pg_roles target, pg_catalog.pg_roles caller WHERE caller.rolname OPERATOR(pg_catalog.=) CURRENT_USER
  AND target.rolname OPERATOR(pg_catalog.=) pg_catalog.convert_from(pg_catalog.decode('` + hex.EncodeToString([]byte(role)) + `', 'hex'), pg_catalog.getdatabaseencoding())`
 }
 
-func signalDeniedError(terminate, needsSuperuser bool) *wire.Error {
+func newSignalDeniedError(terminate, needsSuperuser bool) *wire.Error {
 	e := &wire.Error{
 		Code: sqlstate.InsufficientPrivilege, Message: "permission denied to cancel query",
 		Detail: `The caller needs the privileges of the client's role or of the role "pg_signal_backend".`,
@@ -194,9 +194,9 @@ func signalDeniedError(terminate, needsSuperuser bool) *wire.Error {
 	return e
 }
 
-// parseSignalCall returns the parsed call if the batch executes a single call of pg_cancel_backend
+// parseCancelOrTerminateCall returns the parsed call if the batch executes a single call of pg_cancel_backend
 // or pg_terminate_backend and nothing else.
-func (s *session) parseSignalCall(b *batch) (call route.SignalCall, ok bool) {
+func (s *session) parseCancelOrTerminateCall(b *batch) (call route.SignalCall, ok bool) {
 	if !b.complete || !s.onLeader || s.txnStatus == wire.Failed || s.syntax != defaultSyntax {
 		return call, false
 	}
@@ -223,14 +223,14 @@ func (s *session) parseSignalCall(b *batch) (call route.SignalCall, ok bool) {
 	executed, _, _ := wire.CString(s.stepBody(steps[1]))
 	text, _, _ := wire.CString(steps[0].stmt.body)
 	if call, ok = route.ParseSignalCall(text); ok && call.PID == 0 {
-		call.PID = boundPID(bind)
+		call.PID = parsePIDFromBind(bind)
 	}
 	return call, ok && call.PID != 0 && bytes.Equal(bound, executed)
 }
 
-// boundPID parses the only parameter of a Bind message as a process ID. It returns 0 if the message
+// parsePIDFromBind parses the only parameter of a Bind message as a process ID. It returns 0 if the message
 // does not have exactly one parameter that is a valid ID.
-func boundPID(bind []byte) uint32 {
+func parsePIDFromBind(bind []byte) uint32 {
 	_, rest, _ := wire.CString(bind)
 	_, rest, _ = wire.CString(rest)
 	rest, isBinary := bytes.CutPrefix(rest, []byte{0, 1, 0, 1})
@@ -259,11 +259,11 @@ func boundPID(bind []byte) uint32 {
 	return 0
 }
 
-// handleRow reads the boolean result of pg_cancel_backend or pg_terminate_backend from a DataRow,
+// processResultRow reads the boolean result of pg_cancel_backend or pg_terminate_backend from a DataRow,
 // and decides whether the proxy must signal the target client. If that client has no server
-// process, the expected result is false, which handleRow changes to true. A result of true then
+// process, the expected result is false, which processResultRow changes to true. A result of true then
 // means that an unrelated process has the same ID, so the client is not signalled.
-func (r *relayedSignal) handleRow(msg []byte) {
+func (r *cancelOrTerminateCall) processResultRow(msg []byte) {
 	body := wire.Body(msg)
 	if len(body) != 7 { // one column with one byte
 		return
@@ -278,29 +278,29 @@ func (r *relayedSignal) handleRow(msg []byte) {
 	}
 }
 
-// hidesNotice reports whether a notice is the server's warning that the process does not exist.
-func (r *relayedSignal) hidesNotice(msg []byte) bool {
+// isMissingProcessWarning reports whether a notice is the server's warning that the process does not exist.
+func (r *cancelOrTerminateCall) isMissingProcessWarning(msg []byte) bool {
 	return !r.owner.HasProcess && string(wire.Field(msg, 'R')) == "pg_signal_backend"
 }
 
-// deliverRelayedSignal carries out the batch's pg_cancel_backend or pg_terminate_backend call, if
+// cancelOrTerminateTargetClient carries out the batch's pg_cancel_backend or pg_terminate_backend call, if
 // it succeeded and its target is a client that the server cannot reach.
-func (s *session) deliverRelayedSignal() {
+func (s *session) cancelOrTerminateTargetClient() {
 	signal, srv := s.cycle.signal, s.srv
 	switch {
 	case signal == nil || !signal.due:
 	case signal.isLocal && signal.PID == s.pid: // the caller's own statement has already ended
 		s.terminated = s.terminated || signal.Terminate
 	case signal.isLocal:
-		s.awaitBackground(func() { srv.SignalPID(signal.PID, signal.owner.Role, signal.Terminate) })
+		s.runInGoroutineAndWait(func() { srv.SignalPID(signal.PID, signal.owner.Role, signal.Terminate) })
 	default:
-		s.awaitBackground(func() { srv.peerClients.SignalPID(srv.ctx, signal.PID, signal.owner.Role, signal.Terminate) })
+		s.runInGoroutineAndWait(func() { srv.peerClients.SignalPID(srv.ctx, signal.PID, signal.owner.Role, signal.Terminate) })
 	}
 }
 
-// awaitBackground runs f in a goroutine and waits for it. It returns false if the event loop closes
+// runInGoroutineAndWait runs f in a goroutine and waits for it. It returns false if the event loop closes
 // first.
-func (s *session) awaitBackground(f func()) bool {
+func (s *session) runInGoroutineAndWait(f func()) bool {
 	var done atomic.Bool
 	waker := s.waker()
 	s.srv.background.Go(func() { // f ends with the server's context; Server.Close waits for it

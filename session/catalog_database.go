@@ -26,9 +26,9 @@ type userState struct {
 	usesCurrval atomic.Bool // a session of this role has called currval or lastval
 }
 
-// openDatabase returns the shared state of the login's database and role, creating it if necessary,
+// getOrCreateDatabaseState returns the shared state of the login's database and role, creating it if necessary,
 // and records the login. A server must have accepted the login.
-func (s *Server) openDatabase(login backend.Login) (*database, *userState) {
+func (s *Server) getOrCreateDatabaseState(login backend.Login) (*database, *userState) {
 	name := login.OnServers()
 	s.mu.Lock()
 	d := s.mu.databases[name]
@@ -75,7 +75,7 @@ func (s *session) awaitCatalog() {
 	if s.srv.WritesPaused() && s.serverConn == nil {
 		s.awaitCatalogLoad(time.Now().Add(pausedCatalogTimeout), func() bool { return d.Catalog() != nil })
 	}
-	s.awaitView(leaderSampleNeed, func(v *topology.View) bool {
+	s.awaitClusterState(leaderSampleNeed, func(v *topology.View) bool {
 		return d.Catalog() != nil || v.Leader != topology.NoLeader
 	}, time.Now().Add(s.srv.options().LeaderWait))
 }

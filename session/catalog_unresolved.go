@@ -18,10 +18,10 @@ import (
 // If the connection is lost in the meantime, the proxy classifies the statement with the new
 // catalog, and ends the session only if state was lost.
 
-// unresolvedStatements holds statements that have run, but whose effect on the session state cannot
+// unclassifiedStatements holds statements that have run, but whose effect on the session state cannot
 // be determined until the catalog is reloaded.
-type unresolvedStatements struct {
-	texts               map[string]unresolvedInfo
+type unclassifiedStatements struct {
+	texts               map[string]unclassifiedStatementInfo
 	size                int
 	overflow            route.Class // combined classification, from a keyword scan, of the statements that were too large to store
 	endedWithDiscardAll bool        // the last statement was DISCARD ALL
@@ -33,9 +33,9 @@ type unresolvedStatements struct {
 	timer      *time.Timer // wakes the session at the deadline
 }
 
-// unresolvedInfo records what was known about a statement when it ran, for classifying it again
+// unclassifiedStatementInfo records what was known about a statement when it ran, for classifying it again
 // after a catalog reload.
-type unresolvedInfo struct {
+type unclassifiedStatementInfo struct {
 	standardStrings bool // the value of standard_conforming_strings
 	changesSchema   bool // the statement was known to be DDL
 	changesDefaults bool // the statement was known to change the defaults of new sessions
@@ -45,9 +45,9 @@ type unresolvedInfo struct {
 // catalog load.
 const resolveTimeout = 5 * time.Second
 
-// nextCatalogMayResolve reports whether a future catalog may show what session state a statement
+// catalogReloadMayClassify reports whether a future catalog may show what session state a statement
 // creates.
-func (s *session) nextCatalogMayResolve(c *route.Class) bool {
+func (s *session) catalogReloadMayClassify(c *route.Class) bool {
 	d := s.db
 	switch {
 	case s.ranDDL: // the catalog is reloaded after the transaction
@@ -56,15 +56,15 @@ func (s *session) nextCatalogMayResolve(c *route.Class) bool {
 	case d.Catalog() == nil, !c.Unknown():
 		return c.Unknown() || d.HasNativeFunctions() || s.ddlCatalogLoad > d.LastLoad().Load
 	}
-	load, wanted := d.ReloadForFunction()
+	load, wanted := d.ReloadForUnknownFunction()
 	s.cycle.resolvingLoad = max(s.cycle.resolvingLoad, load)
 	return wanted
 }
 
-// batchHasUnresolvedStatements reports whether the batch has statements whose effect on the session state is
+// batchHasUnclassifiedStatements reports whether the batch has statements whose effect on the session state is
 // unknown until the catalog is reloaded. It is always false on a follower, because a session never
 // keeps a follower connection to wait for a catalog.
-func (s *session) batchHasUnresolvedStatements() bool {
+func (s *session) batchHasUnclassifiedStatements() bool {
 	return len(s.cycle.unresolved) > 0 && s.onLeader
 }
 
@@ -72,25 +72,25 @@ func (s *session) batchHasUnresolvedStatements() bool {
 // server now. If the batch has statements that await a catalog reload, it leaves out the wildcard
 // route.AnySetting, so that query is postponed.
 func (s *session) settingsToQueryNow(sets string) string {
-	if s.batchHasUnresolvedStatements() {
+	if s.batchHasUnclassifiedStatements() {
 		return route.Without(sets, route.AnySetting)
 	}
 	return sets
 }
 
-// saveUnresolvedStatements stores in the session those statements of the finished batch whose effect on the
+// saveUnclassifiedStatements stores in the session those statements of the finished batch whose effect on the
 // session state is not yet known. Outside a transaction it also pins the connection and starts
 // waiting for the next catalog.
-func (s *session) saveUnresolvedStatements() {
+func (s *session) saveUnclassifiedStatements() {
 	c := &s.cycle
 	failed := c.failedWithoutEffect() && !c.class.Multi && s.txnStatus == wire.Idle
 	if c.hasBind && !(failed && !(c.class.Nextval && s.user.usesCurrval.Load())) { // the effect of nextval survives a failure
 		if s.unresolved == nil {
-			s.unresolved = &unresolvedStatements{texts: make(map[string]unresolvedInfo)}
+			s.unresolved = &unclassifiedStatements{texts: make(map[string]unclassifiedStatementInfo)}
 		}
 		for text, info := range c.unresolved {
 			if !s.unresolved.add(text, info) {
-				s.recordUnresolvedOverflow(text)
+				s.classifyOversizedStatement(text)
 			}
 		}
 		s.unresolved.catalogLoad, s.unresolved.addedInTxn = max(s.unresolved.catalogLoad, c.resolvingLoad), s.unresolved.addedInTxn || len(c.unresolved) > 0
@@ -103,11 +103,11 @@ func (s *session) saveUnresolvedStatements() {
 	if u.timer == nil {
 		u.deadline, u.timer = time.Now().Add(resolveTimeout), time.AfterFunc(resolveTimeout, s.NotifyLoadDone)
 	}
-	s.setPins(s.pins | route.PinDefinition)
+	s.setPinReasons(s.pins | route.PinDefinition)
 }
 
 // add stores a statement's text, and reports whether it fit within the size limit.
-func (u *unresolvedStatements) add(text string, info unresolvedInfo) bool {
+func (u *unclassifiedStatements) add(text string, info unclassifiedStatementInfo) bool {
 	u.endedWithDiscardAll = false
 	if _, ok := u.texts[text]; ok {
 		return true
@@ -120,10 +120,10 @@ func (u *unresolvedStatements) add(text string, info unresolvedInfo) bool {
 	return true
 }
 
-// recordUnresolvedOverflow handles a statement that is too large to store until the next catalog
+// classifyOversizedStatement handles a statement that is too large to store until the next catalog
 // load. It classifies the statement now by scanning for keywords, and marks the connection as not
 // reusable.
-func (s *session) recordUnresolvedOverflow(text string) {
+func (s *session) classifyOversizedStatement(text string) {
 	words := route.NewLongText(s.db.LastLoad().Catalog)
 	words.Add([]byte(text))
 	s.unresolved.overflow = route.Join(s.unresolved.overflow, words.Class())
@@ -142,41 +142,41 @@ func (s *session) NotifyLoadDone() {
 	})
 }
 
-// clearUnresolvedStatements forgets the statements that were waiting for a catalog reload, so that
+// clearUnclassifiedStatements forgets the statements that were waiting for a catalog reload, so that
 // they no longer pin the connection.
-func (s *session) clearUnresolvedStatements() {
+func (s *session) clearUnclassifiedStatements() {
 	if s.unresolved != nil {
 		s.db.RemoveWaiter(s)
 		if s.unresolved.timer != nil {
 			s.unresolved.timer.Stop()
 		}
 		s.unresolved = nil
-		s.setPins(s.pins &^ route.PinDefinition)
+		s.setPinReasons(s.pins &^ route.PinDefinition)
 	}
 }
 
-// resolveStatements determines what session state was created by statements that ran before the
+// updateStateAfterCatalogReload determines what session state was created by statements that ran before the
 // catalog could classify them. It uses the new catalog, then queries the server, and releases the
 // connection if nothing pins it. It does nothing while the session is still waiting for the
 // catalog.
-func (s *session) resolveStatements() error {
+func (s *session) updateStateAfterCatalogReload() error {
 	u, load := s.unresolved, s.db.LastLoad()
 	if load.Load < u.catalogLoad && time.Now().Before(u.deadline) {
 		return nil
 	}
-	class := s.classifyUnresolvedStatements(u, load.Catalog)
+	class := s.classifySavedStatements(u, load.Catalog)
 	if class.Unseen != "" && time.Now().Before(u.deadline) {
 		u.catalogLoad = load.Load + 1
 		s.db.LoadRelations(class)
-		return s.resolveStatements()
+		return s.updateStateAfterCatalogReload()
 	}
-	s.clearUnresolvedStatements()
+	s.clearUnclassifiedStatements()
 	if u.endedWithDiscardAll && class.Pin != route.PinNone {
 		s.discardConn()
-		s.setPins(route.PinNone)
+		s.setPinReasons(route.PinNone)
 		return nil
 	}
-	s.setPins(s.pins | class.Pin)
+	s.setPinReasons(s.pins | class.Pin)
 	if class.Schema {
 		s.ddlCatalogLoad = s.db.Invalidate()
 	}
@@ -191,15 +191,15 @@ func (s *session) resolveStatements() error {
 		return err
 	case s.serverConn != nil:
 		return s.releaseIfUnpinned()
-	case u.leftSessionState(class):
+	case u.createdSessionState(class):
 		return errSessionStateLost
 	}
 	return nil
 }
 
-// classifyUnresolvedStatements classifies all statements in u with the given catalog, and returns
+// classifySavedStatements classifies all statements in u with the given catalog, and returns
 // their combined classification.
-func (s *session) classifyUnresolvedStatements(u *unresolvedStatements, catalog *route.Catalog) *route.Class {
+func (s *session) classifySavedStatements(u *unclassifiedStatements, catalog *route.Catalog) *route.Class {
 	var all batch
 	read := 0
 	for text, info := range u.texts {
@@ -236,9 +236,9 @@ func (s *session) discardLostConn() (hadState bool) {
 	return pinned != route.PinNone
 }
 
-// resolveAfterConnLoss waits for the catalog reload that is needed to classify the statements that
+// checkForLostSessionState waits for the catalog reload that is needed to classify the statements that
 // ran on a lost connection. It returns errSessionStateLost if they had created session state.
-func (s *session) resolveAfterConnLoss() error {
+func (s *session) checkForLostSessionState() error {
 	u := s.unresolvedOnLostConn
 	s.db.AddWaiter(s)
 	defer s.db.RemoveWaiter(s)
@@ -251,28 +251,28 @@ func (s *session) resolveAfterConnLoss() error {
 			}
 			continue
 		}
-		if class = s.classifyUnresolvedStatements(u, load.Catalog); expired {
+		if class = s.classifySavedStatements(u, load.Catalog); expired {
 			break
 		}
 		u.catalogLoad = load.Load + 1
 		s.db.LoadRelations(class)
 	}
 	s.unresolvedOnLostConn = nil
-	if u.leftSessionState(class) {
+	if u.createdSessionState(class) {
 		return errSessionStateLost
 	}
 	return nil
 }
 
-// leftSessionState reports whether the statements, whose combined class is given, created session
+// createdSessionState reports whether the statements, whose combined class is given, created session
 // state.
-func (u *unresolvedStatements) leftSessionState(class *route.Class) bool {
+func (u *unclassifiedStatements) createdSessionState(class *route.Class) bool {
 	return class.Pin != route.PinNone || class.Sets != "" && !u.endedWithDiscardAll
 }
 
 // errSessionStateLost ends a session whose state was lost with its server connection.
 var errSessionStateLost = func() *wire.Error {
-	e := connLossError(nil, nil)
+	e := newConnLossClientError(nil, nil)
 	e.Severity = "FATAL"
 	return e
 }()

@@ -32,9 +32,9 @@ type heldConn struct {
 	// settings_startup_defaults.go)
 	defaultsUse setting.DefaultsUse
 	// statements that ran on serverConn and need a newer catalog to be classified, or nil
-	unresolved *unresolvedStatements
+	unresolved *unclassifiedStatements
 	// statements that need a newer catalog to be classified and whose connection was lost
-	unresolvedOnLostConn *unresolvedStatements
+	unresolvedOnLostConn *unclassifiedStatements
 	ddlCatalogLoad       uint64 // sequence number of the first catalog load that will reflect the session's DDL
 
 	home              *backend.Home // the leader connection whose process ID the client received at login, or nil
@@ -48,7 +48,7 @@ const leaderRetryDelay = 50 * time.Millisecond
 // acquireLeaderConn acquires a connection to the leader, provided that this proxy holds the write
 // lease. It waits up to LeaderWait for a reachable leader.
 func (s *session) acquireLeaderConn() (conn *backend.Conn, group *pool.Group, node int, err error) {
-	err = s.withLeaderNode(func(n int) (err error) {
+	err = s.connectToLeaderWithRetry(func(n int) (err error) {
 		node = n
 		if conn, group, err = s.acquireConn(n, true); err == nil && !s.recordLeaderEpoch(n) {
 			group.Release(conn)
@@ -59,9 +59,9 @@ func (s *session) acquireLeaderConn() (conn *backend.Conn, group *pool.Group, no
 	return conn, group, node, err
 }
 
-// withLeaderNode calls connect with the leader's node index. It retries for up to LeaderWait while
+// connectToLeaderWithRetry calls connect with the leader's node index. It retries for up to LeaderWait while
 // the leader is unreachable, and immediately if the leader has changed.
-func (s *session) withLeaderNode(connect func(node int) error) error {
+func (s *session) connectToLeaderWithRetry(connect func(node int) error) error {
 	deadline := time.Now().Add(s.srv.options().LeaderWait)
 	for {
 		node, err := s.awaitLeader(deadline)
@@ -89,9 +89,9 @@ func (s *session) withLeaderNode(connect func(node int) error) error {
 // index. It fails at the deadline or if the client cancels.
 func (s *session) awaitLeaderUntil(deadline time.Time) (int, error) {
 	hasLeader := func(v *topology.View) bool { return v.Leader != topology.NoLeader }
-	for s.awaitView(leaderSampleNeed, hasLeader, deadline) {
+	for s.awaitClusterState(leaderSampleNeed, hasLeader, deadline) {
 		leader := s.srv.board.View().Leader
-		if _, ok := s.srv.writableEpoch(leader); ok {
+		if _, ok := s.srv.leaderEpochIfWritable(leader); ok {
 			return leader, nil
 		}
 		if !time.Now().Before(deadline) {
@@ -130,7 +130,7 @@ const leaseRetryDelay = 10 * time.Millisecond
 // recordLeaderEpoch records the leader epoch in which the session may use the given node as the
 // leader. It returns false if this proxy may not write to that node.
 func (s *session) recordLeaderEpoch(node int) bool {
-	epoch, ok := s.srv.writableEpoch(node)
+	epoch, ok := s.srv.leaderEpochIfWritable(node)
 	if ok {
 		s.epoch = epoch
 	}
@@ -151,9 +151,9 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	}
 	request, start := s.poolRequest(), s.loop.Clock()
 	if s.defaultsUse == setting.ReadsDefaults && !s.onShortcut() {
-		s.requireStartupDefaults(&request)
+		s.addStartupSettingsToRequest(&request)
 	}
-	s.addReadQueueTo(&request)
+	s.applyReadAcquireOptions(&request)
 	c, err := g.Acquire(s.task, &request)
 	for err == nil && s.mustReplaceConn(c) {
 		g.Destroy(c)
@@ -164,12 +164,12 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	}
 	s.queuedForLeader = noNode
 	s.traffic.recordAcquire(s.loop.Clock() - start)
-	s.recordQueueExit(err, start)
+	s.recordAbandonedConnWait(err, start)
 	if err != nil && clienterr.IsUnreachable(err) {
 		s.srv.watcher.Doubt(node)
 	}
 	if clienterr.IsLoginRefused(err) && s.db != nil { // a session that is still logging in needs no check, because any error ends it
-		err = s.checkCredential(node, err)
+		err = s.checkLeaderAcceptsLogin(node, err)
 	}
 	if err != nil {
 		return nil, nil, err

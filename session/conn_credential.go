@@ -16,9 +16,9 @@ import (
 // credentials. The proxy tests them on the leader when a follower has refused them.
 const leaderLoginCacheTTL = time.Second
 
-// checkCredential is called when a node has refused a new connection with the error loginErr. It
+// checkLeaderAcceptsLogin is called when a node has refused a new connection with the error loginErr. It
 // returns a CredentialLostError if the leader refuses the session's login, and loginErr otherwise.
-func (s *session) checkCredential(node int, loginErr error) error {
+func (s *session) checkLeaderAcceptsLogin(node int, loginErr error) error {
 	leader := s.srv.board.View().Leader
 	switch leader {
 	case topology.NoLeader:
@@ -28,7 +28,7 @@ func (s *session) checkCredential(node int, loginErr error) error {
 	}
 	a := s.connSpec
 	if !a.leaderLoginTrial.IsReusable(leaderLoginCacheTTL) {
-		a.leaderLoginTrial = s.srv.auth.StartTrial(leader, a.login)
+		a.leaderLoginTrial = s.srv.auth.StartTrialLoginToNode(leader, a.login)
 	}
 	if _, err := a.leaderLoginTrial.Wait(s.task); clienterr.IsLoginRefused(err) {
 		return &clienterr.CredentialLostError{Cause: err}

@@ -84,14 +84,14 @@ func (s *session) setAssignedBackend(c *backend.Conn, g *pool.Group) {
 // cause is known. The method may run on any event loop.
 func (s *session) handleAssignedBackendLost(pid uint32, terminated bool) {
 	if terminated {
-		s.postToLoop(func() { s.startTerminationCheck(pid) })
+		s.postToLoop(func() { s.startBackendTerminationCheck(pid) })
 	}
 }
 
-// startTerminationCheck starts a background check of why the server closed the session's
+// startBackendTerminationCheck starts a background check of why the server closed the session's
 // connection. If the server still accepts connections, the cause was pg_terminate_backend and not a
-// shutdown. startTerminationCheck runs on the session's event loop.
-func (s *session) startTerminationCheck(pid uint32) {
+// shutdown. startBackendTerminationCheck runs on the session's event loop.
+func (s *session) startBackendTerminationCheck(pid uint32) {
 	if pid != s.pid || s.srv.closing.Load() {
 		return
 	}
@@ -106,15 +106,15 @@ func (s *session) startTerminationCheck(pid uint32) {
 		}
 		// A refused login or a connection limit also shows that the server is up.
 		targeted := err == nil || definitions.IsLoginRefused(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections
-		s.postToLoop(func() { s.finishTerminationCheck(targeted) })
+		s.postToLoop(func() { s.finishBackendTerminationCheck(targeted) })
 	})
 }
 
-// finishTerminationCheck ends the session if the check found that its backend was ended by
+// finishBackendTerminationCheck ends the session if the check found that its backend was ended by
 // pg_terminate_backend and not by a shutdown. It runs on the session's event loop.
-func (s *session) finishTerminationCheck(targeted bool) {
+func (s *session) finishBackendTerminationCheck(wasTerminated bool) {
 	s.checkingTermination = false
-	if targeted {
+	if wasTerminated {
 		s.terminate()
 	}
 	s.waker().Wake()

@@ -15,31 +15,31 @@ const (
 	closedHomeAge  = 5 * time.Second // how long new logins avoid the server process ID of a client that has disconnected
 )
 
-// closedHomes holds the process IDs of the most recently disconnected clients of one role and
+// disconnectedClientPIDs holds the process IDs of the most recently disconnected clients of one role and
 // database. It is safe for concurrent use. Adding to a nil pointer does nothing.
-type closedHomes struct {
+type disconnectedClientPIDs struct {
 	mu    sync.Mutex
-	homes []closedHome // newest first; guarded by mu
+	homes []disconnectedClientPID // newest first; guarded by mu
 }
 
-type closedHome struct {
+type disconnectedClientPID struct {
 	pid uint32
 	at  time.Time
 }
 
-func (c *closedHomes) add(pid uint32, now time.Time) {
+func (c *disconnectedClientPIDs) add(pid uint32, now time.Time) {
 	if c == nil {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	others := slices.DeleteFunc(c.homes, func(h closedHome) bool { return h.pid == pid })
-	c.homes = slices.Insert(others[:min(len(others), maxClosedHomes-1)], 0, closedHome{pid, now})
+	others := slices.DeleteFunc(c.homes, func(h disconnectedClientPID) bool { return h.pid == pid })
+	c.homes = slices.Insert(others[:min(len(others), maxClosedHomes-1)], 0, disconnectedClientPID{pid, now})
 }
 
 // recentPIDs returns the process IDs of recently disconnected clients, newest first. New clients
 // should not be given these IDs.
-func (c *closedHomes) recentPIDs(now time.Time) (pids []uint32) {
+func (c *disconnectedClientPIDs) recentPIDs(now time.Time) (pids []uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, h := range c.homes {

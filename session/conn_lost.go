@@ -19,7 +19,7 @@ import (
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 	s.clientOut.discard(s.serverConn)
 	s.releaseServerWriteBuffer()
-	s.abandonSteps(len(s.cycle.steps))
+	s.abandonPendingMessages(len(s.cycle.steps))
 	s.discardConn()
 	return syncErr.cause
 }
@@ -33,7 +33,7 @@ func (s *session) handleConnLossInFollowUpQuery() {
 	} else {
 		s.recordRead(s.serverConn.Node)
 	}
-	s.clientOut.copyRange(s.serverConn)
+	s.clientOut.copyPendingServerBytes(s.serverConn)
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
 	s.releaseServerWriteBuffer()
@@ -44,7 +44,7 @@ func (s *session) handleConnLossInFollowUpQuery() {
 // forwarded. An open transaction is lost, which the client learns with its next request.
 func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
 	s.txnStatus = s.cycle.readyStatus
-	s.clientOut.copyRange(s.serverConn)
+	s.clientOut.copyPendingServerBytes(s.serverConn)
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
 	s.releaseServerWriteBuffer()
@@ -60,7 +60,7 @@ func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
 // partly forwarded.
 func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	c := &s.cycle
-	clientErr := connLossError(l.cause, c.fatalErr)
+	clientErr := newConnLossClientError(l.cause, c.fatalErr)
 	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
 	outcomeUnknown := s.onLeader && c.sentToServer && !c.failed && c.input != inputCopy && s.mayHaveCommitted(&c.class)
 	timedOut := errors.Is(l.cause, errQueryTimeout)
@@ -83,7 +83,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	}
 	if s.recordReportedCommit(); outcomeUnknown {
 		s.recordDDL(&c.class)
-		s.publishDDL()
+		s.invalidateCatalogAfterDDL()
 	}
 	midMessage := c.serverBytesLeft > 0
 	inTransaction := s.txnStatus != wire.Idle && !endsTxn
@@ -93,12 +93,12 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	}
 	if c.responseHeld && !l.endsSession {
 		s.clientOut.discard(s.serverConn)
-		s.forgetUnreportedParses()
+		s.forgetStatementsPreparedInBatch()
 	} else {
-		s.clientOut.copyRange(s.serverConn) // forward the part of the response that has arrived
+		s.clientOut.copyPendingServerBytes(s.serverConn) // forward the part of the response that has arrived
 	}
 	s.releaseServerWriteBuffer()
-	s.abandonSteps(len(c.steps))
+	s.abandonPendingMessages(len(c.steps))
 	hadState := s.discardLostConn()
 	if midMessage {
 		return errSessionEnded // an error cannot be sent in the middle of another message
@@ -115,7 +115,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	if s.txnLost {
 		status = wire.Failed
 	}
-	return s.sendErrorAndReady(clientErr, status)
+	return s.sendErrorAndReadyForQuery(clientErr, status)
 }
 
 // mayHaveCommitted reports whether a statement of this class may have committed its own changes or
@@ -128,9 +128,9 @@ func (t *txnState) mayHaveCommitted(class *route.Class) bool {
 		class.Kind == route.Write && class.Reason == route.ReasonTransaction
 }
 
-// connLossError returns the error to send to a client whose server connection was lost with the
+// newConnLossClientError returns the error to send to a client whose server connection was lost with the
 // given cause. If the server sent a FATAL error, the result is a copy of that error.
-func connLossError(cause error, fatal *wire.Error) *wire.Error {
+func newConnLossClientError(cause error, fatal *wire.Error) *wire.Error {
 	switch {
 	case fatal != nil:
 		e := *fatal

@@ -41,10 +41,10 @@ var checkablePins, pinCheckQuery = func() (all route.Pin, sql string) {
 	return all, sql
 }()
 
-// addBatchPins pins the session to its connection for any session state that the batch may have
+// pinConnForSessionState pins the session to its connection for any session state that the batch may have
 // created. If the batch may have created or removed such state, it also schedules a check on the
 // server for when the session is idle.
-func (s *session) addBatchPins(class *route.Class) {
+func (s *session) pinConnForSessionState(class *route.Class) {
 	if !s.cycle.hasBind { // the batch executed nothing, so it created no session state
 		return
 	}
@@ -53,18 +53,18 @@ func (s *session) addBatchPins(class *route.Class) {
 		pin &= checkablePins // an advisory lock survives a failed statement
 	}
 	// A failure does not undo nextval.
-	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnresolvedStatements()) {
+	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnclassifiedStatements()) {
 		pin |= route.PinSequence
 	}
-	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnresolvedStatements() {
+	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnclassifiedStatements() {
 		s.recheckPins = true
 	}
-	s.setPins(s.pins | pin)
+	s.setPinReasons(s.pins | pin)
 }
 
-// setPins replaces the set of reasons for which the session is pinned to its connection, and
+// setPinReasons replaces the set of reasons for which the session is pinned to its connection, and
 // updates the statistics.
-func (s *session) setPins(pins route.Pin) {
+func (s *session) setPinReasons(pins route.Pin) {
 	if pins == s.pins {
 		return
 	}
@@ -86,10 +86,10 @@ func (s *session) setPins(pins route.Pin) {
 	s.pins = pins
 }
 
-// refreshPins asks the server which session state still exists, such as LISTEN or temporary tables,
+// refreshPinReasonsFromServer asks the server which session state still exists, such as LISTEN or temporary tables,
 // and updates the session's pins to match. Pins that cannot be checked stay. If the query fails,
 // all pins stay.
-func (s *session) refreshPins() error {
+func (s *session) refreshPinReasonsFromServer() error {
 	if s.unnamedTooLong { // the query would drop the unnamed statement, which was too long to store and so cannot be prepared again
 		return nil
 	}
@@ -113,9 +113,9 @@ func (s *session) refreshPins() error {
 		}
 	}
 	if pins&^s.pins&route.PinTemporary != 0 {
-		s.expirePreparedCopies()
+		s.forceReprepareOfStatements()
 	}
-	s.setPins(pins)
+	s.setPinReasons(pins)
 	return nil
 }
 
@@ -134,9 +134,9 @@ func (s *session) recordUnexecutedPortals(class *route.Class) {
 	}
 }
 
-// applyDiscard updates the session after a batch that ran DEALLOCATE or DISCARD. A rollback does
+// recordDeallocateOrDiscard updates the session after a batch that ran DEALLOCATE or DISCARD. A rollback does
 // not undo these commands.
-func (s *session) applyDiscard(class *route.Class) {
+func (s *session) recordDeallocateOrDiscard(class *route.Class) {
 	failed := s.cycle.failedWithoutEffect()
 	switch {
 	case !s.cycle.hasExecute, class.Reset < route.ResetDeallocate:
@@ -158,12 +158,12 @@ func (s *session) applyDiscard(class *route.Class) {
 		if !class.Multi {
 			s.cycle.unresolved = nil
 		}
-		if s.setPins(s.pins & route.PinDefinition); s.unresolved != nil {
+		if s.setPinReasons(s.pins & route.PinDefinition); s.unresolved != nil {
 			s.unresolved.endedWithDiscardAll = true
 		}
 	}
 	if class.Frees&route.PinSequence != route.PinNone && s.cycle.hasExecute && !failed && !class.Multi {
 		s.serverConn.Writer = 0
-		s.setPins(s.pins &^ route.PinSequence)
+		s.setPinReasons(s.pins &^ route.PinSequence)
 	}
 }

@@ -54,9 +54,9 @@ func (s *session) beginsTxnInStatementMode(b *batch) bool {
 	return s.poolMode == ModeStatement && (b.class.Kind == route.Begin || b.class.Kind == route.BeginReadOnly)
 }
 
-// txnInStatementModeError returns the error that ends a session which has opened a transaction block in
+// newTxnInStatementModeError returns the error that ends a session which has opened a transaction block in
 // statement mode.
-func txnInStatementModeError() error {
+func newTxnInStatementModeError() error {
 	e := *errTransactionBlock
 	e.Severity = "FATAL"
 	return &e

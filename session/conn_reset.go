@@ -16,9 +16,9 @@ func (s *session) connNeedsReset(c *backend.Conn) bool {
 	return c.Session != s.id && c.Session != 0 && (c.RanUserCode || c.Generation != s.db.Generation())
 }
 
-// claimConn records this session as the current user of its server connection, and reports whether
+// recordSessionAsConnUser records this session as the current user of its server connection, and reports whether
 // the caller must reset the connection first.
-func (s *session) claimConn() (reset bool) {
+func (s *session) recordSessionAsConnUser() (reset bool) {
 	c := s.serverConn
 	if reset = s.connNeedsReset(c); reset || c.Session == 0 {
 		c.RanUserCode, c.Generation = false, s.db.Generation()
@@ -42,5 +42,5 @@ func (s *session) mustReplaceConn(c *backend.Conn) bool {
 	if s.db == nil { // the client is still logging in
 		return false
 	}
-	return c.Unfit || c.Made != nil && s.hasForeignCustomSetting(c) || c.Triggered != nil && s.connNeedsReset(c)
+	return c.Unfit || c.Made != nil && s.connHasOtherSessionsCustomSetting(c) || c.Triggered != nil && s.connNeedsReset(c)
 }

@@ -23,21 +23,21 @@ func (s *session) sequenceResetSQL(b *batch) []string {
 	switch {
 	case !s.onLeader:
 	case s.txnStatus == wire.Failed:
-		if class.Nextval && class.Multi && !s.hasForeignSequenceState() { // the batch may call nextval after a ROLLBACK
+		if class.Nextval && class.Multi && !s.hasOtherSessionsSequenceState() { // the batch may call nextval after a ROLLBACK
 			s.serverConn.Writer = s.id
 		}
 	case class.Nextval || class.Currval || !b.complete:
-		return s.claimSequenceState(class)
+		return s.takeOverSequenceState(class)
 	}
 	return nil
 }
 
-// claimSequenceState records that the currval and lastval state of the server connection now
+// takeOverSequenceState records that the currval and lastval state of the server connection now
 // belongs to this session. If another session has called nextval on the connection, it returns
 // DISCARD SEQUENCES, which must be sent before the batch.
-func (s *session) claimSequenceState(class *route.Class) []string {
+func (s *session) takeOverSequenceState(class *route.Class) []string {
 	c := s.serverConn
-	foreign := s.hasForeignSequenceState()
+	foreign := s.hasOtherSessionsSequenceState()
 	c.Writer = s.id
 	if class.Currval && !class.Multi && s.txnStatus == idleStatus {
 		s.user.usesCurrval.Store(true)
@@ -48,7 +48,7 @@ func (s *session) claimSequenceState(class *route.Class) []string {
 	return nil
 }
 
-// hasForeignSequenceState reports whether another session has called nextval on the held connection.
-func (s *session) hasForeignSequenceState() bool {
+// hasOtherSessionsSequenceState reports whether another session has called nextval on the held connection.
+func (s *session) hasOtherSessionsSequenceState() bool {
 	return s.serverConn.Writer != s.id && s.serverConn.Writer != 0
 }

@@ -16,12 +16,12 @@ import (
 // loop share one connSpec if their login parameters are equal.
 type connSpec struct {
 	login            backend.Login
-	fingerprint      string           // identifies the combination of login.User and login.Params
-	minDialTime      topology.Instant // connections dialed before this instant are not used
-	groups           []*pool.Group    // indexed by node
-	clientUser       string           // the user name that the client sent, if the configuration replaces it with login.User
-	closedHomes      *closedHomes     // server process IDs of the account's recently disconnected clients; nil after a take-over
-	leaderLoginTrial *login.Trial     // the latest test of whether the leader still accepts these credentials
+	fingerprint      string                  // identifies the combination of login.User and login.Params
+	minDialTime      topology.Instant        // connections dialed before this instant are not used
+	groups           []*pool.Group           // indexed by node
+	clientUser       string                  // the user name that the client sent, if the configuration replaces it with login.User
+	closedHomes      *disconnectedClientPIDs // server process IDs of the account's recently disconnected clients; nil after a take-over
+	leaderLoginTrial *login.TrialLogin       // the latest test of whether the leader still accepts these credentials
 }
 
 // clientName returns the user name that the client has logged in with.

@@ -58,7 +58,7 @@ func (s *session) serveConsole(startup wire.Startup) error {
 		return err
 	}
 	s.logConnect()
-	if _, err := s.client.Write(s.appendLoginResponse(nil, newServerGreeting(c.startupParams()).forClient(nil))); err != nil {
+	if _, err := s.client.Write(s.appendLoginResponse(nil, newServerGreeting(c.startupParams()).withStartupSettings(nil))); err != nil {
 		return errSessionEnded
 	}
 	for {

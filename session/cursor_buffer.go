@@ -49,7 +49,7 @@ func (s *session) mayUseBufferedCursor(b *batch) bool {
 // the stored cursors, they are first recreated on the leader.
 func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 	s.startRequestTimer()
-	if c := s.describedCursor(); c != nil {
+	if c := s.findCursorBeingDescribed(); c != nil {
 		return true, s.sendCursorResponse(func(p []byte) []byte { return append(p, c.description...) })
 	}
 	if request, ok := s.parseCursorRequest(b); ok {
@@ -67,7 +67,7 @@ func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 			return true, s.respondToCursorRequest(&request, nil, nil, "CLOSE CURSOR")
 		}
 	}
-	for len(s.cursors) > 0 && s.maySeeCursors(b) {
+	for len(s.cursors) > 0 && s.batchMayAccessCursors(b) {
 		if err := s.moveCursorToLeader(s.cursors[0]); err != nil {
 			return false, err
 		}
@@ -76,9 +76,9 @@ func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 	return false, nil
 }
 
-// maySeeCursors reports whether the batch may use a cursor, or may change how a cursor's rows are
+// batchMayAccessCursors reports whether the batch may use a cursor, or may change how a cursor's rows are
 // sent.
-func (s *session) maySeeCursors(b *batch) bool {
+func (s *session) batchMayAccessCursors(b *batch) bool {
 	if !b.complete || b.numStatements > 0 && (!isReadKind(b.class.Kind) || b.class.RunsUserCode()) {
 		return true
 	}
@@ -94,9 +94,9 @@ func (s *session) maySeeCursors(b *batch) bool {
 	return false
 }
 
-// describedCursor returns the buffered cursor if the batch does nothing but describe it. psycopg
+// findCursorBeingDescribed returns the buffered cursor if the batch does nothing but describe it. psycopg
 // sends such a batch after DECLARE.
-func (s *session) describedCursor() *bufferedCursor {
+func (s *session) findCursorBeingDescribed() *bufferedCursor {
 	steps := s.cycle.steps
 	if len(steps) != 2 || steps[0].typ != wire.Describe || steps[0].targetType != 'P' || steps[0].form == formMalformed || steps[1].typ != wire.Sync || steps[1].size != wire.HeaderLen {
 		return nil
@@ -154,7 +154,7 @@ func requestsTextFormat(bind []byte) bool {
 	if len(bind) < 2 || len(bind) < 2+2*int(binary.BigEndian.Uint16(bind)) {
 		return false
 	}
-	_, formats, ok := cutValues(bind[2+2*int(binary.BigEndian.Uint16(bind)):])
+	_, formats, ok := parseValueList(bind[2+2*int(binary.BigEndian.Uint16(bind)):])
 	return ok && (string(formats) == "\x00\x00" || string(formats) == "\x00\x01\x00\x00")
 }
 
@@ -182,7 +182,7 @@ func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool
 		return false, result.err
 	case result.err != nil: // declare the cursor on the leader instead, where it may succeed: for example, statement_timeout does not limit a holdable cursor
 		return false, nil
-	case !result.complete || !isRestorable(result.description):
+	case !result.complete || !columnTypesRoundTripAsText(result.description):
 		s.noCursorBuffering = true // stop buffering cursors, or each large cursor query of this session would run twice
 		return false, nil
 	}
@@ -246,7 +246,7 @@ func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
 
 // moveCursorToLeader recreates on the leader a cursor whose rows are stored in the proxy.
 func (s *session) moveCursorToLeader(c *bufferedCursor) error {
-	result, err := s.runAndCaptureResponse(c.appendRestoreBatch(nil), 0)
+	result, err := s.runAndCaptureResponse(c.appendRecreateMessages(nil), 0)
 	if err == nil && result.err != nil {
 		return result.err
 	}

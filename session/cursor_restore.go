@@ -44,18 +44,18 @@ func parseRowDescription(description []byte) (columns []resultColumn) {
 	return columns
 }
 
-// isRestorable reports whether all columns of a RowDescription have types that can be converted
+// columnTypesRoundTripAsText reports whether all columns of a RowDescription have types that can be converted
 // back from text, which is required to recreate a cursor from its stored rows.
-func isRestorable(description []byte) bool {
+func columnTypesRoundTripAsText(description []byte) bool {
 	columns := parseRowDescription(description)
 	return len(columns) > 0 && !slices.ContainsFunc(columns, func(c resultColumn) bool {
 		return c.typ < firstUserOID && !slices.Contains(restorableTypes, c.typ)
 	})
 }
 
-// cutValues parses a list of values in the format of Bind and DataRow from the front of data. A
+// parseValueList parses a list of values in the format of Bind and DataRow from the front of data. A
 // NULL value is returned as nil.
-func cutValues(data []byte) (values [][]byte, rest []byte, ok bool) {
+func parseValueList(data []byte) (values [][]byte, rest []byte, ok bool) {
 	if len(data) < 2 {
 		return nil, nil, false
 	}
@@ -77,10 +77,10 @@ func cutValues(data []byte) (values [][]byte, rest []byte, ok bool) {
 	return values, rest, true
 }
 
-// appendRestoreBatch appends messages that recreate the cursor on a server: they declare it over a
+// appendRecreateMessages appends messages that recreate the cursor on a server: they declare it over a
 // VALUES list of the buffered rows, and move it to its current position. The list has an extra
 // first row, which is skipped; the parameters in that row give the columns their types by OID.
-func (c *bufferedCursor) appendRestoreBatch(p []byte) []byte {
+func (c *bufferedCursor) appendRecreateMessages(p []byte) []byte {
 	columns := parseRowDescription(c.description)
 	count := binary.BigEndian.AppendUint16(nil, uint16(len(columns)))
 	var targets, parameters [][]byte
@@ -93,7 +93,7 @@ func (c *bufferedCursor) appendRestoreBatch(p []byte) []byte {
 	comma := []byte(", ")
 	sql := slices.Concat([]byte(c.declaration+" SELECT "), bytes.Join(targets, comma), []byte(" FROM (VALUES ("), bytes.Join(parameters, comma))
 	for _, row := range c.rows {
-		values, _, _ := cutValues(wire.Body(row))
+		values, _, _ := parseValueList(wire.Body(row))
 		sql = append(sql, "), ("...)
 		for i, value := range values {
 			if i > 0 {

@@ -39,7 +39,7 @@
 //
 // When the client sends data, the loop calls session.Try, which attempts the shortcut. If the shortcut does not
 // apply, the loop starts a task in session.Run. The task calls serveNextBatch until no input is left, and then
-// goIdle. The state that only an active request needs is in a requestState, which the loop pools.
+// enterIdleState. The state that only an active request needs is in a requestState, which the loop pools.
 //
 // session.close ends the session when the client disconnects, after a FATAL error, or at shutdown. During a
 // take-over, handOver first passes the client's socket and the session's state to the new process.
@@ -63,10 +63,10 @@
 //  1. readBatch reads the batch and classifies its statements. dispatchBatch chooses its policy, and calls serveRead
 //     if a follower may run it.
 //  2. chooseNodeForRead computes the required position from the token and the level (positionRequiredByLevel), and may lower it to
-//     the last commit that changed the read's tables (positionForTables). It picks a follower that has replayed
+//     the last commit that changed the read's tables (requiredPositionForTables). It picks a follower that has replayed
 //     that position, waits for one, or falls back as the policy says (chooseFallbackNode). If that follower has no free
-//     connection, avoidFullFollower looks for another node, and so does a read that is already queued.
-//  3. acquireForRead acquires a connection. verifyReplayLSN confirms the position for that connection, because the
+//     connection, rerouteIfFollowerPoolFull looks for another node, and so does a read that is already queued.
+//  3. acquireConnForRead acquires a connection. verifyReplayLSN confirms the position for that connection, because the
 //     follower may have restarted since it was sampled.
 //  4. syncSettings schedules the settings sync, and a reset if the connection may hold another session's state.
 //  5. runBatch prepares the statements that the connection lacks and queues the messages. relayUntilResponseEnds sends them and
@@ -83,14 +83,14 @@
 //
 //  1. dispatchBatch calls serveWrite for a batch that no follower may run. Later batches of the same transaction go
 //     through serveOnHeldConn.
-//  2. holdLeaderConn waits until the leader shows what the session has read on followers (ensureLeaderVisibility).
+//  2. acquireLeaderConnForBatch waits until the leader shows what the session has read on followers (ensureCommitsVisibleOnLeader).
 //     It then acquires a connection under the write lease (acquireLeaderConn) and calls syncSettings.
 //  3. runBatch sends the batch. If the batch is known to commit and the token is delivered inline,
 //     queueFollowUpQueries appends a call for the leader's insert LSN.
 //  4. finishBatch calls updateToken, which makes that LSN the session's token. While other sessions read at level
 //     service, delayCommitAck waits briefly for a follower to replay the commit. If the LSN is not fetched,
-//     recordWrite records the time of the commit, and advanceTokenOverPendingAccess later uses the next sample of the leader.
-//  5. writeTokenAndReady sends the token and ReadyForQuery.
+//     recordWrite records the time of the commit, and updateTokenWithPendingLSNs later uses the next sample of the leader.
+//  5. writeTokenAndReadyForQuery sends the token and ReadyForQuery.
 //  6. keepOrReleaseConn releases the connection unless the session is in a transaction or pinned.
 //
 // # Invariants

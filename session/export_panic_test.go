@@ -20,4 +20,4 @@ func (s *Server) BreakShortcut() {
 }
 
 // BreakRegistry makes role lookups panic until repair is called.
-func (s *Server) BreakRegistry() (repair func()) { return s.auth.BreakLookups() }
+func (s *Server) BreakRegistry() (repair func()) { return s.auth.InjectRoleLookupPanic() }

@@ -51,7 +51,7 @@ func (s *session) handleLogin() error {
 	if err == nil {
 		err = s.admitClient(startup, c)
 	}
-	c.LogRefusal(err)
+	c.LogRefusedLogin(err)
 	return err
 }
 
@@ -63,7 +63,7 @@ func (s *session) admitClient(startup wire.Startup, c *login.Attempt) error {
 		return s.serveConsole(startup)
 	}
 	s.authenticated = true
-	if n, limit := s.srv.numAuthenticated.Add(1), s.srv.options().Clients; limit > 0 && int(n)+s.srv.clientsOfPredecessor().Total > limit {
+	if n, limit := s.srv.numAuthenticated.Add(1), s.srv.options().Clients; limit > 0 && int(n)+s.srv.oldProcessClientCounts().Total > limit {
 		return &wire.Error{Code: sqlstate.TooManyConnections, Message: "sorry, too many clients already"}
 	}
 	c = c.WithForcedUser()
@@ -76,7 +76,7 @@ func (s *session) admitClient(startup wire.Startup, c *login.Attempt) error {
 		return err
 	}
 	// The configuration may have been reloaded during authentication.
-	s.readOnly = s.policyIn(s.config, startup.Database, startup.User).ReadOnly
+	s.readOnly = s.effectivePolicy(s.config, startup.Database, startup.User).ReadOnly
 	return nil
 }
 
@@ -149,7 +149,7 @@ func (s *session) readStartupPacket() ([]byte, error) {
 		if ok && s.clientIn.Len() >= size {
 			return s.clientIn.Bytes()[:size], nil
 		}
-		if err := s.readPreAuth(); err != nil {
+		if err := s.readFromUnauthenticatedClient(); err != nil {
 			return nil, err
 		}
 	}

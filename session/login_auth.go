@@ -45,12 +45,14 @@ func (p Policy) loginPolicy() login.Policy {
 // sessionHost implements login.Host for a session.
 type sessionHost struct{ s *session }
 
-func (h sessionHost) ReadMore() error { return h.s.readPreAuth() }
+func (h sessionHost) ReadMore() error { return h.s.readFromUnauthenticatedClient() }
 func (h sessionHost) OnAnyNode(connect func(node int) error) error {
-	return h.s.withUsableNode(connect)
+	return h.s.connectToAnyNodeWithRetry(connect)
 }
 
-func (h sessionHost) OnLeader(connect func(node int) error) error { return h.s.withLeaderNode(connect) }
+func (h sessionHost) OnLeader(connect func(node int) error) error {
+	return h.s.connectToLeaderWithRetry(connect)
+}
 
 // newLoginAttempt returns the login attempt for a startup packet. It fails if the startup parameter
 // "replication" has an invalid value.
@@ -59,7 +61,7 @@ func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) 
 	if o := s.srv.options(); o.Console != nil && startup.Database == o.Console.Database {
 		r.Console = true
 	} else {
-		r.Policy = s.policyIn(o, startup.Database, startup.User).loginPolicy()
+		r.Policy = s.effectivePolicy(o, startup.Database, startup.User).loginPolicy()
 		switch replicates, err := parseReplicationParam(startup.Params); {
 		case err != nil:
 			return nil, err

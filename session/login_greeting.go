@@ -18,17 +18,17 @@ import (
 // cached data is dropped with it.
 type cachedAccount struct {
 	*login.Account
-	closed closedHomes
+	closed disconnectedClientPIDs
 
 	mu              sync.Mutex
 	greetings       map[string]*serverGreeting // server login responses, keyed by user and startup parameters; guarded by mu
 	checkedSettings map[string]checkedSettings // results of validating startup settings, keyed by those settings; guarded by mu
 }
 
-// newCachedAccount returns the cache that all clients of the given account share, and creates it on
+// getOrCreateCachedAccount returns the cache that all clients of the given account share, and creates it on
 // first use.
-func newCachedAccount(a *login.Account) *cachedAccount {
-	return a.CallerData(func() any { return &cachedAccount{Account: a} }).(*cachedAccount)
+func getOrCreateCachedAccount(a *login.Account) *cachedAccount {
+	return a.GetOrCreateCallerData(func() any { return &cachedAccount{Account: a} }).(*cachedAccount)
 }
 
 // maxCachedGreetings limits the entries in each cache of login responses, because clients may send
@@ -132,7 +132,7 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 	if err != nil || a.HasLoginTriggers {
 		return g, err
 	}
-	a.RecordLogin(s.connSpec.login, key, dialed)
+	a.RecordSuccessfulServerLogin(s.connSpec.login, key, dialed)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.greetings == nil || len(a.greetings) >= maxCachedGreetings {
@@ -157,9 +157,9 @@ func paramsValidlyEncoded(params map[string]string) bool {
 	return true
 }
 
-// forClient returns the login response for a client with the given startup settings. The result is
+// withStartupSettings returns the login response for a client with the given startup settings. The result is
 // cached.
-func (g *serverGreeting) forClient(startupSettings map[string]string) *clientGreeting {
+func (g *serverGreeting) withStartupSettings(startupSettings map[string]string) *clientGreeting {
 	key := settingsKey(startupSettings)
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -167,7 +167,7 @@ func (g *serverGreeting) forClient(startupSettings map[string]string) *clientGre
 		return o
 	}
 	o := &clientGreeting{settings: g.initialSettings(startupSettings), syntax: g.syntax, messages: slices.Clone(g.notices)}
-	o.parseContext = parseContextOf(o.settings)
+	o.parseContext = parserSettingsKey(o.settings)
 	for name, value := range startupSettings {
 		o.syntax.applyParameter(name, value)
 	}

@@ -31,7 +31,7 @@ func (s *session) readProxyHeader() error {
 		return nil
 	}
 	for {
-		if err := s.readPreAuth(); err != nil {
+		if err := s.readFromUnauthenticatedClient(); err != nil {
 			return err
 		}
 		source, length, err := proxyproto.Parse(s.clientIn.Bytes())
@@ -44,14 +44,14 @@ func (s *session) readProxyHeader() error {
 		}
 		if length > 0 {
 			s.clientIn.Consume(length)
-			s.setProxiedAddr(proxyproto.ClientAddr(peer, source))
+			s.setClientAddrFromProxyHeader(proxyproto.ClientAddr(peer, source))
 			return nil
 		}
 	}
 }
 
-// setProxiedAddr records the address of a client that is connected through a load balancer.
-func (s *session) setProxiedAddr(a netip.AddrPort) {
+// setClientAddrFromProxyHeader records the address of a client that is connected through a load balancer.
+func (s *session) setClientAddrFromProxyHeader(a netip.AddrPort) {
 	s.proxied = true
 	s.client.SetRemoteAddr(a)
 }

@@ -26,7 +26,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 		return err
 	}
 	s.config = s.srv.options()
-	policy := s.policyIn(s.config, startup.Database, startup.User)
+	policy := s.effectivePolicy(s.config, startup.Database, startup.User)
 	s.policy = s.srv.internReadPolicy(s.config, policy)
 	s.basePolicy = s.policy
 	params, variables := variable.ExtractFromStartup(startup.Params)
@@ -45,7 +45,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err != nil {
 		return err
 	}
-	account := newCachedAccount(found)
+	account := getOrCreateCachedAccount(found)
 	s.connSpec.minDialTime, s.connSpec.closedHomes = account.ChangedAt, &account.closed
 	if account.HasLoginTriggers { // login triggers must run on a connection opened for this login
 		s.connSpec.minDialTime = topology.Now()
@@ -60,7 +60,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 		return err
 	}
 	if account.MayLogIn && !account.HasLoginTriggers { // in the other cases a server has just accepted this login, so no recheck is needed
-		if err := c.Recheck(found, s.connSpec.login, s.connSpec.fingerprint); err != nil {
+		if err := c.VerifyServerAcceptsLogin(found, s.connSpec.login, s.connSpec.fingerprint); err != nil {
 			return err
 		}
 	}
@@ -71,11 +71,11 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err := s.srv.registerSession(s, policy, startup.Version >= wire.Version32); err != nil {
 		return err
 	}
-	o := g.forClient(startupSettings)
+	o := g.withStartupSettings(startupSettings)
 	s.syntax, s.settings = o.syntax, o.settings
 	s.cacheDerivedSettings(o.parseContext)
 	s.poolMode = policy.Mode
-	s.db, s.user = s.srv.openDatabase(s.connSpec.login)
+	s.db, s.user = s.srv.getOrCreateDatabaseState(s.connSpec.login)
 	for name, value := range g.settings.Values { // settings made by a login trigger
 		if _, reported := g.settings.Begun[name]; reported {
 			s.setReportedParam(name, value)
@@ -106,23 +106,23 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 func (s *session) appendLoginResponse(buf []byte, o *clientGreeting) []byte {
 	messages := o.messages
 	if s.readOnlyEndpoint {
-		messages = reportAsStandby(messages)
+		messages = withInHotStandbyOn(messages)
 	}
 	buf = append(wire.AppendAuthenticationOk(buf), messages...)
 	buf = wire.AppendBackendKeyData(buf, s.pid, []byte(s.cancelKey))
 	return wire.AppendReadyForQuery(buf, wire.Idle)
 }
 
-// withUsableNode calls connect with the index of a usable node, preferably the leader. It retries for
+// connectToAnyNodeWithRetry calls connect with the index of a usable node, preferably the leader. It retries for
 // up to LeaderWait while the node is unreachable.
-func (s *session) withUsableNode(connect func(node int) error) error {
+func (s *session) connectToAnyNodeWithRetry(connect func(node int) error) error {
 	deadline := time.Now().Add(s.srv.options().LeaderWait)
 	for {
-		hasUsableNode := func(v *topology.View) bool { return login.LeaderOrFollower(v) != noNode }
-		if !s.awaitView(leaderSampleNeed, hasUsableNode, deadline) {
+		hasUsableNode := func(v *topology.View) bool { return login.PickLeaderOrFollower(v) != noNode }
+		if !s.awaitClusterState(leaderSampleNeed, hasUsableNode, deadline) {
 			return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is available"})
 		}
-		err := connect(login.LeaderOrFollower(s.srv.board.View()))
+		err := connect(login.PickLeaderOrFollower(s.srv.board.View()))
 		if err == nil {
 			return nil
 		}

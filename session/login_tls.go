@@ -67,7 +67,7 @@ func (s *session) handleSSLRequest() error {
 // tcop/backend_startup.c).
 func (s *session) handleDirectTLS() error {
 	if s.clientIn.Len() == 0 { // data may have arrived together with a PROXY protocol header
-		if err := s.readPreAuth(); err != nil {
+		if err := s.readFromUnauthenticatedClient(); err != nil {
 			return err
 		}
 	}
@@ -94,8 +94,8 @@ const tlsHandshakeRecord = 0x16
 // handshake bytes that were already read from the socket. During the handshake the client counts
 // toward the limit on unauthenticated clients.
 func (s *session) handshakeTLS(alreadyRead ...byte) error {
-	s.addPendingAuth()
-	defer s.removePendingAuth()
+	s.trackUnauthenticatedClient()
+	defer s.untrackUnauthenticatedClient()
 	o := s.srv.options()
 	loginDeadline := s.connectedAt.Add(o.LoginTimeout)
 	deadline := time.Now().Add(tlsHandshakeTimeout)

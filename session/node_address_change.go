@@ -14,10 +14,10 @@ import (
 // server.
 var errServerChanged = errors.New("node address now points to a different server")
 
-// subscribeToServerChanges makes the pool verify that its connections reach the same servers as the
+// watchForReplacedServers makes the pool verify that its connections reach the same servers as the
 // health checks. It also arranges to close the sessions' connections to a node when the node's
 // address starts to reach another server.
-func (s *Server) subscribeToServerChanges() {
+func (s *Server) watchForReplacedServers() {
 	s.pool.SetMonitor(s.watcher)
 	s.watcher.OnServerChange(s.closeHeldConnections)
 }
@@ -35,7 +35,7 @@ func (s *Server) closeHeldConnections(node int) {
 }
 
 func (ls *loopState) closeHeldConnections(node int) {
-	ls.wakeFormerLeaderWaiters()
+	ls.wakeSessionsWaitingForFormerLeader()
 	for x := range ls.sessions {
 		if x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil {
 			x.closeCause = errServerChanged

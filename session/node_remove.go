@@ -61,9 +61,9 @@ func (ls *loopState) forgetNode(node int) bool {
 	return true
 }
 
-// wakeFormerLeaderWaiters wakes the loop's sessions that are waiting for a connection to a former
+// wakeSessionsWaitingForFormerLeader wakes the loop's sessions that are waiting for a connection to a former
 // leader.
-func (ls *loopState) wakeFormerLeaderWaiters() {
+func (ls *loopState) wakeSessionsWaitingForFormerLeader() {
 	for x := range ls.sessions {
 		if x.serverConn == nil && x.waitsForFormerLeader() {
 			x.waker().Wake()

@@ -38,11 +38,11 @@ func (s *Server) nodeCheckLoop() {
 			switch n := &v.Nodes[i]; {
 			case n.State == topology.Rejecting:
 				s.pool.Leave(i, 4*interval)
-				s.auth.LeaveRejectingNode()
+				s.auth.CloseLookupConnIfServerStopping()
 				s.postToEachLoop(func(ls *loopState) { ls.closeIdleConnsToNode(i) })
 			case n.State == topology.Removed:
 				s.pool.Leave(i, 4*interval)
-				s.postToEachLoop((*loopState).wakeFormerLeaderWaiters)
+				s.postToEachLoop((*loopState).wakeSessionsWaitingForFormerLeader)
 			case s.options().Silence > 0 && n.Silent != 0 && topology.Now().Since(n.Silent) >= s.options().Silence:
 				s.postToEachLoop(func(ls *loopState) { ls.closeUnresponsiveConns(i) })
 			}

@@ -146,9 +146,9 @@ type cachedClass struct {
 	isSimpleRead bool // the statement only reads, and is not an EXPLAIN (LSNPROXY)
 }
 
-// classFor returns the statement's class according to catalog c. The result is cached until the
+// classifyWithCatalog returns the statement's class according to catalog c. The result is cached until the
 // catalog changes.
-func (st *statement) classFor(c *route.Catalog) *cachedClass {
+func (st *statement) classifyWithCatalog(c *route.Catalog) *cachedClass {
 	if k := st.class.Load(); k != nil && k.catalogID == c.ID() {
 		return k
 	}
@@ -167,19 +167,19 @@ type parseAcceptance struct {
 	generation  uint64
 }
 
-// isParseAccepted reports whether a server has parsed the statement without error for the same user
+// hasServerAcceptedParse reports whether a server has parsed the statement without error for the same user
 // and startup parameters, with no DDL since. If so, and no connection is free, the proxy responds
 // to the Parse itself and sends the statement to a server at the first Bind. pgbench needs this: it
 // blocks on a Parse while its other clients' open transactions hold all server connections.
-func (s *session) isParseAccepted(st *statement) bool {
+func (s *session) hasServerAcceptedParse(st *statement) bool {
 	p := st.accepted.Load()
 	return p != nil && p.fingerprint == s.connSpec.fingerprint && p.generation == s.db.Generation() && st.shared
 }
 
-// markParseAccepted records that a server parsed a shared prepared statement without error. It does
+// recordServerAcceptedParse records that a server parsed a shared prepared statement without error. It does
 // nothing if the session is pinned or in a transaction.
-func (s *session) markParseAccepted(st *statement) {
-	if st.shared && s.pins == route.PinNone && s.txnStatus == wire.Idle && !s.isParseAccepted(st) {
+func (s *session) recordServerAcceptedParse(st *statement) {
+	if st.shared && s.pins == route.PinNone && s.txnStatus == wire.Idle && !s.hasServerAcceptedParse(st) {
 		st.accepted.Store(&parseAcceptance{fingerprint: s.connSpec.fingerprint, generation: s.db.Generation()})
 	}
 }
@@ -226,14 +226,14 @@ func (s *statementRegistry) acquire(parseContext string, settings *backend.Setti
 	if st == nil || st.ddlCount != ddlCount {
 		st = newNamedStatement(parseContext, settings, body, ddlCount)
 		if !hasParseTimeConstant(body) {
-			s.shareLocked(st)
+			s.registerLocked(st)
 		}
 	}
 	st.refs++
 	return st
 }
 
-func (s *statementRegistry) shareLocked(st *statement) {
+func (s *statementRegistry) registerLocked(st *statement) {
 	if s.byBody == nil {
 		s.byBody = make(map[string]*statement)
 	}
@@ -247,19 +247,19 @@ func (s *statementRegistry) release(st *statement) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if st.refs--; st.refs == 0 {
-		s.unshareLocked(st)
+		s.unregisterLocked(st)
 	}
 }
 
-// unshare removes the statement from the registry, so that a later Parse of the same text creates a
+// unregister removes the statement from the registry, so that a later Parse of the same text creates a
 // new one. Sessions that have the statement keep it.
-func (s *statementRegistry) unshare(st *statement) {
+func (s *statementRegistry) unregister(st *statement) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.unshareLocked(st)
+	s.unregisterLocked(st)
 }
 
-func (s *statementRegistry) unshareLocked(st *statement) {
+func (s *statementRegistry) unregisterLocked(st *statement) {
 	if key := st.parseContext + string(st.body); s.byBody[key] == st {
 		delete(s.byBody, key)
 	}
@@ -301,9 +301,9 @@ func newStatement(parseContext string, body []byte) *statement {
 	return &statement{id: lastStatementID.Add(1), body: append([]byte(nil), body...), textLen: len(text), hint: variable.ParseHint(text), parseContext: parseContext}
 }
 
-// unnamedStatementFor returns the statement for a Parse of the unnamed statement. Many clients
+// reuseOrCreateUnnamedStatement returns the statement for a Parse of the unnamed statement. Many clients
 // parse the same text repeatedly. In that case the previous struct is reused with a new ID.
-func (s *session) unnamedStatementFor(parseContext string, body []byte) *statement {
+func (s *session) reuseOrCreateUnnamedStatement(parseContext string, body []byte) *statement {
 	st := s.unnamed
 	if st == nil || s.txnStatus != wire.Idle || len(s.cycle.steps) > 0 || st.parseContext != parseContext || !bytes.Equal(st.body, body) {
 		return newUnnamedStatement(parseContext, body) // pending messages or portals may still refer to the old statement

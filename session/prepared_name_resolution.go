@@ -20,22 +20,22 @@ func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
 	return s.serverConn.Statements.HasSince(stmt.id, s.parsedAt[name])
 }
 
-// recordParse records the time of the client's Parse of a named statement.
-func (s *session) recordParse(name string, at uint64) {
+// recordParseTime records the time of the client's Parse of a named statement.
+func (s *session) recordParseTime(name string, at uint64) {
 	if s.parsedAt == nil {
 		s.parsedAt = make(map[string]uint64)
 	}
 	s.parsedAt[name] = at
 }
 
-// expirePreparedCopies makes the session prepare each of its statements again at the statement's
+// forceReprepareOfStatements makes the session prepare each of its statements again at the statement's
 // next use. PostgreSQL itself parses statements again when the search path changes, including when
 // a session's first temporary object adds the temporary schema to the path. The proxy cannot rely
 // on that, because a shared connection may have the temporary schema already.
-func (s *session) expirePreparedCopies() {
+func (s *session) forceReprepareOfStatements() {
 	now := backend.Tick()
 	for name := range s.statements {
-		s.recordParse(name, now)
+		s.recordParseTime(name, now)
 	}
 }
 
@@ -44,10 +44,10 @@ func (s *session) mayHaveTempObjects() bool {
 	return s.createdTempObjects || s.pins&route.PinTemporary != 0
 }
 
-// changesParseContext reports whether a statement of this class may change how later statements of
+// mayAffectLaterParsing reports whether a statement of this class may change how later statements of
 // the same transaction are parsed, so that the same text means something different than in other
 // sessions.
-func changesParseContext(class *route.Class) bool {
+func mayAffectLaterParsing(class *route.Class) bool {
 	return class.Local || class.Sets != "" || class.Schema || class.Temporary
 }
 
@@ -59,7 +59,7 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 	replaces := conn.Statements.Has(stmt.id)
 	if replaces {
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.name)
-		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: stmt})
+		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: stmt})
 	} else {
 		s.evictOldestStatement(conn)
 	}
@@ -71,22 +71,22 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 	}
 }
 
-// splitSharedStatement is called when a statement that sessions share has just been prepared on a
+// handleChangedResultType is called when a statement that sessions share has just been prepared on a
 // connection and its result type differs from the recorded one. This means that DDL has run without
 // the proxy seeing it. Sessions that prepared the statement earlier must not use the new version,
 // and will compare the type at their next use. If this session's client sent the Parse, the session
 // gets a new statement with the new type.
-func (s *session) splitSharedStatement(stmt *statement, name, result string) {
+func (s *session) handleChangedResultType(stmt *statement, name, result string) {
 	s.serverConn.Statements.Expire(stmt.id)
-	s.db.statements.unshare(stmt)
-	s.db.RecordChange()
+	s.db.statements.unregister(stmt)
+	s.db.RecordDDL()
 	if name == "" || s.statements[name] != stmt {
 		return
 	}
 	own := s.db.statements.acquire(stmt.parseContext, stmt.settings, stmt.body, s.db.ChangeCount())
 	own.resultType.CompareAndSwap(nil, &result)
 	s.rememberStatement(name, own)
-	s.recordParse(name, s.cycle.parsedAt)
+	s.recordParseTime(name, s.cycle.parsedAt)
 }
 
 // isParsedInBatch reports whether the statement of the batch's i'th message is prepared by an

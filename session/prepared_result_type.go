@@ -36,7 +36,7 @@ func (s *session) checkResultTypes() error {
 		if oldType == nil || s.isPreparedOnConn(st.stmt, st.name) || c.isParsedInBatch(i) {
 			continue
 		}
-		errResponse, err := s.prepareAndCompareResult(st.stmt, st.name, *oldType)
+		errResponse, err := s.prepareAndCompareResultType(st.stmt, st.name, *oldType)
 		if err != nil {
 			return err
 		}
@@ -45,9 +45,9 @@ func (s *session) checkResultTypes() error {
 	return nil
 }
 
-// prepareAndCompareResult prepares stmt on the held connection and compares its result type with
+// prepareAndCompareResultType prepares stmt on the held connection and compares its result type with
 // oldType. If the statement must not run, it returns the ErrorResponse for the client.
-func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string) (errResponse []byte, err error) {
+func (s *session) prepareAndCompareResultType(stmt *statement, name, oldType string) (errResponse []byte, err error) {
 	var newType string
 	err = s.queryBeforeBatch(func() error {
 		s.ensureServerWriteBuffer()
@@ -67,7 +67,7 @@ func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string)
 		s.ensureServerWriteBuffer()
 		s.serverConn.Statements.Remove(stmt.id)
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.name)
-		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: stmt})
+		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: stmt})
 		return s.sendSyncAndWait()
 	})
 	return resultTypeChangedResponse, err
@@ -89,7 +89,7 @@ func (s *session) queueMessageThatFails(st *step, msg []byte) {
 // name for the statement if the client sent the preceding Parse.
 func (s *session) queueDescribe(stmt *statement, name string) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, stmt.name)
-	s.cycle.addInternalStep(step{typ: wire.Describe, targetType: 'S', stmt: stmt, name: name})
+	s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S', stmt: stmt, name: name})
 }
 
 // recordResultType stores a statement's result type from the RowDescription or NoData that responds
@@ -98,7 +98,7 @@ func (s *session) recordResultType(st *step, msg []byte) {
 	result := parseResultType(msg)
 	s.cycle.resultType = result
 	if !st.stmt.resultType.CompareAndSwap(nil, &result) && *st.stmt.resultType.Load() != result && !s.cycle.internal {
-		s.splitSharedStatement(st.stmt, st.name, result)
+		s.handleChangedResultType(st.stmt, st.name, result)
 		return
 	}
 	if msg[0] == wire.NoData {

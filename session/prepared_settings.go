@@ -10,9 +10,9 @@ import (
 // for search_path (RevalidateCachedQuery in utils/cache/plancache.c). So when a connection must
 // prepare a session's statement after a SET, it does so under the statement's original settings.
 
-// originalSettingsCommands returns the SQL commands that restore the settings that affect parsing,
+// commandsToRestoreParseSettings returns the SQL commands that restore the settings that affect parsing,
 // except search_path, to the values they had when stmt was first prepared.
-func (s *clientSettings) originalSettingsCommands(stmt *statement) []string {
+func (s *clientSettings) commandsToRestoreParseSettings(stmt *statement) []string {
 	if stmt.settings == s.settings || stmt.settings == nil {
 		return nil
 	}
@@ -44,7 +44,7 @@ func (s *session) prepareWithOriginalSettings() error {
 		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.settings || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
 			continue
 		}
-		commands := s.originalSettingsCommands(st.stmt)
+		commands := s.commandsToRestoreParseSettings(st.stmt)
 		if len(commands) == 0 {
 			continue
 		}

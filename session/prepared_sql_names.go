@@ -20,10 +20,10 @@ import (
 // client's name for it to drop. An unknown function may run DEALLOCATE ALL, so the proxy prepares
 // an empty marker statement before the call and checks afterwards whether it still exists.
 
-// prepareNamesUsedInSQL handles a batch whose SQL refers to prepared statements by name, as EXECUTE
+// prepareStatementsReferencedInSQL handles a batch whose SQL refers to prepared statements by name, as EXECUTE
 // does. It makes those statements available on the connection under the client's names. It must run
 // before the batch's messages are translated for the server.
-func (s *session) prepareNamesUsedInSQL() error {
+func (s *session) prepareStatementsReferencedInSQL() error {
 	if s.cycle.class.Prepared == route.PreparedNone || s.txnStatus == wire.Failed {
 		return nil
 	}
@@ -55,7 +55,7 @@ func (s *session) prepareNamesUsedInSQL() error {
 			return nil
 		}
 		if !reserved {
-			return s.queryBeforeBatch(func() error { return s.preparePlaceholder(class.Name) })
+			return s.queryBeforeBatch(func() error { return s.prepareEmptyStatement(class.Name) })
 		}
 	}
 	if err := s.useClientStatementNames(); err != nil || class.Prepared != route.PreparedExecute {
@@ -75,7 +75,7 @@ func (s *session) prepareForSQLExecute(name string) error {
 	var errResponse []byte
 	err := s.queryBeforeBatch(func() (err error) {
 		prepare := func() { s.queueParseWithClientName(s.serverConn, name, stmt) }
-		if commands := s.originalSettingsCommands(stmt); len(commands) > 0 {
+		if commands := s.commandsToRestoreParseSettings(stmt); len(commands) > 0 {
 			err = s.prepareWithSettings(commands, prepare)
 		} else {
 			err = s.queryIgnoringErrors(prepare)
@@ -91,27 +91,27 @@ func (s *session) prepareForSQLExecute(name string) error {
 	return err
 }
 
-// mergeExecutedClasses extends the classification c of an SQL EXECUTE with the effects of the
+// mergeClassesOfExecuteTargets extends the classification c of an SQL EXECUTE with the effects of the
 // protocol-level prepared statements that it may run. Those statements can be any SQL command.
-func (s *session) mergeExecutedClasses(c *route.Class) {
+func (s *session) mergeClassesOfExecuteTargets(c *route.Class) {
 	switch c.Prepared {
 	case route.PreparedExecute:
 		if st := s.lookupStatement([]byte(c.Name)); st != nil {
-			s.mergeExecutedClass(c, st)
+			s.mergeClassOfExecuteTarget(c, st)
 		}
 	case route.PreparedAny:
 		for _, st := range s.statements {
-			s.mergeExecutedClass(c, st)
+			s.mergeClassOfExecuteTarget(c, st)
 		}
 	}
 }
 
-// mergeExecutedClass adds the effects of the prepared statement st to c, the classification of an
+// mergeClassOfExecuteTarget adds the effects of the prepared statement st to c, the classification of an
 // SQL EXECUTE that runs st.
-func (s *session) mergeExecutedClass(c *route.Class, st *statement) {
+func (s *session) mergeClassOfExecuteTarget(c *route.Class, st *statement) {
 	executed := unreadableClass // assumed if st cannot be classified or is itself an EXECUTE
 	if s.syntax == defaultSyntax {
-		if k := st.classFor(s.db.CatalogOrBuiltin()).class; k.Prepared != route.PreparedExecute {
+		if k := st.classifyWithCatalog(s.db.CatalogOrBuiltin()).class; k.Prepared != route.PreparedExecute {
 			executed = k
 		}
 	}
@@ -122,12 +122,12 @@ func (s *session) mergeExecutedClass(c *route.Class, st *statement) {
 	}
 }
 
-// preparePlaceholder prepares an empty statement under the client's name, for DEALLOCATE to drop.
+// prepareEmptyStatement prepares an empty statement under the client's name, for DEALLOCATE to drop.
 // Parsing an empty statement cannot fail.
-func (s *session) preparePlaceholder(name string) error {
+func (s *session) prepareEmptyStatement(name string) error {
 	s.ensureServerWriteBuffer()
 	s.serverOut = wire.AppendParse(s.serverOut, name, []byte{0, 0, 0})
-	s.cycle.addInternalStep(step{typ: wire.Parse})
+	s.cycle.trackInternalMessage(step{typ: wire.Parse})
 	s.queueSync()
 	return s.awaitInternalResponses()
 }
@@ -142,7 +142,7 @@ func (s *session) useClientStatementNames() error {
 			if _, ok := s.serverConn.Statements.Own[name]; ok || err != nil {
 				continue
 			}
-			switch prepare, commands := func() { s.queueParseWithClientName(s.serverConn, name, stmt) }, s.originalSettingsCommands(stmt); {
+			switch prepare, commands := func() { s.queueParseWithClientName(s.serverConn, name, stmt) }, s.commandsToRestoreParseSettings(stmt); {
 			case len(commands) > 0:
 				err = s.prepareWithSettings(commands, prepare)
 			case s.txnStatus == wire.InTx: // in a transaction, one failed Parse makes the later ones fail
@@ -180,22 +180,22 @@ func (s *session) queryIgnoringErrors(queue func()) error {
 // pipeline no Sync can be added, so one failed Parse makes the pipeline fail.
 func (s *session) queueStatementsUnderClientNames(sync func()) {
 	stmts := s.statementsIncludingPending()
-	s.setPins(s.pins | route.PinPrepared)
+	s.setPinReasons(s.pins | route.PinPrepared)
 	s.recheckPins = true
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, scratchStatement.name)
 	closing := step{typ: wire.Close, targetType: 'S'}
 	if s.serverConn.Statements.Own == nil {
 		closing.nameChange = namesExposed
 	}
-	s.cycle.addInternalStep(closing)
+	s.cycle.trackInternalMessage(closing)
 	for _, id := range s.serverConn.Statements.Expose() {
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, statementName(id))
-		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
+		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
 	}
 	for name, stmt := range stmts {
 		// Statements that must be prepared under their original settings are skipped here and
 		// prepared later.
-		if _, onConn := s.serverConn.Statements.Own[name]; !onConn && !(s.cycle.internal && len(s.originalSettingsCommands(stmt)) > 0) {
+		if _, onConn := s.serverConn.Statements.Own[name]; !onConn && !(s.cycle.internal && len(s.commandsToRestoreParseSettings(stmt)) > 0) {
 			s.queueParseWithClientName(s.serverConn, name, stmt)
 			sync()
 		}
@@ -228,14 +228,14 @@ func (s *session) statementsIncludingPending() map[string]*statement {
 // queueParseWithClientName queues an internal Parse of stmt under the client's name.
 func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt *statement) {
 	s.serverOut = wire.AppendParse(s.serverOut, name, stmt.body)
-	s.cycle.addInternalStep(step{typ: wire.Parse, name: name, stmt: stmt})
+	s.cycle.trackInternalMessage(step{typ: wire.Parse, name: name, stmt: stmt})
 	conn.Statements.Own[name] = struct{}{}
 }
 
-// translateWithClientNames queues one client message for a connection on which statements are
+// queueMessageWithClientStatementName queues one client message for a connection on which statements are
 // prepared under the client's own names. The message is forwarded unchanged, and the server
 // resolves the name.
-func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []byte) {
+func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *step, msg []byte) {
 	connStmts := &conn.Statements
 	usesStatement := st.typ == wire.Bind || st.typ == wire.Describe && st.targetType == 'S'
 	st.nameChange = namesUnchanged // an earlier attempt to run the batch may have set the field
@@ -245,7 +245,7 @@ func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []b
 	case st.typ == wire.Parse:
 		if st.form == formDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.stmt, st.form = s.db.statements.acquire(s.currentParseContext(), s.settings, body, s.db.ChangeCount()), formNormal
+			st.stmt, st.form = s.db.statements.acquire(s.statementSharingKey(), s.settings, body, s.db.ChangeCount()), formNormal
 		}
 		if _, exists := connStmts.Own[st.name]; !exists {
 			st.nameChange = nameAdded
@@ -276,23 +276,23 @@ var sentinelStatement = &statement{id: 1, name: statementName(1), body: []byte{0
 // batchMayDeallocate reports whether the batch runs code that may deallocate prepared statements in
 // a way that the classifier cannot see.
 func (s *session) batchMayDeallocate() bool {
-	return s.batchHasUnresolvedStatements() || s.cycle.class.Dynamic
+	return s.batchHasUnclassifiedStatements() || s.cycle.class.Dynamic
 }
 
-// prepareDeallocateDetector prepares an empty marker statement on conn. If the marker is gone after
+// prepareMarkerToDetectDeallocateAll prepares an empty marker statement on conn. If the marker is gone after
 // the batch, the batch has run DEALLOCATE ALL. It does nothing if there are no prepared statements
 // to lose.
-func (s *session) prepareDeallocateDetector(conn *backend.Conn) {
+func (s *session) prepareMarkerToDetectDeallocateAll(conn *backend.Conn) {
 	if _, hasShared := conn.Statements.Oldest(0); conn.Statements.Own == nil && (hasShared || len(s.statements) > 0) {
 		s.ensurePrepared(conn, sentinelStatement, "")
 		s.sentinelPending = true
 	}
 }
 
-// checkDeallocateDetector checks whether the marker statement that was prepared before the batch
+// detectDeallocateAll checks whether the marker statement that was prepared before the batch
 // still exists. If not, a function has run DEALLOCATE ALL, and the proxy forgets the prepared
 // statements of both the connection and the session.
-func (s *session) checkDeallocateDetector() error {
+func (s *session) detectDeallocateAll() error {
 	s.sentinelPending = false
 	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(sentinelStatement.id) || s.unnamedTooLong {
 		return nil

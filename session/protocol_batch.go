@@ -90,7 +90,7 @@ func (s *session) readBatch() (batch, error) {
 			s.clientBytesToSkip = size
 			continue
 		}
-		if ok && (typ == wire.Parse || typ == wire.Bind) && s.endsWithBegin(&b) {
+		if ok && (typ == wire.Parse || typ == wire.Bind) && s.detectLeadingBegin(&b) {
 			return b, nil
 		}
 		if ok && size <= len(data) {
@@ -107,10 +107,10 @@ func (s *session) readBatch() (batch, error) {
 			}
 			continue
 		}
-		if b.size > 0 && b.size >= maxHeldBytes || ok && size > maxBufferedLen(typ) || b.needsServer && s.clientStalled() {
+		if b.size > 0 && b.size >= maxHeldBytes || ok && size > maxBufferedLen(typ) || b.needsServer && s.isClientStalledMidBatch() {
 			return b, nil
 		}
-		if err := s.growAndReadClient(b.size + max(size, wire.HeaderLen)); err != nil {
+		if err := s.growBufferAndReadClient(b.size + max(size, wire.HeaderLen)); err != nil {
 			return b, err
 		}
 		s.cancelled = false // ignore a cancel request that arrived before there was a query to cancel
@@ -121,10 +121,10 @@ func (s *session) readBatch() (batch, error) {
 // first part. It exceeds the usual network delay between two packets.
 const partialBatchTimeout = 250 * time.Millisecond
 
-// clientStalled reports whether the client sends nothing for partialBatchTimeout in the middle of a
+// isClientStalledMidBatch reports whether the client sends nothing for partialBatchTimeout in the middle of a
 // batch. The client may be waiting for an error, which a server reports without waiting for the
 // Sync.
-func (s *session) clientStalled() bool {
+func (s *session) isClientStalledMidBatch() bool {
 	if s.client.Readable() {
 		return false
 	}
@@ -151,11 +151,11 @@ func maxBufferedLen(typ byte) int {
 	return maxHeldBytes
 }
 
-// growAndReadClient grows the client's input buffer to at least the given size, and then reads from
+// growBufferAndReadClient grows the client's input buffer to at least the given size, and then reads from
 // the client.
-func (s *session) growAndReadClient(need int) error {
-	if s.clientIn.Attached() && need > s.clientIn.Cap() {
-		s.releaseBuffer(s.clientIn.Swap(make([]byte, roundUpBufferSize(need))))
+func (s *session) growBufferAndReadClient(minSize int) error {
+	if s.clientIn.Attached() && minSize > s.clientIn.Cap() {
+		s.releaseBuffer(s.clientIn.Swap(make([]byte, roundUpBufferSize(minSize))))
 	}
 	if s.clientIn.Attached() && len(s.clientIn.Space()) == 0 {
 		s.releaseBuffer(s.clientIn.Swap(make([]byte, 2*s.clientIn.Cap())))
@@ -195,10 +195,10 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 			if s.rewriteExplainOption(text) {
 				st.purpose = purposeExplain
 			}
-			class, fingerprint := s.identifyText(text)
-			s.trackStatement(b, &st, text, &class, fingerprint)
+			class, fingerprint := s.classifyAndFingerprintSQL(text)
+			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
 			b.mergeClass(class)
-			b.countRead()
+			b.countLastStatementIfRead()
 			b.addHint(variable.ParseHint(text))
 		} else {
 			b.mergeClass(malformedClass)
@@ -217,7 +217,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 		b.complete = true
 		b.needsServer = b.needsServer || len(msg) != wire.HeaderLen
 	case wire.Flush: // a Flush gets here only if it has a body, which is invalid
-		return s.addMalformed(b, st)
+		return s.addMalformedMessage(b, st)
 	case wire.Parse:
 		return s.addParse(b, st, msg)
 	case wire.Bind:
@@ -246,7 +246,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 func (s *session) addParse(b *batch, st step, msg []byte) error {
 	name, body, ok := wire.CString(wire.Body(msg))
 	if !ok {
-		return s.addMalformed(b, st)
+		return s.addMalformedMessage(b, st)
 	}
 	mark := ""
 	text, _, ok := wire.CString(body)
@@ -254,16 +254,16 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		mark = explainMark
 	}
 	if len(name) == 0 {
-		st.stmt = s.unnamedStatementFor(mark, body)
+		st.stmt = s.reuseOrCreateUnnamedStatement(mark, body)
 	} else {
 		st.name = string(name)
 		if existing := s.lookupStatement(name); existing != nil {
 			st.stmt, st.form = existing, formDuplicateName
-			b.mergeClass(s.classifyText(text)) // the name is in use, but the Parse still succeeds if DEALLOCATE has removed the old statement
+			b.mergeClass(s.classifySQL(text)) // the name is in use, but the Parse still succeeds if DEALLOCATE has removed the old statement
 		} else {
-			parseContext := s.currentParseContext()
-			if changesParseContext(&b.class) || changesParseContext(&s.cycle.class) {
-				parseContext = s.privateParseContext()
+			parseContext := s.statementSharingKey()
+			if mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
+				parseContext = s.privateStatementKey()
 			}
 			st.stmt = s.db.statements.acquire(parseContext+mark, s.settings, body, s.db.ChangeCount())
 		}
@@ -272,8 +272,8 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 	if st.form != formDuplicateName {
 		st.stmt.recordParseSyntax(s.syntax)
 	}
-	s.mergeStatement(b, st.stmt)
-	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txnLost || s.txnStatus == wire.Failed || !s.isParseAccepted(st.stmt) || !s.mustWaitForLeaderConn()
+	s.addStatementToBatch(b, st.stmt)
+	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txnLost || s.txnStatus == wire.Failed || !s.hasServerAcceptedParse(st.stmt) || !s.mustWaitForLeaderConn()
 	s.cycle.steps = append(s.cycle.steps, st)
 	return nil
 }
@@ -282,14 +282,14 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 	portal, rest, ok := wire.CString(wire.Body(msg))
 	name, _, ok2 := wire.CString(rest)
 	if !ok || !ok2 {
-		return s.addMalformed(b, st)
+		return s.addMalformedMessage(b, st)
 	}
 	st.name = s.loopState.stmtNames.intern(name)
 	st.stmt = s.lookupStatement(name)
 	if st.stmt != nil {
-		s.mergeStatement(b, st.stmt)
-		b.countRead()
-		s.trackBind(b, &st)
+		s.addStatementToBatch(b, st.stmt)
+		b.countLastStatementIfRead()
+		s.attachStatsEntryToBind(b, &st)
 		if s.explainPortals != nil || st.stmt.isProxyExplain() {
 			s.markExplainPortal(portal, st.stmt.isProxyExplain())
 		}
@@ -305,18 +305,18 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 func (s *session) addDescribeOrClose(b *batch, st step, msg []byte) error {
 	body := wire.Body(msg)
 	if len(body) < 2 {
-		return s.addMalformed(b, st)
+		return s.addMalformedMessage(b, st)
 	}
 	st.targetType = body[0]
 	name, rest, ok := wire.CString(body[1:])
 	if !ok || len(rest) > 0 {
-		return s.addMalformed(b, st)
+		return s.addMalformedMessage(b, st)
 	}
 	if st.targetType == 'S' {
 		st.name = string(name)
 		st.stmt = s.lookupStatement(name)
 		if st.typ == wire.Describe && st.stmt != nil {
-			s.mergeStatement(b, st.stmt)
+			s.addStatementToBatch(b, st.stmt)
 		}
 	}
 	if st.typ == wire.Describe || st.targetType != 'S' {
@@ -346,9 +346,9 @@ func classifyFunctionCall(body []byte) route.Class {
 // malformedClass is the class of a malformed message, which the server will reject.
 var malformedClass = route.Class{Reason: route.ReasonUnreadable}
 
-// addMalformed adds a malformed message to the batch unchanged, so that the server reports the
+// addMalformedMessage adds a malformed message to the batch unchanged, so that the server reports the
 // error.
-func (s *session) addMalformed(b *batch, st step) error {
+func (s *session) addMalformedMessage(b *batch, st step) error {
 	st.form = formMalformed
 	b.mergeClass(malformedClass)
 	b.needsServer = true
@@ -385,64 +385,64 @@ var unreadableClass = route.Class{
 	Reason: route.ReasonUnreadable, Pin: route.PinUnread, CopyIn: true, Prepared: route.PreparedAny, Currval: true, Nextval: true,
 }
 
-// classifyText returns the class of SQL text, or unreadableClass if the text cannot be scanned.
-func (s *session) classifyText(text []byte) route.Class {
-	c, _ := s.identifyText(text)
+// classifySQL returns the class of SQL text, or unreadableClass if the text cannot be scanned.
+func (s *session) classifySQL(text []byte) route.Class {
+	c, _ := s.classifyAndFingerprintSQL(text)
 	return c
 }
 
-// identifyText returns the routing classification and the fingerprint of SQL text.
-func (s *session) identifyText(text []byte) (route.Class, route.Fingerprint) {
-	if !s.syntax.canScan(text) {
+// classifyAndFingerprintSQL returns the routing classification and the fingerprint of SQL text.
+func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fingerprint) {
+	if !s.syntax.canTokenize(text) {
 		return unreadableClass, route.Unparsable
 	}
 	names := s.db.CatalogOrBuiltin()
 	c, fingerprint := route.Identify(text, s.syntax.standardStrings, names)
-	s.addSessionEffects(&c, text, names)
+	s.adjustClassForSessionState(&c, text, names)
 	return c, fingerprint
 }
 
 func (s *session) classifyStatement(st *statement) route.Class {
 	if s.syntax != defaultSyntax {
-		c := s.classifyText(st.text())
+		c := s.classifySQL(st.text())
 		s.db.CatalogOrBuiltin().ApplyParameterTypes(&c, st.parameterTypes())
 		return c
 	}
 	names := s.db.CatalogOrBuiltin()
-	c := st.classFor(names).class
-	s.addSessionEffects(&c, st.text(), names)
+	c := st.classifyWithCatalog(names).class
+	s.adjustClassForSessionState(&c, st.text(), names)
 	return c
 }
 
-// addSessionEffects extends the classification c with effects that depend on the session, such as
+// adjustClassForSessionState extends the classification c with effects that depend on the session, such as
 // those of the prepared statements that an EXECUTE runs.
-func (s *session) addSessionEffects(c *route.Class, text []byte, names *route.Catalog) {
-	s.markUnknownEffects(c, text, names)
-	s.mergeExecutedClasses(c)
+func (s *session) adjustClassForSessionState(c *route.Class, text []byte, catalog *route.Catalog) {
+	s.handleObjectsMissingFromCatalog(c, text, catalog)
+	s.mergeClassesOfExecuteTargets(c)
 	if c.Dynamic { // dynamic SQL may change any setting, so query them afterwards
 		c.Sets = route.Union(c.Sets, route.AnySetting)
 	}
 }
 
-// markUnknownEffects marks a statement as possibly changing any setting if it calls an unknown
+// handleObjectsMissingFromCatalog marks a statement as possibly changing any setting if it calls an unknown
 // function, or if the triggers and views of its relations are unknown. It starts loading the
 // missing relations, and saves the statement to be classified again if a newer catalog may help.
 // The last argument is the catalog that produced the classification c; a newer catalog may have
 // been loaded since.
-func (s *session) markUnknownEffects(c *route.Class, text []byte, names *route.Catalog) {
+func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, names *route.Catalog) {
 	if c.Unseen != "" {
 		s.db.LoadRelations(c)
 	} else if c.Reason == route.ReasonUnknownRelation && s.pins&route.PinTemporary == 0 && s.db.Catalog() != nil {
-		s.db.ReloadForRelation() // the relation may have been created by DDL that bypassed this proxy
+		s.db.ReloadForUnknownRelation() // the relation may have been created by DDL that bypassed this proxy
 	}
 	if !c.Unknown() && !s.lacksRelationInfo(c) {
 		return
 	}
-	if s.nextCatalogMayResolve(c) || s.db.CatalogOrBuiltin() != names {
+	if s.catalogReloadMayClassify(c) || s.db.CatalogOrBuiltin() != names {
 		if s.cycle.unresolved == nil {
-			s.cycle.unresolved = make(map[string]unresolvedInfo)
+			s.cycle.unresolved = make(map[string]unclassifiedStatementInfo)
 		}
-		s.cycle.unresolved[string(text)] = unresolvedInfo{standardStrings: s.syntax.standardStrings, changesSchema: c.Schema, changesDefaults: c.Defaults}
+		s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{standardStrings: s.syntax.standardStrings, changesSchema: c.Schema, changesDefaults: c.Defaults}
 	}
 	c.Sets = route.Union(c.Sets, route.AnySetting)
 }
@@ -481,9 +481,9 @@ func (b *batch) mergeClass(c route.Class) {
 	}
 }
 
-// mergeStatement merges a prepared statement's classification and routing hint into the batch. Most
+// addStatementToBatch merges a prepared statement's classification and routing hint into the batch. Most
 // batches have several messages for a single statement, which is then classified only once.
-func (s *session) mergeStatement(b *batch, st *statement) {
+func (s *session) addStatementToBatch(b *batch, st *statement) {
 	if b.soleStmt == st {
 		b.numStatements++
 		return
@@ -495,9 +495,9 @@ func (s *session) mergeStatement(b *batch, st *statement) {
 	}
 }
 
-// countRead increments numReads if the most recently merged statement is a read. Empty statements,
+// countLastStatementIfRead increments numReads if the most recently merged statement is a read. Empty statements,
 // which client pools send as health checks, and SHOW of the proxy's variables do not count.
-func (b *batch) countRead() {
+func (b *batch) countLastStatementIfRead() {
 	if b.lastKind == route.Read {
 		b.numReads++
 	}

@@ -15,7 +15,7 @@ import (
 func (s *session) forwardClientInput() error {
 	c := &s.cycle
 	if s.clientIn.Len() == 0 || s.hasPartialMessage() {
-		if err := s.growAndReadClient(s.clientBytesNeeded()); err != nil {
+		if err := s.growBufferAndReadClient(s.clientBytesNeeded()); err != nil {
 			return err
 		}
 	}
@@ -26,7 +26,7 @@ func (s *session) forwardClientInput() error {
 		n := min(c.clientBytesLeft, s.clientIn.Len())
 		s.serverOut = append(s.serverOut, s.clientIn.Bytes()[:n]...)
 		c.clientBytesLeft -= n
-		s.continueLongQuery(s.clientIn.Bytes()[:n])
+		s.scanLongQueryChunk(s.clientIn.Bytes()[:n])
 		s.clientIn.Consume(n)
 		return nil
 	case s.clientBytesToSkip > 0:
@@ -35,7 +35,7 @@ func (s *session) forwardClientInput() error {
 	case c.input == inputCopy:
 		return s.forwardCopyData()
 	default:
-		return s.forwardOpenBatch()
+		return s.forwardRestOfBatch()
 	}
 }
 
@@ -64,8 +64,8 @@ func (s *session) discardSkippedInput() {
 	s.clientBytesToSkip -= n
 }
 
-// forwardOpenBatch forwards the newly buffered messages of a batch whose Sync has not arrived yet.
-func (s *session) forwardOpenBatch() error {
+// forwardRestOfBatch forwards the newly buffered messages of a batch whose Sync has not arrived yet.
+func (s *session) forwardRestOfBatch() error {
 	var b batch
 	flush := false
 	for !b.complete && !flush {
@@ -104,14 +104,14 @@ func (s *session) forwardOpenBatch() error {
 		}
 	}
 	s.cycle.needsClientNames = b.class.Prepared > route.PreparedEnds && s.serverConn.Statements.Own == nil
-	s.queueSteps(s.serverConn, nil)
+	s.queueUnsentMessages(s.serverConn, nil)
 	if flush {
 		s.serverOut = wire.AppendEmpty(s.serverOut, wire.Flush)
 	}
 	s.clientIn.Consume(b.size)
 	s.cycle.awaitingSync = !b.complete
-	s.mergeLateStatementClass(b.class, b.numStatements)
-	s.respondToLocalSteps()
+	s.mergeClassIntoRunningBatch(b.class, b.numStatements)
+	s.respondToProxyHandledMessages()
 	return s.flushToClient()
 }
 
@@ -149,7 +149,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		s.cycle.awaitingSync = false
 		class.Pin = route.PinNone
 		if typ == wire.Query {
-			st.query = s.unparsableEntry()
+			st.query = s.statsEntryForUnparsableSQL()
 		}
 	case wire.Parse:
 		name, _, ok := wire.CString(data[wire.HeaderLen:])
@@ -166,7 +166,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		}
 		st.stmt = s.lookupStatement(name)
 		if st.stmt != nil {
-			s.trackBind(new(batch), &st)
+			s.attachStatsEntryToBind(new(batch), &st)
 		}
 		fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
 		if st.form == formBlocked {
@@ -189,18 +189,18 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	s.serverOut = append(s.serverOut, rest...)
 	s.cycle.clientBytesLeft = size - len(data)
 	if typ == wire.Query {
-		s.beginLongQuery(data[wire.HeaderLen:])
+		s.beginScanningLongQuery(data[wire.HeaderLen:])
 	}
 	s.clientIn.Consume(len(data))
 	s.cycle.hasBind, s.cycle.hasExecute = true, typ == wire.Query
-	s.mergeLateStatementClass(class, 1)
+	s.mergeClassIntoRunningBatch(class, 1)
 	return nil
 }
 
-// mergeLateStatementClass merges the classification c into that of the running request. It is used
+// mergeClassIntoRunningBatch merges the classification c into that of the running request. It is used
 // for statements that arrive after the request was routed.
-func (s *session) mergeLateStatementClass(c route.Class, texts int) {
-	if texts == 0 {
+func (s *session) mergeClassIntoRunningBatch(c route.Class, numStatements int) {
+	if numStatements == 0 {
 		return
 	}
 	all := batch{class: s.cycle.class, numStatements: 1}
@@ -220,7 +220,7 @@ func (s *session) discardRestOfBatch() (done bool, err error) {
 	c.clientBytesLeft = 0
 	for c.awaitingSync = c.awaitingSync || c.endsWithProxySync; c.awaitingSync; {
 		if s.clientIn.Len() == 0 || s.clientBytesToSkip == 0 && s.clientIn.Len() < wire.HeaderLen {
-			if err := s.growAndReadClient(wire.HeaderLen); err != nil {
+			if err := s.growBufferAndReadClient(wire.HeaderLen); err != nil {
 				return false, err
 			}
 			continue
@@ -249,9 +249,9 @@ func (s *session) discardRestOfBatch() (done bool, err error) {
 	return true, nil
 }
 
-// sendErrorAndReady responds to the batch with an error from the proxy, followed by ReadyForQuery
+// sendErrorAndReadyForQuery responds to the batch with an error from the proxy, followed by ReadyForQuery
 // with the given transaction status.
-func (s *session) sendErrorAndReady(e *wire.Error, status byte) error {
+func (s *session) sendErrorAndReadyForQuery(e *wire.Error, status byte) error {
 	if s.optimistic {
 		status = wire.Failed
 	}

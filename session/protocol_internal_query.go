@@ -38,9 +38,9 @@ const (
 // batch waits. Any output that they produce for the client is discarded.
 func (s *session) runInternalQueries(run func() error) error {
 	saved := s.cycle
-	s.cycle = cycle{steps: s.loopState.getStepSlice()}
+	s.cycle = cycle{steps: s.loopState.takeStepSliceFromFreeList()}
 	defer func() {
-		s.loopState.putStepSlice(s.cycle.steps)
+		s.loopState.returnStepSliceToFreeList(s.cycle.steps)
 		s.cycle = saved
 	}()
 	err := run()
@@ -84,7 +84,7 @@ func (s *session) queryAfterBatch(run func() error) error {
 	if hadState := s.discardLostConn(); !hadState && !lost.endsSession { // no session state is known to be lost
 		return nil
 	}
-	clientErr := connLossError(lost.cause, s.cycle.fatalErr)
+	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
 	clientErr.Severity = "FATAL"
 	return clientErr
 }
@@ -159,7 +159,7 @@ func (s *session) queueQuery(sql string) {
 
 func (s *session) queueSimpleQuery(sql string) {
 	s.serverOut = wire.AppendQuery(s.serverOut, sql)
-	s.cycle.addInternalStep(step{typ: wire.Query})
+	s.cycle.trackInternalMessage(step{typ: wire.Query})
 }
 
 // internalQueryName is the statement name and portal name that internal queries use.
@@ -167,13 +167,13 @@ const internalQueryName = statementPrefix + "asking"
 
 // queueExtendedQuery queues an internal query that uses the extended protocol.
 func (s *session) queueExtendedQuery(sql string) {
-	s.queuePortalQuery(internalQueryName, append([]byte(sql), 0, 0, 0), make([]byte, 6))
+	s.queueQueryInPortal(internalQueryName, append([]byte(sql), 0, 0, 0), make([]byte, 6))
 }
 
-// queuePortalQuery queues an internal query that runs in the given portal. If the portal has a name
+// queueQueryInPortal queues an internal query that runs in the given portal. If the portal has a name
 // that the client chose, it stays open afterwards. The prepared statement for internal queries is
 // closed both before and after the query, because an earlier query that failed leaves it prepared.
-func (s *session) queuePortalQuery(portal string, parse, bind []byte) {
+func (s *session) queueQueryInPortal(portal string, parse, bind []byte) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, parse)
 	s.serverOut = append(wire.AppendBindHead(s.serverOut, []byte(portal), internalQueryName, len(bind)), bind...)
@@ -182,7 +182,7 @@ func (s *session) queuePortalQuery(portal string, parse, bind []byte) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 	s.serverOut = wire.AppendEmpty(s.serverOut, wire.Sync)
 	for _, typ := range [...]byte{wire.Close, wire.Parse, wire.Bind, wire.Execute, wire.Close, wire.Close, wire.Sync} {
-		s.cycle.addInternalStep(step{typ: typ, purpose: purposeInternalQuery})
+		s.cycle.trackInternalMessage(step{typ: typ, purpose: purposeInternalQuery})
 	}
 }
 
@@ -195,7 +195,7 @@ func (s *session) sendSyncAndWait() error {
 // queueSync queues an internal Sync message.
 func (s *session) queueSync() {
 	s.serverOut = wire.AppendEmpty(s.serverOut, wire.Sync)
-	s.cycle.addInternalStep(step{typ: wire.Sync})
+	s.cycle.trackInternalMessage(step{typ: wire.Sync})
 }
 
 // queueLSNCall queues a call of a function that returns an LSN, after the messages already queued.
@@ -213,6 +213,6 @@ func (s *session) queueSnapshotCall() {
 
 func (s *session) queueFunctionCall(oid uint32) {
 	s.serverOut = wire.AppendFunctionCall(s.serverOut, oid)
-	s.cycle.addInternalStep(step{typ: wire.FunctionCall})
+	s.cycle.trackInternalMessage(step{typ: wire.FunctionCall})
 	s.cycle.nextUnsent = len(s.cycle.steps)
 }

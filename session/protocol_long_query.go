@@ -8,24 +8,24 @@ import "github.com/lsnproxy/lsnproxy/route"
 // scanning the text for keywords as it is streamed (route.LongText). No other client gets that
 // connection.
 
-// beginLongQuery starts scanning a long Query, given the first bytes of its text, and marks the
+// beginScanningLongQuery starts scanning a long Query, given the first bytes of its text, and marks the
 // connection as not reusable.
-func (s *session) beginLongQuery(text []byte) {
+func (s *session) beginScanningLongQuery(text []byte) {
 	s.serverConn.Unfit = true
 	s.cycle.longQuery = route.NewLongText(s.db.LastLoad().Catalog)
-	s.continueLongQuery(text)
+	s.scanLongQueryChunk(text)
 }
 
-// continueLongQuery scans the next piece of a Query that is too long to buffer. After the last
+// scanLongQueryChunk scans the next piece of a Query that is too long to buffer. After the last
 // piece, it merges the Query's classification into that of the batch. The caller must update
 // cycle.clientBytesLeft first.
-func (s *session) continueLongQuery(piece []byte) {
+func (s *session) scanLongQueryChunk(piece []byte) {
 	c := &s.cycle
 	if c.longQuery == nil {
 		return
 	}
 	if c.longQuery.Add(piece); c.clientBytesLeft == 0 {
-		s.mergeLateStatementClass(c.longQuery.Class(), 1)
+		s.mergeClassIntoRunningBatch(c.longQuery.Class(), 1)
 		c.longQuery = nil
 	}
 }

@@ -27,7 +27,7 @@ func (e *connLostError) Error() string { return "server connection lost: " + e.c
 // reading from the server.
 func (s *session) relayUntilResponseEnds() error {
 	c, server := &s.cycle, s.serverConn.Net
-	s.respondToLocalSteps()
+	s.respondToProxyHandledMessages()
 	if !c.responseHeld && c.awaitingSync {
 		if err := s.flushToClient(); err != nil { // the client may be waiting for this output
 			return err
@@ -77,7 +77,7 @@ func (s *session) relayUntilResponseEnds() error {
 func (s *session) awaitIO() (err error) {
 	server, recheckAt := s.serverConn.Net, noDeadline
 	if s.client.HungUp() {
-		if recheckAt, err = s.checkHangUp(); err != nil {
+		if recheckAt, err = s.checkClientDisconnect(); err != nil {
 			return err
 		}
 	}
@@ -158,7 +158,7 @@ func (s *session) growServerBuffer() error {
 // may still be retried, or while the proxy has work to do before it ends the response.
 func (s *session) flushResponseIfAllowed() error {
 	c := &s.cycle
-	if c.responseHeld && c.retrySQLState == "" && c.readyStatus != 0 && c.clientStepsDone() {
+	if c.responseHeld && c.retrySQLState == "" && c.readyStatus != 0 && c.allClientResponsesReceived() {
 		c.responseHeld = false
 	}
 	if c.responseHeld || c.lsnQueued && c.readyStatus != 0 && c.nextPending < len(c.steps) {
@@ -174,7 +174,7 @@ func (s *session) flushResponseIfAllowed() error {
 // the response. If the output tells the client of a commit, the session records that commit first.
 func (s *session) flushToClient() error {
 	if s.recordReportedCommit(); s.ackAfter != 0 {
-		s.awaitPeersKnowProxy()
+		s.waitUntilPeersDetectThisProxy()
 	}
 	data := s.clientOut.bytes(s.serverConn)
 	if s.capture != nil {

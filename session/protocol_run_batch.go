@@ -55,10 +55,10 @@ func (s *session) preparePoolForBatch(b *batch) error {
 		s.srv.pool.Vacate(s.serverConn.Node, class.Empties)
 	}
 	if class.Signals && s.cycle.hasBind {
-		if err := s.prepareRelayedSignal(b); err != nil {
+		if err := s.authorizeCancelOrTerminateCall(b); err != nil {
 			return err
 		}
-		s.startPlaceholderQueries()
+		s.startSleepQueriesToDetectCancel()
 	}
 	return nil
 }
@@ -78,13 +78,13 @@ func (s *session) preparePoolForBatch(b *batch) error {
 //   - After that query, prepare statements that the batch only describes. Preparing takes a
 //     snapshot, which inside the batch would make a later SET TRANSACTION fail.
 func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
-	if err = s.prepareInFailedTxn(b); err != nil {
+	if err = s.setUpConnInFailedTxn(b); err != nil {
 		return nil, err
 	}
-	if err = s.loadLibraries(); err != nil {
+	if err = s.loadExtensionLibraries(); err != nil {
 		return nil, err
 	}
-	if err = s.prepareNamesUsedInSQL(); err != nil {
+	if err = s.prepareStatementsReferencedInSQL(); err != nil {
 		return nil, err
 	}
 	if err = s.checkResultTypes(); err != nil {
@@ -103,10 +103,10 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 	c.responseHeld = c.retryable || s.pendingSettings != nil
 	s.ensureServerWriteBuffer()
 	shown := s.variablesToShow(b)
-	if preQueries = append(preQueries, s.variableSetQueries(shown)...); c.inReadOnlyBlock {
+	if preQueries = append(preQueries, s.buildSetCommandsForVariables(shown)...); c.inReadOnlyBlock {
 		preQueries = append(preQueries, "BEGIN READ ONLY")
 	}
-	if s.queueSteps(s.serverConn, preQueries); c.inReadOnlyBlock {
+	if s.queueUnsentMessages(s.serverConn, preQueries); c.inReadOnlyBlock {
 		s.queueSimpleQuery("COMMIT")
 		c.nextUnsent = len(c.steps)
 	}
@@ -148,9 +148,9 @@ func (s *session) queueFollowUpQueries(b *batch) {
 	if names := s.settingsToQueryAfter(b); len(names) > 0 {
 		s.queueSettingsQuery(names, s.isStandaloneSet(&b.class))
 	}
-	if c.mayCommit && b.complete && s.fetchesCommitLSNInline() && s.commitsAndEndsIdle(&c.class) {
+	if c.mayCommit && b.complete && s.fetchesLSNAfterCommit() && s.commitsAndEndsIdle(&c.class) {
 		s.queueLSNCall(oidInsertLSN)
-		if s.srv.leaderSnapshot.claimRefresh() {
+		if s.srv.leaderSnapshot.tryStartRefresh() {
 			s.queueSnapshotCall()
 		}
 	}
@@ -182,5 +182,5 @@ func writesNothing(class *route.Class) bool {
 // Only then can a FunctionCall for the commit LSN be sent directly after it; during COPY FROM
 // STDIN, for example, that call would be an error.
 func (t *txnState) commitsAndEndsIdle(class *route.Class) bool {
-	return t.endsIdle(class) && class.Kind != route.Rollback
+	return t.leavesSessionIdle(class) && class.Kind != route.Rollback
 }

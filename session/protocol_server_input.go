@@ -24,7 +24,7 @@ func (s *session) scanServerMessages() error {
 		data := in.Bytes()[s.clientOut.scanned:]
 		if c.serverBytesLeft > 0 {
 			n := min(c.serverBytesLeft, len(data))
-			s.clientOut.forward(s.serverConn, s.clientOut.scanned, s.clientOut.scanned+n)
+			s.clientOut.appendServerBytes(s.serverConn, s.clientOut.scanned, s.clientOut.scanned+n)
 			s.clientOut.scanned += n
 			c.serverBytesLeft -= n
 			if c.serverBytesLeft > 0 {
@@ -39,7 +39,7 @@ func (s *session) scanServerMessages() error {
 		if !ok {
 			return nil
 		}
-		if c.pendingStep() == nil && !isAsyncMessage(typ) && !(typ == wire.ReadyForQuery && c.input == inputSkip) {
+		if c.oldestPendingMessage() == nil && !isAsyncMessage(typ) && !(typ == wire.ReadyForQuery && c.input == inputSkip) {
 			return &connLostError{cause: errors.New("unexpected message of type " + strconv.Quote(string(typ)) + " while no request is pending")}
 		}
 		if size > len(data) {
@@ -74,7 +74,7 @@ func isStreamable(typ byte) bool { return typ == wire.DataRow || typ == wire.Cop
 // interceptsNextMessage reports whether the proxy consumes or replaces the server's next message
 // instead of forwarding it.
 func (s *session) interceptsNextMessage() bool {
-	st := s.cycle.pendingStep()
+	st := s.cycle.oldestPendingMessage()
 	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain || s.cycle.signal != nil)
 }
 
@@ -82,7 +82,7 @@ func (s *session) interceptsNextMessage() bool {
 // the server's buffer.
 func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	c := &s.cycle
-	st := c.pendingStep()
+	st := c.oldestPendingMessage()
 	forward := st == nil || st.action != actionConsume
 	stepDone := false
 	switch typ {
@@ -94,7 +94,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		switch {
 		case forward:
 			if c.signal != nil {
-				c.signal.handleRow(msg)
+				c.signal.processResultRow(msg)
 			}
 		case st.purpose == purposeReadSettings:
 			c.settingsRow = firstColumn(msg)
@@ -155,14 +155,14 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		if len(s.reportedParams) >= maxReportedParams {
 			return &connLostError{cause: errors.New("server reported too many parameters")}
 		}
-		forward = !s.deferParamIfNeeded(name, forward)
+		forward = !s.deferParameterStatusIfNeeded(name, forward)
 		s.recordParameterStatus(name, value)
 	case wire.NoticeResponse:
 		switch prepares := st != nil && st.typ == wire.Parse && st.stmt != nil; {
-		case c.signal != nil && c.signal.hidesNotice(msg):
+		case c.signal != nil && c.signal.isMissingProcessWarning(msg):
 			forward = false
 		case forward && prepares: // stop sharing the statement, so that other sessions that parse it get the notice too
-			s.db.statements.unshare(st.stmt)
+			s.db.statements.unregister(st.stmt)
 		case !forward: // hide notices from the proxy's own settings queries and repeated Parse messages
 			forward = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares
 		}
@@ -173,10 +173,10 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		return &connLostError{cause: errors.New("unexpected message of type " + string(typ))}
 	}
 	if forward {
-		s.clientOut.forward(s.serverConn, offset, offset+len(msg))
+		s.clientOut.appendServerBytes(s.serverConn, offset, offset+len(msg))
 	}
 	if stepDone {
-		s.completeStep()
+		s.completePendingMessage()
 	}
 	return nil
 }
@@ -201,10 +201,10 @@ func parseParameterStatus(msg []byte) (name, value string) {
 	return string(n), string(v)
 }
 
-// completeStep removes the oldest pending message from the queue once its response has arrived, and
+// completePendingMessage removes the oldest pending message from the queue once its response has arrived, and
 // records the message's effect on prepared statements.
-func (s *session) completeStep() {
-	st := s.cycle.pendingStep()
+func (s *session) completePendingMessage() {
+	st := s.cycle.oldestPendingMessage()
 	if st == nil {
 		return
 	}
@@ -216,11 +216,11 @@ func (s *session) completeStep() {
 	case st.action == actionConsume || st.form == formMalformed || st.form == formDuplicateName:
 	case st.typ == wire.Parse:
 		s.completeParse(st)
-		s.markParseAccepted(st.stmt)
+		s.recordServerAcceptedParse(st.stmt)
 	case st.typ == wire.Close && st.targetType == 'S': // the server received this Close because the connection uses the client's statement names
 		s.forgetStatement(st.name)
 	}
-	s.respondToLocalSteps()
+	s.respondToProxyHandledMessages()
 }
 
 // completeParse records the statement of a successful Parse in the session.
@@ -235,14 +235,14 @@ func (s *session) completeParse(st *step) {
 		return
 	}
 	if s.rememberStatement(st.name, st.stmt); st.name != "" {
-		s.recordParse(st.name, s.cycle.parsedAt)
+		s.recordParseTime(st.name, s.cycle.parsedAt)
 	}
 }
 
-// respondToLocalSteps generates the responses to the messages at the front of the pending queue
+// respondToProxyHandledMessages generates the responses to the messages at the front of the pending queue
 // that the proxy handles itself, without the server.
-func (s *session) respondToLocalSteps() {
-	for st := s.cycle.pendingStep(); st != nil && st.action == actionRespond; st = s.cycle.pendingStep() {
+func (s *session) respondToProxyHandledMessages() {
+	for st := s.cycle.oldestPendingMessage(); st != nil && st.action == actionRespond; st = s.cycle.oldestPendingMessage() {
 		s.cycle.nextPending++
 		typ := byte(wire.ParseComplete)
 		switch {
@@ -267,12 +267,12 @@ func (s *session) respondToLocalSteps() {
 // transaction status.
 func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	c := &s.cycle
-	st := c.pendingStep()
+	st := c.oldestPendingMessage()
 	// this ReadyForQuery responds to a Sync that was forwarded among the data of a failed COPY
 	if st == nil && c.input == inputSkip {
 		c.steps = append(c.steps, step{typ: wire.Sync})
 		c.awaitingSync = false
-		st = c.pendingStep()
+		st = c.oldestPendingMessage()
 	}
 	if st == nil || len(msg) != wire.HeaderLen+1 {
 		return &connLostError{cause: errors.New("unexpected ReadyForQuery")}
@@ -292,7 +292,7 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 		if st.syncsSettings() && c.internalStatus == wire.Idle {
 			c.responseHeld = c.retryable
 		}
-		s.respondToLocalSteps()
+		s.respondToProxyHandledMessages()
 		return nil
 	}
 	if st.typ == wire.Query && !(st.rejectedAsMalformed && st.form == formMaybeUnreadable) {
@@ -302,25 +302,25 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	if c.inReadOnlyBlock {
 		c.readyStatus = wire.Idle // the proxy has queued a COMMIT, after which the session will be idle
 	}
-	if s.canForwardReady() {
-		s.clientOut.forward(s.serverConn, offset, offset+len(msg))
+	if s.canForwardReadyForQuery() {
+		s.clientOut.appendServerBytes(s.serverConn, offset, offset+len(msg))
 		c.readyForwarded = true
 	}
 	return nil
 }
 
-// canForwardReady reports whether the server's ReadyForQuery can be forwarded to the client at
+// canForwardReadyForQuery reports whether the server's ReadyForQuery can be forwarded to the client at
 // once. It can if the proxy has nothing left to query, check or send for this batch.
-func (s *session) canForwardReady() bool {
+func (s *session) canForwardReadyForQuery() bool {
 	c := &s.cycle
 	switch {
-	case !c.clientStepsDone(), s.optimistic, s.deferred.hasAny(), s.tokenState.IsTokenReportDue(), c.class.Signals:
+	case !c.allClientResponsesReceived(), s.optimistic, s.deferred.hasAny(), s.tokenState.IsTokenReportDue(), c.class.Signals:
 		return false
 	case c.readyStatus == wire.InTx && c.class.Reset != route.ResetNone:
 		return false
 	case c.readyStatus != wire.Idle && c.commit != noCommit:
 		return false
-	case c.readyStatus == wire.Idle && (c.mayCommit && s.fetchesCommitLSNInline() || s.mayChangeSettings()):
+	case c.readyStatus == wire.Idle && (c.mayCommit && s.fetchesLSNAfterCommit() || s.mayChangeSettings()):
 		return false
 	}
 	return !s.inTxnInStatementMode()
@@ -333,7 +333,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	c := &s.cycle
 	if severity := wire.Field(msg, 'V'); bytes.Equal(severity, []byte("FATAL")) || bytes.Equal(severity, []byte("PANIC")) {
 		if string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation { // caused by the client's own messages
-			s.clientOut.forward(s.serverConn, offset, offset+len(msg))
+			s.clientOut.appendServerBytes(s.serverConn, offset, offset+len(msg))
 			c.responseHeld = false
 			if err := s.flushToClient(); err != nil {
 				return err
@@ -348,7 +348,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		// depends on what was running.
 		return &connLostError{cause: c.fatalErr, endsSession: s.serverEndedSession(c.fatalErr)}
 	}
-	st := c.pendingStep()
+	st := c.oldestPendingMessage()
 	if st == nil {
 		return &connLostError{cause: errors.New("unexpected ErrorResponse")}
 	}
@@ -366,7 +366,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		}
 		return &settingsSyncError{serverErr}
 	}
-	s.revertSettingsSync()
+	s.restoreConnSettingsAfterRollback()
 	st.rejectedAsMalformed = st.form == formMalformed || isMalformedMessageCode(string(wire.Field(msg, 'C')))
 	switch {
 	case !st.setsUnnamed:
@@ -418,7 +418,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	}
 	if st.errorOverride != nil && (stmt != nil || string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName) {
 		if stmt != nil {
-			s.db.statements.unshare(stmt)
+			s.db.statements.unregister(stmt)
 		}
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, st.errorOverride...) })
 		return nil
@@ -428,7 +428,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		return nil
 	}
 	if stmt != nil && stmt.shared && isStalePlanError(msg) {
-		s.db.statements.unshare(stmt)
+		s.db.statements.unregister(stmt)
 	}
 	if stmt != nil && !stmt.unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
 		c.mustDiscardConn = true // a shared statement was deallocated on this connection
@@ -438,7 +438,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, msg...) })
 		return nil
 	}
-	s.clientOut.forward(s.serverConn, offset, offset+len(msg))
+	s.clientOut.appendServerBytes(s.serverConn, offset, offset+len(msg))
 	return nil
 }
 
@@ -454,11 +454,11 @@ func (s *session) skipToSync() {
 	c := &s.cycle
 	for i := c.nextPending; i < len(c.steps); i++ {
 		if c.steps[i].typ == wire.Sync {
-			s.abandonSteps(i)
+			s.abandonPendingMessages(i)
 			return
 		}
 	}
-	s.abandonSteps(len(c.steps))
+	s.abandonPendingMessages(len(c.steps))
 	s.clientIn.Consume(c.batchLen) // the client's next messages follow the batch in the buffer
 	c.batchLen = 0
 	c.input, c.awaitingSync, c.responseHeld = inputSkip, true, false

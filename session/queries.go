@@ -65,10 +65,10 @@ func (s *Server) Queries() []QueryStat {
 	return all
 }
 
-// canScan reports whether text can be split into tokens. That is not so if the client encoding
+// canTokenize reports whether text can be split into tokens. That is not so if the client encoding
 // allows ASCII bytes inside multibyte characters and the text is not pure ASCII. Pure ASCII is
 // safe, because every multibyte character begins with a non-ASCII byte.
-func (x sqlSyntax) canScan(text []byte) bool {
+func (x sqlSyntax) canTokenize(text []byte) bool {
 	return x.asciiSafe || !bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf })
 }
 
@@ -79,7 +79,7 @@ func (st *statement) recordParseSyntax(x sqlSyntax) {
 		return
 	}
 	fingerprint := route.Unparsable
-	if x.canScan(st.text()) {
+	if x.canTokenize(st.text()) {
 		fingerprint = route.FingerprintOf(st.text(), x.standardStrings)
 	}
 	st.unusualFingerprint.Store(&fingerprint)
@@ -94,19 +94,19 @@ func (st *statement) fingerprint(k *cachedClass) route.Fingerprint {
 	return k.fingerprint
 }
 
-// trackStatement links a Query or Bind message to the statistics entry of its statement. If the
+// attachStatsEntryOrBlock links a Query or Bind message to the statistics entry of its statement. If the
 // administrator has blocked the statement, it marks the message as blocked instead.
-func (s *session) trackStatement(b *batch, st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) {
+func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) {
 	// Skip the check for blocked statements if the read began on the fast path (the shortcut). That
 	// path has already done the check, and the read may be running.
-	if !s.onShortcut() && s.capture == nil && s.blockStep(st, text, class, fingerprint) {
+	if !s.onShortcut() && s.capture == nil && s.markIfStatementBlocked(st, text, class, fingerprint) {
 		b.startsBlocked = b.startsBlocked || !s.cycle.hasBind && !s.cycle.hasExecute
 		return
 	}
 	if class.Kind == route.Empty || class.Kind == route.Own {
 		return
 	}
-	st.query = s.queryEntry(text, class, fingerprint)
+	st.query = s.statsEntryForStatement(text, class, fingerprint)
 	cause := st.query.Cause
 	if b.cause == nil {
 		b.cause = cause
@@ -118,11 +118,11 @@ func (s *session) trackStatement(b *batch, st *step, text []byte, class *route.C
 	}
 }
 
-// trackBind links a Bind message to the statistics entry of its prepared statement, or marks the
+// attachStatsEntryToBind links a Bind message to the statistics entry of its prepared statement, or marks the
 // message as blocked.
-func (s *session) trackBind(b *batch, st *step) {
-	k := st.stmt.classFor(s.db.CatalogOrBuiltin())
-	s.trackStatement(b, st, st.stmt.text(), &k.class, st.stmt.fingerprint(k))
+func (s *session) attachStatsEntryToBind(b *batch, st *step) {
+	k := st.stmt.classifyWithCatalog(s.db.CatalogOrBuiltin())
+	s.attachStatsEntryOrBlock(b, st, st.stmt.text(), &k.class, st.stmt.fingerprint(k))
 }
 
 // countsAsWrite reports whether the statistics should count a batch as a write. It is called only
@@ -131,18 +131,18 @@ func (s *session) countsAsWrite(b *batch) bool {
 	return (b.hasWrite || b.numLeaderReads == 0) && (s.cycle.hasBind || s.cycle.hasExecute || !b.complete)
 }
 
-// queryEntry returns the statistics entry of a statement, creating the entry if necessary. It also
+// statsEntryForStatement returns the statistics entry of a statement, creating the entry if necessary. It also
 // updates the entry's explanation of why the statement must run on the leader.
-func (s *session) queryEntry(text []byte, class *route.Class, fingerprint route.Fingerprint) *querystats.Entry {
+func (s *session) statsEntryForStatement(text []byte, class *route.Class, fingerprint route.Fingerprint) *querystats.Entry {
 	table, key := &s.loopState.counts.queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: fingerprint}
 	if fingerprint == route.Unparsable {
-		return s.unparsableEntry()
+		return s.statsEntryForUnparsableSQL()
 	}
 	e := table.Find(key)
 	if e == nil {
 		normalized, check := route.Normalize(text, s.syntax.standardStrings)
 		if check != fingerprint { // the syntax has changed since the statement was prepared
-			return s.unparsableEntry()
+			return s.statsEntryForUnparsableSQL()
 		}
 		e = table.Add(key, normalized)
 	}
@@ -160,8 +160,8 @@ func (s *session) queryEntry(text []byte, class *route.Class, fingerprint route.
 	return e
 }
 
-// unparsableEntry returns the entry that counts the statements whose text cannot be listed.
-func (s *session) unparsableEntry() *querystats.Entry {
+// statsEntryForUnparsableSQL returns the entry that counts the statements whose text cannot be listed.
+func (s *session) statsEntryForUnparsableSQL() *querystats.Entry {
 	table, key := &s.loopState.counts.queries, querystats.Key{Database: s.connSpec.login.Database, Fingerprint: route.Unparsable}
 	if e := table.Find(key); e != nil {
 		return e
@@ -204,9 +204,9 @@ func (c *cycle) executedSteps() (steps []step, failed bool) {
 	return c.steps[:last+1], true
 }
 
-// recordQueries adds the statements of the finished request to the per-statement statistics, and
+// recordQueryStats adds the statements of the finished request to the per-statement statistics, and
 // logs them if the request was slow.
-func (s *session) recordQueries() {
+func (s *session) recordQueryStats() {
 	c, table := &s.cycle, &s.loopState.counts.queries
 	steps, failed := c.steps, false
 	if c.sentToServer {
@@ -233,7 +233,7 @@ func (s *session) recordQueries() {
 			continue
 		} else if isFailed && c.textRejected && e.Count == 0 {
 			table.Discard(e)
-			e = s.unparsableEntry()
+			e = s.statsEntryForUnparsableSQL()
 		}
 		e = s.recordQuery(e, took/time.Duration(count), c.sentToServer)
 		if isFailed {
@@ -250,7 +250,7 @@ func (s *session) recordQueries() {
 // per-statement statistics, and logs the read if it was slow.
 func (s *session) recordShortcutQuery() {
 	r, took := &s.shortcut.request, s.loop.Clock()-s.requestStart
-	if e := s.recordQuery(s.queryEntry(r.text, r.class, r.fingerprint), took, true); s.isSlow(took) {
+	if e := s.recordQuery(s.statsEntryForStatement(r.text, r.class, r.fingerprint), took, true); s.isSlow(took) {
 		s.logSlowQuery(e, took, 1, false)
 	}
 }
@@ -272,9 +272,9 @@ func (s *session) recordQuery(e *querystats.Entry, took time.Duration, onServer 
 	return e
 }
 
-// appendQueryEntries appends the statistics entry of each statement in the current request to the
+// appendStatsEntries appends the statistics entry of each statement in the current request to the
 // given list.
-func (c *cycle) appendQueryEntries(list []*querystats.Entry) []*querystats.Entry {
+func (c *cycle) appendStatsEntries(list []*querystats.Entry) []*querystats.Entry {
 	for i := range c.steps {
 		if e := c.steps[i].query; e != nil {
 			list = append(list, e)
@@ -302,10 +302,10 @@ func (s *session) logSlowQuery(e *querystats.Entry, took time.Duration, count in
 		"statements", count, "failed", failed, "node", node, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", e.Database)
 }
 
-// showableCause replaces each backslash in the text with "?", and likewise each non-ASCII character
+// sanitizeForStringLiteral replaces each backslash in the text with "?", and likewise each non-ASCII character
 // unless client_encoding is UTF8. The result is valid in a string literal under any session
 // settings.
-func (s *session) showableCause(text string) string {
+func (s *session) sanitizeForStringLiteral(text string) string {
 	isUTF8 := s.settings.Of("client_encoding") == "UTF8"
 	return string(bytes.Map(func(r rune) rune {
 		if r == '\\' || r >= utf8.RuneSelf && !isUTF8 {

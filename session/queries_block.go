@@ -54,15 +54,15 @@ func (s *Server) isBlocked(f route.Fingerprint) bool {
 	return ok
 }
 
-// blockStep marks a Query or Bind message as blocked if its SQL contains a statement that the
+// markIfStatementBlocked marks a Query or Bind message as blocked if its SQL contains a statement that the
 // administrator has blocked. It returns true if it marked the message.
-func (s *session) blockStep(st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) bool {
+func (s *session) markIfStatementBlocked(st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) bool {
 	if s.srv.blocked.Load() == nil {
 		return false
 	}
 	blocked := s.srv.isBlocked(fingerprint) && isBlockable(class)
 	if !blocked && class.Multi && st.typ == wire.Query {
-		fingerprint, blocked = s.findBlockedPart(text)
+		fingerprint, blocked = s.findBlockedStatement(text)
 	}
 	if !blocked {
 		return false
@@ -74,9 +74,9 @@ func (s *session) blockStep(st *step, text []byte, class *route.Class, fingerpri
 	return true
 }
 
-// findBlockedPart returns the fingerprint of the first blocked statement in a multi-statement query
+// findBlockedStatement returns the fingerprint of the first blocked statement in a multi-statement query
 // string.
-func (s *session) findBlockedPart(text []byte) (route.Fingerprint, bool) {
+func (s *session) findBlockedStatement(text []byte) (route.Fingerprint, bool) {
 	for part := range route.Statements(text, s.syntax.standardStrings) {
 		if f := route.FingerprintOf(part, s.syntax.standardStrings); s.srv.isBlocked(f) {
 			if class := route.Classify(part, s.syntax.standardStrings, nil); isBlockable(&class) {
@@ -93,9 +93,9 @@ func isBlockable(class *route.Class) bool {
 	return class.Reason != route.ReasonTransaction && class.Reason != route.ReasonSavepoint && class.Kind != route.Empty
 }
 
-// queueBlockedStep replaces a blocked Query or Bind message with a message that is certain to fail
+// queueFailureForBlockedStatement replaces a blocked Query or Bind message with a message that is certain to fail
 // on the server, and queues the replacement.
-func (s *session) queueBlockedStep(st *step, msg []byte) {
+func (s *session) queueFailureForBlockedStatement(st *step, msg []byte) {
 	if st.typ == wire.Query {
 		s.serverOut = wire.AppendQuery(s.serverOut, "statement blocked by lsnproxy") // deliberately invalid SQL, so that the server reports an error
 	} else {

@@ -28,7 +28,7 @@ type readAttempts struct {
 	connLost bool
 }
 
-func (t *readAttempts) markFailed(node int) { t.failedNodes |= 1 << uint(node) }
+func (t *readAttempts) markNodeFailed(node int) { t.failedNodes |= 1 << uint(node) }
 
 // next returns a copy of t for the following attempt.
 func (t *readAttempts) next() readAttempts {
@@ -51,8 +51,8 @@ func (s *session) serveRead(b *batch) error {
 func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 	beginsTxn, entryText := b.class.Kind == route.BeginReadOnly, ""
 	if beginsTxn {
-		s.transcript, entryText = transcript{policy: s.policy}, s.batchTextToRecord(&b.class)
-		s.attachPortalsToSteps(b)
+		s.recordedTxn, entryText = recordedTxn{policy: s.policy}, s.batchTextToRecord(&b.class)
+		s.linkMessagesToPortals(b)
 	}
 	for ; ; t.count++ {
 		if t.followerRefused && s.optimistic {
@@ -62,8 +62,8 @@ func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 		if err != nil {
 			return err
 		}
-		s.tracksReads = s.shouldTrackRead(r)
-		if acquired, err := s.acquireForRead(b, &r, &t); err != nil {
+		s.tracksReads = s.needsMonotonicReads(r)
+		if acquired, err := s.acquireConnForRead(b, &r, &t); err != nil {
 			return err
 		} else if !acquired {
 			continue
@@ -102,21 +102,21 @@ func (rs *requestState) clearTablesRead() {
 	rs.footprint, rs.placingStatement = route.Footprint{}, false
 }
 
-// acquireForRead acquires a connection to the chosen node and verifies that the server has replayed
+// acquireConnForRead acquires a connection to the chosen node and verifies that the server has replayed
 // the WAL that the read requires. It returns false if a node must be chosen again.
-func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (acquired bool, err error) {
+func (s *session) acquireConnForRead(b *batch, r *routeDecision, t *readAttempts) (acquired bool, err error) {
 	var epoch uint64
 	if r.onLeader {
-		if waited, err := s.holdReadOnLeader(b, t); waited || err != nil {
+		if waited, err := s.delayLeaderReadIfWritesPaused(b, t); waited || err != nil {
 			return false, err
 		}
-		if epoch, err = s.ensureLeaderVisibility(&b.class); err != nil {
+		if epoch, err = s.ensureCommitsVisibleOnLeader(&b.class); err != nil {
 			return false, err
 		}
 	}
-	s.beginReadAcquire(r)
+	s.setReadAcquireOptions(r)
 	conn, group, err := s.acquireConn(r.node, r.onLeader)
-	s.endReadAcquire()
+	s.clearReadAcquireOptions()
 	switch {
 	case errors.Is(err, errLeaderChanged):
 		return false, nil
@@ -125,7 +125,7 @@ func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (a
 		group.Release(conn)
 		return false, nil
 	default:
-		s.holdConn(conn, group, r.onLeader)
+		s.setServerConn(conn, group, r.onLeader)
 	}
 	return s.verifyReadConn(r, t, err)
 }
@@ -139,7 +139,7 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 		t.count-- // moving to a less busy node is not an attempt
 		return false, nil
 	case acquireErr != nil:
-		t.markFailed(r.node)
+		t.markNodeFailed(r.node)
 		return false, s.handleAcquireError(r.node, t.count, acquireErr)
 	case r.onLeader:
 		s.followerRead.RecordReturnToLeader()
@@ -147,7 +147,7 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 	}
 	acquired, err = s.verifyReplayLSN(r)
 	if !acquired && !r.waitOnFollower { // after a WAIT FOR LSN, the node may still catch up
-		t.markFailed(r.node)
+		t.markNodeFailed(r.node)
 	}
 	return acquired, err
 }
@@ -175,7 +175,7 @@ func (s *session) finishRead(b *batch, r *routeDecision, err error) error {
 // the client, or nil if the read should be retried.
 func (s *session) handleAcquireError(node, attempt int, err error) error {
 	v := s.srv.board.View()
-	if errors.Is(err, errCancelled) || errors.Is(err, pool.ErrFallbackTimeout) || clienterr.IsCredentialLost(err) || attempt >= maxReadAttempts && !(node == v.Leader && s.outlastsLeaderWait()) ||
+	if errors.Is(err, errCancelled) || errors.Is(err, pool.ErrFallbackTimeout) || clienterr.IsCredentialLost(err) || attempt >= maxReadAttempts && !(node == v.Leader && s.shouldKeepWaitingForLeader()) ||
 		node == v.Leader && !backend.Unavailable(err) {
 		return clienterr.FromConnect(err)
 	}
@@ -205,7 +205,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	s.discardConn()
 	s.releaseServerWriteBuffer()
 	c.resetForRetry()
-	t.markFailed(r.node)
+	t.markNodeFailed(r.node)
 	return true
 }
 
@@ -225,7 +225,7 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	c.resetForRetry()
 	if conflict {
 		s.recordRecoveryConflict()
-		if t.markFailed(r.node); s.hasConflictFreeFollower(t.failedNodes) {
+		if t.markNodeFailed(r.node); s.hasConflictFreeFollower(t.failedNodes) {
 			return
 		}
 	}

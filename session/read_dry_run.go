@@ -43,18 +43,18 @@ func (a *Advice) add(o *Advice) {
 	a.Stale += o.Stale
 }
 
-// adviceKey identifies one row of the dry-run results: a kind of statement in a database.
-type adviceKey struct {
+// dryRunResultKey identifies one row of the dry-run results: a kind of statement in a database.
+type dryRunResultKey struct {
 	database string
 	reason   route.Reason
 	why      placement.Why // for a read that could not have used a follower, the reason
 }
 
-func (c *loopCounts) adviceFor(key adviceKey) *Advice {
+func (c *loopCounts) dryRunResultFor(key dryRunResultKey) *Advice {
 	a := c.advice[key]
 	if a == nil {
 		if c.advice == nil {
-			c.advice = make(map[adviceKey]*Advice)
+			c.advice = make(map[dryRunResultKey]*Advice)
 		}
 		a = &Advice{Database: key.database, Statement: key.reason.String()}
 		if key.why != placement.WhyNotRouted {
@@ -65,8 +65,8 @@ func (c *loopCounts) adviceFor(key adviceKey) *Advice {
 	return a
 }
 
-// sortedAdvice returns the dry-run results, sorted by database and then by descending count.
-func (c *loopCounts) sortedAdvice() []Advice {
+// sortedDryRunResults returns the dry-run results, sorted by database and then by descending count.
+func (c *loopCounts) sortedDryRunResults() []Advice {
 	rows := make([]Advice, 0, len(c.advice))
 	for _, a := range slices.SortedFunc(maps.Values(c.advice), func(a, b *Advice) int {
 		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(b.Count, a.Count), cmp.Compare(a.Statement, b.Statement))
@@ -97,21 +97,21 @@ func (s *session) recordDryRun(b *batch) {
 		s.dryRunTxn = dryRunOnLeader
 	}
 	onFollower := s.dryRunTxn != dryRunOnLeader
-	key := adviceKey{database: s.connSpec.login.Database, reason: b.class.Reason}
+	key := dryRunResultKey{database: s.connSpec.login.Database, reason: b.class.Reason}
 	if !onFollower && isReadKind(b.class.Kind) {
 		key.why = s.noFollowerReason()
 		if inTxn {
 			key.why = placement.WhyConnectionHeld
 		}
 	}
-	a := s.loopState.counts.adviceFor(key)
+	a := s.loopState.counts.dryRunResultFor(key)
 	a.Count++
 	switch {
 	case onFollower && (s.dryRunTxn == dryRunOnFollower && !inTxn || s.dryRunTxn == dryRunOptimistic && isReadKind(b.class.Kind)):
 		s.startSimulatedRead(a, b)
 	case onFollower:
 		a.Followers++
-		for _, e := range s.cycle.appendQueryEntries(nil) {
+		for _, e := range s.cycle.appendStatsEntries(nil) {
 			e.DryRunFollowers++
 		}
 	}
@@ -126,7 +126,7 @@ func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 	switch {
 	case !b.complete || s.noFollowerReason() != placement.WhyNotRouted:
 		return dryRunOnLeader
-	case b.class.Kind == route.Begin && s.wouldBeOptimistic(b):
+	case b.class.Kind == route.Begin && s.wouldDeferTxnStart(b):
 		return dryRunOptimistic
 	case s.mayRunOnFollower(b):
 		return dryRunOnFollower
@@ -144,16 +144,16 @@ func (s *session) wouldStayOnFollower(class *route.Class) bool {
 	return isReadKind(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
 }
 
-// fetchesCommitLSNInline reports whether the proxy queries the leader's LSN directly after each
+// fetchesLSNAfterCommit reports whether the proxy queries the leader's LSN directly after each
 // commit. Dry-run mode always does so, because it needs the LSN to simulate the routing of later
 // reads.
-func (s *session) fetchesCommitLSNInline() bool {
+func (s *session) fetchesLSNAfterCommit() bool {
 	return s.policy.Delivery == placement.DeliverInline || s.policy.Advise
 }
 
-// shadowRead is a session without a client, used in dry-run mode. It chooses a node for one read as
+// simulatedRead is a session without a client, used in dry-run mode. It chooses a node for one read as
 // the real session would have, without running the read.
-type shadowRead struct {
+type simulatedRead struct {
 	session     session
 	request     requestState
 	policy      placement.Policy
@@ -168,13 +168,13 @@ type shadowRead struct {
 // replayed only the session's writes. The session's earlier reads are ignored, because they ran on
 // the leader and saw more than they would have on a follower.
 func (s *session) startSimulatedRead(a *Advice, b *batch) {
-	shadow := &shadowRead{}
-	if free := &s.loopState.freeShadowReads; len(*free) > 0 {
+	shadow := &simulatedRead{}
+	if free := &s.loopState.freeSimulatedReads; len(*free) > 0 {
 		shadow, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
 	}
 	shadow.policy, shadow.advice, shadow.owner = *s.policy, a, s.loopState
 	shadow.policy.Lost = placement.LostError // the simulation has no client, so return an error instead of sending a notice
-	shadow.queries = s.cycle.appendQueryEntries(shadow.queries[:0])
+	shadow.queries = s.cycle.appendStatsEntries(shadow.queries[:0])
 	x := &shadow.session
 	x.requestState, x.db = &shadow.request, s.db
 	x.catalogID = s.catalogID
@@ -188,7 +188,7 @@ func (s *session) startSimulatedRead(a *Advice, b *batch) {
 
 // Run implements reactor.Runner. It chooses a node for the simulated read, and records the outcome
 // in the dry-run results.
-func (shadow *shadowRead) Run(t *reactor.Task) {
+func (shadow *simulatedRead) Run(t *reactor.Task) {
 	shadow.session.task = t
 	r, err := shadow.session.chooseNodeWithinTimeout(0)
 	if err != nil || r.onLeader {
@@ -202,12 +202,12 @@ func (shadow *shadowRead) Run(t *reactor.Task) {
 			shadow.advice.Waits.observe(r.waited)
 		}
 	}
-	shadow.owner.freeShadowReads = append(shadow.owner.freeShadowReads, shadow)
+	shadow.owner.freeSimulatedReads = append(shadow.owner.freeSimulatedReads, shadow)
 }
 
-// balancerCheck is a dry-run task that checks whether a read would have been stale if a round-robin
+// roundRobinStalenessCheck is a dry-run task that checks whether a read would have been stale if a round-robin
 // load balancer had sent it to a follower.
-type balancerCheck struct {
+type roundRobinStalenessCheck struct {
 	srv        *Server
 	node       int
 	writtenPos lsn.Position // the position of the session's writes
@@ -224,7 +224,7 @@ func (ls *loopState) simulateRoundRobinRead(srv *Server, need lsn.Position, a *A
 		ls.roundRobinNode = (ls.roundRobinNode + 1) % len(v.Nodes)
 		if n := &v.Nodes[ls.roundRobinNode]; n.Role == topology.RoleFollower && (n.State == topology.Usable || n.State == topology.Lagging) {
 			if need = v.Kept(need); !v.History.Covers(n.Position, need) {
-				ls.loop.Start(&balancerCheck{srv, n.ID, need, topology.Now(), a, c.appendQueryEntries(nil)})
+				ls.loop.Start(&roundRobinStalenessCheck{srv, n.ID, need, topology.Now(), a, c.appendStatsEntries(nil)})
 			}
 			return
 		}
@@ -237,7 +237,7 @@ const balancerCheckTimeout = time.Second
 
 // Run requests an immediate health check of the follower. If that check shows that the follower
 // still lacks the session's write, the simulated read is counted as stale.
-func (b *balancerCheck) Run(t *reactor.Task) {
+func (b *roundRobinStalenessCheck) Run(t *reactor.Task) {
 	sampled := func(v *topology.View) bool { return v.Nodes[b.node].Sampled >= b.startedAt }
 	w := b.srv.watcher.AwaitTask(lagwatch.Need{Node: b.node}, sampled, t.Waker())
 	t.Wait(time.Now().Add(balancerCheckTimeout))

@@ -30,13 +30,13 @@ const defaultVisibilityTimeout = time.Second
 // commitVisibilityDelay is the time allowed for an ordinary commit to become visible on the leader.
 const commitVisibilityDelay = 20 * time.Millisecond
 
-// requiredLeaderVisibility returns which commits must be visible on the leader before the session
+// commitsToAwaitOnLeader returns which commits must be visible on the leader before the session
 // may use the leader. Normally these are the commits that the session's last read on a follower
 // could have seen. At consistency level strong, they are all commits that any follower has shown so
 // far. That stricter rule does not apply to a statement that writes, because such a statement sees
 // the newest version of the rows that it changes anyway. The second result is false if there is
 // nothing to wait for.
-func (s *session) requiredLeaderVisibility(class *route.Class) (need lagwatch.Need, needed bool) {
+func (s *session) commitsToAwaitOnLeader(class *route.Class) (need lagwatch.Need, needed bool) {
 	need.Leader, need.Node = true, noNode
 	switch {
 	case s.srv.options().IgnorePositions:
@@ -59,10 +59,10 @@ func mayReadData(class *route.Class) bool {
 	}
 }
 
-// ensureLeaderVisibility waits until every commit that the session saw on followers is also visible
+// ensureCommitsVisibleOnLeader waits until every commit that the session saw on followers is also visible
 // on the leader. It returns the epoch of that leader, or 0 if there is no leader.
-func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err error) {
-	need, needed := s.requiredLeaderVisibility(class)
+func (s *session) ensureCommitsVisibleOnLeader(class *route.Class) (epoch uint64, err error) {
+	need, needed := s.commitsToAwaitOnLeader(class)
 	v := s.srv.board.View()
 	if !needed {
 		return v.Epoch, nil
@@ -75,23 +75,23 @@ func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err 
 		return 0, nil
 	}
 	s.srv.counters.LeaderVisibilityWaits.Add(1)
-	return s.awaitLeaderVisibility(need)
+	return s.awaitCommitsVisibleOnLeader(need)
 }
 
-// awaitLeaderVisibility waits until the commits that the session saw on followers are visible on
+// awaitCommitsVisibleOnLeader waits until the commits that the session saw on followers are visible on
 // the leader, and returns the leader's epoch. A timeout is counted but is not an error.
-func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err error) {
+func (s *session) awaitCommitsVisibleOnLeader(need lagwatch.Need) (epoch uint64, err error) {
 	deadline := time.Now().Add(cmp.Or(s.srv.options().Overtake, defaultVisibilityTimeout))
 	// First wait only for the leader's next MVCC snapshot. It usually shows that the commits are
 	// visible, unless a long transaction is running.
 	if need.Node != noNode && s.followerRead.HasSnapshot() {
 		now := topology.Now()
-		s.awaitView(leaderSampleNeed, func(v *topology.View) bool {
+		s.awaitClusterState(leaderSampleNeed, func(v *topology.View) bool {
 			_, ok := memory.LeaderPositionSince(v, now)
 			return ok || s.leaderSnapshotCoversRead(v, &need)
 		}, deadline)
 	}
-	ok := !s.cancelled && s.awaitView(need, func(v *topology.View) bool {
+	ok := !s.cancelled && s.awaitClusterState(need, func(v *topology.View) bool {
 		return s.leaderSnapshotCoversRead(v, &need) || isVisibleOnLeader(v, &need)
 	}, deadline)
 	if s.leaderSnapshotCoversRead(s.srv.board.View(), &need) {
@@ -116,7 +116,7 @@ func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err e
 // session's last read could have seen. It compares that snapshot with the follower's snapshot,
 // fetched after the read.
 func (s *session) leaderSnapshotCoversRead(v *topology.View, need *lagwatch.Need) bool {
-	return need.Node != noNode && s.followerRead.IsVisibleOnLeader(v, s.srv.leaderSnapshot.covers)
+	return need.Node != noNode && s.followerRead.IsVisibleOnLeader(v, s.srv.leaderSnapshot.includesCommitsBefore)
 }
 
 // shouldPrefetchSnapshot reports whether to fetch the follower's snapshot together with a read,
@@ -149,9 +149,9 @@ const (
 	snapshotDemandWindow = topology.Instant(20 * time.Millisecond)
 )
 
-// claimRefresh reports whether the caller, a committing session, should fetch a new MVCC snapshot
+// tryStartRefresh reports whether the caller, a committing session, should fetch a new MVCC snapshot
 // from the leader. Only one of several concurrent callers gets true.
-func (l *leaderSnapshotCache) claimRefresh() bool {
+func (l *leaderSnapshotCache) tryStartRefresh() bool {
 	now := topology.Now()
 	queriedAt := l.queriedAt.Load()
 	return now-topology.Instant(l.wantedAt.Load()) < snapshotDemandWindow && now-topology.Instant(queriedAt) > minSnapshotInterval &&
@@ -162,7 +162,7 @@ func (l *leaderSnapshotCache) store(s topology.Snapshot, epoch uint64) {
 	l.latest.Store(&epochSnapshot{s, epoch})
 }
 
-func (l *leaderSnapshotCache) covers(xmax, epoch uint64) bool {
+func (l *leaderSnapshotCache) includesCommitsBefore(xmax, epoch uint64) bool {
 	latest := l.latest.Load()
 	return latest != nil && latest.epoch == epoch && latest.Passed(xmax)
 }
@@ -192,14 +192,14 @@ func isLiveFollower(n *topology.Node) bool {
 	return n.Role == topology.RoleFollower && n.State != topology.Down && n.State != topology.Rejecting
 }
 
-// ensureVisibilityForToken waits, before the session's token is reported to the client, until the
+// awaitLeaderBeforeTokenReport waits, before the session's token is reported to the client, until the
 // commits that the session saw on followers are visible on the leader. Another session that imports
 // the token may use the leader, and cannot know which follower to check.
-func (s *session) ensureVisibilityForToken(class *route.Class) error {
+func (s *session) awaitLeaderBeforeTokenReport(class *route.Class) error {
 	if s.srv.board.View().Leader == topology.NoLeader {
 		return nil // the commits will be visible by the time there is a leader
 	}
-	_, err := s.ensureLeaderVisibility(class)
+	_, err := s.ensureCommitsVisibleOnLeader(class)
 	if err == nil {
 		s.followerRead.RecordReturnToLeader()
 	}

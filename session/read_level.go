@@ -84,9 +84,9 @@ func (s *session) positionRequiredByLevel(deadline time.Time) (lsn.Position, boo
 		}
 		fallthrough
 	case placement.LevelStrong:
-		return s.awaitLeaderCommits(cmp.Or(s.failedSpeculation.arrivedAt, topology.Now()), deadline)
+		return s.awaitLeaderCommitPosition(cmp.Or(s.failedSpeculation.arrivedAt, topology.Now()), deadline)
 	case placement.LevelService:
-		at, unknownUntil := s.ackedPosition()
+		at, unknownUntil := s.acknowledgedCommitPosition()
 		if unknownUntil != 0 {
 			leaderPos, ok := s.awaitLeaderPosition(unknownUntil, deadline)
 			if !ok {
@@ -115,10 +115,10 @@ func (s *session) positionRequiredByLevelNoWait() (at lsn.Position, known, specu
 		}
 		fallthrough
 	case placement.LevelStrong:
-		at, known = s.speculativePosition()
+		at, known = s.positionForSpeculativeRead()
 		return at, known, true
 	case placement.LevelService:
-		at, unknownUntil := s.ackedPosition()
+		at, unknownUntil := s.acknowledgedCommitPosition()
 		return at, unknownUntil == 0, false
 	default:
 		return at, true, false
@@ -129,11 +129,11 @@ func (s *session) positionRequiredByLevelNoWait() (at lsn.Position, known, specu
 // consistency level auto may have to wait for.
 const minSampleWait = 50 * time.Millisecond
 
-// sampleDeadline returns the time until which a read may wait for the leader to report the WAL
+// leaderCheckDeadline returns the time until which a read may wait for the leader to report the WAL
 // position that the read requires. Normally that is the end of the read's configured wait time
 // (budgetEnd). At consistency level auto a very short wait time is extended, because a wait time of
 // 0 would otherwise send all reads to the leader.
-func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
+func (s *session) leaderCheckDeadline(budgetEnd time.Time) time.Time {
 	if s.policy.Level != placement.LevelAuto || s.policy.Budget() >= minSampleWait {
 		return budgetEnd
 	}
@@ -144,14 +144,14 @@ func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 // is known without querying the leader. It can be known only if no other proxy uses the leader.
 func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 	v := s.srv.board.View()
-	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.hasOtherProcess() {
+	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.isTakeOverInProgress() {
 		return lsn.Position{}, false
 	}
-	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // other proxies may have a new leader by now
+	if _, ok := s.srv.leaderEpochIfWritable(v.Leader); !ok { // other proxies may have a new leader by now
 		return lsn.Position{}, false
 	}
 	if s.srv.stream.Paused() { // commits that bypass the proxy would be noticed late
-		s.srv.stream.NoteReader()
+		s.srv.stream.RecordDependentRead()
 		return lsn.Position{}, false
 	}
 	acked, unknownUntil := s.srv.acked.Latest()
@@ -164,24 +164,24 @@ func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Position {
 	leader := &v.Nodes[v.Leader]
 	at := lsn.Later(lsn.Position{Timeline: leader.Position.Timeline, LSN: leader.Commits}, v.Kept(acked))
-	s.srv.stream.NoteReader()
+	s.srv.stream.RecordDependentRead()
 	if decoded := s.srv.stream.Decoded(); decoded.Timeline == at.Timeline {
 		at.LSN = max(at.LSN, decoded.LSN)
 	}
 	return at
 }
 
-// ackedPosition returns the WAL position that a read at level service requires: that of the commits
+// acknowledgedCommitPosition returns the WAL position that a read at level service requires: that of the commits
 // acknowledged to clients. If the result unknownUntil is not 0, the position may miss commits that
 // were acknowledged up to that instant, because their LSNs are not known.
-func (s *session) ackedPosition() (at lsn.Position, unknownUntil topology.Instant) {
+func (s *session) acknowledgedCommitPosition() (at lsn.Position, unknownUntil topology.Instant) {
 	// The proxy delays commit acknowledgements to spare readers a wait for a follower. A read that
 	// follows its session's own write must wait anyway, so do not count it as such a reader.
 	if !s.tokenState.IsResolved() && !s.tokenState.HasPendingWrite() {
 		s.srv.commitDelay.recordRead()
 	}
 	at, unknownUntil = s.srv.acked.Latest()
-	if s.srv.hasOtherProcess() {
+	if s.srv.isTakeOverInProgress() {
 		unknownUntil = topology.Now() // during a take-over, the other proxy process also acknowledges commits
 	}
 	return at, unknownUntil
@@ -190,33 +190,33 @@ func (s *session) ackedPosition() (at lsn.Position, unknownUntil topology.Instan
 // awaitLeaderPosition returns the leader's WAL position from a health check made after the given
 // instant. It returns false if there is no such check by the deadline.
 func (s *session) awaitLeaderPosition(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
-	if n := s.awaitLeaderSample(since, deadline); n != nil {
+	if n := s.awaitLeaderHealthCheck(since, deadline); n != nil {
 		return n.Position, true
 	}
 	return lsn.Position{}, false
 }
 
-// awaitLeaderCommits returns a WAL position that covers all commits on the leader, from a health
+// awaitLeaderCommitPosition returns a WAL position that covers all commits on the leader, from a health
 // check made after the given instant. The position may exclude the WAL of open transactions. The
 // second result is false if there is no such check by the deadline.
-func (s *session) awaitLeaderCommits(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
-	if n := s.awaitLeaderSample(since, deadline); n != nil {
+func (s *session) awaitLeaderCommitPosition(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
+	if n := s.awaitLeaderHealthCheck(since, deadline); n != nil {
 		return lsn.Position{Timeline: n.Position.Timeline, LSN: n.Commits}, true
 	}
 	return lsn.Position{}, false
 }
 
-// awaitLeaderSample returns the leader's state from a health check made after the given instant. It
+// awaitLeaderHealthCheck returns the leader's state from a health check made after the given instant. It
 // returns nil if there is no such check by the deadline, or if the proxy has no write lease. One
 // check serves all reads that arrived before it began.
-func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) *topology.Node {
+func (s *session) awaitLeaderHealthCheck(since topology.Instant, deadline time.Time) *topology.Node {
 	sampled := func(v *topology.View) bool { _, ok := memory.LeaderPositionSince(v, since); return ok }
-	s.awaitView(lagwatch.Need{Leader: true, Node: noNode, Next: true}, sampled, deadline)
+	s.awaitClusterState(lagwatch.Need{Leader: true, Node: noNode, Next: true}, sampled, deadline)
 	v := s.srv.board.View()
 	if !sampled(v) {
 		return nil
 	}
-	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // other proxies may have a new leader by now
+	if _, ok := s.srv.leaderEpochIfWritable(v.Leader); !ok { // other proxies may have a new leader by now
 		return nil
 	}
 	return &v.Nodes[v.Leader]
@@ -254,8 +254,8 @@ func (s *session) chooseFallbackNode(f placement.Fallback, why placement.Why, tr
 	return s.routeToLeader(why)
 }
 
-// shouldTrackRead reports whether the session's later reads must see data at least as new as this
+// needsMonotonicReads reports whether the session's later reads must see data at least as new as this
 // read does. The argument r is the read's routing decision.
-func (p *consistencyState) shouldTrackRead(r routeDecision) bool {
+func (p *consistencyState) needsMonotonicReads(r routeDecision) bool {
 	return r.onLeader || p.policy.Remembers() && r.why != placement.WhyStale
 }

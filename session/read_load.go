@@ -41,23 +41,23 @@ type readQueue struct {
 	hasLevelPos bool
 }
 
-// hasLeftQueue reports whether the read has abandoned a wait for a connection in order to try
+// hasAbandonedWait reports whether the read has abandoned a wait for a connection in order to try
 // another node.
-func (q *readQueue) hasLeftQueue() bool { return !q.queuedAt.IsZero() }
+func (q *readQueue) hasAbandonedWait() bool { return !q.queuedAt.IsZero() }
 
-// beginPlacement initializes q before a node is chosen for a read. It keeps the earlier state if
+// resetForNodeChoice initializes q before a node is chosen for a read. It keeps the earlier state if
 // the read has just abandoned a wait for a connection.
-func (q *readQueue) beginPlacement(tried uint64, tables *route.Footprint) {
+func (q *readQueue) resetForNodeChoice(tried uint64, tables *route.Footprint) {
 	if !q.placeAgain {
 		*q = readQueue{}
 	}
 	q.placeAgain, q.tried, q.tables = false, tried, *tables
 }
 
-// beginReadAcquire sets the options for acquiring the connection of a read with the routing
+// setReadAcquireOptions sets the options for acquiring the connection of a read with the routing
 // decision r: whether the read may move to another node while it waits, and whether it counts
-// toward the limit on reads on the leader. Call endReadAcquire afterwards.
-func (s *session) beginReadAcquire(r *routeDecision) {
+// toward the limit on reads on the leader. Call clearReadAcquireOptions afterwards.
+func (s *session) setReadAcquireOptions(r *routeDecision) {
 	q := &s.readQueue
 	q.node, q.stale = r.node, r.why == placement.WhyStale
 	q.movable = !r.onLeader || r.why.IsFallback() && r.why != placement.WhyRefused
@@ -66,16 +66,18 @@ func (s *session) beginReadAcquire(r *routeDecision) {
 	q.usesShare = r.onLeader && r.why.IsFallback() && (r.why != placement.WhyRefused || s.readConflicted) && s.hasFollowerNodes()
 }
 
-// endReadAcquire clears the options that apply only while the session acquires a connection for a
+// clearReadAcquireOptions clears the options that apply only while the session acquires a connection for a
 // read.
-func (s *session) endReadAcquire() { s.readQueue.movable, s.readQueue.usesShare = false, false }
+func (s *session) clearReadAcquireOptions() {
+	s.readQueue.movable, s.readQueue.usesShare = false, false
+}
 
-// withFallbackShare calls the given function, which must begin a transaction on the leader because
+// withLeaderReadLimit calls the given function, which must begin a transaction on the leader because
 // no follower could serve the transaction's read. The connection that the function acquires counts
 // toward the limit on leader connections for such reads.
-func (s *session) withFallbackShare(begin func() error) error {
+func (s *session) withLeaderReadLimit(begin func() error) error {
 	s.readQueue.usesShare = true
-	defer s.endReadAcquire()
+	defer s.clearReadAcquireOptions()
 	return begin()
 }
 
@@ -83,9 +85,9 @@ func (s *session) withFallbackShare(begin func() error) error {
 // is the normal place for reads, and they may use its whole pool.
 func (s *session) hasFollowerNodes() bool { return s.srv.board.View().Servers() > 1 }
 
-// addReadQueueTo copies a read's queueing options into its pool request. Requests marked as Brief
+// applyReadAcquireOptions copies a read's queueing options into its pool request. Requests marked as Brief
 // are left unchanged, because they can use the pool's spare connection.
-func (s *session) addReadQueueTo(request *pool.Request) {
+func (s *session) applyReadAcquireOptions(request *pool.Request) {
 	if s.requestState == nil || request.Brief {
 		return
 	}
@@ -96,16 +98,16 @@ func (s *session) addReadQueueTo(request *pool.Request) {
 	}
 }
 
-// recordQueueExit checks whether the error means that the read abandoned its wait for a connection
+// recordAbandonedConnWait checks whether the error means that the read abandoned its wait for a connection
 // to try another node. If so, it marks the read to be routed again, and records when the wait
 // began. The argument start is that time on the event loop's clock.
-func (s *session) recordQueueExit(err error, start time.Duration) {
+func (s *session) recordAbandonedConnWait(err error, start time.Duration) {
 	if !errors.Is(err, pool.ErrAlternative) {
 		return
 	}
 	q := &s.readQueue
 	q.placeAgain = true
-	if !q.hasLeftQueue() {
+	if !q.hasAbandonedWait() {
 		q.queuedAt = time.Now().Add(-s.loop.Since(start))
 	}
 }
@@ -118,19 +120,19 @@ type queuedRead session
 func (r *queuedRead) Exists() bool {
 	s := (*session)(r)
 	load := s.poolLoad(s.readQueue.node)
-	return load.Free < 0 && s.hasRelief(load, true) // if Free >= 0, the read is about to get a connection on this node
+	return load.Free < 0 && s.hasLessBusyNode(load, true) // if Free >= 0, the read is about to get a connection on this node
 }
 
-// hasRelief reports whether another node would serve a read sooner than the chosen node, which has
+// hasLessBusyNode reports whether another node would serve a read sooner than the chosen node, which has
 // no free connection.
-func (s *session) hasRelief(load placement.Load, hasWaited bool) bool {
+func (s *session) hasLessBusyNode(load placement.Load, hasWaited bool) bool {
 	v, q := s.srv.board.View(), &s.readQueue
-	req := s.placementRequest(v, q.tried, lsn.Position{})
+	req := s.routingInputForRead(v, q.tried, lsn.Position{})
 	req.Need = s.requiredPos
 	if q.stale {
-		req = s.staleRequest(q.tried)
+		req = s.routingInputForStaleRead(q.tried)
 	}
-	return s.findRelief(v, &req, q.node, load, hasWaited).node != noNode
+	return s.findLessBusyNode(v, &req, q.node, load, hasWaited).node != noNode
 }
 
 // acquireForShortcut acquires a connection for a read that began on the fast path (the shortcut)
@@ -139,14 +141,14 @@ func (s *session) hasRelief(load placement.Load, hasWaited bool) bool {
 func (s *session) acquireForShortcut() error {
 	r := &s.shortcut.route
 	s.readQueue = readQueue{tables: s.shortcut.request.class.Footprint}
-	s.beginReadAcquire(r)
-	defer s.endReadAcquire()
-	if load := s.poolLoad(r.node); load.Free <= 0 && s.hasRelief(load, false) {
+	s.setReadAcquireOptions(r)
+	defer s.clearReadAcquireOptions()
+	if load := s.poolLoad(r.node); load.Free <= 0 && s.hasLessBusyNode(load, false) {
 		return pool.ErrAlternative
 	}
 	conn, group, err := s.acquireConn(r.node, false)
 	if err == nil {
-		s.holdConn(conn, group, false)
+		s.setServerConn(conn, group, false)
 	}
 	return err
 }
@@ -159,14 +161,14 @@ func (s *session) poolLoad(node int) placement.Load {
 	return placement.Load(s.poolGroup(node).Load())
 }
 
-// considersLoad reports whether pool load should affect the choice of a node. Load is irrelevant if
+// shouldConsiderPoolLoad reports whether pool load should affect the choice of a node. Load is irrelevant if
 // no connection will be acquired: in a dry-run simulation, or if the session already holds a
 // connection.
-func (s *session) considersLoad() bool { return s.client != nil && s.serverConn == nil }
+func (s *session) shouldConsiderPoolLoad() bool { return s.client != nil && s.serverConn == nil }
 
-// relief is the result of a search for another node for a read whose chosen node has no free
+// alternativeNode is the result of a search for another node for a read whose chosen node has no free
 // connection.
-type relief struct {
+type alternativeNode struct {
 	node int // a follower, the leader, or noNode
 	// The field behind is true if some follower has a free connection, but is not known to have
 	// replayed enough WAL. In that case the field full lists the followers without a free
@@ -175,68 +177,68 @@ type relief struct {
 	full   uint64
 }
 
-// findRelief looks for another node for a read whose current node has no free connection. It may
+// findLessBusyNode looks for another node for a read whose current node has no free connection. It may
 // lower req.Need to the WAL position that the read's tables require. It never waits.
 //
 // Leaving a follower may require a health check of that follower. So as long as the current node's
 // queue is advancing, the read moves only if no such check is needed or the other follower is far
 // less busy. In that situation it never moves to the leader or to a follower of weight 0.
-func (s *session) findRelief(v *topology.View, req *placement.Ask, current int, load placement.Load, hasWaited bool) relief {
+func (s *session) findLessBusyNode(v *topology.View, req *placement.Ask, current int, load placement.Load, hasWaited bool) alternativeNode {
 	urgent := hasWaited || load.IsSlow()
 	full, anyHasRoom := placement.FullFollowers(v, *req, s.poolLoad)
 	if !anyHasRoom && !urgent {
-		return relief{node: noNode}
+		return alternativeNode{node: noNode}
 	}
 	node, hasRoom := placement.PickByLoad(v, *req, current, s.poolLoad)
 	if !hasRoom && s.policy.Remembers() && !req.Need.IsZero() {
-		req.Need, _ = s.positionForTables(req.Need, &s.readQueue.tables)
+		req.Need, _ = s.requiredPositionForTables(req.Need, &s.readQueue.tables)
 		node, hasRoom = placement.PickByLoad(v, *req, current, s.poolLoad)
 	}
 	switch {
 	case hasRoom && urgent:
-		return relief{node: node}
-	case hasRoom && v.Nodes[node].Share > 0 && (!s.switchesFollower(node) || s.poolLoad(node).IsMuchLighterThan(load)):
-		return relief{node: node}
+		return alternativeNode{node: node}
+	case hasRoom && v.Nodes[node].Share > 0 && (!s.wouldSwitchFollower(node) || s.poolLoad(node).IsMuchLighterThan(load)):
+		return alternativeNode{node: node}
 	case hasRoom:
-		return relief{node: noNode}
+		return alternativeNode{node: noNode}
 	case anyHasRoom:
 		s.srv.watcher.Want(req.Need)
 	}
-	if urgent && current != v.Leader && s.mayOverflow(v, req.Tried) {
+	if urgent && current != v.Leader && s.mayOverflowToLeader(v, req.Tried) {
 		node = v.Leader
 	}
-	return relief{node: node, behind: anyHasRoom && urgent, full: full}
+	return alternativeNode{node: node, behind: anyHasRoom && urgent, full: full}
 }
 
-// mayOverflow reports whether the leader may serve the read now because the followers are busy.
-func (s *session) mayOverflow(v *topology.View, tried uint64) bool {
+// mayOverflowToLeader reports whether the leader may serve the read now because the followers are busy.
+func (s *session) mayOverflowToLeader(v *topology.View, tried uint64) bool {
 	if s.readOnly || !s.policy.AllowsOverflow() || v.Leader == topology.NoLeader || tried&(1<<uint(v.Leader)) != 0 {
 		return false
 	}
-	_, hasLease := s.srv.writableEpoch(v.Leader)
+	_, hasLease := s.srv.leaderEpochIfWritable(v.Leader)
 	return hasLease && s.poolGroup(v.Leader).HasRoomForOverflow()
 }
 
-// avoidFullFollower returns the routing decision d, or a better one if the chosen follower has no
+// rerouteIfFollowerPoolFull returns the routing decision d, or a better one if the chosen follower has no
 // free connection. It chooses the leader only if the followers are busy. It may lower req.Need to
 // the WAL position that the read's tables require.
 //
-// If mayWait is true and a follower with a free connection is about to catch up, avoidFullFollower
+// If mayWait is true and a follower with a free connection is about to catch up, rerouteIfFollowerPoolFull
 // waits briefly for that follower. The second result is then true, and the caller must start over
 // with the current cluster snapshot.
-func (s *session) avoidFullFollower(v *topology.View, req *placement.Ask, d placement.Decision, mayWait bool) (_ placement.Decision, waited bool) {
+func (s *session) rerouteIfFollowerPoolFull(v *topology.View, req *placement.Ask, d placement.Decision, mayWait bool) (_ placement.Decision, waited bool) {
 	load := s.poolLoad(d.Node)
 	if load.Free > 0 {
 		return d, false
 	}
-	r := s.findRelief(v, req, d.Node, load, s.readQueue.hasLeftQueue())
+	r := s.findLessBusyNode(v, req, d.Node, load, s.readQueue.hasAbandonedWait())
 	others := *req
 	others.Tried |= r.full
 	switch {
-	case r.behind && mayWait && placement.ReplaysWithin(v, others, placement.ShortWait):
+	case r.behind && mayWait && placement.AnyFollowerReplaysWithin(v, others, placement.ShortWait):
 		need := lagwatch.Need{Followers: true, Node: noNode, Next: true}
 		ask := others // a copy, so that only this case allocates
-		s.awaitView(need, func(v *topology.View) bool { return !placement.Pick(v, ask).Wait }, time.Now().Add(placement.ShortWait))
+		s.awaitClusterState(need, func(v *topology.View) bool { return !placement.Pick(v, ask).Wait }, time.Now().Add(placement.ShortWait))
 		return d, true
 	case r.node == noNode:
 		return d, false
@@ -249,20 +251,20 @@ func (s *session) avoidFullFollower(v *topology.View, req *placement.Ask, d plac
 	}
 }
 
-// staleRequest returns the input to placement.Pick for a read that any follower may serve.
-func (s *session) staleRequest(tried uint64) placement.Ask {
+// routingInputForStaleRead returns the input to placement.Pick for a read that any follower may serve.
+func (s *session) routingInputForStaleRead(tried uint64) placement.Ask {
 	return placement.Ask{Stay: s.tokenState.PendingNode(), Tried: tried, Turn: s.followerSeed, Stale: true}
 }
 
 // pickStaleFollower chooses a follower for a read that any follower may serve. It returns noNode if
 // there is none.
 func (s *session) pickStaleFollower(tried uint64) int {
-	v, req := s.srv.board.View(), s.staleRequest(tried)
+	v, req := s.srv.board.View(), s.routingInputForStaleRead(tried)
 	d := placement.Pick(v, req)
 	if d.Wait || d.Why == placement.WhyNoFollower {
 		return noNode
 	}
-	if s.considersLoad() && s.poolLoad(d.Node).Free <= 0 {
+	if s.shouldConsiderPoolLoad() && s.poolLoad(d.Node).Free <= 0 {
 		if node, _ := placement.PickByLoad(v, req, d.Node, s.poolLoad); node != noNode {
 			return node
 		}
@@ -270,12 +272,12 @@ func (s *session) pickStaleFollower(tried uint64) int {
 	return d.Node
 }
 
-// levelPositionAtArrival returns the WAL position that the session's consistency level requires. A
+// requiredPositionAtArrival returns the WAL position that the session's consistency level requires. A
 // read that is routed again after waiting for a connection keeps its earlier position. Otherwise
 // new commits could keep the read from ever moving to a follower.
-func (s *session) levelPositionAtArrival(deadline time.Time) (lsn.Position, bool) {
+func (s *session) requiredPositionAtArrival(deadline time.Time) (lsn.Position, bool) {
 	q := &s.readQueue
-	if !q.hasLeftQueue() || !q.hasLevelPos {
+	if !q.hasAbandonedWait() || !q.hasLevelPos {
 		q.levelPos, q.hasLevelPos = s.positionRequiredByLevel(deadline)
 	}
 	return q.levelPos, q.hasLevelPos
@@ -284,7 +286,7 @@ func (s *session) levelPositionAtArrival(deadline time.Time) (lsn.Position, bool
 // countFallback counts a read that no follower could serve. A read that is routed again after
 // waiting for a connection is counted only once.
 func (s *session) countFallback(f placement.Fallback, why placement.Why) {
-	if !s.readQueue.fellBack || !s.readQueue.hasLeftQueue() {
+	if !s.readQueue.fellBack || !s.readQueue.hasAbandonedWait() {
 		s.loopState.counts.fallbacks[f][why]++
 	}
 	s.readQueue.fellBack = true

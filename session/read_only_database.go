@@ -24,16 +24,16 @@ var (
 	errNowReadOnly = &wire.Error{Severity: "FATAL", Code: sqlstate.ReadOnlyTransaction, Message: "the database has been configured as read-only"}
 )
 
-// holdFollowerConn acquires a follower connection for a batch of any kind, and syncs the session's
+// acquireFollowerConn acquires a follower connection for a batch of any kind, and syncs the session's
 // settings to it.
-func (s *session) holdFollowerConn(b *batch) (node int, err error) {
+func (s *session) acquireFollowerConn(b *batch) (node int, err error) {
 	for t := (readAttempts{count: 1}); ; t.count++ {
 		r, err := s.chooseNodeForRead(t.failedNodes, false)
 		if err != nil {
 			return noNode, err
 		}
-		s.tracksReads = s.shouldTrackRead(r)
-		if acquired, err := s.acquireForRead(b, &r, &t); err != nil {
+		s.tracksReads = s.needsMonotonicReads(r)
+		if acquired, err := s.acquireConnForRead(b, &r, &t); err != nil {
 			return noNode, err
 		} else if acquired {
 			return r.node, s.syncSettings(b)
@@ -45,7 +45,7 @@ func (s *session) holdFollowerConn(b *batch) (node int, err error) {
 // timeout Options.LeaderWait expires. It fails only if the statement is cancelled.
 func (s *session) awaitAnyFollower(tried uint64) error {
 	usable := func(v *topology.View) bool { return hasFollowerForStaleRead(v, tried) }
-	s.awaitView(lagwatch.Need{Followers: true, Node: noNode}, usable, time.Now().Add(s.srv.options().LeaderWait))
+	s.awaitClusterState(lagwatch.Need{Followers: true, Node: noNode}, usable, time.Now().Add(s.srv.options().LeaderWait))
 	if s.cancelled {
 		return errCancelled
 	}
@@ -58,13 +58,13 @@ func hasFollowerForStaleRead(v *topology.View, tried uint64) bool {
 	return placement.Pick(v, placement.Ask{Stay: noNode, Tried: tried, Stale: true}).Why != placement.WhyNoFollower
 }
 
-// beginFailedTxnOnFollower recreates the session's failed transaction on a follower, for a
+// recreateFailedTxnOnFollower recreates the session's failed transaction on a follower, for a
 // read-only database.
-func (s *session) beginFailedTxnOnFollower(b *batch) error {
+func (s *session) recreateFailedTxnOnFollower(b *batch) error {
 	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
-	_, err := s.holdFollowerConn(b)
+	_, err := s.acquireFollowerConn(b)
 	if s.serverConn == nil {
 		return err
 	}
-	return s.beginFailedTxn(err)
+	return s.beginAndFailTxn(err)
 }

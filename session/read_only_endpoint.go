@@ -20,8 +20,8 @@ import (
 // ServeReadOnly is like Serve, but clients that connect through this listener use only followers.
 func (s *Server) ServeReadOnly(ln net.Listener) error { return s.serve(ln, true) }
 
-// policyIn returns the session's policy for a user in a database under the configuration o.
-func (s *session) policyIn(o *activeConfig, database, user string) Policy {
+// effectivePolicy returns the session's policy for a user in a database under the configuration o.
+func (s *session) effectivePolicy(o *activeConfig, database, user string) Policy {
 	p := o.policyFor(database, user)
 	p.ReadOnly = p.ReadOnly || s.readOnlyEndpoint
 	return p
@@ -37,15 +37,15 @@ func (s *session) requireFollowerAtLogin() error {
 	isDecided := func(v *topology.View) bool {
 		return hasFollowerForStaleRead(v, 0) || !slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.State == topology.Unknown })
 	}
-	s.awaitView(lagwatch.Need{Followers: true, Node: noNode}, isDecided, time.Now().Add(s.srv.options().LeaderWait))
+	s.awaitClusterState(lagwatch.Need{Followers: true, Node: noNode}, isDecided, time.Now().Add(s.srv.options().LeaderWait))
 	if hasFollowerForStaleRead(s.srv.board.View(), 0) {
 		return nil
 	}
 	return s.addClusterStateToError(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no follower is available for the read-only endpoint"})
 }
 
-// reportAsStandby returns a copy of the ParameterStatus messages sent at login, with in_hot_standby
+// withInHotStandbyOn returns a copy of the ParameterStatus messages sent at login, with in_hot_standby
 // changed to on.
-func reportAsStandby(messages []byte) []byte {
+func withInHotStandbyOn(messages []byte) []byte {
 	return bytes.Replace(messages, wire.AppendParameterStatus(nil, "in_hot_standby", "off"), wire.AppendParameterStatus(nil, "in_hot_standby", "on"), 1)
 }

@@ -34,7 +34,7 @@ var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 // the policy's fallback applies. The caller must still confirm the position on the connection with
 // verifyReplayLSN.
 func (s *session) chooseNodeForRead(tried uint64, refused bool) (routeDecision, error) {
-	s.readQueue.beginPlacement(tried, &s.footprint)
+	s.readQueue.resetForNodeChoice(tried, &s.footprint)
 	if why := s.leaderOnlyReason(refused); why != placement.WhyNotRouted {
 		s.requiredPos = lsn.Position{}
 		return s.routeToLeader(why)
@@ -65,7 +65,7 @@ func (s *session) chooseNodeWithinTimeout(tried uint64) (routeDecision, error) {
 // so that the common path does not read the clock.
 func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (routeDecision, error) {
 	p := s.policy
-	if need, lacks := s.followersLackKnownCommit(tried); lacks && !s.readQueue.hasLeftQueue() {
+	if need, lacks := s.followersLackKnownCommit(tried); lacks && !s.readQueue.hasAbandonedWait() {
 		s.requiredPos = need
 		s.srv.watcher.Want(need)
 		return s.chooseFallbackNode(p.Spent, placement.WhyTablesChanged, tried)
@@ -73,7 +73,7 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 	var levelPos lsn.Position
 	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelAuto || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
 		var ok bool
-		if levelPos, ok = s.levelPositionAtArrival(s.sampleDeadline(deadline())); !ok {
+		if levelPos, ok = s.requiredPositionAtArrival(s.leaderCheckDeadline(deadline())); !ok {
 			return s.chooseFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 		}
 	}
@@ -81,20 +81,20 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 	// the required WAL position for the whole database, and the one for only the tables that the
 	// read uses
 	var fullPos, tablePos lsn.Position
-	byTables := false                                  // the WAL stream provided tablePos
-	var awaitedPos lsn.Position                        // the WAL position last waited for; the required position may be higher after the wait
-	mayMove, waitedForRoom := s.considersLoad(), false // whether the read may move to a less busy node, and whether it has waited for one
+	byTables := false                                           // the WAL stream provided tablePos
+	var awaitedPos lsn.Position                                 // the WAL position last waited for; the required position may be higher after the wait
+	mayMove, waitedForRoom := s.shouldConsiderPoolLoad(), false // whether the read may move to a less busy node, and whether it has waited for one
 	for waited := false; ; {
 		v := s.srv.board.View()
-		if err := s.checkForLostWritesIn(v); err != nil { // the leader may have changed during a wait
+		if err := s.checkForLostWritesInView(v); err != nil { // the leader may have changed during a wait
 			return routeDecision{}, err
 		}
-		req := s.placementRequest(v, tried, levelPos)
+		req := s.routingInputForRead(v, tried, levelPos)
 		d := placement.Pick(v, req)
-		if s.shouldCheckTables(d) {
+		if s.shouldTryPerTableFreshness(d) {
 			if req.Need != fullPos {
 				fullPos = req.Need
-				tablePos, byTables = s.awaitPositionForTables(fullPos, &s.footprint, s.sampleDeadline(deadline()))
+				tablePos, byTables = s.awaitPositionForTables(fullPos, &s.footprint, s.leaderCheckDeadline(deadline()))
 				continue // the View may have changed during the wait
 			}
 			req.Need = tablePos
@@ -102,7 +102,7 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 		}
 		if mayMove && !d.Wait && d.Why != placement.WhyNoFollower {
 			var restart bool
-			if d, restart = s.avoidFullFollower(v, &req, d, !waitedForRoom); restart {
+			if d, restart = s.rerouteIfFollowerPoolFull(v, &req, d, !waitedForRoom); restart {
 				waitedForRoom = true
 				continue
 			}
@@ -132,17 +132,17 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 				return routeDecision{}, errCancelled
 			}
 			continue
-		case s.switchesFollower(d.Node) && d.Why == placement.WhyLessLoaded:
+		case s.wouldSwitchFollower(d.Node) && d.Why == placement.WhyLessLoaded:
 			// If the position of the session's last read cannot be determined, the read stays on
 			// its follower and waits for a connection there.
-			mayMove = s.advanceTokenOverPendingAccess(time.Now().Add(minSampleWait))
+			mayMove = s.updateTokenWithPendingLSNs(time.Now().Add(minSampleWait))
 			continue
-		case s.switchesFollower(d.Node):
+		case s.wouldSwitchFollower(d.Node):
 			if d.Why == placement.WhyRebalanced {
 				previousNode = s.tokenState.PendingNode()
 			}
 			s.rebalanceCheckedAt = s.tokenState.PendingAt()
-			if !s.advanceTokenOverPendingAccess(s.sampleDeadline(deadline())) && d.Why != placement.WhyRebalanced {
+			if !s.updateTokenWithPendingLSNs(s.leaderCheckDeadline(deadline())) && d.Why != placement.WhyRebalanced {
 				return s.chooseFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 			}
 			continue
@@ -163,16 +163,16 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 	}
 }
 
-// shouldCheckTables reports whether to try requiring only the commits that changed the read's
+// shouldTryPerTableFreshness reports whether to try requiring only the commits that changed the read's
 // tables, instead of all commits. That helps if no follower has replayed all commits, or if the
 // session would have to switch followers.
-func (p *consistencyState) shouldCheckTables(d placement.Decision) bool {
-	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyFollowerCaughtUp && p.switchesFollower(d.Node))
+func (p *consistencyState) shouldTryPerTableFreshness(d placement.Decision) bool {
+	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyFollowerCaughtUp && p.wouldSwitchFollower(d.Node))
 }
 
-// switchesFollower reports whether a read on the given node would move the session away from
+// wouldSwitchFollower reports whether a read on the given node would move the session away from
 // another node where it has seen data that its token does not cover yet.
-func (p *consistencyState) switchesFollower(node int) bool {
+func (p *consistencyState) wouldSwitchFollower(node int) bool {
 	return p.policy.Remembers() && p.tokenState.PendingNode() != noNode && node != p.tokenState.PendingNode()
 }
 
@@ -213,9 +213,9 @@ func (s *session) chooseFallbackUnlessCancelled(f placement.Fallback, why placem
 	return s.chooseFallbackNode(f, why, tried)
 }
 
-// placementRequest builds the session's input to placement.Pick. The argument levelPos is the WAL
+// routingInputForRead builds the session's input to placement.Pick. The argument levelPos is the WAL
 // position that the consistency level requires, in addition to the session's own writes and reads.
-func (s *session) placementRequest(v *topology.View, tried uint64, levelPos lsn.Position) placement.Ask {
+func (s *session) routingInputForRead(v *topology.View, tried uint64, levelPos lsn.Position) placement.Ask {
 	a := placement.Ask{Stay: s.tokenState.PendingNode(), Tried: tried, Turn: s.followerSeed, Nearest: s.srv.options().Nearest}
 	a.Patient = s.hasConflictFreeFollower(tried)
 	if every := s.srv.options().Return; every > 0 {
@@ -243,7 +243,7 @@ func (s *session) routeToLeader(why placement.Why) (routeDecision, error) {
 func (s *session) awaitFollower(v *topology.View, req placement.Ask, deadline time.Time) bool {
 	timeline := v.History.Timeline
 	start := time.Now()
-	ok := s.awaitView(lagwatch.Need{Followers: true, Leader: req.MaxAge > 0, Node: noNode, Position: req.Need}, func(v *topology.View) bool {
+	ok := s.awaitClusterState(lagwatch.Need{Followers: true, Leader: req.MaxAge > 0, Node: noNode, Position: req.Need}, func(v *topology.View) bool {
 		now := req // a copy, because this function runs on other goroutines
 		if req.MaxAge > 0 {
 			now.Now = topology.Now()
@@ -257,9 +257,9 @@ func (s *session) awaitFollower(v *topology.View, req placement.Ask, deadline ti
 	return ok
 }
 
-// awaitView waits until the current cluster snapshot satisfies the condition, the deadline passes,
+// awaitClusterState waits until the current cluster snapshot satisfies the condition, the deadline passes,
 // or the statement is cancelled. It reports whether the condition is satisfied.
-func (s *session) awaitView(need lagwatch.Need, cond func(*topology.View) bool, deadline time.Time) bool {
+func (s *session) awaitClusterState(need lagwatch.Need, cond func(*topology.View) bool, deadline time.Time) bool {
 	for !cond(s.srv.board.View()) {
 		w := s.srv.watcher.AwaitTask(need, cond, s.waker()) // each registration wakes the task only once
 		cause := s.task.Wait(deadline)
@@ -282,7 +282,7 @@ func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	v := s.srv.board.View()
 	n := &v.Nodes[conn.Node]
 	if s.followerMayHaveRestarted() {
-		if !s.advanceTokenOverPendingAccess(time.Now().Add(s.policy.Budget())) || s.tokenState.HasUnreportedLoss() {
+		if !s.updateTokenWithPendingLSNs(time.Now().Add(s.policy.Budget())) || s.tokenState.HasUnreportedLoss() {
 			s.releaseConn()
 			return false, nil
 		}

@@ -41,5 +41,5 @@ func (s *session) hadRecoveryConflict() bool {
 // hasConflictFreeFollower reports whether the current read has had a recovery conflict, and an
 // untried follower exists that will not cancel it.
 func (s *session) hasConflictFreeFollower(tried uint64) bool {
-	return s.readConflicted && placement.HasPatientFollower(s.srv.board.View(), tried)
+	return s.readConflicted && placement.HasConflictFreeFollower(s.srv.board.View(), tried)
 }

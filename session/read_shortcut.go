@@ -83,7 +83,7 @@ func (s *session) shortcutEligible() bool {
 // shutdown, take-over or pause is pending.
 func (s *session) canContinueNormally() bool {
 	return !s.checkingTermination && !s.terminated && !s.client.HungUp() && !s.srv.drainUrgent.Load() && s.srv.successor.Load() == nil &&
-		!s.srv.barrier.blocks(s.connSpec.login.Database, true)
+		!s.srv.barrier.blocksRequest(s.connSpec.login.Database, true)
 }
 
 // cancelledOrHungUp reports whether the client has cancelled the statement or closed its side of
@@ -121,13 +121,13 @@ func (s *session) chooseFollowerNoWait(r *routeDecision) bool {
 	if speculative {
 		s.shortcut.speculation.arrivedAt = topology.Now()
 	}
-	req := s.placementRequest(v, 0, levelPos)
+	req := s.routingInputForRead(v, 0, levelPos)
 	d := placement.Pick(v, req)
-	if s.shouldCheckTables(d) {
-		req.Need, _ = s.positionForTables(req.Need, &s.shortcut.request.class.Footprint)
+	if s.shouldTryPerTableFreshness(d) {
+		req.Need, _ = s.requiredPositionForTables(req.Need, &s.shortcut.request.class.Footprint)
 		d = placement.Pick(v, req)
 	}
-	if d.Wait || d.Why == placement.WhyNoFollower || req.Return || s.switchesFollower(d.Node) {
+	if d.Wait || d.Why == placement.WhyNoFollower || req.Return || s.wouldSwitchFollower(d.Node) {
 		return false
 	}
 	s.requiredPos = req.Need
@@ -154,7 +154,7 @@ func (s *session) tryAcquireConn() bool {
 		return false
 	}
 	s.traffic.recordAcquire(0)
-	s.holdConn(c, g, false)
+	s.setServerConn(c, g, false)
 	return true
 }
 
@@ -165,13 +165,13 @@ func (s *session) sendShortcutRequest() bool {
 	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed() {
 		return false
 	}
-	s.claimConn()
+	s.recordSessionAsConnUser()
 	c.RanUserCode = c.RanUserCode || request.class.UserCode
 	s.shortcut.stage, s.lastRoute = stageSent, s.shortcut.route
 	if s.shortcut.speculation.arrivedAt != 0 {
 		s.shortcut.stage, s.shortcut.speculation.followerPos = stageSpeculating, s.knownFollowerPosition()
 	}
-	data := request.serverRequest(&s.clientIn)
+	data := request.bytesForServer(&s.clientIn)
 	if n, _ := c.Net.TryWrite(data); n < len(data) { // an error is ignored here, because the task's write will get it again
 		s.ensureServerWriteBuffer()
 		s.serverOut = append(s.serverOut, data[n:]...)
@@ -216,7 +216,7 @@ func (s *session) forwardShortcutResponse() bool {
 		return false
 	}
 	s.servingRequest = false
-	s.goIdle()
+	s.enterIdleState()
 	s.releaseRequestState()
 	return s.canContinueNormally()
 }

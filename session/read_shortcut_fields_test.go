@@ -26,7 +26,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 		"tested by Try before the guards": {&s.ended, &s.task, &s.requestState},
 		"fixed after login": {
 			&s.srv, &s.loopState, &s.loop, &s.client, &s.connectedAt, &s.id, &s.authenticated, &s.loggedIn,
-			&s.pid, &s.cancelKey, &s.user, &s.startupVariables, &s.shouldStopWaiting,
+			&s.pid, &s.cancelKey, &s.readOnlyEndpoint, &s.proxied, &s.user, &s.startupVariables, &s.shouldStopWaiting,
 		},
 		"changed by a reload, which the guard on the configuration detects": {&s.poolMode, &s.basePolicy},
 		"used or updated by the shortcut as by a task": {

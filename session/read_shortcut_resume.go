@@ -20,7 +20,7 @@ func (s *session) resumeShortcut() error {
 			return nil
 		}
 	}
-	if s.shortcut.stage == stageSpeculating && s.confirmSpeculation() {
+	if s.shortcut.stage == stageSpeculating && s.validateSpeculativeRead() {
 		s.shortcut.stage = stageSent
 		if s.expectShortcutResponse() {
 			return nil
@@ -29,9 +29,9 @@ func (s *session) resumeShortcut() error {
 	return s.serveNextBatch()
 }
 
-// resumeShortcutRead finishes a read that the event loop began on the fast path and could not
+// finishReadOnGeneralPath finishes a read that the event loop began on the fast path and could not
 // complete, retrying on another node if necessary. The read has been parsed as batch b.
-func (s *session) resumeShortcutRead(b *batch) (err error) {
+func (s *session) finishReadOnGeneralPath(b *batch) (err error) {
 	sc := s.shortcut
 	s.shortcut = shortcutRead{}
 	class := simpleReadClass // keep the classification as a read, even if a newer catalog would change it
@@ -40,7 +40,7 @@ func (s *session) resumeShortcutRead(b *batch) (err error) {
 	r, t := &sc.route, &readAttempts{count: 1}
 	switch {
 	case sc.stage == stageSent:
-		err = s.resumeSentRead()
+		err = s.relayResponseToSentRead()
 	case sc.speculation.arrivedAt != 0 && sc.acquireErr == nil:
 		return s.retryWithoutSpeculation(b, &sc)
 	default:
@@ -57,15 +57,15 @@ func (s *session) resumeShortcutRead(b *batch) (err error) {
 	return s.finishRead(b, r, err)
 }
 
-// resumeSentRead relays the response to a read that the event loop has already begun to send to the
+// relayResponseToSentRead relays the response to a read that the event loop has already begun to send to the
 // server. Any unsent bytes of the read are in s.serverOut.
-func (s *session) resumeSentRead() error {
+func (s *session) relayResponseToSentRead() error {
 	c := &s.cycle
 	c.retryable, c.responseHeld, c.sentToServer = true, true, true
 	unsent, buf := s.serverOut, s.serverOutBuf
 	s.serverOut, s.serverOutBuf = nil, nil
 	s.ensureServerWriteBuffer()
-	s.queueSteps(s.serverConn, nil) // called only to record which responses to expect; the queued bytes are dropped
+	s.queueUnsentMessages(s.serverConn, nil) // called only to record which responses to expect; the queued bytes are dropped
 	s.releaseServerWriteBuffer()
 	s.serverOut, s.serverOutBuf = unsent, buf
 	if err := s.scanServerMessages(); err != nil {

@@ -53,16 +53,16 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 		return false
 	case typ == wire.Parse:
 		typ, bind, rest := cutMessage(rest)
-		return typ == wire.Bind && bytes.HasPrefix(bind, []byte{0, 0}) && r.matchTail(rest, "12CZ", "12TCZ") && s.matchSimpleParse(r, body[1:], catalog)
+		return typ == wire.Bind && bytes.HasPrefix(bind, []byte{0, 0}) && r.matchExecuteAndSync(rest, "12CZ", "12TCZ") && s.matchSimpleParse(r, body[1:], catalog)
 	case typ == wire.Bind:
 		name, values, _ := wire.CString(body[1:])
 		st := s.statements[string(name)]
 		if st == nil {
 			return false
 		}
-		k := st.classFor(catalog)
+		k := st.classifyWithCatalog(catalog)
 		*r = simpleRead{stmt: st, parsedAt: s.parsedAt[string(name)], text: st.text(), bindTail: values, class: &k.class, fingerprint: st.fingerprint(k)}
-		return r.matchTail(rest, "2CZ", "2TCZ") && k.isSimpleRead && !st.hadConflict.Load()
+		return r.matchExecuteAndSync(rest, "2CZ", "2TCZ") && k.isSimpleRead && !st.hadConflict.Load()
 	}
 	return false
 }
@@ -72,7 +72,7 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 // statement name.
 func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Catalog) (simple bool) {
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
-		k := st.classFor(catalog)
+		k := st.classifyWithCatalog(catalog)
 		r.text, simple, r.class, r.fingerprint = st.text(), k.isSimpleRead, &k.class, st.fingerprint(k)
 	} else if text, types, ok := wire.CString(body); ok && !catalog.HasCodeForParameters(types) {
 		r.text = text
@@ -80,14 +80,14 @@ func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Ca
 		simple = r.class != nil
 	}
 	if simple {
-		r.stmt = s.unnamedStatementFor("", body)
+		r.stmt = s.reuseOrCreateUnnamedStatement("", body)
 	}
 	return simple
 }
 
-// matchTail reports whether the remaining bytes of the request are Execute and Sync, optionally
+// matchExecuteAndSync reports whether the remaining bytes of the request are Execute and Sync, optionally
 // preceded by Describe. It sets r.expectedTypes accordingly.
-func (r *simpleRead) matchTail(rest []byte, expected, expectedWithDescribe string) bool {
+func (r *simpleRead) matchExecuteAndSync(rest []byte, expected, expectedWithDescribe string) bool {
 	switch string(rest) {
 	case executeSyncMessages:
 		r.expectedTypes = expected
@@ -113,10 +113,10 @@ func (r *simpleRead) isPreparedOn(c *backend.Conn) bool {
 	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.unnamed || c.Statements.HasSince(r.stmt.id, r.parsedAt))
 }
 
-// serverRequest returns the bytes to send to the server. They are the client's request, except that
+// bytesForServer returns the bytes to send to the server. They are the client's request, except that
 // a prepared statement's name is replaced by the name that the proxy uses on servers. The result
 // may use the buffer's free space.
-func (r *simpleRead) serverRequest(in *wire.Buffer) []byte {
+func (r *simpleRead) bytesForServer(in *wire.Buffer) []byte {
 	request := in.Bytes()
 	if r.stmt == nil || r.stmt.unnamed {
 		return request

@@ -36,7 +36,7 @@ const (
 	maxSpeculationDebt = 32 * speculationPenalty
 )
 
-func (budget *speculationBudget) allow() bool {
+func (budget *speculationBudget) allowSpeculativeRead() bool {
 	if budget.debt < maxSpeculationDebt {
 		return true
 	}
@@ -52,12 +52,12 @@ func (budget *speculationBudget) recordResult(confirmed bool) {
 	}
 }
 
-// speculativePosition returns the WAL position of the latest known commit, for a read that is sent
+// positionForSpeculativeRead returns the WAL position of the latest known commit, for a read that is sent
 // without waiting for the leader to report newer ones. ok is false if there is no leader, or if too
 // many such reads have failed recently.
-func (s *session) speculativePosition() (at lsn.Position, ok bool) {
+func (s *session) positionForSpeculativeRead() (at lsn.Position, ok bool) {
 	v := s.srv.board.View()
-	if v.Leader == topology.NoLeader || !s.loopState.speculationBudget.allow() {
+	if v.Leader == topology.NoLeader || !s.loopState.speculationBudget.allowSpeculativeRead() {
 		return at, false
 	}
 	acked, _ := s.srv.acked.Latest()
@@ -73,13 +73,13 @@ func (s *session) knownFollowerPosition() lsn.Position {
 	return s.requiredPos
 }
 
-// confirmSpeculation validates a read that was sent before the leader had reported its latest
+// validateSpeculativeRead validates a read that was sent before the leader had reported its latest
 // commit. It waits for a health check of the leader, and reports whether the follower had every
 // commit that the read needed.
-func (s *session) confirmSpeculation() bool {
+func (s *session) validateSpeculativeRead() bool {
 	spec, start := &s.shortcut.speculation, time.Now()
-	deadline := s.sampleDeadline(start.Add(s.policy.Budget()))
-	at, sampled := s.awaitLeaderCommits(spec.arrivedAt, deadline)
+	deadline := s.leaderCheckDeadline(start.Add(s.policy.Budget()))
+	at, sampled := s.awaitLeaderCommitPosition(spec.arrivedAt, deadline)
 	if sampled && !s.srv.board.View().History.Covers(spec.followerPos, at) {
 		at, _ = s.awaitPositionForTables(at, &s.shortcut.request.class.Footprint, deadline)
 	}
@@ -100,7 +100,7 @@ func (s *session) retryWithoutSpeculation(b *batch, sc *shortcutRead) error {
 	s.loopState.speculationBudget.recordResult(false)
 	if sc.stage == stageSpeculating {
 		s.srv.counters.WrongGuesses.Add(1)
-		s.abandonSpeculation(sc.request.stmt)
+		s.discardSpeculativeResponse(sc.request.stmt)
 	} else {
 		s.releaseConn()
 	}
@@ -116,10 +116,10 @@ func (s *session) retryWithoutSpeculation(b *batch, sc *shortcutRead) error {
 // the follower may have lacked a required commit.
 const discardResponseTimeout = 50 * time.Millisecond
 
-// abandonSpeculation discards the response to a read whose follower may have lacked a required
+// discardSpeculativeResponse discards the response to a read whose follower may have lacked a required
 // commit, and releases the connection. If the response is slow or unusual, it cancels the query and
 // discards the connection.
-func (s *session) abandonSpeculation(st *statement) {
+func (s *session) discardSpeculativeResponse(st *statement) {
 	if len(s.serverOut) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
 		s.cancelInBackground(s.serverConn)
 		s.releaseServerWriteBuffer()

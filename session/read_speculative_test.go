@@ -8,7 +8,7 @@ func TestSpeculationBudget(t *testing.T) {
 	var l speculationBudget
 	made := func(reads int, right func(i int) bool) (n int) {
 		for i := range reads {
-			if l.allow() {
+			if l.allowSpeculativeRead() {
 				l.recordResult(right(i))
 				n++
 			}

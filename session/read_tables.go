@@ -32,22 +32,22 @@ const (
 	shortWaitBackoff = topology.Instant(50 * time.Millisecond)
 )
 
-// positionForTables lowers a required WAL position to that of the last commit before it that
+// requiredPositionForTables lowers a required WAL position to that of the last commit before it that
 // changed one of the given tables. It also reports whether the WAL stream had that information.
-func (s *session) positionForTables(need lsn.Position, tables *route.Footprint) (lsn.Position, bool) {
-	s.srv.stream.NoteReader()
-	lowered, ok := s.db.Freshness().RequiredPositionFor(need, tables)
+func (s *session) requiredPositionForTables(need lsn.Position, tables *route.Footprint) (lsn.Position, bool) {
+	s.srv.stream.RecordDependentRead()
+	lowered, ok := s.db.Freshness().RequiredPositionForTables(need, tables)
 	// after DDL, the statement may read other tables than those found when it was classified
 	if ok && s.db.Catalog().ID() != s.catalogID {
-		return s.db.Freshness().RequiredPositionFor(need, &route.Footprint{})
+		return s.db.Freshness().RequiredPositionForTables(need, &route.Footprint{})
 	}
 	return lowered, ok
 }
 
-// awaitPositionForTables is like positionForTables, but waits briefly if the WAL stream is likely
+// awaitPositionForTables is like requiredPositionForTables, but waits briefly if the WAL stream is likely
 // to reach the required position soon.
 func (s *session) awaitPositionForTables(need lsn.Position, tables *route.Footprint, deadline time.Time) (lsn.Position, bool) {
-	if lowered, ok := s.positionForTables(need, tables); ok {
+	if lowered, ok := s.requiredPositionForTables(need, tables); ok {
 		return lowered, true
 	}
 	decoded := s.srv.stream.Decoded()
@@ -66,7 +66,7 @@ func (s *session) awaitPositionForTables(need lsn.Position, tables *route.Footpr
 		cancel := s.srv.stream.Await(need, s.waker())
 		cause := s.task.Wait(end)
 		cancel()
-		lowered, ok := s.positionForTables(need, tables)
+		lowered, ok := s.requiredPositionForTables(need, tables)
 		now := s.srv.stream.Decoded()
 		if ok || s.cancelled || now.Timeline != need.Timeline || cause&reactor.Closed != 0 {
 			return lowered, ok
@@ -96,9 +96,9 @@ func (s *session) followersLackKnownCommit(tried uint64) (lsn.Position, bool) {
 		return lsn.Position{}, false
 	}
 	req := placement.Ask{Stay: noNode, Tried: tried}
-	req.Need, _ = s.positionForTables(decoded, &s.footprint)
-	return req.Need, placement.Pick(v, req).Wait && !placement.ReplaysWithin(v, req, s.policy.FollowerWait()) &&
-		placement.SampledRecently(v, req, topology.Now()) && s.usesShortWait()
+	req.Need, _ = s.requiredPositionForTables(decoded, &s.footprint)
+	return req.Need, placement.Pick(v, req).Wait && !placement.AnyFollowerReplaysWithin(v, req, s.policy.FollowerWait()) &&
+		placement.AllFollowersSampledRecently(v, req, topology.Now()) && s.usesShortWait()
 }
 
 // waitTimeoutReason returns the routing reason for a read whose wait for a follower has timed out.
@@ -120,13 +120,13 @@ func (s *session) waitTimeoutReason(byTables bool) placement.Why {
 func (s *session) awaitFollowerBriefly(v *topology.View, req placement.Ask) {
 	now, wait := topology.Now(), s.policy.FollowerWait()
 	deadline := time.Now().Add(wait)
-	if placement.ReplaysWithin(v, req, wait) && now-topology.Instant(s.srv.shortWaitMissedAt.Load()) > shortWaitBackoff {
+	if placement.AnyFollowerReplaysWithin(v, req, wait) && now-topology.Instant(s.srv.shortWaitMissedAt.Load()) > shortWaitBackoff {
 		if !s.awaitFollower(v, req, deadline) {
 			s.srv.shortWaitMissedAt.Store(int64(topology.Now()))
 		}
 		return
 	}
-	s.awaitView(lagwatch.Need{Followers: true, Node: noNode, Next: true}, func(v *topology.View) bool {
-		return !placement.Pick(v, req).Wait || placement.SampledRecently(v, req, now)
+	s.awaitClusterState(lagwatch.Need{Followers: true, Node: noNode, Next: true}, func(v *topology.View) bool {
+		return !placement.Pick(v, req).Wait || placement.AllFollowersSampledRecently(v, req, now)
 	}, deadline)
 }

@@ -75,7 +75,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	}()
 	s.logConnect()
 	greeting := newServerGreeting(conn.Params)
-	if _, err := s.client.Write(s.appendLoginResponse(nil, greeting.forClient(nil))); err != nil {
+	if _, err := s.client.Write(s.appendLoginResponse(nil, greeting.withStartupSettings(nil))); err != nil {
 		return errSessionEnded
 	}
 	return s.relayReplication(&up, &down)
@@ -84,7 +84,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 // dialLeader opens a connection to the leader outside the pool. If no leader is reachable, it waits
 // for one until the timeout Options.LeaderWait expires.
 func (s *session) dialLeader(login backend.Login) (conn *backend.Conn, err error) {
-	err = s.withLeaderNode(func(node int) (err error) {
+	err = s.connectToLeaderWithRetry(func(node int) (err error) {
 		conn, err = s.srv.pool.Dial(s.task, node, s.srv.board.View().Nodes[node].Address, login)
 		if err == nil && !s.recordLeaderEpoch(node) {
 			conn.Close()

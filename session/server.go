@@ -156,8 +156,8 @@ type loopState struct {
 	speculationBudget speculationBudget
 	waitTracker       waitTracker // tracks concurrent waits of reads for a follower
 
-	freeShadowReads []*shadowRead // free list of the simulated reads of dry-run mode (read_dry_run.go)
-	roundRobinNode  int           // in dry-run mode, the follower that the simulated round-robin balancer chose last
+	freeSimulatedReads []*simulatedRead // free list of the simulated reads of dry-run mode (read_dry_run.go)
+	roundRobinNode     int              // in dry-run mode, the follower that the simulated round-robin balancer chose last
 }
 
 // NewServer returns a server that runs its sessions on the loops of engine, and starts its
@@ -178,7 +178,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.config.Store(&activeConfig{o})
 	s.sweepRequests = make(chan struct{}, 1)
 	s.mu.lastPID = randomSeed() // random, to avoid the IDs of clients handed over from another process
-	s.subscribeToServerChanges()
+	s.watchForReplacedServers()
 	s.startWALStream()
 	s.catalogs = definitions.New(s.ctx, definitions.Options{
 		Board: board, Watch: watch, Stream: s.stream, OnTemplateStatus: p.SetTemplate, Log: s.log,
@@ -273,7 +273,7 @@ func (s *Server) removeSession(x *session) {
 	s.mu.Lock()
 	if s.mu.byPID[x.pid] == x {
 		delete(s.mu.byPID, x.pid)
-		s.uncountClientLocked(x)
+		s.decrementClientCountsLocked(x)
 	}
 	s.mu.Unlock()
 }
@@ -291,7 +291,7 @@ func (s *Server) registerSession(x *session, p Policy, longKey bool) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.countClientLocked(x, p); err != nil {
+	if err := s.incrementClientCountsLocked(x, p); err != nil {
 		return err
 	}
 	// Assign a synthetic process ID if the session has none, or if another session still uses its
@@ -377,7 +377,7 @@ func (s *Server) Stat() Stat {
 	counted := s.sumLoopCounts()
 	counted.fillStat(&st)
 	st.NotReads = counted.nonReadsByReason()
-	st.MostClients, st.Databases, st.Advice = s.options().Clients, counted.sortedTraffic(), counted.sortedAdvice()
+	st.MostClients, st.Databases, st.Advice = s.options().Clients, counted.sortedTraffic(), counted.sortedDryRunResults()
 	for i := range c.Pins {
 		if n := c.Pins[i].Load(); n > 0 {
 			st.Pins[route.Pin(1<<i).String()] = n

@@ -28,14 +28,14 @@ func (s *Server) Configure(o Options) {
 	s.auth.Configure(o.loginConfig())
 	s.config.Store(&activeConfig{o})
 	s.stream.Enable(o.WALStream)
-	s.requestSweep()
+	s.requestTimeoutCheck()
 }
 
 // applyConfig switches the session to the configuration o. Read policy variables that the client
 // has set stay in effect.
 func (s *session) applyConfig(o *activeConfig) {
 	login := &s.connSpec.login
-	p := s.policyIn(o, login.Database, login.User)
+	p := s.effectivePolicy(o, login.Database, login.User)
 	secret := login.Secret
 	// the password of the configured ServerUser may have changed; the session's role itself never
 	// changes
@@ -51,7 +51,7 @@ func (s *session) applyConfig(o *activeConfig) {
 	s.readOnly = p.ReadOnly
 	s.poolMode = p.Mode
 	if s.poolMode != ModeSession {
-		s.setPins(s.pins &^ route.PinMode) // the connection is released after the next statement
+		s.setPinReasons(s.pins &^ route.PinMode) // the connection is released after the next statement
 	}
 	var set []variable.Assignment
 	for _, name := range variable.Names {

@@ -53,7 +53,7 @@ func (s *Server) CutOver(ctx context.Context, to Cutover) error {
 	if err := s.checkPausedForCutover(); err != nil {
 		return err
 	}
-	if err := s.checkClientLogins(ctx, to); err != nil {
+	if err := s.testLoginsOnNewPrimary(ctx, to); err != nil {
 		return err
 	}
 	old := s.board.View()
@@ -68,8 +68,8 @@ func (s *Server) CutOver(ctx context.Context, to Cutover) error {
 	s.catalogs.ReloadAfterCutover()
 	s.acked.Reset()
 	s.rejectedSettings.Clear()
-	s.forEachSession((*session).forgetPositions)
-	s.recordFormerSystem(old.System, to.System)
+	s.forEachSession((*session).clearWALPositions)
+	s.recordFormerSystemID(old.System, to.System)
 	s.cutover.unresumed = true
 	s.cutover.primary = slices.IndexFunc(s.board.View().Nodes, func(n topology.Node) bool { return n.Address == to.Primary })
 	return nil
@@ -80,7 +80,7 @@ func (s *Server) checkPausedForCutover() error {
 	if !s.Paused("") {
 		return errors.New("all databases must be paused: run PAUSE, reload, then run RESUME")
 	}
-	if s.hasOtherProcess() {
+	if s.isTakeOverInProgress() {
 		return errors.New("a take-over is in progress: wait until the old process has exited")
 	}
 	busy := s.countBusySessions("")
@@ -95,10 +95,10 @@ func (s *Server) checkPausedForCutover() error {
 	return nil
 }
 
-// checkClientLogins logs in to the new primary once for each role and database in use. The login
+// testLoginsOnNewPrimary logs in to the new primary once for each role and database in use. The login
 // can fail for a client that authenticated by SCRAM: the proxy has no password for it, only a key
 // that matches the old cluster's SCRAM verifier.
-func (s *Server) checkClientLogins(ctx context.Context, to Cutover) error {
+func (s *Server) testLoginsOnNewPrimary(ctx context.Context, to Cutover) error {
 	type key struct {
 		user, database string
 		secret         *auth.Secret
@@ -134,8 +134,8 @@ func (s *Server) forEachSession(f func(*session)) {
 	})
 }
 
-// forgetPositions discards what the session knows about the WAL of the previous cluster.
-func (s *session) forgetPositions() {
+// clearWALPositions discards what the session knows about the WAL of the previous cluster.
+func (s *session) clearWALPositions() {
 	s.tokenState, s.followerRead = memory.New(), memory.NewFollowerRead()
 	s.lastCommit, s.lastRoute = commitRecord{}, routeDecision{}
 }
@@ -161,9 +161,9 @@ func (s *Server) finishCutoverLocked() {
 	})
 }
 
-// recordFormerSystem updates the list of clusters that the clients have been moved away from. It
+// recordFormerSystemID updates the list of clusters that the clients have been moved away from. It
 // adds the system identifier of the old cluster and removes that of the new cluster.
-func (s *Server) recordFormerSystem(former, current uint64) {
+func (s *Server) recordFormerSystemID(former, current uint64) {
 	var all []uint64
 	if known := s.cutover.formerSystems.Load(); known != nil {
 		all = slices.DeleteFunc(slices.Clone(*known), func(system uint64) bool { return system == current })
@@ -172,9 +172,9 @@ func (s *Server) recordFormerSystem(former, current uint64) {
 	s.cutover.formerSystems.Store(&all)
 }
 
-// isFormerSystem reports whether the system identifier belongs to a cluster that the clients have
+// isFormerSystemID reports whether the system identifier belongs to a cluster that the clients have
 // been moved away from.
-func (s *Server) isFormerSystem(system uint64) bool {
+func (s *Server) isFormerSystemID(system uint64) bool {
 	all := s.cutover.formerSystems.Load()
 	return all != nil && slices.Contains(*all, system)
 }

@@ -50,9 +50,9 @@ func (pb *pauseBarrier) isPaused(database string) bool {
 	return b != nil && (b.paused.has("") || b.paused.has(database))
 }
 
-// blocks reports whether a request must wait. A pause blocks only requests outside a transaction; a
+// blocksRequest reports whether a request must wait. A pause blocks only requests outside a transaction; a
 // suspension blocks all requests.
-func (pb *pauseBarrier) blocks(database string, outsideTxn bool) bool {
+func (pb *pauseBarrier) blocksRequest(database string, outsideTxn bool) bool {
 	b := pb.state.Load()
 	return b != nil && (b.suspended.has("") || outsideTxn && (b.paused.has("") || b.paused.has(database)))
 }
@@ -62,9 +62,9 @@ func (pb *pauseBarrier) isDisabled(database string) bool {
 	return b != nil && b.disabled.has(database)
 }
 
-// setFlag adds the database to the set of paused, disabled or suspended databases, or removes it
-// from that set. The function argument selects the set. setFlag reports whether the set changed.
-func (pb *pauseBarrier) setFlag(pick func(*barrierState) databaseSet, database string, on bool) bool {
+// updateDatabaseSet adds the database to the set of paused, disabled or suspended databases, or removes it
+// from that set. The function argument selects the set. updateDatabaseSet reports whether the set changed.
+func (pb *pauseBarrier) updateDatabaseSet(pick func(*barrierState) databaseSet, database string, on bool) bool {
 	pb.mu.Lock()
 	defer pb.mu.Unlock()
 	next := barrierState{paused: databaseSet{}, disabled: databaseSet{}, suspended: databaseSet{}}
@@ -105,16 +105,16 @@ func (s *session) waitIfPaused(database string, outsideTxn bool) error {
 // awaitResume waits until no pause or suspension blocks the request. It fails if the request is
 // cancelled, the session ends, or the proxy shuts down while the session is outside a transaction.
 func (s *session) awaitResume(database string, outsideTxn bool) error {
-	if !s.srv.barrier.blocks(database, outsideTxn) {
+	if !s.srv.barrier.blocksRequest(database, outsideTxn) {
 		return nil
 	}
-	return s.waitAtBarrier(outsideTxn, func() bool { return s.srv.barrier.blocks(database, outsideTxn) })
+	return s.waitWhileBlocked(outsideTxn, func() bool { return s.srv.barrier.blocksRequest(database, outsideTxn) })
 }
 
-// waitAtBarrier blocks the session for as long as the isBlocked function returns true. It fails if
+// waitWhileBlocked blocks the session for as long as the isBlocked function returns true. It fails if
 // the request is cancelled, the session ends, or the proxy shuts down while the session is outside
 // a transaction.
-func (s *session) waitAtBarrier(outsideTxn bool, isBlocked func() bool) (err error) {
+func (s *session) waitWhileBlocked(outsideTxn bool, isBlocked func() bool) (err error) {
 	for isBlocked() {
 		recheckAt := noDeadline
 		switch {
@@ -125,7 +125,7 @@ func (s *session) waitAtBarrier(outsideTxn bool, isBlocked func() bool) (err err
 		case s.client.HungUp() && s.db == nil:
 			return errSessionEnded
 		case s.client.HungUp():
-			if recheckAt, err = s.checkHangUp(); err != nil {
+			if recheckAt, err = s.checkClientDisconnect(); err != nil {
 				return err
 			}
 		}
@@ -147,7 +147,7 @@ func (s *session) waitAtBarrier(outsideTxn bool, isBlocked func() bool) (err err
 // awaitResumeBeforeAuth makes a client that connects during a pause wait before authentication,
 // which may need to query a server. The login timeout restarts after the wait.
 func (s *session) awaitResumeBeforeAuth(database string) error {
-	if !s.srv.barrier.blocks(database, true) {
+	if !s.srv.barrier.blocksRequest(database, true) {
 		return nil
 	}
 	err := s.awaitResume(database, true)
@@ -179,7 +179,7 @@ func (s *Server) Pause(ctx context.Context, database string) error {
 }
 
 // BeginPause starts a pause like Pause, but does not wait. Call AwaitPause to wait.
-func (s *Server) BeginPause(database string) { s.barrier.setFlag(pausedSet, database, true) }
+func (s *Server) BeginPause(database string) { s.barrier.updateDatabaseSet(pausedSet, database, true) }
 
 // AwaitPause waits until the pause that BeginPause started is complete. If ctx ends first, the
 // pause is lifted.
@@ -206,7 +206,7 @@ func (s *Server) Suspend(ctx context.Context) error {
 }
 
 // BeginSuspend starts a suspension like Suspend, but does not wait. Call AwaitSuspend to wait.
-func (s *Server) BeginSuspend() { s.barrier.setFlag(suspendedSet, "", true) }
+func (s *Server) BeginSuspend() { s.barrier.updateDatabaseSet(suspendedSet, "", true) }
 
 // AwaitSuspend waits until the suspension that BeginSuspend started is complete. If ctx ends first,
 // the suspension is lifted.
@@ -226,7 +226,7 @@ func (s *Server) AwaitSuspend(ctx context.Context) error {
 }
 
 // Suspended reports whether a suspension is in effect.
-func (s *Server) Suspended() bool { return s.barrier.blocks("", false) }
+func (s *Server) Suspended() bool { return s.barrier.blocksRequest("", false) }
 
 // countActiveRequests returns the number of sessions that are serving a request and are not blocked
 // by a pause or suspension.
@@ -249,8 +249,8 @@ func (s *Server) Resume(database string) bool {
 	if database == "" {
 		s.finishCutoverLocked()
 	}
-	suspended := s.barrier.setFlag(suspendedSet, database, false)
-	if !s.barrier.setFlag(pausedSet, database, false) && !suspended {
+	suspended := s.barrier.updateDatabaseSet(suspendedSet, database, false)
+	if !s.barrier.updateDatabaseSet(pausedSet, database, false) && !suspended {
 		return false
 	}
 	s.pool.Refill(database)
@@ -282,7 +282,7 @@ func (s *Server) Paused(database string) bool { return s.barrier.isPaused(databa
 // Disable makes a database refuse new clients if the argument on is true, and accept them again if
 // it is false. It reports whether the state changed.
 func (s *Server) Disable(database string, on bool) bool {
-	return s.barrier.setFlag(disabledSet, database, on)
+	return s.barrier.updateDatabaseSet(disabledSet, database, on)
 }
 
 // Disabled reports whether a database refuses new clients.
@@ -308,7 +308,7 @@ func (s *Server) Restrictions() (paused, suspended, disabled map[string]time.Tim
 // Kill pauses a database and terminates its clients, except those that are already waiting for a
 // pause to end.
 func (s *Server) Kill(database string) {
-	s.barrier.setFlag(pausedSet, database, true)
+	s.barrier.updateDatabaseSet(pausedSet, database, true)
 	s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
 			// The last condition excludes admin console sessions.

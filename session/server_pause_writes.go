@@ -44,16 +44,16 @@ func (s *session) hasTxnOnLeader() bool {
 	return s.serverConn != nil && s.onLeader && s.txnStatus != wire.Idle
 }
 
-// enterWriteBarrier waits until writes are not paused, and marks the request as one that may write.
-func (s *session) enterWriteBarrier() error {
+// waitIfWritesPaused waits until writes are not paused, and marks the request as one that may write.
+func (s *session) waitIfWritesPaused() error {
 	if s.readOnly { // the session uses only followers
 		return nil
 	}
 	if barrier := &s.srv.barrier; barrier.writesPaused.Load() && !s.mayWrite && !s.hasTxnOnLeader() {
 		// Also wait for a pause of the whole database that begins in the meantime, because such a
 		// pause can complete while this session is blocked here.
-		err := s.waitAtBarrier(true, func() bool {
-			return barrier.writesPaused.Load() || barrier.blocks(s.connSpec.login.Database, s.serverConn == nil)
+		err := s.waitWhileBlocked(true, func() bool {
+			return barrier.writesPaused.Load() || barrier.blocksRequest(s.connSpec.login.Database, s.serverConn == nil)
 		})
 		if err != nil {
 			return err
@@ -64,10 +64,10 @@ func (s *session) enterWriteBarrier() error {
 	return nil
 }
 
-// enterWriteBarrierFor waits until writes are not paused, unless the batch is outside a transaction
+// waitIfBatchMayWriteDuringPause waits until writes are not paused, unless the batch is outside a transaction
 // and can neither write nor begin a transaction. SET and SHOW do not wait, because sessions that
 // only read also send them to the leader.
-func (s *session) enterWriteBarrierFor(b *batch) error {
+func (s *session) waitIfBatchMayWriteDuringPause(b *batch) error {
 	class := &b.class
 	onlyPrepares := !s.cycle.hasBind && !s.cycle.hasExecute
 	onlySettings := class.SetsOnly || class.Reason == route.ReasonSetting || class.Reason == route.ReasonOwn
@@ -75,24 +75,24 @@ func (s *session) enterWriteBarrierFor(b *batch) error {
 	if s.txnStatus == wire.Idle && b.complete && !b.mixesProtocols && (onlyPrepares || onlySettings || onlyReads) {
 		return nil
 	}
-	return s.enterWriteBarrier()
+	return s.waitIfWritesPaused()
 }
 
-// holdReadOnLeader makes a read that was routed to the leader wait while writes are paused. This
+// delayLeaderReadIfWritesPaused makes a read that was routed to the leader wait while writes are paused. This
 // applies only if a follower has refused the read, or if the read begins a transaction. It reports
 // whether the read may have waited, in which case a node must be chosen again.
-func (s *session) holdReadOnLeader(b *batch, t *readAttempts) (waited bool, err error) {
+func (s *session) delayLeaderReadIfWritesPaused(b *batch, t *readAttempts) (waited bool, err error) {
 	if !t.followerRefused && b.class.Kind != route.BeginReadOnly {
 		return false, nil
 	}
 	waited = s.srv.WritesPaused() && !s.mayWrite
-	return waited, s.enterWriteBarrier()
+	return waited, s.waitIfWritesPaused()
 }
 
-// outlastsLeaderWait reports whether the request should keep waiting for a leader after the timeout
+// shouldKeepWaitingForLeader reports whether the request should keep waiting for a leader after the timeout
 // Options.LeaderWait, because writes are paused. A request that was already allowed to write must
 // time out, because the pause cannot complete until that request ends.
-func (s *session) outlastsLeaderWait() bool {
+func (s *session) shouldKeepWaitingForLeader() bool {
 	return s.srv.WritesPaused() && !s.mayWrite && !s.cancelledOrHungUp() && !s.srv.isStopping()
 }
 
@@ -101,7 +101,7 @@ func (s *session) outlastsLeaderWait() bool {
 func (s *session) awaitLeader(deadline time.Time) (int, error) {
 	for {
 		node, err := s.awaitLeaderUntil(deadline)
-		if err == nil || !s.outlastsLeaderWait() {
+		if err == nil || !s.shouldKeepWaitingForLeader() {
 			return node, err
 		}
 		deadline = time.Now().Add(max(s.srv.options().LeaderWait, leaderRetryDelay))

@@ -62,12 +62,12 @@ func clientLimitKeys(x *session) (database, user clientLimitKey) {
 	return clientLimitKey{name: x.connSpec.login.Database}, clientLimitKey{isUser: true, name: x.connSpec.login.User}
 }
 
-// countClientLocked counts a client toward the limits of its database and role. If a limit is
+// incrementClientCountsLocked counts a client toward the limits of its database and role. If a limit is
 // reached, it returns the same error as CheckMyDatabase or InitializeSessionUserId (utils/init).
 // The caller must hold s.mu.
-func (s *Server) countClientLocked(x *session, p Policy) error {
+func (s *Server) incrementClientCountsLocked(x *session, p Policy) error {
 	database, user := clientLimitKeys(x)
-	older := s.clientsOfPredecessor()
+	older := s.oldProcessClientCounts()
 	if p.OfDatabase > 0 && s.mu.clientCounts[database]+older.ByDatabase[database.name] >= p.OfDatabase {
 		return &wire.Error{Code: sqlstate.TooManyConnections, Message: `too many connections for database "` + database.name + `"`}
 	}
@@ -79,8 +79,8 @@ func (s *Server) countClientLocked(x *session, p Policy) error {
 	return nil
 }
 
-// uncountClientLocked reverses countClientLocked. The caller must hold s.mu.
-func (s *Server) uncountClientLocked(x *session) {
+// decrementClientCountsLocked reverses incrementClientCountsLocked. The caller must hold s.mu.
+func (s *Server) decrementClientCountsLocked(x *session) {
 	database, user := clientLimitKeys(x)
 	for _, c := range [...]clientLimitKey{database, user} {
 		s.mu.clientCounts[c]--
@@ -89,6 +89,6 @@ func (s *Server) uncountClientLocked(x *session) {
 		}
 	}
 	if x.loggedIn { // false for a client that was handed over to a new process
-		s.notifyRemainingChanged()
+		s.notifyRemainingClientsChanged()
 	}
 }

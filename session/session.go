@@ -184,17 +184,17 @@ func (s *session) serveUntilIdle() error {
 			}
 		}
 		if s.unresolved != nil && s.txnStatus == wire.Idle && s.serverConn != nil {
-			if err := s.resolveStatements(); err != nil {
+			if err := s.updateStateAfterCatalogReload(); err != nil {
 				return err
 			}
 		}
 		if s.clientIn.Len() == 0 && !s.client.Readable() {
-			s.goIdle()
+			s.enterIdleState()
 			return nil
 		}
 		s.cancelled = false
 		if s.unresolvedOnLostConn != nil {
-			if err := s.resolveAfterConnLoss(); err != nil {
+			if err := s.checkForLostSessionState(); err != nil {
 				return err
 			}
 		}
@@ -207,9 +207,9 @@ func (s *session) serveUntilIdle() error {
 	}
 }
 
-// goIdle releases the client's input buffer, and registers the session to run again when the client
+// enterIdleState releases the client's input buffer, and registers the session to run again when the client
 // or the held server connection sends data.
-func (s *session) goIdle() {
+func (s *session) enterIdleState() {
 	s.idleSince = s.loop.Clock()
 	s.releaseClientReadBuffer()
 	if s.serverConn != nil {
@@ -272,7 +272,7 @@ func (s *session) close(err error) {
 		s.serverConn.Net.OnReady(nil)
 		s.discardConn()
 	}
-	s.setPins(route.PinNone)
+	s.setPinReasons(route.PinNone)
 	s.releaseAssignedBackend()
 	s.client.OnReady(nil)
 	_ = s.client.Close()
@@ -287,8 +287,8 @@ func (s *session) close(err error) {
 	s.srv.removeSession(s)
 }
 
-// holdConn makes c the session's server connection until releaseConn or discardConn is called.
-func (s *session) holdConn(c *backend.Conn, g *pool.Group, leader bool) {
+// setServerConn makes c the session's server connection until releaseConn or discardConn is called.
+func (s *session) setServerConn(c *backend.Conn, g *pool.Group, leader bool) {
 	s.serverConn, s.group, s.onLeader, s.closeCause = c, g, leader, nil
 	s.heldSince = s.loop.Clock()
 	if !c.In.Attached() {
@@ -322,7 +322,7 @@ func (s *session) releaseConn() {
 func (s *session) discardConn() {
 	c, g := s.serverConn, s.group
 	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
-	s.clearUnresolvedStatements()
+	s.clearUnclassifiedStatements()
 	s.releaseBuffer(c.In.Detach())
 	g.Destroy(c)
 }
@@ -357,8 +357,8 @@ func (s *session) handleIdleServerInput() error {
 // error if the session cannot continue. The loss of an open transaction is reported with the next
 // request.
 func (s *session) handleIdleConnLoss(lost *connLostError) error {
-	clientErr := connLossError(lost.cause, s.cycle.fatalErr)
-	s.clientOut.copyRange(s.serverConn)
+	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
+	s.clientOut.copyPendingServerBytes(s.serverConn)
 	hadState := s.discardLostConn()
 	if err := s.flushToClient(); err != nil {
 		return err

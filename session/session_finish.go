@@ -32,7 +32,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 	}
 	c.mustDiscardConn = c.mustDiscardConn || c.inReadOnlyBlock && c.internalStatus != wire.Idle
 	if err == nil {
-		err = s.recordBatchEffects()
+		err = s.updateTokenAndSettings()
 	}
 	if err != nil {
 		if done, err := s.handleConnFailure(err); done {
@@ -43,7 +43,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 		if err := s.flushToClient(); err != nil {
 			return err
 		}
-		return txnInStatementModeError()
+		return newTxnInStatementModeError()
 	}
 	s.txnStatus = c.readyStatus
 	if s.txnStatus == wire.Idle {
@@ -51,14 +51,14 @@ func (s *session) finishBatch(b *batch, err error) error {
 	}
 	// invalidate the catalog before the client can tell another session about the commit
 	if s.recordDDL(&c.class); s.txnStatus == wire.Idle {
-		s.publishDDL()
+		s.invalidateCatalogAfterDDL()
 	}
 	if c.class.Signals && c.hasBind {
-		s.deliverRelayedSignal()
-		s.pingAssignedBackends()
+		s.cancelOrTerminateTargetClient()
+		s.detectTerminatedBackends()
 	}
 	if !c.readyForwarded && !c.endsWithProxySync {
-		s.writeTokenAndReady()
+		s.writeTokenAndReadyForQuery()
 	}
 	if err := s.flushToClient(); err != nil {
 		return err
@@ -69,8 +69,8 @@ func (s *session) finishBatch(b *batch, err error) error {
 	return nil
 }
 
-// recordBatchEffects updates the session after a batch: first its token, then its settings.
-func (s *session) recordBatchEffects() error {
+// updateTokenAndSettings updates the session after a batch: first its token, then its settings.
+func (s *session) updateTokenAndSettings() error {
 	c := &s.cycle
 	s.clientIn.Consume(c.batchLen)
 	c.batchLen = 0
@@ -112,9 +112,9 @@ func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	}
 }
 
-// writeTokenAndReady appends the end of the response: the session's token if a report is due,
+// writeTokenAndReadyForQuery appends the end of the response: the session's token if a report is due,
 // deferred ParameterStatus messages, and ReadyForQuery.
-func (s *session) writeTokenAndReady() {
+func (s *session) writeTokenAndReadyForQuery() {
 	ready := s.clientTxnStatus(s.cycle.readyStatus)
 	// A client that uses LISTEN may not expect any message here that PostgreSQL would not send.
 	if s.tokenState.IsTokenReportDue() && s.reportsTokens() && !s.cycle.class.Listen {
@@ -146,7 +146,7 @@ func (s *session) updateToken() error {
 		}
 		return nil
 	}
-	if !s.fetchesCommitLSNInline() && !c.lsnQueued {
+	if !s.fetchesLSNAfterCommit() && !c.lsnQueued {
 		s.recordWrite(node)
 		return nil
 	}
@@ -161,7 +161,7 @@ func (s *session) updateToken() error {
 	v := s.srv.board.View()
 	if at == 0 { // the LSN query failed, so take the position from the leader's next health check
 		s.recordWrite(node)
-		s.advanceTokenOverPendingAccess(time.Now().Add(s.srv.options().LeaderWait))
+		s.updateTokenWithPendingLSNs(time.Now().Add(s.srv.options().LeaderWait))
 		return nil
 	}
 	written := lsn.Position{Timeline: v.TimelineOf(node), LSN: lsn.Normalize(at, v.Segment)}
@@ -169,7 +169,7 @@ func (s *session) updateToken() error {
 	s.lastCommit = commitRecord{position: written, sentAt: c.writeSentAt}
 	s.delayCommitAck(written)
 	s.srv.acked.RecordCommit(written)
-	s.deferAckUntilPeersKnowProxy()
+	s.scheduleCommitAckDelayForPeers()
 	return nil
 }
 
@@ -195,27 +195,27 @@ func (p *consistencyState) recordFollowerRead(node int, now topology.Instant, xm
 func (s *session) recordWrite(node int) {
 	timeline, now := s.srv.board.View().TimelineOf(node), topology.Now()
 	s.tokenState.RecordPendingWrite(node, timeline, now)
-	s.srv.acked.RecordUnresolvedCommit(timeline, now)
-	s.deferAckUntilPeersKnowProxy()
+	s.srv.acked.RecordCommitWithUnknownLSN(timeline, now)
+	s.scheduleCommitAckDelayForPeers()
 }
 
 // keepOrReleaseConn releases the server connection after a batch, unless the session is in a
 // transaction or has state on that connection (a pin), such as LISTEN. It first records any such
 // state that the batch created or removed.
 func (s *session) keepOrReleaseConn(class *route.Class) error {
-	s.applyDiscard(class)
+	s.recordDeallocateOrDiscard(class)
 	if s.poolMode == ModeSession && (s.onLeader || s.readOnly) && !isReadKind(class.Kind) {
 		class.Pin |= route.PinMode
 	}
-	s.addBatchPins(class)
-	if s.unresolved != nil || s.batchHasUnresolvedStatements() {
-		s.saveUnresolvedStatements()
+	s.pinConnForSessionState(class)
+	if s.unresolved != nil || s.batchHasUnclassifiedStatements() {
+		s.saveUnclassifiedStatements()
 	}
 	// Inside a transaction, check for DEALLOCATE ALL only right after a batch that may have run it.
 	// The check is a query, so running it earlier could prevent the client from setting the
 	// isolation level.
 	if s.sentinelPending && (s.txnStatus == wire.Idle || s.txnStatus == wire.InTx && s.batchMayDeallocate() && !class.Multi) {
-		if err := s.checkDeallocateDetector(); err != nil || s.serverConn == nil {
+		if err := s.detectDeallocateAll(); err != nil || s.serverConn == nil {
 			return err
 		}
 	}
@@ -225,14 +225,14 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	s.hasLocalSettings = s.txnStatus != wire.Idle && (s.hasLocalSettings || maySetLocalSettings(class))
 	s.createdTempObjects = s.txnStatus != wire.Idle && (s.createdTempObjects || class.Temporary)
 	if class.Temporary && s.cycle.hasExecute {
-		s.expirePreparedCopies()
+		s.forceReprepareOfStatements()
 	}
 	s.recordUnexecutedPortals(class)
 	if s.txnStatus != wire.Idle {
 		return nil
 	}
-	if s.transcript.entries != nil && !s.optimistic {
-		s.transcript = transcript{}
+	if s.recordedTxn.entries != nil && !s.optimistic {
+		s.recordedTxn = recordedTxn{}
 	}
 	return s.releaseIfUnpinned()
 }
@@ -241,7 +241,7 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 // session to it. If that state may have changed, it first asks the server.
 func (s *session) releaseIfUnpinned() error {
 	if s.recheckPins {
-		if err := s.refreshPins(); err != nil || s.serverConn == nil {
+		if err := s.refreshPinReasonsFromServer(); err != nil || s.serverConn == nil {
 			return err
 		}
 	}

@@ -70,7 +70,7 @@ func (s *session) atMessageBoundary() bool {
 
 // Panicked is called by the reactor after a panic while this query was running. It closes the
 // query's connection, whose state is unknown.
-func (v *homeQuery) Panicked(any) {
+func (v *idleBackendQuery) Panicked(any) {
 	if v.conn.Lent {
 		v.group.Destroy(v.conn)
 	}

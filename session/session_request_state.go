@@ -17,11 +17,11 @@ import (
 type requestState struct {
 	ioBuffers
 	requestTimes
-	shortcut   shortcutRead
-	readQueue  readQueue
-	cycle      cycle
-	transcript transcript
-	deferred   deferredReports
+	shortcut    shortcutRead
+	readQueue   readQueue
+	cycle       cycle
+	recordedTxn recordedTxn
+	deferred    deferredReports
 	// commands that give the connection the session's settings, to be sent before the next batch
 	pendingSettings  *setting.Change
 	requiredPos      lsn.Position    // the WAL position that a follower must have replayed to serve the current read

@@ -18,7 +18,7 @@ import (
 // serveNextBatch reads one batch from the client and serves it.
 func (s *session) serveNextBatch() error {
 	if s.cycle.steps == nil {
-		s.cycle.steps = s.loopState.getStepSlice()
+		s.cycle.steps = s.loopState.takeStepSliceFromFreeList()
 	}
 	s.cycle.reset()
 	defer s.cleanUpAfterBatch()
@@ -37,12 +37,12 @@ func (s *session) serveNextBatch() error {
 	s.cycle.class, s.cycle.batchLen, s.cycle.awaitingSync = b.class, b.size, !b.complete
 	served := s.onShortcut()
 	if served {
-		err = s.resumeShortcutRead(&b)
+		err = s.finishReadOnGeneralPath(&b)
 	} else if s.mayUseBufferedCursor(&b) && !b.startsBlocked {
 		served, err = s.serveBufferedCursor(&b)
 	}
 	if !served && err == nil {
-		if err = s.beginServing(); err == nil {
+		if err = s.awaitResumeAndApplyConfig(); err == nil {
 			err = s.dispatchBatch(&b)
 		}
 	}
@@ -59,9 +59,9 @@ func (s *session) serveNextBatch() error {
 	return err
 }
 
-// beginServing waits while the database is paused or suspended. Outside a transaction, it also
+// awaitResumeAndApplyConfig waits while the database is paused or suspended. Outside a transaction, it also
 // switches the session to the current configuration.
-func (s *session) beginServing() error {
+func (s *session) awaitResumeAndApplyConfig() error {
 	s.startRequestTimer()
 	err := s.waitIfPaused(s.connSpec.login.Database, s.serverConn == nil && (s.txnStatus == wire.Idle || s.optimistic))
 	s.lastInputAt = s.loop.Clock()
@@ -82,7 +82,7 @@ func (s *session) failBatch(e *wire.Error) error {
 	if s.txnLost {
 		status = wire.Failed
 	}
-	if err := s.sendErrorAndReady(e, status); err != nil {
+	if err := s.sendErrorAndReadyForQuery(e, status); err != nil {
 		return err
 	}
 	if s.serverConn != nil && s.txnStatus == wire.Idle && s.pins == route.PinNone {
@@ -101,7 +101,7 @@ func (s *session) forceTxnFailure() {
 		s.ensureServerWriteBuffer()
 		// Describing a missing statement fails without side effects.
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
-		s.cycle.addInternalStep(step{typ: wire.Describe, targetType: 'S'})
+		s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S'})
 		err := s.sendSyncAndWait()
 		s.txnStatus = s.cycle.internalStatus
 		return err
@@ -138,13 +138,13 @@ func (s *session) dispatchBatch(b *batch) error {
 			return err
 		}
 	}
-	s.briefUse = s.needsConnBriefly(b)
-	s.recordStartupDefaultsUse()
+	s.briefUse = s.onlyPreparesOrDescribes(b)
+	s.checkIfBatchUsesStartupDefaults()
 	if b.class.Reads != "" {
-		s.recordCustomReads(b.class.Reads)
+		s.recordCustomSettingReads(b.class.Reads)
 	}
 	if s.optimistic {
-		if served, err := s.serveOptimisticTxn(b); served || err != nil {
+		if served, err := s.serveBatchInDeferredTxn(b); served || err != nil {
 			return err
 		}
 	} else if deferred, err := s.deferBegin(b); deferred {
@@ -162,9 +162,9 @@ func (s *session) dispatchBatch(b *batch) error {
 	case s.serverConn != nil:
 		return s.serveOnHeldConn(b)
 	case s.needsNoServer(b):
-		return s.serveLocally()
+		return s.respondWithoutServer()
 	case s.txnLost:
-		return s.resumeLostTxn(b)
+		return s.runBatchAfterTxnConnLoss(b)
 	case b.complete && s.mayRunOnFollower(b):
 		return s.serveRead(b)
 	default:
@@ -179,21 +179,21 @@ func (s *session) needsNoServer(b *batch) bool {
 	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0)
 }
 
-// needsConnBriefly reports whether the batch only prepares or describes statements, so that its
+// onlyPreparesOrDescribes reports whether the batch only prepares or describes statements, so that its
 // connection is released after one response, whatever the outcome.
-func (s *session) needsConnBriefly(b *batch) bool {
+func (s *session) onlyPreparesOrDescribes(b *batch) bool {
 	return b.complete && !s.cycle.hasBind && b.class.Prepared == route.PreparedNone && s.poolMode != ModeSession
 }
 
 // mayRunOnFollower reports whether a follower may serve the batch.
 func (s *session) mayRunOnFollower(b *batch) bool {
-	return !b.mixesProtocols && !s.defaultSerializable && (isReadKind(b.class.Kind) && (b.class.Reads == "" || s.hasSetAll(b.class.Reads)) ||
+	return !b.mixesProtocols && !s.defaultSerializable && (isReadKind(b.class.Kind) && (b.class.Reads == "" || s.hasAllSettings(b.class.Reads)) ||
 		b.class.Kind == route.BeginReadOnly || b.class.SetsOnAnyServer())
 }
 
-// serveLocally responds to a batch that needs no server, such as a lone Sync or a Close of
+// respondWithoutServer responds to a batch that needs no server, such as a lone Sync or a Close of
 // statements.
-func (s *session) serveLocally() error {
+func (s *session) respondWithoutServer() error {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		st.action = actionRespond
@@ -205,7 +205,7 @@ func (s *session) serveLocally() error {
 		s.cycle.steps = s.cycle.steps[:len(s.cycle.steps)-1]
 	}
 	s.clientIn.Consume(s.cycle.batchLen)
-	s.respondToLocalSteps()
+	s.respondToProxyHandledMessages()
 	if s.cycle.readyStatus != 0 {
 		return s.sendReadyForQuery(s.cycle.readyStatus)
 	}
@@ -223,14 +223,14 @@ func (s *session) reportLostTxn(b *batch) error {
 		s.txnLost = false
 		status = wire.Idle
 	}
-	return s.sendErrorAndReady(e, status)
+	return s.sendErrorAndReadyForQuery(e, status)
 }
 
-// resumeLostTxn runs a batch of a transaction whose connection was lost. It recreates a failed
+// runBatchAfterTxnConnLoss runs a batch of a transaction whose connection was lost. It recreates a failed
 // transaction on another connection, so that PostgreSQL itself produces the responses. It retries
 // for up to LeaderWait, because a server that went down has closed the other pooled connections
 // too.
-func (s *session) resumeLostTxn(b *batch) error {
+func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
 	s.txnLostErr = nil
 	for deadline := time.Now().Add(s.srv.options().LeaderWait); s.txnLost; {
 		if err := s.recreateFailedTxn(b); err != nil {
@@ -247,9 +247,9 @@ func (s *session) resumeLostTxn(b *batch) error {
 // lost too, s.txnLost stays set.
 func (s *session) recreateFailedTxn(b *batch) error {
 	if s.readOnly {
-		return s.beginFailedTxnOnFollower(b)
+		return s.recreateFailedTxnOnFollower(b)
 	}
-	if err := s.enterWriteBarrier(); err != nil {
+	if err := s.waitIfWritesPaused(); err != nil {
 		return err
 	}
 	conn, group, node, err := s.acquireLeaderConn()
@@ -262,15 +262,15 @@ func (s *session) recreateFailedTxn(b *batch) error {
 			return err
 		}
 	}
-	s.holdConn(conn, group, true)
+	s.setServerConn(conn, group, true)
 	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
 	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyConnectionHeld, reason: b.class.Reason}
-	return s.beginFailedTxn(s.syncSettings(b))
+	return s.beginAndFailTxn(s.syncSettings(b))
 }
 
-// beginFailedTxn begins a transaction on the session's server connection and makes it fail. The
+// beginAndFailTxn begins a transaction on the session's server connection and makes it fail. The
 // argument err is the result of applying the session's settings to that connection.
-func (s *session) beginFailedTxn(err error) error {
+func (s *session) beginAndFailTxn(err error) error {
 	if err == nil {
 		err = s.runInternalQueries(func() error {
 			if s.pendingSettings != nil { // apply the session's settings now, because that is not possible in a failed transaction
@@ -317,7 +317,7 @@ var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "cur
 func (s *session) serveOnHeldConn(b *batch) error {
 	s.serverConn.Net.OnReady(nil)
 	if s.onLeader {
-		if err := s.enterWriteBarrierFor(b); err != nil {
+		if err := s.waitIfBatchMayWriteDuringPause(b); err != nil {
 			return err
 		}
 	}
@@ -332,7 +332,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		if partial = partial && !s.onLeader; s.onLeader {
 			b.complete = !b.endsWithFlush && b.complete
 		} else {
-			s.attachPortalsToSteps(b)
+			s.linkMessagesToPortals(b)
 		}
 	}
 	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
@@ -371,13 +371,13 @@ func (s *session) recordRoute(b *batch, why placement.Why) {
 // cannot be applied, because settings left by another session may be the cause. It also retries a
 // BEGIN whose connection turns out to be closed, because BEGIN has no lasting effect.
 func (s *session) serveWrite(b *batch) error {
-	if err := s.enterWriteBarrierFor(b); err != nil {
+	if err := s.waitIfBatchMayWriteDuringPause(b); err != nil {
 		return err
 	}
 	s.tracksReads = true
 	beginsTxn := b.class.Kind == route.Begin
 	for attempt := 1; ; attempt++ {
-		node, err := s.holdLeaderConn(b)
+		node, err := s.acquireLeaderConnForBatch(b)
 		if err == nil {
 			if err = s.checkForLostWrites(); err != nil { // the leader may have changed while the session waited
 				return err
@@ -411,14 +411,14 @@ func (s *session) serveWrite(b *batch) error {
 // maxLeaderAttempts is the maximum number of leader connections on which one batch is attempted.
 const maxLeaderAttempts = 3
 
-// holdLeaderConn waits until the commits that the session has seen on followers are visible on the
+// acquireLeaderConnForBatch waits until the commits that the session has seen on followers are visible on the
 // leader. It then acquires a leader connection and applies the session's settings to it.
-func (s *session) holdLeaderConn(b *batch) (node int, err error) {
+func (s *session) acquireLeaderConnForBatch(b *batch) (node int, err error) {
 	if s.readOnly {
-		return s.holdFollowerConn(b)
+		return s.acquireFollowerConn(b)
 	}
 	for {
-		epoch, err := s.ensureLeaderVisibility(&b.class)
+		epoch, err := s.ensureCommitsVisibleOnLeader(&b.class)
 		if err != nil {
 			return noNode, err
 		}
@@ -431,7 +431,7 @@ func (s *session) holdLeaderConn(b *batch) (node int, err error) {
 			continue
 		}
 		s.followerRead.RecordReturnToLeader()
-		s.holdConn(conn, group, true)
+		s.setServerConn(conn, group, true)
 		return node, s.syncSettings(b)
 	}
 }

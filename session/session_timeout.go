@@ -91,14 +91,14 @@ const (
 const timeoutErrorGrace = time.Second
 
 // timeoutLoop periodically ends the sessions that have exceeded a timeout. While no timeout is in
-// effect, it sleeps until requestSweep is called. It runs until the server's context ends; Close
+// effect, it sleeps until requestTimeoutCheck is called. It runs until the server's context ends; Close
 // waits for it.
 func (s *Server) timeoutLoop() {
 	defer s.background.Done()
 	for {
 		var due <-chan time.Time
 		requested := s.sweepRequests
-		if shortest := s.sweepTimeouts(); shortest > 0 {
+		if shortest := s.closeTimedOutSessions(); shortest > 0 {
 			due, requested = time.After(min(max(shortest/10, minSweepInterval), maxSweepInterval)), nil
 		}
 		select {
@@ -110,18 +110,18 @@ func (s *Server) timeoutLoop() {
 	}
 }
 
-// requestSweep wakes the goroutine that enforces timeouts, because a timeout may have come into
+// requestTimeoutCheck wakes the goroutine that enforces timeouts, because a timeout may have come into
 // effect. It does not block.
-func (s *Server) requestSweep() {
+func (s *Server) requestTimeoutCheck() {
 	select {
 	case s.sweepRequests <- struct{}{}:
 	default:
 	}
 }
 
-// sweepTimeouts ends the sessions that have exceeded a timeout. It returns the shortest timeout that
+// closeTimedOutSessions ends the sessions that have exceeded a timeout. It returns the shortest timeout that
 // is in effect, or 0 if there is none.
-func (s *Server) sweepTimeouts() time.Duration {
+func (s *Server) closeTimedOutSessions() time.Duration {
 	o := s.options()
 	shortest := o.Timeouts.shortest()
 	for _, t := range o.UserTimeouts {
@@ -230,18 +230,18 @@ func (s *clientSettings) idleSessionTimeout() time.Duration {
 // cacheIdleSessionTimeout parses and stores the session's idle_session_timeout, for the periodic
 // timeout check.
 func (s *session) cacheIdleSessionTimeout() {
-	s.idleSessionMillis = parseShownMillis(s.settings.Of("idle_session_timeout"))
+	s.idleSessionMillis = parseDurationSettingMillis(s.settings.Of("idle_session_timeout"))
 	if s.idleSessionMillis > 0 {
-		s.srv.requestSweep()
+		s.srv.requestTimeoutCheck()
 	}
 }
 
 // millisPerUnit lists the units in which SHOW prints a setting that is stored in milliseconds.
 var millisPerUnit = map[string]int32{"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
-// parseShownMillis parses a time as SHOW prints it, such as "1500ms" or "2min". PostgreSQL limits
+// parseDurationSettingMillis parses a time as SHOW prints it, such as "1500ms" or "2min". PostgreSQL limits
 // such a setting to an int32 of milliseconds. Any other text gives 0.
-func parseShownMillis(text string) int32 {
+func parseDurationSettingMillis(text string) int32 {
 	unit := strings.TrimLeft(text, "0123456789")
 	if unit == "" {
 		return 0

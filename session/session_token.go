@@ -32,13 +32,13 @@ type consistencyState struct {
 	rebalanceCheckedAt topology.Instant    // when the session last checked whether to return to its preferred follower
 }
 
-// advanceTokenOverPendingAccess advances the session's token to cover the reads and writes whose
+// updateTokenWithPendingLSNs advances the session's token to cover the reads and writes whose
 // LSNs are not known yet. It waits for health checks of the nodes if necessary, and returns false
 // if the LSNs cannot be determined by the deadline.
-func (s *session) advanceTokenOverPendingAccess(deadline time.Time) bool {
+func (s *session) updateTokenWithPendingLSNs(deadline time.Time) bool {
 	m := &s.tokenState
 	return m.IsResolved() ||
-		s.awaitView(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.ResolvableFunc(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())
+		s.awaitClusterState(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.PendingResolvedPredicate(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())
 }
 
 // reportsTokens reports whether tokens are sent to the client.
@@ -47,13 +47,13 @@ func (s *session) reportsTokens() bool { return s.policy.Delivery != placement.D
 // checkForLostWrites tells the client, once, if a failover has lost something that the session
 // wrote or read (SQLSTATE LS001). If the proxy never learned the LSN of a write, it tells the
 // client that the write's status is unknown (LS003).
-func (s *session) checkForLostWrites() error { return s.checkForLostWritesIn(s.srv.board.View()) }
+func (s *session) checkForLostWrites() error { return s.checkForLostWritesInView(s.srv.board.View()) }
 
-// checkForLostWritesIn tells the client, once, if the cluster snapshot v shows that a failover has
+// checkForLostWritesInView tells the client, once, if the cluster snapshot v shows that a failover has
 // lost, or may have lost, something that the session wrote or read.
-func (s *session) checkForLostWritesIn(v *topology.View) error {
+func (s *session) checkForLostWritesInView(v *topology.View) error {
 	var e *wire.Error
-	switch fate, at := s.tokenState.CheckLoss(v, s.reportsTokens()); fate {
+	switch fate, at := s.tokenState.CheckFailoverLoss(v, s.reportsTokens()); fate {
 	case memory.MaybeLost:
 		s.srv.counters.UnknownWriteStatuses.Add(1)
 		e = writeStatusUnknownError(s.policy.Delivery)

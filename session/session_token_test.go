@@ -113,7 +113,7 @@ func TestReadYourWritesLazily(t *testing.T) {
 	}
 }
 
-// awaitLeaderSample waits for a sample of the leader that began after the call.
+// awaitLeaderHealthCheck waits for a sample of the leader that began after the call.
 func (p *proxy) awaitLeaderSample(t *testing.T) {
 	t.Helper()
 	since := topology.Now()

@@ -103,10 +103,10 @@ func (s *session) mayChangeSettings() bool {
 // with the batch. It returns nil unless the batch is certain to leave the session idle.
 func (s *session) settingsToQueryAfter(b *batch) []string {
 	sets := s.settingsToQueryNow(b.class.Sets)
-	if !b.complete || s.dirtySettings == "" && sets == "" || s.unnamedTooLong || !s.endsIdle(&b.class) {
+	if !b.complete || s.dirtySettings == "" && sets == "" || s.unnamedTooLong || !s.leavesSessionIdle(&b.class) {
 		return nil
 	}
-	return s.unreportedSettings(route.Union(s.dirtySettings, sets))
+	return s.settingsNeedingQuery(route.Union(s.dirtySettings, sets))
 }
 
 // isStandaloneSet reports whether the batch is a single SET outside a transaction. The proxy's
@@ -116,9 +116,9 @@ func (s *session) isStandaloneSet(class *route.Class) bool {
 	return s.txnStatus == wire.Idle && s.cycle.hasBind && s.cycle.hasExecute && s.dirtySettings == "" && class.Reason == route.ReasonSetting && class.Reset == route.ResetNone
 }
 
-// endsIdle reports whether a statement of this class is certain to leave the session outside a
+// leavesSessionIdle reports whether a statement of this class is certain to leave the session outside a
 // transaction, with the server ready for an internal query.
-func (t *txnState) endsIdle(class *route.Class) bool {
+func (t *txnState) leavesSessionIdle(class *route.Class) bool {
 	if class.CopyIn || class.Multi || class.Chain {
 		return false
 	}
@@ -128,10 +128,10 @@ func (t *txnState) endsIdle(class *route.Class) bool {
 	return class.Kind == route.Commit || class.Kind == route.Rollback
 }
 
-// unreportedSettings takes the space-separated names of settings that may have changed. It returns
+// settingsNeedingQuery takes the space-separated names of settings that may have changed. It returns
 // the settings that must be queried, because ParameterStatus messages do not provide their values
 // reliably.
-func (s *session) unreportedSettings(dirty string) []string {
+func (s *session) settingsNeedingQuery(dirty string) []string {
 	var names []string
 	for name := range strings.FieldsSeq(dirty) {
 		// pg_settings does not show which settings were reset, so query them by name
@@ -168,7 +168,7 @@ func (s *session) queueSettingsQuery(names []string, set bool) {
 		sql = "BEGIN ISOLATION LEVEL READ COMMITTED; " + sql + "; COMMIT"
 	}
 	s.serverOut = wire.AppendQuery(s.serverOut, sql)
-	s.cycle.addInternalStep(step{typ: wire.Query, purpose: purposeReadSettings})
+	s.cycle.trackInternalMessage(step{typ: wire.Query, purpose: purposeReadSettings})
 	s.cycle.nextUnsent = len(s.cycle.steps)
 }
 
@@ -189,14 +189,14 @@ func (s *session) refreshSettings() error {
 		c.settingsRow = nil
 	}
 	for attempt := 0; ; attempt++ {
-		reset, names := s.resetSettingsPredicate(), s.unreportedSettings(s.dirtySettings)
+		reset, names := s.resetSettingsPredicate(), s.settingsNeedingQuery(s.dirtySettings)
 		names = slices.DeleteFunc(names, reset)
 		if len(names) == 0 || c.settingsRow != nil {
 			s.storeQueriedSettings(reset)
 			return nil
 		}
 		if attempt == 2 || s.unnamedTooLong {
-			s.setPins(s.pins | route.PinSetting) // the values cannot be queried, so keep the connection that has them
+			s.setPinReasons(s.pins | route.PinSetting) // the values cannot be queried, so keep the connection that has them
 			s.dirtySettings = ""
 			return nil
 		}
@@ -284,7 +284,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 		// After RESET the connection's value may differ from the session's default.
 		case (reset(name) || queried[name] && !inSession) && setting.IsSettable(name):
 			if known && value != base {
-				s.deferParam(name)
+				s.deferParameterStatus(name)
 				s.setReportedParam(name, base)
 				s.syntax.applyParameter(setting.ReportedName(name), base)
 			}
@@ -326,8 +326,8 @@ func (s *session) settingsInSync() bool {
 	return true
 }
 
-// parseContextOf returns a key of the settings that affect how a statement is parsed.
-func parseContextOf(settings *backend.Settings) string {
+// parserSettingsKey returns a key of the settings that affect how a statement is parsed.
+func parserSettingsKey(settings *backend.Settings) string {
 	return setting.ParserSettingsKey(func(name string) (string, bool) {
 		if value, ok := settings.Values[name]; ok || name == "session_authorization" {
 			return value, ok
@@ -353,7 +353,7 @@ func (s *session) cacheDerivedSettings(parseContext string) {
 // setting changes a prepared statement.
 func (s *session) handleSettingsChange() {
 	path := s.searchPath
-	if s.cacheDerivedSettings(parseContextOf(s.settings)); s.searchPath == path {
+	if s.cacheDerivedSettings(parserSettingsKey(s.settings)); s.searchPath == path {
 		return
 	}
 	for name, st := range s.statements {
@@ -368,7 +368,7 @@ func (s *session) handleSettingsChange() {
 		s.statements[name] = replacement
 		s.db.statements.release(st)
 	}
-	s.expirePreparedCopies()
+	s.forceReprepareOfStatements()
 	if s.unnamed != nil {
 		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.body)
 	}
@@ -384,26 +384,26 @@ func maySetLocalSettings(class *route.Class) bool {
 	return class.Local || class.Sets != ""
 }
 
-// currentParseContext returns the parse context for a statement that is prepared now: a key that
+// statementSharingKey returns the parse context for a statement that is prepared now: a key that
 // must be equal for sessions to share the statement. The key is unique to this session if the
 // session may have local settings, uncommitted DDL, temporary objects, or statements whose effects
 // are not yet known.
-func (s *session) currentParseContext() string {
+func (s *session) statementSharingKey() string {
 	if s.hasLocalSettings || s.unresolved != nil || s.ranDDL || s.mayHaveTempObjects() {
-		return s.privateParseContext()
+		return s.privateStatementKey()
 	}
 	return s.parseContext
 }
 
-// privateParseContext returns a parse context (the key under which prepared statements are shared)
+// privateStatementKey returns a parse context (the key under which prepared statements are shared)
 // that no other session has.
-func (s *session) privateParseContext() string {
+func (s *session) privateStatementKey() string {
 	return s.parseContext + "\x00" + strconv.Itoa(int(s.pid))
 }
 
-// hasSetAll reports whether the session has set all of the named settings. If so, they have the
+// hasAllSettings reports whether the session has set all of the named settings. If so, they have the
 // same values on every node.
-func (s *clientSettings) hasSetAll(names string) bool {
+func (s *clientSettings) hasAllSettings(names string) bool {
 	for name := range strings.FieldsSeq(names) {
 		if _, ok := s.settings.Values[name]; !ok {
 			return false
@@ -429,11 +429,11 @@ func (s *session) revertReportedParams() (messages []byte) {
 	return messages
 }
 
-// deferParamIfNeeded reports whether a ParameterStatus must be withheld until the end of the batch,
+// deferParameterStatusIfNeeded reports whether a ParameterStatus must be withheld until the end of the batch,
 // and if so records the value that the client currently has. A report is withheld if the proxy's
 // own Sync caused it (the forwarded argument is false), or if RESET on this connection may give a
 // value other than the session's default.
-func (s *session) deferParamIfNeeded(name string, forwarded bool) bool {
+func (s *session) deferParameterStatusIfNeeded(name string, forwarded bool) bool {
 	name = strings.ToLower(name)
 	// If the client sent settings at startup, defer every ParameterStatus message so that the
 	// messages stay in order.
@@ -441,11 +441,11 @@ func (s *session) deferParamIfNeeded(name string, forwarded bool) bool {
 	if _, ok := s.deferred.params[name]; ok || !mustDefer {
 		return ok
 	}
-	s.deferParam(name)
+	s.deferParameterStatus(name)
 	return true
 }
 
-func (s *session) deferParam(name string) {
+func (s *session) deferParameterStatus(name string) {
 	if _, ok := s.deferred.params[name]; ok {
 		return
 	}

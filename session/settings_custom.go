@@ -65,8 +65,8 @@ func (d *database) customSettingNames() []string {
 	return slices.DeleteFunc(names, func(name string) bool { return strings.HasPrefix(name, variable.Prefix) })
 }
 
-// recordCustomReads records the custom settings that a statement reads.
-func (s *session) recordCustomReads(names string) {
+// recordCustomSettingReads records the custom settings that a statement reads.
+func (s *session) recordCustomSettingReads(names string) {
 	for name := range strings.FieldsSeq(names) {
 		s.db.customReads.record(name, !s.hasCustomSetting(name))
 	}
@@ -81,9 +81,9 @@ func (s *clientSettings) hasCustomSetting(name string) bool {
 	return strings.Contains(" "+s.dirtySettings+" ", " "+name+" ")
 }
 
-// hasForeignCustomSetting reports whether c has a custom setting that the session has not defined
+// connHasOtherSessionsCustomSetting reports whether c has a custom setting that the session has not defined
 // and must not see.
-func (s *session) hasForeignCustomSetting(c *backend.Conn) bool {
+func (s *session) connHasOtherSessionsCustomSetting(c *backend.Conn) bool {
 	reads := &s.db.customReads
 	reads.mu.RLock()
 	defer reads.mu.RUnlock()

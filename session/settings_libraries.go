@@ -17,9 +17,9 @@ const loadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.
 	" FROM pg_catalog.pg_type t JOIN pg_catalog.pg_proc p ON p.oid OPERATOR(pg_catalog.=) t.typinput::pg_catalog.oid" +
 	" WHERE t.typtype OPERATOR(pg_catalog.=) 'b' AND t.typisdefined AND p.prolang OPERATOR(pg_catalog.=) 13"
 
-// loadLibraries makes the server load the libraries of extension types, if the batch may read
+// loadExtensionLibraries makes the server load the libraries of extension types, if the batch may read
 // settings that those libraries define.
-func (s *session) loadLibraries() error {
+func (s *session) loadExtensionLibraries() error {
 	names := s.cycle.class.Reads
 	if names == "" || s.txnStatus == wire.Failed {
 		return nil

@@ -194,7 +194,7 @@ func (s *session) trySettingsOnServer(settings map[string]string) (canonical map
 func (s *session) withAnyConn(use func(*backend.Conn) error) error {
 	s.briefUse = true
 	defer func() { s.briefUse = false }()
-	return s.withUsableNode(func(node int) error {
+	return s.connectToAnyNodeWithRetry(func(node int) error {
 		c, g, err := s.acquireConn(node, node == s.srv.board.View().Leader)
 		if err != nil {
 			return err

@@ -17,9 +17,9 @@ import (
 // with the client's settings. If the session already holds a connection, the proxy restores the
 // value after the batch.
 
-// recordStartupDefaultsUse sets s.defaultsUse according to whether the current batch reads or resets the
+// checkIfBatchUsesStartupDefaults sets s.defaultsUse according to whether the current batch reads or resets the
 // defaults of the client's startup settings.
-func (s *session) recordStartupDefaultsUse() {
+func (s *session) checkIfBatchUsesStartupDefaults() {
 	s.defaultsUse = setting.IgnoresDefaults
 	startupSettings, class := s.settings.Brought, &s.cycle.class
 	_, hasAppName := startupSettings["application_name"]
@@ -36,12 +36,12 @@ func (s *session) recordStartupDefaultsUse() {
 			texts = append(texts, text)
 		}
 	}
-	s.defaultsUse = setting.UseOfDefaults(bytes.Join(texts, []byte(";")), startupSettings)
+	s.defaultsUse = setting.ClassifyDefaultsUse(bytes.Join(texts, []byte(";")), startupSettings)
 }
 
-// requireStartupDefaults changes the pool request r to ask for a connection that was opened with
+// addStartupSettingsToRequest changes the pool request r to ask for a connection that was opened with
 // the client's startup settings.
-func (s *session) requireStartupDefaults(r *pool.Request) {
+func (s *session) addStartupSettingsToRequest(r *pool.Request) {
 	params := slices.Clone(r.Login.Params)
 	for _, name := range sortedKeys(s.settings.Brought) {
 		params = append(params, wire.Param{Name: name, Value: s.settings.Brought[name]})
@@ -77,7 +77,7 @@ func (s *session) restoreStartupDefaults() error {
 	}
 	if len(names) > 0 && !command {
 		var err error
-		if names, err = s.queryResetSettings(names); err != nil {
+		if names, err = s.querySettingsAtDefault(names); err != nil {
 			return err
 		}
 	}
@@ -103,10 +103,10 @@ func (s *session) restoreStartupDefaults() error {
 	return err
 }
 
-// queryResetSettings asks the server which of the named settings currently have the connection's
+// querySettingsAtDefault asks the server which of the named settings currently have the connection's
 // default value, and returns their names. Custom settings are not in pg_settings; their default is
 // the empty string.
-func (s *session) queryResetSettings(names []string) (reset []string, err error) {
+func (s *session) querySettingsAtDefault(names []string) (reset []string, err error) {
 	err = s.queryBeforeBatch(func() error {
 		list, err := s.queryValue("SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" +
 			" WHERE COALESCE((SELECT source OPERATOR(pg_catalog.<>) 'session' FROM pg_catalog.pg_settings WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) n)," +

@@ -26,7 +26,7 @@ import (
 // running. Otherwise syncSettings sends them first and waits for the result.
 func (s *session) syncSettings(b *batch) error {
 	c := s.serverConn
-	reset := s.claimConn()
+	reset := s.recordSessionAsConnUser()
 	if c.Settings == s.settings && !reset {
 		return nil
 	}

@@ -22,12 +22,12 @@ func appendParseBindExecute(b []byte, sql string) []byte {
 	return append(b, wire.Execute, 0, 0, 0, 9, 0, 0, 0, 0, 0)
 }
 
-// addSettingsSteps tells the session to expect, and hide from the client, the responses to the
+// expectSettingsResponses tells the session to expect, and hide from the client, the responses to the
 // Parse, Bind and Execute of one command that applies its settings.
-func (s *session) addSettingsSteps() {
-	s.cycle.addInternalStep(step{typ: wire.Parse, purpose: purposeSyncSettings, setsUnnamed: true, unnamedID: backend.Unknown})
-	s.cycle.addInternalStep(step{typ: wire.Bind, purpose: purposeSyncSettings})
-	s.cycle.addInternalStep(step{typ: wire.Execute, purpose: purposeSyncSettings})
+func (s *session) expectSettingsResponses() {
+	s.cycle.trackInternalMessage(step{typ: wire.Parse, purpose: purposeSyncSettings, setsUnnamed: true, unnamedID: backend.Unknown})
+	s.cycle.trackInternalMessage(step{typ: wire.Bind, purpose: purposeSyncSettings})
+	s.cycle.trackInternalMessage(step{typ: wire.Execute, purpose: purposeSyncSettings})
 }
 
 // queuePendingSettings queues the commands that apply the session's settings to the connection.
@@ -40,13 +40,13 @@ func (s *session) queuePendingSettings(beforeQuery bool) {
 		s.queueSettingsInReadTxn(p.Commands)
 	case p.ChangesOnlyApplicationName():
 		s.serverOut = wire.AppendQuery(s.serverOut, p.Commands[0])
-		c.addInternalStep(step{typ: wire.Query, purpose: purposeSetApplicationName})
+		c.trackInternalMessage(step{typ: wire.Query, purpose: purposeSetApplicationName})
 	default:
 		s.serverOut = append(s.serverOut, beginSettingsTxn...)
-		s.addSettingsSteps()
+		s.expectSettingsResponses()
 		for _, sql := range p.Queries() {
 			s.serverOut = wire.AppendQuery(s.serverOut, sql)
-			c.addInternalStep(step{typ: wire.Query, purpose: purposeSyncSettings})
+			c.trackInternalMessage(step{typ: wire.Query, purpose: purposeSyncSettings})
 		}
 	}
 }
@@ -65,16 +65,16 @@ func (s *session) serverKeepsImplicitTxn() bool {
 func (s *session) queueSettingsInReadTxn(commands []string) {
 	for _, sql := range commands {
 		s.serverOut = appendParseBindExecute(s.serverOut, sql)
-		s.addSettingsSteps()
+		s.expectSettingsResponses()
 	}
 	s.cycle.steps[len(s.cycle.steps)-1].purpose = purposeEndSyncSettings
 	s.cycle.syncInClientTxn = true
 }
 
-// revertSettingsSync restores the proxy's record of the connection's previous settings, if the
+// restoreConnSettingsAfterRollback restores the proxy's record of the connection's previous settings, if the
 // session's settings were applied inside a client transaction that has now failed. The server has
 // rolled those settings back.
-func (s *session) revertSettingsSync() {
+func (s *session) restoreConnSettingsAfterRollback() {
 	if s.cycle.syncInClientTxn {
 		s.serverConn.Settings, s.serverConn.Set = nil, s.cycle.previousSettings
 		s.cycle.syncInClientTxn = false

@@ -20,9 +20,9 @@ type loopCounts struct {
 	followerWaits        Durations                       // durations of reads' waits for a follower to catch up
 	followerWaitTimeouts uint64                          // waits for a follower that timed out
 
-	databases map[string]*Traffic   // traffic by database; "" for clients that have not logged in
-	advice    map[adviceKey]*Advice // results of dry runs
-	queries   querystats.Table      // statistics per statement; only Server.Queries sums this field over the event loops
+	databases map[string]*Traffic         // traffic by database; "" for clients that have not logged in
+	advice    map[dryRunResultKey]*Advice // results of dry runs
+	queries   querystats.Table            // statistics per statement; only Server.Queries sums this field over the event loops
 }
 
 type nodeCounts struct {
@@ -159,7 +159,7 @@ func (c *loopCounts) add(o *loopCounts) {
 		c.trafficFor(name).add(t)
 	}
 	for key, a := range o.advice {
-		c.adviceFor(key).add(a)
+		c.dryRunResultFor(key).add(a)
 	}
 }
 

@@ -132,8 +132,8 @@ func (t *Traffic) recordAcquire(waited time.Duration) {
 	t.Waited += waited
 }
 
-// recordStep counts a Parse or Bind of a named statement in a finished batch.
-func (t *Traffic) recordStep(st *step) {
+// countParseOrBind counts a Parse or Bind of a named statement in a finished batch.
+func (t *Traffic) countParseOrBind(st *step) {
 	switch {
 	case st.stmt == nil || st.stmt.unnamed:
 	case st.typ == wire.Bind:

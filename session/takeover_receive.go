@@ -166,7 +166,7 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 	}
 	s.readOnlyEndpoint = p.ReadOnlyEndpoint
 	if p.ProxiedAddr.IsValid() {
-		s.setProxiedAddr(p.ProxiedAddr)
+		s.setClientAddrFromProxyHeader(p.ProxiedAddr)
 	}
 	s.initConnSpec(login)
 	s.connSpec.clientUser = p.ClientUser.raw
@@ -180,10 +180,10 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 			s.syntax.applyParameter(name, value)
 		}
 	}
-	if err := s.srv.registerRestored(s, p.PID, []byte(p.Key.raw)); err != nil {
+	if err := s.srv.registerRestoredSession(s, p.PID, []byte(p.Key.raw)); err != nil {
 		return err
 	}
-	s.db, s.user = s.srv.openDatabase(login)
+	s.db, s.user = s.srv.getOrCreateDatabaseState(login)
 	s.traffic = s.loopState.counts.trafficFor(login.Database)
 	s.handleSettingsChange()
 	for i := range p.Statements {
@@ -192,7 +192,7 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 		if st.Settings >= 0 {
 			stmtSettings = settings[st.Settings]
 		}
-		s.rememberStatement(st.Name.raw, s.db.statements.acquireRestored(st, stmtSettings, s.db.ChangeCount()))
+		s.rememberStatement(st.Name.raw, s.db.statements.acquireRestoredStatement(st, stmtSettings, s.db.ChangeCount()))
 	}
 	s.restoreInput(p.pendingInput())
 	return nil
@@ -224,13 +224,13 @@ func (s *session) restoreToken(p *sessionState) (err error) {
 		err = errors.Join(err, parseErr)
 		return t.Position
 	}
-	s.tokenState = memory.ExportedState{Token: position(p.Token), Reported: position(p.Told), Lost: position(p.Lost), ReportDue: p.Owed}.Memory()
+	s.tokenState = memory.ExportedState{Token: position(p.Token), Reported: position(p.Told), Lost: position(p.Lost), ReportDue: p.Owed}.Restore()
 	return err
 }
 
-// registerRestored registers a session that the old process has handed over. The session keeps its
+// registerRestoredSession registers a session that the old process has handed over. The session keeps its
 // process ID and cancel key. It fails if another session has that process ID.
-func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
+func (s *Server) registerRestoredSession(x *session, pid uint32, key []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.byPID[pid] != nil {
@@ -238,7 +238,7 @@ func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 	}
 	x.pid, x.cancelKey = pid, string(key)
 	s.mu.byPID[pid] = x
-	if err := s.countClientLocked(x, Policy{}); err != nil { // the empty Policy exempts clients that are already connected from the limits
+	if err := s.incrementClientCountsLocked(x, Policy{}); err != nil { // the empty Policy exempts clients that are already connected from the limits
 		return err
 	}
 	x.authenticated = true
@@ -250,10 +250,10 @@ func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 // schema change. It never equals a database's real count of schema changes.
 const outdatedDDLCount = math.MaxUint64
 
-// acquireRestored returns the registry entry for a prepared statement that the old process has
+// acquireRestoredStatement returns the registry entry for a prepared statement that the old process has
 // handed over. The statement keeps its recorded result type. If it was prepared before a schema
 // change, or the shared entry has another result type, the session gets a private entry.
-func (s *statementRegistry) acquireRestored(p *preparedState, settings *backend.Settings, ddlCount uint64) *statement {
+func (s *statementRegistry) acquireRestoredStatement(p *preparedState, settings *backend.Settings, ddlCount uint64) *statement {
 	body := []byte(p.Body.raw)
 	if p.Name.raw == "" {
 		return newUnnamedStatement(p.Meaning.raw, body)

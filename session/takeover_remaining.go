@@ -49,13 +49,13 @@ type ClientCounts struct {
 // RemainingClients counts the clients that cannot be handed over now, including those that remain
 // in the process that this one took over from.
 func (s *Server) RemainingClients() ClientCounts {
-	older := s.clientsOfPredecessor()
+	older := s.oldProcessClientCounts()
 	c := ClientCounts{Total: older.Total, ByDatabase: make(map[string]int), ByUser: make(map[string]int)}
 	maps.Copy(c.ByDatabase, older.ByDatabase)
 	maps.Copy(c.ByUser, older.ByUser)
 	c.Total += s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
-			if x.authenticated && x.pid != 0 && x.remainsInTakeOver() {
+			if x.authenticated && x.pid != 0 && x.mustStayInOldProcess() {
 				database, user := clientLimitKeys(x)
 				c.ByDatabase[database.name]++
 				c.ByUser[user.name]++
@@ -71,9 +71,9 @@ func (s *Server) RemainingClients() ClientCounts {
 // [Server.RemainingClients] may have decreased. Call it only after [Server.HandOver].
 func (s *Server) RemainingClientsChanged() <-chan struct{} { return s.remainingChanged }
 
-// notifyRemainingChanged signals, during a take-over, that the number of clients that remain in
+// notifyRemainingClientsChanged signals, during a take-over, that the number of clients that remain in
 // this process may have changed. It does not block.
-func (s *Server) notifyRemainingChanged() {
+func (s *Server) notifyRemainingClientsChanged() {
 	if s.successor.Load() != nil {
 		select {
 		case s.remainingChanged <- struct{}{}:
@@ -82,10 +82,10 @@ func (s *Server) notifyRemainingChanged() {
 	}
 }
 
-// remainsInTakeOver reports whether the session will stay in the old process of a take-over even
+// mustStayInOldProcess reports whether the session will stay in the old process of a take-over even
 // after its transaction ends. Other sessions are about to be handed over, and must not be counted
 // by both processes.
-func (s *session) remainsInTakeOver() bool {
+func (s *session) mustStayInOldProcess() bool {
 	return s.noHandOver || s.dedicatedTask || s.pins != route.PinNone || s.client.TLS() != nil
 }
 
@@ -93,19 +93,19 @@ func (s *session) remainsInTakeOver() bool {
 // client limits of this process. The caller must not modify the maps in c afterwards.
 func (a *Arrivals) SetRemainingClients(c ClientCounts) {
 	a.srv.predecessorClients.Store(&c)
-	a.srv.notifyRemainingChanged()
+	a.srv.notifyRemainingClientsChanged()
 }
 
-// clientsOfPredecessor returns the client counts that the old process of a take-over last reported.
-func (s *Server) clientsOfPredecessor() ClientCounts {
+// oldProcessClientCounts returns the client counts that the old process of a take-over last reported.
+func (s *Server) oldProcessClientCounts() ClientCounts {
 	if c := s.predecessorClients.Load(); c != nil {
 		return *c
 	}
 	return ClientCounts{}
 }
 
-// hasOtherProcess reports whether an older or a newer process of a take-over may also be serving
+// isTakeOverInProgress reports whether an older or a newer process of a take-over may also be serving
 // clients.
-func (s *Server) hasOtherProcess() bool {
+func (s *Server) isTakeOverInProgress() bool {
 	return s.predecessorActive.Load() || s.successor.Load() != nil
 }

@@ -48,7 +48,7 @@ func (s *Server) HandOver(to Successor) {
 	s.successor.Store(&to)
 	s.background.Go(func() { // ends with the server's context; Close waits for it
 		for s.ctx.Err() == nil {
-			if s.sumOverLoops((*loopState).handOverIdle) > 0 {
+			if s.sumOverLoops((*loopState).handOverIdleSessions) > 0 {
 				s.sleep(clientPollInterval)
 			} else {
 				s.sleep(quietHandOverInterval)
@@ -66,9 +66,9 @@ func (s *Server) Barred() bool {
 	return b != nil && len(b.paused)+len(b.suspended) > 0 || s.WritesPaused()
 }
 
-// handOverIdle wakes idle sessions that can be handed over, and returns the number of hand-overs
+// handOverIdleSessions wakes idle sessions that can be handed over, and returns the number of hand-overs
 // that are now in progress.
-func (ls *loopState) handOverIdle() int {
+func (ls *loopState) handOverIdleSessions() int {
 	woken := 0
 	for x := range ls.sessions {
 		if ls.handOversInFlight+woken >= maxConcurrentHandOvers {
@@ -142,7 +142,7 @@ const exportTokenTimeout = time.Second
 // date. ok is false if that is not possible now, or if the state is too large.
 func (s *session) exportState() (state []byte, ok bool) {
 	s.cancelled, s.policy = false, s.sessionPolicy
-	if s.followerRead.Node() != noNode && s.ensureVisibilityForToken(&route.Class{Reason: route.ReasonDML}) != nil || !s.advanceTokenOverPendingAccess(time.Now().Add(exportTokenTimeout)) {
+	if s.followerRead.Node() != noNode && s.awaitLeaderBeforeTokenReport(&route.Class{Reason: route.ReasonDML}) != nil || !s.updateTokenWithPendingLSNs(time.Now().Add(exportTokenTimeout)) {
 		return nil, false
 	}
 	v := s.srv.board.View()

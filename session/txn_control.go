@@ -14,15 +14,15 @@ import (
 // parseTxnControl returns the current batch's BEGIN, COMMIT or ROLLBACK, if the proxy can respond
 // to it without a server.
 func (s *session) parseTxnControl(b *batch) (route.Control, bool) {
-	if !s.isPlainCommand(b) {
+	if !s.isSingleParameterlessCommand(b) {
 		return route.Control{}, false
 	}
 	return route.ParseControl([]byte(s.batchText()))
 }
 
-// isPlainCommand reports whether the current batch runs one statement once, in ASCII and without
+// isSingleParameterlessCommand reports whether the current batch runs one statement once, in ASCII and without
 // parameters. Close messages may precede the statement.
-func (s *session) isPlainCommand(b *batch) bool {
+func (s *session) isSingleParameterlessCommand(b *batch) bool {
 	steps := s.cycle.steps
 	if b.mixesProtocols || b.class.Multi || !b.complete && !b.leadingBegin {
 		return false
@@ -84,10 +84,10 @@ func isASCII(text []byte) bool {
 	return true
 }
 
-// endsWithBegin reports whether the messages read so far are a BEGIN that the proxy can respond to
+// detectLeadingBegin reports whether the messages read so far are a BEGIN that the proxy can respond to
 // before it reads the rest of the request, and sets b.leadingBegin accordingly. Drivers send BEGIN
 // together with the first query, which can then be routed separately.
-func (s *session) endsWithBegin(b *batch) bool {
+func (s *session) detectLeadingBegin(b *batch) bool {
 	if b.class.Reason != route.ReasonTransaction || !s.cycle.hasExecute || !s.mayDeferBegin(&b.class) || s.sessionPolicy.Advise ||
 		len(s.cursors) > 0 || b.class.Kind == route.Begin && !s.sessionPolicy.Optimistic {
 		return false
@@ -99,15 +99,15 @@ func (s *session) endsWithBegin(b *batch) bool {
 
 // respondToTxnControl responds to a BEGIN, COMMIT, ROLLBACK or savepoint command without a server,
 // and sets the session's transaction status. The caller must have checked the batch with
-// isPlainCommand.
+// isSingleParameterlessCommand.
 func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 	c := &s.cycle
 	if status == wire.Idle {
-		s.optimistic, s.transcript, s.explainPortals = false, transcript{}, nil
+		s.optimistic, s.recordedTxn, s.explainPortals = false, recordedTxn{}, nil
 	} else {
 		entryText := s.batchTextToRecord(&b.class)
-		s.attachPortalsToSteps(b)
-		s.transcript.recordBatch(s, entryText)
+		s.linkMessagesToPortals(b)
+		s.recordedTxn.recordBatch(s, entryText)
 	}
 	reply := func(typ byte) {
 		s.clientOut.appendMessage(nil, func(p []byte) []byte { return wire.AppendEmpty(p, typ) })

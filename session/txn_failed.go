@@ -65,9 +65,9 @@ func (s *session) checkSyntax(text []byte) (ok bool, err error) {
 	err = s.queryBeforeBatch(func() error {
 		s.ensureServerWriteBuffer()
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
-		s.cycle.addInternalStep(step{typ: wire.Close})
+		s.cycle.trackInternalMessage(step{typ: wire.Close})
 		s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, append(text, 0, 0, 0))
-		s.cycle.addInternalStep(step{typ: wire.Parse})
+		s.cycle.trackInternalMessage(step{typ: wire.Parse})
 		err := s.sendSyncAndWait()
 		ok = s.cycle.errorResponse == nil || query && string(wire.Field(s.cycle.errorResponse, 'R')) == "exec_parse_message"
 		return err
@@ -82,7 +82,7 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 		return false
 	}
 	connStmts := &s.serverConn.Statements
-	if class.Prepared > route.PreparedEnds && connStmts.Own == nil || (class.Nextval || class.Currval) && s.hasForeignSequenceState() {
+	if class.Prepared > route.PreparedEnds && connStmts.Own == nil || (class.Nextval || class.Currval) && s.hasOtherSessionsSequenceState() {
 		return true
 	}
 	for i := range s.cycle.steps {
@@ -95,10 +95,10 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	return false
 }
 
-// prepareInFailedTxn handles a batch that rolls back a failed transaction on the leader and then
+// setUpConnInFailedTxn handles a batch that rolls back a failed transaction on the leader and then
 // runs more statements. It sets up the connection for those statements, and leaves the transaction
 // failed.
-func (s *session) prepareInFailedTxn(b *batch) error {
+func (s *session) setUpConnInFailedTxn(b *batch) error {
 	if s.txnStatus != wire.Failed || !s.onLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
 		return nil
 	}
@@ -112,14 +112,14 @@ func (s *session) prepareInFailedTxn(b *batch) error {
 	if err := s.recoverFailedTxn(string(text)); err != nil || s.txnStatus != wire.InTx {
 		return err
 	}
-	if err = s.prepareNamesUsedInSQL(); err == nil {
+	if err = s.prepareStatementsReferencedInSQL(); err == nil {
 		err = s.checkResultTypes()
 	}
 	if err == nil {
 		err = s.prepareWithOriginalSettings()
 	}
 	if c := &s.cycle.class; err == nil && (c.Nextval || c.Currval) {
-		for _, sql := range s.claimSequenceState(c) {
+		for _, sql := range s.takeOverSequenceState(c) {
 			_, err = s.queryTxnStatus(func() { s.queueQuery(sql) })
 		}
 	}
@@ -161,7 +161,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	if err := s.recoverFailedTxn(string(text)); err != nil || s.txnStatus != wire.InTx {
 		return err
 	}
-	s.transcript.addEntry(transcriptEntry{text: string(text)})
+	s.recordedTxn.appendRecordedStatement(recordedStatement{text: string(text)})
 	if movable, err := s.canMoveTxn(); err != nil {
 		return err
 	} else if movable {

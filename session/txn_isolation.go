@@ -60,7 +60,7 @@ func takesSnapshotPerStatement(level string) bool {
 // isReadCommitted reports whether the client's transaction, which has not begun on a server yet, is
 // known to run at READ COMMITTED.
 func (s *session) isReadCommitted() bool {
-	tr := &s.transcript
+	tr := &s.recordedTxn
 	if tr.isolation == isolationUnknown && s.defaultIsReadCommitted() {
 		tr.isolation = isolationPerStatement
 	}
@@ -102,7 +102,7 @@ func (s *session) queryDefaultIsolation() (level string, err error) {
 	if err != nil {
 		return "", err
 	}
-	s.holdConn(conn, group, false)
+	s.setServerConn(conn, group, false)
 	status := s.txnStatus
 	s.txnStatus, s.onLeader = idleStatus, s.recordLeaderEpoch(leader)
 	defer func() { s.txnStatus = status }()

@@ -36,9 +36,9 @@ func (s *session) mayDeferBegin(class *route.Class) bool {
 		(class.Kind == route.BeginReadOnly || class.Kind == route.Begin && class.Plain)
 }
 
-// wouldBeOptimistic reports whether a batch would begin an optimistic transaction: one that the
+// wouldDeferTxnStart reports whether a batch would begin an optimistic transaction: one that the
 // proxy does not begin on a server as long as it only reads. It ignores dry-run mode.
-func (s *session) wouldBeOptimistic(b *batch) bool {
+func (s *session) wouldDeferTxnStart(b *batch) bool {
 	return s.mayDeferBegin(&b.class) && s.policy.Optimistic && s.policy.Level != placement.LevelLeader &&
 		(b.class.Kind == route.Begin || s.policy.Remembers()) // READ ONLY needs a level with monotonic reads, or a later read could see older data on another follower
 }
@@ -46,7 +46,7 @@ func (s *session) wouldBeOptimistic(b *batch) bool {
 // deferBegin responds to a BEGIN without a server, if the transaction can begin on a server later.
 // It returns true if it has responded.
 func (s *session) deferBegin(b *batch) (bool, error) {
-	optimistic := !s.policy.Advise && s.wouldBeOptimistic(b)
+	optimistic := !s.policy.Advise && s.wouldDeferTxnStart(b)
 	if !optimistic && !b.leadingBegin {
 		return false, nil
 	}
@@ -55,28 +55,28 @@ func (s *session) deferBegin(b *batch) (bool, error) {
 		return false, nil
 	}
 	s.optimistic = true
-	s.transcript = transcript{policy: s.policy, readOnly: b.class.Kind == route.BeginReadOnly, needsServer: !optimistic}
+	s.recordedTxn = recordedTxn{policy: s.policy, readOnly: b.class.Kind == route.BeginReadOnly, needsServer: !optimistic}
 	return true, s.respondToTxnControl(b, control.Tag, wire.InTx)
 }
 
-// serveOptimisticTxn serves a batch of a transaction that has not begun on any server yet. If the
-// batch needs a real transaction, serveOptimisticTxn begins one on a server and returns false, and
+// serveBatchInDeferredTxn serves a batch of a transaction that has not begun on any server yet. If the
+// batch needs a real transaction, serveBatchInDeferredTxn begins one on a server and returns false, and
 // the caller runs the batch.
-func (s *session) serveOptimisticTxn(b *batch) (served bool, err error) {
+func (s *session) serveBatchInDeferredTxn(b *batch) (served bool, err error) {
 	if tag, status, ok := s.applyTxnControl(b); ok {
 		return true, s.respondToTxnControl(b, tag, status)
 	}
 	if s.needsNoServer(b) {
-		return true, s.serveLocally()
+		return true, s.respondWithoutServer()
 	}
-	toLeader := !s.transcript.readOnly || s.txnStatus == wire.Failed
+	toLeader := !s.recordedTxn.readOnly || s.txnStatus == wire.Failed
 	if s.mayReadOutsideTxn(b) {
 		if err := s.readOutsideTxn(b); err != errNeedsTransaction {
 			return true, err
 		}
 		s.cycle.class, toLeader = b.class, true
 		if s.readConflicted {
-			return false, s.withFallbackShare(func() error { return s.beginTxnOnServer(b, true) })
+			return false, s.withLeaderReadLimit(func() error { return s.beginTxnOnServer(b, true) })
 		}
 	}
 	return false, s.beginTxnOnServer(b, toLeader)
@@ -85,7 +85,7 @@ func (s *session) serveOptimisticTxn(b *batch) (served bool, err error) {
 // applyTxnControl returns the command tag and the next transaction status if the batch is a COMMIT,
 // ROLLBACK or savepoint command that the proxy can respond to. It updates the list of savepoints.
 func (s *session) applyTxnControl(b *batch) (tag string, status byte, ok bool) {
-	tr, class, failed := &s.transcript, &b.class, s.txnStatus == wire.Failed
+	tr, class, failed := &s.recordedTxn, &b.class, s.txnStatus == wire.Failed
 	if class.Kind == route.Commit || class.Kind == route.Rollback {
 		control, ok := s.parseTxnControl(b)
 		if failed {
@@ -93,7 +93,7 @@ func (s *session) applyTxnControl(b *batch) (tag string, status byte, ok bool) {
 		}
 		return control.Tag, wire.Idle, ok
 	}
-	if class.Savepoint == route.SavepointNone || tr.needsServer || !s.isPlainCommand(b) || !tr.hasRoom(s.batchText()) {
+	if class.Savepoint == route.SavepointNone || tr.needsServer || !s.isSingleParameterlessCommand(b) || !tr.canRecordStatement(s.batchText()) {
 		return "", 0, false
 	}
 	newest := len(tr.savepoints) - 1
@@ -118,9 +118,9 @@ func (s *session) mayReadOutsideTxn(b *batch) bool {
 	if strings.Contains(s.searchPath, "pg_temp") { // current_schema() may create the temporary schema
 		return false
 	}
-	return s.txnStatus == wire.InTx && !s.transcript.needsServer && s.policy.Level != placement.LevelLeader &&
+	return s.txnStatus == wire.InTx && !s.recordedTxn.needsServer && s.policy.Level != placement.LevelLeader &&
 		b.complete && b.numStatements > 0 && isReadKind(class.Kind) && s.mayRunOnFollower(b) && !changesTxnState(class) &&
-		s.transcript.hasRoom("") && !s.usesPortalAcrossBatches() && !s.usesTxnStartTime(class) && s.isReadCommitted()
+		s.recordedTxn.canRecordStatement("") && !s.usesPortalAcrossBatches() && !s.usesTxnStartTime(class) && s.isReadCommitted()
 }
 
 // changesTxnState reports whether a read may change state that its transaction would commit or roll
@@ -134,9 +134,9 @@ func changesTxnState(class *route.Class) bool {
 // begun on a server yet.
 func (s *session) readOutsideTxn(b *batch) error {
 	policy, entryText := s.policy, s.batchTextToRecord(&b.class)
-	s.attachPortalsToSteps(b)
-	if !s.transcript.readOnly {
-		s.policy = s.transcript.policyForReads(policy)
+	s.linkMessagesToPortals(b)
+	if !s.recordedTxn.readOnly {
+		s.policy = s.recordedTxn.policyForReads(policy)
 	}
 	s.txnStatus = wire.Idle
 	err := s.serveRead(b)
@@ -150,14 +150,14 @@ func (s *session) readOutsideTxn(b *batch) error {
 	case s.txnStatus == wire.Idle:
 		s.txnStatus = s.clientTxnStatus(wire.Idle)
 		if s.txnStatus == wire.InTx {
-			s.transcript.recordBatch(s, entryText)
+			s.recordedTxn.recordBatch(s, entryText)
 		}
 	}
 	return err
 }
 
 // policyForReads returns the policy for the reads of a transaction that may write.
-func (tr *transcript) policyForReads(p *placement.Policy) *placement.Policy {
+func (tr *recordedTxn) policyForReads(p *placement.Policy) *placement.Policy {
 	if tr.readsPolicyBase != p {
 		raised := p.ForWritingTransaction()
 		tr.readsPolicyBase, tr.readsPolicy = p, &raised
@@ -166,7 +166,7 @@ func (tr *transcript) policyForReads(p *placement.Policy) *placement.Policy {
 }
 
 // txnMayWriteLater reports whether the current read belongs to a transaction that may write.
-func (s *session) txnMayWriteLater() bool { return s.optimistic && !s.transcript.readOnly }
+func (s *session) txnMayWriteLater() bool { return s.optimistic && !s.recordedTxn.readOnly }
 
 // clientTxnStatus converts the transaction status that a server reported into the status to send to
 // the client.
@@ -209,24 +209,24 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 // statements. It chooses the node as it would for a read of the whole database, so the node may be
 // the leader.
 func (s *session) beginTxnOnFollower(b *batch) error {
-	s.transcript.policy, s.transcript.tokenAdvanced, s.readConflicted = s.policy, false, false
+	s.recordedTxn.policy, s.recordedTxn.tokenAdvanced, s.readConflicted = s.policy, false, false
 	for t := (readAttempts{count: 1}); ; t.count++ {
 		r, err := s.chooseNodeForRead(t.failedNodes, false)
 		if err != nil {
 			return err
 		}
 		if r.onLeader {
-			s.beginReadAcquire(&r)
+			s.setReadAcquireOptions(&r)
 			err := s.beginTxnOnLeader(b)
-			s.endReadAcquire()
+			s.clearReadAcquireOptions()
 			if !errors.Is(err, pool.ErrAlternative) {
 				return err
 			}
 			t.count-- // moving to a less busy node is not an attempt
 			continue
 		}
-		s.tracksReads = s.shouldTrackRead(r)
-		if acquired, err := s.acquireForRead(b, &r, &t); err != nil {
+		s.tracksReads = s.needsMonotonicReads(r)
+		if acquired, err := s.acquireConnForRead(b, &r, &t); err != nil {
 			return err
 		} else if !acquired {
 			continue
@@ -238,7 +238,7 @@ func (s *session) beginTxnOnFollower(b *batch) error {
 			return nil
 		}
 		s.discardConnAfterFailedBegin()
-		if t.markFailed(r.node); s.cancelled {
+		if t.markNodeFailed(r.node); s.cancelled {
 			return errCancelled
 		}
 	}

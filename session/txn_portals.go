@@ -23,11 +23,11 @@ type portal struct {
 	completed bool       // executed to completion
 }
 
-// attachPortalsToSteps links each Bind, Execute and Close message of the batch to the portal that
+// linkMessagesToPortals links each Bind, Execute and Close message of the batch to the portal that
 // it refers to. It runs before the batch is sent.
-func (s *session) attachPortalsToSteps(b *batch) {
+func (s *session) linkMessagesToPortals(b *batch) {
 	if !b.complete && !b.leadingBegin { // portals are not tracked through the rest of an incomplete batch
-		s.transcript.portals = nil
+		s.recordedTxn.portals = nil
 		return
 	}
 	for i := range s.cycle.steps {
@@ -40,9 +40,9 @@ func (s *session) attachPortalsToSteps(b *batch) {
 		case st.typ == wire.Bind:
 			st.portal = s.newPortal(st.stmt, body)
 		case st.typ == wire.Close && st.targetType == 'P':
-			st.portal = s.portalForStep(i, body[1:])
+			st.portal = s.portalForMessage(i, body[1:])
 		case st.typ == wire.Execute:
-			st.portal = s.portalForStep(i, body)
+			st.portal = s.portalForMessage(i, body)
 		}
 	}
 }
@@ -64,19 +64,19 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	return p
 }
 
-// portalForStep returns the portal that the batch's message at the given index refers to, or nil if
+// portalForMessage returns the portal that the batch's message at the given index refers to, or nil if
 // the portal is unknown. The body argument begins with the portal's name.
-func (s *session) portalForStep(index int, body []byte) *portal {
+func (s *session) portalForMessage(index int, body []byte) *portal {
 	name, _, _ := wire.CString(body)
 	for i := index - 1; i >= 0; i-- {
 		if st := &s.cycle.steps[i]; st.typ == wire.Bind && st.portal != nil && st.portal.name == string(name) {
 			return st.portal
 		}
 	}
-	return s.transcript.findPortal(string(name))
+	return s.recordedTxn.findPortal(string(name))
 }
 
-func (tr *transcript) findPortal(name string) *portal {
+func (tr *recordedTxn) findPortal(name string) *portal {
 	i := slices.IndexFunc(tr.portals, func(p *portal) bool { return p.name == name })
 	if i < 0 {
 		return nil
@@ -86,13 +86,13 @@ func (tr *transcript) findPortal(name string) *portal {
 
 // removePortal forgets the named portal. It also removes the recorded statement that ran in the
 // portal, unless that statement is still needed to recreate the transaction.
-func (tr *transcript) removePortal(name string) {
+func (tr *recordedTxn) removePortal(name string) {
 	p := tr.findPortal(name)
 	if p == nil {
 		return
 	}
 	tr.portals = slices.DeleteFunc(tr.portals, func(other *portal) bool { return other == p })
-	if i := slices.IndexFunc(tr.entries, func(d transcriptEntry) bool { return d.portal == p }); i >= 0 {
+	if i := slices.IndexFunc(tr.entries, func(d recordedStatement) bool { return d.portal == p }); i >= 0 {
 		tr.entries[i].portal = nil
 		if tr.entries[i].text == "" || tr.entries[i].text == readPlaceholder && tr.countReads() > 1 {
 			tr.entries = slices.Delete(tr.entries, i, i+1)
@@ -102,7 +102,7 @@ func (tr *transcript) removePortal(name string) {
 
 // recordPortals records which portals a successful batch created, executed and closed, so that they
 // can be recreated on another server.
-func (tr *transcript) recordPortals(s *session) {
+func (tr *recordedTxn) recordPortals(s *session) {
 	if s.cycle.class.Frees&route.PinCursor != 0 { // the SQL command CLOSE can also close protocol-level portals
 		for _, p := range tr.portals {
 			p.stmt = nil
@@ -121,7 +121,7 @@ func (tr *transcript) recordPortals(s *session) {
 			tr.removePortal(p.name)
 		default:
 			if !p.started {
-				tr.addEntry(transcriptEntry{text: p.entryText, portal: p})
+				tr.appendRecordedStatement(recordedStatement{text: p.entryText, portal: p})
 			}
 			p.started, p.completed = true, !st.suspended
 		}
@@ -132,7 +132,7 @@ func (tr *transcript) recordPortals(s *session) {
 // quoted and preceded by a comma. The second result is true if a move would lose an unfinished
 // unnamed portal that the next batch may still use. The argument says whether the next batch
 // replaces the unnamed portal.
-func (tr *transcript) restorablePortals(replaced bool) (names string, lost bool) {
+func (tr *recordedTxn) restorablePortals(replaced bool) (names string, lost bool) {
 	for _, p := range tr.portals {
 		switch {
 		case p.name == "":

@@ -39,11 +39,11 @@ type txnState struct {
 	unexecutedBinds    *batch      // effects of portals that were bound but not executed, applied at a later Execute
 }
 
-// transcript records the statements needed to recreate a transaction on another server. It is kept
+// recordedTxn records the statements needed to recreate a transaction on another server. It is kept
 // for a transaction that runs on a follower or has not begun on any server yet.
-type transcript struct {
-	entries    []transcriptEntry // the recorded statements in order; the first is the BEGIN
-	incomplete bool              // a statement could not be recorded, so the transaction cannot be recreated on the leader
+type recordedTxn struct {
+	entries    []recordedStatement // the recorded statements in order; the first is the BEGIN
+	incomplete bool                // a statement could not be recorded, so the transaction cannot be recreated on the leader
 	portals    []*portal
 
 	policy        *placement.Policy // the policy under which the follower was chosen
@@ -68,9 +68,9 @@ const (
 	isolationPerTransaction               // the first query takes the transaction's only snapshot
 )
 
-// transcriptEntry is one recorded statement, to be run again if the transaction is recreated on
+// recordedStatement is one recorded statement, to be run again if the transaction is recreated on
 // another server.
-type transcriptEntry struct {
+type recordedStatement struct {
 	text   string  // the SQL to run again; readPlaceholder for a read; empty if the entry exists only to recreate its portal
 	portal *portal // the portal that ran the statement, if it is still open
 }
@@ -91,33 +91,33 @@ var eventualPolicy = &placement.Policy{Level: placement.LevelEventual}
 // recordTxnStatement records a successful batch of a transaction on a follower, so that the
 // transaction can be recreated on the leader.
 func (s *session) recordTxnStatement(entryText string) {
-	tr := &s.transcript
+	tr := &s.recordedTxn
 	if s.serverConn == nil || s.onLeader || s.cycle.failed || s.txnStatus != wire.InTx {
 		return
 	}
 	if s.cycle.class.Chain { // the chained transaction inherits the characteristics of the original BEGIN
-		*tr = transcript{entries: []transcriptEntry{{text: tr.entries[0].text}}, policy: eventualPolicy}
+		*tr = recordedTxn{entries: []recordedStatement{{text: tr.entries[0].text}}, policy: eventualPolicy}
 		return
 	}
 	tr.recordBatch(s, entryText)
 }
 
 // recordBatch records the given SQL text, unless it is empty, and the batch's use of portals.
-func (tr *transcript) recordBatch(s *session, text string) {
+func (tr *recordedTxn) recordBatch(s *session, text string) {
 	if text != "" {
-		tr.addEntry(transcriptEntry{text: text})
+		tr.appendRecordedStatement(recordedStatement{text: text})
 	}
 	tr.recordPortals(s)
 }
 
-// hasRoom reports whether a batch with this SQL text can be recorded: the list of statements must
+// canRecordStatement reports whether a batch with this SQL text can be recorded: the list of statements must
 // not be nearly full, and the text must contain no "$", which may be a parameter.
-func (tr *transcript) hasRoom(text string) bool {
+func (tr *recordedTxn) canRecordStatement(text string) bool {
 	const entriesPerBatch = 3
 	return len(tr.entries)+entriesPerBatch <= maxTranscriptEntries && !strings.Contains(text, "$")
 }
 
-func (tr *transcript) addEntry(e transcriptEntry) {
+func (tr *recordedTxn) appendRecordedStatement(e recordedStatement) {
 	switch {
 	case e.text == readPlaceholder && e.portal == nil && tr.countReads() > 0:
 	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && strings.Contains(e.text, "$"):
@@ -129,7 +129,7 @@ func (tr *transcript) addEntry(e transcriptEntry) {
 }
 
 // countReads returns the number of recorded entries that stand for reads.
-func (tr *transcript) countReads() (n int) {
+func (tr *recordedTxn) countReads() (n int) {
 	for i := range tr.entries {
 		if tr.entries[i].text == readPlaceholder {
 			n++
@@ -163,11 +163,11 @@ func (s *session) batchText() string {
 func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	class := &b.class
 	if s.needsFresherData(class) {
-		if err := s.catchUpOrMoveTxn(b); err != nil || s.onLeader {
+		if err := s.awaitFollowerOrMoveTxnToLeader(b); err != nil || s.onLeader {
 			return "", err
 		}
 	} else if s.policy.Level == placement.LevelAuto && s.txnStatus == wire.InTx && s.cycle.hasBind && readsRows(class) {
-		if err := s.enforceAutoLevelInTxn(b); err != nil || s.onLeader {
+		if err := s.ensureTxnSeesLatestCommits(b); err != nil || s.onLeader {
 			return "", err
 		}
 	}
@@ -192,14 +192,14 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	case class.Pin != route.PinNone || class.Reason == route.ReasonLocking:
 		return "", errStateOnFollower
 	}
-	return "", s.rejectUnreplicatedRead(class)
+	return "", s.rejectSequenceOrUnloggedRead(class)
 }
 
 // needsFresherData reports whether a batch reads rows and may need newer data than the
 // transaction's follower has. That is so if the session's token has advanced, or its consistency
 // level has become stricter, since the follower was chosen.
 func (s *session) needsFresherData(class *route.Class) bool {
-	tr := &s.transcript
+	tr := &s.recordedTxn
 	// Usually neither the policy nor the token has changed. The recorded policy (tr.policy) is nil
 	// if the server began the transaction implicitly.
 	if s.policy == tr.policy && !tr.tokenAdvanced || s.txnStatus != wire.InTx || tr.policy == nil {
@@ -213,11 +213,11 @@ func readsRows(class *route.Class) bool {
 	return !class.Bare && (class.Kind == route.Read || class.Opens)
 }
 
-// enforceAutoLevelInTxn checks, for each new snapshot of a transaction on a follower, that the
+// ensureTxnSeesLatestCommits checks, for each new snapshot of a transaction on a follower, that the
 // follower has every commit that consistency level auto requires. If not, the transaction moves to
 // the leader, or waits if it cannot move.
-func (s *session) enforceAutoLevelInTxn(b *batch) error {
-	tr := &s.transcript
+func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
+	tr := &s.recordedTxn
 	if tr.countReads() > 0 || len(tr.portals) > 0 {
 		if perStatement, err := s.hasPerStatementSnapshots(); err != nil || !perStatement {
 			return err
@@ -235,7 +235,7 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 	if movable, err := s.canMoveTxn(); err != nil {
 		return err
 	} else if movable {
-		return s.withFallbackShare(func() error { return s.moveTxnToLeader(b) })
+		return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
 	}
 	savedPolicy, longWait := s.policy, *s.policy
 	longWait.Waits[longWait.Level] = placement.LevelWait{Set: true, Time: s.srv.options().LeaderWait}
@@ -247,14 +247,14 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 	return errSnapshotOnFollower
 }
 
-// catchUpOrMoveTxn makes a transaction on a follower see the data that the session's current token
+// awaitFollowerOrMoveTxnToLeader makes a transaction on a follower see the data that the session's current token
 // and consistency level require. The transaction stays if the follower catches up in time, and
 // otherwise moves to the leader. If neither is possible, the result is errSnapshotOnFollower.
-func (s *session) catchUpOrMoveTxn(b *batch) error {
-	tr, conn := &s.transcript, s.serverConn
+func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
+	tr, conn := &s.recordedTxn, s.serverConn
 	// The follower may have restarted between the session's last read there and the opening of this
 	// connection. In that case, first advance the token to cover that read.
-	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.advanceTokenOverPendingAccess(time.Now().Add(s.policy.Budget()))
+	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.updateTokenWithPendingLSNs(time.Now().Add(s.policy.Budget()))
 	r, err := s.chooseNodeForRead(^(1 << uint(conn.Node)), false)
 	if err != nil || r.why == placement.WhyStale {
 		return err
@@ -272,7 +272,7 @@ func (s *session) catchUpOrMoveTxn(b *batch) error {
 			tr.policy = &both
 		}
 		tr.tokenAdvanced = tr.tokenAdvanced && !s.policy.Remembers()
-		s.tracksReads = s.tracksReads || s.shouldTrackRead(r)
+		s.tracksReads = s.tracksReads || s.needsMonotonicReads(r)
 		return nil
 	}
 	movable, err := s.canMoveTxn()
@@ -282,14 +282,14 @@ func (s *session) catchUpOrMoveTxn(b *batch) error {
 	case !movable:
 		return errSnapshotOnFollower
 	}
-	return s.withFallbackShare(func() error { return s.moveTxnToLeader(b) })
+	return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
 }
 
 // hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its
 // own. The transaction must already have run a query, so that its isolation level can no longer
 // change.
 func (s *session) hasPerStatementSnapshots() (bool, error) {
-	tr := &s.transcript
+	tr := &s.recordedTxn
 	if tr.isolation != isolationUnknown {
 		return tr.isolation == isolationPerStatement, nil
 	}
@@ -391,7 +391,7 @@ func parseTakesSnapshot(class *route.Class) bool {
 // canMoveTxn reports whether the transaction can be recreated on the leader. It may query the
 // follower for the isolation level and the open cursors.
 func (s *session) canMoveTxn() (bool, error) {
-	tr := &s.transcript
+	tr := &s.recordedTxn
 	restorable, lost := tr.restorablePortals(s.replacesUnnamedPortal())
 	switch {
 	case tr.incomplete || len(tr.entries) == 0 || lost:
@@ -445,11 +445,11 @@ func (s *session) endTxnOnFollower() {
 // the connection is lost or the session's settings cannot be applied.
 func (s *session) beginTxnOnLeader(b *batch) error {
 	s.txnStatus, s.tracksReads = wire.Idle, true
-	if err := s.enterWriteBarrier(); err != nil {
+	if err := s.waitIfWritesPaused(); err != nil {
 		return err
 	}
 	for attempt := 1; ; attempt++ {
-		_, err := s.holdLeaderConn(b)
+		_, err := s.acquireLeaderConnForBatch(b)
 		if err == nil {
 			err = s.checkForLostWrites()
 		}
@@ -470,7 +470,7 @@ func (s *session) beginTxnOnLeader(b *batch) error {
 			return syncErr.cause
 		}
 		if lost, ok := errors.AsType[*connLostError](err); ok {
-			clientErr := connLossError(lost.cause, s.cycle.fatalErr)
+			clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
 			if lost.endsSession {
 				clientErr.Severity = "FATAL"
 			}
@@ -494,14 +494,14 @@ func (s *session) discardConnAfterFailedBegin() {
 // rerunRecordedTxn recreates the client's transaction on the session's server connection by running
 // the statements recorded for it.
 func (s *session) rerunRecordedTxn(b *batch) (err error) {
-	tr := &s.transcript
+	tr := &s.recordedTxn
 	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
 	for _, e := range tr.entries {
 		switch p := e.portal; {
 		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder):
 			// Recreate a portal that ran to completion. The exception is the unnamed portal of a
 			// read, if the current batch replaces that portal anyway.
-			err = s.rerunPortalEntry(e)
+			err = s.recreateAndExecutePortal(e)
 		case e.text != "" && !(e.text == readPlaceholder && snapshot):
 			s.txnStatus, err = s.queryTxnStatus(func() { s.queueQuery(e.text) })
 		}
@@ -520,9 +520,9 @@ func (s *session) rerunRecordedTxn(b *batch) (err error) {
 	return nil
 }
 
-// rerunPortalEntry recreates a client's portal on the held connection and executes it.
-func (s *session) rerunPortalEntry(e transcriptEntry) (err error) {
-	run := func() { s.queuePortalQuery(e.portal.name, e.portal.stmt.body, e.portal.bindTail) }
+// recreateAndExecutePortal recreates a client's portal on the held connection and executes it.
+func (s *session) recreateAndExecutePortal(e recordedStatement) (err error) {
+	run := func() { s.queueQueryInPortal(e.portal.name, e.portal.stmt.body, e.portal.bindTail) }
 	if e.text == readPlaceholder || e.text == "" { // a repeated read may fail, which must not abort the transaction
 		return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(run) })
 	}

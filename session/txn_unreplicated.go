@@ -16,9 +16,9 @@ var errUnreplicatedRead = &wire.Error{
 	Hint:   "Begin the transaction without READ ONLY or with /* lsnproxy: consistency=leader */, or make this its first query.",
 }
 
-// rejectUnreplicatedRead returns errUnreplicatedRead if the batch may read a sequence or an
+// rejectSequenceOrUnloggedRead returns errUnreplicatedRead if the batch may read a sequence or an
 // unlogged table.
-func (s *session) rejectUnreplicatedRead(class *route.Class) error {
+func (s *session) rejectSequenceOrUnloggedRead(class *route.Class) error {
 	switch {
 	case class.Reason == route.ReasonDML || class.Reason == route.ReasonUtility: // the follower rejects the statement as a write
 		return nil
@@ -33,7 +33,7 @@ func (s *session) rejectUnreplicatedRead(class *route.Class) error {
 	text := s.batchText()
 	var locked string
 	err := s.queryBeforeBatch(func() (err error) {
-		if err = s.queryIgnoringErrors(func() { s.queueTemporaryParse(append([]byte(text), 0, 0, 0)) }); err == nil {
+		if err = s.queryIgnoringErrors(func() { s.queueParseUnderScratchName(append([]byte(text), 0, 0, 0)) }); err == nil {
 			locked, err = s.queryValue(lockedSequencesQuery)
 		}
 		return err

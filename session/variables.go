@@ -38,9 +38,9 @@ func (s *clientSettings) variablesToShow(b *batch) []string {
 	})
 }
 
-// variableSetQueries returns the SET commands that give the named variables their current values.
+// buildSetCommandsForVariables returns the SET commands that give the named variables their current values.
 // It returns nil in a failed transaction, where SHOW fails anyway.
-func (s *session) variableSetQueries(names []string) []string {
+func (s *session) buildSetCommandsForVariables(names []string) []string {
 	if s.txnStatus == wire.Failed {
 		return nil
 	}
@@ -79,11 +79,11 @@ func (s *session) updateTokenBeforeShow(b *batch) error {
 	}
 	shows := slices.Contains(b.shownVariables, "token")
 	if shows && s.followerRead.Node() != noNode {
-		if err := s.ensureVisibilityForToken(&b.class); err != nil {
+		if err := s.awaitLeaderBeforeTokenReport(&b.class); err != nil {
 			return err
 		}
 	}
-	if s.advanceTokenOverPendingAccess(time.Now().Add(wait)) || !s.tokenState.HasPendingWrite() || !shows {
+	if s.updateTokenWithPendingLSNs(time.Now().Add(wait)) || !s.tokenState.HasPendingWrite() || !shows {
 		return nil
 	}
 	if s.cancelled {
@@ -133,7 +133,7 @@ func (s *session) setVariables(all []variable.Assignment) error {
 		if err := s.importToken(v.Value); err != nil {
 			return err
 		}
-		s.transcript.tokenAdvanced = s.transcript.tokenAdvanced || s.tokenState.Token() != before
+		s.recordedTxn.tokenAdvanced = s.recordedTxn.tokenAdvanced || s.tokenState.Token() != before
 	}
 	return nil
 }
@@ -224,9 +224,9 @@ func (s *session) importToken(text string) error {
 		return nil
 	}
 	v := s.srv.board.View()
-	if !anyNodeHasToken(v, t) {
+	if !anyNodeReachedToken(v, t) {
 		leader, ok := s.awaitLeaderPosition(topology.Now(), time.Now().Add(s.srv.options().LeaderWait))
-		if s.srv.isFormerSystem(t.System) { // token from the cluster before a cutover: the new leader has its writes, so use the leader's position
+		if s.srv.isFormerSystemID(t.System) { // token from the cluster before a cutover: the new leader has its writes, so use the leader's position
 			t = s.srv.board.View().Token(leader)
 		}
 		switch v = s.srv.board.View(); {
@@ -252,8 +252,8 @@ func (s *session) importToken(text string) error {
 	return nil
 }
 
-// anyNodeHasToken reports whether a usable node is known to have reached the token's position.
-func anyNodeHasToken(v *topology.View, t lsn.Token) bool {
+// anyNodeReachedToken reports whether a usable node is known to have reached the token's position.
+func anyNodeReachedToken(v *topology.View, t lsn.Token) bool {
 	return t.System == v.System && slices.ContainsFunc(v.Nodes, func(n topology.Node) bool {
 		return n.State == topology.Usable && v.History.Covers(n.Position, t.Position)
 	})
@@ -291,12 +291,12 @@ func (s *session) routeDetails() string {
 	}
 	line("statement", "%v", r.reason)
 	if c := r.cause; c != nil && c.Text != r.reason.String() {
-		line("cause", "%s", s.showableCause(c.Text))
+		line("cause", "%s", s.sanitizeForStringLiteral(c.Text))
 		if c.Remedy != "" {
-			line("remedy", "%s", s.showableCause(c.Remedy))
+			line("remedy", "%s", s.sanitizeForStringLiteral(c.Remedy))
 		}
 	}
-	line("level", "%s", r.levelText())
+	line("level", "%s", r.describeConsistencyLevel())
 	if need := r.requiredPos; !need.IsZero() {
 		line("needed", "%v", v.Token(need))
 	}
@@ -311,9 +311,9 @@ func (s *session) routeDetails() string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// levelText returns the name of the read's consistency level. For the level "auto" it adds how the
+// describeConsistencyLevel returns the name of the read's consistency level. For the level "auto" it adds how the
 // required WAL position was found.
-func (r *routeDecision) levelText() string {
+func (r *routeDecision) describeConsistencyLevel() string {
 	switch {
 	case r.level != placement.LevelAuto || r.requiredPos.IsZero() || r.why == placement.WhyTablesChanged:
 		return r.level.String()

@@ -43,9 +43,9 @@ func (r *commitDelayState) recordRead() {
 	}
 }
 
-// shouldDelay reports whether to delay a commit's acknowledgement: readers are active and no
+// shouldDelayCommitAck reports whether to delay a commit's acknowledgement: readers are active and no
 // backoff is in effect.
-func (r *commitDelayState) shouldDelay(now topology.Instant) bool {
+func (r *commitDelayState) shouldDelayCommitAck(now topology.Instant) bool {
 	return now-topology.Instant(r.lastReadAt.Load()) < readerActiveWindow && int64(now)-r.lastTimeoutAt.Load() >= r.backoff.Load()
 }
 
@@ -65,13 +65,13 @@ func (r *commitDelayState) recordResult(inTime bool, start, now topology.Instant
 // It waits only if sessions have recently read at consistency level service.
 func (s *session) delayCommitAck(written lsn.Position) {
 	start := topology.Now()
-	if !s.srv.commitDelay.shouldDelay(start) {
+	if !s.srv.commitDelay.shouldDelayCommitAck(start) {
 		return
 	}
 	limit := cmp.Or(s.srv.options().Escort, defaultCommitAckDelay)
 	replayed := func(v *topology.View) bool {
 		return v.Leader == topology.NoLeader || !placement.Pick(v, placement.Ask{Stay: noNode, Need: written}).Wait
 	}
-	inTime := s.awaitView(lagwatch.Need{Followers: true, Node: noNode, Position: written}, replayed, time.Now().Add(limit))
+	inTime := s.awaitClusterState(lagwatch.Need{Followers: true, Node: noNode, Position: written}, replayed, time.Now().Add(limit))
 	s.srv.commitDelay.recordResult(inTime, start, topology.Now())
 }

@@ -14,7 +14,7 @@ func TestCommitAckDelayBackoff(t *testing.T) {
 	var r commitDelayState
 	var now, held topology.Instant
 	for ; now < minute; now += commit {
-		if r.lastReadAt.Store(int64(now)); r.shouldDelay(now) {
+		if r.lastReadAt.Store(int64(now)); r.shouldDelayCommitAck(now) {
 			r.recordResult(false, now, now+limit)
 			now, held = now+limit, held+limit
 		}
@@ -22,7 +22,7 @@ func TestCommitAckDelayBackoff(t *testing.T) {
 	if held < minute/200 || held > minute/50 {
 		t.Errorf("commits were held back for %v of a minute", time.Duration(held))
 	}
-	if r.recordResult(true, now, now); !r.shouldDelay(now) {
+	if r.recordResult(true, now, now); !r.shouldDelayCommitAck(now) {
 		t.Error("a follower was in time, and the next commit is not held back")
 	}
 }

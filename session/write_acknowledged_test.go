@@ -28,8 +28,8 @@ func TestAcknowledged(t *testing.T) {
 // sample, and that its timeline is reported if there is no such sample.
 func TestUnplaced(t *testing.T) {
 	s := Server{board: topology.NewBoard(nil)}
-	s.acked.RecordUnresolvedCommit(1, 100)
-	s.acked.RecordUnresolvedCommit(1, 90)
+	s.acked.RecordCommitWithUnknownLSN(1, 100)
+	s.acked.RecordCommitWithUnknownLSN(1, 90)
 	if placed, unplaced := s.Acknowledged(), s.Unplaced(); len(placed)+len(unplaced) != 0 {
 		t.Errorf("while its leader leads: %v, %v", placed, unplaced)
 	}

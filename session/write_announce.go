@@ -14,18 +14,18 @@ import (
 // monitor connection. The delay lasts at most topology.Lease, because by then the other proxy's own
 // health checks of the leader have seen the commit.
 
-// deferAckUntilPeersKnowProxy schedules a delay of a commit's acknowledgement if other proxies may
+// scheduleCommitAckDelayForPeers schedules a delay of a commit's acknowledgement if other proxies may
 // not have noticed this proxy yet, because their reads could then miss the commit. It must be
-// called before the client learns of the commit. It does not wait; awaitPeersKnowProxy does.
-func (s *session) deferAckUntilPeersKnowProxy() {
+// called before the client learns of the commit. It does not wait; waitUntilPeersDetectThisProxy does.
+func (s *session) scheduleCommitAckDelayForPeers() {
 	if now := topology.Now(); !s.srv.board.View().Announced(now) && !s.srv.skipsAnnouncement.Load() {
 		s.ackAfter = now + topology.Instant(topology.Lease)
 	}
 }
 
-// awaitPeersKnowProxy waits until other proxies must have noticed either this proxy or the
+// waitUntilPeersDetectThisProxy waits until other proxies must have noticed either this proxy or the
 // session's last commit. A cancel request does not end the wait, because the commit has happened.
-func (s *session) awaitPeersKnowProxy() {
+func (s *session) waitUntilPeersDetectThisProxy() {
 	announced := func(v *topology.View) bool { return v.Announced(topology.Now()) }
 	for now := topology.Now(); now < s.ackAfter && !announced(s.srv.board.View()); now = topology.Now() {
 		wait := s.srv.watcher.AwaitTask(lagwatch.Need{Leader: true, Node: noNode}, announced, s.waker())

@@ -74,14 +74,14 @@ func (s *session) recordReportedCommit() {
 	s.cycle.commit = commitRecorded
 	s.recordWrite(s.serverConn.Node)
 	s.recordDDL(&s.cycle.class)
-	s.publishDDL()
+	s.invalidateCatalogAfterDDL()
 }
 
 // finishChainedCommit records a commit that leaves the session in a new transaction, as COMMIT AND
 // CHAIN does. If the client must get its token now, it waits for the commit's LSN.
 func (s *session) finishChainedCommit() {
-	if s.recordReportedCommit(); s.fetchesCommitLSNInline() {
-		s.advanceTokenOverPendingAccess(time.Now().Add(s.srv.options().LeaderWait))
+	if s.recordReportedCommit(); s.fetchesLSNAfterCommit() {
+		s.updateTokenWithPendingLSNs(time.Now().Add(s.srv.options().LeaderWait))
 	}
 }
 
@@ -91,7 +91,7 @@ func (s *session) recordNotification() {
 	if s.onLeader {
 		s.recordRead(s.serverConn.Node)
 		s.srv.acked.RecordExternalCommits(topology.Now())
-		s.deferAckUntilPeersKnowProxy()
+		s.scheduleCommitAckDelayForPeers()
 	}
 }
 
@@ -101,15 +101,15 @@ func (s *session) recordDDL(class *route.Class) {
 	s.ranDDL = s.ranDDL || class.Schema
 	s.ranDDLOrDrop = s.ranDDLOrDrop || class.Schema || class.Drop
 	if s.ranDDLOrDrop {
-		s.db.RecordChange()
+		s.db.RecordDDL()
 		if class.Native {
 			s.db.MarkNativeFunctions()
 		}
 	}
 }
 
-// publishDDL invalidates the catalog if the transaction that has just ended may have run DDL.
-func (s *session) publishDDL() {
+// invalidateCatalogAfterDDL invalidates the catalog if the transaction that has just ended may have run DDL.
+func (s *session) invalidateCatalogAfterDDL() {
 	if s.ranDDL {
 		s.ddlCatalogLoad = s.db.Invalidate()
 	}

@@ -44,9 +44,9 @@ var leaderChangedError = wire.Error{
 	Hint: "Retry the transaction.",
 }
 
-// writableEpoch reports whether node is the leader and the write lease allows new work on it, and
+// leaderEpochIfWritable reports whether node is the leader and the write lease allows new work on it, and
 // returns the current epoch.
-func (s *Server) writableEpoch(node int) (epoch uint64, ok bool) {
+func (s *Server) leaderEpochIfWritable(node int) (epoch uint64, ok bool) {
 	v := s.board.View()
 	if v.Leader != node {
 		return 0, false
@@ -102,11 +102,11 @@ func (s *Server) fenceLoop() {
 		wait.Cancel()
 		if v := s.board.View(); v.Epoch != epoch {
 			epoch = v.Epoch
-			s.closeOldEpochConns(v)
+			s.drainFormerLeaderConns(v)
 		}
 		wasLeased := leased
 		if leased = s.hasWriteLease(); wasLeased && !leased {
-			for s.closeFencedConns(epoch) > 0 && s.ctx.Err() == nil { // the write lease has expired
+			for s.closeRevokedLeaderConns(epoch) > 0 && s.ctx.Err() == nil { // the write lease has expired
 				s.sleep(fencePollInterval)
 			}
 		}
@@ -125,11 +125,11 @@ func (s *Server) hasWriteLease() bool {
 	return m.MayFinish(epoch, now)
 }
 
-// closeOldEpochConns closes the leader connections that were acquired before the epoch of v. When none
+// drainFormerLeaderConns closes the leader connections that were acquired before the epoch of v. When none
 // is left, it acknowledges the new epoch to the cluster. It returns early if the epoch changes
 // again.
-func (s *Server) closeOldEpochConns(v *topology.View) {
-	for s.closeFencedConns(v.Epoch) > 0 {
+func (s *Server) drainFormerLeaderConns(v *topology.View) {
+	for s.closeRevokedLeaderConns(v.Epoch) > 0 {
 		if s.sleep(fencePollInterval); s.ctx.Err() != nil || s.board.View().Epoch != v.Epoch {
 			return
 		}
@@ -139,15 +139,15 @@ func (s *Server) closeOldEpochConns(v *topology.View) {
 	}
 }
 
-// closeFencedConns closes the leader connections that sessions hold from an earlier epoch or
+// closeRevokedLeaderConns closes the leader connections that sessions hold from an earlier epoch or
 // without a write lease, and wakes the sessions that are waiting for a former leader. Transactions
 // may finish while the lease lasts and the server is up. It returns how many such connections
 // sessions still hold.
-func (s *Server) closeFencedConns(epoch uint64) int {
+func (s *Server) closeRevokedLeaderConns(epoch uint64) int {
 	counts := make(chan int, len(s.loops))
 	posted := 0
 	for _, ls := range s.loops {
-		if ls.loop.Post(func() { counts <- ls.closeFencedConns(epoch) }) {
+		if ls.loop.Post(func() { counts <- ls.closeRevokedLeaderConns(epoch) }) {
 			posted++
 		}
 	}
@@ -163,10 +163,10 @@ func (s *Server) closeFencedConns(epoch uint64) int {
 	return remaining
 }
 
-// closeFencedConns closes the leader connections that this event loop's sessions hold from an
+// closeRevokedLeaderConns closes the leader connections that this event loop's sessions hold from an
 // earlier epoch or without a write lease. It returns how many such connections the sessions still
 // hold.
-func (ls *loopState) closeFencedConns(epoch uint64) int {
+func (ls *loopState) closeRevokedLeaderConns(epoch uint64) int {
 	remaining := 0
 	for x := range ls.sessions {
 		if x.serverConn == nil && x.waitsForFormerLeader() {

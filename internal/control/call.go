@@ -86,8 +86,8 @@ func (n *Node) Call(ctx context.Context, peers []string, r Request) map[string]R
 // commands as this proxy, or ctx ends.
 func (n *Node) Sync(ctx context.Context, peers []string) {
 	for {
-		n.options.Send("", message{Digest: n.digest()}.encode())
-		responses, own := n.Call(ctx, peers, Request{Action: getDigest}), n.digest()
+		n.options.Send("", message{Digest: n.hashEntries()}.encode())
+		responses, own := n.Call(ctx, peers, Request{Action: getDigest}), n.hashEntries()
 		if !slices.ContainsFunc(peers, func(peer string) bool { return responses[peer].Digest != own }) {
 			return
 		}
@@ -136,7 +136,7 @@ func (n *Node) handleRequest(ctx context.Context, d delivery, handlers *sync.Wai
 	defer n.mu.Unlock()
 	h := &n.handled
 	if d.Request.Action == getDigest {
-		n.options.Send(d.from, message{ID: d.ID, Response: &Response{Digest: n.entries.digest()}}.encode())
+		n.options.Send(d.from, message{ID: d.ID, Response: &Response{Digest: n.entries.hashEntries()}}.encode())
 		return
 	}
 	if i := slices.IndexFunc(h.ring[:], func(r handledRequest) bool { return r.id == d.ID }); i >= 0 {

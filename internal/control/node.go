@@ -28,7 +28,7 @@ type Node struct {
 	inbox   chan delivery
 
 	mu        sync.Mutex // guards the fields below
-	entries   state
+	entries   entryMap
 	renewedAt map[Key]time.Time    // when each active command that needs renewal was last issued or renewed
 	heardAt   map[string]time.Time // when each peer last sent a packet
 	calls     map[uint64]chan delivery
@@ -59,7 +59,7 @@ var ErrUnchanged = errors.New("the control already has this state")
 // New returns a Node that knows no operator commands yet. The caller must call Node.Run.
 func New(o Options) *Node {
 	return &Node{
-		options: o, inbox: make(chan delivery, inboxSize), entries: state{}, renewedAt: map[Key]time.Time{},
+		options: o, inbox: make(chan delivery, inboxSize), entries: entryMap{}, renewedAt: map[Key]time.Time{},
 		heardAt: map[string]time.Time{}, calls: map[uint64]chan delivery{},
 	}
 }
@@ -76,8 +76,8 @@ func (n *Node) Run(ctx context.Context) {
 		case d := <-n.inbox:
 			n.handleMessage(ctx, d, &handlers)
 		case <-ticker.C:
-			n.expire()
-			n.options.Send("", message{Digest: n.digest()}.encode())
+			n.expireEntriesAndPeers()
+			n.options.Send("", message{Digest: n.hashEntries()}.encode())
 		case <-ctx.Done():
 			return
 		}
@@ -102,7 +102,7 @@ func (n *Node) handleMessage(ctx context.Context, d delivery, handlers *sync.Wai
 	n.heardAt[d.from] = time.Now()
 	n.mu.Unlock()
 	n.Merge(d.Entries)
-	if d.Digest != 0 && d.Digest != n.digest() {
+	if d.Digest != 0 && d.Digest != n.hashEntries() {
 		for _, packet := range encodeEntries(n.Entries()) {
 			n.options.Send(d.from, packet)
 		}
@@ -115,9 +115,9 @@ func (n *Node) handleMessage(ctx context.Context, d delivery, handlers *sync.Wai
 	}
 }
 
-// IsListening reports whether a peer has recently sent a packet of this protocol. Proxies of
+// HasRecentlyHeardFrom reports whether a peer has recently sent a packet of this protocol. Proxies of
 // earlier versions never do.
-func (n *Node) IsListening(peer string) bool {
+func (n *Node) HasRecentlyHeardFrom(peer string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	_, heard := n.heardAt[peer]
@@ -129,14 +129,14 @@ func (n *Node) IsListening(peer string) bool {
 func (n *Node) Entries() []Entry {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.entries.sorted()
+	return n.entries.sortedEntries()
 }
 
-// InForce returns the operator commands that are currently active, oldest first.
-func (n *Node) InForce() []Entry {
+// ActiveEntries returns the operator commands that are currently active, oldest first.
+func (n *Node) ActiveEntries() []Entry {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.entries.inForce()
+	return n.entries.activeEntries()
 }
 
 // IsCurrent reports whether the operator command e still applies: it has neither been replaced nor
@@ -152,10 +152,10 @@ func (n *Node) isCurrentLocked(e Entry) bool {
 	return known.isSameCommand(e) && known.Lifted == e.Lifted
 }
 
-func (n *Node) digest() uint64 {
+func (n *Node) hashEntries() uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.entries.digest()
+	return n.entries.hashEntries()
 }
 
 // Merge stores each given operator command that is newer than the stored command with the same key.
@@ -172,17 +172,17 @@ func (n *Node) mergeLocked(entries ...Entry) {
 			continue
 		}
 		changed = true
-		if delete(n.renewedAt, e.Key); e.IsHeld() && !e.Lifted {
+		if delete(n.renewedAt, e.Key); e.NeedsRenewal() && !e.Lifted {
 			n.renewedAt[e.Key] = time.Now()
 		}
 	}
 	if changed {
-		n.options.Apply(n.entries.inForce())
+		n.options.Apply(n.entries.activeEntries())
 	}
 }
 
-// publishLocked stores an operator command and sends it to all peers. The caller must hold n.mu.
-func (n *Node) publishLocked(e Entry) Entry {
+// storeAndBroadcastLocked stores an operator command and sends it to all peers. The caller must hold n.mu.
+func (n *Node) storeAndBroadcastLocked(e Entry) Entry {
 	n.mergeLocked(e)
 	n.options.Send("", message{Entries: []Entry{e}}.encode())
 	return e
@@ -190,18 +190,18 @@ func (n *Node) publishLocked(e Entry) Entry {
 
 // newEntryLocked returns a new operator command whose version is higher than that of the stored
 // command for key. The caller must hold n.mu.
-func (n *Node) newEntryLocked(key Key, lifted bool) Entry {
-	return Entry{Key: key, Lifted: lifted, Version: max(time.Now().UnixMicro(), n.entries[key].Version+1), By: n.options.Self}
+func (n *Node) newEntryLocked(key Key, deactivated bool) Entry {
+	return Entry{Key: key, Lifted: deactivated, Version: max(time.Now().UnixMicro(), n.entries[key].Version+1), By: n.options.Self}
 }
 
-// Put activates a control, such as a write pause, and tells all peers. If the boolean argument is
+// Activate activates a control, such as a write pause, and tells all peers. If the boolean argument is
 // true, the control expires unless the caller calls Node.Renew every SyncInterval. If the control
 // is already active, the result is its existing entry and ErrUnchanged.
-func (n *Node) Put(key Key, held bool) (Entry, error) {
+func (n *Node) Activate(key Key, needsRenewal bool) (Entry, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	sameKind := 0
-	for _, e := range n.entries.inForce() {
+	for _, e := range n.entries.activeEntries() {
 		if e.Key == key {
 			return e, ErrUnchanged
 		}
@@ -213,30 +213,30 @@ func (n *Node) Put(key Key, held bool) (Entry, error) {
 		return Entry{}, fmt.Errorf("at most %d controls of kind %s can be in force", MaxTargets, key.Kind)
 	}
 	e := n.newEntryLocked(key, false)
-	if held {
+	if needsRenewal {
 		e.Renewals = 1
 	}
-	return n.publishLocked(e), nil
+	return n.storeAndBroadcastLocked(e), nil
 }
 
-// Lift deactivates a control, such as a write pause, and tells all peers. It returns ErrUnchanged
+// Deactivate deactivates a control, such as a write pause, and tells all peers. It returns ErrUnchanged
 // if the control is not active.
-func (n *Node) Lift(key Key) (Entry, error) {
+func (n *Node) Deactivate(key Key) (Entry, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if e, known := n.entries[key]; !known || e.Lifted {
 		return Entry{}, ErrUnchanged
 	}
-	return n.publishLocked(n.newEntryLocked(key, true)), nil
+	return n.storeAndBroadcastLocked(n.newEntryLocked(key, true)), nil
 }
 
-// Withdraw undoes the operator command e by deactivating its control, unless a later command has
+// WithdrawCommand undoes the operator command e by deactivating its control, unless a later command has
 // replaced e.
-func (n *Node) Withdraw(e Entry) {
+func (n *Node) WithdrawCommand(e Entry) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.entries[e.Key].isSameCommand(e) {
-		n.publishLocked(n.newEntryLocked(e.Key, true))
+		n.storeAndBroadcastLocked(n.newEntryLocked(e.Key, true))
 	}
 }
 
@@ -250,13 +250,13 @@ func (n *Node) Renew(e Entry) bool {
 	}
 	e = n.entries[e.Key]
 	e.Renewals++
-	n.publishLocked(e)
+	n.storeAndBroadcastLocked(e)
 	return true
 }
 
-// expire deactivates the operator commands that were not renewed in time, and forgets peers that
+// expireEntriesAndPeers deactivates the operator commands that were not renewed in time, and forgets peers that
 // have sent nothing recently.
-func (n *Node) expire() {
+func (n *Node) expireEntriesAndPeers() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	maps.DeleteFunc(n.heardAt, func(_ string, at time.Time) bool { return time.Since(at) > HoldTimeout })

@@ -63,7 +63,7 @@ func onNetwork(t *testing.T, test func(t *testing.T, w *network)) {
 func expectInForce(t *testing.T, n *Node, want ...string) {
 	t.Helper()
 	var got []string
-	for _, e := range n.InForce() {
+	for _, e := range n.ActiveEntries() {
 		got = append(got, e.Target)
 	}
 	if slices.Sort(got); !slices.Equal(got, want) {
@@ -73,7 +73,7 @@ func expectInForce(t *testing.T, n *Node, want ...string) {
 
 func mustPut(t *testing.T, n *Node, target string, held bool) Entry {
 	t.Helper()
-	e, err := n.Put(Key{"block", target}, held)
+	e, err := n.Activate(Key{"block", target}, held)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +88,7 @@ func TestChangesOnBothSidesOfAPartitionMerge(t *testing.T) {
 		time.Sleep(time.Minute)
 		expectInForce(t, b, "x")
 		w.cutOff("b")
-		if _, err := a.Lift(Key{"block", "x"}); err != nil {
+		if _, err := a.Deactivate(Key{"block", "x"}); err != nil {
 			t.Fatal(err)
 		}
 		mustPut(t, a, "y", false)
@@ -124,7 +124,7 @@ func TestHeldEntryExpiresOnlyWithoutItsAuthor(t *testing.T) {
 		w.cutOff("")
 		renewFor(HoldTimeout)
 		expectInForce(t, b, "x")
-		if _, err := b.Lift(e.Key); err != nil {
+		if _, err := b.Deactivate(e.Key); err != nil {
 			t.Fatal(err)
 		}
 		a.Sync(t.Context(), []string{"b"})
@@ -132,7 +132,7 @@ func TestHeldEntryExpiresOnlyWithoutItsAuthor(t *testing.T) {
 			t.Error("a renewal overrode a later command")
 		}
 		mustPut(t, a, "x", false)
-		a.Withdraw(e)
+		a.WithdrawCommand(e)
 		expectInForce(t, a, "x")
 	})
 }
@@ -141,12 +141,12 @@ func TestEntriesAreBounded(t *testing.T) {
 	onNetwork(t, func(t *testing.T, w *network) {
 		a := w.start("a")
 		for i := range 2 * maxLifted {
-			a.Withdraw(mustPut(t, a, fmt.Sprint("lifted", i), false))
+			a.WithdrawCommand(mustPut(t, a, fmt.Sprint("lifted", i), false))
 		}
 		for i := range MaxTargets {
 			mustPut(t, a, fmt.Sprint(i), false)
 		}
-		if _, err := a.Put(Key{"block", "one more"}, false); err == nil || errors.Is(err, ErrUnchanged) {
+		if _, err := a.Activate(Key{"block", "one more"}, false); err == nil || errors.Is(err, ErrUnchanged) {
 			t.Errorf("beyond the limit, Put returned %v", err)
 		}
 		b := w.start("b")

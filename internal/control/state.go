@@ -31,19 +31,19 @@ type Entry struct {
 	Renewals uint32 `json:"renewals,omitempty"`
 }
 
-// Since returns the time of the command.
-func (e Entry) Since() time.Time { return time.UnixMicro(e.Version) }
+// IssuedAt returns the time of the command.
+func (e Entry) IssuedAt() time.Time { return time.UnixMicro(e.Version) }
 
-// IsHeld reports whether the entry expires unless it is renewed.
-func (e Entry) IsHeld() bool { return e.Renewals > 0 }
+// NeedsRenewal reports whether the entry expires unless it is renewed.
+func (e Entry) NeedsRenewal() bool { return e.Renewals > 0 }
 
 // isSameCommand reports whether two entries for one key come from the same command.
 func (e Entry) isSameCommand(other Entry) bool { return e.Version == other.Version && e.By == other.By }
 
-// replaces reports whether e is newer than the given entry for the same key. An expiry does not
+// isNewerThan reports whether e is newer than the given entry for the same key. An expiry does not
 // change an entry's version. So if an entry expires on a proxy that is cut off from the issuing
 // proxy, a later renewal makes it active again.
-func (e Entry) replaces(old Entry) bool {
+func (e Entry) isNewerThan(old Entry) bool {
 	order := cmp.Or(cmp.Compare(e.Version, old.Version), cmp.Compare(e.By, old.By), cmp.Compare(e.Renewals, old.Renewals))
 	return order > 0 || order == 0 && e.Lifted && !old.Lifted
 }
@@ -60,38 +60,38 @@ const (
 	maxEntries = 1000
 )
 
-// state holds the newest operator command for each control, such as a write pause.
-type state map[Key]Entry
+// entryMap holds the newest operator command for each control, such as a write pause.
+type entryMap map[Key]Entry
 
 // merge stores e if it is newer than the known entry, and reports whether it was.
-func (s state) merge(e Entry) bool {
+func (s entryMap) merge(e Entry) bool {
 	old, known := s[e.Key]
-	if known && !e.replaces(old) || !known && len(s) >= maxEntries {
+	if known && !e.isNewerThan(old) || !known && len(s) >= maxEntries {
 		return false
 	}
 	s[e.Key] = e
-	if lifted := slices.DeleteFunc(s.sorted(), func(e Entry) bool { return !e.Lifted }); len(lifted) > maxLifted {
+	if lifted := slices.DeleteFunc(s.sortedEntries(), func(e Entry) bool { return !e.Lifted }); len(lifted) > maxLifted {
 		delete(s, lifted[0].Key)
 	}
 	return true
 }
 
-// sorted returns all entries, the oldest first.
-func (s state) sorted() []Entry {
+// sortedEntries returns all entries, the oldest first.
+func (s entryMap) sortedEntries() []Entry {
 	return slices.SortedFunc(maps.Values(s), func(a, b Entry) int {
 		return cmp.Or(cmp.Compare(a.Version, b.Version), cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Target, b.Target))
 	})
 }
 
-// inForce returns the operator commands that are currently active, oldest first.
-func (s state) inForce() []Entry {
-	return slices.DeleteFunc(s.sorted(), func(e Entry) bool { return e.Lifted })
+// activeEntries returns the operator commands that are currently active, oldest first.
+func (s entryMap) activeEntries() []Entry {
+	return slices.DeleteFunc(s.sortedEntries(), func(e Entry) bool { return e.Lifted })
 }
 
-// digest returns a hash of all entries.
-func (s state) digest() uint64 {
+// hashEntries returns a hash of all entries.
+func (s entryMap) hashEntries() uint64 {
 	h := fnv.New64a()
-	for _, e := range s.sorted() {
+	for _, e := range s.sortedEntries() {
 		fmt.Fprintf(h, "%q %q %t %d %q %d\n", e.Kind, e.Target, e.Lifted, e.Version, e.By, e.Renewals)
 	}
 	return h.Sum64()

@@ -29,21 +29,21 @@ type cachedCatalog struct {
 
 // buildCatalog builds a catalog from the rows of the catalog queries. It reuses a cached catalog if
 // one was built from rows with the same hash, which is the second argument.
-func buildCatalog(rows [][]string, from digest) (c *route.Catalog, err error) {
-	if c = findCachedCatalog(from); c == nil {
+func buildCatalog(rows [][]string, rowsDigest digest) (c *route.Catalog, err error) {
+	if c = findCachedCatalog(rowsDigest); c == nil {
 		if c, err = route.NewCatalog(rows); err != nil {
 			return nil, err
 		}
 	}
-	cacheCatalog(cachedCatalog{from, c})
+	cacheCatalog(cachedCatalog{rowsDigest, c})
 	return c.Clone(), nil // a clone, because sessions detect a new load by comparing pointers
 }
 
-func findCachedCatalog(from digest) *route.Catalog {
+func findCachedCatalog(rowsDigest digest) *route.Catalog {
 	catalogCache.Lock()
 	defer catalogCache.Unlock()
 	for _, b := range catalogCache.all {
-		if b.digest == from {
+		if b.digest == rowsDigest {
 			return b.catalog
 		}
 	}
@@ -60,7 +60,7 @@ func cacheCatalog(newest cachedCatalog) {
 // digest is a hash of a set of rows that does not depend on their order.
 type digest [sha256.Size]byte
 
-func digestOf(rows [][]string) digest {
+func hashRows(rows [][]string) digest {
 	coded := make([]string, len(rows))
 	var b []byte
 	for i, row := range rows {

@@ -11,7 +11,7 @@ import (
 func TestEqualCatalogsAreShared(t *testing.T) {
 	load := func(rows [][]string, want route.Kind) *route.Catalog {
 		t.Helper()
-		c, err := buildCatalog(rows, digestOf(rows))
+		c, err := buildCatalog(rows, hashRows(rows))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -22,19 +22,19 @@ func TestEqualCatalogsAreShared(t *testing.T) {
 	}
 	rows := [][]string{{"relation", "t", "", "n", ""}, {"relation", "u", "", "", ""}}
 	first := load(rows, route.Read)
-	shared := findCachedCatalog(digestOf(rows))
+	shared := findCachedCatalog(hashRows(rows))
 	load([][]string{{"relation", "t", "n", "", ""}, rows[1]}, route.Write) // the same values in different columns
 	slices.Reverse(rows)
 	if again := load(rows, route.Read); again == first || again.Builtin() == first.Builtin() {
 		t.Error("two loads returned the same pointer")
 	}
-	if shared == nil || findCachedCatalog(digestOf(rows)) != shared {
+	if shared == nil || findCachedCatalog(hashRows(rows)) != shared {
 		t.Error("the catalog was built twice")
 	}
 	for i := range maxCachedCatalogs {
 		load([][]string{{"relation", strconv.Itoa(i), "", "", ""}}, route.Write)
 	}
-	if findCachedCatalog(digestOf(rows)) != nil {
+	if findCachedCatalog(hashRows(rows)) != nil {
 		t.Errorf("the catalog is still cached after %d others", maxCachedCatalogs)
 	}
 }

@@ -60,7 +60,7 @@ func loadFullCatalog(query queryFunc) (*catalogData, error) {
 		return nil, err
 	}
 	rows = append(rows, views...)
-	from := digestOf(rows)
+	from := hashRows(rows)
 	catalog, err := buildCatalog(rows, from)
 	return &catalogData{catalog: catalog, digest: from}, err
 }
@@ -78,7 +78,7 @@ func loadPartialCatalog(query queryFunc, names func() []string) (*catalogData, e
 	if err != nil && !isEncodingError(err) {
 		return nil, err
 	}
-	return (&catalogData{rows: rows, tables: route.NewTables(tables), tablesDigest: digestOf(tables)}).addRelations(query, names())
+	return (&catalogData{rows: rows, tables: route.NewTables(tables), tablesDigest: hashRows(tables)}).addRelations(query, names())
 }
 
 // addRelations returns a copy of p that also has the named relations and those that they depend on.
@@ -111,7 +111,7 @@ func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogDat
 			return nil, err
 		case len(names) > 0:
 		default:
-			more.digest = digestOf(append(slices.Clip(more.rows), []string{string(more.tablesDigest[:])}))
+			more.digest = hashRows(append(slices.Clip(more.rows), []string{string(more.tablesDigest[:])}))
 			return more, nil
 		}
 	}

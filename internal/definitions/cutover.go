@@ -9,7 +9,7 @@ func (k *Keeper) ReloadAfterCutover() {
 	for _, d := range k.allDatabases() {
 		d.mu.Lock()
 		d.mu.streamed.last = lsn.Position{}
-		d.invalidateLocked()
+		d.invalidateCatalogLocked()
 		d.mu.Unlock()
 	}
 }

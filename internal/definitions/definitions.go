@@ -36,7 +36,7 @@ type Keeper struct {
 	o       Options
 	ctx     context.Context
 	running sync.WaitGroup
-	peers   peers
+	peers   ddlNoticeExchange
 
 	mapLoads chan struct{} // semaphore that limits how many relation maps are loaded at the same time
 
@@ -141,7 +141,7 @@ type Database struct {
 		data         *catalogData        // result of the last successful load
 		requested    map[string]struct{} // relations that statements named and that the catalog lacked
 
-		streamed streamedChanges
+		streamed walCatalogChanges
 		mapper   mapperState
 	}
 }
@@ -177,9 +177,9 @@ func (d *Database) ChangeCount() uint64 { return d.changes.Load() }
 // before that catalog is published.
 func (d *Database) Generation() uint64 { return d.changes.Load() + d.differingLoads.Load() }
 
-// RecordChange counts a DDL statement without invalidating the catalog, and notifies the other
+// RecordDDL counts a DDL statement without invalidating the catalog, and notifies the other
 // proxies.
-func (d *Database) RecordChange() {
+func (d *Database) RecordDDL() {
 	d.changes.Add(1)
 	d.keeper.peers.queueDDLNotice(d.name, keepsCatalog)
 }
@@ -206,17 +206,17 @@ func (d *Database) RecordLogin(login backend.Login) {
 // proxies. It returns the number of the load that will include the change.
 func (d *Database) Invalidate() uint64 {
 	d.keeper.peers.queueDDLNotice(d.name, staleCatalog)
-	return d.invalidateLocal()
+	return d.invalidateWithoutBroadcast()
 }
 
-// invalidateLocal discards the catalog and starts a reload, without notifying the other proxies.
-func (d *Database) invalidateLocal() uint64 {
+// invalidateWithoutBroadcast discards the catalog and starts a reload, without notifying the other proxies.
+func (d *Database) invalidateWithoutBroadcast() uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.invalidateLocked()
+	return d.invalidateCatalogLocked()
 }
 
-func (d *Database) invalidateLocked() uint64 {
+func (d *Database) invalidateCatalogLocked() uint64 {
 	d.changes.Add(1)
 	d.catalog.Store(nil)
 	d.mu.due = d.startFullLoadLocked()
@@ -239,16 +239,16 @@ func (d *Database) RemoveWaiter(w Waiter) {
 	delete(d.mu.waiters, w)
 }
 
-// ReloadForFunction reloads the catalog because a statement called an unknown function, unless the
+// ReloadForUnknownFunction reloads the catalog because a statement called an unknown function, unless the
 // catalog is very recent. It returns the sequence number of the load, and whether a load will take
 // place.
-func (d *Database) ReloadForFunction() (load uint64, wanted bool) {
+func (d *Database) ReloadForUnknownFunction() (load uint64, wanted bool) {
 	return d.reloadIfOlder(functionReloadAge)
 }
 
-// ReloadForRelation reloads the catalog, unless it is very recent, because a statement named an unknown
+// ReloadForUnknownRelation reloads the catalog, unless it is very recent, because a statement named an unknown
 // relation. DDL that bypassed this proxy may have created the relation.
-func (d *Database) ReloadForRelation() { d.reloadIfOlder(relationReloadAge) }
+func (d *Database) ReloadForUnknownRelation() { d.reloadIfOlder(relationReloadAge) }
 
 // LoadRelations requests that the catalog be extended with the relations that a statement uses but
 // that are not loaded yet (class.Unseen). It starts a catalog load if one is needed and none is

@@ -34,31 +34,31 @@ var loadParams = []wire.Param{
 // from removing old rows and marking pages all-visible. It uses the leader instead if no follower
 // is usable, or if sessions have no catalog and the followers lag. After repeated failures, every
 // fifth attempt also uses the leader.
-func (k *Keeper) fetchCatalog(login backend.Login, try int, w *loadRequest) (*catalogData, error) {
+func (k *Keeper) fetchCatalog(login backend.Login, attempt int, request *loadRequest) (*catalogData, error) {
 	ctx, cancel := context.WithTimeout(k.ctx, loadTimeout)
 	defer cancel()
 	login.Params = loadParams
 	v := k.o.Board.View()
-	candidate := anyFollower
-	if w.urgent && v.Leader != topology.NoLeader {
-		candidate = replaysPromptly
+	candidate := acceptAnyFollower
+	if request.urgent && v.Leader != topology.NoLeader {
+		candidate = hasLowReplayLag
 	}
-	if usableFollower(v, candidate) != placement.NoNode && (try%triesPerLeaderTry != 0 || v.Leader == topology.NoLeader) {
+	if findUsableFollower(v, candidate) != placement.NoNode && (attempt%triesPerLeaderTry != 0 || v.Leader == topology.NoLeader) {
 		required := k.sampleLeaderPosition(ctx)
-		if v.History.Contains(w.after) { // if the position is not in the leader's history, a failover has lost the catalog change
-			required = lsn.Later(required, w.after)
+		if v.History.Contains(request.after) { // if the position is not in the leader's history, a failover has lost the catalog change
+			required = lsn.Later(required, request.after)
 		}
-		if follower := k.awaitReplay(ctx, required); follower != placement.NoNode {
-			return k.fetchFromNode(ctx, follower, login, required, w)
+		if follower := k.awaitFollowerReplay(ctx, required); follower != placement.NoNode {
+			return k.fetchCatalogFromNode(ctx, follower, login, required, request)
 		}
-		if v = k.o.Board.View(); !w.urgent || v.Leader == topology.NoLeader {
+		if v = k.o.Board.View(); !request.urgent || v.Leader == topology.NoLeader {
 			return nil, errBehind
 		}
 	}
 	if v.Leader == topology.NoLeader {
 		return nil, errNoNode
 	}
-	p, err := k.fetchFromNode(ctx, v.Leader, login, lsn.Position{}, w)
+	p, err := k.fetchCatalogFromNode(ctx, v.Leader, login, lsn.Position{}, request)
 	if err == nil {
 		p.fromLeader = true
 	}
@@ -82,9 +82,9 @@ type loadRequest struct {
 	xids   []uint32     // transactions that changed the catalog since the last load
 }
 
-// fetchFromNode loads the catalog from one node. It returns errBehind if the node has not replayed
+// fetchCatalogFromNode loads the catalog from one node. It returns errBehind if the node has not replayed
 // up to the required WAL position. A zero position disables this check.
-func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Login, required lsn.Position, w *loadRequest) (*catalogData, error) {
+func (k *Keeper) fetchCatalogFromNode(ctx context.Context, node int, login backend.Login, required lsn.Position, request *loadRequest) (*catalogData, error) {
 	v := k.o.Board.View()
 	login.Verify = k.o.Watch.Verifier(node)
 	line, err := backend.Open(ctx, v.Nodes[node].Address, login)
@@ -108,7 +108,7 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 		}
 	}
 	if rows[0][0] == "" { // no replay LSN: the node is the leader
-		if err := awaitTransactionsEnded(ctx, query, w.xids); err != nil {
+		if err := awaitTransactionsEnded(ctx, query, request.xids); err != nil {
 			return nil, err
 		}
 	}
@@ -117,12 +117,12 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 	switch {
 	case err != nil:
 		return nil, err
-	case w.base != nil:
-		return w.base.addRelations(query, w.names())
+	case request.base != nil:
+		return request.base.addRelations(query, request.names())
 	case size < largePgClassBytes:
 		return loadFullCatalog(query)
 	default:
-		return loadPartialCatalog(query, w.names)
+		return loadPartialCatalog(query, request.names)
 	}
 }
 
@@ -130,7 +130,7 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 // so far. It returns the zero Position if the leader is not sampled in time.
 func (k *Keeper) sampleLeaderPosition(ctx context.Context) lsn.Position {
 	begun := topology.Now()
-	k.awaitView(ctx, catchUpTimeout, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderPositionSince(v, begun); return ok })
+	k.awaitViewCondition(ctx, catchUpTimeout, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderPositionSince(v, begun); return ok })
 	required, ok := memory.LeaderPositionSince(k.o.Board.View(), begun)
 	if !ok {
 		return lsn.Position{}
@@ -138,24 +138,24 @@ func (k *Keeper) sampleLeaderPosition(ctx context.Context) lsn.Position {
 	return required
 }
 
-// awaitReplay waits up to catchUpTimeout until a usable follower has replayed up to the given
+// awaitFollowerReplay waits up to catchUpTimeout until a usable follower has replayed up to the given
 // position. It returns that follower, or placement.NoNode.
-func (k *Keeper) awaitReplay(ctx context.Context, at lsn.Position) int {
-	return k.awaitFollower(ctx, catchUpTimeout, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, at)
+func (k *Keeper) awaitFollowerReplay(ctx context.Context, at lsn.Position) int {
+	return k.awaitFollowerReplayWithin(ctx, catchUpTimeout, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, at)
 }
 
-// awaitFollower waits until a usable follower has replayed up to the given position, or the timeout
+// awaitFollowerReplayWithin waits until a usable follower has replayed up to the given position, or the timeout
 // expires. It returns that follower, or placement.NoNode. The need argument says which nodes are
 // polled during the wait.
-func (k *Keeper) awaitFollower(ctx context.Context, timeout time.Duration, need lagwatch.Need, at lsn.Position) int {
+func (k *Keeper) awaitFollowerReplayWithin(ctx context.Context, timeout time.Duration, need lagwatch.Need, at lsn.Position) int {
 	covers := func(n *topology.Node, v *topology.View) bool { return v.History.Covers(n.Position, at) }
-	k.awaitView(ctx, timeout, need, func(v *topology.View) bool { return usableFollower(v, covers) != placement.NoNode })
-	return usableFollower(k.o.Board.View(), covers)
+	k.awaitViewCondition(ctx, timeout, need, func(v *topology.View) bool { return findUsableFollower(v, covers) != placement.NoNode })
+	return findUsableFollower(k.o.Board.View(), covers)
 }
 
-// awaitView blocks until the cluster's state satisfies the given condition, or the timeout expires.
+// awaitViewCondition blocks until the cluster's state satisfies the given condition, or the timeout expires.
 // It reports whether the condition holds for the current state.
-func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagwatch.Need, wanted func(*topology.View) bool) bool {
+func (k *Keeper) awaitViewCondition(ctx context.Context, timeout time.Duration, need lagwatch.Need, wanted func(*topology.View) bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	wait := k.o.Watch.Await(need, wanted, cancel)
@@ -164,19 +164,19 @@ func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagw
 	return wanted(k.o.Board.View())
 }
 
-func anyFollower(*topology.Node, *topology.View) bool { return true }
+func acceptAnyFollower(*topology.Node, *topology.View) bool { return true }
 
-// replaysPromptly reports whether a follower can be expected to replay a new commit well within
+// hasLowReplayLag reports whether a follower can be expected to replay a new commit well within
 // catchUpTimeout.
-func replaysPromptly(n *topology.Node, _ *topology.View) bool {
+func hasLowReplayLag(n *topology.Node, _ *topology.View) bool {
 	// the limit on the measured lag is generous, because the measurement includes the time between
 	// two health checks
 	return n.ReplayDelay < catchUpTimeout/2 && n.Lag < time.Second
 }
 
-// usableFollower returns the first usable follower for which the accept function returns true, or
+// findUsableFollower returns the first usable follower for which the accept function returns true, or
 // placement.NoNode.
-func usableFollower(v *topology.View, accept func(*topology.Node, *topology.View) bool) int {
+func findUsableFollower(v *topology.View, accept func(*topology.Node, *topology.View) bool) int {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.State == topology.Usable && i != v.Leader && accept(n, v) {
 			return i

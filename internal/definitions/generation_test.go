@@ -39,7 +39,7 @@ func TestGeneration(t *testing.T) {
 			f.functions = [][]string{{"relation", "added", "", "", ""}}
 			expect("other catalog", true, load)
 			expect("same catalog again", false, load)
-			expect("NoteChange", true, d.RecordChange)
+			expect("NoteChange", true, d.RecordDDL)
 			expect("Stale", true, func() { d.Invalidate() })
 		})
 	}

@@ -92,7 +92,7 @@ func (h *harness) flushAndDecode() lsn.Position {
 	pgtest.Must(h, h.leader.QueryRow(pgtest.Soon(h), "SELECT pg_logical_emit_message(true, '', '')::text").Scan(&text))
 	at, err := lsn.Parse(text)
 	pgtest.Must(h, err)
-	pgtest.Eventually(h, "the stream has decoded the WAL", func() bool { h.stream.NoteReader(); return h.stream.Decoded().LSN > at })
+	pgtest.Eventually(h, "the stream has decoded the WAL", func() bool { h.stream.RecordDependentRead(); return h.stream.Decoded().LSN > at })
 	return h.stream.Decoded()
 }
 
@@ -101,7 +101,7 @@ func (h *harness) awaitLoaded(d *Database) lsn.Position {
 	h.Helper()
 	at := h.flushAndDecode()
 	pgtest.Eventually(h, "the catalog and the map are loaded", func() bool {
-		_, needed := d.Freshness().NeededLoad()
+		_, needed := d.Freshness().NextMapLoad()
 		return d.Freshness().IsStreamActive() && !needed && d.Catalog() != nil
 	})
 	return at
@@ -117,7 +117,7 @@ func (h *harness) changedSince(d *Database, since lsn.Position, relations string
 	now := h.flushAndDecode()
 	return strings.Join(slices.DeleteFunc(strings.Fields(relations), func(name string) bool {
 		f := route.Footprint{Keys: [23]uint16{route.RelationKey(name)}, Count: 1, Known: name != unknownFootprint}
-		need, reduced := d.Freshness().RequiredPositionFor(now, &f)
+		need, reduced := d.Freshness().RequiredPositionForTables(now, &f)
 		if !reduced {
 			h.Fatalf("%s is decoded, but was not reduced", now)
 		}

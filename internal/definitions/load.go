@@ -65,11 +65,11 @@ func (d *Database) loadLoop() {
 		d.mu.Lock()
 		next := d.mu.next
 		d.mu.Unlock()
-		d.pause(time.Until(next))
+		d.sleepBetweenLoads(time.Until(next))
 		d.mu.Lock()
 		d.mu.again = false
 		d.mu.started++
-		login, load, w := d.chooseLoginLocked(), d.mu.started, loadRequest{names: d.requestedNames, urgent: d.catalog.Load() == nil}
+		login, load, w := d.chooseLoginLocked(), d.mu.started, loadRequest{names: d.requestedRelationNames, urgent: d.catalog.Load() == nil}
 		w.after, w.xids = d.mu.streamed.beginLoad()
 		if base := d.mu.data; base != nil && base.asked != nil && base.load >= d.mu.nextFullLoad {
 			w.base = base
@@ -106,9 +106,9 @@ type loadAttempt struct {
 // larger, the names of relations that do not exist are removed from it.
 const maxRequestedNames = 10000
 
-// requestedNames returns the names of the relations that are loaded on demand because statements
+// requestedRelationNames returns the names of the relations that are loaded on demand because statements
 // have used them.
-func (d *Database) requestedNames() []string {
+func (d *Database) requestedRelationNames() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Collect(maps.Keys(d.mu.requested))
@@ -126,9 +126,9 @@ func (d *Database) chooseLoginLocked() backend.Login {
 	}
 }
 
-// pause sleeps for the duration t between catalog loads. It returns early at shutdown, or when a
+// sleepBetweenLoads sleeps for the duration t between catalog loads. It returns early at shutdown, or when a
 // client's login supplies the first credentials for loading the catalog.
-func (d *Database) pause(t time.Duration) {
+func (d *Database) sleepBetweenLoads(t time.Duration) {
 	select {
 	case <-d.keeper.ctx.Done():
 	case <-d.firstLogin:
@@ -156,10 +156,10 @@ func isDatabaseMissing(err error) bool {
 
 // finishLoad publishes the result of a load, schedules the next load and notifies the waiters. It
 // reports whether no further load is needed.
-func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
+func (d *Database) finishLoad(data *catalogData, err error, attempt loadAttempt) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.mu.next = time.Now().Add(min(pauseFactor*l.took, maxPause))
+	d.mu.next = time.Now().Add(min(pauseFactor*attempt.took, maxPause))
 	done := true
 	switch {
 	case d.keeper.ctx.Err() != nil:
@@ -167,31 +167,31 @@ func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 		d.mu.exists, d.mu.logins, d.mu.data = false, logins{}, nil
 		d.catalog.Store(nil)
 	case err != nil:
-		d.mu.next = time.Now().Add(d.retryDelayLocked(err, &l))
+		d.mu.next = time.Now().Add(d.retryDelayLocked(err, &attempt))
 		done = false
 	default:
-		if l.full {
-			p.load = l.load
-			d.mu.streamed.endLoad(l.xids, p.fromLeader)
-			if d.mu.data == nil || d.mu.data.digest != p.digest {
+		if attempt.full {
+			data.load = attempt.load
+			d.mu.streamed.endLoad(attempt.xids, data.fromLeader)
+			if d.mu.data == nil || d.mu.data.digest != data.digest {
 				d.differingLoads.Add(1)
 			}
 		}
-		d.mu.data = p
-		catalog := p.catalog
+		d.mu.data = data
+		catalog := data.catalog
 		d.builtin.Store(catalog.Builtin())
 		d.native.Store(catalog.Native())
-		if l.load >= d.mu.due {
+		if attempt.load >= d.mu.due {
 			d.catalog.Store(catalog)
-			if l.full {
+			if attempt.full {
 				d.mu.loadedAt = time.Now()
 			}
 		}
-		d.lastLoad.Store(&LoadResult{catalog, l.load}) // stored last, so that a reader of this value also sees the new catalog
-		if l.full && len(d.mu.requested) > maxRequestedNames {
+		d.lastLoad.Store(&LoadResult{catalog, attempt.load}) // stored last, so that a reader of this value also sees the new catalog
+		if attempt.full && len(d.mu.requested) > maxRequestedNames {
 			maps.DeleteFunc(d.mu.requested, func(name string, _ struct{}) bool { return !catalog.Has(name) })
 		}
-		if done = !d.mu.again && !catalog.Held() && !p.lacksAnyRelation(d.mu.requested); catalog.Held() {
+		if done = !d.mu.again && !catalog.Held() && !data.lacksAnyRelation(d.mu.requested); catalog.Held() {
 			d.mu.nextFullLoad, d.mu.next = d.mu.started+1, time.Now().Add(maxPause)
 		}
 	}
@@ -214,7 +214,7 @@ func (k *Keeper) refreshLoop() {
 		case <-tick.C:
 		}
 		for _, d := range k.allDatabases() {
-			d.refresh()
+			d.reloadCatalogIfDue()
 		}
 	}
 }

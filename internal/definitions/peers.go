@@ -23,21 +23,21 @@ const (
 	maxNoticeLen = 1024 // longest packet, in bytes, that proxies can send to each other
 )
 
-// change is the kind of DDL that one proxy reports to the others. The values are ordered by
+// ddlKind is the kind of DDL that one proxy reports to the others. The values are ordered by
 // severity, so two reports can be merged by taking the greater.
-type change byte
+type ddlKind byte
 
 const (
-	noChange     change = iota // no DDL; the notice only repeats the sender's latest sequence number
-	keepsCatalog               // DDL that leaves the catalog valid
-	staleCatalog               // DDL that invalidates the catalog
+	noChange     ddlKind = iota // no DDL; the notice only repeats the sender's latest sequence number
+	keepsCatalog                // DDL that leaves the catalog valid
+	staleCatalog                // DDL that invalidates the catalog
 )
 
-// notice is a datagram that tells the other proxies about DDL in one database.
-type notice struct {
+// ddlNotice is a datagram that tells the other proxies about DDL in one database.
+type ddlNotice struct {
 	sender   uint64 // random ID of the sending process
 	number   uint64
-	change   change
+	change   ddlKind
 	database string
 }
 
@@ -45,42 +45,42 @@ type notice struct {
 // zeros where a cancel request has its length and its process ID, neither of which is ever 0.
 var noticeMagic = []byte("\x00\x00\x00\x00ddl1\x00\x00\x00\x00")
 
-func (n notice) encode() []byte {
+func (n ddlNotice) encode() []byte {
 	b := binary.BigEndian.AppendUint64(slices.Clone(noticeMagic), n.sender)
 	b = append(binary.BigEndian.AppendUint64(b, n.number), byte(n.change))
 	b = append(b, n.database...)
 	return b[:min(len(b), maxNoticeLen)]
 }
 
-func decodeNotice(packet []byte) (notice, bool) {
+func decodeNotice(packet []byte) (ddlNotice, bool) {
 	b, ok := bytes.CutPrefix(packet, noticeMagic)
 	if !ok || len(b) < 17 {
-		return notice{}, false
+		return ddlNotice{}, false
 	}
-	return notice{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), change(b[16]), string(b[17:])}, true
+	return ddlNotice{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), ddlKind(b[16]), string(b[17:])}, true
 }
 
-// peers holds the state for exchanging DDL notifications with other proxies.
-type peers struct {
+// ddlNoticeExchange holds the state for exchanging DDL notifications with other proxies.
+type ddlNoticeExchange struct {
 	mu      sync.Mutex
-	wake    chan struct{}     // signals that there are unsent changes; nil until notices are enabled
-	pending map[string]change // unsent changes, by database
-	latest  map[uint64]uint64 // the highest sequence number received from each sender
+	wake    chan struct{}      // signals that there are unsent changes; nil until notices are enabled
+	pending map[string]ddlKind // unsent changes, by database
+	latest  map[uint64]uint64  // the highest sequence number received from each sender
 }
 
-// StartNotices makes the Keeper report DDL to the other proxies by calling send. The send function
-// must not block, and may lose packets. StartNotices must be called at most once.
-func (k *Keeper) StartNotices(send func(packet []byte)) {
+// StartDDLNotices makes the Keeper report DDL to the other proxies by calling send. The send function
+// must not block, and may lose packets. StartDDLNotices must be called at most once.
+func (k *Keeper) StartDDLNotices(send func(packet []byte)) {
 	p := &k.peers
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.wake, p.pending = make(chan struct{}, 1), make(map[string]change)
+	p.wake, p.pending = make(chan struct{}, 1), make(map[string]ddlKind)
 	k.running.Go(func() { k.sendDDLNotices(send) }) // ends with ctx; Wait waits for the goroutine
 }
 
 // queueDDLNotice queues a message that tells the other proxies about DDL in the database. It does
 // nothing if such messages are not enabled.
-func (p *peers) queueDDLNotice(database string, c change) {
+func (p *ddlNoticeExchange) queueDDLNotice(database string, c ddlKind) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.wake == nil {
@@ -104,7 +104,7 @@ func (k *Keeper) sendDDLNotices(send func([]byte)) {
 			return
 		case <-repeat.C:
 			if number > 0 {
-				send(notice{sender: sender, number: number}.encode())
+				send(ddlNotice{sender: sender, number: number}.encode())
 			}
 		case <-p.wake:
 			p.mu.Lock()
@@ -113,23 +113,23 @@ func (k *Keeper) sendDDLNotices(send func([]byte)) {
 			p.mu.Unlock()
 			for database, c := range batch {
 				number++
-				send(notice{sender, number, c, database}.encode())
+				send(ddlNotice{sender, number, c, database}.encode())
 			}
 			time.Sleep(noticePause)
 		}
 	}
 }
 
-// ReceiveNotice handles a packet from another proxy, and reports whether it was a DDL notice. It does not
+// HandleDDLNotice handles a packet from another proxy, and reports whether it was a DDL notice. It does not
 // block.
-func (k *Keeper) ReceiveNotice(packet []byte) bool {
+func (k *Keeper) HandleDDLNotice(packet []byte) bool {
 	n, ok := decodeNotice(packet)
 	if !ok {
 		return false
 	}
 	if k.peers.detectMissedNotice(n) {
 		for _, d := range k.allDatabases() {
-			d.invalidateLocal()
+			d.invalidateWithoutBroadcast()
 		}
 		return true
 	}
@@ -141,14 +141,14 @@ func (k *Keeper) ReceiveNotice(packet []byte) bool {
 	case n.change == keepsCatalog:
 		d.changes.Add(1)
 	default:
-		d.invalidateLocal()
+		d.invalidateWithoutBroadcast()
 	}
 	return true
 }
 
 // detectMissedNotice records the sequence number of a DDL notification, and reports whether an
 // earlier notification from the same proxy was lost.
-func (p *peers) detectMissedNotice(n notice) bool {
+func (p *ddlNoticeExchange) detectMissedNotice(n ddlNotice) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	latest, known := p.latest[n.sender]

@@ -21,15 +21,15 @@ func newIdleKeeper(t testing.TB) *Keeper {
 func TestDDLReachesOtherProxies(t *testing.T) {
 	here, there := newIdleKeeper(t), newIdleKeeper(t)
 	var lose atomic.Int32 // number of packets to drop
-	here.StartNotices(func(packet []byte) {
+	here.StartDDLNotices(func(packet []byte) {
 		if pid, _, _ := wire.CancelRequest(packet); pid != 0 {
 			t.Errorf("an older proxy would take the notice for a cancel request for process %d", pid)
 		}
-		if lose.Add(-1) < 0 && !there.ReceiveNotice(packet) {
+		if lose.Add(-1) < 0 && !there.HandleDDLNotice(packet) {
 			t.Error("a notice was not recognized")
 		}
 	})
-	there.StartNotices(func([]byte) { t.Error("a notice was passed on") })
+	there.StartDDLNotices(func([]byte) { t.Error("a notice was passed on") })
 	a, b := there.Database("a"), there.Database("b")
 	expect := func(what string, do func(), wantA, wantB bool) {
 		t.Helper()
@@ -44,7 +44,7 @@ func TestDDLReachesOtherProxies(t *testing.T) {
 		}
 	}
 	expect("Stale", func() { here.Database("a").Invalidate() }, false, true)
-	expect("NoteChange", here.Database("a").RecordChange, true, true)
+	expect("NoteChange", here.Database("a").RecordDDL, true, true)
 	lose.Store(2)
 	expect("lost notice", func() { here.Database("a").Invalidate() }, false, false)
 
@@ -55,12 +55,12 @@ func TestDDLReachesOtherProxies(t *testing.T) {
 }
 
 func FuzzReceive(f *testing.F) {
-	f.Add(notice{1, 2, staleCatalog, "db"}.encode())
+	f.Add(ddlNotice{1, 2, staleCatalog, "db"}.encode())
 	f.Add(noticeMagic)
 	k := newIdleKeeper(f)
 	f.Fuzz(func(t *testing.T, packet []byte) {
 		n, ok := decodeNotice(packet)
-		if k.ReceiveNotice(packet) != ok || ok && len(packet) <= maxNoticeLen && string(n.encode()) != string(packet) {
+		if k.HandleDDLNotice(packet) != ok || ok && len(packet) <= maxNoticeLen && string(n.encode()) != string(packet) {
 			t.Errorf("%q was decoded as %+v, %v", packet, n, ok)
 		}
 	})

@@ -46,7 +46,7 @@ func (d *Database) startRelationMapLoad() {
 func (d *Database) runRelationMapLoader() {
 	k := d.keeper
 	for failures, warned := 0, false; d.awaitRelationMapRequest(); {
-		load, needed := d.freshness.NeededLoad()
+		load, needed := d.freshness.NextMapLoad()
 		if !needed {
 			continue
 		}
@@ -102,7 +102,7 @@ func (k *Keeper) installRelationMap(load freshness.Load, login backend.Login) (t
 	// no client waits for this load, so polling the followers' replay positions at a moderate rate
 	// is enough
 	k.o.Watch.Want(load.From)
-	follower := k.awaitFollower(k.ctx, mapReplayTimeout, lagwatch.Need{Node: placement.NoNode}, load.From)
+	follower := k.awaitFollowerReplayWithin(k.ctx, mapReplayTimeout, lagwatch.Need{Node: placement.NoNode}, load.From)
 	if follower == placement.NoNode {
 		return 0, errBehind
 	}

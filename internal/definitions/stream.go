@@ -21,7 +21,7 @@ func (o streamObserver) CatalogChanged(at lsn.Position, xid uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.mu.streamed.add(at, xid)
-	o.invalidateLocked()
+	o.invalidateCatalogLocked()
 }
 
 func (o streamObserver) TemporaryChanged() {
@@ -32,8 +32,8 @@ func (o streamObserver) TemporaryChanged() {
 
 func (o streamObserver) MapNeeded() { o.startRelationMapLoad() }
 
-// streamedChanges is what the WAL stream has reported about the catalog.
-type streamedChanges struct {
+// walCatalogChanges is what the WAL stream has reported about the catalog.
+type walCatalogChanges struct {
 	last lsn.Position // position of the last catalog change
 	xids []uint32     // catalog-changing transactions that the loaded catalog may not reflect yet
 	// xidsIncomplete is set if the transaction ID of some catalog change was not recorded. The
@@ -51,7 +51,7 @@ type streamedChanges struct {
 // catalog load.
 const maxXIDs = 1024
 
-func (s *streamedChanges) add(at lsn.Position, xid uint32) {
+func (s *walCatalogChanges) add(at lsn.Position, xid uint32) {
 	s.last = at
 	if xid == 0 || len(s.xids) == maxXIDs {
 		s.xidsIncomplete = true
@@ -62,19 +62,19 @@ func (s *streamedChanges) add(at lsn.Position, xid uint32) {
 
 // beginLoad returns what a catalog load that starts now must include: the WAL position of the last
 // catalog change, and the IDs of the transactions that changed the catalog.
-func (s *streamedChanges) beginLoad() (after lsn.Position, xids []uint32) { return s.last, s.xids }
+func (s *walCatalogChanges) beginLoad() (after lsn.Position, xids []uint32) { return s.last, s.xids }
 
 // endLoad records that a catalog load has finished. It forgets the oldest count catalog-changing
 // transactions, whose changes the load included.
-func (s *streamedChanges) endLoad(count int, fromLeader bool) {
+func (s *walCatalogChanges) endLoad(count int, fromLeader bool) {
 	s.xids = s.xids[count:]
 	s.refresh = s.refresh || s.xidsIncomplete && fromLeader
 	s.xidsIncomplete = s.xidsIncomplete && len(s.xids) > 0
 }
 
-// refresh performs the periodic reload of the catalog. It usually skips the reload while the WAL
+// reloadCatalogIfDue performs the periodic reload of the catalog. It usually skips the reload while the WAL
 // stream is active, because the stream reports catalog changes as they happen.
-func (d *Database) refresh() {
+func (d *Database) reloadCatalogIfDue() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.freshness.IsStreamActive() || d.mu.streamed.refresh || time.Since(d.mu.loadedAt) >= streamingRefreshInterval {

@@ -31,7 +31,7 @@ func loadSystemViews(query queryFunc) ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	of := digestOf(marks)
+	of := hashRows(marks)
 	if last := cachedSystemViews.Load(); last != nil && last.version == of {
 		return last.rows, nil
 	}

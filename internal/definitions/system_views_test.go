@@ -28,7 +28,7 @@ func TestSystemViews(t *testing.T) {
 		return rows
 	}
 	run("CREATE SEQUENCE s; CREATE VIEW own AS SELECT 1")
-	if digestOf(run(route.CatalogQuery)) != digestOf(append(run(route.RestQuery), run(route.SystemViewsQuery)...)) {
+	if hashRows(run(route.CatalogQuery)) != hashRows(append(run(route.RestQuery), run(route.SystemViewsQuery)...)) {
 		t.Error("RestQuery and SystemViewsQuery together differ from CatalogQuery")
 	}
 

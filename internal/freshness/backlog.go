@@ -11,11 +11,11 @@ import (
 // tables is being reloaded. The unit is about 20 bytes.
 const maxBacklog = 1 << 18
 
-// backlog buffers the commits of databases whose map from files to tables (Map) is missing or
+// commitBacklog buffers the commits of databases whose map from files to tables (Map) is missing or
 // outdated. The commits are processed once the next map is loaded. Without the buffer, a new map
 // could not be used until the followers had replayed all commits that preceded its installation.
 // Also, temporary tables created during the load would be mistaken for catalog changes.
-type backlog struct {
+type commitBacklog struct {
 	since     lsn.LSN // the backlog has all commits that end after this LSN
 	databases map[uint32]*databaseBacklog
 	size      int
@@ -38,11 +38,11 @@ const (
 	commitSize   = 5
 )
 
-func (b *backlog) reset(at lsn.LSN) { *b = backlog{since: at} }
+func (b *commitBacklog) reset(at lsn.LSN) { *b = commitBacklog{since: at} }
 
-// restart discards the buffered commits of a database, and starts buffering again at the given LSN.
-func (b *backlog) restart(oid uint32, at lsn.LSN) *databaseBacklog {
-	b.remove(oid)
+// resetDatabase discards the buffered commits of a database, and starts buffering again at the given LSN.
+func (b *commitBacklog) resetDatabase(oid uint32, at lsn.LSN) *databaseBacklog {
+	b.removeDatabase(oid)
 	if b.databases == nil {
 		b.databases = make(map[uint32]*databaseBacklog)
 	}
@@ -52,7 +52,7 @@ func (b *backlog) restart(oid uint32, at lsn.LSN) *databaseBacklog {
 	return a
 }
 
-func (b *backlog) remove(oid uint32) {
+func (b *commitBacklog) removeDatabase(oid uint32) {
 	if a := b.databases[oid]; a != nil {
 		b.size -= a.size
 		delete(b.databases, oid)
@@ -60,17 +60,17 @@ func (b *backlog) remove(oid uint32) {
 }
 
 // forDatabase returns the buffered commits of one database, of which there may be none.
-func (b *backlog) forDatabase(oid uint32) *databaseBacklog {
+func (b *commitBacklog) forDatabase(oid uint32) *databaseBacklog {
 	if a := b.databases[oid]; a != nil {
 		return a
 	}
 	return &databaseBacklog{since: b.since, last: b.since}
 }
 
-func (b *backlog) add(oid uint32, c *wal.Commit) {
+func (b *commitBacklog) addCommit(oid uint32, c *wal.Commit) {
 	a := b.databases[oid]
 	if a == nil {
-		a = b.restart(oid, b.since)
+		a = b.resetDatabase(oid, b.since)
 	}
 	a.last = c.End
 	grown := -len(a.files)

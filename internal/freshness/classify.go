@@ -6,13 +6,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/wal"
 )
 
-// effect is what a commit does to the catalog of its database.
-type effect uint8
+// catalogEffect is what a commit does to the catalog of its database.
+type catalogEffect uint8
 
 const (
-	dataChange       effect = iota // no change of the catalog
-	temporaryChange                // only temporary tables are created, altered or dropped
-	definitionChange               // any other change of the catalog
+	dataChange       catalogEffect = iota // no change of the catalog
+	temporaryChange                       // only temporary tables are created, altered or dropped
+	definitionChange                      // any other change of the catalog
 )
 
 // classifyCommit determines whether a commit changed only data, only temporary tables, or the
@@ -25,7 +25,7 @@ const (
 // An existing permanent relation is recognized by its OID. A new one creates storage in the WAL, or
 // writes a catalog that temporary tables do not write (pg_rewrite, pg_partitioned_table,
 // pg_foreign_table). ANALYZE names permanent relations too, but it writes only statistics.
-func (m *Map) classifyCommit(c *wal.Commit, created *relationSet, outdated bool) effect {
+func (m *Map) classifyCommit(c *wal.Commit, created *relationSet, outdated bool) catalogEffect {
 	if c.CreatesStorage || c.DropsStorage {
 		return definitionChange
 	}
@@ -78,11 +78,11 @@ func (r *rowCounts) add(c *wal.Change, sign int64) {
 	r.deletes += sign * int64(c.Deletes)
 }
 
-// lastDefinitionChange returns the last buffered commit that contains DDL on permanent objects, or
+// findLastDDLCommit returns the last buffered commit that contains DDL on permanent objects, or
 // the zero Commit. It also adds the relations that such commits name to the given set.
-func (m *Map) lastDefinitionChange(a *databaseBacklog, created *relationSet) (last wal.Commit) {
-	for i := range a.commits {
-		if c := &a.commits[i]; m.classifyCommit(c, created, true) == definitionChange {
+func (m *Map) findLastDDLCommit(pending *databaseBacklog, created *relationSet) (last wal.Commit) {
+	for i := range pending.commits {
+		if c := &pending.commits[i]; m.classifyCommit(c, created, true) == definitionChange {
 			created.add(c.Relations)
 			last = *c
 		}

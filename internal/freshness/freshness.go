@@ -22,12 +22,12 @@ import (
 // keyCount is the number of different values of route.RelationKey.
 const keyCount = 1 << 16
 
-// watermark is an LSN that one writer raises and any goroutine reads.
-type watermark struct{ at atomic.Uint64 }
+// monotonicLSN is an LSN that one writer raises and any goroutine reads.
+type monotonicLSN struct{ at atomic.Uint64 }
 
-func (m *watermark) get() lsn.LSN { return lsn.LSN(m.at.Load()) }
+func (m *monotonicLSN) get() lsn.LSN { return lsn.LSN(m.at.Load()) }
 
-func (m *watermark) raise(to lsn.LSN) {
+func (m *monotonicLSN) raise(to lsn.LSN) {
 	if to > m.get() {
 		m.at.Store(uint64(to))
 	}
@@ -37,28 +37,28 @@ func (m *watermark) raise(to lsn.LSN) {
 // per-database LSNs are raised before the decoded position advances beyond the commit.
 type streamState struct {
 	timeline uint32
-	decoded  watermark
+	decoded  monotonicLSN
 	// LSN of the last commit that counts as a write to every table; initially the start of the WAL
 	// stream
-	clusterWide watermark
-	shared      watermark // the last write to a shared catalog
-	last        watermark // the last commit
+	clusterWide monotonicLSN
+	shared      monotonicLSN // the last write to a shared catalog
+	last        monotonicLSN // the last commit
 
 	// tables holds the LSN of the last commit on each table. It is indexed by the hash of the
 	// table's name (route.RelationKey) plus an offset for the database. Tables whose indexes
 	// collide share an entry.
-	tables [keyCount]watermark
+	tables [keyCount]monotonicLSN
 }
 
-// binding holds one database's OID, its map from files to tables, and the LSNs of its last commits.
+// databaseCommitLSNs holds one database's OID, its map from files to tables, and the LSNs of its last commits.
 // It is valid only until the WAL stream is interrupted.
-type binding struct {
+type databaseCommitLSNs struct {
 	run          *streamState
 	oid          uint32
 	offset       uint16
 	relations    *Map
-	databaseWide watermark // the last commit that counts as a write to every table of the database
-	last         watermark // the last commit that wrote to the database
+	databaseWide monotonicLSN // the last commit that counts as a write to every table of the database
+	last         monotonicLSN // the last commit that wrote to the database
 
 	// The other fields are protected by Tracker.mu.
 
@@ -72,7 +72,7 @@ type binding struct {
 type Database struct {
 	tracker  *Tracker
 	observer Observer
-	binding  atomic.Pointer[binding] // nil until the database's OID and its map from files to tables are loaded
+	binding  atomic.Pointer[databaseCommitLSNs] // nil until the database's OID and its map from files to tables are loaded
 
 	// The other fields are protected by Tracker.mu.
 	// LSN up to which all catalog changes have been reported to the observer; used only while the
@@ -81,11 +81,11 @@ type Database struct {
 	lastOID  uint32
 }
 
-// RequiredPositionFor returns the WAL position that a follower must have replayed for the tables in
+// RequiredPositionForTables returns the WAL position that a follower must have replayed for the tables in
 // f to be at least as fresh as at the given position. The result is earlier than the given position
 // if those tables have not changed recently. If the WAL stream has not been decoded that far on the
 // same timeline, it returns the given position and false.
-func (d *Database) RequiredPositionFor(need lsn.Position, f *route.Footprint) (lsn.Position, bool) {
+func (d *Database) RequiredPositionForTables(need lsn.Position, f *route.Footprint) (lsn.Position, bool) {
 	r := d.tracker.run.Load()
 	if r == nil || r.timeline != need.Timeline || r.decoded.get() < need.LSN {
 		return need, false
@@ -93,31 +93,31 @@ func (d *Database) RequiredPositionFor(need lsn.Position, f *route.Footprint) (l
 	// Load the database's state after the decoded position, so that it includes every commit up to
 	// the required position.
 	if b := d.binding.Load(); b != nil && b.run == r {
-		need.LSN = min(need.LSN, b.lastChange(f))
+		need.LSN = min(need.LSN, b.lastCommitOnTables(f))
 	} else {
 		need.LSN = min(need.LSN, r.last.get())
 	}
 	return need, true
 }
 
-// lastChange returns the end LSN of the last commit that may have changed one of the tables in f.
-func (b *binding) lastChange(f *route.Footprint) lsn.LSN {
+// lastCommitOnTables returns the end LSN of the last commit that may have changed one of the tables in f.
+func (b *databaseCommitLSNs) lastCommitOnTables(f *route.Footprint) lsn.LSN {
 	if !f.Known {
-		return b.lastWrite()
+		return b.lastCommitOnDatabase()
 	}
 	at := max(b.run.clusterWide.get(), b.databaseWide.get())
 	for _, key := range f.Keys[:f.Count] {
-		if b.relations.isOpaque(key) {
-			return b.lastWrite()
+		if b.relations.hasUnknownDependencies(key) {
+			return b.lastCommitOnDatabase()
 		}
 		at = max(at, b.run.tables[key+b.offset].get())
 	}
 	return at
 }
 
-// lastWrite returns the end LSN of the last commit that may have changed anything visible in the
+// lastCommitOnDatabase returns the end LSN of the last commit that may have changed anything visible in the
 // database.
-func (b *binding) lastWrite() lsn.LSN {
+func (b *databaseCommitLSNs) lastCommitOnDatabase() lsn.LSN {
 	if b.relations.otherStorage {
 		return b.run.last.get() // a commit without heap records does not name its database
 	}

@@ -59,7 +59,7 @@ func newMappedTracker(tb testing.TB) (*Tracker, *Database) {
 	tracker := &Tracker{}
 	d := tracker.NewDatabase(&countingObserver{})
 	tracker.Start(positionAt(1))
-	if load, _ := d.NeededLoad(); !load.Install(newTestMap([]uint32{firstFile, firstFile + 1}), 1) {
+	if load, _ := d.NextMapLoad(); !load.Install(newTestMap([]uint32{firstFile, firstFile + 1}), 1) {
 		tb.Fatal("the map was not installed")
 	}
 	return tracker, d
@@ -116,13 +116,13 @@ func TestReduceNeverMissesAWrite(t *testing.T) {
 			if pending != nil && rng.IntN(3) == 0 {
 				pending()
 				pending = nil
-			} else if load, needed := d.NeededLoad(); needed && pending == nil {
+			} else if load, needed := d.NextMapLoad(); needed && pending == nil {
 				before := max(0, len(history)-1-rng.IntN(8))
 				snapshot := history[before+rng.IntN(len(history)-before)]
 				pending = func() { load.Install(newTestMap(snapshot.files[:]), history[before].at) }
 			}
 			for i, name := range []string{"t0", "t1", "t2", "t3", "v"} {
-				need, ok := d.RequiredPositionFor(positionAt(now.at), footprint(name))
+				need, ok := d.RequiredPositionForTables(positionAt(now.at), footprint(name))
 				if want := written[i%4]; !ok || need.LSN < want || need.LSN > now.at {
 					t.Fatalf("seed %d at %d: %s needs %d, %v; it was written at %d", seed, now.at, name, need.LSN, ok, want)
 				} else if total++; need.LSN == want {
@@ -147,19 +147,19 @@ func TestReduceNeedsTheDecodedTimeline(t *testing.T) {
 		{positionAt(11), positionAt(11), false},
 		{lsn.Position{Timeline: 2, LSN: 5}, lsn.Position{Timeline: 2, LSN: 5}, false},
 	} {
-		if got, ok := d.RequiredPositionFor(c.need, footprint("t1")); got != c.want || ok != c.ok {
+		if got, ok := d.RequiredPositionForTables(c.need, footprint("t1")); got != c.want || ok != c.ok {
 			t.Errorf("%v: %v, %v", c.need, got, ok)
 		}
 	}
-	if got, _ := d.RequiredPositionFor(positionAt(7), footprint("t0")); got != positionAt(7) {
+	if got, _ := d.RequiredPositionForTables(positionAt(7), footprint("t0")); got != positionAt(7) {
 		t.Errorf("a later commit raised the position to %v", got)
 	}
 	f := footprint("t0")
-	if allocations := testing.AllocsPerRun(10, func() { d.RequiredPositionFor(positionAt(10), f) }); allocations > 0 {
+	if allocations := testing.AllocsPerRun(10, func() { d.RequiredPositionForTables(positionAt(10), f) }); allocations > 0 {
 		t.Errorf("%v allocations", allocations)
 	}
 	tracker.Stop()
-	if _, ok := d.RequiredPositionFor(positionAt(10), f); ok {
+	if _, ok := d.RequiredPositionForTables(positionAt(10), f); ok {
 		t.Error("reduced without a stream")
 	}
 }
@@ -173,7 +173,7 @@ func TestConcurrentReaders(t *testing.T) {
 	running.Go(func() {
 		for f := footprint("v"); tracker.Decoded().LSN < last; {
 			need := tracker.Decoded()
-			if got, _ := d.RequiredPositionFor(need, f); got != need {
+			if got, _ := d.RequiredPositionForTables(need, f); got != need {
 				t.Errorf("%v was reduced to %v", need, got)
 				return
 			}
@@ -184,7 +184,7 @@ func TestConcurrentReaders(t *testing.T) {
 		c := newWriteCommit(end, firstFile)
 		c.DropsStorage = end%10 == 0
 		recordAndAdvance(tracker, c)
-		if load, needed := d.NeededLoad(); needed && end%10 == 5 {
+		if load, needed := d.NextMapLoad(); needed && end%10 == 5 {
 			load.Install(m, end)
 		}
 	}
@@ -196,7 +196,7 @@ func TestBacklogIsBounded(t *testing.T) {
 	observer := &countingObserver{}
 	d := tracker.NewDatabase(observer)
 	tracker.Start(positionAt(1))
-	early, _ := d.NeededLoad()
+	early, _ := d.NextMapLoad()
 	end := lsn.LSN(1)
 	for range 2 * maxBacklog / activitySize {
 		end++
@@ -210,7 +210,7 @@ func TestBacklogIsBounded(t *testing.T) {
 	if early.Install(m, 1) {
 		t.Error("a map that is older than the backlog was installed")
 	}
-	if late, _ := d.NeededLoad(); !late.Install(m, late.From.LSN) || observer.changes == changes {
+	if late, _ := d.NextMapLoad(); !late.Install(m, late.From.LSN) || observer.changes == changes {
 		t.Error("no map was installed, or the forgotten commits were not reported as a catalog change")
 	}
 }
@@ -252,7 +252,7 @@ func BenchmarkReduce(b *testing.B) {
 	tracker, d := newMappedTracker(b)
 	recordAndAdvance(tracker, newWriteCommit(10, firstFile))
 	for f := footprint("t1"); b.Loop(); {
-		d.RequiredPositionFor(positionAt(10), f)
+		d.RequiredPositionForTables(positionAt(10), f)
 	}
 }
 

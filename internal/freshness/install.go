@@ -15,9 +15,9 @@ type Load struct {
 	run      *streamState
 }
 
-// NeededLoad returns the next attempt to load the database's relation map. It returns false if the
+// NextMapLoad returns the next attempt to load the database's relation map. It returns false if the
 // map is current or the WAL stream is not running.
-func (d *Database) NeededLoad() (Load, bool) {
+func (d *Database) NextMapLoad() (Load, bool) {
 	t := d.tracker
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -28,7 +28,7 @@ func (d *Database) NeededLoad() (Load, bool) {
 	from := t.backlog.since
 	if b != nil {
 		a := t.backlog.forDatabase(b.oid)
-		from = max(a.since, b.relations.lastDefinitionChange(a, &b.created).End)
+		from = max(a.since, b.relations.findLastDDLCommit(a, &b.created).End)
 	}
 	return Load{From: lsn.Position{Timeline: r.timeline, LSN: from}, database: d, run: r}, true
 }
@@ -50,12 +50,12 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 		return false
 	}
 
-	b := &binding{run: r, oid: m.oid, offset: uint16(m.oid * 40503), relations: m}
-	change := m.lastDefinitionChange(a, &b.created)
+	b := &databaseCommitLSNs{run: r, oid: m.oid, offset: uint16(m.oid * 40503), relations: m}
+	change := m.findLastDDLCommit(a, &b.created)
 	changed := max(a.since, change.End)
 	if old == nil && (changed > d.reported || d.lastOID != 0 && d.lastOID != m.oid) {
 		// report the catalog change now, because it could not be recognized without a relation map
-		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID)
+		t.reportCatalogChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID)
 	}
 	b.last.raise(a.last)
 	b.outdated = changed > replayed
@@ -67,7 +67,7 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 		for number, at := range a.files {
 			b.recordFileWrite(number, at)
 		}
-		t.backlog.remove(m.oid)
+		t.backlog.removeDatabase(m.oid)
 	}
 	if t.byOID == nil {
 		t.byOID = make(map[uint32]*Database)

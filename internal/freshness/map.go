@@ -75,7 +75,7 @@ type file struct {
 
 func (m *Map) relationKeys(f file) []uint16 { return m.keys[f.first:][:f.count] }
 
-func (m *Map) isOpaque(key uint16) bool { return m.opaque[key/64]&(1<<(key%64)) != 0 }
+func (m *Map) hasUnknownDependencies(key uint16) bool { return m.opaque[key/64]&(1<<(key%64)) != 0 }
 
 func (m *Map) hasRelation(oid uint32) bool {
 	_, found := slices.BinarySearch(m.relations, oid)
@@ -126,14 +126,14 @@ func newMap(oid uint32, relations []relation) *Map {
 			m.addFile(r.file, file{kind: catalogKind(r.name)})
 		default:
 			if r.file != 0 {
-				m.addFile(r.file, m.addTable(r))
+				m.addFile(r.file, m.addTableAndDependents(r))
 			}
 		}
 		m.relations = append(m.relations, r.oid)
 		m.otherStorage = m.otherStorage || r.class == otherAccess
 	}
 	slices.Sort(m.relations)
-	m.markOpaque(relations)
+	m.markUnknownDependencies(relations)
 	return m
 }
 
@@ -157,9 +157,9 @@ func catalogKind(name string) fileKind {
 	return definitionCatalog
 }
 
-// addTable stores the name hashes of a table, and of all views and other relations that read it
+// addTableAndDependents stores the name hashes of a table, and of all views and other relations that read it
 // directly or indirectly. It returns the entry for the table's file.
-func (m *Map) addTable(table *relation) file {
+func (m *Map) addTableAndDependents(table *relation) file {
 	if table.extension { // the extension's functions can read the table without a statement naming it
 		return file{kind: wholeDatabaseFile}
 	}
@@ -184,9 +184,9 @@ func (m *Map) addTable(table *relation) file {
 	return f
 }
 
-// markOpaque marks the relations whose dependencies are not fully known, and all relations that
+// markUnknownDependencies marks the relations whose dependencies are not fully known, and all relations that
 // read them. A query on such a relation may read any table.
-func (m *Map) markOpaque(relations []relation) {
+func (m *Map) markUnknownDependencies(relations []relation) {
 	var queue []*relation
 	for i := range relations {
 		if r := &relations[i]; r.opaque || r.class == foreignTable || r.class == otherAccess {

@@ -46,7 +46,7 @@ type Tracker struct {
 	databases []*Database
 	byOID     map[uint32]*Database // the databases whose OID is known
 	shared    map[uint32]fileKind  // the files of shared catalogs, by file number, as of the latest load
-	backlog   backlog
+	backlog   commitBacklog
 	stat      Stat
 }
 
@@ -124,16 +124,16 @@ func (t *Tracker) Record(c *wal.Commit) {
 	defer t.mu.Unlock()
 	r := t.run.Load()
 	r.last.raise(c.End)
-	scope := max(t.recordClusterWideEffects(r, c), t.recordDatabaseEffects(r, c))
+	scope := max(t.recordCommitForCluster(r, c), t.recordCommitForDatabase(r, c))
 	if scope == ScopeCluster {
 		r.clusterWide.raise(c.End)
 	}
 	t.stat.Commits[scope]++
 }
 
-// recordClusterWideEffects records a commit's writes to shared catalogs, and its unknown changes,
+// recordCommitForCluster records a commit's writes to shared catalogs, and its unknown changes,
 // which may affect all databases. It returns the scope of these changes.
-func (t *Tracker) recordClusterWideEffects(r *streamState, c *wal.Commit) Scope {
+func (t *Tracker) recordCommitForCluster(r *streamState, c *wal.Commit) Scope {
 	at := lsn.Position{Timeline: r.timeline, LSN: c.End}
 	scope := ScopeNone
 	if c.Incomplete {
@@ -161,9 +161,9 @@ func (t *Tracker) recordClusterWideEffects(r *streamState, c *wal.Commit) Scope 
 	return scope
 }
 
-// recordDatabaseEffects records a commit's table writes and DDL in the transaction's own database.
+// recordCommitForDatabase records a commit's table writes and DDL in the transaction's own database.
 // It returns the scope of these changes.
-func (t *Tracker) recordDatabaseEffects(r *streamState, c *wal.Commit) Scope {
+func (t *Tracker) recordCommitForDatabase(r *streamState, c *wal.Commit) Scope {
 	oid := c.Database
 	if i := slices.IndexFunc(c.Changes, func(x wal.Change) bool { return x.Database != 0 }); i >= 0 {
 		oid = c.Changes[i].Database
@@ -172,7 +172,7 @@ func (t *Tracker) recordDatabaseEffects(r *streamState, c *wal.Commit) Scope {
 	}
 	d := t.byOID[oid]
 	if d == nil {
-		t.backlog.add(oid, c)
+		t.backlog.addCommit(oid, c)
 		return ScopeDatabase
 	}
 	b := d.binding.Load()
@@ -182,17 +182,17 @@ func (t *Tracker) recordDatabaseEffects(r *streamState, c *wal.Commit) Scope {
 		b.created.add(c.Relations)
 		if !b.outdated {
 			b.outdated = true
-			t.backlog.restart(oid, c.End)
+			t.backlog.resetDatabase(oid, c.End)
 			d.observer.MapNeeded()
 		}
-		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: c.End}, c.XID)
+		t.reportCatalogChange(d, lsn.Position{Timeline: r.timeline, LSN: c.End}, c.XID)
 	case temporaryChange:
 		d.observer.TemporaryChanged()
 	case dataChange:
 	}
 	if b.outdated {
 		b.databaseWide.raise(c.End)
-		t.backlog.add(oid, c)
+		t.backlog.addCommit(oid, c)
 		return ScopeDatabase
 	}
 	scope := ScopeNone
@@ -206,7 +206,7 @@ func (t *Tracker) recordDatabaseEffects(r *streamState, c *wal.Commit) Scope {
 
 // recordFileWrite records a write to a relation file as a change of the file's table, and of every
 // view or other relation that reads the table.
-func (b *binding) recordFileWrite(number uint32, at lsn.LSN) Scope {
+func (b *databaseCommitLSNs) recordFileWrite(number uint32, at lsn.LSN) Scope {
 	switch f := b.relations.files[number]; f.kind {
 	case tableFile:
 		for _, key := range b.relations.relationKeys(f) {
@@ -221,7 +221,7 @@ func (b *binding) recordFileWrite(number uint32, at lsn.LSN) Scope {
 	}
 }
 
-func (t *Tracker) reportChange(d *Database, at lsn.Position, xid uint32) {
+func (t *Tracker) reportCatalogChange(d *Database, at lsn.Position, xid uint32) {
 	t.stat.CatalogChanges++
 	d.reported = at.LSN
 	d.observer.CatalogChanged(at, xid)
@@ -232,7 +232,7 @@ func (t *Tracker) reportChange(d *Database, at lsn.Position, xid uint32) {
 func (t *Tracker) invalidateAllCatalogs(at lsn.Position, xid uint32) {
 	t.dropAllRelationMaps(at.LSN)
 	for _, d := range t.databases {
-		t.reportChange(d, at, xid)
+		t.reportCatalogChange(d, at, xid)
 	}
 }
 

@@ -93,9 +93,9 @@ type Identity struct {
 	Data      string `json:"data,omitempty"`
 }
 
-// FirstDifference returns the first configuration key whose value differs in next, or "" if the
+// FirstDifferingKey returns the first configuration key whose value differs in next, or "" if the
 // identities are equal.
-func (s Identity) FirstDifference(next Identity) string {
+func (s Identity) FirstDifferingKey(next Identity) string {
 	for _, k := range []struct {
 		name      string
 		old, next string

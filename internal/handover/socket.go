@@ -29,7 +29,7 @@ func Listen(path string) (*Listener, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	if err := checkDir(dir); err != nil {
+	if err := checkSocketDirIsPrivate(dir); err != nil {
 		return nil, err
 	}
 	tempPath := fmt.Sprintf("%s.%d", path, os.Getpid())
@@ -55,8 +55,8 @@ func Listen(path string) (*Listener, error) {
 	return l, nil
 }
 
-// checkDir fails if another user could create a socket in dir.
-func checkDir(dir string) error {
+// checkSocketDirIsPrivate fails if another user could create a socket in dir.
+func checkSocketDirIsPrivate(dir string) error {
 	info, err := os.Lstat(dir)
 	if err != nil {
 		return err
@@ -103,7 +103,7 @@ func (l *Listener) Close() error {
 // Dial connects to the process that listens at path. If there is none, the error wraps
 // fs.ErrNotExist.
 func Dial(path string) (*Link, error) {
-	if err := checkDir(filepath.Dir(path)); err != nil {
+	if err := checkSocketDirIsPrivate(filepath.Dir(path)); err != nil {
 		return nil, err
 	}
 	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: path, Net: "unix"})

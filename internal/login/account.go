@@ -57,20 +57,20 @@ type Account struct {
 	// a digest of the role's password hash; empty if the monitoring role cannot read password
 	// hashes
 	passwordDigest string
-	trials         map[trialKey]*Trial
+	trials         map[trialKey]*TrialLogin
 }
 
-// CallerData returns a value that the caller caches with the account. The first call runs the
+// GetOrCreateCallerData returns a value that the caller caches with the account. The first call runs the
 // create function to get that value. The value is dropped together with the account, so it is
 // suitable for data that a catalog change invalidates.
-func (a *Account) CallerData(create func() any) any {
+func (a *Account) GetOrCreateCallerData(create func() any) any {
 	a.callerOnce.Do(func() { a.callerData = create() })
 	return a.callerData
 }
 
-// unknownAccount returns the Account to use after a failed lookup. It pretends that the database
+// newAccountForFailedLookup returns the Account to use after a failed lookup. It pretends that the database
 // has login triggers, which forces a new server connection for the client.
-func unknownAccount() *Account {
+func newAccountForFailedLookup() *Account {
 	return &Account{MayLogIn: true, unknown: true, HasLoginTriggers: true}
 }
 
@@ -111,14 +111,14 @@ const (
 // available.
 const featuresQuery = "SELECT to_regclass('pg_parameter_acl') IS NOT NULL, " + canReadHashesSQL // pg_parameter_acl exists from PostgreSQL 15
 
-// accountQuery returns the PREPARE statement for looking up an account. The parameters are a
+// buildPrepareAccountSQL returns the PREPARE statement for looking up an account. The parameters are a
 // number, which is returned as the first column, and the names of the user and the database. The
 // query is prepared because planning it costs more than running it.
 //
 // Role memberships affect the startup parameter "role", ALTER ROLE ... SET role, privileges on
 // parameters and +group in pg_hba.conf. So the result covers every role that the user is a direct
 // or indirect member of, and each of those membership grants with its options.
-func accountQuery(parameterPrivileges, hashes bool) string {
+func buildPrepareAccountSQL(parameterPrivileges, hashes bool) string {
 	privileges, password := "NULL", "NULL"
 	if parameterPrivileges {
 		privileges = "ARRAY(SELECT p FROM pg_parameter_acl p ORDER BY p.oid)"
@@ -218,8 +218,8 @@ type lookupBatch struct {
 	panicked    bool // the lookup panicked; valid only after the batch has finished
 }
 
-// wake wakes the lookup task, which then checks whether its server still accepts connections.
-func (r *roleCache) wake() {
+// wakeLookupTask wakes the lookup task, which then checks whether its server still accepts connections.
+func (r *roleCache) wakeLookupTask() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.task.Wake()
@@ -233,30 +233,30 @@ func newRoleCache(a *Authenticator, loop *reactor.Loop) *roleCache {
 	return r
 }
 
-// start starts the task that looks up roles, on the cache's event loop.
-func (r *roleCache) start() {
+// startLookupTask starts the task that looks up roles, on the cache's event loop.
+func (r *roleCache) startLookupTask() {
 	r.auth.env.Background.Add(1)
 	if !r.loop.Post(func() { r.loop.Start(r) }) { // Post fails if the event loop has stopped
 		r.auth.env.Background.Done()
 	}
 }
 
-// stop interrupts the lookup task, which exits because the Authenticator's context has been
+// stopLookupTask interrupts the lookup task, which exits because the Authenticator's context has been
 // canceled.
-func (r *roleCache) stop() {
+func (r *roleCache) stopLookupTask() {
 	r.loop.Post(func() {
 		if r.line != nil {
 			r.line.Interrupt()
 		}
-		r.wake()
+		r.wakeLookupTask()
 	})
 }
 
-// lookUp adds the client to the next batch of lookups and waits for the result. It returns the
+// lookUpAccountAndCredential adds the client to the next batch of lookups and waits for the result. It returns the
 // account and, if wantCredential is true, the role's password hash. If no server responds, it
 // returns a placeholder account that forces a new server connection, and the cached hash marked as
 // outdated (nil if none is cached). It fails only at shutdown or after a panic.
-func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) (*Account, *credential, error) {
+func (r *roleCache) lookUpAccountAndCredential(client *Client, key accountKey, wantCredential bool) (*Account, *credential, error) {
 	batch := r.addToLookupBatch(key, wantCredential, client)
 	deadline := time.Now().Add(2 * lookupTimeout)
 	for !batch.done.Load() {
@@ -264,7 +264,7 @@ func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) 
 		case cause&reactor.Closed != 0 || r.auth.env.Closing.Load():
 			return nil, nil, clienterr.ErrShutdown
 		case cause&reactor.Deadline != 0:
-			return unknownAccount(), r.outdatedCredential(key.user), nil
+			return newAccountForFailedLookup(), r.cachedCredentialMarkedOutdated(key.user), nil
 		}
 	}
 	if batch.panicked {
@@ -272,10 +272,10 @@ func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) 
 	}
 	a, cred := batch.accounts[key], batch.credentials[key.user]
 	if a == nil {
-		a = unknownAccount()
+		a = newAccountForFailedLookup()
 	}
 	if cred == nil && wantCredential {
-		cred = r.outdatedCredential(key.user)
+		cred = r.cachedCredentialMarkedOutdated(key.user)
 	}
 	return a, cred, nil
 }
@@ -305,9 +305,9 @@ func (r *roleCache) hasCredential(user string) bool {
 	return r.mu.credentials.get(user) != nil
 }
 
-// outdatedCredential returns a copy of the user's cached password hash, marked as outdated, or nil
+// cachedCredentialMarkedOutdated returns a copy of the user's cached password hash, marked as outdated, or nil
 // if none is cached.
-func (r *roleCache) outdatedCredential(user string) *credential {
+func (r *roleCache) cachedCredentialMarkedOutdated(user string) *credential {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	last := r.mu.credentials.get(user)
@@ -331,8 +331,8 @@ func (r *roleCache) Run(t *reactor.Task) {
 		if r.line != nil && r.auth.env.Board.View().Rejects(r.address) {
 			r.closeConn() // an open connection would delay the server's shutdown
 		}
-		if batch := r.takeBatch(); batch != nil {
-			r.runBatch(batch)
+		if batch := r.takePendingLookupBatch(); batch != nil {
+			r.runLookupBatch(batch)
 		} else if t.Wait(time.Time{})&reactor.Closed != 0 {
 			break
 		}
@@ -352,9 +352,9 @@ func (r *roleCache) Panicked(any) {
 	}
 }
 
-// takeBatch removes and returns the pending batch of lookups, or nil if there is none. Clients that
+// takePendingLookupBatch removes and returns the pending batch of lookups, or nil if there is none. Clients that
 // arrive later start a new batch.
-func (r *roleCache) takeBatch() *lookupBatch {
+func (r *roleCache) takePendingLookupBatch() *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	batch := r.mu.nextBatch
@@ -362,8 +362,8 @@ func (r *roleCache) takeBatch() *lookupBatch {
 	return batch
 }
 
-// runBatch runs the lookup and wakes the clients that wait for it.
-func (r *roleCache) runBatch(batch *lookupBatch) {
+// runLookupBatch runs the lookup and wakes the clients that wait for it.
+func (r *roleCache) runLookupBatch(batch *lookupBatch) {
 	r.auth.env.Lookups.Add(1)
 	batch.panicked = true // stays true if queryBatch panics
 	defer func() {
@@ -382,9 +382,9 @@ func (r *roleCache) runBatch(batch *lookupBatch) {
 // returns an error, it falls back to separate queries: a name may contain any bytes, and one bad
 // name must not fail the other logins.
 func (r *roleCache) queryBatch(batch *lookupBatch) error {
-	keys, users := r.validNames(batch)
+	keys, users := r.filterValidUTF8Names(batch)
 	if len(users) > 0 && r.prepared {
-		rows, err := r.query(accountsSQL(keys) + r.credentialsSQL(users))
+		rows, err := r.query(buildAccountsSQL(keys) + r.buildCredentialsSQL(users))
 		if err == nil {
 			r.storeAccounts(batch.accounts, keys, rows)
 			return r.storeCredentials(batch.credentials, users, slices.DeleteFunc(rows, func(row []string) bool { return len(row) == accountColumns }))
@@ -399,9 +399,9 @@ func (r *roleCache) queryBatch(batch *lookupBatch) error {
 	return r.queryCredentials(batch.credentials, users)
 }
 
-// validNames returns the batch's account keys and users that are valid UTF-8. Other names cannot be
+// filterValidUTF8Names returns the batch's account keys and users that are valid UTF-8. Other names cannot be
 // sent to the server; such a user gets an empty credential.
-func (r *roleCache) validNames(batch *lookupBatch) (keys []accountKey, users []string) {
+func (r *roleCache) filterValidUTF8Names(batch *lookupBatch) (keys []accountKey, users []string) {
 	for key := range batch.accounts {
 		if utf8.ValidString(key.user) && utf8.ValidString(key.database) {
 			keys = append(keys, key)
@@ -423,14 +423,14 @@ func (r *roleCache) queryAccounts(accounts map[accountKey]*Account, keys []accou
 	if len(keys) == 0 {
 		return nil
 	}
-	rows, err := r.query(accountsSQL(keys))
+	rows, err := r.query(buildAccountsSQL(keys))
 	if r.line != nil && err != nil && backend.ErrorOf(err).Code == sqlstate.InsufficientPrivilege { // the monitoring role has lost access to password hashes
 		r.closeConn()
-		rows, err = r.query(accountsSQL(keys))
+		rows, err = r.query(buildAccountsSQL(keys))
 	}
 	if r.line != nil && backend.Refused(err) && len(keys) > 1 {
 		for _, key := range keys {
-			if rows, err := r.query(accountsSQL([]accountKey{key})); err == nil {
+			if rows, err := r.query(buildAccountsSQL([]accountKey{key})); err == nil {
 				r.storeAccounts(accounts, []accountKey{key}, rows)
 			}
 		}
@@ -442,8 +442,8 @@ func (r *roleCache) queryAccounts(accounts map[accountKey]*Account, keys []accou
 	return err
 }
 
-// accountsSQL returns the query string that looks up the accounts for keys.
-func accountsSQL(keys []accountKey) string {
+// buildAccountsSQL returns the query string that looks up the accounts for keys.
+func buildAccountsSQL(keys []accountKey) string {
 	var sql strings.Builder
 	sql.WriteString(setCatalogPath)
 	for i, key := range keys {
@@ -455,7 +455,7 @@ func accountsSQL(keys []accountKey) string {
 // query runs sql on the leader or, without one, on a usable follower. It connects first if
 // necessary.
 func (r *roleCache) query(sql string) ([][]string, error) {
-	return r.withConn(func() ([][]string, error) { return r.queryOpenConn(sql) })
+	return r.withLookupConn(func() ([][]string, error) { return r.queryOpenConn(sql) })
 }
 
 // queryOpenConn runs sql on the lookup connection. The caller must have opened the connection and
@@ -467,13 +467,13 @@ func (r *roleCache) queryOpenConn(sql string) ([][]string, error) {
 	return r.line.AskUntil(r.deadline, sql)
 }
 
-// withConn opens the lookup connection to the leader or a usable follower if necessary, and then
+// withLookupConn opens the lookup connection to the leader or a usable follower if necessary, and then
 // calls the run function. If an existing connection turns out to be broken, it tries once more with
 // a new connection.
-func (r *roleCache) withConn(run func() ([][]string, error)) ([][]string, error) {
+func (r *roleCache) withLookupConn(run func() ([][]string, error)) ([][]string, error) {
 	for {
 		v := r.auth.env.Board.View()
-		node := LeaderOrFollower(v)
+		node := PickLeaderOrFollower(v)
 		if node == placement.NoNode {
 			return nil, errNoNode
 		}
@@ -572,7 +572,7 @@ func (r *roleCache) prepareAccountQuery() error {
 	if len(rows) != 1 || len(rows[0]) != 2 {
 		return clienterr.ErrUnexpectedResponse
 	}
-	_, err = r.queryOpenConn(setCatalogPath + accountQuery(rows[0][0] == "t", rows[0][1] == "t" && r.config.Auth.Lookup != "off"))
+	_, err = r.queryOpenConn(setCatalogPath + buildPrepareAccountSQL(rows[0][0] == "t", rows[0][1] == "t" && r.config.Auth.Lookup != "off"))
 	return err
 }
 
@@ -621,9 +621,9 @@ func quoteLiteral(text string) string { return "'" + strings.ReplaceAll(text, "'
 
 var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}
 
-// LeaderOrFollower returns the node that logins use: the leader, or else a usable follower, or else
+// PickLeaderOrFollower returns the node that logins use: the leader, or else a usable follower, or else
 // placement.NoNode.
-func LeaderOrFollower(v *topology.View) int {
+func PickLeaderOrFollower(v *topology.View) int {
 	if v.Leader != topology.NoLeader {
 		return v.Leader
 	}

@@ -124,7 +124,7 @@ func (at *Attempt) Account() (*Account, error) {
 	if a := at.account; a != nil && !a.unknown && time.Since(at.lookedUpAt) <= maxAccountAge {
 		return a, nil
 	}
-	a, _, err := at.auth.cache.lookUp(&at.client, at.key, false)
+	a, _, err := at.auth.cache.lookUpAccountAndCredential(&at.client, at.key, false)
 	return a, err
 }
 

@@ -159,17 +159,17 @@ func New(ctx context.Context, env Env, config Config) *Authenticator {
 	}
 	a.Configure(config)
 	a.cache = newRoleCache(a, env.Loop)
-	a.cache.start()
+	a.cache.startLookupTask()
 	return a
 }
 
 // Stop interrupts the lookup task. The context given to New must have been canceled.
-func (a *Authenticator) Stop() { a.cache.stop() }
+func (a *Authenticator) Stop() { a.cache.stopLookupTask() }
 
-// LeaveRejectingNode closes the connection that looks up roles if its server no longer accepts
+// CloseLookupConnIfServerStopping closes the connection that looks up roles if its server no longer accepts
 // connections, because an open connection would delay that server's shutdown. The connection is
 // closed asynchronously.
-func (a *Authenticator) LeaveRejectingNode() { a.cache.wake() }
+func (a *Authenticator) CloseLookupConnIfServerStopping() { a.cache.wakeLookupTask() }
 
 // Configure replaces the configuration. It takes effect at once, also for logins in progress.
 func (a *Authenticator) Configure(config Config) {
@@ -213,12 +213,12 @@ func addConfiguredPassword(secret *auth.Secret, v auth.Verifier, text string) {
 func (a *Authenticator) RoleSecret(user string) *auth.Secret {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.roleLocked(user).secret
+	return a.getOrCreateRoleStateLocked(user).secret
 }
 
-// roleLocked returns the state of a role, creating it if necessary. The caller must hold a.mu. The
+// getOrCreateRoleStateLocked returns the state of a role, creating it if necessary. The caller must hold a.mu. The
 // map is bounded because a client that needs no password can claim any name.
-func (a *Authenticator) roleLocked(user string) *roleState {
+func (a *Authenticator) getOrCreateRoleStateLocked(user string) *roleState {
 	r := a.roles.get(user)
 	if r == nil {
 		r = &roleState{secret: auth.NewSecret(user)}
@@ -241,10 +241,10 @@ func (at *Attempt) Authenticate() error {
 		required.ClientCert = config.Auth.ClientCert
 	}
 	if (required.ClientCert != "" || required.Method == auth.Cert) && (at.tls == nil || len(at.tls.VerifiedChains) == 0) {
-		return newRefusal(sqlstate.InvalidAuthorization, "connection requires a valid client certificate", "the client presented no certificate")
+		return newLoginRefusedError(sqlstate.InvalidAuthorization, "connection requires a valid client certificate", "the client presented no certificate")
 	}
 	if !config.admitsUser(at) {
-		return at.refuseUnlisted(&config.Auth, required.Method)
+		return at.refuseUnlistedUser(&config.Auth, required.Method)
 	}
 	if err := at.authenticateByMethod(&config.Auth, required); err != nil {
 		return err
@@ -254,7 +254,7 @@ func (at *Attempt) Authenticate() error {
 			return err
 		}
 	}
-	return at.checkDatabase()
+	return at.checkDatabaseAccess()
 }
 
 // admitsUser reports whether the user is listed in the configuration, or unlisted users are
@@ -282,7 +282,7 @@ func (at *Attempt) authenticateByMethod(o *Options, required auth.Requirement) e
 		if err != nil {
 			return err
 		}
-		return at.authenticateByCredential(cred, required.Method)
+		return at.authenticateWithSCRAMOrMD5(cred, required.Method)
 	default:
 		return at.authenticateAuto()
 	}
@@ -303,7 +303,7 @@ func (at *Attempt) authenticateAuto() error {
 	// name that the client sent, even if no such role exists, and that must not give the client the
 	// forced role's privileges.
 	if at.local && !at.hasForcedUser() {
-		if open, err := at.isTrusted(); open || err != nil {
+		if open, err := at.isTrustedWithoutPassword(); open || err != nil {
 			return err
 		}
 	}
@@ -314,7 +314,7 @@ func (at *Attempt) authenticateAuto() error {
 	case cred.unreadable:
 		return at.authenticateCleartext(at.tls != nil && at.client.VerifiableCert)
 	}
-	return at.authenticateByCredential(cred, auth.Auto)
+	return at.authenticateWithSCRAMOrMD5(cred, auth.Auto)
 }
 
 // findCredential returns the password or hash to verify the client against. It comes from the
@@ -329,7 +329,7 @@ func (at *Attempt) findCredential() (*credential, error) {
 	var cred *credential
 	lookUp := func(int) (err error) {
 		at.lookedUpAt = time.Now()
-		at.account, cred, err = at.auth.cache.lookUp(&at.client, at.key, true)
+		at.account, cred, err = at.auth.cache.lookUpAccountAndCredential(&at.client, at.key, true)
 		if err == nil && cred == nil {
 			err = errNoNode
 		}
@@ -349,16 +349,16 @@ func (at *Attempt) checkCertificateName(o *Options, required auth.Requirement) e
 	if err != nil {
 		return authenticationError(at, required.Method, err.Error())
 	}
-	if ok, err := at.mapsToUser(o, required, name, o.Certificates); ok || err != nil {
+	if ok, err := at.isExternalNameMappedToUser(o, required, name, o.Certificates); ok || err != nil {
 		return err
 	}
 	return authenticationError(at, required.Method, "the client's certificate is for "+name)
 }
 
-// mapsToUser reports whether an external name (an operating system user or a name in a certificate)
+// isExternalNameMappedToUser reports whether an external name (an operating system user or a name in a certificate)
 // may log in as the role that the client requested. If the authentication rule names a user name
 // map, the map decides. Otherwise the name must equal the role's name or one of its aliases.
-func (at *Attempt) mapsToUser(o *Options, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
+func (at *Attempt) isExternalNameMappedToUser(o *Options, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
 	switch {
 	case name == "":
 		return false, nil
@@ -378,6 +378,6 @@ type refusal struct {
 func (r *refusal) Error() string { return r.reason }
 func (r *refusal) Unwrap() error { return r.clientErr }
 
-func newRefusal(code, message, reason string) *refusal {
+func newLoginRefusedError(code, message, reason string) *refusal {
 	return &refusal{&wire.Error{Severity: "FATAL", Code: code, Message: message}, reason}
 }

@@ -15,14 +15,14 @@ import (
 // This file has the checks that log in to a server to find out whether it accepts a role's password
 // or SCRAM keys.
 
-// tryLogin logs in to a server as the client's role, using only the given credentials. It returns
+// tryServerLogin logs in to a server as the client's role, using only the given credentials. It returns
 // the authentication method that the server required and whether authentication succeeded. Both
 // results are valid even if the server then refuses the login.
-func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authenticated bool, err error) {
+func (at *Attempt) tryServerLogin(secret *auth.Secret) (method auth.Method, authenticated bool, err error) {
 	a := at.auth
 	at.client.Task.Offload(func() { a.verifySlots <- struct{}{} })
 	defer func() { <-a.verifySlots }()
-	err = at.withLeaderOrFollowerConn(at.serverLogin(secret), func(conn *backend.Conn) { method, authenticated = conn.Demanded, true })
+	err = at.withLeaderOrFollowerConn(at.newServerLogin(secret), func(conn *backend.Conn) { method, authenticated = conn.Demanded, true })
 	if err != nil {
 		method, authenticated = backend.Verdict(err)
 	}
@@ -61,9 +61,9 @@ func (at *Attempt) ProbeLogin(login backend.Login) error {
 	return nil
 }
 
-// serverLogin returns the settings for logging in to a server with the given credentials and with
+// newServerLogin returns the settings for logging in to a server with the given credentials and with
 // the client's user, database and replication mode.
-func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
+func (at *Attempt) newServerLogin(secret *auth.Secret) backend.Login {
 	login := backend.Login{User: at.key.user, Database: at.key.database, Secret: secret, TLS: at.auth.config.Load().ServerTLS}
 	switch {
 	case at.Replication == LogicalReplication:
@@ -74,14 +74,14 @@ func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
 	return login
 }
 
-// confirmWithServer logs in to a server to confirm the password hash that the client was verified
+// confirmPasswordHashWithServer logs in to a server to confirm the password hash that the client was verified
 // against, unless a server has confirmed that hash before. The hash may differ from the one that
 // the server uses, and reusing a pooled connection would not reveal that. On success the addKeys
 // callback stores the client's keys in the role's credentials, so that the role's sessions can log
 // in to servers.
-func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret)) error {
+func (at *Attempt) confirmPasswordHashWithServer(cred *credential, addKeys func(*auth.Secret)) error {
 	if cred.outdated {
-		return at.confirmOutdatedCredential(cred, addKeys)
+		return at.confirmCachedPasswordHash(cred, addKeys)
 	}
 	// No confirmation is needed for console users or for clients with a forced server role, because
 	// neither logs in to a server under its own role. It is also not needed for a configured
@@ -91,14 +91,14 @@ func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret
 	}
 	a := at.auth
 	a.mu.Lock()
-	known := a.roleLocked(at.key.user).confirmedHash == cred.text
+	known := a.getOrCreateRoleStateLocked(at.key.user).confirmedHash == cred.text
 	a.mu.Unlock()
 	if known {
 		return nil
 	}
 	fresh := auth.NewSecret(at.key.user)
 	addKeys(fresh)
-	switch _, authenticated, err := at.tryLogin(fresh); {
+	switch _, authenticated, err := at.tryServerLogin(fresh); {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
 		return wrongPasswordError(at, "the server rejected the password that the client was verified with")
 	case err != nil && !backend.Full(err):
@@ -108,7 +108,7 @@ func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	r := a.roleLocked(at.key.user)
+	r := a.getOrCreateRoleStateLocked(at.key.user)
 	r.confirmedHash = cred.text
 	addKeys(r.secret)
 	return nil
@@ -118,8 +118,8 @@ func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret
 // password or else by logging in to a server. Such a login proves the password only if the server
 // asks for it. The argument says whether the connection is safe for a cleartext password; if it is
 // not, remote clients are refused.
-func (at *Attempt) authenticateCleartext(private bool) error {
-	if !private && !at.local {
+func (at *Attempt) authenticateCleartext(connIsSecure bool) error {
+	if !connIsSecure && !at.local {
 		return &refusal{&wire.Error{
 			Severity: "FATAL", Code: sqlstate.InvalidAuthorization, Message: "the proxy cannot check passwords on this connection",
 			Hint: "Connect with TLS to a proxy that has a certificate (tls.cert_file), or let the proxy read password hashes (auth.lookup).",
@@ -136,12 +136,12 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 		return at.finishPasswordCheck(correct, "the password is not the configured one")
 	}
 	digest := a.passwordDigest(at.key.user, password)
-	if a.wasAccepted(at.key.user, digest, at.auth.RecheckInterval()) {
+	if a.wasPasswordRecentlyAccepted(at.key.user, digest, at.auth.RecheckInterval()) {
 		return at.finishPasswordCheck(true, "")
 	}
 	fresh := auth.NewSecret(at.key.user)
 	fresh.LearnPassword(password)
-	method, authenticated, err := at.tryLogin(fresh)
+	method, authenticated, err := at.tryServerLogin(fresh)
 	switch {
 	case method != "" && !authenticated:
 		return at.finishPasswordCheck(false, "the server rejected the password")
@@ -152,7 +152,7 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 		return clienterr.FromConnect(err)
 	}
 	a.mu.Lock()
-	r := a.roleLocked(at.key.user)
+	r := a.getOrCreateRoleStateLocked(at.key.user)
 	r.acceptedDigest, r.acceptedAt = digest, time.Now()
 	r.secret.LearnPassword(password)
 	a.mu.Unlock()
@@ -167,11 +167,11 @@ func (a *Authenticator) passwordDigest(user, password string) (sum [sha256.Size]
 	return sum
 }
 
-// wasAccepted reports whether a server has accepted the user's password with this digest within the
+// wasPasswordRecentlyAccepted reports whether a server has accepted the user's password with this digest within the
 // last maxAge.
-func (a *Authenticator) wasAccepted(user string, digest [sha256.Size]byte, maxAge time.Duration) bool {
+func (a *Authenticator) wasPasswordRecentlyAccepted(user string, digest [sha256.Size]byte, maxAge time.Duration) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	r := a.roleLocked(user)
+	r := a.getOrCreateRoleStateLocked(user)
 	return time.Since(r.acceptedAt) < maxAge && hmac.Equal(r.acceptedDigest[:], digest[:])
 }

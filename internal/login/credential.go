@@ -52,11 +52,11 @@ const hashSourcesQuery = "SELECT current_setting('scram_iterations', true)," + /
 // catalogHashQuery reads a role's password hash from pg_authid.
 const catalogHashQuery = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid WHERE rolname = $1::pg_catalog.name"
 
-// verifierQuery returns the PREPARE statement for looking up a role's password hash. Both
+// buildPreparePasswordHashSQL returns the PREPARE statement for looking up a role's password hash. Both
 // parameters of the statement are the role's name. The source argument is a query that returns a
 // role's name and password hash, as PgBouncer's auth_query does. The SQL that wraps it
 // schema-qualifies every type, function and operator, because it may run with any search path.
-func verifierQuery(source string) string {
+func buildPreparePasswordHashSQL(source string) string {
 	return "PREPARE verifier(pg_catalog.unknown, pg_catalog.text) AS SELECT r.rolname, r.rolcanlogin," +
 		" (r.rolvaliduntil OPERATOR(pg_catalog.>) pg_catalog.now()) IS FALSE, q.secret" +
 		" FROM (" + strings.TrimRight(source, "; \t\r\n") + "\n) AS q(name, secret) JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) $2::pg_catalog.name"
@@ -95,7 +95,7 @@ func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) (
 	case source == "":
 		return nil
 	}
-	_, err = query(h.setPath + verifierQuery(source))
+	_, err = query(h.setPath + buildPreparePasswordHashSQL(source))
 	h.prepared = err == nil
 	return err
 }
@@ -137,11 +137,11 @@ func (r *roleCache) queryCredentials(roles map[string]*credential, users []strin
 // tryQueryCredentials makes one attempt to look up the given users' credentials and to store them
 // in the roles map.
 func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []string) error {
-	rows, err := r.withConn(func() ([][]string, error) {
+	rows, err := r.withLookupConn(func() ([][]string, error) {
 		if err := r.prepareHashQuery(r.auth.config.Load().Auth.Lookup, r.queryOpenConn); err != nil || !r.prepared {
 			return nil, err
 		}
-		return r.queryOpenConn(r.credentialsSQL(users))
+		return r.queryOpenConn(r.buildCredentialsSQL(users))
 	})
 	if err != nil {
 		return err
@@ -149,8 +149,8 @@ func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []st
 	return r.storeCredentials(roles, users, rows)
 }
 
-// credentialsSQL returns the query string that looks up the credentials of users.
-func (r *roleCache) credentialsSQL(users []string) string {
+// buildCredentialsSQL returns the query string that looks up the credentials of users.
+func (r *roleCache) buildCredentialsSQL(users []string) string {
 	var sql strings.Builder
 	sql.WriteString(r.setPath)
 	for _, user := range users {

@@ -7,7 +7,7 @@
 //  2. [Attempt.WithForcedUser], which switches to the database's forced user if there is one.
 //  3. [Attempt.Account], which returns what the catalog says about the role and the database.
 //  4. [Attempt.ProbeLogin] or [Attempt.Recheck], which let a server decide what the catalog cannot.
-//  5. [Attempt.LogRefusal], with the outcome.
+//  5. [Attempt.LogRefusedLogin], with the outcome.
 //
 // The TLS handshake, the limit on unauthenticated clients and the messages from AuthenticationOk
 // on belong to the session, which an Attempt reaches only through [Host].

@@ -11,10 +11,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// authenticateByCredential verifies by SCRAM or MD5 that the client knows the password whose hash
+// authenticateWithSCRAMOrMD5 verifies by SCRAM or MD5 that the client knows the password whose hash
 // is in cred. If no password can be correct, for example because the role does not exist, the
 // client sees the same exchange and error as for a wrong password.
-func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method) error {
+func (at *Attempt) authenticateWithSCRAMOrMD5(cred *credential, method auth.Method) error {
 	v, reason := cred.Verifier, "the password is wrong"
 	switch {
 	case cred.unreadable:
@@ -46,9 +46,9 @@ func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method
 // not log in, the client is told so only here, after it has proved its password.
 func (at *Attempt) finishAuthentication(cred *credential, addKeys func(*auth.Secret)) error {
 	if !cred.canLogIn {
-		return newRefusal(sqlstate.InvalidAuthorization, `role "`+at.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
+		return newLoginRefusedError(sqlstate.InvalidAuthorization, `role "`+at.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
 	}
-	return at.confirmWithServer(cred, addKeys)
+	return at.confirmPasswordHashWithServer(cred, addKeys)
 }
 
 // authenticateSCRAM runs a SCRAM-SHA-256 exchange with the client and returns the keys recovered
@@ -65,7 +65,7 @@ func (at *Attempt) authenticateSCRAM(v auth.Verifier, reason string) (auth.Keys,
 	} else {
 		begin()
 	}
-	body, err := at.requestResponse(wire.AppendAuthenticationSASL(nil, exchange.Mechanisms()), wire.MaxSASL, "SASL")
+	body, err := at.sendAuthRequestAndReadResponse(wire.AppendAuthenticationSASL(nil, exchange.Mechanisms()), wire.MaxSASL, "SASL")
 	if err != nil {
 		return auth.Keys{}, err
 	}
@@ -75,7 +75,7 @@ func (at *Attempt) authenticateSCRAM(v auth.Verifier, reason string) (auth.Keys,
 	}
 	challenge, err := exchange.First(mechanism, message)
 	if err == nil && message == nil {
-		if message, err = at.requestResponse(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
+		if message, err = at.sendAuthRequestAndReadResponse(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
 			return auth.Keys{}, err
 		}
 		challenge, err = exchange.First(mechanism, message)
@@ -83,7 +83,7 @@ func (at *Attempt) authenticateSCRAM(v auth.Verifier, reason string) (auth.Keys,
 	if err != nil {
 		return auth.Keys{}, toWireError(err)
 	}
-	if message, err = at.requestResponse(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
+	if message, err = at.sendAuthRequestAndReadResponse(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
 		return auth.Keys{}, err
 	}
 	final, keys, err := exchange.Final(message)
@@ -114,7 +114,7 @@ func (at *Attempt) authenticateMD5(v auth.Verifier, reason string) error {
 // requestPassword sends an authentication request and returns the text of the client's
 // PasswordMessage, which must not be empty.
 func (at *Attempt) requestPassword(request []byte) (string, error) {
-	body, err := at.requestResponse(request, wire.MaxPassword, "password")
+	body, err := at.sendAuthRequestAndReadResponse(request, wire.MaxPassword, "password")
 	if err != nil {
 		return "", err
 	}
@@ -128,9 +128,9 @@ func (at *Attempt) requestPassword(request []byte) (string, error) {
 	return text, nil
 }
 
-// requestResponse sends an authentication request and returns the body of the client's response.
+// sendAuthRequestAndReadResponse sends an authentication request and returns the body of the client's response.
 // maxLen bounds the response's length field, and kind names the expected response in errors.
-func (at *Attempt) requestResponse(request []byte, maxLen int, kind string) ([]byte, error) {
+func (at *Attempt) sendAuthRequestAndReadResponse(request []byte, maxLen int, kind string) ([]byte, error) {
 	if _, err := at.client.Conn.Write(request); err != nil {
 		return nil, clienterr.ErrDisconnect
 	}

@@ -77,7 +77,7 @@ func (at *Attempt) queryMemberships(user string) (roles []string, err error) {
 	// The error concerns the monitoring role's connection, so it is logged and not shown to the
 	// client.
 	if err != nil && !errors.Is(err, clienterr.ErrShutdown) {
-		err = newRefusal(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "could not query the leader for role memberships: "+err.Error())
+		err = newLoginRefusedError(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "could not query the leader for role memberships: "+err.Error())
 	}
 	return roles, err
 }
@@ -125,7 +125,7 @@ func (a *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
 		if len(batch) == 0 {
 			continue
 		}
-		err := conn.resolveBatch(batch)
+		err := conn.queryMembershipBatch(batch)
 		for _, r := range batch {
 			r.err = err
 			r.done.Store(true)
@@ -142,9 +142,9 @@ type membershipConn struct {
 	server *topology.Node // the node's state when the connection was opened; its address may lead to another server by now
 }
 
-// resolveBatch queries the leader and sets the roles of every request in batch.
-func (m *membershipConn) resolveBatch(batch []*membershipRequest) error {
-	sql, reused := membershipsSQL(batch), m.line != nil
+// queryMembershipBatch queries the leader and sets the roles of every request in batch.
+func (m *membershipConn) queryMembershipBatch(batch []*membershipRequest) error {
+	sql, reused := buildMembershipsSQL(batch), m.line != nil
 	rows, err := m.query(sql)
 	if err != nil && reused { // the server may have closed the idle connection
 		rows, err = m.query(sql)
@@ -152,21 +152,21 @@ func (m *membershipConn) resolveBatch(batch []*membershipRequest) error {
 	if err != nil {
 		return err
 	}
-	return readMemberships(rows, batch)
+	return parseMembershipRows(rows, batch)
 }
 
 // LookUpMemberships asks the server at address for the user's role and all roles that it is a member of.
 func LookUpMemberships(ctx context.Context, address string, login backend.Login, user string) ([]string, error) {
 	batch := []*membershipRequest{{user: user}}
 	login.Params = membershipParams
-	rows, err := backend.Ask(ctx, address, login, membershipQuery+";"+membershipsSQL(batch))
+	rows, err := backend.Ask(ctx, address, login, membershipQuery+";"+buildMembershipsSQL(batch))
 	if err == nil {
-		err = readMemberships(rows, batch)
+		err = parseMembershipRows(rows, batch)
 	}
 	return batch[0].roles, err
 }
 
-func membershipsSQL(batch []*membershipRequest) string {
+func buildMembershipsSQL(batch []*membershipRequest) string {
 	var sql strings.Builder
 	for i, r := range batch {
 		sql.WriteString("EXECUTE memberships(" + strconv.Itoa(i) + ", '" + hex.EncodeToString([]byte(r.user)) + "');")
@@ -174,7 +174,7 @@ func membershipsSQL(batch []*membershipRequest) string {
 	return sql.String()
 }
 
-func readMemberships(rows [][]string, batch []*membershipRequest) error {
+func parseMembershipRows(rows [][]string, batch []*membershipRequest) error {
 	for _, row := range rows {
 		if len(row) != 2 {
 			return clienterr.ErrUnexpectedResponse

@@ -16,16 +16,16 @@ import (
 // since. So the proxy also opens a new server connection with the credentials that it obtained from
 // the client, and admits the client only if the server accepts them.
 
-// confirmOutdatedCredential decides whether to admit a client that was verified against a cached password
+// confirmCachedPasswordHash decides whether to admit a client that was verified against a cached password
 // hash, which may be out of date because the lookup failed.
-func (at *Attempt) confirmOutdatedCredential(cred *credential, addKeys func(*auth.Secret)) error {
+func (at *Attempt) confirmCachedPasswordHash(cred *credential, addKeys func(*auth.Secret)) error {
 	secret := auth.NewSecret(at.key.user)
 	addKeys(secret)
 	if at.Console {
-		return at.confirmForConsole(cred, secret)
+		return at.confirmCachedHashForConsoleUser(cred, secret)
 	}
 	// The lookup may only have been slow. Repeating it is cheaper than a connection per client.
-	_, current, err := at.auth.cache.lookUp(&at.client, at.key, true)
+	_, current, err := at.auth.cache.lookUpAccountAndCredential(&at.client, at.key, true)
 	switch {
 	case err != nil:
 		return err
@@ -35,7 +35,7 @@ func (at *Attempt) confirmOutdatedCredential(cred *credential, addKeys func(*aut
 		}
 		return at.finishAuthentication(current, addKeys)
 	}
-	method, authenticated, err := at.tryLogin(secret)
+	method, authenticated, err := at.tryServerLogin(secret)
 	if err := checkTrialLoginResult(at, method, authenticated, err); err != nil {
 		return err
 	}
@@ -43,13 +43,13 @@ func (at *Attempt) confirmOutdatedCredential(cred *credential, addKeys func(*aut
 	return nil
 }
 
-// confirmForConsole checks with a server that the cached password hash of a console client is still
+// confirmCachedHashForConsoleUser checks with a server that the cached password hash of a console client is still
 // valid. It does not wait for a server to become available. If none is reachable, it accepts a hash
 // that was read less than consoleGrace ago.
-func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) error {
+func (at *Attempt) confirmCachedHashForConsoleUser(cred *credential, secret *auth.Secret) error {
 	v := at.auth.env.Board.View()
-	if node := LeaderOrFollower(v); node != placement.NoNode {
-		conn, err := at.auth.env.Pool.Dial(at.client.Task, node, v.Nodes[node].Address, at.serverLogin(secret))
+	if node := PickLeaderOrFollower(v); node != placement.NoNode {
+		conn, err := at.auth.env.Pool.Dial(at.client.Task, node, v.Nodes[node].Address, at.newServerLogin(secret))
 		method, authenticated := backend.Verdict(err)
 		if err == nil {
 			method, authenticated = conn.Demanded, true
@@ -60,7 +60,7 @@ func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) erro
 		}
 	}
 	if time.Since(cred.readAt) >= consoleGrace {
-		return cannotVerifyError("no server can be reached, and the cached password hash has expired")
+		return newCannotVerifyPasswordError("no server can be reached, and the cached password hash has expired")
 	}
 	return nil
 }
@@ -75,12 +75,12 @@ func checkTrialLoginResult(at *Attempt, method auth.Method, authenticated bool, 
 	case err != nil && !(authenticated && backend.Full(err)):
 		return clienterr.FromConnect(err)
 	case method == "" || method == auth.Cert:
-		return cannotVerifyError("the monitor cannot read password hashes, and the server does not ask for the password")
+		return newCannotVerifyPasswordError("the monitor cannot read password hashes, and the server does not ask for the password")
 	}
 	return nil
 }
 
-func cannotVerifyError(reason string) error {
+func newCannotVerifyPasswordError(reason string) error {
 	return &refusal{&wire.Error{
 		Severity: "FATAL", Code: sqlstate.CannotConnectNow, Message: "the proxy cannot verify passwords at the moment",
 		Hint: "Try again later. The proxy's log has the reason.",

@@ -24,7 +24,7 @@ func (at *Attempt) authenticatePeer(o *Options, required auth.Requirement) error
 	if err != nil {
 		return refused(err.Error())
 	}
-	if ok, err := at.mapsToUser(o, required, systemUser.Username, o.SystemUsers); ok || err != nil {
+	if ok, err := at.isExternalNameMappedToUser(o, required, systemUser.Username, o.SystemUsers); ok || err != nil {
 		return err
 	}
 	return refused("the client's system user is " + systemUser.Username)

@@ -24,7 +24,7 @@ func (at *Attempt) findAuthRequirement(o *Options) (auth.Requirement, error) {
 			required.Method = o.Method
 		}
 		if required.Method == auth.Reject {
-			return required, at.refuseByRule(rejectMessage, "auth.rules", "auth.rules rejects the connection")
+			return required, at.newHBARefusalError(rejectMessage, "auth.rules", "auth.rules rejects the connection")
 		}
 		return required, nil
 	}
@@ -33,9 +33,9 @@ func (at *Attempt) findAuthRequirement(o *Options) (auth.Requirement, error) {
 	case err != nil:
 		return auth.Requirement{}, err
 	case entry == nil:
-		return auth.Requirement{}, at.refuseByRule(noEntryMessage, "auth.hba_file", "no entry in auth.hba_file matches")
+		return auth.Requirement{}, at.newHBARefusalError(noEntryMessage, "auth.hba_file", "no entry in auth.hba_file matches")
 	case entry.Method == auth.Reject:
-		return auth.Requirement{}, at.refuseByRule(rejectMessage, "auth.hba_file", entry.Position+" rejects the connection")
+		return auth.Requirement{}, at.newHBARefusalError(rejectMessage, "auth.hba_file", entry.Position+" rejects the connection")
 	}
 	return entry.Requirement, nil
 }
@@ -49,9 +49,9 @@ var (
 	noEntryMessage = ruleMessage{"no pg_hba.conf entry for", "no pg_hba.conf entry for replication connection from"}
 )
 
-// refuseByRule returns PostgreSQL's pg_hba.conf error for a client that the proxy's authentication
+// newHBARefusalError returns PostgreSQL's pg_hba.conf error for a client that the proxy's authentication
 // rules reject. The hint names the configuration key that holds the rules.
-func (at *Attempt) refuseByRule(m ruleMessage, key, reason string) error {
+func (at *Attempt) newHBARefusalError(m ruleMessage, key, reason string) error {
 	start, database, encryption := m.ordinary, `, database "`+at.Database+`"`, "no encryption"
 	if at.Replication == PhysicalReplication {
 		start, database = m.physical, ""
@@ -59,7 +59,7 @@ func (at *Attempt) refuseByRule(m ruleMessage, key, reason string) error {
 	if at.tls != nil {
 		encryption = "SSL encryption"
 	}
-	r := newRefusal(sqlstate.InvalidAuthorization, start+` host "`+at.Address()+`", user "`+at.key.user+`"`+database+", "+encryption, reason)
+	r := newLoginRefusedError(sqlstate.InvalidAuthorization, start+` host "`+at.Address()+`", user "`+at.key.user+`"`+database+", "+encryption, reason)
 	r.clientErr.Hint = "The proxy's " + key + " takes the place of pg_hba.conf."
 	return r
 }
@@ -86,7 +86,7 @@ func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 	var addresses []net.Addr
 	var err error
 	if e.c.client.Task.Offload(func() { addresses, err = net.InterfaceAddrs() }); err != nil {
-		return nil, newRefusal(sqlstate.InvalidAuthorization, "the proxy could not list its network interfaces", err.Error())
+		return nil, newLoginRefusedError(sqlstate.InvalidAuthorization, "the proxy could not list its network interfaces", err.Error())
 	}
 	var all []netip.Prefix
 	for _, a := range addresses {
@@ -97,10 +97,10 @@ func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 	return all, nil
 }
 
-// refuseUnlisted refuses a user that is not listed in the configuration. The client sees the same
+// refuseUnlistedUser refuses a user that is not listed in the configuration. The client sees the same
 // authentication exchange as a listed user with a wrong password, so it cannot tell which users are
 // listed.
-func (at *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
+func (at *Attempt) refuseUnlistedUser(o *Options, method auth.Method) error {
 	const reason = "the user is not listed in users or auth.file"
 	switch method {
 	case auth.Trust, auth.Cert, auth.Peer:
@@ -129,19 +129,19 @@ func authenticationError(at *Attempt, method auth.Method, reason string) error {
 	if !ok {
 		return wrongPasswordError(at, reason)
 	}
-	return newRefusal(sqlstate.InvalidAuthorization, name+` authentication failed for user "`+at.key.user+`"`, reason)
+	return newLoginRefusedError(sqlstate.InvalidAuthorization, name+` authentication failed for user "`+at.key.user+`"`, reason)
 }
 
-// checkDatabase refuses an authenticated client if its database is not listed in the configuration,
+// checkDatabaseAccess refuses an authenticated client if its database is not listed in the configuration,
 // or does not allow the requested kind of replication connection.
-func (at *Attempt) checkDatabase() error {
+func (at *Attempt) checkDatabaseAccess() error {
 	switch {
 	case at.Policy.Unlisted:
-		return newRefusal(sqlstate.InvalidCatalogName, `database "`+at.Database+`" does not exist`, "the database is not listed in databases")
+		return newLoginRefusedError(sqlstate.InvalidCatalogName, `database "`+at.Database+`" does not exist`, "the database is not listed in databases")
 	case at.Replication != NoReplication && at.Policy.ReadOnly: // replication connections go to the leader, and can run SQL or create slots there
-		return newRefusal(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+at.Database+`" are not allowed`, "the database is read_only")
+		return newLoginRefusedError(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+at.Database+`" are not allowed`, "the database is read_only")
 	case at.Replication == PhysicalReplication && at.Policy.ServerUser != "": // physical replication would expose the other databases too
-		return newRefusal(sqlstate.InvalidAuthorization, `physical replication connections to database "`+at.Database+`" are not allowed`, "the database has a forced user")
+		return newLoginRefusedError(sqlstate.InvalidAuthorization, `physical replication connections to database "`+at.Database+`" are not allowed`, "the database has a forced user")
 	}
 	return nil
 }

@@ -6,9 +6,9 @@ package login
 // be called before the first login.
 func (a *Authenticator) AssumeIdentServer() { a.cache.identServerRuns = func() bool { return true } }
 
-// BreakLookups is a test hook that makes role lookups panic when they cache an account, until the
+// InjectRoleLookupPanic is a test hook that makes role lookups panic when they cache an account, until the
 // returned function is called.
-func (a *Authenticator) BreakLookups() (repair func()) {
+func (a *Authenticator) InjectRoleLookupPanic() (repair func()) {
 	set := func(entries map[accountKey]*Account) {
 		a.cache.mu.Lock()
 		defer a.cache.mu.Unlock()

@@ -55,9 +55,9 @@ func (t *throttle) recordFailure(a netip.Addr) {
 	entry.count++
 }
 
-// exceedsLimit reports whether the address has had so many recent failed password checks
+// hasTooManyFailures reports whether the address has had so many recent failed password checks
 // (maxFailures within failureWindow) that its logins must be delayed.
-func (t *throttle) exceedsLimit(a netip.Addr) bool {
+func (t *throttle) hasTooManyFailures(a netip.Addr) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	entry := t.counts.get(throttleKey(a))
@@ -70,7 +70,7 @@ func (t *throttle) exceedsLimit(a netip.Addr) bool {
 // correct guess.
 func (at *Attempt) finishPasswordCheck(correct bool, reason string) error {
 	t := &at.auth.throttle
-	if !at.local && t.exceedsLimit(at.ip) {
+	if !at.local && t.hasTooManyFailures(at.ip) {
 		at.auth.env.Delayed.Add(1)
 		at.client.Task.Sleep(failureDelay)
 	}
@@ -86,12 +86,12 @@ func (at *Attempt) finishPasswordCheck(correct bool, reason string) error {
 // wrongPasswordError returns the error that PostgreSQL reports for any failed password check.
 // reason is only for the log.
 func wrongPasswordError(at *Attempt, reason string) error {
-	return newRefusal(sqlstate.InvalidPassword, `password authentication failed for user "`+at.key.user+`"`, reason)
+	return newLoginRefusedError(sqlstate.InvalidPassword, `password authentication failed for user "`+at.key.user+`"`, reason)
 }
 
-// LogRefusal logs and counts err if it is a refused login, and ignores other errors and nil. The
+// LogRefusedLogin logs and counts err if it is a refused login, and ignores other errors and nil. The
 // log gets the real reason; the client is told no more than PostgreSQL would tell it.
-func (at *Attempt) LogRefusal(err error) {
+func (at *Attempt) LogRefusedLogin(err error) {
 	var reason string
 	if r, ok := errors.AsType[*refusal](err); ok {
 		reason = r.reason

@@ -21,9 +21,9 @@ import (
 // trialTimeout limits a login that is made only to see whether a server accepts it.
 const trialTimeout = 5 * time.Second
 
-// Trial is a login to a server that is made only to see whether the server accepts it. It may be
+// TrialLogin is a login to a server that is made only to see whether the server accepts it. It may be
 // running or finished, and is safe for concurrent use.
-type Trial struct {
+type TrialLogin struct {
 	started topology.Instant
 
 	done     atomic.Bool // true once the trial has finished and its result is set
@@ -44,24 +44,24 @@ type trialKey struct {
 	replication Replication
 }
 
-// newPassedTrial returns the result of a successful test login, for a server connection that was
+// newSuccessfulTrialLogin returns the result of a successful test login, for a server connection that was
 // opened for another purpose at the given time.
-func newPassedTrial(dialed topology.Instant) *Trial {
-	t := &Trial{started: dialed, admitted: true}
+func newSuccessfulTrialLogin(dialed topology.Instant) *TrialLogin {
+	t := &TrialLogin{started: dialed, admitted: true}
 	t.done.Store(true)
 	return t
 }
 
 // IsReusable reports whether another client can share this test login: it is still running, or it
 // finished without an error and started less than maxAge ago.
-func (t *Trial) IsReusable(maxAge time.Duration) bool {
+func (t *TrialLogin) IsReusable(maxAge time.Duration) bool {
 	return t != nil && (!t.done.Load() || t.err == nil && topology.Now().Since(t.started) < maxAge)
 }
 
-// startTrialLogin calls the login function in the background, and returns a handle on which callers
+// runTrialLoginInBackground calls the login function in the background, and returns a handle on which callers
 // can wait for the result.
-func (a *Authenticator) startTrialLogin(login func(context.Context) (admitted bool, err error)) *Trial {
-	t := &Trial{started: topology.Now()}
+func (a *Authenticator) runTrialLoginInBackground(login func(context.Context) (admitted bool, err error)) *TrialLogin {
+	t := &TrialLogin{started: topology.Now()}
 	a.env.Background.Go(func() { // ends within trialTimeout
 		ctx, cancel := context.WithTimeout(a.ctx, trialTimeout)
 		defer cancel()
@@ -79,7 +79,7 @@ func (a *Authenticator) startTrialLogin(login func(context.Context) (admitted bo
 
 // Wait suspends the given task until the test login has finished, and returns whether the server
 // accepted it.
-func (t *Trial) Wait(task *reactor.Task) (admitted bool, err error) {
+func (t *TrialLogin) Wait(task *reactor.Task) (admitted bool, err error) {
 	t.mu.Lock()
 	if !t.done.Load() {
 		t.waiting = append(t.waiting, task.Waker())
@@ -93,23 +93,23 @@ func (t *Trial) Wait(task *reactor.Task) (admitted bool, err error) {
 	return t.admitted, t.err
 }
 
-// sharedTrialLogin returns the account's cached test login for the given key, so that clients share
+// getOrStartTrialLogin returns the account's cached test login for the given key, so that clients share
 // its result. It starts a new test login if none is cached, or if the cached one has failed or
 // expired.
-func (a *Authenticator) sharedTrialLogin(account *Account, key trialKey, login func(context.Context) (bool, error)) *Trial {
+func (a *Authenticator) getOrStartTrialLogin(account *Account, key trialKey, login func(context.Context) (bool, error)) *TrialLogin {
 	account.mu.Lock()
 	defer account.mu.Unlock()
 	t := account.trials[key]
 	if !t.IsReusable(a.RecheckInterval()) {
-		t = a.startTrialLogin(login)
-		account.storeTrialLoginLocked(key, t)
+		t = a.runTrialLoginInBackground(login)
+		account.cacheTrialLoginLocked(key, t)
 	}
 	return t
 }
 
-func (a *Account) storeTrialLoginLocked(key trialKey, t *Trial) {
+func (a *Account) cacheTrialLoginLocked(key trialKey, t *TrialLogin) {
 	if a.trials == nil || len(a.trials) >= maxTrials {
-		a.trials = make(map[trialKey]*Trial)
+		a.trials = make(map[trialKey]*TrialLogin)
 	}
 	a.trials[key] = t
 }
@@ -142,27 +142,27 @@ func (a *Authenticator) newTrialLoginFunc(node int, login backend.Login) func(co
 	}
 }
 
-// StartTrial starts a background login to the node, only to see whether the server accepts it.
-func (a *Authenticator) StartTrial(node int, login backend.Login) *Trial {
-	return a.startTrialLogin(a.newTrialLoginFunc(node, login))
+// StartTrialLoginToNode starts a background login to the node, only to see whether the server accepts it.
+func (a *Authenticator) StartTrialLoginToNode(node int, login backend.Login) *TrialLogin {
+	return a.runTrialLoginInBackground(a.newTrialLoginFunc(node, login))
 }
 
-// Recheck tests whether a server accepts a new connection with the given login, and returns the
+// VerifyServerAcceptsLogin tests whether a server accepts a new connection with the given login, and returns the
 // server's error if not. Clients of the account that have the same credentials and startup
 // parameters share a successful result for a limited time (RecheckInterval).
-func (at *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) error {
+func (at *Attempt) VerifyServerAcceptsLogin(a *Account, login backend.Login, fingerprint string) error {
 	return at.client.Host.OnAnyNode(func(node int) error {
 		key := trialKey{fingerprint: fingerprint, secret: login.Secret}
-		_, err := at.auth.sharedTrialLogin(a, key, at.auth.newTrialLoginFunc(node, login)).Wait(at.client.Task)
+		_, err := at.auth.getOrStartTrialLogin(a, key, at.auth.newTrialLoginFunc(node, login)).Wait(at.client.Task)
 		return err
 	})
 }
 
-// RecordLogin records that a server accepted a connection with the given login, opened at the given
+// RecordSuccessfulServerLogin records that a server accepted a connection with the given login, opened at the given
 // time. Later clients with the same credentials and startup parameters then need no separate test
 // login.
-func (a *Account) RecordLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
+func (a *Account) RecordSuccessfulServerLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.storeTrialLoginLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, newPassedTrial(dialed))
+	a.cacheTrialLoginLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, newSuccessfulTrialLogin(dialed))
 }

@@ -27,12 +27,12 @@ import (
 // is reachable. Operators need the console most during an outage.
 const consoleGrace = time.Hour
 
-// isTrusted reports whether the servers trust the proxy's host for the client's role, so that they
+// isTrustedWithoutPassword reports whether the servers trust the proxy's host for the client's role, so that they
 // require no password.
-func (at *Attempt) isTrusted() (trusted bool, err error) {
+func (at *Attempt) isTrustedWithoutPassword() (trusted bool, err error) {
 	at.lookedUpAt = time.Now()
 	wantCredential := at.auth.cache.hasCredential(at.key.user) // the role has needed a password before, so it probably will again
-	account, credential, err := at.auth.cache.lookUp(&at.client, at.key, wantCredential)
+	account, credential, err := at.auth.cache.lookUpAccountAndCredential(&at.client, at.key, wantCredential)
 	if err != nil {
 		return false, err
 	}
@@ -41,32 +41,32 @@ func (at *Attempt) isTrusted() (trusted bool, err error) {
 		at.credential = credential
 	}
 	if at.Console {
-		return at.isTrustedForConsole(), nil
+		return at.isConsoleUserTrustedWithoutPassword(), nil
 	}
 	err = at.client.Host.OnAnyNode(func(node int) (err error) {
-		trusted, err = at.passwordlessTrialLogin(node).Wait(at.client.Task)
+		trusted, err = at.getOrStartPasswordlessTrialLogin(node).Wait(at.client.Task)
 		return err
 	})
 	return trusted, err
 }
 
-// isTrustedForConsole reports whether the servers accept a console client's role from this host
+// isConsoleUserTrustedWithoutPassword reports whether the servers accept a console client's role from this host
 // without a password. If no server is reachable, it uses the last known result. It returns no
 // error, because a user that the server refuses may still have a configured password.
-func (at *Attempt) isTrustedForConsole() bool {
-	if node := LeaderOrFollower(at.auth.env.Board.View()); node != placement.NoNode {
-		trusted, err := at.passwordlessTrialLogin(node).Wait(at.client.Task)
+func (at *Attempt) isConsoleUserTrustedWithoutPassword() bool {
+	if node := PickLeaderOrFollower(at.auth.env.Board.View()); node != placement.NoNode {
+		trusted, err := at.getOrStartPasswordlessTrialLogin(node).Wait(at.client.Task)
 		if err == nil || !clienterr.IsUnreachable(err) {
-			at.auth.cache.recordTrust(at.key.user, trusted)
+			at.auth.cache.recordPasswordlessLoginResult(at.key.user, trusted)
 			return trusted
 		}
 	}
-	return at.auth.cache.wasTrusted(at.key.user)
+	return at.auth.cache.wasRecentlyTrustedWithoutPassword(at.key.user)
 }
 
-// recordTrust records whether a server accepts the user from this host without a password. Console
+// recordPasswordlessLoginResult records whether a server accepts the user from this host without a password. Console
 // logins use the record while no server is reachable.
-func (r *roleCache) recordTrust(user string, trusted bool) {
+func (r *roleCache) recordPasswordlessLoginResult(user string, trusted bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.trusted.delete(user)
@@ -75,25 +75,25 @@ func (r *roleCache) recordTrust(user string, trusted bool) {
 	}
 }
 
-// wasTrusted reports whether a server recently (within consoleGrace) accepted the user from this
+// wasRecentlyTrustedWithoutPassword reports whether a server recently (within consoleGrace) accepted the user from this
 // host without a password.
-func (r *roleCache) wasTrusted(user string) bool {
+func (r *roleCache) wasRecentlyTrustedWithoutPassword(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return time.Since(r.mu.trusted.get(user)) < consoleGrace
 }
 
-// passwordlessTrialLogin starts or reuses a test login to the node without a password. Its result
+// getOrStartPasswordlessTrialLogin starts or reuses a test login to the node without a password. Its result
 // shows whether the node uses trust authentication for the proxy's host.
-func (at *Attempt) passwordlessTrialLogin(node int) *Trial {
-	address, login := at.auth.env.Board.View().Nodes[node].Address, at.serverLogin(auth.NewSecret(at.key.user))
-	return at.auth.sharedTrialLogin(at.account, trialKey{replication: at.Replication}, func(ctx context.Context) (bool, error) {
-		return at.auth.trustsHost(ctx, node, address, login)
+func (at *Attempt) getOrStartPasswordlessTrialLogin(node int) *TrialLogin {
+	address, login := at.auth.env.Board.View().Nodes[node].Address, at.newServerLogin(auth.NewSecret(at.key.user))
+	return at.auth.getOrStartTrialLogin(at.account, trialKey{replication: at.Replication}, func(ctx context.Context) (bool, error) {
+		return at.auth.serverTrustsProxyHost(ctx, node, address, login)
 	})
 }
 
-// trustsHost reports whether the server would accept the given login from any process on this host.
-func (a *Authenticator) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
+// serverTrustsProxyHost reports whether the server would accept the given login from any process on this host.
+func (a *Authenticator) serverTrustsProxyHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
 	login.Verify = a.env.Watcher.Verifier(node)
 	line, err := backend.Open(ctx, address, login)
 	_, authenticated := backend.Verdict(err)
@@ -102,7 +102,7 @@ func (a *Authenticator) trustsHost(ctx context.Context, node int, address string
 		return false, nil
 	case err == nil:
 		defer line.Close()
-		if anonymous, known, err := isAnonymous(ctx, line); known || err != nil {
+		if anonymous, known, err := hasNoAuthenticatedIdentity(ctx, line); known || err != nil {
 			return anonymous, err
 		}
 	case !authenticated:
@@ -114,32 +114,32 @@ func (a *Authenticator) trustsHost(ctx context.Context, node int, address string
 	if strings.HasPrefix(address, "/") || login.TLS != nil && login.TLS.Certificate != nil {
 		return false, err
 	}
-	return !a.cache.identServerRuns() || a.lacksIdentRules(ctx, node, address), nil
+	return !a.cache.identServerRuns() || a.serverHasNoIdentRules(ctx, node, address), nil
 }
 
-// isAnonymous reports whether the server has no authenticated identity for the connection. That
+// hasNoAuthenticatedIdentity reports whether the server has no authenticated identity for the connection. That
 // is not known before PostgreSQL 16, nor on a physical replication connection.
-func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool, err error) {
+func hasNoAuthenticatedIdentity(ctx context.Context, line *backend.Line) (anonymous, known bool, err error) {
 	rows, err := line.Ask(ctx, "SHOW server_version_num")
-	if version, _ := strconv.Atoi(singleValue(rows)); err != nil || version < 160000 {
+	if version, _ := strconv.Atoi(singleCellValue(rows)); err != nil || version < 160000 {
 		return false, false, err
 	}
 	rows, err = line.Ask(ctx, "SELECT system_user IS NULL")
 	if backend.Refused(err) && !backend.Unavailable(err) {
 		return false, false, nil
 	}
-	return singleValue(rows) == "t", err == nil, err
+	return singleCellValue(rows) == "t", err == nil, err
 }
 
-// lacksIdentRules reports whether the server's pg_hba.conf is known to have no line with the ident
+// serverHasNoIdentRules reports whether the server's pg_hba.conf is known to have no line with the ident
 // method. It returns false if the monitoring role cannot read the rules.
-func (a *Authenticator) lacksIdentRules(ctx context.Context, node int, address string) bool {
+func (a *Authenticator) serverHasNoIdentRules(ctx context.Context, node int, address string) bool {
 	rows, err := backend.Ask(ctx, address, a.monitorLogin(node),
 		setCatalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")
-	return err == nil && singleValue(rows) == "t"
+	return err == nil && singleCellValue(rows) == "t"
 }
 
-func singleValue(rows [][]string) string {
+func singleCellValue(rows [][]string) string {
 	if len(rows) != 1 || len(rows[0]) != 1 {
 		return ""
 	}
@@ -157,7 +157,7 @@ func mayHaveIdentServer() bool {
 		if err != nil {
 			return true
 		}
-		listens := listensForIdent(table)
+		listens := hasIdentPortListener(table)
 		_ = table.Close()
 		if listens {
 			return true
@@ -166,9 +166,9 @@ func mayHaveIdentServer() bool {
 	return false
 }
 
-// listensForIdent reports whether a table of TCP sockets (proc_net(5)) has a listener on port 113,
+// hasIdentPortListener reports whether a table of TCP sockets (proc_net(5)) has a listener on port 113,
 // the ident port. It also returns true if the table cannot be read.
-func listensForIdent(table io.Reader) bool {
+func hasIdentPortListener(table io.Reader) bool {
 	const identPort, listening = ":0071", "0A"
 	lines := bufio.NewScanner(table)
 	for lines.Scan() {

@@ -12,7 +12,7 @@ func TestListensForIdent(t *testing.T) {
 		"0: 0100007F:1538 00000000:0000 0A 0":                                                 false,
 		"0: 0100007F:9C40 0100007F:0071 01 0":                                                 false,
 	} {
-		if got := listensForIdent(strings.NewReader("sl local_address rem_address st\n" + line + "\n")); got != want {
+		if got := hasIdentPortListener(strings.NewReader("sl local_address rem_address st\n" + line + "\n")); got != want {
 			t.Errorf("%s: %v", line, got)
 		}
 	}

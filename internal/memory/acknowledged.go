@@ -36,7 +36,7 @@ const maxTimelines = 4
 func (a *AckedCommits) RecordCommit(p lsn.Position) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.extendToLocked(p)
+	a.raiseAckedPositionLocked(p)
 }
 
 // Reset forgets all commits, after a cutover to another cluster.
@@ -46,8 +46,8 @@ func (a *AckedCommits) Reset() {
 	a.ends, a.unresolved, a.unresolvedAt = nil, nil, 0
 }
 
-// extendToLocked raises the highest acknowledged position of p's timeline so that it covers p.
-func (a *AckedCommits) extendToLocked(p lsn.Position) {
+// raiseAckedPositionLocked raises the highest acknowledged position of p's timeline so that it covers p.
+func (a *AckedCommits) raiseAckedPositionLocked(p lsn.Position) {
 	n := len(a.ends)
 	if n == 0 || a.ends[n-1].Timeline < p.Timeline {
 		a.ends = append(a.ends[max(0, n+1-maxTimelines):], p)
@@ -61,8 +61,8 @@ func (a *AckedCommits) extendToLocked(p lsn.Position) {
 	}
 }
 
-// RecordUnresolvedCommit records a commit with an unknown LSN that was acknowledged at the given time.
-func (a *AckedCommits) RecordUnresolvedCommit(timeline uint32, at topology.Instant) {
+// RecordCommitWithUnknownLSN records a commit with an unknown LSN that was acknowledged at the given time.
+func (a *AckedCommits) RecordCommitWithUnknownLSN(timeline uint32, at topology.Instant) {
 	c := unresolvedCommit{timeline, at}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -88,7 +88,7 @@ func (a *AckedCommits) RecordExternalCommits(at topology.Instant) {
 func (a *AckedCommits) MarkResolved(p lsn.Position, at topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.extendToLocked(p)
+	a.raiseAckedPositionLocked(p)
 	if a.unresolvedAt <= at {
 		a.unresolvedAt = 0
 	}

@@ -15,7 +15,7 @@ func (m *Memory) Export() ExportedState {
 	return ExportedState{Token: m.token, Reported: m.reported, Lost: m.lost, ReportDue: m.reportDue}
 }
 
-// Memory rebuilds a session's read and write history from its exported state.
-func (c ExportedState) Memory() Memory {
+// Restore rebuilds a session's read and write history from its exported state.
+func (c ExportedState) Restore() Memory {
 	return Memory{pending: noAccess, token: c.Token, reported: c.Reported, lost: c.Lost, reportDue: c.ReportDue}
 }

@@ -82,10 +82,10 @@ func (m *Memory) RecordCommit(v *topology.View, at lsn.Position) {
 // as a token that the client supplied.
 func (m *Memory) ImportToken(v *topology.View, at lsn.Position) { m.raiseToken(v, at) }
 
-// ResolvableFunc returns a function that reports whether a snapshot of the cluster's state gives
+// PendingResolvedPredicate returns a function that reports whether a snapshot of the cluster's state gives
 // the WAL position of the session's last read or write, or shows that this position can never be
 // found. The returned function may be called from any goroutine.
-func (m *Memory) ResolvableFunc() func(*topology.View) bool {
+func (m *Memory) PendingResolvedPredicate() func(*topology.View) bool {
 	last := m.pending
 	return func(v *topology.View) bool {
 		_, ok := last.coveringPosition(v)
@@ -102,14 +102,14 @@ func (m *Memory) ResolvePending(v *topology.View, reportWrite bool) bool {
 	}
 	at, ok := m.pending.coveringPosition(v)
 	if ok {
-		m.mergePending(v, at, reportWrite)
+		m.raiseTokenOverPendingAccess(v, at, reportWrite)
 	}
 	return ok
 }
 
-// mergePending raises the session token to the given WAL position, which must include the session's
+// raiseTokenOverPendingAccess raises the session token to the given WAL position, which must include the session's
 // last read or write. That read or write is then no longer pending.
-func (m *Memory) mergePending(v *topology.View, at lsn.Position, reportWrite bool) {
+func (m *Memory) raiseTokenOverPendingAccess(v *topology.View, at lsn.Position, reportWrite bool) {
 	m.raiseToken(v, at)
 	m.reportDue = m.reportDue || m.pending.written && reportWrite && m.token != m.reported
 	m.pending = noAccess
@@ -137,9 +137,9 @@ const (
 	MaybeLost                   // a failover may have lost a write whose LSN was not determined in time
 )
 
-// CheckLoss reports whether something that the session wrote or read is missing from v's timeline
+// CheckFailoverLoss reports whether something that the session wrote or read is missing from v's timeline
 // history, and returns the lost position. Each loss is reported only once.
-func (m *Memory) CheckLoss(v *topology.View, reportWrite bool) (LossStatus, lsn.Position) {
+func (m *Memory) CheckFailoverLoss(v *topology.View, reportWrite bool) (LossStatus, lsn.Position) {
 	fate := NotLost
 	if m.pending.mayBeLost(v) {
 		at, known := m.pending.coveringPosition(v)
@@ -147,7 +147,7 @@ func (m *Memory) CheckLoss(v *topology.View, reportWrite bool) (LossStatus, lsn.
 			fate = MaybeLost
 		}
 		if known || fate == MaybeLost {
-			m.mergePending(v, at, reportWrite)
+			m.raiseTokenOverPendingAccess(v, at, reportWrite)
 		}
 	}
 	m.raiseToken(v, lsn.Position{})

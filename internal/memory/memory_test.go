@@ -100,7 +100,7 @@ func (w *simulation) restart(i int) {
 // checkLoss runs the check for lost data that a session runs before each statement.
 func (w *simulation) checkLoss() {
 	before := w.session
-	fate, _ := w.session.CheckLoss(&w.view, true)
+	fate, _ := w.session.CheckFailoverLoss(&w.view, true)
 	if before.HasNothingToReport(&w.view) && (fate != NotLost || w.session != before) {
 		panic(fmt.Sprintf("%+v had nothing to report, but the check for loss changed it to %+v", before, w.session))
 	}

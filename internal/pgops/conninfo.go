@@ -29,14 +29,16 @@ type Keyword struct{ Name, Value string }
 // primary_conninfo to a path under it stops the follower from receiving WAL.
 const DetachedDir = "/nobody-chosen-by-lsnproxy"
 
-// DetachedHost returns a host value for primary_conninfo that stops a follower from receiving WAL.
+// UnreachableHostForEpoch returns a host value for primary_conninfo that stops a follower from receiving WAL.
 // It is a nonexistent socket directory whose name includes the given leader epoch.
-func DetachedHost(epoch uint64) string { return DetachedDir + "/" + strconv.FormatUint(epoch, 10) }
+func UnreachableHostForEpoch(epoch uint64) string {
+	return DetachedDir + "/" + strconv.FormatUint(epoch, 10)
+}
 
-// DetachedEpoch returns the leader epoch in which a proxy stopped the follower's WAL receiver, as
+// ReceiverStoppedEpoch returns the leader epoch in which a proxy stopped the follower's WAL receiver, as
 // encoded in the connection string's host. The second result is false if the host is not such a
 // value.
-func (c Conninfo) DetachedEpoch() (epoch uint64, ok bool) {
+func (c Conninfo) ReceiverStoppedEpoch() (epoch uint64, ok bool) {
 	text, ok := strings.CutPrefix(c.Get("host"), DetachedDir+"/")
 	epoch, err := strconv.ParseUint(text, 10, 64)
 	return epoch, ok && err == nil

@@ -49,7 +49,7 @@ func PickByLoad(v *topology.View, a Ask, current int, loadOf func(node int) Load
 	free, moving := NoNode, NoNode
 	var freeLoad, movingLoad Load
 	for i := range v.Nodes {
-		if i == current || !isEligible(v, i, &a) || !isFreshEnough(v, i, &a) {
+		if i == current || !isEligibleFollower(v, i, &a) || !isFreshEnough(v, i, &a) {
 			continue
 		}
 		switch load := loadOf(i); {
@@ -59,7 +59,7 @@ func PickByLoad(v *topology.View, a Ask, current int, loadOf func(node int) Load
 			}
 		case i == a.Stay && v.Nodes[i].Share > 0:
 			return i, true
-		case free == NoNode || isLighter(load, v.Nodes[i].Share, freeLoad, v.Nodes[free].Share):
+		case free == NoNode || hasLowerWeightedLoad(load, v.Nodes[i].Share, freeLoad, v.Nodes[free].Share):
 			free, freeLoad = i, load
 		}
 	}
@@ -72,10 +72,10 @@ func PickByLoad(v *topology.View, a Ask, current int, loadOf func(node int) Load
 	return NoNode, false
 }
 
-// isLighter reports whether the first node would have fewer outstanding requests per unit of weight
+// hasLowerWeightedLoad reports whether the first node would have fewer outstanding requests per unit of weight
 // than the second, if each got one more request. shareA and shareB are the weights. A node with
 // weight 0 counts as the most loaded.
-func isLighter(a Load, shareA uint, b Load, shareB uint) bool {
+func hasLowerWeightedLoad(a Load, shareA uint, b Load, shareB uint) bool {
 	if shareA == shareB {
 		return a.Outstanding < b.Outstanding
 	}
@@ -88,7 +88,7 @@ func isLighter(a Load, shareA uint, b Load, shareB uint) bool {
 func FullFollowers(v *topology.View, a Ask, loadOf func(node int) Load) (full uint64, anyHasRoom bool) {
 	for i := range v.Nodes {
 		switch {
-		case !isEligible(v, i, &a):
+		case !isEligibleFollower(v, i, &a):
 		case loadOf(i).Free <= 0:
 			full |= 1 << uint(i)
 		default:

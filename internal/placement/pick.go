@@ -96,7 +96,7 @@ func Pick(v *topology.View, a Ask) Decision {
 	usable, best := 0, NoNode
 	total := uint(0)
 	for i := range v.Nodes {
-		if !isEligible(v, i, &a) {
+		if !isEligibleFollower(v, i, &a) {
 			continue
 		}
 		usable++
@@ -130,20 +130,20 @@ func Pick(v *topology.View, a Ask) Decision {
 	}
 }
 
-// isEligible reports whether node i is a follower that may serve the read, regardless of its
+// isEligibleFollower reports whether node i is a follower that may serve the read, regardless of its
 // position.
-func isEligible(v *topology.View, i int, a *Ask) bool {
+func isEligibleFollower(v *topology.View, i int, a *Ask) bool {
 	n := &v.Nodes[i]
 	return (n.State == topology.Usable || a.Stale && n.State == topology.Lagging) &&
 		n.Role == topology.RoleFollower && n.Drained == 0 && (n.Patient || !a.Patient) && a.Tried&(1<<uint(i)) == 0
 }
 
-// HasPatientFollower reports whether there is a usable follower that has not been tried yet and
+// HasConflictFreeFollower reports whether there is a usable follower that has not been tried yet and
 // does not cancel reads for recovery conflicts.
-func HasPatientFollower(v *topology.View, tried uint64) bool {
+func HasConflictFreeFollower(v *topology.View, tried uint64) bool {
 	a := Ask{Tried: tried, Patient: true}
 	for i := range v.Nodes {
-		if isEligible(v, i, &a) {
+		if isEligibleFollower(v, i, &a) {
 			return true
 		}
 	}
@@ -165,7 +165,7 @@ func isFreshEnough(v *topology.View, i int, a *Ask) bool {
 func pickByWeight(v *topology.View, a *Ask, total uint) int {
 	point := uint(uint64(a.Turn) * uint64(total) >> 32)
 	for i := range v.Nodes {
-		if isEligible(v, i, a) && isFreshEnough(v, i, a) {
+		if isEligibleFollower(v, i, a) && isFreshEnough(v, i, a) {
 			if point < v.Nodes[i].Share {
 				return i
 			}
@@ -179,18 +179,18 @@ func pickByWeight(v *topology.View, a *Ask, total uint) int {
 // duration at its last sample, so that waiting for one is pointless.
 func AllFollowersLagBeyond(v *topology.View, a Ask, wait time.Duration) bool {
 	for i := range v.Nodes {
-		if isEligible(v, i, &a) && v.Nodes[i].Lag <= wait {
+		if isEligibleFollower(v, i, &a) && v.Nodes[i].Lag <= wait {
 			return false
 		}
 	}
 	return true
 }
 
-// ReplaysWithin reports whether a usable follower can be expected to replay a new commit within the
+// AnyFollowerReplaysWithin reports whether a usable follower can be expected to replay a new commit within the
 // given duration.
-func ReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
+func AnyFollowerReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
 	for i := range v.Nodes {
-		if isEligible(v, i, &a) && v.Nodes[i].ReplayDelay <= wait {
+		if isEligibleFollower(v, i, &a) && v.Nodes[i].ReplayDelay <= wait {
 			return true
 		}
 	}
@@ -201,11 +201,11 @@ func ReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
 // follower's current WAL position.
 const recentSample = 2 * time.Millisecond
 
-// SampledRecently reports whether every usable follower was sampled so recently that a new sample
+// AllFollowersSampledRecently reports whether every usable follower was sampled so recently that a new sample
 // would hardly show a later position. The threshold grows with the follower's replay delay.
-func SampledRecently(v *topology.View, a Ask, now topology.Instant) bool {
+func AllFollowersSampledRecently(v *topology.View, a Ask, now topology.Instant) bool {
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; isEligible(v, i, &a) && now.Since(n.Sampled) > max(recentSample, n.ReplayDelay/4) {
+		if n := &v.Nodes[i]; isEligibleFollower(v, i, &a) && now.Since(n.Sampled) > max(recentSample, n.ReplayDelay/4) {
 			return false
 		}
 	}

@@ -58,7 +58,7 @@ func CheckLogin(w io.Writer, c *config.Config, user string) error {
 // predictLogin makes the same decisions as a real login, in the same order, and reports the
 // outcome.
 func (c loginChecker) predictLogin(user string) (loginReport, error) {
-	method, decidedBy, err := c.findMethod(user)
+	method, decidedBy, err := c.findAuthMethod(user)
 	if err != nil {
 		return loginReport{}, err
 	}
@@ -89,13 +89,13 @@ func (c loginChecker) predictLogin(user string) (loginReport, error) {
 	}
 	switch method {
 	case auth.Trust:
-		return loginReport{method: "without authentication (" + decidedBy + ")", missing: c.missingServerCredential(node, user)}, nil
+		return loginReport{method: "without authentication (" + decidedBy + ")", missing: c.describeMissingServerCredential(node, user)}, nil
 	case auth.Cert:
 		e := loginReport{method: "with a certificate (" + decidedBy + ")", verifiedBy: "tls.client_ca_file"}
 		if c.TLS.ClientCAFile == "" {
 			e.missing = "tls.client_ca_file: FILE"
 		} else {
-			e.missing = c.missingServerCredential(node, user)
+			e.missing = c.describeMissingServerCredential(node, user)
 		}
 		return e, nil
 	}
@@ -109,10 +109,10 @@ func (c loginChecker) predictLogin(user string) (loginReport, error) {
 	return e, nil
 }
 
-// findMethod returns the authentication method for a client that connects from 127.0.0.1 to the
+// findAuthMethod returns the authentication method for a client that connects from 127.0.0.1 to the
 // database in monitor.database. It also returns the configuration key or hba line that selects the
 // method.
-func (c loginChecker) findMethod(user string) (method auth.Method, decidedBy string, err error) {
+func (c loginChecker) findAuthMethod(user string) (method auth.Method, decidedBy string, err error) {
 	conn := auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"}
 	if required, ok := auth.MatchRules(c.Auth.ParsedRules(), conn); ok {
 		return required.Method, "auth.rules", nil
@@ -165,7 +165,7 @@ func (c loginChecker) isListedUser(user string) bool {
 // obtains from the client's authentication. If not, it records what is missing in the report.
 func (c loginChecker) checkServerLogin(e *loginReport, node, user string, role session.Role, method auth.Method) {
 	name := quoteIdentifier(user)
-	requested, refusal := c.probeLogin(node, user)
+	requested, refusal := c.probeServerAuthMethod(node, user)
 	// A server that accepts the proxy by its Unix socket or its client certificate does not count
 	// as trusting the user.
 	e.localTrust = method == auth.Auto && refusal == nil && requested == "" && !strings.HasPrefix(node, "/") && c.Servers.CertFile == ""
@@ -212,7 +212,7 @@ func (c loginChecker) predictPasswordLogin(node, user string, role session.Role,
 	if configured.Method() != "" {
 		stored, e.verifiedBy = configured.Method(), "the entry in "+where
 	} else if !role.Readable {
-		return c.predictWithoutVerifier(method), nil
+		return c.predictLoginWithoutPasswordHash(method), nil
 	}
 	e.credential = stored
 	name := quoteIdentifier(user)
@@ -260,9 +260,9 @@ func (c loginChecker) configuredVerifier(user string) (v auth.Verifier, where st
 	return v, where, err
 }
 
-// predictWithoutVerifier predicts the outcome of a login for a user whose password hash is neither
+// predictLoginWithoutPasswordHash predicts the outcome of a login for a user whose password hash is neither
 // configured nor readable on the servers.
-func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
+func (c loginChecker) predictLoginWithoutPasswordHash(method auth.Method) loginReport {
 	grant := "in " + c.Monitor.Database + ": " + passwordHashGrantSQL(c.Monitor.User)
 	warning := "the monitoring role cannot read password hashes\n" + formatGrants(c.Monitor.Database, passwordHashGrantSQL(c.Monitor.User))
 	if c.Auth.Lookup == "off" {
@@ -289,13 +289,13 @@ func (c loginChecker) predictCleartextLogin() loginReport {
 	return e
 }
 
-// missingServerCredential describes what must be configured so that the proxy can log in to a
+// describeMissingServerCredential describes what must be configured so that the proxy can log in to a
 // server for a client that sends no password. It returns "" if nothing is missing.
-func (c loginChecker) missingServerCredential(node, user string) string {
+func (c loginChecker) describeMissingServerCredential(node, user string) string {
 	if configured, _, _ := c.configuredVerifier(user); configured.Method() == auth.Password {
 		return ""
 	}
-	_, err := c.probeLogin(node, user)
+	_, err := c.probeServerAuthMethod(node, user)
 	switch {
 	case err == nil:
 		return ""
@@ -310,9 +310,9 @@ func (c loginChecker) missingServerCredential(node, user string) string {
 		"and in pg_ident.conf: lsnproxy " + cmp.Or(own, "COMMON-NAME") + " all\n" + err.Error()
 }
 
-// probeLogin tries to log in to a server without a password, and returns the authentication method
+// probeServerAuthMethod tries to log in to a server without a password, and returns the authentication method
 // that the server requested.
-func (c loginChecker) probeLogin(node, user string) (requested auth.Method, err error) {
+func (c loginChecker) probeServerAuthMethod(node, user string) (requested auth.Method, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	conn, err := backend.Dial(ctx, 0, node, backend.Login{User: user, Database: c.Monitor.Database, TLS: c.Servers.TLSOptions()})

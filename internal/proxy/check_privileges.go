@@ -16,7 +16,7 @@ import (
 // formatGrants returns the instruction to run the given statements on the leader, in the given
 // database.
 func formatGrants(database string, statements ...string) string {
-	return formatFix("Run on the leader, in the database "+quoteIdentifier(database)+":", statements...)
+	return formatFixInstructions("Run on the leader, in the database "+quoteIdentifier(database)+":", statements...)
 }
 
 // passwordHashGrantSQL returns the statement that lets a role read password hashes.
@@ -39,7 +39,7 @@ func (s *serverCheck) checkFunctionPrivileges(line *backend.Line) {
 	m := &s.config.Monitor
 	rows, err := s.query(line, revokedFunctionsQuery)
 	if err != nil {
-		s.recordError("the check of function privileges", err)
+		s.recordTestError("the check of function privileges", err)
 		return
 	}
 	var grants []string
@@ -55,25 +55,25 @@ func (s *serverCheck) checkMonitorRole() {
 	if !s.facts.hasMonitorRole {
 		s.findings = append(s.findings, finding{
 			false, "the monitoring role lacks pg_monitor, so followers stay out of use for longer after a failover",
-			formatFix("Run on the leader:", "GRANT pg_monitor TO "+quoteIdentifier(s.config.Monitor.User)+";"),
+			formatFixInstructions("Run on the leader:", "GRANT pg_monitor TO "+quoteIdentifier(s.config.Monitor.User)+";"),
 		})
 	}
 }
 
-// checkHashLookup looks up the monitoring role's own password hash as a client's login would, if
+// checkPasswordHashLookup looks up the monitoring role's own password hash as a client's login would, if
 // the configuration lets clients authenticate with SCRAM or md5.
-func (s *serverCheck) checkHashLookup() {
+func (s *serverCheck) checkPasswordHashLookup() {
 	a, m := &s.config.Auth, &s.config.Monitor
 	hasRules := len(a.Rules) > 0 || a.HBAFile != ""
 	requiresHash := a.Method == auth.SCRAM || a.Method == auth.MD5
 	if a.Lookup == "off" || !hasRules && !requiresHash && a.Method != auth.Auto {
 		return
 	}
-	ctx, cancel := s.stepContext()
+	ctx, cancel := s.newTimeoutContext()
 	defer cancel()
 	role, err := session.Inquire(ctx, s.address, s.monitorLogin(), a.Lookup, m.User)
 	if err != nil {
-		s.recordError("the password hash lookup", err)
+		s.recordTestError("the password hash lookup", err)
 		return
 	}
 	if role.Readable {
@@ -101,7 +101,7 @@ func (s *serverCheck) checkHashLookup() {
 func (s *serverCheck) checkReplication() {
 	const effect = ". Reads stay correct, but fewer run on followers"
 	login := s.monitorLogin()
-	alterRole := formatFix("Run on the leader:", "ALTER ROLE "+quoteIdentifier(login.User)+" REPLICATION;")
+	alterRole := formatFixInstructions("Run on the leader:", "ALTER ROLE "+quoteIdentifier(login.User)+" REPLICATION;")
 	if !s.config.Monitor.WALStream {
 		if !s.facts.hasReplication && !s.facts.canReadFiles {
 			s.findings = append(s.findings, finding{
@@ -110,7 +110,7 @@ func (s *serverCheck) checkReplication() {
 		}
 		return
 	}
-	ctx, cancel := s.stepContext()
+	ctx, cancel := s.newTimeoutContext()
 	defer cancel()
 	if !s.facts.hasReplication {
 		// A server checks pg_hba.conf before the role's attributes, so both fixes can be reported at once.
@@ -128,7 +128,7 @@ func (s *serverCheck) checkReplication() {
 	status, err := walstream.ProbeServer(ctx, s.address, login, s.followers)
 	switch {
 	case err != nil:
-		s.recordError("the test of the WAL stream", err)
+		s.recordTestError("the test of the WAL stream", err)
 	case status.State == walstream.Streaming:
 		s.working = append(s.working, "WAL stream")
 	case strings.Contains(status.Reason, "pg_hba.conf"):
@@ -138,7 +138,7 @@ func (s *serverCheck) checkReplication() {
 	default:
 		f := finding{problem: "the proxy cannot stream WAL: " + status.Reason + effect}
 		if status.Hint != "" {
-			f.fix = formatFix("To fix this, " + status.Hint + ".")
+			f.fix = formatFixInstructions("To fix this, " + status.Hint + ".")
 		}
 		s.findings = append(s.findings, f)
 	}
@@ -163,14 +163,14 @@ func (s *serverCheck) checkFailover() {
 		if login.Database != c.Monitor.Database {
 			f.fix = strings.ReplaceAll(f.fix, "monitor.database", "failover.database")
 		}
-		f.isError = !isUnavailable(err)
+		f.isError = !isServerUnavailableError(err)
 		s.findings = append(s.findings, f)
 		return
 	}
 	defer line.Close()
 	for _, sql := range failover.HealthCheckQueries() {
 		if _, err := s.query(line, sql); err != nil {
-			s.recordError("the failover health check", err)
+			s.recordTestError("the failover health check", err)
 			return
 		}
 	}
@@ -179,7 +179,7 @@ func (s *serverCheck) checkFailover() {
 	for _, p := range s.failoverPrivileges(login) {
 		row, err := s.queryRow(line, "SELECT "+p.test, 1)
 		if err != nil {
-			s.recordError("the check of failover privileges", err)
+			s.recordTestError("the check of failover privileges", err)
 			return
 		}
 		if row[0] != "t" {

@@ -23,8 +23,8 @@ type finding struct {
 	fix     string // instructions for fixing the problem, as indented lines
 }
 
-// formatFix returns an instruction followed by lines that are ready to paste.
-func formatFix(instruction string, lines ...string) string {
+// formatFixInstructions returns an instruction followed by lines that are ready to paste.
+func formatFixInstructions(instruction string, lines ...string) string {
 	text := "  " + instruction + "\n"
 	for _, line := range lines {
 		text += "    " + line + "\n"
@@ -34,8 +34,8 @@ func formatFix(instruction string, lines ...string) string {
 
 // printReport prints what works on each server, and then each distinct problem with the servers
 // that it applies to. The last argument holds the problems of the cluster as a whole.
-func printReport(w io.Writer, checks []*serverCheck, general []finding) (result CheckResult) {
-	findings, servers := general, make(map[finding][]string)
+func printReport(w io.Writer, checks []*serverCheck, clusterProblems []finding) (result CheckResult) {
+	findings, servers := clusterProblems, make(map[finding][]string)
 	for _, s := range checks {
 		fmt.Fprintf(w, "%s: %s\n", s.address, s.description)
 		if len(s.working) > 0 {

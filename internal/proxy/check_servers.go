@@ -58,7 +58,7 @@ func checkCluster(checks []*serverCheck) []finding {
 		if s.health.System != first.health.System {
 			return []finding{{
 				true, fmt.Sprintf("%s and %s belong to different clusters: their system identifiers differ", first.address, s.address),
-				formatFix("List only one leader and its physical replicas in nodes."),
+				formatFixInstructions("List only one leader and its physical replicas in nodes."),
 			}}
 		}
 		if s.health.Leader {
@@ -71,7 +71,7 @@ func checkCluster(checks []*serverCheck) []finding {
 	case len(leaders) > 1:
 		return []finding{{
 			false, "more than one server is a leader: " + strings.Join(leaders, ", "),
-			formatFix("Stop each former leader, and make it a follower with lsnproxy rejoin."),
+			formatFixInstructions("Stop each former leader, and make it a follower with lsnproxy rejoin."),
 		}}
 	}
 	return nil
@@ -92,7 +92,7 @@ type serverCheck struct {
 	address   string
 	followers int
 
-	facts       serverFacts
+	facts       serverProperties
 	health      lagwatch.ServerCheck
 	outcome     serverOutcome
 	description string
@@ -100,9 +100,9 @@ type serverCheck struct {
 	findings    []finding
 }
 
-// serverFacts holds a server's version, the properties of the proxy's connection to it, and the
+// serverProperties holds a server's version, the properties of the proxy's connection to it, and the
 // privileges of the monitoring role.
-type serverFacts struct {
+type serverProperties struct {
 	version        int    // server_version_num
 	clientAddress  string // the proxy's address as the server sees it; "" if unknown
 	encrypted      bool
@@ -127,43 +127,43 @@ func (s *serverCheck) run() {
 	login := s.monitorLogin()
 	line, err := s.connect(login)
 	if err != nil {
-		s.recordFailure(err, s.explainLoginError(err, login, "monitor"))
+		s.recordServerUnusable(err, s.explainLoginError(err, login, "monitor"))
 		return
 	}
 	defer line.Close()
 	s.working = append(s.working, "monitor login")
 	s.checkFunctionPrivileges(line)
 	if err := s.checkHealth(line); err != nil {
-		s.recordFailure(err, finding{true, "the health check fails, so the proxy cannot use the server: " + err.Error(), ""})
+		s.recordServerUnusable(err, finding{true, "the health check fails, so the proxy cannot use the server: " + err.Error(), ""})
 		return
 	}
 	s.working = append(s.working, "health checks")
 	s.description = s.describeServer()
 	s.checkMonitorRole()
-	s.checkHashLookup()
+	s.checkPasswordHashLookup()
 	s.checkReplication()
 	s.checkFailover()
 }
 
-// recordFailure records that the proxy cannot use the server. It reports the given problem, unless
+// recordServerUnusable records that the proxy cannot use the server. It reports the given problem, unless
 // err only means that the server is unavailable.
-func (s *serverCheck) recordFailure(err error, refusal finding) {
+func (s *serverCheck) recordServerUnusable(err error, refusal finding) {
 	s.outcome, s.description = serverRefusing, "not usable"
-	if isUnavailable(err) {
+	if isServerUnavailableError(err) {
 		s.outcome, s.description = serverUnchecked, "not checked"
 		refusal = finding{problem: fmt.Sprintf("%s is not available: %v", s.address, err)}
 	}
 	s.findings = append(s.findings, refusal)
 }
 
-// recordError reports that the named test failed with an error for which no fix is known.
-func (s *serverCheck) recordError(test string, err error) {
-	s.findings = append(s.findings, finding{isError: !isUnavailable(err), problem: test + " failed: " + err.Error()})
+// recordTestError reports that the named test failed with an error for which no fix is known.
+func (s *serverCheck) recordTestError(test string, err error) {
+	s.findings = append(s.findings, finding{isError: !isServerUnavailableError(err), problem: test + " failed: " + err.Error()})
 }
 
-// isUnavailable reports whether err means that the server does not respond, is starting or
+// isServerUnavailableError reports whether err means that the server does not respond, is starting or
 // stopping, or has no free connection slot. Such an error says nothing about the configuration.
-func isUnavailable(err error) bool {
+func isServerUnavailableError(err error) bool {
 	if backend.Refused(err) {
 		return backend.Full(err) || strings.HasPrefix(backend.ErrorOf(err).Code, "57P")
 	}
@@ -182,19 +182,19 @@ func (s *serverCheck) monitorLogin() backend.Login {
 	return backend.Login{User: m.User, Password: m.Password, Database: m.Database, TLS: s.config.Servers.TLSOptions(), Params: checkParams}
 }
 
-// stepContext returns a context with the timeout for one login or query.
-func (s *serverCheck) stepContext() (context.Context, context.CancelFunc) {
+// newTimeoutContext returns a context with the timeout for one login or query.
+func (s *serverCheck) newTimeoutContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), s.config.Monitor.Timeout)
 }
 
 func (s *serverCheck) connect(login backend.Login) (*backend.Line, error) {
-	ctx, cancel := s.stepContext()
+	ctx, cancel := s.newTimeoutContext()
 	defer cancel()
 	return backend.Open(ctx, s.address, login)
 }
 
 func (s *serverCheck) query(line *backend.Line, sql string) ([][]string, error) {
-	ctx, cancel := s.stepContext()
+	ctx, cancel := s.newTimeoutContext()
 	defer cancel()
 	return line.Ask(ctx, sql)
 }
@@ -214,7 +214,7 @@ func (s *serverCheck) queryRow(line *backend.Line, sql string, columns int) ([]s
 // checkHealth runs the same health check as a running proxy, and then reads the server's version
 // and the monitoring role's privileges.
 func (s *serverCheck) checkHealth(line *backend.Line) (err error) {
-	o := watchOptions(*s.config, nil)
+	o := newWatcherOptions(*s.config, nil)
 	o.ServerTLS = s.config.Servers.TLSOptions()
 	if s.health, err = lagwatch.CheckServer(context.Background(), s.address, o); err != nil {
 		return err
@@ -223,7 +223,7 @@ func (s *serverCheck) checkHealth(line *backend.Line) (err error) {
 	if err != nil {
 		return err
 	}
-	s.facts = serverFacts{
+	s.facts = serverProperties{
 		clientAddress: row[1], encrypted: row[2] == "t", hasMonitorRole: row[3] == "t", hasReplication: row[4] == "t", canReadFiles: row[5] == "t",
 	}
 	s.facts.version, err = strconv.Atoi(row[0])
@@ -260,16 +260,16 @@ func (s *serverCheck) explainLoginError(err error, login backend.Login, section 
 		if login.Password == "" {
 			key = "No password is configured. " + key
 		}
-		f.fix = formatFix(key) + formatFix("If the role does not exist yet, run on the leader:", create)
+		f.fix = formatFixInstructions(key) + formatFixInstructions("If the role does not exist yet, run on the leader:", create)
 	case refusal.Code == sqlstate.InvalidAuthorization:
-		f.fix = formatFix("Check "+section+".user. If the role may not log in, run on the leader:", "ALTER ROLE "+role+" LOGIN;") +
-			formatFix("If the role does not exist yet, run on the leader:", create)
+		f.fix = formatFixInstructions("Check "+section+".user. If the role may not log in, run on the leader:", "ALTER ROLE "+role+" LOGIN;") +
+			formatFixInstructions("If the role does not exist yet, run on the leader:", create)
 	case refusal.Code == sqlstate.InvalidCatalogName:
-		f.fix = formatFix("Set " + section + ".database to a database that exists.")
+		f.fix = formatFixInstructions("Set " + section + ".database to a database that exists.")
 	case refusal.Code == sqlstate.InsufficientPrivilege:
-		f.fix = formatFix("Run on the leader:", "GRANT CONNECT ON DATABASE "+quoteIdentifier(login.Database)+" TO "+role+";")
+		f.fix = formatFixInstructions("Run on the leader:", "GRANT CONNECT ON DATABASE "+quoteIdentifier(login.Database)+" TO "+role+";")
 	case !backend.Refused(err):
-		f.fix = formatFix("Check nodes, servers.tls and servers.ca_file.")
+		f.fix = formatFixInstructions("Check nodes, servers.tls and servers.ca_file.")
 	}
 	return f
 }
@@ -303,5 +303,5 @@ func (s *serverCheck) suggestHBALine(database string, login backend.Login, refus
 	if strings.HasPrefix(s.address, "/") {
 		line = "local " + database + " " + quoteIdentifier(login.User) + " scram-sha-256"
 	}
-	return formatFix("Add to pg_hba.conf on these servers, above any line that rejects the connection, and reload them:", line)
+	return formatFixInstructions("Add to pg_hba.conf on these servers, above any line that rejects the connection, and reload them:", line)
 }

@@ -33,10 +33,10 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 	}
 	o.Received = func(from string, packet []byte) {
 		if !p.controls.node.Receive(from, packet) {
-			p.receivePacket(packet)
+			p.handleCancelOrDDLNotice(packet)
 		}
 	}
-	o.Seat, o.Guest = electionState, func(message []byte) { p.predecessor.enqueue(handover.KindElection, message) }
+	o.Seat, o.Guest = electionState, func(message []byte) { p.predecessor.enqueueMessage(handover.KindElection, message) }
 	p.election, err = election.Start(o)
 	if err != nil {
 		return fmt.Errorf("cluster: %w", err)
@@ -44,13 +44,13 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 	p.lease.node.Store(p.election)
 	p.startDDLNotices()
 	p.lease.stop = make(chan struct{})
-	p.lease.forwarder.Go(func() { p.forwardDecrees() }) // stopElection ends the goroutine and waits for it
+	p.lease.forwarder.Go(func() { p.forwardAgreedLeaderToWatcher() }) // stopElection ends the goroutine and waits for it
 	return nil
 }
 
-// forwardDecrees tells the watcher, which runs the health checks, about each new leader that the
+// forwardAgreedLeaderToWatcher tells the watcher, which runs the health checks, about each new leader that the
 // proxies agree on. It runs until p.lease.stop is closed.
-func (p *Proxy) forwardDecrees() {
+func (p *Proxy) forwardAgreedLeaderToWatcher() {
 	for {
 		changed := p.election.Changed()
 		d := p.election.State().Decree
@@ -63,10 +63,10 @@ func (p *Proxy) forwardDecrees() {
 	}
 }
 
-// leaseSource gives sessions access to the write lease: the time-limited permission to write that
+// writeLeaseSource gives sessions access to the write lease: the time-limited permission to write that
 // this proxy gets from the election. Before the election has started there is no lease. Its methods
 // are safe for concurrent use.
-type leaseSource struct {
+type writeLeaseSource struct {
 	node atomic.Pointer[election.Node]
 	// no new writes may start, because this proxy does not know yet whether an operator has paused
 	// writes in the cluster
@@ -77,7 +77,7 @@ type leaseSource struct {
 
 // MayWrite reports whether this proxy's write lease allows a new write to start at the given time.
 // It also returns the lease's epoch and expiry time.
-func (m *leaseSource) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) {
+func (m *writeLeaseSource) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) {
 	if n := m.node.Load(); n != nil {
 		epoch, until, ok = n.MayWrite(now)
 		return epoch, until, ok && !m.withheld.Load()
@@ -87,39 +87,39 @@ func (m *leaseSource) MayWrite(now time.Time) (epoch uint64, until time.Time, ok
 
 // MayFinish reports whether a write that started under the lease of the given epoch may still
 // complete at the given time.
-func (m *leaseSource) MayFinish(epoch uint64, now time.Time) bool {
+func (m *writeLeaseSource) MayFinish(epoch uint64, now time.Time) bool {
 	n := m.node.Load()
 	return n != nil && n.MayFinish(epoch, now)
 }
 
 // Acknowledge tells the other proxies that this proxy has stopped writing in all epochs before the
 // given one, so that a failover need not wait for its old write lease to expire.
-func (m *leaseSource) Acknowledge(epoch uint64) {
+func (m *writeLeaseSource) Acknowledge(epoch uint64) {
 	if n := m.node.Load(); n != nil {
 		n.Acknowledge(epoch)
 	}
 }
 
-// receiveFromSuccessor handles an election message that the new process of a take-over sent to this
+// handleElectionMessageFromNewProcess handles an election message that the new process of a take-over sent to this
 // process.
-func (m *leaseSource) receiveFromSuccessor(message []byte) {
+func (m *writeLeaseSource) handleElectionMessageFromNewProcess(message []byte) {
 	if n := m.node.Load(); n != nil {
 		n.Hear(message)
 	}
 }
 
-// receiveFromPredecessor handles an election message that the old process of a take-over sent to
+// handleElectionMessageFromOldProcess handles an election message that the old process of a take-over sent to
 // this process.
-func (m *leaseSource) receiveFromPredecessor(message []byte) {
+func (m *writeLeaseSource) handleElectionMessageFromOldProcess(message []byte) {
 	if n := m.node.Load(); n != nil {
 		n.HearGuest(message)
 	}
 }
 
-// broadcast sends a packet to all other proxies. The packet is a cancel request or a notice that a
+// broadcastToOtherProxies sends a packet to all other proxies. The packet is a cancel request or a notice that a
 // client ran DDL. A cancel request goes to all proxies, because only the proxy that has the session
 // can check its key.
-func (m *leaseSource) broadcast(packet []byte) {
+func (m *writeLeaseSource) broadcastToOtherProxies(packet []byte) {
 	if n := m.node.Load(); n != nil {
 		_ = n.Forward("", packet) // best effort, like any cancel request
 	}

@@ -22,12 +22,12 @@ func (p *Proxy) newConsole() *session.Console {
 	if len(k.Users)+len(k.Watchers) == 0 {
 		return nil
 	}
-	full := p.adminSource()
-	full.Switchover, full.Maintain = p.switchoverOrForward, p.setMaintenanceOrForward
+	full := p.newAdminCallbacks()
+	full.Switchover, full.Maintain = p.runSwitchoverOnCoordinator, p.setMaintenanceOnCoordinator
 	full.Activity = p.queryActivity
 	version := "lsnproxy " + p.version
 	if k.Database == config.PgBouncerConsole {
-		full.PgBouncer, version = p.pgBouncerSource(), pgBouncerVersion+"/bouncer"
+		full.PgBouncer, version = p.newPgBouncerConsoleCallbacks(), pgBouncerVersion+"/bouncer"
 	}
 	readOnly := full
 	readOnly.Switchover, readOnly.Maintain, readOnly.Gate, readOnly.Operator = nil, nil, nil, nil
@@ -56,15 +56,15 @@ func (p *Proxy) newConsole() *session.Console {
 	}
 }
 
-// adminSource returns the callbacks through which package admin reads the proxy's state and runs
+// newAdminCallbacks returns the callbacks through which package admin reads the proxy's state and runs
 // commands.
-func (p *Proxy) adminSource() admin.Source {
+func (p *Proxy) newAdminCallbacks() admin.Source {
 	return admin.Source{
 		Snapshot: p.metricsSnapshot, Counters: p.visitCounters, Ready: p.checkReady, Writes: p.checkWritable, Status: p.Status,
-		Vote: p.changeVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance,
+		Vote: p.addOrRemoveVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance,
 		Changes: p.observedLeaderChanges, Queries: p.listQueries, Backends: p.queryActivity,
 		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().ListSettings(p.defaultHost) },
-		Gate: controller{p}, Controls: p.listControls, Operator: operator{p}, HasDatabase: p.hasDatabase,
+		Gate: controlCommandRunner{p}, Controls: p.listOperatorRestrictions, Operator: clusterCommandRunner{p}, HasDatabase: p.hasDatabase,
 	}
 }
 
@@ -106,9 +106,9 @@ func (p *Proxy) listServers() []admin.Server {
 	return all
 }
 
-// switchoverOrForward runs a switchover, or forwards the request if another proxy is the
+// runSwitchoverOnCoordinator runs a switchover, or forwards the request if another proxy is the
 // coordinator.
-func (p *Proxy) switchoverOrForward(ctx context.Context, to string) error {
+func (p *Proxy) runSwitchoverOnCoordinator(ctx context.Context, to string) error {
 	return p.forwardToCoordinator(p.switchover(ctx, to), http.MethodPost, "/switchover?to="+url.QueryEscape(to))
 }
 

@@ -11,8 +11,8 @@ import (
 // pgBouncerVersion is the PgBouncer release whose tables the console imitates.
 const pgBouncerVersion = "1.25.2"
 
-// pgBouncerSource returns the callbacks that fill the PgBouncer-compatible console tables.
-func (p *Proxy) pgBouncerSource() *admin.PgBouncer {
+// newPgBouncerConsoleCallbacks returns the callbacks that fill the PgBouncer-compatible console tables.
+func (p *Proxy) newPgBouncerConsoleCallbacks() *admin.PgBouncer {
 	return &admin.PgBouncer{
 		Console: config.PgBouncerConsole, Version: pgBouncerVersion,
 		Traffic: func() []admin.Traffic { return toAdminTraffic(p.server.Traffic()) },

@@ -9,11 +9,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// controller runs the operator commands, such as PAUSE, RESUME and RELOAD, that arrive on the
+// controlCommandRunner runs the operator commands, such as PAUSE, RESUME and RELOAD, that arrive on the
 // console or over HTTP.
-type controller struct{ p *Proxy }
+type controlCommandRunner struct{ p *Proxy }
 
-func (g controller) Pause(ctx context.Context, database string) error {
+func (g controlCommandRunner) Pause(ctx context.Context, database string) error {
 	g.p.log.Info("pausing", "database", database)
 	err := g.beginPause(commandPause + database)(ctx)
 	if err == nil {
@@ -27,7 +27,7 @@ const pauseWarningDelay = 5 * time.Second
 
 // logPauseBlockers logs each client that still holds a server connection. An empty database means
 // all databases.
-func (g controller) logPauseBlockers(database string) {
+func (g controlCommandRunner) logPauseBlockers(database string) {
 	for _, c := range g.p.server.List() {
 		if c.Holds && c.State != "replication" && (database == "" || c.Database == database) {
 			g.p.log.Warn("pause is waiting for a client to release its server connection", "client", c.Address, "id", c.ID,
@@ -36,36 +36,39 @@ func (g controller) logPauseBlockers(database string) {
 	}
 }
 
-func (g controller) Resume(database string) bool {
+func (g controlCommandRunner) Resume(database string) bool {
 	g.p.log.Info("resuming", "database", database)
-	g.p.predecessor.resume(database)
+	g.p.predecessor.forwardResumeCommand(database)
 	return g.p.server.Resume(database)
 }
 
-func (g controller) Suspend(ctx context.Context) error {
+func (g controlCommandRunner) Suspend(ctx context.Context) error {
 	g.p.log.Info("suspending")
 	return g.beginPause(commandSuspend)(ctx)
 }
 
-func (g controller) Suspended() bool                       { return g.p.server.Suspended() }
-func (g controller) Paused(database string) bool           { return g.p.server.Paused(database) }
-func (g controller) Disable(database string, on bool) bool { return g.p.server.Disable(database, on) }
-func (g controller) Disabled(database string) bool         { return g.p.server.Disabled(database) }
-func (g controller) KillClient(id uint64) bool             { return g.p.server.KillClient(id) }
+func (g controlCommandRunner) Suspended() bool             { return g.p.server.Suspended() }
+func (g controlCommandRunner) Paused(database string) bool { return g.p.server.Paused(database) }
+func (g controlCommandRunner) Disable(database string, on bool) bool {
+	return g.p.server.Disable(database, on)
+}
 
-func (g controller) Reconnect(database string) {
+func (g controlCommandRunner) Disabled(database string) bool { return g.p.server.Disabled(database) }
+func (g controlCommandRunner) KillClient(id uint64) bool     { return g.p.server.KillClient(id) }
+
+func (g controlCommandRunner) Reconnect(database string) {
 	g.p.predecessor.sendCommand(commandReconnect + database)
 	g.p.pool.Renew(database)
 }
 
-func (g controller) Kill(database string) {
+func (g controlCommandRunner) Kill(database string) {
 	g.p.log.Warn("disconnecting all clients", "database", database)
 	g.p.predecessor.sendCommand(commandKill + database)
 	g.p.server.Kill(database)
 }
 
 // Reconnected waits until no session holds a server connection that was opened before RECONNECT.
-func (g controller) Reconnected(ctx context.Context, database string) error {
+func (g controlCommandRunner) Reconnected(ctx context.Context, database string) error {
 	for g.p.server.Outdated(database) > 0 {
 		select {
 		case <-time.After(10 * time.Millisecond):
@@ -76,14 +79,14 @@ func (g controller) Reconnected(ctx context.Context, database string) error {
 	return nil
 }
 
-func (g controller) Reload() ([]admin.Change, error) { return g.p.Reload() }
+func (g controlCommandRunner) Reload() ([]admin.Change, error) { return g.p.Reload() }
 
-func (g controller) Set(key, value string) error { return g.p.setKey(key, value) }
+func (g controlCommandRunner) Set(key, value string) error { return g.p.setConfigKey(key, value) }
 
 // Shutdown sends SIGTERM to this process. If the argument asks it to wait, Shutdown first refuses
 // new clients, and sends the signal in the background once the clients or server connections are
 // gone.
-func (g controller) Shutdown(wait admin.Awaited) error {
+func (g controlCommandRunner) Shutdown(wait admin.Awaited) error {
 	if wait == admin.AwaitNothing {
 		return syscall.Kill(syscall.Getpid(), syscall.SIGTERM)
 	}
@@ -102,11 +105,11 @@ func (g controller) Shutdown(wait admin.Awaited) error {
 	return nil
 }
 
-func (g controller) Stopping() bool { return g.p.stage.Load() == stageStopping }
+func (g controlCommandRunner) Stopping() bool { return g.p.stage.Load() == stageStopping }
 
 // awaitShutdownCondition waits until all server connections are closed or until all clients have
 // disconnected, depending on the argument. It fails if the proxy closes first.
-func (g controller) awaitShutdownCondition(wait admin.Awaited) error {
+func (g controlCommandRunner) awaitShutdownCondition(wait admin.Awaited) error {
 	if wait == admin.AwaitServers {
 		return g.p.server.Pause(g.p.ctx, "")
 	}

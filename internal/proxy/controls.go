@@ -18,13 +18,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// operator runs the commands that can affect other proxies of the cluster, such as BLOCK, DRAIN and
+// clusterCommandRunner runs the commands that can affect other proxies of the cluster, such as BLOCK, DRAIN and
 // canceling a client's statement. It implements admin.Operator and session.PeerClients.
-type operator struct{ p *Proxy }
+type clusterCommandRunner struct{ p *Proxy }
 
-// listControls returns the operator's restrictions that are in force on this proxy, such as pauses,
+// listOperatorRestrictions returns the operator's restrictions that are in force on this proxy, such as pauses,
 // blocked statements and drained followers.
-func (p *Proxy) listControls() (all []admin.Control) {
+func (p *Proxy) listOperatorRestrictions() (all []admin.Control) {
 	add := func(kind string, databases map[string]time.Time) {
 		for _, name := range slices.Sorted(maps.Keys(databases)) {
 			all = append(all, admin.Control{Kind: kind, Target: name, Since: databases[name]})
@@ -34,15 +34,15 @@ func (p *Proxy) listControls() (all []admin.Control) {
 	add(admin.ControlPause, paused)
 	add(admin.ControlSuspend, suspended)
 	add(admin.ControlDisable, disabled)
-	for _, e := range p.controls.node.InForce() {
-		all = append(all, admin.Control{Kind: e.Kind, Target: e.Target, Since: e.Since(), By: e.By})
+	for _, e := range p.controls.node.ActiveEntries() {
+		all = append(all, admin.Control{Kind: e.Kind, Target: e.Target, Since: e.IssuedAt(), By: e.By})
 	}
 	return all
 }
 
-// applyControls enforces the given cluster-wide restrictions (write pause, blocked statements and
+// applyOperatorRestrictions enforces the given cluster-wide restrictions (write pause, blocked statements and
 // drained followers) on this proxy, and logs the changes.
-func (p *Proxy) applyControls(inForce []control.Entry) {
+func (p *Proxy) applyOperatorRestrictions(inForce []control.Entry) {
 	keys, targets := make([]control.Key, len(inForce)), map[string][]string{}
 	for i, e := range inForce {
 		keys[i], targets[e.Kind] = e.Key, append(targets[e.Kind], e.Target)
@@ -66,30 +66,30 @@ func (p *Proxy) applyControls(inForce []control.Entry) {
 	p.server.PauseWrites(len(targets[admin.ControlPauseWrites]) > 0)
 }
 
-// confirmControl reports to the requester whether this process has applied the restriction e. For a
+// confirmRestrictionApplied reports to the requester whether this process has applied the restriction e. For a
 // write pause, the response includes the number of writes that are still running.
-func (p *Proxy) confirmControl(e control.Entry) control.Response {
+func (p *Proxy) confirmRestrictionApplied(e control.Entry) control.Response {
 	switch {
 	case !p.controls.node.IsCurrent(e):
 		return control.Response{Error: "a later command has replaced this one"}
 	case e.Lifted, e.Kind == admin.ControlBlock:
 	case e.Kind == admin.ControlPauseWrites:
 		writers := p.server.Writers()
-		if writers > 0 && time.Since(e.Since()) > pauseWarningDelay && p.controls.loggedPause.Swap(e.Version) != e.Version {
-			p.logWriters()
+		if writers > 0 && time.Since(e.IssuedAt()) > pauseWarningDelay && p.controls.loggedPause.Swap(e.Version) != e.Version {
+			p.logClientsBlockingWritePause()
 		}
 		return control.Response{Writers: writers}
 	case e.Kind != admin.ControlDrain:
 		return control.Response{Error: "this version does not support the command"}
-	case len(findNodes(p.board.View(), e.Target)) == 0:
+	case len(findNodeIDsByAddress(p.board.View(), e.Target)) == 0:
 		return control.Response{Error: "this proxy has no node with that address"}
 	}
 	return control.Response{}
 }
 
-// findNodes returns the IDs of the nodes that have the given address, either as SHOW NODES prints
+// findNodeIDsByAddress returns the IDs of the nodes that have the given address, either as SHOW NODES prints
 // it or as it is configured.
-func findNodes(v *topology.View, address string) (ids []int) {
+func findNodeIDsByAddress(v *topology.View, address string) (ids []int) {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.State != topology.Removed && (n.Address == address || servers.ConfiguredAddress(n.Address) == address) {
 			ids = append(ids, n.ID)
@@ -98,7 +98,7 @@ func findNodes(v *topology.View, address string) (ids []int) {
 	return ids
 }
 
-func invalidArgument(hint, format string, args ...any) error {
+func newInvalidArgumentError(hint, format string, args ...any) error {
 	return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: fmt.Sprintf(format, args...), Hint: hint}
 }
 
@@ -114,19 +114,19 @@ func (p *Proxy) checkServing() error {
 	return nil
 }
 
-// controlKey validates a command that sets or lifts a restriction, and returns the key that
+// validateAndBuildRestrictionKey validates a command that sets or lifts a restriction, and returns the key that
 // identifies the restriction.
-func (p *Proxy) controlKey(kind, target string, on bool) (key control.Key, err error) {
+func (p *Proxy) validateAndBuildRestrictionKey(kind, target string, on bool) (key control.Key, err error) {
 	switch v := p.board.View(); {
 	case kind == admin.ControlBlock:
 		if target, err = session.ParseFingerprint(target); err != nil {
-			return key, invalidArgument("Use the fingerprint column of SHOW QUERIES.", "%v", err)
+			return key, newInvalidArgumentError("Use the fingerprint column of SHOW QUERIES.", "%v", err)
 		}
 	// only DRAIN needs an existing node; UNDRAIN may name a node that has been removed since
 	case kind != admin.ControlDrain || !on:
-	case len(findNodes(v, target)) == 0:
-		return key, invalidArgument("Use the node column of SHOW NODES.", "node %q does not exist", target)
-	case slices.Equal(findNodes(v, target), []int{v.Leader}):
+	case len(findNodeIDsByAddress(v, target)) == 0:
+		return key, newInvalidArgumentError("Use the node column of SHOW NODES.", "node %q does not exist", target)
+	case slices.Equal(findNodeIDsByAddress(v, target), []int{v.Leader}):
 		return key, fmt.Errorf("cannot drain %s: it is the leader", target)
 	}
 	return control.Key{Kind: kind, Target: target}, p.checkServing()
@@ -134,47 +134,47 @@ func (p *Proxy) controlKey(kind, target string, on bool) (key control.Key, err e
 
 // SetControl implements admin.Operator. Setting a restriction that is already in force is not an
 // error: it returns each proxy's result again.
-func (o operator) SetControl(ctx context.Context, kind, target string, on bool) ([]admin.Outcome, error) {
-	key, err := o.p.controlKey(kind, target, on)
+func (o clusterCommandRunner) SetControl(ctx context.Context, kind, target string, on bool) ([]admin.Outcome, error) {
+	key, err := o.p.validateAndBuildRestrictionKey(kind, target, on)
 	if err != nil {
 		return nil, err
 	}
 	node := o.p.controls.node
 	if !on {
-		e, err := node.Lift(key)
+		e, err := node.Deactivate(key)
 		if err != nil {
 			return nil, &admin.Refusal{SQLSTATE: sqlstate.ObjectNotInPrerequisiteState, Message: "no such control is in force", Hint: "Check SHOW CONTROLS."}
 		}
-		return o.awaitConfirmation(ctx, e)
+		return o.waitForProxiesToApplyRestriction(ctx, e)
 	}
-	e, err := node.Put(key, false)
+	e, err := node.Activate(key, false)
 	isNew := err == nil
 	switch {
-	case e.IsHeld():
+	case e.NeedsRenewal():
 		return nil, errors.New("writes are already paused by lsnproxy pause --writes, until its command ends")
 	case !isNew && !errors.Is(err, control.ErrUnchanged):
 		return nil, &admin.Refusal{SQLSTATE: sqlstate.ProgramLimitExceeded, Message: err.Error(), Hint: "Check SHOW CONTROLS."}
 	}
-	outcomes, err := o.awaitConfirmation(ctx, e)
+	outcomes, err := o.waitForProxiesToApplyRestriction(ctx, e)
 	if err != nil && isNew && kind == admin.ControlPauseWrites && o.p.stage.Load() == stageServing {
-		node.Withdraw(e)
+		node.WithdrawCommand(e)
 	}
 	return outcomes, err
 }
 
 // HoldWritePause implements admin.Operator.
-func (o operator) HoldWritePause(ctx context.Context, paused func([]admin.Outcome)) error {
+func (o clusterCommandRunner) HoldWritePause(ctx context.Context, paused func([]admin.Outcome)) error {
 	if err := o.p.checkServing(); err != nil {
 		return err
 	}
 	node := o.p.controls.node
-	e, err := node.Put(control.Key{Kind: admin.ControlPauseWrites}, true)
+	e, err := node.Activate(control.Key{Kind: admin.ControlPauseWrites}, true)
 	if err != nil {
 		return errors.New("writes are already paused")
 	}
 	o.p.controls.heldPauses.Add(1)
 	defer o.p.controls.heldPauses.Add(-1)
-	defer node.Withdraw(e)
+	defer node.WithdrawCommand(e)
 	ctx, stop := context.WithCancel(ctx)
 	ended := make(chan struct{})
 	// this goroutine renews the pause; the deferred call below stops it and waits for it
@@ -187,7 +187,7 @@ func (o operator) HoldWritePause(ctx context.Context, paused func([]admin.Outcom
 		stop()
 		<-ended
 	}()
-	outcomes, err := o.awaitConfirmation(ctx, e)
+	outcomes, err := o.waitForProxiesToApplyRestriction(ctx, e)
 	if err != nil {
 		return err
 	}
@@ -212,17 +212,17 @@ func sleep(ctx context.Context, d time.Duration) bool {
 // writersPollInterval is how often a write pause asks the proxies whether writes are still running.
 const writersPollInterval = 20 * time.Millisecond
 
-// awaitConfirmation asks all proxies whether they have applied the restriction e. For a write pause
+// waitForProxiesToApplyRestriction asks all proxies whether they have applied the restriction e. For a write pause
 // it asks again until none of them has a running write.
-func (o operator) awaitConfirmation(ctx context.Context, e control.Entry) ([]admin.Outcome, error) {
+func (o clusterCommandRunner) waitForProxiesToApplyRestriction(ctx context.Context, e control.Entry) ([]admin.Outcome, error) {
 	p, request := o.p, control.Request{Action: control.Confirm, Entry: &e}
 	responses := map[string]control.Response{}
-	for pending := append(p.livePeers(), p.controls.self); len(pending) > 0; {
+	for pending := append(p.runningPeerIDs(), p.controls.self); len(pending) > 0; {
 		// discard earlier responses, so that a proxy that stops responding is noticed
 		for _, proxy := range pending {
 			delete(responses, proxy)
 		}
-		maps.Copy(responses, p.callProxies(ctx, pending, request))
+		maps.Copy(responses, p.sendRequestToProxies(ctx, pending, request))
 		pending = slices.DeleteFunc(pending, func(proxy string) bool { return responses[proxy].Writers == 0 })
 		if ctx.Err() != nil || len(pending) > 0 && !sleep(ctx, writersPollInterval) {
 			return nil, ctx.Err()
@@ -231,15 +231,15 @@ func (o operator) awaitConfirmation(ctx context.Context, e control.Entry) ([]adm
 			return nil, errors.New("another command replaced this one before it was complete")
 		}
 	}
-	outcomes := []admin.Outcome{p.outcomeOf(p.controls.self, responses)}
-	for _, m := range p.otherMembers() {
-		outcomes = append(outcomes, p.outcomeOf(m.ID, responses))
+	outcomes := []admin.Outcome{p.commandOutcomeForProxy(p.controls.self, responses)}
+	for _, m := range p.listOtherProxies() {
+		outcomes = append(outcomes, p.commandOutcomeForProxy(m.ID, responses))
 	}
 	return outcomes, nil
 }
 
-// logWriters logs the clients of this proxy that a write pause may be waiting for.
-func (p *Proxy) logWriters() {
+// logClientsBlockingWritePause logs the clients of this proxy that a write pause may be waiting for.
+func (p *Proxy) logClientsBlockingWritePause() {
 	leader := p.board.View().Leader
 	for _, c := range p.server.List() {
 		if c.Holds && c.Node == leader && c.State != "replication" && c.State != "idle" {

@@ -15,19 +15,19 @@ import (
 )
 
 // SignalClient implements admin.Operator.
-func (o operator) SignalClient(ctx context.Context, id string, terminate bool) ([]admin.Outcome, error) {
+func (o clusterCommandRunner) SignalClient(ctx context.Context, id string, terminate bool) ([]admin.Outcome, error) {
 	p := o.p
 	number, proxy, qualified := strings.Cut(id, "@")
 	if !qualified {
 		proxy = p.controls.self
 	}
-	unknown := invalidArgument("Use the id column of SHOW CLIENTS.", "client %q does not exist", id)
+	unknown := newInvalidArgumentError("Use the id column of SHOW CLIENTS.", "client %q does not exist", id)
 	client, err := strconv.ParseUint(number, 10, 64)
-	if err != nil || proxy != p.controls.self && !slices.ContainsFunc(p.otherMembers(), func(m election.Member) bool { return m.ID == proxy }) {
+	if err != nil || proxy != p.controls.self && !slices.ContainsFunc(p.listOtherProxies(), func(m election.Member) bool { return m.ID == proxy }) {
 		return nil, unknown
 	}
-	responses := p.callProxies(ctx, []string{proxy}, control.Request{Action: control.SignalClient, Client: client, Terminate: terminate})
-	outcome := p.outcomeOf(proxy, responses)
+	responses := p.sendRequestToProxies(ctx, []string{proxy}, control.Request{Action: control.SignalClient, Client: client, Terminate: terminate})
+	outcome := p.commandOutcomeForProxy(proxy, responses)
 	switch {
 	case outcome.Result != admin.Applied:
 		return nil, fmt.Errorf("proxy %s did not confirm the command: %s", proxy, outcome.Detail)
@@ -55,22 +55,22 @@ func (p *Proxy) signalLocalClient(id uint64, terminate bool) bool {
 // proxies.
 const pidLookupTimeout = time.Second
 
-// callForPID sends a request about a client's process ID to the other proxies and to the old
+// sendPIDRequestToPeers sends a request about a client's process ID to the other proxies and to the old
 // process of a take-over. It skips those that run an lsnproxy version without this request, because
 // waiting for them would delay every call.
-func (p *Proxy) callForPID(ctx context.Context, r control.Request) map[string]control.Response {
+func (p *Proxy) sendPIDRequestToPeers(ctx context.Context, r control.Request) map[string]control.Response {
 	ctx, cancel := context.WithTimeout(ctx, pidLookupTimeout)
 	defer cancel()
-	peers := p.livePeers()
+	peers := p.runningPeerIDs()
 	if p.predecessor.isServing() {
 		peers = append(peers, oldProcess)
 	}
-	return p.controls.node.Call(ctx, slices.DeleteFunc(peers, func(peer string) bool { return !p.controls.node.IsListening(peer) }), r)
+	return p.controls.node.Call(ctx, slices.DeleteFunc(peers, func(peer string) bool { return !p.controls.node.HasRecentlyHeardFrom(peer) }), r)
 }
 
 // FindPID implements session.PeerClients.
-func (o operator) FindPID(ctx context.Context, pid uint32) (owners []session.PIDOwner) {
-	for _, response := range o.p.callForPID(ctx, control.Request{Action: control.FindPID, PID: pid}) {
+func (o clusterCommandRunner) FindPID(ctx context.Context, pid uint32) (owners []session.PIDOwner) {
+	for _, response := range o.p.sendPIDRequestToPeers(ctx, control.Request{Action: control.FindPID, PID: pid}) {
 		for _, owner := range response.Owners {
 			owners = append(owners, session.PIDOwner(owner))
 		}
@@ -79,6 +79,6 @@ func (o operator) FindPID(ctx context.Context, pid uint32) (owners []session.PID
 }
 
 // SignalPID implements session.PeerClients.
-func (o operator) SignalPID(ctx context.Context, pid uint32, role string, terminate bool) {
-	o.p.callForPID(ctx, control.Request{Action: control.SignalPID, PID: pid, Role: role, Terminate: terminate})
+func (o clusterCommandRunner) SignalPID(ctx context.Context, pid uint32, role string, terminate bool) {
+	o.p.sendPIDRequestToPeers(ctx, control.Request{Action: control.SignalPID, PID: pid, Role: role, Terminate: terminate})
 }

@@ -39,9 +39,9 @@ const (
 // controlLink queues packets for the other process of a take-over.
 type controlLink struct{ outbox chan []byte }
 
-// startControlLink starts a goroutine that sends queued packets to the other process of a
+// startControlPacketSender starts a goroutine that sends queued packets to the other process of a
 // take-over, until the done channel is closed or the proxy closes.
-func (p *Proxy) startControlLink(link *handover.Link, done <-chan struct{}) *controlLink {
+func (p *Proxy) startControlPacketSender(link *handover.Link, done <-chan struct{}) *controlLink {
 	l := &controlLink{make(chan []byte, outboxSize)}
 	p.background.Go(func() {
 		for {
@@ -68,21 +68,21 @@ func (l *controlLink) send(packet []byte) {
 	}
 }
 
-// startControls starts exchanging operator restrictions, such as a write pause, with other proxies.
+// startRestrictionSync starts exchanging operator restrictions, such as a write pause, with other proxies.
 // p.server and p.watcher must already be set.
-func (p *Proxy) startControls(c config.Config) {
+func (p *Proxy) startRestrictionSync(c config.Config) {
 	if c.Cluster.Bind != "" {
 		p.controls.self = c.Cluster.MemberID()
 	}
-	p.controls.node = control.New(control.Options{Self: p.controls.self, Send: p.sendControlPacket, Apply: p.applyControls, Handle: p.handleControlRequest})
-	p.server.SetPeerClients(operator{p})
+	p.controls.node = control.New(control.Options{Self: p.controls.self, Send: p.sendControlPacket, Apply: p.applyOperatorRestrictions, Handle: p.handleControlRequest})
+	p.server.SetPeerClients(clusterCommandRunner{p})
 	p.background.Go(func() { p.controls.node.Run(p.ctx) })
 	switch {
 	case p.predecessor != nil:
 		p.controls.node.Merge(p.predecessor.controls)
 	case c.Cluster.Bind != "":
 		p.lease.withheld.Store(true)
-		p.background.Go(p.fetchControls)
+		p.background.Go(p.fetchRestrictionsFromPeers)
 	}
 }
 
@@ -90,11 +90,11 @@ func (p *Proxy) startControls(c config.Config) {
 // restrictions that are in force. Older lsnproxy versions never respond.
 const fetchTimeout = time.Second
 
-// fetchControls gets the operator restrictions from the other proxies, and only then lets sessions
+// fetchRestrictionsFromPeers gets the operator restrictions from the other proxies, and only then lets sessions
 // write. Otherwise a proxy that starts during a write pause would write before it learns of the
 // pause. It first waits until a coordinator is elected, which costs nothing because no proxy can
 // get a write lease before that.
-func (p *Proxy) fetchControls() {
+func (p *Proxy) fetchRestrictionsFromPeers() {
 	defer p.lease.withheld.Store(false)
 	for sleep(p.ctx, 5*time.Millisecond) {
 		n := p.lease.node.Load()
@@ -103,7 +103,7 @@ func (p *Proxy) fetchControls() {
 		}
 		if s := n.State(); slices.ContainsFunc(s.Members, func(m election.Member) bool { return m.ID == s.Coordinator }) {
 			ctx, cancel := context.WithTimeout(p.ctx, fetchTimeout)
-			p.controls.node.Sync(ctx, p.livePeers())
+			p.controls.node.Sync(ctx, p.runningPeerIDs())
 			cancel()
 			return
 		}
@@ -123,9 +123,9 @@ func (p *Proxy) sendControlPacket(to string, packet []byte) {
 	}
 }
 
-// otherMembers returns the other proxies of the cluster, including those that have stopped, and
+// listOtherProxies returns the other proxies of the cluster, including those that have stopped, and
 // voters that this proxy has not seen since it started.
-func (p *Proxy) otherMembers() []election.Member {
+func (p *Proxy) listOtherProxies() []election.Member {
 	n := p.lease.node.Load()
 	if n == nil || p.controls.self == "" {
 		return nil
@@ -140,9 +140,9 @@ func (p *Proxy) otherMembers() []election.Member {
 	return slices.DeleteFunc(members, func(m election.Member) bool { return m.ID == p.controls.self })
 }
 
-// livePeers returns the IDs of the other proxies that are running.
-func (p *Proxy) livePeers() (ids []string) {
-	for _, m := range p.otherMembers() {
+// runningPeerIDs returns the IDs of the other proxies that are running.
+func (p *Proxy) runningPeerIDs() (ids []string) {
+	for _, m := range p.listOtherProxies() {
 		if m.Health == election.Alive {
 			ids = append(ids, m.ID)
 		}
@@ -155,9 +155,9 @@ func (p *Proxy) livePeers() (ids []string) {
 // process did not respond.
 const callTimeout = 2 * time.Second
 
-// callProxies runs a request on the proxies with the given IDs, which may include this one, and
+// sendRequestToProxies runs a request on the proxies with the given IDs, which may include this one, and
 // returns the responses that arrive in time.
-func (p *Proxy) callProxies(ctx context.Context, ids []string, r control.Request) map[string]control.Response {
+func (p *Proxy) sendRequestToProxies(ctx context.Context, ids []string, r control.Request) map[string]control.Response {
 	peers := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return id == p.controls.self })
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -168,9 +168,9 @@ func (p *Proxy) callProxies(ctx context.Context, ids []string, r control.Request
 	return responses
 }
 
-// outcomeOf returns the result of a command on the proxy with the given ID, based on that proxy's
+// commandOutcomeForProxy returns the result of a command on the proxy with the given ID, based on that proxy's
 // response or the lack of one.
-func (p *Proxy) outcomeOf(id string, responses map[string]control.Response) admin.Outcome {
+func (p *Proxy) commandOutcomeForProxy(id string, responses map[string]control.Response) admin.Outcome {
 	o := admin.Outcome{Proxy: id, Result: admin.NotApplied}
 	if id == "" {
 		o.Proxy = "this proxy"
@@ -180,9 +180,9 @@ func (p *Proxy) outcomeOf(id string, responses map[string]control.Response) admi
 		o.Result = admin.Applied
 	case responded:
 		o.Detail = r.Error
-	case !slices.Contains(p.livePeers(), id):
+	case !slices.Contains(p.runningPeerIDs(), id):
 		o.Result, o.Detail = admin.Unreachable, "it is not running or is cut off; it receives lasting controls when it is back"
-	case p.controls.node.IsListening(id):
+	case p.controls.node.HasRecentlyHeardFrom(id):
 		o.Detail = "no response in time"
 	default:
 		o.Detail = "no response; it may run an older version without this command"
@@ -200,7 +200,7 @@ func (p *Proxy) handleControlRequest(ctx context.Context, r control.Request) (re
 	case r.Action == control.SignalClient:
 		return control.Response{Found: p.signalLocalClient(r.Client, r.Terminate)}
 	case r.Action == control.Confirm && r.Entry != nil:
-		response = p.confirmControl(*r.Entry)
+		response = p.confirmRestrictionApplied(*r.Entry)
 	case r.Action == control.FindPID:
 		if owner, ok := p.server.FindPID(r.PID); ok {
 			return control.Response{Owners: []control.Owner{control.Owner(owner)}}

@@ -123,7 +123,9 @@ func TestControls(t *testing.T) {
 	t.Parallel()
 	k := &controlCluster{servers: pgtest.Start(t, pgcluster.Options{Followers: 1}), join: ports.NextAddress()}
 	k.p1, k.p2 = k.startProxy(t, "p1", k.join), k.startProxy(t, "p2", ports.NextAddress())
-	pgtest.Eventually(t, "the proxies hear each other", func() bool { return k.p1.controls.node.IsListening("p2") && k.p2.controls.node.IsListening("p1") })
+	pgtest.Eventually(t, "the proxies hear each other", func() bool {
+		return k.p1.controls.node.HasRecentlyHeardFrom("p2") && k.p2.controls.node.HasRecentlyHeardFrom("p1")
+	})
 	setup := connectAs(t, k.p1.ClientAddr(), "postgres", "postgres")
 	expectText(t, setup, `CREATE TABLE t (a int); CREATE ROLE alice LOGIN; CREATE ROLE bob LOGIN; CREATE ROLE support LOGIN IN ROLE pg_signal_backend;
 CREATE FUNCTION insert_row() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (0) RETURNING 0'`, "")
@@ -286,15 +288,15 @@ func (k *controlCluster) testLastingControls(t *testing.T) {
 	p3 := k.startProxy(t, "p3", ports.NextAddress())
 	late, writer := connectAs(t, p3.ClientAddr(), "postgres", "postgres"), connectAs(t, p3.ClientAddr(), "postgres", "postgres")
 	write := startText(writer, "INSERT INTO t VALUES (6)")
-	pgtest.Eventually(t, "the late proxy has the controls", func() bool { return len(p3.listControls()) == 3 })
+	pgtest.Eventually(t, "the late proxy has the controls", func() bool { return len(p3.listOperatorRestrictions()) == 3 })
 	expectText(t, late, blocked, "42501")
 	expectText(t, client, blocked, "42501")
 	expectText(t, client, "SELECT count(*) FROM t WHERE a = 6", "0")
 	if lastNode(client) == follower {
 		t.Error("a drained follower served a read")
 	}
-	pgtest.Eventually(t, "p1 knows the late proxy", func() bool { return len(k.p1.livePeers()) == 2 })
-	for _, c := range k.p1.listControls() {
+	pgtest.Eventually(t, "p1 knows the late proxy", func() bool { return len(k.p1.runningPeerIDs()) == 2 })
+	for _, c := range k.p1.listOperatorRestrictions() {
 		expectText(t, console, c.Undo(), appliedOnBoth+"; p3 applied")
 	}
 	expectResult(t, "the late proxy's write", write, "")

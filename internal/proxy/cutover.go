@@ -12,10 +12,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// applyNodes starts monitoring the servers of a reloaded configuration. If they belong to a
+// applyReloadedNodes starts monitoring the servers of a reloaded configuration. If they belong to a
 // different PostgreSQL cluster, it switches the proxy to that cluster or returns why it cannot. On
 // an error nothing has changed.
-func (p *Proxy) applyNodes(next *activeConfig, servers []string) error {
+func (p *Proxy) applyReloadedNodes(next *activeConfig, servers []string) error {
 	v := p.board.View()
 	keepsNode := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool {
 		return n.State != topology.Removed && n.State != topology.Foreign && slices.Contains(servers, n.Address)
@@ -27,10 +27,10 @@ func (p *Proxy) applyNodes(next *activeConfig, servers []string) error {
 	if v.System == 0 || (keepsNode || v.History.Timeline == 0) && !p.server.Paused("") {
 		return p.watcher.SetNodes(servers)
 	}
-	o := watchOptions(next.Config, p.log)
+	o := newWatcherOptions(next.Config, p.log)
 	o.ServerTLS = next.serverTLS
 	found := lagwatch.Identify(p.ctx, servers, o)
-	to, err := planCutover(v.System, found)
+	to, err := planSwitchToOtherCluster(v.System, found)
 	switch {
 	case err != nil:
 		return err
@@ -62,18 +62,18 @@ func (p *Proxy) applyNodes(next *activeConfig, servers []string) error {
 var errCutoverWithElection = errors.New("with cluster.bind, failover.mode promote or failover.patroni, the recorded leader belongs to the old cluster: " +
 	"stop all proxies, empty their cluster.data directories, and start them with the new nodes")
 
-// planCutover returns the PostgreSQL cluster to switch to, given the system identifiers that the
+// planSwitchToOtherCluster returns the PostgreSQL cluster to switch to, given the system identifiers that the
 // new servers reported. It returns nil if any server belongs to the current cluster, or if none has
 // responded.
-func planCutover(current uint64, found []lagwatch.Identification) (*session.Cutover, error) {
-	found = slices.DeleteFunc(slices.Clone(found), func(s lagwatch.Identification) bool { return s.Err != nil })
-	if len(found) == 0 || slices.ContainsFunc(found, func(s lagwatch.Identification) bool { return s.System == current }) {
+func planSwitchToOtherCluster(currentSystemID uint64, identified []lagwatch.Identification) (*session.Cutover, error) {
+	identified = slices.DeleteFunc(slices.Clone(identified), func(s lagwatch.Identification) bool { return s.Err != nil })
+	if len(identified) == 0 || slices.ContainsFunc(identified, func(s lagwatch.Identification) bool { return s.System == currentSystemID }) {
 		return nil, nil
 	}
-	to := &session.Cutover{System: found[0].System}
-	for _, s := range found {
+	to := &session.Cutover{System: identified[0].System}
+	for _, s := range identified {
 		if s.System != to.System {
-			return nil, fmt.Errorf("%s and %s belong to different clusters, and neither is the current one", found[0].Address, s.Address)
+			return nil, fmt.Errorf("%s and %s belong to different clusters, and neither is the current one", identified[0].Address, s.Address)
 		}
 		if s.Primary {
 			to.Primary = s.Address

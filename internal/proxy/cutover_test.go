@@ -166,7 +166,7 @@ func TestPlanCutover(t *testing.T) {
 		"only a standby":     {found: servers{down, {System: 2}}, error: "none of those that responded is its primary"},
 		"two other clusters": {found: servers{{System: 2, Primary: true}, {System: 3, Primary: true}}, error: "different clusters"},
 	} {
-		to, err := planCutover(current, c.found)
+		to, err := planSwitchToOtherCluster(current, c.found)
 		if (to != nil) != (c.primary != "") || to != nil && to.Primary != c.primary || (err != nil) != (c.error != "") || err != nil && !strings.Contains(err.Error(), c.error) {
 			t.Errorf("%s: %+v, %v", name, to, err)
 		}

@@ -28,9 +28,9 @@ func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 	return err
 }
 
-// setMaintenanceOrForward starts or ends a maintenance window, or forwards the request if another
+// setMaintenanceOnCoordinator starts or ends a maintenance window, or forwards the request if another
 // proxy is the elected coordinator.
-func (p *Proxy) setMaintenanceOrForward(ctx context.Context, d time.Duration) error {
+func (p *Proxy) setMaintenanceOnCoordinator(ctx context.Context, d time.Duration) error {
 	method, path := http.MethodDelete, "/maintenance"
 	if d > 0 {
 		method, path = http.MethodPut, path+"?for="+url.QueryEscape(d.String())

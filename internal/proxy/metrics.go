@@ -35,7 +35,7 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 			Nudges: watch.Nudges, NudgeFailures: watch.NudgeFailures,
 		},
 	}
-	s.MaxClients, s.Stream = sessions.MostClients, p.streamMetrics()
+	s.MaxClients, s.Stream = sessions.MostClients, p.walStreamMetrics()
 	for i := range sessions.Databases {
 		t := &sessions.Databases[i]
 		s.Databases = append(s.Databases, admin.Database{
@@ -65,7 +65,7 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	}
 	v := p.board.View()
 	if p.stage.Load() != stageStarting && p.failover == nil && v.Servers() > 1 {
-		f := observedFailoverState(v)
+		f := failoverStateInObserveMode(v)
 		s.Changes.Foreseen, s.Changes.Stuck, s.Changes.Concerns = f.Forecast != nil, f.Forecast != nil && f.Forecast.Blocked, len(f.Concerns)
 	}
 	leader, now := v.Leader, topology.Now()

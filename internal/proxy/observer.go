@@ -11,10 +11,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// observedFailoverState returns the failover section of `lsnproxy status` for a single proxy with
+// failoverStateInObserveMode returns the failover section of `lsnproxy status` for a single proxy with
 // failover.mode observe, which runs no failovers itself. It lists problems with the servers and
 // names the follower to promote if the leader fails.
-func observedFailoverState(v *topology.View) *admin.FailoverState {
+func failoverStateInObserveMode(v *topology.View) *admin.FailoverState {
 	f := &admin.FailoverState{Coordinates: true, Phase: string(failover.Steady)}
 	next := mostAdvancedFollower(v)
 	if v.Leader == topology.NoLeader {
@@ -25,8 +25,8 @@ func observedFailoverState(v *topology.View) *admin.FailoverState {
 		}
 		// A running server that fails its health check may be the leader, so nothing should be promoted.
 		for i := range v.Nodes {
-			if n := &v.Nodes[i]; n.State == topology.Down && servers.RunningServerAdvice(n.Detail) != "" {
-				f.Why, f.Remedy = "no leader is known, and "+n.Address+" cannot be checked", servers.RunningServerAdvice(n.Detail)
+			if n := &v.Nodes[i]; n.State == topology.Down && servers.AdviceForHealthCheckError(n.Detail) != "" {
+				f.Why, f.Remedy = "no leader is known, and "+n.Address+" cannot be checked", servers.AdviceForHealthCheckError(n.Detail)
 				break
 			}
 		}
@@ -40,7 +40,7 @@ func observedFailoverState(v *topology.View) *admin.FailoverState {
 	for i := range v.Nodes {
 		switch n := &v.Nodes[i]; n.State {
 		case topology.Down:
-			remedy := cmp.Or(servers.RunningServerAdvice(n.Detail), "start the server")
+			remedy := cmp.Or(servers.AdviceForHealthCheckError(n.Detail), "start the server")
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: remedy})
 		case topology.Ambiguous:
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "list each server in nodes under its own address"})

@@ -39,16 +39,16 @@ type Proxy struct {
 	pool     *pool.Pool
 	server   *session.Server
 
-	predecessor *predecessor              // the old process of a take-over; nil after a normal start
-	listeners   []namedListener           // all listening sockets, to pass on in a take-over
-	successor   atomic.Pointer[successor] // the new process that has taken over from this one; nil until then
-	ddlNotices  sync.Once                 // ensures that reporting DDL to other proxies starts only once
+	predecessor *oldProcessConn                // the old process of a take-over; nil after a normal start
+	listeners   []namedListener                // all listening sockets, to pass on in a take-over
+	successor   atomic.Pointer[newProcessConn] // the new process that has taken over from this one; nil until then
+	ddlNotices  sync.Once                      // ensures that reporting DDL to other proxies starts only once
 
 	clientListener   net.Listener
 	readOnlyListener net.Listener     // nil if listen_read_only is not set
 	http             *admin.Port      // nil if the HTTP port is disabled
 	election         *election.Node   // nil if the configuration needs no election
-	lease            leaseSource      // this proxy's time-limited permission to write, granted by the election
+	lease            writeLeaseSource // this proxy's time-limited permission to write, granted by the election
 	failover         *failover.Runner // nil if the configuration needs no election
 	failoverMode     failover.Mode
 	timelineFile     timelineFile
@@ -80,7 +80,7 @@ type Options struct {
 }
 
 // Start opens the client and HTTP ports and serves clients in the background until Close is called.
-func Start(c config.Config, o Options) (*Proxy, error) { return startWithPredecessor(nil, c, o) }
+func Start(c config.Config, o Options) (*Proxy, error) { return startOrTakeOver(nil, c, o) }
 
 // ClientAddr returns the TCP address on which the proxy accepts clients.
 func (p *Proxy) ClientAddr() net.Addr { return p.clientListener.Addr() }
@@ -96,9 +96,9 @@ func (p *Proxy) HTTPAddr() net.Addr {
 // View returns the current snapshot of the cluster.
 func (p *Proxy) View() *topology.View { return p.board.View() }
 
-// startWithPredecessor builds and starts a proxy. If the argument old is not nil, the proxy takes
+// startOrTakeOver builds and starts a proxy. If the argument old is not nil, the proxy takes
 // over the sockets and clients of the running process that it refers to.
-func startWithPredecessor(old *predecessor, c config.Config, options Options) (*Proxy, error) {
+func startOrTakeOver(old *oldProcessConn, c config.Config, options Options) (*Proxy, error) {
 	log := options.Log
 	p := &Proxy{
 		version: options.Version, defaultHost: options.DefaultHost, predecessor: old, log: log,
@@ -140,7 +140,7 @@ func startWithPredecessor(old *predecessor, c config.Config, options Options) (*
 		return nil, err
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
-	watchOptions := p.watchOptions()
+	watchOptions := p.currentWatcherOptions()
 	watchOptions.Newest, watchOptions.Newer = newest, p.timelineFile.notifyChanged
 	p.watcher = lagwatch.New(p.board, p.engine, watchOptions)
 	p.pool = pool.New(poolOptions(c, log))
@@ -148,14 +148,14 @@ func startWithPredecessor(old *predecessor, c config.Config, options Options) (*
 	if old != nil {
 		broadcast := o.Elsewhere
 		o.Elsewhere = func(packet []byte) {
-			old.forwardCancel(packet)
+			old.forwardCancelOrDDLNotice(packet)
 			if broadcast != nil {
 				broadcast(packet)
 			}
 		}
 	}
 	p.server = session.NewServer(o, p.engine, p.pool, p.board, p.watcher)
-	p.startControls(c)
+	p.startRestrictionSync(c)
 	if err := p.startServices(c); err != nil {
 		p.Close(0)
 		return nil, err
@@ -171,7 +171,7 @@ func (p *Proxy) startServices(c config.Config) error {
 	p.timelineFile.startWriter(p.board, p.log)
 	if p.predecessor != nil {
 		p.watcher.Start()
-		return p.takeOverService(c)
+		return p.takeOverFromOldProcess(c)
 	}
 	httpListener, err := p.listenHTTP(c)
 	if err != nil {
@@ -215,7 +215,7 @@ func (p *Proxy) listenHTTP(c config.Config) (net.Listener, error) {
 // serveHTTP serves the admin API on ln until the proxy closes. It does nothing if ln is nil.
 func (p *Proxy) serveHTTP(c config.Config, ln net.Listener) {
 	if ln != nil {
-		handler := admin.Handler(p.adminSource(), p.version, p.log)
+		handler := admin.Handler(p.newAdminCallbacks(), p.version, p.log)
 		guarded := func(w http.ResponseWriter, r *http.Request) {
 			active, guard := p.currentConfig(), admin.Guard
 			if active.HTTPTokenRequired {
@@ -335,7 +335,7 @@ func CountUsableFollowers(v *topology.View) int {
 	return count
 }
 
-func watchOptions(c config.Config, log *slog.Logger) lagwatch.Options {
+func newWatcherOptions(c config.Config, log *slog.Logger) lagwatch.Options {
 	return lagwatch.Options{
 		User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database,
 		Interval: c.Monitor.Interval, Timeout: c.Monitor.Timeout,
@@ -345,10 +345,10 @@ func watchOptions(c config.Config, log *slog.Logger) lagwatch.Options {
 	}
 }
 
-// watchOptions returns the watcher's options for the current configuration.
-func (p *Proxy) watchOptions() lagwatch.Options {
+// currentWatcherOptions returns the watcher's options for the current configuration.
+func (p *Proxy) currentWatcherOptions() lagwatch.Options {
 	active := p.currentConfig()
-	o := watchOptions(active.Config, p.log)
+	o := newWatcherOptions(active.Config, p.log)
 	o.ServerTLS = active.serverTLS
 	o.Forget = func(node int) bool { return p.server.Forget(node) }
 	return o
@@ -389,7 +389,7 @@ func (p *Proxy) sessionOptions() session.Options {
 	o := sessionOptions(active.Config, active.authFiles, p.log)
 	o.Console, o.Monitor.TLS = p.newConsole(), active.serverTLS
 	if active.NeedsElection() {
-		o.Mandate, o.Elsewhere = &p.lease, p.lease.broadcast
+		o.Mandate, o.Elsewhere = &p.lease, p.lease.broadcastToOtherProxies
 	}
 	if active.certs != nil {
 		o.TLS = session.TLS{Config: active.certs.Config, Genuine: active.certs.IsFromFiles(), Require: active.TLS.Mode == "require"}

@@ -79,8 +79,8 @@ func (p *Proxy) Reload() ([]admin.Change, error) {
 	return changes, nil
 }
 
-// setKey implements the console's SET: it overrides one key until the next reload.
-func (p *Proxy) setKey(key, value string) error {
+// setConfigKey implements the console's SET: it overrides one key until the next reload.
+func (p *Proxy) setConfigKey(key, value string) error {
 	key = strings.ToLower(key)
 	if mapping := config.PgBouncerMapping(key); mapping.Key != "" { // translate a PgBouncer setting and its unit
 		converted, err := mapping.Convert(value)
@@ -166,7 +166,7 @@ func (p *Proxy) applyConfig(c *config.Config) error {
 	if err != nil {
 		return err
 	}
-	if err := p.applyNodes(next, servers); err != nil {
+	if err := p.applyReloadedNodes(next, servers); err != nil {
 		return fmt.Errorf("nodes: %w", err)
 	}
 	p.active.Store(next)
@@ -189,7 +189,7 @@ func (p *Proxy) applyConfig(c *config.Config) error {
 // applyMonitorLogin passes the current credentials of the monitoring and failover roles to the
 // components that use them.
 func (p *Proxy) applyMonitorLogin() {
-	p.watcher.SetOptions(p.watchOptions())
+	p.watcher.SetOptions(p.currentWatcherOptions())
 	if active := p.currentConfig(); p.failover != nil {
 		p.failover.SetLogin(active.FailoverLogin(active.serverTLS))
 	}

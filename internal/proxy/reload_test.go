@@ -89,20 +89,20 @@ func TestReload(t *testing.T) {
 	want("no YAML", 409, "yaml")
 	inForce("pool.size", "5")
 
-	if err := p.setKey("Pool.Size", "9"); err != nil {
+	if err := p.setConfigKey("Pool.Size", "9"); err != nil {
 		t.Error(err)
 	}
 	inForce("pool.size", "9")
-	if err := p.setKey("default_pool_size", "8"); err != nil {
+	if err := p.setConfigKey("default_pool_size", "8"); err != nil {
 		t.Error(err)
 	}
-	if err := p.setKey("query_wait_timeout", "7"); err != nil {
+	if err := p.setConfigKey("query_wait_timeout", "7"); err != nil {
 		t.Error(err)
 	}
 	inForce("pool.size", "8")
 	inForce("pool.wait", "7s")
 	for key, code := range map[string]string{"pool.sise": "42704", "listen": "55P02", "pool.size": "22023", "max_client_conn": "22023"} {
-		err := p.setKey(key, "nonsense")
+		err := p.setConfigKey(key, "nonsense")
 		if refused, ok := err.(*admin.Refusal); !ok || refused.SQLSTATE != code {
 			t.Errorf("SET %s: %v, not %s", key, err, code)
 		}

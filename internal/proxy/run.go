@@ -47,12 +47,12 @@ func Run(s config.Source, o RunOptions) error {
 	log := config.NewLogger(c.Log, level, os.Stderr)
 	c.LogWarnings(log)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	t := takeOver{socket: o.TakeOver}
-	old, err := t.connect(c, log)
+	t := takeOverOptions{socket: o.TakeOver}
+	old, err := t.connectToOldProcess(c, log)
 	if err != nil {
 		return err
 	}
-	p, err := startWithPredecessor(old, c, Options{Version: o.Version, DefaultHost: s.DefaultHost, Log: log})
+	p, err := startOrTakeOver(old, c, Options{Version: o.Version, DefaultHost: s.DefaultHost, Log: log})
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func Run(s config.Source, o RunOptions) error {
 	p.logStartup(c)
 	notifySystemd(log, daemon.SdNotifyReady)
 	defer p.startWatchdog()()
-	if got := p.handleSignals(signals, hangups, p.listenForSuccessor(c, t.upgrades)); got != nil {
+	if got := p.handleSignals(signals, hangups, p.listenForTakeOver(c, t.upgrades)); got != nil {
 		signal.Stop(signals) // a second signal kills the process at once
 		notifySystemd(log, daemon.SdNotifyStopping)
 		log.Info("stopping", "signal", got.String(), "grace", c.ShutdownGrace)

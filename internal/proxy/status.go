@@ -25,7 +25,7 @@ func (p *Proxy) stopElection() {
 // Status returns the state that `lsnproxy status` shows. The HTTP port opens before the election
 // starts, so the cluster and failover sections are empty during startup.
 func (p *Proxy) Status() admin.Status {
-	s := admin.Status{Version: p.version, Reads: p.readsStatus()}
+	s := admin.Status{Version: p.version, Reads: p.readConsistencyStatus()}
 	if why := p.checkWritable(); why != nil {
 		s.ReadOnly = why.Error()
 	}
@@ -50,7 +50,7 @@ func (p *Proxy) Status() admin.Status {
 		s.Cluster = toAdminCluster(p.election.State(), time.Now())
 		s.Failover = p.failoverState()
 	case v.Servers() > 1:
-		s.Failover = observedFailoverState(v)
+		s.Failover = failoverStateInObserveMode(v)
 	}
 	return s
 }
@@ -82,9 +82,9 @@ func toAdminCluster(s *election.State, now time.Time) *admin.Cluster {
 	return c
 }
 
-// changeVoter adds the proxy with the given ID to the voters that elect the coordinator, or removes
+// addOrRemoveVoter adds the proxy with the given ID to the voters that elect the coordinator, or removes
 // it.
-func (p *Proxy) changeVoter(ctx context.Context, id string, add bool) error {
+func (p *Proxy) addOrRemoveVoter(ctx context.Context, id string, add bool) error {
 	if p.stage.Load() == stageStarting || p.election == nil {
 		return errors.New("this proxy is not part of a cluster: its configuration has no cluster section")
 	}

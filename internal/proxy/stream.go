@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// streamMetrics returns the metrics of the WAL stream.
-func (p *Proxy) streamMetrics() admin.Stream {
+// walStreamMetrics returns the metrics of the WAL stream.
+func (p *Proxy) walStreamMetrics() admin.Stream {
 	stat := p.server.StreamStat()
 	s := admin.Stream{
 		Bytes: stat.Bytes, LagBytes: stat.LagBytes, Restarts: stat.Restarts,
@@ -25,9 +25,9 @@ func (p *Proxy) streamMetrics() admin.Stream {
 	return s
 }
 
-// readsStatus returns the state that decides whether a follower is fresh enough for a read: the
+// readConsistencyStatus returns the state that decides whether a follower is fresh enough for a read: the
 // consistency level, other proxies and the WAL stream.
-func (p *Proxy) readsStatus() *admin.ReadsStatus {
+func (p *Proxy) readConsistencyStatus() *admin.ReadsStatus {
 	stat, v := p.server.StreamStat(), p.board.View()
 	s := &admin.ReadsStatus{
 		Consistency: p.currentConfig().Reads.Consistency.String(), Alone: topology.Now() < v.AloneUntil, OtherProxies: v.Proxies,

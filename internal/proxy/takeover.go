@@ -20,9 +20,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// takeOver holds what this process needs to replace a running proxy without downtime, and to be
+// takeOverOptions holds what this process needs to replace a running proxy without downtime, and to be
 // replaced in turn.
-type takeOver struct {
+type takeOverOptions struct {
 	// path of the running proxy's take-over socket, or "auto"; empty for a normal start
 	socket   string
 	upgrades chan os.Signal // receives SIGUSR2, which requests a new process
@@ -37,9 +37,9 @@ const (
 	TakeOverAuto = "auto"
 )
 
-// connect subscribes to SIGUSR2 and, if a take-over was requested, connects to the old process. It
+// connectToOldProcess subscribes to SIGUSR2 and, if a take-over was requested, connects to the old process. It
 // returns nil if none was requested or no old process is running.
-func (t *takeOver) connect(c config.Config, log *slog.Logger) (*predecessor, error) {
+func (t *takeOverOptions) connectToOldProcess(c config.Config, log *slog.Logger) (*oldProcessConn, error) {
 	t.upgrades = make(chan os.Signal, 1)
 	signal.Notify(t.upgrades, syscall.SIGUSR2)
 	if t.socket == "" {
@@ -49,7 +49,7 @@ func (t *takeOver) connect(c config.Config, log *slog.Logger) (*predecessor, err
 	if path == TakeOverAuto {
 		path = handover.SocketPath(c.Listen)
 	}
-	b, err := dialPredecessor(path, proxyIdentity(&c))
+	b, err := dialOldProcess(path, proxyIdentity(&c))
 	if err != nil {
 		return nil, fmt.Errorf("take-over failed: %w", err)
 	}
@@ -88,13 +88,13 @@ func newProcessCommand(path string) (*exec.Cmd, error) {
 	arguments := slices.DeleteFunc(slices.Clone(os.Args[1:]), func(s string) bool { return strings.HasPrefix(s, "--"+TakeOverFlag) })
 	cmd := exec.Command(program, append(arguments, "--"+TakeOverFlag+"="+path)...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.Env = slices.DeleteFunc(os.Environ(), isPerProcessVariable)
+	cmd.Env = slices.DeleteFunc(os.Environ(), isPerProcessSystemdEnvVar)
 	return cmd, nil
 }
 
-// isPerProcessVariable reports whether a NAME=value entry is a systemd variable for socket
+// isPerProcessSystemdEnvVar reports whether a NAME=value entry is a systemd variable for socket
 // activation or the watchdog, which a new process must not inherit.
-func isPerProcessVariable(variable string) bool {
+func isPerProcessSystemdEnvVar(variable string) bool {
 	name, _, _ := strings.Cut(variable, "=")
 	return slices.Contains([]string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "LISTEN_PIDFDID", "WATCHDOG_PID"}, name)
 }
@@ -105,10 +105,10 @@ type namedListener struct {
 	net.Listener
 }
 
-// listen returns the socket with this name that was inherited from the old process. If there is
+// inheritOrOpenListener returns the socket with this name that was inherited from the old process. If there is
 // none, it calls the open function. It records the socket for a later take-over.
-func (p *Proxy) listen(name string, open func() (net.Listener, error)) (net.Listener, error) {
-	ln, err := p.predecessor.takeListener(name)
+func (p *Proxy) inheritOrOpenListener(name string, open func() (net.Listener, error)) (net.Listener, error) {
+	ln, err := p.predecessor.takeInheritedListener(name)
 	if ln == nil && err == nil {
 		ln, err = open()
 	}
@@ -122,7 +122,7 @@ func (p *Proxy) listen(name string, open func() (net.Listener, error)) (net.List
 // can accept client connections on it.
 func (p *Proxy) listenForClients(name string, open func() (net.Listener, error)) (net.Listener, error) {
 	opened := false // false if the socket is inherited from the old process
-	ln, err := p.listen(name, func() (net.Listener, error) {
+	ln, err := p.inheritOrOpenListener(name, func() (net.Listener, error) {
 		opened = true
 		return open()
 	})
@@ -141,7 +141,7 @@ func (p *Proxy) listenForClients(name string, open func() (net.Listener, error))
 // listenTCP inherits or opens a listening TCP socket. In a take-over, the socket is identified by
 // its purpose and its address.
 func (p *Proxy) listenTCP(purpose, address string) (net.Listener, error) {
-	return p.listen(purpose+" "+address, func() (net.Listener, error) { return openTCP(address) })
+	return p.inheritOrOpenListener(purpose+" "+address, func() (net.Listener, error) { return openTCP(address) })
 }
 
 // openTCP returns the listener that systemd opened at address, or opens a new one.
@@ -156,9 +156,9 @@ func openTCP(address string) (net.Listener, error) {
 	return plain.Listen(context.Background(), "tcp", address)
 }
 
-// keepSocketFiles sets whether the files of Unix sockets remain when this process closes the
+// setKeepSocketFilesOnClose sets whether the files of Unix sockets remain when this process closes the
 // sockets.
-func (p *Proxy) keepSocketFiles(keep bool) {
+func (p *Proxy) setKeepSocketFilesOnClose(keep bool) {
 	for _, l := range p.listeners {
 		if u, ok := l.Listener.(*reactor.QuietListener); ok {
 			u.SetUnlinkOnClose(!keep)

@@ -56,15 +56,15 @@ func (o *pendingCommands) complete(command string, err error) {
 }
 
 // sendCommand forwards a command to the old process, if that process is still serving.
-func (b *predecessor) sendCommand(command string) {
+func (b *oldProcessConn) sendCommand(command string) {
 	if b.isServing() {
 		_ = b.link.Send(handover.Message{Kind: handover.KindCommand, Body: []byte(command)}) // fails only if the old process has exited
 	}
 }
 
-// resume forwards RESUME to the old process. A PAUSE or SUSPEND command that is still waiting for
+// forwardResumeCommand forwards RESUME to the old process. A PAUSE or SUSPEND command that is still waiting for
 // that process fails with session.ErrResumed.
-func (b *predecessor) resume(database string) {
+func (b *oldProcessConn) forwardResumeCommand(database string) {
 	if b != nil {
 		b.sendCommand(commandResume + database)
 		b.commands.complete(commandPause+database, session.ErrResumed)
@@ -77,7 +77,7 @@ func (b *predecessor) resume(database string) {
 // beginPause starts a PAUSE or SUSPEND in this process and in the old process of a take-over. The
 // returned function waits until the pause is complete in both processes. If its context ends first
 // or another command ends the pause, clients resume in both.
-func (g controller) beginPause(command string) (await func(ctx context.Context) error) {
+func (g controlCommandRunner) beginPause(command string) (await func(ctx context.Context) error) {
 	b, database := g.p.predecessor, strings.TrimPrefix(command, commandPause)
 	waitLocal := func(ctx context.Context) error {
 		defer time.AfterFunc(pauseWarningDelay, func() { g.logPauseBlockers(database) }).Stop()
@@ -106,16 +106,16 @@ func (g controller) beginPause(command string) (await func(ctx context.Context) 
 			}
 		}
 		if err != nil {
-			b.resume(database)
+			b.forwardResumeCommand(database)
 		}
 		return err
 	}
 }
 
-// runCommand runs an operator command that the new process forwarded. For PAUSE and SUSPEND it
+// runForwardedCommand runs an operator command that the new process forwarded. For PAUSE and SUSPEND it
 // waits for completion in the background, because the next command may be a RESUME.
-func (s *successor) runCommand(command string) {
-	g := controller{s.p}
+func (s *newProcessConn) runForwardedCommand(command string) {
+	g := controlCommandRunner{s.p}
 	verb, database, _ := strings.Cut(command, " ")
 	switch verb + " " {
 	case commandPause, commandSuspend:

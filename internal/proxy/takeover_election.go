@@ -21,10 +21,10 @@ func proxyIdentity(c *config.Config) handover.Identity {
 	return handover.Identity{Mode: mode, ID: k.MemberID(), Bind: k.Bind, Advertise: k.Advertise, Label: k.Label, Key: k.Key, Data: k.Data}
 }
 
-// allowsTwoProcesses reports whether the old and the new process of a take-over can act under this
+// canOldAndNewProcessShareIdentity reports whether the old and the new process of a take-over can act under this
 // identity at the same time. That is the case for a proxy that is not in a cluster and never
 // promotes a server. Even if such a proxy follows Patroni, it makes no decisions for other proxies.
-func allowsTwoProcesses(s handover.Identity) bool {
+func canOldAndNewProcessShareIdentity(s handover.Identity) bool {
 	return s.Bind == "" && s.Mode != failover.Promote.String()
 }
 
@@ -57,7 +57,7 @@ func (p *Proxy) resumeElection(electionState []byte) {
 
 // requestElectionState asks the old process for its election state and waits for it. It returns nil
 // if the old process has none.
-func (b *predecessor) requestElectionState() (electionState []byte, err error) {
+func (b *oldProcessConn) requestElectionState() (electionState []byte, err error) {
 	if b == nil || !b.hasElectionState {
 		return nil, nil
 	}
@@ -72,10 +72,10 @@ func (b *predecessor) requestElectionState() (electionState []byte, err error) {
 	}
 }
 
-// awaitLease waits until this process has a write lease (its permission to write), if the old
+// waitForWriteLease waits until this process has a write lease (its permission to write), if the old
 // process accepts writes. Otherwise writes that work in the old process would block in this
 // process. It returns at once during a failover, when no proxy has a lease.
-func (p *Proxy) awaitLease(timeout time.Duration) error {
+func (p *Proxy) waitForWriteLease(timeout time.Duration) error {
 	if !p.predecessor.canWrite {
 		return nil
 	}

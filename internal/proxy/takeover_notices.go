@@ -12,19 +12,19 @@ import "github.com/lsnproxy/lsnproxy/internal/handover"
 func (p *Proxy) startDDLNotices() {
 	p.ddlNotices.Do(func() {
 		p.server.ShareDefinitionChanges(func(notice []byte) {
-			p.sendNoticeOutward(notice)
-			p.predecessor.forwardCancel(notice)
+			p.sendDDLNoticeToNewProcessOrPeers(notice)
+			p.predecessor.forwardCancelOrDDLNotice(notice)
 		})
 	})
 }
 
-// sendNoticeOutward sends a notice about a client's DDL to the process that has taken over from
+// sendDDLNoticeToNewProcessOrPeers sends a notice about a client's DDL to the process that has taken over from
 // this one or, if there is none, to the other proxies. It does not block and may drop the notice;
 // the receivers detect such a loss.
-func (p *Proxy) sendNoticeOutward(notice []byte) {
+func (p *Proxy) sendDDLNoticeToNewProcessOrPeers(notice []byte) {
 	s := p.successor.Load()
 	if s == nil {
-		p.lease.broadcast(notice)
+		p.lease.broadcastToOtherProxies(notice)
 		return
 	}
 	select {
@@ -33,11 +33,11 @@ func (p *Proxy) sendNoticeOutward(notice []byte) {
 	}
 }
 
-// receivePacket handles a cancel request or a notice about DDL, sent by another proxy or by the new
+// handleCancelOrDDLNotice handles a cancel request or a notice about DDL, sent by another proxy or by the new
 // process of a take-over. It also forwards the packet to the process that this one took over from,
 // unless the packet canceled a statement in this process.
-func (p *Proxy) receivePacket(packet []byte) {
+func (p *Proxy) handleCancelOrDDLNotice(packet []byte) {
 	if p.server.ReceiveDefinitionChange(packet) || !p.server.Cancel(packet) {
-		p.predecessor.forwardCancel(packet)
+		p.predecessor.forwardCancelOrDDLNotice(packet)
 	}
 }

@@ -19,9 +19,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// predecessor is the new process's connection to the old process of a take-over. Without a
+// oldProcessConn is the new process's connection to the old process of a take-over. Without a
 // take-over the pointer is nil, and the methods that are called in that case accept a nil receiver.
-type predecessor struct {
+type oldProcessConn struct {
 	link             *handover.Link
 	sockets          map[string]*os.File   // inherited listening sockets that are not in use yet, by name
 	hasLeader        bool                  // the old process knows a leader
@@ -42,9 +42,9 @@ type predecessor struct {
 // Further messages are dropped, as they can be between proxies.
 const outboxSize = 64
 
-// dialPredecessor connects to the process that listens at path and requests its listening sockets.
+// dialOldProcess connects to the process that listens at path and requests its listening sockets.
 // It returns nil if no process listens there.
-func dialPredecessor(path string, own handover.Identity) (*predecessor, error) {
+func dialOldProcess(path string, identity handover.Identity) (*oldProcessConn, error) {
 	link, err := handover.Dial(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -52,11 +52,11 @@ func dialPredecessor(path string, own handover.Identity) (*predecessor, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &predecessor{
+	b := &oldProcessConn{
 		link: link, sockets: make(map[string]*os.File), electionState: make(chan []byte, 1), outbox: make(chan handover.Message, outboxSize),
 		done: make(chan struct{}),
 	}
-	if err := b.requestOffer(own); err != nil {
+	if err := b.requestSocketsAndState(identity); err != nil {
 		b.closeUnusedSockets()
 		_ = link.Close()
 		return nil, err
@@ -64,8 +64,8 @@ func dialPredecessor(path string, own handover.Identity) (*predecessor, error) {
 	return b, nil
 }
 
-func (b *predecessor) requestOffer(own handover.Identity) error {
-	text, _ := json.Marshal(handover.Request{Version: handover.ProtocolVersion, Identity: own, KeepsControls: true}) // cannot fail for this type
+func (b *oldProcessConn) requestSocketsAndState(identity handover.Identity) error {
+	text, _ := json.Marshal(handover.Request{Version: handover.ProtocolVersion, Identity: identity, KeepsControls: true}) // cannot fail for this type
 	if err := b.link.Send(handover.Message{Kind: handover.KindRequest, Body: text}); err != nil {
 		return err
 	}
@@ -94,9 +94,9 @@ func (b *predecessor) requestOffer(own handover.Identity) error {
 	return nil
 }
 
-// takeListener returns the inherited listening socket with this name, or nil if there is none. The
+// takeInheritedListener returns the inherited listening socket with this name, or nil if there is none. The
 // caller owns the listener.
-func (b *predecessor) takeListener(name string) (net.Listener, error) {
+func (b *oldProcessConn) takeInheritedListener(name string) (net.Listener, error) {
 	if b == nil || b.sockets[name] == nil {
 		return nil, nil
 	}
@@ -107,7 +107,7 @@ func (b *predecessor) takeListener(name string) (net.Listener, error) {
 }
 
 // closeUnusedSockets closes the inherited listening sockets that this process has not put to use.
-func (b *predecessor) closeUnusedSockets() {
+func (b *oldProcessConn) closeUnusedSockets() {
 	if b != nil {
 		for _, f := range b.sockets {
 			_ = f.Close()
@@ -120,9 +120,9 @@ func (b *predecessor) closeUnusedSockets() {
 // process knows.
 const takeOverLeaderTimeout = 30 * time.Second
 
-// awaitLeader waits until this process knows a leader, if the old process knows one. Otherwise
+// waitUntilLeaderKnown waits until this process knows a leader, if the old process knows one. Otherwise
 // clients that the old process can serve would have to wait in this process.
-func (b *predecessor) awaitLeader(board *topology.Board) error {
+func (b *oldProcessConn) waitUntilLeaderKnown(board *topology.Board) error {
 	if !b.hasLeader {
 		return nil
 	}
@@ -134,10 +134,10 @@ func (b *predecessor) awaitLeader(board *topology.Board) error {
 	return nil
 }
 
-// awaitAnnouncement waits until the other proxies have had time to learn that this process exists,
+// waitUntilVisibleToOtherProxies waits until the other proxies have had time to learn that this process exists,
 // which they do by seeing its monitoring connection on the leader. Until then this process would
 // have to delay its response to every commit, whereas the old process serves clients without delay.
-func awaitAnnouncement(board *topology.Board) {
+func waitUntilVisibleToOtherProxies(board *topology.Board) {
 	for end := time.Now().Add(2 * topology.Lease); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if v := board.View(); v.Leader == topology.NoLeader || v.Announced(topology.Now()) {
 			return
@@ -145,15 +145,15 @@ func awaitAnnouncement(board *topology.Board) {
 	}
 }
 
-// takeOverService starts this process's services in place of the old process, and tells the old
+// takeOverFromOldProcess starts this process's services in place of the old process, and tells the old
 // process to hand over its clients. The clients arrive in the background.
-func (p *Proxy) takeOverService(c config.Config) error {
+func (p *Proxy) takeOverFromOldProcess(c config.Config) error {
 	b := p.predecessor
-	if err := b.awaitLeader(p.board); err != nil {
+	if err := b.waitUntilLeaderKnown(p.board); err != nil {
 		return err
 	}
-	awaitAnnouncement(p.board)
-	b.loops.Go(func() { p.receiveFromPredecessor(b) })
+	waitUntilVisibleToOtherProxies(p.board)
+	b.loops.Go(func() { p.receiveFromOldProcess(b) })
 	b.loops.Go(b.sendLoop)
 	httpListener, err := p.listenHTTP(c)
 	if err != nil {
@@ -182,8 +182,8 @@ func (p *Proxy) takeOverService(c config.Config) error {
 		return fmt.Errorf("take-over failed: %w", err)
 	}
 	b.tookOver.Store(true)
-	p.controls.toOld.Store(p.startControlLink(b.link, b.done))
-	p.keepSocketFiles(false) // the socket files now belong to this process
+	p.controls.toOld.Store(p.startControlPacketSender(b.link, b.done))
+	p.setKeepSocketFilesOnClose(false) // the socket files now belong to this process
 	return nil
 }
 
@@ -203,13 +203,13 @@ func (p *Proxy) takeOverElection(c config.Config, httpListener net.Listener) err
 	if electionState == nil {
 		return nil
 	}
-	return p.awaitLease(c.Cluster.Lease)
+	return p.waitForWriteLease(c.Cluster.Lease)
 }
 
-// receiveFromPredecessor handles messages from the old process until the connection ends. It
+// receiveFromOldProcess handles messages from the old process until the connection ends. It
 // restores client sessions concurrently, because on a busy machine each restore has to wait for an
 // event loop.
-func (p *Proxy) receiveFromPredecessor(b *predecessor) {
+func (p *Proxy) receiveFromOldProcess(b *oldProcessConn) {
 	defer close(b.done)
 	arrivals := p.server.Inherit()
 	defer arrivals.Done()
@@ -226,14 +226,14 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 		case m.Kind == handover.KindElectionState:
 			b.electionState <- m.Body // does not block: the channel is buffered, and only one such message is sent
 		case m.Kind == handover.KindElection:
-			p.lease.receiveFromPredecessor(m.Body)
+			p.lease.handleElectionMessageFromOldProcess(m.Body)
 		case m.Kind == handover.KindControl:
 			p.controls.node.Receive(oldProcess, m.Body)
 		case m.Kind == handover.KindCommandDone:
 			b.commands.complete(string(m.Body), nil)
 		case m.Kind == handover.KindDDLNotice:
 			if p.server.ReceiveDefinitionChange(m.Body) {
-				p.sendNoticeOutward(m.Body)
+				p.sendDDLNoticeToNewProcessOrPeers(m.Body)
 			}
 		case m.Kind == handover.KindClientCounts:
 			var counts session.ClientCounts
@@ -248,21 +248,21 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 		wg.Go(func() {
 			if p.ctx.Err() != nil {
 				m.CloseFiles()
-				b.refuseClient(m, "the new process is stopping")
-			} else if b.receiveClient(arrivals, m) {
+				b.refuseTransferredClient(m, "the new process is stopping")
+			} else if b.restoreTransferredClient(arrivals, m) {
 				taken.Add(1)
 			}
 		})
 	}
 }
 
-// receiveClient restores one client's session in this process, and tells the old process whether
+// restoreTransferredClient restores one client's session in this process, and tells the old process whether
 // that succeeded.
-func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Message) (taken bool) {
+func (b *oldProcessConn) restoreTransferredClient(arrivals *session.Arrivals, m handover.Message) (taken bool) {
 	number, state := m.Body[:8], m.Body[8:]
 	begin, err := arrivals.Take(m.Files[0], state)
 	if err != nil {
-		b.refuseClient(m, err.Error())
+		b.refuseTransferredClient(m, err.Error())
 		return false
 	}
 	// Start the session in this process only if the acceptance was sent successfully. The old
@@ -271,8 +271,8 @@ func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Messa
 	return true
 }
 
-// refuseClient tells the old process to keep the client that it offered in m.
-func (b *predecessor) refuseClient(m handover.Message, why string) {
+// refuseTransferredClient tells the old process to keep the client that it offered in m.
+func (b *oldProcessConn) refuseTransferredClient(m handover.Message, why string) {
 	_ = b.link.Send(handover.Message{Kind: handover.KindClientRefused, Body: append(m.Body[:8:8], why...)})
 }
 
@@ -280,7 +280,7 @@ func (b *predecessor) refuseClient(m handover.Message, why string) {
 // process has no clients left or the grace period has elapsed, and then closes the connection to
 // it. Until then this process keeps relaying the old process's write lease, so its clients can
 // finish their writes.
-func (b *predecessor) beginShutdown(grace time.Duration) (finish func()) {
+func (b *oldProcessConn) beginShutdown(grace time.Duration) (finish func()) {
 	if b == nil {
 		return func() {}
 	}
@@ -296,7 +296,7 @@ func (b *predecessor) beginShutdown(grace time.Duration) (finish func()) {
 }
 
 // sendLoop sends the queued messages to the old process until the connection ends.
-func (b *predecessor) sendLoop() {
+func (b *oldProcessConn) sendLoop() {
 	for {
 		select {
 		case m := <-b.outbox:
@@ -307,13 +307,15 @@ func (b *predecessor) sendLoop() {
 	}
 }
 
-// forwardCancel queues a packet for the old process without blocking. The packet is a cancel
+// forwardCancelOrDDLNotice queues a packet for the old process without blocking. The packet is a cancel
 // request that matches no session in this process, or a notice that a client ran DDL.
-func (b *predecessor) forwardCancel(packet []byte) { b.enqueue(handover.KindCancel, packet) }
+func (b *oldProcessConn) forwardCancelOrDDLNotice(packet []byte) {
+	b.enqueueMessage(handover.KindCancel, packet)
+}
 
-// enqueue queues a message for the old process. It drops the message if the queue is full or the
+// enqueueMessage queues a message for the old process. It drops the message if the queue is full or the
 // old process is gone.
-func (b *predecessor) enqueue(kind byte, body []byte) {
+func (b *oldProcessConn) enqueueMessage(kind byte, body []byte) {
 	if !b.isServing() {
 		return
 	}
@@ -324,7 +326,7 @@ func (b *predecessor) enqueue(kind byte, body []byte) {
 }
 
 // isServing reports whether the old process is still connected and so may still have clients.
-func (b *predecessor) isServing() bool {
+func (b *oldProcessConn) isServing() bool {
 	if b == nil {
 		return false
 	}

@@ -22,11 +22,11 @@ const remainingPollInterval = 100 * time.Millisecond
 // second and pgxpool after one second; this value adds a margin.
 const poolCheckIdleTime = 2 * time.Second
 
-// idleLimit returns how long a client of the old process may be idle before it is disconnected, or
+// idleTimeoutAfterTakeOver returns how long a client of the old process may be idle before it is disconnected, or
 // 0 for no limit. The elapsed argument is the time since the take-over. The limit is lowered in the
 // last tenth of take_over.keep_clients, so that few clients remain for the final shutdown, which
 // may disconnect them at a moment when their pools would report an error.
-func idleLimit(c config.TakeOver, elapsed time.Duration) time.Duration {
+func idleTimeoutAfterTakeOver(c config.TakeOver, elapsed time.Duration) time.Duration {
 	switch {
 	case elapsed >= c.KeepClients-c.KeepClients/10:
 		return poolCheckIdleTime
@@ -38,7 +38,7 @@ func idleLimit(c config.TakeOver, elapsed time.Duration) time.Duration {
 
 // serveRemainingClients waits until neither this process nor the process that it took over from has
 // clients, and then returns "". If it stops waiting early, it returns the reason.
-func (s *successor) serveRemainingClients() (why string) {
+func (s *newProcessConn) serveRemainingClients() (why string) {
 	p, start := s.p, time.Now()
 	ticker := time.NewTicker(remainingPollInterval)
 	defer ticker.Stop()
@@ -57,7 +57,7 @@ func (s *successor) serveRemainingClients() (why string) {
 		if elapsed >= c.TakeOver.KeepClients && !p.server.Barred() {
 			return "take_over.keep_clients has expired"
 		}
-		if idle := idleLimit(c.TakeOver, elapsed); idle > 0 {
+		if idle := idleTimeoutAfterTakeOver(c.TakeOver, elapsed); idle > 0 {
 			p.server.CloseIdleClients(idle)
 		}
 		// close console sessions, because in the old process they neither show nor control the new
@@ -69,10 +69,10 @@ func (s *successor) serveRemainingClients() (why string) {
 	return ""
 }
 
-// reportClientsLoop sends the numbers of remaining clients to the new process whenever they change,
+// reportClientCountsLoop sends the numbers of remaining clients to the new process whenever they change,
 // until the connection ends. A disconnect is reported at once, because a client-side pool may
 // immediately open a replacement connection, which must fit within the client limits.
-func (s *successor) reportClientsLoop() {
+func (s *newProcessConn) reportClientCountsLoop() {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	var sent []byte
@@ -94,13 +94,13 @@ func (s *successor) reportClientsLoop() {
 // reconfigureLoop runs the forwarded RELOAD and SET commands in order, until the connection to the
 // new process ends. It has its own goroutine because these commands may wait for DNS, which must
 // not delay the messages that renew the write lease.
-func (s *successor) reconfigureLoop() {
+func (s *newProcessConn) reconfigureLoop() {
 	for {
 		select {
 		case command := <-s.reconfigurations:
 			if assignment, isSet := strings.CutPrefix(command, commandSet); isSet {
 				key, value, _ := strings.Cut(assignment, "=")
-				if err := s.p.setKey(key, value); err != nil {
+				if err := s.p.setConfigKey(key, value); err != nil {
 					s.p.log.Error("could not apply SET in the old process of a take-over", "key", key, "error", err)
 				}
 			} else {

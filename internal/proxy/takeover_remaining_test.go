@@ -16,7 +16,7 @@ func TestIdleLimit(t *testing.T) {
 		{0, 63 * time.Minute, 2 * time.Second},
 		{time.Millisecond, 0, 2 * time.Second},
 	} {
-		if got := idleLimit(config.TakeOver{KeepClients: 70 * time.Minute, KeepIdleClients: test.idle}, test.elapsed); got != test.want {
+		if got := idleTimeoutAfterTakeOver(config.TakeOver{KeepClients: 70 * time.Minute, KeepIdleClients: test.idle}, test.elapsed); got != test.want {
 			t.Errorf("keep_idle_clients %v, after %v: got %v, want %v", test.idle, test.elapsed, got, test.want)
 		}
 	}

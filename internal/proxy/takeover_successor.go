@@ -20,9 +20,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// successor is the old process's connection to the new process of a take-over. It is safe for
+// newProcessConn is the old process's connection to the new process of a take-over. It is safe for
 // concurrent use.
-type successor struct {
+type newProcessConn struct {
 	p    *Proxy
 	link *handover.Link
 	done chan struct{} // closed when the connection to the new process has ended
@@ -36,10 +36,10 @@ type successor struct {
 	pending map[uint64]chan bool // result channels of the clients in transfer, by ID; guarded by mu
 }
 
-// listenForSuccessor waits in the background for a new process to take over, until the proxy
+// listenForTakeOver waits in the background for a new process to take over, until the proxy
 // closes. It also starts a new process for each signal on the upgrades channel. The returned
 // channel is closed when a take-over is complete and this process has no clients left.
-func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <-chan struct{} {
+func (p *Proxy) listenForTakeOver(c config.Config, upgrades <-chan os.Signal) <-chan struct{} {
 	replaced := make(chan struct{})
 	address := c.Listen
 	if _, port, _ := net.SplitHostPort(address); port == "0" { // use the port that the kernel chose
@@ -67,7 +67,7 @@ func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <
 	}
 	stop := context.AfterFunc(p.ctx, func() { _ = socket.Close() })
 	p.background.Go(func() {
-		if link := p.acceptSuccessor(socket); link != nil {
+		if link := p.acceptNewProcess(socket); link != nil {
 			if stop() {
 				socket.CloseKeepingFile()
 			}
@@ -81,9 +81,9 @@ func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <
 // acceptRetryDelay is the pause after a failed take-over before the next connection is accepted.
 const acceptRetryDelay = 100 * time.Millisecond
 
-// acceptSuccessor waits until a new process has connected and begun to serve. It returns nil if
+// acceptNewProcess waits until a new process has connected and begun to serve. It returns nil if
 // this process closes first.
-func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
+func (p *Proxy) acceptNewProcess(socket *handover.Listener) *handover.Link {
 	for {
 		link, err := socket.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -116,7 +116,7 @@ func (p *Proxy) reasonTakeOverBlocked(keepsControls bool) string {
 	if p.controls.heldPauses.Load() > 0 {
 		return "the running proxy holds a pause for lsnproxy pause --writes; try again when that command has ended"
 	}
-	for _, c := range p.listControls() {
+	for _, c := range p.listOperatorRestrictions() {
 		pausesAll := c.Kind == admin.ControlSuspend || c.Kind == admin.ControlPause && c.Target == ""
 		if pausesAll || !keepsControls && (c.Kind == admin.ControlPause || c.Kind == admin.ControlPauseWrites) {
 			return "the running proxy is paused, and the new process could not resume its waiting clients; run " + c.Undo() + " first"
@@ -128,7 +128,7 @@ func (p *Proxy) reasonTakeOverBlocked(keepsControls bool) string {
 // reasonToRefuseTakeOver returns why the new process that sent r cannot take over, or "" if it can.
 func (p *Proxy) reasonToRefuseTakeOver(r handover.Request) string {
 	own := proxyIdentity(&p.currentConfig().Config)
-	if key := own.FirstDifference(r.Identity); key != "" && !allowsTwoProcesses(own) {
+	if key := own.FirstDifferingKey(r.Identity); key != "" && !canOldAndNewProcessShareIdentity(own) {
 		return "the new process has a different " + key + " than the running proxy and cannot replace it; stop the running proxy, then start the new one"
 	}
 	return p.reasonTakeOverBlocked(r.KeepsControls)
@@ -151,7 +151,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 	}
 	o := handover.Offer{
 		Version: handover.ProtocolVersion, HasLeader: p.board.View().Leader != topology.NoLeader, CanWrite: p.checkWritable() == nil,
-		HasElectionState: !allowsTwoProcesses(proxyIdentity(&p.currentConfig().Config)), Disabled: p.server.AllDisabled(),
+		HasElectionState: !canOldAndNewProcessShareIdentity(proxyIdentity(&p.currentConfig().Config)), Disabled: p.server.AllDisabled(),
 	}
 	paused, _, _ := p.server.Restrictions()
 	o.Paused = slices.Sorted(maps.Keys(paused))
@@ -188,7 +188,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 		case m.Kind == handover.KindElection && electionState != nil:
 			p.election.Hear(m.Body)
 		case m.Kind == handover.KindCancel: // other proxies already send their packets to the new process
-			p.receivePacket(m.Body)
+			p.handleCancelOrDDLNotice(m.Body)
 		default:
 			m.CloseFiles()
 			err = fmt.Errorf("unexpected message %q from the new process before it began to serve", m.Kind)
@@ -200,7 +200,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 // handOverClients transfers the clients to the new process. Clients that cannot be transferred are
 // served here for up to take_over.keep_clients, and are then disconnected as in a shutdown.
 func (p *Proxy) handOverClients(link *handover.Link) {
-	s := &successor{
+	s := &newProcessConn{
 		p: p, link: link, done: make(chan struct{}), pending: make(map[uint64]chan bool),
 		shutdown: make(chan struct{}, 1), reconfigurations: make(chan string, outboxSize), outbox: make(chan handover.Message, outboxSize),
 	}
@@ -215,14 +215,14 @@ func (p *Proxy) handOverClients(link *handover.Link) {
 	// Refuse PAUSE from now on. It would pause only the few remaining clients, and the operator
 	// would believe that all are paused.
 	p.stage.Store(stageStopping)
-	p.controls.toNew.Store(p.startControlLink(link, s.done))
+	p.controls.toNew.Store(p.startControlPacketSender(link, s.done))
 	p.background.Go(s.receiveLoop) // runs until the link is closed
-	p.keepSocketFiles(true)
+	p.setKeepSocketFilesOnClose(true)
 	clients := p.server.Clients()
 	p.server.HandOver(s.transferClient)
 	p.startDDLNotices()
 	p.background.Go(s.sendLoop)
-	p.background.Go(s.reportClientsLoop)
+	p.background.Go(s.reportClientCountsLoop)
 	p.background.Go(s.reconfigureLoop)
 	// Log only after the server has stopped accepting clients, so that a client that connects after
 	// this log line is sure to reach the new process.
@@ -250,7 +250,7 @@ const clientTransferTimeout = 30 * time.Second
 
 // transferClient sends a client's socket and session state to the new process, and reports whether
 // that process accepted the client.
-func (s *successor) transferClient(socket int, state []byte) bool {
+func (s *newProcessConn) transferClient(socket int, state []byte) bool {
 	result := make(chan bool, 1)
 	s.mu.Lock()
 	s.lastID++
@@ -278,7 +278,7 @@ func (s *successor) transferClient(socket int, state []byte) bool {
 }
 
 // receiveLoop handles messages from the new process until the link ends.
-func (s *successor) receiveLoop() {
+func (s *newProcessConn) receiveLoop() {
 	defer close(s.done)
 	for {
 		m, err := s.link.Receive()
@@ -290,15 +290,15 @@ func (s *successor) receiveLoop() {
 			s.p.log.Error("lost the connection to the new process", "error", err, "clients", s.p.server.Clients())
 			return
 		case m.Kind == handover.KindElection:
-			s.p.lease.receiveFromSuccessor(m.Body)
+			s.p.lease.handleElectionMessageFromNewProcess(m.Body)
 		case m.Kind == handover.KindControl:
 			s.p.controls.node.Receive(newProcess, m.Body)
 		case m.Kind == handover.KindCommand:
-			s.runCommand(string(m.Body))
+			s.runForwardedCommand(string(m.Body))
 		case m.Kind == handover.KindCancel:
-			s.p.receivePacket(m.Body)
+			s.p.handleCancelOrDDLNotice(m.Body)
 		case (m.Kind == handover.KindClientAccepted || m.Kind == handover.KindClientRefused) && len(m.Body) >= 8:
-			s.completeTransfer(binary.BigEndian.Uint64(m.Body), m.Kind == handover.KindClientAccepted)
+			s.completeClientTransfer(binary.BigEndian.Uint64(m.Body), m.Kind == handover.KindClientAccepted)
 			if m.Kind == handover.KindClientRefused {
 				s.p.log.Info("new process refused a client; the client stays in this process", "why", string(m.Body[8:]))
 			}
@@ -307,7 +307,7 @@ func (s *successor) receiveLoop() {
 }
 
 // sendLoop sends the queued messages to the new process until the connection ends.
-func (s *successor) sendLoop() {
+func (s *newProcessConn) sendLoop() {
 	for {
 		select {
 		case m := <-s.outbox:
@@ -318,11 +318,11 @@ func (s *successor) sendLoop() {
 	}
 }
 
-func (s *successor) completeTransfer(n uint64, taken bool) {
+func (s *newProcessConn) completeClientTransfer(clientID uint64, accepted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if result := s.pending[n]; result != nil {
-		result <- taken // buffered, so this does not block
-		delete(s.pending, n)
+	if result := s.pending[clientID]; result != nil {
+		result <- accepted // buffered, so this does not block
+		delete(s.pending, clientID)
 	}
 }

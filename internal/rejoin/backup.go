@@ -12,8 +12,8 @@ import (
 
 // replaceWithBackup replaces the data directory with a base backup of the leader. The error
 // argument is the reason that a rewind was not possible.
-func (j *job) replaceWithBackup(ctx context.Context, why error) error {
-	j.Log.Warn("cannot rewind the server; taking a base backup instead", "data", j.Data, "error", why)
+func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
+	j.Log.Warn("cannot rewind the server; taking a base backup instead", "data", j.Data, "error", rewindErr)
 	// Wait for the next second, because an earlier backup may have used the current second in its
 	// directory names.
 	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
@@ -23,10 +23,10 @@ func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 		err = j.ensureDiskSpace(ctx, spaces)
 	}
 	if err != nil {
-		return fmt.Errorf("%w; cannot take a base backup either: %w", why, err)
+		return fmt.Errorf("%w; cannot take a base backup either: %w", rewindErr, err)
 	}
 	newDir := j.data + ".new"
-	if j.isMountPoint() {
+	if j.isDataDirMountPoint() {
 		if newDir, err = j.data, j.emptyDataDir(); err != nil {
 			return err
 		}
@@ -51,7 +51,7 @@ func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 
 // takeBaseBackup runs pg_basebackup into newDir and copies the server's own configuration files and
 // certificates there. It returns the directories that the caller must remove if the rejoin fails.
-func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces []tablespace) (created []string, err error) {
+func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tablespaces []tablespace) (created []string, err error) {
 	args := []string{"--pgdata=" + newDir, "--checkpoint=fast"}
 	if j.NoSync {
 		args = append(args, "--no-sync")
@@ -63,7 +63,7 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces [
 		}
 	}
 	escape := strings.NewReplacer("=", `\=`)
-	for _, s := range spaces {
+	for _, s := range tablespaces {
 		if s.localDir != s.location {
 			args = append(args, "--tablespace-mapping="+escape.Replace(s.location)+"="+escape.Replace(s.localDir))
 		}
@@ -72,45 +72,45 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces [
 		}
 	}
 	if walDir, err := os.Readlink(j.path("pg_wal")); err == nil { // pg_wal is a link to another directory
-		walDir = backupDirFor(walDir, stamp)
+		walDir = timestampedBackupDir(walDir, timestamp)
 		created = append(created, walDir)
 		args = append(args, "--waldir="+walDir)
 	}
-	if _, err := j.leader.runClient(ctx, "pg_basebackup", "--dbname", args...); err != nil {
+	if _, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...); err != nil {
 		return created, err
 	}
 	own := filepath.Join(j.workDir(), "own") // an interrupted rewind may have left the server's own configuration files here
 	if _, err := os.Stat(own); err != nil {
 		own = j.data
 	}
-	return created, j.copyLocalFiles(own, newDir)
+	return created, j.copyServerSpecificFiles(own, newDir)
 }
 
 // swapDataDir moves the current data directory aside, to the given path, and puts newDir in its
 // place. It keeps the replaced directory only if it may hold data that no other server has.
-func (j *job) swapDataDir(newDir, old string) error {
-	if err := os.Rename(j.data, old); err != nil {
+func (j *job) swapDataDir(newDir, oldDirPath string) error {
+	if err := os.Rename(j.data, oldDirPath); err != nil {
 		return err
 	}
 	if err := os.Rename(newDir, j.data); err != nil {
-		return errors.Join(err, os.Rename(old, j.data))
+		return errors.Join(err, os.Rename(oldDirPath, j.data))
 	}
 	if !j.mayHaveUniqueData {
-		return j.removeOldDataDir(old)
+		return j.removeOldDataDir(oldDirPath)
 	}
 	if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {
 		return err
 	}
 	if j.Keep > 0 {
-		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "folder", old)
+		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "folder", oldDirPath)
 	}
 	return nil
 }
 
-// isMountPoint reports whether the data directory is a mount point, which cannot be renamed.
-func (j *job) isMountPoint() bool {
-	here, _ := deviceOf(j.data)
-	above, _ := deviceOf(filepath.Dir(j.data))
+// isDataDirMountPoint reports whether the data directory is a mount point, which cannot be renamed.
+func (j *job) isDataDirMountPoint() bool {
+	here, _ := findDeviceOfPath(j.data)
+	above, _ := findDeviceOfPath(filepath.Dir(j.data))
 	return here != above
 }
 
@@ -121,7 +121,7 @@ func (j *job) emptyDataDir() error {
 		return fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
 	}
 	if _, err := os.Stat(filepath.Join(j.workDir(), "own")); err != nil {
-		if err := j.saveLocalFiles(); err != nil {
+		if err := j.saveServerSpecificFiles(); err != nil {
 			return err
 		}
 	}

@@ -41,7 +41,7 @@ func TestParseOptions(t *testing.T) {
 		`/usr/pgsql-15/bin/postgres "-D" "/data" "--config-file=/data/postgresql.conf" "--listen_addresses=10.0.0.1" "--port=5432"`:                {"/data", "/data/postgresql.conf", "--listen_addresses=10.0.0.1 --port=5432"},
 		`/bin/postgres "-D/data" "-p" "5433" "-c" "cluster_name=a b"`:                                                                              {"/data", "", "-p 5433 -c cluster_name=a b"},
 	} {
-		dir, file, rest := parseOptions(text)
+		dir, file, rest := parsePostmasterOpts(text)
 		if diff := cmp.Diff(want, []string{dir, file, strings.Join(rest, " ")}); diff != "" {
 			t.Errorf("%s: %s", text, diff)
 		}

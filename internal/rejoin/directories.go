@@ -32,13 +32,13 @@ var (
 // Directories without the suffix were left by an earlier release, and are never removed.
 const oldDataDirMark = "Z"
 
-// backupDirFor returns the timestamped directory into which a base backup writes the new copy of
+// timestampedBackupDir returns the timestamped directory into which a base backup writes the new copy of
 // dir, a tablespace or WAL directory.
-func backupDirFor(dir, stamp string) string {
+func timestampedBackupDir(dir, timestamp string) string {
 	if copyDirName.MatchString(filepath.Base(dir)) {
 		dir = filepath.Dir(dir)
 	}
-	return filepath.Join(dir, "rejoined-"+stamp)
+	return filepath.Join(dir, "rejoined-"+timestamp)
 }
 
 // tablespace is one of the leader's tablespaces, with its directory on this host.
@@ -64,8 +64,8 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 	_, err = pgx.ForEachRow(rows, []any{&oid, &t.location, &t.size}, func() error {
 		s.tablespaceDirs = append(s.tablespaceDirs, t.location)
 		t.localDir, t.missing = s.mapTablespace(t.location), true
-		if here, err := os.Readlink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.usesDir(here) {
-			t.localDir, t.missing = backupDirFor(here, stamp), false
+		if here, err := os.Readlink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.hasLocalTablespaceIn(here) {
+			t.localDir, t.missing = timestampedBackupDir(here, stamp), false
 		}
 		all = append(all, t)
 		return nil
@@ -73,8 +73,8 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 	return all, err
 }
 
-// usesDir reports whether the leader runs on this host and has a tablespace in dir.
-func (s *leaderConn) usesDir(dir string) bool {
+// hasLocalTablespaceIn reports whether the leader runs on this host and has a tablespace in dir.
+func (s *leaderConn) hasLocalTablespaceIn(dir string) bool {
 	return s.sameHost && slices.Contains(s.tablespaceDirs, dir)
 }
 
@@ -86,7 +86,7 @@ func (j *job) prepareNewTablespaces(ctx context.Context) (copyReason, err error)
 	for _, t := range all {
 		switch {
 		case !t.missing:
-		case j.leader.usesDir(t.localDir):
+		case j.leader.hasLocalTablespaceIn(t.localDir):
 			return nil, fmt.Errorf("tablespace directory %s is in use by the leader on this host: choose another with --tablespace-mapping", t.location)
 		case t.localDir != t.location:
 			copyReason = fmt.Errorf("tablespace %s must be relocated to %s", t.location, t.localDir)
@@ -114,7 +114,7 @@ func (r *Rejoin) mapTablespace(location string) string {
 
 // ensureDiskSpace fails if a base backup does not fit. If space is short, it first removes the old
 // data directories that would be pruned after the backup anyway.
-func (j *job) ensureDiskSpace(ctx context.Context, spaces []tablespace) error {
+func (j *job) ensureDiskSpace(ctx context.Context, tablespaces []tablespace) error {
 	var size uint64
 	err := j.leader.conn.QueryRow(ctx, "SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database WHERE has_database_privilege(oid, 'CONNECT')").Scan(&size)
 	if err != nil {
@@ -122,14 +122,14 @@ func (j *job) ensureDiskSpace(ctx context.Context, spaces []tablespace) error {
 	}
 	need := make(map[uint64]uint64)
 	at := make(map[uint64]string)
-	for _, s := range spaces {
-		d, path := deviceOf(s.localDir)
+	for _, s := range tablespaces {
+		d, path := findDeviceOfPath(s.localDir)
 		need[d] += s.size
 		at[d] = path
 		size -= min(size, s.size)
 	}
-	d, path := deviceOf(filepath.Dir(j.data))
-	if j.isMountPoint() {
+	d, path := findDeviceOfPath(filepath.Dir(j.data))
+	if j.isDataDirMountPoint() {
 		return nil // the data directory is emptied before the backup
 	}
 	need[d] += size
@@ -155,9 +155,9 @@ func (j *job) ensureDiskSpace(ctx context.Context, spaces []tablespace) error {
 	return checkFree()
 }
 
-// deviceOf returns the device number and the path of the closest existing ancestor of path, which
+// findDeviceOfPath returns the device number and the path of the closest existing ancestor of path, which
 // may be path itself.
-func deviceOf(path string) (uint64, string) {
+func findDeviceOfPath(path string) (uint64, string) {
 	for {
 		st, err := os.Stat(path)
 		if err == nil {
@@ -194,11 +194,11 @@ func (j *job) pruneOldDataDirs(keep int) error {
 // removeOldDataDir removes a replaced data directory, and the tablespace and WAL directories that
 // only it uses.
 func (j *job) removeOldDataDir(old string) error {
-	present := j.linkedDirs(j.data)
+	present := j.listSymlinkedDirs(j.data)
 	var err error
-	for _, dir := range j.linkedDirs(old) {
+	for _, dir := range j.listSymlinkedDirs(old) {
 		switch {
-		case slices.Contains(present, dir) || j.leader.usesDir(dir):
+		case slices.Contains(present, dir) || j.leader.hasLocalTablespaceIn(dir):
 		case copyDirName.MatchString(filepath.Base(dir)):
 			err = errors.Join(err, os.RemoveAll(dir))
 		default: // remove only PostgreSQL's files: the directory also holds newer base backups, and possibly unrelated files
@@ -216,8 +216,8 @@ func (j *job) removeOldDataDir(old string) error {
 // postgresEntry matches the entries that PostgreSQL creates in a tablespace or WAL directory.
 var postgresEntry = regexp.MustCompile(`^(PG_\d+_\d+|[0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
 
-// linkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
-func (j *job) linkedDirs(data string) (all []string) {
+// listSymlinkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
+func (j *job) listSymlinkedDirs(data string) (all []string) {
 	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed
 	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
 		if dir, err := os.Readlink(link); err == nil {

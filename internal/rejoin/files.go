@@ -17,9 +17,9 @@ import (
 // configuration, certificates and log files. The code in this file preserves the server's own
 // versions of these "local files".
 
-// isLocalFile reports whether an entry of a data directory is specific to the server, such as
+// isServerSpecificFile reports whether an entry of a data directory is specific to the server, such as
 // configuration, and not database content.
-func isLocalFile(name string) bool {
+func isServerSpecificFile(name string) bool {
 	switch name {
 	case "pg_hba.conf", "pg_ident.conf", "pg_log", "postmaster.opts":
 		return true
@@ -31,9 +31,9 @@ func isLocalFile(name string) bool {
 	return !strings.HasPrefix(name, "pg_")
 }
 
-// copyLocalFiles copies the server-specific files, such as configuration and certificates, from one
+// copyServerSpecificFiles copies the server-specific files, such as configuration and certificates, from one
 // directory to another. They replace the files that came from the leader.
-func (h *localServer) copyLocalFiles(from, to string) error {
+func (h *localServer) copyServerSpecificFiles(from, to string) error {
 	// Remove the leader's configuration files, even if this server keeps its own elsewhere.
 	for _, name := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"} {
 		if err := os.RemoveAll(filepath.Join(to, name)); err != nil {
@@ -45,7 +45,7 @@ func (h *localServer) copyLocalFiles(from, to string) error {
 		return err
 	}
 	for _, e := range entries {
-		if !isLocalFile(e.Name()) {
+		if !isServerSpecificFile(e.Name()) {
 			continue
 		}
 		if err := os.RemoveAll(filepath.Join(to, e.Name())); err != nil {
@@ -123,16 +123,16 @@ func (h *localServer) mkdir(path string) error {
 // rewind. It is removed afterwards, unless the rewind was interrupted.
 func (h *localServer) workDir() string { return h.data + ".rejoin" }
 
-// saveLocalFiles moves the server-specific files, such as configuration and certificates, out of
+// saveServerSpecificFiles moves the server-specific files, such as configuration and certificates, out of
 // the data directory, because pg_rewind would overwrite them.
-func (h *localServer) saveLocalFiles() error {
+func (h *localServer) saveServerSpecificFiles() error {
 	own, next := filepath.Join(h.workDir(), "own"), filepath.Join(h.workDir(), "own.new")
 	err := os.RemoveAll(next)
 	if err == nil {
 		err = h.mkdir(next)
 	}
 	if err == nil {
-		err = h.copyLocalFiles(h.data, next)
+		err = h.copyServerSpecificFiles(h.data, next)
 	}
 	if err == nil {
 		err = os.Rename(next, own) // from now on, this directory marks a rewind as unfinished
@@ -142,16 +142,16 @@ func (h *localServer) saveLocalFiles() error {
 	}
 	entries, err := os.ReadDir(h.data)
 	for _, e := range entries {
-		if err == nil && isLocalFile(e.Name()) {
+		if err == nil && isServerSpecificFile(e.Name()) {
 			err = os.RemoveAll(h.path(e.Name()))
 		}
 	}
 	return err
 }
 
-// restoreLocalFiles detects an interrupted rewind and, unless the server is running, puts back the
+// restoreServerSpecificFiles detects an interrupted rewind and, unless the server is running, puts back the
 // configuration files and certificates that were saved before the rewind.
-func (h *localServer) restoreLocalFiles(ctx context.Context) error {
+func (h *localServer) restoreServerSpecificFiles(ctx context.Context) error {
 	own := filepath.Join(h.workDir(), "own")
 	if _, err := os.Stat(own); err != nil {
 		return nil
@@ -160,7 +160,7 @@ func (h *localServer) restoreLocalFiles(ctx context.Context) error {
 	if h.isRunning(ctx) {
 		return nil
 	}
-	return h.copyLocalFiles(own, h.data)
+	return h.copyServerSpecificFiles(own, h.data)
 }
 
 // removeWorkDir removes the temporary work directory, unless it still holds the server's saved

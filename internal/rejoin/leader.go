@@ -37,7 +37,7 @@ type leaderConn struct {
 func (r *Rejoin) connectLeader(ctx context.Context, h *localServer) (*leaderConn, error) {
 	s := &leaderConn{Rejoin: r, slot: r.Slot}
 	var err error
-	s.info, err = parseSource(r.Source)
+	s.info, err = parseLeaderConninfo(r.Source)
 	if err != nil {
 		return nil, err
 	}
@@ -208,9 +208,9 @@ func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more 
 	return more, nil
 }
 
-// warnDuplicateName logs a warning if the leader or another of its followers has the server's name,
+// warnIfStandbyNameInUse logs a warning if the leader or another of its followers has the server's name,
 // because synchronous_standby_names could not distinguish them.
-func (s *leaderConn) warnDuplicateName(ctx context.Context, name string) {
+func (s *leaderConn) warnIfStandbyNameInUse(ctx context.Context, name string) {
 	var taken bool
 	err := s.conn.QueryRow(ctx, `SELECT $1 = current_setting('cluster_name') OR EXISTS (
  SELECT FROM pg_stat_replication WHERE application_name = $1 AND pid IS DISTINCT FROM
@@ -229,25 +229,25 @@ func (s *leaderConn) listWALFiles(ctx context.Context) ([]string, error) {
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 
-// runClient runs a PostgreSQL client program against the leader, passing the connection string in
+// runClientProgram runs a PostgreSQL client program against the leader, passing the connection string in
 // the given command-line option. The password goes in the environment, where other users cannot see
 // it.
-func (s *leaderConn) runClient(ctx context.Context, program, option string, args ...string) (string, error) {
+func (s *leaderConn) runClientProgram(ctx context.Context, program, conninfoFlag string, args ...string) (string, error) {
 	env := []string{"LC_ALL=C"}
 	if password := s.conn.Config().Password; password != "" {
 		env = append(env, "PGPASSWORD="+password)
 	}
 	c := s.info.Without("password", "application_name")
-	out, err := s.runProgramEnv(ctx, env, program, append(args, option+"="+c.String())...)
+	out, err := s.runProgramWithEnv(ctx, env, program, append(args, conninfoFlag+"="+c.String())...)
 	return out.combined, err
 }
 
-// primaryConninfo returns the primary_conninfo to write. It prefers the server's existing value,
+// buildPrimaryConninfo returns the primary_conninfo to write. It prefers the server's existing value,
 // with the address changed to the leader's, if the leader accepts that connection string. Otherwise
 // it uses Rejoin.Source. The server's application_name is kept unless Source sets one.
-func (s *leaderConn) primaryConninfo(ctx context.Context, own string) pgops.Conninfo {
+func (s *leaderConn) buildPrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
 	next := s.info.Without("dbname")
-	was, err := pgops.ParseConninfo(own)
+	was, err := pgops.ParseConninfo(existingConninfo)
 	if err != nil || len(was) == 0 {
 		return next
 	}
@@ -267,10 +267,10 @@ func (s *leaderConn) primaryConninfo(ctx context.Context, own string) pgops.Conn
 	return next
 }
 
-// parseSource parses a connection string and adds the values that libpq would take from the
+// parseLeaderConninfo parses a connection string and adds the values that libpq would take from the
 // environment, because the server will not inherit this environment. The database defaults to
 // postgres, since libpq's default, the user's name, rarely exists.
-func parseSource(text string) (pgops.Conninfo, error) {
+func parseLeaderConninfo(text string) (pgops.Conninfo, error) {
 	c, err := pgops.ParseConninfo(text)
 	if err != nil {
 		return nil, errors.New(strings.Replace(err.Error(), "primary_conninfo", "the connection string", 1))

@@ -80,7 +80,7 @@ func (r *Rejoin) Follow(ctx context.Context, options string) error {
 		return err
 	}
 	if err := j.replaceWithBackup(ctx, err); err != nil {
-		return j.withServerState(err)
+		return j.addServerStateToError(err)
 	}
 	return j.startAndAwaitStreaming(ctx, options)
 }
@@ -172,7 +172,7 @@ func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
 	if h.interruptedRewind {
 		j.copyReason, j.inconsistent = errors.New("an earlier rewind was interrupted"), true
 	}
-	j.upstream = j.leader.primaryConninfo(ctx, conninfo)
+	j.upstream = j.leader.buildPrimaryConninfo(ctx, conninfo)
 	j.standbyName = j.upstream.Get("application_name")
 	if j.standbyName == "" {
 		j.standbyName, err = h.readSetting(ctx, "cluster_name")
@@ -205,15 +205,15 @@ func (j *job) run(ctx context.Context) error {
 		err = j.replaceWithBackup(ctx, err)
 	}
 	if err != nil {
-		return j.withServerState(err)
+		return j.addServerStateToError(err)
 	}
 	j.leader.slotCreated = false // the server uses the slot now, so do not drop it
-	j.leader.warnDuplicateName(ctx, j.standbyName)
+	j.leader.warnIfStandbyNameInUse(ctx, j.standbyName)
 	return nil
 }
 
-// withServerState adds to err the state in which the server was left.
-func (j *job) withServerState(err error) error {
+// addServerStateToError adds to err the state in which the server was left.
+func (j *job) addServerStateToError(err error) error {
 	if j.inconsistent {
 		return fmt.Errorf("%w; the server is stopped and must not be started until it has rejoined: run the command again", err)
 	}

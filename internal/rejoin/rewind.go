@@ -34,7 +34,7 @@ func (j *job) rewind(ctx context.Context) error {
 			dryRunArgs = append(dryRunArgs, "--config-file="+j.config)
 		}
 	}
-	out, err := j.leader.runClient(ctx, "pg_rewind", "--source-server", dryRunArgs...)
+	out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", dryRunArgs...)
 	if err != nil {
 		return err
 	}
@@ -72,30 +72,30 @@ func (j *job) rewind(ctx context.Context) error {
 
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before
 // the given segment, in which the servers diverged.
-func (j *job) runPgRewind(ctx context.Context, split uint64, args ...string) (string, error) {
-	if err := j.checkSegmentAvailable(ctx, split); err != nil {
+func (j *job) runPgRewind(ctx context.Context, divergedSegment uint64, args ...string) (string, error) {
+	if err := j.checkSegmentAvailable(ctx, divergedSegment); err != nil {
 		return "", err
 	}
 	if err := j.saveWAL(); err != nil { // also saves the files restored from the archive
 		return "", err
 	}
-	if err := j.saveLocalFiles(); err != nil {
+	if err := j.saveServerSpecificFiles(); err != nil {
 		return "", err
 	}
 	j.inconsistent = true
 	if j.NoSync {
 		args = append(args, "--no-sync")
 	}
-	out, err := j.leader.runClient(ctx, "pg_rewind", "--source-server", args...)
+	out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", args...)
 	if err != nil {
 		return "", err
 	}
 	// pg_rewind removes WAL files that the leader no longer has, but replay may start in them.
-	if err := j.restoreWAL(split); err != nil {
+	if err := j.restoreWAL(divergedSegment); err != nil {
 		return "", err
 	}
 	own := filepath.Join(j.workDir(), "own")
-	if err := j.copyLocalFiles(own, j.data); err != nil {
+	if err := j.copyServerSpecificFiles(own, j.data); err != nil {
 		return "", err
 	}
 	return out, os.RemoveAll(own)
@@ -104,13 +104,13 @@ func (j *job) runPgRewind(ctx context.Context, split uint64, args ...string) (st
 // removeDivergedWAL removes the WAL files from the given segment number onward. They may hold
 // records that were received but not replayed and that the leader does not have. The server would
 // replay those at startup.
-func (j *job) removeDivergedWAL(split uint64) error {
+func (j *job) removeDivergedWAL(divergedSegment uint64) error {
 	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	if err != nil {
 		return err
 	}
 	for name, n := range all {
-		if n >= split {
+		if n >= divergedSegment {
 			err = errors.Join(err, os.Remove(j.path("pg_wal/"+name)))
 		}
 	}

@@ -52,7 +52,7 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := h.restoreLocalFiles(ctx); err != nil {
+	if err := h.restoreServerSpecificFiles(ctx); err != nil {
 		return nil, err
 	}
 	return h, h.findConfig(ctx)
@@ -63,7 +63,7 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 // case -D may name the file's directory.
 func (h *localServer) findConfig(ctx context.Context) error {
 	last, _ := os.ReadFile(h.path("postmaster.opts")) // missing if the server never ran here
-	dir, file, options := parseOptions(string(last))
+	dir, file, options := parsePostmasterOpts(string(last))
 	h.options = options
 	version, cluster := filepath.Base(filepath.Dir(h.data)), filepath.Base(h.data)
 	type try struct{ dir, config string }
@@ -119,9 +119,9 @@ func isDataDir(dir string) bool {
 	return err == nil
 }
 
-// parseOptions parses postmaster.opts, which holds the program and then each argument in double
+// parsePostmasterOpts parses postmaster.opts, which holds the program and then each argument in double
 // quotes. It returns the -D directory, the config_file value and the remaining arguments.
-func parseOptions(text string) (dir, file string, rest []string) {
+func parsePostmasterOpts(text string) (dir, file string, rest []string) {
 	_, text, _ = strings.Cut(strings.TrimSpace(text), ` "`)
 	all := strings.Split(strings.TrimSuffix(text, `"`), `" "`)
 	for i := 0; i < len(all) && text != ""; i++ {
@@ -160,13 +160,13 @@ func (h *localServer) serverArgs(options ...string) []string {
 // readSetting returns the value that a setting will have when the server starts, using postgres -C.
 func (h *localServer) readSetting(ctx context.Context, name string) (string, error) {
 	args := append([]string{"-D", h.startDir}, h.serverArgs(h.options...)...)
-	out, err := h.runProgramEnv(ctx, nil, "postgres", append(args, "-C", name)...)
+	out, err := h.runProgramWithEnv(ctx, nil, "postgres", append(args, "-C", name)...)
 	return strings.TrimRight(out.stdout, "\n"), err
 }
 
 // readControlFile returns the fields that pg_controldata prints, by name.
 func (h *localServer) readControlFile(ctx context.Context) (map[string]string, error) {
-	out, err := h.runProgramEnv(ctx, []string{"LC_ALL=C"}, "pg_controldata", h.data)
+	out, err := h.runProgramWithEnv(ctx, []string{"LC_ALL=C"}, "pg_controldata", h.data)
 	if err != nil {
 		return nil, err
 	}
@@ -266,13 +266,13 @@ type programOutput struct {
 
 // runProgram runs a PostgreSQL program and returns its combined output.
 func (r *Rejoin) runProgram(ctx context.Context, program string, args ...string) (string, error) {
-	out, err := r.runProgramEnv(ctx, nil, program, args...)
+	out, err := r.runProgramWithEnv(ctx, nil, program, args...)
 	return out.combined, err
 }
 
-// runProgramEnv runs a PostgreSQL program with additional environment variables. The program is
+// runProgramWithEnv runs a PostgreSQL program with additional environment variables. The program is
 // killed if this process dies, because it could otherwise wait forever for an unresponsive server.
-func (r *Rejoin) runProgramEnv(ctx context.Context, env []string, program string, args ...string) (programOutput, error) {
+func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program string, args ...string) (programOutput, error) {
 	path := program
 	if r.Bin != "" {
 		path = filepath.Join(r.Bin, program)

@@ -90,7 +90,7 @@ func (j *job) saveWAL() error {
 
 // restoreWAL puts the saved WAL segments that precede the given segment number back into pg_wal, if
 // they are missing there.
-func (j *job) restoreWAL(before uint64) error {
+func (j *job) restoreWAL(endSegment uint64) error {
 	kept := filepath.Join(j.workDir(), "pg_wal")
 	all, err := listSegments(kept, j.segmentSize)
 	if err != nil {
@@ -98,7 +98,7 @@ func (j *job) restoreWAL(before uint64) error {
 	}
 	for name, n := range all {
 		from, to := filepath.Join(kept, name), j.path("pg_wal/"+name)
-		if _, err := os.Lstat(to); err == nil || n >= before {
+		if _, err := os.Lstat(to); err == nil || n >= endSegment {
 			continue
 		}
 		// If the file has other hard links, copy it, because the server may have recycled it as a

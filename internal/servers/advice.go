@@ -7,9 +7,9 @@ const LoginAdvice = "check monitor.user and monitor.password, or run lsnproxy ch
 
 var sqlstateInText = regexp.MustCompile(`\(SQLSTATE (\w{5})\)`)
 
-// RunningServerAdvice returns what to do about a failed health check if its error text shows that
+// AdviceForHealthCheckError returns what to do about a failed health check if its error text shows that
 // the server is running. It returns "" if the server did not respond, or is starting or stopping.
-func RunningServerAdvice(errorText string) string {
+func AdviceForHealthCheckError(errorText string) string {
 	switch m := sqlstateInText.FindStringSubmatch(errorText); {
 	case m == nil || m[1][:3] == "57P":
 		return ""

@@ -22,7 +22,7 @@ func (e *connector) authenticate(c *Conn) error {
 		secret.LearnPassword(e.Password)
 	}
 	for {
-		msg, err := c.receive()
+		msg, err := c.receiveLoginMessage()
 		if err != nil {
 			return err
 		}
@@ -149,7 +149,7 @@ func (c *Conn) authenticateSCRAM(secret *auth.Secret, mechanisms []string) error
 	if err := c.Frontend.Flush(); err != nil {
 		return err
 	}
-	msg, err := c.receive()
+	msg, err := c.receiveLoginMessage()
 	if err != nil {
 		return err
 	}
@@ -165,7 +165,7 @@ func (c *Conn) authenticateSCRAM(secret *auth.Secret, mechanisms []string) error
 	if err := c.Frontend.Flush(); err != nil {
 		return err
 	}
-	if msg, err = c.receive(); err != nil {
+	if msg, err = c.receiveLoginMessage(); err != nil {
 		return err
 	}
 	outcome, ok := msg.(*pgproto3.AuthenticationSASLFinal)

@@ -26,13 +26,13 @@ func dialServer(ctx context.Context, network, address string) (net.Conn, error) 
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
-	return dialAny(ctx, found, port)
+	return dialFirstReachableIP(ctx, found, port)
 }
 
-// dialAny tries the IP addresses in overlapping attempts and returns the first connection that
+// dialFirstReachableIP tries the IP addresses in overlapping attempts and returns the first connection that
 // succeeds. The list must not be empty. If all attempts fail, it returns the error for the first
 // address.
-func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
+func dialFirstReachableIP(ctx context.Context, ips []string, port string) (net.Conn, error) {
 	address := net.JoinHostPort(ips[0], port)
 	if len(ips) == 1 {
 		return dialer.DialContext(ctx, "tcp", address)
@@ -42,7 +42,7 @@ func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
 	var first net.Conn
 	var firstErr error
 	done := make(chan struct{})
-	go func() { // dialAny waits for this goroutine before it returns
+	go func() { // dialFirstReachableIP waits for this goroutine before it returns
 		defer close(done)
 		if first, firstErr = dialer.DialContext(ctx, "tcp", address); firstErr == nil {
 			cancel()
@@ -52,7 +52,7 @@ func dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
 	case <-done:
 	case <-time.After(nextAddressDelay):
 	}
-	other, err := dialAny(ctx, ips[1:], port) // fails at once if the first attempt has succeeded
+	other, err := dialFirstReachableIP(ctx, ips[1:], port) // fails at once if the first attempt has succeeded
 	if err == nil {
 		cancel()
 	}

@@ -98,10 +98,10 @@ func isRefusedByHBA(err error) bool {
 	return ok && refused.Code == sqlstate.InvalidAuthorization && method == "" && !authenticated
 }
 
-// MoreInformativeError chooses which error to report after two login attempts, the first with TLS
+// ChooseLoginError chooses which error to report after two login attempts, the first with TLS
 // and the second without. It returns the second attempt's error, unless that only says that
 // pg_hba.conf refuses unencrypted connections.
-func MoreInformativeError(encrypted, plain error) error {
+func ChooseLoginError(encrypted, plain error) error {
 	if isRefusedByHBA(plain) {
 		return encrypted
 	}

@@ -18,17 +18,17 @@ type responsePrefix []byte
 // maxResponsePrefix is the number of bytes that a responsePrefix keeps.
 const maxResponsePrefix = 256
 
-func (h *responsePrefix) add(b []byte) {
+func (h *responsePrefix) appendUpToLimit(b []byte) {
 	if len(*h) < maxResponsePrefix {
 		*h = append(*h, b[:min(len(b), maxResponsePrefix-len(*h))]...)
 	}
 }
 
-// forkFailure returns the error that a server sends when it cannot fork a backend, with the
+// parseForkFailureError returns the error that a server sends when it cannot fork a backend, with the
 // SQLSTATE insufficient_resources, or nil if the server sent no such error. The error has the
 // format of protocol version 2. It is recognized by the first four bytes of its text, which would
 // be an impossibly large message length in version 3.
-func (h responsePrefix) forkFailure() *pgconn.PgError {
+func (h responsePrefix) parseForkFailureError() *pgconn.PgError {
 	if len(h) < 5 || h[0] != 'E' || binary.BigEndian.Uint32(h[1:]) <= maxLoginBytes {
 		return nil
 	}

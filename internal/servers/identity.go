@@ -67,8 +67,8 @@ func ParseIdentity(row []string) (Identity, error) {
 	return Identity{}, fmt.Errorf("unexpected response to the query for the server's identity: %.40q", row)
 }
 
-// parsePhysical reads the row that IDENTIFY_SYSTEM returns.
-func parsePhysical(row []string, standby bool) (Identity, error) {
+// parseIdentifySystemRow reads the row that IDENTIFY_SYSTEM returns.
+func parseIdentifySystemRow(row []string, standby bool) (Identity, error) {
 	if len(row) >= 2 {
 		system, err1 := strconv.ParseUint(row[0], 10, 64)
 		timeline, err2 := strconv.ParseUint(row[1], 10, 32)
@@ -91,7 +91,7 @@ type identityRequest struct {
 // a round trip with the caller's first query. The caller must call ReadIdentity before it reads any
 // other response. The argument is the value of the connection's startup parameter "replication".
 func (c *Conn) RequestIdentity(replication string) {
-	c.request = identityRequest{pending: true, physical: isPhysical(replication)}
+	c.request = identityRequest{pending: true, physical: isPhysicalReplication(replication)}
 	sql := IdentityQuery
 	if c.request.physical {
 		sql = "IDENTIFY_SYSTEM"
@@ -99,9 +99,9 @@ func (c *Conn) RequestIdentity(replication string) {
 	c.Frontend.Send(&pgproto3.Query{String: sql})
 }
 
-// isPhysical reports whether a value of the startup parameter "replication" requests physical
+// isPhysicalReplication reports whether a value of the startup parameter "replication" requests physical
 // replication. The server must already have accepted the value.
-func isPhysical(replication string) bool {
+func isPhysicalReplication(replication string) bool {
 	v := strings.ToLower(replication)
 	return v == "on" || v != "" && strings.ContainsRune("ty1", rune(v[0]))
 }
@@ -139,7 +139,7 @@ func (c *Conn) ReadIdentity() error {
 			case refused != nil:
 				r.err = refused
 			case r.physical:
-				r.identity, r.err = parsePhysical(row, c.ServerParams["in_hot_standby"] == "on")
+				r.identity, r.err = parseIdentifySystemRow(row, c.ServerParams["in_hot_standby"] == "on")
 			default:
 				r.identity, r.err = ParseIdentity(row)
 			}

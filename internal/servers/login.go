@@ -87,7 +87,7 @@ func Open(ctx context.Context, address string, login *Login) (*Conn, error) {
 		return c, err
 	}
 	c, plain := e.connect(ctx, false)
-	return c, MoreInformativeError(err, plain)
+	return c, ChooseLoginError(err, plain)
 }
 
 // connector logs in to one server, with up to two attempts.
@@ -99,14 +99,14 @@ type connector struct {
 
 // connect opens one connection and logs in. If the boolean argument is true, it first negotiates
 // TLS according to the login's TLS settings.
-func (e *connector) connect(ctx context.Context, encrypted bool) (*Conn, error) {
+func (e *connector) connect(ctx context.Context, tryTLS bool) (*Conn, error) {
 	raw, err := dialServer(ctx, e.network, e.address)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
 	c := &Conn{Conn: raw, Socket: raw, Peer: raw.RemoteAddr(), ServerParams: make(map[string]string), readBudget: maxLoginBytes}
-	if encrypted {
+	if tryTLS {
 		config, must := e.TLS.Config(e.host)
 		c.Conn, err = negotiateTLS(ctx, raw, config, must, &c.sentCert)
 		_, e.encrypted = c.Conn.(*reactor.TLS)
@@ -139,19 +139,19 @@ func (e *connector) logIn(c *Conn) error {
 	err := c.Frontend.Flush()
 	if err == nil {
 		if err = withAuthOutcome(e.authenticate(c), c.AuthMethod, false); err == nil {
-			err = withAuthOutcome(c.awaitReady(), c.AuthMethod, true)
+			err = withAuthOutcome(c.awaitReadyForQuery(), c.AuthMethod, true)
 		}
 	}
-	if refused := c.prefix.forkFailure(); err != nil && refused != nil {
+	if refused := c.prefix.parseForkFailureError(); err != nil && refused != nil {
 		return refused
 	}
 	return err
 }
 
-// awaitReady reads the messages after AuthenticationOk, up to ReadyForQuery.
-func (c *Conn) awaitReady() error {
+// awaitReadyForQuery reads the messages after AuthenticationOk, up to ReadyForQuery.
+func (c *Conn) awaitReadyForQuery() error {
 	for {
-		msg, err := c.receive()
+		msg, err := c.receiveLoginMessage()
 		if err != nil {
 			return err
 		}
@@ -166,9 +166,9 @@ func (c *Conn) awaitReady() error {
 	}
 }
 
-// receive returns the next server message that the login has to handle. It records ParameterStatus
+// receiveLoginMessage returns the next server message that the login has to handle. It records ParameterStatus
 // and NoticeResponse messages without returning them, and returns an ErrorResponse as an error.
-func (c *Conn) receive() (pgproto3.BackendMessage, error) {
+func (c *Conn) receiveLoginMessage() (pgproto3.BackendMessage, error) {
 	for {
 		msg, err := c.Frontend.Receive()
 		if err != nil {
@@ -196,7 +196,7 @@ func (c *Conn) Attach(l *reactor.Loop) (*reactor.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	attached, err := Adopt(l, fd, t)
+	attached, err := AttachToEventLoop(l, fd, t)
 	if err == nil {
 		c.Conn = attached
 	}
@@ -214,9 +214,9 @@ func (c *Conn) Detach() (fd int, t *reactor.TLS, err error) {
 	return fd, nil, err
 }
 
-// Adopt attaches a detached connection's file descriptor and TLS state to the event loop l. It must
+// AttachToEventLoop attaches a detached connection's file descriptor and TLS state to the event loop l. It must
 // run on that loop.
-func Adopt(l *reactor.Loop, fd int, t *reactor.TLS) (*reactor.Conn, error) {
+func AttachToEventLoop(l *reactor.Loop, fd int, t *reactor.TLS) (*reactor.Conn, error) {
 	if t != nil {
 		return l.AdoptTLS(fd, t)
 	}
@@ -236,6 +236,6 @@ func (r limitedReader) Read(b []byte) (int, error) {
 	}
 	n, err := r.c.Conn.Read(b[:min(int64(len(b)), r.c.readBudget)])
 	r.c.readBudget -= int64(n)
-	r.c.prefix.add(b[:n])
+	r.c.prefix.appendUpToLimit(b[:n])
 	return n, err
 }

@@ -41,7 +41,7 @@ func LookupHost(ctx context.Context, host string) ([]string, error) {
 	if _, err := netip.ParseAddr(host); err == nil || host == "" {
 		return []string{host}, nil
 	}
-	found, err := hosts.addresses(ctx, host)
+	found, err := hosts.lookUpAddresses(ctx, host)
 	all := make([]string, len(found))
 	for i, a := range found {
 		all[i] = a.Unmap().String()
@@ -66,11 +66,11 @@ type hostEntry struct {
 	known []netip.Addr // the latest successful result; nil once DNS says that the name does not exist
 	// the latest lookup took longer than connections are willing to wait for DNS
 	wasSlow bool
-	running *lookup
+	running *dnsLookup
 }
 
-// lookup is one DNS lookup, which any number of callers may wait for.
-type lookup struct {
+// dnsLookup is one DNS lookup, which any number of callers may wait for.
+type dnsLookup struct {
 	host    string
 	started time.Time
 	done    chan struct{} // closed when the lookup has finished and its result is set
@@ -78,8 +78,8 @@ type lookup struct {
 	err     error
 }
 
-// addresses returns the current addresses of host, or the last known ones if DNS is slow or fails.
-func (c *hostCache) addresses(ctx context.Context, host string) ([]netip.Addr, error) {
+// lookUpAddresses returns the current addresses of host, or the last known ones if DNS is slow or fails.
+func (c *hostCache) lookUpAddresses(ctx context.Context, host string) ([]netip.Addr, error) {
 	l, known, wasSlow := c.startLookup(host)
 	switch {
 	case known == nil:
@@ -99,12 +99,12 @@ func (c *hostCache) addresses(ctx context.Context, host string) ([]netip.Addr, e
 // startLookup starts a DNS lookup of the host unless one is running, and returns the running
 // lookup. It also returns the host's last known addresses, and whether the previous lookup was
 // slow.
-func (c *hostCache) startLookup(host string) (l *lookup, known []netip.Addr, wasSlow bool) {
+func (c *hostCache) startLookup(host string) (l *dnsLookup, known []netip.Addr, wasSlow bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e := c.entry(host)
+	e := c.getOrCreateEntryLocked(host)
 	if e.running == nil {
-		e.running = &lookup{host: host, started: time.Now(), done: make(chan struct{})}
+		e.running = &dnsLookup{host: host, started: time.Now(), done: make(chan struct{})}
 		// The lookup outlives its callers, whose timeouts may be shorter than the resolver's wait
 		// for the first name server. It ends within lookupTimeout.
 		go c.runLookup(e, e.running)
@@ -112,9 +112,9 @@ func (c *hostCache) startLookup(host string) (l *lookup, known []netip.Addr, was
 	return e.running, e.known, e.wasSlow
 }
 
-// entry returns the entry of host. If it has to add one to a full cache, it evicts an arbitrary
+// getOrCreateEntryLocked returns the entry of host. If it has to add one to a full cache, it evicts an arbitrary
 // other entry. The caller must hold mu.
-func (c *hostCache) entry(host string) *hostEntry {
+func (c *hostCache) getOrCreateEntryLocked(host string) *hostEntry {
 	if e := c.entries[host]; e != nil {
 		return e
 	}
@@ -131,7 +131,7 @@ func (c *hostCache) entry(host string) *hostEntry {
 	return c.entries[host]
 }
 
-func (c *hostCache) runLookup(e *hostEntry, l *lookup) {
+func (c *hostCache) runLookup(e *hostEntry, l *dnsLookup) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	l.found, l.err = c.query(ctx, l.host)
@@ -145,7 +145,7 @@ func (c *hostCache) runLookup(e *hostEntry, l *lookup) {
 }
 
 // await returns the result of the lookup, or an error if ctx ends first.
-func (l *lookup) await(ctx context.Context) ([]netip.Addr, error) {
+func (l *dnsLookup) await(ctx context.Context) ([]netip.Addr, error) {
 	select {
 	case <-l.done:
 		return l.found, l.err

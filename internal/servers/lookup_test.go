@@ -47,7 +47,7 @@ func TestSlowNameServer(t *testing.T) {
 			responses <- s
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			start := time.Now()
-			found, err := c.addresses(ctx, "db")
+			found, err := c.lookUpAddresses(ctx, "db")
 			cancel()
 			if got, waited := fmt.Sprint(found), time.Since(start); got != s.want || waited != s.wantWait || (err != nil) != (got == "[]") {
 				t.Errorf("%s: got %s, %v after %v; want %s after %v", s.name, got, err, waited, s.want, s.wantWait)
@@ -60,7 +60,7 @@ func TestSlowNameServer(t *testing.T) {
 func TestHostCacheIsBounded(t *testing.T) {
 	var c hostCache
 	for i := range 2 * maxCachedHosts {
-		c.entry(fmt.Sprint("db", i))
+		c.getOrCreateEntryLocked(fmt.Sprint("db", i))
 	}
 	if len(c.entries) != maxCachedHosts {
 		t.Errorf("%d entries, want %d", len(c.entries), maxCachedHosts)
@@ -76,13 +76,13 @@ func TestDialAny(t *testing.T) {
 	defer ln.Close()
 	_, port, _ := net.SplitHostPort(ln.Addr().String())
 	for _, ips := range [][]string{{"127.0.0.2", "127.0.0.3"}, {"127.0.0.3", "127.0.0.2", "127.0.0.4"}, {"127.0.0.3", "127.0.0.4", "127.0.0.2"}} {
-		c, err := dialAny(t.Context(), ips, port)
+		c, err := dialFirstReachableIP(t.Context(), ips, port)
 		if err != nil || c.RemoteAddr().String() != ln.Addr().String() {
 			t.Fatalf("%v: got %v, %v", ips, c, err)
 		}
 		c.Close()
 	}
-	if _, err := dialAny(t.Context(), []string{"127.0.0.3", "127.0.0.4"}, port); fmt.Sprint(err) != "dial tcp 127.0.0.3:"+port+": connect: connection refused" {
+	if _, err := dialFirstReachableIP(t.Context(), []string{"127.0.0.3", "127.0.0.4"}, port); fmt.Sprint(err) != "dial tcp 127.0.0.3:"+port+": connect: connection refused" {
 		t.Errorf("without a listener: %v", err)
 	}
 }

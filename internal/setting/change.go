@@ -62,20 +62,20 @@ func DiffAfterReset(want map[string]string, leader bool) Change {
 // Diff returns the Change that turns a connection's current settings into the wanted ones. Roles
 // are reset first and set last, so that the other settings are changed with the privileges of the
 // login role.
-func Diff(have, want map[string]string) Change {
+func Diff(current, want map[string]string) Change {
 	var drops, sets, roles []string
 	encoding, light := "", true
-	names := make(map[string]struct{}, len(have)+len(want))
-	for name := range have {
+	names := make(map[string]struct{}, len(current)+len(want))
+	for name := range current {
 		names[name] = struct{}{}
 	}
 	for name := range want {
 		names[name] = struct{}{}
 	}
 	_, changesUser := names["session_authorization"]
-	changesUser = changesUser && have["session_authorization"] != want["session_authorization"]
+	changesUser = changesUser && current["session_authorization"] != want["session_authorization"]
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		before, had := have[name]
+		before, had := current[name]
 		value, wanted := want[name]
 		isRole := name == "role" || name == "session_authorization"
 		if had == wanted && before == value && !(name == "role" && changesUser) || !IsSettable(name) {
@@ -95,7 +95,7 @@ func Diff(have, want map[string]string) Change {
 		case name == "client_encoding":
 			encoding = SetSQL(name, value)
 		case value == "" && strings.Contains(name, "."):
-			sets = append(sets, assignEmpty(name))
+			sets = append(sets, setEmptyValueSQL(name))
 		default:
 			sets = append(sets, SetSQL(name, value))
 		}
@@ -123,11 +123,11 @@ func SetSQL(name, value string) string {
 	return "SET " + quotedName(name) + " TO " + quoted
 }
 
-// assignEmpty returns the SQL that makes a custom setting exist with an empty value. An extension's
+// setEmptyValueSQL returns the SQL that makes a custom setting exist with an empty value. An extension's
 // setting is in that state after RESET on a connection that has not loaded the extension's library.
 // Where the library is loaded, an empty string may be invalid, and the setting gets its default
 // instead.
-func assignEmpty(name string) string {
+func setEmptyValueSQL(name string) string {
 	return "SELECT CASE WHEN pg_catalog.set_config('" + name + "', NULL, false) OPERATOR(pg_catalog.<>) '' THEN" +
 		" (SELECT pg_catalog.set_config('" + name + "', '', false) WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_settings" +
 		" WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) '" + name + "' AND vartype OPERATOR(pg_catalog.<>) 'string')) END IS NULL"

@@ -19,10 +19,10 @@ const (
 // sessionCommands lists the first words of statements that depend on no setting.
 var sessionCommands = []string{"begin", "close", "commit", "deallocate", "discard", "end", "reset", "rollback", "set", "unlisten"}
 
-// UseOfDefaults reports how sql may depend on the default values of the settings named in the map.
+// ClassifyDefaultsUse reports how sql may depend on the default values of the settings named in the map.
 // It also searches string literals and comments, because they may contain code (DO, EXECUTE). So it
 // can return false positives.
-func UseOfDefaults(sql []byte, settings map[string]string) DefaultsUse {
+func ClassifyDefaultsUse(sql []byte, settings map[string]string) DefaultsUse {
 	use := IgnoresDefaults
 	for statement := range bytes.SplitSeq(bytes.ToLower(sql), []byte(";")) {
 		words := strings.FieldsFunc(string(statement), func(r rune) bool {

@@ -16,7 +16,7 @@ func TestUseOfDefaults(t *testing.T) {
 		"SELECT pg_catalog.set_config('search_path', NULL, true)":     ReadsDefaults,
 		"SELECT s.reset_val FROM pg_catalog.pg_settings s WHERE true": ReadsDefaults,
 	} {
-		if got := UseOfDefaults([]byte(sql), settings); got != want {
+		if got := ClassifyDefaultsUse([]byte(sql), settings); got != want {
 			t.Errorf("%s: %d, want %d", sql, got, want)
 		}
 	}

@@ -34,7 +34,7 @@ func ParseHint(text []byte) *Hint {
 	}
 	h := &Hint{}
 	for _, comment := range route.Comments(text, true) {
-		if !hasVariables(comment) {
+		if !hasProxyVariables(comment) {
 			continue
 		}
 		variables, err := parseComment(string(comment))
@@ -47,8 +47,8 @@ func ParseHint(text []byte) *Hint {
 	return h
 }
 
-// hasVariables reports whether a comment contains proxy variables.
-func hasVariables(comment []byte) bool {
+// hasProxyVariables reports whether a comment contains proxy variables.
+func hasProxyVariables(comment []byte) bool {
 	return bytes.HasPrefix(bytes.TrimSpace(comment), []byte("lsnproxy:")) || bytes.Contains(comment, []byte("lsnproxy_"))
 }
 
@@ -63,13 +63,13 @@ func parseComment(comment string) ([]Assignment, error) {
 		case plain && !ok && len(all) > 0 && name != "": // the previous value contains a comma
 			all[len(all)-1].Value += "," + name
 		case plain && !ok:
-			return nil, invalidHintError(comment)
+			return nil, newInvalidHintError(comment)
 		case plain:
 			all = append(all, Assignment{strings.ToLower(name), strings.Trim(value, "'")})
 		case strings.HasPrefix(name, "lsnproxy_"):
 			decoded, err := url.PathUnescape(strings.Trim(value, "'"))
 			if err != nil || !ok {
-				return nil, invalidHintError(comment)
+				return nil, newInvalidHintError(comment)
 			}
 			all = append(all, Assignment{strings.TrimPrefix(name, "lsnproxy_"), decoded})
 		}
@@ -77,7 +77,7 @@ func parseComment(comment string) ([]Assignment, error) {
 	return all, nil
 }
 
-func invalidHintError(comment string) error {
+func newInvalidHintError(comment string) error {
 	return &wire.Error{
 		Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid hint \"%s\"", strings.TrimSpace(comment)),
 		Hint: "Use the form /* lsnproxy: consistency=eventual, wait=50ms */.",

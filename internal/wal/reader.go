@@ -17,8 +17,8 @@ var (
 	castagnoli = crc32.MakeTable(crc32.Castagnoli)
 )
 
-// reader splits a stream of WAL pages into verified records.
-type reader struct {
+// recordReader splits a stream of WAL pages into verified records.
+type recordReader struct {
 	blockSize, segmentSize uint64
 	format                 *format // nil before the first page header
 
@@ -42,13 +42,13 @@ type reader struct {
 	record record
 }
 
-func newReader(c Config) reader {
-	return reader{blockSize: c.BlockSize, segmentSize: c.SegmentSize, next: uint64(c.Start)}
+func newReader(c Config) recordReader {
+	return recordReader{blockSize: c.BlockSize, segmentSize: c.SegmentSize, next: uint64(c.Start)}
 }
 
 // read consumes a prefix of p and returns the rest. It also returns the record that
 // the prefix completes, if any. The record is valid until the next call.
-func (r *reader) read(p []byte) (*record, []byte, error) {
+func (r *recordReader) read(p []byte) (*record, []byte, error) {
 	if r.next < r.skipTo {
 		n := min(r.skipTo-r.next, uint64(len(p)))
 		r.advance(n)
@@ -76,7 +76,7 @@ func (r *reader) read(p []byte) (*record, []byte, error) {
 	return rec, p[n:], err
 }
 
-func (r *reader) advance(n uint64) {
+func (r *recordReader) advance(n uint64) {
 	r.next += n
 	if r.next&(r.blockSize-1) == 0 {
 		r.inPage = false
@@ -85,7 +85,7 @@ func (r *reader) advance(n uint64) {
 
 // readFragment adds bytes of one page to the record in progress, and returns how
 // many it consumed.
-func (r *reader) readFragment(p []byte) (*record, int, error) {
+func (r *recordReader) readFragment(p []byte) (*record, int, error) {
 	want := r.length
 	if want == 0 {
 		want = 4 // xl_tot_len, which alignment keeps within one page
@@ -117,13 +117,13 @@ func (r *reader) readFragment(p []byte) (*record, int, error) {
 	return rec, len(p), err
 }
 
-func (r *reader) discardFragments() {
+func (r *recordReader) discardFragments() {
 	r.length, r.received, r.crc, r.buffer, r.startedEarlier = 0, 0, 0, r.buffer[:0], false
 }
 
 // finishRecord verifies and parses the record that ends at r.next. data holds its
 // first bytes or all of them, and crc covers all bytes after the record header.
-func (r *reader) finishRecord(data []byte, crc uint32) (*record, error) {
+func (r *recordReader) finishRecord(data []byte, crc uint32) (*record, error) {
 	if crc32.Update(crc, castagnoli, data[:recordCRCOffset]) != le.Uint32(data[recordCRCOffset:]) {
 		return nil, newCorruptionError(r.start, "record has an incorrect CRC")
 	}
@@ -145,7 +145,7 @@ func (r *reader) finishRecord(data []byte, crc uint32) (*record, error) {
 }
 
 // readPageHeader consumes bytes of a page header and returns how many.
-func (r *reader) readPageHeader(p []byte) (int, error) {
+func (r *recordReader) readPageHeader(p []byte) (int, error) {
 	address := r.next - uint64(r.pageHeaderLen)
 	header := r.pageHeader[:shortPageHeaderSize]
 	if address&(r.segmentSize-1) == 0 {
@@ -163,7 +163,7 @@ func (r *reader) readPageHeader(p []byte) (int, error) {
 
 // beginPage verifies a page header, and checks that its continuation length matches the missing
 // part of the record being assembled.
-func (r *reader) beginPage(header []byte, address uint64) error {
+func (r *recordReader) beginPage(header []byte, address uint64) error {
 	magic, flags, remaining := le.Uint16(header), le.Uint16(header[2:]), le.Uint32(header[16:])
 	first := r.format == nil
 	if first && magic != 0 {

@@ -18,7 +18,7 @@ type record struct {
 func (rec *record) parse(b []byte, f *format) bool {
 	*rec = record{xid: le.Uint32(b[4:]), info: b[16], manager: b[17]}
 	length := uint64(le.Uint32(b))
-	c := cursor{data: b, offset: recordHeaderSize}
+	c := byteCursor{data: b, offset: recordHeaderSize}
 	var payload, mainData uint64 // bytes that follow the headers
 headers:
 	for uint64(c.offset)+payload < length && !c.failed {
@@ -49,7 +49,7 @@ headers:
 
 // parseBlockHeader reads a block reference after its ID, and returns the size of the
 // block's data and page image.
-func (rec *record) parseBlockHeader(c *cursor, f *format) uint64 {
+func (rec *record) parseBlockHeader(c *byteCursor, f *format) uint64 {
 	flags := c.uint8()
 	size := uint64(c.uint16())
 	if flags&blockHasImage != 0 {
@@ -61,7 +61,7 @@ func (rec *record) parseBlockHeader(c *cursor, f *format) uint64 {
 	}
 	if flags&blockSameRelation == 0 {
 		if locator := c.take(fileLocatorSize); locator != nil && !rec.hasFile {
-			rec.file, rec.hasFile = parseFile(locator), true
+			rec.file, rec.hasFile = parseFileLocator(locator), true
 		}
 	}
 	c.take(4) // block number
@@ -69,22 +69,22 @@ func (rec *record) parseBlockHeader(c *cursor, f *format) uint64 {
 	return size
 }
 
-// parseFile reads a RelFileLocator.
-func parseFile(b []byte) File {
+// parseFileLocator reads a RelFileLocator.
+func parseFileLocator(b []byte) File {
 	return File{Database: le.Uint32(b[4:]), Number: le.Uint32(b[8:])}
 }
 
-// completion is a parsed commit or abort record. The slices hold encoded arrays.
-type completion struct {
+// transactionEndRecord is a parsed commit or abort record. The slices hold encoded arrays.
+type transactionEndRecord struct {
 	xid, database                         uint32
 	subxacts, droppedFiles, invalidations []byte
 }
 
-// parseCompletion parses a commit or abort record. If the record is cut off or has
+// parseTransactionEndRecord parses a commit or abort record. If the record is cut off or has
 // an unknown section, it returns the sections before that and false.
-func parseCompletion(rec *record, f *format) (completion, bool) {
-	done := completion{xid: rec.xid}
-	c := cursor{data: rec.data}
+func parseTransactionEndRecord(rec *record, f *format) (transactionEndRecord, bool) {
+	done := transactionEndRecord{xid: rec.xid}
+	c := byteCursor{data: rec.data}
 	c.take(8) // skip the timestamp
 	var xinfo uint32
 	if rec.info&xactHasInfo != 0 {
@@ -98,16 +98,16 @@ func parseCompletion(rec *record, f *format) (completion, bool) {
 		c.take(4) // skip the tablespace OID
 	}
 	if xinfo&xinfoSubxacts != 0 {
-		done.subxacts = c.array(4)
+		done.subxacts = c.readArray(4)
 	}
 	if xinfo&xinfoDroppedFiles != 0 {
-		done.droppedFiles = c.array(fileLocatorSize)
+		done.droppedFiles = c.readArray(fileLocatorSize)
 	}
 	if xinfo&xinfoDroppedStats != 0 {
-		c.array(f.statsItemSize)
+		c.readArray(f.statsItemSize)
 	}
 	if xinfo&xinfoInvalidations != 0 {
-		done.invalidations = c.array(invalidationSize)
+		done.invalidations = c.readArray(invalidationSize)
 	}
 	if xinfo&xinfoTwoPhase != 0 {
 		done.xid = c.uint32()
@@ -115,15 +115,15 @@ func parseCompletion(rec *record, f *format) (completion, bool) {
 	return done, !c.failed
 }
 
-// cursor reads little-endian values. After a read past the end, failed is set and
+// byteCursor reads little-endian values. After a read past the end, failed is set and
 // all reads return zero values.
-type cursor struct {
+type byteCursor struct {
 	data   []byte
 	offset int
 	failed bool
 }
 
-func (c *cursor) take(n uint64) []byte {
+func (c *byteCursor) take(n uint64) []byte {
 	rest := c.data[c.offset:]
 	if n > uint64(len(rest)) {
 		c.offset, c.failed = len(c.data), true
@@ -133,28 +133,28 @@ func (c *cursor) take(n uint64) []byte {
 	return rest[:n]
 }
 
-func (c *cursor) uint8() uint8 {
+func (c *byteCursor) uint8() uint8 {
 	if b := c.take(1); b != nil {
 		return b[0]
 	}
 	return 0
 }
 
-func (c *cursor) uint16() uint16 {
+func (c *byteCursor) uint16() uint16 {
 	if b := c.take(2); b != nil {
 		return le.Uint16(b)
 	}
 	return 0
 }
 
-func (c *cursor) uint32() uint32 {
+func (c *byteCursor) uint32() uint32 {
 	if b := c.take(4); b != nil {
 		return le.Uint32(b)
 	}
 	return 0
 }
 
-// array reads a count and that many elements of the given size.
-func (c *cursor) array(size int) []byte {
+// readArray reads a count and that many elements of the given size.
+func (c *byteCursor) readArray(size int) []byte {
 	return c.take(uint64(c.uint32()) * uint64(size))
 }

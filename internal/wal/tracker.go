@@ -27,10 +27,10 @@ type transaction struct {
 	createsStorage bool
 }
 
-// tracker collects the changes of open transactions until they commit or abort. It extends
+// transactionTracker collects the changes of open transactions until they commit or abort. It extends
 // transaction IDs to 64 bits so that they do not wrap around. The upper 32 bits need not match the
 // server's XID epoch.
-type tracker struct {
+type transactionTracker struct {
 	open    map[uint64]*transaction
 	unused  []*transaction
 	changes int // total number of changes in all open transactions
@@ -52,21 +52,21 @@ type tracker struct {
 	commit Commit
 }
 
-func newTracker(nextXID uint32) tracker {
+func newTracker(nextXID uint32) transactionTracker {
 	next := 1<<32 + uint64(nextXID)
-	return tracker{open: map[uint64]*transaction{}, newFiles: map[File]struct{}{}, newest: next - 1, horizon: next}
+	return transactionTracker{open: map[uint64]*transaction{}, newFiles: map[File]struct{}{}, newest: next - 1, horizon: next}
 }
 
 // widenXID converts xid to 64 bits. PostgreSQL keeps all IDs in use within 2^31 of
 // each other.
-func (t *tracker) widenXID(xid uint32) uint64 {
+func (t *transactionTracker) widenXID(xid uint32) uint64 {
 	wide := t.newest + uint64(int32(xid-uint32(t.newest)))
 	t.newest = max(t.newest, wide)
 	return wide
 }
 
-// apply processes one record and returns the commit to report for it, if any.
-func (t *tracker) apply(rec *record, f *format) *Commit {
+// applyRecord processes one record and returns the commit to report for it, if any.
+func (t *transactionTracker) applyRecord(rec *record, f *format) *Commit {
 	if rec.startedEarlier {
 		c := t.applyUnknownRecord(rec)
 		c.Invalidates = true // the unknown record may have been a commit record of any kind
@@ -76,25 +76,25 @@ func (t *tracker) apply(rec *record, f *format) *Commit {
 	case rmHeap, rmHeap2:
 		return t.applyHeapRecord(rec)
 	case rmTransaction:
-		return t.applyTransaction(rec, f)
+		return t.applyTransactionRecord(rec, f)
 	case rmBtree, rmHash, rmGin, rmGist, rmSPGist, rmBRIN, rmSequence,
 		rmCLOG, rmMultiXact, rmCommitTs, rmReplicationOrigin, rmLogicalMessage:
 		return nil
 	case rmGeneric:
-		t.recordDatabase(rec)
+		t.recordTransactionDatabase(rec)
 		return nil
 	case rmXLOG:
 		switch rec.info & typeMask {
 		case xlogUnusedC0, xlogUnusedF0:
 			return t.applyUnknownRecord(rec)
 		case xlogPageImage:
-			t.recordDatabase(rec)
+			t.recordTransactionDatabase(rec)
 		}
 		return nil
 	case rmStorage:
 		switch kind := rec.info & typeMask; {
 		case kind == storageCreate && len(rec.data) >= fileLocatorSize:
-			t.recordNewFile(rec.xid, parseFile(rec.data))
+			t.recordNewFile(rec.xid, parseFileLocator(rec.data))
 			return nil
 		case kind == storageTruncate:
 			return nil // a truncation by VACUUM, or of a file that the transaction itself created
@@ -116,7 +116,7 @@ func (t *tracker) apply(rec *record, f *format) *Commit {
 
 // applyUnknownRecord handles a record that may change anything, either at once or when
 // its transaction commits.
-func (t *tracker) applyUnknownRecord(rec *record) *Commit {
+func (t *transactionTracker) applyUnknownRecord(rec *record) *Commit {
 	if rec.xid != 0 {
 		t.findOrAddTransaction(rec.xid).incomplete = true
 	}
@@ -125,7 +125,7 @@ func (t *tracker) applyUnknownRecord(rec *record) *Commit {
 	return c
 }
 
-func (t *tracker) applyHeapRecord(rec *record) *Commit {
+func (t *transactionTracker) applyHeapRecord(rec *record) *Commit {
 	change := Change{File: rec.file}
 	switch operation := rec.info & operationMask; {
 	case rec.manager == rmHeap2:
@@ -156,16 +156,16 @@ func (t *tracker) applyHeapRecord(rec *record) *Commit {
 	return nil
 }
 
-// recordDatabase records which database the transaction of a WAL record belongs to. It is needed
+// recordTransactionDatabase records which database the transaction of a WAL record belongs to. It is needed
 // for transactions that write no heap records, such as those that use an extension's table access
 // method.
-func (t *tracker) recordDatabase(rec *record) {
+func (t *transactionTracker) recordTransactionDatabase(rec *record) {
 	if rec.xid != 0 && rec.file.Database != 0 {
 		t.findOrAddTransaction(rec.xid).database = rec.file.Database
 	}
 }
 
-func (t *tracker) recordNewFile(xid uint32, file File) {
+func (t *transactionTracker) recordNewFile(xid uint32, file File) {
 	if xid != 0 {
 		t.findOrAddTransaction(xid).createsStorage = true
 		return
@@ -177,16 +177,16 @@ func (t *tracker) recordNewFile(xid uint32, file File) {
 	t.newFiles[file] = struct{}{}
 }
 
-func (t *tracker) applyTransaction(rec *record, f *format) *Commit {
+func (t *transactionTracker) applyTransactionRecord(rec *record, f *format) *Commit {
 	switch rec.info & operationMask {
 	case xactCommit, xactCommitPrepared:
 		return t.applyCommit(rec, f)
 	case xactAbort, xactAbortPrepared:
 		// If the record is cut off, removeTransactionsBefore removes the remaining entries later.
-		done, _ := parseCompletion(rec, f)
-		t.endTransactions(&done, nil)
+		done, _ := parseTransactionEndRecord(rec, f)
+		t.endTransactionAndSubtransactions(&done, nil)
 		for b := done.droppedFiles; len(b) > 0; b = b[fileLocatorSize:] {
-			delete(t.newFiles, parseFile(b))
+			delete(t.newFiles, parseFileLocator(b))
 		}
 		return nil
 	case xactPrepare, xactAssignment, xactInvalidations:
@@ -195,13 +195,13 @@ func (t *tracker) applyTransaction(rec *record, f *format) *Commit {
 	return t.applyUnknownRecord(rec)
 }
 
-func (t *tracker) applyCommit(rec *record, f *format) *Commit {
-	done, ok := parseCompletion(rec, f)
+func (t *transactionTracker) applyCommit(rec *record, f *format) *Commit {
+	done, ok := parseTransactionEndRecord(rec, f)
 	c := t.resetCommit(rec)
 	c.XID, c.Database = done.xid, done.database
 	c.Incomplete = !ok || done.xid == 0 || t.widenXID(done.xid) < t.horizon
 	c.Invalidates, c.DropsStorage = !ok || len(done.invalidations) > 0, len(done.droppedFiles) > 0
-	t.endTransactions(&done, c)
+	t.endTransactionAndSubtransactions(&done, c)
 	c.Changes = mergeChanges(c.Changes)
 
 	for b := done.invalidations; len(b) > 0; b = b[invalidationSize:] {
@@ -222,22 +222,22 @@ func (t *tracker) applyCommit(rec *record, f *format) *Commit {
 	return c
 }
 
-func (t *tracker) resetCommit(rec *record) *Commit {
+func (t *transactionTracker) resetCommit(rec *record) *Commit {
 	c := &t.commit
 	*c = Commit{End: rec.end, Changes: c.Changes[:0], Relations: c.Relations[:0]}
 	return c
 }
 
-// endTransactions removes a transaction and the subtransactions that its commit or
+// endTransactionAndSubtransactions removes a transaction and the subtransactions that its commit or
 // abort record lists. If c is not nil, it adds their changes to c.
-func (t *tracker) endTransactions(done *completion, c *Commit) {
+func (t *transactionTracker) endTransactionAndSubtransactions(done *transactionEndRecord, c *Commit) {
 	t.endTransaction(done.xid, c)
 	for b := done.subxacts; len(b) > 0; b = b[4:] {
 		t.endTransaction(le.Uint32(b), c)
 	}
 }
 
-func (t *tracker) endTransaction(xid uint32, c *Commit) {
+func (t *transactionTracker) endTransaction(xid uint32, c *Commit) {
 	if xid == 0 {
 		return
 	}
@@ -256,7 +256,7 @@ func (t *tracker) endTransaction(xid uint32, c *Commit) {
 }
 
 // findOrAddTransaction returns the entry for xid, and enforces the memory limits.
-func (t *tracker) findOrAddTransaction(xid uint32) *transaction {
+func (t *transactionTracker) findOrAddTransaction(xid uint32) *transaction {
 	wide := t.widenXID(xid)
 	if len(t.open) >= maxTransactions || t.changes >= maxChanges {
 		t.removeTransactionsBefore(t.newest + 1)
@@ -274,7 +274,7 @@ func (t *tracker) findOrAddTransaction(xid uint32) *transaction {
 	return tx
 }
 
-func (t *tracker) find(xid uint64) *transaction {
+func (t *transactionTracker) find(xid uint64) *transaction {
 	if t.last != nil && t.lastXID == xid {
 		return t.last
 	}
@@ -283,7 +283,7 @@ func (t *tracker) find(xid uint64) *transaction {
 
 // removeTransactionsBefore forgets all open transactions whose ID is lower than the given one. If
 // one of them commits later, its commit is reported as having unknown changes (Commit.Incomplete).
-func (t *tracker) removeTransactionsBefore(horizon uint64) {
+func (t *transactionTracker) removeTransactionsBefore(horizon uint64) {
 	t.horizon = max(t.horizon, horizon)
 	for xid, tx := range t.open {
 		if xid < horizon {
@@ -292,7 +292,7 @@ func (t *tracker) removeTransactionsBefore(horizon uint64) {
 	}
 }
 
-func (t *tracker) remove(xid uint64, tx *transaction) {
+func (t *transactionTracker) remove(xid uint64, tx *transaction) {
 	delete(t.open, xid)
 	t.last = nil
 	t.changes -= len(tx.changes)

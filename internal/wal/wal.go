@@ -94,8 +94,8 @@ func (e *VersionError) Error() string {
 
 // Decoder decodes one contiguous range of WAL. It is not safe for concurrent use.
 type Decoder struct {
-	reader   reader
-	tracker  tracker
+	reader   recordReader
+	tracker  transactionTracker
 	position lsn.LSN
 	err      error
 }
@@ -123,7 +123,7 @@ func (d *Decoder) Write(p []byte, commit func(*Commit)) error {
 		if rec == nil {
 			continue
 		}
-		if c := d.tracker.apply(rec, d.reader.format); c != nil {
+		if c := d.tracker.applyRecord(rec, d.reader.format); c != nil {
 			commit(c)
 		}
 		d.position = rec.end

@@ -32,17 +32,17 @@ func (w *waiter) wake() {
 	w.waker.Wake()
 }
 
-// waiters is the set of callers that wait for the WAL stream to reach a position. No wake-up is
+// positionWaiters is the set of callers that wait for the WAL stream to reach a position. No wake-up is
 // lost: a caller joins the set before it checks the position, and the stream publishes a position
 // before it checks the set.
-type waiters struct {
+type positionWaiters struct {
 	count atomic.Int64
 	mu    sync.Mutex
 	open  map[*waiter]struct{}
 }
 
-func (ws *waiters) add(s *Stream, w *waiter) (cancel func()) {
-	s.NoteReader()
+func (ws *positionWaiters) add(s *Stream, w *waiter) (cancel func()) {
+	s.RecordDependentRead()
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	if ws.open == nil {
@@ -61,13 +61,13 @@ func (ws *waiters) add(s *Stream, w *waiter) (cancel func()) {
 	}
 }
 
-func (ws *waiters) removeLocked(w *waiter) {
+func (ws *positionWaiters) removeLocked(w *waiter) {
 	delete(ws.open, w)
 	ws.count.Store(int64(len(ws.open)))
 }
 
-// wake wakes and removes the waiters that are done.
-func (ws *waiters) wake(s *Stream) {
+// wakeFinished wakes and removes the waiters that are done.
+func (ws *positionWaiters) wakeFinished(s *Stream) {
 	if ws.count.Load() == 0 {
 		return
 	}

@@ -26,14 +26,14 @@ var (
 	errReplicationLogin = errors.New("replication connection")
 )
 
-// connection is a replication connection that is ready for START_REPLICATION.
-type connection struct {
+// replicationConn is a replication connection that is ready for START_REPLICATION.
+type replicationConn struct {
 	*servers.Conn
 	timeline uint32
 	config   wal.Config
 }
 
-func (c *connection) close() {
+func (c *replicationConn) close() {
 	_ = c.SetDeadline(time.Now().Add(time.Second))
 	c.Frontend.Send(&pgproto3.Terminate{})
 	_ = c.Frontend.Flush()
@@ -43,10 +43,10 @@ func (c *connection) close() {
 // connect opens the replication connection. Such a connection cannot run SQL, so an ordinary
 // connection is opened too. That connection verifies the server's identity, and finds the
 // replication connection among the server's WAL senders.
-func (s *Stream) connect(ctx context.Context, target leader) (*connection, error) {
+func (s *Stream) connect(ctx context.Context, target streamTarget) (*replicationConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	line, err := s.openLeader(ctx, target)
+	line, err := s.openLeaderQueryConn(ctx, target)
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (s *Stream) connect(ctx context.Context, target leader) (*connection, error
 	c.timeline = target.timeline
 	stop := context.AfterFunc(ctx, func() { _ = c.Socket.Close() })
 	defer stop()
-	if err = c.verify(verify); err == nil {
+	if err = c.verifyServerIdentity(verify); err == nil {
 		err = checkSpareWALSender(ctx, line, c.PID, s.followerCount()) // other proxies may have connected at the same time
 	}
 	if err == nil {
@@ -77,7 +77,7 @@ func (s *Stream) connect(ctx context.Context, target leader) (*connection, error
 
 // openReplication opens a physical replication connection. A short senderTimeout bounds how long a frozen or
 // unreachable proxy can delay a shutdown of the leader.
-func openReplication(ctx context.Context, address string, login backend.Login, senderTimeout time.Duration) (*connection, error) {
+func openReplication(ctx context.Context, address string, login backend.Login, senderTimeout time.Duration) (*replicationConn, error) {
 	conn, err := servers.Open(ctx, address, &servers.Login{
 		User: login.User, Password: login.Password, Secret: login.Secret, TLS: login.TLS,
 		Parameters: map[string]string{
@@ -88,10 +88,10 @@ func openReplication(ctx context.Context, address string, login backend.Login, s
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errReplicationLogin, err)
 	}
-	return &connection{Conn: conn}, nil
+	return &replicationConn{Conn: conn}, nil
 }
 
-func (c *connection) verify(check func(servers.Identity) error) error {
+func (c *replicationConn) verifyServerIdentity(check func(servers.Identity) error) error {
 	c.RequestIdentity("true")
 	if err := c.ReadIdentity(); err != nil {
 		return err
@@ -103,8 +103,8 @@ func (c *connection) verify(check func(servers.Identity) error) error {
 	return check(identity)
 }
 
-// openLeader opens an ordinary connection to the leader, and verifies its identity.
-func (s *Stream) openLeader(ctx context.Context, target leader) (*backend.Line, error) {
+// openLeaderQueryConn opens an ordinary connection to the leader, and verifies its identity.
+func (s *Stream) openLeaderQueryConn(ctx context.Context, target streamTarget) (*backend.Line, error) {
 	login := s.o.Login()
 	login.Verify = s.o.Watch.Verifier(target.node)
 	return openQueryConn(ctx, s.o.Board.View().Nodes[target.node].Address, login)
@@ -151,11 +151,11 @@ func queryStartLSN(ctx context.Context, line *backend.Line) (wal.Config, error) 
 	return wal.Config{Start: lsn.LSN(row[0] &^ (row[2] - 1)), SegmentSize: row[1], BlockSize: row[2], NextXID: uint32(next[0])}, nil
 }
 
-// senderShortage is the error for a leader that has no WAL sender to spare after those reserved for
+// senderShortageError is the error for a leader that has no WAL sender to spare after those reserved for
 // followers and base backups.
-type senderShortage struct{ limit, needed uint64 }
+type senderShortageError struct{ limit, needed uint64 }
 
-func (e *senderShortage) Error() string {
+func (e *senderShortageError) Error() string {
 	return fmt.Sprintf("max_wal_senders is %d, which leaves none to spare after the followers and a base backup", e.limit)
 }
 
@@ -187,7 +187,7 @@ func checkSpareWALSender(ctx context.Context, line *backend.Line, pid uint32, fo
 	}
 	// A follower that is disconnected will need its sender again.
 	if needed := streams + max(others, uint64(followers)) + reservedSenders; needed > limit {
-		return &senderShortage{limit, needed}
+		return &senderShortageError{limit, needed}
 	}
 	return nil
 }
@@ -195,7 +195,7 @@ func checkSpareWALSender(ctx context.Context, line *backend.Line, pid uint32, fo
 func (s *Stream) followerCount() int { return s.o.Board.View().Servers() - 1 }
 
 // watchSpareWALSenders repeats checkSpareWALSender until ctx ends, or until the stream must give up its WAL sender.
-func (s *Stream) watchSpareWALSenders(ctx context.Context, target leader, pid uint32) error {
+func (s *Stream) watchSpareWALSenders(ctx context.Context, target streamTarget, pid uint32) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -203,7 +203,7 @@ func (s *Stream) watchSpareWALSenders(ctx context.Context, target leader, pid ui
 		case <-time.After(s.limits.senderCheck):
 		}
 		limited, cancel := context.WithTimeout(ctx, connectTimeout)
-		line, err := s.openLeader(limited, target)
+		line, err := s.openLeaderQueryConn(limited, target)
 		if err == nil {
 			err = checkSpareWALSender(limited, line, pid, s.followerCount())
 			line.Close()
@@ -211,7 +211,7 @@ func (s *Stream) watchSpareWALSenders(ctx context.Context, target leader, pid ui
 		cancel()
 		// Any other error does not stop the stream, because the leader may merely have no free
 		// ordinary connections.
-		if _, short := errors.AsType[*senderShortage](err); short || errors.Is(err, errNoPrivilege) {
+		if _, short := errors.AsType[*senderShortageError](err); short || errors.Is(err, errNoPrivilege) {
 			return err
 		}
 	}

@@ -31,9 +31,9 @@ type pace struct {
 	resume chan struct{} // signaled to end a pause
 }
 
-// NoteReader records that a client query needs the WAL stream to be up to date, so that WAL is
+// RecordDependentRead records that a client query needs the WAL stream to be up to date, so that WAL is
 // decoded without pauses. It usually costs one atomic load.
-func (s *Stream) NoteReader() {
+func (s *Stream) RecordDependentRead() {
 	if !s.pace.noted.Load() {
 		s.pace.noted.Store(true)
 		select {
@@ -47,8 +47,8 @@ func (s *Stream) NoteReader() {
 // needed the WAL stream lately. Unread WAL may then be waiting in the socket.
 func (s *Stream) Paused() bool { return s.pace.paused.Load() }
 
-// pacedReader reads the replication connection, with a timeout and with pauses.
-type pacedReader struct {
+// batchingReader reads the replication connection, with a timeout and with pauses.
+type batchingReader struct {
 	pace    *pace
 	conn    net.Conn
 	socket  net.Conn // the connection below TLS
@@ -60,7 +60,7 @@ type pacedReader struct {
 	batch     int  // bytes since the socket was last drained
 }
 
-func (r *pacedReader) Read(p []byte) (int, error) {
+func (r *batchingReader) Read(p []byte) (int, error) {
 	now := time.Now()
 	if now.After(r.windowEnd) {
 		r.windowEnd, r.readers = now.Add(readerWindow), r.pace.noted.Swap(false)
@@ -83,7 +83,7 @@ func (r *pacedReader) Read(p []byte) (int, error) {
 
 // pause sleeps until the next batch. It raises the socket's low-water mark meanwhile, because
 // otherwise every packet would wake the runtime's poller.
-func (r *pacedReader) pause() {
+func (r *batchingReader) pause() {
 	r.pace.paused.Store(true)
 	defer r.pace.paused.Store(false)
 	r.setReceiveLowWaterMark(batchBytes)
@@ -94,7 +94,7 @@ func (r *pacedReader) pause() {
 	}
 }
 
-func (r *pacedReader) setReceiveLowWaterMark(bytes int) {
+func (r *batchingReader) setReceiveLowWaterMark(bytes int) {
 	if socket, ok := r.socket.(syscall.Conn); ok {
 		if raw, err := socket.SyscallConn(); err == nil {
 			_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVLOWAT, bytes) })

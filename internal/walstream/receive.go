@@ -26,8 +26,8 @@ const (
 	bufferSize = 256 << 10
 )
 
-// receiver decodes the messages of one connection.
-type receiver struct {
+// walReceiver decodes the messages of one connection.
+type walReceiver struct {
 	stream  *Stream
 	decoder *wal.Decoder
 	out     io.Writer
@@ -37,8 +37,8 @@ type receiver struct {
 	record  func(*wal.Commit)
 }
 
-// receive starts replication and decodes WAL until an error occurs or ctx ends.
-func (s *Stream) receive(ctx context.Context, c *connection) error {
+// receiveWAL starts replication and decodes WAL until an error occurs or ctx ends.
+func (s *Stream) receiveWAL(ctx context.Context, c *replicationConn) error {
 	decoder, err := wal.NewDecoder(c.config)
 	if err != nil {
 		return err
@@ -52,11 +52,11 @@ func (s *Stream) receive(ctx context.Context, c *connection) error {
 		return err
 	}
 	// The leader sends a keepalive message after half its timeout, so a longer silence means a dead connection.
-	return r.readMessages(&pacedReader{pace: &s.pace, conn: c.Conn.Conn, socket: c.Socket, timeout: s.limits.senderTimeout + time.Second})
+	return r.readMessages(&batchingReader{pace: &s.pace, conn: c.Conn.Conn, socket: c.Socket, timeout: s.limits.senderTimeout + time.Second})
 }
 
-func (s *Stream) newReceiver(decoder *wal.Decoder, out io.Writer, start lsn.Position) *receiver {
-	r := &receiver{stream: s, decoder: decoder, out: out, start: start, next: start.LSN}
+func (s *Stream) newReceiver(decoder *wal.Decoder, out io.Writer, start lsn.Position) *walReceiver {
+	r := &walReceiver{stream: s, decoder: decoder, out: out, start: start, next: start.LSN}
 	r.record = func(c *wal.Commit) {
 		r.startTracker()
 		if filter := s.filter.Load(); filter != nil {
@@ -69,7 +69,7 @@ func (s *Stream) newReceiver(decoder *wal.Decoder, out io.Writer, start lsn.Posi
 
 // startTracker starts the freshness tracker, at most once. Starting it invalidates all catalogs, so
 // startTracker is called only after the WAL has proved to be readable.
-func (r *receiver) startTracker() {
+func (r *walReceiver) startTracker() {
 	if s := r.stream; !r.started {
 		r.started = true
 		s.received.Store(uint64(r.start.LSN))
@@ -79,14 +79,14 @@ func (r *receiver) startTracker() {
 	}
 }
 
-func (r *receiver) stop() {
+func (r *walReceiver) stop() {
 	s := r.stream
 	s.tracker.Stop()
 	s.lagBytes.Store(0)
-	s.waiters.wake(s)
+	s.waiters.wakeFinished(s)
 }
 
-func (r *receiver) readMessages(from io.Reader) error {
+func (r *walReceiver) readMessages(from io.Reader) error {
 	in := bufio.NewReaderSize(from, bufferSize)
 	for {
 		header, err := in.Peek(messageHeader)
@@ -101,26 +101,26 @@ func (r *receiver) readMessages(from io.Reader) error {
 		if err != nil {
 			return err
 		}
-		if err := r.handle(message[0], message[messageHeader:]); err != nil {
+		if err := r.handleMessage(message[0], message[messageHeader:]); err != nil {
 			return err
 		}
 		_, _ = in.Discard(size) // cannot fail: the message is buffered
 	}
 }
 
-func (r *receiver) handle(kind byte, body []byte) error {
+func (r *walReceiver) handleMessage(kind byte, body []byte) error {
 	switch {
 	case kind == 'd' && len(body) >= xlogDataHeader && body[0] == 'w':
-		return r.decode(lsn.LSN(binary.BigEndian.Uint64(body[1:])), lsn.LSN(binary.BigEndian.Uint64(body[9:])), body[xlogDataHeader:])
+		return r.decodeWALData(lsn.LSN(binary.BigEndian.Uint64(body[1:])), lsn.LSN(binary.BigEndian.Uint64(body[9:])), body[xlogDataHeader:])
 	case kind == 'd' && len(body) == keepaliveLength && body[0] == 'k':
 		// the leader may have no WAL to send yet, so a keepalive also counts as a successful start
 		r.startTracker()
 		if body[keepaliveLength-1] != 0 {
-			return r.sendStatus(false)
+			return r.sendStandbyStatusUpdate(false)
 		}
 		return nil
 	case kind == 'W': // CopyBothResponse
-		return r.sendStatus(true)
+		return r.sendStandbyStatusUpdate(true)
 	case kind == 'N', kind == 'S':
 		return nil
 	case kind == 'E':
@@ -135,9 +135,9 @@ func (r *receiver) handle(kind byte, body []byte) error {
 	return fmt.Errorf("unexpected replication message %q of %d bytes", kind, len(body))
 }
 
-// decode decodes a chunk of WAL. The two LSN arguments are the start of the chunk, and the leader's
+// decodeWALData decodes a chunk of WAL. The two LSN arguments are the start of the chunk, and the leader's
 // flush LSN when it sent the chunk.
-func (r *receiver) decode(from, flushed lsn.LSN, data []byte) error {
+func (r *walReceiver) decodeWALData(from, flushed lsn.LSN, data []byte) error {
 	s := r.stream
 	if from != r.next {
 		return fmt.Errorf("the leader sent WAL from %s instead of %s", from, r.next)
@@ -149,7 +149,7 @@ func (r *receiver) decode(from, flushed lsn.LSN, data []byte) error {
 	r.next += lsn.LSN(len(data))
 	s.tracker.Advance(r.decoder.Position())
 	s.received.Store(uint64(r.next))
-	s.waiters.wake(s)
+	s.waiters.wakeFinished(s)
 
 	behind := uint64(max(flushed, r.next) - r.next)
 	s.bytes.Add(uint64(len(data)))
@@ -159,9 +159,9 @@ func (r *receiver) decode(from, flushed lsn.LSN, data []byte) error {
 	return nil
 }
 
-// sendStatus reports the written position, which a WAL sender needs before it lets the leader shut down. The flushed
+// sendStandbyStatusUpdate reports the written position, which a WAL sender needs before it lets the leader shut down. The flushed
 // and applied positions stay invalid: that keeps the stream from counting as a synchronous standby.
-func (r *receiver) sendStatus(requestReply bool) error {
+func (r *walReceiver) sendStandbyStatusUpdate(requestReply bool) error {
 	const postgresEpoch = 946_684_800_000_000 // 2000-01-01 in Unix microseconds
 	message := make([]byte, messageHeader+statusLength)
 	message[0] = 'd'

@@ -62,10 +62,10 @@ func TestReadsInBatchesWithoutReaders(t *testing.T) {
 			}
 		}()
 		s := New(Options{})
-		r := &pacedReader{pace: &s.pace, conn: in, socket: in, timeout: time.Minute}
+		r := &batchingReader{pace: &s.pace, conn: in, socket: in, timeout: time.Minute}
 		for ; ; reads++ {
 			if readers {
-				s.NoteReader()
+				s.RecordDependentRead()
 			}
 			if _, err := r.Read(make([]byte, packets)); err == io.EOF {
 				return reads

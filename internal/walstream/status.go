@@ -67,7 +67,7 @@ var (
 func statusFromError(err error, user string) Status {
 	status := Status{State: Unavailable, Reason: err.Error()}
 	refusal, refused := errors.AsType[*pgconn.PgError](err)
-	shortage, short := errors.AsType[*senderShortage](err)
+	shortage, short := errors.AsType[*senderShortageError](err)
 	_, unsupported := errors.AsType[*wal.VersionError](err)
 	role := `"` + strings.ReplaceAll(user, `"`, `""`) + `"`
 	hba := fmt.Sprintf("add `host replication %s <address of the proxy> scram-sha-256` to pg_hba.conf on every server", role)

@@ -40,7 +40,7 @@ type Options struct {
 type Stream struct {
 	o       Options
 	tracker freshness.Tracker
-	waiters waiters
+	waiters positionWaiters
 	pace    pace
 	limits  limits
 	running sync.WaitGroup
@@ -136,7 +136,7 @@ func (s *Stream) Wait() { s.running.Wait() }
 
 func (s *Stream) run(ctx context.Context) {
 	for retry := minRetryDelay; ctx.Err() == nil; {
-		target, began := leaderOf(s.o.Board.View()), time.Now()
+		target, began := currentStreamTarget(s.o.Board.View()), time.Now()
 		err := s.streamFromLeader(ctx, target)
 		if ctx.Err() != nil {
 			return
@@ -178,27 +178,27 @@ func (s *Stream) awaitDistinctNodes(ctx context.Context) {
 	<-ctx.Done()
 }
 
-// leader identifies the server to stream from. The stream ends when any field changes.
-type leader struct {
+// streamTarget identifies the server to stream from. The stream ends when any field changes.
+type streamTarget struct {
 	node        int
 	run         int64
 	timeline    uint32
 	hasFollower bool
 }
 
-func leaderOf(v *topology.View) leader {
+func currentStreamTarget(v *topology.View) streamTarget {
 	if v.Leader == topology.NoLeader {
-		return leader{node: topology.NoLeader}
+		return streamTarget{node: topology.NoLeader}
 	}
-	return leader{v.Leader, v.Nodes[v.Leader].Run, v.History.Timeline, v.Servers() > 1}
+	return streamTarget{v.Leader, v.Nodes[v.Leader].Run, v.History.Timeline, v.Servers() > 1}
 }
 
-func (s *Stream) onLeaderChange(current leader, changed func()) *lagwatch.Wait {
-	return s.o.Watch.Await(lagwatch.Need{Node: -1}, func(v *topology.View) bool { return leaderOf(v) != current }, changed)
+func (s *Stream) onLeaderChange(current streamTarget, changed func()) *lagwatch.Wait {
+	return s.o.Watch.Await(lagwatch.Need{Node: -1}, func(v *topology.View) bool { return currentStreamTarget(v) != current }, changed)
 }
 
 // streamFromLeader streams from one leader for as long as it can, and returns why it stopped.
-func (s *Stream) streamFromLeader(ctx context.Context, target leader) error {
+func (s *Stream) streamFromLeader(ctx context.Context, target streamTarget) error {
 	s.attempt.Lock()
 	defer s.attempt.Unlock()
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -221,7 +221,7 @@ func (s *Stream) streamFromLeader(ctx context.Context, target leader) error {
 	if err == nil {
 		var checker sync.WaitGroup
 		checker.Go(func() { cancel(s.watchSpareWALSenders(ctx, target, c.PID)) })
-		err = s.receive(ctx, c)
+		err = s.receiveWAL(ctx, c)
 		c.close()
 		cancel(err)
 		checker.Wait()

@@ -109,14 +109,14 @@ func (l *Lexer) emit(k Kind, to int) Token {
 	return t
 }
 
-// emitBad returns a TBad token for the rest of the text.
-func (l *Lexer) emitBad() Token { return l.emit(TBad, len(l.Src)) }
+// emitErrorToken returns a TBad token for the rest of the text.
+func (l *Lexer) emitErrorToken() Token { return l.emit(TBad, len(l.Src)) }
 
 // Next returns the next token. At the end of the text, and after a lexical error, the token has
 // kind TEnd.
 func (l *Lexer) Next() Token {
 	if !l.skipSpace() {
-		return l.emitBad()
+		return l.emitErrorToken()
 	}
 	if l.pos == len(l.Src) {
 		return l.emit(TEnd, l.pos)
@@ -163,7 +163,7 @@ func (l *Lexer) Next() Token {
 		}
 		return l.emit(TMark, l.pos+1)
 	}
-	return l.emitBad()
+	return l.emitErrorToken()
 }
 
 // skipSpace skips white space and comments. It returns false for an unterminated comment.
@@ -186,9 +186,9 @@ func (l *Lexer) skipSpace() bool {
 	return true
 }
 
-// Comment returns the content of the next C-style comment, or nil if there is none. The text must
+// NextComment returns the content of the next C-style comment, or nil if there is none. The text must
 // consist only of white space and comments.
-func (l *Lexer) Comment() []byte {
+func (l *Lexer) NextComment() []byte {
 	for l.pos < len(l.Src) {
 		switch from := l.pos; {
 		case l.Src[l.pos] == '-':
@@ -245,7 +245,7 @@ func (l *Lexer) scanWord() Token {
 		return l.emit(TWord, l.pos+1)
 	case quote == '&' && c == 'u' && l.byteAt(l.pos+2) == '\'':
 		if !l.Conforming { // scan.l rejects U&'...' in this mode
-			return l.emitBad()
+			return l.emitErrorToken()
 		}
 		return l.scanQuoted(TString, l.pos+3, '\'', false, true)
 	case quote == '&' && c == 'u' && l.byteAt(l.pos+2) == '"':
@@ -277,7 +277,7 @@ func (l *Lexer) scanQuoted(k Kind, i int, quote byte, escapes, doubled bool) Tok
 		case c == quote:
 			next := 0
 			if k == TString {
-				next = l.continuationStart(i + 1)
+				next = l.findLiteralContinuation(i + 1)
 			}
 			if next == 0 {
 				return l.emit(k, i+1)
@@ -289,13 +289,13 @@ func (l *Lexer) scanQuoted(k Kind, i int, quote byte, escapes, doubled bool) Tok
 			i++
 		}
 	}
-	return l.emitBad()
+	return l.emitErrorToken()
 }
 
-// continuationStart returns the offset at which a string literal that ended before i continues, or
+// findLiteralContinuation returns the offset at which a string literal that ended before i continues, or
 // 0 if it does not. A literal continues after another quote if only white space, -- comments and at
 // least one newline lie in between.
-func (l *Lexer) continuationStart(i int) int {
+func (l *Lexer) findLiteralContinuation(i int) int {
 	newline := false
 	for i < len(l.Src) {
 		switch c := l.Src[i]; {
@@ -328,12 +328,12 @@ func (l *Lexer) scanDollar() Token {
 		i++
 	}
 	if l.byteAt(i) != '$' {
-		return l.emitBad()
+		return l.emitErrorToken()
 	}
 	tag := l.Src[l.pos : i+1]
 	n := bytes.Index(l.Src[i+1:], tag)
 	if n < 0 {
-		return l.emitBad()
+		return l.emitErrorToken()
 	}
 	return l.emit(TString, i+1+n+len(tag))
 }
@@ -391,7 +391,7 @@ func (l *Lexer) skipDigits(i int) int {
 func (l *Lexer) endNumber(k Kind, i int) Token {
 	if classes[l.byteAt(i)]&cStart != 0 {
 		l.Junk = true
-		return l.emitBad()
+		return l.emitErrorToken()
 	}
 	return l.emit(k, i)
 }
@@ -415,7 +415,7 @@ func (l *Lexer) scanOperator() Token {
 	}
 	if i-l.pos > 2*MaxName { // unrealistically long, and slow to split
 		l.Junk = true
-		return l.emitBad()
+		return l.emitErrorToken()
 	}
 	for i > l.pos+1 && !foreign && (l.Src[i-1] == '+' || l.Src[i-1] == '-') {
 		i--
@@ -424,7 +424,7 @@ func (l *Lexer) scanOperator() Token {
 		return l.emit(TMark, i)
 	}
 	if i-l.pos > MaxName {
-		return l.emitBad()
+		return l.emitErrorToken()
 	}
 	return l.emit(TOperator, i)
 }
@@ -432,10 +432,10 @@ func (l *Lexer) scanOperator() Token {
 // MaxName is the maximum length of an identifier in bytes: NAMEDATALEN minus 1.
 const MaxName = 63
 
-// Fold appends to dst the name that an identifier in SQL text stands for: a quoted identifier loses
+// AppendFoldedIdentifier appends to dst the name that an identifier in SQL text stands for: a quoted identifier loses
 // its double quotes, and an unquoted one has its ASCII letters lowered. Fold appends nothing for a
 // name that a server would truncate, so that the name matches no object.
-func Fold(dst, written []byte) []byte {
+func AppendFoldedIdentifier(dst, written []byte) []byte {
 	quoted := written[0] == '"'
 	if quoted {
 		written = written[1 : len(written)-1]
@@ -458,6 +458,6 @@ func Fold(dst, written []byte) []byte {
 	return dst
 }
 
-// InName reports whether c may be part of an identifier without quotes. A dollar sign does not count,
+// IsIdentifierByte reports whether c may be part of an identifier without quotes. A dollar sign does not count,
 // because it may end a dollar quote.
-func InName(c byte) bool { return classes[c]&cContinue != 0 && c != '$' }
+func IsIdentifierByte(c byte) bool { return classes[c]&cContinue != 0 && c != '$' }

@@ -93,7 +93,7 @@ func TestFold(t *testing.T) {
 		{`"` + long + `"`, long},
 		{`"` + long + `x"`, ""},
 	} {
-		if got := string(Fold(nil, []byte(c.written))); got != c.want {
+		if got := string(AppendFoldedIdentifier(nil, []byte(c.written))); got != c.want {
 			t.Errorf("%s: %s, want %s", c.written, got, c.want)
 		}
 	}

@@ -2,13 +2,13 @@ package lex
 
 import "bytes"
 
-// Shape appends sql to dst with its plain literals removed, for use as a cache key. A zero byte,
+// AppendWithoutLiterals appends sql to dst with its plain literals removed, for use as a cache key. A zero byte,
 // which sql cannot contain, replaces the digits of a number, and everything after the opening quote
 // of a string. With standard_conforming_strings on, texts with the same result have the same tokens
 // except for the values of those literals. From the first comment or unusual literal on, the text
 // is copied unchanged. The appended text is no longer than sql. The second result is the offset of
 // the first removed literal, or len(sql).
-func Shape(dst, sql []byte) (shape []byte, first int) {
+func AppendWithoutLiterals(dst, sql []byte) (shape []byte, first int) {
 	from, first := 0, len(sql)
 	for i := 0; i < len(sql); {
 		for i < len(sql) && classes[sql[i]]&cShape == 0 {
