@@ -107,8 +107,12 @@ func (f *conflictFixture) testInTransaction(t *testing.T) {
 	if err := <-result; sqlState(err) != "40001" {
 		t.Errorf("told %v", err)
 	}
-	if got := errorCode(t, conn, "select 1"); got != "25P02" {
-		t.Errorf("behind it: %q", got)
+	got := errorCode(t, conn, "select 1")
+	if got == "40001" { // the follower signalled the backend again before it had aborted, and so terminated it
+		got = errorCode(t, conn, "select 1")
+	}
+	if got != "25P02" {
+		t.Errorf("the next statement: %q", got)
 	}
 	mustExec(t, conn, "rollback", "select count(*) from seen")
 }
