@@ -103,7 +103,7 @@ test-simulations:
 
 ALLOCATIONS := ^TestSteady
 test-allocations:
-	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./session
+	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./session ./route
 
 # The session tests that depend most on socket I/O run a second time on io_uring.
 IO_URING := ^Test(QueryThroughProxy|RawProtocol|Token|Cancel|Scenes|SameAsDirect|ShortcutChangesNothing|ShortcutInterrupted|ClientGone|HalfClosed|ClientThatDoesNotRead|NotifiedWhileIdle|TLSWithLibpq|HandOver|Drain)$$

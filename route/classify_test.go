@@ -219,7 +219,7 @@ var typicalStatements = []struct{ name, sql string }{
 	{"own", "SHOW lsnproxy.token"},
 }
 
-func TestNoAllocation(t *testing.T) {
+func TestSteadyClassifyAllocatesNothing(t *testing.T) {
 	c := scriptCatalog(t)
 	for _, s := range typicalStatements {
 		sql := []byte(s.sql)

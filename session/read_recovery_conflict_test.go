@@ -218,7 +218,7 @@ func TestRecoveryDeadlock(t *testing.T) {
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	leader, locker := connectDirect(t, sharedCluster(t).Nodes()[0]), connectDirect(t, sharedCluster(t).Nodes()[0])
-	mustExec(t, leader, "create table locked_later(i int)", "create table pinned as select generate_series(1, 100) as i",
+	mustExec(t, leader, "create table locked_later(i int)", "create table pinned with (autovacuum_enabled = off) as select generate_series(1, 100) as i",
 		`create function looks(i int, nap float) returns bigint stable language plpgsql as
 			'begin perform pg_sleep(nap) where i = 1; return (select count(*) from locked_later); end'`,
 		"delete from pinned where i > 50")
@@ -227,7 +227,7 @@ func TestRecoveryDeadlock(t *testing.T) {
 	before := p.server.Stat().Replays["40P01"]
 	result := make(chan error, 1)
 	go func() { // ends with the statement, which the test waits for
-		_, err := conn.Exec(t.Context(), "select sum(looks(i, 1)) from pinned")
+		_, err := conn.Exec(t.Context(), "select sum(looks(i, 3)) from pinned")
 		result <- err
 	}()
 	followers := []*pgx.Conn{connectDirect(t, sharedCluster(t).Nodes()[1]), connectDirect(t, sharedCluster(t).Nodes()[2])}
@@ -245,8 +245,9 @@ func TestRecoveryDeadlock(t *testing.T) {
 	pgtest.Must(t, syscall.Kill(reader, syscall.SIGSTOP))
 	defer func() { _ = syscall.Kill(reader, syscall.SIGCONT) }()
 	mustExec(t, locker, "begin", "lock table locked_later")
-	mustExec(t, leader, "vacuum pinned", "create table flushed()")
 	eventually(t, "replay waits for the page", func() bool {
+		// VACUUM removes nothing while an older snapshot exists, so it is repeated. The DDL flushes its WAL.
+		mustExec(t, leader, "vacuum pinned", "create table flushed()", "drop table flushed")
 		return queryInt(t, follower, "select count(*) from pg_stat_activity where wait_event in ('BufferPin', 'BufferCleanup')") == 1 // renamed in PostgreSQL 19
 	})
 	pgtest.Must(t, syscall.Kill(reader, syscall.SIGCONT))
@@ -255,5 +256,5 @@ func TestRecoveryDeadlock(t *testing.T) {
 	if err := <-result; err != nil {
 		t.Error(err)
 	}
-	mustExec(t, leader, "drop function looks", "drop table pinned, locked_later, flushed")
+	mustExec(t, leader, "drop function looks", "drop table pinned, locked_later")
 }
