@@ -173,13 +173,22 @@ func saturateFollower(ctx context.Context, url string, follower *pgcluster.Node,
 		}
 		return err
 	}
-	for len(conns) < n {
+	for misses := 0; len(conns) < n; {
 		conn, err := connectToFollower(ctx, url, follower)
-		if err == nil {
-			conns, results = append(conns, conn), append(results, conn.Exec(ctx, slowRead))
-			err = awaitSleepers(ctx, follower, len(conns))
-		}
 		if err != nil {
+			return nil, errors.Join(err, stop())
+		}
+		result := conn.Exec(ctx, slowRead)
+		if err = awaitSleepers(ctx, follower, len(conns)+1); err == nil {
+			conns, results = append(conns, conn), append(results, result)
+			continue
+		}
+		// A session may move to another follower between two reads, so try another session.
+		_ = conn.CancelRequest(ctx)
+		_ = result.Close()
+		conn.Close(ctx)
+		misses++
+		if misses > 5 {
 			return nil, errors.Join(err, stop())
 		}
 	}
@@ -208,7 +217,7 @@ func connectToFollower(ctx context.Context, url string, follower *pgcluster.Node
 
 // awaitSleepers waits until exactly n processes of a server are in pg_sleep.
 func awaitSleepers(ctx context.Context, server *pgcluster.Node, n int) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	conn, err := pgconn.Connect(ctx, server.URL("postgres"))
 	if err != nil {
