@@ -29,7 +29,8 @@
 //   - rules.go, membership.go: which method applies, and the role memberships that rules need
 //   - exchange.go, peer.go, trust.go: the SCRAM, MD5, peer and automatic trust methods
 //   - confirm.go, outdated.go: cleartext passwords, and confirming a credential with a server
-//   - account.go, credential.go: the task that looks up accounts and password hashes, and its cache
+//   - account.go: what a login needs to know about a role and a database, and the query for it
+//   - role_cache.go, credential.go: the task that looks up accounts and password hashes, and its cache
 //   - trial.go: shared trial logins
 //   - throttle.go: the delay after repeated failures from one address
 //   - forced_user.go: databases whose server connections use a fixed role
