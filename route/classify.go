@@ -78,6 +78,22 @@ func runClassifier(sql []byte, conforming bool, c *Catalog, definitionText bool)
 // would be slow.
 var walkerPool = sync.Pool{New: func() any { return new(sqlClassifier) }}
 
+// acquireCommandParser returns a pooled classifier positioned at the first token of sql, for parsing
+// one command without a catalog. It assumes that standard_conforming_strings is on.
+func acquireCommandParser(sql []byte) *sqlClassifier {
+	w := walkerPool.Get().(*sqlClassifier)
+	w.lex = lex.Lexer{Src: sql, Conforming: true}
+	w.advance()
+	w.advance()
+	return w
+}
+
+// releaseCommandParser returns w to the pool, without keeping a reference to the SQL text.
+func releaseCommandParser(w *sqlClassifier) {
+	w.lex.Src = nil
+	walkerPool.Put(w)
+}
+
 // classify reads all statements of the text and returns their combined class.
 func (w *sqlClassifier) classify() Class {
 	w.prev2, w.prev, w.cur, w.next, w.before = lex.Token{}, lex.Token{}, lex.Token{}, lex.Token{}, lex.Token{}

@@ -33,14 +33,8 @@ type CursorCommand struct {
 // that drivers send. It does not check the query of DECLARE. standard_conforming_strings must be
 // on.
 func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
-	w := walkerPool.Get().(*sqlClassifier)
-	defer func() {
-		w.lex.Src = nil
-		walkerPool.Put(w)
-	}()
-	w.lex = lex.Lexer{Src: sql, Conforming: true}
-	w.advance()
-	w.advance()
+	w := acquireCommandParser(sql)
+	defer releaseCommandParser(w)
 	command.Start = int(w.cur.From)
 	switch {
 	case w.accept("declare"):

@@ -16,14 +16,8 @@ type SignalCall struct {
 // ParseSignalCall parses a single SELECT that only calls pg_cancel_backend or pg_terminate_backend,
 // with a positive constant or $1 as the only argument. standard_conforming_strings must be on.
 func ParseSignalCall(sql []byte) (call SignalCall, ok bool) {
-	w := walkerPool.Get().(*sqlClassifier)
-	defer func() {
-		w.lex.Src = nil
-		walkerPool.Put(w)
-	}()
-	w.lex = lex.Lexer{Src: sql, Conforming: true}
-	w.advance()
-	w.advance()
+	w := acquireCommandParser(sql)
+	defer releaseCommandParser(w)
 	if !w.accept("select") || w.accept("pg_catalog") && !w.acceptKind(lex.TDot) {
 		return call, false
 	}
