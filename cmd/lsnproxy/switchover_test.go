@@ -51,7 +51,7 @@ func runSwitchovers(t *testing.T, times int) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		if f.CheckReady(ctx, 2) == nil {
-			m := f.Members[done%3] // any proxy will do, not only the coordinator
+			m := f.Members[done%3] // any proxy accepts the command, not only the coordinator
 			command := exec.CommandContext(ctx, f.Program, "switchover", "--http", m.HTTPAddr)
 			if done%2 == 1 {
 				host, port, _ := net.SplitHostPort(m.ClientAddr)
