@@ -73,6 +73,10 @@ type Node struct {
 
 	NoFailover bool // the node has the Patroni tag nofailover
 
+	// Agent is set while "lsnproxy agent" runs on the node's host, and will rejoin the server if
+	// that becomes necessary.
+	Agent bool
+
 	// Refused holds the actions that recently failed on this node, each with its error message.
 	Refused map[Do]string
 }
