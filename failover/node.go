@@ -77,6 +77,10 @@ type Node struct {
 	// that becomes necessary.
 	Agent bool
 
+	// Dead is set while an operator has declared the server dead. Such a server is never promoted,
+	// adopted as the leader or waited for.
+	Dead bool
+
 	// Refused holds the actions that recently failed on this node, each with its error message.
 	Refused map[Do]string
 }
