@@ -5,29 +5,35 @@ import (
 	"time"
 )
 
-// detectLeaderLoss returns false while this proxy can reach the leader. Otherwise it returns a Step.
-// That Step starts a failover if a majority of the voters cannot reach the leader and no follower
-// receives messages from it; if not, the Step only waits. An overloaded leader still sends messages
-// to its followers, so it is not replaced.
+// detectLeaderLoss returns false while both this proxy and a majority of the voters can reach the
+// leader. Otherwise it returns a Step. That Step starts a failover if a majority of the voters
+// cannot reach the leader and no follower receives messages from it; if not, the Step only waits.
+// An overloaded leader still sends messages to its followers, so it is not replaced.
 func (in *Input) detectLeaderLoss() (Step, bool) {
+	leader := in.Decree.Leader
 	own := in.Sights[0]
-	if own.Leader != in.Decree.Leader || own.Silent < in.Timeout {
+	if !in.isLeaderUnreachable() && (own.Leader != leader || own.Silent < in.Timeout) {
 		return Step{}, false
 	}
 	if in.Maintenance {
-		return Step{Phase: Maintained, Node: own.Leader, Why: own.Leader + " is unreachable, but is not replaced during the maintenance window"}, true
+		return Step{Phase: Maintained, Node: leader, Why: leader + " is unreachable, but is not replaced during the maintenance window"}, true
 	}
-	silent := in.countVotersUnableToReachLeader(own.Leader)
-	if 2*silent <= in.Voters {
-		return Step{Phase: Suspect, Node: own.Leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
-			own.Leader, own.Silent.Round(time.Millisecond), silent, in.Voters)}, true
+	silent := in.countVotersUnableToReachLeader(leader)
+	if !in.isLeaderUnreachable() {
+		return Step{Phase: Suspect, Node: leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
+			leader, own.Silent.Round(time.Millisecond), silent, in.Voters)}, true
 	}
-	if n := in.followerInContactWithLeader(); n != nil && !in.isNowFollower(in.nodeAt(own.Leader)) {
-		return Step{Phase: Agree, Node: own.Leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
-			own.Leader, n.Address, n.Heard)}, true
+	if n := in.followerInContactWithLeader(); n != nil && !in.isNowFollower(in.nodeAt(leader)) {
+		return Step{Phase: Agree, Node: leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
+			leader, n.Address, n.Heard)}, true
 	}
-	c := in.newLeaderChange(Failover, fmt.Sprintf("%s has not answered %d of %d proxies for %v", own.Leader, silent, in.Voters, own.Silent.Round(time.Millisecond)))
-	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
+	return in.beginAutomaticFailover(fmt.Sprintf("%s has not answered %d of %d proxies for %v", leader, silent, in.Voters, in.Timeout)), true
+}
+
+// beginAutomaticFailover returns the Step that stops all writes in order to replace the recorded
+// leader. Every failover that no operator requested begins here.
+func (in *Input) beginAutomaticFailover(why string) Step {
+	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, in.newLeaderChange(Failover, why), "%s", why)
 }
 
 // isNowFollower reports whether the former leader responds as a follower, after being rebuilt or
@@ -36,11 +42,10 @@ func (in *Input) isNowFollower(formerLeader *Node) bool {
 	return formerLeader.isReachable() && in.inCluster(formerLeader) && formerLeader.Follower
 }
 
-// isLeaderUnreachable reports whether this proxy and a majority of the voters have been unable to
-// reach the leader for Timeout.
+// isLeaderUnreachable reports whether a majority of the voters has been unable to reach the leader
+// for Timeout. This proxy need not be one of them.
 func (in *Input) isLeaderUnreachable() bool {
-	own := in.Sights[0]
-	return own.Leader == in.Decree.Leader && own.Silent >= in.Timeout && 2*in.countVotersUnableToReachLeader(own.Leader) > in.Voters
+	return 2*in.countVotersUnableToReachLeader(in.Decree.Leader) > in.Voters
 }
 
 // countVotersUnableToReachLeader returns the number of voters that have been unable to reach leader for Timeout.
