@@ -12,11 +12,14 @@ const forever = time.Duration(math.MaxInt64)
 
 // leaseClient holds this process's write lease and the state for renewing it.
 type leaseClient struct {
-	decree       Decree // the newest leader record that this process knows
-	lease        lease
-	acknowledged uint64
-	released     bool
-	report       json.RawMessage
+	decree Decree // the newest leader record that this process knows
+	lease  lease
+	// confirmedUntil is the expiry of the latest grant, including grants that are not a write
+	// lease because the leader record names no leader.
+	confirmedUntil time.Duration
+	acknowledged   uint64
+	released       bool
+	report         json.RawMessage
 
 	sentAt          map[uint64]time.Duration // send time of each recent request, by nonce
 	nonce           uint64
@@ -123,17 +126,17 @@ func (c *stateMachine) handleLeaseGrant(g leaseGrant) {
 	}
 	length := min(time.Duration(g.Lease), c.lease)
 	w.nextRequest = max(w.nextRequest, asked+length/renewalsPerLease)
+	until := asked + length
+	w.confirmedUntil, c.out.leaseRenewed = max(w.confirmedUntil, until), true
 	if g.Decree.Leader == "" {
 		return
 	}
-	until := asked + length
 	switch {
 	case w.lease.epoch != g.Decree.Epoch:
 		w.lease = lease{g.Decree.Epoch, until}
 		c.out.stateChanged = true
 	case until > w.lease.until:
 		w.lease.until = until
-		c.out.leaseRenewed = true
 	}
 }
 

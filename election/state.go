@@ -17,6 +17,9 @@ type State struct {
 	Term        uint64
 	// Quorum reports whether this proxy is in contact with a coordinator that has a majority.
 	Quorum bool
+	// ConfirmedUntil is set on the coordinator. No later coordinator reports a fence as complete
+	// before this time, so a promise that this one makes holds until then.
+	ConfirmedUntil time.Time
 
 	Decree    Decree
 	Failovers []Failover // oldest first

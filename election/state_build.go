@@ -41,6 +41,11 @@ func (n *Node) buildState(c *stateMachine) *State {
 	slices.SortFunc(s.Voters, func(a, b Voter) int { return cmp.Compare(a.ID, b.ID) })
 	s.Members = slices.SortedFunc(maps.Values(members), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	s.Self = members[self.ID]
+	if s.Coordinates && c.standalone {
+		s.ConfirmedUntil = n.began.Add(forever / 2)
+	} else if s.Coordinates {
+		s.ConfirmedUntil = n.began.Add(c.client.confirmedUntil)
+	}
 	if l := c.client.lease; l.until != 0 {
 		s.Lease = Lease{Epoch: l.epoch, Until: n.began.Add(min(l.until, forever/2)), Retiring: l.epoch != c.client.decree.Epoch}
 	}
