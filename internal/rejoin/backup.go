@@ -95,7 +95,7 @@ func (j *job) swapDataDir(newDir, oldDirPath string) error {
 	if err := os.Rename(newDir, j.data); err != nil {
 		return errors.Join(err, os.Rename(oldDirPath, j.data))
 	}
-	if !j.mayHaveUniqueData {
+	if !j.mayHaveUniqueData && !j.KeepAll {
 		return j.removeOldDataDir(oldDirPath)
 	}
 	if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {

@@ -171,8 +171,11 @@ func findDeviceOfPath(path string) (uint64, string) {
 }
 
 // pruneOldDataDirs removes the replaced data directories, except for the given number of newest
-// ones.
+// ones. With the KeepAll option it removes nothing.
 func (j *job) pruneOldDataDirs(keep int) error {
+	if j.KeepAll {
+		return nil
+	}
 	entries, err := os.ReadDir(filepath.Dir(j.data))
 	if err != nil {
 		return err

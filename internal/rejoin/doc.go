@@ -19,6 +19,7 @@
 //
 //	rejoin.go       options and the sequence of stages
 //	server.go       finding and controlling the local server; running programs
+//	process.go      the server's process and its lock files
 //	leader.go       checks and slots on the leader
 //	rewind.go       pg_rewind
 //	backup.go       pg_basebackup

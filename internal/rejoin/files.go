@@ -1,7 +1,6 @@
 package rejoin
 
 import (
-	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -151,13 +150,13 @@ func (h *localServer) saveServerSpecificFiles() error {
 
 // restoreServerSpecificFiles detects an interrupted rewind and, unless the server is running, puts back the
 // configuration files and certificates that were saved before the rewind.
-func (h *localServer) restoreServerSpecificFiles(ctx context.Context) error {
+func (h *localServer) restoreServerSpecificFiles() error {
 	own := filepath.Join(h.workDir(), "own")
 	if _, err := os.Stat(own); err != nil {
 		return nil
 	}
 	h.interruptedRewind = true
-	if h.isRunning(ctx) {
+	if h.isRunning() {
 		return nil
 	}
 	return h.copyServerSpecificFiles(own, h.data)

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -35,6 +37,10 @@ type Rejoin struct {
 	// Keep is how many old data directories to keep after base backups have replaced them. Zero
 	// means one, and a negative value means none.
 	Keep int
+
+	// KeepAll overrides Keep: no old data directory is ever removed. A base backup that would need
+	// its disk space is refused.
+	KeepAll bool
 
 	// Timeout is how long the starting server may go without progress. Zero means one minute.
 	Timeout time.Duration
@@ -85,15 +91,40 @@ func (r *Rejoin) Follow(ctx context.Context, options string) error {
 	return j.startAndAwaitStreaming(ctx, options)
 }
 
-// Start starts a server that Rejoin.Run has configured as a follower, and waits until it accepts
-// connections. The options are passed on the server's command line.
+// ErrInterrupted means that a rewind or a base backup did not finish, so the server must not start
+// until [Rejoin.Run] or [Rejoin.Follow] has succeeded.
+var ErrInterrupted = errors.New("an earlier rejoin was interrupted, so the server must not be started until it has rejoined")
+
+// Start starts the stopped server, and waits until it accepts connections. The options are passed
+// on the server's command line; empty options mean those that the server last ran with. The server
+// gets its own session and log file, so it outlives the caller. Start does not create
+// standby.signal. It returns [ErrInterrupted] if [Rejoin.Interrupted] is true.
 func (r *Rejoin) Start(ctx context.Context, options string) error {
 	r.setDefaults()
+	if interrupted, err := r.Interrupted(ctx); err != nil {
+		return err
+	} else if interrupted {
+		return ErrInterrupted
+	}
 	h, err := r.findServer(ctx)
 	if err != nil {
 		return err
 	}
 	return h.startServer(ctx, options)
+}
+
+// Interrupted reports whether an unfinished rewind or base backup forbids starting the server. It
+// needs only the Data option, runs no program and changes nothing.
+func (r *Rejoin) Interrupted(context.Context) (bool, error) {
+	data, err := resolveDataDir(r.Data)
+	if err != nil {
+		return false, err
+	}
+	_, err = os.Stat(filepath.Join((&localServer{data: data}).workDir(), "own"))
+	if errors.Is(err, os.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 func (r *Rejoin) setDefaults() {
@@ -103,7 +134,7 @@ func (r *Rejoin) setDefaults() {
 	if r.Timeout <= 0 {
 		r.Timeout = time.Minute
 	}
-	if r.Keep == 0 {
+	if r.Keep == 0 || r.KeepAll {
 		r.Keep = 1
 	}
 }

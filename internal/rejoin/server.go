@@ -44,18 +44,26 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s has an unrecognized PG_VERSION: %w", r.Data, err)
 	}
-	h.data, err = filepath.Abs(r.Data)
+	h.data, err = resolveDataDir(r.Data)
 	if err != nil {
 		return nil, err
 	}
-	h.data, err = filepath.EvalSymlinks(h.data)
-	if err != nil {
+	if err := h.removeStaleLockFiles(); err != nil {
 		return nil, err
 	}
-	if err := h.restoreServerSpecificFiles(ctx); err != nil {
+	if err := h.restoreServerSpecificFiles(); err != nil {
 		return nil, err
 	}
 	return h, h.findConfig(ctx)
+}
+
+// resolveDataDir returns the absolute path of a data directory, with symbolic links resolved.
+func resolveDataDir(dir string) (string, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return "", err
+	}
+	return filepath.EvalSymlinks(dir)
 }
 
 // findConfig locates the configuration file: the one that the server last ran with, the one in the
@@ -178,14 +186,9 @@ func (h *localServer) readControlFile(ctx context.Context) (map[string]string, e
 	return all, nil
 }
 
-func (h *localServer) isRunning(ctx context.Context) bool {
-	_, err := h.runProgram(ctx, "pg_ctl", "status", "-D", h.data)
-	return err == nil
-}
-
 // stop shuts the server down in fast mode, and in immediate mode if that fails or times out.
 func (h *localServer) stop(ctx context.Context) error {
-	if !h.isRunning(ctx) {
+	if !h.isRunning() {
 		return ctx.Err()
 	}
 	if _, err := h.runProgram(ctx, "pg_ctl", "stop", "-D", h.data, "-m", "fast", "-w", "-t", "30"); err == nil {
