@@ -333,7 +333,7 @@ func TestDemoSuggestedCommands(t *testing.T) {
 	if out := shell(write); !strings.Contains(out, "INSERT 0 1") {
 		t.Errorf("after the leader was killed: %s", out)
 	}
-	for end := time.Now().Add(time.Minute); !strings.Contains(shell(status), " would be promoted"); time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !strings.Contains(shell(status), " is next to be promoted"); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("the old leader has not rejoined:\n%s", shell(status))
 		}

@@ -40,6 +40,6 @@ warning: n2:1  it led timeline 1
 	}
 	shows()
 	s.Failover.Forecast, s.Failover.Concerns = &admin.Forecast{Leader: "n2:1"}, nil
-	want = want[:strings.Index(want, "failover:")] + "failover: steady\nif the leader failed now: n2:1 would be promoted\n"
+	want = want[:strings.Index(want, "failover:")] + "failover: steady\nif the leader failed now: n2:1 is next to be promoted\n"
 	shows()
 }

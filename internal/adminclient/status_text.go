@@ -75,7 +75,7 @@ func formatFailoverStatus(f *admin.FailoverState) string {
 	if next := f.Forecast; next != nil && next.Blocked {
 		entry("if the leader failed now: BLOCKED", next.Why, next.Remedy)
 	} else if next != nil {
-		entry("if the leader failed now: "+next.Leader+" would be promoted", next.Why, next.Remedy)
+		entry("if the leader failed now: "+next.Leader+" is next to be promoted", next.Why, next.Remedy)
 	}
 	for _, c := range f.Concerns {
 		entry("warning: "+c.Node, c.Why, c.Remedy)
@@ -103,7 +103,8 @@ func printCluster(w io.Writer, c *admin.Cluster) {
 		}
 	}
 	fmt.Fprintf(w, "coordinator:\t%s, term %d\n", coordinator, c.Term)
-	fmt.Fprintf(w, "leader:\t%s, timeline %d (epoch %d)\n", leader, c.Decree.Timeline, c.Decree.Epoch)
+	// Scripts parse this line, so it keeps its released form.
+	fmt.Fprintf(w, "decree:\tepoch %d: %s leads on timeline %d\n", c.Decree.Epoch, leader, c.Decree.Timeline)
 	fmt.Fprintf(w, "write lease of %s:\t%s\n", c.Self, lease)
 	if c.Trouble != "" {
 		fmt.Fprintf(w, "problem:\t%s\n", c.Trouble)
