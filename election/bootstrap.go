@@ -217,6 +217,7 @@ func (c *stateMachine) initStandalone(handover *handoverState) {
 	r, cluster := replicatedState{}, deriveClusterID(c.self.number, 1)
 	if handover != nil && handover.Record != nil {
 		r, cluster = *handover.Record, handover.Cluster
+		r.SyncSet.Term = 1 // the new Raft log begins in term 1
 	}
 	r.Voters, r.Hold = map[uint64]string{c.self.number: c.self.id}, max(r.Hold, c.hold)
 	c.initCluster(r, cluster)

@@ -22,6 +22,7 @@ type coordinator struct {
 	// leases to expire.
 	holdProposed       bool
 	voterChangePending bool // a voter change was proposed and is not applied yet
+	syncSetConfirmed   bool // this proxy has proposed to confirm the stored synchronous set
 }
 
 // holderID identifies one process. Two processes with the same member ID are different lease
@@ -133,6 +134,7 @@ func (c *stateMachine) grantConfirmedLeases() {
 		return
 	}
 	c.proposeLongerLeaseWait()
+	c.confirmSyncSet()
 	remaining := c.coordinator.pending[:0]
 	for _, p := range c.coordinator.pending {
 		if p.confirmed && p.index <= c.applied {
@@ -156,7 +158,7 @@ func (c *stateMachine) grantLease(p pendingLease) {
 	}
 	d := c.state.Decree
 	d.Plan = nil
-	g := leaseGrant{Nonce: p.nonce, Lease: int64(c.maxLeaseDuration()), Decree: d}
+	g := leaseGrant{Nonce: p.nonce, Lease: int64(c.maxLeaseDuration()), Decree: d, Dead: c.state.Dead}
 	for epoch, until := range h.leases {
 		if until <= c.now {
 			delete(h.leases, epoch)
@@ -234,7 +236,7 @@ func (c *stateMachine) sendStateToNonVoters() {
 	c.coordinator.lastNotice = max(c.now, 1)
 	d := c.state.Decree
 	d.Plan = nil
-	n := notice{Term: c.coordinator.term, Decree: d, Voters: c.state.Voters, Maintenance: c.state.Maintenance}
+	n := notice{Term: c.coordinator.term, Decree: d, Voters: c.state.Voters, Maintenance: c.state.Maintenance, Dead: c.state.Dead}
 	for _, p := range sortedPeers(c.members) {
 		if _, votes := c.state.Voters[p.number]; !votes && !p.gone {
 			c.queueJSONMessage(p.id, kindNotice, n)

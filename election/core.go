@@ -306,8 +306,9 @@ func (c *stateMachine) applyEntry(e *pb.Entry) {
 	} else if err == nil {
 		err = c.state.apply(d.command)
 	}
+	c.state.updateSyncSet(d.command, e.GetTerm(), c.appliedTerm)
 	c.applied, c.appliedTerm = e.GetIndex(), e.GetTerm()
-	if c.client.storeLeaderRecord(c.state.Decree) || d.command.Maintenance != nil {
+	if c.client.storeLeaderRecord(c.state.Decree) || d.command.Maintenance != nil || d.command.Dead != nil {
 		c.coordinator.lastNotice = 0 // notify the non-voting members at once
 	}
 	c.completeRequest(d.command.ID, err)

@@ -31,6 +31,7 @@
 //
 //	core.go              steps, effects and the Raft driver
 //	replicated_state.go  the state that Raft replicates, and its commands
+//	servers.go           the stored synchronous set, and the servers declared dead
 //	bootstrap.go         creating a cluster; dispatching received messages
 //	coordinator.go       granting leases, fences, proposals
 //	lease_client.go      requesting and holding this proxy's lease

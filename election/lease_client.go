@@ -12,7 +12,8 @@ const forever = time.Duration(math.MaxInt64)
 
 // leaseClient holds this process's write lease and the state for renewing it.
 type leaseClient struct {
-	decree Decree // the newest leader record that this process knows
+	decree Decree       // the newest leader record that this process knows
+	dead   []DeadServer // the dead servers according to the coordinator's latest message
 	lease  lease
 	// confirmedUntil is the expiry of the latest grant, including grants that are not a write
 	// lease because the leader record names no leader.
@@ -121,6 +122,7 @@ func (c *stateMachine) handleLeaseGrant(g leaseGrant) {
 		return
 	}
 	delete(w.sentAt, g.Nonce)
+	c.storeDeadServers(g.Decree, g.Dead)
 	if w.storeLeaderRecordIfNewer(g.Decree) {
 		c.out.stateChanged = true
 	}
@@ -241,6 +243,7 @@ type receivedNotice struct {
 // If the update is from an older Raft term, only its leader record is used, and only if that record
 // is newer.
 func (c *stateMachine) applyCoordinatorUpdate(from string, n notice) {
+	c.storeDeadServers(n.Decree, n.Dead)
 	if c.client.storeLeaderRecordIfNewer(n.Decree) {
 		c.out.stateChanged = true
 	}

@@ -58,6 +58,8 @@ type leaseGrant struct {
 	Nonce  uint64 `json:"nonce"`
 	Lease  int64  `json:"lease"` // duration in nanoseconds, counted from when the request was sent
 	Decree Decree `json:"decree"`
+
+	Dead []DeadServer `json:"dead,omitempty"`
 }
 
 // notice is the coordinator's message to non-voting members. It carries the state that voters get
@@ -67,6 +69,7 @@ type notice struct {
 	Decree      Decree            `json:"decree"`
 	Voters      map[uint64]string `json:"voters"`
 	Maintenance Maintenance       `json:"maintenance,omitzero"`
+	Dead        []DeadServer      `json:"dead,omitempty"`
 }
 
 // encodeMessage returns a message with the given header and body. h.name must be at most MaxID bytes long.

@@ -22,6 +22,9 @@ type replicatedState struct {
 	// longest lease ever granted plus the clock drift. It never decreases.
 	Hold        time.Duration `json:"hold"`
 	Maintenance Maintenance   `json:"maintenance,omitzero"`
+
+	SyncSet storedSyncSet `json:"sync_set,omitzero"`
+	Dead    []DeadServer  `json:"dead,omitempty"`
 }
 
 func (r *replicatedState) encode() []byte {
@@ -37,7 +40,7 @@ func decodeState(b []byte) (replicatedState, error) {
 	if err := json.Unmarshal(b, &r); err != nil {
 		return r, err
 	}
-	if len(r.Failovers) > maxFailovers || len(r.Decree.Plan) > maxPlan || r.Hold < 0 {
+	if len(r.Failovers) > maxFailovers || len(r.Decree.Plan) > maxPlan || r.Hold < 0 || len(r.Dead) > maxDeadServers {
 		return r, errors.New("replicated state exceeds its limits")
 	}
 	return r, nil
@@ -53,6 +56,10 @@ type command struct {
 	Voter  string         `json:"voter,omitempty"` // the member's ID, in a voter change
 
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
+
+	SyncSet        *storedSyncSet `json:"sync_set,omitempty"`
+	ConfirmSyncSet bool           `json:"confirm_sync_set,omitempty"`
+	Dead           *[]DeadServer  `json:"dead,omitempty"`
 }
 
 // requestID identifies one request of one process.
@@ -110,6 +117,8 @@ func (r *replicatedState) apply(c command) error {
 		r.Hold = max(r.Hold, *c.Hold)
 	case c.Maintenance != nil:
 		r.Maintenance = *c.Maintenance
+	case c.Dead != nil && len(*c.Dead) <= maxDeadServers:
+		r.Dead = *c.Dead
 	}
 	return nil
 }

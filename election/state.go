@@ -27,6 +27,12 @@ type State struct {
 
 	Maintenance Maintenance
 
+	// SyncSet describes the leader's synchronous standbys; see Node.StoreSyncSet. This package does
+	// not interpret it, and only voters receive it. It is removed if a coordinator has not kept it
+	// up to date.
+	SyncSet json.RawMessage
+	Dead    []DeadServer // the database servers that an operator has declared dead
+
 	// Trouble explains to operators why there is no coordinator or why this proxy has lost its
 	// vote. It is empty if all is well.
 	Trouble string

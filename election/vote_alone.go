@@ -42,6 +42,7 @@ func (c *stateMachine) becomeOnlyVoter() error {
 	r := c.state
 	r.Voters = map[uint64]string{c.self.number: c.self.id}
 	r.Hold = max(r.Hold, c.hold)
+	r.SyncSet, r.Dead = storedSyncSet{}, c.knownDeadServers() // the lost voters may have had a newer synchronous set
 	if c.client.decree.Epoch > r.Decree.Epoch {
 		r.Decree = c.client.decree // this proxy has learned of a newer leader record from the coordinator, outside Raft
 	}
