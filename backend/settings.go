@@ -48,9 +48,10 @@ func (s *Settings) Base(name string) (value string, known bool) {
 // unreportedSettings lists the settings whose defaults are queried on each new connection. They
 // change what statements mean or return, any role may set them, and servers do not report them (or
 // only the newest versions do). Their defaults can differ between servers, especially those that
-// initdb takes from the host's locale. idle_session_timeout is listed because the proxy enforces it.
+// initdb takes from the host's locale. idle_session_timeout is listed because the proxy enforces it,
+// and client_min_messages because it can suppress the warning about a cancelled commit.
 var unreportedSettings = []string{
-	"array_nulls", "bytea_output", "default_text_search_config", "extra_float_digits", "idle_session_timeout",
+	"array_nulls", "bytea_output", "client_min_messages", "default_text_search_config", "extra_float_digits", "idle_session_timeout",
 	"lc_monetary", "lc_numeric", "lc_time", "quote_all_identifiers", "row_security", "search_path",
 	"transform_null_equals", "xmlbinary", "xmloption",
 }

@@ -64,10 +64,13 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
 	outcomeUnknown := s.onLeader && c.sentToServer && !c.failed && c.input != inputCopy && s.mayHaveCommitted(&c.class)
 	timedOut := errors.Is(l.cause, errQueryTimeout)
-	if l.endsSession && !timedOut && c.class.Kind != route.Commit && !c.class.Multi {
+	if l.endsSession && c.fatalErr != nil && c.class.Kind != route.Commit && !c.class.Multi {
 		outcomeUnknown = false // the server's FATAL error shows that the single statement did not complete
 	}
-	if outcomeUnknown {
+	if errors.Is(l.cause, errCommitUnconfirmed) {
+		s.srv.counters.UnknownOutcomes.Add(1)
+		outcomeUnknown = true
+	} else if outcomeUnknown {
 		s.srv.counters.UnknownOutcomes.Add(1)
 		clientErr = &wire.Error{
 			Code: sqlstate.TransactionResolutionUnknown, Message: "connection to the server was lost before it confirmed the commit: outcome unknown",
@@ -134,6 +137,9 @@ func newConnLossClientError(cause error, fatal *wire.Error) *wire.Error {
 	switch {
 	case fatal != nil:
 		e := *fatal
+		return &e
+	case errors.Is(cause, errCommitUnconfirmed):
+		e := unconfirmedCommitError
 		return &e
 	case errors.Is(cause, errTerminated):
 		e := *errTerminated

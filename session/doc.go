@@ -100,6 +100,7 @@
 //     Options.IgnorePositions.
 //   - A commit is recorded before the client learns of it.
 //   - A batch that may have committed is never sent again. If its connection is lost, the client gets SQLSTATE 08007.
+//   - With Options.SyncCommits, a commit whose wait for the synchronous standbys was cancelled also gets 08007.
 //   - A read is retried only while no part of its response has reached the client.
 //   - A statement never runs with another session's settings: if the settings sync fails, the statement does not run.
 //   - A connection whose state is in doubt is discarded, not released.
@@ -122,7 +123,7 @@
 //     and panics.
 //   - login*.go: the PROXY protocol, the startup packet, TLS, the link to package login, and the response to a login.
 //   - read*.go: placement, levels, load, retries, the shortcut, speculative reads, dry runs, and read-only sessions.
-//   - write_*.go: the write lease, recording commits, and delaying their acknowledgement.
+//   - write_*.go: the write lease, recording commits, delaying their acknowledgement, and cancelled commits.
 //   - protocol_*.go: batches and cycles, relaying in both directions, COPY, and internal queries.
 //   - conn_*.go: acquiring, pinning, resetting and losing server connections; home connections; pool modes.
 //   - txn_*.go: optimistic transactions, failed transactions, and moving a transaction to the leader.

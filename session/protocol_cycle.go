@@ -99,6 +99,7 @@ func (o *cycleOutcome) failedWithoutEffect() bool { return o.failed && !o.stmtCo
 type commitTracking struct {
 	mayCommit          bool             // the batch may commit, so its commit LSN must be determined once the session is idle
 	writeSentAt        topology.Instant // the time just before the write was sent to the server
+	verifyCommits      bool             // a commit could be cancelled without a warning (write_sync_commit.go)
 	lsnQueued          bool             // a function call that fetches the server's LSN is queued after the batch
 	snapshotPrefetched bool             // the last queued message calls pg_current_snapshot; the response to the client does not wait for its result
 }
@@ -212,6 +213,9 @@ func (c *cycle) trackInternalMessage(st step) {
 // Parse for each statement that must first be prepared on conn.
 func (s *session) queueUnsentMessages(conn *backend.Conn, preQueries []string) {
 	c := &s.cycle
+	if (s.onLeader || s.txnStatus != wire.Idle) && s.srv.options().SyncCommits {
+		s.scanForSuppressedWarnings()
+	}
 	needsSentinel := s.batchMayDeallocate() && s.txnStatus != wire.Failed && c.input != inputSkip
 	if s.pendingSettings == nil && len(preQueries) == 0 && !c.needsClientNames && !needsSentinel && s.canForwardUnchanged(conn) {
 		first, last := &c.steps[c.nextUnsent], &c.steps[len(c.steps)-1]

@@ -30,6 +30,9 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if c.mayCommit {
 		c.writeSentAt = topology.Now()
 	}
+	if s.onLeader && s.srv.options().SyncCommits {
+		s.recordCommitRisks()
+	}
 	if err := s.preparePoolForBatch(b); err != nil {
 		return err
 	}

@@ -20,6 +20,7 @@ import (
 // streamed.
 func (s *session) scanServerMessages() error {
 	in, c := &s.serverConn.In, &s.cycle
+	verify := s.mustVerifyCommits()
 	for {
 		data := in.Bytes()[s.clientOut.scanned:]
 		if c.serverBytesLeft > 0 {
@@ -58,6 +59,18 @@ func (s *session) scanServerMessages() error {
 			}
 			c.serverBytesLeft = size
 			continue
+		}
+		if verify {
+			reports, known := s.reportsCommit(data[:size], data[size:])
+			if !known {
+				return nil
+			}
+			if reports {
+				if err := s.awaitStandbyConfirmation(); err != nil {
+					return err
+				}
+				verify = false // the confirmation covers every message that is already in the buffer
+			}
 		}
 		lo := s.clientOut.scanned
 		s.clientOut.scanned += size
@@ -159,6 +172,8 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		s.recordParameterStatus(name, value)
 	case wire.NoticeResponse:
 		switch prepares := st != nil && st.typ == wire.Parse && st.stmt != nil; {
+		case st != nil && !st.syncsSettings() && s.srv.options().SyncCommits && isSyncWaitWarning(msg):
+			return &connLostError{cause: errCommitUnconfirmed}
 		case c.signal != nil && c.signal.isMissingProcessWarning(msg):
 			forward = false
 		case forward && prepares: // stop sharing the statement, so that other sessions that parse it get the notice too

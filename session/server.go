@@ -61,8 +61,12 @@ type Options struct {
 	UserTimeouts map[string]Timeouts // replaces Timeouts for the listed users
 
 	// Monitor is the login for the proxy's own queries, independent of the clients' roles. Its
-	// database is ignored. Its TLS setting applies to all server connections.
+	// database is used only by SyncCommits. Its TLS setting applies to all server connections.
 	Monitor backend.Login
+
+	// SyncCommits makes the proxy report SQLSTATE 08007, instead of PostgreSQL's success, for a
+	// commit that was cancelled while it waited for a synchronous standby.
+	SyncCommits bool
 
 	// WALStream makes the proxy stream the leader's WAL with the Monitor login, to learn which tables each commit changes.
 	WALStream bool
@@ -113,6 +117,7 @@ type Server struct {
 	cutover           cutoverState
 	rejectedSettings  sync.Map // settings that a node has rejected; the keys have type nodeSetting
 	logLimiter        logLimiter
+	standbyChecks     standbyChecks
 	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
 	peerCancels       atomic.Int32               // cancel requests that are being forwarded to Options.CancelPeers
 	sweepRequests     chan struct{}              // wakes the goroutine that enforces timeouts

@@ -98,6 +98,8 @@ func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	lost, isLost := errors.AsType[*connLostError](err)
 	syncErr, isSyncErr := errors.AsType[*settingsSyncError](err)
 	switch {
+	case isLost && errors.Is(lost.cause, errCommitUnconfirmed):
+		return true, s.handleConnLossDuringBatch(lost)
 	case isLost && s.cycle.readyStatus == wire.Idle && s.pins == route.PinNone && !s.mayChangeSettings():
 		s.handleConnLossInFollowUpQuery() // the client's response is complete; only a query that the proxy had appended was lost
 		return false, nil
