@@ -375,6 +375,7 @@ func sessionOptions(c config.Config, files config.AuthFiles, log *slog.Logger) s
 		ProxyProtocolFrom: c.ProxyProtocol.Networks(),
 		PolicyOf:          c.SessionPolicy,
 		WALStream:         c.Monitor.WALStream,
+		SyncCommits:       c.Failover.Durability == "sync",
 		IgnorePositions:   c.Test.IgnorePositions,
 		CancelPeers:       c.CancelPeers,
 		NameHosts:         c.ApplicationNameAddHost,
