@@ -72,13 +72,13 @@ func (s *session) queryIdleBackendsOfSessions(sql func(*session) (string, bool))
 		posted := ls.loop.Post(func() {
 			defer done()
 			for x := range ls.sessions {
-				home := x.home
-				if home == nil || home.Homeless() {
+				home := x.homeConnOnLeader()
+				if home == nil {
 					continue
 				}
-				if text, ok := sql(x); ok && x.homeGroup.Enter(home.Conn()) {
+				if text, ok := sql(x); ok && x.homeGroup.Enter(home) {
 					remaining.Add(1)
-					ls.loop.Start(&idleBackendQuery{owner: x, conn: home.Conn(), group: x.homeGroup, sql: text, onStarted: done})
+					ls.loop.Start(&idleBackendQuery{owner: x, conn: home, group: x.homeGroup, sql: text, onStarted: done})
 				}
 			}
 		})
@@ -141,7 +141,7 @@ func (q *idleBackendQuery) Run(*reactor.Task) {
 	switch {
 	case err != nil:
 		q.group.Destroy(q.conn)
-		q.owner.handleAssignedBackendLost(q.conn.PID(), code == sqlstate.AdminShutdown)
+		q.owner.handleAssignedBackendLost(homeBackendOf(q.conn), code == sqlstate.AdminShutdown)
 	default:
 		q.conn.Statements.Unnamed = 0
 		q.group.Release(q.conn)

@@ -51,7 +51,7 @@ func (s *Server) FindPID(pid uint32) (owner PIDOwner, found bool) {
 	s.withSessionOfPID(pid, func(x *session) {
 		owner.Role, found = x.connSpec.login.User, true
 		if x.home != nil {
-			home := x.home.Conn()
+			home := x.homeConnOnLeader()
 			owner.HasProcess = home != nil && home.PID() == pid
 			owner.RunsElsewhere = x.isBusy() && x.serverConn != home
 		}

@@ -1,13 +1,11 @@
 package session
 
 import (
-	"context"
 	"errors"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
-	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -71,53 +69,23 @@ func (s *session) releaseAssignedBackend() {
 // setAssignedBackend makes c the session's home connection, the one whose process ID the client is given.
 // The session must have acquired c.
 func (s *session) setAssignedBackend(c *backend.Conn, g *pool.Group) {
-	if s.home == nil {
-		s.home = &backend.Home{Lost: s.handleAssignedBackendLost}
-	}
+	home := homeBackendOf(c)
+	s.home = &backend.Home{Lost: func(_ uint32, terminated bool) { s.handleAssignedBackendLost(home, terminated) }}
 	s.homeGroup = g
 	c.Settle(s.home)
 }
 
-// handleAssignedBackendLost is called when the server has closed the idle connection whose process
-// ID the client received at login. If an administrator terminated that process, the session must
-// end too; after a server shutdown or crash it continues. The session starts no statement until the
-// cause is known. The method may run on any event loop.
-func (s *session) handleAssignedBackendLost(pid uint32, terminated bool) {
-	if terminated {
-		s.postToLoop(func() { s.startBackendTerminationCheck(pid) })
+// homeConnOnLeader returns the session's home connection. It returns nil if there is none, or if it
+// leads to a former leader: signals sent on the leader cannot reach that process, and it may never
+// respond.
+func (s *session) homeConnOnLeader() *backend.Conn {
+	if s.home == nil {
+		return nil
 	}
-}
-
-// startBackendTerminationCheck starts a background check of why the server closed the session's
-// connection. If the server still accepts connections, the cause was pg_terminate_backend and not a
-// shutdown. startBackendTerminationCheck runs on the session's event loop.
-func (s *session) startBackendTerminationCheck(pid uint32) {
-	if pid != s.pid || s.srv.closing.Load() {
-		return
+	if c := s.home.Conn(); c != nil && !isFormerLeader(s.srv.board.View(), c.Node) {
+		return c
 	}
-	node, login := s.homeGroup, s.connSpec.login
-	s.checkingTermination = true
-	s.srv.background.Go(func() { // ends within homeConnTimeout; Server.Close waits for it
-		ctx, cancel := context.WithTimeout(s.srv.ctx, homeConnTimeout)
-		defer cancel()
-		c, err := backend.Dial(ctx, 0, node.Address(), login)
-		if err == nil {
-			c.Close()
-		}
-		// A refused login or a connection limit also shows that the server is up.
-		targeted := err == nil || definitions.IsLoginRefused(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections
-		s.postToLoop(func() { s.finishBackendTerminationCheck(targeted) })
-	})
-}
-
-// finishBackendTerminationCheck ends the session if the check found that its backend was ended by
-// pg_terminate_backend and not by a shutdown. It runs on the session's event loop.
-func (s *session) finishBackendTerminationCheck(wasTerminated bool) {
-	s.checkingTermination = false
-	if wasTerminated {
-		s.terminate()
-	}
-	s.waker().Wake()
+	return nil
 }
 
 // errTerminated ends a session as pg_terminate_backend does.

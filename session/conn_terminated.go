@@ -47,10 +47,15 @@ func (s *session) serverStillUp() bool {
 	s.task.Offload(func() {
 		ctx, cancel := context.WithTimeout(s.srv.ctx, serverUpCheckTimeout)
 		defer cancel()
-		age := topology.Now().Since(c.Opened)
-		rows, err := backend.Ask(ctx, address, login, fmt.Sprintf(
-			"SELECT pg_catalog.clock_timestamp() - pg_catalog.pg_postmaster_start_time() > '%d microseconds'", age.Microseconds()))
+		rows, err := backend.Ask(ctx, address, login, "SELECT "+buildNotRestartedCondition(c.Opened))
 		up = err == nil && len(rows) == 1 && rows[0][0] == "t"
 	})
 	return up
+}
+
+// buildNotRestartedCondition returns an SQL expression that is true if the server has been running
+// since the given instant.
+func buildNotRestartedCondition(since topology.Instant) string {
+	age := topology.Now().Since(since)
+	return fmt.Sprintf("pg_catalog.clock_timestamp() - pg_catalog.pg_postmaster_start_time() > '%d microseconds'", age.Microseconds())
 }
