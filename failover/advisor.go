@@ -15,6 +15,9 @@ import (
 func (in *Input) planObserveModeStep() Step {
 	own := in.Sights[0]
 	if !in.isLeaderUnreachable() || in.Maintenance {
+		if s, stalled := in.detectStalledLeader(); stalled {
+			return s
+		}
 		return Step{Phase: Steady}
 	}
 	why := fmt.Sprintf("%s is unreachable from %d of %d proxies, and failover.mode is observe: another tool must promote a follower", own.Leader, in.countVotersUnableToReachLeader(own.Leader), in.Voters)
@@ -23,7 +26,7 @@ func (in *Input) planObserveModeStep() Step {
 
 // isIdle reports whether the planned action is only to wait, in a phase that needs no fast polling.
 func (s *Step) isIdle() bool {
-	return s.Do == Wait && (s.Phase == Steady || s.Phase == Maintained || s.Phase == Unled)
+	return s.Do == Wait && (s.Phase == Steady || s.Phase == Maintained || s.Phase == Stalled || s.Phase == Unled)
 }
 
 // advisor predicts what a failover would do if the leader were lost now, and computes warnings

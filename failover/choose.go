@@ -15,7 +15,7 @@ func (in *Input) planFailover() Step {
 		return in.newWaitForFenceStep()
 	}
 	c := in.Decree.Change
-	if in.isOldLeaderBack() {
+	if c.Stall == "" && in.isOldLeaderBack() { // a stalled leader has been reachable all along
 		return in.restoreOldLeader(fmt.Sprintf("%s became reachable again before any follower was promoted", c.Old))
 	}
 	var missing []string

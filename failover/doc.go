@@ -34,6 +34,7 @@
 //	plan.go         types, Next, promotions by other tools
 //	node.go         a node's state; synchronous_standby_names
 //	leader_loss.go  deciding that the leader is lost, or back
+//	leader_stalled.go  replacing a leader that answers but cannot commit
 //	choose.go       choosing the target of a failover
 //	switchover.go   choosing the target of a switchover
 //	sync.go         proving that the target has every synchronous commit
@@ -47,6 +48,8 @@
 //	execute.go, hook.go    the SQL and the hooks for each step
 //	switchover_request.go  Runner.Switchover
 //	probe.go, nodes.go     health checks, and the set of nodes
+//	commit_tracker.go      deciding from samples whether a leader can commit
+//	commit_monitor.go      taking those samples, also for a proxy without a Runner
 //	check.go               the health-check queries, for testing a configuration
 //	patroni.go             Patroni's REST API
 //	patroni_tags.go        the tags noloadbalance and nofailover

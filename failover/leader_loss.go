@@ -59,7 +59,7 @@ func (in *Input) countVotersUnableToReachLeader(leader string) int {
 	return count
 }
 
-// followerInContactWithLeader returns a follower that received a message from the leader within Timeout,
+// followerInContactWithLeader returns a follower that received a message from the leader recently,
 // or nil. Cascading followers do not count.
 func (in *Input) followerInContactWithLeader() *Node {
 	for i := range in.Nodes {
@@ -70,11 +70,22 @@ func (in *Input) followerInContactWithLeader() *Node {
 		if n.streamsFromNonLeader(in.Decree.Leader, in.Nodes) {
 			continue
 		}
-		if n.Heard+in.Now.Since(n.Seen) < in.Timeout {
+		if n.Heard+in.Now.Since(n.Seen) < in.maxMessageGap(n) {
 			return n
 		}
 	}
 	return nil
+}
+
+// maxMessageGap returns how old a follower's last message from the leader may be and still prove that
+// the leader is alive. A follower of an idle leader asks for a message after half of
+// wal_receiver_timeout. If that is within Timeout, the gap leaves time for the reply and for the next
+// health check.
+func (in *Input) maxMessageGap(follower *Node) time.Duration {
+	if ping := follower.ReceiverTimeout / 2; ping <= in.Timeout {
+		return max(in.Timeout, ping+in.Timeout/3)
+	}
+	return in.Timeout
 }
 
 // isOldLeaderBack reports whether a majority of the voters can reach the former leader again, still
@@ -87,7 +98,7 @@ func (in *Input) isOldLeaderBack() bool {
 	}
 	answered := 0
 	for _, s := range in.Sights {
-		if s.Leader == c.Old && s.Silent == 0 {
+		if s.Leader == c.Old && s.Silent == 0 && !s.Unanswered {
 			answered++
 		}
 	}

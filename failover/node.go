@@ -27,6 +27,8 @@ type Node struct {
 	Ended    topology.Instant // for a former leader, when it was first seen to have stopped being the leader; 0 until then
 	Began    topology.Instant // when the server was first seen since its latest start
 
+	Recovered topology.Instant // the first successful check after the latest failed one; 0 if none has failed
+
 	Host     string // the server's own IP address (inet_server_addr)
 	Port     int    // the server's own port setting
 	Identity Identity
@@ -55,6 +57,8 @@ type Node struct {
 	Upstream  string           // host:port in primary_conninfo; "" if unknown
 	Slot      string           // primary_slot_name
 	Unused    []string         // inactive physical slots on the node that retain WAL
+
+	ReceiverTimeout time.Duration // wal_receiver_timeout
 
 	Name    string   // the application_name that the node uses as a standby
 	Senders []Sender // the node's WAL sender connections
@@ -114,6 +118,9 @@ func (n Node) After(was *Node) Node {
 		n.Alone = n.Seen
 	}
 	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.firstSeenSinceRestart(was), n.earlierStartTimes(was)
+	if n.Recovered = was.Recovered; was.Failed != "" {
+		n.Recovered = n.Seen
+	}
 	if !n.Follower {
 		n.Led, n.Ended = n.Seen, 0
 	} else if n.Led != 0 && n.Ended == 0 {

@@ -84,6 +84,7 @@ const (
 	Record    Phase = "record"
 
 	Maintained Phase = "maintenance" // the leader is unreachable during a maintenance window
+	Stalled    Phase = "stalled"     // the leader answers but cannot commit, and is not being replaced
 	Unled      Phase = "unled"       // there is no leader, and the proxies are waiting for another tool to promote one
 )
 
@@ -104,6 +105,8 @@ type Change struct {
 	// Returned lists the standbys that may have reconnected to the former leader just before it was
 	// lost.
 	Returned []Standby `json:"returned,omitempty"`
+	// Stall is set if the former leader is replaced because it answered but could not commit.
+	Stall CommitCause `json:"stall,omitempty"`
 
 	Target   string  `json:"target,omitempty"`
 	Position lsn.LSN `json:"position,omitempty"` // the receive LSN of the node to promote, at the time when it was chosen
@@ -133,6 +136,16 @@ type Sight struct {
 	// Unplaced lists the timelines on which this proxy acknowledged commits with an unknown LSN.
 	Unplaced []uint32 `json:"unplaced,omitempty"`
 	Sync     Sync     `json:"sync"`
+
+	// Proxies of older versions do not send the following fields.
+
+	// Unanswered is set if the node has not responded recently. Silent may still be 0, because it does
+	// not count the time before this proxy started or while it was suspended.
+	Unanswered bool `json:"unanswered,omitempty"`
+	// Stall is set if the leader answers but cannot commit.
+	Stall      CommitCause   `json:"stall,omitempty"`
+	StalledFor time.Duration `json:"stalled_for,omitempty"`
+	StallWhy   string        `json:"stall_why,omitempty"`
 }
 
 // Wish is an operator's request for a switchover.
@@ -228,7 +241,7 @@ func Next(in Input) Step {
 	case c.Trigger == Switchover:
 		return in.planSwitchover()
 	default:
-		return in.planFailover()
+		return in.restoreStalledLeaderIfStuck(in.planFailover())
 	}
 }
 
@@ -290,8 +303,8 @@ func (in *Input) findSoleLeader() (*Node, string) {
 }
 
 // planStepWithKnownLeader plans the next action while a leader is recorded. In order, it checks whether the
-// leader is lost, finishes the last leader change, starts a requested switchover, and does routine
-// maintenance.
+// leader is lost, finishes the last leader change, starts a requested switchover, does routine
+// maintenance, and checks whether the leader can commit.
 func (in *Input) planStepWithKnownLeader() Step {
 	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil {
@@ -316,7 +329,12 @@ func (in *Input) planStepWithKnownLeader() Step {
 	if in.Wish != nil {
 		return in.beginSwitchover(leader)
 	}
-	return in.planRoutineMaintenance()
+	// Routine steps continue while the leader is stalled: repointing a follower may be all that it needs.
+	routine := in.planRoutineMaintenance()
+	if s, stalled := in.detectStalledLeader(); stalled && (s.Do != Wait || routine.Do == Wait) {
+		return s
+	}
+	return routine
 }
 
 // detectExternalPromotion detects a node that was promoted by someone other than the proxies: a

@@ -39,11 +39,14 @@ type probe struct {
 	timelineQueriedAt lsn.LSN
 	replayTimeline    uint32
 
+	commits commitChecker // whether the node can commit while it is a leader
+
 	mu struct {
 		sync.Mutex
 		Node
 		answered topology.Instant // when the node last responded as a leader or with an error that shows it is running; 0 if never
 		began    topology.Instant // when the probe started
+		recorded topology.Instant // when the node last became the recorded leader
 		history  uint32           // the timeline whose start LSN has been queried
 		sync     Sync             // synchronous replication state when the node was last a leader
 		refused  map[Do]refusal
@@ -71,7 +74,7 @@ func failedActionRetryDelay(action Do) time.Duration {
 
 func newProbe(r *Runner, address, patroniURL string) *probe {
 	p := &probe{r: r, address: address, patroniURL: patroniURL, wake: make(chan struct{}, 1)}
-	p.mu.Address = address
+	p.mu.Address, p.commits.tracker.timeout = address, r.o.Timeout
 	p.mu.refused = make(map[Do]refusal)
 	return p
 }
@@ -114,6 +117,7 @@ func (p *probe) resetUnreachableTimer() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.answered = topology.Now()
+	p.mu.recorded = p.mu.answered
 }
 
 // buildLeaderReport returns this proxy's report on the leader: how long it has not responded, its
@@ -130,6 +134,8 @@ func (p *probe) buildLeaderReport(timeline uint32, now, lastStallEnd topology.In
 	if silent := now.Since(since); p.mu.began != 0 && silent > 2*interval {
 		s.Silent = silent
 	}
+	s.Unanswered = now.Since(p.mu.answered) > 2*interval
+	s.addCommitProblem(p.commits.currentProblem(now), now.Since(p.mu.recorded))
 	return s
 }
 
@@ -351,7 +357,8 @@ const (
  COALESCE((SELECT array_agg(slot_name::text) FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active AND restart_lsn IS NOT NULL), '{}'),
  COALESCE((SELECT min(slot_name::text) FROM pg_replication_slots WHERE starts_with(slot_name::text, '` + markerSlotPrefix + `')), ''),
  (EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000)::bigint,
- current_setting('port')::int, COALESCE(host(inet_server_addr()), ''), COALESCE(current_setting('synchronized_standby_slots', true), '')
+ current_setting('port')::int, COALESCE(host(inet_server_addr()), ''), COALESCE(current_setting('synchronized_standby_slots', true), ''),
+ EXTRACT(EPOCH FROM current_setting('wal_receiver_timeout')::interval)::float8
  FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true`
 
 	positionQuery = `SELECT follower, system_identifier,
@@ -374,11 +381,11 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	n := Node{Address: p.address, Seen: topology.Now()}
 	var senderPort int
 	var receiverTimeline, timeline, received, replayed, system int64
-	var messageAge float64
+	var messageAge, receiverTimeout float64
 	var info, cluster string
 	err := conn.QueryRow(ctx, receiverQuery).Scan(&n.Receiving, &n.Streaming, &n.Sender, &senderPort, &receiverTimeline,
 		&messageAge, &info, &cluster, &n.Names, &n.Held, &n.Delayed, &n.Fenced, &n.Slot, &n.Unused,
-		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited)
+		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout)
 	if err != nil {
 		return err
 	}
@@ -394,6 +401,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	n.Timeline = uint32(max(timeline, receiverTimeline))
 	n.Received, n.Replayed = lsn.LSN(received), lsn.LSN(replayed)
 	n.Heard = time.Duration(messageAge * float64(time.Second))
+	n.ReceiverTimeout = time.Duration(receiverTimeout * float64(time.Second))
 	if senderPort == n.Port && isOwnAddress(n.Sender, n.Host) {
 		n.Streaming, n.Receiving = false, false // the node streams from itself, so it receives nothing
 	}
@@ -418,7 +426,10 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 		n.Timeline = max(n.Timeline, p.cachedReplayTimeline(ctx, &n))
 	}
 	p.recordHealthCheck(n)
-	return nil
+	if n.Follower {
+		return nil
+	}
+	return p.commits.check(ctx, conn)
 }
 
 // isOwnAddress reports whether host refers to the server itself, given the server's own IP address.

@@ -415,7 +415,7 @@ func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 		return
 	}
 	level := slog.LevelInfo
-	if s.Blocked || s.Phase == Suspect {
+	if s.Blocked || s.Phase == Suspect || s.Phase == Stalled {
 		level = slog.LevelWarn
 	}
 	if state.Coordinates && (s.Phase != Steady || r.phase != "") {
