@@ -23,8 +23,9 @@
 //
 //   - No node is promoted until every proxy has stopped writing.
 //   - The target is decreed before it is promoted, so two coordinators never promote two nodes.
-//   - All state that must outlive a coordinator is in the decree's [Change]. The next coordinator
-//     reads everything else from the nodes.
+//     Another target is chosen only after an operator has declared the first one dead.
+//   - All state that must outlive a coordinator is in the decree's [Change], the [StoredSync] or
+//     a [Declaration]. The next coordinator reads everything else from the nodes.
 //   - Every step is safe to repeat.
 //
 // # Files
@@ -37,7 +38,10 @@
 //	leader_stalled.go  replacing a leader that answers but cannot commit
 //	choose.go       choosing the target of a failover
 //	switchover.go   choosing the target of a switchover
-//	sync.go         proving that the target has every synchronous commit
+//	sync.go         tracking the leader's synchronous standbys
+//	sync_proof.go   proving that the target has every synchronous commit
+//	sync_stored.go  the synchronous set that outlives a restart of all proxies
+//	dead.go         servers that an operator has declared dead
 //	promote.go      promoting, publishing, repointing and routine upkeep
 //	aliases.go      one server under several addresses
 //	forecast.go     the predicted outcome of a failover, warnings and advice
@@ -47,6 +51,7 @@
 //	runner.go              options, status and the main loop
 //	execute.go, hook.go    the SQL and the hooks for each step
 //	switchover_request.go  Runner.Switchover
+//	server_records.go      storing the synchronous set and the dead servers
 //	probe.go, nodes.go     health checks, and the set of nodes
 //	commit_tracker.go      deciding from samples whether a leader can commit
 //	commit_monitor.go      taking those samples, also for a proxy without a Runner

@@ -30,6 +30,7 @@ func (f *Forecast) Known() bool { return f.Leader != "" || f.Blocked }
 // All LSNs are capped at that value, so that WAL in transit from a busy leader does not count as
 // lag.
 func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
+	in.hideDeadNodes()
 	c := in.newLeaderChange(Failover, "")
 	c.End, c.Sync = leaderFlushLSN, c.Sync.withLSNsCappedAt(leaderFlushLSN)
 	in.Decree.Leader, in.Decree.Change = "", c
@@ -101,11 +102,19 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 			return strings.Join(grants, "; ")
 		}
-		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be", c.Target)
+		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be; if it is permanently lost, run lsnproxy server dead %[1]s", c.Target)
 	}
-	advice := in.appendAdviceToStartFollowers([]string{fmt.Sprintf("start %s, which then remains the leader", c.Old)})
-	advice = append(advice, in.adviseMissingPrivileges()...)
-	if n := in.mostAdvancedFollower(); n != nil {
+	var advice []string
+	if old := in.nodeAt(c.Old); old == nil || !old.Dead {
+		advice = append(advice, fmt.Sprintf("start %s, which then remains the leader", c.Old))
+	}
+	advice = append(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges()...)
+	if declare := in.adviseDeclaringDead(); declare != "" {
+		advice = append(advice, declare)
+	}
+	alive := *in
+	alive.hideDeadNodes()
+	if n := alive.mostAdvancedFollower(); n != nil {
 		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it", n.Address))
 	}
 	return strings.Join(advice, "; ")
@@ -146,7 +155,7 @@ func (n *Node) adviseOnFailedHealthCheck() string {
 // appendAdviceToStartFollowers appends the advice to start each unreachable follower.
 func (in *Input) appendAdviceToStartFollowers(advice []string) []string {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.isReachable() {
+		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.isReachable() && !n.Dead {
 			advice = append(advice, cmp.Or(n.adviseOnFailedHealthCheck(), "start "+n.Address))
 		}
 	}
@@ -216,14 +225,15 @@ type Concern struct {
 // missing synchronous standbys.
 func (in *Input) findWarnings() (all []Concern) {
 	leader := in.nodeAt(in.Decree.Leader)
+	all = in.deadServerWarnings()
 	if leader == nil || in.Decree.Change != nil {
-		return nil
+		return all
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		led := n.Seen != 0 && in.inCluster(n) && !n.Follower && n.Timeline < in.Decree.Timeline
 		switch {
-		case n == leader:
+		case n == leader, n.Dead:
 		case led:
 			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), RejoinCommand(n.Address, leader.Address)})
 		case in.needsRejoin(n):

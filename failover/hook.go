@@ -163,7 +163,7 @@ func (r *Runner) notifyHooks(s Step, in *Input) {
 // older timeline, or has replayed past the start of the current timeline. WAL that was only
 // received does not count, because it may be a harmless partial record.
 func (in *Input) needsRejoin(n *Node) bool {
-	if !n.isReachable() || !in.inCluster(n) || n.Address == in.Decree.Leader {
+	if !n.isReachable() || !in.inCluster(n) || n.Address == in.Decree.Leader || n.Dead {
 		return false
 	}
 	if !n.Follower {

@@ -105,6 +105,9 @@ type Change struct {
 	// Returned lists the standbys that may have reconnected to the former leader just before it was
 	// lost.
 	Returned []Standby `json:"returned,omitempty"`
+	// Covered is the receive LSN of an earlier target that was declared dead. A follower that has
+	// reached it has every commit that this target had.
+	Covered lsn.LSN `json:"covered,omitempty"`
 	// Stall is set if the former leader is replaced because it answered but could not commit.
 	Stall CommitCause `json:"stall,omitempty"`
 
@@ -136,6 +139,9 @@ type Sight struct {
 	// Unplaced lists the timelines on which this proxy acknowledged commits with an unknown LSN.
 	Unplaced []uint32 `json:"unplaced,omitempty"`
 	Sync     Sync     `json:"sync"`
+	// HonorsDead is false in the reports of older releases, which ignore that a server was declared
+	// dead.
+	HonorsDead bool `json:"honors_dead,omitempty"`
 
 	// Proxies of older versions do not send the following fields.
 
@@ -179,6 +185,9 @@ type Input struct {
 	// Maintenance is set during a maintenance window, in which an unreachable leader is not
 	// replaced.
 	Maintenance bool
+
+	Stored *StoredSync   // the stored synchronous replication state; nil if there is none
+	Dead   []Declaration // the servers that an operator has declared dead
 }
 
 // Do is the action of a Step.
@@ -223,6 +232,10 @@ type Step struct {
 // execute the step.
 func Next(in Input) Step {
 	c := in.Decree.Change
+	in.hideDeadNodes()
+	if s, ok := in.planReplaceDeadServer(); ok {
+		return s
+	}
 	if s, ok := in.detectLeaderAddressChange(); ok {
 		return s
 	}
@@ -251,6 +264,9 @@ func Next(in Input) Step {
 func (in *Input) adoptExistingLeader() Step {
 	leader, why := in.findSoleLeader()
 	if leader == nil {
+		if s, ok := in.planResumeStoredLeader(); ok {
+			return s
+		}
 		return Step{Phase: Choose, Blocked: why != reasonNotChecked, Why: why}
 	}
 	if !in.Fenced && in.Decree.Epoch > 0 {
@@ -264,7 +280,7 @@ const reasonNotChecked = "waiting for the first health check of every node"
 // findSoleLeader returns the only node that is a leader on the newest timeline, or else nil and the
 // reason.
 func (in *Input) findSoleLeader() (*Node, string) {
-	newest := in.Decree.Timeline
+	newest := max(in.Decree.Timeline, in.storedTimeline())
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n.Seen == 0 && n.Failed == "" {

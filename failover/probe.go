@@ -453,6 +453,9 @@ func (p *probe) recordHealthCheck(n Node) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	was := &p.mu.Node
+	if !was.isReachable() || !was.Identity.hasSameStartTime(n.Identity) {
+		delete(p.mu.refused, CreateMarkerSlot) // the attempt may have failed only because the server was lost
+	}
 	if !n.Follower {
 		if was.Follower || was.Timeline != n.Timeline || was.System != n.System {
 			p.mu.sync = Sync{}

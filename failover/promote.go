@@ -78,8 +78,8 @@ func (in *Input) syncStandbyNamesForNewLeader(n *Node) string {
 	}
 	sync := in.latestSyncReplicationState(in.Decree.Change)
 	r, ok := parseSyncStandbyNames(sync.Names)
-	if !ok {
-		return n.Names
+	if !ok || n.Identity.isSameServer(sync.Identity) && n.Names != "" && sync.StoredAt != 0 {
+		return n.Names // a former leader's own setting may be newer than the stored one
 	}
 	if !r.matchesStandbyName(n.Name) || r.matchesStandbyName("*") {
 		return sync.Names

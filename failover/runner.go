@@ -100,6 +100,7 @@ type Runner struct {
 	conns          connSet
 	wake           chan struct{} // signals a new health check result; has capacity 1
 	switchovers    chan *switchoverRequest
+	commands       chan func(context.Context) // operator commands that run on the main goroutine
 	hooks          hookRunner
 	stalls         stallDetector
 	standbyMissing atomic.Bool // durability is sync, and some follower is not streaming
@@ -126,6 +127,7 @@ type Runner struct {
 	advisor          advisor
 	privileges       privilegeAudit
 	wasInMaintenance bool // a maintenance window was open at the previous iteration
+	syncStoreFailed  bool // the last attempt to store the synchronous set failed
 }
 
 // epochState is the coordinator's local, unreplicated state for the current epoch.
@@ -169,6 +171,7 @@ type Stat struct {
 // New returns a Runner, which is idle until Start is called.
 func New(decider Decider, o Options) *Runner {
 	r := &Runner{o: o.withDefaults(), decider: decider, wake: make(chan struct{}, 1), switchovers: make(chan *switchoverRequest)}
+	r.commands = make(chan func(context.Context))
 	r.SetLogin(Login{User: o.User, Password: o.Password, TLS: o.TLS})
 	r.probes.Store(new([]*probe))
 	r.SetNodes(o.Nodes, o.Patroni)
@@ -237,6 +240,8 @@ func (r *Runner) run(ctx context.Context) {
 		case <-timer.C:
 		case a := <-r.switchovers:
 			r.startSwitchover(a)
+		case command := <-r.commands:
+			command(ctx)
 		}
 		timer.Stop()
 	}
@@ -261,6 +266,7 @@ func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 		r.publishStatus(state, in, Step{Phase: Steady, Why: "another proxy is the coordinator"})
 		return r.checkInterval()
 	}
+	r.updateStoredSync(ctx, in)
 	step := Next(*in)
 	r.publishStatus(state, in, step)
 	r.advisor.logPersistentProblems(in, r.o.Log.Warn)
@@ -334,7 +340,9 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 		in.Nodes = append(in.Nodes, p.snapshot())
 	}
 	in.Nodes = d.dedupNodes(in.Nodes)
+	in.loadServerRecords(state)
 	own := r.buildLeaderReport(&d, now)
+	own.HonorsDead = true
 	if r.o.Acknowledged != nil {
 		own.Acked = r.o.Acknowledged()
 	}

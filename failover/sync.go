@@ -2,7 +2,6 @@ package failover
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -60,12 +59,20 @@ type Sync struct {
 	// Least is the lowest receive LSN that a follower must have to be promoted. Commits up to this
 	// LSN may have been confirmed by standbys that are no longer tracked individually.
 	Least lsn.LSN `json:"least,omitempty"`
+
+	// The following fields are set only in a state that the coordinator has stored; see StoredSync.
+
+	// StoredAt replaces At, which is then 0. A coordinator of an older release therefore never
+	// mistakes a stored state for a recent one.
+	StoredAt lsn.LSN   `json:"stored_at,omitempty"`
+	Servers  []Standby `json:"servers,omitempty"` // all nodes except the leader, whether or not they are standbys
 }
 
 // Standby is a server that has streamed from the leader under a name listed in
 // synchronous_standby_names.
 type Standby struct {
 	Name     string   `json:"name"`
+	Address  string   `json:"address,omitempty"` // set only in Sync.Servers and Change.Returned
 	PID      int32    `json:"pid,omitempty"`     // process ID of its WAL sender on the leader
 	Identity Identity `json:"identity,omitzero"` // zero if unknown or not a configured node
 	// Shared is set if several standbys use this application name. The Identity field may then
@@ -191,69 +198,11 @@ func (s Sync) withLSNsCappedAt(end lsn.LSN) Sync {
 
 // isNewerThan reports whether s comes from a later check of the leader than o.
 func (s Sync) isNewerThan(o Sync) bool {
-	return s.At > o.At || s.At == o.At && s.Clock > o.Clock
+	return s.checkedAt() > o.checkedAt() || s.checkedAt() == o.checkedAt() && s.Clock > o.Clock
 }
 
-// latestSyncReplicationState returns the newest synchronous replication state of the former leader that any proxy
-// has seen.
-func (in *Input) latestSyncReplicationState(c *Change) Sync {
-	last := c.Sync
-	for _, s := range in.Sights {
-		if s.Leader == c.Old && s.Timeline == c.Timeline && s.Sync.Seen && (!last.Seen || s.Sync.isNewerThan(last)) {
-			last = s.Sync
-		}
-	}
-	return last
-}
-
-// explainSyncCommitRisk returns the reason why the candidate for promotion may lack a commit that
-// synchronous standbys confirmed, or "" if it has all such commits.
-//
-// With FIRST n or ANY n, each commit is on at least n of the listed standbys, but the set varies
-// from commit to commit. If fewer than n of those standbys have an unknown LSN or were replaced,
-// then a standby with a known LSN has the commit. So does any node on the same timeline with at
-// least that LSN.
-//
-// One risk remains. Between two checks of the leader, a disconnected standby may reconnect, be the
-// only one to confirm a commit, and be lost together with the leader. Checks are therefore frequent
-// while a standby is disconnected; see checksPerTimeout.
-func (in *Input) explainSyncCommitRisk(best *Node) string {
-	c := in.Decree.Change
-	sync := in.latestSyncReplicationState(c)
-	rule, ok := parseSyncStandbyNames(sync.Names)
-	switch {
-	case !sync.Seen:
-		return c.Old + " was never asked for its synchronous standbys"
-	case !ok:
-		return c.Old + " had no synchronous standby (synchronous_standby_names was empty)"
-	case sync.At == 0:
-		return "only a proxy of an older version has seen the synchronous standbys of " + c.Old
-	case in.hasReceivedAtLeast(sync.Identity, sync.Least):
-		return "" // the former leader is now a follower and still has its WAL
-	case best.Received < sync.Least:
-		return fmt.Sprintf("%s has received up to %v, and what %s had committed up to %v may be elsewhere", best.Address, best.Received, c.Old, sync.Least)
-	}
-	var missing []string
-	for _, s := range sync.Standbys {
-		if s.Shared {
-			s.Replayed = 0
-		}
-		if !in.hasReceivedAtLeast(s.Identity, s.Replayed) && (s.Left == 0 || s.Left > best.Received) {
-			missing = append(missing, in.describeStandby(s))
-		}
-	}
-	for _, s := range c.Returned {
-		ledBefore := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.isReachable() && !n.Follower && n.Identity.isSameServer(s.Identity) })
-		if !in.hasReceivedAtLeast(s.Identity, 0) && !ledBefore {
-			missing = append(missing, in.describeStandby(s)+", which may have come back just before")
-		}
-	}
-	if len(missing) < rule.count {
-		return ""
-	}
-	return fmt.Sprintf("%s waited for %s; a commit that was acknowledged may be only with %s: start what is down, or %s",
-		c.Old, sync.Names, strings.Join(missing, " and "), c.Old)
-}
+// checkedAt returns the leader's flush LSN at the health check from which s comes.
+func (s Sync) checkedAt() lsn.LSN { return max(s.At, s.StoredAt) }
 
 // hasReceivedAtLeast reports whether the server with the given identity can be promoted and has
 // received WAL at least up to the given LSN. If several nodes match the identity, as after a disk
@@ -274,19 +223,6 @@ func (in *Input) hasReceivedAtLeast(id Identity, minLSN lsn.LSN) bool {
 		matches, furthest = matches+1, max(furthest, n.Received)
 	}
 	return matches > 0 && furthest >= minLSN
-}
-
-// describeStandby returns the standby's name and address for use in a message.
-func (in *Input) describeStandby(s Standby) string {
-	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.Identity.isSameServer(s.Identity) {
-			return fmt.Sprintf("%s (%s)", s.Name, n.Address)
-		}
-	}
-	if s.Identity == (Identity{}) {
-		return s.Name + " (which is none of the nodes, or one of several by that name)"
-	}
-	return s.Name + " (which does not answer, or is not the server that it was)"
 }
 
 // mayHaveStreamedFromLeader reports whether the node may have streamed from the given leader after the given
@@ -313,11 +249,12 @@ func (in *Input) possiblyReconnectedStandbys(c *Change) (all []Standby) {
 	rule, _ := parseSyncStandbyNames(sync.Names)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
+		id := in.lastKnownIdentity(n.Address)
 		known := slices.ContainsFunc(sync.Standbys, func(s Standby) bool {
-			return s.Left == 0 && (s.Identity.isSameServer(n.Identity) || s.Identity == (Identity{}) && strings.EqualFold(s.Name, n.Name))
+			return s.Left == 0 && (s.Identity.isSameServer(id) || s.Identity == (Identity{}) && strings.EqualFold(s.Name, n.Name))
 		})
 		if old != nil && n != old && !known && (n.Name == "" || rule.matchesStandbyName(n.Name)) && in.mayHaveReconnected(n, old) {
-			all = append(all, Standby{Name: cmp.Or(n.Name, n.Address), Identity: n.Identity})
+			all = append(all, Standby{Name: cmp.Or(n.Name, n.Address), Address: n.Address, Identity: id})
 		}
 	}
 	return all

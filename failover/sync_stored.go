@@ -1,0 +1,167 @@
+package failover
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+)
+
+// The proxies keep the leader's synchronous replication state in memory. So that a failover can
+// follow a restart of all proxies, the coordinator also stores it in the replicated state. It does
+// so only when a server or synchronous_standby_names changes, and commits do not wait for that.
+//
+// The stored state can therefore be out of date. Since it was stored, a standby may have
+// reconnected, and synchronous_standby_names may have named other nodes or fewer of them. A failover
+// that has only the stored state assumes that any one node may have confirmed a commit alone. It
+// needs either the former leader's own WAL or every other node, each still the same server.
+//
+// Package election removes the stored state if a coordinator of an older release has run since.
+
+// StoredSync is the synchronous replication state that the coordinator has stored for one leader.
+type StoredSync struct {
+	System   uint64 `json:"system"`
+	Leader   string `json:"leader"`
+	Timeline uint32 `json:"timeline"`
+	Sync     Sync   `json:"sync"`
+}
+
+// storedSyncOf returns the stored state of the given leader, or the zero Sync if there is none.
+func (in *Input) storedSyncOf(leader string, timeline uint32) Sync {
+	if s := in.Stored; s != nil && s.Leader == leader && s.Timeline == timeline && s.System == in.systemID() {
+		return s.Sync
+	}
+	return Sync{}
+}
+
+// storedTimeline returns the timeline of the stored state, or 0 if none is stored for this cluster.
+func (in *Input) storedTimeline() uint32 {
+	if s := in.Stored; s != nil && s.System == in.systemID() {
+		return s.Timeline
+	}
+	return 0
+}
+
+// lastKnownIdentity returns the identity of the server at an address: the one that this proxy last
+// saw or, if it has seen none, the stored one.
+func (in *Input) lastKnownIdentity(address string) Identity {
+	if n := in.nodeAt(address); n != nil && n.Identity != (Identity{}) {
+		return n.Identity
+	}
+	return in.storedIdentity(address)
+}
+
+func (in *Input) storedIdentity(address string) Identity {
+	if in.Stored == nil {
+		return Identity{}
+	}
+	if in.Stored.Leader == address {
+		return in.Stored.Sync.Identity
+	}
+	for _, s := range in.Stored.Sync.Servers {
+		if s.Address == address {
+			return s.Identity
+		}
+	}
+	return Identity{}
+}
+
+// planStoredSyncUpdate returns the state to store, and whether it differs from the stored one. A
+// nil state removes the stored one. Nothing changes while no proxy can check the leader: a node
+// that is rebuilt after the leader was lost must not pass for one of its standbys.
+func (in *Input) planStoredSyncUpdate() (*StoredSync, bool) {
+	if in.Mode != Promote {
+		return nil, in.Stored != nil
+	}
+	d := &in.Decree
+	leader := in.nodeAt(d.Leader)
+	// Use the first suitable report, normally this proxy's own. Taking the newest would alternate
+	// between proxies whose health checks differ.
+	i := slices.IndexFunc(in.Sights, func(s Sight) bool {
+		return s.Leader == d.Leader && s.Timeline == d.Timeline && s.Silent == 0 && s.End != 0 && s.Sync.At != 0
+	})
+	if leader == nil || leader.Dead || i < 0 {
+		return nil, false
+	}
+	sync, previous := in.completeIdentities(in.Sights[i].Sync, d.Leader, d.Timeline), in.storedSyncOf(d.Leader, d.Timeline)
+	if previous.isNewerThan(sync) {
+		return nil, false
+	}
+	sync.StoredAt, sync.At = sync.At, 0
+	for j := range in.Nodes {
+		n := &in.Nodes[j]
+		if n == leader || n.Dead || n.Seen != 0 && !in.inCluster(n) {
+			continue
+		}
+		server := Standby{Name: n.Address, Address: n.Address, Identity: in.storedIdentity(n.Address)}
+		if n.Seen != 0 && n.Began <= leader.Led { // the leader was still there after this server started
+			server.Identity = n.Identity
+		}
+		sync.Servers = append(sync.Servers, server)
+	}
+	if previous.Seen && sync.hasSameMembers(previous) {
+		return nil, false
+	}
+	return &StoredSync{System: in.systemID(), Leader: d.Leader, Timeline: d.Timeline, Sync: sync}, true
+}
+
+// hasSameMembers reports whether two stored states differ only in ways that do not justify a write:
+// in their LSNs, and in which of the nodes are connected.
+func (s Sync) hasSameMembers(o Sync) bool {
+	return s.Names == o.Names && s.Own == o.Own && s.Identity == o.Identity &&
+		haveSameElements(s.Servers, o.Servers) && haveSameElements(s.standbysOutsideNodes(), o.standbysOutsideNodes())
+}
+
+func haveSameElements(a, b []Standby) bool {
+	within := func(a, b []Standby) bool {
+		return !slices.ContainsFunc(a, func(s Standby) bool { return !slices.Contains(b, s) })
+	}
+	return len(a) == len(b) && within(a, b) && within(b, a)
+}
+
+// standbysOutsideNodes returns the standbys of a stored state that are not among its nodes, without
+// their process IDs and LSNs.
+func (s Sync) standbysOutsideNodes() (all []Standby) {
+	for _, o := range s.Standbys {
+		if !slices.ContainsFunc(s.Servers, func(n Standby) bool { return n.Identity.isSameServer(o.Identity) }) {
+			all = append(all, Standby{Name: o.Name, Identity: o.Identity, Left: min(o.Left, 1)})
+		}
+	}
+	return all
+}
+
+// serversRequiredByStoredSync returns the servers whose WAL a failover must know if it has only the
+// stored state: the nodes at that time, and any that were added since.
+func (in *Input) serversRequiredByStoredSync(sync Sync) []Standby {
+	all := slices.Clone(sync.Servers)
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		known := slices.ContainsFunc(all, func(s Standby) bool { return s.Address == n.Address || s.Identity.isSameServer(n.Identity) })
+		if !known && n.Address != in.Decree.Change.Old && !n.Identity.isSameServer(sync.Identity) && (n.Seen == 0 || in.inCluster(n)) {
+			all = append(all, Standby{Name: cmp.Or(n.Name, n.Address), Address: n.Address})
+		}
+	}
+	return all
+}
+
+// planResumeStoredLeader applies to a single proxy, which starts without a leader record. If the
+// stored leader has not been replaced and does not accept writes, it records that node as the
+// leader again, so that an ordinary failover follows. With asynchronous replication it does so only
+// if that server is now a follower, because nothing shows how much WAL the others lack.
+func (in *Input) planResumeStoredLeader() (Step, bool) {
+	timeline := in.storedTimeline()
+	if in.Mode != Promote || in.Decree.Epoch != 0 || timeline == 0 {
+		return Step{}, false
+	}
+	leader := in.nodeAt(in.Stored.Leader)
+	if leader == nil || !in.Sync && !in.isNowFollower(leader) {
+		return Step{}, false
+	}
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if n.Seen == 0 && n.Failed == "" || in.inCluster(n) && (n.Timeline > timeline || n.Timeline == timeline && !n.Follower && n != leader) {
+			return Step{}, false
+		}
+	}
+	why := fmt.Sprintf("%s was the leader on timeline %d before this proxy restarted", leader.Address, timeline)
+	return in.newLeaderRecordStep(Publish, leader.Address, timeline, nil, "%s", why), true
+}
