@@ -115,7 +115,7 @@ func (c *stateMachine) initialVoters() (voters map[uint64]string, missing string
 // the smallest ID. It sends the list of voters to the others, and creates the cluster once all have
 // accepted it.
 func (c *stateMachine) tryBootstrap() {
-	if c.self.cluster != 0 || c.bootstrap.Founder != 0 && c.bootstrap.Founder != c.self.number {
+	if c.self.cluster != 0 || c.diskFailure != nil || c.bootstrap.Founder != 0 && c.bootstrap.Founder != c.self.number {
 		return
 	}
 	voters, missing := c.initialVoters()
@@ -235,6 +235,9 @@ func (c *stateMachine) handleMessage(b []byte) {
 	// Ignore invalid messages and messages that carry this proxy's own ID. The exception is an old
 	// process that has been replaced by a new one: the two share one ID.
 	if err != nil || h.name == c.self.id && !c.sharing.isGuest {
+		return
+	}
+	if c.diskFailure != nil && c.handleMessageWithoutDisk(h, body) {
 		return
 	}
 	from := peer{id: h.name, number: h.sender, cluster: h.cluster}

@@ -12,12 +12,15 @@ import (
 // coordinator is the in-memory state that a proxy keeps while it is the Raft leader. It is not
 // replicated.
 type coordinator struct {
-	term       uint64        // the Raft term; 0 if this proxy is not the Raft leader
-	since      time.Duration // when the term began
+	term       uint64 // the Raft term; 0 if this proxy is not the Raft leader
 	holders    map[holderID]*leaseHolder
 	pending    []pendingLease // lease requests that wait for a majority to confirm leadership
 	reads      uint64         // number of the latest ReadIndex request
 	lastNotice time.Duration
+	// No lease of an earlier coordinator began after this time. It is the time of the election,
+	// until the voters' reports prove an earlier one.
+	earlierLeasesBegan time.Duration
+	lastConfirmed      map[uint64]time.Duration // by Raft ID, when each voter last confirmed a lease of an earlier term
 	// This proxy has proposed to increase the time that a new coordinator waits for earlier write
 	// leases to expire.
 	holdProposed       bool
@@ -65,6 +68,8 @@ func (c *stateMachine) handleLeaseRequest(from peer, a leaseRequest) {
 	if c.coordinator.term == 0 || !c.isRaftLeader() {
 		return
 	}
+	c.confirmations.record(c.coordinator.term, c.now) // the coordinator is part of the confirming majority
+	c.applyEarlierTermsReport(from.number, a.EarlierTerms)
 	id := holderID{from.id, a.Incarnation}
 	h := c.getOrCreateLeaseHolder(id)
 	if h == nil {
@@ -211,7 +216,7 @@ func (c *stateMachine) haveWritesStoppedBefore(epoch uint64) bool {
 	if c.standalone && !c.sharing.hasGuest {
 		return true
 	}
-	if c.coordinator.term == 0 || c.now < c.coordinator.since+c.state.Hold && !c.bugs.skipLeaseWait {
+	if c.coordinator.term == 0 || c.now < c.coordinator.earlierLeasesBegan+c.state.Hold && !c.bugs.skipLeaseWait {
 		return false // leases of an earlier coordinator may still be valid
 	}
 	for _, h := range c.coordinator.holders {

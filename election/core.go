@@ -41,6 +41,13 @@ type stateMachine struct {
 	snapshotsSent []uint64 // recipients of a snapshot since the last heartbeat
 	votersChanged bool     // the voters have changed since the last local snapshot
 
+	started       bool // the first step has run, so now is set
+	confirmations confirmationTimes
+	votersSince   time.Duration // no voter change was applied after this time
+
+	checkpoint  checkpoint
+	diskFailure *diskFailure // nil unless Raft is suspended after a failed write
+
 	client      leaseClient
 	coordinator coordinator
 	notice      receivedNotice
@@ -77,6 +84,10 @@ type injectedBugs struct {
 	skipLeaseWait   bool // a new coordinator does not wait for its predecessors' leases
 	dropVotes       bool // do not persist votes
 	mergeGuestLease bool // treat the old and the new process of a take-over as one lease holder
+
+	forgetConfirmations bool // a voter does not record that it has confirmed a lease
+	trustOneVoter       bool // the wait for earlier leases counts from one voter's report, not a majority's
+	sendUnstored        bool // send the messages of a step whose disk write failed
 }
 
 // stateMachineOutput are the outputs of one step of the state machine. The disk writes in the field persist
@@ -175,8 +186,15 @@ func (c *stateMachine) startRaft() {
 	c.applied, c.appliedTerm = s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
 	c.confState = s.GetMetadata().GetConfState()
 	c.coordinator = coordinator{}
-	c.raft, err = raft.NewRawNode(&raft.Config{
-		ID: c.self.number, Storage: c.storage, Applied: c.applied,
+	c.raft = c.newRawNode(c.storage, c.applied)
+	c.resetConfirmationTimes()
+	c.client.storeLeaderRecord(c.state.Decree)
+	c.out.stateChanged = true
+}
+
+func (c *stateMachine) newRawNode(storage raft.Storage, applied uint64) *raft.RawNode {
+	node, err := raft.NewRawNode(&raft.Config{
+		ID: c.self.number, Storage: storage, Applied: applied,
 		ElectionTick: int(c.election / c.heartbeat), HeartbeatTick: 1,
 		PreVote: true, CheckQuorum: true, StepDownOnRemoval: true,
 		DisableProposalForwarding: true,
@@ -184,14 +202,18 @@ func (c *stateMachine) startRaft() {
 		Logger: raftLogger{},
 	})
 	must(err)
-	c.client.storeLeaderRecord(c.state.Decree)
-	c.out.stateChanged = true
+	return node
 }
 
 // processEvent advances the state machine's clock to the given time, runs the given function if it is not
 // nil, and returns the resulting effects.
 func (c *stateMachine) processEvent(now time.Duration, handleEvent func()) stateMachineOutput {
 	c.now = max(c.now, now)
+	if !c.started {
+		c.started = true
+		c.resetConfirmationTimes()
+	}
+	c.takeCheckpoint()
 	c.runDueHeartbeats()
 	if handleEvent != nil {
 		handleEvent()
@@ -235,10 +257,14 @@ func (c *stateMachine) runWithRaftPanicRecovery(f func()) {
 
 // processRaftReady handles raft's Ready batches until there are no more, and then compacts the log.
 func (c *stateMachine) processRaftReady() {
+	if c.diskFailure != nil {
+		return
+	}
 	for c.raft.HasReady() {
 		rd := c.raft.Ready()
 		c.persistRaftReady(rd)
 		for _, m := range rd.Messages {
+			c.recordConfirmation(m)
 			c.sendRaftMessage(m)
 		}
 		for _, e := range rd.CommittedEntries {
@@ -289,7 +315,7 @@ func (c *stateMachine) hardStateToPersist(h *pb.HardState) *pb.HardState {
 func (c *stateMachine) restoreSnapshot(s *pb.Snapshot) {
 	r, err := decodeState(s.GetData())
 	must(err) // the snapshot was validated on receipt
-	c.snapshot, c.votersChanged = s, false
+	c.snapshot, c.votersChanged, c.votersSince = s, false, c.now
 	c.state, c.applied, c.appliedTerm = r, s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
 	c.confState = s.GetMetadata().GetConfState()
 	c.client.storeLeaderRecord(c.state.Decree)
@@ -302,7 +328,7 @@ func (c *stateMachine) applyEntry(e *pb.Entry) {
 	if err == nil && d.change != nil {
 		c.confState = c.raft.ApplyConfChange(d.change)
 		c.state.applyVoterChange(d.change, d.command.Voter)
-		c.votersChanged, c.coordinator.voterChangePending = true, false
+		c.votersChanged, c.votersSince, c.coordinator.voterChangePending = true, c.now, false
 	} else if err == nil {
 		err = c.state.apply(d.command)
 	}
@@ -391,7 +417,10 @@ func (c *stateMachine) updateRoleAndLeases() {
 		c.stepDown()
 	} else if term := c.raft.BasicStatus().GetTerm(); c.coordinator.term != term {
 		c.stepDown()
-		c.coordinator = coordinator{term: term, since: c.now, holders: map[holderID]*leaseHolder{}}
+		c.coordinator = coordinator{
+			term: term, earlierLeasesBegan: c.now,
+			lastConfirmed: map[uint64]time.Duration{}, holders: map[holderID]*leaseHolder{},
+		}
 	}
 	c.grantConfirmedLeases()
 	c.notice.forgetSilentCoordinator(c)

@@ -19,7 +19,7 @@
 //   - A lease is granted only after a majority has confirmed the coordinator, and it counts from
 //     the time of the request.
 //   - A new coordinator assumes that its predecessors' leases are valid for their full duration
-//     plus the clock drift.
+//     plus the clock drift, counted from the last time at which a majority could have confirmed one.
 //   - State is on disk before any message that depends on it is sent.
 //   - Safety never depends on what gossip says about a member.
 //
@@ -34,6 +34,8 @@
 //	servers.go           the stored synchronous set, and the servers declared dead
 //	bootstrap.go         creating a cluster; dispatching received messages
 //	coordinator.go       granting leases, fences, proposals
+//	earlier_leases.go    how long a new coordinator waits for its predecessors' leases
+//	disk_failure.go      suspending Raft while the disk cannot be written
 //	lease_client.go      requesting and holding this proxy's lease
 //	guest.go             the old process after a take-over
 //	vote_alone.go        recovery from the loss of a majority

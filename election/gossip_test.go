@@ -334,31 +334,6 @@ func TestExpect(t *testing.T) {
 	})
 }
 
-// A proxy whose disk fails leaves the election and loses its write lease.
-func TestDiskFails(t *testing.T) {
-	g := newGroup(t, three...)
-	g.start(three...)
-	first := g.decide("pg1:5432", three...)
-	g.waitFor("a may write", func() bool { return mayWrite(g.nodes["a"], first.Epoch) })
-	a := g.nodes["a"]
-	if err := a.disk.db.Close(); err != nil { // simulates a disk failure
-		t.Fatal(err)
-	}
-	second := Decree{Epoch: first.Epoch + 1, SystemID: 9, Leader: "pg2:5432", Timeline: first.Timeline + 1}
-	g.waitFor("another leader is decided without it", func() bool {
-		for _, n := range g.nodes {
-			if n.State().Coordinates {
-				_ = n.Decide(timeoutContext(t, time.Second), first, second)
-			}
-		}
-		return g.nodes["b"].State().Decree.Equal(second) && g.nodes["c"].State().Decree.Equal(second)
-	})
-	g.waitFor("a stops", func() bool { return a.State().Trouble != "" && a.State().Lease == (Lease{}) })
-	if err := a.Fenced(timeoutContext(t, time.Second), second.Epoch); !errors.Is(err, ErrStopped) {
-		t.Errorf("asked afterwards: %v", err)
-	}
-}
-
 // Two processes cannot use the same data directory.
 func TestDirectoryInUse(t *testing.T) {
 	g := newGroup(t, three...)

@@ -100,6 +100,7 @@ func (c *stateMachine) renewLease() {
 		}
 	}
 	a := leaseRequest{Nonce: w.nonce, Incarnation: c.self.incarnation, Acknowledged: w.acknowledged, Report: w.report}
+	a.EarlierTerms = c.buildEarlierTermsReport()
 	c.sendLeaseRequest(to, a)
 }
 

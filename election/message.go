@@ -50,6 +50,8 @@ type leaseRequest struct {
 	Acknowledged uint64          `json:"acknowledged"`       // the sender has stopped writing in all leader epochs before this one
 	Released     bool            `json:"released,omitempty"` // the sender has stopped writing permanently
 	Report       json.RawMessage `json:"report,omitempty"`
+	// EarlierTerms is zero if the sender does not take part in Raft, or runs an older version.
+	EarlierTerms earlierTermsReport `json:"earlier_terms,omitzero"`
 }
 
 // leaseGrant is the reply to a leaseRequest. It holds the current leader record, and grants a write

@@ -76,10 +76,7 @@ func Start(o Options) (*Node, error) {
 	n.gossip, n.disk = s.gossip, s.disk
 	c := newStateMachine(o.settings(), peer{id: o.ID, number: s.stored.bootstrap.Number, incarnation: incarnation}, s.stored)
 	c.sharing.hasGuest = handover != nil
-	if err := n.applyStateMachineOutput(c, c.processEvent(0, nil)); err != nil {
-		n.closeDiskAndGossip(0)
-		return nil, err
-	}
+	n.applyStateMachineOutput(c, c.processEvent(0, nil))
 	// Stop ends the loop and waits for it.
 	go n.runEventLoop(c)
 	return n, nil
@@ -116,9 +113,7 @@ func (n *Node) onMembersChanged() {
 	n.wakeEventLoop()
 }
 
-// runEventLoop runs the election's state machine until Stop is called or a disk write fails. After a failed
-// write the proxy loses its write lease, because a proxy that cannot persist its vote must not take
-// part.
+// runEventLoop runs the election's state machine until Stop is called.
 func (n *Node) runEventLoop(c *stateMachine) {
 	defer close(n.stopped)
 	heartbeat := time.NewTicker(n.options.Heartbeat)
@@ -144,14 +139,13 @@ func (n *Node) runEventLoop(c *stateMachine) {
 			happened = func() { n.applyPendingInputs(c) }
 		case <-heartbeat.C:
 		case <-n.stop:
-			n.publishStoppedState(nil)
+			n.publishStoppedState()
 			return
 		}
-		if err := n.applyStateMachineOutput(c, c.processEvent(time.Since(n.began), happened)); err != nil {
-			n.options.Log.Error("could not write the election state; this proxy is leaving the election", "error", err)
-			n.publishStoppedState(err)
-			return
+		if c.retryDiskWrites(time.Since(n.began), n.disk.write) {
+			n.options.Log.Info("the election state was written; this proxy votes again")
 		}
+		n.applyStateMachineOutput(c, c.processEvent(time.Since(n.began), happened))
 		if e.done != nil {
 			close(e.done)
 		}
@@ -173,11 +167,12 @@ func (n *Node) applyPendingInputs(c *stateMachine) {
 }
 
 // applyStateMachineOutput carries out what one step of the state machine has requested. It writes to disk
-// first, and does nothing else if the write fails.
-func (n *Node) applyStateMachineOutput(c *stateMachine, e stateMachineOutput) error {
+// first. If the write fails, it sends none of the step's messages and suspends Raft.
+func (n *Node) applyStateMachineOutput(c *stateMachine, e stateMachineOutput) {
 	if n.disk != nil {
 		if err := n.disk.write(e.persist); err != nil {
-			return err
+			n.options.Log.Error("could not write the election state; this proxy does not vote until the write succeeds", "error", err)
+			e = c.suspendRaft(e, err)
 		}
 	}
 	if e.stateChanged || e.leaseRenewed {
@@ -197,7 +192,6 @@ func (n *Node) applyStateMachineOutput(c *stateMachine, e stateMachineOutput) er
 			n.options.Received(r.from, r.body)
 		}
 	}
-	return nil
 }
 
 // send sends a message over gossip or, during a take-over, to or through the other process.
@@ -239,15 +233,11 @@ func (n *Node) notifyChanged() {
 	n.mu.changed = make(chan struct{})
 }
 
-// publishStoppedState publishes a final State without a write lease and fails all pending requests. err
-// is the disk error that ended the loop, if any.
-func (n *Node) publishStoppedState(err error) {
+// publishStoppedState publishes a final State without a write lease and fails all pending requests.
+func (n *Node) publishStoppedState() {
 	s := *n.State()
 	s.Lease, s.Coordinates, s.Coordinator, s.Quorum = Lease{}, false, "", false
 	s.Trouble = "stopped"
-	if err != nil {
-		s.Trouble = "could not write the election state: " + err.Error()
-	}
 	n.state.Store(&s)
 	n.notifyChanged()
 	n.mu.Lock()
@@ -284,10 +274,7 @@ func (n *Node) runOnLoop(e loopCall) bool {
 	case <-n.stopped:
 		return false
 	}
-	select {
-	case <-e.done:
-	case <-n.stopped: // the disk failed during this step
-	}
+	<-e.done
 	return true
 }
 

@@ -2,6 +2,9 @@ package election
 
 import (
 	"fmt"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // validLease returns the epoch and the leader of p's lease, if that is valid by p's own clock. A
@@ -30,6 +33,7 @@ func (w *world) checkInvariants(p *proxy) {
 		p.epoch = d.Epoch
 	}
 	w.checkReplicatedState(p)
+	w.checkEarlierLeases(p)
 	if c.isCoordinator() && c.coordinator.term != p.term {
 		p.term = c.coordinator.term
 		w.stat.coordinators++
@@ -48,6 +52,43 @@ func (w *world) checkInvariants(p *proxy) {
 			epoch, holder = e, o.id
 		default:
 			w.fail("%s may write under epoch %d, %s under %d", holder, epoch, o.id, e)
+		}
+	}
+}
+
+// checkEarlierLeases checks the promise of State.ConfirmedUntil: once the coordinator p has stopped
+// waiting for earlier leases, that time has passed on every former coordinator.
+func (w *world) checkEarlierLeases(p *proxy) {
+	c := p.core
+	if !c.isCoordinator() || c.now < c.coordinator.earlierLeasesBegan+c.state.Hold {
+		return
+	}
+	for _, o := range w.proxies {
+		if o.core != nil && o.core.isCoordinator() && o.core.coordinator.term < c.coordinator.term && w.clock(o) < o.core.client.confirmedUntil {
+			w.fail("%s has stopped waiting while the former coordinator %s is still confirmed", p.id, o.id)
+		}
+	}
+}
+
+// checkMessagesAreStored checks that p's disk has every vote and log entry that p confirms in the
+// given messages.
+func (w *world) checkMessagesAreStored(p *proxy, all []outgoingMessage) {
+	for _, out := range all {
+		h, body, _ := decodeMessage(out.body)
+		if h.kind != kindRaft {
+			continue
+		}
+		m := new(pb.Message)
+		must(proto.Unmarshal(body, m))
+		stored := p.disk.snapshot.GetMetadata().GetIndex() + uint64(len(p.disk.entries))
+		switch {
+		case m.GetReject():
+		case m.GetType() == pb.MsgAppResp && m.GetIndex() > stored:
+			w.fail("%s confirms index %d, but has stored only %d", p.id, m.GetIndex(), stored)
+		case m.GetType() == pb.MsgVoteResp && m.GetTerm() > p.disk.hardState.GetTerm():
+			w.fail("%s votes in term %d, which it has not stored", p.id, m.GetTerm())
+		case m.GetType() == pb.MsgVoteResp && m.GetTerm() == p.disk.hardState.GetTerm() && m.GetTo() != p.disk.hardState.GetVote():
+			w.fail("%s sends a vote that it has not stored", p.id)
 		}
 	}
 }

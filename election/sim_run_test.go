@@ -17,7 +17,7 @@ func (w *world) injectFault() {
 	}
 	p := w.proxies[w.IntN(len(w.proxies))]
 	long := time.Duration(w.ExpFloat64() * float64(simLease))
-	switch w.IntN(10) {
+	switch w.IntN(11) {
 	case 0, 1: // partition the proxies, possibly in one direction only
 		part := w.IntN(1 << len(w.proxies))
 		both := w.IntN(3) > 0
@@ -45,6 +45,9 @@ func (w *world) injectFault() {
 			g.frozen = true
 			w.after(long, func() { g.frozen = false })
 		}
+	case 9:
+		p.diskFull = true
+		w.after(long, func() { p.diskFull = false })
 	default:
 		w.changeClockRate(p)
 	}
@@ -133,7 +136,8 @@ func TestSimulationFindsInjectedBugs(t *testing.T) {
 	worlds := 1000
 	for name, f := range map[string]injectedBugs{
 		"unconfirmed": {skipReadIndex: true}, "hasty": {skipLeaseWait: true}, "forgetful": {dropVotes: true},
-		"shared": {mergeGuestLease: true},
+		"shared": {mergeGuestLease: true}, "unrecorded confirmations": {forgetConfirmations: true},
+		"one voter's report": {trustOneVoter: true}, "unstored messages": {sendUnstored: true},
 	} {
 		if raceEnabled && !f.skipLeaseWait {
 			continue // too slow under the race detector; skipLeaseWait is found quickly

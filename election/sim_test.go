@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -43,7 +44,7 @@ type world struct {
 	decrees    map[uint64]Decree // the first decree applied in each epoch
 	applied    map[uint64]string // the first stateSummary seen at each log index
 	violations []string
-	stat       struct{ coordinators, promotions, publications, crashes, wipes, replaced, returned int }
+	stat       struct{ coordinators, promotions, publications, crashes, wipes, replaced, returned, failedWrites int }
 }
 
 // proxy is one simulated host, on which processes run one after another.
@@ -53,6 +54,7 @@ type proxy struct {
 	core       *stateMachine // nil while the process is down
 	disk       *storedState
 	frozen     bool
+	diskFull   bool
 	rate       float64 // clock speed relative to true time; at least 1
 	offset     time.Duration
 	since      time.Duration // true time at which rate was set
@@ -226,14 +228,21 @@ func (w *world) step(p *proxy, happened func()) {
 		return
 	}
 	w.steps++
+	p.core.retryDiskWrites(w.clock(p), func(all []diskWrite) error { return w.writeDisk(p, all) })
 	e := p.core.processEvent(w.clock(p), happened)
 	if !w.healed && w.IntN(20_000) == 0 {
 		w.crash(p)
 		return
 	}
-	if p.host == nil {
-		p.disk.applyWrites(e.persist)
+	if p.host == nil && len(e.persist) > 0 {
+		if p.core.diskFailure != nil {
+			w.fail("%s writes before its failed writes have succeeded", p.id)
+		}
+		if err := w.writeDisk(p, e.persist); err != nil {
+			e = p.core.suspendRaft(e, err)
+		}
 	}
+	w.checkMessagesAreStored(p, e.send)
 	w.checkInvariants(p)
 	if !w.healed && w.IntN(20_000) == 0 || w.crashAfterVote && persistsVote(e) && w.IntN(8) == 0 {
 		w.crash(p)
@@ -253,6 +262,20 @@ func (w *world) step(p *proxy, happened func()) {
 			w.send(p, m)
 		}
 	}
+}
+
+// writeDisk writes to p's disk. A write that fails sometimes reaches the disk all the same, as when
+// only the final fsync fails.
+func (w *world) writeDisk(p *proxy, all []diskWrite) error {
+	fails := p.diskFull && !w.healed
+	if !fails || w.IntN(10) == 0 {
+		p.disk.applyWrites(all)
+	}
+	if fails {
+		w.stat.failedWrites++
+		return syscall.ENOSPC
+	}
+	return nil
 }
 
 // persistsVote reports whether the effects write Raft's hard state, which holds the vote.

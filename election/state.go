@@ -36,6 +36,9 @@ type State struct {
 	// Trouble explains to operators why there is no coordinator or why this proxy has lost its
 	// vote. It is empty if all is well.
 	Trouble string
+	// DiskError is set, and is also the text of Trouble, while this proxy cannot write to
+	// Options.Dir. The proxy then does not vote, but can still hold a write lease.
+	DiskError string
 }
 
 // Member is a proxy in the gossip member list.

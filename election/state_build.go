@@ -29,6 +29,9 @@ func (n *Node) buildState(c *stateMachine) *State {
 	if c.hasRecentCoordinatorUpdate() {
 		s.Maintenance = c.notice.maintenance
 	}
+	if c.diskFailure != nil {
+		s.DiskError = c.diskFailure.describe()
+	}
 	s.Quorum = s.Coordinator != ""
 	s.Term = max(s.Term, c.notice.term)
 	for number, id := range voters {
@@ -74,6 +77,9 @@ func (c *stateMachine) hasRecentCoordinatorUpdate() bool {
 // describeElectionProblem returns the text of State.Trouble: why there is no coordinator, or why this proxy
 // has lost its vote.
 func (c *stateMachine) describeElectionProblem() string {
+	if c.diskFailure != nil {
+		return c.diskFailure.describe()
+	}
 	if c.sharing.isGuest {
 		if c.coordinatorID() == "" {
 			return "the new process that took over from this one reports no coordinator"

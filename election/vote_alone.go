@@ -28,6 +28,8 @@ func (n *Node) VoteAlone(ctx context.Context) error {
 func (c *stateMachine) becomeOnlyVoter() error {
 	present, absent := c.splitVotersByLiveness()
 	switch id := c.coordinatorID(); {
+	case c.diskFailure != nil:
+		return errors.New(c.diskFailure.describe())
 	case c.self.cluster == 0:
 		return errors.New("this proxy is not in a cluster, so it has no state to continue from")
 	case id != "":
