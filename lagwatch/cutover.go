@@ -82,6 +82,7 @@ func (w *Watcher) Cutover(addresses []string, system uint64) error {
 // increasing, so nothing that is cached by epoch stays valid.
 func (b *viewBuilder) resetForNewCluster(v *topology.View, system uint64) {
 	b.flushHistory = flushHistory{markInterval: b.flushHistory.markInterval}
+	b.unobserved = unobservedLeader{}
 	b.leaderHistory = leaderLSNHistory{markInterval: b.leaderHistory.markInterval}
 	b.systemFixed, b.highestTimeline, b.disputed = true, 0, false
 	b.lastLeader, b.lastLeaderRun, b.copies = leaderTerm{}, 0, leaderCopies{}

@@ -7,8 +7,9 @@
 // # Life cycle
 //
 // [New] creates a Watcher, [Watcher.Start] begins sampling and [Watcher.Close] ends it. Each node
-// has one task on an event loop, which takes the samples, and one goroutine, which tests whether
-// the server accepts new connections. One more goroutine forces WAL flushes (nudges) on the leader.
+// has one task on an event loop, which takes the samples, and two goroutines: one tests whether
+// the server accepts new connections, and one pings it after a sample has timed out. One more
+// goroutine forces WAL flushes (nudges) on the leader.
 //
 // Nodes are sampled every Options.Interval. A caller that needs a newer position calls
 // [Watcher.Await]. The relevant nodes are then sampled more often, and the first View that
@@ -42,6 +43,7 @@
 //   - conn.go: the monitor connection and its queries
 //   - schedule.go, batch.go, delay.go: when to sample, and the replay delay estimate
 //   - connect_probe.go: servers that refuse new connections
+//   - reachability.go: telling an unreachable server from a slow one
 //   - identity.go: addresses that move or lead to several servers
 //   - history.go, replicas.go, conflicts.go, peers.go: additional queries
 //   - nudge.go: forced WAL flushes
@@ -50,6 +52,7 @@
 //
 //   - view_builder.go: the choice of the leader, and the state of each node
 //   - lag.go, receiver.go, share.go: lag, its limits, and load-balancing shares
+//   - unobserved_leader.go: lag while the leader cannot be sampled
 //   - promotion.go: the timeline history if the history file cannot be read
 //   - commits.go, leader_history.go: LSNs that cover the leader's commits
 //   - visibility.go: commits that are visible on a follower before the leader

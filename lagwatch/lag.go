@@ -70,6 +70,8 @@ type lag struct {
 	bytes     uint64
 	time      time.Duration
 	freshAsOf topology.Instant // the follower has replayed all WAL that the leader had flushed by this instant
+	// assumed is the part of time for which the leader's LSN is unknown (see unobserved_leader.go).
+	assumed time.Duration
 
 	disconnectedFor time.Duration // how long the WAL receiver has been without a stable connection
 	paused          bool          // WAL replay is paused
@@ -116,6 +118,8 @@ type lagLimits struct {
 	bytes        uint64        // 0 means no limit
 	time         time.Duration // 0 means no limit
 	stablePeriod time.Duration // how long the lag must stay under half of both limits before the follower serves again
+	// leaderTimeout is the age at which the leader's latest known LSN begins to count as lag.
+	leaderTimeout time.Duration
 }
 
 // roundLag rounds a lag up to whole milliseconds, so that a message shows it above its limit.
@@ -135,6 +139,8 @@ func (l lagLimits) describeExceededLimit(g lag, divisor uint64) (why string, mea
 		return fmt.Sprintf("WAL receiver has been disconnected for %v, limit %v", roundLag(g.disconnectedFor), time), true
 	case l.bytes > 0 && g.bytes > bytes && g.bytes != topology.LagBytesUnknown:
 		return fmt.Sprintf("%d bytes behind, limit %d", g.bytes, bytes), true
+	case l.time > 0 && g.time > time && g.assumed > 0:
+		return fmt.Sprintf("may be %v behind, limit %v: the leader's LSN is unknown", roundLag(g.time), time), true
 	case l.time > 0 && g.time > time && g.time != topology.LagUnknown:
 		return fmt.Sprintf("%v behind, limit %v", roundLag(g.time), time), true
 	case l.bytes > 0 && g.bytes == topology.LagBytesUnknown:
@@ -143,6 +149,17 @@ func (l lagLimits) describeExceededLimit(g lag, divisor uint64) (why string, mea
 		return "lag in time is not known yet", false
 	}
 	return "", true
+}
+
+// isExceededOnlyByAssumption reports whether a follower would be within the limits if the leader had
+// written nothing since its LSN was last known.
+func (l lagLimits) isExceededOnlyByAssumption(g lag) bool {
+	if g.assumed == 0 {
+		return false
+	}
+	g.time, g.assumed = g.time-g.assumed, 0
+	why, _ := l.describeExceededLimit(g, 1)
+	return why == ""
 }
 
 // lagStatus is a follower's state as determined by its lag alone.

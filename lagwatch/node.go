@@ -42,12 +42,14 @@ type nodeMonitor struct {
 	mismatch atomic.Pointer[identityMismatch]
 
 	connectProbe
+	pingNow chan struct{} // requests a ping; capacity 1
 
 	samples, failures atomic.Uint64
 
 	replicas           atomic.Pointer[[]Replica] // nil unless the node is the leader
 	replicasQueriedAt  topology.Instant          // 0 before the first query
 	conflictsQueriedAt topology.Instant          // 0 before the first query on the current connection
+	upstreamQueriedAt  topology.Instant
 
 	removedAt topology.Instant // when the node was removed; used only by Watcher.SetNodes
 
@@ -126,9 +128,14 @@ func (n *nodeMonitor) publishFailure(err error) {
 			f.rejecting = true
 		case isUnresponsive(err):
 			f.silentAt = topology.Now()
+		case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT): // ENOENT: the Unix socket is gone
+			f.refusedAt = topology.Now()
 		}
 		b.applyFailure(v, n.id, f)
 	})
+	if isUnresponsive(err) {
+		n.requestPing()
+	}
 }
 
 // isRunning reports whether the node's task should continue.
@@ -201,6 +208,9 @@ func (n *nodeMonitor) connectAndSample(ctx context.Context) (lived time.Duration
 			return 0, err
 		}
 		if err := n.refreshRecoveryConflictSettings(l, &s); err != nil {
+			return 0, err
+		}
+		if err := n.refreshUpstreamReport(l, &s); err != nil {
 			return 0, err
 		}
 		n.publishSample(s)

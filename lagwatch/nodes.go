@@ -14,11 +14,12 @@ import (
 func (w *Watcher) newNodeMonitor(id int, address string) *nodeMonitor {
 	loops := w.engine.Loops()
 	n := &nodeMonitor{w: w, id: id, address: address, loop: loops[id%len(loops)], connectProbe: connectProbe{probeNow: make(chan struct{}, 1)}}
+	n.pingNow = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(w.ctx)
 	return n
 }
 
-// start launches the node's sampling task and its probe goroutine. Both end with the node's
+// start launches the node's sampling task and its probe and ping goroutines. They end with the node's
 // context, and Watcher.Close waits for them.
 func (n *nodeMonitor) start() {
 	n.w.workers.Add(1)
@@ -26,6 +27,7 @@ func (n *nodeMonitor) start() {
 		n.w.workers.Done()
 	}
 	n.w.workers.Go(func() { n.runTestConnectionLoop(n.ctx) })
+	n.w.workers.Go(func() { n.runPingLoop(n.ctx) })
 }
 
 // publishViewChange applies the change function to the View and publishes the result, unless the node has

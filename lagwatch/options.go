@@ -34,7 +34,8 @@ func (o *Options) lsnHistoryInterval() time.Duration {
 func (o *Options) lagLimits() lagLimits {
 	return lagLimits{
 		bytes: o.MaxLagBytes, time: o.MaxLag,
-		stablePeriod: 2 * o.Interval, // long enough for three consecutive periodic health checks
+		stablePeriod:  2 * o.Interval, // long enough for three consecutive periodic health checks
+		leaderTimeout: o.Interval + o.Timeout,
 	}
 }
 

@@ -44,6 +44,8 @@ type sample struct {
 	paused               bool // WAL replay is paused
 	avoidsConflicts      bool // the follower is configured to avoid cancelling reads for recovery conflicts
 	timelineFromReceiver bool // the WAL receiver reported the timeline; if false, the real timeline may be newer
+
+	upstream upstreamReport // set only for a follower, while the leader is not being sampled
 }
 
 // nodeRecord holds what is known about one node, for building the View. After the monitor
@@ -74,6 +76,7 @@ type nodeRecord struct {
 type failure struct {
 	detail    string
 	silentAt  topology.Instant // time of the failure if the host did not respond at all; otherwise 0
+	refusedAt topology.Instant // time of the failure if the host refused the connection; otherwise 0
 	rejecting bool             // the server responds, but rejects all new connections
 
 	moving    bool // the address leads to another server, which has not been sampled yet
@@ -89,6 +92,7 @@ type failure struct {
 type viewBuilder struct {
 	limits        lagLimits
 	flushHistory  flushHistory
+	unobserved    unobservedLeader
 	leaderHistory leaderLSNHistory
 	historySource historySource
 	shares        readShares
@@ -186,19 +190,21 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	n.Run, n.Position, n.Waits, n.Patient = s.run, s.position, s.canWaitForLSN, s.avoidsConflicts && !s.leader
 	n.Port = s.port
 	n.Sampled, n.Watched, n.Silent, n.Commits = s.begun, s.connOpenedAt, 0, s.commits
-	n.Lag, n.LagBytes, n.Fresh = 0, 0, 0
+	n.Lag, n.LagBytes, n.Fresh, n.LagAssumed, n.Unreachable = 0, 0, 0, false, 0
 	was := r.state
 	if v.Leader == id {
 		b.flushHistory.recordFlushLSN(s.begun, s.received)
+		b.unobserved = unobservedLeader{node: id}
 		b.leaderHistory.recordInsertLSN(id, s.begun, s.position.LSN)
 	} else if r.isOnLeaderTimelineHistory(v) {
-		behind := b.flushHistory.measureLag(s.position.LSN, s.received)
+		behind := b.measureFollowerLag(v, r)
 		if v.Leader == topology.NoLeader { // without a leader, the WAL receiver is expected to be disconnected
 			r.receiverState = receiverState{}
 		}
 		behind.disconnectedFor, behind.paused = r.recordConnectionState(s.hasWALSource, s.begun, b.limits.stablePeriod), s.paused
 		n.Lag, n.LagBytes, n.Fresh = behind.time, behind.bytes, behind.freshAsOf
 		r.lagStatus, r.reason = b.limits.computeLagStatus(r.lagStatus, behind, s.begun)
+		n.LagAssumed = r.state == topology.Lagging && b.limits.isExceededOnlyByAssumption(behind)
 		r.recordRecoveryTime(was, s.begun)
 	} else {
 		r.lagStatus, r.reason = lagStatus{}, lagNotMeasured
@@ -231,10 +237,13 @@ func (b *viewBuilder) applyFailure(v *topology.View, id int, f failure) {
 		r.lagStatus, r.reason = lagStatus{}, lagNotMeasured
 	}
 	n := &v.Nodes[id]
-	since := n.Silent
+	since, unreachable := n.Silent, n.Unreachable
 	*n = topology.Node{ID: id, Address: n.Address, Role: n.Role, Run: n.Run, Port: n.Port, Share: n.Share}
 	if f.silentAt != 0 {
 		n.Silent = cmp.Or(since, f.silentAt)
+	}
+	if f.silentAt != 0 || f.refusedAt != 0 { // for a silent node, a ping decides
+		n.Unreachable = cmp.Or(unreachable, f.refusedAt)
 	}
 	b.deduplicateNodes(v)
 	b.updateLeader(v)

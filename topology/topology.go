@@ -118,6 +118,9 @@ type Node struct {
 	// instant at which this began. Existing connections to such a node may hang indefinitely. It is
 	// 0 otherwise.
 	Silent Instant
+	// Unreachable is set for a Down node that refuses connections or does not respond even to a
+	// ping, and is the instant at which this was noticed. It is 0 for a server that is only slow.
+	Unreachable Instant
 
 	// Received is the end of the node's WAL on disk: a leader's flush LSN, or a follower's receive
 	// LSN (never less than its replay LSN).
@@ -131,8 +134,13 @@ type Node struct {
 	// LagBytes and Lag are how far a Usable or Lagging follower was behind the leader's flush LSN
 	// at the leader's last sample. The follower has replayed all WAL that was flushed at least Lag
 	// before that sample. LagUnknown and LagBytesUnknown exceed every limit.
+	//
+	// While the leader cannot be sampled, Lag includes the time for which it may have been writing,
+	// and LagBytes is a lower bound.
 	LagBytes uint64
 	Lag      time.Duration
+	// LagAssumed is true for a follower that is Lagging only because the leader cannot be sampled.
+	LagAssumed bool
 	// ReplayDelay estimates how long a follower takes to replay a position after a read first needs
 	// it. It only guides the decision whether to wait, and guarantees nothing. It is 0 until
 	// measured.

@@ -10,6 +10,7 @@
 //
 //   - address.go: the syntax of node addresses
 //   - lookup.go, dial.go: resolving host names while DNS is slow, and connecting to their addresses
+//   - ping.go: whether a server responds at all
 //   - tls.go: TLS modes and certificate verification
 //   - encrypt.go: the SSLRequest, the fallback without TLS, and hooks for pgconn
 //   - login.go, authenticate.go: the startup exchange and the authentication methods
