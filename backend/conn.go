@@ -81,6 +81,8 @@ type Conn struct {
 	fd        int          // the socket; -1 once Conn.Adopt has moved it to an event loop
 	tls       *reactor.TLS // the TLS state until Conn.Adopt is called; nil if not encrypted
 
+	halfClosed *reactor.Conn // the socket after Conn.Interrupt; otherwise nil
+
 	encrypt func(context.Context, net.Conn) (net.Conn, error) // starts TLS for a cancel request; nil if not encrypted
 }
 
@@ -155,6 +157,9 @@ func (c *Conn) Close() {
 	if h := c.home.Load(); h != nil {
 		h.conn.CompareAndSwap(c, nil)
 	}
+	if c.halfClosed != nil {
+		_ = c.halfClosed.Close()
+	}
 	terminate := wire.AppendTerminate(nil)
 	if c.Net != nil {
 		_, _ = c.Net.TryWrite(terminate)
@@ -175,17 +180,19 @@ const cancelTimeout = 5 * time.Second
 // must not run on an event loop. It may be called while the connection is in use or after it is
 // closed. When it returns nil the server has signalled the backend, because the postmaster's child
 // closes the cancel connection only after that (processCancelRequest in postmaster.c).
-func (c *Conn) Cancel() error {
-	ctx, cancel := context.WithTimeout(context.Background(), cancelTimeout)
+func (c *Conn) Cancel() error { return c.CancelContext(context.Background()) }
+
+// CancelContext is like Cancel, but gives up when ctx ends.
+func (c *Conn) CancelContext(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, cancelTimeout)
 	defer cancel()
 	raw, err := (&net.Dialer{}).DialContext(ctx, c.peer.Network(), c.peer.String())
 	if err != nil {
 		return err
 	}
 	defer raw.Close()
-	if err := raw.SetDeadline(time.Now().Add(cancelTimeout)); err != nil {
-		return err
-	}
+	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
 	n := raw
 	if c.encrypt != nil {
 		if n, err = c.encrypt(ctx, raw); err != nil {

@@ -21,6 +21,7 @@
 //   - dial.go: Login and Dial
 //   - conn.go, credential.go: Conn, cancel requests and a session's preferred
 //     connection
+//   - abandon.go: closing a connection so that the backend's exit can be observed
 //   - query.go: Ask and Line
 //   - settings.go: session settings and a connection's defaults
 //   - statements.go: the prepared statements of a connection

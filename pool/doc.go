@@ -17,6 +17,8 @@
 //     because RESET and DISCARD restore the startup values. All fingerprints count toward the same
 //     limit.
 //   - A group has at most Size + Reserve connections, plus one spare for brief requests.
+//   - A connection that is closed with [Group.Abandon] counts toward all limits until its backend
+//     has exited, or its server is unreachable or replaced.
 //   - Fallback reads hold at most Limits.FallbackShare of a group's size and of each shared limit,
 //     but may always hold one connection. If that is the group's only one, writes use the spare.
 //   - A session's home connection, whose backend PID the client knows, serves no other session
@@ -30,6 +32,7 @@
 //   - group.go, queue.go: acquiring a connection, and the queue of waiters
 //   - supply.go: opening and fetching connections for waiters
 //   - release.go: releasing and closing connections
+//   - abandon.go: waiting for the backend of a closed connection to exit
 //   - shared_limit.go: the per-database and per-user limits
 //   - fallback.go: the share of connections that fallback reads may hold
 //   - load.go: how busy a group is, and leaving its queue for another server

@@ -33,6 +33,8 @@ type Group struct {
 
 	renewedAt atomic.Int64 // time of the last Pool.Renew call, as a topology.Instant; older connections are closed on release
 
+	cancelAbandonedAt atomic.Int64 // time of the last Pool.CancelAbandoned call, as a topology.Instant
+
 	mu struct {
 		sync.Mutex
 		idle  []idleConn // most recently used last
@@ -55,8 +57,8 @@ type Group struct {
 		lastRequest Request
 		lastLoop    *reactor.Loop
 
-		// number of idle, acquired, opening and closing connections; at most Limits.Size +
-		// Limits.Reserve + 1
+		// number of idle, acquired, opening, closing and abandoned connections; at most
+		// Limits.Size + Limits.Reserve + 1
 		openConn int
 		full     fullState
 		failing  bool // the server was unavailable, and no dial has succeeded since
@@ -104,8 +106,8 @@ func (r *Request) acceptsConn(c *backend.Conn) bool {
 }
 
 // Acquire returns a connection for task t, waiting in the queue for up to Request.Within or
-// Limits.Wait. The caller must pass the connection to Release or Destroy. Acquire fails with
-// ErrTimeout, ErrInterrupted, ErrAlternative, ErrClosed or a dial error.
+// Limits.Wait. The caller must pass the connection to Release, Destroy or Abandon. Acquire fails
+// with ErrTimeout, ErrInterrupted, ErrAlternative, ErrClosed or a dial error.
 func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	if r.Fallback {
 		return g.acquireForFallbackRead(t, r)

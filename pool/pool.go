@@ -201,6 +201,8 @@ type Stat struct {
 
 	Fallback        int // reads that are running on the leader for lack of a follower
 	FallbackWaiting int // waiting requests that are blocked by the limit on such fallback reads
+
+	Abandoned int // backends that have not exited since Group.Abandon closed their connections; included in Open
 }
 
 // Stat returns the statistics of every group.

@@ -400,14 +400,19 @@ func (c *Conn) Close() error {
 	c.fd, c.ready, c.buffered = -1, 0, nil
 	if l := c.loop; l != nil {
 		l.freeConnSlot(c.key)
-		for _, t := range [...]*Task{c.reader, c.writer} {
-			if t != nil {
-				l.unpark(t, Ready)
-			}
-		}
-		c.startOnReadyRunner()
+		c.resumeAfterClose()
 	}
 	return err
+}
+
+// resumeAfterClose resumes the waiting tasks and starts the runner registered with OnReady.
+func (c *Conn) resumeAfterClose() {
+	for _, t := range [...]*Task{c.reader, c.writer} {
+		if t != nil {
+			c.loop.unpark(t, Ready)
+		}
+	}
+	c.startOnReadyRunner()
 }
 
 // LocalAddr returns the socket's own address, nil once it is closed.

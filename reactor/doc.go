@@ -35,8 +35,8 @@
 //   - reactor.go: Engine, options and statistics
 //   - loop.go, task.go, timers.go, buffer.go: the loop, its tasks, their
 //     deadlines and the buffer pool
-//   - conn.go, attach.go, socket.go, keepalive.go, peer.go: connections and
-//     socket calls
+//   - conn.go, attach.go, socket.go, keepalive.go, peer.go, transfer.go:
+//     connections and socket calls
 //   - accept.go, listener.go: listening sockets
 //   - tls.go: TLS on a loop
 //   - poller.go, alarm.go: the interface to epoll and io_uring, and its timer

@@ -12,9 +12,9 @@ import (
 // While a statement runs, the proxy neither reads from the client nor writes to it, so it would not
 // notice a disconnect. PostgreSQL's client_connection_check_interval does not help, because the
 // server's client is the proxy. The event loop therefore wakes a session whose client hangs up. The
-// session ends, frees its slot in the pool, and cancels its statement. A statement that may commit,
-// such as COMMIT or a write outside a transaction, is not cancelled: it continues as it would
-// without a proxy.
+// session ends and cancels its statement. A statement that may commit, such as COMMIT or a write
+// outside a transaction, is not cancelled: it continues as it would without a proxy. Either way, the
+// backend keeps its slot in the pool until it has exited (conn_abandon.go).
 //
 // A client that has only half-closed its socket may still be waiting for the response. To find out,
 // the proxy sends it a message: if the client is gone, its host replies with a TCP reset.
@@ -94,8 +94,9 @@ func (s *session) cancelAbandonedQuery(err error) {
 }
 
 // cancelInBackground sends a cancel request for a connection that is being discarded, and does not
-// wait for the result.
+// wait for the result. The pool repeats the request until the backend is gone.
 func (s *session) cancelInBackground(c *backend.Conn) {
+	c.Hunted = true
 	s.srv.background.Add(1)
 	go func() { // ends within the cancel timeout; Server.Close waits for it
 		defer s.srv.background.Done()

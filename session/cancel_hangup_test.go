@@ -90,7 +90,7 @@ func awaitActive(t testing.TB, app string) {
 }
 
 // TestWriteOutlivesClient checks that a statement that may commit finishes after its client
-// disconnects, as without a proxy, while another session can use its pool slot.
+// disconnects, as without a proxy, and that another session then gets its pool slot.
 func TestWriteOutlivesClient(t *testing.T) {
 	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size = 1 })
 	p.awaitFollowers(t, 2)

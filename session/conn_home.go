@@ -102,9 +102,8 @@ func (s *session) terminate() {
 		s.terminated, s.cancelled = true, true
 		s.waker().Wake()
 	case s.closeCause == nil:
-		s.terminated, s.closeCause = true, errTerminated
+		s.terminated = true
 		s.cancelInBackground(c)
-		_ = c.Net.Close()
-		s.waker().Wake() // wake the task explicitly, because it may be waiting for something other than the closed socket
+		s.interruptConn(errTerminated)
 	}
 }

@@ -125,7 +125,7 @@
 //   - read*.go: placement, levels, load, retries, the shortcut, speculative reads, dry runs, and read-only sessions.
 //   - write_*.go: the write lease, recording commits, delaying their acknowledgement, and cancelled commits.
 //   - protocol_*.go: batches and cycles, relaying in both directions, COPY, and internal queries.
-//   - conn_*.go: acquiring, pinning, resetting and losing server connections; home connections; pool modes.
+//   - conn_*.go: acquiring, pinning, resetting, losing and abandoning server connections; home connections; pool modes.
 //   - txn_*.go: optimistic transactions, failed transactions, and moving a transaction to the leader.
 //   - prepared*.go: steps, and prepared statements that sessions share.
 //   - settings*.go: tracking a session's settings and applying them to connections.

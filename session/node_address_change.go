@@ -38,8 +38,7 @@ func (ls *loopState) closeHeldConnections(node int) {
 	ls.wakeSessionsWaitingForFormerLeader()
 	for x := range ls.sessions {
 		if x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil {
-			x.closeCause = errServerChanged
-			_ = x.serverConn.Net.Close() // closing wakes the session
+			x.interruptConn(errServerChanged)
 		}
 	}
 }

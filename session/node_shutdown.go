@@ -29,8 +29,7 @@ func (ls *loopState) closeIdleConnsToNode(node int) {
 		case x.serverConn == nil && x.waitsForFormerLeader():
 			x.waker().Wake()
 		case x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil && !x.isBusy() && x.txnStatus == wire.Idle:
-			x.closeCause = errServerShuttingDown
-			_ = x.serverConn.Net.Close() // closing wakes the session
+			x.interruptConn(errServerShuttingDown)
 		}
 	}
 }

@@ -106,7 +106,6 @@ func (ls *loopState) closeUnresponsiveConns(node int) {
 			continue
 		}
 		x.srv.counters.SilentConnections.Add(1)
-		x.closeCause = errServerUnresponsive
-		_ = x.serverConn.Net.Close() // closing wakes the session
+		x.interruptConn(errServerUnresponsive)
 	}
 }

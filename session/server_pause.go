@@ -306,7 +306,7 @@ func (s *Server) Restrictions() (paused, suspended, disabled map[string]time.Tim
 }
 
 // Kill pauses a database and terminates its clients, except those that are already waiting for a
-// pause to end.
+// pause to end. It also cancels the statements of clients that have already disconnected.
 func (s *Server) Kill(database string) {
 	s.barrier.updateDatabaseSet(pausedSet, database, true)
 	s.sumOverLoops(func(ls *loopState) (n int) {
@@ -318,6 +318,7 @@ func (s *Server) Kill(database string) {
 		}
 		return 0
 	})
+	s.pool.CancelAbandoned(database)
 	s.pool.Drain(database)
 }
 

@@ -319,12 +319,13 @@ func (s *session) releaseConn() {
 }
 
 // discardConn closes the held connection, because its state is unknown or unfit for other sessions.
+// Even an idle backend can be slow to exit, because it drops its temporary tables first.
 func (s *session) discardConn() {
-	c, g := s.serverConn, s.group
+	c, g, cancelAfter := s.serverConn, s.group, s.abandonedCancelDelay()
 	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
 	s.clearUnclassifiedStatements()
 	s.releaseBuffer(c.In.Detach())
-	g.Destroy(c)
+	g.Abandon(c, cancelAfter)
 }
 
 // handleIdleServerInput handles input on the held connection between requests. It forwards

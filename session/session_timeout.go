@@ -206,13 +206,10 @@ func (s *session) endIdleSession(e *wire.Error) {
 func (s *session) abortTimedOutQuery() {
 	s.srv.counters.QueryTimeouts.Add(1)
 	s.logTimeout(errQueryTimeout)
-	c := s.serverConn
-	s.terminated, s.cancelled, s.closeCause = true, true, errQueryTimeout
+	s.terminated, s.cancelled = true, true
 	s.lastInputAt = s.loop.Clock() // starts the grace period in which the client can read the error
-	c.Hunted = true
-	s.cancelInBackground(c)
-	_ = c.Net.Close() // closing the socket wakes the session
-	s.waker().Wake()  // the task may be waiting for something else
+	s.cancelInBackground(s.serverConn)
+	s.interruptConn(errQueryTimeout)
 }
 
 // logTimeout logs that a timeout ends the session, if Logging.Errors is set.

@@ -178,8 +178,7 @@ func (ls *loopState) closeRevokedLeaderConns(epoch uint64) int {
 		remaining++
 		idle := !x.isBusy() && x.txnStatus == wire.Idle
 		if idle || x.dedicatedTask || !x.mayContinueOnLeader() || x.srv.board.View().Nodes[x.serverConn.Node].State == topology.Down {
-			x.closeCause = errLeaderChanged
-			_ = x.serverConn.Net.Close() // closing wakes the session
+			x.interruptConn(errLeaderChanged)
 		}
 	}
 	return remaining
