@@ -15,6 +15,12 @@ type Monitor interface {
 	Watches(node int, server backend.Identity) bool
 }
 
+// reachabilityMonitor is a Monitor that also knows when a node is unreachable.
+type reachabilityMonitor interface {
+	// WhileReachable returns a context that is cancelled when the node is unreachable.
+	WhileReachable(ctx context.Context, node int) (context.Context, context.CancelFunc)
+}
+
 // SetMonitor makes the pool use a connection only if m confirms that it reaches the node's current
 // server. It must be called before the pool opens a connection.
 func (p *Pool) SetMonitor(m Monitor) { p.monitor = m }
@@ -28,6 +34,11 @@ func (p *Pool) dialAndVerifyServer(ctx context.Context, node int, address string
 			server = reached
 			return verify(reached)
 		}
+	}
+	if m, ok := p.monitor.(reachabilityMonitor); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = m.WhileReachable(ctx, node)
+		defer cancel()
 	}
 	c, err = backend.Dial(ctx, node, address, login)
 	return c, server, err

@@ -68,11 +68,14 @@ func (s *session) connectToLeaderWithRetry(connect func(node int) error) error {
 		if err != nil {
 			return err
 		}
+		began := s.loop.Clock()
 		err = connect(node)
 		if err == nil || errors.Is(err, pool.ErrAlternative) {
 			return err
 		}
 		if errors.Is(err, errLeaderChanged) {
+			// A long wait for the former leader's pool must leave time to wait for the new leader.
+			deadline = deadline.Add(s.loop.Clock() - began)
 			continue
 		}
 		if !clienterr.IsUnreachable(err) || time.Now().After(deadline) {
@@ -159,7 +162,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 		g.Destroy(c)
 		c, err = g.Acquire(s.task, &request)
 	}
-	if err == pool.ErrInterrupted && s.waitsForFormerLeader() && !s.cancelled && !s.srv.graceExpired.Load() {
+	if err != nil && (err == pool.ErrInterrupted || clienterr.IsUnreachable(err)) && s.waitsForFormerLeader() && !s.cancelled && !s.srv.graceExpired.Load() {
 		err = errLeaderChanged
 	}
 	s.queuedForLeader = noNode

@@ -133,7 +133,8 @@
 //   - catalog_*.go: the state of each database, unresolved statements, and DDL through other proxies.
 //   - cursor_*.go: holdable cursors whose rows the proxy buffers.
 //   - cancel_*.go: cancel requests, pg_cancel_backend and pg_terminate_backend, and clients that disconnect.
-//   - node_*.go: nodes that are removed, shut down, stop responding, or whose address reaches another server.
+//   - node_*.go: nodes that are removed, shut down, stop responding, are unreachable, or whose address reaches
+//     another server.
 //   - takeover_*.go: handing clients over to a new process.
 //   - queries*.go: statistics per statement, the slow-query log, and blocked statements.
 //   - stats_*.go: counters, traffic statistics, the client list, and logging.

@@ -10,12 +10,9 @@ import (
 
 // A host that vanishes does not close its connections. A session that awaits a response from it
 // waits for the TCP timeout, which is about 15 minutes for unacknowledged data. The proxy's
-// continuous health checks notice sooner. Reads that are waiting on an unresponsive follower are
-// then retried on another node. Connections to the leader are closed only when the leader is fenced
-// or TCP times out, because a write on them may have committed.
-//
-// Options.Silence (reads.silence) sets how long a server may stay silent before it counts as
-// unresponsive. A connection that has received data within that time stays open.
+// continuous health checks notice sooner. Options.Silence (reads.silence) sets how long a follower
+// may stay silent before its connections are closed. node_unreachable.go has the rules for reads
+// that can be retried sooner, and for the leader.
 
 // errServerUnresponsive is the cause of a connection loss when the proxy closed the connection
 // because its server stopped responding.
@@ -25,7 +22,7 @@ var errServerUnresponsive = errors.New("server is not responding")
 // is unresponsive, shutting down or removed.
 const nodeCheckInterval = 250 * time.Millisecond
 
-// nodeCheckLoop closes connections to unresponsive followers, and to servers that are shutting down
+// nodeCheckLoop closes connections to unresponsive servers, and to servers that are shutting down
 // or were removed. It runs in its own goroutine until the Server's context ends; Close waits for
 // it.
 func (s *Server) nodeCheckLoop() {
@@ -43,7 +40,7 @@ func (s *Server) nodeCheckLoop() {
 			case n.State == topology.Removed:
 				s.pool.Leave(i, 4*interval)
 				s.postToEachLoop((*loopState).wakeSessionsWaitingForFormerLeader)
-			case s.options().Silence > 0 && n.Silent != 0 && topology.Now().Since(n.Silent) >= s.options().Silence:
+			case n.Unreachable != 0, n.Silent != 0 && topology.Now().Since(n.Silent) >= s.options().Silence:
 				s.postToEachLoop(func(ls *loopState) { ls.closeUnresponsiveConns(i) })
 			}
 		}
@@ -75,7 +72,7 @@ func (s *Server) awaitNextNodeCheck() bool {
 // connections to it may have to be closed.
 func needsNodeCheck(v *topology.View) bool {
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; n.State == topology.Rejecting || n.State == topology.Removed || n.Silent != 0 {
+		if n := &v.Nodes[i]; n.State == topology.Rejecting || n.State == topology.Removed || n.Silent != 0 || n.Unreachable != 0 {
 			return true
 		}
 	}
@@ -98,11 +95,17 @@ func (s *Server) postToEachLoop(f func(ls *loopState)) {
 	}
 }
 
-// closeUnresponsiveConns closes the connections that the loop's sessions hold to a follower, except
-// connections that have received data recently.
+// closeUnresponsiveConns closes the connections that the loop's sessions hold to a node that has
+// stopped responding, as far as shouldAbandonServerConn allows. It wakes the sessions that wait for
+// a connection to that node as the leader, if it is unreachable.
 func (ls *loopState) closeUnresponsiveConns(node int) {
+	now := topology.Now()
 	for x := range ls.sessions {
-		if x.serverConn == nil || x.serverConn.Node != node || x.onLeader || x.closeCause != nil || x.serverConn.Net.Quiet() < x.srv.options().Silence {
+		v := x.srv.board.View()
+		if x.serverConn == nil && x.queuedForLeader == node && v.Nodes[node].Unreachable != 0 {
+			x.waker().Wake()
+		}
+		if x.serverConn == nil || x.serverConn.Node != node || x.closeCause != nil || !x.shouldAbandonServerConn(v, now) {
 			continue
 		}
 		x.srv.counters.SilentConnections.Add(1)

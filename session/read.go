@@ -194,6 +194,8 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	case c.retrySQLState != "" && err == nil:
 		s.handleFollowerRefusal(r, t)
 		return true
+	case c.responseHeld && c.retryable && isUnresponsiveServerError(err) && isRecoverableConnLoss(err): // several nodes can vanish together
+		s.srv.counters.Retries.Add(1)
 	case c.responseHeld && !t.followerRefused && !t.connLost && isRecoverableConnLoss(err):
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)

@@ -199,7 +199,7 @@ func (s *session) withAnyConn(use func(*backend.Conn) error) error {
 		if err != nil {
 			return err
 		}
-		if err := use(c); err != nil {
+		if err := s.useWhileReachable(c, use); err != nil {
 			g.Destroy(c)
 			return err
 		}

@@ -86,6 +86,8 @@ type loadRequest struct {
 // up to the required WAL position. A zero position disables this check.
 func (k *Keeper) fetchCatalogFromNode(ctx context.Context, node int, login backend.Login, required lsn.Position, request *loadRequest) (*catalogData, error) {
 	v := k.o.Board.View()
+	ctx, cancel := k.o.Watch.WhileReachable(ctx, node)
+	defer cancel()
 	login.Verify = k.o.Watch.Verifier(node)
 	line, err := backend.Open(ctx, v.Nodes[node].Address, login)
 	if err != nil {

@@ -197,6 +197,8 @@ func (m *membershipConn) query(sql string) (rows [][]string, err error) {
 	}
 	ctx, cancel := context.WithTimeout(m.auth.ctx, membershipTimeout)
 	defer cancel()
+	ctx, stop := m.auth.env.Watcher.WhileReachable(ctx, v.Leader)
+	defer stop()
 	if leader := &v.Nodes[v.Leader]; m.line == nil || m.server.Address != leader.Address || m.server.Run != leader.Run {
 		m.close()
 		user, password, database := m.auth.env.Watcher.Login()

@@ -392,6 +392,8 @@ func (r *roleCache) dial(node int, address string) (err error) {
 	}
 	ctx, cancel := context.WithDeadline(r.auth.ctx, r.deadline)
 	defer cancel()
+	ctx, stop := r.auth.env.Watcher.WhileReachable(ctx, node)
+	defer stop()
 	login := r.auth.monitorLogin(node)
 	var line *backend.Line
 	r.task.Offload(func() { line, err = backend.Open(ctx, address, login) })
@@ -469,10 +471,20 @@ func quoteLiteral(text string) string { return "'" + strings.ReplaceAll(text, "'
 var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}
 
 // PickLeaderOrFollower returns the node that logins use: the leader, or else a usable follower, or else
+// a follower that is lagging only because the leader's LSN is unknown. Clients that accept stale reads
+// can therefore log in however long the leader is unreachable. Without any of these it returns
 // placement.NoNode.
 func PickLeaderOrFollower(v *topology.View) int {
 	if v.Leader != topology.NoLeader {
 		return v.Leader
 	}
-	return placement.Pick(v, placement.Ask{Stay: placement.NoNode}).Node
+	if node := placement.Pick(v, placement.Ask{Stay: placement.NoNode}).Node; node != placement.NoNode {
+		return node
+	}
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; n.State == topology.Lagging && n.LagAssumed && n.Drained == 0 {
+			return i
+		}
+	}
+	return placement.NoNode
 }

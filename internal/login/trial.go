@@ -130,6 +130,8 @@ func (a *Authenticator) newTrialLoginFunc(node int, login backend.Login) func(co
 	address := a.env.Board.View().Nodes[node].Address
 	login.Verify = a.env.Watcher.Verifier(node)
 	return func(ctx context.Context) (bool, error) {
+		ctx, cancel := a.env.Watcher.WhileReachable(ctx, node)
+		defer cancel()
 		conn, err := backend.Dial(ctx, node, address, login)
 		switch {
 		case backend.Full(err):

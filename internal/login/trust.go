@@ -94,6 +94,8 @@ func (at *Attempt) getOrStartPasswordlessTrialLogin(node int) *TrialLogin {
 
 // serverTrustsProxyHost reports whether the server would accept the given login from any process on this host.
 func (a *Authenticator) serverTrustsProxyHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
+	ctx, cancel := a.env.Watcher.WhileReachable(ctx, node)
+	defer cancel()
 	login.Verify = a.env.Watcher.Verifier(node)
 	line, err := backend.Open(ctx, address, login)
 	_, authenticated := backend.Verdict(err)
