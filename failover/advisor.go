@@ -26,7 +26,7 @@ func (in *Input) planObserveModeStep() Step {
 
 // isIdle reports whether the planned action is only to wait, in a phase that needs no fast polling.
 func (s *Step) isIdle() bool {
-	return s.Do == Wait && (s.Phase == Steady || s.Phase == Maintained || s.Phase == Stalled || s.Phase == Unled)
+	return s.Do == Wait && (s.Phase == Steady || s.Phase == Maintained || s.Phase == Stalled || s.Phase == Postponed || s.Phase == Unled)
 }
 
 // advisor predicts what a failover would do if the leader were lost now, and computes warnings

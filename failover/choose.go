@@ -27,6 +27,8 @@ func (in *Input) planFailover() Step {
 			// leader's address is not skipped.
 		case !n.isReachable():
 			missing = append(missing, n.Address)
+		case in.isCatchingUp(n):
+			// Its WAL receiver is stopped again before a target is chosen.
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver to get a final LSN"}
 		case n.Unread && (n.Held || n.Delayed) && in.hasTimeoutPassedSinceFence():
@@ -44,24 +46,26 @@ func (in *Input) planFailover() Step {
 	return in.selectPromotionTarget()
 }
 
-// selectPromotionTarget returns a Step that records the best follower as the one to promote. It returns a
-// blocked Step if promoting that follower would lose too much data.
+// selectPromotionTarget returns a Step toward recording the best follower as the one to promote. It
+// returns a blocked Step if a promotion would lose too much data. Whichever follower is chosen has
+// the highest receive LSN by then, so the checks apply to the follower that has it now.
 func (in *Input) selectPromotionTarget() Step {
 	c := in.Decree.Change
-	best := in.bestPromotionCandidate(c.Want)
-	if best == nil {
+	candidates := in.rankCandidates()
+	if len(candidates) == 0 {
 		return in.newBlockedStep("no follower on timeline %d can be promoted: %s", c.Timeline, in.explainUnpromotableNodes())
 	}
+	source := in.findCatchUpSource()
 	if in.Sync {
-		if why := in.explainSyncCommitRisk(best); why != "" {
+		if why := in.explainSyncCommitRisk(source); why != "" {
 			return in.newBlockedStep("durability is sync: %s", why)
 		}
 	}
-	lost := bytesBehind(in.oldLeaderEndLSN(), best.Received)
+	lost := bytesBehind(in.oldLeaderEndLSN(), source.Received)
 	if lost > in.MaxLost {
-		return in.newBlockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", best.Address, lost, c.Old, in.MaxLost)
+		return in.newBlockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", source.Address, lost, c.Old, in.MaxLost)
 	}
-	return in.planSavePromotionTarget(best, lost)
+	return in.planCatchUpAndChoice(candidates, source, lost)
 }
 
 func (in *Input) newBlockedStep(why string, args ...any) Step {
@@ -73,8 +77,15 @@ func (in *Input) newBlockedStep(why string, args ...any) Step {
 func (in *Input) planSavePromotionTarget(n *Node, lostBytes uint64) Step {
 	c := *in.Decree.Change
 	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lostBytes
-	c.End = in.oldLeaderEndLSN()
-	return in.newLeaderRecordStep(Choose, "", in.Decree.Timeline, &c, "%s has the highest receive LSN, %v", n.Address, n.Received)
+	c.End, c.CatchUps, c.FenceHookDone = in.oldLeaderEndLSN(), nil, false
+	if old := in.nodeAt(c.Old); old != nil && in.hasUsableWAL(old) && old.Received >= in.Decree.Change.End {
+		c.EndIsFinal = true
+	}
+	why := fmt.Sprintf("%s has the highest receive LSN, %v", n.Address, n.Received)
+	if others := in.describeUnhealthyCandidates(n); others != "" {
+		why += "; " + others
+	}
+	return in.newLeaderRecordStep(Choose, "", in.Decree.Timeline, &c, "%s", why)
 }
 
 // oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. It uses
@@ -101,77 +112,50 @@ func (in *Input) highestAckedCommitLSN(timeline uint32) (end lsn.LSN) {
 	return end
 }
 
-// isPromotable reports whether n may be promoted. It must be a reachable follower of this cluster
-// and be on the former leader's timeline. It must not have refused promotion or have the Patroni
-// tag nofailover. A follower on an older timeline may have diverged, and promoting it would reuse a
-// timeline number.
-func (in *Input) isPromotable(n *Node) bool {
+// hasUsableWAL reports whether the WAL of n can reach the next leader, because n is promoted or
+// another follower streams from it. It must be a reachable follower of this cluster and be on the
+// former leader's timeline. A follower on an older timeline may have diverged, and promoting it would
+// reuse a timeline number.
+func (in *Input) hasUsableWAL(n *Node) bool {
 	unread := n.Unread && n.Refused[StopReceiver] == ""
-	return in.inCluster(n) && n.isReachable() && n.Follower && !n.NoFailover && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
+	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline
 }
 
-// bestPromotionCandidate returns the promotable node with the highest receive LSN, or nil. In a tie, the
-// node at the requested address is preferred.
-func (in *Input) bestPromotionCandidate(preferredAddress string) *Node {
-	var best *Node
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if !in.isPromotable(n) {
-			continue
-		}
-		if best == nil || n.Received > best.Received || n.Received == best.Received && in.isBetterPromotionCandidate(n, best, preferredAddress) {
-			best = n
-		}
-	}
-	return best
-}
-
-// isBetterPromotionCandidate reports whether n is a better target than other, which has the same receive LSN. The
-// criteria are, in order: being the requested node, being a synchronous standby, having no apply
-// delay, and having the higher replay LSN.
-func (in *Input) isBetterPromotionCandidate(n, other *Node, preferredAddress string) bool {
-	if n.Address == preferredAddress || other.Address == preferredAddress {
-		return n.Address == preferredAddress
-	}
-	if in.Sync {
-		now := in.latestSyncReplicationState(in.Decree.Change).Now
-		if a, b := containsFold(now, n.Name), containsFold(now, other.Name); a != b {
-			return a
-		}
-	}
-	if n.Delayed != other.Delayed {
-		return other.Delayed
-	}
-	return n.Replayed > other.Replayed
+// isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
+// promotion, and must not be excluded by its priority or by the Patroni tag nofailover.
+func (in *Input) isPromotable(n *Node) bool {
+	return in.hasUsableWAL(n) && n.Priority != NeverPromote && !n.NoFailover && n.Refused[PromoteNode] == ""
 }
 
 // explainUnpromotableNodes lists the nodes, each with the reason that it cannot be promoted.
 func (in *Input) explainUnpromotableNodes() string {
 	var all []string
 	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		why := ""
-		switch {
-		case n.Address == in.Decree.Change.Old && !(n.isReachable() && n.Follower):
-			why = "the old leader"
-		case !n.isReachable():
-			why = n.Failed
-		case !in.inCluster(n):
-			why = "of another system"
-		case !n.Follower:
-			why = "not a follower"
-		case n.NoFailover:
-			why = "has the Patroni tag nofailover"
-		case n.Refused[PromoteNode] != "":
-			why = n.Refused[PromoteNode]
-		case n.Unread:
-			why = "has not read all of its own log yet"
-		default:
-			why = fmt.Sprintf("on timeline %d", n.Timeline)
-		}
-		all = append(all, n.Address+": "+why)
+		all = append(all, in.Nodes[i].Address+": "+in.explainUnpromotableNode(&in.Nodes[i]))
 	}
 	return strings.Join(all, "; ")
+}
+
+func (in *Input) explainUnpromotableNode(n *Node) string {
+	switch {
+	case n.Address == in.Decree.Change.Old && !(n.isReachable() && n.Follower):
+		return "the old leader"
+	case !n.isReachable():
+		return n.Failed
+	case !in.inCluster(n):
+		return "of another system"
+	case !n.Follower:
+		return "not a follower"
+	case n.Priority == NeverPromote:
+		return "has the priority never"
+	case n.NoFailover:
+		return "has the Patroni tag nofailover"
+	case n.Refused[PromoteNode] != "":
+		return n.Refused[PromoteNode]
+	case n.Unread:
+		return "has not read all of its own log yet"
+	}
+	return fmt.Sprintf("on timeline %d", n.Timeline)
 }
 
 func containsFold(names []string, name string) bool {

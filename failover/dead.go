@@ -199,7 +199,7 @@ func (in Input) explainRiskWith(dead []Declaration) string {
 	if s, ok := in.planReplaceDeadServer(); ok {
 		in.Decree = s.Decree
 	}
-	best := in.mostAdvancedFollower()
+	best := in.findCatchUpSource()
 	if in.Decree.Change.Phase == Promotion || in.isOldLeaderBack() {
 		return ""
 	}

@@ -13,8 +13,9 @@
 //  1. Fence: a decree without a leader stops all proxies from writing.
 //  2. Measure: the followers are detached (their WAL receivers are stopped), which makes their
 //     receive LSNs final.
-//  3. Choose: the follower with the highest receive LSN is decreed as the target.
-//  4. Promote: the target is promoted.
+//  3. Choose: the best follower by health and priority catches up to the highest receive LSN, and is
+//     decreed as the target.
+//  4. Promote: the fence hook runs, and the target is promoted.
 //  5. Publish: a decree names the target as the leader, and writes resume.
 //  6. Repoint: the other followers are made to stream from the new leader.
 //  7. Record: the change is added to the failover history.
@@ -23,7 +24,8 @@
 //
 //   - No node is promoted until every proxy has stopped writing.
 //   - The target is decreed before it is promoted, so two coordinators never promote two nodes.
-//     Another target is chosen only after an operator has declared the first one dead.
+//     Another target is chosen only if the first one is provably not promoted, or after an operator
+//     has declared it dead.
 //   - All state that must outlive a coordinator is in the decree's [Change], the [StoredSync] or
 //     a [Declaration]. The next coordinator reads everything else from the nodes.
 //   - Every step is safe to repeat.
@@ -36,7 +38,12 @@
 //	node.go         a node's state; synchronous_standby_names
 //	leader_loss.go  deciding that the leader is lost, or back
 //	leader_stalled.go  replacing a leader that answers but cannot commit
+//	postpone.go     not beginning a failover that would not help, or that follows too many others
 //	choose.go       choosing the target of a failover
+//	candidate.go    ranking the candidates by health and priority
+//	catch_up.go     giving the preferred candidate the WAL that it lacks
+//	withdraw.go     choosing again when the target is provably not promoted
+//	fence_hook.go   running the fence hook before a promotion
 //	switchover.go   choosing the target of a switchover
 //	sync.go         tracking the leader's synchronous standbys
 //	sync_proof.go   proving that the target has every synchronous commit

@@ -33,6 +33,9 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		return nil
 	case RecordChange:
 		return r.recordLeaderChange(ctx, in)
+	case RunFenceHook:
+		r.startFenceHook(in, s)
+		return nil
 	}
 	p := r.probeFor(s.Node)
 	if p == nil {
@@ -44,7 +47,13 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		return err
 	}
 	if err != nil && ctx.Err() == nil && r.hooks.hasFallbackHook(s.Do) {
+		if s.Do == PromoteNode {
+			r.requests.Known = false // a hook can take effect at any later time, even if it fails
+		}
 		err = r.hooks.runFallbackHook(ctx, r.newHookEvent(s, in), err)
+		if err != nil && s.Do == ReadOnly {
+			p.recordFailedAction(RunFenceHook, firstLine(err))
+		}
 	}
 	if err != nil && !isTimeout(err) {
 		p.recordFailedAction(s.Do, firstLine(err))
@@ -82,6 +91,8 @@ func (s *Step) tookEffect(n *Node) bool {
 		return !n.Fenced && n.Names == s.To
 	case RepointNode:
 		return n.Upstream == s.To
+	case CatchUp:
+		return n.CatchUpFrom == s.To
 	case DropSlot:
 		return !slices.Contains(n.Unused, s.To)
 	case CreateMarkerSlot:
@@ -131,6 +142,8 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 				return err
 			}
 			return editPrimaryConninfo(ctx, conn, func(c pgops.Conninfo) (pgops.Conninfo, error) { return c.WithAddress(s.To) })
+		case CatchUp:
+			return r.startCatchUp(ctx, conn, s.To)
 		case ReadOnly:
 			return setReadOnly(ctx, conn, in.Decree.Leader != "")
 		case FlushWAL:
@@ -143,7 +156,9 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		case ResumeReplay:
 			return resumeReplay(ctx, conn)
 		case PromoteNode:
-			return promoteNode(ctx, conn, in.Decree.Epoch, in.nodeAt(s.Node))
+			err := promoteNode(ctx, conn, in.Decree.Epoch, in.nodeAt(s.Node))
+			r.recordPromotionRequest(in.nodeAt(s.Node), err)
+			return err
 		case PrepareLeader:
 			return prepareLeaderForWrites(ctx, conn, s.To)
 		case CreateMarkerSlot:
@@ -300,7 +315,7 @@ func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) err
 		err = nil // "recovery is not in progress": already promoted
 	}
 	if err != nil || refused == nil && tag.RowsAffected() == 0 {
-		return err
+		return markRefusedPromotion(err)
 	}
 	return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
 }

@@ -39,13 +39,13 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n.Address == c.Old {
-			n.Failed = "lost"
+			n.Failed, n.Agent = "lost", false
 			continue
 		}
 		n.Received, n.Replayed = min(n.Received, leaderFlushLSN), min(n.Replayed, leaderFlushLSN)
 		n.Refused = maps.Clone(n.Refused)
 		delete(n.Refused, StopReceiver)
-		n.Seen, n.Quieted, n.Receiving, n.Streaming = min(n.Seen, 1)*in.Now, true, false, false
+		n.Seen, n.Quieted, n.Receiving, n.Streaming, n.CatchUpFrom = min(n.Seen, 1)*in.Now, true, false, false, ""
 	}
 	if in.Mode == Observe {
 		in.Sync, in.RequireAll, in.MaxLost = false, false, ^uint64(0)
@@ -56,10 +56,15 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 		return Forecast{Blocked: true, Why: s.Why, Remedy: in.adviseOnBlockedForecast()}
 	case s.Do != Decide || s.Decree.Change == nil:
 		return Forecast{}
-	case in.Mode == Observe:
-		return Forecast{Leader: s.Decree.Change.Target, Why: "failover.mode is observe, so another tool must promote it"}
 	}
-	return Forecast{Leader: s.Decree.Change.Target}
+	target := in.nodeAt(cmp.Or(s.Decree.Change.Target, s.Node)) // Step.Node is a candidate that would first catch up
+	if in.Mode == Observe {
+		return Forecast{Leader: target.Address, Why: "failover.mode is observe, so another tool must promote it"}
+	}
+	if why := in.explainMissingStandbys(target); why != "" {
+		return Forecast{Blocked: true, Why: why, Remedy: "bring back another server as a follower, or start its agent"}
+	}
+	return Forecast{Leader: target.Address, Why: in.describeUnhealthyCandidates(target)}
 }
 
 // adviseOnBlockedForecast returns what an operator can do, while the leader is up, so that a failover
@@ -76,6 +81,9 @@ func (in *Input) adviseOnBlockedForecast() string {
 	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Follower && n.NoFailover }) {
 		advice = append(advice, "remove the Patroni tag nofailover from a follower")
 	}
+	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Follower && n.Priority == NeverPromote }) && len(in.rankCandidates()) == 0 {
+		advice = append(advice, "give a follower a priority other than never in failover.priorities")
+	}
 	if advice = append(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges()...); len(advice) == 0 {
 		return "check the followers' logs to see why they do not stream from " + c.Old
 	}
@@ -86,6 +94,8 @@ func (in *Input) adviseOnBlockedForecast() string {
 func (in *Input) adviseOnBlockedStep(s Step) string {
 	c := in.Decree.Change
 	switch {
+	case s.Phase == Postponed:
+		return in.adviseOnPostponement(s)
 	case !s.Blocked:
 		return ""
 	case s.Phase == Unled:
@@ -98,6 +108,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return "start " + s.Node
 	case c == nil || c.Trigger == Observed:
 		return in.adviseOnMissingOrDuplicateLeader()
+	case c.Phase == Promotion && s.Phase == Fence:
+		return fmt.Sprintf("repair the fence hook, which is retried; or make sure that %s is stopped, and run SELECT pg_promote() on %s", c.Old, c.Target)
 	case c.Phase == Promotion:
 		if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 			return strings.Join(grants, "; ")
@@ -114,7 +126,12 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	}
 	alive := *in
 	alive.hideDeadNodes()
-	if n := alive.mostAdvancedFollower(); n != nil {
+	n := alive.mostAdvancedFollower()
+	if candidates := alive.rankCandidates(); len(c.CatchUps) > 0 && len(candidates) > 0 {
+		n = candidates[0]
+		advice = append(advice, fmt.Sprintf("let %s stream from %s, which needs free disk space and a pg_hba.conf entry", n.Address, alive.findCatchUpSource().Address))
+	}
+	if n != nil {
 		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it", n.Address))
 	}
 	return strings.Join(advice, "; ")
@@ -251,6 +268,9 @@ func (in *Input) findWarnings() (all []Concern) {
 	}
 	if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 		all = append(all, Concern{leader.Address, "failover.user lacks privileges that a failover needs", strings.Join(grants, "; ")})
+	}
+	if in.isLimitReached() {
+		all = append(all, Concern{leader.Address, in.describeLimit(), limitRemedy})
 	}
 	if c, ok := in.missingStandbyWarning(leader); ok {
 		all = append(all, c)

@@ -14,8 +14,8 @@ import (
 
 // Hooks are external commands that receive an Event as JSON on standard input. The promote, repoint
 // and fence hooks run as a fallback when a node refuses the corresponding SQL, and must succeed.
-// The suspect, fence and rejoin hooks run in the background, as notifications. An empty command is
-// not run.
+// A failover also runs the fence hook, and waits for it, before it promotes another server. The
+// suspect and rejoin hooks run in the background, as notifications. An empty command is not run.
 type Hooks struct {
 	Suspect, Fence, Promote, Repoint, Rejoin []string
 }
@@ -126,8 +126,8 @@ func (r *Runner) newHookEvent(s Step, in *Input) Event {
 	return e
 }
 
-// notifyHooks runs the user's hook commands that announce a suspected leader failure, a fenced
-// leader, or a node that must rejoin. Each runs at most once per epoch and node.
+// notifyHooks runs the user's hook commands that announce a suspected leader failure or a node
+// that must rejoin. Each runs at most once per epoch and node.
 func (r *Runner) notifyHooks(s Step, in *Input) {
 	once := func(key string, e Event) {
 		if r.notified == nil {
@@ -139,14 +139,10 @@ func (r *Runner) notifyHooks(s Step, in *Input) {
 		}
 	}
 	event := r.newHookEvent(s, in)
-	c := in.Decree.Change
-	switch {
-	case s.Phase == Suspect, s.Phase == Agree, s.Do == Decide && s.Decree.Change != nil && s.Decree.Change.Trigger == Failover && in.Decree.Leader != "":
+	begins := s.Do == Decide && s.Decree.Change != nil && s.Decree.Change.Trigger == Failover && in.Decree.Leader != ""
+	if begins || s.Phase == Suspect || s.Phase == Agree || s.Phase == Postponed {
 		event.Hook, event.Node = "suspect", in.Decree.Leader
 		once("suspect", event)
-	case s.Do == Wait && s.Phase != Steady && c != nil && c.Trigger == Failover && in.Decree.Leader == "" && in.Fenced:
-		event.Hook, event.Node = "fence", c.Old
-		once("fence", event)
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]

@@ -31,8 +31,11 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 }
 
 // beginAutomaticFailover returns the Step that stops all writes in order to replace the recorded
-// leader. Every failover that no operator requested begins here.
+// leader. Every failover that no operator requested begins here, unless it is postponed.
 func (in *Input) beginAutomaticFailover(why string) Step {
+	if s, postponed := in.planPostponement(); postponed {
+		return s
+	}
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, in.newLeaderChange(Failover, why), "%s", why)
 }
 

@@ -29,6 +29,9 @@ type Node struct {
 
 	Recovered topology.Instant // the first successful check after the latest failed one; 0 if none has failed
 
+	Initialized int64               // when the server last started or recovered from a crash, in Unix microseconds; 0 if unknown
+	Restarts    [2]topology.Instant // when the last two restarts or crashes were seen, the latest first; 0 if there was none
+
 	Host     string // the server's own IP address (inet_server_addr)
 	Port     int    // the server's own port setting
 	Identity Identity
@@ -58,6 +61,9 @@ type Node struct {
 	Slot      string           // primary_slot_name
 	Unused    []string         // inactive physical slots on the node that retain WAL
 
+	CatchUpFrom string           // the follower from which a failover has made this one stream; "" if there is none
+	Stalled     topology.Instant // since when the follower has had WAL to replay and has replayed none; otherwise 0
+
 	ReceiverTimeout time.Duration // wal_receiver_timeout
 
 	Name    string   // the application_name that the node uses as a standby
@@ -76,6 +82,7 @@ type Node struct {
 	Denied topology.Instant
 
 	NoFailover bool // the node has the Patroni tag nofailover
+	Priority   int  // a candidate with a higher value is preferred; see also NeverPromote
 
 	// Agent is set while "lsnproxy agent" runs on the node's host, and will rejoin the server if
 	// that becomes necessary.
@@ -118,6 +125,7 @@ func (n Node) After(was *Node) Node {
 		n.Alone = n.Seen
 	}
 	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.firstSeenSinceRestart(was), n.earlierStartTimes(was)
+	n.updateHealthSigns(was)
 	if n.Recovered = was.Recovered; was.Failed != "" {
 		n.Recovered = n.Seen
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -25,6 +26,12 @@ type Settings struct {
 	RequireAll bool
 	// Drain is how long a switchover may block writes before it is aborted.
 	Drain time.Duration
+	// RequireFence allows a promotion only after the fence hook has succeeded.
+	RequireFence bool
+	// RequireStandby, together with Sync, keeps a failover from beginning if the new leader would
+	// have too few synchronous standbys to commit.
+	RequireStandby bool
+	Limit          Limit
 }
 
 // Mode determines whether the proxies promote followers or only observe promotions.
@@ -71,20 +78,22 @@ type Phase string
 // and the phase Repoint (the chosen node is the leader). The others appear only in the status and
 // in logs.
 const (
-	Steady    Phase = "steady"
-	Suspect   Phase = "suspect"
-	Agree     Phase = "agree"
-	Fence     Phase = "fence"
-	Measure   Phase = "measure"
-	Choose    Phase = "choose"
-	Replay    Phase = "drain" // waiting for the target to replay its WAL
-	Promotion Phase = "promote"
-	Publish   Phase = "publish"
-	Repoint   Phase = "repoint"
-	Record    Phase = "record"
+	Steady     Phase = "steady"
+	Suspect    Phase = "suspect"
+	Agree      Phase = "agree"
+	Fence      Phase = "fence"
+	Measure    Phase = "measure"
+	Choose     Phase = "choose"
+	CatchingUp Phase = "catch-up" // the preferred candidate receives missing WAL from another follower
+	Replay     Phase = "drain"    // waiting for the target to replay its WAL
+	Promotion  Phase = "promote"
+	Publish    Phase = "publish"
+	Repoint    Phase = "repoint"
+	Record     Phase = "record"
 
 	Maintained Phase = "maintenance" // the leader is unreachable during a maintenance window
 	Stalled    Phase = "stalled"     // the leader answers but cannot commit, and is not being replaced
+	Postponed  Phase = "postponed"   // the leader has failed, but a failover is delayed or would not help
 	Unled      Phase = "unled"       // there is no leader, and the proxies are waiting for another tool to promote one
 )
 
@@ -110,6 +119,12 @@ type Change struct {
 	Covered lsn.LSN `json:"covered,omitempty"`
 	// Stall is set if the former leader is replaced because it answered but could not commit.
 	Stall CommitCause `json:"stall,omitempty"`
+	// CatchUps holds, by address, when each candidate began to catch up, in Unix milliseconds.
+	CatchUps map[string]int64 `json:"catch_ups,omitempty"`
+	// FenceHookDone is set when the fence hook no longer delays the promotion of Target.
+	FenceHookDone bool `json:"fence_hook_done,omitempty"`
+	// EndIsFinal is set if End was read from the former leader after it had become a follower.
+	EndIsFinal bool `json:"end_is_final,omitempty"`
 
 	Target   string  `json:"target,omitempty"`
 	Position lsn.LSN `json:"position,omitempty"` // the receive LSN of the node to promote, at the time when it was chosen
@@ -186,6 +201,10 @@ type Input struct {
 	// replaced.
 	Maintenance bool
 
+	History   []election.Failover // the completed leader changes
+	FenceHook FenceHook
+	Requests  PromotionRequests
+
 	Stored *StoredSync   // the stored synchronous replication state; nil if there is none
 	Dead   []Declaration // the servers that an operator has declared dead
 }
@@ -211,10 +230,12 @@ const (
 	// Step.To, if any
 	CreateMarkerSlot
 	SetStandbySlots // set the node's synchronized_standby_slots to the value in Step.To
+	CatchUp         // make the node stream from the follower in Step.To until a target is chosen
+	RunFenceHook    // start the fence hook for the node; Step.To is the target
 )
 
 func (d Do) String() string {
-	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist"}[d]
+	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist", "catch up", "fence hook"}[d]
 }
 
 // Step is the next action of the plan, with the reason for it.

@@ -39,6 +39,8 @@ type probe struct {
 	timelineQueriedAt lsn.LSN
 	replayTimeline    uint32
 
+	initialized int64 // Node.Initialized for the current connection; used only by the probe's goroutine
+
 	commits commitChecker // whether the node can commit while it is a leader
 
 	mu struct {
@@ -233,6 +235,9 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 	}
 	defer pgops.CloseConn(conn)
 	p.timelineQueriedAt, p.replayTimeline = 0, 0 // the address may lead to a different server now
+	if p.initialized, err = queryInitializationTime(dialing, conn); conn.IsClosed() {
+		return 0, err
+	}
 	for opened := time.Now(); !isReplicationConnExpired(conn, opened) && (checks < 2 || !p.lagMonitorSeesOtherServer()); checks++ {
 		if err := p.runHealthCheck(ctx, conn); err != nil {
 			return checks, err
@@ -378,7 +383,7 @@ const (
 func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
 	defer cancel()
-	n := Node{Address: p.address, Seen: topology.Now()}
+	n := Node{Address: p.address, Seen: topology.Now(), Initialized: p.initialized}
 	var senderPort int
 	var receiverTimeline, timeline, received, replayed, system int64
 	var messageAge, receiverTimeout float64
@@ -412,7 +417,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", p.address, err)
 	}
-	n.Upstream = c.Address()
+	n.Upstream, n.CatchUpFrom = c.Address(), c.CatchUpSource()
 	n.QuietedIn, n.Quieted = c.ReceiverStoppedEpoch()
 	n.Name = c.Get("application_name")
 	if n.Name == "" {

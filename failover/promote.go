@@ -8,18 +8,21 @@ import (
 )
 
 // planPromotion promotes the chosen follower, and publishes it as the leader once it is on a new
-// timeline. The change can be aborted only if that follower refuses promotion. If it is
-// unreachable, it may already be promoted, and promoting another node would create a second
-// timeline with the same number.
+// timeline. If that follower becomes unreachable after it was asked, it may already be promoted,
+// and promoting another node would create a second timeline with the same number.
 func (in *Input) planPromotion() Step {
 	if !in.Fenced {
 		return in.newWaitForFenceStep()
 	}
 	c := in.Decree.Change
 	n := in.nodeAt(c.Target)
-	switch {
-	case n == nil:
+	if n == nil {
 		return Step{Phase: Promotion, Blocked: true, Why: c.Target + ", which was to be promoted, is not one of the nodes any more"}
+	}
+	if s, ok := in.planWithdrawal(n); ok {
+		return s
+	}
+	switch {
 	case !n.isReachable() || n.Seen < in.Since:
 		return Step{
 			Phase: Promotion, Node: n.Address, Blocked: in.hasTimeoutPassedSinceFence(),
@@ -39,6 +42,9 @@ func (in *Input) planPromotion() Step {
 		return Step{Do: ResumeReplay, Phase: Replay, Node: n.Address, Why: "resuming paused replay"}
 	case n.Replayed < n.Received && !n.Delayed && !in.hasReplayStopped(n): // a promotion ignores the apply delay
 		return Step{Phase: Replay, Node: n.Address, Why: fmt.Sprintf("replayed %v of %v", n.Replayed, n.Received)}
+	}
+	if s, ok := in.planFenceHook(n); ok {
+		return s
 	}
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
 }
@@ -186,7 +192,7 @@ func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 		if n.Address == leader || !n.isReachable() || !in.inCluster(n) || !n.Follower || n.Refused[RepointNode] != "" || n.Upstream == leader || in.needsRejoin(n) {
 			continue
 		}
-		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() {
+		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() && n.CatchUpFrom == "" {
 			continue // it streams from another follower, or from the leader under another address
 		}
 		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {

@@ -60,6 +60,10 @@ type Options struct {
 	// The function is nil if no monitor runs.
 	Watched func(address string) (run int64, ambiguous bool)
 
+	// Priority returns the promotion priority of the node at an address, or NeverPromote. It is called
+	// for each decision, so the result may change. If it is nil, all nodes have the same priority.
+	Priority func(address string) int
+
 	Hooks       Hooks
 	HookTimeout time.Duration // default 30 seconds
 
@@ -124,6 +128,7 @@ type Runner struct {
 	lastEpoch        uint64 // the epoch at the previous iteration
 	outcome          string // the reason given for the last change of the recorded leader
 	history          historyWriter
+	fenceHook        fenceHookRun
 	advisor          advisor
 	privileges       privilegeAudit
 	wasInMaintenance bool // a maintenance window was open at the previous iteration
@@ -137,6 +142,9 @@ type epochState struct {
 	mark     lsn.LSN // the former leader's flush LSN after all proxies stopped writing; 0 until known
 	recorded bool
 	notified map[string]bool
+
+	requests     PromotionRequests
+	requestsTerm uint64 // the Raft term in which requests was last reset
 }
 
 // counters holds the event counts that Runner.Stat reports as metrics.
@@ -157,6 +165,7 @@ type Status struct {
 	Forecast    Forecast // predicted outcome of a failover, based on this proxy's own health checks
 	Concerns    []Concern
 	Maintenance time.Time // end of the maintenance window; zero if there is none
+	Limited     bool      // Settings.Limit would delay the next automatic failover
 }
 
 // Stat is a snapshot of a Runner's status and counters, for metrics. The counters start at 0 when
@@ -340,6 +349,8 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 		in.Nodes = append(in.Nodes, p.snapshot())
 	}
 	in.Nodes = d.dedupNodes(in.Nodes)
+	r.assignPriorities(in.Nodes)
+	in.History, in.FenceHook, in.Requests = state.Failovers, r.pollFenceHook(&d, state.Coordinates), r.trackPromotionRequests(state, &d)
 	in.loadServerRecords(state)
 	own := r.buildLeaderReport(&d, now)
 	own.HonorsDead = true
@@ -414,6 +425,7 @@ func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 	}
 	if in != nil {
 		status.Remedy, status.Change, status.Nodes = in.adviseOnBlockedStep(s), in.Decree.Change, in.Nodes
+		status.Limited = in.isLimitReached()
 	}
 	if inMaintenance(state) {
 		status.Maintenance = state.Maintenance.Until
@@ -423,7 +435,7 @@ func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 		return
 	}
 	level := slog.LevelInfo
-	if s.Blocked || s.Phase == Suspect || s.Phase == Stalled {
+	if s.Blocked || s.Phase == Suspect || s.Phase == Stalled || s.Phase == Postponed {
 		level = slog.LevelWarn
 	}
 	if state.Coordinates && (s.Phase != Steady || r.phase != "") {

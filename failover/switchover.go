@@ -1,6 +1,9 @@
 package failover
 
-import "fmt"
+import (
+	"cmp"
+	"fmt"
+)
 
 // beginSwitchover starts the requested switchover, or refuses it.
 func (in *Input) beginSwitchover(leader *Node) Step {
@@ -25,6 +28,8 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 		return refuse("%s is already the leader", leader.Address)
 	case in.Wish.To != "" && in.nodeAt(in.Wish.To) == nil:
 		return refuse("%s is not a configured node", in.Wish.To)
+	case in.Wish.To != "" && in.nodeAt(in.Wish.To).Priority == NeverPromote:
+		return refuse("%s has the priority never in failover.priorities", in.Wish.To)
 	case to == nil:
 		return refuse("no follower streams timeline %d: %s", c.Timeline, trial.explainUnpromotableNodes())
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
@@ -37,9 +42,9 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 // blocked while the target catches up.
 const maxSwitchoverLag = 16 << 20
 
-// switchoverTarget returns the requested follower or, if none was requested, the one with the
-// highest replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync is
-// set, is a synchronous standby.
+// switchoverTarget returns the requested follower or, if none was requested, the best one by health,
+// priority and replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync
+// is set, is a synchronous standby.
 func (in *Input) switchoverTarget() *Node {
 	want := in.Decree.Change.Want
 	var target *Node
@@ -51,7 +56,7 @@ func (in *Input) switchoverTarget() *Node {
 		if in.Sync && !containsFold(in.Decree.Change.Sync.Now, n.Name) {
 			continue
 		}
-		if target == nil || n.Replayed > target.Replayed {
+		if target == nil || cmp.Or(in.comparePreference(n, target), cmp.Compare(target.Replayed, n.Replayed)) < 0 {
 			target = n
 		}
 	}
@@ -83,6 +88,9 @@ func (in *Input) planSwitchover() Step {
 	if target == nil || in.Now.Since(in.Since) > in.Drain {
 		return in.restoreOldLeader("the switchover was aborted: " + in.describeReplayProgress(target))
 	}
+	if why := old.Refused[RunFenceHook]; why != "" && in.RequireFence && !old.Fenced {
+		return in.restoreOldLeader("the switchover was aborted, because failover.hooks.fence_required is set: " + why)
+	}
 	if !old.Fenced && old.Refused[ReadOnly] == "" {
 		return Step{Do: ReadOnly, Phase: Fence, Node: old.Address, Why: "blocking writes that bypass the proxies"}
 	}
@@ -104,10 +112,10 @@ func (in *Input) planSwitchover() Step {
 	return in.planSavePromotionTarget(target, 0)
 }
 
-// findFollowerAheadOf returns a promotable node with a higher receive LSN than n, or nil.
+// findFollowerAheadOf returns a follower with a higher receive LSN than n, or nil.
 func (in *Input) findFollowerAheadOf(n *Node) *Node {
 	for i := range in.Nodes {
-		if o := &in.Nodes[i]; in.isPromotable(o) && o.Received > n.Received {
+		if o := &in.Nodes[i]; in.hasUsableWAL(o) && o.Received > n.Received {
 			return o
 		}
 	}

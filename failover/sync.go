@@ -204,9 +204,9 @@ func (s Sync) isNewerThan(o Sync) bool {
 // checkedAt returns the leader's flush LSN at the health check from which s comes.
 func (s Sync) checkedAt() lsn.LSN { return max(s.At, s.StoredAt) }
 
-// hasReceivedAtLeast reports whether the server with the given identity can be promoted and has
+// hasReceivedAtLeast reports whether the server with the given identity has usable WAL and has
 // received WAL at least up to the given LSN. If several nodes match the identity, as after a disk
-// was copied, all of them must be promotable.
+// was copied, all of them must have usable WAL.
 func (in *Input) hasReceivedAtLeast(id Identity, minLSN lsn.LSN) bool {
 	matches, furthest := 0, lsn.LSN(0)
 	for i := range in.Nodes {
@@ -215,9 +215,9 @@ func (in *Input) hasReceivedAtLeast(id Identity, minLSN lsn.LSN) bool {
 			continue
 		}
 		if n.Identity.hasSameStartTime(id) {
-			return in.isPromotable(n) && n.Received >= minLSN
+			return in.hasUsableWAL(n) && n.Received >= minLSN
 		}
-		if !in.isPromotable(n) {
+		if !in.hasUsableWAL(n) {
 			return false
 		}
 		matches, furthest = matches+1, max(furthest, n.Received)

@@ -76,7 +76,7 @@ func TestSyncPlan(t *testing.T) {
 			w.servers[0].up, w.servers[2].up = false, false
 			w.runUntilStable()
 			w.servers[2].up = true
-		}, "n3:5432"},
+		}, "n2:5432"}, // n3 has just restarted, so n2 receives the commit from it
 		{"only the second is synchronous", "FIRST 1 (n3, n2)", func(w *world) {
 			w.servers[0].up = false
 		}, "n3:5432"},

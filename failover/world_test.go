@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -31,6 +32,10 @@ type world struct {
 	recorded            bool
 	sight               Sight
 	acked               []lsn.Position
+	requests            PromotionRequests
+
+	history []election.Failover
+	hook    simulatedFenceHook
 
 	commits   int               // number of commits so far
 	runs      int64             // counter for server start times and marker names
@@ -83,6 +88,10 @@ type server struct {
 	upstream                  string
 	detached, fenced          bool
 	detachedIn                uint64
+	catchingUp                bool // upstream was set by the step CatchUp
+	priority                  int
+	agent                     bool
+	crashesOnPromotion        bool
 	slow                      bool // replay is paused
 	names                     string
 	refuses                   map[Do]string
@@ -124,6 +133,7 @@ func (s *server) isResponsive() bool { return s.up && !s.frozen && !s.starting }
 func (w *world) replaceCoordinator() {
 	w.since, w.mark, w.recorded = 0, 0, false
 	w.seen, w.began = nil, w.now
+	w.requests, w.hook.state = PromotionRequests{}, FenceHook{}
 	for _, s := range w.servers {
 		if !s.unconfigured {
 			w.seen = append(w.seen, Node{Address: s.address, Refused: map[Do]string{}})
@@ -168,6 +178,8 @@ func (w *world) checkServers() {
 		}
 		if s.detached {
 			next.Upstream = ""
+		} else if s.catchingUp {
+			next.Upstream, next.CatchUpFrom = "", s.upstream
 		}
 		*n = next.After(n)
 	}
@@ -306,7 +318,7 @@ func (w *world) rebuild(s, from *server) {
 	s.up, s.running, s.frozen, s.starting, s.leader = true, false, false, true, false
 	s.timeline, s.received, s.replayed = from.timeline, from.received, from.received
 	s.upstream, s.detached, s.detachedIn, s.fenced, s.slow = from.address, false, 0, false, false
-	s.name, s.names = from.name, from.names
+	s.name, s.names, s.catchingUp = from.name, from.names, false
 }
 
 // advance moves virtual time forward by d, replicates and checks the servers.
@@ -350,13 +362,20 @@ func (w *world) isFenced() bool { return !slices.Contains(w.mayWrite, true) }
 
 func (w *world) buildInput() Input {
 	in := Input{
-		Settings: w.settings, Now: w.now, Wall: 1, Decree: w.decree, Voters: w.voters, Nodes: slices.Clone(w.seen),
+		Settings: w.settings, Now: w.now, Wall: int64(w.now) / int64(time.Millisecond), Decree: w.decree, Voters: w.voters, Nodes: slices.Clone(w.seen),
 		Mark: w.mark, Acked: w.acked, Recorded: w.recorded, Wish: w.wish, Fenced: w.decree.Leader != "" || w.isFenced(),
 	}
 	if in.Fenced && w.since == 0 {
 		w.since = w.now
 	}
 	in.Since = w.since
+	if c := w.decree.Change; c == nil || c.Phase != Promotion {
+		w.requests, w.hook.state = PromotionRequests{Known: true}, FenceHook{}
+	}
+	in.History, in.Requests, in.FenceHook = w.history, w.requests, w.pollFenceHook()
+	for i := range in.Nodes {
+		in.Nodes[i].Priority, in.Nodes[i].Agent = w.servers[i].priority, w.servers[i].agent
+	}
 	for range w.voters {
 		in.Sights = append(in.Sights, w.sight)
 	}
@@ -390,7 +409,7 @@ func (w *world) apply(s Step) {
 		}
 		return false
 	}
-	if s.Do != Wait && s.Do != Decide && s.Do != Refuse && refuse() {
+	if s.Do != Wait && s.Do != Decide && s.Do != Refuse && s.Do != RunFenceHook && refuse() {
 		return
 	}
 	switch s.Do {
@@ -409,14 +428,18 @@ func (w *world) apply(s Step) {
 		w.runs++
 		n.mark = fmt.Sprint(markerSlotPrefix, w.runs)
 	case PromoteNode:
+		w.requests.Run = n.run
 		w.promote(n)
+	case RunFenceHook:
+		w.startFenceHook(n)
 	case PrepareLeader:
 		n.fenced, n.names = false, s.To
-	case RepointNode:
-		n.upstream, n.detached, n.detachedIn = s.To, false, 0
+	case RepointNode, CatchUp:
+		n.upstream, n.detached, n.detachedIn, n.catchingUp = s.To, false, 0, s.Do == CatchUp
 	case RecordChange:
 		w.recorded = true
 		w.records = append(w.records, *w.decree.Change)
+		w.history = append(w.history, election.Failover{Trigger: string(w.decree.Change.Trigger), PromotedAt: time.UnixMilli(w.decree.Change.Promoted)})
 	case Refuse:
 		w.refused = append(w.refused, s.Why)
 		w.wish = nil
@@ -481,6 +504,13 @@ func (w *world) promote(n *server) {
 	}
 	if c.Trigger == Switchover && w.serverAt(c.Old).up && n.received < w.serverAt(c.Old).received {
 		w.fail("switchover to %s at %v, the leader was at %v", n.address, n.received, w.serverAt(c.Old).received)
+	}
+	if w.hook.configured && c.Trigger == Failover && n.address != c.Old && w.hook.endedIn != w.decree.Epoch {
+		w.fail("%s was promoted before the fence hook had ended", n.address)
+	}
+	if n.crashesOnPromotion {
+		n.running = false // it is started again at once, as a follower
+		return
 	}
 	w.promoted[c.Timeline+1] = n.address
 	n.leader, n.timeline, n.upstream = true, n.timeline+1, ""

@@ -1,0 +1,111 @@
+package failover
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+)
+
+// The choice of a target can be withdrawn only if the target is not promoted and no request to
+// promote it can still take effect. Otherwise two servers could start timelines with the same
+// number. Only the coordinator that made the choice knows of all requests.
+
+// PromotionRequests is what this coordinator knows about the requests to promote the current target.
+type PromotionRequests struct {
+	// Known is set if this proxy has been the coordinator since before the target was chosen, and
+	// has not run the promote hook.
+	Known bool
+	// Run is the start time of the server that may have accepted a request, or 0 if none may have.
+	Run int64
+}
+
+// planWithdrawal returns a Step that withdraws the choice of a target that has refused promotion,
+// failed before it was asked, or crashed during its promotion. It returns false unless that is safe
+// and another server could become the leader.
+func (in *Input) planWithdrawal(target *Node) (Step, bool) {
+	if !in.Requests.Known || in.FenceHook.Running || target.Seen < in.Since {
+		return Step{}, false
+	}
+	restarted := in.hasRestartedSinceRequest(target)
+	var why string
+	switch {
+	case restarted && target.isReachable() && target.Unread && !target.Delayed:
+		return Step{Phase: Promotion, Node: target.Address, Why: "waiting until the restarted target has read its WAL"}, true
+	case !in.isTargetProvablyUnpromoted(target):
+		return Step{}, false
+	case restarted:
+		why = "restarted during its promotion"
+	case !target.isReachable() && in.Now.Since(target.Seen) >= in.Timeout:
+		why = "stopped responding before its promotion"
+	case target.Refused[PromoteNode] != "":
+		why = "refused promotion: " + target.Refused[PromoteNode]
+	default:
+		return Step{}, false
+	}
+	c := in.Decree.Change
+	hasAlternative := slices.ContainsFunc(in.rankCandidates(), func(n *Node) bool { return n != target })
+	if in.isOldLeaderBack() && (c.Stall == "" || !hasAlternative) {
+		return in.restoreOldLeader(c.Old + " is reachable again, and the target " + why), true
+	}
+	if !hasAlternative {
+		return Step{}, false
+	}
+	return in.newLeaderRecordStep(Choose, "", in.Decree.Timeline, c.withoutTarget(), "choosing again, because %s %s", target.Address, why), true
+}
+
+// hasRestartedSinceRequest reports whether the target is the server that may have accepted a
+// request to promote it, and has restarted since. PostgreSQL discards the request when it starts.
+func (in *Input) hasRestartedSinceRequest(target *Node) bool {
+	return in.Requests.Run != 0 && slices.Contains(target.Runs, in.Requests.Run)
+}
+
+// isTargetProvablyUnpromoted reports whether the target was not promoted, and will not be unless
+// this coordinator asks for it again.
+func (in *Input) isTargetProvablyUnpromoted(target *Node) bool {
+	switch {
+	case !in.Requests.Known || !target.Follower:
+		return false
+	case in.Requests.Run == 0:
+		return true
+	}
+	return in.hasRestartedSinceRequest(target) && in.hasUsableWAL(target) && !target.Unread && target.Received <= in.Decree.Change.Position
+}
+
+// trackPromotionRequests returns what this proxy knows about the requests to promote the target. A
+// proxy is the coordinator for a whole Raft term, so no other proxy has acted if the term is the
+// same as before the choice.
+func (r *Runner) trackPromotionRequests(state *election.State, d *Decree) PromotionRequests {
+	if d.Change == nil || d.Change.Phase != Promotion {
+		r.requests, r.requestsTerm = PromotionRequests{Known: state.Coordinates}, state.Term
+	} else if state.Term != r.requestsTerm {
+		r.requests.Known = false
+	}
+	return r.requests
+}
+
+// errPromotionRefused marks an error after which pg_promote has certainly had no effect.
+type errPromotionRefused struct{ error }
+
+func (e errPromotionRefused) Unwrap() error { return e.error }
+
+// markRefusedPromotion wraps an error from the statement that calls pg_promote if it shows that the
+// server did not signal its startup process: the role may not call the function, or the file
+// "promote" could not be created. Other errors, such as a cancellation, may come after the signal.
+func markRefusedPromotion(err error) error {
+	var e *pgconn.PgError
+	if errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && (e.Code == sqlstate.InsufficientPrivilege || e.Routine == "pg_promote") {
+		return errPromotionRefused{err}
+	}
+	return err
+}
+
+// recordPromotionRequest records the result of a request to promote the node.
+func (r *Runner) recordPromotionRequest(n *Node, err error) {
+	if !errors.As(err, new(errPromotionRefused)) {
+		r.requests.Run = n.Identity.Run
+	}
+}
