@@ -102,7 +102,7 @@ func NewRegistry(source Source, version string) *prometheus.Registry {
 //   - GET /metrics: metrics in Prometheus's formats
 //   - GET /healthz: 200 while the process runs
 //   - GET /readyz: 200 while the proxy can serve clients, otherwise 503; the body gives the reason
-//   - GET /readyz?write: like /readyz, but also 503 while the proxy cannot write
+//   - GET /readyz?write: like /readyz, but also 503 while the proxy cannot write or the leader cannot commit
 //   - GET /readyz?strict: 503 whenever clients are blocked, also by a pause or an exhausted pool
 //   - GET /status: a Status as JSON
 //   - GET /show/NAME: the rows of the console's SHOW NAME as JSON

@@ -89,7 +89,8 @@ func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
 //
 // A pause or an exhausted pool appears in the text, but makes the proxy unready only if strict is
 // true. Both usually affect all proxies at once, so a balancer that reacted to them would refuse or
-// disconnect clients that only had to wait.
+// disconnect clients that only had to wait. The exception is a proxy on which all writes wait
+// several seconds for a connection: it is not ready for writes.
 func (f *healthReportInputs) checkReadiness(write, strict bool) (text string, ready bool) {
 	h := f.computeHealth()
 	text = f.readyText
@@ -103,12 +104,20 @@ func (f *healthReportInputs) checkReadiness(write, strict bool) (text string, re
 				return f.writeErr.Error(), false
 			}
 			text += ", reads only: " + f.writeErr.Error()
+		case reasonCannotCommit:
+			if write || strict {
+				return p.Why, false
+			}
+			text += ", reads only: " + p.Why
 		default:
 			blocked = append(blocked, p.Reason)
 		}
 	}
 	if len(blocked) == 0 {
 		return text, true
+	}
+	if why := f.explainStuckLeaderPools(); write && why != "" && !h.isPaused() {
+		return why, false
 	}
 	why := "clients are blocked: " + strings.Join(slices.Compact(blocked), ", ")
 	if strict {
@@ -130,7 +139,7 @@ var healthMetrics = []metric{
 		})),
 	newGauge("paused", "1 while a pause of any kind is in force: PAUSE, SUSPEND, KILL or PAUSE WRITES.", nil,
 		newHealthCollectFunc(func(h *Health, out emitFunc) {
-			out(boolToFloat(h.hasProblem(reasonPaused) || h.hasProblem(reasonSuspended) || h.hasProblem(reasonWritesPaused)))
+			out(boolToFloat(h.isPaused()))
 		})),
 }
 
@@ -140,6 +149,10 @@ func newHealthCollectFunc(collect func(*Health, emitFunc)) func(*Snapshot, emitF
 			collect(s.health, out)
 		}
 	}
+}
+
+func (h *Health) isPaused() bool {
+	return h.hasProblem(reasonPaused) || h.hasProblem(reasonSuspended) || h.hasProblem(reasonWritesPaused)
 }
 
 func (h *Health) hasProblem(reason string) bool {

@@ -21,11 +21,14 @@ func (s Source) request(method, path string) (status int, body string) {
 // TestOneVerdict checks that the web UI, /status, /readyz and the metrics agree in each situation.
 func TestOneVerdict(t *testing.T) {
 	exhausted := []Pool{{Node: "n1:5432", Database: "shop", User: "app", Open: 2, Size: 2, Waiting: 1, OldestWait: 3 * time.Second}}
+	stuck := exhausted[0]
+	stuck.OldestWait = stuckPoolWait
 	for name, c := range map[string]struct {
 		controls      []Control
 		pools         []Pool
 		follower      string // its state; "" means usable
 		noLeader      bool
+		commits       *CommitProblem
 		ready, writes error
 		state, reason string
 		readyz        [3]int // plain, write, strict
@@ -41,6 +44,14 @@ func TestOneVerdict(t *testing.T) {
 		"writes paused":      {controls: []Control{{Kind: ControlPauseWrites}}, state: verdictBad, reason: "writes_paused", readyz: [3]int{200, 200, 503}},
 		"exhausted":          {pools: exhausted, state: verdictBad, reason: "pool_exhausted", readyz: [3]int{200, 200, 503}},
 		"no lease":           {writes: errors.New("no lease"), state: verdictBad, reason: "no_lease", readyz: [3]int{200, 503, 503}},
+		"cannot commit":      {commits: &CommitProblem{Blocked: true}, state: verdictBad, reason: "cannot_commit", readyz: [3]int{200, 503, 503}},
+		"cannot commit, and exhausted": {
+			commits: &CommitProblem{Blocked: true}, pools: exhausted, state: verdictBad, reason: "cannot_commit", readyz: [3]int{200, 503, 503},
+		},
+		"slow commits":     {commits: &CommitProblem{}, state: verdictWarning, readyz: [3]int{200, 200, 200}},
+		"all pools stuck":  {pools: []Pool{stuck, {Node: "n2:5432", Open: 1}}, state: verdictBad, reason: "pool_exhausted", readyz: [3]int{200, 503, 503}},
+		"one pool stuck":   {pools: []Pool{stuck, {Node: "n1:5432", Open: 1}}, state: verdictBad, reason: "pool_exhausted", readyz: [3]int{200, 200, 503}},
+		"stuck in a pause": {pools: []Pool{stuck}, controls: []Control{{Kind: ControlPause}}, state: verdictBad, reason: "paused", readyz: [3]int{200, 200, 503}},
 		"no leader, and paused": {
 			noLeader: true, writes: errors.New("no leader"), controls: []Control{{Kind: ControlPause}}, state: verdictBad, reason: "no_leader", readyz: [3]int{200, 503, 503},
 		},
@@ -58,7 +69,7 @@ func TestOneVerdict(t *testing.T) {
 				Snapshot: func() Snapshot {
 					return Snapshot{Nodes: nodes, Pools: c.pools, Sessions: Sessions{Waits: newHistogram(1)}}
 				},
-				Status: func() Status { return Status{} }, Controls: func() []Control { return c.controls },
+				Status: func() Status { return Status{Commits: c.commits} }, Controls: func() []Control { return c.controls },
 				Ready: func() (string, error) { return "serving", c.ready }, Writes: func() error { return c.writes },
 			}
 			var overview Overview

@@ -23,6 +23,9 @@ type Status struct {
 	// them.
 	ReadOnly string `json:"read_only,omitempty"`
 
+	// Commits is set while the leader commits slowly or not at all.
+	Commits *CommitProblem `json:"commits,omitempty"`
+
 	// Health is added by the handler of GET /status. It is nil if the response came from an older
 	// lsnproxy release.
 	Health *Health `json:"health,omitempty"`

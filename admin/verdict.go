@@ -31,13 +31,14 @@ const (
 	reasonNotReady      = "not_ready"
 	reasonNoLeader      = "no_leader"
 	reasonNoLease       = "no_lease"
+	reasonCannotCommit  = "cannot_commit"
 	reasonSuspended     = "suspended"
 	reasonPaused        = "paused"
 	reasonWritesPaused  = "writes_paused"
 	reasonPoolExhausted = "pool_exhausted"
 )
 
-var problemReasons = []string{reasonNotReady, reasonNoLeader, reasonNoLease, reasonSuspended, reasonPaused, reasonWritesPaused, reasonPoolExhausted}
+var problemReasons = []string{reasonNotReady, reasonNoLeader, reasonNoLease, reasonCannotCommit, reasonSuspended, reasonPaused, reasonWritesPaused, reasonPoolExhausted}
 
 // healthReportInputs holds the inputs from which a Health is computed.
 type healthReportInputs struct {
@@ -61,8 +62,8 @@ func (f *healthReportInputs) computeHealth() Health {
 		h.problems = []Verdict{f.readOnlyVerdict()}
 	}
 	pools, holders := f.listExhaustedPools()
-	h.problems, h.Holders = slices.Concat(h.problems, f.listPauseProblems(), pools), holders
-	warnings := append(f.listRestrictionWarnings(), f.listWarnings()...)
+	h.problems, h.Holders = slices.Concat(h.problems, f.listCommitProblems(), f.listPauseProblems(), pools), holders
+	warnings := slices.Concat(f.listSlowCommitWarnings(), f.listRestrictionWarnings(), f.listWarnings())
 	if len(h.problems) == 0 {
 		h.Verdict, h.Concerns = f.verdictWhenServing(len(warnings)), warnings
 		return h
@@ -160,7 +161,7 @@ func (f *healthReportInputs) failoverStateIfCoordinator() *FailoverState {
 
 // inProgress reports whether a leader change is running and is not blocked. c may be nil.
 func (c *FailoverState) inProgress() bool {
-	return c != nil && !c.Blocked && c.Phase != "steady" && c.Phase != "maintenance"
+	return c != nil && !c.Blocked && c.Phase != "steady" && c.Phase != "maintenance" && c.Phase != "stalled"
 }
 
 // listWarnings returns warnings about nodes, slow pools, the client limit, failover and the TLS

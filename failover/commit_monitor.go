@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -120,6 +121,8 @@ type CommitMonitor struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 
+	patroni atomic.Bool
+
 	mu      sync.Mutex
 	address string // the server that checker describes
 	checker *commitChecker
@@ -154,6 +157,9 @@ func (m *CommitMonitor) CommitProblem(leader string) CommitProblem {
 	return m.checker.currentProblem(topology.Now())
 }
 
+// IsLeaderStartedByPatroni reports whether Patroni appears to have started the latest leader.
+func (m *CommitMonitor) IsLeaderStartedByPatroni() bool { return m.patroni.Load() }
+
 func (m *CommitMonitor) run(ctx context.Context) {
 	defer close(m.done)
 	ticker := time.NewTicker(min(m.dialer.checkInterval(), DefaultTimeout/6))
@@ -177,11 +183,12 @@ func (m *CommitMonitor) checkWhileLeader(ctx context.Context, address string, ti
 	m.mu.Unlock()
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	conn, err := m.dialer.connect(limited, address, "")
-	cancel()
+	defer cancel()
 	if err != nil {
 		return
 	}
 	defer pgops.CloseConn(conn)
+	m.patroni.Store(isStartedByPatroni(limited, conn))
 	for opened := time.Now(); m.leader() == address && !isReplicationConnExpired(conn, opened); {
 		limited, cancel := context.WithTimeout(ctx, timeout)
 		err := m.checker.check(limited, conn)

@@ -46,9 +46,17 @@ groups:
           summary: "Proxy {{ $labels.instance }} has no write lease and cannot write"
           runbook: docs/troubleshooting.md#lsnproxycannotwrite
 
-      # LsnproxyNoLeader and LsnproxyCannotWrite report the two reasons that are left out.
+      - alert: LsnproxyLeaderCannotCommit
+        expr: max by (job) (lsnproxy_health_problem{reason="cannot_commit"}) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The leader answers but cannot commit, so writes hang or fail"
+          runbook: docs/troubleshooting.md#lsnproxyleadercannotcommit
+
+      # LsnproxyNoLeader, LsnproxyCannotWrite and LsnproxyLeaderCannotCommit report the reasons that are left out.
       - alert: LsnproxyClientsBlocked
-        expr: lsnproxy_health_problem{reason!~"no_leader|no_lease"} == 1
+        expr: lsnproxy_health_problem{reason!~"no_leader|no_lease|cannot_commit"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -29,7 +29,9 @@ tests:
       - {series: 'lsnproxy_certificate_seconds{job="lsnproxy",instance="p1:9432"}', values: 7776000-15x500}
       - {series: 'lsnproxy_health{job="lsnproxy",instance="p1:9432"}', values: 0x500}
       - {series: 'lsnproxy_health_problem{job="lsnproxy",instance="p1:9432",reason="paused"}', values: 0x500}
+      - {series: 'lsnproxy_health_problem{job="lsnproxy",instance="p1:9432",reason="cannot_commit"}', values: 0x500}
     alert_rule_test:
+      - {eval_time: 2h, alertname: LsnproxyLeaderCannotCommit}
       - {eval_time: 2h, alertname: LsnproxyClientsBlocked}
       - {eval_time: 2h, alertname: LsnproxyNotHealthy}
       - {eval_time: 2h, alertname: LsnproxyDown}
@@ -115,6 +117,22 @@ tests:
             exp_annotations:
               summary: "Proxy p1:9432 has no write lease and cannot write"
               runbook: docs/troubleshooting.md#lsnproxycannotwrite
+
+  - name: LsnproxyLeaderCannotCommit
+    interval: 15s
+    input_series:
+      - {series: 'lsnproxy_health_problem{job="lsnproxy",instance="p1:9432",reason="cannot_commit"}', values: "0 1x20"}
+      - {series: 'lsnproxy_health_problem{job="lsnproxy",instance="p2:9432",reason="cannot_commit"}', values: "0 1x20"}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: LsnproxyLeaderCannotCommit}
+      - {eval_time: 3m, alertname: LsnproxyClientsBlocked}
+      - eval_time: 3m
+        alertname: LsnproxyLeaderCannotCommit
+        exp_alerts:
+          - exp_labels: {job: lsnproxy, severity: critical}
+            exp_annotations:
+              summary: "The leader answers but cannot commit, so writes hang or fail"
+              runbook: docs/troubleshooting.md#lsnproxyleadercannotcommit
 
   - name: LsnproxyPoolTimeouts
     interval: 15s

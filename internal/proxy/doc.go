@@ -28,6 +28,7 @@
 //   - reload.go, auth_files.go, resolve.go: changes of the configuration, of the authentication
 //     files and of DNS records
 //   - cluster.go, failover.go, maintenance.go: the election and the failover runner
+//   - commits.go: whether the leader can commit
 //   - timeline_file.go: the newest known timeline, kept across restarts
 //   - console.go, console_pgbouncer.go, control.go, activity.go: the console and operator commands
 //   - controls*.go: the commands that affect all proxies, on top of package control

@@ -15,6 +15,7 @@ import (
 // configuration needs it.
 func (p *Proxy) startFailover(c config.Config) {
 	if !c.NeedsFailover() {
+		p.startCommitMonitor(c)
 		return
 	}
 	f := &c.Failover
@@ -50,6 +51,9 @@ func (p *Proxy) startFailover(c config.Config) {
 }
 
 func (p *Proxy) stopFailover() {
+	if m := p.commitMonitor.Load(); m != nil {
+		m.Close()
+	}
 	if p.failover != nil {
 		p.failover.Close()
 	}

@@ -51,6 +51,20 @@ func failoverStateInObserveMode(v *topology.View) *admin.FailoverState {
 	return f
 }
 
+// adaptObserveModeState adds what the commit monitor knows to a result of failoverStateInObserveMode:
+// that the leader cannot commit, and that Patroni rejoins the servers.
+func adaptObserveModeState(f *admin.FailoverState, commits *admin.CommitProblem, patroni bool, leader string) {
+	if commits != nil && commits.Blocked && !f.Blocked {
+		f.Phase = string(failover.Stalled)
+		f.Why = commits.Node + " cannot commit: " + commits.Why + "; no failover starts, because failover.mode is observe"
+	}
+	for i := range f.Concerns {
+		if c := &f.Concerns[i]; patroni && c.Remedy == failover.RejoinCommand(c.Node, leader) {
+			c.Remedy = failover.PatroniRejoinAdvice
+		}
+	}
+}
+
 // observedLeaderChanges returns the leader changes that the watcher has seen since the proxy
 // started. These include promotions by external tools, of which the proxy has no other record.
 func (p *Proxy) observedLeaderChanges() []admin.Failover {

@@ -51,6 +51,7 @@ type Proxy struct {
 	lease            writeLeaseSource // this proxy's time-limited permission to write, granted by the election
 	failover         *failover.Runner // nil if the configuration needs no election
 	failoverMode     failover.Mode
+	commitMonitor    atomic.Pointer[failover.CommitMonitor] // set only if the configuration needs no election
 	timelineFile     timelineFile
 	controls         controlState
 

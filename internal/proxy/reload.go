@@ -13,6 +13,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/certs"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -190,7 +191,11 @@ func (p *Proxy) applyConfig(c *config.Config) error {
 // components that use them.
 func (p *Proxy) applyMonitorLogin() {
 	p.watcher.SetOptions(p.currentWatcherOptions())
-	if active := p.currentConfig(); p.failover != nil {
+	active := p.currentConfig()
+	if m := p.commitMonitor.Load(); m != nil {
+		m.SetLogin(failover.Login{User: active.Monitor.User, Password: active.Monitor.Password, TLS: active.serverTLS})
+	}
+	if p.failover != nil {
 		p.failover.SetLogin(active.FailoverLogin(active.serverTLS))
 	}
 }

@@ -29,6 +29,7 @@ func (p *Proxy) Status() admin.Status {
 	if why := p.checkWritable(); why != nil {
 		s.ReadOnly = why.Error()
 	}
+	s.Commits = p.leaderCommitProblem()
 	v := p.board.View()
 	details := make(map[string]string)
 	for _, n := range v.Nodes {
@@ -51,6 +52,7 @@ func (p *Proxy) Status() admin.Status {
 		s.Failover = p.failoverState()
 	case v.Servers() > 1:
 		s.Failover = failoverStateInObserveMode(v)
+		adaptObserveModeState(s.Failover, s.Commits, p.isManagedByPatroni(), p.currentLeaderAddress())
 	}
 	return s
 }

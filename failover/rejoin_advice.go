@@ -1,0 +1,54 @@
+package failover
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// PatroniRejoinAdvice is the advice for a diverged server that Patroni manages. Another tool must not
+// change its data directory.
+const PatroniRejoinAdvice = "Patroni makes it a follower; if that does not happen, see patronictl list, and run patronictl reinit"
+
+// adviseOnRejoin says how a diverged node becomes a follower of the given leader.
+func (in *Input) adviseOnRejoin(n *Node, leader string) string {
+	switch {
+	case in.isManagedByPatroni():
+		return PatroniRejoinAdvice
+	case n.Agent && in.Mode == Promote:
+		return "its agent will rejoin it; if that does not happen, check the agent's log"
+	}
+	return RejoinCommand(n.Address, leader)
+}
+
+// adviseOnUnreachableNode says how a node that does not answer becomes a follower of the given leader.
+func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
+	switch {
+	case in.isManagedByPatroni():
+		return "check its host and patronictl list; Patroni starts the server and makes it a follower"
+	case n.Agent && in.Mode == Promote:
+		return "its agent will start the server and rejoin it; if that does not happen, check the agent's log"
+	}
+	return "start the server; if it does not stream afterwards, " + RejoinCommand(n.Address, leader)
+}
+
+// adviseOnSeveralLeaders says how to get back to one leader.
+func (in *Input) adviseOnSeveralLeaders() string {
+	if in.isManagedByPatroni() {
+		return "run patronictl list to see which server Patroni has chosen, and stop the others"
+	}
+	return "stop all but the intended leader, and run lsnproxy rejoin on the hosts of the stopped servers"
+}
+
+func (in *Input) isManagedByPatroni() bool {
+	return in.Mode == Observe && slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Patroni })
+}
+
+// isStartedByPatroni reports whether the server appears to have been started by Patroni, which passes
+// these settings on the command line. The result affects only advice, so an error counts as no.
+func isStartedByPatroni(ctx context.Context, conn *pgx.Conn) (yes bool) {
+	err := conn.QueryRow(ctx, `SELECT count(*) = 3 FROM pg_settings
+ WHERE name IN ('cluster_name', 'track_commit_timestamp', 'max_prepared_transactions') AND source = 'command line'`).Scan(&yes)
+	return err == nil && yes
+}
