@@ -50,6 +50,7 @@
 //	sync_stored.go  the synchronous set that outlives a restart of all proxies
 //	dead.go         servers that an operator has declared dead
 //	promote.go      promoting, publishing, repointing and routine upkeep
+//	rejoin_advice.go  advice on servers that must rejoin
 //	aliases.go      one server under several addresses
 //	forecast.go     the predicted outcome of a failover, warnings and advice
 //
@@ -62,6 +63,7 @@
 //	probe.go, nodes.go     health checks, and the set of nodes
 //	commit_tracker.go      deciding from samples whether a leader can commit
 //	commit_monitor.go      taking those samples, also for a proxy without a Runner
+//	coordinator_transfer.go  passing the coordinator's role to a proxy that reaches more nodes
 //	check.go               the health-check queries, for testing a configuration
 //	patroni.go             Patroni's REST API
 //	patroni_tags.go        the tags noloadbalance and nofailover

@@ -55,7 +55,9 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 			p.recordFailedAction(RunFenceHook, firstLine(err))
 		}
 	}
-	if err != nil && !isTimeout(err) {
+	// A former leader with a hung disk accepts connections but never finishes ALTER SYSTEM. Retrying at
+	// once would keep the coordinator from all other steps.
+	if err != nil && (!isTimeout(err) || s.Do == ReadOnly && in.Decree.Leader != "") {
 		p.recordFailedAction(s.Do, firstLine(err))
 	}
 	// The server's processes reload settings one after another, so the backend that serves the

@@ -148,7 +148,7 @@ func (in *Input) adviseOnMissingOrDuplicateLeader() string {
 	}
 	switch {
 	case leaders > 1:
-		return "stop all but the intended leader, and run lsnproxy rejoin on the hosts of the stopped servers"
+		return in.adviseOnSeveralLeaders()
 	case denied:
 		return "run patronictl list to see what Patroni is waiting for"
 	}
@@ -252,13 +252,13 @@ func (in *Input) findWarnings() (all []Concern) {
 		switch {
 		case n == leader, n.Dead:
 		case led:
-			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), RejoinCommand(n.Address, leader.Address)})
+			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), in.adviseOnRejoin(n, leader.Address)})
 		case in.needsRejoin(n):
-			all = append(all, Concern{n.Address, fmt.Sprintf("has replayed WAL that diverges from timeline %d", in.Decree.Timeline), RejoinCommand(n.Address, leader.Address)})
+			all = append(all, Concern{n.Address, fmt.Sprintf("has replayed WAL that diverges from timeline %d", in.Decree.Timeline), in.adviseOnRejoin(n, leader.Address)})
 		case n.adviseOnFailedHealthCheck() != "":
 			all = append(all, Concern{n.Address, "the health check fails: " + n.Failed, servers.AdviceForHealthCheckError(n.Failed)})
 		case n.Failed != "":
-			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, "start the server; if it does not stream afterwards, " + RejoinCommand(n.Address, leader.Address)})
+			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, in.adviseOnUnreachableNode(n, leader.Address)})
 		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:
 			all = append(all, Concern{
 				n.Address, fmt.Sprintf("not streaming timeline %d", in.Decree.Timeline),

@@ -84,6 +84,9 @@ type Node struct {
 	NoFailover bool // the node has the Patroni tag nofailover
 	Priority   int  // a candidate with a higher value is preferred; see also NeverPromote
 
+	// Patroni is set if Patroni is configured for the node, or appears to have started its server.
+	Patroni bool
+
 	// Agent is set while "lsnproxy agent" runs on the node's host, and will rejoin the server if
 	// that becomes necessary.
 	Agent bool

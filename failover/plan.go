@@ -167,6 +167,10 @@ type Sight struct {
 	Stall      CommitCause   `json:"stall,omitempty"`
 	StalledFor time.Duration `json:"stalled_for,omitempty"`
 	StallWhy   string        `json:"stall_why,omitempty"`
+	// Reaches lists the nodes that answer this proxy's health checks.
+	Reaches []string `json:"reaches,omitempty"`
+
+	member string // the ID of the proxy that sent the report; "" for this proxy's own
 }
 
 // Wish is an operator's request for a switchover.

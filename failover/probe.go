@@ -32,6 +32,7 @@ type probe struct {
 	patroniURL  string             // base URL of the node's Patroni agent; "" if there is none
 	cancel      context.CancelFunc // stops the probe's goroutines
 	fastPolling atomic.Bool
+	patroni     atomic.Bool   // Patroni appears to have started the server
 	wake        chan struct{} // requests an immediate check; has capacity 1
 
 	// These fields cache the timeline that the follower is replaying, with the replay LSN at which
@@ -88,6 +89,7 @@ func (p *probe) snapshot() Node {
 	defer p.mu.Unlock()
 	n := p.mu.Node
 	n.Denial, n.Denied, n.NoFailover = p.mu.denial, p.mu.denied, p.mu.tags.noFailover
+	n.Patroni = p.patroniURL != "" || p.patroni.Load()
 	n.Refused = make(map[Do]string, len(p.mu.refused))
 	now := topology.Now()
 	maps.DeleteFunc(p.mu.refused, func(do Do, why refusal) bool { return now.Since(why.at) > failedActionRetryDelay(do) })
@@ -234,6 +236,7 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 		return 0, err
 	}
 	defer pgops.CloseConn(conn)
+	p.patroni.Store(p.r.o.Mode == Observe && isStartedByPatroni(dialing, conn))
 	p.timelineQueriedAt, p.replayTimeline = 0, 0 // the address may lead to a different server now
 	if p.initialized, err = queryInitializationTime(dialing, conn); conn.IsClosed() {
 		return 0, err

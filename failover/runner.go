@@ -130,6 +130,7 @@ type Runner struct {
 	history          historyWriter
 	fenceHook        fenceHookRun
 	advisor          advisor
+	transfer         transferTimer
 	privileges       privilegeAudit
 	wasInMaintenance bool // a maintenance window was open at the previous iteration
 	syncStoreFailed  bool // the last attempt to store the synchronous set failed
@@ -270,12 +271,13 @@ func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 	r.sendReport(in.Sights[0])
 	r.checkSwitchoverOutcome(state, in.Decree)
 	if !state.Coordinates {
-		r.epochState = epochState{}
+		r.epochState, r.transfer = epochState{}, transferTimer{}
 		r.setPollingRate(Step{Phase: Steady})
 		r.publishStatus(state, in, Step{Phase: Steady, Why: "another proxy is the coordinator"})
 		return r.checkInterval()
 	}
 	r.updateStoredSync(ctx, in)
+	r.transferRoleIfCutOff(in)
 	step := Next(*in)
 	r.publishStatus(state, in, step)
 	r.advisor.logPersistentProblems(in, r.o.Log.Warn)
@@ -353,6 +355,7 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	in.History, in.FenceHook, in.Requests = state.Failovers, r.pollFenceHook(&d, state.Coordinates), r.trackPromotionRequests(state, &d)
 	in.loadServerRecords(state)
 	own := r.buildLeaderReport(&d, now)
+	own.Reaches = r.listReachableNodes()
 	own.HonorsDead = true
 	if r.o.Acknowledged != nil {
 		own.Acked = r.o.Acknowledged()
@@ -401,6 +404,7 @@ func (r *Runner) addPeerReports(in *Input, self string) {
 		if sight.Silent > 0 {
 			sight.Silent += age
 		}
+		sight.member = other.Member
 		in.Sights = append(in.Sights, sight)
 	}
 }
