@@ -19,6 +19,7 @@
 # make compat    test drivers in many languages directly and through the proxy; takes ARGS, such as -secure
 # make versions  run the server-facing tests on other PostgreSQL versions; takes ARGS, such as 14 18
 # make patroni   test the proxy in front of a Patroni cluster
+# make partitions  test failover with dropped packets, crashes and full disks; needs root; takes ARGS, such as -random 50
 # make page      test the web UI in Chromium (installed if missing) during a failover; screenshots go to bin/page
 # make alerts    check the alert rules, their tests and the dashboard in configs with promtool
 # make example   run two web services, in Go and Python, that share a session token
@@ -26,7 +27,7 @@
 #
 # ARGS is passed to the command: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-io-uring test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni page alerts example help
+.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-io-uring test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither parse this go.mod nor download the toolchain that it names. The
@@ -171,6 +172,11 @@ versions:
 patroni:
 	scripts/install.sh gcc postgres patroni
 	go test -race -tags patroni -run '^TestPatroni' -timeout 10m -v ./cmd/lsnproxy
+
+partitions: build
+	scripts/install.sh postgres nftables patroni haproxy
+	go build -o bin/partitions ./internal/partitions
+	bin/partitions $(ARGS)
 
 page: build
 	scripts/install.sh postgres chromium

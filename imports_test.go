@@ -74,6 +74,7 @@ var importRules = map[string]allowedImports{
 	// proxy's code.
 	"internal/ports":               {},
 	"pgcluster":                    {"internal/ports", "pgx"},
+	"internal/partitions":          {"pgcluster", "pgx"},
 	"pgcluster/pgtest":             {"pgcluster", ""},
 	"internal/testkit/history":     {"", "pgx porcupine"},
 	"internal/testkit/equivalence": {"wire", "pgx"},

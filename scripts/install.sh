@@ -19,6 +19,8 @@
 #     ruby        with pg
 #     perl        DBD::Pg
 #     patroni     Patroni, and etcd for it
+#     haproxy     HAProxy, for comparisons
+#     nftables    nft and ip, to drop packets between network namespaces
 #     chromium    a browser for the tests of the web UI
 #     promtool    Prometheus's rule checker, without starting a Prometheus server
 set -euo pipefail
@@ -74,6 +76,8 @@ has_php() { command -v php >/dev/null && php -r 'exit(extension_loaded("pgsql") 
 has_ruby() { command -v ruby >/dev/null && ruby -e 'require "pg"' 2>/dev/null; }
 has_perl() { perl -MDBD::Pg -e 1 2>/dev/null; }
 has_patroni() { command -v patroni >/dev/null && command -v etcd >/dev/null; }
+has_haproxy() { PATH=$PATH:/usr/sbin command -v haproxy >/dev/null; }
+has_nftables() { PATH=$PATH:/usr/sbin command -v nft >/dev/null && PATH=$PATH:/usr/sbin command -v ip >/dev/null; }
 has_chromium() { command -v chromium >/dev/null; }
 has_promtool() { command -v promtool >/dev/null; }
 has_pgbouncer() { PATH=$PATH:/usr/sbin command -v pgbouncer >/dev/null; }
@@ -110,6 +114,16 @@ apt_pgbouncer() {
 	fi
 }
 
+# Debian's haproxy package starts a service. Stop it: the comparison starts its own.
+apt_haproxy() {
+	apt_install haproxy
+	if [ -d /run/systemd/system ]; then
+		as_root systemctl disable --now haproxy
+	else
+		as_root service haproxy stop || say "haproxy was not running"
+	fi
+}
+
 # Debian's prometheus package would start a server on port 9090, so only promtool is extracted.
 apt_promtool() {
 	local dir
@@ -128,6 +142,7 @@ apt_node() { apt_install nodejs npm; }
 apt_php() { apt_install php-cli php-pgsql; }
 apt_ruby() { apt_install ruby ruby-pg; }
 apt_perl() { apt_install libdbd-pg-perl; }
+apt_nftables() { apt_install nftables iproute2; }
 apt_patroni() { apt_install patroni python3-etcd etcd-server; }
 
 dnf_install() {
@@ -148,6 +163,8 @@ dnf_ruby() { dnf_install ruby rubygem-pg; }
 dnf_perl() { dnf_install perl-DBD-Pg; }
 dnf_chromium() { dnf_install chromium dejavu-sans-fonts; }
 dnf_promtool() { dnf_install golang-github-prometheus; } # this package starts no service
+dnf_haproxy() { dnf_install haproxy; }
+dnf_nftables() { dnf_install nftables iproute; }
 dnf_patroni() { dnf_install patroni etcd; }
 
 # upgrade_postgres upgrades the packages of the first directory that find_postgres_dirs prints.
@@ -196,7 +213,7 @@ prevent_autostart() {
 	END
 }
 
-known="gcc postgres pgbouncer sources python venv maven jdbc node php ruby perl patroni chromium promtool"
+known="gcc postgres pgbouncer sources python venv maven jdbc node php ruby perl patroni haproxy nftables chromium promtool"
 [ $# -gt 0 ] || die "name at least one of: $known"
 if [ "$*" = --upgrade ]; then
 	"$0" postgres
