@@ -384,6 +384,8 @@ var nodeMetrics = []metric{
 var poolMetrics = []metric{
 	newGauge("pool_open", "Server connections currently open.", byPool, newPerPoolCollectFunc(func(p *Pool) float64 { return float64(p.Open) })),
 	newGauge("pool_idle", "Server connections that are open and not in use.", byPool, newPerPoolCollectFunc(func(p *Pool) float64 { return float64(p.Idle) })),
+	newGauge("pool_abandoned", "Backends that are still running although the proxy has closed their connections. They count as open.", byPool,
+		newPerPoolCollectFunc(func(p *Pool) float64 { return float64(p.Abandoned) })),
 	newGauge("pool_waiting", "Sessions currently waiting for a server connection.", byPool, newPerPoolCollectFunc(func(p *Pool) float64 { return float64(p.Waiting) })),
 	newGauge("pool_size", "Maximum number of server connections in the pool, not counting its reserve.", byPool, newPerPoolCollectFunc(func(p *Pool) float64 { return float64(p.Size) })),
 	newGauge("pool_oldest_wait_seconds", "Longest current wait of a session for a server connection; 0 if no session is waiting.", byPool,

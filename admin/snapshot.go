@@ -163,6 +163,7 @@ type Pool struct {
 	// every waiting client has a read that fell back to the leader, and such reads have used up
 	// their share of the leader's pool (pool.fallback_share)
 	OnlyFallbacksWait bool
+	Abandoned         int // backends that are still running although their connections were closed; included in Open
 }
 
 // Database holds the traffic statistics of one database.

@@ -134,8 +134,12 @@ func (f *healthReportInputs) listExhaustedPools() (all []Verdict, holders []Hold
 // describePoolWait describes the clients that wait for a connection of the pool. The text is a
 // sentence without its subject, which is the node's address.
 func describePoolWait(p *Pool) string {
-	return fmt.Sprintf("has no free connection for %s of user %s in database %s: %d of %d are in use, and the longest wait is %v",
-		pluralize(p.Waiting, "client"), p.User, p.Database, p.Open-p.Idle, p.Size, roundForDisplay(p.OldestWait))
+	abandoned := ""
+	if p.Abandoned > 0 {
+		abandoned = fmt.Sprintf(" (%d by backends whose clients are gone)", p.Abandoned)
+	}
+	return fmt.Sprintf("has no free connection for %s of user %s in database %s: %d of %d are in use%s, and the longest wait is %v",
+		pluralize(p.Waiting, "client"), p.User, p.Database, p.Open-p.Idle, p.Size, abandoned, roundForDisplay(p.OldestWait))
 }
 
 // isCappedBelowPoolSize reports whether a pool with waiting clients stays below its maximum size, usually

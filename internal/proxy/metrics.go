@@ -98,7 +98,7 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	for _, g := range p.pool.Stat() {
 		s.Pools = append(s.Pools, admin.Pool{
 			Node: g.Address, Database: g.Database, User: g.User,
-			Open: g.Open, Idle: g.Idle, Waiting: g.Waiting,
+			Open: g.Open, Idle: g.Idle, Waiting: g.Waiting, Abandoned: g.Abandoned,
 			Opened: g.Opened, Failed: g.Failed, Destroyed: g.Destroyed, TimedOut: g.TimedOut, Lent: g.Lent,
 			Waited: g.Waited, Size: g.Size, OldestWait: g.Oldest, OnlyFallbacksWait: g.Waiting > 0 && g.FallbackWaiting == g.Waiting,
 		})
