@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // replaceWithBackup replaces the data directory with a base backup of the leader. The error
@@ -46,13 +48,13 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	}
 	j.copied, j.inconsistent = true, false
 	j.Log.Info("copied a base backup from the leader", "data", j.Data)
-	return os.RemoveAll(filepath.Join(j.workDir(), "own"))
+	return j.discardSavedFiles()
 }
 
 // takeBaseBackup runs pg_basebackup into newDir and copies the server's own configuration files and
 // certificates there. It returns the directories that the caller must remove if the rejoin fails.
 func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tablespaces []tablespace) (created []string, err error) {
-	args := []string{"--pgdata=" + newDir, "--checkpoint=fast"}
+	args := []string{"--pgdata=" + newDir, "--checkpoint=fast", "--write-recovery-conf"}
 	if j.NoSync {
 		args = append(args, "--no-sync")
 	}
@@ -79,7 +81,7 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 	if _, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...); err != nil {
 		return created, err
 	}
-	own := filepath.Join(j.workDir(), "own") // an interrupted rewind may have left the server's own configuration files here
+	own := j.savedFilesDir() // an interrupted rewind may have left the server's own configuration files here
 	if _, err := os.Stat(own); err != nil {
 		own = j.data
 	}
@@ -89,11 +91,14 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 // swapDataDir moves the current data directory aside, to the given path, and puts newDir in its
 // place. It keeps the replaced directory only if it may hold data that no other server has.
 func (j *job) swapDataDir(newDir, oldDirPath string) error {
-	if err := os.Rename(j.data, oldDirPath); err != nil {
+	if err := os.Rename(newDir, oldDirPath); err != nil {
 		return err
 	}
-	if err := os.Rename(newDir, j.data); err != nil {
-		return errors.Join(err, os.Rename(oldDirPath, j.data))
+	if err := exchangeDirs(j.data, oldDirPath); err != nil {
+		return errors.Join(err, os.Rename(oldDirPath, newDir))
+	}
+	if err := j.sync(filepath.Dir(j.data)); err != nil {
+		j.Log.Warn("could not sync the parent of the data directory", "error", err)
 	}
 	if !j.mayHaveUniqueData && !j.KeepAll {
 		return j.removeOldDataDir(oldDirPath)
@@ -105,6 +110,21 @@ func (j *job) swapDataDir(newDir, oldDirPath string) error {
 		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "folder", oldDirPath)
 	}
 	return nil
+}
+
+// exchangeDirs swaps two directories, atomically if the file system can do that.
+func exchangeDirs(a, b string) error {
+	if unix.Renameat2(unix.AT_FDCWD, a, unix.AT_FDCWD, b, unix.RENAME_EXCHANGE) == nil {
+		return nil
+	}
+	aside := b + ".swap"
+	if err := os.Rename(a, aside); err != nil {
+		return err
+	}
+	if err := os.Rename(b, a); err != nil {
+		return errors.Join(err, os.Rename(aside, a))
+	}
+	return os.Rename(aside, b)
 }
 
 // isDataDirMountPoint reports whether the data directory is a mount point, which cannot be renamed.
@@ -120,7 +140,7 @@ func (j *job) emptyDataDir() error {
 	if j.Keep > 0 {
 		return fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
 	}
-	if _, err := os.Stat(filepath.Join(j.workDir(), "own")); err != nil {
+	if _, err := os.Stat(j.savedFilesDir()); err != nil {
 		if err := j.saveServerSpecificFiles(); err != nil {
 			return err
 		}

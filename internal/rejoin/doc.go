@@ -4,7 +4,8 @@
 // A rejoin has four stages:
 //
 //  1. Find the server's configuration, check the leader, and reserve WAL there with a slot.
-//  2. Stop the server and run pg_rewind, or take a base backup if a rewind is not possible.
+//  2. Stop the server and compare its WAL with the leader's. If it has diverged, keep that WAL and
+//     run pg_rewind, or take a base backup if a rewind is not possible.
 //  3. Write primary_conninfo, primary_slot_name and standby.signal.
 //  4. In [Rejoin.Follow], start the server and wait until it streams.
 //
@@ -13,6 +14,9 @@
 //   - Checks that do not need a stopped server run before it is stopped.
 //   - The server keeps its local files, such as its configuration and certificates.
 //   - A replaced data directory that may hold unique data is kept, subject to [Rejoin.Keep].
+//   - WAL with commits that the leader lacks is on disk elsewhere before a rewind begins.
+//   - Wherever a rejoin is killed, the server starts as a consistent follower or not at all.
+//   - Nothing waits for a synchronous commit, or for a leader that has stopped answering.
 //   - The next run detects an interrupted rewind and takes a base backup.
 //
 // # Files
@@ -21,10 +25,17 @@
 //	server.go       finding and controlling the local server; running programs
 //	process.go      the server's process and its lock files
 //	leader.go       checks and slots on the leader
+//	watch.go        noticing that the leader is lost
+//	divergence.go   comparing the server's WAL with the leader's; choosing what to do
+//	keep.go         keeping the diverged WAL
 //	rewind.go       pg_rewind
+//	guard.go        crash recovery; keeping a half-changed server from starting
 //	backup.go       pg_basebackup
 //	directories.go  tablespaces, disk space and old data directories
 //	files.go        local files and postgresql.auto.conf
 //	wal.go          WAL segment files
+//	walreader.go    WAL records
+//	timeline.go     timeline histories
+//	control.go      the control file
 //	start.go        starting the server and waiting for it to stream
 package rejoin

@@ -6,9 +6,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -82,14 +82,26 @@ func TestRejoinAfterInterruptedRewind(t *testing.T) {
 	r := s.newRejoin()
 	ctx, cancel := context.WithCancel(soon(t))
 	r.Command = func(program string, args ...string) *exec.Cmd {
-		if filepath.Base(program) == "pg_rewind" && !slices.Contains(args, "--dry-run") {
-			cancel()
+		if filepath.Base(program) == "pg_rewind" {
+			// Cancel when the real pg_rewind has written, but has not been seen to finish.
+			done := s.path("../rewound")
+			go func() {
+				for _, err := os.Stat(done); err != nil && ctx.Err() == nil; _, err = os.Stat(done) {
+					time.Sleep(5 * time.Millisecond)
+				}
+				cancel()
+			}()
+			return s.node.Command("/bin/sh", append([]string{"-c", `"$@" && touch "$0" && sleep 1000`, done, program}, args...)...)
 		}
 		return s.node.Command(program, args...)
 	}
 	if err := r.Follow(ctx, ""); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "must not be started") {
 		t.Fatal(err)
 	}
+	if err := s.newRejoin().Start(soon(t), ""); !errors.Is(err, ErrInterrupted) {
+		t.Errorf("Start: %v", err)
+	}
+	checkCannotStart(t, r.Bin, s.node, "rejoin-was-interrupted")
 	must(t, s.newRejoin().Follow(soon(t), ""))
 	s.checkFollows()
 	if !strings.Contains(s.log.String(), "rewind was interrupted") {
@@ -116,6 +128,9 @@ func TestRejoinRemovesDivergedWAL(t *testing.T) {
 	must(t, s.newRejoin().Follow(soon(t), ""))
 	s.checkFollows()
 	if !strings.Contains(s.log.String(), "no rewind required") {
-		t.Errorf("pg_rewind did not report that no rewind is required:\n%s", &s.log)
+		t.Errorf("the server was rewound or copied:\n%s", &s.log)
+	}
+	if got := keptDirs(s.node); len(got) != 1 {
+		t.Errorf("kept WAL: %q", got)
 	}
 }

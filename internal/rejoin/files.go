@@ -122,10 +122,13 @@ func (h *localServer) mkdir(path string) error {
 // rewind. It is removed afterwards, unless the rewind was interrupted.
 func (h *localServer) workDir() string { return h.data + ".rejoin" }
 
+// savedFilesDir returns the directory that holds the server-specific files during a rewind.
+func (h *localServer) savedFilesDir() string { return filepath.Join(h.workDir(), "own") }
+
 // saveServerSpecificFiles moves the server-specific files, such as configuration and certificates, out of
 // the data directory, because pg_rewind would overwrite them.
 func (h *localServer) saveServerSpecificFiles() error {
-	own, next := filepath.Join(h.workDir(), "own"), filepath.Join(h.workDir(), "own.new")
+	own, next := h.savedFilesDir(), h.savedFilesDir()+".new"
 	err := os.RemoveAll(next)
 	if err == nil {
 		err = h.mkdir(next)
@@ -135,6 +138,9 @@ func (h *localServer) saveServerSpecificFiles() error {
 	}
 	if err == nil {
 		err = os.Rename(next, own) // from now on, this directory marks a rewind as unfinished
+	}
+	if err == nil {
+		err = errors.Join(h.sync(own), h.sync(h.workDir()), h.sync(filepath.Dir(h.data)))
 	}
 	if err != nil {
 		return err
@@ -148,24 +154,32 @@ func (h *localServer) saveServerSpecificFiles() error {
 	return err
 }
 
-// restoreServerSpecificFiles detects an interrupted rewind and, unless the server is running, puts back the
-// configuration files and certificates that were saved before the rewind.
+// restoreServerSpecificFiles puts back the configuration files and certificates that an interrupted
+// rewind has saved.
 func (h *localServer) restoreServerSpecificFiles() error {
-	own := filepath.Join(h.workDir(), "own")
-	if _, err := os.Stat(own); err != nil {
+	if _, err := os.Stat(h.savedFilesDir()); err != nil {
 		return nil
 	}
-	h.interruptedRewind = true
-	if h.isRunning() {
-		return nil
+	return h.copyServerSpecificFiles(h.savedFilesDir(), h.data)
+}
+
+// discardSavedFiles removes the saved configuration files. It renames their directory first, so that
+// an incomplete set is never restored.
+func (h *localServer) discardSavedFiles() error {
+	old := h.savedFilesDir() + ".new"
+	if err := os.RemoveAll(old); err != nil {
+		return err
 	}
-	return h.copyServerSpecificFiles(own, h.data)
+	if err := os.Rename(h.savedFilesDir(), old); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return errors.Join(h.sync(h.workDir()), os.RemoveAll(old))
 }
 
 // removeWorkDir removes the temporary work directory, unless it still holds the server's saved
 // configuration files.
 func (h *localServer) removeWorkDir() {
-	if _, err := os.Stat(filepath.Join(h.workDir(), "own")); err == nil {
+	if _, err := os.Stat(h.savedFilesDir()); err == nil {
 		return
 	}
 	if err := os.RemoveAll(h.workDir()); err != nil {

@@ -5,27 +5,39 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"golang.org/x/sys/unix"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
-// shortTimeout limits quick operations on the leader, such as connecting.
-const shortTimeout = 10 * time.Second
+// standbyLimits are the settings that must not be lower on a standby than on its primary
+// ("Administrator's Overview" of hot standby in the manual), with their names in pg_controldata.
+var standbyLimits = []struct{ name, controlField string }{
+	{"max_connections", "max_connections setting"},
+	{"max_worker_processes", "max_worker_processes setting"},
+	{"max_wal_senders", "max_wal_senders setting"},
+	{"max_prepared_transactions", "max_prepared_xacts setting"},
+	{"max_locks_per_transaction", "max_locks_per_xact setting"},
+}
 
 // leaderConn is the connection to the leader that the server will follow.
 type leaderConn struct {
 	*Rejoin
 	info           pgops.Conninfo // the connection string, completed from the environment
 	conn           *pgx.Conn      // open during the whole rejoin, because a temporary slot ends with it
+	history        history        // the leader's timeline and its ancestors
+	limits         map[string]int // the leader's values of standbyLimits
 	tablespaceDirs []string       // the leader's tablespace directories
 	sameHost       bool           // the leader runs on this host
 	slot           string         // the replication slot that retains the needed WAL
@@ -34,13 +46,9 @@ type leaderConn struct {
 
 // connectLeader connects to the leader, checks that the server can follow it, and makes it retain
 // WAL from now on.
-func (r *Rejoin) connectLeader(ctx context.Context, h *localServer) (*leaderConn, error) {
-	s := &leaderConn{Rejoin: r, slot: r.Slot}
+func (r *Rejoin) connectLeader(ctx context.Context, h *localServer, info pgops.Conninfo) (*leaderConn, error) {
+	s := &leaderConn{Rejoin: r, slot: r.Slot, info: info, limits: make(map[string]int)}
 	var err error
-	s.info, err = parseLeaderConninfo(r.Source)
-	if err != nil {
-		return nil, err
-	}
 	s.conn, err = connect(ctx, s.info, "")
 	if err != nil {
 		return nil, err
@@ -48,7 +56,7 @@ func (r *Rejoin) connectLeader(ctx context.Context, h *localServer) (*leaderConn
 	if s.slot == "" {
 		s.slot, err = h.readSetting(ctx, "primary_slot_name")
 	}
-	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.reserveWAL, s.awaitTimelineCheckpoint} {
+	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.reserveWAL, s.readHistory} {
 		if err == nil {
 			err = f(ctx, h)
 		}
@@ -64,7 +72,7 @@ func (r *Rejoin) connectLeader(ctx context.Context, h *localServer) (*leaderConn
 // otherwise retain WAL forever.
 func (s *leaderConn) close() {
 	if s.slotCreated {
-		ctx, cancel := context.WithTimeout(context.Background(), shortTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		if _, err := s.conn.Exec(ctx, "SELECT pg_drop_replication_slot($1)", s.slot); err != nil {
 			s.Log.Warn("could not drop the unused replication slot on the leader", "slot", s.slot, "error", err)
@@ -84,7 +92,7 @@ func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error 
 	if err != nil {
 		return err
 	}
-	control, err := h.readControlFile(ctx)
+	control, err := h.readControlData(ctx)
 	switch {
 	case err != nil:
 		return err
@@ -92,9 +100,9 @@ func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error 
 		return errors.New("the source server is a follower")
 	case version != h.major:
 		return fmt.Errorf("the source server runs PostgreSQL %d, but %s is from PostgreSQL %d", version, h.data, h.major)
-	case system != control["Database system identifier"]:
+	case system != control.fields["Database system identifier"]:
 		return fmt.Errorf("the source server belongs to another cluster: its system identifier is %s, but %s has %s",
-			system, h.data, control["Database system identifier"])
+			system, h.data, control.fields["Database system identifier"])
 	}
 	return nil
 }
@@ -168,34 +176,56 @@ func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
 	return nil
 }
 
-// awaitTimelineCheckpoint waits until the leader's control file shows its current timeline. Before
-// PostgreSQL 16, pg_rewind reads the timeline from there, and it is updated only by the first
-// checkpoint after a promotion. If the role may not run CHECKPOINT, the function waits for the
-// checkpoint that the promotion started.
-func (s *leaderConn) awaitTimelineCheckpoint(ctx context.Context, _ *localServer) error {
-	const timelineIsCurrent = `SELECT timeline_id = ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int
- FROM pg_control_checkpoint()`
+// readHistory reads the history of the leader's timeline.
+func (s *leaderConn) readHistory(ctx context.Context, _ *localServer) (err error) {
+	var segment string
+	if err := s.conn.QueryRow(ctx, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())").Scan(&segment); err != nil {
+		return err
+	}
+	s.history, err = readHistory(parseTimelineOfFile(segment), func(name string) (text []byte, err error) {
+		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1)", "pg_wal/"+name).Scan(&text)
+		return text, err
+	})
+	return err
+}
+
+// ensureTimelineCheckpoint makes the leader's control file show its current timeline. Before
+// PostgreSQL 16, pg_rewind reads the timeline from there. It is updated by the first checkpoint after
+// a promotion, which is spread over minutes.
+func (s *leaderConn) ensureTimelineCheckpoint(ctx context.Context, major int) error {
+	const timelineIsCurrent = "SELECT timeline_id = $1 FROM pg_control_checkpoint()"
 	var yes bool
-	if err := s.conn.QueryRow(ctx, timelineIsCurrent).Scan(&yes); err != nil || yes {
+	if err := s.conn.QueryRow(ctx, timelineIsCurrent, s.history.current()).Scan(&yes); err != nil || yes || major >= 16 {
 		return err
 	}
 	if _, err := s.conn.Exec(ctx, "CHECKPOINT"); err == nil {
 		return nil
 	}
-	return pgops.WaitUntil(ctx, s.conn, timelineIsCurrent)
+	// The role may not run CHECKPOINT, but a base backup also starts with one. The backup is
+	// abandoned when its first result arrives.
+	command := "BASE_BACKUP (CHECKPOINT 'fast')"
+	if major < 15 {
+		command = "BASE_BACKUP FAST"
+	}
+	conn, err := connect(ctx, s.info, "true")
+	if err != nil {
+		return err
+	}
+	conn.PgConn().Exec(ctx, command).NextResult()
+	pgops.CloseConn(conn)
+	return pgops.WaitUntil(ctx, s.conn, timelineIsCurrent, s.history.current())
 }
 
-// settingsToRaise returns configuration lines that raise settings to the leader's values where the
-// server's are lower. A standby stops replaying if these settings are lower than on its primary
-// ("Administrator's Overview" of hot standby in the manual).
+// settingsToRaise returns configuration lines that raise the standbyLimits to the leader's values
+// where the server's are lower.
 func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more []string, err error) {
-	for _, name := range []string{
-		"max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction",
-	} {
+	for _, limit := range standbyLimits {
+		name := limit.name
 		var theirs int
 		if err := s.conn.QueryRow(ctx, "SELECT current_setting($1)::int", name).Scan(&theirs); err != nil {
 			return nil, err
 		}
+		s.limits[name] = theirs
 		text, err := h.readSetting(ctx, name)
 		if err != nil {
 			return nil, err
@@ -238,6 +268,11 @@ func (s *leaderConn) runClientProgram(ctx context.Context, program, conninfoFlag
 		env = append(env, "PGPASSWORD="+password)
 	}
 	c := s.info.Without("password", "application_name")
+	for _, k := range networkTimeouts {
+		if c.Get(k.Name) == "" {
+			c = append(c, k)
+		}
+	}
 	out, err := s.runProgramWithEnv(ctx, env, program, append(args, conninfoFlag+"="+c.String())...)
 	return out.combined, err
 }
@@ -333,8 +368,16 @@ func connect(ctx context.Context, c pgops.Conninfo, replication string) (*pgx.Co
 		return nil, err
 	}
 	if config.ConnectTimeout == 0 {
-		config.ConnectTimeout = shortTimeout
+		config.ConnectTimeout = leaderTimeout
 	}
+	config.DialFunc = (&net.Dialer{
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 5},
+		Control: func(_, _ string, c syscall.RawConn) error {
+			return c.Control(func(fd uintptr) {
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 15000) // fails on a Unix-domain socket
+			})
+		},
+	}).DialContext
 	config.RuntimeParams["application_name"] = "lsnproxy-rejoin"
 	if replication != "" {
 		config.RuntimeParams["replication"] = replication

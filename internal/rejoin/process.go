@@ -1,11 +1,15 @@
 package rejoin
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 )
 
 // PostgreSQL's programs only check that the process named in postmaster.pid exists. After a reboot
@@ -23,20 +27,84 @@ func (h *localServer) postmasterPID() int {
 	return pid
 }
 
-// isServerProcess reports whether a process may be a PostgreSQL server of the given data directory,
-// which is every server process's working directory.
+// isServerProcess reports whether a process may be a PostgreSQL server of the given data directory.
 func isServerProcess(pid int, data string) bool {
+	yes, err := checkServerProcess(pid, data)
+	if errors.Is(err, os.ErrPermission) { // another user's process, or this one may not inspect it
+		process, err := os.Stat("/proc/" + strconv.Itoa(pid))
+		dir, dirErr := os.Stat(data)
+		return err == nil && dirErr == nil && process.Sys().(*syscall.Stat_t).Uid == dir.Sys().(*syscall.Stat_t).Uid
+	}
+	return yes
+}
+
+// checkServerProcess reports whether a process runs postgres in the given data directory, which is
+// every server process's working directory.
+func checkServerProcess(pid int, data string) (bool, error) {
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
 	name, err := os.ReadFile(filepath.Join(proc, "comm"))
-	if err != nil || !strings.HasPrefix(string(name), "post") { // postgres or postmaster
-		return false
+	if err != nil || !strings.HasPrefix(string(name), "postgres") && string(name) != "postmaster\n" {
+		return false, err
 	}
 	cwd, err := os.Stat(filepath.Join(proc, "cwd")) // a zombie has none
 	if err != nil {
-		return errors.Is(err, os.ErrPermission)
+		return false, err
 	}
 	dir, err := os.Stat(data)
-	return err == nil && os.SameFile(cwd, dir)
+	return err == nil && os.SameFile(cwd, dir), err
+}
+
+// stop shuts the server down in fast mode, and in immediate mode if that times out. It returns when
+// all of the server's processes have ended.
+func (h *localServer) stop(ctx context.Context) error {
+	for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGQUIT} {
+		if pid := h.postmasterPID(); pid != 0 && ctx.Err() == nil {
+			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
+				return fmt.Errorf("could not stop the server: %w", err)
+			}
+			waitFor(ctx, func() bool { return !isServerProcess(pid, h.data) })
+		}
+	}
+	return h.killOrphans(ctx)
+}
+
+// killOrphans ends the processes that outlived a killed postmaster. They could still write WAL, and
+// they keep a new server from starting.
+func (h *localServer) killOrphans(ctx context.Context) error {
+	if h.isRunning() {
+		return errors.Join(errors.New("the server is still running"), ctx.Err())
+	}
+	gone := waitFor(ctx, func() bool {
+		none := true
+		processes, _ := os.ReadDir("/proc") // without /proc, PostgreSQL's own check remains
+		for _, p := range processes {
+			if pid, err := strconv.Atoi(p.Name()); err == nil && !h.isRunning() {
+				if yes, _ := checkServerProcess(pid, h.data); yes {
+					_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended meanwhile
+					none = false
+				}
+			}
+		}
+		return none && !h.isRunning()
+	})
+	if !gone && ctx.Err() == nil {
+		return errors.New("processes of the stopped server are still running")
+	}
+	return ctx.Err()
+}
+
+// waitFor polls a condition for up to 30 seconds, and reports whether it became true.
+func waitFor(ctx context.Context, done func() bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	for !done() {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(5 * time.Millisecond):
+		}
+	}
+	return true
 }
 
 func (h *localServer) isRunning() bool { return h.postmasterPID() != 0 }

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -45,7 +44,7 @@ type Rejoin struct {
 	// Timeout is how long the starting server may go without progress. Zero means one minute.
 	Timeout time.Duration
 
-	// NoSync passes --no-sync to pg_rewind and pg_basebackup. It is meant for tests.
+	// NoSync skips fsync, also in pg_rewind and pg_basebackup. It is meant for tests.
 	NoSync bool
 
 	// Command builds the command that runs a PostgreSQL program. If it is nil, exec.Command is
@@ -57,26 +56,20 @@ type Rejoin struct {
 // pg_rewind cannot be used, a base backup of the leader replaces the data directory. The old
 // directory is kept next to the new one if it may hold data that no other server has.
 func (r *Rejoin) Run(ctx context.Context) error {
-	j, err := r.newJob(ctx)
-	if err != nil {
-		return err
-	}
-	defer j.close()
-	return j.run(ctx)
+	return r.withJob(ctx, (*job).run)
 }
 
 // Follow works like Run, then starts the server with the given command-line options, and waits until it
 // streams current WAL from the leader. Empty options mean those that the server last ran with.
 func (r *Rejoin) Follow(ctx context.Context, options string) error {
-	j, err := r.newJob(ctx)
-	if err != nil {
-		return err
-	}
-	defer j.close()
+	return r.withJob(ctx, func(j *job, ctx context.Context) error { return j.follow(ctx, options) })
+}
+
+func (j *job) follow(ctx context.Context, options string) error {
 	if err := j.run(ctx); err != nil {
 		return err
 	}
-	err = j.startAndAwaitStreaming(ctx, options)
+	err := j.startAndAwaitStreaming(ctx, options)
 	if !errors.Is(err, errWALRemoved) || j.copied {
 		return err
 	}
@@ -120,11 +113,7 @@ func (r *Rejoin) Interrupted(context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	_, err = os.Stat(filepath.Join((&localServer{data: data}).workDir(), "own"))
-	if errors.Is(err, os.ErrNotExist) {
-		return false, nil
-	}
-	return err == nil, err
+	return (&localServer{data: data}).isInterrupted()
 }
 
 func (r *Rejoin) setDefaults() {
@@ -144,7 +133,7 @@ type job struct {
 	*localServer
 	leader *leaderConn
 
-	segmentSize    uint64         // WAL segment size in bytes
+	walFormat
 	hasArchive     bool           // the server has a restore_command
 	standbyName    string         // the server's application_name, as the leader will see it
 	upstream       pgops.Conninfo // the primary_conninfo to write
@@ -157,22 +146,38 @@ type job struct {
 	inconsistent      bool // the data directory is partly rewritten, so the server must not start
 }
 
-// newJob connects to the leader and runs every check that does not need the server to be stopped.
-func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
+// withJob prepares a job and calls do with it. The context that do receives is canceled if the leader
+// stops answering.
+func (r *Rejoin) withJob(ctx context.Context, do func(*job, context.Context) error) error {
 	r.setDefaults()
 	h, err := r.findServer(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	j := &job{localServer: h, mayHaveUniqueData: true}
-	control, err := h.readControlFile(ctx)
+	info, err := parseLeaderConninfo(r.Source)
+	if err != nil {
+		return fmt.Errorf("cannot follow the leader: %w", err)
+	}
+	ctx, stopWatching, err := watchLeader(ctx, info)
+	if err != nil {
+		return fmt.Errorf("cannot follow the leader: %w", err)
+	}
+	defer stopWatching()
+	j, err := r.newJob(ctx, h, info)
+	if err != nil {
+		return addCancelCause(ctx, err)
+	}
+	defer j.close()
+	return addCancelCause(ctx, do(j, ctx))
+}
+
+// newJob connects to the leader and runs every check that does not need the server to be stopped.
+func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Conninfo) (*job, error) {
+	control, err := h.readControlData(ctx)
 	if err != nil {
 		return nil, err
 	}
-	j.segmentSize, err = parseSegmentSize(control)
-	if err != nil {
-		return nil, err
-	}
+	j := &job{localServer: h, walFormat: control.walFormat, mayHaveUniqueData: true}
 	command, err := h.readSetting(ctx, "restore_command")
 	if err != nil {
 		return nil, err
@@ -185,7 +190,7 @@ func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
 	if err := h.mkdir(h.workDir()); err != nil {
 		return nil, fmt.Errorf("could not create a work directory next to the data directory: %w", err)
 	}
-	j.leader, err = r.connectLeader(ctx, h)
+	j.leader, err = r.connectLeader(ctx, h, leader)
 	if err != nil {
 		j.removeWorkDir()
 		return nil, fmt.Errorf("cannot follow the leader: %w", err)
@@ -222,6 +227,11 @@ func (j *job) close() {
 
 // run stops the server and makes it a follower.
 func (j *job) run(ctx context.Context) error {
+	if _, err := os.Stat(j.path("standby.signal")); err != nil { // the agent stores its state in that file
+		if err := j.writeStandbySignal(j.data); err != nil {
+			return err
+		}
+	}
 	if err := j.saveWAL(); err != nil {
 		return err
 	}
@@ -232,7 +242,7 @@ func (j *job) run(ctx context.Context) error {
 	if err == nil {
 		err = j.rewind(ctx)
 	}
-	if err != nil && ctx.Err() == nil {
+	if (j.copyReason != nil || needsBackup(err)) && ctx.Err() == nil {
 		err = j.replaceWithBackup(ctx, err)
 	}
 	if err != nil {

@@ -9,48 +9,47 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-
-	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// divergencePoint matches the LSN at which pg_rewind says that the servers diverged. pg_rewind runs
-// with LC_ALL=C, and prints this line only for servers on different timelines.
-var divergencePoint = regexp.MustCompile(`diverged at WAL location ([0-9A-F]+/[0-9A-F]+) `)
+const autoConf = "postgresql.auto.conf"
 
-// rewind turns the stopped server into a follower by reusing its data directory. It does a dry run
-// first and rewrites data files only if that succeeds.
+// needsBackupError is a reason why only a base backup can make the server a follower. Any other
+// error, such as a network failure or a full disk, ends the rejoin, which can then be repeated.
+type needsBackupError struct{ error }
+
+func (e needsBackupError) Unwrap() error { return e.error }
+
+func cannotRewind(reason error) error { return needsBackupError{reason} }
+
+func needsBackup(err error) bool { return errors.As(err, new(needsBackupError)) }
+
+// rewind turns the stopped server into a follower by reusing its data directory.
 func (j *job) rewind(ctx context.Context) error {
-	if err := j.recoverFromCrash(ctx); err != nil {
-		return fmt.Errorf("crash recovery failed: %w", err)
-	}
 	if err := j.restoreWAL(math.MaxUint64); err != nil {
 		return err
 	}
-	target := "--target-pgdata=" + j.data
-	dryRunArgs := []string{target, "--dry-run"}
-	if j.hasArchive && (!j.hasExternalConfig() || j.major >= 15) {
-		dryRunArgs = append(dryRunArgs, "--restore-target-wal") // restored files stay in pg_wal
-		if j.hasExternalConfig() {
-			dryRunArgs = append(dryRunArgs, "--config-file="+j.config)
-		}
-	}
-	out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", dryRunArgs...)
+	d, err := j.findDivergence(ctx)
 	if err != nil {
 		return err
 	}
-	split := uint64(math.MaxUint64) // the segment in which the servers diverged
-	if m := divergencePoint.FindStringSubmatch(out); m != nil {
-		at, err := lsn.Parse(m[1])
-		if err != nil {
-			return err
+	how := "no rewind required"
+	switch method := d.chooseMethod(); method {
+	case changeNothing, truncateWAL:
+		if method == truncateWAL {
+			err = j.keepDivergedWAL(ctx, d)
 		}
-		split = uint64(at) / j.segmentSize
-	}
-	if strings.Contains(out, "no rewind required") {
-		j.mayHaveUniqueData = false
-		err = j.removeDivergedWAL(split)
-	} else {
-		out, err = j.runPgRewind(ctx, split, target)
+		if err == nil {
+			j.mayHaveUniqueData = false
+			err = j.removeDivergedWAL(d)
+		}
+		if err == nil {
+			err = j.writeStandbyConfig(j.data)
+		}
+	case rewindDirectly, recoverAndRewind:
+		how = "pg_rewind to " + d.branch.String()
+		if err = j.prepareRewind(ctx, d, method); err == nil {
+			err = j.runPgRewind(ctx, d)
+		}
 	}
 	if err != nil {
 		return err
@@ -59,69 +58,144 @@ func (j *job) rewind(ctx context.Context) error {
 	if err == nil {
 		err = j.checkSegmentAvailable(ctx, next)
 	}
-	if err == nil {
-		err = j.writeStandbyConfig(j.data)
+	if !needsBackup(err) {
+		j.leader.slotCreated = false // the server's configuration names the slot now
 	}
-	if err != nil {
+	if err == nil {
+		j.Log.Info("rewound the server", "data", j.Data, "how", how)
+	}
+	return err
+}
+
+// prepareRewind keeps the diverged WAL, and brings both servers into the state that pg_rewind needs.
+func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMethod) error {
+	if d.control.minRecovery > d.last.end {
+		return cannotRewind(errors.New("the server needs WAL from an earlier leader to become consistent"))
+	}
+	err := j.keepDivergedWAL(ctx, d)
+	useArchive := errors.Is(err, errNoRecord) && j.hasArchive && (!j.hasExternalConfig() || j.major >= 15)
+	if err != nil && !useArchive {
 		return err
 	}
-	j.inconsistent = false
-	j.Log.Info("rewound the server", "data", j.Data, "how", lastLine(out))
-	return nil
+	if d.control.timeline() == j.leader.history.current() {
+		return cannotRewind(fmt.Errorf("the server and the leader each started a timeline %d", d.control.timeline()))
+	}
+	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
+		return err
+	}
+	if err := j.leader.ensureTimelineCheckpoint(ctx, j.major); err != nil {
+		return err
+	}
+	if method == recoverAndRewind {
+		if err := j.recoverFromCrash(ctx, d.control); err != nil {
+			return err
+		}
+	}
+	if !useArchive {
+		return nil
+	}
+	// A dry run restores the missing WAL, which stays in pg_wal.
+	args := []string{"--target-pgdata=" + j.data, "--dry-run", "--restore-target-wal"}
+	if j.hasExternalConfig() {
+		args = append(args, "--config-file="+j.config)
+	}
+	if out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", args...); err != nil {
+		return classifyRewindFailure(out, err)
+	}
+	if _, err := j.findDivergence(ctx); err != nil { // compares the restored WAL with the leader's
+		return err
+	}
+	return j.keepDivergedWAL(ctx, d)
 }
 
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before
-// the given segment, in which the servers diverged.
-func (j *job) runPgRewind(ctx context.Context, divergedSegment uint64, args ...string) (string, error) {
-	if err := j.checkSegmentAvailable(ctx, divergedSegment); err != nil {
-		return "", err
+// the segment in which the servers diverged.
+func (j *job) runPgRewind(ctx context.Context, d divergence) error {
+	if err := errors.Join(ctx.Err(), j.saveWAL()); err != nil { // also saves the files restored from the archive
+		return err
 	}
-	if err := j.saveWAL(); err != nil { // also saves the files restored from the archive
-		return "", err
+	if err := j.beginRewind(); err != nil {
+		return err
 	}
-	if err := j.saveServerSpecificFiles(); err != nil {
-		return "", err
-	}
-	j.inconsistent = true
+	args := []string{"--target-pgdata=" + j.data, "--progress", "--no-ensure-shutdown"}
 	if j.NoSync {
 		args = append(args, "--no-sync")
 	}
 	out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", args...)
-	if err != nil {
-		return "", err
+	if err == nil && strings.Contains(out, "no rewind required") {
+		err = errors.New("pg_rewind did not detect that the server has diverged")
+	}
+	switch {
+	case err == nil:
+	case rewindChangedNothing(out, j.major):
+		return errors.Join(classifyRewindFailure(out, err), j.endRewind(j.writeStandbySignal))
+	default:
+		return cannotRewind(err)
 	}
 	// pg_rewind removes WAL files that the leader no longer has, but replay may start in them.
-	if err := j.restoreWAL(divergedSegment); err != nil {
-		return "", err
+	if err := j.restoreWAL(uint64(d.branch) / j.segmentSize); err != nil {
+		return err
 	}
-	own := filepath.Join(j.workDir(), "own")
-	if err := j.copyServerSpecificFiles(own, j.data); err != nil {
-		return "", err
-	}
-	return out, os.RemoveAll(own)
+	return j.endRewind(j.writeStandbyConfig)
 }
 
-// removeDivergedWAL removes the WAL files from the given segment number onward. They may hold
-// records that were received but not replayed and that the leader does not have. The server would
-// replay those at startup.
-func (j *job) removeDivergedWAL(divergedSegment uint64) error {
-	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
+// rewindChangedNothing reports whether the output of pg_rewind --progress shows that it ended before
+// its first write. The known versions announce the amount to copy before they write.
+func rewindChangedNothing(output string, major int) bool {
+	return major <= 18 && !strings.Contains(output, "need to copy")
+}
+
+// sourceFailure matches the errors of pg_rewind that concern its connection to the leader.
+var sourceFailure = regexp.MustCompile(`(?m)(error|fatal): .*(connect|query|could not (fetch|clear|prepare)|(from|to) server)`)
+
+// classifyRewindFailure decides whether a pg_rewind that changed nothing is worth repeating.
+func classifyRewindFailure(output string, err error) error {
+	if sourceFailure.MatchString(output) {
+		return err
+	}
+	return cannotRewind(err)
+}
+
+// removeDivergedWAL removes the timelines that the leader does not share, and the WAL after the
+// branch point. The server has replayed none of it, but would do so at startup.
+func (j *job) removeDivergedWAL(d divergence) error {
+	files, err := os.ReadDir(j.path("pg_wal"))
 	if err != nil {
 		return err
 	}
-	for name, n := range all {
-		if n >= divergedSegment {
-			err = errors.Join(err, os.Remove(j.path("pg_wal/"+name)))
+	branchSegment := uint64(d.branch) / j.segmentSize
+	for i := len(files) - 1; i >= 0; i-- { // newest first, so that an interruption leaves no gap
+		name := files[i].Name()
+		path := j.path("pg_wal/" + name)
+		n, isSegment := parseSegmentName(name, j.segmentSize)
+		switch {
+		case !isSegment && !strings.HasSuffix(name, ".history"):
+		case parseTimelineOfFile(name) > d.commonTimeline, isSegment && d.last.end > d.branch && n > branchSegment:
+			err = os.Remove(path)
+		case isSegment && d.last.end > d.branch && n == branchSegment:
+			err = j.zeroFileFrom(path, uint64(d.branch)%j.segmentSize)
+		}
+		if err != nil {
+			return err
 		}
 	}
-	return err
+	return j.sync(j.path("pg_wal"))
+}
+
+// zeroFileFrom overwrites a WAL segment with zeros from the given offset to its end.
+func (j *job) zeroFileFrom(path string, offset uint64) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt(make([]byte, j.segmentSize-offset), int64(offset))
+	return errors.Join(err, f.Close(), j.sync(path))
 }
 
 // writeStandbyConfig writes postgresql.auto.conf and standby.signal in the given data directory, so
 // that the server follows the leader when it starts.
 func (j *job) writeStandbyConfig(data string) error {
-	const name = "postgresql.auto.conf"
-	conf, err := os.ReadFile(filepath.Join(data, name))
+	conf, err := os.ReadFile(filepath.Join(data, autoConf))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -129,8 +203,8 @@ func (j *job) writeStandbyConfig(data string) error {
 	for _, line := range j.raisedSettings {
 		text += line + "\n"
 	}
-	if err := j.writeFile(filepath.Join(data, name), []byte(text)); err != nil {
+	if err := j.writeFile(filepath.Join(data, autoConf), []byte(text)); err != nil {
 		return err
 	}
-	return j.writeFile(filepath.Join(data, "standby.signal"), nil)
+	return j.writeStandbySignal(data)
 }

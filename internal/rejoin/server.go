@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -40,7 +41,7 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 		return nil, fmt.Errorf("%s is not a PostgreSQL data directory: %w", r.Data, err)
 	}
 	h := &localServer{Rejoin: r}
-	h.major, err = strconv.Atoi(strings.TrimSpace(string(version)))
+	h.major, err = strconv.Atoi(strings.TrimPrefix(strings.TrimSpace(string(version)), rewindGuard))
 	if err != nil {
 		return nil, fmt.Errorf("%s has an unrecognized PG_VERSION: %w", r.Data, err)
 	}
@@ -51,8 +52,13 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	if err := h.removeStaleLockFiles(); err != nil {
 		return nil, err
 	}
-	if err := h.restoreServerSpecificFiles(); err != nil {
+	if h.interruptedRewind, err = h.isInterrupted(); err != nil {
 		return nil, err
+	}
+	if !h.isRunning() {
+		if err := errors.Join(h.restoreServerSpecificFiles(), h.removeRecoveryGuard()); err != nil {
+			return nil, err
+		}
 	}
 	return h, h.findConfig(ctx)
 }
@@ -172,70 +178,34 @@ func (h *localServer) readSetting(ctx context.Context, name string) (string, err
 	return strings.TrimRight(out.stdout, "\n"), err
 }
 
-// readControlFile returns the fields that pg_controldata prints, by name.
-func (h *localServer) readControlFile(ctx context.Context) (map[string]string, error) {
-	out, err := h.runProgramWithEnv(ctx, []string{"LC_ALL=C"}, "pg_controldata", h.data)
-	if err != nil {
-		return nil, err
-	}
-	all := make(map[string]string)
-	for line := range strings.Lines(out.stdout) {
-		name, value, _ := strings.Cut(line, ":")
-		all[name] = strings.TrimSpace(value)
-	}
-	return all, nil
-}
-
-// stop shuts the server down in fast mode, and in immediate mode if that fails or times out.
-func (h *localServer) stop(ctx context.Context) error {
-	if !h.isRunning() {
-		return ctx.Err()
-	}
-	if _, err := h.runProgram(ctx, "pg_ctl", "stop", "-D", h.data, "-m", "fast", "-w", "-t", "30"); err == nil {
-		return nil
-	}
-	_, err := h.runProgram(ctx, "pg_ctl", "stop", "-D", h.data, "-m", "immediate", "-w", "-t", "30")
-	return err
-}
-
-// recoverFromCrash runs crash recovery, without accepting connections, if the server was not shut
-// down cleanly. pg_rewind requires a clean shutdown.
-func (h *localServer) recoverFromCrash(ctx context.Context) error {
-	control, err := h.readControlFile(ctx)
-	if err != nil || strings.HasPrefix(control["Database cluster state"], "shut down") {
-		return err
-	}
-	if _, err := os.Stat(h.path("standby.signal")); err != nil {
-		args := append([]string{"--single", "-D", h.startDir}, h.serverArgs(h.options...)...)
-		_, err := h.runProgram(ctx, "postgres", append(args, "template1")...)
-		return err
-	}
-	// A standby cannot run in single-user mode, so start and stop it. It need not replay all its
-	// WAL.
-	opts, err := os.ReadFile(h.path("postmaster.opts"))
-	if err == nil {
-		defer func() { _ = h.writeFile(h.path("postmaster.opts"), opts) }()
-	}
-	args := append(h.serverArgs(h.options...), "-c", "hot_standby=off", "-c", "primary_conninfo=", "-c", "restore_command=", "-c", "archive_mode=off")
-	if _, err := h.runProgram(ctx, "pg_ctl", "start", "-D", h.startDir, "-w", "-l", h.path("rejoin.log"), "-o", shellQuote(args)); err != nil {
-		return errors.Join(err, h.stop(ctx))
-	}
-	return h.stop(ctx)
-}
-
 // path returns the path of a file in the data directory.
 func (h *localServer) path(name string) string { return filepath.Join(h.data, name) }
 
-// writeFile replaces a file atomically and gives it to the server's user.
+// writeFile replaces a file atomically and durably, and gives it to the server's user.
 func (h *localServer) writeFile(path string, text []byte) error {
 	next := path + ".new"
 	if err := os.WriteFile(next, text, 0o600); err != nil {
 		return err
 	}
-	if err := h.chown(next); err != nil {
+	if err := errors.Join(h.chown(next), h.sync(next)); err != nil {
 		return err
 	}
-	return os.Rename(next, path)
+	if err := os.Rename(next, path); err != nil {
+		return err
+	}
+	return h.sync(filepath.Dir(path))
+}
+
+// sync writes a file or a directory to disk, unless the NoSync option is set.
+func (h *localServer) sync(path string) error {
+	if h.NoSync {
+		return nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // chown makes the owner of the data directory the owner of path, if this process runs as another
@@ -285,25 +255,27 @@ func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program st
 		command = exec.Command
 	}
 	cmd := command(path, args...)
-	if len(env) > 0 {
-		cmd.Env = append(cmd.Environ(), env...)
-	}
+	// A server must not send its own state to the caller's systemd unit.
+	cmd.Env = slices.DeleteFunc(append(cmd.Environ(), env...), func(variable string) bool {
+		return strings.HasPrefix(variable, "NOTIFY_SOCKET=") || strings.HasPrefix(variable, "WATCHDOG_")
+	})
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	runtime.LockOSThread() // Pdeathsig fires when the parent thread exits
+	cmd.SysProcAttr.Setpgid = !cmd.SysProcAttr.Setsid // pg_basebackup has a child that must end with it
+	runtime.LockOSThread()                            // Pdeathsig fires when the parent thread exits
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {
 		return programOutput{}, err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })
+	stop := context.AfterFunc(ctx, func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) })
 	defer stop()
 	err := cmd.Wait()
-	if ctx.Err() != nil {
-		err = ctx.Err()
+	if err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
 	}
 	out := programOutput{stdout.String(), stdout.String() + stderr.String()}
 	if err != nil {

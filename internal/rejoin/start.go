@@ -7,7 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -44,6 +46,9 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 // startServer starts the server with the given command-line options, or else its previous ones, and
 // waits until it accepts connections.
 func (h *localServer) startServer(ctx context.Context, options string) error {
+	if err := h.killOrphans(ctx); err != nil {
+		return err
+	}
 	if options == "" {
 		options = shellQuote(h.options)
 	}
@@ -58,6 +63,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	defer func() { cancel(); <-ended }()
 	go func() {
 		defer close(ended)
+		dropServicePriority()
 		_, err = h.runProgram(ctx, "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
 	}()
 	return h.waitWhileProgressing(ctx, func() (bool, string, error) {
@@ -68,6 +74,17 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 			return false, h.processTitle("startup"), nil // the process title names the WAL file being replayed
 		}
 	})
+}
+
+// dropServicePriority gives the calling goroutine a thread of normal priority if systemd has raised
+// this process's priority, so that a server started from it does not inherit that. The thread ends
+// with the goroutine.
+func dropServicePriority() {
+	const normal = 20 // the system call returns 20 minus the nice value
+	if priority, err := syscall.Getpriority(syscall.PRIO_PROCESS, 0); err == nil && priority > normal && os.Getenv("INVOCATION_ID") != "" {
+		runtime.LockOSThread()
+		_ = syscall.Setpriority(syscall.PRIO_PROCESS, syscall.Gettid(), 0) // lowering a priority needs no privilege
+	}
 }
 
 // waitWhileProgressing polls the given function until it returns true. It fails if that function
@@ -92,7 +109,7 @@ func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (yes
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(50 * time.Millisecond):
+		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

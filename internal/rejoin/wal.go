@@ -4,31 +4,18 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"syscall"
-
-	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // WAL is stored in numbered segment files of equal size. A file's name encodes its timeline and its
 // segment number ("Write-Ahead Log" in the manual).
 
 // errWALRemoved means that the leader no longer has WAL that the server needs.
-var errWALRemoved = errors.New("the leader has removed WAL that this server needs")
-
-// parseSegmentSize returns the WAL segment size in bytes from the output of pg_controldata.
-func parseSegmentSize(control map[string]string) (uint64, error) {
-	size, err := strconv.ParseUint(control["Bytes per WAL segment"], 10, 32)
-	if err != nil || size == 0 {
-		return 0, errors.New("could not read the WAL segment size from the control file")
-	}
-	return size, nil
-}
+var errWALRemoved = cannotRewind(errors.New("the leader has removed WAL that this server needs"))
 
 // parseSegmentName returns the segment number that a WAL file name encodes.
 func parseSegmentName(name string, size uint64) (number uint64, ok bool) {
@@ -69,8 +56,8 @@ func listSegments(dir string, size uint64) (map[string]uint64, error) {
 	return all, err
 }
 
-// saveWAL links the current WAL files into the work directory. A shutdown or a crash recovery ends
-// with a checkpoint that removes older WAL, which pg_rewind may need to read.
+// saveWAL links the current WAL files into the work directory. A shutdown ends with a checkpoint
+// that removes older WAL, which pg_rewind may need to read.
 func (j *job) saveWAL() error {
 	kept := filepath.Join(j.workDir(), "pg_wal")
 	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
@@ -110,7 +97,7 @@ func (j *job) restoreWAL(endSegment uint64) error {
 			err = linkFile(from, to)
 		}
 		if err == nil {
-			err = j.chown(to)
+			err = errors.Join(j.chown(to), j.sync(to), j.sync(filepath.Dir(to)))
 		}
 		if err != nil {
 			return err
@@ -119,25 +106,13 @@ func (j *job) restoreWAL(endSegment uint64) error {
 	return nil
 }
 
-var backupStartLine = regexp.MustCompile(`(?m)^START WAL LOCATION: ([0-9A-F]+/[0-9A-F]+) `)
-
 // firstNeededSegment returns the number of the first WAL segment that the server will request from
 // the leader. The server replays its local segments from the redo location up to the first gap, and
 // requests the last segment before that gap.
 func (j *job) firstNeededSegment(ctx context.Context) (uint64, error) {
-	control, err := j.readControlFile(ctx)
+	control, err := j.readControlData(ctx)
 	if err != nil {
 		return 0, err
-	}
-	from := control["Latest checkpoint's REDO location"]
-	if label, err := os.ReadFile(j.path("backup_label")); err == nil {
-		if m := backupStartLine.FindSubmatch(label); m != nil {
-			from = string(m[1])
-		}
-	}
-	at, err := lsn.Parse(from)
-	if err != nil {
-		return 0, fmt.Errorf("could not parse the redo location: %w", err)
 	}
 	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	if err != nil {
@@ -147,7 +122,7 @@ func (j *job) firstNeededSegment(ctx context.Context) (uint64, error) {
 	for _, n := range all {
 		has[n] = true
 	}
-	n := uint64(at) / j.segmentSize
+	n := uint64(control.redo) / j.segmentSize
 	for has[n+1] && has[n] {
 		n++
 	}

@@ -1,0 +1,83 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// controlData holds the state of a data directory, from its control file and backup_label.
+type controlData struct {
+	walFormat
+	fields map[string]string // everything that pg_controldata prints, by name
+	state  string
+
+	checkpoint, redo   lsn.LSN // the checkpoint from which the server will replay
+	checkpointTimeline uint32
+
+	minRecovery         lsn.LSN // on a follower, no data file holds a later change
+	minRecoveryTimeline uint32
+}
+
+var backupLabelStart = regexp.MustCompile(`^START WAL LOCATION: (\S+) .*\nCHECKPOINT LOCATION: (\S+)\n`)
+
+// readControlData runs pg_controldata, and reads the backup_label of a server that has not started
+// since a rewind or a base backup.
+func (h *localServer) readControlData(ctx context.Context) (controlData, error) {
+	out, err := h.runProgramWithEnv(ctx, []string{"LC_ALL=C"}, "pg_controldata", h.data)
+	if err != nil {
+		return controlData{}, err
+	}
+	label, err := os.ReadFile(h.path("backup_label"))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return controlData{}, err
+	}
+	return parseControlData(out.stdout, string(label))
+}
+
+func parseControlData(text, backupLabel string) (c controlData, err error) {
+	c.fields = make(map[string]string)
+	for line := range strings.Lines(text) {
+		name, value, _ := strings.Cut(line, ":")
+		c.fields[name] = strings.TrimSpace(value)
+	}
+	if m := backupLabelStart.FindStringSubmatch(backupLabel); m != nil {
+		c.fields["Latest checkpoint's REDO location"], c.fields["Latest checkpoint location"] = m[1], m[2]
+	}
+	number := func(name string, least uint64) uint64 {
+		n, parseErr := strconv.ParseUint(c.fields[name], 10, 32)
+		if parseErr != nil || n < least {
+			err = fmt.Errorf("could not read %q from the control file", name)
+		}
+		return n
+	}
+	location := func(name string) lsn.LSN {
+		at, parseErr := lsn.Parse(c.fields[name])
+		if parseErr != nil {
+			err = fmt.Errorf("could not read %q from the control file", name)
+		}
+		return at
+	}
+	c.walFormat = walFormat{number("Bytes per WAL segment", 1<<20), number("WAL block size", 1024), number("Maximum data alignment", 4)}
+	c.state = c.fields["Database cluster state"]
+	c.checkpoint, c.redo = location("Latest checkpoint location"), location("Latest checkpoint's REDO location")
+	c.checkpointTimeline = uint32(number("Latest checkpoint's TimeLineID", 1))
+	c.minRecovery = location("Minimum recovery ending location")
+	c.minRecoveryTimeline = uint32(number("Min recovery ending loc's timeline", 0))
+	return c, err
+}
+
+// timeline returns the newest timeline from which the data files may hold changes.
+func (c controlData) timeline() uint32 { return max(c.checkpointTimeline, c.minRecoveryTimeline) }
+
+// isFollower reports whether the server last ran as a follower. A crashed leader that was started
+// with standby.signal counts only after it has finished crash recovery.
+func (c controlData) isFollower() bool {
+	return c.minRecovery != 0 && (c.state == "shut down in recovery" || c.state == "in archive recovery")
+}

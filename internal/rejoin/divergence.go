@@ -1,0 +1,167 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// divergence describes how the stopped server's WAL relates to the leader's. pg_rewind cannot be
+// asked: it needs a clean shutdown, ignores WAL that was not replayed, and before PostgreSQL 16
+// ignores a timeline that has no checkpoint yet.
+type divergence struct {
+	control controlData
+	history history   // of the server's newest WAL
+	last    walRecord // the server's last WAL record
+
+	commonTimeline uint32  // the last timeline that the server shares with the leader
+	branch         lsn.LSN // where they part, or noEnd
+}
+
+// rewindMethod is what must be done to a data directory before it can follow the leader.
+type rewindMethod int
+
+const (
+	changeNothing    rewindMethod = iota // the leader has all of the server's WAL
+	truncateWAL                          // the diverged WAL was received but never replayed
+	rewindDirectly                       // pg_rewind can tell what the server has replayed
+	recoverAndRewind                     // crash recovery must first replay all WAL and write a checkpoint
+)
+
+// chooseMethod returns the cheapest method that is safe.
+func (d divergence) chooseMethod() rewindMethod {
+	c := d.control
+	// A leader that crashed before its first checkpoint keeps the minimum recovery point of its
+	// promotion, although its data files hold later changes. Only a server with a checkpoint on that
+	// timeline, or with WAL from a later one, is certain not to be such a leader.
+	hasCheckpoint := c.checkpointTimeline == c.minRecoveryTimeline
+	replayIsKnown := c.isFollower() && (hasCheckpoint || d.history.current() > c.timeline())
+	switch {
+	case max(d.last.end, c.minRecovery) <= d.branch:
+		return changeNothing
+	case replayIsKnown && c.minRecovery <= d.branch && c.checkpoint < d.branch && c.timeline() <= d.commonTimeline:
+		return truncateWAL
+	case c.state == "shut down", c.state == "shut down in recovery" && replayIsKnown && hasCheckpoint:
+		return rewindDirectly
+	}
+	return recoverAndRewind
+}
+
+// findDivergence reads the stopped server's WAL to its end, and compares it with the leader's.
+func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
+	if d.control, err = j.readControlData(ctx); err != nil {
+		return d, err
+	}
+	if d.history, err = j.readLocalHistory(d.control); err != nil {
+		return d, cannotRewind(err)
+	}
+	wal, closeWAL := j.openLocalWAL(d.history)
+	defer closeWAL()
+	if d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(walRecord) {}); err != nil {
+		return d, explainMissingWAL(err, "its last checkpoint")
+	}
+	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
+	shared := d.last
+	if d.last.end > d.branch {
+		if shared, err = wal.readRecord(d.branch); err == nil {
+			shared, err = wal.readRecord(shared.previous)
+		}
+		if errors.Is(err, errNoRecord) && j.hasArchive {
+			return d, nil // pg_rewind will restore this WAL
+		} else if err != nil {
+			return d, explainMissingWAL(err, "the branch point")
+		}
+	}
+	return d, j.leader.checkHasRecord(ctx, j.walFormat, shared)
+}
+
+// explainMissingWAL turns errNoRecord into a reason for a base backup.
+func explainMissingWAL(err error, where string) error {
+	if errors.Is(err, errNoRecord) {
+		return cannotRewind(fmt.Errorf("the server has %w at %s", err, where))
+	}
+	return err
+}
+
+// readLocalHistory returns the history of the server's newest WAL. A follower may have received WAL
+// from a timeline that it has not begun to replay. A history file alone proves nothing, because a
+// diverged server also fetches the leader's.
+func (j *job) readLocalHistory(c controlData) (history, error) {
+	readFile := func(name string) ([]byte, error) { return os.ReadFile(j.path("pg_wal/" + name)) }
+	newest, err := readHistory(c.timeline(), readFile)
+	if err != nil || !c.isFollower() {
+		return newest, err
+	}
+	replayed := newest
+	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
+	for name := range segments {
+		if id := parseTimelineOfFile(name); id > newest.current() {
+			if h, err := readHistory(id, readFile); err == nil {
+				if common, at := findBranch(replayed, h); common == c.timeline() && at >= c.minRecovery {
+					newest = h
+				}
+			}
+		}
+	}
+	return newest, err
+}
+
+// parseTimelineOfFile returns the timeline in the name of a segment or history file, or else 0.
+func parseTimelineOfFile(name string) uint32 {
+	id, _ := strconv.ParseUint(name[:min(8, len(name))], 16, 32)
+	return uint32(id)
+}
+
+// openLocalWAL returns a reader of the server's WAL with the given history, and a function that
+// closes it.
+func (j *job) openLocalWAL(h history) (*walReader, func()) {
+	var file *os.File
+	var segment uint64
+	page := make([]byte, j.pageSize)
+	readPage := func(address uint64) (_ []byte, err error) {
+		if n := address / j.segmentSize; file == nil || n != segment {
+			_ = file.Close() // a nil file only returns an error
+			segment = n
+			if file, err = os.Open(j.path("pg_wal/" + h.segmentName(n, j.segmentSize))); errors.Is(err, os.ErrNotExist) {
+				return nil, nil
+			} else if err != nil {
+				return nil, err
+			}
+		}
+		n, err := file.ReadAt(page, int64(address%j.segmentSize))
+		if errors.Is(err, io.EOF) {
+			err = nil
+		}
+		return page[:n], err
+	}
+	return &walReader{walFormat: j.walFormat, readPage: readPage}, func() { _ = file.Close() }
+}
+
+// checkHasRecord fails if the leader has other WAL where the timeline histories say that it has the
+// given record. This happens if two servers were promoted at the same LSN and chose the same
+// timeline, which pg_rewind does not detect. WAL that the leader has removed cannot be compared.
+func (s *leaderConn) checkHasRecord(ctx context.Context, f walFormat, ours walRecord) error {
+	var written, removed bool
+	if err := s.conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn", ours.end.String()).Scan(&written); err != nil {
+		return err
+	}
+	wal := walReader{walFormat: f, readPage: func(address uint64) (page []byte, err error) {
+		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)",
+			"pg_wal/"+s.history.segmentName(address/f.segmentSize, f.segmentSize), address%f.segmentSize, f.pageSize).Scan(&page)
+		removed = page == nil
+		return page, err
+	}}
+	theirs, err := wal.readRecord(ours.start)
+	switch {
+	case err != nil && !errors.Is(err, errNoRecord):
+		return err
+	case written && (removed || theirs == ours):
+		return nil
+	}
+	return cannotRewind(fmt.Errorf("the server and the leader have different WAL at %s on timeline %d", ours.start, s.history.timelineAt(ours.start)))
+}

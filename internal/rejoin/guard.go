@@ -1,0 +1,105 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+)
+
+// A rejoin can be killed at any moment, and anything may then try to start the server. The server
+// must start as a follower with consistent data, or not at all. standby.signal ensures that, except
+// in two steps. Each of them first makes a change that PostgreSQL refuses to start with.
+
+// recoveryGuard is in postgresql.auto.conf during crash recovery in single-user mode, which does not
+// allow standby.signal. A postmaster cannot start without its hba_file; single-user mode ignores it.
+const recoveryGuard = "\nhba_file = '/lsnproxy rejoin was interrupted, run it again'\n"
+
+// rewindGuard precedes the version in PG_VERSION while pg_rewind runs. pg_rewind replaces or removes
+// every other file. PostgreSQL quotes the text when it refuses to start.
+const rewindGuard = "0-lsnproxy-rejoin-was-interrupted-"
+
+func (h *localServer) writeStandbySignal(data string) error {
+	return h.writeFile(filepath.Join(data, "standby.signal"), nil)
+}
+
+// recoverFromCrash replays all WAL and shuts down cleanly, without accepting connections.
+func (h *localServer) recoverFromCrash(ctx context.Context, c controlData) error {
+	conf, err := os.ReadFile(h.path(autoConf))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if err := h.writeFile(h.path(autoConf), append(conf, recoveryGuard...)); err != nil {
+		return err
+	}
+	for _, name := range []string{"recovery.signal", "standby.signal"} {
+		if err := os.RemoveAll(h.path(name)); err != nil {
+			return errors.Join(err, h.removeRecoveryGuard())
+		}
+	}
+	args := append([]string{"--single", "-D", h.startDir}, h.serverArgs(h.options...)...)
+	_, err = h.runProgram(ctx, "postgres", append(args,
+		"-c", "wal_keep_size=1000000000", // the checkpoints must not remove WAL that pg_rewind reads
+		"-c", "wal_log_hints="+c.fields["wal_log_hints setting"], // pg_rewind must see how the WAL was written
+		"template1")...)
+	if err != nil {
+		err = cannotRewind(fmt.Errorf("crash recovery failed: %w", err))
+	}
+	return errors.Join(err, h.removeRecoveryGuard())
+}
+
+// removeRecoveryGuard replaces recoveryGuard, if it is present, with standby.signal.
+func (h *localServer) removeRecoveryGuard() error {
+	conf, _ := os.ReadFile(h.path(autoConf)) // the file is optional
+	if !strings.Contains(string(conf), recoveryGuard) {
+		return nil
+	}
+	if err := h.writeStandbySignal(h.data); err != nil {
+		return err
+	}
+	return h.writeFile(h.path(autoConf), []byte(strings.ReplaceAll(string(conf), recoveryGuard, "")))
+}
+
+// beginRewind marks the data directory as inconsistent, and moves the server's own files out of
+// pg_rewind's reach.
+func (j *job) beginRewind() error {
+	j.inconsistent = true
+	if err := j.writeFile(j.path("PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n")); err != nil {
+		return err
+	}
+	return j.saveServerSpecificFiles()
+}
+
+// endRewind undoes beginRewind. The data files must be consistent again. The given function
+// configures the data directory before the server is allowed to start.
+func (j *job) endRewind(configure func(data string) error) error {
+	if err := j.copyServerSpecificFiles(j.savedFilesDir(), j.data); err != nil {
+		return err
+	}
+	if err := configure(j.data); err != nil {
+		return err
+	}
+	if err := j.writeFile(j.path("PG_VERSION"), []byte(strconv.Itoa(j.major)+"\n")); err != nil {
+		return err
+	}
+	if err := j.discardSavedFiles(); err != nil {
+		return err
+	}
+	j.inconsistent = false
+	return nil
+}
+
+// isInterrupted reports whether a rewind or a base backup left the data directory inconsistent.
+func (h *localServer) isInterrupted() (bool, error) {
+	if version, _ := os.ReadFile(h.path("PG_VERSION")); strings.HasPrefix(string(version), rewindGuard) {
+		return true, nil
+	}
+	_, err := os.Stat(h.savedFilesDir())
+	if errors.Is(err, os.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}

@@ -1,0 +1,88 @@
+package rejoin
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// noEnd is the end of a timeline from which no other has branched.
+const noEnd = lsn.LSN(math.MaxUint64)
+
+// timelineSpan is the part of a server's WAL that was written on one timeline.
+type timelineSpan struct {
+	id         uint32
+	begin, end lsn.LSN
+}
+
+// history lists a timeline's ancestors, oldest first, and then the timeline itself.
+type history []timelineSpan
+
+func historyFileName(timeline uint32) string { return fmt.Sprintf("%08X.history", timeline) }
+
+// readHistory returns the history of a timeline, given a function that reads a file in pg_wal.
+func readHistory(timeline uint32, readFile func(name string) ([]byte, error)) (history, error) {
+	if timeline == 1 { // the first timeline has no history file
+		return parseHistory(timeline, "")
+	}
+	text, err := readFile(historyFileName(timeline))
+	if err != nil {
+		return nil, err
+	}
+	return parseHistory(timeline, string(text))
+}
+
+// parseHistory parses a timeline's history file. Each line names an ancestor and the LSN at which
+// it ended.
+func parseHistory(timeline uint32, text string) (history, error) {
+	var h history
+	var last timelineSpan
+	for line := range strings.Lines(text) {
+		fields := strings.Fields(line)
+		if len(fields) == 0 || strings.HasPrefix(fields[0], "#") {
+			continue
+		}
+		id, err := strconv.ParseUint(fields[0], 10, 32)
+		var end lsn.LSN
+		if err == nil && len(fields) > 1 {
+			end, err = lsn.Parse(fields[1])
+		}
+		if err != nil || len(fields) < 2 || uint32(id) <= last.id || uint32(id) >= timeline {
+			return nil, fmt.Errorf("invalid line in %s: %q", historyFileName(timeline), line)
+		}
+		last = timelineSpan{uint32(id), last.end, end}
+		h = append(h, last)
+	}
+	return append(h, timelineSpan{timeline, last.end, noEnd}), nil
+}
+
+func (h history) current() uint32 { return h[len(h)-1].id }
+
+// timelineAt returns the timeline on which the WAL at the given LSN was written.
+func (h history) timelineAt(at lsn.LSN) uint32 {
+	for i := len(h) - 1; i > 0; i-- {
+		if h[i].begin <= at {
+			return h[i].id
+		}
+	}
+	return h[0].id
+}
+
+// segmentName returns the name of the file that holds a segment. A segment in which a timeline
+// begins is complete only in that timeline's file.
+func (h history) segmentName(number, size uint64) string {
+	perID := 1 << 32 / size
+	return fmt.Sprintf("%08X%08X%08X", h.timelineAt(lsn.LSN((number+1)*size-1)), number/perID, number%perID)
+}
+
+// findBranch returns the last timeline that two histories share, and the LSN at which the first of
+// them leaves it. The LSN is noEnd if they are equal, and 0 if they share nothing.
+func findBranch(a, b history) (timeline uint32, at lsn.LSN) {
+	for i := 0; i < min(len(a), len(b)) && a[i].id == b[i].id && a[i].begin == b[i].begin; i++ {
+		timeline, at = a[i].id, min(a[i].end, b[i].end)
+	}
+	return timeline, at
+}

@@ -1,0 +1,270 @@
+package rejoin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+// unattended rejoins the nodes of a cluster with the options that the agent uses.
+type unattended struct {
+	t       *testing.T
+	cluster *pgcluster.Cluster
+	log     bytes.Buffer
+}
+
+func newUnattended(t *testing.T, followers int, settings map[string]string) *unattended {
+	t.Helper()
+	u := &unattended{t: t, cluster: pgtest.Start(t, pgcluster.Options{Followers: followers, Settings: settings})}
+	query(t, u.cluster.Nodes()[0], `CREATE TABLE orders (note text); INSERT INTO orders VALUES ('shared'); CREATE ROLE rewind LOGIN REPLICATION;
+ GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
+ pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO rewind`)
+	return u
+}
+
+// newRejoin returns options with a role that may not run CHECKPOINT.
+func (u *unattended) newRejoin(n, leader *pgcluster.Node) *Rejoin {
+	u.log.Reset()
+	return &Rejoin{
+		Data: n.DataDir(), Source: strings.Replace(leader.URL("postgres"), "postgres@", "rewind@", 1), Bin: filepath.Dir(u.cluster.Program("postgres")),
+		Command: n.Command, NoSync: true, KeepAll: true, Log: slog.New(slog.NewTextHandler(&u.log, nil)),
+	}
+}
+
+// insert commits a row without waiting for a standby.
+func (u *unattended) insert(n *pgcluster.Node, note string) {
+	u.t.Helper()
+	query(u.t, n, "SET synchronous_commit = local; INSERT INTO orders VALUES ('"+note+"')")
+}
+
+const listOrders = "SELECT string_agg(note, ' ' ORDER BY note) FROM orders"
+
+// awaitRows waits until a follower has exactly the leader's rows.
+func (u *unattended) awaitRows(n, leader *pgcluster.Node) {
+	u.t.Helper()
+	want := query(u.t, leader, listOrders)
+	eventually(u.t, n.Name()+" has the rows "+want, func() bool { return tryQuery(n, listOrders) == want })
+}
+
+// promote promotes a follower and leaves standby.signal in its data directory, as the agent does.
+func (u *unattended) promote(n *pgcluster.Node) {
+	u.t.Helper()
+	query(u.t, n, "SELECT pg_promote()")
+	must(u.t, n.WriteFile("standby.signal", nil))
+}
+
+// rejoin runs r, checks its log, starts the node and checks that it follows the leader.
+func (u *unattended) rejoin(r *Rejoin, n, leader *pgcluster.Node, want string) {
+	u.t.Helper()
+	must(u.t, r.Run(soon(u.t)))
+	if !strings.Contains(u.log.String(), want) {
+		u.t.Fatalf("want %q in:\n%s", want, &u.log)
+	}
+	eventually(u.t, "the server has ended", func() bool { return !n.Running() })
+	must(u.t, n.Start(soon(u.t)))
+	u.insert(leader, "new")
+	u.awaitRows(n, leader)
+}
+
+func keptDirs(n *pgcluster.Node) []string {
+	return mustValue(filepath.Glob(n.DataDir() + ".diverged/*"))
+}
+
+// checkCannotStart checks that PostgreSQL refuses to start, with the given message. It supplies a
+// configuration file, as on a host that keeps it outside the data directory.
+func checkCannotStart(t *testing.T, bin string, n *pgcluster.Node, want string) {
+	t.Helper()
+	out, err := n.Command("timeout", "20", filepath.Join(bin, "postgres"), "-D", n.DataDir(), "-c", "config_file=/dev/null",
+		"-c", "listen_addresses=", "-k", filepath.Dir(n.DataDir())).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), want) {
+		t.Errorf("want %q from the server, got %v: %s", want, err, out)
+	}
+}
+
+// A former leader is rewound from every state in which the agent leaves it, although the new leader
+// waits for a synchronous standby that does not exist.
+func TestRejoinFormerLeader(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, old.WriteFile("standby.signal", nil))
+	for _, n := range u.cluster.Nodes() {
+		must(t, n.Set(soon(t), "synchronous_standby_names", "nobody"))
+	}
+	for _, c := range []struct {
+		name string
+		stop func()
+	}{
+		{"killed", func() { must(t, old.Kill()) }},
+		{"restarted as a follower", func() {
+			must(t, old.Set(soon(t), "primary_conninfo", ""))
+			must(t, old.Stop(pgcluster.Immediate))
+			must(t, old.Start(soon(t)))
+		}},
+		{"stopped after a checkpoint", func() { query(t, old, "CHECKPOINT"); must(t, old.Stop(pgcluster.Immediate)) }},
+	} {
+		t.Log(c.name)
+		u.awaitRows(leader, old)
+		u.promote(leader)
+		u.insert(old, "lost")
+		c.stop()
+		before := len(keptDirs(old))
+		r := u.newRejoin(old, leader)
+		r.Command = func(program string, args ...string) *exec.Cmd {
+			// These are the two steps in which standby.signal may be missing.
+			if c.name == "killed" && slices.Contains(args, "--single") {
+				checkCannotStart(t, r.Bin, old, "rejoin was interrupted")
+			} else if c.name == "killed" && filepath.Base(program) == "pg_rewind" {
+				checkCannotStart(t, r.Bin, old, "rejoin-was-interrupted")
+			}
+			return old.Command(program, args...)
+		}
+		u.rejoin(r, old, leader, `how="pg_rewind`)
+		if got := keptDirs(old); len(got) != before+1 || !strings.Contains(u.log.String(), "commits=1 ") {
+			t.Errorf("kept WAL: %q\n%s", got, &u.log)
+		}
+		old, leader = leader, old
+	}
+}
+
+// A rewind that cannot keep the WAL, or that loses its connection, changes nothing and can be
+// repeated. The manual's commands then recover the lost row.
+func TestRecoverLostRow(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	u.insert(old, "lost")
+	must(t, old.Kill())
+	u.insert(leader, "later") // reuses the lost row's transaction ID and position
+
+	must(t, os.WriteFile(old.DataDir()+".diverged", nil, 0o600))
+	if err := u.newRejoin(old, leader).Run(soon(t)); err == nil || !strings.Contains(err.Error(), "could not keep the diverged WAL") {
+		t.Fatal(err)
+	}
+	must(t, os.Remove(old.DataDir()+".diverged"))
+
+	r := u.newRejoin(old, leader)
+	r.Command = func(program string, args ...string) *exec.Cmd {
+		if filepath.Base(program) == "pg_rewind" {
+			args[len(args)-1] += " port=" + old.ServerAddr()[len("127.0.0.1:"):] // refuses connections
+		}
+		return old.Command(program, args...)
+	}
+	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "is unchanged") || strings.Contains(u.log.String(), "base backup") {
+		t.Fatalf("%v\n%s", err, &u.log)
+	}
+	u.rejoin(u.newRejoin(old, leader), old, leader, `how="pg_rewind`)
+	kept := keptDirs(old)
+	if len(kept) != 1 || strings.Contains(query(t, old, listOrders), "lost") {
+		t.Fatalf("kept WAL: %q, rows: %s", kept, query(t, old, listOrders))
+	}
+	summary := string(mustValue(os.ReadFile(kept[0] + "/summary.txt")))
+	if !regexp.MustCompile(`^timeline: 1\nbranch_lsn: 0/\w+\nend_lsn: 0/\w+\ncommits: 1\n`).MatchString(summary) {
+		t.Errorf("summary.txt:\n%s", summary)
+	}
+
+	manual := string(mustValue(os.ReadFile("../../docs/disaster-recovery.md")))
+	recipe := regexp.MustCompile("(?s)```sh syntax\n(pg_basebackup .*?)```").FindStringSubmatch(manual)
+	if recipe == nil {
+		t.Fatal("the manual has no recipe")
+	}
+	scratch := filepath.Join(old.DataDir(), "../copy")
+	t.Cleanup(func() { _ = old.Command(u.cluster.Program("pg_ctl"), "stop", "-m", "immediate", "-D", scratch).Run() })
+	cmd := old.Command("timeout", "60", "sh", "-ec", recipe[1])
+	cmd.Env = append(cmd.Env, "PATH="+r.Bin+":/usr/bin:/bin", "leader="+r.Source, "kept="+kept[0], "copy="+scratch, "PGUSER=postgres")
+	out, err := cmd.CombinedOutput()
+	if err != nil || !strings.Contains(string(out), " lost\n") || !strings.Contains(string(out), " shared\n") {
+		t.Errorf("%v: %s", err, out)
+	}
+}
+
+// A follower that is two timelines behind needs no rewind. A server that chose the same timeline as
+// the leader cannot be rewound, and its data directory is kept.
+func TestRejoinAcrossTimelines(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, map[string]string{"wal_keep_size": "256MB"})
+	first, leader, behind := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	u.awaitRows(behind, first)
+	must(t, behind.Kill())
+	must(t, first.Stop(pgcluster.Fast))
+	u.promote(leader)
+	must(t, leader.Stop(pgcluster.Immediate))
+	must(t, leader.Start(soon(t)))
+	u.promote(leader)
+	for _, n := range []*pgcluster.Node{first, behind} {
+		u.rejoin(u.newRejoin(n, leader), n, leader, "no rewind required")
+		if got := keptDirs(n); len(got) != 0 {
+			t.Errorf("kept WAL: %q", got)
+		}
+	}
+
+	must(t, leader.Stop(pgcluster.Fast))
+	u.promote(first)
+	u.promote(behind)
+	u.insert(first, "lost")
+	u.insert(behind, "a longer history")
+	u.insert(behind, "than that of the other server")
+	earlier := first.DataDir() + ".20260102T030405Z"
+	must(t, os.Mkdir(earlier, 0o700))
+	u.rejoin(u.newRejoin(first, behind), first, behind, "have different WAL")
+	if got := mustValue(filepath.Glob(first.DataDir() + ".2*Z")); len(got) != 2 {
+		t.Errorf("old data directories: %q", got)
+	}
+}
+
+// A rejoin ends by itself if the leader stops answering. The server then starts with its previous
+// options, although its postmaster.pid names another process.
+func TestRejoinLosesLeader(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	query(t, old, "CHECKPOINT") // diverges without a commit
+	must(t, old.Kill())
+	lock := mustValue(os.ReadFile(old.DataDir() + "/postmaster.pid"))
+	r := u.newRejoin(old, leader)
+	r.Source += "&connect_timeout=1000"
+	r.Command = func(program string, args ...string) *exec.Cmd {
+		if filepath.Base(program) == "pg_rewind" {
+			must(t, leader.Freeze())
+		}
+		return old.Command(program, args...)
+	}
+	err := r.Run(context.Background())
+	must(t, leader.Thaw())
+	if !errors.Is(err, errLeaderLost) || mustValue(r.Interrupted(soon(t))) || len(keptDirs(old)) != 0 {
+		t.Fatalf("%v\n%s", err, &u.log)
+	}
+
+	other := old.Command("sleep", "1000")
+	must(t, other.Start())
+	defer func() { _ = other.Process.Kill(); _ = other.Wait() }()
+	_, rest, _ := strings.Cut(string(lock), "\n")
+	must(t, old.WriteFile("postmaster.pid", fmt.Appendf(nil, "%d\n%s", other.Process.Pid, rest)))
+	checkCannotStart(t, r.Bin, old, "already exists")
+	// This is what a rejoin leaves if it is killed during crash recovery.
+	must(t, old.WriteFile(autoConf, []byte(recoveryGuard)))
+	must(t, os.Remove(old.DataDir()+"/standby.signal"))
+	t.Cleanup(func() {
+		_ = old.Command(u.cluster.Program("pg_ctl"), "stop", "-m", "immediate", "-D", old.DataDir()).Run()
+	})
+	must(t, r.Start(soon(t), ""))
+	if got := query(t, old, "SELECT current_setting('cluster_name') || ' ' || pg_is_in_recovery()"); got != "node1 true" {
+		t.Errorf("the server's name and recovery state are %q", got)
+	}
+}

@@ -1,0 +1,172 @@
+package rejoin
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// The layouts of page and record headers are those of XLogPageHeaderData and XLogRecord in
+// PostgreSQL's xlog_internal.h and xlogrecord.h. They have not changed since PostgreSQL 9.5.
+const (
+	recordHeaderSize = 24
+	pageContinues    = 0x1 // the page starts with the rest of a record
+	pageOverwrites   = 0x8 // a crash cut off the record that would have continued on this page
+)
+
+// errNoRecord means that there is no valid WAL record at an LSN, as at the end of the WAL.
+var errNoRecord = errors.New("no valid WAL record")
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// walFormat holds the sizes, in bytes, that determine the layout of a cluster's WAL.
+type walFormat struct{ segmentSize, pageSize, alignment uint64 }
+
+func (f walFormat) align(n uint64) uint64 { return (n + f.alignment - 1) / f.alignment * f.alignment }
+
+// pageHeaderSize returns the size of the header of the page that starts at the given address.
+func (f walFormat) pageHeaderSize(address uint64) uint64 {
+	if address%f.segmentSize == 0 {
+		return f.align(20) + 16
+	}
+	return f.align(20)
+}
+
+// walRecord describes one WAL record.
+type walRecord struct {
+	start, end, previous lsn.LSN
+	checksum             uint32
+	resourceManager      byte
+	kind                 byte     // the resource manager's bits of xl_info
+	prefix               [10]byte // the first bytes after the header
+}
+
+func (r walRecord) isCheckpoint() bool { return r.resourceManager == 0 && r.kind <= 0x10 }
+func (r walRecord) isSwitch() bool     { return r.resourceManager == 0 && r.kind == 0x40 }
+
+// isCommit reports whether the record is a COMMIT, a PREPARE TRANSACTION or a COMMIT PREPARED.
+func (r walRecord) isCommit() bool {
+	operation := r.kind & 0x70
+	return r.resourceManager == 1 && (operation == 0x00 || operation == 0x10 || operation == 0x30)
+}
+
+// redo returns the LSN at which replay from a checkpoint record starts.
+func (r walRecord) redo() lsn.LSN { return lsn.LSN(binary.NativeEndian.Uint64(r.prefix[2:])) }
+
+// walReader reads WAL records and verifies their checksums.
+type walReader struct {
+	walFormat
+	readPage func(address uint64) ([]byte, error) // returns a short page if there is none
+
+	page    []byte
+	address uint64
+}
+
+// loadPage makes the page that contains the given position the current one.
+func (w *walReader) loadPage(position uint64) error {
+	address := position - position%w.pageSize
+	if w.page != nil && w.address == address {
+		return nil
+	}
+	w.page = nil
+	page, err := w.readPage(address)
+	if err != nil {
+		return err
+	}
+	if uint64(len(page)) != w.pageSize || binary.NativeEndian.Uint64(page[8:]) != address {
+		return errNoRecord
+	}
+	w.page, w.address = page, address
+	return nil
+}
+
+// readRecord returns the record at the given LSN, which is the start of a record or the end of the
+// previous one.
+func (w *walReader) readRecord(at lsn.LSN) (walRecord, error) {
+	var r walRecord
+	var header [recordHeaderSize]byte
+	var done, size uint64
+	position := uint64(at)
+	for done == 0 || done < size {
+		if err := w.loadPage(position); err != nil {
+			return r, err
+		}
+		if position == w.address {
+			flags := binary.NativeEndian.Uint16(w.page[2:])
+			if flags&pageOverwrites != 0 {
+				r, done = walRecord{}, 0
+			}
+			if (flags&pageContinues != 0) != (done > 0) {
+				return r, errNoRecord
+			}
+			position += w.pageHeaderSize(position)
+		}
+		part := w.page[position-w.address:]
+		if done == 0 {
+			if position%w.alignment != 0 {
+				return r, errNoRecord
+			}
+			r.start, size = lsn.LSN(position), uint64(binary.NativeEndian.Uint32(part))
+			if size < recordHeaderSize {
+				return r, errNoRecord
+			}
+		}
+		part = part[:min(uint64(len(part)), size-done)]
+		inHeader := uint64(copy(header[min(done, recordHeaderSize):], part))
+		if body := part[inHeader:]; len(body) > 0 {
+			copy(r.prefix[min(done+inHeader-recordHeaderSize, uint64(len(r.prefix))):], body)
+			r.checksum = crc32.Update(r.checksum, castagnoli, body)
+		}
+		done += uint64(len(part))
+		position += uint64(len(part))
+	}
+	r.checksum = crc32.Update(r.checksum, castagnoli, header[:20])
+	if r.checksum != binary.NativeEndian.Uint32(header[20:]) {
+		return r, errNoRecord
+	}
+	r.previous = lsn.LSN(binary.NativeEndian.Uint64(header[8:]))
+	r.kind, r.resourceManager = header[16]&0xF0, header[17]
+	r.end = lsn.LSN(w.align(position))
+	if r.isSwitch() { // the rest of the segment is unused
+		r.end = lsn.LSN((position + w.segmentSize - 1) / w.segmentSize * w.segmentSize)
+	}
+	return r, nil
+}
+
+// readToEnd calls visit for each record from the given LSN to the end of the WAL, and returns the
+// last one. It fails if there is no record at that LSN.
+func (w *walReader) readToEnd(ctx context.Context, from lsn.LSN, visit func(walRecord)) (walRecord, error) {
+	last, err := w.readRecord(from)
+	for err == nil {
+		visit(last)
+		var next walRecord
+		next, err = w.readRecord(last.end)
+		if errors.Is(err, errNoRecord) || err == nil && next.previous != last.start {
+			return last, nil
+		}
+		if last = next; err == nil {
+			err = ctx.Err()
+		}
+	}
+	return last, err
+}
+
+// findCheckpointBefore returns the last checkpoint record that precedes the record at the given LSN.
+func (w *walReader) findCheckpointBefore(ctx context.Context, at lsn.LSN) (walRecord, error) {
+	r, err := w.readRecord(at)
+	for err == nil {
+		if r.previous >= r.start {
+			return r, errNoRecord
+		}
+		if r, err = w.readRecord(r.previous); err == nil && r.isCheckpoint() {
+			return r, nil
+		}
+		if err == nil {
+			err = ctx.Err()
+		}
+	}
+	return r, err
+}
