@@ -1,0 +1,137 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// An agent lets its server accept writes only under a lease. It gets one from the coordinator, or
+// by proving that all other nodes still receive the server's WAL. A follower is promoted only after
+// the former leader's agent has confirmed the fence, or both kinds of lease have expired.
+
+// explainAgentFence returns why the server at n must not accept writes, or "" if it may. The
+// timeline is the one on which the server accepts writes, or 0 if it does not.
+func (in *Input) explainAgentFence(n *Node, timeline uint32) string {
+	d, c := &in.Decree, in.Decree.Change
+	switch {
+	case n.Dead:
+		return "the server was declared dead"
+	case d.Leader != "" && in.isServerAt(n, d.Leader):
+		return ""
+	case d.Leader == "" && c != nil && c.Phase == Promotion:
+		if in.isServerAt(n, c.Target) || in.isServerAt(n, c.Old) && in.hasTargetRefusedPromotion() {
+			return ""
+		}
+		if timeline <= d.Timeline {
+			return c.Target + " is about to be promoted"
+		}
+	case timeline != 0 && d.Leader == "" && slices.ContainsFunc(in.Nodes, func(o Node) bool { return in.inCluster(&o) && !o.Dead && o.Timeline > timeline }):
+		return fmt.Sprintf("another server is on a timeline after %d", timeline)
+	case timeline > d.Timeline:
+		// Someone else has promoted the server. The plan adopts it.
+	case d.Leader != "":
+		return fmt.Sprintf("%s is the leader on timeline %d", d.Leader, d.Timeline)
+	case timeline != 0 && timeline < d.Timeline:
+		return fmt.Sprintf("the server is on timeline %d, but the cluster is on timeline %d", timeline, d.Timeline)
+	}
+	return ""
+}
+
+// isServerAt reports whether n is the server at the given address, perhaps under another one.
+func (in *Input) isServerAt(n *Node, address string) bool {
+	o := in.nodeAt(address)
+	return n.Address == address || o != nil && n.Seen != 0 && n.isSameServer(o)
+}
+
+// hasTargetRefusedPromotion reports whether the chosen follower is known not to be promoted, so that
+// the former leader may be restored.
+func (in *Input) hasTargetRefusedPromotion() bool {
+	n := in.nodeAt(in.Decree.Change.Target)
+	return n != nil && n.isReachable() && n.Follower && n.Refused[PromoteNode] != ""
+}
+
+// stalledFollowerTimeouts is how many times Timeout a follower of the current timeline may make no
+// progress before its agent rejoins it. A WAL receiver retries every five seconds by default.
+const stalledFollowerTimeouts = 5
+
+// explainAgentRejoin returns why the agent must rejoin the running server at n, or "" if the server
+// follows the leader or can be repointed.
+func (in *Input) explainAgentRejoin(n *Node) string {
+	if in.needsRejoin(n) {
+		return fmt.Sprintf("the server has WAL of timeline %d that the leader lacks", n.Timeline)
+	}
+	if !n.isReachable() || !n.Follower || n.Streaming || n.Held || n.Delayed || n.Upstream != in.Decree.Leader {
+		return ""
+	}
+	limit := stalledFollowerTimeouts * in.Timeout
+	if n.Timeline < in.Decree.Timeline {
+		limit = 2 * in.Timeout // it may have diverged from a timeline before the latest
+	}
+	if stalled := in.Now.Since(max(n.Alone, n.Calm, n.Still, in.Since)); stalled >= limit {
+		return fmt.Sprintf("the server has not streamed from the leader for %v", stalled.Round(time.Second))
+	}
+	return ""
+}
+
+// agentRecord is what this proxy knows about the agent of one node.
+type agentRecord struct {
+	heardAt topology.Instant // when the agent's latest request arrived; 0 if none has
+	problem string
+	// onServer is set once a session of the agent was seen on the server.
+	onServer bool
+
+	leaseUntil    topology.Instant // expiry of the latest lease that this proxy granted
+	leaseSequence int64            // the highest request number to which a lease was granted
+	fencedEpoch   uint64           // the epoch in which the agent confirmed the fence after that lease
+}
+
+// oldLeaderLeaseExpiry returns until when the former leader's agent may let it accept writes. The
+// arguments are that agent's record, when this proxy started, and, for each node, when this proxy
+// first saw its current receive LSN.
+func (in *Input) oldLeaderLeaseExpiry(agent agentRecord, started topology.Instant, receivedAt func(address string) topology.Instant) topology.Instant {
+	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	switch {
+	case c.Target == c.Old, old != nil && in.isNowFollower(old) && old.Seen >= in.Since:
+		return 0 // an agent never makes a follower writable
+	case agent.fencedEpoch == in.Decree.Epoch:
+		return 0
+	case c.Trigger == Switchover && agent.heardAt == 0 && !agent.onServer:
+		return 0 // there is no agent; in a failover that is unknown, but the wait is over anyway
+	}
+	// A proof needs new WAL on every node, so it is older than the last WAL of any detached one.
+	lastProof := receivedAt(c.Target)
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; n.isReachable() && n.Follower && n.Quieted && !n.Receiving && n.Seen >= in.Since && !n.Dead {
+			lastProof = min(lastProof, receivedAt(n.Address))
+		}
+	}
+	// This proxy's previous process may have granted a lease. Leases of other coordinators expire
+	// before Input.Fenced is set.
+	return max(agent.leaseUntil, started+topology.Instant(in.Timeout), lastProof+topology.Instant(agentproto.ProofLease(in.Timeout)))
+}
+
+// findAgentConcerns returns a warning for each agent that reports a problem, and for each node
+// without an agent if other nodes have one.
+func findAgentConcerns(nodes []Node) (all []Concern) {
+	inUse := false
+	for i := range nodes {
+		inUse = inUse || nodes[i].Agent
+	}
+	for i := range nodes {
+		switch n := &nodes[i]; {
+		case n.Agent && n.AgentProblem != "":
+			all = append(all, Concern{Node: n.Address, Why: "its agent reports: " + n.AgentProblem, Remedy: "read the log of lsnproxy agent on that host"})
+		case inUse && !n.Agent && n.isReachable():
+			all = append(all, Concern{
+				Node: n.Address, Why: "no agent reports for this server, so it may not be fenced or rejoined",
+				Remedy: "start lsnproxy agent on that host, and list every proxy in agent.proxies",
+			})
+		}
+	}
+	return all
+}

@@ -1,0 +1,36 @@
+// Package agent is "lsnproxy agent", which runs on a database host as the server's operating system
+// user. It fences its server when that may have been replaced as the leader, starts it when it is
+// stopped, and rejoins it when it cannot follow the leader.
+//
+// # Life cycle
+//
+// [Run] starts these goroutines and waits for them. They share one [state].
+//
+//   - One for each proxy sends it a request several times a second.
+//   - The observer reads the server's state from its files.
+//   - The fence suspends and resumes the server. It waits for no disk and no network.
+//   - The prover renews the lease through the other nodes while no coordinator answers.
+//   - The repairer does the slow work: it writes the start guard, and stops, starts and rejoins the
+//     server.
+//
+// # Invariants
+//
+//   - The agent never makes a server writable. Only the coordinator promotes.
+//   - A leader runs only under a lease, which counts from before it was requested.
+//   - A leader has standby.signal, the start guard, so it can restart only as a follower.
+//   - A running server is signaled only after it was verified to be the one at Options.Node.
+//   - No data is discarded that may exist nowhere else.
+//   - Until a coordinator has reported mode promote, the agent does nothing.
+//
+// # Files
+//
+//	agent.go    options, Run, and the observer
+//	state.go    the shared state, and the decisions about the fence
+//	proxies.go  requests to the proxies
+//	fence.go    the fence goroutine, and signaling the server's processes
+//	proof.go    renewing the lease without a coordinator
+//	plan.go     choosing the next repair
+//	repair.go   carrying out repairs
+//	guard.go    the start guard
+//	server.go   reading the server's state; connections
+package agent

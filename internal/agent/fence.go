@@ -1,0 +1,143 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// The fence suspends the server's processes with SIGSTOP. That takes effect at once, no client can
+// override it, and it can be undone if the lease returns. The repairer later stops a server that
+// remains suspended.
+
+// runFence suspends the server when it must not accept writes, and resumes it when it may again.
+func (a *agent) runFence(ctx context.Context) {
+	// The previous agent may have died while the server was suspended.
+	if s, _ := a.snapshot(); s.server.writable && isProcessSuspended(s.server.pid) && s.active {
+		a.update(func(s *state) bool { s.suspendedAt = time.Now(); return true })
+	}
+	for ctx.Err() == nil {
+		_, changed := a.snapshot()
+		wait, log := a.applyFence()
+		log()
+		if a.Alive != nil {
+			a.Alive()
+		}
+		sleep(ctx, wait, changed)
+	}
+}
+
+// applyFence sends the signals that the state calls for. It holds the lock meanwhile, so that no
+// request confirms a fence that is being lifted. It returns the time until the next call, and a
+// function that logs the action, since logging may block.
+func (a *agent) applyFence() (wait time.Duration, log func()) {
+	log = func() {}
+	a.update(func(s *state) bool {
+		why, recheck := s.explainFence(time.Now())
+		wait = min(recheck, s.timeout/3)
+		switch {
+		case why != "" && s.isSuspended():
+			wait = s.timeout / 3
+			return false
+		case why != "":
+			if err := suspendServer(a.Data); err != nil {
+				wait, s.problem = s.pollInterval(), "could not suspend the server: "+err.Error()
+				log = func() { a.Log.Error("could not suspend the server", "error", err) }
+				return false
+			}
+			s.suspendedAt = time.Now()
+			log = func() { a.Log.Warn("suspended the server, so that it accepts no writes", "why", why) }
+			return true
+		case !s.isSuspended():
+			return false
+		case s.server.writable:
+			err := signalProcesses(findServerProcesses(a.Data), syscall.SIGCONT)
+			log = func() { a.Log.Info("resumed the server, which is still the leader", "error", err) }
+		}
+		s.suspendedAt = time.Time{}
+		return true
+	})
+	return wait, log
+}
+
+// suspendServer suspends all processes of the server. It repeats the search until it finds no new
+// process, because the postmaster may fork one before the signal reaches it.
+func suspendServer(data string) error {
+	var suspended []int
+	for {
+		fresh := slices.DeleteFunc(findServerProcesses(data), func(pid int) bool { return slices.Contains(suspended, pid) })
+		if len(fresh) == 0 {
+			return nil
+		}
+		if err := signalProcesses(fresh, syscall.SIGSTOP); err != nil {
+			return err
+		}
+		suspended = append(suspended, fresh...)
+	}
+}
+
+// killServer ends all processes of the server, as an immediate shutdown does. A suspended process
+// handles SIGQUIT before it does anything else, so it acknowledges no commit.
+func killServer(data string) error {
+	const quitTime, killTime = 2 * time.Second, 10 * time.Second
+	for begun := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+		pids := findServerProcesses(data)
+		if len(pids) == 0 {
+			return nil
+		}
+		signal := syscall.SIGQUIT
+		if waited := time.Since(begun); waited > killTime {
+			return fmt.Errorf("%d processes of the server do not exit", len(pids))
+		} else if waited > quitTime {
+			signal = syscall.SIGKILL
+		}
+		if err := signalProcesses(pids, signal); err != nil {
+			return err
+		}
+		if err := signalProcesses(pids, syscall.SIGCONT); err != nil {
+			return err
+		}
+	}
+}
+
+func signalProcesses(pids []int, signal syscall.Signal) (err error) {
+	for _, pid := range pids {
+		if e := syscall.Kill(pid, signal); e != nil && !errors.Is(e, syscall.ESRCH) {
+			err = fmt.Errorf("could not signal process %d: %w", pid, e)
+		}
+	}
+	return err
+}
+
+// findServerProcesses returns the processes of the server with the given data directory, including
+// backends that have outlived their postmaster. It reads only /proc, so a hung disk cannot block it.
+func findServerProcesses(data string) (pids []int) {
+	entries, _ := os.ReadDir("/proc") // a partial list is still useful
+	for _, e := range entries {
+		if pid, err := strconv.Atoi(e.Name()); err == nil && isServerProcess(pid, data) {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// isServerProcess reports whether a process is a PostgreSQL process whose working directory is data.
+func isServerProcess(pid int, data string) bool {
+	proc := "/proc/" + strconv.Itoa(pid)
+	if dir, err := os.Readlink(proc + "/cwd"); err != nil || dir != data {
+		return false
+	}
+	name, _ := os.ReadFile(proc + "/comm") // empty if the process has exited
+	return string(name) == "postgres\n" || string(name) == "postmaster\n"
+}
+
+func isProcessSuspended(pid int) bool {
+	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status") // empty if the process has exited
+	return strings.Contains(string(status), "\nState:\tT")
+}

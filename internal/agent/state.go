@@ -1,0 +1,131 @@
+package agent
+
+import (
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+)
+
+// defaultTimeout stands in for failover.timeout until a coordinator has answered.
+const defaultTimeout = 3 * time.Second
+
+// state is what the agent's goroutines share. Its methods do no I/O. Slices are replaced, never
+// modified.
+type state struct {
+	active   bool          // the proxies are in mode promote
+	verified bool          // the data directory belongs to the server at Options.Node
+	timeout  time.Duration // failover.timeout
+	others   []string      // the addresses of the other nodes
+
+	server        serverState
+	serverReadAt  time.Time // when the reading of server began
+	serverChanged time.Time // when the server last started, stopped or became writable
+
+	order     agentproto.Response // the coordinator's latest response
+	orderedAt time.Time           // when the request for it was sent
+
+	grantedAt  time.Time // when the coordinator's latest lease was requested
+	leaseUntil time.Time
+	// revokedAt is when the latest order to fence arrived. Leases requested before it are void.
+	revokedAt   time.Time
+	suspendedAt time.Time // zero unless the server's processes are suspended
+
+	problem string // why the latest repair failed
+}
+
+// pollInterval is the time between two requests to a proxy.
+func (s *state) pollInterval() time.Duration { return s.timeout / 12 }
+
+// fenceMargin is how long before the end of the lease the server is suspended. It covers clock
+// drift and a late wake-up of the agent.
+func (s *state) fenceMargin() time.Duration { return s.timeout / 10 }
+
+func (s *state) isSuspended() bool { return !s.suspendedAt.IsZero() }
+
+// hasCurrentOrder reports whether the coordinator's latest response is recent enough to act on.
+func (s *state) hasCurrentOrder(now time.Time) bool {
+	return s.order.Coordinator && now.Sub(s.orderedAt) < s.timeout
+}
+
+// recordServerState stores the server's state, and reports whether it has changed.
+func (s *state) recordServerState(server serverState, readAt time.Time) bool {
+	if readAt.Before(s.serverReadAt) {
+		return false
+	}
+	was := s.server
+	if s.serverChanged.IsZero() || server.pid != was.pid || server.writable != was.writable {
+		s.serverChanged = readAt
+	}
+	s.server, s.serverReadAt = server, readAt
+	return server != was
+}
+
+// recordResponse applies a proxy's response to a request sent at sentAt, and reports whether the
+// order has changed.
+func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) bool {
+	if !r.Coordinator || sentAt.Before(s.orderedAt) {
+		return false
+	}
+	was := s.order
+	s.order, s.orderedAt, s.active, s.others = r, sentAt, r.Promote, r.Others
+	if r.Timeout > 0 {
+		s.timeout = r.Timeout
+	}
+	if r.Fence != "" {
+		s.leaseUntil, s.revokedAt = time.Time{}, now
+	} else if r.Lease > 0 && s.extendLease(sentAt, r.Lease) {
+		s.grantedAt = sentAt
+	}
+	return r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Lease > 0 && s.isSuspended()
+}
+
+// extendLease adds a lease that was requested at from, and reports whether it counts.
+func (s *state) extendLease(from time.Time, length time.Duration) bool {
+	if s.order.Fence != "" || !from.After(s.revokedAt) {
+		return false
+	}
+	if until := from.Add(length - s.fenceMargin()); until.After(s.leaseUntil) {
+		s.leaseUntil = until
+	}
+	return true
+}
+
+// explainFence returns why the server must be suspended now. If it need not be, the reason is empty,
+// and recheck is the time after which that may have changed.
+func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) {
+	switch {
+	case !s.active || !s.verified || !s.server.writable:
+		return "", s.timeout
+	case s.order.Fence != "" && s.orderedAt.After(s.serverChanged):
+		return s.order.Fence, 0
+	}
+	// A server that has just been promoted needs a moment to get its first lease. It cannot count
+	// as failed that early.
+	deadline := s.serverChanged.Add(s.timeout / 3)
+	if s.leaseUntil.After(deadline) || s.isSuspended() {
+		deadline = s.leaseUntil
+	}
+	if now.Before(deadline) {
+		return "", deadline.Sub(now)
+	}
+	return "the lease has expired: no coordinator renews it, and not all other nodes receive this server's WAL", 0
+}
+
+// buildRequest returns the next request to a proxy, without its Node and Sequence.
+func (s *state) buildRequest() agentproto.Request {
+	r := agentproto.Request{System: s.server.system, Problem: s.problem}
+	if s.server.writable {
+		r.Timeline = s.server.timeline
+	}
+	if s.verified && s.order.Fence != "" && (s.isSuspended() || !s.server.writable) {
+		r.FencedEpoch = s.order.Epoch
+	}
+	return r
+}
+
+// needsProof reports whether the lease should be renewed through the other nodes, because the
+// coordinator has missed several renewals.
+func (s *state) needsProof(now time.Time) bool {
+	return s.active && s.verified && s.server.writable && !s.isSuspended() && s.order.Fence == "" &&
+		now.Sub(s.grantedAt) > 3*s.pollInterval() && now.Sub(s.serverChanged) > s.pollInterval()
+}
