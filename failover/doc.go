@@ -23,6 +23,7 @@
 // # Invariants
 //
 //   - No node is promoted until every proxy has stopped writing.
+//   - No node is promoted while the former leader's agent may let that server accept writes.
 //   - The target is decreed before it is promoted, so two coordinators never promote two nodes.
 //     Another target is chosen only if the first one is provably not promoted, or after an operator
 //     has declared it dead.
@@ -52,6 +53,7 @@
 //	promote.go      promoting, publishing, repointing and routine upkeep
 //	rejoin_advice.go  advice on servers that must rejoin
 //	aliases.go      one server under several addresses
+//	agent_plan.go   what an agent may and must do, and waiting for its fence
 //	forecast.go     the predicted outcome of a failover, warnings and advice
 //
 // The Runner:
@@ -60,6 +62,7 @@
 //	execute.go, hook.go    the SQL and the hooks for each step
 //	switchover_request.go  Runner.Switchover
 //	server_records.go      storing the synchronous set and the dead servers
+//	agent.go               answering the agents, and their leases
 //	probe.go, nodes.go     health checks, and the set of nodes
 //	commit_tracker.go      deciding from samples whether a leader can commit
 //	commit_monitor.go      taking those samples, also for a proxy without a Runner

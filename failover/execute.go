@@ -149,6 +149,9 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		case ReadOnly:
 			return setReadOnly(ctx, conn, in.Decree.Leader != "")
 		case FlushWAL:
+			if err := r.agents.detectAgentSession(ctx, conn, s.Node); err != nil {
+				return err
+			}
 			end, err := pgops.ForceFlush(ctx, conn)
 			r.mark = end
 			return err

@@ -15,7 +15,8 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 	if !in.isLeaderUnreachable() && (own.Leader != leader || own.Silent < in.Timeout) {
 		return Step{}, false
 	}
-	if in.Maintenance {
+	// A leader with an agent restarts as a follower after a reboot, and then needs a promotion.
+	if n := in.nodeAt(leader); in.Maintenance && !(n.Agent && in.isNowFollower(n)) {
 		return Step{Phase: Maintained, Node: leader, Why: leader + " is unreachable, but is not replaced during the maintenance window"}, true
 	}
 	silent := in.countVotersUnableToReachLeader(leader)

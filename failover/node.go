@@ -89,7 +89,8 @@ type Node struct {
 
 	// Agent is set while "lsnproxy agent" runs on the node's host, and will rejoin the server if
 	// that becomes necessary.
-	Agent bool
+	Agent        bool
+	AgentProblem string // what the agent reports that it fails to do
 
 	// Dead is set while an operator has declared the server dead. Such a server is never promoted,
 	// adopted as the leader or waited for.

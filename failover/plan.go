@@ -204,6 +204,9 @@ type Input struct {
 	// Maintenance is set during a maintenance window, in which an unreachable leader is not
 	// replaced.
 	Maintenance bool
+	// OldLeaderLease is, once a target is chosen, the time until which the former leader's agent
+	// may let that server accept writes. It is 0 if the agent has confirmed the fence.
+	OldLeaderLease topology.Instant
 
 	History   []election.Failover // the completed leader changes
 	FenceHook FenceHook

@@ -46,6 +46,9 @@ func (in *Input) planPromotion() Step {
 	if s, ok := in.planFenceHook(n); ok {
 		return s
 	}
+	if in.Now < in.OldLeaderLease {
+		return Step{Phase: Promotion, Node: c.Old, Why: "waiting until the former leader is fenced by its agent, or its lease has expired"}
+	}
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
 }
 

@@ -106,6 +106,7 @@ type Runner struct {
 	switchovers    chan *switchoverRequest
 	commands       chan func(context.Context) // operator commands that run on the main goroutine
 	hooks          hookRunner
+	agents         agentRegistry
 	stalls         stallDetector
 	standbyMissing atomic.Bool // durability is sync, and some follower is not streaming
 
@@ -368,6 +369,7 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	if r.switchover != nil && r.switchover.epoch == d.Epoch {
 		in.Wish = &r.switchover.wish
 	}
+	r.agents.updateInput(in, state.Decree)
 	return in, nil
 }
 
@@ -429,6 +431,7 @@ func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 	}
 	if in != nil {
 		status.Remedy, status.Change, status.Nodes = in.adviseOnBlockedStep(s), in.Decree.Change, in.Nodes
+		status.Concerns = slices.Concat(status.Concerns, findAgentConcerns(in.Nodes))
 		status.Limited = in.isLimitReached()
 	}
 	if inMaintenance(state) {
