@@ -24,10 +24,12 @@ type allowedImports struct{ packages, modules string }
 // Any package or module that is not listed here is rejected.
 var importRules = map[string]allowedImports{
 	".":                    {},
-	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy", "cobra"},
+	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/agent internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy", "cobra systemd"},
 	"admin":                {"", "prometheus"},
 	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/querystats internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
-	"failover":             {"election topology lsn internal/pgops internal/rejoin internal/servers", "pgx"},
+	"failover":             {"election topology lsn internal/agentproto internal/pgops internal/rejoin internal/servers", "pgx"},
+	"internal/agent":       {"internal/agentproto internal/pgops internal/rejoin internal/servers lsn", "pgx"},
+	"internal/agentproto":  {},
 	"internal/rejoin":      {"internal/pgops lsn", "pgx"},
 	"internal/pgops":       {"lsn", "pgx"},
 	"lagwatch":             {"topology reactor lsn internal/servers", "pgx"},
@@ -63,7 +65,7 @@ var importRules = map[string]allowedImports{
 
 	// The parts of the program. Only internal/config reads YAML and uses Viper.
 	"internal/demo":              {"admin backend failover internal/placement pgcluster internal/child internal/config internal/ports internal/proxy internal/walstream", ""},
-	"internal/proxy":             {"admin session failover election pool lagwatch backend topology reactor wire lsn internal/adminclient internal/auth internal/certs internal/config internal/control internal/freshness internal/handover internal/servers internal/walstream", "systemd"},
+	"internal/proxy":             {"admin session failover election pool lagwatch backend topology reactor wire lsn internal/adminclient internal/agentproto internal/auth internal/certs internal/config internal/control internal/freshness internal/handover internal/servers internal/walstream", "systemd"},
 	"internal/adminclient":       {"admin internal/config internal/walstream", ""},
 	"internal/pgbouncer/convert": {"internal/auth internal/config internal/pgbouncer", "yaml"},
 	"internal/config":            {"admin session failover election internal/placement pool backend reactor internal/auth internal/certs internal/servers", "viper yaml"},
@@ -97,7 +99,7 @@ var allowedInAllTests = allowedImports{
 // extraTestImports lists, by package, further packages that its tests may import, mostly from
 // higher layers. For example, the election simulation drives the failover plan, and the test of the
 // metrics page reads the counters that session defines.
-var extraTestImports = map[string]string{"election": "failover topology", "session": "internal/certs", "admin": "session", "internal/pgbouncer/convert": "internal/proxy"}
+var extraTestImports = map[string]string{"election": "failover topology", "internal/agent": "failover election", "session": "internal/certs", "admin": "session", "internal/pgbouncer/convert": "internal/proxy"}
 
 // wireTestOnlyModule may be imported only by the tests of package wire, as a reference
 // implementation. It must never parse bytes from a socket (see docs/ARCHITECTURE.md).

@@ -169,22 +169,24 @@ func (c *Config) checkLogins(problems *Problems) {
 	}
 }
 
+// readSecretFile sets the secret of the given key from its *_file key, if that names a file.
+func readSecretFile(problems *Problems, key string, secret *string, file string) {
+	switch {
+	case file == "":
+	case *secret != "":
+		problems.add(key+"_file", "cannot be combined with %s", key[strings.LastIndexByte(key, '.')+1:])
+	default:
+		text, err := os.ReadFile(file)
+		if err != nil {
+			problems.add(key+"_file", "%v", err)
+		}
+		*secret = strings.TrimRight(string(text), "\r\n")
+	}
+}
+
 // readPasswords loads the passwords, the cluster key and the HTTP token from their *_file keys.
 func (c *Config) readPasswords(problems *Problems) {
-	read := func(key string, password *string, file string) {
-		what := key[strings.LastIndexByte(key, '.')+1:]
-		switch {
-		case file == "":
-		case *password != "":
-			problems.add(key+"_file", "cannot be combined with %s", what)
-		default:
-			text, err := os.ReadFile(file)
-			if err != nil {
-				problems.add(key+"_file", "%v", err)
-			}
-			*password = strings.TrimRight(string(text), "\r\n")
-		}
-	}
+	read := func(key string, password *string, file string) { readSecretFile(problems, key, password, file) }
 	read("monitor.password", &c.Monitor.Password, c.Monitor.PasswordFile)
 	if c.Monitor.Password == "" { // like PgBouncer, fall back to the password in userlist.txt
 		secrets, _ := c.Auth.ReadSecrets() // checkAuth reports the error
