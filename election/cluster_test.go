@@ -30,6 +30,19 @@ func TestMain(m *testing.M) {
 type testNetwork struct {
 	mu           sync.Mutex
 	blockedPairs map[[2]string]bool // blocked address pairs; either order blocks both directions
+	blockedPaths map[path]bool
+}
+
+// path is one protocol in one direction between two addresses.
+type path struct {
+	from, to string
+	protocol protocol
+}
+
+func (w *testNetwork) isPathBlocked(p path) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.blockedPaths[p]
 }
 
 func (w *testNetwork) isBlocked(a, b string) bool {
@@ -52,7 +65,7 @@ func (s *testTransport) WriteTo(b []byte, to string) (time.Time, error) {
 }
 
 func (s *testTransport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	if s.network.isBlocked(s.self, to.Addr) {
+	if s.network.isBlocked(s.self, to.Addr) || s.network.isPathBlocked(path{s.self, to.Addr, udp}) {
 		return time.Now(), nil // drop the datagram silently
 	}
 	return s.NetTransport.WriteToAddress(b, to)
@@ -64,6 +77,10 @@ func (s *testTransport) DialTimeout(to string, timeout time.Duration) (net.Conn,
 
 func (s *testTransport) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if s.network.isBlocked(s.self, to.Addr) {
+		return nil, errCut
+	}
+	if s.network.isPathBlocked(path{s.self, to.Addr, tcp}) {
+		time.Sleep(timeout / 10) // dropped packets end in a timeout
 		return nil, errCut
 	}
 	return s.NetTransport.DialAddressTimeout(to, timeout)
@@ -79,7 +96,7 @@ type group struct {
 
 func newGroup(t *testing.T, ids ...string) *group {
 	t.Helper()
-	g := &group{t: t, network: &testNetwork{blockedPairs: map[[2]string]bool{}}, options: map[string]Options{}, nodes: map[string]*Node{}}
+	g := &group{t: t, network: &testNetwork{blockedPairs: map[[2]string]bool{}, blockedPaths: map[path]bool{}}, options: map[string]Options{}, nodes: map[string]*Node{}}
 	var addresses []string
 	for range ids {
 		addresses = append(addresses, ports.NextAddress())

@@ -47,6 +47,9 @@
 //	api.go, takeover.go       the other exported methods
 //	options.go, decree.go     exported types
 //	state.go, state_build.go  the published State
-//	disk.go, gossip.go        storage and transport
+//	disk.go                   storage
+//	gossip.go, gossip_join.go the member list, and joining it
+//	gossip_send.go, frame.go  sending and receiving; fragments and batches
+//	gossip_probe.go, link.go  link probes, which show whether UDP and TCP reach each member
 //	status_log.go             logging lease expiry and lasting trouble
 package election

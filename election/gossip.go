@@ -1,6 +1,7 @@
 package election
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"net/netip"
 	"strings"
 	"sync"
 	"time"
@@ -21,7 +23,9 @@ import (
 type gossip struct {
 	id      string
 	list    *memberlist.Memberlist
+	bind    netip.AddrPort
 	join    []string
+	times   linkTimes
 	log     *slog.Logger
 	receive func([]byte) // called with each received message; may keep the slice, and must not block
 	changed func()       // called when the members have changed; must not block
@@ -30,22 +34,30 @@ type gossip struct {
 
 	mu struct {
 		sync.Mutex
-		meta    meta
-		address string
-		members map[string]*member
-		again   chan struct{} // signals that this proxy's metadata must be advertised again
+		meta      meta
+		address   string
+		members   map[string]*member
+		fragments reassembler
+		again     chan struct{} // signals that this proxy's metadata must be advertised again
 	}
 }
 
 // member is what gossip knows about another proxy.
 type member struct {
-	node   memberlist.Node // a copy, because memberlist modifies the original
-	meta   meta
-	health Health
-	since  time.Time
-	// largeQueue holds messages that need TCP. Each member has its own sending goroutine, so that
-	// an unresponsive member does not delay the others.
-	largeQueue chan []byte
+	node memberlist.Node // a copy, because memberlist modifies the original
+	meta meta
+	// gossipHealth is memberlist's opinion. The member's health is Alive despite Failed there
+	// while its link probes arrive.
+	gossipHealth Health
+	health       Health
+	since        time.Time
+
+	link         link
+	faults       [protocolCount]LinkFault
+	lastTCPProbe time.Time
+	// tcpQueue holds the messages to send over TCP. Each member has its own sending goroutine, so
+	// that an unresponsive member does not delay the others.
+	tcpQueue chan []byte
 }
 
 // meta is the metadata that a member advertises, in at most memberlist.MetaMaxSize bytes.
@@ -60,12 +72,12 @@ type meta struct {
 	Leaving     bool   `json:"l,omitempty"` // memberlist's events do not distinguish leaving from failing
 }
 
-const (
-	maxText       = 80   // maximum length of each string in a member's gossip metadata
-	maxDatagram   = 1200 // largest message that is sent over UDP
-	maxLargeQueue = 64   // maximum number of messages that wait to be sent to one member over TCP
-	joinInterval  = 2 * time.Second
-)
+// maxText is the maximum length of each string in a member's gossip metadata.
+const maxText = 80
+
+func (m meta) isValid() bool {
+	return max(len(m.Version), len(m.Client), len(m.Cancel), len(m.HTTP)) <= maxText
+}
 
 // startGossip opens the gossip port and starts joining the other members.
 func startGossip(o Options, m meta, receive func([]byte), changed func()) (*gossip, error) {
@@ -75,6 +87,8 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	}
 	g := &gossip{id: o.ID, join: o.Join, log: o.Log, receive: receive, changed: changed, stop: make(chan struct{})}
 	g.mu.meta, g.mu.members, g.mu.again = m, map[string]*member{}, make(chan struct{}, 1)
+	// A short election timeout must not make a busy host look like a blocked link.
+	g.times = newLinkTimes(o.Election, cmp.Or(o.tcpProbeInterval, max(o.Election, time.Second)))
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.Label, c.SecretKey = o.ID, o.Label, o.Key
 	c.Delegate, c.Events, c.Conflict = g, g, g
@@ -104,8 +118,11 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	if err != nil {
 		return nil, fmt.Errorf("could not open the gossip port: %w", err)
 	}
-	// gossip.close stops this goroutine and waits for it.
+	bindIP, _ := netip.ParseAddr(c.BindAddr) // resolveHostPort formatted it
+	g.bind = netip.AddrPortFrom(bindIP, uint16(c.BindPort))
+	// gossip.close stops these goroutines and waits for them.
 	g.wait.Go(g.joinLoop)
+	g.wait.Go(g.probeLoop)
 	return g, nil
 }
 
@@ -131,44 +148,6 @@ func (g *gossip) address() string {
 	return g.mu.address
 }
 
-// joinLoop retries the join addresses while members are missing, and advertises changes of this
-// proxy's metadata.
-func (g *gossip) joinLoop() {
-	every := time.NewTicker(joinInterval)
-	defer every.Stop()
-	for warned := false; ; {
-		if len(g.join) > 0 && g.hasMissingMembers() {
-			if _, err := g.list.Join(g.join); err != nil && !warned {
-				g.log.Warn("no other proxy found; retrying", "join", g.join, "error", err)
-				warned = true
-			} else if err == nil {
-				warned = false
-			}
-		}
-		select {
-		case <-g.mu.again:
-			if err := g.list.UpdateNode(time.Second); err != nil {
-				g.log.Debug("gossip metadata update was not confirmed", "error", err)
-			}
-		case <-every.C:
-		case <-g.stop:
-			return
-		}
-	}
-}
-
-// hasMissingMembers reports whether a known member is not alive, or fewer members are known than
-// join addresses.
-func (g *gossip) hasMissingMembers() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	missing := len(g.mu.members) < len(g.join)
-	for _, m := range g.mu.members {
-		missing = missing || m.health != Alive
-	}
-	return missing
-}
-
 // advertiseClusterID sets the cluster number in this proxy's metadata.
 func (g *gossip) advertiseClusterID(cluster uint64) {
 	g.mu.Lock()
@@ -178,54 +157,6 @@ func (g *gossip) advertiseClusterID(cluster uint64) {
 		select {
 		case g.mu.again <- struct{}{}:
 		default:
-		}
-	}
-}
-
-// send sends a message to a member, over UDP if it is small enough and otherwise over TCP. In both
-// cases it may be lost silently.
-func (g *gossip) send(to string, body []byte) {
-	g.mu.Lock()
-	m := g.mu.members[to]
-	if m == nil {
-		g.mu.Unlock()
-		return
-	}
-	if len(body) > maxDatagram {
-		g.queueTCPMessage(m, body)
-		g.mu.Unlock()
-		return
-	}
-	node := m.node
-	g.mu.Unlock()
-	_ = g.list.SendBestEffort(&node, body)
-}
-
-// queueTCPMessage queues a message for sending over TCP. The caller must hold mu.
-func (g *gossip) queueTCPMessage(m *member, body []byte) {
-	if m.largeQueue == nil {
-		m.largeQueue = make(chan []byte, maxLargeQueue)
-		// gossip.close stops this goroutine and waits for it.
-		g.wait.Go(func() { g.runTCPSendLoop(m) })
-	}
-	select {
-	case m.largeQueue <- body:
-	default: // the queue is full; Raft resends lost messages
-	}
-}
-
-func (g *gossip) runTCPSendLoop(m *member) {
-	for {
-		select {
-		case body := <-m.largeQueue:
-			g.mu.Lock()
-			node := m.node
-			g.mu.Unlock()
-			if err := g.list.SendReliable(&node, body); err != nil {
-				g.log.Debug("message not delivered", "to", node.Name, "error", err)
-			}
-		case <-g.stop:
-			return
 		}
 	}
 }
@@ -253,19 +184,12 @@ func (g *gossip) closeWithoutLeaving() {
 	_ = g.list.Shutdown()
 }
 
-// NodeMeta implements memberlist.Delegate, as do NotifyMsg, GetBroadcasts, LocalState and
+// NodeMeta implements memberlist.Delegate, as do GetBroadcasts, LocalState and
 // MergeRemoteState.
 func (g *gossip) NodeMeta(int) []byte {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return mustMarshalJSON(g.mu.meta)
-}
-
-// NotifyMsg must neither keep b nor block.
-func (g *gossip) NotifyMsg(b []byte) {
-	if len(b) <= maxMessage {
-		g.receive(append([]byte(nil), b...))
-	}
 }
 
 func (g *gossip) GetBroadcasts(int, int) [][]byte { return nil }
@@ -293,32 +217,39 @@ func (g *gossip) updateMember(n *memberlist.Node, health Health) {
 		g.mu.Unlock()
 		return
 	}
-	if n.Name == "" || len(n.Name) > MaxID {
-		return
-	}
 	var t meta
-	if json.Unmarshal(n.Meta, &t) != nil || len(t.Version) > maxText || len(t.Client) > maxText || len(t.Cancel) > maxText || len(t.HTTP) > maxText {
+	if json.Unmarshal(n.Meta, &t) != nil || !t.isValid() {
 		return
 	}
 	g.mu.Lock()
-	m := g.mu.members[n.Name]
+	m := g.getOrCreateMember(n.Name)
 	if m == nil {
-		if len(g.mu.members) >= maxMembers {
-			g.mu.Unlock()
-			return
-		}
-		m = &member{}
-		g.mu.members[n.Name] = m
+		g.mu.Unlock()
+		return
 	}
+	now := time.Now()
 	if health == Failed && t.Leaving {
 		health = Left
 	}
-	if m.health != health {
-		m.since = time.Now()
+	// When memberlist loses a member whose probes arrive, the probes have the newer metadata.
+	if health != Failed || !m.link.inContact(g.times, now) {
+		m.node, m.meta = *n, t
 	}
-	m.node, m.meta, m.health = *n, t, health
+	if m.gossipHealth = health; health == Left {
+		m.link = link{}
+	}
+	g.refreshMember(m, now)
 	g.mu.Unlock()
 	g.changed()
+}
+
+// getOrCreateMember returns the entry for a member. It returns nil if the ID is invalid or the list
+// is full. The caller must hold mu.
+func (g *gossip) getOrCreateMember(id string) *member {
+	if g.mu.members[id] == nil && id != "" && len(id) <= MaxID && len(g.mu.members) < maxMembers {
+		g.mu.members[id] = &member{}
+	}
+	return g.mu.members[id]
 }
 
 // snapshotMembers returns a copy of the list of other members, keyed by ID, in two forms: one for

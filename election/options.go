@@ -56,7 +56,8 @@ type Options struct {
 
 	Log *slog.Logger
 
-	transport func(host string, port int) (memberlist.Transport, error) // lets tests inject network faults
+	transport        func(host string, port int) (memberlist.Transport, error) // lets tests inject network faults
+	tcpProbeInterval time.Duration                                             // lets tests shorten the time until a link fault is reported
 }
 
 // Defaults for zero fields of Options.

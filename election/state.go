@@ -39,6 +39,8 @@ type State struct {
 	// DiskError is set, and is also the text of Trouble, while this proxy cannot write to
 	// Options.Dir. The proxy then does not vote, but can still hold a write lease.
 	DiskError string
+	// LinkFaults lists the protocols that are blocked between this proxy and running peers.
+	LinkFaults []LinkFault
 }
 
 // Member is a proxy in the gossip member list.

@@ -29,6 +29,9 @@ func (n *Node) buildState(c *stateMachine) *State {
 	if c.hasRecentCoordinatorUpdate() {
 		s.Maintenance = c.notice.maintenance
 	}
+	if n.gossip != nil {
+		s.LinkFaults = n.gossip.listLinkFaults()
+	}
 	if c.diskFailure != nil {
 		s.DiskError = c.diskFailure.describe()
 	}
