@@ -490,7 +490,25 @@ failover:
   # Whether all servers except the former leader must be reachable before a candidate is
   # chosen. If false, an unreachable follower counts with the WAL it had when it was last seen.
   #require_all_followers: false
+  # With durability sync: whether a failed leader is kept if its successor would have too few
+  # synchronous standbys to commit. Writes then resume when the leader returns. It has no effect
+  # on a cluster that lacks a standby after every failover, such as one of two servers.
+  #require_standby: true
+  # Promotion priorities, from 1 (the default) to 1000, or never (also written 0). The healthy
+  # follower with the highest priority is promoted, after it has received any WAL that it lacks
+  # from another follower.
+  #   priorities:
+  #     - node: 10.0.0.3:5432
+  #       priority: never
+  #priorities: []
+  # After `count` automatic failovers within `window`, the next one begins only when the leader
+  # has been lost for `delay`. A count of 0 disables the limit.
+  limit:
+    #count: 3
+    #window: 5m
+    #delay: 30s
   # How long a switchover may hold writes. After that it is canceled and the leader resumes.
+  # It is also the longest time that a failover waits for a preferred follower to catch up.
   #drain: 10s
   # The role that performs failovers; "" means monitor.user with its password.
   # docs/privileges.md lists the privileges that the role needs.
@@ -508,9 +526,12 @@ failover:
   hooks:
     # Runs when the leader stops responding.
     #suspect: []
-    # Runs when no proxy writes to the former leader any more. It also runs when a switchover
-    # cannot make the former leader read-only by SQL, and must then exit with status 0.
+    # Runs for the former leader before a failover promotes another server, and is waited for.
+    # It also runs when a former leader cannot be made read-only by SQL, as in a switchover.
     #fence: []
+    # Whether the fence hook must exit with status 0. If true, a failure blocks a failover until
+    # a retry succeeds, and cancels a switchover.
+    #fence_required: false
     # These run when a server refuses to be promoted or repointed by SQL, and must exit with
     # status 0.
     #promote: []

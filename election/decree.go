@@ -59,6 +59,9 @@ type Failover struct {
 	// Unplaced means that the loss may exceed LostAtMost, because the LSN of an acknowledged commit
 	// or of the branch point is unknown.
 	Unplaced bool `json:"unplaced,omitempty"`
+	// OldLeaderUnseen means that the loss may exceed LostAtMost, because the end of the former leader's
+	// WAL has not been read since the change.
+	OldLeaderUnseen bool `json:"old_leader_unseen,omitempty"`
 }
 
 // Maintenance is a maintenance window for the servers. Each proxy compares the window's end with

@@ -110,8 +110,12 @@ func (r *replicatedState) apply(c command) error {
 		}
 		r.Decree = c.Decide.To
 	case c.Record != nil:
-		kept := slices.DeleteFunc(slices.Clone(r.Failovers), func(o Failover) bool { return o.Epoch == c.Record.Epoch })
-		kept = append(kept, *c.Record)
+		kept := slices.Clone(r.Failovers)
+		if i := slices.IndexFunc(kept, func(o Failover) bool { return o.Epoch == c.Record.Epoch }); i >= 0 {
+			kept[i] = *c.Record
+		} else {
+			kept = append(kept, *c.Record)
+		}
 		r.Failovers = kept[max(0, len(kept)-maxFailovers):]
 	case c.Hold != nil:
 		r.Hold = max(r.Hold, *c.Hold)

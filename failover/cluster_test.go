@@ -37,7 +37,7 @@ func TestKill(t *testing.T) {
 	w.awaitValue(2, "SELECT count(*) FROM lsnproxy.failover_log", "1")
 	// The former leader may have flushed part of a WAL record, so LostAtMost need not be 0.
 	f := w.decider.Node.State().Failovers
-	if len(f) != 1 || f[0].New != w.nodes[1].Addr() || f[0].Old != old || f[0].Trigger != "failover" || f[0].LostAtMost >= 8192 {
+	if len(f) != 1 || f[0].New != w.nodes[1].Addr() || f[0].Old != old || f[0].Trigger != "failover" || f[0].LostAtMost >= 8192 || !f[0].OldLeaderUnseen {
 		t.Fatalf("failover history: %+v", f)
 	}
 	want := fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), f[0].LostAtMost)
@@ -47,12 +47,16 @@ func TestKill(t *testing.T) {
 	w.awaitValue(2, "SELECT string_agg(role, ' ' ORDER BY address = '"+old+"', role DESC) FROM lsnproxy.replication_node", "leader follower unknown")
 	w.awaitValue(2, "SELECT count(*) FROM lsnproxy.leader_lease JOIN lsnproxy.replication_node n ON n.id = leader_id WHERE role = 'leader'", "1")
 
+	w.awaitValue(2, "SELECT lag_complete FROM lsnproxy.failover_log", "false")
+
+	// The former leader has WAL that no proxy saw: at least the checkpoint that ends its recovery.
 	must(t, w.nodes[0].Start(soon(t)))
 	w.awaitValue(0, "SELECT current_setting('default_transaction_read_only')", "on")
 	w.awaitLeader(1, 2)
+	w.awaitValue(2, "SELECT lag_complete AND lag_at_promotion > 0 FROM lsnproxy.failover_log", "true")
 
 	// A partitioned proxy returns and reports the commits that it acknowledged.
-	const more = 8192 + 77
+	const more = 1<<30 + 77
 	branch := f[0].Branch
 	w.decider.addReport("late", Sight{Acked: []lsn.Position{{Timeline: 1, LSN: branch + more}, {Timeline: 2, LSN: branch + 2*more}}})
 	w.awaitValue(2, record, fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), more))

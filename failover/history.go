@@ -10,8 +10,9 @@ import (
 
 // The WAL lost in a leader change is computed from the former leader's highest known LSN. That LSN
 // comes from the proxies' health checks and from the commits that they acknowledged to clients. A
-// partitioned proxy may report its commits later. Each history entry therefore stores the LSN at
-// which the new timeline began, so that the loss can be computed again.
+// partitioned proxy may report its commits later, and only the former leader itself knows where its
+// WAL ends. Each history entry therefore stores the LSN at which the new timeline began, so that the
+// loss can be computed again.
 
 // schema creates the history tables. They are written on the leader and replicated to the
 // followers.
@@ -53,6 +54,7 @@ func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
 		Epoch: in.Decree.Epoch, Old: c.Old, New: in.Decree.Leader, Trigger: string(c.Trigger), Timeline: in.Decree.Timeline,
 		Began: time.UnixMilli(c.Began), PromotedAt: time.UnixMilli(c.Promoted), LostAtMost: c.Lost,
 		From: c.Timeline, Branch: c.Position, Unplaced: slices.Contains(in.Unplaced, c.Timeline),
+		OldLeaderUnseen: in.Decree.Timeline != c.Timeline && c.Trigger != Switchover && !c.EndIsFinal,
 	}
 	if n := in.nodeAt(in.Decree.Leader); n != nil && n.Switched != 0 {
 		f.Branch = n.Switched
@@ -72,17 +74,41 @@ func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
 	return nil
 }
 
-// updateLostWALEstimates raises the recorded loss of past changes when a proxy reports more acknowledged
-// commits, for example after a network partition.
+// reviseLostWAL returns the history entry with the loss as it is known now. A proxy may have reported
+// more acknowledged commits, or the former leader may have been seen again.
+func (in *Input) reviseLostWAL(f election.Failover) election.Failover {
+	if f.Timeline == f.From {
+		return f
+	}
+	f.LostAtMost = max(f.LostAtMost, bytesBehind(in.highestAckedCommitLSN(f.From), f.Branch))
+	f.Unplaced = f.Unplaced || slices.Contains(in.Unplaced, f.From)
+	// The former leader is read only once, because it keeps writing WAL, such as checkpoints, while it
+	// runs. Once it has left its old timeline, the end of that timeline cannot be read any more.
+	old := in.nodeAt(f.Old)
+	if !f.OldLeaderUnseen || old == nil || !in.Fenced || old.Seen < in.Since || !in.inCluster(old) || old.Timeline != f.From || old.Unread {
+		return f
+	}
+	end := old.Received
+	if old.Follower {
+		end = old.Replayed // it may already be receiving the new timeline
+	}
+	if end >= f.Branch {
+		f.LostAtMost, f.OldLeaderUnseen = max(f.LostAtMost, bytesBehind(end, f.Branch)), false
+	}
+	return f
+}
+
+// updateLostWALEstimates stores the history entries that reviseLostWAL changes.
 func (r *Runner) updateLostWALEstimates(ctx context.Context, state *election.State, in *Input) {
-	for _, f := range state.Failovers {
-		lost, unplaced := bytesBehind(in.highestAckedCommitLSN(f.From), f.Branch), slices.Contains(in.Unplaced, f.From)
-		if f.Timeline == f.From || lost <= f.LostAtMost && (f.Unplaced || !unplaced) {
+	for _, recorded := range state.Failovers {
+		f := in.reviseLostWAL(recorded)
+		if f == recorded {
 			continue
 		}
-		r.o.Log.Warn("failover: more WAL was lost than was recorded", "epoch", f.Epoch, "bytes", max(lost, f.LostAtMost),
-			"recorded", f.LostAtMost, "acknowledged without a position", unplaced)
-		f.LostAtMost, f.Unplaced = max(lost, f.LostAtMost), f.Unplaced || unplaced
+		if f.LostAtMost > recorded.LostAtMost || f.Unplaced != recorded.Unplaced {
+			r.o.Log.Warn("failover: more WAL was lost than was recorded", "epoch", f.Epoch, "bytes", f.LostAtMost,
+				"recorded", recorded.LostAtMost, "acknowledged without a position", f.Unplaced)
+		}
 		ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
 		err := r.decider.Record(ctx, f)
 		cancel()

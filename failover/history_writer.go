@@ -223,7 +223,7 @@ func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, writte
 		}
 		epochs, lost = append(epochs, int64(f.Epoch)), append(lost, int64(f.LostAtMost))
 		olds, news, triggers = append(olds, f.Old), append(news, f.New), append(triggers, f.Trigger)
-		promoted, complete = append(promoted, f.PromotedAt), append(complete, !f.Unplaced)
+		promoted, complete = append(promoted, f.PromotedAt), append(complete, !f.Unplaced && !f.OldLeaderUnseen)
 	}
 	if len(epochs) == 0 {
 		return
@@ -232,11 +232,11 @@ func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, writte
 	b.Queue(`INSERT INTO lsnproxy.replication_node (role, address)
  SELECT DISTINCT 'unknown', a FROM unnest($1::text[] || $2::text[]) AS a
  WHERE a <> '' AND NOT EXISTS (SELECT FROM lsnproxy.replication_node WHERE address = a)`, olds, news)
-	column, value, becameIncomplete := "", "", ""
+	column, value, completeChanged := "", "", ""
 	if hasLagComplete {
-		column, value, becameIncomplete = ", lag_complete", ", f.complete", " OR l.lag_complete AND NOT excluded.lag_complete"
+		column, value, completeChanged = ", lag_complete", ", f.complete", " OR l.lag_complete <> excluded.lag_complete"
 	}
-	set := "lag_at_promotion = excluded.lag_at_promotion"
+	set := "lag_at_promotion = GREATEST(l.lag_at_promotion, excluded.lag_at_promotion)"
 	if hasLagComplete {
 		set += ", lag_complete = excluded.lag_complete"
 	}
@@ -245,6 +245,6 @@ func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, writte
  FROM unnest($1::bigint[], $2::text[], $3::text[], $4::text[], $5::timestamptz[], $6::bigint[], $7::boolean[])
   AS f (epoch, old, new, trigger, promoted, lost, complete)
  JOIN lsnproxy.replication_node AS n ON n.address = f.new LEFT JOIN lsnproxy.replication_node AS o ON o.address = f.old
- ON CONFLICT (new_leader_id, promoted_at) DO UPDATE SET `+set+` WHERE l.lag_at_promotion < excluded.lag_at_promotion`+becameIncomplete,
+ ON CONFLICT (new_leader_id, promoted_at) DO UPDATE SET `+set+` WHERE l.lag_at_promotion < excluded.lag_at_promotion`+completeChanged,
 		epochs, olds, news, triggers, promoted, lost, complete)
 }

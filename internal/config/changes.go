@@ -23,7 +23,7 @@ var WhenApplied = indexByKey(map[string]string{
 		reads.consistency reads.staleness reads.staleness_bytes reads.wait reads.fallback reads.no_follower reads.delivery reads.lost_write reads.optimistic reads.advise
 		reads.level_wait.auto reads.level_wait.strong reads.level_wait.service reads.level_wait.session reads.level_wait.bounded reads.level_wait.eventual
 		reads.max_lag reads.max_lag_bytes reads.prefer reads.weights[].node reads.weights[].weight reads.slow_start reads.return_after reads.silence
-		failover.patroni[].node failover.patroni[].url
+		failover.patroni[].node failover.patroni[].url failover.priorities[].node failover.priorities[].priority
 		replication.max_connections console.users console.watchers
 		query_timeout idle_transaction_timeout client_idle_timeout
 		leader_wait max_clients max_database_clients max_user_clients max_prepared_statements
@@ -43,6 +43,7 @@ var WhenApplied = indexByKey(map[string]string{
 		cluster.id cluster.bind cluster.advertise cluster.join cluster.key cluster.key_file cluster.label cluster.data
 		cluster.voters cluster.expect cluster.heartbeat cluster.election cluster.lease
 		failover.mode failover.timeout failover.durability failover.max_lost_bytes failover.require_all_followers failover.drain
+		failover.require_standby failover.limit.count failover.limit.window failover.limit.delay failover.hooks.fence_required
 		failover.database failover.record failover.patroni_ca_file
 		failover.hooks.suspect failover.hooks.fence failover.hooks.promote failover.hooks.repoint failover.hooks.rejoin failover.hooks.timeout
 		tcp.keepalive tcp.keepidle tcp.keepintvl tcp.keepcnt tcp.user_timeout

@@ -222,6 +222,7 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 			"cluster.data=d", "cluster.expect=3", "cluster.heartbeat=1ms", "cluster.election=5ms", "cluster.lease=18ms",
 			"failover.mode=promote", "failover.timeout=4s", "failover.durability=sync", "failover.max_lost_bytes=2MB",
 			"failover.require_all_followers=true", "failover.drain=5s", "failover.user=f", "failover.password_file=" + password,
+			"failover.require_standby=false", "failover.limit.count=0", "failover.limit.window=1m", "failover.limit.delay=9s",
 			"failover.database=e", "failover.record=false", "failover.hooks.timeout=6s", "console.database=g",
 			"http_token_file=" + password, "http_tls=false", "auth.method=trust", "auth.lookup=off", "auth.recheck=7s", "auth.max_unproven=8", "auth.file=" + users,
 			"tls.mode=require", "servers.tls=require", "servers.ca_file=system",
@@ -258,6 +259,7 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 		Failover: Failover{
 			Mode: failover.Promote, Timeout: 4 * time.Second, Durability: "sync", MaxLost: 2 << 20, RequireAll: true, Drain: 5 * time.Second,
 			User: "f", Password: "geheim", PasswordFile: password, Database: "e", Hooks: Hooks{Timeout: 6 * time.Second},
+			Limit: FailoverLimit{Window: time.Minute, Delay: 9 * time.Second},
 		},
 	}
 	if diff := cmp.Diff(want, c); diff != "" {

@@ -15,7 +15,7 @@
 //   - load.go, yaml.go, environment.go: reading the sources
 //   - values.go, size.go, address.go: parsing of values
 //   - validate.go: general validation and warnings
-//   - auth*.go, tls.go, reads.go, limits.go, databases.go, nodes.go, cluster.go, failover.go,
+//   - auth*.go, tls.go, reads.go, limits.go, databases.go, nodes.go, cluster.go, failover*.go,
 //     console.go, unix_socket.go, log.go: one section or topic each
 //   - changes.go, settings.go: comparing and listing configurations
 //   - pgbouncer_*.go: the mapping from and to PgBouncer's settings

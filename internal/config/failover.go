@@ -21,6 +21,10 @@ type Failover struct {
 	RequireAll bool          `mapstructure:"require_all_followers"`
 	Drain      time.Duration `mapstructure:"drain"`
 
+	RequireStandby bool           `mapstructure:"require_standby"`
+	Priorities     []NodePriority `mapstructure:"priorities"`
+	Limit          FailoverLimit  `mapstructure:"limit"`
+
 	User         string `mapstructure:"user"` // empty means monitor.user
 	Password     string `mapstructure:"password"`
 	PasswordFile string `mapstructure:"password_file"`
@@ -46,12 +50,15 @@ type Hooks struct {
 	Repoint Command       `mapstructure:"repoint"`
 	Rejoin  Command       `mapstructure:"rejoin"`
 	Timeout time.Duration `mapstructure:"timeout"`
+
+	FenceRequired bool `mapstructure:"fence_required"`
 }
 
 func failoverDefaults() Failover {
 	return Failover{
 		Timeout: failover.DefaultTimeout, Durability: "async", MaxLost: 1 << 20, Drain: 10 * time.Second, Record: true,
-		Hooks: Hooks{Timeout: 30 * time.Second},
+		Hooks: Hooks{Timeout: 30 * time.Second}, RequireStandby: true,
+		Limit: FailoverLimit{Count: 3, Window: 5 * time.Minute, Delay: 30 * time.Second},
 	}
 }
 
@@ -62,11 +69,13 @@ func (c *Config) checkFailover(problems *Problems) {
 	}
 	for key, d := range map[string]time.Duration{
 		"failover.timeout": f.Timeout, "failover.drain": f.Drain, "failover.hooks.timeout": f.Hooks.Timeout,
+		"failover.limit.window": f.Limit.Window, "failover.limit.delay": f.Limit.Delay,
 	} {
 		if d <= 0 {
 			problems.add(key, "must be greater than 0, not %v", d)
 		}
 	}
+	c.checkFailoverChoice(problems)
 	if len(f.Patroni) > 0 && f.Mode == failover.Promote {
 		problems.add("failover.patroni", "requires failover.mode observe: only Patroni may promote the servers that it manages")
 	}
