@@ -49,6 +49,9 @@ type Source struct {
 	// replaced. A d of 0 ends the window. If the function is nil, maintenance commands are not
 	// supported.
 	Maintain func(ctx context.Context, d time.Duration) error
+	// SetDead declares a server dead or withdraws the declaration, and returns a description of the
+	// effect. If the function is nil, these commands are not supported.
+	SetDead func(ctx context.Context, change DeadServerChange) (string, error)
 	// Activity queries pg_stat_activity on the nodes, for SHOW ACTIVITY. The result includes the
 	// text of statements. If it is nil, the table is empty.
 	Activity func() []Activity
@@ -107,7 +110,7 @@ func NewRegistry(source Source, version string) *prometheus.Registry {
 //   - GET /status: a Status as JSON
 //   - GET /show/NAME: the rows of the console's SHOW NAME as JSON
 //   - POST /show/activity: the rows of SHOW ACTIVITY as JSON, without statement text
-//   - PUT and DELETE /voters/ID and /maintenance
+//   - PUT and DELETE /voters/ID, /maintenance and /dead-servers/NODE
 //   - POST /voters/alone, /switchover, /pause and /reload
 //   - PUT and DELETE /blocks/FINGERPRINT, /drains/NODE and /write-pause
 //   - POST /write-pause, /clients/ID/cancel and /clients/ID/disconnect
@@ -127,6 +130,7 @@ func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	source.registerStatusHandlers(mux)
 	source.registerSwitchoverHandler(mux)
 	source.registerMaintenanceHandlers(mux)
+	source.registerDeadServerHandlers(mux)
 	source.registerControlHandlers(mux)
 	source.registerClusterCommandHandlers(mux)
 	source.registerShowHandler(mux)

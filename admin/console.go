@@ -73,6 +73,8 @@ func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) 
 		return s.runSwitchover(ctx, "")
 	case wordIs(0, "switchover") && len(words) == 3 && wordIs(1, "to"):
 		return s.runSwitchover(ctx, strings.Trim(words[2], `'"`))
+	case wordIs(0, "server"):
+		return s.runServerCommand(ctx, words[1:])
 	case wordIs(0, "maintenance") && len(words) == 2 && wordIs(1, "off"):
 		return s.runMaintenanceCommand(ctx, 0)
 	case wordIs(0, "maintenance") && wordIs(min(1, len(words)-1), "on") && (len(words) == 2 || len(words) > 3 && wordIs(2, "for")):
@@ -143,6 +145,9 @@ func buildShowHelpRows(s *Source) [][]string {
 	}
 	if s.Switchover != nil {
 		rows = append(rows, []string{"SWITCHOVER [TO 'HOST:PORT']", "promote a follower to leader in a planned switchover"})
+	}
+	if s.SetDead != nil {
+		rows = append(rows, deadServerCommands...)
 	}
 	if s.Maintain != nil {
 		rows = append(rows, []string{"MAINTENANCE ON [FOR '10min']", "start a maintenance window, during which an unresponsive leader is not replaced"},

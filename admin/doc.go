@@ -22,6 +22,7 @@
 //   - metrics.go, counters.go: the Prometheus metrics
 //   - stream.go: status and metrics of the WAL stream
 //   - status.go: GET /status, and the HTTP commands for voters, maintenance and switchover
+//   - dead.go: the commands that declare a server dead and revive it
 //   - console.go: parsing of console commands, SHOW HELP and GET /show/NAME
 //   - show*.go, activity.go, queries.go: the tables of the SHOW commands
 //   - pgbouncer.go: the PgBouncer-compatible tables

@@ -97,6 +97,7 @@ type viewBuilder struct {
 	historySource historySource
 	shares        readShares
 	drained       map[topology.DrainCause][]string // addresses that are out of read rotation
+	dead          []string                         // addresses of the servers that are declared dead
 	nodes         []nodeRecord
 	// systemFixed is set once a leader has been accepted. From then on the cluster's system
 	// identifier cannot change, even if most nodes report another one.
@@ -405,7 +406,7 @@ func (b *viewBuilder) findAgreedLeader(v *topology.View) int {
 			continue
 		}
 		i = b.nodes[i].canonicalID
-		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isUnpromotedCopyOfLeader(r) || r.position.Timeline != b.ruling.Timeline {
+		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isUnpromotedCopyOfLeader(r) || r.position.Timeline != b.ruling.Timeline || b.isDeclaredDead(v, i) {
 			continue
 		}
 		if leader != topology.NoLeader {
@@ -457,6 +458,10 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 		return topology.Removed, "removed from the configured nodes"
 	case !r.checked:
 		return topology.Unknown, "waiting for the first health check"
+	case b.isDeclaredDead(v, id) && !r.up:
+		return topology.Down, "declared dead"
+	case b.isDeclaredDead(v, id):
+		return topology.Diverged, "declared dead, although it responds"
 	case r.ambiguous:
 		return topology.Ambiguous, r.detail
 	case r.moving:

@@ -52,7 +52,7 @@ To try it on a local cluster, run "lsnproxy demo".`,
 	}
 	r.SetVersionTemplate(versionLine())
 	r.AddCommand(newServeCommand(), newDemoCommand(), newCheckCommand(), newStatusCommand(), newShowCommand(), newVoterCommand(), newSwitchoverCommand(),
-		newMaintenanceCommand(), newPauseCommand(), newRejoinCommand(), newReloadCommand(), newConvertCommand(), newShareCommand(), newVersionCommand())
+		newMaintenanceCommand(), newServerCommand(), newPauseCommand(), newRejoinCommand(), newReloadCommand(), newConvertCommand(), newShareCommand(), newVersionCommand())
 	r.AddCommand(controlCommands()...)
 	return r
 }

@@ -3,6 +3,7 @@ package proxy
 import (
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,7 @@ import (
 // nil.
 func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electionState []byte) (err error) {
 	if !c.NeedsElection() {
+		p.trySaveStandaloneRecord()
 		return nil
 	}
 	o := c.Cluster.ElectionOptions()
@@ -41,6 +43,14 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 	if err != nil {
 		return fmt.Errorf("cluster: %w", err)
 	}
+	if record := p.timelineFile.savedRecord(); len(record) > 0 && electionState == nil && keepsStandaloneRecord(&c) {
+		if err := restoreStandaloneRecord(p.ctx, p.election, record); err != nil {
+			p.election.Stop(p.ctx)
+			p.election = nil
+			return fmt.Errorf("could not restore the failover state from %s: %w", p.timelineFile.path, err)
+		}
+	}
+	p.trySaveStandaloneRecord()
 	p.lease.node.Store(p.election)
 	p.startDDLNotices()
 	p.lease.stop = make(chan struct{})
@@ -51,9 +61,16 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 // forwardAgreedLeaderToWatcher tells the watcher, which runs the health checks, about each new leader that the
 // proxies agree on. It runs until p.lease.stop is closed.
 func (p *Proxy) forwardAgreedLeaderToWatcher() {
+	var dead []string
 	for {
 		changed := p.election.Changed()
-		d := p.election.State().Decree
+		s := p.election.State()
+		// Exclude the dead servers first: one of them may seem to follow the new leader.
+		if now := listDeadAddresses(s); !slices.Equal(now, dead) {
+			dead = now
+			p.watcher.SetDead(dead)
+		}
+		d := s.Decree
 		p.watcher.Rule(lagwatch.Ruling{Epoch: d.Epoch, Leader: d.Leader, Timeline: d.Timeline})
 		select {
 		case <-changed:

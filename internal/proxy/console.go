@@ -24,13 +24,13 @@ func (p *Proxy) newConsole() *session.Console {
 	}
 	full := p.newAdminCallbacks()
 	full.Switchover, full.Maintain = p.runSwitchoverOnCoordinator, p.setMaintenanceOnCoordinator
-	full.Activity = p.queryActivity
+	full.Activity, full.SetDead = p.queryActivity, p.setDeadOnCoordinator
 	version := "lsnproxy " + p.version
 	if k.Database == config.PgBouncerConsole {
 		full.PgBouncer, version = p.newPgBouncerConsoleCallbacks(), pgBouncerVersion+"/bouncer"
 	}
 	readOnly := full
-	readOnly.Switchover, readOnly.Maintain, readOnly.Gate, readOnly.Operator = nil, nil, nil, nil
+	readOnly.Switchover, readOnly.Maintain, readOnly.Gate, readOnly.Operator, readOnly.SetDead = nil, nil, nil, nil, nil
 	return &session.Console{
 		Database: k.Database, Version: version,
 		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.IsWatcher(user) },
@@ -61,7 +61,7 @@ func (p *Proxy) newConsole() *session.Console {
 func (p *Proxy) newAdminCallbacks() admin.Source {
 	return admin.Source{
 		Snapshot: p.metricsSnapshot, Counters: p.visitCounters, Ready: p.checkReady, Writes: p.checkWritable, Status: p.Status,
-		Vote: p.addOrRemoveVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance,
+		Vote: p.addOrRemoveVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance, SetDead: p.setDead,
 		Changes: p.observedLeaderChanges, Queries: p.listQueries, Backends: p.queryActivity,
 		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().ListSettings(p.defaultHost) },
 		Gate: controlCommandRunner{p}, Controls: p.listOperatorRestrictions, Operator: clusterCommandRunner{p}, HasDatabase: p.hasDatabase,

@@ -140,7 +140,7 @@ func TestCutover(t *testing.T) {
 		t.Errorf("token %s in system %d, which was %d", token, system, blueSystem)
 	}
 	pgtest.Eventually(t, "monitor.memory and the WAL stream follow", func() bool {
-		stored, _ := readTimelineFile(memory)
+		stored, _ := (&timelineFile{path: memory}).read()
 		return stored.System == system && p.server.StreamStat().Mapped == 1
 	})
 

@@ -30,6 +30,8 @@
 //   - cluster.go, failover.go, maintenance.go: the election and the failover runner
 //   - commits.go: whether the leader can commit
 //   - timeline_file.go: the newest known timeline, kept across restarts
+//   - standalone_record.go: the failover state that a single proxy keeps in the same file
+//   - dead.go: declaring a server dead
 //   - console.go, console_pgbouncer.go, control.go, activity.go: the console and operator commands
 //   - controls*.go: the commands that affect all proxies, on top of package control
 //   - status.go, metrics.go, stream.go, observer.go: data for the status, metrics and web UI

@@ -46,7 +46,7 @@ func (p *Proxy) startFailover(c config.Config) {
 	if f.PatroniCA != "" {
 		o.PatroniCA, _ = config.LoadCertPool(f.PatroniCA) // validated when the configuration was loaded
 	}
-	p.failover, p.failoverMode = failover.New(p.election, o), f.Mode
+	p.failover, p.failoverMode = failover.New(savingDecider{p.election, p}, o), f.Mode
 	p.failover.Start()
 }
 

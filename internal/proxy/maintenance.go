@@ -25,6 +25,7 @@ func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 	if errors.Is(err, election.ErrNotCoordinator) {
 		return p.notCoordinatorError()
 	}
+	p.trySaveStandaloneRecord()
 	return err
 }
 

@@ -103,14 +103,14 @@ func startOrTakeOver(old *oldProcessConn, c config.Config, options Options) (*Pr
 	log := options.Log
 	p := &Proxy{
 		version: options.Version, defaultHost: options.DefaultHost, predecessor: old, log: log,
-		resolver: nodeResolver{log: log}, timelineFile: timelineFile{path: c.Monitor.Memory, changed: make(chan struct{}, 1)},
+		resolver: nodeResolver{log: log}, timelineFile: timelineFile{path: timelineFilePath(&c), changed: make(chan struct{}, 1)},
 	}
 	servers, err := p.resolver.resolveServers(context.Background(), &c)
 	if err != nil {
 		return nil, err
 	}
 	p.board = topology.NewBoard(servers)
-	newest, err := readTimelineFile(c.Monitor.Memory)
+	newest, err := p.timelineFile.read()
 	if err != nil {
 		return nil, err
 	}

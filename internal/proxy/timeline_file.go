@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,28 +17,48 @@ import (
 
 // timelineFile stores the newest known timeline in the file that monitor.memory names. Without the
 // file, a restarted proxy that reaches only a former leader cannot tell that this server was
-// replaced. One goroutine does all the writing.
+// replaced.
+//
+// A single proxy that promotes also keeps a standaloneRecord in the second line. Older releases
+// read only the first line, and drop the second when they write the file.
 type timelineFile struct {
 	path       string        // empty if no file is configured
 	changed    chan struct{} // capacity 1; signals that the proxy may know a newer timeline than the file
 	handedOver atomic.Bool   // set once the new process of a take-over writes the file
 	writer     sync.WaitGroup
+
+	mu struct {
+		sync.Mutex
+		timeline lagwatch.Timeline
+		record   []byte
+		failed   bool // the last write failed, so the file may differ from these fields
+	}
 }
 
-// readTimelineFile returns the timeline stored in file, or the zero Timeline if there is no such
-// file.
-func readTimelineFile(file string) (t lagwatch.Timeline, err error) {
-	text, err := os.ReadFile(file)
-	if file == "" || errors.Is(err, fs.ErrNotExist) {
+// read loads the file and returns its timeline, or the zero Timeline if there is no such file.
+func (m *timelineFile) read() (t lagwatch.Timeline, err error) {
+	text, err := os.ReadFile(m.path)
+	if m.path == "" || errors.Is(err, fs.ErrNotExist) {
 		return t, nil
 	}
 	if err == nil {
 		_, err = fmt.Sscanf(string(text), "system %d timeline %d\n", &t.System, &t.Number)
 	}
 	if err != nil {
-		return t, fmt.Errorf("monitor.memory: %s: %w", file, err)
+		return t, fmt.Errorf("monitor.memory: %s: %w", m.path, err)
 	}
+	_, record, _ := bytes.Cut(text, []byte("\n"))
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.timeline, m.mu.record = t, bytes.TrimSpace(record)
 	return t, nil
+}
+
+// savedRecord returns the second line of the file.
+func (m *timelineFile) savedRecord() []byte {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.mu.record
 }
 
 // startWriter starts a goroutine that writes the newest known timeline to the file whenever a
@@ -53,7 +74,7 @@ func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 				continue
 			}
 			v := board.View()
-			if err := m.write(lagwatch.Timeline{System: v.System, Number: v.History.Timeline}); err != nil {
+			if err := m.writeTimeline(lagwatch.Timeline{System: v.System, Number: v.History.Timeline}); err != nil {
 				log.Warn("could not write the timeline to the monitor.memory file", "error", err)
 			}
 		}
@@ -75,18 +96,53 @@ func (m *timelineFile) close() {
 	m.writer.Wait()
 }
 
-// write atomically replaces the timeline in the file.
-func (m *timelineFile) write(t lagwatch.Timeline) error {
-	f, err := os.CreateTemp(filepath.Dir(m.path), filepath.Base(m.path)+".*")
+// writeTimeline replaces the timeline in the file.
+func (m *timelineFile) writeTimeline(t lagwatch.Timeline) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.timeline = t
+	return m.replaceFile()
+}
+
+// writeRecord replaces the second line of the file with the result of current. It calls that
+// function under the lock, so that an older record never overwrites a newer one.
+func (m *timelineFile) writeRecord(current func() []byte) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	record := current()
+	if m.path == "" || m.handedOver.Load() || bytes.Equal(record, m.mu.record) && !m.mu.failed {
+		return nil
+	}
+	m.mu.record = record
+	return m.replaceFile()
+}
+
+// replaceFile atomically and durably replaces the file. The caller holds m.mu.
+func (m *timelineFile) replaceFile() (err error) {
+	defer func() { m.mu.failed = err != nil }()
+	text := fmt.Sprintf("system %d timeline %d\n", m.mu.timeline.System, m.mu.timeline.Number)
+	if len(m.mu.record) > 0 {
+		text += string(m.mu.record) + "\n"
+	}
+	if err := os.MkdirAll(filepath.Dir(m.path), 0o700); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(m.path))
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(f, "system %d timeline %d\n", t.System, t.Number)
+	defer dir.Close()
+	f, err := os.CreateTemp(dir.Name(), filepath.Base(m.path)+".*")
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(text)
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = os.Rename(f.Name(), m.path)
 	}
 	if err != nil {
 		_ = os.Remove(f.Name())
+		return err
 	}
-	return err
+	return dir.Sync()
 }

@@ -1,0 +1,47 @@
+package main
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
+)
+
+func newServerCommand() *cobra.Command {
+	var r adminclient.Client
+	var change admin.DeadServerChange
+	run := func(cmd *cobra.Command, args []string) error {
+		change.Address, change.Revive = args[0], cmd.Name() == "revive"
+		effect, err := r.SetDead(change)
+		if err != nil {
+			return err
+		}
+		_, err = fmt.Fprintln(cmd.OutOrStdout(), effect)
+		return err
+	}
+	dead := &cobra.Command{
+		Use: "dead HOST:PORT [--accept-data-loss]", Short: "Declare a server permanently lost", Args: cobra.ExactArgs(1), RunE: run,
+		Long: `Declare a PostgreSQL server permanently lost. A failover that has chosen it, or
+that waits for it, continues without it. No proxy uses the server until you run
+"lsnproxy server revive", even if it responds again.
+
+A working leader cannot be declared dead. With failover.durability sync, the
+command also fails if the server may have the only copy of an acknowledged
+commit, unless you pass --accept-data-loss.
+
+You can send the command to any proxy; it reaches the coordinator from there.`,
+	}
+	dead.Flags().BoolVar(&change.AcceptDataLoss, "accept-data-loss", false, "let the current failover lose the commits that only this server has")
+	revive := &cobra.Command{
+		Use: "revive HOST:PORT", Short: "Use a dead server again after it has been rebuilt", Args: cobra.ExactArgs(1), RunE: run,
+		Long: `Withdraw the declaration that a server is dead. If a failover had chosen the
+server, it may have been promoted: first rebuild it from a new base backup.`,
+	}
+	addClientFlags(dead, &r)
+	addClientFlags(revive, &r)
+	cmd := &cobra.Command{Use: "server", Short: "Declare a PostgreSQL server dead, or revive it"}
+	cmd.AddCommand(dead, revive)
+	return cmd
+}

@@ -1,0 +1,51 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
+)
+
+// setDead declares a server dead or withdraws the declaration, and returns a description of the
+// effect. If another proxy is the coordinator, it returns an *admin.Elsewhere error.
+func (p *Proxy) setDead(ctx context.Context, change admin.DeadServerChange) (effect string, err error) {
+	switch {
+	case p.stage.Load() == stageStarting:
+		return "", errors.New("the proxy is still starting")
+	case p.failover == nil:
+		return "", errors.New("servers cannot be declared dead: failover.mode is observe")
+	case change.Revive:
+		effect, err = p.failover.Revive(ctx, change.Address)
+	default:
+		effect, err = p.failover.DeclareDead(ctx, change.Address, change.AcceptDataLoss)
+	}
+	if errors.Is(err, election.ErrNotCoordinator) {
+		return "", p.notCoordinatorError()
+	}
+	if c := p.currentConfig(); err == nil && !change.Revive && c.Cluster.Bind == "" && p.timelineFile.path == "" {
+		effect += "\nThis proxy has no monitor.memory file, so it forgets the declaration when it restarts."
+	}
+	return effect, err
+}
+
+// setDeadOnCoordinator is like setDead, but forwards the request if another proxy is the
+// coordinator.
+func (p *Proxy) setDeadOnCoordinator(ctx context.Context, change admin.DeadServerChange) (string, error) {
+	effect, err := p.setDead(ctx, change)
+	elsewhere, ok := errors.AsType[*admin.Elsewhere](err)
+	if !ok || elsewhere.HTTP == "" {
+		return effect, err
+	}
+	coordinator := adminclient.Client{Address: elsewhere.HTTP, DefaultHost: p.defaultHost, Credentials: adminclient.Credentials{Token: p.currentConfig().HTTPToken}}
+	return coordinator.SetDead(change)
+}
+
+func listDeadAddresses(s *election.State) (addresses []string) {
+	for _, d := range s.Dead {
+		addresses = append(addresses, d.Address)
+	}
+	return addresses
+}
