@@ -56,7 +56,7 @@ install: build
 	install -D bin/lsnproxy $(DESTDIR)$(PREFIX)/bin/lsnproxy
 	CGO_ENABLED=0 GOOS= GOARCH= go run -trimpath -ldflags "-X main.version=$(VERSION)" ./cmd/lsnproxy share $(DESTDIR)$(PREFIX)/share
 	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system $(DESTDIR)$(PREFIX)/share/doc/lsnproxy
-	sed 's|/usr/|$(PREFIX)/|' packaging/lsnproxy.service > $(DESTDIR)$(PREFIX)/lib/systemd/system/lsnproxy.service
+	for u in lsnproxy lsnproxy-agent; do sed 's|/usr/|$(PREFIX)/|' packaging/$$u.service > $(DESTDIR)$(PREFIX)/lib/systemd/system/$$u.service || exit 1; done
 	install -D -m 644 packaging/sysusers.conf $(DESTDIR)$(PREFIX)/lib/sysusers.d/lsnproxy.conf
 	cp -r README.md CHANGELOG.md LICENSE docs configs $(DESTDIR)$(PREFIX)/share/doc/lsnproxy
 	test -e $(DESTDIR)/etc/lsnproxy/lsnproxy.yaml || install -D -m 640 configs/minimal.yaml $(DESTDIR)/etc/lsnproxy/lsnproxy.yaml

@@ -36,4 +36,8 @@ chgrp lsnproxy /etc/lsnproxy /etc/lsnproxy/lsnproxy.yaml
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
 	take_over
+	# A restart could interrupt a rewind, after which the server needs a base backup.
+	if systemctl is-active --quiet lsnproxy-agent.service; then
+		echo "lsnproxy: the agent still runs the old version; run systemctl restart lsnproxy-agent when the cluster is healthy." >&2
+	fi
 fi

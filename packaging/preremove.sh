@@ -3,5 +3,5 @@
 # with rpm).
 set -e
 case "$1" in
-remove | 0) [ ! -d /run/systemd/system ] || systemctl disable --now lsnproxy.service ;;
+remove | 0) [ ! -d /run/systemd/system ] || systemctl disable --now lsnproxy.service lsnproxy-agent.service ;;
 esac
