@@ -92,6 +92,7 @@ type server struct {
 	priority                  int
 	agent                     bool
 	crashesOnPromotion        bool
+	cutFromFollowers          bool // the server answers the proxies, but no follower reaches it
 	slow                      bool // replay is paused
 	names                     string
 	refuses                   map[Do]string
@@ -240,7 +241,7 @@ func (w *world) senders(leader *server) (all []Sender) {
 // isStreaming reports whether a follower receives WAL from its upstream server.
 func (w *world) isStreaming(s *server) bool {
 	up := w.serverAt(s.upstream)
-	return s.isResponsive() && !s.leader && !s.detached && up != nil && up != s && up.isResponsive() && s.canFollow(up)
+	return s.isResponsive() && !s.leader && !s.detached && up != nil && up != s && up.isResponsive() && !up.cutFromFollowers && s.canFollow(up)
 }
 
 // canFollow reports whether the WAL of s is a prefix of the WAL of up.
