@@ -46,6 +46,7 @@ type FailoverState struct {
 	Forecast    *Forecast  `json:"forecast,omitempty"`
 	Concerns    []Concern  `json:"concerns,omitempty"`
 	Maintenance *time.Time `json:"maintenance,omitempty"` // end of the maintenance window; nil without one
+	Agents      []string   `json:"agents,omitempty"`      // the nodes whose "lsnproxy agent" reports to this proxy
 }
 
 // Forecast is the predicted outcome of a failover if the leader failed now.

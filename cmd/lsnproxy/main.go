@@ -51,7 +51,7 @@ To try it on a local cluster, run "lsnproxy demo".`,
 		Version:       versionText(),
 	}
 	r.SetVersionTemplate(versionLine())
-	r.AddCommand(newServeCommand(), newDemoCommand(), newCheckCommand(), newStatusCommand(), newShowCommand(), newVoterCommand(), newSwitchoverCommand(),
+	r.AddCommand(newServeCommand(), newAgentCommand(), newDemoCommand(), newCheckCommand(), newStatusCommand(), newShowCommand(), newVoterCommand(), newSwitchoverCommand(),
 		newMaintenanceCommand(), newServerCommand(), newPauseCommand(), newRejoinCommand(), newReloadCommand(), newConvertCommand(), newShareCommand(), newVersionCommand())
 	r.AddCommand(controlCommands()...)
 	return r

@@ -69,6 +69,9 @@ func formatFailoverStatus(f *admin.FailoverState) string {
 		}
 		entry("failover: "+state, f.Why, f.Remedy)
 	}
+	if len(f.Agents) > 0 {
+		entry("agents: "+strings.Join(f.Agents, ", "), "", "")
+	}
 	if f.Maintenance != nil {
 		entry("maintenance: until "+f.Maintenance.Local().Format(time.DateTime)+"; an unresponsive leader is not replaced", "", "")
 	}

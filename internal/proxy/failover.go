@@ -66,6 +66,11 @@ func (p *Proxy) failoverState() *admin.FailoverState {
 	if s.Forecast.Known() {
 		f.Forecast = (*admin.Forecast)(&s.Forecast)
 	}
+	for _, n := range s.Nodes {
+		if n.Agent {
+			f.Agents = append(f.Agents, n.Address)
+		}
+	}
 	for _, c := range s.Concerns {
 		f.Concerns = append(f.Concerns, admin.Concern(c))
 	}

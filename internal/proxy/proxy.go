@@ -216,7 +216,7 @@ func (p *Proxy) listenHTTP(c config.Config) (net.Listener, error) {
 // serveHTTP serves the admin API on ln until the proxy closes. It does nothing if ln is nil.
 func (p *Proxy) serveHTTP(c config.Config, ln net.Listener) {
 	if ln != nil {
-		handler := admin.Handler(p.newAdminCallbacks(), p.version, p.log)
+		handler := p.addAgentRoute(admin.Handler(p.newAdminCallbacks(), p.version, p.log))
 		guarded := func(w http.ResponseWriter, r *http.Request) {
 			active, guard := p.currentConfig(), admin.Guard
 			if active.HTTPTokenRequired {
