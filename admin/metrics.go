@@ -197,7 +197,7 @@ var sessionMetrics = []metric{
 		newUnlabeledCollectFunc(func(s *Snapshot) uint64 { return s.Sessions.Shortcuts })),
 	newCounter("retries_total", "Reads retried because the server connection was lost before any response reached the client.", nil,
 		newUnlabeledCollectFunc(func(s *Snapshot) uint64 { return s.Sessions.Retries })),
-	newCounter("silent_connections_total", "Server connections closed because their follower stopped responding for reads.silence.", nil,
+	newCounter("silent_connections_total", "Server connections closed because their server stopped responding.", nil,
 		newUnlabeledCollectFunc(func(s *Snapshot) uint64 { return s.Sessions.Silent })),
 	newHistogramMetric("read_wait_seconds", "Time that reads waited for a follower to replay the WAL that they need. Reads that did not wait are not included.", nil,
 		func(s *Snapshot, out emitHistogramFunc) { out(&s.Sessions.Waits) }),

@@ -366,7 +366,8 @@ reads:
   # would read old data. max_lag limits the time since the leader was at the follower's LSN,
   # and the time for which the follower's WAL receiver has been disconnected. max_lag_bytes is
   # in bytes of WAL. 0 means no limit. A follower whose replay is paused is always taken out of
-  # rotation at once.
+  # rotation at once. While the proxy cannot reach the leader, the age of the leader's last known
+  # LSN counts as lag.
   #max_lag: 10s
   #max_lag_bytes: 16MB
   # How the proxy chooses among followers that have caught up: weight (randomly, by the weights
@@ -390,8 +391,10 @@ reads:
   # The timeout for a follower whose host vanishes without closing its connections. If the
   # follower has neither answered nor refused health checks for this long (and monitor.timeout
   # has expired), the proxy abandons the statements that wait for it, except on connections
-  # that have received data since. A read that has returned nothing yet is retried on another
-  # server. A READ ONLY transaction fails with SQLSTATE 08006. 0 means no timeout.
+  # that have received data since. A READ ONLY transaction fails with SQLSTATE 08006. A read that
+  # has returned nothing yet is retried on another server, and sooner if the follower is
+  # unreachable. Statements on an unreachable leader are abandoned after this time or
+  # leader_wait, whichever is longer; those on a slow leader never are. 0 means no timeout.
   #silence: 10s
 
 # Replication connections from clients such as pg_basebackup, pg_receivewal, pg_recvlogical and

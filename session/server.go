@@ -43,7 +43,7 @@ type Options struct {
 	// Return is how often a session tries to move back to the follower that the configured weights
 	// assign to it. Zero means never.
 	Return     time.Duration
-	Silence    time.Duration // time after which connections to an unresponsive follower are closed; 0: never
+	Silence    time.Duration // time after which connections to an unresponsive server are closed; 0: never
 	LeaderWait time.Duration // how long a statement waits while there is no leader
 	// Overtake is how long a statement waits for a commit that the session saw on a follower to
 	// become visible on the leader. Zero means 1 s.
@@ -336,7 +336,7 @@ type Stat struct {
 	// reads at level strong that were sent before the leader had reported its latest commit, and
 	// had to be retried
 	WrongGuesses                uint64
-	Silent                      uint64 // connections closed because a follower stopped responding
+	Silent                      uint64 // connections closed because a server stopped responding
 	Waits, WaitsSpent           uint64
 	WaitTimes                   []uint64 // histogram of waits for a follower; the Durations type defines the buckets
 	Waited                      time.Duration
