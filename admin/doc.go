@@ -20,6 +20,7 @@
 //   - guard.go, panics.go: access control and panic recovery for HTTP
 //   - snapshot.go: the statistics that the metrics and tables are built from
 //   - metrics.go, counters.go: the Prometheus metrics
+//   - cluster_faults.go: warnings and metrics for blocked links between proxies and a failed cluster.data
 //   - stream.go: status and metrics of the WAL stream
 //   - status.go: GET /status, and the HTTP commands for voters, maintenance and switchover
 //   - dead.go: the commands that declare a server dead and revive it

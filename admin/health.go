@@ -93,7 +93,7 @@ func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
 // several seconds for a connection: it is not ready for writes.
 func (f *healthReportInputs) checkReadiness(write, strict bool) (text string, ready bool) {
 	h := f.computeHealth()
-	text = f.readyText
+	text = f.readyText + f.ClusterFaults.readinessNote()
 	var blocked []string
 	for _, p := range h.problems {
 		switch p.Reason {

@@ -144,6 +144,7 @@ var metricGroups = []struct {
 }{
 	{"Clients and statements", sessionMetrics},
 	{"Health", healthMetrics},
+	{"Faults of the proxy cluster", clusterFaultMetrics},
 	{"Databases", databaseMetrics},
 	{"Nodes, replication and failover", nodeMetrics},
 	{"WAL stream", streamMetrics},
@@ -152,7 +153,7 @@ var metricGroups = []struct {
 	{"Event loops", loopMetrics},
 }
 
-var allMetrics = slices.Concat(sessionMetrics, healthMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
+var allMetrics = slices.Concat(sessionMetrics, healthMetrics, clusterFaultMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
 
 var sessionMetrics = []metric{
 	newGauge("clients", "Client connections currently open.", nil, newUnlabeledCollectFunc(func(s *Snapshot) int64 { return s.Sessions.Connected })),

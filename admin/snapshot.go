@@ -10,9 +10,10 @@ type Snapshot struct {
 	Stream   Stream
 	Changes  Changes
 	// the proxy's time-limited permission to write; nil if the proxy needs none
-	Lease *WriteLease
-	Pools []Pool
-	Loops []Loop
+	Lease         *WriteLease
+	ClusterFaults *ClusterFaults // nil if the proxy takes part in no election
+	Pools         []Pool
+	Loops         []Loop
 
 	Databases  []Database
 	MaxClients int // 0 means no limit

@@ -63,7 +63,7 @@ func (f *healthReportInputs) computeHealth() Health {
 	}
 	pools, holders := f.listExhaustedPools()
 	h.problems, h.Holders = slices.Concat(h.problems, f.listCommitProblems(), f.listPauseProblems(), pools), holders
-	warnings := slices.Concat(f.listSlowCommitWarnings(), f.listRestrictionWarnings(), f.listWarnings())
+	warnings := slices.Concat(f.listSlowCommitWarnings(), f.listRestrictionWarnings(), f.listWarnings(), f.ClusterFaults.listWarnings())
 	if len(h.problems) == 0 {
 		h.Verdict, h.Concerns = f.verdictWhenServing(len(warnings)), warnings
 		return h

@@ -118,6 +118,22 @@ groups:
           summary: "No follower could be promoted if the leader failed now"
           runbook: docs/troubleshooting.md#lsnproxynoheir
 
+      - alert: LsnproxyClusterLinkBlocked
+        expr: lsnproxy_cluster_link_blocked == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.protocol }} is blocked between {{ $labels.instance }} and the proxy {{ $labels.peer }}"
+          runbook: docs/troubleshooting.md#lsnproxyclusterlinkblocked
+
+      - alert: LsnproxyClusterDiskFailed
+        expr: lsnproxy_cluster_disk_failed == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not vote because it cannot write to cluster.data"
+          runbook: docs/troubleshooting.md#lsnproxyclusterdiskfailed
+
       - alert: LsnproxyVoterMissing
         expr: max by (job) (lsnproxy_voters - lsnproxy_voters_present) > 0
         for: 10m

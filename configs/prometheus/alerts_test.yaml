@@ -17,6 +17,7 @@ tests:
       - {series: 'lsnproxy_failover_foreseen_blocked{job="lsnproxy",instance="p1:9432"}', values: 0x500}
       - {series: 'lsnproxy_lease_seconds{job="lsnproxy",instance="p1:9432"}', values: 2.5x500}
       - {series: 'lsnproxy_voters{job="lsnproxy",instance="p1:9432"}', values: 3x500}
+      - {series: 'lsnproxy_cluster_disk_failed{job="lsnproxy",instance="p1:9432"}', values: 0x500}
       - {series: 'lsnproxy_voters_present{job="lsnproxy",instance="p1:9432"}', values: 3x500}
       - {series: 'lsnproxy_pool_timeouts_total{job="lsnproxy",instance="p1:9432",node="n1:5432",database="shop",user="app"}', values: 7x500}
       - {series: 'lsnproxy_pool_oldest_wait_seconds{job="lsnproxy",instance="p1:9432",node="n1:5432",database="shop",user="app"}', values: 0.01x500}
@@ -45,6 +46,8 @@ tests:
       - {eval_time: 2h, alertname: LsnproxyServerDiverged}
       - {eval_time: 2h, alertname: LsnproxyFollowerLagging}
       - {eval_time: 2h, alertname: LsnproxyNoHeir}
+      - {eval_time: 2h, alertname: LsnproxyClusterLinkBlocked}
+      - {eval_time: 2h, alertname: LsnproxyClusterDiskFailed}
       - {eval_time: 2h, alertname: LsnproxyVoterMissing}
       - {eval_time: 2h, alertname: LsnproxyClientsNearLimit}
       - {eval_time: 2h, alertname: LsnproxyReadsOnLeader}
@@ -213,6 +216,32 @@ tests:
             exp_annotations:
               summary: "No follower could be promoted if the leader failed now"
               runbook: docs/troubleshooting.md#lsnproxynoheir
+
+  - name: LsnproxyClusterLinkBlocked
+    interval: 15s
+    input_series:
+      - {series: 'lsnproxy_cluster_link_blocked{job="lsnproxy",instance="p1:9432",peer="p2",protocol="UDP"}', values: 1x80}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: LsnproxyClusterLinkBlocked
+        exp_alerts:
+          - exp_labels: {job: lsnproxy, instance: "p1:9432", peer: p2, protocol: UDP, severity: warning}
+            exp_annotations:
+              summary: "UDP is blocked between p1:9432 and the proxy p2"
+              runbook: docs/troubleshooting.md#lsnproxyclusterlinkblocked
+
+  - name: LsnproxyClusterDiskFailed
+    interval: 15s
+    input_series:
+      - {series: 'lsnproxy_cluster_disk_failed{job="lsnproxy",instance="p1:9432"}', values: 1x80}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: LsnproxyClusterDiskFailed
+        exp_alerts:
+          - exp_labels: {job: lsnproxy, instance: "p1:9432", severity: warning}
+            exp_annotations:
+              summary: "p1:9432 does not vote because it cannot write to cluster.data"
+              runbook: docs/troubleshooting.md#lsnproxyclusterdiskfailed
 
   - name: LsnproxyVoterMissing
     interval: 15s

@@ -62,6 +62,7 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 			s.Changes.Maintenance = max(0, time.Until(f.Maintenance))
 		}
 		s.Lease = toAdminLease(p.election.State(), time.Now())
+		s.ClusterFaults = toAdminClusterFaults(p.election.State())
 	}
 	v := p.board.View()
 	if p.stage.Load() != stageStarting && p.failover == nil && v.Servers() > 1 {
@@ -118,6 +119,15 @@ func (p *Proxy) visitCounters(visit func(name, help string, value uint64)) { p.s
 
 func toHistogram(d *session.Durations) admin.Histogram {
 	return admin.Histogram{Bounds: session.WaitBounds[:], Counts: d.By[:], Sum: d.Total}
+}
+
+// toAdminClusterFaults converts the election's disk and link faults for package admin.
+func toAdminClusterFaults(s *election.State) *admin.ClusterFaults {
+	f := &admin.ClusterFaults{Disk: s.DiskError}
+	for _, l := range s.LinkFaults {
+		f.Links = append(f.Links, admin.BlockedLink{Peer: l.Peer, Protocol: l.Protocol, Why: l.String()})
+	}
+	return f
 }
 
 // toAdminLease converts this proxy's write lease, as of the given time, to the type of package
