@@ -64,7 +64,7 @@ var importRules = map[string]allowedImports{
 	"internal/wal":         {"lsn", ""},
 
 	// The parts of the program. Only internal/config reads YAML and uses Viper.
-	"internal/demo":              {"admin backend failover internal/placement pgcluster internal/child internal/config internal/ports internal/proxy internal/walstream", ""},
+	"internal/demo":              {"admin backend failover internal/placement pgcluster internal/agent internal/child internal/config internal/ports internal/proxy internal/walstream", ""},
 	"internal/proxy":             {"admin session failover election pool lagwatch backend topology reactor wire lsn internal/adminclient internal/agentproto internal/auth internal/certs internal/config internal/control internal/freshness internal/handover internal/servers internal/walstream", "systemd"},
 	"internal/adminclient":       {"admin internal/config internal/walstream", ""},
 	"internal/pgbouncer/convert": {"internal/auth internal/config internal/pgbouncer", "yaml"},

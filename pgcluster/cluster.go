@@ -160,8 +160,8 @@ func (c *Cluster) stop() error {
 	var servers []*server
 	for _, n := range c.nodes {
 		n.mu.Lock() // waits for a server launch in progress; later launches see c.stopped
-		if n.server != nil {
-			servers = append(servers, n.server)
+		if s := n.currentServer(); s != nil {
+			servers = append(servers, s)
 		}
 		n.mu.Unlock()
 		if n.link != nil {
@@ -208,7 +208,7 @@ func (c *Cluster) Followers() []*Node {
 // timeline. If there is none, as after a kill and before a promotion, it returns the last known
 // leader. It never returns nil.
 func (c *Cluster) Leader() *Node {
-	candidates := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() || n.hasStandbySignal() })
+	candidates := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() || n.hasEmptyStandbySignal() })
 	c.mu.Lock()
 	last := c.leader
 	c.mu.Unlock()
@@ -268,7 +268,7 @@ func (l *lockedWriter) Write(p []byte) (int, error) {
 // waits.
 func stopImmediately(servers []*server) {
 	for _, s := range servers {
-		_ = s.cmd.Process.Signal(Immediate.signal()) // the process may have exited
+		_ = s.process.Signal(Immediate.signal()) // the process may have exited
 	}
 	late := time.After(200 * time.Millisecond)
 	for _, s := range servers {

@@ -53,11 +53,12 @@ func sleepBriefly(ctx context.Context) error {
 	}
 }
 
-// hasStandbySignal reports whether the node has a standby.signal file, and so is a follower. A
-// promotion removes the file before the node accepts writes.
-func (n *Node) hasStandbySignal() bool {
-	_, err := os.Stat(filepath.Join(n.DataDir(), "standby.signal"))
-	return err == nil
+// hasEmptyStandbySignal reports whether the node has an empty standby.signal file, and so is a
+// follower. A promotion removes the file before the node accepts writes. The file that an agent keeps
+// in a leader's data directory is not empty.
+func (n *Node) hasEmptyStandbySignal() bool {
+	st, err := os.Stat(filepath.Join(n.DataDir(), "standby.signal"))
+	return err == nil && st.Size() == 0
 }
 
 // leaderTimeline returns the timeline that the node writes on, or 0 if it is in recovery or does

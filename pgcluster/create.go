@@ -76,6 +76,9 @@ func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
 	if err := c.watchdog.keepDirs(); err != nil {
 		return err
 	}
+	if err := c.restoreLeader(); err != nil {
+		return err
+	}
 	// Start the nodes concurrently, because a follower may need the leader to reach a consistent
 	// state.
 	return forEachNode(c.nodes, func(i int, n *Node) error {

@@ -18,6 +18,7 @@
 //   - cluster.go, create.go, template.go: starting and creating a cluster, and
 //     the initdb cache
 //   - node.go, control.go: a server's process, and operations done through SQL
+//   - external.go: servers that another program starts and stops
 //   - dir.go: the cluster's directory, lock and manifest
 //   - binaries.go, account.go: finding the programs and the user that runs them
 //   - authority.go: the CA and certificates

@@ -37,7 +37,7 @@ type Node struct {
 
 // server is one postmaster process of a node, from its start to its exit.
 type server struct {
-	cmd        *exec.Cmd
+	process    *os.Process
 	done       chan struct{} // closed when the process has exited and been reaped
 	shmSegment atomic.Int64  // ID of the System V shared memory segment; -1 until the server is ready
 }
@@ -124,11 +124,11 @@ func (n *Node) DataDir() string { return filepath.Join(n.dir, "data") }
 // set.
 func (n *Node) Network() *Link { return n.link }
 
-// Running reports whether the server's process exists.
+// Running reports whether the server's process exists, even if another program started it.
 func (n *Node) Running() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return !n.server.hasEnded()
+	return !n.currentServer().hasEnded()
 }
 
 // WriteFile writes a file, such as pg_hba.conf or a TLS key, into the data directory, readable only
@@ -162,7 +162,7 @@ func (n *Node) Start(ctx context.Context) error {
 func (n *Node) launch() (*server, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.server.hasEnded() {
+	if !n.currentServer().hasEnded() {
 		return nil, errors.New("server is already running")
 	}
 	if n.cluster.stopped.Load() {
@@ -195,7 +195,7 @@ func (n *Node) launch() (*server, error) {
 	if err := start(); err != nil {
 		return nil, err
 	}
-	s := &server{cmd: cmd, done: make(chan struct{})}
+	s := &server{process: cmd.Process, done: make(chan struct{})}
 	s.shmSegment.Store(-1)
 	// The goroutine ends when the server exits, after Stop, Kill or the watchdog's signal.
 	go func() {
@@ -209,7 +209,7 @@ func (n *Node) launch() (*server, error) {
 // awaitReady waits until the server accepts connections. Like pg_ctl, it reads the status from
 // postmaster.pid, whose lines are described in miscadmin.h.
 func (n *Node) awaitReady(ctx context.Context, s *server) error {
-	pid := strconv.Itoa(s.cmd.Process.Pid)
+	pid := strconv.Itoa(s.process.Pid)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -253,12 +253,12 @@ func (n *Node) logTail() string {
 // received all WAL; Smart also waits for all clients to disconnect.
 func (n *Node) Stop(mode Mode) error {
 	n.mu.Lock()
-	s := n.server
+	s := n.currentServer()
 	n.mu.Unlock()
 	if s.hasEnded() {
 		return fmt.Errorf("stop %s: server is not running", n.name)
 	}
-	if err := s.cmd.Process.Signal(mode.signal()); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := s.process.Signal(mode.signal()); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("stop %s: %w", n.name, err)
 	}
 	<-s.done
@@ -277,12 +277,12 @@ func (n *Node) Restart(ctx context.Context) error {
 // machine fails, and waits until they are gone.
 func (n *Node) Kill() error {
 	n.mu.Lock()
-	s := n.server
+	s := n.currentServer()
 	n.mu.Unlock()
 	if s.hasEnded() {
 		return fmt.Errorf("kill %s: server is not running", n.name)
 	}
-	if err := s.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := s.process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("kill %s: %w", n.name, err)
 	}
 	for {
@@ -352,18 +352,20 @@ func processesIn(dir string) ([]int, error) {
 	}
 	var pids []int
 	for _, name := range names {
-		pid, err := strconv.Atoi(name)
-		if err != nil {
-			continue
-		}
-		cwd, err := os.Readlink("/proc/" + name + "/cwd")
-		if err != nil || strings.TrimSuffix(cwd, " (deleted)") != dir {
-			continue
-		}
-		comm, err := os.ReadFile("/proc/" + name + "/comm")
-		if err == nil && bytes.Contains(comm, []byte("postgres")) { // skip other processes, such as a user's shell
+		if pid, err := strconv.Atoi(name); err == nil && isServerProcess(pid, dir) {
 			pids = append(pids, pid)
 		}
 	}
 	return pids, nil
+}
+
+// isServerProcess reports whether a process is a PostgreSQL process whose working directory is dir.
+func isServerProcess(pid int, dir string) bool {
+	proc := "/proc/" + strconv.Itoa(pid)
+	cwd, err := os.Readlink(proc + "/cwd")
+	if err != nil || strings.TrimSuffix(cwd, " (deleted)") != dir {
+		return false
+	}
+	comm, err := os.ReadFile(proc + "/comm")
+	return err == nil && bytes.Contains(comm, []byte("postgres")) // skip other processes, such as a user's shell
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/internal/agent"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/demo"
 	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
@@ -134,8 +136,8 @@ func (c *chaos) logDowntimes(after string, all []time.Duration) {
 		len(all), after, median, worst, float64(median)/float64(c.timeout), float64(worst)/float64(c.timeout), all)
 }
 
-// startTestFleet starts three proxies in front of a cluster, makes former leaders rejoin
-// automatically, and waits until all proxies are ready.
+// startTestFleet starts three proxies in front of a cluster, waits until they are ready, and starts an
+// agent for each server.
 func startTestFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.Host, set ...string) *demo.Fleet {
 	t.Helper()
 	program, err := exec.LookPath("lsnproxy")
@@ -146,9 +148,11 @@ func startTestFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster
 		cfg.Nodes = append(cfg.Nodes, n.Addr())
 	}
 	set = append([]string{"failover.mode=promote", "shutdown_grace=0"}, set...)
+	token := ""
 	if hosts != nil { // clients and commands do not come from the proxy's own host
-		set = append(set, "auth.method=trust", "http_token=secret")
-		t.Setenv("LSNPROXY_HTTP_TOKEN", "secret")
+		token = "secret"
+		set = append(set, "auth.method=trust", "http_token="+token)
+		t.Setenv("LSNPROXY_HTTP_TOKEN", token)
 	}
 	f, err := demo.StartFleet(program, filepath.Join(cluster.Dir(), "proxies"), cfg, set, 3, hosts)
 	pgtest.Must(t, err)
@@ -162,9 +166,10 @@ func startTestFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster
 		err = f.CheckReady(t.Context(), len(cfg.Nodes)-1)
 		return err == nil
 	})
-	a := &demo.AutoRejoiner{Cluster: cluster, Status: f.Status, Log: slog.New(slog.DiscardHandler)}
-	a.Start()
-	t.Cleanup(a.Stop)
+	log, err := os.Create(filepath.Join(f.Dir, "agents.log"))
+	pgtest.Must(t, err)
+	stop := demo.StartAgents(cluster, agent.Options{Proxies: f.HTTPURLs(), Token: token, Log: slog.New(slog.NewTextHandler(log, nil))})
+	t.Cleanup(func() { stop(); _ = log.Close() })
 	return f
 }
 
@@ -204,9 +209,7 @@ func (c *chaos) runRound(ctx context.Context) error {
 		c.t.Logf("the outage was long; proxy logs:\n%s", fleetLogs(c.fleet))
 	}
 	time.Sleep(e.delay / 2)
-	if leader.Running() {
-		_ = leader.Thaw() // continues the WAL senders that stallReplication stopped
-	}
+	_ = leader.Thaw() // resumes a frozen leader or its stalled WAL senders, unless its agent has stopped it
 	if err := e.undo(); err != nil {
 		return fmt.Errorf("undo after: %s: %w", f.name, err)
 	}
@@ -270,12 +273,14 @@ func (c *chaos) retry(ctx context.Context, limit time.Duration, f func(context.C
 	}
 }
 
-// fleetLogs returns the last lines of each proxy's log.
+// fleetLogs returns the last lines of each proxy's log and of the agents' log.
 func fleetLogs(f *demo.Fleet) string {
 	var b strings.Builder
 	for _, m := range f.Members {
 		out, _ := exec.Command("tail", "-n", "60", m.LogFile).CombinedOutput()
 		fmt.Fprintf(&b, "%s:\n%s\n", m.ID, out)
 	}
+	out, _ := exec.Command("tail", "-n", "60", filepath.Join(f.Dir, "agents.log")).CombinedOutput()
+	fmt.Fprintf(&b, "agents:\n%s\n", out)
 	return b.String()
 }

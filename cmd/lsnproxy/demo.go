@@ -19,7 +19,8 @@ func newDemoCommand() *cobra.Command {
 PostgreSQL, and run the proxy in front of them until Ctrl-C.
 
 With several --proxies, or without a COMMAND, automatic failover is enabled
-(failover.mode is promote) and former leaders rejoin automatically.
+(failover.mode is promote) and each server has an agent, which restarts and
+rejoins it.
 
 With a COMMAND, run the command instead of waiting, and exit with its status.
 The command gets these environment variables:

@@ -40,10 +40,7 @@ var leaderLossInTakeOver = chaosAction{name: "kill the leader while a proxy is r
 var chaosActions = []chaosAction{
 	{name: "switch over", apply: switchOver},
 	{name: "kill the leader", isFault: true, losesLeader: true, apply: func(_ context.Context, e *faultContext) error { return e.leader.Kill() }},
-	{name: "freeze the leader", isFault: true, losesLeader: true, apply: func(_ context.Context, e *faultContext) error {
-		e.undo = e.leader.Thaw
-		return e.leader.Freeze()
-	}},
+	{name: "freeze the leader", isFault: true, losesLeader: true, apply: func(_ context.Context, e *faultContext) error { return e.leader.Freeze() }},
 	{name: "cut the leader off", isFault: true, losesLeader: true, apply: func(_ context.Context, e *faultContext) error { return e.partition(e.leader, nil) }},
 	{name: "kill the leader and the coordinator", isFault: true, losesLeader: true, apply: killLeaderAndCoordinator},
 	leaderLossInTakeOver,
@@ -128,7 +125,7 @@ func freezeLeaderAndCoordinator(_ context.Context, e *faultContext) error {
 	_ = e.coordinator.Cmd.Process.Signal(syscall.SIGSTOP)
 	e.undo = func() error {
 		_ = e.coordinator.Cmd.Process.Signal(syscall.SIGCONT)
-		return e.leader.Thaw()
+		return nil
 	}
 	return nil
 }

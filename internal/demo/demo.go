@@ -16,9 +16,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/agent"
 	"github.com/lsnproxy/lsnproxy/internal/child"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
@@ -53,11 +53,11 @@ func Run(o Options, command []string) error {
 type demo struct {
 	Options
 
-	cluster  *pgcluster.Cluster
-	proxy    *proxy.Proxy  // the in-process proxy; nil if there are several
-	fleet    *Fleet        // the proxy processes; nil if there is only one proxy
-	rejoiner *AutoRejoiner // nil unless failover.mode is promote
-	config   config.Config
+	cluster    *pgcluster.Cluster
+	proxy      *proxy.Proxy // the in-process proxy; nil if there are several
+	fleet      *Fleet       // the proxy processes; nil if there is only one proxy
+	stopAgents func()       // nil unless failover.mode is promote
+	config     config.Config
 }
 
 // startTimeout limits the time to start the cluster and the proxies.
@@ -139,6 +139,9 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	if d.Proxies > 1 {
 		return d.startProxyProcesses(ctx)
 	}
+	if d.config.HTTP == "" && d.config.Failover.Mode == failover.Promote {
+		d.config.HTTP = "127.0.0.1:0" // the agents need it
+	}
 	level := new(slog.LevelVar)
 	level.Set(d.config.Log.Level)
 	if quiet && d.config.Log.Level == slog.LevelWarn {
@@ -158,7 +161,7 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	}
 	level.Set(d.config.Log.Level)
 	d.config.LogWarnings(log)
-	d.startRejoiner(func(context.Context) (admin.Status, error) { return d.proxy.Status(), nil }, log)
+	d.startAgents(log)
 	return nil
 }
 
@@ -177,7 +180,7 @@ func (d *demo) startProxyProcesses(ctx context.Context) (err error) {
 			err = d.awaitCatalog(ctx)
 		}
 		if err == nil {
-			d.startRejoiner(d.fleet.Status, config.NewLogger(d.config.Log, d.config.Log.Level, os.Stderr))
+			d.startAgents(config.NewLogger(d.config.Log, d.config.Log.Level, os.Stderr))
 			return nil
 		}
 		if ended := (*fatalError)(nil); errors.As(err, &ended) {
@@ -191,12 +194,22 @@ func (d *demo) startProxyProcesses(ctx context.Context) (err error) {
 	}
 }
 
-// startRejoiner starts the AutoRejoiner if failover.mode is promote.
-func (d *demo) startRejoiner(status func(context.Context) (admin.Status, error), log *slog.Logger) {
-	if d.config.Failover.Mode == failover.Promote {
-		d.rejoiner = &AutoRejoiner{Cluster: d.cluster, Status: status, Log: log}
-		d.rejoiner.Start()
+// startAgents starts an agent for each server if failover.mode is promote.
+func (d *demo) startAgents(log *slog.Logger) {
+	if d.config.Failover.Mode != failover.Promote {
+		return
 	}
+	o := agent.Options{Token: d.config.HTTPToken, Log: log}
+	_, address := d.proxyAddresses()
+	switch {
+	case d.fleet != nil:
+		o.Proxies = d.fleet.HTTPURLs()
+	case d.config.HTTPTLS:
+		o.Proxies, o.TLS = []string{"https://" + address}, trustOnly(d.config.HTTPTLSConfig())
+	default:
+		o.Proxies = []string{"http://" + address}
+	}
+	d.stopAgents = StartAgents(d.cluster, o)
 }
 
 func (d *demo) awaitFollowers(ctx context.Context) error {
@@ -236,8 +249,8 @@ func (d *demo) awaitCatalog(ctx context.Context) error {
 
 // stop stops the proxies and the cluster, as far as they were started.
 func (d *demo) stop() error {
-	if d.rejoiner != nil {
-		d.rejoiner.Stop()
+	if d.stopAgents != nil {
+		d.stopAgents()
 	}
 	if d.proxy != nil {
 		d.proxy.Close(0)
@@ -287,8 +300,8 @@ func (d *demo) printInstructions(w io.Writer) {
 	if httpAddr != "" {
 		fmt.Fprintf(w, "# count the reads and writes on each server\ncurl -s http://%s/metrics | grep -E '^lsnproxy_(reads|writes)'\n\n", httpAddr)
 	}
-	if d.rejoiner != nil {
-		fmt.Fprint(w, "# kill the leader and keep writing; the demo rejoins the former leader for you\n",
+	if d.stopAgents != nil {
+		fmt.Fprint(w, "# kill the leader and keep writing; the server's agent starts it again as a follower\n",
 			"kill -9 $(head -1 ", leader.DataDir(), "/postmaster.pid)\n",
 			psql, `-c "INSERT INTO notes VALUES ('still there')" -c "SELECT count(*) FROM notes"`, "\n")
 		if httpAddr != "" {

@@ -9,5 +9,5 @@
 //   - demo_secure.go: TLS and passwords for --secure
 //   - command.go: the user's command and its environment
 //   - fleet.go: several proxies as separate processes
-//   - rejoin.go: automatic rejoin of former leaders
+//   - agents.go: an agent for each server
 package demo

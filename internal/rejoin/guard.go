@@ -22,8 +22,10 @@ const recoveryGuard = "\nhba_file = '/lsnproxy rejoin was interrupted, run it ag
 // every other file. PostgreSQL quotes the text when it refuses to start.
 const rewindGuard = "0-lsnproxy-rejoin-was-interrupted-"
 
-func (h *localServer) writeStandbySignal(data string) error {
-	return h.writeFile(filepath.Join(data, "standby.signal"), nil)
+// restoreStandbySignal writes standby.signal as it was before the rejoin. The agent stores its state
+// in that file.
+func (h *localServer) restoreStandbySignal(data string) error {
+	return h.writeFile(filepath.Join(data, "standby.signal"), h.standbySignal)
 }
 
 // recoverFromCrash replays all WAL and shuts down cleanly, without accepting connections.
@@ -57,7 +59,7 @@ func (h *localServer) removeRecoveryGuard() error {
 	if !strings.Contains(string(conf), recoveryGuard) {
 		return nil
 	}
-	if err := h.writeStandbySignal(h.data); err != nil {
+	if err := h.restoreStandbySignal(h.data); err != nil {
 		return err
 	}
 	return h.writeFile(h.path(autoConf), []byte(strings.ReplaceAll(string(conf), recoveryGuard, "")))

@@ -227,8 +227,9 @@ func (j *job) close() {
 
 // run stops the server and makes it a follower.
 func (j *job) run(ctx context.Context) error {
-	if _, err := os.Stat(j.path("standby.signal")); err != nil { // the agent stores its state in that file
-		if err := j.writeStandbySignal(j.data); err != nil {
+	var err error
+	if j.standbySignal, err = os.ReadFile(j.path("standby.signal")); err != nil {
+		if err := j.restoreStandbySignal(j.data); err != nil {
 			return err
 		}
 	}
@@ -238,7 +239,7 @@ func (j *job) run(ctx context.Context) error {
 	if err := j.stop(ctx); err != nil {
 		return err
 	}
-	err := j.copyReason
+	err = j.copyReason
 	if err == nil {
 		err = j.rewind(ctx)
 	}

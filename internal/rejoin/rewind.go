@@ -128,7 +128,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	switch {
 	case err == nil:
 	case rewindChangedNothing(out, j.major):
-		return errors.Join(classifyRewindFailure(out, err), j.endRewind(j.writeStandbySignal))
+		return errors.Join(classifyRewindFailure(out, err), j.endRewind(j.restoreStandbySignal))
 	default:
 		return cannotRewind(err)
 	}
@@ -206,5 +206,5 @@ func (j *job) writeStandbyConfig(data string) error {
 	if err := j.writeFile(filepath.Join(data, autoConf), []byte(text)); err != nil {
 		return err
 	}
-	return j.writeStandbySignal(data)
+	return j.writeFile(filepath.Join(data, "standby.signal"), nil)
 }

@@ -27,6 +27,8 @@ type localServer struct {
 	// inconsistent.
 	interruptedRewind bool
 
+	standbySignal []byte // the contents of standby.signal when the rejoin began
+
 	logOffset int64 // size of the server's log file before the server was started
 
 	// options are the command-line options that the server last ran with, without -D and
