@@ -59,6 +59,10 @@ func (a *agentRegistry) updateInput(in *Input, decree election.Decree) {
 		}
 	}
 	if c := in.Decree.Change; c != nil && c.Phase == Promotion {
+		if r := a.records[c.Old]; !in.Fenced { // another coordinator may have granted a lease since the confirmation
+			r.fencedEpoch = 0
+			a.records[c.Old] = r
+		}
 		in.OldLeaderLease = in.oldLeaderLeaseExpiry(a.records[c.Old], a.started, func(address string) topology.Instant { return a.received[address].at })
 	}
 	a.input, a.decree = in, decree

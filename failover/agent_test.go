@@ -1,0 +1,165 @@
+package failover
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+func secondsAfterStart(s float64) topology.Instant { return topology.Instant(s * float64(time.Second)) }
+
+// newAgentInput returns an input at second 100, in which n1 leads timeline 2.
+func newAgentInput() *Input {
+	in := &Input{
+		Settings: Settings{Mode: Promote, Timeout: 3 * time.Second}, Now: secondsAfterStart(100), Since: secondsAfterStart(50), Fenced: true,
+		Decree: Decree{Epoch: 7, System: 1, Leader: "n1:5432", Timeline: 2},
+	}
+	for i, address := range []string{"n1:5432", "n2:5432", "n3:5432"} {
+		in.Nodes = append(in.Nodes, Node{
+			Address: address, Seen: in.Now, System: 1, Timeline: 2, Identity: Identity{Run: int64(i + 1)},
+			Follower: i > 0, Streaming: i > 0, Upstream: "n1:5432",
+		})
+	}
+	return in
+}
+
+func (in *Input) setChange(trigger Trigger, phase Phase, target string) {
+	in.Decree.Leader, in.Decree.Change = "", &Change{Trigger: trigger, Phase: phase, Old: "n1:5432", Timeline: 2, Target: target}
+}
+
+func TestAgentFence(t *testing.T) {
+	chosen := func(in *Input) { in.setChange(Failover, Promotion, "n2:5432") }
+	for _, c := range []struct {
+		name     string
+		prepare  func(in *Input)
+		node     int
+		timeline uint32
+		fenced   bool
+	}{
+		{"the leader", func(*Input) {}, 0, 2, false},
+		{"the leader under another address", func(in *Input) { in.Nodes[1].Identity = in.Nodes[0].Identity }, 1, 2, false},
+		{"a former leader", func(*Input) {}, 1, 1, true},
+		{"a second leader of the timeline", func(*Input) {}, 1, 2, true},
+		{"promoted by hand", func(*Input) {}, 1, 3, false},
+		{"declared dead", func(in *Input) { in.Nodes[1].Dead = true }, 1, 3, true},
+		{"before a target is chosen", func(in *Input) { in.setChange(Failover, Fence, "") }, 0, 2, false},
+		{"after a target is chosen", chosen, 0, 2, true},
+		{"after a target is chosen, while stopped", chosen, 0, 0, true},
+		{"the target", chosen, 1, 3, false},
+		{"the target has refused", func(in *Input) { chosen(in); in.Nodes[1].Refused = map[Do]string{PromoteNode: "denied"} }, 0, 2, false},
+		{"a restarted proxy finds a newer timeline", func(in *Input) { in.Decree = Decree{}; in.Nodes[1].Timeline = 3 }, 0, 2, true},
+	} {
+		in := newAgentInput()
+		c.prepare(in)
+		if why := in.explainAgentFence(&in.Nodes[c.node], c.timeline); (why != "") != c.fenced {
+			t.Errorf("%s: fence %q, want fenced = %v", c.name, why, c.fenced)
+		}
+	}
+}
+
+func TestPromotionWaitsForAgent(t *testing.T) {
+	leased := agentRecord{heardAt: secondsAfterStart(99), leaseUntil: secondsAfterStart(102)}
+	confirmed, confirmedEarlier := leased, leased
+	confirmed.fencedEpoch, confirmedEarlier.fencedEpoch = 7, 6
+	for _, c := range []struct {
+		name             string
+		trigger          Trigger
+		agent            agentRecord
+		started, lastWAL float64
+		waits            bool
+	}{
+		{"all leases have expired", Failover, agentRecord{}, 1, 97, false},
+		{"a lease is valid", Failover, leased, 1, 97, true},
+		{"the agent has confirmed", Failover, confirmed, 99, 99, false},
+		{"the agent confirmed another fence", Failover, confirmedEarlier, 1, 97, true},
+		{"a proof may be valid", Failover, agentRecord{}, 1, 99, true},
+		{"the proxy's previous process may have granted a lease", Failover, agentRecord{}, 98, 97, true},
+		{"a switchover without an agent", Switchover, agentRecord{}, 99, 99, false},
+		{"a switchover with an agent that cannot reach the proxy", Switchover, agentRecord{onServer: true}, 1, 99, true},
+	} {
+		in := newAgentInput()
+		in.setChange(c.trigger, Promotion, "n2:5432")
+		in.Sights, in.Voters = []Sight{{}}, 1
+		in.Nodes[1].Streaming, in.Nodes[1].Quieted, in.Nodes[1].QuietedIn = false, true, 7
+		in.OldLeaderLease = in.oldLeaderLeaseExpiry(c.agent, secondsAfterStart(c.started), func(string) topology.Instant { return secondsAfterStart(c.lastWAL) })
+		if s := Next(*in); (s.Do == Wait) != c.waits || !c.waits && s.Do != PromoteNode {
+			t.Errorf("%s: %v (%s), want waiting = %v", c.name, s.Do, s.Why, c.waits)
+		}
+	}
+}
+
+func TestAgentRejoinAdvice(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		prepare func(n *Node)
+		rejoin  bool
+	}{
+		{"stalled for long", func(*Node) {}, true},
+		{"streaming", func(n *Node) { n.Streaming = true }, false},
+		{"stalled briefly", func(n *Node) { n.Alone = secondsAfterStart(90) }, false},
+		{"stalled briefly on an older timeline", func(n *Node) { n.Alone, n.Timeline = secondsAfterStart(90), 1 }, true},
+		{"replaying from the archive", func(n *Node) { n.Calm = secondsAfterStart(99) }, false},
+		{"replay is paused", func(n *Node) { n.Held = true }, false},
+		{"not repointed yet", func(n *Node) { n.Upstream = "n3:5432" }, false},
+	} {
+		in := newAgentInput()
+		n := &in.Nodes[1]
+		n.Streaming, n.Alone = false, secondsAfterStart(60)
+		c.prepare(n)
+		if why := in.explainAgentRejoin(n); (why != "") != c.rejoin {
+			t.Errorf("%s: %q, want a rejoin = %v", c.name, why, c.rejoin)
+		}
+	}
+}
+
+type fixedDecider struct {
+	Decider
+	state election.State
+}
+
+func (d *fixedDecider) State() *election.State { return &d.state }
+
+func TestAnswerAgent(t *testing.T) {
+	d := &fixedDecider{state: election.State{Coordinates: true, ConfirmedUntil: time.Now().Add(time.Hour), Decree: election.Decree{Epoch: 7}}}
+	r := New(d, Options{Nodes: []string{"n1:5432", "n2:5432", "n3:5432"}})
+	ask := func(sequence int64, fencedEpoch uint64) agentproto.Response {
+		t.Helper()
+		response, err := r.AnswerAgent(agentproto.Request{Node: "n1:5432", System: 1, Timeline: 2, Sequence: sequence, FencedEpoch: fencedEpoch})
+		must(t, err)
+		return response
+	}
+	leaseAfterChoice := func() topology.Instant {
+		in := newAgentInput()
+		in.setChange(Failover, Promotion, "n2:5432")
+		r.agents.updateInput(in, d.state.Decree)
+		return in.OldLeaderLease
+	}
+	r.agents.updateInput(newAgentInput(), d.state.Decree)
+	if got := ask(10, 0); got.Lease != 3*time.Second || len(got.Others) != 2 {
+		t.Errorf("the leader's agent got %+v", got)
+	}
+	d.state.ConfirmedUntil = time.Now().Add(time.Second)
+	if got := ask(11, 0); got.Lease > time.Second {
+		t.Errorf("a lease of %v outlasts the coordinator's own", got.Lease)
+	}
+	d.state.ConfirmedUntil, d.state.Decree.Plan = time.Now().Add(time.Hour), []byte("{}")
+	if got := ask(12, 0); got.Lease != 0 {
+		t.Errorf("a lease was granted from an outdated decree: %+v", got)
+	}
+	leaseAfterChoice()
+	if got := ask(9, 7); got.Lease != 0 || got.Fence == "" || leaseAfterChoice() == 0 {
+		t.Errorf("a confirmation from before the latest lease was accepted, or there is no fence: %+v", got)
+	}
+	if ask(13, 7); leaseAfterChoice() != 0 {
+		t.Error("the confirmation was ignored")
+	}
+	for want, request := range map[string]agentproto.Request{"not one of": {Node: "n4:5432"}, "system identifier": {Node: "n1:5432", System: 2}} {
+		if _, err := r.AnswerAgent(request); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: %v, want %q", request, err, want)
+		}
+	}
+}

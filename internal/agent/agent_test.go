@@ -1,0 +1,224 @@
+package agent
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"go.uber.org/goleak"
+
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(pgtest.FailOnPanics(m)) }
+
+var must, eventually = pgtest.Must, pgtest.Eventually
+
+const testTimeout = 1500 * time.Millisecond
+
+// site is two servers with the failover runner of a single proxy.
+type site struct {
+	t        *testing.T
+	cluster  *pgcluster.Cluster
+	nodes    []*pgcluster.Node
+	election *election.Node
+	runner   *failover.Runner
+	log      *slog.Logger
+}
+
+// acknowledging acknowledges each decree at once, as a proxy without clients does.
+type acknowledging struct{ *election.Node }
+
+func (a acknowledging) Decide(ctx context.Context, from, to election.Decree) error {
+	defer a.Acknowledge(to.Epoch)
+	return a.Node.Decide(ctx, from, to)
+}
+
+func startSite(t *testing.T, mode failover.Mode) *site {
+	t.Parallel()
+	s := &site{t: t, log: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	s.cluster = pgtest.Start(t, pgcluster.Options{Followers: 1, Faults: true, FaultReplication: true})
+	s.nodes = s.cluster.Nodes()
+	var err error
+	s.election, err = election.Start(election.Options{ID: "only", Heartbeat: 10 * time.Millisecond, Election: 50 * time.Millisecond, Lease: 300 * time.Millisecond})
+	must(t, err)
+	t.Cleanup(func() { s.election.Stop(context.Background()) })
+	s.runner = failover.New(acknowledging{s.election}, failover.Options{
+		Settings: failover.Settings{Mode: mode, Timeout: testTimeout, MaxLost: 1 << 30},
+		Nodes:    []string{s.nodes[0].Addr(), s.nodes[1].Addr()}, User: "postgres", NoRecord: true, Log: s.log,
+	})
+	s.runner.Start()
+	t.Cleanup(s.runner.Close)
+	s.awaitLeader(0)
+	return s
+}
+
+func (s *site) awaitLeader(i int) {
+	s.t.Helper()
+	eventually(s.t, s.nodes[i].Name()+" leads", func() bool { return s.election.State().Decree.Leader == s.nodes[i].Addr() })
+}
+
+// testAgent is a running agent whose connection to the proxy can be cut.
+type testAgent struct {
+	cut      atomic.Bool
+	answered atomic.Int64
+	stop     func()
+}
+
+// startAgent starts an agent that manages node i and claims the address of node claimed.
+func (s *site) startAgent(i, claimed int) *testAgent {
+	a := new(testAgent)
+	handler := agentproto.NewHandler(s.runner.AnswerAgent)
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if a.cut.Load() {
+			http.Error(w, "cut", http.StatusBadGateway)
+			return
+		}
+		handler.ServeHTTP(w, r)
+		a.answered.Add(1)
+	}))
+	ctx, cancel := context.WithCancel(context.Background())
+	var done sync.WaitGroup
+	done.Go(func() {
+		n := s.nodes[i]
+		err := Run(ctx, Options{
+			Node: s.nodes[claimed].Addr(), Data: n.DataDir(), Bin: filepath.Dir(s.cluster.Program("postgres")), Connection: "user=postgres sslmode=disable",
+			Proxies: []string{proxy.URL}, Log: s.log.With("agent", n.Name()), NoSync: true, Command: n.Command,
+		})
+		if err != nil {
+			s.t.Error(err)
+		}
+	})
+	a.stop = sync.OnceFunc(func() { cancel(); done.Wait(); proxy.Close() })
+	s.t.Cleanup(a.stop)
+	return a
+}
+
+func (s *site) awaitGuard(i int) {
+	s.t.Helper()
+	eventually(s.t, "the leader has its guard", func() bool { _, ok := readGuard(s.nodes[i].DataDir(), s.nodes[i].Addr()); return ok })
+}
+
+// connectDirectly connects to node i, bypassing its fault-injecting link.
+func (s *site) connectDirectly(ctx context.Context, i int) (*pgx.Conn, error) {
+	return pgx.Connect(ctx, "postgres://postgres@"+s.nodes[i].ServerAddr()+"/postgres?sslmode=disable")
+}
+
+// succeeds reports whether a statement succeeds on a new direct connection within a second.
+func (s *site) succeeds(i int, sql string) bool {
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
+	defer cancel()
+	conn, err := s.connectDirectly(ctx, i)
+	if err != nil {
+		return false
+	}
+	defer conn.Close(ctx)
+	_, err = conn.Exec(ctx, sql)
+	return err == nil
+}
+
+const (
+	write     = "BEGIN READ WRITE; SET LOCAL synchronous_commit = local; CREATE TABLE IF NOT EXISTS t (k int); INSERT INTO t VALUES (1); COMMIT"
+	streaming = "SELECT 1 / count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'"
+)
+
+func TestControlWithoutAgentHasTwoLeaders(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	s.nodes[0].Network().Blackhole()
+	s.awaitLeader(1)
+	eventually(t, "the old leader accepts a write", func() bool { return s.succeeds(0, write) })
+}
+
+func TestPartitionedLeaderIsFencedAndRejoins(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	a := s.startAgent(0, 0)
+	s.awaitGuard(0)
+	session, err := s.connectDirectly(t.Context(), 0)
+	must(t, err)
+	defer session.Close(context.Background())
+
+	s.nodes[0].Network().Blackhole()
+	_, err = session.Exec(t.Context(), write) // only the old leader has this commit
+	must(t, err)
+	a.cut.Store(true)
+	s.awaitLeader(1)
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	if _, err := session.Exec(ctx, write); err == nil || s.succeeds(0, write) {
+		t.Fatal("the old leader accepted a write after the promotion")
+	}
+
+	must(t, s.nodes[0].Network().Heal())
+	a.cut.Store(false)
+	eventually(t, "the old leader streams", func() bool { return s.succeeds(0, streaming) })
+	if kept, _ := filepath.Glob(s.nodes[0].DataDir() + "*/00000001*"); len(kept) == 0 {
+		t.Error("the diverged WAL was not kept")
+	}
+}
+
+func TestLeaderSurvivesWithoutProxies(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	a := s.startAgent(0, 0)
+	s.awaitGuard(0)
+	a.cut.Store(true)
+	time.Sleep(testTimeout * 3 / 2)
+	eventually(t, "the leader accepts a write", func() bool { return s.succeeds(0, write) })
+
+	// Without the follower there is no proof. The server is suspended until the lease returns.
+	must(t, s.nodes[1].Stop(pgcluster.Fast))
+	pid := readServerState(s.nodes[0].DataDir()).pid
+	eventually(t, "the leader is suspended", func() bool { return isProcessSuspended(pid) })
+	a.cut.Store(false)
+	eventually(t, "the leader accepts a write again", func() bool { return s.succeeds(0, write) })
+}
+
+func TestCrashedLeaderRestartsAsFollower(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	a := s.startAgent(0, 0)
+	s.awaitGuard(0)
+	a.stop()
+	must(t, s.nodes[0].Kill())
+	s.awaitLeader(1)
+	must(t, s.nodes[0].Start(t.Context()))
+	eventually(t, "the old leader is in recovery", func() bool { return s.succeeds(0, "SELECT 1 / pg_is_in_recovery()::int") })
+	s.startAgent(0, 0)
+	eventually(t, "the old leader streams", func() bool { return s.succeeds(0, streaming) })
+}
+
+func TestAgentWithWrongNodeLeavesServerAlone(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	s.startAgent(0, 1) // the coordinator orders a fence, because node 1 is not the leader
+	eventually(t, "the status names the mistake", func() bool {
+		concerns := s.runner.Status().Concerns
+		return len(concerns) > 0 && strings.Contains(concerns[len(concerns)-1].Why, "check agent.node")
+	})
+	if isProcessSuspended(readServerState(s.nodes[0].DataDir()).pid) {
+		t.Error("the leader was suspended")
+	}
+}
+
+func TestAgentDoesNothingInObserveMode(t *testing.T) {
+	s := startSite(t, failover.Observe)
+	leader, follower := s.startAgent(0, 0), s.startAgent(1, 1)
+	must(t, s.nodes[1].Kill())
+	eventually(t, "the agents have polled", func() bool { return leader.answered.Load() > 3 && follower.answered.Load() > 3 })
+	leader.cut.Store(true)
+	time.Sleep(testTimeout * 3 / 2)
+	_, err := os.Stat(filepath.Join(s.nodes[0].DataDir(), guardFile))
+	if err == nil || isProcessSuspended(readServerState(s.nodes[0].DataDir()).pid) || readServerState(s.nodes[1].DataDir()).pid != 0 {
+		t.Error("an agent guarded, suspended or started its server")
+	}
+}
