@@ -164,7 +164,7 @@ func TestPartitionedLeaderIsFencedAndRejoins(t *testing.T) {
 	must(t, s.nodes[0].Network().Heal())
 	a.cut.Store(false)
 	eventually(t, "the old leader streams", func() bool { return s.succeeds(0, streaming) })
-	if kept, _ := filepath.Glob(s.nodes[0].DataDir() + "*/00000001*"); len(kept) == 0 {
+	if kept, _ := filepath.Glob(s.nodes[0].DataDir() + ".diverged/*/00000001*"); len(kept) == 0 {
 		t.Error("the diverged WAL was not kept")
 	}
 }

@@ -57,8 +57,10 @@ func (a *agent) applyFence() (wait time.Duration, log func()) {
 		case !s.isSuspended():
 			return false
 		case s.server.writable:
-			err := signalProcesses(findServerProcesses(a.Data), syscall.SIGCONT)
-			log = func() { a.Log.Info("resumed the server, which is still the leader", "error", err) }
+			log = func() { a.Log.Info("resumed the server, which is still the leader") }
+			if err := signalProcesses(findServerProcesses(a.Data), syscall.SIGCONT); err != nil {
+				log = func() { a.Log.Error("could not resume the server", "error", err) }
+			}
 		}
 		s.suspendedAt = time.Time{}
 		return true

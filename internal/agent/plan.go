@@ -124,9 +124,8 @@ func (s *situation) planForFollower() (action, string) {
 }
 
 func (s *situation) planForFormerLeader() (action, string) {
-	if s.guard.Timeline >= s.order.Timeline {
-		// pg_rewind identifies timelines by number, and would find nothing to undo.
-		return needPerson, fmt.Sprintf("the server was the leader of timeline %d, and %s leads timeline %d: rebuild the server with pg_basebackup",
+	if s.guard.Timeline > s.order.Timeline { // the proxies may have adopted an outdated server
+		return needPerson, fmt.Sprintf("the server was the leader of timeline %d, but %s leads the older timeline %d: run lsnproxy rejoin on the server whose writes may be lost",
 			s.guard.Timeline, s.order.OtherLeader, s.order.Timeline)
 	}
 	return rejoin, s.order.OtherLeader + " has replaced it as the leader"

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -44,6 +45,7 @@ func TestPlanRepair(t *testing.T) {
 		{"a replaced leader", changes{stopped, replaced}, rejoin},
 		{"a replaced leader that runs as a follower", changes{running, replaced}, rejoin},
 		{"a replaced leader that already follows", changes{running, replaced, func(s *situation) { s.order.Following = true }}, emptyGuard},
+		{"replaced by an older timeline", changes{stopped, replaced, func(s *situation) { s.guard.Timeline = 3 }}, needPerson},
 		{"declared dead", changes{stopped, replaced, func(s *situation) { s.order.Dead = true }}, doNothing},
 		{"a stopped follower", changes{stopped, follower, replaced}, startServer},
 		{"a follower that does not start", changes{stopped, follower, replaced, func(s *situation) { s.startFailed = true }}, rejoin},
@@ -111,8 +113,8 @@ func TestLeaseHolds(t *testing.T) {
 func FuzzLockFile(f *testing.F) {
 	f.Add("12\n/data\n1700000000\n5432\n/tmp\n*\n  1 2\nready   \n")
 	f.Fuzz(func(t *testing.T, text string) {
-		if _, status := parseLockFile(text); len(status) > len(text) {
-			t.Errorf("status %q is not part of the file", status)
+		if _, status := parseLockFile(text); status != "" && strings.Count(text, "\n") < 7 {
+			t.Errorf("found status %q in an incomplete file", status)
 		}
 	})
 }

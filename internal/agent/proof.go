@@ -40,14 +40,15 @@ func (a *agent) runProver(ctx context.Context) {
 		}
 		length := agentproto.ProofLease(s.timeout)
 		result := "no coordinator answers, but the server remains the leader because all other nodes receive its WAL"
-		err := p.proveLeadership(ctx, &s, length/2)
-		if err == nil {
+		var details []any
+		if err := p.proveLeadership(ctx, &s, length/2); err == nil {
 			a.update(func(s *state) bool { s.extendLease(begun, length); return false })
 		} else {
 			result = "no coordinator answers, and not all other nodes are known to receive this server's WAL"
+			details = []any{"error", err}
 		}
 		if result != lastResult && ctx.Err() == nil {
-			a.Log.Warn(result, "error", err)
+			a.Log.Warn(result, details...)
 		}
 		lastResult = result
 		sleep(ctx, time.Until(begun.Add(s.pollInterval())), nil)
