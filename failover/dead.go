@@ -130,7 +130,7 @@ func (in Input) planDeclareDead(address string, acceptLoss bool) ([]Declaration,
 		return nil, "", fmt.Errorf("declaring %s dead can lose acknowledged commits, although failover.durability is sync: %s. "+
 			"To accept that, run lsnproxy server dead %s --accept-data-loss", address, risk, address)
 	}
-	return with(accepting), effect + "\nDATA LOSS ACCEPTED: this failover loses any acknowledged commit that only " + d.Address + " has.", nil
+	return with(accepting), effect + "\nDATA LOSS ACCEPTED: this failover loses any acknowledged commit that " + d.Address + " has and the remaining followers lack.", nil
 }
 
 // newDeclaration returns the node at address and a declaration for it. The address may also be one

@@ -41,7 +41,8 @@ func (in *Input) explainSyncCommitRisk(best *Node) string {
 	check := func(s Standby, note string) {
 		switch {
 		case in.hasReceivedAtLeast(s.Identity, s.Replayed), in.isCoveredBy(best, s), in.isFormerLeader(s.Identity):
-		case in.isLossAccepted(s), leaderGivenUp && !in.isUnreachableNode(s):
+		case in.isLossAccepted(s):
+		case leaderGivenUp && in.findDeclaration(s) == nil && !in.isUnreachableNode(s): // there is no node to wait for, or to declare dead
 		case rule.count == 1 && slices.ContainsFunc(counted, func(o Standby) bool { return o.Identity.isSameServer(s.Identity) }): // named already
 		default:
 			missing, counted = append(missing, in.describeStandby(s)+note), append(counted, s)

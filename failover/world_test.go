@@ -34,6 +34,10 @@ type world struct {
 	acked               []lsn.Position
 	requests            PromotionRequests
 
+	stored *StoredSync
+	stores int // number of times that the synchronous set was stored
+	dead   []Declaration
+
 	history []election.Failover
 	hook    simulatedFenceHook
 
@@ -377,6 +381,8 @@ func (w *world) buildInput() Input {
 	for i := range in.Nodes {
 		in.Nodes[i].Priority, in.Nodes[i].Agent = w.servers[i].priority, w.servers[i].agent
 	}
+	in.Stored, in.Dead = w.stored, w.dead
+	in.markDeadNodes()
 	for range w.voters {
 		in.Sights = append(in.Sights, w.sight)
 	}
@@ -388,6 +394,7 @@ func (w *world) buildInput() Input {
 
 // step calls Next and applies the resulting step.
 func (w *world) step() Step {
+	w.storeSync()
 	s := Next(w.buildInput())
 	w.log = append(w.log, fmt.Sprintf("%v %v %s: %s", s.Phase, s.Do, s.Node, s.Why))
 	if w.before == nil || w.before(s) {
@@ -453,7 +460,10 @@ func (w *world) applyDecree(d Decree) {
 	}
 	if d.Leader != "" {
 		s := w.serverAt(d.Leader)
-		if !s.leader && s.up {
+		if w.isDead(d.Leader) {
+			w.fail("%s was published and is declared dead", d.Leader)
+		}
+		if !s.leader && s.up && w.decree.Epoch > 0 { // a single proxy first records the leader that it had stored
 			w.fail("%s was published and is a follower", d.Leader)
 		}
 		if w.settings.Sync && w.lastAcked.number > 0 && !slices.Contains(s.commits, w.lastAcked) {
@@ -470,7 +480,7 @@ func (w *world) applyDecree(d Decree) {
 	if d.Change != nil && d.Change.Phase == Promotion {
 		w.measured = make(map[string]bool)
 		for _, s := range w.servers {
-			w.measured[s.address] = s.isResponsive() && !s.unconfigured && s.refuses[StopReceiver] == ""
+			w.measured[s.address] = s.isResponsive() && !w.isDead(s.address) && !s.unconfigured && s.refuses[StopReceiver] == ""
 		}
 	}
 	w.decree = d
@@ -500,7 +510,7 @@ func (w *world) promote(n *server) {
 			w.fail("%s was promoted at %v, and %s is at %v", n.address, n.received, o.address, o.received)
 		}
 	}
-	if other := w.promoted[c.Timeline+1]; other != "" && other != n.address {
+	if other := w.promoted[c.Timeline+1]; other != "" && other != n.address && !w.isDead(other) {
 		w.fail("%s and %s were both promoted to timeline %d", other, n.address, c.Timeline+1)
 	}
 	if c.Trigger == Switchover && w.serverAt(c.Old).up && n.received < w.serverAt(c.Old).received {
