@@ -287,7 +287,7 @@ func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 	if step.Do == Wait {
 		if step.Phase == Steady {
 			r.updateLostWALEstimates(ctx, state, in)
-			r.history.submitUpdateIfDue(in, state.Failovers)
+			r.history.submitUpdateIfDue(in, r.decider.State().Failovers) // includes the entries just revised
 		}
 		if step.isIdle() {
 			return r.checkInterval()

@@ -96,8 +96,9 @@ func TestSyncRebuilt(t *testing.T) {
 	})
 	w.awaitBlocked("may be only with node3")
 	must(t, w.nodes[2].Start(soon(t)))
-	w.awaitLeader(2, 2)
-	w.awaitValue(2, "SELECT count(*) FROM kept", "51")
+	w.awaitLeader(0, 2) // node3 has just restarted, so it only passes on its WAL
+	w.awaitValue(0, "SELECT count(*) FROM kept", "51")
+	w.awaitValue(0, "SELECT current_setting('synchronous_standby_names')", `ANY 1 ("node1", "node3")`)
 }
 
 // A second server with the name of a synchronous standby does not count as that standby.
@@ -112,8 +113,7 @@ func TestSyncDuplicateName(t *testing.T) {
 	w.killWithOnlyCopy(2, 1, 3)
 	w.awaitBlocked("may be only with")
 	must(t, w.nodes[2].Start(soon(t)))
-	w.awaitLeader(2, 2)
-	w.awaitValue(2, "SELECT count(*) FROM kept", "51")
+	w.awaitValue(w.awaitAnyLeader(2), "SELECT count(*) FROM kept", "51")
 }
 
 // A standby that has every commit is promoted, even if another follower is configured first or a

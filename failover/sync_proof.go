@@ -136,6 +136,9 @@ func (in *Input) describeStandby(s Standby) string {
 // that any proxy has seen, or the stored state if that is newer.
 func (in *Input) latestSyncReplicationState(c *Change) Sync {
 	last := c.Sync
+	if c.Phase == Promotion && c.Target == c.Old {
+		return last // newer reports on that address may describe the promoted server
+	}
 	for _, s := range in.Sights {
 		if s.Leader == c.Old && s.Timeline == c.Timeline && s.Sync.Seen && (!last.Seen || s.Sync.isNewerThan(last)) {
 			last = s.Sync
