@@ -4,9 +4,11 @@ import (
 	"context"
 	"net"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"golang.org/x/sys/unix"
 )
 
 // connectTimeout applies if a connection string has no connect_timeout.
@@ -20,7 +22,8 @@ var pgxKeywords = []string{
 }
 
 // Connect opens a connection with a libpq connection string. replication is the startup parameter of
-// that name, or "" for an ordinary connection.
+// that name, or "" for an ordinary connection. The connection fails about 15 seconds after the
+// server has become unreachable.
 func Connect(ctx context.Context, c Conninfo, applicationName, replication string) (*pgx.Conn, error) {
 	known := slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool { return !slices.Contains(pgxKeywords, k.Name) })
 	address := c.Get("hostaddr")
@@ -37,6 +40,14 @@ func Connect(ctx context.Context, c Conninfo, applicationName, replication strin
 	if config.ConnectTimeout == 0 {
 		config.ConnectTimeout = connectTimeout
 	}
+	config.DialFunc = (&net.Dialer{
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 5},
+		Control: func(_, _ string, c syscall.RawConn) error {
+			return c.Control(func(fd uintptr) {
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 15000) // fails on a Unix-domain socket
+			})
+		},
+	}).DialContext
 	config.RuntimeParams["application_name"] = applicationName
 	if replication != "" {
 		config.RuntimeParams["replication"] = replication

@@ -5,18 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"golang.org/x/sys/unix"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
@@ -350,37 +346,6 @@ func parseLeaderConninfo(text string) (pgops.Conninfo, error) {
 	return c, nil
 }
 
-// connect opens a connection with the keywords of c that pgx understands; pgx would send any others
-// to the server as settings. The replication argument is sent as the startup parameter
-// "replication".
 func connect(ctx context.Context, c pgops.Conninfo, replication string) (*pgx.Conn, error) {
-	known := slices.DeleteFunc(slices.Clone(c), func(k pgops.Keyword) bool {
-		return !slices.Contains([]string{
-			"host", "port", "user", "password", "passfile", "dbname", "connect_timeout", "options", "service", "servicefile",
-			"sslmode", "sslcert", "sslkey", "sslrootcert", "sslpassword", "sslsni", "sslnegotiation", "channel_binding", "target_session_attrs", "krbsrvname",
-		}, k.Name)
-	})
-	if address := c.Get("hostaddr"); address != "" && c.Get("host") == "" {
-		known = append(known, pgops.Keyword{Name: "host", Value: address})
-	}
-	config, err := pgx.ParseConfig(known.String())
-	if err != nil {
-		return nil, err
-	}
-	if config.ConnectTimeout == 0 {
-		config.ConnectTimeout = leaderTimeout
-	}
-	config.DialFunc = (&net.Dialer{
-		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 5},
-		Control: func(_, _ string, c syscall.RawConn) error {
-			return c.Control(func(fd uintptr) {
-				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 15000) // fails on a Unix-domain socket
-			})
-		},
-	}).DialContext
-	config.RuntimeParams["application_name"] = "lsnproxy-rejoin"
-	if replication != "" {
-		config.RuntimeParams["replication"] = replication
-	}
-	return pgx.ConnectConfig(ctx, config)
+	return pgops.Connect(ctx, c, "lsnproxy-rejoin", replication)
 }
