@@ -138,6 +138,7 @@ func TestCancelledSyncCommit(t *testing.T) {
 	sessionMode := start(func(s *settings) {
 		s.session.PolicyOf = func(string, string) session.Policy { return session.Policy{Mode: session.ModeSession} }
 	})
+	peer := start(func(s *settings) { s.session.CancelPeers = []string{p.addr} })
 	impatient := start(func(s *settings) { s.session.Timeouts.Query = time.Second })
 
 	type messages = []pgproto3.FrontendMessage
@@ -184,6 +185,10 @@ func TestCancelledSyncCommit(t *testing.T) {
 		{name: "control", proxy: async, request: simple(insert), want: "WARNING, INSERT 0 1, ready I"},
 		{name: "prepare", before: []string{"begin", insert}, request: simple("prepare transaction 'a'"), want: "08007, ready E"},
 		{name: "hidden setting", request: extended("select pay_quietly()"), want: "SELECT 1, " + unknown},
+		{
+			name: "through another proxy", params: map[string]string{"client_min_messages": "error"}, request: simple(insert),
+			interrupt: func(c *syncCommitClient) { c.p = peer; c.sendCancelRequest() }, want: unknown,
+		},
 		{name: "signal", request: simple(insert), interrupt: direct, want: unknown},
 		{name: "signal after set", before: []string{"set client_min_messages = error"}, request: simple(insert), interrupt: direct, want: unknown},
 		{name: "signal with role default", params: map[string]string{"user": "quiet"}, request: simple(insert), interrupt: direct, want: unknown},
