@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
@@ -26,6 +27,8 @@ type readAttempts struct {
 	// connLost is set once an attempt has lost its connection. A second loss is not retried,
 	// because the statement itself may be the cause.
 	connLost bool
+
+	visibilityWait time.Duration // time spent in vain waiting for commits to become visible on the leader
 }
 
 func (t *readAttempts) markNodeFailed(node int) { t.failedNodes |= 1 << uint(node) }
@@ -110,7 +113,8 @@ func (s *session) acquireConnForRead(b *batch, r *routeDecision, t *readAttempts
 		if waited, err := s.delayLeaderReadIfWritesPaused(b, t); waited || err != nil {
 			return false, err
 		}
-		if epoch, err = s.ensureCommitsVisibleOnLeader(&b.class); err != nil {
+		var retry bool
+		if epoch, retry, err = s.ensureLeaderIsFreshForRead(b, r, t); retry || err != nil {
 			return false, err
 		}
 	}

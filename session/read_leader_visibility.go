@@ -2,11 +2,13 @@ package session
 
 import (
 	"cmp"
+	"errors"
 	"sync/atomic"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -59,9 +61,44 @@ func mayReadData(class *route.Class) bool {
 	}
 }
 
-// ensureCommitsVisibleOnLeader waits until every commit that the session saw on followers is also visible
-// on the leader. It returns the epoch of that leader, or 0 if there is no leader.
+// errNotVisibleOnLeader means that the wait for commits to become visible on the leader timed out.
+var errNotVisibleOnLeader = errors.New("a commit is not visible on the leader yet")
+
+// ensureCommitsVisibleOnLeader is like requireCommitsVisibleOnLeader, but a timeout is not an error. It
+// is for statements that no other node can run.
 func (s *session) ensureCommitsVisibleOnLeader(class *route.Class) (epoch uint64, err error) {
+	if epoch, err = s.requireCommitsVisibleOnLeader(class); err == errNotVisibleOnLeader {
+		return epoch, nil
+	}
+	return epoch, err
+}
+
+// ensureLeaderIsFreshForRead waits like ensureCommitsVisibleOnLeader before a read on the leader. If the
+// wait times out and a follower could run the read, it sets retry, so that a node is chosen again. After
+// LeaderWait it fails the read, which would be stale on the leader.
+func (s *session) ensureLeaderIsFreshForRead(b *batch, r *routeDecision, t *readAttempts) (epoch uint64, retry bool, err error) {
+	if t.followerRefused || r.level == placement.LevelLeader {
+		epoch, err = s.ensureCommitsVisibleOnLeader(&b.class)
+		return epoch, false, err
+	}
+	if epoch, err = s.requireCommitsVisibleOnLeader(&b.class); err != errNotVisibleOnLeader {
+		return epoch, false, err
+	}
+	o := s.srv.options()
+	if t.visibilityWait += cmp.Or(o.Overtake, defaultVisibilityTimeout); t.visibilityWait < o.LeaderWait {
+		t.count-- // waiting is not an attempt
+		return 0, true, nil
+	}
+	return 0, false, &wire.Error{
+		Code: sqlstate.CannotConnectNow, Message: "no server can run this read without returning stale data",
+		Detail: "A commit that a follower has shown is not visible on the leader yet, and no follower is up to date.",
+		Hint:   "The leader may be waiting for a synchronous standby. Retry the statement.",
+	}
+}
+
+// requireCommitsVisibleOnLeader waits until every commit that the session saw on followers is also visible
+// on the leader. It returns the epoch of that leader, or 0 if there is no leader.
+func (s *session) requireCommitsVisibleOnLeader(class *route.Class) (epoch uint64, err error) {
 	need, needed := s.commitsToAwaitOnLeader(class)
 	v := s.srv.board.View()
 	if !needed {
@@ -79,7 +116,7 @@ func (s *session) ensureCommitsVisibleOnLeader(class *route.Class) (epoch uint64
 }
 
 // awaitCommitsVisibleOnLeader waits until the commits that the session saw on followers are visible on
-// the leader, and returns the leader's epoch. A timeout is counted but is not an error.
+// the leader, and returns the leader's epoch. After a timeout it also returns errNotVisibleOnLeader.
 func (s *session) awaitCommitsVisibleOnLeader(need lagwatch.Need) (epoch uint64, err error) {
 	deadline := time.Now().Add(cmp.Or(s.srv.options().Overtake, defaultVisibilityTimeout))
 	// First wait only for the leader's next MVCC snapshot. It usually shows that the commits are
@@ -108,6 +145,7 @@ func (s *session) awaitCommitsVisibleOnLeader(need lagwatch.Need) (epoch uint64,
 		return 0, errProxyShuttingDown
 	case !ok:
 		s.srv.counters.LeaderVisibilityTimeouts.Add(1)
+		return v.Epoch, errNotVisibleOnLeader
 	}
 	return v.Epoch, nil
 }

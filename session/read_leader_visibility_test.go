@@ -77,6 +77,37 @@ func TestLeaderVisibility(t *testing.T) {
 	}
 }
 
+// TestNoFallbackToLeaderThatHidesCommit makes a read fall back to the leader while a commit that the
+// session has seen on the follower still waits there.
+func TestNoFallbackToLeaderThatHidesCommit(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	leader, follower := c.Nodes()[0], c.Nodes()[1]
+	direct := connectDirect(t, leader)
+	mustExec(t, direct, "set synchronous_commit = local", "create table ahead(a int)")
+	p := startProxy(t, c, func(s *settings) {
+		s.session.Overtake, s.session.LeaderWait = 50*time.Millisecond, 200*time.Millisecond
+	})
+	p.awaitFollowers(t, 1)
+	conn := p.connectWithVars(t, "consistency=strong")
+	written := insertVisibleOnFollowerOnly(t, c, conn)
+	count := func() (n int, err error) {
+		err = conn.QueryRow(t.Context(), "select count(*) from ahead").Scan(&n)
+		return n, err
+	}
+	seesRow := func() bool { n, err := count(); return err == nil && n == 1 }
+	eventually(t, "the row on the follower", seesRow)
+
+	pgtest.Must(t, follower.PauseReplay(t.Context()))
+	mustExec(t, direct, "insert into ahead values (2); delete from ahead where a = 2")
+	if n, err := count(); sqlState(err) != "57P03" {
+		t.Errorf("while the follower lags: %d rows, error %v", n, err)
+	}
+	pgtest.Must(t, leader.Set(t.Context(), "synchronous_standby_names", ""))
+	pgtest.Must(t, <-written)
+	eventually(t, "the row on the leader", seesRow)
+}
+
 // servingNodeAddr returns the address of the node that served the previous statement.
 func servingNodeAddr(t testing.TB, conn *pgx.Conn) string {
 	t.Helper()
