@@ -202,8 +202,9 @@ monitor:
   #timeout: 2s
   # A file on persistent storage in which the proxy records the newest timeline it has seen.
   # Without it, a proxy that starts while only a former leader is reachable treats that server
-  # as the leader. Proxies that take part in elections learn the leader from the election
-  # instead. Remove the file if you deliberately restore the servers to an older timeline.
+  # as the leader. A single proxy with failover.mode promote also keeps its failover state there.
+  # Proxies with cluster.bind learn the leader from the election instead.
+  # Remove the file if you deliberately restore the servers to an older timeline.
   #memory: ""
   # Whether to stream the leader's WAL to learn which tables each commit changes, so that a
   # read waits only for commits on its own tables. This needs the REPLICATION attribute, a

@@ -88,6 +88,8 @@ type injectedBugs struct {
 	forgetConfirmations bool // a voter does not record that it has confirmed a lease
 	trustOneVoter       bool // the wait for earlier leases counts from one voter's report, not a majority's
 	sendUnstored        bool // send the messages of a step whose disk write failed
+
+	skipSyncSetConfirmation bool // act like a coordinator of release 0.2.0, which ignores the synchronous set
 }
 
 // stateMachineOutput are the outputs of one step of the state machine. The disk writes in the field persist

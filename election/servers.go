@@ -82,7 +82,7 @@ func (r *replicatedState) updateSyncSet(c command, term, previousTerm uint64) {
 
 // confirmSyncSet records, once per term, that this coordinator keeps the synchronous set up to date.
 func (c *stateMachine) confirmSyncSet() {
-	if s := c.state.SyncSet; len(s.Value) > 0 && s.Term != c.coordinator.term && !c.coordinator.syncSetConfirmed {
+	if s := c.state.SyncSet; len(s.Value) > 0 && s.Term != c.coordinator.term && !c.coordinator.syncSetConfirmed && !c.bugs.skipSyncSetConfirmation {
 		c.coordinator.syncSetConfirmed = c.proposeToRaft(command{ConfirmSyncSet: true}) == nil
 	}
 }
