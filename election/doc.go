@@ -45,6 +45,7 @@
 //
 //	node.go                   the loop, Start and Stop
 //	api.go, takeover.go       the other exported methods
+//	transfer.go               passing on the coordinator's role
 //	options.go, decree.go     exported types
 //	state.go, state_build.go  the published State
 //	disk.go                   storage

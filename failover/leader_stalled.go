@@ -32,7 +32,7 @@ func (in *Input) detectStalledLeader() (Step, bool) {
 	why := fmt.Sprintf("%s cannot commit: %s", leader.Address, report.StallWhy)
 	obstacle := in.explainWhyStalledLeaderStays(leader, report.Stall)
 	if obstacle == "" && 2*agreeing <= in.Voters {
-		obstacle = fmt.Sprintf("%d of %d proxies have seen this for %v", agreeing, in.Voters, stalledTimeouts*in.Timeout)
+		obstacle = fmt.Sprintf("a majority must have seen this for %v (so far %d of %d proxies)", stalledTimeouts*in.Timeout, agreeing, in.Voters)
 	}
 	if obstacle != "" {
 		return Step{Phase: Stalled, Node: leader.Address, Why: why + "; no failover starts, because " + obstacle}, true
