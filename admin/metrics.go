@@ -358,6 +358,8 @@ var nodeMetrics = []metric{
 		}),
 	newGauge("failover_concerns", "Current warnings about the nodes while there is a leader. SHOW CONCERNS lists them.", nil,
 		newUnlabeledCollectFunc(func(s *Snapshot) int { return s.Changes.Concerns })),
+	newGauge("failover_limited", "1 while there have been so many recent failovers that failover.limit delays the next one.", nil,
+		func(s *Snapshot, out emitFunc) { out(boolToFloat(s.Changes.Limited)) }),
 	newGauge("failover_maintenance_seconds", "Time left in the maintenance window, during which an unresponsive leader is not replaced; 0 outside a window.", nil,
 		func(s *Snapshot, out emitFunc) { out(s.Changes.Maintenance.Seconds()) }),
 	newGauge("lease_seconds", "Time left on this proxy's write lease; 0 means that it may not write, and +Inf that the lease does not expire. Absent if the proxy needs no lease.", nil,

@@ -287,7 +287,7 @@ func buildShowFailoversRows(s *Source) (rows [][]string) {
 	}
 	for _, f := range c.Failovers {
 		rows = append(rows, []string{
-			formatNumber(f.Epoch), f.Old, f.New, f.Trigger, formatNumber(f.Timeline), formatTime(f.Began), formatTime(f.PromotedAt), formatNumber(f.LostAtMost), formatBool(!f.Unplaced),
+			formatNumber(f.Epoch), f.Old, f.New, f.Trigger, formatNumber(f.Timeline), formatTime(f.Began), formatTime(f.PromotedAt), formatNumber(f.LostAtMost), formatBool(!f.Unplaced && !f.OldLeaderUnseen),
 		})
 	}
 	return rows

@@ -119,6 +119,7 @@ type Changes struct {
 	Stuck       bool          // no follower could be promoted if the leader failed now
 	Concerns    int           // number of warnings about the nodes
 	Maintenance time.Duration // time left in the maintenance window
+	Limited     bool          // failover.limit would delay the next automatic failover
 }
 
 // WriteLease holds the state of this proxy's time-limited permission to write to the leader, and of

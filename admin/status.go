@@ -142,6 +142,9 @@ type Failover struct {
 	// Unplaced is true if the failover may have lost more WAL than the LostAtMost field says,
 	// because the LSN of an acknowledged commit or of the timeline's branch point is unknown.
 	Unplaced bool `json:"unplaced,omitempty"`
+	// OldLeaderUnseen is true if the failover may have lost more WAL than the LostAtMost field says,
+	// because the end of the former leader's WAL has not been read since.
+	OldLeaderUnseen bool `json:"old_leader_unseen,omitempty"`
 }
 
 // Elsewhere is the error returned when a command must run on another proxy, the elected

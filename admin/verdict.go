@@ -161,7 +161,7 @@ func (f *healthReportInputs) failoverStateIfCoordinator() *FailoverState {
 
 // inProgress reports whether a leader change is running and is not blocked. c may be nil.
 func (c *FailoverState) inProgress() bool {
-	return c != nil && !c.Blocked && c.Phase != "steady" && c.Phase != "maintenance" && c.Phase != "stalled"
+	return c != nil && !c.Blocked && c.Phase != "steady" && c.Phase != "maintenance" && c.Phase != "stalled" && c.Phase != "postponed"
 }
 
 // listWarnings returns warnings about nodes, slow pools, the client limit, failover and the TLS

@@ -161,7 +161,9 @@ function renderLeaderChanges(all) {
     const [what, why, when] = item.parts;
     const today = at.toDateString() === new Date().toDateString();
     const seconds = (at - new Date(c.began)) / 1000;
-    const lost = c.unplaced ? 'amount of lost WAL unknown' : c.lost_at_most ? `at most ${formatBytes(c.lost_at_most)} of WAL lost` : 'no WAL lost';
+    const lost = c.unplaced ? 'amount of lost WAL unknown'
+      : c.old_leader_unseen ? `${formatBytes(c.lost_at_most)} of WAL known to be lost, possibly more`
+      : c.lost_at_most ? `at most ${formatBytes(c.lost_at_most)} of WAL lost` : 'no WAL lost';
     setClass(item, c.trigger);
     setText(what, c.old && c.old !== c.new ? `${c.old} → ${c.new || 'no leader yet'}` : c.new);
     setText(why, [causes[c.trigger]?.(c) ?? c.trigger, seconds > 0 ? `change took ${formatDuration(seconds)}` : '', lost].filter(Boolean).join(', '));

@@ -67,6 +67,7 @@ func runChaos(t *testing.T, durability string, rounds int, seed uint64, actions 
 		pgtest.Must(t, c.cluster.Leader().Set(t.Context(), "synchronous_standby_names", "ANY 1 (node2, node3)"))
 	}
 	c.fleet = startTestFleet(t, c.cluster, hosts, "failover.durability="+durability, "failover.timeout="+timeout.String(), "failover.max_lost_bytes=64MB",
+		"failover.limit.count=0",
 		"cluster.heartbeat=50ms", "cluster.election=400ms", "cluster.lease=2s", "leader_wait=30s", "monitor.timeout=1s", "shutdown_grace=20s")
 
 	var addresses []string

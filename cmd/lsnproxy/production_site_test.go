@@ -204,6 +204,7 @@ cluster:
 failover:
   mode: %[7]s
   durability: %[8]s
+  limit: {count: 0} # the test fails over many times in a row
 `
 
 func (s *site) startProxies(ctx context.Context, o failoverSettings) error {

@@ -134,6 +134,13 @@ groups:
           summary: "{{ $labels.instance }} does not vote because it cannot write to cluster.data"
           runbook: docs/troubleshooting.md#lsnproxyclusterdiskfailed
 
+      - alert: LsnproxyRepeatedFailovers
+        expr: max by (job) (lsnproxy_failover_limited) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader has failed repeatedly, so the next failover will be delayed"
+          runbook: docs/troubleshooting.md#lsnproxyrepeatedfailovers
+
       - alert: LsnproxyVoterMissing
         expr: max by (job) (lsnproxy_voters - lsnproxy_voters_present) > 0
         for: 10m

@@ -243,6 +243,21 @@ tests:
               summary: "p1:9432 does not vote because it cannot write to cluster.data"
               runbook: docs/troubleshooting.md#lsnproxyclusterdiskfailed
 
+  - name: LsnproxyRepeatedFailovers
+    interval: 15s
+    input_series:
+      - {series: 'lsnproxy_failover_limited{job="lsnproxy",instance="p1:9432"}', values: 0x8 1x8 0x8}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: LsnproxyRepeatedFailovers}
+      - eval_time: 3m
+        alertname: LsnproxyRepeatedFailovers
+        exp_alerts:
+          - exp_labels: {job: lsnproxy, severity: warning}
+            exp_annotations:
+              summary: "The leader has failed repeatedly, so the next failover will be delayed"
+              runbook: docs/troubleshooting.md#lsnproxyrepeatedfailovers
+      - {eval_time: 6m, alertname: LsnproxyRepeatedFailovers}
+
   - name: LsnproxyVoterMissing
     interval: 15s
     input_series:

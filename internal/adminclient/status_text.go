@@ -121,6 +121,8 @@ func printCluster(w io.Writer, c *admin.Cluster) {
 		more := ""
 		if f.Unplaced {
 			more = ", plus commits with an unknown LSN"
+		} else if f.OldLeaderUnseen {
+			more = " or more: the end of the former leader's WAL is unknown"
 		}
 		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d%s\t\n", f.Epoch, f.Old, f.New, f.Trigger, f.Timeline, f.PromotedAt.Format(time.DateTime), f.LostAtMost, more)
 	}

@@ -23,6 +23,7 @@ func (p *Proxy) startFailover(c config.Config) {
 		Settings: failover.Settings{
 			Mode: f.Mode, Timeout: f.Timeout, Sync: f.Durability == "sync", MaxLost: uint64(f.MaxLost),
 			RequireAll: f.RequireAll, Drain: f.Drain,
+			RequireFence: f.Hooks.FenceRequired, RequireStandby: f.RequireStandby, Limit: failover.Limit(f.Limit),
 		},
 		Database: f.Database, NoRecord: !f.Record,
 		Hooks: failover.Hooks{
@@ -39,6 +40,7 @@ func (p *Proxy) startFailover(c config.Config) {
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
 	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
 	o.Patroni = f.PatroniURLs()
+	o.Priority = func(address string) int { return p.currentConfig().NodePriority(address) }
 	o.NoLoadBalance = func(addresses []string) { p.watcher.SetDrained(topology.DrainedByPatroni, addresses) }
 	if o.Database == "" {
 		o.Database = c.Monitor.Database

@@ -56,7 +56,7 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 		f := p.failover.Stat()
 		s.Changes = admin.Changes{
 			Blocked: f.Coordinates && f.Blocked, Steps: f.Steps, Failures: f.Failures, Leaders: f.Changes,
-			Foreseen: f.Forecast.Known(), Stuck: f.Forecast.Blocked, Concerns: len(f.Concerns),
+			Foreseen: f.Forecast.Known(), Stuck: f.Forecast.Blocked, Concerns: len(f.Concerns), Limited: f.Limited,
 		}
 		if !f.Maintenance.IsZero() {
 			s.Changes.Maintenance = max(0, time.Until(f.Maintenance))

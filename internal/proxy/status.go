@@ -79,6 +79,7 @@ func toAdminCluster(s *election.State, now time.Time) *admin.Cluster {
 		c.Failovers = append(c.Failovers, admin.Failover{
 			Epoch: f.Epoch, Old: f.Old, New: f.New, Trigger: f.Trigger, Timeline: f.Timeline, Began: f.Began,
 			PromotedAt: f.PromotedAt, LostAtMost: f.LostAtMost, From: f.From, Branch: f.Branch.String(), Unplaced: f.Unplaced,
+			OldLeaderUnseen: f.OldLeaderUnseen,
 		})
 	}
 	return c
