@@ -138,12 +138,12 @@ func (g *gossip) refreshMember(m *member, now time.Time) (changed bool) {
 		if inbound || outbound {
 			f.Peer, f.Protocol = m.node.Name, p.String()
 		}
-		switch {
-		case f == m.faults[p]:
+		switch was := m.faults[p]; {
+		case f == was:
 			continue
-		case f.Peer != "":
+		case inbound && was.Inbound == "", outbound && was.Outbound == "":
 			g.log.Warn("traffic between proxies is blocked", "peer", f.Peer, "protocol", f.Protocol, "why", f.String())
-		case m.link.delivers(g.times, now, p):
+		case f.Peer == "" && m.link.delivers(g.times, now, p):
 			g.log.Info("traffic between proxies is no longer blocked", "peer", m.node.Name, "protocol", p.String())
 		}
 		m.faults[p], changed = f, true
