@@ -52,11 +52,11 @@ func (in *Input) planPromotion() Step {
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
 }
 
-// hasReplayStopped reports whether a follower's replay LSN has been unchanged for a quarter of
-// Timeout. Received WAL may end in a partial record, which is never replayed. A wrong answer is
-// harmless, because a promotion first replays all available WAL.
+// hasReplayStopped reports whether a follower's receive and replay LSNs have been unchanged for a
+// quarter of Timeout. Received WAL may end in a partial record, which is never replayed. A wrong
+// answer is harmless, because a promotion first replays all available WAL.
 func (in *Input) hasReplayStopped(n *Node) bool {
-	return in.Now.Since(max(n.Calm, in.Since)) >= in.Timeout/4
+	return in.Now.Since(max(n.Calm, n.Still)) >= in.Timeout/4
 }
 
 // publishLeader prepares the promoted node for writes and then records it as the leader.
