@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -28,8 +29,7 @@ func TestUnreachableLeader(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		useLinks(s)
-		s.watch.Timeout, s.session.Silence = 500*time.Millisecond, 100*time.Millisecond
-		s.session.LeaderWait = time.Second
+		s.session.Silence, s.session.LeaderWait = 100*time.Millisecond, 500*time.Millisecond
 		s.pool.Limits.Size, s.pool.Limits.Wait, s.pool.Connect = 5, time.Hour, time.Hour
 	})
 	p.awaitFollowers(t, 2)
@@ -81,16 +81,23 @@ func TestUnreachableLeader(t *testing.T) {
 // every health check, but responds to a ping.
 func TestSlowLeaderIsNotAbandoned(t *testing.T) {
 	t.Parallel()
+	var watch lagwatch.Options
 	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		useLinks(s)
-		s.watch.Timeout, s.session.Silence, s.session.LeaderWait = 300*time.Millisecond, time.Second, time.Second
+		s.session.Silence, s.session.LeaderWait = time.Second, time.Second
+		watch = s.watch
 	})
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "")
 	mustExec(t, conn, "begin", "select pg_current_xact_id()")
 	p.links[0].SetDelay(175 * time.Millisecond)
 	defer func() { _ = p.links[0].Heal() }()
-	if got := <-execInBackground(t, conn, "select pg_sleep(2.5)"); got != "" {
+	watch.Timeout = 300 * time.Millisecond // applies to the next monitor connection
+	p.watch.SetOptions(watch)
+	mustExec(t, connectDirect(t, sharedCluster(t).Nodes()[0]),
+		"select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'lsnproxy-watch'")
+	eventually(t, "a health check that times out", func() bool { return p.board.View().Nodes[0].Silent != 0 })
+	if got := <-execInBackground(t, conn, "select pg_sleep(1.5)"); got != "" {
 		t.Errorf("the statement failed: %s", got)
 	}
 	if n := p.board.View().Nodes[0]; n.Silent == 0 || topology.Now().Since(n.Silent) < time.Second {
@@ -105,24 +112,28 @@ func TestReadLeavesUnreachableFollowers(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		useLinks(s)
-		s.watch.Timeout, s.session.Silence, s.pool.Connect = 500*time.Millisecond, time.Hour, time.Hour
+		s.session.Silence, s.pool.Connect = time.Hour, time.Hour
 	})
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
-	simple, multi, txn := p.connect(t, ""), p.connect(t, ""), p.connect(t, "")
-	for _, conn := range []*pgx.Conn{simple, multi, txn} {
+	simple, begin, txn := p.connect(t, ""), p.connect(t, ""), p.connect(t, "")
+	awaitFollower(t, txn, "select 1")
+	mustExec(t, txn, "begin read only", "select 1")
+	for _, conn := range []*pgx.Conn{simple, begin} { // leaves an idle connection for at least one of the reads
 		awaitFollower(t, conn, "select 1")
 	}
-	mustExec(t, txn, "begin read only", "select 1")
 	for _, link := range p.links[1:] {
 		link.Blackhole()
 		defer func() { _ = link.Heal() }()
 	}
 	waiting := execInBackground(t, txn, "select 2")
-	for _, result := range []<-chan string{execInBackground(t, simple, "select 2"), execInBackground(t, multi, "begin read only")} {
+	for _, result := range []<-chan string{execInBackground(t, simple, "select 2"), execInBackground(t, begin, "begin read only")} {
 		if got := <-result; got != "" {
 			t.Errorf("the read failed: %s", got)
 		}
+	}
+	if p.server.Stat().Silent == 0 {
+		t.Error("no read was waiting on a follower")
 	}
 	for _, link := range p.links[1:] {
 		if err := link.Heal(); err != nil {
@@ -140,7 +151,7 @@ func TestReadsWhileLeaderIsUnreachable(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		useLinks(s)
-		s.watch.Timeout, s.watch.MaxLag, s.session.LeaderWait = 500*time.Millisecond, time.Second, 500*time.Millisecond
+		s.watch.MaxLag, s.session.LeaderWait = time.Second, 500*time.Millisecond
 	})
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
@@ -150,6 +161,10 @@ func TestReadsWhileLeaderIsUnreachable(t *testing.T) {
 	cutAt := time.Now()
 
 	eventually(t, "the refusal of a read", func() bool { return <-execInBackground(t, conn, "select 1") == "57P03" })
+	eventually(t, "no usable follower", func() bool {
+		v := p.board.View()
+		return v.Nodes[1].State == topology.Lagging && v.Nodes[2].State == topology.Lagging
+	})
 	stale := p.connect(t, "lsnproxy.fallback=stale")
 	mustExec(t, stale, "select 1")
 
