@@ -15,7 +15,7 @@ import (
 // promote keeps across restarts, as the second line of its timeline file.
 //
 // It never names the current leader, because the servers may change roles while the proxy is down.
-// The proxy finds the leader anew, and falls back on the synchronous set if there is none.
+// The proxy looks for the leader again, and uses the synchronous set if there is none.
 type standaloneRecord struct {
 	Change      election.Decree       `json:"change,omitzero"` // the leader record, while it names no leader
 	SyncSet     json.RawMessage       `json:"sync_set,omitempty"`
