@@ -13,8 +13,7 @@ import (
 )
 
 // storeSync does what the Runner does before each step.
-func (w *world) storeSync() {
-	in := w.buildInput()
+func (w *world) storeSync(in *Input) {
 	if next, changed := in.planStoredSyncUpdate(); changed {
 		w.stored = next
 		w.stores++
@@ -102,7 +101,7 @@ func TestSyncPlanAfterPowerCut(t *testing.T) {
 			w.advance(time.Second)
 			w.advance(time.Second)
 			w.stored = nil
-			w.storeSync()
+			w.step()
 			w.servers[2].up = true
 			w.writeTo(2)
 			w.cutPower(1)

@@ -394,8 +394,9 @@ func (w *world) buildInput() Input {
 
 // step calls Next and applies the resulting step.
 func (w *world) step() Step {
-	w.storeSync()
-	s := Next(w.buildInput())
+	in := w.buildInput()
+	w.storeSync(&in)
+	s := Next(in)
 	w.log = append(w.log, fmt.Sprintf("%v %v %s: %s", s.Phase, s.Do, s.Node, s.Why))
 	if w.before == nil || w.before(s) {
 		w.apply(s)
