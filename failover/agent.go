@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -90,6 +91,7 @@ func (r *Runner) AnswerAgent(request agentproto.Request) (agentproto.Response, e
 	}
 	record := a.records[n.Address]
 	record.heardAt, record.problem = topology.Now(), request.Problem[:min(len(request.Problem), maxAgentProblem)]
+	record.guarded = request.Guarded
 	if request.FencedEpoch != 0 && request.FencedEpoch != record.fencedEpoch && request.Sequence > record.leaseSequence {
 		record.fencedEpoch = request.FencedEpoch
 		select {
@@ -152,6 +154,31 @@ func (in *Input) buildAgentResponse(n *Node, timeline uint32) agentproto.Respons
 		response.Following = n.isReachable() && n.Streaming && n.Timeline == d.Timeline
 	}
 	return response
+}
+
+// AwaitLeaderRestartable waits until the leader's agent, if there is one, has noticed a maintenance
+// window, so that the leader can be restarted as the leader.
+func (r *Runner) AwaitLeaderRestartable(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
+	defer cancel()
+	ticker := time.NewTicker(fastInterval)
+	defer ticker.Stop()
+	for r.agents.isLeaderGuarded() {
+		if !waitForTick(ctx, ticker) {
+			return errors.New("the maintenance window is open, but the leader's agent has not confirmed it: the leader would restart as a follower")
+		}
+	}
+	return nil
+}
+
+func (a *agentRegistry) isLeaderGuarded() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.input == nil {
+		return false
+	}
+	leader := a.input.nodeAt(a.input.Decree.Leader)
+	return leader != nil && leader.Agent && a.records[leader.Address].guarded
 }
 
 // detectAgentSession records whether an agent has a session on the server. It finds an agent that

@@ -81,6 +81,7 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 type agentRecord struct {
 	heardAt topology.Instant // when the agent's latest request arrived; 0 if none has
 	problem string
+	guarded bool // the server is a leader that would restart as a follower
 	// onServer is set once a session of the agent was seen on the server.
 	onServer bool
 

@@ -222,3 +222,20 @@ func TestAgentDoesNothingInObserveMode(t *testing.T) {
 		t.Error("an agent guarded, suspended or started its server")
 	}
 }
+
+func TestLeaderRestartsAsLeaderInMaintenanceWindow(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	a := s.startAgent(0, 0)
+	s.awaitGuard(0)
+	polls := a.answered.Load()
+	eventually(t, "the agent has reported the guard", func() bool { return a.answered.Load() > polls+3 && s.runner.Status().Nodes[0].Agent })
+	must(t, s.election.Maintain(t.Context(), election.Maintenance{Until: time.Now().Add(time.Hour)}))
+	eventually(t, "the agent confirms the window", func() bool { return s.runner.AwaitLeaderRestartable(t.Context()) == nil })
+	must(t, s.nodes[0].Restart(t.Context()))
+	eventually(t, "the leader accepts a write", func() bool { return s.succeeds(0, write) })
+	if timeline := readServerState(s.nodes[0].DataDir()).timeline; timeline != 1 {
+		t.Errorf("the leader is on timeline %d", timeline)
+	}
+	must(t, s.election.Maintain(t.Context(), election.Maintenance{}))
+	s.awaitGuard(0)
+}

@@ -76,7 +76,8 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 	} else if r.Lease > 0 && s.extendLease(sentAt, r.Lease) {
 		s.grantedAt = sentAt
 	}
-	return r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Lease > 0 && s.isSuspended()
+	return r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance ||
+		 r.Lease > 0 && s.isSuspended()
 }
 
 // extendLease adds a lease that was requested at from, and reports whether it counts.
@@ -115,7 +116,7 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 func (s *state) buildRequest() agentproto.Request {
 	r := agentproto.Request{System: s.server.system, Problem: s.problem}
 	if s.server.writable {
-		r.Timeline = s.server.timeline
+		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal
 	}
 	if s.verified && s.order.Fence != "" && (s.isSuspended() || !s.server.writable) {
 		r.FencedEpoch = s.order.Epoch

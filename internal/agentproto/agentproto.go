@@ -27,6 +27,8 @@ type Request struct {
 	Sequence int64 `json:"sequence"`
 	// Timeline is set if the server is a leader, even a suspended one. It asks for a lease.
 	Timeline uint32 `json:"timeline,omitempty"`
+	// Guarded is set if the server is a leader that would restart as a follower.
+	Guarded bool `json:"guarded,omitempty"`
 	// FencedEpoch answers Response.Fence of this epoch: the server accepts no writes, and the agent
 	// has discarded every lease that it requested before.
 	FencedEpoch uint64 `json:"fenced_epoch,omitempty"`
