@@ -26,7 +26,10 @@ func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 		return p.notCoordinatorError()
 	}
 	p.trySaveStandaloneRecord()
-	return err
+	if err != nil || d == 0 {
+		return err
+	}
+	return p.failover.AwaitLeaderRestartable(ctx)
 }
 
 // setMaintenanceOnCoordinator starts or ends a maintenance window, or forwards the request if another
