@@ -28,9 +28,15 @@ func (l *lab) becomesTrue(limit time.Duration, condition func() bool) bool {
 	}) == ""
 }
 
-// mustReach waits for a step of the set-up.
+// mustReach waits for a step of the set-up. It gives up early if a service exits.
 func (l *lab) mustReach(what string, condition func() bool) {
-	if !l.becomesTrue(2*time.Minute, condition) {
+	reached := l.becomesTrue(2*time.Minute, func() bool {
+		if s := l.crashed.Load(); s != nil {
+			l.abortf("the %s on %s exited while the lab waited until %s", s.name, s.host, what)
+		}
+		return condition()
+	})
+	if !reached {
 		l.abortf("timed out waiting until %s", what)
 	}
 }

@@ -131,6 +131,7 @@ func (s *service) start() {
 		defer close(exited)
 		if err := cmd.Wait(); !s.exitExpected.Load() {
 			l.failf("the %s on %s exited by itself: %v", s.name, s.host, err)
+			l.crashed.Store(s)
 		}
 	}()
 }

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -77,6 +78,7 @@ type lab struct {
 	history    history
 	workload   *workload
 	faultAt    time.Time
+	crashed    atomic.Pointer[service] // the last service that exited by itself
 
 	mu     sync.Mutex // guards result.Problems and result.LabError
 	result result
