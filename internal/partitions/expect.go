@@ -173,11 +173,16 @@ func (l *lab) whyProxiesNotReady(since time.Time) string {
 }
 
 // awaitWhole waits until the cluster is whole: it has one leader and two streaming followers, and
-// every proxy is ready and has acknowledged a write. It returns what is missing if the time is up.
-func (l *lab) awaitWhole(since time.Time) string {
-	return l.poll(time.Until(since.Add(l.WholeLimit)), func() string {
+// every proxy is ready and has acknowledged a write. It returns what is missing if the time is up,
+// and the time since which both followers have streamed without a break, which is zero if they do not.
+func (l *lab) awaitWhole(since time.Time) (streamingAt time.Time, missing string) {
+	missing = l.poll(time.Until(since.Add(l.WholeLimit)), func() string {
 		if why := l.whyNotStreaming(since); why != "" {
+			streamingAt = time.Time{}
 			return why
+		}
+		if streamingAt.IsZero() {
+			streamingAt = time.Now()
 		}
 		if why := l.whyProxiesNotReady(since); why != "" {
 			return why
@@ -188,4 +193,5 @@ func (l *lab) awaitWhole(since time.Time) string {
 		}
 		return l.whyNoProgress(recent, l.hosts, newSessionWrite)
 	})
+	return streamingAt, missing
 }

@@ -126,7 +126,7 @@ func (l *lab) setUp() {
 		l.startProxies()
 	}
 	l.startWorkload()
-	if why := l.awaitWhole(time.Now()); why != "" {
+	if _, why := l.awaitWhole(time.Now()); why != "" {
 		l.abortf("the cluster did not start: %s", why)
 	}
 	l.logf("started: %s, %s, %s leads", l.System, l.Durability, l.leader())
@@ -190,10 +190,9 @@ func (l *lab) heal() time.Time {
 func (l *lab) recoverCluster() bool {
 	healed := l.heal()
 	l.result.Streaming, l.result.Whole = 0, 0
-	why := l.poll(l.WholeLimit, func() string { return l.whyNotStreaming(healed) })
-	if why == "" {
-		l.result.Streaming = time.Since(healed)
-		why = l.awaitWhole(healed)
+	streamingAt, why := l.awaitWhole(healed)
+	if !streamingAt.IsZero() {
+		l.result.Streaming = streamingAt.Sub(healed)
 	}
 	if why == "" {
 		l.result.Whole = time.Since(healed)
@@ -207,7 +206,8 @@ func (l *lab) recoverCluster() bool {
 		return false
 	}
 	l.repairManually()
-	return l.awaitWhole(time.Now()) == ""
+	_, why = l.awaitWhole(time.Now())
+	return why == ""
 }
 
 // finish ends every scene in the same way: it heals, requires a whole cluster and checks the

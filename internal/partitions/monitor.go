@@ -92,7 +92,7 @@ func (h *host) pollProxy() {
 	state := &proxyState{at: time.Now()}
 	err := callHTTP(http.MethodGet, h.address(httpPort)+"/readyz?write", h.lab.token, "", nil)
 	state.ready = err == nil
-	probe := op{kind: readinessProbe, host: h.id, began: state.at, ended: time.Now(), outcome: succeeded}
+	probe := op{kind: readinessProbe, host: h.id, began: state.at, outcome: succeeded}
 	switch {
 	case h.clientsCut.Load():
 		probe.outcome, probe.detail = noResponse, "clients do not reach the host"

@@ -109,7 +109,7 @@ var scenes = []scene{
 	},
 
 	{name: "switchover", about: "An operator requests a switchover.", run: switchover},
-	{name: "fence-hook", about: "A required fence hook takes 5 s, and must end before the promotion.", run: fenceHook, coordinator: withFollower, config: fenceHookConfig},
+	{name: "fence-hook", about: "The fence hook takes 5 s, and must end before the promotion.", run: fenceHook, coordinator: withFollower, config: fenceHookConfig},
 	{name: "cancelled-commit", about: "A client cancels a commit that waits for a standby. Then the leader's host crashes.", run: cancelledCommit, coordinator: withFollower, needsSync: true},
 	{name: "old-leader-returns", about: "The old leader returns while clients have transactions on the new one.", run: oldLeaderReturns, coordinator: withFollower},
 	{
@@ -442,8 +442,7 @@ func observeUnderPatroni(l *lab) {
 	l.requireFailover(l.h1, 30*time.Second)
 }
 
-// upgradeConfig lists the user, because the previous release does not read password hashes from the
-// servers.
+// upgradeConfig lists the user with its password, which both releases support.
 func upgradeConfig(*lab) string { return "users: [{name: app, password: " + password + "}]" }
 
 func (l *lab) upgradeProxy(h *host) {

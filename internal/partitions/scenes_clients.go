@@ -142,8 +142,8 @@ func oldReadsHostIsolated(l *lab) {
 }
 
 // checkReadAge reads at a host whose follower receives no WAL, when that has lasted for longer than
-// reads.max_lag (10 s). A read may fail, but must not return data from before the fault. The scene
-// also fails if a statement of the workload gets no response.
+// reads.max_lag (10 s). A read may fail, but must not return data from before the fault. The
+// statement that the host's writer had in progress must also get a response.
 func (l *lab) checkReadAge(h *host) {
 	sql := fmt.Sprintf("SELECT max(n) FROM writes WHERE who = '%s'", sessionWriterName(l.h1))
 	l.holdFault(time.Second)
