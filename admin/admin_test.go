@@ -226,7 +226,7 @@ func TestServer(t *testing.T) {
 	want("/healthz", 200, "alive\n")
 	const blocked = ", but clients are blocked: pool_exhausted\n" // the pools of numberedSnapshot have long waits
 	want("/readyz", 200, "ready: leader a:1"+blocked)
-	want("/readyz?write", 200, "ready: leader a:1"+blocked)
+	want("/readyz?write", 503, "not ready: pool_exhausted: ") // every pool on the leader is stuck
 	readsOnly = errors.New("the lease has run out")
 	want("/readyz", 200, "ready: leader a:1, reads only: the lease has run out"+blocked)
 	want("/readyz?write", 503, "not ready: the lease has run out\n")
