@@ -187,11 +187,15 @@ func (m *Memory) TakeTokenReport() lsn.Position {
 // coveringPosition returns a WAL position that includes this read or write, or false if v has none.
 // Normally this is the position from a later health check of the same node. If there was no such
 // check, or the node may have restarted since, a later check of the leader is used. For an access
-// on a former leader, that leader's recorded positions are used. Failing that, a read gets the last
-// surviving position of the old timeline, and a write gets false.
+// on a former leader, that leader's recorded positions are used. Failing that, a read gets that
+// leader's last known position or the last surviving one, whichever is later, and a write gets false.
 func (g *pendingAccess) coveringPosition(v *topology.View) (lsn.Position, bool) {
 	if g.isOnFormerLeader(v) {
 		if at, ok := v.Written(g.timeline, g.at); ok {
+			return at, true
+		}
+		// The read came after the last health check, so it saw at least what that check saw.
+		if at := lastPositionOfFormerLeader(v, g.timeline); !g.written && v.Kept(at) != at {
 			return at, true
 		}
 		return v.Kept(lsn.Position{Timeline: g.timeline, LSN: math.MaxUint64}), !g.written
@@ -229,4 +233,15 @@ func LeaderPositionSince(v *topology.View, since topology.Instant) (lsn.Position
 	}
 	n := &v.Nodes[v.Leader]
 	return n.Position, n.Sampled >= since
+}
+
+// lastPositionOfFormerLeader returns the position from the last health check of the timeline's
+// leader, or zero if there is none.
+func lastPositionOfFormerLeader(v *topology.View, timeline uint32) lsn.Position {
+	for _, r := range v.Reigns {
+		if r.Timeline == timeline && len(r.Marks) > 0 {
+			return lsn.Position{Timeline: timeline, LSN: r.Marks[len(r.Marks)-1].LSN}
+		}
+	}
+	return lsn.Position{}
 }

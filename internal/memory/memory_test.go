@@ -232,3 +232,18 @@ func TestRestart(t *testing.T) {
 		t.Errorf("the token from the leader's sample is %v, want LSN 80", m.Token())
 	}
 }
+
+// A session that keeps reading on a leader that is cut off is told of the loss, although no health
+// check follows its last read.
+func TestReadAfterLastHealthCheck(t *testing.T) {
+	for lost, want := range map[lsn.LSN]LossStatus{0: NotLost, 10: Lost} {
+		w := newSimulation(1)
+		w.applied[0] += lost
+		w.sample(0)
+		w.session.RecordRead(0, 1, w.tick())
+		w.promote(1)
+		if got, _ := w.session.CheckFailoverLoss(&w.view, true); got != want {
+			t.Errorf("%d bytes lost: status %d, want %d", lost, got, want)
+		}
+	}
+}
