@@ -157,7 +157,8 @@ func classifyRewindFailure(output string, err error) error {
 }
 
 // removeDivergedWAL removes the timelines that the leader does not share, and the WAL after the
-// branch point. The server has replayed none of it, but would do so at startup.
+// branch point. The server has replayed none of it, but would do so at startup. Even an incomplete
+// record must go: the server would ask the leader for the rest of it forever.
 func (j *job) removeDivergedWAL(d divergence) error {
 	files, err := os.ReadDir(j.path("pg_wal"))
 	if err != nil {
@@ -170,9 +171,9 @@ func (j *job) removeDivergedWAL(d divergence) error {
 		n, isSegment := parseSegmentName(name, j.segmentSize)
 		switch {
 		case !isSegment && !strings.HasSuffix(name, ".history"):
-		case parseTimelineOfFile(name) > d.commonTimeline, isSegment && d.last.end > d.branch && n > branchSegment:
+		case parseTimelineOfFile(name) > d.commonTimeline, isSegment && n > branchSegment:
 			err = os.Remove(path)
-		case isSegment && d.last.end > d.branch && n == branchSegment:
+		case isSegment && n == branchSegment:
 			err = j.zeroFileFrom(path, uint64(d.branch)%j.segmentSize)
 		}
 		if err != nil {

@@ -268,3 +268,17 @@ func TestRejoinLosesLeader(t *testing.T) {
 		t.Errorf("the server's name and recovery state are %q", got)
 	}
 }
+
+// A leader that ran out of space in the middle of a record has not diverged, but has WAL after the
+// branch point.
+func TestRejoinDiscardsIncompleteRecord(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	last := query(t, old, "SELECT pg_walfile_name(pg_logical_emit_message(true, '', repeat('x', 17000000)))")
+	must(t, old.Kill())
+	must(t, os.Remove(filepath.Join(old.DataDir(), "pg_wal", last)))
+	u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
+}
