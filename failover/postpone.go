@@ -129,5 +129,5 @@ func (in *Input) adviseOnPostponement(s Step) string {
 		return limitRemedy
 	}
 	return fmt.Sprintf("bring back %s, which then remains the leader; or bring back another server as a follower, or start its agent; "+
-		"or run SELECT pg_promote() on the follower that has received the most WAL, and rejoin the other servers to it", s.Node)
+		"or, if it is permanently lost, run lsnproxy server dead %[1]s, and rejoin the other servers to the new leader", s.Node)
 }

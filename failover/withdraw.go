@@ -87,10 +87,10 @@ func (r *Runner) trackPromotionRequests(state *election.State, d *Decree) Promot
 	return r.requests
 }
 
-// errPromotionRefused marks an error after which pg_promote has certainly had no effect.
-type errPromotionRefused struct{ error }
+// refusedPromotionError marks an error after which pg_promote has certainly had no effect.
+type refusedPromotionError struct{ error }
 
-func (e errPromotionRefused) Unwrap() error { return e.error }
+func (e refusedPromotionError) Unwrap() error { return e.error }
 
 // markRefusedPromotion wraps an error from the statement that calls pg_promote if it shows that the
 // server did not signal its startup process: the role may not call the function, or the file
@@ -98,14 +98,14 @@ func (e errPromotionRefused) Unwrap() error { return e.error }
 func markRefusedPromotion(err error) error {
 	var e *pgconn.PgError
 	if errors.As(err, &e) && e.SeverityUnlocalized == "ERROR" && (e.Code == sqlstate.InsufficientPrivilege || e.Routine == "pg_promote") {
-		return errPromotionRefused{err}
+		return refusedPromotionError{err}
 	}
 	return err
 }
 
 // recordPromotionRequest records the result of a request to promote the node.
 func (r *Runner) recordPromotionRequest(n *Node, err error) {
-	if !errors.As(err, new(errPromotionRefused)) {
+	if !errors.As(err, new(refusedPromotionError)) {
 		r.requests.Run = n.Identity.Run
 	}
 }
