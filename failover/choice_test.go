@@ -60,7 +60,11 @@ func (w *world) restartLeaderAsFollower() {
 
 // runFor runs steps for the given virtual time, and returns the last one.
 func (w *world) runFor(d time.Duration) (s Step) {
-	for end := w.now + topology.Instant(d); w.now < end; {
+	for end, steps := w.now+topology.Instant(d), 0; w.now < end; steps++ {
+		if steps > 1000 {
+			w.fail("the plan does not come to rest")
+			break
+		}
 		if s = w.step(); s.Do == Wait {
 			w.mayWrite = slices.Repeat([]bool{w.decree.Leader != ""}, w.voters)
 			w.advance(200 * time.Millisecond)
@@ -489,4 +493,29 @@ func TestChoicePlanFindsBugs(t *testing.T) {
 	if found.first == "" {
 		t.Error("not found")
 	}
+}
+
+// The only standby that confirmed a commit is rebuilt while the failover is blocked. The leader returns
+// and fails again before it has sent the commit to another standby.
+func TestRebuiltStandbyPlan(t *testing.T) {
+	w := newSyncWorld(t, 3, "ANY 1 (n2, n3)")
+	n1, n2, n3 := w.servers[0], w.servers[1], w.servers[2]
+	n3.up = false
+	w.advance(time.Second)
+	w.advance(time.Second)
+	n3.up, n3.starting = true, true
+	w.writeTo(2)
+	n1.up, n3.up = false, false
+	w.expectBlocked(w.runFor(10*time.Second), "may have come back", "")
+	w.rebuild(n3, n2)
+	w.advance(time.Second)
+	w.advance(time.Second)
+	n3.up, n1.up = false, true
+	w.checkServers()
+	for range 4 { // restore the leader and finish the change, without time for replication
+		w.step()
+	}
+	w.expectLeader("n1:5432")
+	n1.up = false
+	w.expectBlocked(w.runFor(10*time.Second), "may be elsewhere", "")
 }

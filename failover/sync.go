@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -86,6 +87,9 @@ type Standby struct {
 	Left lsn.LSN `json:"left,omitempty"`
 }
 
+// minRebuildTime is less than it takes to start a standby, stop it, rebuild it and start it again.
+const minRebuildTime = time.Second
+
 // maxStandbys limits the length of Sync.Standbys, which is sent in reports.
 const maxStandbys = 32
 
@@ -131,6 +135,15 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		if n := &nodes[i]; n.Address != leader.Address && n.Name != "" && rule.matchesStandbyName(n.Name) && n.mayHaveStreamedFromLeader(leader.Address, since, nodes) {
 			all = slices.DeleteFunc(all, func(o Standby) bool { return o.Left != 0 && o.Identity.isSameServer(n.Identity) })
 			all = append(all, Standby{Name: n.Name, Identity: n.Identity, Left: next.At})
+		}
+	}
+	for i := range nodes {
+		// While the leader could not be checked, a standby may have reconnected, confirmed a commit and
+		// been rebuilt. The leader then has the only copy of that commit.
+		n := &nodes[i]
+		tracked := slices.ContainsFunc(s.Standbys, func(o Standby) bool { return o.Identity.isSameServer(n.Identity) })
+		if n.Address != leader.Address && !tracked && n.Restarts[0] > since && leader.Seen.Since(since) > minRebuildTime {
+			next.Least = next.At
 		}
 	}
 	for _, former := range all {
