@@ -77,7 +77,7 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 		s.grantedAt = sentAt
 	}
 	return r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance ||
-		 r.Lease > 0 && s.isSuspended()
+		r.Lease > 0 && s.isSuspended()
 }
 
 // extendLease adds a lease that was requested at from, and reports whether it counts.
