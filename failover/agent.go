@@ -65,6 +65,11 @@ func (a *agentRegistry) updateInput(in *Input, decree election.Decree) {
 			a.records[c.Old] = r
 		}
 		in.OldLeaderLease = in.oldLeaderLeaseExpiry(a.records[c.Old], a.started, func(address string) topology.Instant { return a.received[address].at })
+		for address, r := range a.records {
+			if address != c.Old && address != c.Target { // an earlier target that was declared dead may have a lease too
+				in.OldLeaderLease = max(in.OldLeaderLease, r.leaseUntil)
+			}
+		}
 	}
 	a.input, a.decree = in, decree
 }

@@ -157,6 +157,10 @@ func TestAnswerAgent(t *testing.T) {
 	if ask(13, 7); leaseAfterChoice() != 0 {
 		t.Error("the confirmation was ignored")
 	}
+	r.agents.records["n3:5432"] = agentRecord{leaseUntil: secondsAfterStart(1e6)}
+	if leaseAfterChoice() != secondsAfterStart(1e6) {
+		t.Error("the lease of an earlier target was ignored")
+	}
 	for want, request := range map[string]agentproto.Request{"not one of": {Node: "n4:5432"}, "system identifier": {Node: "n1:5432", System: 2}} {
 		if _, err := r.AnswerAgent(request); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v, want %q", request, err, want)
