@@ -159,8 +159,8 @@ func TestRecord(t *testing.T) {
 		must(r.apply(command{Record: &Failover{Epoch: epoch + 1, New: "x"}}))
 	}
 	must(r.apply(command{Record: &Failover{Epoch: 10, New: "y"}}))
-	if n := len(r.Failovers); n != maxFailovers || r.Failovers[n-1].New != "y" {
-		t.Errorf("%d failovers, the last %v", n, r.Failovers[n-1])
+	if n := len(r.Failovers); n != maxFailovers || r.Failovers[4].Epoch != 10 || r.Failovers[4].New != "y" {
+		t.Errorf("%d failovers; the revised entry did not keep its place: %v", n, r.Failovers[4])
 	}
 	must(r.apply(command{Decide: &decision{Decree{}, Decree{Epoch: 1, Leader: "x", Plan: []byte(`{"a":1}`)}}}))
 	if err := r.apply(command{Decide: &decision{Decree{}, Decree{Epoch: 1}}}); err != ErrChanged {

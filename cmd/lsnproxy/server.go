@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -41,7 +42,13 @@ server, it may have been promoted: first rebuild it from a new base backup.`,
 	}
 	addClientFlags(dead, &r)
 	addClientFlags(revive, &r)
-	cmd := &cobra.Command{Use: "server", Short: "Declare a PostgreSQL server dead, or revive it"}
+	cmd := &cobra.Command{
+		Use: "server (dead | revive) HOST:PORT", Short: "Declare a PostgreSQL server dead, or revive it", Args: cobra.NoArgs,
+		// A mistyped "serve" must fail, not print the help and exit with status 0.
+		RunE: func(*cobra.Command, []string) error {
+			return errors.New(`"server" needs the subcommand dead or revive; to run the proxy, use "serve"`)
+		},
+	}
 	cmd.AddCommand(dead, revive)
 	return cmd
 }

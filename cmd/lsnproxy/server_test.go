@@ -29,7 +29,8 @@ func TestPowerCutAndDeadServer(t *testing.T) {
 		proxy = startLsnproxy(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0",
 			"--node", nodes[0].Addr(), "--node", nodes[1].Addr(), "--node", nodes[2].Addr(),
 			"--set", "monitor.interval=50ms", "--set", "monitor.memory="+memory,
-			"--set", "failover.mode=promote", "--set", "failover.durability=sync", "--set", "failover.timeout=1s")
+			"--set", "failover.mode=promote", "--set", "failover.durability=sync", "--set", "failover.timeout=1s",
+			"--set", "failover.require_standby=false")
 		m := proxy.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
 		clients, httpAddr = m[1], m[2]
 	}
