@@ -167,3 +167,17 @@ func TestAnswerAgent(t *testing.T) {
 		}
 	}
 }
+
+// An agent restarts a crashed leader as a follower, which is then promoted at the same address. The
+// other proxies' latest reports still say that it does not answer as a leader.
+func TestReportsFromBeforeAPromotionAreIgnored(t *testing.T) {
+	for timeline, wantFailover := range map[uint32]bool{1: false, 2: true} {
+		in := newAgentInput()
+		in.Nodes[1].Streaming, in.Nodes[2].Streaming = false, false
+		silent := Sight{Leader: "n1:5432", Timeline: timeline, Silent: time.Minute}
+		in.Voters, in.Sights = 3, []Sight{{Leader: "n1:5432", Timeline: 2}, silent, silent}
+		if s := Next(*in); (s.Do == Decide && s.Phase == Fence) != wantFailover {
+			t.Errorf("reports on timeline %d: %v (%s), want a failover = %v", timeline, s.Do, s.Why, wantFailover)
+		}
+	}
+}

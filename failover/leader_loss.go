@@ -56,7 +56,8 @@ func (in *Input) isLeaderUnreachable() bool {
 func (in *Input) countVotersUnableToReachLeader(leader string) int {
 	count := 0
 	for _, s := range in.Sights {
-		if s.Leader == leader && s.Silent >= in.Timeout {
+		// A report on an earlier timeline is from before the same server was promoted again.
+		if s.Leader == leader && s.Timeline == in.Decree.Timeline && s.Silent >= in.Timeout {
 			count++
 		}
 	}

@@ -42,7 +42,7 @@ func TestFailoverPlan(t *testing.T) {
 		}, "n3:5432", ""},
 		{"an older timeline does not count", func(w *world) {
 			w.killLeader(400)
-			w.servers[2].timeline, w.decree.Timeline = 1, 2
+			w.servers[2].timeline, w.decree.Timeline, w.sight.Timeline = 1, 2, 2
 			w.servers[0].timeline, w.servers[1].timeline = 2, 2
 			w.servers[0].upstream, w.servers[2].upstream = "", "nowhere:1"
 			w.replaceCoordinator()
