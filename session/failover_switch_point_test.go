@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // TestLostWritesWithoutHistoryFile runs a lossless switchover and then a failover that loses a
@@ -53,6 +54,11 @@ func TestLostWritesWithoutHistoryFile(t *testing.T) {
 			t.Errorf("role %s: %s after a lossless switchover", role, got)
 		}
 		write(p.late)
+	}
+	// A session's last access is dated by the leader's next sample, which must not include lost WAL.
+	written := topology.Now()
+	for _, p := range byRole {
+		eventually(t, "a sample of the leader", func() bool { return p.board.View().Nodes[1].Sampled > written })
 	}
 	second := connectDirect(t, nodes[1])
 	awaitReplay(t, second, connectDirect(t, nodes[2]))
