@@ -2,6 +2,7 @@ package session
 
 import (
 	"bytes"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -177,9 +178,10 @@ func (s *session) hasServerAcceptedParse(st *statement) bool {
 }
 
 // recordServerAcceptedParse records that a server parsed a shared prepared statement without error. It does
-// nothing if the session is pinned or in a transaction.
+// nothing if the session is pinned. A statement that depends on its transaction's settings or DDL is
+// private to the session (statementSharingKey), and is not recorded either.
 func (s *session) recordServerAcceptedParse(st *statement) {
-	if st.shared && s.pins == route.PinNone && s.txnStatus == wire.Idle && !s.hasServerAcceptedParse(st) {
+	if st.shared && s.pins == route.PinNone && strings.TrimSuffix(st.parseContext, explainMark) == s.parseContext && !s.hasServerAcceptedParse(st) {
 		st.accepted.Store(&parseAcceptance{fingerprint: s.connSpec.fingerprint, generation: s.db.Generation()})
 	}
 }

@@ -322,7 +322,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		}
 	}
 	entryText, onFollower := "", !s.onLeader && !s.readOnly
-	partial := b.endsWithFlush && (s.txnStatus == wire.Failed || s.txnStatus == wire.InTx && onFollower)
+	partial := b.endsWithFlush && (s.txnStatus == wire.Failed || s.txnStatus == wire.InTx && (onFollower || s.briefUse))
 	b.complete = b.complete || partial
 	if onFollower {
 		var err error

@@ -69,15 +69,19 @@ func (s *session) serveBatchInDeferredTxn(b *batch) (served bool, err error) {
 	if s.needsNoServer(b) {
 		return true, s.respondWithoutServer()
 	}
-	toLeader := !s.recordedTxn.readOnly || s.txnStatus == wire.Failed
+	toLeader, conflicted := !s.recordedTxn.readOnly || s.txnStatus == wire.Failed, false
 	if s.mayReadOutsideTxn(b) {
 		if err := s.readOutsideTxn(b); err != errNeedsTransaction {
 			return true, err
 		}
-		s.cycle.class, toLeader = b.class, true
-		if s.readConflicted {
-			return false, s.withLeaderReadLimit(func() error { return s.beginTxnOnServer(b, true) })
-		}
+		s.cycle.class, toLeader, conflicted = b.class, true, s.readConflicted
+	}
+	if s.executesNothing(b) {
+		return true, s.serveWithoutWaitingForPool(b, toLeader)
+	}
+	s.briefUse = false // the transaction will hold the connection
+	if conflicted {
+		return false, s.withLeaderReadLimit(func() error { return s.beginTxnOnServer(b, true) })
 	}
 	return false, s.beginTxnOnServer(b, toLeader)
 }

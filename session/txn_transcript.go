@@ -419,7 +419,7 @@ var errStateOnFollower = &wire.Error{
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
 // an error the transaction is failed.
 func (s *session) moveTxnToLeader(b *batch) error {
-	s.endTxnOnFollower()
+	s.rollBackAndReleaseConn()
 	err := s.beginTxnOnLeader(b)
 	if err != nil {
 		s.txnLost, s.txnStatus = true, wire.Failed
@@ -427,9 +427,9 @@ func (s *session) moveTxnToLeader(b *batch) error {
 	return err
 }
 
-// endTxnOnFollower rolls back the transaction on the follower and releases the connection, if the
+// rollBackAndReleaseConn rolls back the transaction on its server and releases the connection, if the
 // session still holds one.
-func (s *session) endTxnOnFollower() {
+func (s *session) rollBackAndReleaseConn() {
 	if s.serverConn == nil {
 		return
 	}

@@ -1,0 +1,87 @@
+package session
+
+import (
+	"errors"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/pool"
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// Once its BEGIN has returned, a client does not expect to wait for other transactions. pgbench, for
+// example, prepares statements with a blocking call, while other clients of the same thread hold
+// every pooled connection. So in an optimistic transaction, a batch that executes nothing must not
+// wait for those connections. It may use the pool's spare connection (pool.Request.Brief). The spare
+// is never held across requests: the proxy rolls back there, and the transaction is optimistic again.
+
+// executesNothing reports whether a batch of an optimistic transaction leaves nothing on its server
+// that a later batch could need. That is so if it only prepares or describes statements, or if the
+// transaction has failed and the batch cannot end it.
+func (s *session) executesNothing(b *batch) bool {
+	if !b.complete && !b.endsWithFlush || b.class.Prepared != route.PreparedNone || s.recordedTxn.needsServer {
+		return false
+	}
+	return !s.cycle.hasBind && !s.cycle.hasExecute || s.txnStatus == wire.Failed && !b.class.MayEndTransaction()
+}
+
+// serveWithoutWaitingForPool serves a batch for which executesNothing holds.
+func (s *session) serveWithoutWaitingForPool(b *batch, toLeader bool) error {
+	s.briefUse = true
+	if toLeader && s.onlyParsesOrCloses() {
+		s.readQueue.giveUp = giveUpAt(time.Now().Add(spareConnTimeout))
+	}
+	err := s.beginTxnOnServer(b, toLeader)
+	s.readQueue = readQueue{}
+	if errors.Is(err, pool.ErrAlternative) {
+		return s.respondWithoutServer()
+	} else if err != nil {
+		return err
+	}
+	entryText := s.batchTextToRecord(&b.class)
+	if err = s.serveOnHeldConn(b); err != nil || s.serverConn == nil || s.txnStatus == wire.Idle || !s.group.IsOverLimit() {
+		return err
+	}
+	if s.txnStatus == wire.InTx {
+		s.recordedTxn.recordBatch(s, entryText)
+	}
+	s.makeTxnOptimisticAgain()
+	return nil
+}
+
+// spareConnTimeout is how long a Parse waits for the spare connection, which a per-database limit or
+// a full server may forbid. After that the proxy accepts the statement unchecked, and a server
+// reports any error when the statement is first used.
+const spareConnTimeout = 500 * time.Millisecond
+
+// giveUpAt is a pool.Alternative that ends the wait for a connection at a given time.
+type giveUpAt time.Time
+
+// Exists implements pool.Alternative.
+func (t giveUpAt) Exists() bool { return time.Now().After(time.Time(t)) }
+
+// onlyParsesOrCloses reports whether the proxy could respond to every message of the batch by
+// assuming that its statements are valid.
+func (s *session) onlyParsesOrCloses() bool {
+	for i := range s.cycle.steps {
+		st := &s.cycle.steps[i]
+		known := st.typ == wire.Parse || st.typ == wire.Close && st.targetType == 'S' || st.typ == wire.Sync && st.size == wire.HeaderLen
+		if !known || st.form != formNormal {
+			return false
+		}
+	}
+	return s.txnStatus == wire.InTx
+}
+
+// makeTxnOptimisticAgain rolls back a transaction that has executed nothing on its server, and
+// releases the connection. The recorded statements still describe the transaction.
+func (s *session) makeTxnOptimisticAgain() {
+	s.clearUnclassifiedStatements()
+	s.setPinReasons(route.PinNone)
+	s.recheckPins, s.unexecutedBinds = false, nil
+	if s.cycle.mustDiscardConn {
+		s.discardConn()
+	}
+	s.rollBackAndReleaseConn()
+	s.optimistic = true
+}
