@@ -34,6 +34,7 @@ type step struct {
 	form       messageForm
 	purpose    stepPurpose
 	nameChange nameChange
+	result     resultKind // where the result of an internal query is stored
 
 	applied             bool // the effect of this Parse or Close is already recorded in the session's statement list
 	rejectedAsMalformed bool // the server may have rejected the message as unreadable, without any effect

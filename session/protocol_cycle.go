@@ -122,16 +122,6 @@ type batchInfo struct {
 	resolvingLoad uint64 // sequence number of the catalog load that is needed to classify the batch's statements, if known
 }
 
-// internalResults holds the server's responses to internal queries.
-type internalResults struct {
-	resultValue      []byte
-	snapshot         topology.Snapshot
-	settingsRow      []byte // result of the query for the session's settings
-	resultType       string // result type from an internal Describe
-	paramDescription string // ParameterDescription from an internal Describe
-	errorResponse    []byte // ErrorResponse to an internal message, if any
-}
-
 // reset clears the state for the next batch, but keeps the capacity of the steps slice.
 func (c *cycle) reset() {
 	*c = cycle{steps: c.steps[:0]}

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"encoding/binary"
 	"errors"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -19,7 +18,7 @@ import (
 //   - queryAfterBatch: the batch has its response. If the connection is lost and held session
 //     state, the session ends, as it would on a direct connection.
 //
-// Inside a wrapper, queryValue runs SQL, and callFunction and queryLSN call a function by OID,
+// Inside a wrapper, queryValue runs SQL, and queryLSN calls a function by OID,
 // which is the cheapest way to get one value. queryTxnStatus returns the resulting transaction
 // status. queueQuery, queueLSNCall and queueSnapshotCall only append messages, so they can be sent
 // together with the client's batch (see runBatch).
@@ -102,37 +101,29 @@ func (s *session) queryTxnStatus(queue func()) (status byte, err error) {
 	return status, err
 }
 
-// queryValue runs an internal query and returns the first column of its last row.
+// queryValue runs an internal query and returns the first column of its last row. The result is
+// empty if the query fails or returns no row.
 func (s *session) queryValue(sql string) (string, error) {
+	c := &s.cycle
 	s.ensureServerWriteBuffer()
+	first := len(c.steps)
 	s.queueQuery(sql)
+	for i := first; i < len(c.steps); i++ {
+		c.steps[i].result = resultText
+	}
+	c.text = ""
 	err := s.awaitInternalResponses()
-	return string(s.cycle.resultValue), err
-}
-
-// callFunction calls the function with the given OID and returns its result, or nil if the server
-// returned an error.
-func (s *session) callFunction(oid uint32) ([]byte, error) {
-	s.ensureServerWriteBuffer()
-	s.queueLSNCall(oid)
-	err := s.awaitInternalResponses()
-	s.cycle.lsnQueued = false
-	return s.cycle.resultValue, err
+	return c.text, err
 }
 
 // queryLSN calls the function with the given OID and returns its result as an LSN, or 0 if the
 // server returned none.
 func (s *session) queryLSN(oid uint32) (lsn.LSN, error) {
-	_, err := s.callFunction(oid)
-	return s.cycle.resultLSN(), err
-}
-
-// resultLSN returns the result of the last function call as an LSN, or 0 if there is none.
-func (c *cycle) resultLSN() lsn.LSN {
-	if len(c.resultValue) != 8 {
-		return 0
-	}
-	return lsn.LSN(binary.BigEndian.Uint64(c.resultValue))
+	s.ensureServerWriteBuffer()
+	s.queueLSNCall(oid)
+	err := s.awaitInternalResponses()
+	s.cycle.lsnQueued = false
+	return s.cycle.lsn, err
 }
 
 // awaitInternalResponses sends the queued internal messages and waits for all their responses. No
@@ -200,19 +191,19 @@ func (s *session) queueSync() {
 
 // queueLSNCall queues a call of a function that returns an LSN, after the messages already queued.
 func (s *session) queueLSNCall(oid uint32) {
-	s.queueFunctionCall(oid)
-	s.cycle.lsnQueued, s.cycle.resultValue = true, nil
+	s.queueFunctionCall(oid, resultLSN)
+	s.cycle.lsnQueued, s.cycle.lsn = true, 0
 }
 
 // queueSnapshotCall queues a call of pg_current_snapshot, which shows which transactions have
 // finished on the server.
 func (s *session) queueSnapshotCall() {
-	s.queueFunctionCall(oidSnapshot)
+	s.queueFunctionCall(oidSnapshot, resultSnapshot)
 	s.cycle.snapshot = topology.Snapshot{}
 }
 
-func (s *session) queueFunctionCall(oid uint32) {
+func (s *session) queueFunctionCall(oid uint32, result resultKind) {
 	s.serverOut = wire.AppendFunctionCall(s.serverOut, oid)
-	s.cycle.trackInternalMessage(step{typ: wire.FunctionCall})
+	s.cycle.trackInternalMessage(step{typ: wire.FunctionCall, result: result})
 	s.cycle.nextUnsent = len(s.cycle.steps)
 }

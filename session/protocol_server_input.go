@@ -2,7 +2,6 @@ package session
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"slices"
 	"strconv"
@@ -11,7 +10,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -104,15 +102,10 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			return nil
 		}
 		c.responseHeld = c.responseHeld && !forward
-		switch {
-		case forward:
-			if c.signal != nil {
-				c.signal.processResultRow(msg)
-			}
-		case st.purpose == purposeReadSettings:
-			c.settingsRow = firstColumn(msg)
-		default:
-			c.resultValue = firstColumn(msg)
+		if !forward {
+			c.storeRow(st.result, msg)
+		} else if c.signal != nil {
+			c.signal.processResultRow(msg)
 		}
 	case wire.ErrorResponse:
 		return s.handleErrorResponse(msg, offset)
@@ -148,7 +141,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		}
 	case wire.FunctionCallResponse:
 		if !forward {
-			return s.handleFunctionResult(msg)
+			return c.storeFunctionResult(st.result, msg)
 		}
 	case wire.CopyInResponse:
 		if !forward {
@@ -479,21 +472,6 @@ func (s *session) skipToSync() {
 	c.input, c.awaitingSync, c.responseHeld = inputSkip, true, false
 }
 
-// handleFunctionResult stores the result of a function call that the proxy sent, as a snapshot if
-// it parses as one and otherwise as a raw value.
-func (s *session) handleFunctionResult(msg []byte) error {
-	value, err := wire.FunctionResult(msg)
-	if err != nil {
-		return &connLostError{cause: err}
-	}
-	if snapshot, ok := topology.ParseSnapshot(value); ok {
-		s.cycle.snapshot = snapshot
-	} else {
-		s.cycle.resultValue = append([]byte(nil), value...)
-	}
-	return nil
-}
-
 // followerRefusalCodes are the SQLSTATEs with which a follower may reject a statement that the
 // leader would accept: a read-only transaction, a feature that standbys lack, a function that needs
 // a primary, an XID or OID that cannot be assigned, and a recovery conflict, which may be reported
@@ -511,18 +489,4 @@ func (s *session) isFollowerRefusal(code string) bool {
 		return code == sqlstate.ReadOnlyTransaction
 	}
 	return !s.onLeader && !s.readOnly && slices.Contains(followerRefusalCodes[:], code)
-}
-
-// firstColumn returns a copy of the first column of a complete DataRow, or nil if it is NULL or
-// missing.
-func firstColumn(msg []byte) []byte {
-	b := wire.Body(msg)
-	if len(b) < 6 {
-		return nil
-	}
-	n := int32(binary.BigEndian.Uint32(b[2:]))
-	if n < 0 || int(n) > len(b)-6 {
-		return nil
-	}
-	return append([]byte(nil), b[6:6+n]...)
 }

@@ -153,15 +153,15 @@ func (s *session) updateToken() error {
 		return nil
 	}
 	s.loopState.counts.commitLSNQueries++
-	at := c.resultLSN()
-	if at == 0 && !c.lsnQueued {
+	at := c.lsn
+	if !c.lsnQueued {
 		var err error
 		if at, err = s.queryLSN(oidInsertLSN); err != nil {
 			return err
 		}
 	}
 	v := s.srv.board.View()
-	if at == 0 { // the LSN query failed, so take the position from the leader's next health check
+	if !isPlausibleCommitLSN(at, v.Nodes[node].Position.LSN) { // take the position from the leader's next health check
 		s.recordWrite(node)
 		s.updateTokenWithPendingLSNs(time.Now().Add(s.srv.options().LeaderWait))
 		return nil
@@ -173,6 +173,17 @@ func (s *session) updateToken() error {
 	s.srv.acked.RecordCommit(written)
 	s.scheduleCommitAckDelayForPeers()
 	return nil
+}
+
+// maxUnverifiedAdvance is how far a commit's LSN may be beyond the leader's last health check before
+// the proxy waits for the next one. A leader rarely writes that much WAL between two checks.
+const maxUnverifiedAdvance = 64 << 20
+
+// isPlausibleCommitLSN reports whether the proxy may trust a commit LSN that it fetched on a client's
+// connection, given the LSN at the leader's last health check. All sessions wait for the highest such
+// LSN, and a failover compares the followers with it, so one wrong value would stop both for good.
+func isPlausibleCommitLSN(at, sampled lsn.LSN) bool {
+	return at != 0 && at <= sampled+maxUnverifiedAdvance
 }
 
 // recordRead records that the session has just read from node.

@@ -168,7 +168,7 @@ func (s *session) queueSettingsQuery(names []string, set bool) {
 		sql = "BEGIN ISOLATION LEVEL READ COMMITTED; " + sql + "; COMMIT"
 	}
 	s.serverOut = wire.AppendQuery(s.serverOut, sql)
-	s.cycle.trackInternalMessage(step{typ: wire.Query, purpose: purposeReadSettings})
+	s.cycle.trackInternalMessage(step{typ: wire.Query, purpose: purposeReadSettings, result: resultSettings})
 	s.cycle.nextUnsent = len(s.cycle.steps)
 }
 
