@@ -2,6 +2,8 @@ package session
 
 import (
 	"errors"
+	"slices"
+	"syscall"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -15,6 +17,9 @@ import (
 // session ends and cancels its statement. A statement that may commit, such as COMMIT or a write
 // outside a transaction, is not cancelled: it continues as it would without a proxy. Either way, the
 // backend keeps its slot in the pool until it has exited (conn_abandon.go).
+//
+// A request that the proxy has received in full is not lost either. If it may write, the session
+// continues without its client until it has sent that request.
 //
 // A client that has only half-closed its socket may still be waiting for the response. To find out,
 // the proxy sends it a message: if the client is gone, its host replies with a TCP reset.
@@ -69,7 +74,8 @@ func (s *session) checkClientDisconnect() (recheckAt time.Time, err error) {
 		return time.Now().Add(remaining), nil
 	}
 	s.hangUpProbed = true
-	_, err = s.client.Write(wire.AppendParameterStatus(nil, "server_encoding", s.reportedParams["server_encoding"]))
+	encoding, _ := s.reportedParam("server_encoding")
+	_, err = s.client.Write(wire.AppendParameterStatus(nil, "server_encoding", encoding))
 	if err != nil && s.canEndWithoutLosingWrite() {
 		return noDeadline, errSessionEnded
 	}
@@ -79,7 +85,87 @@ func (s *session) checkClientDisconnect() (recheckAt time.Time, err error) {
 // canEndWithoutLosingWrite reports whether the session can end now without losing a write that the server
 // would have committed on a direct connection.
 func (s *session) canEndWithoutLosingWrite() bool {
-	return !s.batchMayCommit() || len(s.serverOut) == 0 && s.cycle.input != inputCopy
+	c := &s.cycle
+	if !slices.ContainsFunc(c.steps, func(st step) bool { return st.action != actionConsume }) {
+		return false // the proxy's own query is running, and the client's batch waits behind it
+	}
+	sent := c.sentToServer && len(s.serverOut) == 0 && c.input != inputCopy
+	return (sent || !s.mayHaveCommitted(&c.class)) && !s.laterInputMayWrite()
+}
+
+// laterInputMayWrite reports whether a client that is gone has sent anything after the current batch
+// that may write or commit. Input that does not fit in the buffer counts as a write.
+func (s *session) laterInputMayWrite() bool {
+	if s.cycle.clientBytesLeft > 0 || s.clientBytesToSkip > 0 || !s.readRemainingClientInput() {
+		return true
+	}
+	for data := s.clientIn.Bytes()[s.cycle.batchLen:]; ; {
+		typ, size, ok, err := s.parseClientHeader(data)
+		if err != nil || !ok || size > len(data) || typ == wire.Terminate {
+			return false // a server would stop reading here
+		}
+		if s.messageMayWrite(typ, wire.Body(data[:size])) {
+			return true
+		}
+		data = data[size:]
+	}
+}
+
+// readRemainingClientInput reads what a client that is gone has left in its socket. It returns false
+// if the buffer is full first.
+func (s *session) readRemainingClientInput() bool {
+	if !s.clientIn.Attached() {
+		s.clientIn.Attach(s.loop.Borrow())
+	}
+	for space := s.clientIn.Space(); len(space) > 0; space = s.clientIn.Space() {
+		n, _ := s.client.TryRead(space)
+		if n == 0 {
+			return true
+		}
+		s.clientIn.Filled(n)
+		s.traffic.Received += uint64(n)
+	}
+	return false
+}
+
+// messageMayWrite reports whether a client message that has not been added to a batch may be part of
+// a write or a commit.
+func (s *session) messageMayWrite(typ byte, body []byte) bool {
+	first, rest, _ := wire.CString(body)
+	second, _, _ := wire.CString(rest)
+	switch typ {
+	case wire.Query:
+		return !isReadKind(s.classifySQL(first).Kind)
+	case wire.Parse:
+		return !isReadKind(s.classifySQL(second).Kind)
+	case wire.Bind: // a statement that is not known yet was judged by its Parse
+		st := s.lookupStatement(second)
+		return st != nil && !isReadKind(s.classifyStatement(st).Kind)
+	case wire.Execute:
+		return s.unexecutedBinds != nil
+	case wire.Describe, wire.Close, wire.Flush, wire.Sync: // a Sync commits what the current batch has written
+		return s.cycle.awaitingSync && !isReadKind(s.cycle.class.Kind)
+	}
+	return true
+}
+
+// maxDiscardedOutput is how much output the proxy discards for a client that is gone, to reach the
+// client's remaining requests. PostgreSQL itself ends the session at the first write that fails.
+const maxDiscardedOutput = 1 << 20
+
+// writeToClient writes a response to the client. If the client is gone, the response is discarded
+// and the session continues, because the client may have sent more requests before it closed.
+func (s *session) writeToClient(data []byte) error {
+	_, err := s.client.Write(data)
+	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
+		if s.discardedOutput += len(data); s.discardedOutput <= maxDiscardedOutput {
+			return nil
+		}
+	}
+	if err != nil {
+		return errSessionEnded
+	}
+	return nil
 }
 
 // batchMayCommit reports whether the running batch may commit even if no client reads its response.

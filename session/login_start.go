@@ -88,18 +88,15 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	response := s.appendLoginResponse(buf[:0], o)
 	if tokens != nil {
 		authOKLen := len(wire.AppendAuthenticationOk(nil))
-		if _, err := s.client.Write(response[:authOKLen]); err != nil { // drivers accept no notice before AuthenticationOk
-			return errSessionEnded
+		if err := s.writeToClient(response[:authOKLen]); err != nil { // drivers accept no notice before AuthenticationOk
+			return err
 		}
 		if err := s.setVariables(tokens); err != nil {
 			return err
 		}
 		response = response[authOKLen:]
 	}
-	if _, err := s.client.Write(response); err != nil {
-		return errSessionEnded
-	}
-	return nil
+	return s.writeToClient(response)
 }
 
 // appendLoginResponse appends the messages from AuthenticationOk to the first ReadyForQuery.

@@ -77,9 +77,7 @@ func (s *session) readBatch() (batch, error) {
 		}
 		data := s.clientIn.Bytes()[b.size:]
 		typ, size, ok, err := s.parseClientHeader(data)
-		// Send the earlier messages first. The batch may start a COPY that needs this data, and a
-		// protocol error ends the session.
-		if (err != nil || ok && isCopyMessage(typ)) && b.size > 0 {
+		if mustWaitForEarlierMessages(typ, ok, err) && b.size > 0 {
 			b.endsWithFlush = true
 			return b, nil
 		}
@@ -110,7 +108,9 @@ func (s *session) readBatch() (batch, error) {
 		if b.size > 0 && b.size >= maxHeldBytes || ok && size > maxBufferedLen(typ) || b.needsServer && s.isClientStalledMidBatch() {
 			return b, nil
 		}
-		if err := s.growBufferAndReadClient(b.size + max(size, wire.HeaderLen)); err != nil {
+		if err := s.growBufferAndReadClient(b.size + max(size, wire.HeaderLen)); err == errSessionEnded && s.cycle.hasExecute {
+			return b, nil // the client is gone, but an Execute of COMMIT needs no Sync
+		} else if err != nil {
 			return b, err
 		}
 		s.cancelled = false // ignore a cancel request that arrived before there was a query to cancel

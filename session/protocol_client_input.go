@@ -71,8 +71,8 @@ func (s *session) forwardRestOfBatch() error {
 	for !b.complete && !flush {
 		data := s.clientIn.Bytes()[b.size:]
 		typ, size, ok, err := s.parseClientHeader(data)
-		if (err != nil || ok && isCopyMessage(typ)) && s.cycle.input != inputSkip && s.cycle.nextPending < len(s.cycle.steps) {
-			flush = true // get the pending responses first: they show whether a COPY has begun
+		if mustWaitForEarlierMessages(typ, ok, err) && s.cycle.input != inputSkip && s.cycle.nextPending < len(s.cycle.steps) {
+			flush = true
 			break
 		}
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // Server messages are relayed in bulk. The proxy scans the message headers in the buffer and writes
@@ -185,14 +186,11 @@ func (s *session) flushToClient() error {
 	var err error
 	if len(data) > 0 {
 		s.midMessage = true
-		_, err = s.client.Write(data)
+		err = s.writeToClient(data)
 		s.midMessage = s.cycle.serverBytesLeft > 0
 	}
 	s.clientOut.reset(s.serverConn)
-	if err != nil {
-		return errSessionEnded
-	}
-	return nil
+	return err
 }
 
 // expectsClientInput reports whether the client's next bytes belong to the request that is now
@@ -203,15 +201,21 @@ func (s *session) expectsClientInput() bool {
 }
 
 // mustDeferClientInput reports whether the client's next message must wait for all pending
-// responses. This applies to COPY data before the server has confirmed the COPY, and to an invalid
-// message, which ends the session.
+// responses. See mustWaitForEarlierMessages.
 func (s *session) mustDeferClientInput() bool {
 	c := &s.cycle
 	if c.nextPending == len(c.steps) || c.input == inputSkip || s.clientIn.Len() == 0 {
 		return false
 	}
 	typ, _, ok, err := s.parseClientHeader(s.clientIn.Bytes())
-	return err != nil || ok && isCopyMessage(typ)
+	return mustWaitForEarlierMessages(typ, ok, err)
+}
+
+// mustWaitForEarlierMessages reports whether the server must have the client's earlier messages before
+// the proxy handles the message with this header. The earlier messages may start a COPY that needs
+// this data. And they may commit, while an invalid message or a Terminate ends the session.
+func mustWaitForEarlierMessages(typ byte, ok bool, err error) bool {
+	return err != nil || ok && (isCopyMessage(typ) || typ == wire.Terminate)
 }
 
 // hasPartialMessage reports whether more of the client's next message must be read before it can be

@@ -79,7 +79,8 @@ type ioBuffers struct {
 	serverOutBuf      []byte            // the buffer that backs serverOut, to be returned to the loop
 	clientOut         clientWriteBuffer // pending output to the client
 
-	midMessage bool // the client may have received only part of the last message (session_panic.go)
+	midMessage      bool // the client may have received only part of the last message (session_panic.go)
+	discardedOutput int  // bytes of output that were dropped because the client is gone (cancel_hangup.go)
 }
 
 // routeDecision records where a statement ran and why.

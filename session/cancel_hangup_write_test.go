@@ -1,0 +1,113 @@
+package session_test
+
+import (
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
+)
+
+// runExtended returns the messages that run each statement with the extended protocol.
+func runExtended(statements ...string) (b []byte) {
+	for _, sql := range statements {
+		b = append(b, wireBytes(parse("", sql), bind("", ""), execute("", 0))...)
+	}
+	return b
+}
+
+// requestsBeforeClose returns ways to send a write, which contains id, without waiting for a response.
+func requestsBeforeClose(id int) map[string][]byte {
+	insert := fmt.Sprintf("insert into sent_and_closed values (%d)", id)
+	simple := func(statements ...string) (b []byte) {
+		for _, sql := range statements {
+			b = append(b, query(sql).bytes()...)
+		}
+		return b
+	}
+	return map[string][]byte{
+		"statement":      simple(insert),
+		"one string":     simple("begin; " + insert + "; commit"),
+		"three queries":  simple("begin", insert, "commit"),
+		"behind reads":   simple("select pg_sleep(0.15)", "select 2", "select pg_sleep(0.15)", insert),
+		"behind a SET":   simple("set work_mem = 1000", "show lsnproxy.node", insert),
+		"pipeline":       slices.Concat(runExtended("begin", insert, "commit"), wireBytes(sync)),
+		"without Sync":   runExtended("begin", insert, "commit"),
+		"Sync after all": slices.Concat(runExtended(insert), wireBytes(&pgproto3.Flush{}), runExtended("select 1"), wireBytes(sync)),
+		"flushes":        slices.Concat(runExtended("begin"), wireBytes(&pgproto3.Flush{}), runExtended(insert), wireBytes(&pgproto3.Flush{}), runExtended("commit")),
+		"long":           simple("begin", insert+" /*"+strings.Repeat("x", 3*session.BufferSize)+"*/", "commit"),
+		"copy": slices.Concat(simple("copy sent_and_closed from stdin"),
+			wireBytes(&pgproto3.CopyData{Data: fmt.Appendf(nil, "%d\n", id)}, &pgproto3.CopyDone{})),
+	}
+}
+
+// TestRequestIsSentAfterClientCloses checks that a write is committed if its client closes the
+// socket right after sending it, also if the write must first wait for a connection or a pause, and
+// for the session's settings to be applied.
+func TestRequestIsSentAfterClientCloses(t *testing.T) {
+	t.Parallel()
+	createTable(t, "sent_and_closed")
+	leader := connectDirect(t, sharedCluster(t).Leader())
+	p := startProxy(t, sharedCluster(t), func(s *settings) { shippedDefaults(s); s.pool.Size = 2 })
+	p.awaitFollowers(t, 2)
+	p.awaitCatalog(t)
+	obstacles := map[string]func() (remove func()){
+		"nothing": func() func() { return func() {} },
+		"full pool": func() func() {
+			a, b := p.dialRaw(t, nil), p.dialRaw(t, nil)
+			a.mustRun("begin", "select txid_current()")
+			b.mustRun("begin", "select txid_current()")
+			return func() { a.mustRun("commit"); b.mustRun("commit") }
+		},
+		"pause": func() func() {
+			pgtest.Must(t, p.server.Pause(t.Context(), ""))
+			return func() { p.server.Resume("") }
+		},
+	}
+	for obstacle, add := range obstacles {
+		mustExec(t, leader, "truncate sent_and_closed")
+		var names []string
+		var clients []*rawClient
+		var requests [][]byte
+		for _, end := range [][]byte{nil, wireBytes(&pgproto3.Terminate{})} {
+			for name := range requestsBeforeClose(0) {
+				requests = append(requests, append(requestsBeforeClose(len(names))[name], end...))
+				clients = append(clients, p.dialRaw(t, map[string]string{"search_path": fmt.Sprintf("s%d,public", len(names))}))
+				names = append(names, fmt.Sprintf("%s, Terminate: %t", name, end != nil))
+			}
+		}
+		remove := add()
+		for i, r := range clients {
+			_, err := r.conn.Write(requests[i])
+			pgtest.Must(t, err)
+			pgtest.Must(t, r.conn.Close())
+		}
+		mustExec(t, leader, "select pg_sleep(0.3)") // longer than the proxy waits before it probes a closed socket
+		remove()
+		for id, name := range names {
+			eventually(t, "after "+obstacle+", the row of: "+name, func() bool {
+				return queryInt(t, leader, fmt.Sprintf("select count(*) from sent_and_closed where a = %d", id)) == 1
+			})
+		}
+	}
+}
+
+// TestHalfClosedKeepsServerEncoding checks the message with which the proxy probes a half-closed client.
+func TestHalfClosedKeepsServerEncoding(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, sharedCluster(t), nil)
+	r, login := dialRawWithResponse(t, p.addr, nil)
+	r.Send(&pgproto3.Query{String: "select pg_sleep(60)"})
+	r.flush()
+	pgtest.Must(t, r.conn.(*net.TCPConn).CloseWrite())
+	probe := r.until("ParameterStatus")
+	if got := probe[len(probe)-1]; !slices.Contains(login, got) {
+		t.Errorf("got %q, but the login reported %q", got, login)
+	}
+	pgtest.Must(t, r.conn.(*net.TCPConn).SetLinger(0))
+}
