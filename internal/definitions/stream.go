@@ -41,9 +41,9 @@ type walCatalogChanges struct {
 	// position still proves it.
 	xidsIncomplete bool
 	// refresh keeps the next periodic reload of the catalog from being skipped. It is set after DDL
-	// on temporary tables, because the same transaction may have created a permanent type, which
-	// the WAL does not tell apart from their row types. It is also set after a load from the leader
-	// that may have missed a change.
+	// on temporary tables, because the same transaction may have added an object to an extension,
+	// which writes only pg_depend and names no object in the commit record. It is also set after a
+	// load from the leader that may have missed a change.
 	refresh bool
 }
 

@@ -24,7 +24,7 @@ CREATE TABLE members(id int); CREATE TABLE secrets(id int); CREATE VIEW secret_v
 CREATE POLICY p ON secrets USING (id IN (TABLE members)); CREATE POLICY p ON members USING (id IN (TABLE secrets))
 CREATE TABLE animals(id int); CREATE TABLE cats() INHERITS (animals)
 CREATE TABLE owned(id int); ALTER EXTENSION plpgsql ADD TABLE owned; CREATE ROLE app; GRANT CREATE ON SCHEMA public TO app
-CREATE TEMP TABLE first_in_schema()`
+CREATE EXTENSION pg_surgery; CREATE TEMP TABLE first_in_schema()`
 
 const allTables = "quiet plain notes totals counted parent child events events_low events_rest events_leaf ruled audit " +
 	"base inner_view outer_view stored members secrets secret_view animals cats *"
@@ -61,7 +61,8 @@ func TestCommitsMarkTheirTables(t *testing.T) {
 		{"INSERT INTO owned VALUES (1)", allTables},
 
 		{"SELECT pg_logical_emit_message(true, '', '')", ""},
-		{"VACUUM notes", ""},
+		{"VACUUM notes", "*"}, // updates pg_class in place
+		{"SELECT heap_force_kill('totals', ARRAY(SELECT ctid FROM totals))", "totals *"},
 		{"ANALYZE plain, events", "*"},
 		{"SELECT lo_unlink(lo_from_bytea(0, 'x'))", "*"},
 		{"COMMENT ON TABLE plain IS 'x'", "*"},
@@ -83,6 +84,19 @@ func TestCommitsMarkTheirTables(t *testing.T) {
 		{temporary + "CREATE VIEW new_view AS SELECT 1", ddl},
 		{temporary + "CREATE TYPE mood AS ENUM ('ok')", ddl},
 		{"CREATE DOMAIN positive AS int CHECK (VALUE > 0)", ddl},
+		{temporary + "CREATE DOMAIN rating AS int", ddl},
+		{temporary + "ALTER DOMAIN rating ADD CONSTRAINT small CHECK (VALUE < 5)", ddl},
+		{temporary + "ALTER DOMAIN rating RENAME CONSTRAINT small TO low", ddl},
+		{temporary + "ALTER DOMAIN rating DROP CONSTRAINT low", ddl},
+		{temporary + "DROP DOMAIN rating", ddl},
+		{temporary + "CREATE TYPE shell", ddl},
+		{temporary + "CREATE TYPE empty AS ENUM ()", ddl},
+		{"CREATE TYPE pair AS (a int)", ddl},
+		{"ALTER TYPE pair ADD ATTRIBUTE b int", ddl},
+		{temporary + "CREATE TYPE nothing AS ()", ddl},
+		{temporary + "DROP TYPE nothing", ddl},
+		{temporary + "ALTER INDEX parent_pkey RENAME TO parent_key", ddl},
+		{"CREATE TEMP TABLE typed(p pair, n positive, id int GENERATED ALWAYS AS IDENTITY)\nALTER TABLE typed ADD body text UNIQUE\nDISCARD TEMP", "*"},
 		{"CREATE OR REPLACE VIEW inner_view AS TABLE notes", ddl},
 		{"INSERT INTO notes VALUES (8)", "notes inner_view outer_view *"},
 
@@ -125,6 +139,47 @@ CREATE ACCESS METHOD other TYPE TABLE HANDLER heap_tableam_handler; CREATE TABLE
 	const want = "by_function above by_operator by_catalog guarded by_method"
 	if got := h.changedSince(h.db, before, want+" by_native quiet"); got != want {
 		t.Errorf("changed %q, want %q", got, want)
+	}
+}
+
+// TestTablesThatAnExtensionManages imitates TimescaleDB, which reads a chunk's compressed rows from a
+// table that no system catalog ties to the chunk.
+func TestTablesThatAnExtensionManages(t *testing.T) {
+	t.Parallel()
+	h := newHarness(t)
+	h.exec(`CREATE SCHEMA internal; ALTER EXTENSION plpgsql ADD SCHEMA internal; CREATE TABLE hot(); CREATE TABLE quiet()
+CREATE TABLE readings(); CREATE TABLE internal.chunk() INHERITS (readings); CREATE TABLE internal.compressed(); CREATE VIEW above AS TABLE readings
+CREATE TABLE owned(); ALTER EXTENSION plpgsql ADD TABLE owned; CREATE TABLE owned_child() INHERITS (owned)
+CREATE FUNCTION guard() RETURNS trigger LANGUAGE internal AS 'suppress_redundant_updates_trigger'; ALTER EXTENSION plpgsql ADD FUNCTION guard
+CREATE TABLE guarded(); CREATE TRIGGER t BEFORE UPDATE ON guarded FOR EACH ROW EXECUTE FUNCTION guard()
+CREATE EXTENSION moddatetime; CREATE TRIGGER t BEFORE UPDATE ON quiet FOR EACH ROW EXECUTE FUNCTION moddatetime(at)`)
+	const managed = "readings chunk above owned guarded"
+	for table, want := range map[string]string{"internal.compressed": managed + " quiet", "owned_child": managed + " quiet", "hot": managed} {
+		before := h.awaitLoaded(h.db)
+		h.exec("INSERT INTO " + table + " DEFAULT VALUES")
+		if got := h.changedSince(h.db, before, managed+" quiet"); got != want {
+			t.Errorf("a write to %s changes %q, want %q", table, got, want)
+		}
+	}
+}
+
+// TestTypesNewerThanTheMap changes types that the map lacks, because the follower does not replay.
+func TestTypesNewerThanTheMap(t *testing.T) {
+	t.Parallel()
+	h := newHarness(t)
+	const temporary = "CREATE TEMP TABLE scratch_%d(id int PRIMARY KEY) ON COMMIT DROP; %s"
+	h.exec("CREATE TEMP TABLE first_in_schema()")
+	h.awaitLoaded(h.db)
+	pgtest.Must(t, h.cluster.Followers()[0].PauseReplay(pgtest.Soon(t)))
+	for i, sql := range []string{
+		"CREATE TYPE pair AS (a int)", "ALTER TYPE pair ADD ATTRIBUTE b int", "",
+		"CREATE DOMAIN rating AS int", "ALTER DOMAIN rating ADD CONSTRAINT small CHECK (VALUE < 5)", "ALTER DOMAIN rating DROP CONSTRAINT small", "",
+	} {
+		before := h.db.ChangeCount()
+		h.exec(fmt.Sprintf(temporary, i, sql))
+		if h.flushAndDecode(); (h.db.ChangeCount() != before) != (sql != "") {
+			t.Errorf("%q beside a temporary table: %d catalog changes", sql, h.db.ChangeCount()-before)
+		}
 	}
 }
 

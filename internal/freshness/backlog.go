@@ -35,8 +35,11 @@ type databaseBacklog struct {
 // commit without its slices.
 const (
 	activitySize = 16
-	commitSize   = 5
+	commitSize   = 7
 )
+
+// oidsPerUnit is the number of OIDs in 20 bytes.
+const oidsPerUnit = 5
 
 func (b *commitBacklog) reset(at lsn.LSN) { *b = commitBacklog{since: at} }
 
@@ -82,9 +85,9 @@ func (b *commitBacklog) addCommit(oid uint32, c *wal.Commit) {
 	grown += len(a.files)
 	if c.Invalidates || c.CreatesStorage || c.DropsStorage {
 		kept := *c
-		kept.Changes, kept.Relations = slices.Clone(c.Changes), slices.Clone(c.Relations)
+		kept.Changes, kept.Relations, kept.Objects = slices.Clone(c.Changes), slices.Clone(c.Relations), slices.Clone(c.Objects)
 		a.commits = append(a.commits, kept)
-		grown += commitSize + len(c.Changes) + len(c.Relations)
+		grown += commitSize + len(c.Changes) + (len(c.Relations)+len(c.Objects))/oidsPerUnit
 	}
 	a.size += grown
 	b.size += grown

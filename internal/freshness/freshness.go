@@ -65,7 +65,8 @@ type databaseCommitLSNs struct {
 	// outdated is set after a catalog change. The map from files to tables is then used only to
 	// recognize further catalog changes, not to find the tables that a commit wrote.
 	outdated bool
-	created  relationSet // permanent relations that may have been created after the relation map was loaded
+	lastDDL  lsn.LSN // the last commit that changed the catalog
+	created  oidSet  // permanent objects that may have been created after the relation map was loaded
 }
 
 // Database tracks the last commit on each table of one database.

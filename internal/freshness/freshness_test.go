@@ -226,6 +226,42 @@ func TestWideningInTheMap(t *testing.T) {
 	}
 }
 
+func TestUnknownInputWidensTheScope(t *testing.T) {
+	const otherFile, laterKindFile = 77777, 88888
+	change := func(database, file uint32) wal.Change {
+		return wal.Change{File: wal.File{Database: database, Number: file}}
+	}
+	for name, c := range map[string]struct {
+		commit wal.Commit
+		wide   bool
+	}{
+		"another table":        {wal.Commit{Changes: []wal.Change{change(testDatabase, firstFile)}}, false},
+		"pages of a new file":  {wal.Commit{InPlace: true, Changes: []wal.Change{change(testDatabase, otherFile)}}, false},
+		"unmapped file":        {wal.Commit{Changes: []wal.Change{change(testDatabase, otherFile)}}, true},
+		"unmapped shared file": {wal.Commit{Changes: []wal.Change{change(0, otherFile)}}, true},
+		"unknown kind":         {wal.Commit{Changes: []wal.Change{change(testDatabase, laterKindFile)}}, true},
+		"two databases":        {wal.Commit{Changes: []wal.Change{change(testDatabase-1, 1), change(testDatabase, firstFile)}}, true},
+		"no database":          {wal.Commit{DropsStorage: true}, true},
+		"all relations":        {wal.Commit{Database: testDatabase, Invalidates: true, Relations: []uint32{0}}, true},
+	} {
+		tracker := &Tracker{}
+		d := tracker.NewDatabase(&countingObserver{})
+		tracker.Start(positionAt(1))
+		load, _ := d.NextMapLoad()
+		load.Install(newMap(testDatabase, []relation{
+			{oid: 1, file: firstFile, name: "hot", class: ordinaryRelation}, {oid: 2, file: laterKindFile, name: "later", class: '?'},
+		}), 1)
+		c.commit.End = 10
+		recordAndAdvance(tracker, &c.commit)
+		if got, _ := d.RequiredPositionForTables(positionAt(10), footprint("quiet")); (got.LSN == 10) != c.wide {
+			t.Errorf("%s: a read of an unrelated table needs %v", name, got)
+		}
+		if got, _ := d.RequiredPositionForTables(positionAt(10), footprint("later")); got.LSN != 10 && !c.commit.InPlace {
+			t.Errorf("%s: a read of a relation of an unknown kind needs %v", name, got)
+		}
+	}
+}
+
 func FuzzLoadMap(f *testing.F) {
 	f.Add("1,1,r,a;2,0,r,v;1259,1259,c,pg_class", "reads,2,1;reads,1,2;opaque,2,0;extension,9,0")
 	f.Fuzz(func(t *testing.T, relations, dependencies string) {

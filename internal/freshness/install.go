@@ -27,8 +27,7 @@ func (d *Database) NextMapLoad() (Load, bool) {
 	}
 	from := t.backlog.since
 	if b != nil {
-		a := t.backlog.forDatabase(b.oid)
-		from = max(a.since, b.relations.findLastDDLCommit(a, &b.created).End)
+		from = max(t.backlog.forDatabase(b.oid).since, b.lastDDL)
 	}
 	return Load{From: lsn.Position{Timeline: r.timeline, LSN: from}, database: d, run: r}, true
 }
@@ -51,18 +50,17 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 	}
 
 	b := &databaseCommitLSNs{run: r, oid: m.oid, offset: uint16(m.oid * 40503), relations: m}
-	change := m.findLastDDLCommit(a, &b.created)
+	change := m.findLastDDLCommit(a, replayed, &b.created)
 	changed := max(a.since, change.End)
 	if old == nil && (changed > d.reported || d.lastOID != 0 && d.lastOID != m.oid) {
 		// report the catalog change now, because it could not be recognized without a relation map
 		t.reportCatalogChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID)
 	}
 	b.last.raise(a.last)
-	b.outdated = changed > replayed
+	b.outdated, b.lastDDL = changed > replayed, changed
 	if b.outdated {
 		b.databaseWide.raise(a.last)
 	} else {
-		b.created = relationSet{}
 		b.databaseWide.raise(changed)
 		for number, at := range a.files {
 			b.recordFileWrite(number, at)

@@ -13,19 +13,19 @@ type fileKind uint8
 const (
 	unmappedFile fileKind = iota
 	tableFile             // a write affects the table, and the views and other relations through which it is read
-	// a write may affect any read; used for an extension's table, or a table that too many
+	// a write may affect any read; used for a table that an extension manages, or that too many
 	// relations depend on
 	wholeDatabaseFile
 	// a write affects no user table; it matters only to queries for which the proxy cannot tell
 	// which tables they read
 	ignoredFile
+	indexFile         // a write changes no result, unless the index's table is written too
 	definitionCatalog // a system catalog; any write to it counts as DDL
 	databaseCatalog   // pg_database
 
 	// DDL on temporary tables also writes the following system catalogs.
-	classCatalog    // pg_class
 	typeCatalog     // pg_type
-	untypedCatalog  // pg_index and pg_sequence, which describe relations that have no row type
+	sequenceCatalog // pg_sequence
 	relationCatalog // the other catalogs that describe relations
 )
 
@@ -34,7 +34,7 @@ const (
 var catalogKinds = map[string]fileKind{
 	"pg_database": databaseCatalog,
 
-	"pg_class": classCatalog, "pg_type": typeCatalog, "pg_index": untypedCatalog, "pg_sequence": untypedCatalog,
+	"pg_type": typeCatalog, "pg_sequence": sequenceCatalog, "pg_class": relationCatalog, "pg_index": relationCatalog,
 	"pg_attrdef": relationCatalog, "pg_attribute": relationCatalog, "pg_constraint": relationCatalog,
 	"pg_depend": relationCatalog, "pg_trigger": relationCatalog,
 
@@ -51,11 +51,11 @@ const maxKeys = 256
 // Map maps each data file of one database to the tables and views whose contents can change when
 // the file is written. It is immutable.
 type Map struct {
-	oid       uint32
-	files     map[uint32]file
-	shared    map[uint32]fileKind
-	keys      []uint16
-	relations []uint32 // sorted OIDs of the permanent relations, except indexes and TOAST tables
+	oid     uint32
+	files   map[uint32]file
+	shared  map[uint32]fileKind
+	keys    []uint16
+	objects []uint32 // sorted OIDs of the permanent relations, and of the domains and their constraints
 
 	// opaque is a bit set, indexed by the hash of a relation's name. It marks the relations whose
 	// dependencies are not fully known, such as foreign tables and views that call user-defined
@@ -77,17 +77,17 @@ func (m *Map) relationKeys(f file) []uint16 { return m.keys[f.first:][:f.count] 
 
 func (m *Map) hasUnknownDependencies(key uint16) bool { return m.opaque[key/64]&(1<<(key%64)) != 0 }
 
-func (m *Map) hasRelation(oid uint32) bool {
-	_, found := slices.BinarySearch(m.relations, oid)
+func (m *Map) hasObject(oid uint32) bool {
+	_, found := slices.BinarySearch(m.objects, oid)
 	return found
 }
 
-// relation is a row of pg_class while a Map is built.
+// relation is a row of pg_class, or another object whose OID a Map needs, while the Map is built.
 type relation struct {
 	oid, file uint32
 	name      string
 	class     relationClass
-	extension bool
+	extension bool // an extension manages the relation
 	opaque    bool
 	readers   []*relation // the views, parents and tables with policies that read this relation directly
 
@@ -104,7 +104,10 @@ const (
 	systemCatalog    relationClass = 'c'
 	sharedCatalog    relationClass = 's'
 	sharedToastTable relationClass = 'u'
-	foreignTable     relationClass = 'f'
+	index            relationClass = 'i'
+	sharedIndex      relationClass = 'j'
+	domainObject     relationClass = 'd' // a domain or one of its constraints
+	otherKind        relationClass = 'f' // a foreign table, or a kind of relation that the proxy does not know
 	otherAccess      relationClass = 'a' // a table whose access method is not heap
 )
 
@@ -113,26 +116,35 @@ func newMap(oid uint32, relations []relation) *Map {
 	m := &Map{oid: oid, files: make(map[uint32]file, len(relations)), shared: make(map[uint32]fileKind)}
 	for i := range relations {
 		r := &relations[i]
+		m.objects = append(m.objects, r.oid)
 		switch r.class {
+		case domainObject:
+		case index:
+			m.addFile(r.file, file{kind: indexFile})
+		case sharedIndex:
+			m.shared[r.file] = indexFile
 		case toastTable: // TOAST files can be ignored, because the row that owns a value is written whenever the value is
 			m.addFile(r.file, file{kind: ignoredFile})
-			continue
 		case sharedToastTable:
 			m.shared[r.file] = ignoredFile
-			continue
 		case sharedCatalog:
 			m.shared[r.file] = catalogKind(r.name)
 		case systemCatalog:
 			m.addFile(r.file, file{kind: catalogKind(r.name)})
-		default:
+		case ordinaryRelation:
+			r.opaque = r.opaque || r.extension
 			if r.file != 0 {
 				m.addFile(r.file, m.addTableAndDependents(r))
 			}
+		case otherAccess:
+			r.opaque, m.otherStorage = true, true
+			m.addFile(r.file, m.addTableAndDependents(r))
+		default:
+			r.opaque = true
+			m.addFile(r.file, file{kind: wholeDatabaseFile})
 		}
-		m.relations = append(m.relations, r.oid)
-		m.otherStorage = m.otherStorage || r.class == otherAccess
 	}
-	slices.Sort(m.relations)
+	slices.Sort(m.objects)
 	m.markUnknownDependencies(relations)
 	return m
 }
@@ -141,6 +153,8 @@ func newMap(oid uint32, relations []relation) *Map {
 // file number. A write to such a file is then treated as the wider of the two kinds.
 func (m *Map) addFile(number uint32, f file) {
 	switch other, taken := m.files[number]; {
+	case number == 0: // the relation has no storage
+		return
 	case !taken:
 	case other.kind >= definitionCatalog || f.kind >= definitionCatalog:
 		f = file{kind: definitionCatalog}
@@ -160,12 +174,12 @@ func catalogKind(name string) fileKind {
 // addTableAndDependents stores the name hashes of a table, and of all views and other relations that read it
 // directly or indirectly. It returns the entry for the table's file.
 func (m *Map) addTableAndDependents(table *relation) file {
-	if table.extension { // the extension's functions can read the table without a statement naming it
-		return file{kind: wholeDatabaseFile}
-	}
 	table.visitedFor = table
 	found := append(make([]*relation, 0, 8), table)
 	for i := 0; i < len(found); i++ {
+		if found[i].extension { // the extension's code can read the table without a statement naming it
+			return file{kind: wholeDatabaseFile}
+		}
 		for _, reader := range found[i].readers {
 			if reader.visitedFor == table {
 				continue
@@ -189,8 +203,7 @@ func (m *Map) addTableAndDependents(table *relation) file {
 func (m *Map) markUnknownDependencies(relations []relation) {
 	var queue []*relation
 	for i := range relations {
-		if r := &relations[i]; r.opaque || r.class == foreignTable || r.class == otherAccess {
-			r.opaque = true
+		if r := &relations[i]; r.opaque {
 			queue = append(queue, r)
 		}
 	}

@@ -11,18 +11,21 @@ import (
 const databaseQuery = `SELECT oid FROM pg_database WHERE datname = current_database()`
 
 // relationsQuery returns the OID, file number, one-letter category and name of each permanent
-// relation. It calls pg_relation_filenode for the system catalogs whose file number is not in
-// pg_class.
+// relation, and of each domain and domain constraint. It calls pg_relation_filenode for the system
+// catalogs whose file number is not in pg_class.
 const relationsQuery = `SELECT oid,
- CASE WHEN relkind NOT IN ('r', 'm', 't') THEN 0 WHEN relfilenode = 0 THEN pg_relation_filenode(oid) ELSE relfilenode END,
+ CASE WHEN relkind IN ('v', 'p', 'I', 'c', 'f') THEN 0 WHEN relfilenode = 0 THEN coalesce(pg_relation_filenode(oid), 0) ELSE relfilenode END,
  CASE WHEN relkind = 't' THEN CASE WHEN relisshared THEN 'u' ELSE 't' END
+  WHEN relkind IN ('i', 'I') THEN CASE WHEN relisshared THEN 'j' ELSE 'i' END
   WHEN relisshared THEN 's'
   WHEN relkind = 'r' AND oid < 16384 AND relnamespace = 11 THEN 'c'
-  WHEN relkind = 'f' THEN 'f'
   WHEN relkind IN ('r', 'm') AND relam <> 2 THEN 'a'
-  ELSE 'r' END,
- CASE WHEN relkind = 't' THEN '' ELSE relname::text END
-FROM pg_class WHERE relpersistence <> 't' AND relkind NOT IN ('i', 'I')`
+  WHEN relkind IN ('r', 'm', 'v', 'p', 'S', 'c') THEN 'r'
+  ELSE 'f' END,
+ CASE WHEN relkind IN ('t', 'i', 'I') THEN '' ELSE relname::text END
+FROM pg_class WHERE relpersistence <> 't'
+UNION ALL SELECT oid, 0, 'd', '' FROM pg_type WHERE typtype = 'd'
+UNION ALL SELECT oid, 0, 'd', '' FROM pg_constraint WHERE contypid <> 0`
 
 // readsSystemRelation is a regular expression that matches the stored parse tree of a query that
 // reads a built-in relation (OID below 16384). It is needed because pg_depend does not record
@@ -30,8 +33,15 @@ FROM pg_class WHERE relpersistence <> 't' AND relkind NOT IN ('i', 'I')`
 const readsSystemRelation = `':relid ([1-9][0-9]{0,3}|1[0-5][0-9]{3}|16[0-2][0-9]{2}|163[0-7][0-9]|1638[0-3]) '`
 
 // dependenciesQuery returns three kinds of rows: ('reads', A, B) if reading relation A also reads
-// relation B, ('opaque', A, 0) if reading A may read any table, and ('extension', A, 0) if A
-// belongs to an extension. IMMUTABLE functions written in C are assumed to read no user table.
+// relation B, ('opaque', A, 0) if reading A may read any table, and ('extension', A, 0) if an
+// extension manages A. IMMUTABLE functions written in C are left to package route, which knows
+// which of them read no table.
+//
+// An extension can tie tables together in catalogs of its own, and change the plans that read them.
+// TimescaleDB keeps the compressed rows of a chunk in a second table, for example. A relation
+// therefore counts as managed if it depends on an extension in any way, or is in a schema that
+// belongs to one. A table is opaque if an extension has a trigger written in C on it, other than
+// the triggers that come with PostgreSQL.
 const dependenciesQuery = `WITH stored(relation, classid, objid, tree) AS (
   SELECT r.ev_class, r.tableoid, r.oid, r.ev_action FROM pg_rewrite r JOIN pg_class c ON c.oid = r.ev_class
    WHERE c.relkind = 'v' AND c.oid >= 16384 AND r.ev_type = '1'
@@ -46,7 +56,13 @@ UNION ALL SELECT 'opaque', u.relation, 0 FROM used u
  LEFT JOIN pg_operator o ON u.refclassid = 'pg_operator'::regclass AND o.oid = u.refobjid
  JOIN pg_proc p ON p.oid = CASE WHEN u.refclassid = 'pg_proc'::regclass THEN u.refobjid ELSE o.oprcode::oid END
  WHERE p.oid >= 16384 AND NOT (p.provolatile = 'i' AND p.prokind = 'f' AND p.prolang IN (12, 13))
-UNION ALL SELECT 'extension', objid, 0 FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e'`
+UNION ALL SELECT 'extension', objid, 0 FROM pg_depend WHERE classid = 'pg_class'::regclass AND refclassid = 'pg_extension'::regclass
+UNION ALL SELECT 'extension', c.oid, 0 FROM pg_depend d JOIN pg_class c ON c.relnamespace = d.objid
+ WHERE d.classid = 'pg_namespace'::regclass AND d.refclassid = 'pg_extension'::regclass AND c.relkind NOT IN ('i', 'I')
+UNION ALL SELECT 'opaque', t.tgrelid, 0 FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
+ JOIN pg_proc p ON p.oid = d.objid JOIN pg_trigger t ON t.tgfoid = p.oid
+ WHERE d.classid = 'pg_proc'::regclass AND d.refclassid = 'pg_extension'::regclass AND p.prolang IN (12, 13)
+ AND e.extname NOT IN ('autoinc', 'insert_username', 'lo', 'moddatetime', 'refint', 'tcn')`
 
 // LoadMap builds the relation map of a database. The query function must run SQL in that database.
 func LoadMap(query func(sql string) ([][]string, error)) (*Map, error) {
@@ -102,7 +118,8 @@ func parseRelations(rows [][]string) (relations []relation, err error) {
 	return relations, nil
 }
 
-// addDependencies applies the rows of dependenciesQuery. It skips indexes and temporary relations.
+// addDependencies applies the rows of dependenciesQuery. It skips temporary relations, which
+// only the pinned session that owns them can read.
 func addDependencies(relations []relation, rows [][]string) error {
 	byOID := make(map[uint32]*relation, len(relations))
 	for i := range relations {

@@ -124,11 +124,44 @@ func (t *Tracker) Record(c *wal.Commit) {
 	defer t.mu.Unlock()
 	r := t.run.Load()
 	r.last.raise(c.End)
+	if c.InPlace {
+		for i := range c.Changes {
+			t.recordPageWrite(r, c, c.Changes[i].File)
+		}
+		return
+	}
 	scope := max(t.recordCommitForCluster(r, c), t.recordCommitForDatabase(r, c))
 	if scope == ScopeCluster {
 		r.clusterWide.raise(c.End)
 	}
 	t.stat.Commits[scope]++
+}
+
+// recordPageWrite records a write that takes effect without a commit. In a catalog it changes
+// only statistics and hints, and is therefore not DDL.
+func (t *Tracker) recordPageWrite(r *streamState, c *wal.Commit, file wal.File) {
+	if file.Database == 0 {
+		r.shared.raise(c.End)
+		return
+	}
+	d := t.byOID[file.Database]
+	if d == nil {
+		t.backlog.addCommit(file.Database, c)
+		return
+	}
+	b := d.binding.Load()
+	switch kind := b.relations.files[file.Number].kind; {
+	case b.outdated:
+		b.last.raise(c.End)
+		b.databaseWide.raise(c.End)
+		t.backlog.addCommit(file.Database, c)
+	case kind == unmappedFile, kind == indexFile:
+		// Nothing can read a file that a current map lacks: the commit that makes it part of a
+		// relation is still to come, and counts as DDL. An index changes no result by itself.
+	default:
+		b.last.raise(c.End)
+		b.recordFileWrite(file.Number, c.End)
+	}
 }
 
 // recordCommitForCluster records a commit's writes to shared catalogs, and its unknown changes,
@@ -151,7 +184,7 @@ func (t *Tracker) recordCommitForCluster(r *streamState, c *wal.Commit) Scope {
 		}
 		r.shared.raise(c.End)
 		switch kind := t.shared[change.Number]; {
-		case kind == ignoredFile:
+		case kind == ignoredFile, kind == indexFile:
 			continue
 		case kind == unmappedFile, kind == databaseCatalog && (change.Updates > 0 || change.Deletes > 0):
 			t.dropAllRelationMaps(c.End) // a database name may now belong to a different database
@@ -167,8 +200,13 @@ func (t *Tracker) recordCommitForDatabase(r *streamState, c *wal.Commit) Scope {
 	oid := c.Database
 	if i := slices.IndexFunc(c.Changes, func(x wal.Change) bool { return x.Database != 0 }); i >= 0 {
 		oid = c.Changes[i].Database
-	} else if oid == 0 || !c.CreatesStorage && !c.DropsStorage {
+	} else if !isEvidentDDL(c) {
 		return ScopeNone
+	}
+	if oid == 0 || slices.ContainsFunc(c.Changes, func(x wal.Change) bool { return x.Database != 0 && x.Database != oid }) {
+		// PostgreSQL itself writes neither: files of no known database, or of two databases.
+		t.invalidateAllCatalogs(lsn.Position{Timeline: r.timeline, LSN: c.End}, c.XID)
+		return ScopeCluster
 	}
 	d := t.byOID[oid]
 	if d == nil {
@@ -179,7 +217,8 @@ func (t *Tracker) recordCommitForDatabase(r *streamState, c *wal.Commit) Scope {
 	b.last.raise(c.End)
 	switch b.relations.classifyCommit(c, &b.created, b.outdated) {
 	case definitionChange:
-		b.created.add(c.Relations)
+		b.created.addObjects(c)
+		b.lastDDL = c.End
 		if !b.outdated {
 			b.outdated = true
 			t.backlog.resetDatabase(oid, c.End)
@@ -213,11 +252,11 @@ func (b *databaseCommitLSNs) recordFileWrite(number uint32, at lsn.LSN) Scope {
 			b.run.tables[key+b.offset].raise(at)
 		}
 		return ScopeTables
-	case wholeDatabaseFile, unmappedFile, definitionCatalog:
+	case ignoredFile, indexFile, typeCatalog, sequenceCatalog, relationCatalog:
+		return ScopeNone // classifyCommit finds the writes to these catalogs that matter
+	default:
 		b.databaseWide.raise(at)
 		return ScopeDatabase
-	default:
-		return ScopeNone
 	}
 }
 

@@ -103,6 +103,9 @@ func (b *builder) addFiller(length int) lsn.LSN {
 	return b.addRecord(rmLogicalMessage, 0, 0, encodeMainData(make([]byte, length-recordHeaderSize-5)))
 }
 
+// relcacheMessage is the first word of a relation cache invalidation message.
+const relcacheMessage = invalidationRelcache & 0xFF
+
 func insertedOnce(files ...uint32) []Change {
 	var changes []Change
 	for _, file := range files {
@@ -114,6 +117,7 @@ func insertedOnce(files ...uint32) []Change {
 func cloneCommit(c *Commit) Commit {
 	clone := *c
 	clone.Changes, clone.Relations = append([]Change(nil), c.Changes...), append([]uint32(nil), c.Relations...)
+	clone.Objects = append([]uint32(nil), c.Objects...)
 	return clone
 }
 

@@ -114,6 +114,7 @@ const (
 	heapDelete       = 0x10
 	heapUpdate       = 0x20
 	heapHotUpdate    = 0x40
+	heapInPlace      = 0x70
 	heap2MultiInsert = 0x50
 )
 
@@ -129,6 +130,11 @@ const (
 	// no data to the record, or only data after the parts that are parsed.
 	xinfoKnown = 0x1FF | 7<<29
 
-	invalidationSize     = 16
-	invalidationRelcache = 0xFE // SHAREDINVALRELCACHE_ID
+	invalidationSize = 16
+	// The IDs of the invalidation messages that a commit record can hold. An ID of 0 or more is
+	// that of a catalog cache.
+	invalidationCatalog     = -1 // SHAREDINVALCATALOG_ID
+	invalidationRelcache    = -2 // SHAREDINVALRELCACHE_ID
+	invalidationSnapshot    = -5 // SHAREDINVALSNAPSHOT_ID
+	invalidationPublication = -6 // SHAREDINVALRELSYNC_ID
 )

@@ -118,8 +118,10 @@ func (m *model) apply(r dumpedRecord) *Commit {
 	switch {
 	case r.manager == "Transaction" && strings.HasPrefix(r.kind, "COMMIT"):
 		return m.buildCommit(r)
+	case r.kind == "INPLACE", r.kind == "FPI", r.manager == "Generic" && r.xid == 0:
+		return &Commit{InPlace: true, Changes: []Change{{File: r.file}}}
 	case r.xid != 0:
-		if r.manager == "Heap" || r.manager == "Heap2" || r.manager == "Storage" || isOpaque(r) {
+		if r.manager == "Heap" || r.manager == "Heap2" || r.manager == "Generic" || r.manager == "Storage" || isOpaque(r) {
 			m.records[r.xid] = append(m.records[r.xid], r)
 		}
 	case r.manager == "Storage" && r.kind == "CREATE":
@@ -143,6 +145,9 @@ func (m *model) buildCommit(r dumpedRecord) *Commit {
 	c.Incomplete = int32(c.XID-m.nextXID) < 0
 	for _, match := range relcacheID.FindAllStringSubmatch(r.description, -1) {
 		c.Relations = append(c.Relations, parseNumber(match[1]))
+	}
+	if strings.Contains(r.description, " catalog ") {
+		c.Relations = append(c.Relations, 0)
 	}
 	slices.Sort(c.Relations)
 	c.Relations = slices.Compact(c.Relations)
@@ -177,6 +182,7 @@ func (m *model) addRecord(c *Commit, changes map[File]Change, r dumpedRecord) {
 	change := changes[r.file]
 	change.File = r.file
 	switch kind, _, _ := strings.Cut(r.kind, "_"); {
+	case r.manager == "Generic":
 	case r.kind == "INSERT":
 		change.Inserts++
 	case r.kind == "MULTI_INSERT":
@@ -186,7 +192,7 @@ func (m *model) addRecord(c *Commit, changes map[File]Change, r dumpedRecord) {
 		change.Updates++
 	case r.kind == "DELETE":
 		change.Deletes++
-	case slices.Contains([]string{"LOCK", "INPLACE", "HEAP", "TRUNCATE", "PRUNE", "VACUUM", "FREEZE", "VISIBLE", "NEW", "REWRITE"}, kind):
+	case slices.Contains([]string{"LOCK", "HEAP", "TRUNCATE", "PRUNE", "VACUUM", "FREEZE", "VISIBLE", "NEW", "REWRITE"}, kind):
 		return // HEAP is HEAP_CONFIRM, and NEW is NEW_CID
 	default:
 		m.t.Fatalf("unknown heap record at %s: %s %s", r.start, r.kind, r.description)
@@ -241,6 +247,7 @@ func (s *server) compareWithDump(c Config) {
 		expected := m.apply(want)
 		if commit != nil && expected != nil {
 			expected.End, expected.Database = got.end, commit.Database
+			expected.Objects, expected.TablesAndSequences = commit.Objects, commit.TablesAndSequences // pg_waldump prints no hashes
 			if n := len(expected.Changes); n > 0 {
 				expected.Database = cmp.Or(expected.Changes[n-1].Database, commit.Database)
 			}

@@ -118,7 +118,7 @@ func (s *server) describeCommits(statements ...string) string {
 	pgtest.Must(s.t, err)
 	words := map[string]bool{}
 	for _, commit := range commits {
-		if commit.End <= before {
+		if commit.End <= before || commit.InPlace {
 			continue
 		}
 		for _, change := range commit.Changes {
@@ -202,6 +202,37 @@ func TestServerWrites(t *testing.T) {
 			}
 			s.compareWithDump(c)
 		})
+	}
+}
+
+// TestCatalogCacheHashes checks the hash functions, which PostgreSQL does not document, against a server.
+func TestCatalogCacheHashes(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, nil)
+	lastCommit := func(sql string) Commit {
+		c := s.currentConfig()
+		s.exec(sql)
+		_, commits, err := decodeChunks(t, c, s.readWAL(c, s.flushWAL()), 4096)
+		pgtest.Must(t, err)
+		return commits[len(commits)-1]
+	}
+	for _, c := range []struct {
+		sql  string
+		want int
+	}{
+		{"CREATE TEMP TABLE toasted (id int PRIMARY KEY, body text)", 1},
+		{"CREATE TABLE numbered (id serial)", 2},
+		{"CREATE TEMP TABLE brief (body text) ON COMMIT DROP", 2},
+		{"DROP TABLE toasted", 1},
+		{"CREATE TYPE pair AS (a int); CREATE VIEW one AS SELECT 1; CREATE DOMAIN small AS int; ALTER TABLE numbered ADD body text", 0},
+	} {
+		if got := lastCommit(c.sql).TablesAndSequences; got != c.want {
+			t.Errorf("%s: %d tables and sequences, want %d", c.sql, got, c.want)
+		}
+	}
+	domain := uint32(s.queryNumber("SELECT 'small'::regtype::oid::int8"))
+	if got := lastCommit("ALTER DOMAIN small ADD CHECK (VALUE < 5)").Objects; !slices.Contains(got, domain) {
+		t.Errorf("the objects %v lack the domain %d", got, domain)
 	}
 }
 

@@ -80,15 +80,17 @@ func (t *transactionTracker) applyRecord(rec *record, f *format) *Commit {
 	case rmBtree, rmHash, rmGin, rmGist, rmSPGist, rmBRIN, rmSequence,
 		rmCLOG, rmMultiXact, rmCommitTs, rmReplicationOrigin, rmLogicalMessage:
 		return nil
-	case rmGeneric:
-		t.recordTransactionDatabase(rec)
-		return nil
+	case rmGeneric: // an extension wrote pages in a format of its own
+		if rec.xid == 0 {
+			return t.applyPageWrite(rec)
+		}
+		return t.addTransactionChange(rec, Change{File: rec.file})
 	case rmXLOG:
 		switch rec.info & typeMask {
 		case xlogUnusedC0, xlogUnusedF0:
 			return t.applyUnknownRecord(rec)
-		case xlogPageImage:
-			t.recordTransactionDatabase(rec)
+		case xlogPageImage: // usually fills a new file, but pg_surgery changes existing rows with it
+			return t.applyPageWrite(rec)
 		}
 		return nil
 	case rmStorage:
@@ -130,7 +132,7 @@ func (t *transactionTracker) applyHeapRecord(rec *record) *Commit {
 	switch operation := rec.info & operationMask; {
 	case rec.manager == rmHeap2:
 		if operation != heap2MultiInsert {
-			return nil
+			return nil // the other seven types prune, freeze or lock rows, or serve logical decoding
 		}
 		if len(rec.data) < 4 {
 			return t.applyUnknownRecord(rec)
@@ -142,9 +144,16 @@ func (t *transactionTracker) applyHeapRecord(rec *record) *Commit {
 		change.Updates = 1
 	case operation == heapDelete:
 		change.Deletes = 1
+	case operation == heapInPlace:
+		return t.applyPageWrite(rec)
 	default:
-		return nil
+		return nil // a row lock, the confirmation of an insert, or a note for logical decoding
 	}
+	return t.addTransactionChange(rec, change)
+}
+
+// addTransactionChange records a change that takes effect when the record's transaction commits.
+func (t *transactionTracker) addTransactionChange(rec *record, change Change) *Commit {
 	if rec.xid == 0 || !rec.hasFile {
 		return t.applyUnknownRecord(rec)
 	}
@@ -156,13 +165,14 @@ func (t *transactionTracker) applyHeapRecord(rec *record) *Commit {
 	return nil
 }
 
-// recordTransactionDatabase records which database the transaction of a WAL record belongs to. It is needed
-// for transactions that write no heap records, such as those that use an extension's table access
-// method.
-func (t *transactionTracker) recordTransactionDatabase(rec *record) {
-	if rec.xid != 0 && rec.file.Database != 0 {
-		t.findOrAddTransaction(rec.xid).database = rec.file.Database
+// applyPageWrite handles a record that changes a file at once, whether or not its transaction commits.
+func (t *transactionTracker) applyPageWrite(rec *record) *Commit {
+	if !rec.hasFile {
+		return t.applyUnknownRecord(rec)
 	}
+	c := t.resetCommit(rec)
+	c.InPlace, c.Database, c.Changes = true, rec.file.Database, append(c.Changes, Change{File: rec.file})
+	return c
 }
 
 func (t *transactionTracker) recordNewFile(xid uint32, file File) {
@@ -203,28 +213,13 @@ func (t *transactionTracker) applyCommit(rec *record, f *format) *Commit {
 	c.Invalidates, c.DropsStorage = !ok || len(done.invalidations) > 0, len(done.droppedFiles) > 0
 	t.endTransactionAndSubtransactions(&done, c)
 	c.Changes = mergeChanges(c.Changes)
-
-	for b := done.invalidations; len(b) > 0; b = b[invalidationSize:] {
-		if b[0] != invalidationRelcache {
-			continue
-		}
-		file := File{Database: le.Uint32(b[4:]), Number: le.Uint32(b[8:])}
-		c.Relations = append(c.Relations, file.Number)
-		if _, ok := t.newFiles[file]; ok {
-			delete(t.newFiles, file)
-			c.CreatesStorage = true
-		}
-	}
-	if len(c.Relations) > 1 {
-		slices.Sort(c.Relations)
-		c.Relations = slices.Compact(c.Relations)
-	}
+	t.applyInvalidations(c, done.invalidations)
 	return c
 }
 
 func (t *transactionTracker) resetCommit(rec *record) *Commit {
 	c := &t.commit
-	*c = Commit{End: rec.end, Changes: c.Changes[:0], Relations: c.Relations[:0]}
+	*c = Commit{End: rec.end, Changes: c.Changes[:0], Relations: c.Relations[:0], Objects: c.Objects[:0]}
 	return c
 }
 

@@ -6,8 +6,8 @@
 // commit changed, it reports the commit as Incomplete.
 //
 // It supports little-endian 64-bit servers of the major versions listed in format.go. reader.go
-// splits pages into records, record.go parses them, and tracker.go collects the changes of each
-// transaction.
+// splits pages into records, record.go parses them, tracker.go collects the changes of each
+// transaction, and invalidation.go reads which objects a commit redefined.
 package wal
 
 import (
@@ -26,8 +26,8 @@ type File struct {
 }
 
 // Change counts the rows that a transaction wrote in one table, TOAST table or
-// materialized view. The counts saturate. Row locks, pruning, freezing, in-place
-// updates, and writes to indexes and sequences are not changes.
+// materialized view. The counts saturate, and are zero if pages were written and not rows. Row
+// locks, pruning, freezing, and writes to sequences and built-in indexes are not changes.
 type Change struct {
 	File
 	Inserts, Updates, Deletes uint32
@@ -37,7 +37,7 @@ type Change struct {
 // its slices are valid only during the callback of Decoder.Write.
 //
 // A change that can become visible without a commit record, such as a new database or relation map,
-// is reported as a Commit with XID 0 and the Incomplete flag.
+// is reported as a Commit with XID 0 and either the Incomplete or the InPlace flag.
 type Commit struct {
 	// End is the value of pg_last_wal_replay_lsn() after replay of the commit.
 	End lsn.LSN
@@ -51,12 +51,21 @@ type Commit struct {
 	// the transaction began before the stream did, exceeded a memory limit, or
 	// wrote a record that the decoder does not understand.
 	Incomplete bool
+	// InPlace means that this is no commit, but a record that overwrites a page of the one file in
+	// Changes, with immediate effect. VACUUM updates pg_class in this way.
+	InPlace bool
 	// Invalidates reports whether the commit record has cache invalidation messages, which all DDL
 	// produces. It is also set if the commit record cannot be read.
 	Invalidates bool
 	// Relations has the OIDs in the relation cache invalidation messages, sorted and
 	// without duplicates. OID 0 stands for all relations.
 	Relations []uint32
+	// Objects has the OID of every type, constraint or other object whose cached catalog row the
+	// transaction wrote, among arbitrary other numbers. It is sorted and without duplicates.
+	Objects []uint32
+	// TablesAndSequences counts how often the transaction created or dropped a relation that has
+	// system columns and is not a TOAST table. Views, indexes and composite types have none.
+	TablesAndSequences int
 	// CreatesStorage and DropsStorage report whether the transaction created or
 	// dropped a file of a relation that is not temporary.
 	CreatesStorage, DropsStorage bool

@@ -180,6 +180,9 @@ func TestUnknownRecords(t *testing.T) {
 		{rmTablespace, 0},
 		{rmRelMap, 0},
 		{rmHeap, heapInsert},
+		{rmHeap, heapInPlace},
+		{rmXLOG, xlogPageImage},
+		{rmGeneric, 0},
 		{rmHeap2, heap2MultiInsert},
 	} {
 		b := newBuilder(8192, 1000)
@@ -196,19 +199,46 @@ func TestUnknownRecords(t *testing.T) {
 	checkCommits(t, got, Commit{End: end, XID: 1000, Incomplete: true, Invalidates: true})
 }
 
-func TestGenericRecordGivesTheDatabase(t *testing.T) {
+func TestPageWrites(t *testing.T) {
+	written := []Change{{File: File{testDatabase, 100}}}
 	b := newBuilder(8192, 1000)
 	b.addRecord(rmGeneric, 0, 1000, encodeBlock(100))
-	end := b.addCompletion(xactCommit, 1000)
+	want := []Commit{{End: b.addCompletion(xactCommit, 1000), XID: 1000, Database: testDatabase, Changes: written}}
+	for _, end := range []lsn.LSN{
+		b.addRecord(rmGeneric, 0, 0, encodeBlock(100)),
+		b.addRecord(rmXLOG, xlogPageImage, 0, encodeBlock(100)),
+		b.addRecord(rmHeap, heapInPlace, 0, encodeBlock(100)),
+		b.addRecord(rmHeap, heapInPlace, 1001, encodeBlock(100)),
+	} {
+		want = append(want, Commit{End: end, InPlace: true, Database: testDatabase, Changes: written})
+	}
+	b.addCompletion(xactAbort, 1001)
 	_, got := b.decode(t)
-	checkCommits(t, got, Commit{End: end, XID: 1000, Database: testDatabase})
+	checkCommits(t, got, want...)
+}
+
+func TestInvalidationMessages(t *testing.T) {
+	for id, want := range map[int8]Commit{
+		0:                       {Objects: []uint32{100}},
+		invalidationCatalog:     {Relations: []uint32{0}},
+		invalidationSnapshot:    {},
+		invalidationPublication: {},
+		-3:                      {Incomplete: true},
+		-7:                      {Incomplete: true},
+	} {
+		b := newBuilder(8192, 1000)
+		data := encodeWords(0, 0, xinfoInvalidations, 1, uint32(uint8(id)), testDatabase, hashOID(100), 0)
+		want.End, want.XID, want.Invalidates = b.addRecord(rmTransaction, xactCommit|xactHasInfo, 1000, encodeMainData(data)), 1000, true
+		_, got := b.decode(t)
+		checkCommits(t, got, want)
+	}
 }
 
 func TestFileCreatedBeforeTheTransactionHasAnID(t *testing.T) {
 	b := newBuilder(8192, 1000)
 	b.addRecord(rmStorage, storageCreate, 0, encodeMainData(encodeWords(1663, testDatabase, 100, 0)))
 	commit := func(xid, relation uint32) lsn.LSN {
-		data := encodeWords(0, 0, xinfoInvalidations, 1, invalidationRelcache, testDatabase, relation, 0)
+		data := encodeWords(0, 0, xinfoInvalidations, 1, relcacheMessage, testDatabase, relation, 0)
 		return b.addRecord(rmTransaction, xactCommit|xactHasInfo, xid, encodeMainData(data))
 	}
 	other, end := commit(1001, 200), commit(1000, 100)
@@ -371,7 +401,7 @@ func FuzzRecords(f *testing.F) {
 	encode := func(manager, info uint8, body []byte) []byte {
 		return append([]byte{manager, info, 9, uint8(len(body))}, body...)
 	}
-	commit := encodeWords(0, 0, 0x11F, testDatabase, 1663, 1, 10, 1, 1663, testDatabase, 100, 0, 1, invalidationRelcache, testDatabase, 100, 0, 9)
+	commit := encodeWords(0, 0, 0x11F, testDatabase, 1663, 1, 10, 1, 1663, testDatabase, 100, 0, 1, relcacheMessage, testDatabase, 100, 0, 9)
 	f.Add(slices.Concat(
 		encode(rmStorage, storageCreate, encodeMainData(encodeWords(1663, testDatabase, 100, 0))),
 		encode(rmHeap2, heap2MultiInsert, slices.Concat(encodeBlock(100), encodeMainData(encodeWords(3<<16)))),
