@@ -55,10 +55,19 @@ func analyzeSQLBody(text string) body { return analyzeFunctionSource(text, false
 func analyzeFunctionSource(text string, otherLanguage bool) body {
 	b := body{code: codeAnalysis{effect: noEffect}, strings: codeAnalysis{effect: noEffect}}
 	r := codeAnalyzer{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
-	if valid := r.read([]byte(text)); !valid || otherLanguage {
+	src := []byte(text)
+	if valid := r.read(src); !valid || otherLanguage {
 		b.code.effect = b.code.effect.merge(dynamicSQL)
 	}
-	b.code.effect.timed = Timely([]byte(text))
+	// The server parses the source at each call, perhaps with standard_conforming_strings off.
+	// Literals then end elsewhere, so that other words are code.
+	if !otherLanguage && strings.Contains(text, `\'`) {
+		if tokens, valid := tokenize(src, false); valid {
+			r.tokens = tokens
+			r.readTokens()
+		}
+	}
+	b.code.effect.timed = Timely(src)
 	b.code.called, b.strings.called = nil, nil
 	return b
 }
@@ -82,7 +91,12 @@ type codeAnalyzer struct {
 // read analyzes src, and reports whether it consists entirely of valid SQL tokens.
 func (r *codeAnalyzer) read(src []byte) (valid bool) {
 	r.src = src
-	r.tokens, valid = tokenize(src)
+	r.tokens, valid = tokenize(src, true)
+	r.readTokens()
+	return valid
+}
+
+func (r *codeAnalyzer) readTokens() {
 	for i, t := range r.tokens {
 		switch t.Kind {
 		case lex.TSemicolon:
@@ -102,15 +116,14 @@ func (r *codeAnalyzer) read(src []byte) (valid bool) {
 		}
 	}
 	r.endCommand()
-	return valid
 }
 
 // tokenize returns the tokens of src. It skips bytes that begin no token, as in a fragment of a
 // statement or in another language.
-func tokenize(src []byte) (tokens []lex.Token, valid bool) {
+func tokenize(src []byte, conforming bool) (tokens []lex.Token, valid bool) {
 	from := 0
 	for restarts := 0; restarts < maxRestarts; restarts++ {
-		l := lex.Lexer{Src: src[from:], Conforming: true}
+		l := lex.Lexer{Src: src[from:], Conforming: conforming}
 		t := l.Next()
 		for ; t.Kind != lex.TEnd && t.Kind != lex.TBad; t = l.Next() {
 			t.From, t.To = t.From+int32(from), t.To+int32(from)
@@ -198,6 +211,9 @@ var escapeReplacer = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\r`, "\r", `\t`
 func (r *codeAnalyzer) readName(i int) {
 	name, call := r.identifierAt(i), r.tokenKind(i+1) == lex.TOpen
 	switch {
+	case name == "": // a long name whose truncation is not known may name anything
+		r.addEffect(dynamicSQL)
+		return
 	case name == "set_config" && call:
 		r.readSetConfig(i + 1)
 		return
@@ -278,6 +294,10 @@ func (r *codeAnalyzer) readCommand(i int, word string) {
 	switch word {
 	case "set", "reset":
 		r.readSet(i + 1)
+	case "do": // the nested block is a string literal, in any language
+		if r.tokenKind(i+1) == lex.TString || r.identifierAt(i+1) == "language" {
+			r.addEffect(dynamicSQL)
+		}
 	case "prepare":
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinPrepared, prepared: true})
 	case "deallocate":

@@ -7,6 +7,9 @@ import (
 	"strings"
 	"sync/atomic"
 	"unicode"
+	"unicode/utf8"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
 // Catalog describes the functions, relations, operators and types of one database: whether a
@@ -50,6 +53,8 @@ type Catalog struct {
 	anyType          effect   // union of the side effects of all types' casts, constraints and operators
 	anyWriteRunsCode bool     // an assignment cast between built-in types has user code
 	libraryTypes     bool     // an extension defines a type in a loadable library
+	hasNonASCIINames bool     // some table of side effects has the key anyNonASCIIName
+	hasLegacyNames   bool     // some of those names are not in UTF-8
 	settings         []string // custom settings that functions, views, policies and defaults read or set
 }
 
@@ -312,6 +317,7 @@ func volatilityEffect(volatility string, reason Reason) effect {
 //	c  in C, and may keep any state
 //	d  can be called like a column of a row
 //	u  can be called like a column of another value
+//	p  an aggregate, or another name for an IMMUTABLE built-in function
 //	h  its source could not be read because of a lock
 func (b *catalogBuilder) addFunction(row []string) {
 	function, is := row[colName], func(letter string) bool { return strings.Contains(row[colDetail], letter) }
@@ -327,16 +333,13 @@ func (b *catalogBuilder) addFunction(row []string) {
 	body := analyzeFunctionSource(row[colText], is("o"))
 	_, listed := harmlessInExtensions[function]
 	if is("x") && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
-		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed})
+		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed, hiddenReads: extensionFunctionReadsTables(function)})
 		return
 	}
 	e, ok := effectOverride(function)
-	if !ok {
-		e = volatilityEffect(row[colMark], ReasonVolatile)
-		if is("c") {
-			e.pin = PinLibrary
-			b.Catalog.native = true
-		}
+	if e = e.orNoEffect().merge(volatilityEffect(row[colMark], ReasonVolatile)); !ok && is("c") {
+		e.pin = PinLibrary
+		b.Catalog.native = true
 	}
 	if is("h") {
 		e = e.merge(unknownEffect)
@@ -345,7 +348,8 @@ func (b *catalogBuilder) addFunction(row []string) {
 	e.nextval = e.nextval || !hasText && row[colMark] == "v" // a volatile C function
 	// Only a C function that is declared STABLE or IMMUTABLE is trusted like a built-in one.
 	e.userCode = e.userCode || !is("s") && (row[colMark] == "v" || hasText)
-	e.hiddenReads = !is("q") && row[colMark] != "i"
+	// IMMUTABLE does not prove that a C function reads no table.
+	e.hiddenReads = e.hiddenReads || !is("q") && !(is("p") && row[colMark] == "i")
 	b.mergeEffect(b.functions, function, e)
 	if hasText {
 		b.bodies = append(b.bodies, source{name: function, body: body, readOnly: row[colMark] != "v"})
@@ -503,6 +507,8 @@ func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool) effect {
 		if called, ok := c.functions[call]; ok {
 			called.arg = argNone
 			e = e.merge(called)
+		} else if !lex.IsASCII(call) && !c.Has(call) { // the name may differ from the Catalog's in encoding or case
+			e = e.merge(dynamicSQL)
 		}
 	}
 	for _, word := range found.words {
@@ -552,6 +558,7 @@ func (b *catalogBuilder) finish() {
 			b.columns[name] = columnFunction{e, ofRow}
 		}
 	}
+	b.summarizeNonASCIINames()
 	for _, table := range []map[string]effect{b.functions, b.relations, b.types, b.writeEffects} {
 		for _, e := range table {
 			for name := range strings.FieldsSeq(e.reads + " " + e.sets) {
@@ -563,4 +570,32 @@ func (b *catalogBuilder) finish() {
 	}
 	slices.Sort(b.settings)
 	b.settings = slices.Clone(slices.Compact(b.settings))
+}
+
+// anyNonASCIIName is the key of the combined side effects of all objects whose names are not ASCII.
+// A statement in another encoding, or a long name that the server truncates, may mean any of them.
+const anyNonASCIIName = "\x00"
+
+// summarizeNonASCIINames adds the key anyNonASCIIName to the tables that list only objects with side
+// effects.
+func (b *catalogBuilder) summarizeNonASCIINames() {
+	isNonASCII := func(name string) bool {
+		if lex.IsASCII(name) {
+			return false
+		}
+		b.hasNonASCIINames, b.hasLegacyNames = true, b.hasLegacyNames || !utf8.ValidString(name)
+		return true
+	}
+	for _, table := range []map[string]effect{b.types, b.writeEffects} {
+		for name, e := range table {
+			if isNonASCII(name) {
+				table[anyNonASCIIName] = table[anyNonASCIIName].orNoEffect().merge(e)
+			}
+		}
+	}
+	for name, f := range b.columns {
+		if all := b.columns[anyNonASCIIName]; isNonASCII(name) {
+			b.columns[anyNonASCIIName] = columnFunction{all.orNoEffect().merge(f.effect), all.ofRow || f.ofRow}
+		}
+	}
 }

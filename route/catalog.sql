@@ -8,7 +8,7 @@ WITH RECURSIVE named AS (
 ), member AS MATERIALIZED (
   -- The functions of well-known extensions, whose C code keeps no state for the client (or state
   -- that effect.go lists). The IMMUTABLE functions of the first group, in any language, read no tables
-  -- but the extension's own.
+  -- but the extension's own, except those of extensionFunctionReadsTables in footprint.go.
   SELECT d.objid AS oid, x.extname, known.computes
   FROM (SELECT pg_catalog.unnest('{address_standardizer, bloom, btree_gin, btree_gist, citext, cube, earthdistance, fuzzystrmatch,
           hstore, intagg, intarray, isn, ltree, pg_trgm, pgcrypto, postgis, postgis_raster, postgis_sfcgal, seg, tsm_system_rows,
@@ -23,7 +23,10 @@ WITH RECURSIVE named AS (
     AND d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.deptype = 'e'
 ), routine AS NOT MATERIALIZED (
   SELECT p.*, n.builtin AND p.oid < 16384 AS builtin, p.prolang IN (12, 13) AS compiled, -- internal and c (pg_language.dat)
-         p.oid IN (SELECT oid FROM member WHERE computes) AS computes
+         p.oid IN (SELECT oid FROM member WHERE computes) AS computes,
+         -- also true for an aggregate, whose source is aggregate_dummy
+         p.oid >= 16384 AND p.prolang = 12 AND p.prosrc IN (
+           SELECT prosrc FROM pg_catalog.pg_proc WHERE oid < 16384 AND prolang = 12 AND provolatile = 'i') AS renames_builtin
   FROM pg_catalog.pg_proc p
   JOIN named n ON n.oid = p.pronamespace
 ), topology_overload AS MATERIALIZED (
@@ -35,7 +38,7 @@ WITH RECURSIVE named AS (
 ), callee AS NOT MATERIALIZED (
   -- The function of a cast, an operator or an operator class. It has no name if it is trusted like a built-in one.
   SELECT oid, compiled, provolatile::text AS mark,
-         CASE WHEN builtin OR provolatile = 'i' AND (compiled OR computes) OR provolatile = 's' AND compiled AND computes
+         CASE WHEN provolatile = 'i' AND (builtin OR renames_builtin OR computes) OR provolatile = 's' AND compiled AND computes
               THEN '' ELSE proname::text END AS function
   FROM routine
 ), closed_type AS MATERIALIZED (
@@ -50,7 +53,11 @@ WITH RECURSIVE named AS (
   -- by_operand: the operator is chosen only if an operand already has its closed type. Untyped
   -- literals and ROW() convert to any type, so a built-in operator must take precedence for those,
   -- or make them ambiguous ("Type Conversion" in the manual).
-  SELECT o.oprname, o.oprleft, o.oprright, o.oprresult, p.mark, p.function,
+  -- An IMMUTABLE C function that an index uses for searching cannot depend on a table.
+  SELECT o.oprname, o.oprleft, o.oprright, o.oprresult, p.mark,
+         CASE WHEN o.oid < 16384 OR p.function = '' THEN ''
+              WHEN p.compiled AND p.mark = 'i' AND EXISTS (SELECT FROM pg_catalog.pg_amop a WHERE a.amopopr IN (o.oid, o.oprnegate)) THEN ''
+              ELSE p.function END AS function,
          p.function <> '' AND NOT p.compiled AND EXISTS (SELECT FROM pg_catalog.pg_amop a WHERE a.amopopr = o.oid) AS sorts,
          CASE WHEN l.oid IS NULL AND r.oid IS NULL THEN false ELSE EXISTS (
            SELECT FROM pg_catalog.pg_operator b
@@ -65,10 +72,15 @@ WITH RECURSIVE named AS (
   LEFT JOIN closed_type r ON r.oid = o.oprright
 ), user_cast AS MATERIALIZED (
   SELECT c.*, p.mark, p.function, c.castsource >= 16384 AND (c.castcontext <> 'e' OR c.casttarget < 16384) AS by_source
-  FROM pg_catalog.pg_cast c JOIN callee p ON p.oid = c.castfunc WHERE p.function <> ''
+  FROM pg_catalog.pg_cast c JOIN callee p ON p.oid = c.castfunc WHERE c.oid >= 16384 AND p.function <> ''
 ), user_support AS MATERIALIZED (
   SELECT a.amproclefttype, p.mark, p.function
-  FROM pg_catalog.pg_amproc a JOIN callee p ON p.oid = a.amproc WHERE NOT p.compiled AND p.function <> ''
+  FROM pg_catalog.pg_amproc a JOIN callee p ON p.oid = a.amproc WHERE a.oid >= 16384 AND NOT p.compiled AND p.function <> ''
+), unreviewed_type AS MATERIALIZED (
+  -- Base types whose input and output functions are unknown C code, which may read tables.
+  SELECT t.oid, t.typname FROM pg_catalog.pg_type t
+  WHERE t.oid IN (SELECT p.prorettype FROM routine p WHERE p.oid >= 16384 AND p.prolang = 13 AND p.oid NOT IN (SELECT oid FROM member))
+    AND t.oid >= 16384 AND t.typtype = 'b' AND t.typinput::pg_catalog.oid >= 16384 AND t.typinput NOT IN (SELECT oid FROM member)
 ), type_with_code(oid, part) AS (
   -- Types for which code may run that a statement does not name, and the types that contain them.
   -- An operator that is chosen by its operand brings in its result type as if the operand contained it.
@@ -77,6 +89,7 @@ WITH RECURSIVE named AS (
     UNION SELECT oid FROM pg_catalog.pg_type WHERE typtype = 'd' AND typdefault LIKE '%(%'
     UNION SELECT CASE WHEN by_source THEN castsource ELSE casttarget END FROM user_cast
     UNION SELECT pg_catalog.unnest(ARRAY[oprleft, oprright]) FROM any_operator WHERE function <> '' AND (by_operand OR sorts)
+    UNION SELECT oid FROM unreviewed_type
     UNION SELECT amproclefttype FROM user_support) AS seeds(seed)
   WHERE seed >= 16384
   UNION
@@ -93,7 +106,7 @@ WITH RECURSIVE named AS (
   WHERE whole.oid >= 16384 AND whole.oid <> e.oid
 ), made AS (
   SELECT a.aggfnoid, max(CASE WHEN p.compiled AND p.computes THEN 'i' ELSE p.provolatile::text END) AS mark,
-         string_agg(pg_catalog.quote_ident(p.proname) || '()', ' ') FILTER (WHERE NOT p.compiled) AS text
+         string_agg(pg_catalog.quote_ident(p.proname) || '()', ' ') FILTER (WHERE NOT (p.compiled AND (p.builtin OR p.computes))) AS text
   FROM pg_catalog.pg_aggregate a
   CROSS JOIN LATERAL unnest(ARRAY[a.aggtransfn, a.aggfinalfn, a.aggcombinefn, a.aggserialfn,
     a.aggdeserialfn, a.aggmtransfn, a.aggminvtransfn, a.aggmfinalfn]::oid[]) AS part

@@ -11,6 +11,7 @@ SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provol
             AND p.prorettype <> ALL ('{trigger, event_trigger, language_handler, fdw_handler}'::pg_catalog.regtype[])
           THEN 'c' ELSE '' END
        || CASE WHEN p.computes THEN 'x' ELSE '' END
+       || CASE WHEN p.renames_builtin THEN 'p' ELSE '' END
        || CASE WHEN p.compiled OR p.builtin THEN '' ELSE 'q' END
        || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN 'h' ELSE '' END
        || CASE WHEN p.compiled OR p.prolang IN (SELECT oid FROM pg_catalog.pg_language WHERE lanname IN ('sql', 'plpgsql'))

@@ -93,11 +93,11 @@ func (b *catalogBuilder) effectOfTypeUse(row []string) effect {
 
 // effectOfImplementingFunction returns the side effects of the function that implements the cast, operator or
 // operator class in a catalog row. The row omits the function's name if the function is trusted
-// like a built-in one.
+// like a built-in one. The mark "r" stands for input and output functions that may read tables.
 func (b *catalogBuilder) effectOfImplementingFunction(row []string) effect {
 	e := volatilityEffect(row[colMark], ReasonVolatile).merge(b.functions[row[colDetail]].orNoEffect())
 	e.userCode = e.userCode || row[colMark] == "v"
-	e.hiddenReads = e.hiddenReads || row[colMark] == "v" && b.sources[row[colDetail]] == nil
+	e.hiddenReads = e.hiddenReads || row[colMark] == "r" || row[colMark] == "v" && b.sources[row[colDetail]] == nil
 	return e
 }
 

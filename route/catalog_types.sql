@@ -26,6 +26,8 @@ WHERE o.function <> '' AND (o.by_operand OR o.sorts) AND t.oid IN (SELECT oid FR
 UNION ALL
 SELECT DISTINCT CASE WHEN t.oid IN (SELECT oid FROM closed_type) THEN 'carries' ELSE 'support' END, t.typname::text, s.mark, s.function, ''
 FROM user_support s JOIN pg_catalog.pg_type t ON t.oid = s.amproclefttype
+UNION ALL
+SELECT 'carries', typname::text, 'r', '', '' FROM unreviewed_type
 -- Types, functions and operators that contain, take or return a type with implicitly run code.
 UNION ALL
 SELECT DISTINCT 'uses', whole.typname::text, '', part.typname::text, ''

@@ -200,7 +200,8 @@ func (w *sqlClassifier) literalValue() (string, bool) {
 	case w.cur.Word == lex.WDefault:
 		return "", true
 	case w.cur.Kind == lex.TWord, w.cur.Kind == lex.TQuoted:
-		return string(w.foldedName(w.cur)), true
+		name := w.foldedName(w.cur)
+		return string(name), len(name) > 0
 	case w.cur.Kind == lex.TNumber:
 		return string(text), true
 	case w.cur.Kind == lex.TString && text[0] == '\'' && bytes.IndexByte(text, '\\') < 0:
@@ -249,7 +250,11 @@ func (w *sqlClassifier) readSettingName() (string, bool) {
 func (w *sqlClassifier) readDottedName() (string, bool) {
 	var name []byte
 	for w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted {
-		name = lex.AppendFoldedIdentifier(name, w.text(w.cur))
+		part := w.foldedName(w.cur)
+		if len(part) == 0 {
+			break
+		}
+		name = append(name, part...)
 		if w.advance(); w.cur.Kind != lex.TDot {
 			return strings.ToLower(string(name)), true
 		}

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"bytes"
 	"math"
 	"strconv"
 
@@ -67,7 +68,7 @@ func (w *sqlClassifier) accept(word string) bool {
 func (w *sqlClassifier) readCursorName(command *CursorCommand) bool {
 	bare := w.cur.Kind == lex.TWord && w.cur.Word == lex.WNone &&
 		!w.currentTokenIsOneOf("collation", "concurrently", "current_schema", "freeze", "isnull", "notnull", "similar", "system_user", "verbose")
-	if !bare && w.cur.Kind != lex.TQuoted {
+	if !bare && w.cur.Kind != lex.TQuoted || len(bytes.Trim(w.text(w.cur), `"`)) > lex.MaxName {
 		return false
 	}
 	command.Name = string(w.foldedName(w.cur))

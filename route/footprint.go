@@ -85,6 +85,14 @@ func (c *Class) readsOnlyKnownTables() bool {
 	}
 }
 
+// extensionFunctionReadsTables reports whether an IMMUTABLE function of the extensions that only
+// compute values (see catalog.sql) reads users' tables all the same: those named in its arguments,
+// or those that a callback or an expression in its arguments reads. An extension's own tables, such
+// as spatial_ref_sys, need no entry, because a write to them counts for the whole database.
+func extensionFunctionReadsTables(function string) bool {
+	return strings.Contains(function, "standardize_address") || strings.Contains(function, "st_mapalgebra")
+}
+
 // builtinMayReadStoredData reports whether a built-in function may read large objects, transaction status or
 // system catalogs. Catalog lookups that only resolve types do not count. Function names are matched
 // by pattern, so that functions of later PostgreSQL releases are covered.

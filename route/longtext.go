@@ -55,7 +55,7 @@ func (t *LongText) examinePendingWords(end int) {
 		}
 		if i == from {
 			i++
-		} else if i-from <= lex.MaxName {
+		} else if i-from < lookahead {
 			t.examineWord(text[from:i], text[from:min(from+lookahead, len(text))])
 		}
 	}
@@ -68,7 +68,7 @@ func (t *LongText) examineWord(word, context []byte) {
 	var buf [lex.MaxName]byte
 	rest := bytes.TrimLeft(context[len(word):], " \t\r\n")
 	quoted := len(context) > len(word) && context[len(word)] == '"'
-	name := word
+	name := word[:min(len(word), lex.MaxName)]
 	if !quoted {
 		name = lex.AppendFoldedIdentifier(buf[:0], word)
 	}
@@ -119,7 +119,7 @@ func mayBeginWithFileName(text []byte) bool {
 // change.
 func (t *LongText) readSetting(text []byte) {
 	r := codeAnalyzer{found: &codeAnalysis{effect: noEffect}, src: text}
-	r.tokens, _ = tokenize(text)
+	r.tokens, _ = tokenize(text, true)
 	switch {
 	case r.identifierAt(0) == "set_config" && r.tokenKind(1) == lex.TOpen:
 		r.readSetConfig(1)

@@ -2,6 +2,7 @@ package route
 
 import (
 	"bytes"
+	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
@@ -62,13 +63,13 @@ func (w *sqlClassifier) checkNameForImplicitCalls(f *parenthesisLevel) {
 	}
 	column := w.isColumnReference(f)
 	if len(w.cat.writeEffects) > 0 && !column {
-		if e, ok := w.cat.writeEffects[string(w.foldedName(w.cur))]; ok {
+		if e, ok := w.cat.writeEffects[string(w.implicitCallKey())]; ok {
 			w.writeEffect = w.writeEffect.orNoEffect().merge(e)
 		}
 	}
 	dotted := w.prev.Kind == lex.TDot && w.next.Kind != lex.TOpen
 	if len(w.cat.types) > 0 && (!column || dotted) {
-		switch e, ok := w.cat.types[string(w.foldedName(w.cur))]; {
+		switch e, ok := w.cat.types[string(w.implicitCallKey())]; {
 		case ok && column: // value.type is a cast
 			w.applyFieldAccessEffect(e)
 		case ok:
@@ -76,13 +77,24 @@ func (w *sqlClassifier) checkNameForImplicitCalls(f *parenthesisLevel) {
 		}
 	}
 	if len(w.cat.columns) > 0 && dotted {
-		switch e, ok := w.cat.columns[string(w.foldedName(w.cur))]; {
+		switch e, ok := w.cat.columns[string(w.implicitCallKey())]; {
 		case ok && e.ofRow:
 			w.applyEffect(e.effect)
 		case ok:
 			w.applyFieldAccessEffect(e.effect)
 		}
 	}
+}
+
+// implicitCallKey returns the key under which the current name is looked up in the tables that list
+// only objects with side effects. A miss there means that the name is harmless, so a name that
+// cannot be compared with the Catalog's gets the key anyNonASCIIName.
+func (w *sqlClassifier) implicitCallKey() []byte {
+	name := w.foldedName(w.cur)
+	if len(name) == 0 || w.cat.hasNonASCIINames && !lex.IsASCII(name) && (w.cat.hasLegacyNames || !utf8.Valid(name)) {
+		return append(w.name[:0], anyNonASCIIName...)
+	}
+	return name
 }
 
 // isColumnReference reports whether the current name, because of its position in a query or a data

@@ -432,30 +432,46 @@ func (l *Lexer) scanOperator() Token {
 // MaxName is the maximum length of an identifier in bytes: NAMEDATALEN minus 1.
 const MaxName = 63
 
-// AppendFoldedIdentifier appends to dst the name that an identifier in SQL text stands for: a quoted identifier loses
-// its double quotes, and an unquoted one has its ASCII letters lowered. Fold appends nothing for a
-// name that a server would truncate, so that the name matches no object.
+// AppendFoldedIdentifier appends to dst the name that an identifier in SQL text stands for: a quoted
+// identifier loses its double quotes, an unquoted one has its ASCII letters lowered, and a long one
+// is truncated to MaxName bytes. A server truncates at a character boundary of its own encoding. So
+// if a long name has other characters than ASCII before that point, the name is not known, and
+// nothing is appended. Callers must assume that such an identifier names anything.
 func AppendFoldedIdentifier(dst, written []byte) []byte {
 	quoted := written[0] == '"'
-	if quoted {
-		written = written[1 : len(written)-1]
-	}
-	if len(written) > MaxName {
-		return dst
-	}
-	if !quoted {
+	if !quoted && len(written) <= MaxName {
 		for _, c := range written {
 			dst = append(dst, Lower[c])
 		}
 		return dst
 	}
-	for i := 0; i < len(written); i++ {
-		dst = append(dst, written[i])
-		if written[i] == '"' {
+	if quoted {
+		written = written[1 : len(written)-1]
+	}
+	start, i := len(dst), 0
+	for ; i < len(written) && len(dst)-start < MaxName; i++ {
+		c := written[i]
+		if !quoted {
+			c = Lower[c]
+		} else if c == '"' {
 			i++ // skip the second of two quotes
 		}
+		dst = append(dst, c)
+	}
+	if i < len(written) && !IsASCII(dst[start:]) {
+		return dst[:start]
 	}
 	return dst
+}
+
+// IsASCII reports whether text has only ASCII characters, which are the same in every encoding.
+func IsASCII[T string | []byte](text T) bool {
+	for i := range len(text) {
+		if text[i] >= 0x80 {
+			return false
+		}
+	}
+	return true
 }
 
 // IsIdentifierByte reports whether c may be part of an identifier without quotes. A dollar sign does not count,

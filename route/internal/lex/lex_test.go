@@ -89,9 +89,12 @@ func TestFold(t *testing.T) {
 		{`"AbC"`, "AbC"},
 		{`"a""b"`, `a"b`},
 		{long, long},
-		{long + "x", ""},
+		{long + "x", long},
+		{strings.ToUpper(long) + "\u00c4", long},
+		{long[1:] + "\u00c4", ""},
+		{`"` + long[1:] + `"""`, long[1:] + `"`},
 		{`"` + long + `"`, long},
-		{`"` + long + `x"`, ""},
+		{`"` + long + `x"`, long},
 	} {
 		if got := string(AppendFoldedIdentifier(nil, []byte(c.written))); got != c.want {
 			t.Errorf("%s: %s, want %s", c.written, got, c.want)
