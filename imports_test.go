@@ -31,7 +31,7 @@ var importRules = map[string]allowedImports{
 	"internal/agent":       {"internal/agentproto internal/pgops internal/rejoin internal/servers lsn", "pgx"},
 	"internal/agentproto":  {},
 	"internal/rejoin":      {"internal/pgops lsn", "pgx"},
-	"internal/pgops":       {"lsn", "pgx"},
+	"internal/pgops":       {"lsn internal/servers", "pgx"},
 	"lagwatch":             {"topology reactor lsn internal/servers", "pgx"},
 	"pool":                 {"backend reactor topology", ""},
 	"backend":              {"topology reactor wire lsn internal/auth internal/servers", "pgx"},

@@ -44,7 +44,7 @@ func (l *Login) OnServers() string { return cmp.Or(l.DBName, l.Database) }
 // Adopt or Close on the connection. An error from the server is a *pgconn.PgError.
 func Dial(ctx context.Context, node int, address string, login Login) (*Conn, error) {
 	dialed := topology.Now()
-	h, err := logIn(ctx, address, login)
+	h, err := logIn(ctx, servers.Open, address, login)
 	if err != nil {
 		return nil, err
 	}
@@ -132,14 +132,17 @@ func newCancelRequestTLSFunc(h *servers.Conn, address string, login Login) func(
 	return func(ctx context.Context, c net.Conn) (net.Conn, error) { return login.TLS.Encrypt(ctx, c, name) }
 }
 
+// openFunc is servers.Open or servers.OpenInternal.
+type openFunc func(context.Context, string, *servers.Login) (*servers.Conn, error)
+
 // logIn opens a connection and leaves it idle. If Login.Verify is set, it also queues the query for
 // the server's identity.
-func logIn(ctx context.Context, address string, login Login) (*servers.Conn, error) {
+func logIn(ctx context.Context, open openFunc, address string, login Login) (*servers.Conn, error) {
 	parameters := make(map[string]string, len(login.Params))
 	for _, p := range login.Params {
 		parameters[p.Name] = p.Value
 	}
-	h, err := servers.Open(ctx, address, &servers.Login{
+	h, err := open(ctx, address, &servers.Login{
 		User: login.User, Password: login.Password, Secret: login.Secret, Database: login.OnServers(), TLS: login.TLS, Parameters: parameters,
 	})
 	if err == nil && login.Verify != nil {

@@ -26,7 +26,16 @@ const (
 // returns the rows of all results as text, with NULL as the empty string. It blocks, so it must not
 // run on an event loop.
 func Ask(ctx context.Context, address string, login Login, sql string) ([][]string, error) {
-	h, err := logIn(ctx, address, login)
+	return ask(ctx, servers.Open, address, login, sql)
+}
+
+// AskInternal is like Ask, but uses a connection with the settings of OpenInternal.
+func AskInternal(ctx context.Context, address string, login Login, sql string) ([][]string, error) {
+	return ask(ctx, servers.OpenInternal, address, login, sql)
+}
+
+func ask(ctx context.Context, open openFunc, address string, login Login, sql string) ([][]string, error) {
+	h, err := logIn(ctx, open, address, login)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +72,22 @@ type Line struct {
 
 // Open connects to address and returns a Line. It blocks.
 func Open(ctx context.Context, address string, login Login) (*Line, error) {
-	h, err := logIn(ctx, address, login)
+	return openLine(ctx, servers.Open, address, login)
+}
+
+// OpenInternal is like Open, but the defaults of the role and the database cannot affect the
+// connection's queries. Among other settings, search_path has only pg_catalog, and text is not
+// converted from the database's encoding. Login.Params override these settings.
+func OpenInternal(ctx context.Context, address string, login Login) (*Line, error) {
+	return openLine(ctx, servers.OpenInternal, address, login)
+}
+
+// Inherit, as a value in the Login.Params of OpenInternal and AskInternal, leaves that setting at
+// its default.
+const Inherit = servers.Inherit
+
+func openLine(ctx context.Context, open openFunc, address string, login Login) (*Line, error) {
+	h, err := logIn(ctx, open, address, login)
 	if err != nil {
 		return nil, err
 	}
@@ -79,6 +103,9 @@ func (l *Line) Attach(loop *reactor.Loop) error {
 	l.loop = loop
 	return err
 }
+
+// ServerEncoding returns the encoding of the connection's database.
+func (l *Line) ServerEncoding() string { return l.conn.ServerParams["server_encoding"] }
 
 // Interrupt aborts the wait for the running query. It must be called on the Line's loop.
 func (l *Line) Interrupt() { _ = l.conn.SetDeadline(time.Unix(1, 0)) }

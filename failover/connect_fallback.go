@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
@@ -17,15 +18,16 @@ import (
 // with the simple query protocol, so even a follower with no free connection slot can be promoted.
 // The last WAL sender slot is left free for standbys.
 func connectWithFallback(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, error) {
-	conn, err := pgx.ConnectConfig(ctx, c)
+	conn, err := servers.ConnectInternal(ctx, c)
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok || refused.Code != sqlstate.TooManyConnections || c.RuntimeParams["replication"] != "" {
 		return conn, err
 	}
 	walSenderConfig := c.Copy()
+	// pgx passes arguments in the simple protocol only with UTF8
 	walSenderConfig.RuntimeParams["replication"], walSenderConfig.RuntimeParams["client_encoding"] = "database", "UTF8"
 	walSenderConfig.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
-	conn, fallbackErr := pgx.ConnectConfig(ctx, walSenderConfig)
+	conn, fallbackErr := servers.ConnectInternal(ctx, walSenderConfig)
 	if fallbackErr != nil {
 		return nil, err
 	}

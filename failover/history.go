@@ -17,7 +17,6 @@ import (
 // schema creates the history tables. They are written on the leader and replicated to the
 // followers.
 var schema = []string{
-	`CREATE SCHEMA IF NOT EXISTS lsnproxy`,
 	`CREATE TABLE IF NOT EXISTS lsnproxy.replication_node (
  id integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
  role text NOT NULL CHECK (role IN ('leader', 'follower', 'unknown')),

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -126,6 +127,14 @@ func (k *historyWriter) connectAndWriteUpdate(ctx context.Context, p *historyUpd
 	return nil
 }
 
+// untrustedOwnerQuery returns an ordinary role that owns the history's schema or a relation in it,
+// or "". Such a role could add a trigger to the tables. Roles that can read all data anyway are
+// trusted, and so are the members and the groups of the proxy's role.
+const untrustedOwnerQuery = `SELECT COALESCE(min(r.rolname::text), '') FROM pg_roles r, pg_roles me
+ WHERE r.oid IN (SELECT nspowner FROM pg_namespace WHERE nspname = 'lsnproxy' UNION SELECT relowner FROM pg_class WHERE relnamespace = to_regnamespace('lsnproxy'))
+ AND me.rolname = session_user AND NOT r.rolreplication AND NOT pg_has_role(r.oid, me.oid, 'MEMBER')
+ AND (me.rolsuper OR NOT pg_has_role(me.oid, r.oid, 'MEMBER'))`
+
 // prepareSchema sets up the connection and creates or upgrades the history tables. Its first result
 // is false if no history is to be written.
 func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready bool, err error) {
@@ -137,9 +146,21 @@ func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready 
 	var hasSchema, hasTables bool
 	err = k.conn.QueryRow(ctx, `SELECT to_regnamespace('lsnproxy') IS NOT NULL, to_regclass('lsnproxy.failover_log') IS NOT NULL, EXISTS (
  SELECT FROM pg_attribute WHERE attrelid = to_regclass('lsnproxy.failover_log') AND attname = 'lag_complete')`).Scan(&hasSchema, &hasTables, &k.hasLagComplete)
-	switch {
-	case err != nil || observe && !hasSchema:
+	if err != nil || observe && !hasSchema {
 		return false, err
+	}
+	if !hasSchema {
+		if _, err := k.conn.Exec(ctx, "CREATE SCHEMA IF NOT EXISTS lsnproxy"); err != nil {
+			return false, err
+		}
+	}
+	var stranger string
+	if err := k.conn.QueryRow(ctx, untrustedOwnerQuery).Scan(&stranger); err != nil {
+		return false, err
+	} else if stranger != "" {
+		return false, fmt.Errorf("role %q owns the schema lsnproxy or a table in it, and could run code as the proxy's role; change the owner", stranger)
+	}
+	switch {
 	case !hasTables:
 		for _, statement := range schema {
 			if _, err := k.conn.Exec(ctx, statement); err != nil {

@@ -18,6 +18,7 @@ func TestHistoryWriter(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{Faults: true})
 	for name, test := range map[string]func(*historyWriter, *testCluster){
 		"round trips": testHistoryRoundTrips, "new bootstrap": testHistoryAfterNewBootstrap, "others' tables": testHistoryForeignTables, "no answer": testHistoryServerHangs,
+		"a tenant's schema": testHistoryTenantSchema,
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := &testCluster{t: t, cluster: cluster, nodes: cluster.Nodes()}
@@ -144,5 +145,26 @@ func testHistoryServerHangs(k *historyWriter, w *testCluster) {
 	}
 	if err := k.connectAndWriteUpdate(ctx, k.pending.Load()); err == nil {
 		t.Error("it was written")
+	}
+}
+
+// Nothing is written to a schema or table that an ordinary role owns.
+func testHistoryTenantSchema(k *historyWriter, w *testCluster) {
+	leader := w.nodes[0].Addr()
+	w.exec(0, "CREATE ROLE tenant")
+	for _, c := range []struct {
+		sql     string
+		refused bool
+	}{
+		{"CREATE SCHEMA lsnproxy AUTHORIZATION tenant", true},
+		{"ALTER SCHEMA lsnproxy OWNER TO postgres", false},
+		{"ALTER TABLE lsnproxy.leader_lease OWNER TO tenant", true},
+	} {
+		w.exec(0, c.sql)
+		k.close()
+		err := k.connectAndWriteUpdate(soon(w.t), &historyUpdate{decree: Decree{Epoch: 1, Leader: leader}, nodes: []Node{{Address: leader}}})
+		if (err != nil) != c.refused {
+			w.t.Errorf("after %s: %v", c.sql, err)
+		}
 	}
 }

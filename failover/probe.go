@@ -499,7 +499,8 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	c.User, c.Password, c.Database = login.User, login.Password, r.o.Database
 	dial := r.conns.newTrackingDialer(address)
 	c.DialFunc, c.AfterNetConnect = login.TLS.Dialer(name, dial), servers.ForbidRemoteCleartext
-	c.RuntimeParams = map[string]string{"application_name": "lsnproxy-failover", "statement_timeout": "0"}
+	// the health check reads default_transaction_read_only to find out whether the server is fenced
+	c.RuntimeParams = map[string]string{"application_name": "lsnproxy-failover", "default_transaction_read_only": servers.Inherit}
 	if replication != "" {
 		c.RuntimeParams["replication"] = replication
 	}

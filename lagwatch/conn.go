@@ -47,16 +47,6 @@ func (l *monitorConn) attachToLoop(loop *reactor.Loop) (err error) {
 	return err
 }
 
-// startupParameters are sent on every connection of the watcher. They override defaults of the
-// database or role that could break monitoring: for example, a follower refuses serializable
-// transactions.
-var startupParameters = map[string]string{
-	"application_name":              probeName,
-	"default_transaction_isolation": "read committed",
-	"default_transaction_read_only": "off",
-	"statement_timeout":             "0",
-}
-
 // Limits on the size of one server message and on the rows of one response. The longest expected
 // message is the timeline history.
 const (
@@ -68,14 +58,14 @@ const (
 // of a Unix socket). extraParams are additional startup parameters. It fails after o.Timeout or
 // when ctx ends.
 func dial(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
-	login := servers.Login{User: o.User, Password: o.Password, Database: o.Database, TLS: o.ServerTLS, Parameters: maps.Clone(startupParameters)}
+	login := servers.Login{User: o.User, Password: o.Password, Database: o.Database, TLS: o.ServerTLS, Parameters: map[string]string{"application_name": probeName}}
 	if login.TLS == nil && o.TLS != nil {
 		login.TLS = servers.NewFixedTLS(o.TLS)
 	}
 	maps.Copy(login.Parameters, extraParams)
 	within, cancel := context.WithTimeout(ctx, o.Timeout)
 	defer cancel()
-	conn, err := servers.Open(within, address, &login)
+	conn, err := servers.OpenInternal(within, address, &login)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // A session ends if an administrator terminates the backend of its home connection, because that is
@@ -67,7 +68,8 @@ func (s *session) startBackendTerminationCheck(home homeBackend) {
 // the client. It blocks until it knows or ctx ends.
 func (s *Server) wasClientTerminated(ctx context.Context, home homeBackend, address string, login backend.Login) bool {
 	lostAt := topology.Now()
-	rows, err := backend.Ask(ctx, address, login, fmt.Sprintf(
+	login.Params = []wire.Param{{Name: "default_transaction_read_only", Value: backend.Inherit}}
+	rows, err := backend.AskInternal(ctx, address, login, fmt.Sprintf(
 		"SELECT %s, pg_catalog.current_setting('default_transaction_read_only')", buildNotRestartedCondition(home.opened)))
 	readOnly := false
 	switch {

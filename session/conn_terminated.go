@@ -42,12 +42,12 @@ func (s *session) serverStillUp() bool {
 	address := s.srv.board.View().Nodes[c.Node].Address
 	login := s.connSpec.login
 	login.Verify = s.srv.watcher.Verifier(c.Node)
-	login.Params = []wire.Param{{Name: "application_name", Value: "lsnproxy"}}
+	login.Params = nil
 	up := false
 	s.task.Offload(func() {
 		ctx, cancel := context.WithTimeout(s.srv.ctx, serverUpCheckTimeout)
 		defer cancel()
-		rows, err := backend.Ask(ctx, address, login, "SELECT "+buildNotRestartedCondition(c.Opened))
+		rows, err := backend.AskInternal(ctx, address, login, "SELECT "+buildNotRestartedCondition(c.Opened))
 		up = err == nil && len(rows) == 1 && rows[0][0] == "t"
 	})
 	return up

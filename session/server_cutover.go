@@ -111,7 +111,7 @@ func (s *Server) testLoginsOnNewPrimary(ctx context.Context, to Cutover) error {
 	})
 	for l := range logins {
 		limited, cancel := context.WithTimeout(ctx, cutoverLoginTimeout)
-		line, err := backend.Open(limited, to.Primary, backend.Login{User: l.user, Database: l.database, Secret: l.secret, TLS: to.TLS})
+		line, err := backend.OpenInternal(limited, to.Primary, backend.Login{User: l.user, Database: l.database, Secret: l.secret, TLS: to.TLS})
 		cancel()
 		if err != nil {
 			return fmt.Errorf("the connected clients of role %q in database %q could not log in to %s: %w; "+

@@ -11,7 +11,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // A client's role usually may not read pg_stat_replication, and its connection may be in the middle
@@ -160,10 +159,7 @@ func (c *standbyConn) queryLSNs(s *Server, node int) (flushed, confirmed lsn.LSN
 			login.Database = "postgres"
 		}
 		login.Verify = s.watcher.Verifier(node)
-		login.Params = []wire.Param{
-			{Name: "application_name", Value: "lsnproxy"}, {Name: "search_path", Value: "pg_catalog"}, {Name: "standard_conforming_strings", Value: "on"},
-		}
-		if c.line, err = backend.Open(ctx, s.board.View().Nodes[node].Address, login); err != nil {
+		if c.line, err = backend.OpenInternal(ctx, s.board.View().Nodes[node].Address, login); err != nil {
 			return 0, 0, err
 		}
 		c.node = node

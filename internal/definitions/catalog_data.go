@@ -73,16 +73,15 @@ func loadPartialCatalog(query queryFunc, names func() []string) (*catalogData, e
 		return nil, err
 	}
 	tables, err := query(route.TablesQuery)
-	// an encoding error is tolerated: without the list of ordinary tables, each table is fetched by
-	// name
-	if err != nil && !isEncodingError(err) {
+	if err != nil {
 		return nil, err
 	}
 	return (&catalogData{rows: rows, tables: route.NewTables(tables), tablesDigest: hashRows(tables)}).addRelations(query, names())
 }
 
 // addRelations returns a copy of p that also has the named relations and those that they depend on.
-// It loads the whole catalog instead if a name cannot be converted to the database's encoding.
+// It loads the whole catalog instead if a name is not valid in the database's encoding, or if a
+// definition is not valid UTF-8 and so may name a relation that cannot be fetched by name.
 func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogData, error) {
 	more := &catalogData{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables, tablesDigest: p.tablesDigest}
 	if more.asked == nil {
@@ -103,6 +102,9 @@ func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogDat
 				return nil, err
 			}
 			more.rows = append(more.rows, rows...)
+		}
+		if !isValidUTF8(more.rows) {
+			return loadFullCatalog(query)
 		}
 		var err error
 		more.catalog, names, err = route.NewPart(more.rows, more.asked, more.tables)

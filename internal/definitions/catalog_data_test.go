@@ -30,11 +30,11 @@ func (f *fakeServer) query(sql string) (rows [][]string, err error) {
 		f.asked = append(f.asked, "functions")
 		return f.functions, nil
 	}
-	if f.refuses {
-		return nil, &pgconn.PgError{Code: "22P05"}
-	}
 	if sql == route.TablesQuery {
 		return [][]string{{"ordinary\nhidden", "seen\nhidden"}}, nil
+	}
+	if f.refuses {
+		return nil, &pgconn.PgError{Code: "22021"}
 	}
 	var names []string
 	for name, r := range f.relations {
@@ -103,6 +103,14 @@ func TestEncodingErrorLoadsWholeCatalog(t *testing.T) {
 	f := &fakeServer{refuses: true}
 	p, err := loadPartialCatalog(f.query, func() []string { return []string{"łąka"} })
 	if err != nil || p.asked != nil || f.asked[len(f.asked)-1] != "everything" {
+		t.Errorf("asked for %q, %v", f.asked, err)
+	}
+}
+
+// A definition that is not valid UTF-8 may name a relation that cannot be fetched by name.
+func TestLegacyBytesLoadWholeCatalog(t *testing.T) {
+	f := &fakeServer{functions: [][]string{{"function", "f", "s", "q", "SELECT i FROM caf\xe9"}}}
+	if p, err := loadPartialCatalog(f.query, func() []string { return nil }); err != nil || p.asked != nil {
 		t.Errorf("asked for %q, %v", f.asked, err)
 	}
 }

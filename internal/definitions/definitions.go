@@ -23,7 +23,7 @@ type Options struct {
 	Watch  *lagwatch.Watcher
 	Stream *walstream.Stream // must stop when the Keeper's context ends
 	// MonitorLogin returns the credentials of the monitoring role, which are used to load a catalog
-	// if no client's credentials work. Their TLS options apply to all connections.
+	// unless a server refuses them. Their TLS options apply to all connections.
 	MonitorLogin func() backend.Login
 	// OnTemplateStatus is called at each catalog load, and is told whether the database is a
 	// template that CREATE DATABASE may copy.

@@ -15,19 +15,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// loadParams are the startup parameters of connections that load a catalog. They override the
-// role's defaults. A load must not wait for a lock: on a follower, replay holds the locks of the
-// leader's transactions, and would in turn wait for the load's snapshot.
-var loadParams = []wire.Param{
-	{Name: "application_name", Value: "lsnproxy"},
-	{Name: "client_encoding", Value: "UTF8"},
-	{Name: "standard_conforming_strings", Value: "on"},
-	{Name: "lock_timeout", Value: "20ms"},
-	{Name: "jit", Value: "off"},
-	{Name: "max_parallel_workers_per_gather", Value: "0"},
-	{Name: "statement_timeout", Value: "0"},
-	{Name: "default_transaction_isolation", Value: "read committed"},
-}
+// loadParams are the additional startup parameters of connections that load a catalog. A load must
+// not wait for a lock: on a follower, replay holds the locks of the leader's transactions, and would
+// in turn wait for the load's snapshot.
+var loadParams = []wire.Param{{Name: "lock_timeout", Value: "20ms"}}
 
 // fetchCatalog loads the catalog, preferably from a follower that has replayed up to the leader's
 // current position. That spares the leader the work, and an open snapshot that would keep VACUUM
@@ -89,13 +80,13 @@ func (k *Keeper) fetchCatalogFromNode(ctx context.Context, node int, login backe
 	ctx, cancel := k.o.Watch.WhileReachable(ctx, node)
 	defer cancel()
 	login.Verify = k.o.Watch.Verifier(node)
-	line, err := backend.Open(ctx, v.Nodes[node].Address, login)
+	line, err := backend.OpenInternal(ctx, v.Nodes[node].Address, login)
 	if err != nil {
 		return nil, err
 	}
 	defer line.Close()
 	line.Long()
-	query := func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }
+	query := newUTF8QueryFunc(ctx, line)
 	rows, err := query(nodeStateQuery)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -114,11 +115,11 @@ func (d *Database) requestedRelationNames() []string {
 	return slices.Collect(maps.Keys(d.mu.requested))
 }
 
-// chooseLoginLocked returns the credentials for a catalog load: those of the client that logged in
-// last, or those of the monitoring role if no client's are stored.
+// chooseLoginLocked returns the credentials for a load: those of the monitoring role or, if the
+// servers do not let it into the database, those of a client. Every role gets the same result.
 func (d *Database) chooseLoginLocked() backend.Login {
 	login, ok := d.mu.logins.mostRecent()
-	if !ok {
+	if !ok || !d.mu.logins.monitorRefused {
 		login = d.keeper.o.MonitorLogin()
 	}
 	return backend.Login{
@@ -136,17 +137,26 @@ func (d *Database) sleepBetweenLoads(t time.Duration) {
 	}
 }
 
-// retryDelayLocked returns how long to wait after a failed load. It drops a client login that the
-// server refused.
+// retryDelayLocked returns how long to wait after a failed load. If the login may be the cause, it
+// makes the next attempt use another.
 func (d *Database) retryDelayLocked(err error, l *loadAttempt) time.Duration {
-	if !IsLoginRefused(err) {
-		return min(retryDelay<<(l.try/triesPerLeaderTry), maxPause)
+	logins := &d.mu.logins
+	_, hasClients := logins.mostRecent()
+	switch {
+	case IsLoginRefused(err) && !hasClients:
+		return min(retryDelay<<min(l.try, 10), refreshInterval)
+	case IsLoginRefused(err) && !logins.monitorRefused:
+		logins.monitorRefused = true
+		return 0
+	case IsLoginRefused(err):
+		logins.drop(l.login)
+		return 0
+	case logins.monitorRefused:
+		logins.postpone(l.login)
+	case l.try >= triesPerLeaderTry && !errors.Is(err, errBehind) && !errors.Is(err, errNoNode): // it may have a connection limit, for example
+		logins.monitorRefused = true
 	}
-	if _, ok := d.mu.logins.mostRecent(); ok {
-		d.mu.logins.drop(l.login)
-		return 0 // retry at once with another login
-	}
-	return min(retryDelay<<min(l.try, 10), refreshInterval)
+	return min(retryDelay<<min(l.try/triesPerLeaderTry, 10), maxPause)
 }
 
 // isDatabaseMissing reports whether err says that the database does not exist.

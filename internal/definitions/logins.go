@@ -9,15 +9,17 @@ import (
 )
 
 // logins holds, for each user, the last login that a server accepted. Catalog loads connect with
-// these logins.
+// these logins if the monitoring role cannot.
 type logins struct {
 	byUser map[string]login
-	count  uint64
+	count  int64
+
+	monitorRefused bool // a server has refused the monitoring role in this database
 }
 
 type login struct {
 	backend.Login
-	sequence uint64 // higher for more recent logins
+	sequence int64 // higher for more recent logins
 }
 
 // add stores a client's login, and reports whether the set was empty before.
@@ -32,13 +34,22 @@ func (l *logins) add(x backend.Login) (first bool) {
 
 // mostRecent returns the login that was used last, which the server is most likely to accept again.
 func (l *logins) mostRecent() (x backend.Login, ok bool) {
-	at := uint64(0)
+	var at int64
 	for _, y := range l.byUser {
-		if y.sequence > at {
-			x, at = y.Login, y.sequence
+		if !ok || y.sequence > at {
+			x, at, ok = y.Login, y.sequence, true
 		}
 	}
-	return x, at > 0
+	return x, ok
+}
+
+// postpone puts a login with which a load failed behind all others, so that one role, for example
+// at its connection limit, cannot keep the others without a catalog.
+func (l *logins) postpone(x backend.Login) {
+	if y, ok := l.byUser[x.User]; ok {
+		l.count++
+		l.byUser[x.User] = login{y.Login, -l.count}
+	}
 }
 
 // drop removes a login that the server refused, because its role was dropped, may no longer connect

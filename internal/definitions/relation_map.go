@@ -132,7 +132,7 @@ func (k *Keeper) installRelationMap(load freshness.Load, login backend.Login) (t
 // queryRelationMap returns a follower's relation map, and the follower's replay LSN before the queries.
 func (k *Keeper) queryRelationMap(ctx context.Context, follower int, login backend.Login) (*freshness.Map, lsn.LSN, error) {
 	login.Params, login.Verify = loadParams, k.o.Watch.Verifier(follower)
-	line, err := backend.Open(ctx, k.o.Board.View().Nodes[follower].Address, login)
+	line, err := backend.OpenInternal(ctx, k.o.Board.View().Nodes[follower].Address, login)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -149,6 +149,6 @@ func (k *Keeper) queryRelationMap(ctx context.Context, follower int, login backe
 	if err != nil {
 		return nil, 0, err
 	}
-	m, err := freshness.LoadMap(func(sql string) ([][]string, error) { return line.Ask(ctx, sql) })
+	m, err := freshness.LoadMap(newUTF8QueryFunc(ctx, line))
 	return m, replayed, err
 }

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -130,24 +131,24 @@ func buildPrepareAccountSQL(parameterPrivileges, hashes bool) string {
 
 const accountColumns = 7
 
-// lookupParams are the startup parameters of the connection that looks up roles.
-var lookupParams = []wire.Param{
-	{Name: "application_name", Value: "lsnproxy-login"},
-	{Name: "client_encoding", Value: "UTF8"},
-	{Name: "default_transaction_isolation", Value: "read committed"},
-	{Name: "statement_timeout", Value: "0"},
-	{Name: "plan_cache_mode", Value: "force_generic_plan"},
-	{Name: "jit", Value: "off"}, // the planner overestimates the recursive query
-	{Name: "standard_conforming_strings", Value: "on"},
-	{Name: "DateStyle", Value: "ISO"},
-	{Name: "TimeZone", Value: "UTC"},
+// lookupParams returns the startup parameters of the connection that looks up roles. The argument is
+// the value of auth.lookup.
+func lookupParams(lookup string) []wire.Param {
+	params := []wire.Param{{Name: "application_name", Value: "lsnproxy-login"}, {Name: "plan_cache_mode", Value: "force_generic_plan"}}
+	if isOperatorQuery(lookup) {
+		params = append(params, wire.Param{Name: "search_path", Value: backend.Inherit})
+	}
+	return params
 }
 
-// Every query string on the connection that looks up roles starts with one of these two commands,
-// which set the search path until the end of the string. The connection's default stays the
-// monitoring role's own search path, because a query configured in auth.lookup may rely on it.
+// isOperatorQuery reports whether a value of auth.lookup is an SQL query.
+func isOperatorQuery(lookup string) bool { return lookup != "" && lookup != "auto" && lookup != "off" }
+
+// Every query string on the connection that looks up roles first sets the search path, until the end
+// of the string. With a query in auth.lookup, the connection's default is the monitoring role's own
+// search path, from which that query's path is derived (lookup_path.go).
 const (
-	setCatalogPath = "SET LOCAL search_path = pg_catalog;"
+	setCatalogPath = "SET LOCAL search_path = pg_catalog, pg_temp;"
 	setMonitorPath = "SET LOCAL search_path TO DEFAULT;"
 )
 

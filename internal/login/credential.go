@@ -68,6 +68,8 @@ type hashStatement struct {
 	prepared   bool   // the statement exists, so the connection can read password hashes
 	setPath    string // the command that sets the search path for the statement
 	iterations int    // the server's scram_iterations; 0 if unknown
+
+	untrustedSchemas []string // schemas in the statement's search path in which other roles can create objects
 }
 
 // prepareHashQuery prepares the statement that reads password hashes, using the query callback to
@@ -88,8 +90,10 @@ func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) (
 	source := rows[0][2]
 	h.setPath = setCatalogPath
 	switch {
-	case lookup != "" && lookup != "auto":
-		source, h.setPath = lookup, setMonitorPath
+	case isOperatorQuery(lookup):
+		err = h.prepareOperatorQuery(lookup, query)
+		h.prepared = err == nil
+		return err
 	case rows[0][1] == "t":
 		source = catalogHashQuery
 	case source == "":
@@ -140,6 +144,11 @@ func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []st
 	rows, err := r.withLookupConn(func() ([][]string, error) {
 		if err := r.prepareHashQuery(r.auth.config.Load().Auth.Lookup, r.queryOpenConn); err != nil || !r.prepared {
 			return nil, err
+		}
+		if len(r.untrustedSchemas) > 0 {
+			r.auth.env.WarnRepeated("auth.lookup needs schemas in which other roles can create objects; qualify the names in the query and its functions",
+				"schemas", strings.Join(r.untrustedSchemas, ", "))
+			r.untrustedSchemas = nil
 		}
 		return r.queryOpenConn(r.buildCredentialsSQL(users))
 	})

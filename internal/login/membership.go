@@ -31,12 +31,7 @@ const membershipQuery = "PREPARE memberships(int, text) AS WITH RECURSIVE grante
 	" UNION SELECT m.roleid FROM pg_auth_members m JOIN granted ON m.member = granted.oid)" +
 	" SELECT $1, encode(namesend(rolname), 'hex') FROM granted JOIN pg_roles USING (oid)"
 
-var membershipParams = []wire.Param{
-	{Name: "application_name", Value: "lsnproxy-membership"},
-	{Name: "client_encoding", Value: "SQL_ASCII"}, // with this encoding, the function namesend returns names without conversion
-	{Name: "search_path", Value: "pg_catalog"},
-	{Name: "default_transaction_isolation", Value: "read committed"},
-}
+var membershipParams = []wire.Param{{Name: "application_name", Value: "lsnproxy-membership"}}
 
 const (
 	membershipTimeout     = 5 * time.Second // for connecting and one query
@@ -159,7 +154,7 @@ func (m *membershipConn) queryMembershipBatch(batch []*membershipRequest) error 
 func LookUpMemberships(ctx context.Context, address string, login backend.Login, user string) ([]string, error) {
 	batch := []*membershipRequest{{user: user}}
 	login.Params = membershipParams
-	rows, err := backend.Ask(ctx, address, login, membershipQuery+";"+buildMembershipsSQL(batch))
+	rows, err := backend.AskInternal(ctx, address, login, membershipQuery+";"+buildMembershipsSQL(batch))
 	if err == nil {
 		err = parseMembershipRows(rows, batch)
 	}
@@ -204,7 +199,7 @@ func (m *membershipConn) query(sql string) (rows [][]string, err error) {
 		user, password, database := m.auth.env.Watcher.Login()
 		login := backend.Login{User: user, Password: password, Database: database, Params: membershipParams, TLS: m.auth.config.Load().ServerTLS}
 		login.Verify = m.auth.env.Watcher.Verifier(v.Leader)
-		if m.line, err = backend.Open(ctx, leader.Address, login); err != nil {
+		if m.line, err = backend.OpenInternal(ctx, leader.Address, login); err != nil {
 			return nil, err
 		}
 		m.server, sql = leader, membershipQuery+";"+sql

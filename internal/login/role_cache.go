@@ -375,7 +375,7 @@ func (r *roleCache) reconnect(node int) {
 func (a *Authenticator) monitorLogin(node int) backend.Login {
 	user, password, database := a.env.Watcher.Login()
 	return backend.Login{
-		User: user, Password: password, Database: database, Params: lookupParams,
+		User: user, Password: password, Database: database, Params: lookupParams(a.config.Load().Auth.Lookup),
 		TLS: a.config.Load().ServerTLS, Verify: a.env.Watcher.Verifier(node),
 	}
 }
@@ -396,7 +396,7 @@ func (r *roleCache) dial(node int, address string) (err error) {
 	defer stop()
 	login := r.auth.monitorLogin(node)
 	var line *backend.Line
-	r.task.Offload(func() { line, err = backend.Open(ctx, address, login) })
+	r.task.Offload(func() { line, err = backend.OpenInternal(ctx, address, login) })
 	if clienterr.IsLoginRefused(err) {
 		r.lastRefusal, r.refusedAt = err, time.Now()
 	}

@@ -20,13 +20,13 @@ type Role struct {
 // in the same way as a client's login does. The lookup argument is the value of the setting
 // auth.lookup, which says how to read password hashes.
 func LookUpRole(ctx context.Context, address string, login backend.Login, lookup, user string) (role Role, err error) {
-	login.Params = lookupParams
-	line, err := backend.Open(ctx, address, login)
+	login.Params = lookupParams(lookup)
+	line, err := backend.OpenInternal(ctx, address, login)
 	if err != nil {
 		return role, err
 	}
 	defer line.Close()
-	rows, err := line.Ask(ctx, "SELECT rolcanlogin AND (rolvaliduntil > pg_catalog.now()) IS NOT FALSE FROM pg_catalog.pg_roles WHERE rolname = "+quoteLiteral(user))
+	rows, err := line.Ask(ctx, setCatalogPath+"SELECT rolcanlogin AND (rolvaliduntil > pg_catalog.now()) IS NOT FALSE FROM pg_catalog.pg_roles WHERE rolname = "+quoteLiteral(user))
 	if err != nil || len(rows) == 0 {
 		return role, err
 	}
@@ -39,7 +39,7 @@ func LookUpRole(ctx context.Context, address string, login backend.Login, lookup
 	if !statement.prepared {
 		return role, nil
 	}
-	rows, err = line.Ask(ctx, "EXECUTE verifier("+quoteLiteral(user)+", "+quoteLiteral(user)+")")
+	rows, err = line.Ask(ctx, statement.setPath+"EXECUTE verifier("+quoteLiteral(user)+", "+quoteLiteral(user)+")")
 	if err != nil {
 		return role, fmt.Errorf("auth.lookup: %w", err)
 	}

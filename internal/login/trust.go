@@ -97,7 +97,7 @@ func (a *Authenticator) serverTrustsProxyHost(ctx context.Context, node int, add
 	ctx, cancel := a.env.Watcher.WhileReachable(ctx, node)
 	defer cancel()
 	login.Verify = a.env.Watcher.Verifier(node)
-	line, err := backend.Open(ctx, address, login)
+	line, err := backend.OpenInternal(ctx, address, login)
 	_, authenticated := backend.Verdict(err)
 	switch {
 	case backend.Keyless(err):
@@ -136,7 +136,7 @@ func hasNoAuthenticatedIdentity(ctx context.Context, line *backend.Line) (anonym
 // serverHasNoIdentRules reports whether the server's pg_hba.conf is known to have no line with the ident
 // method. It returns false if the monitoring role cannot read the rules.
 func (a *Authenticator) serverHasNoIdentRules(ctx context.Context, node int, address string) bool {
-	rows, err := backend.Ask(ctx, address, a.monitorLogin(node),
+	rows, err := backend.AskInternal(ctx, address, a.monitorLogin(node),
 		setCatalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")
 	return err == nil && singleCellValue(rows) == "t"
 }

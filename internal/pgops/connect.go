@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
+
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 )
 
 // connectTimeout applies if a connection string has no connect_timeout.
@@ -52,5 +54,5 @@ func Connect(ctx context.Context, c Conninfo, applicationName, replication strin
 	if replication != "" {
 		config.RuntimeParams["replication"] = replication
 	}
-	return pgx.ConnectConfig(ctx, config)
+	return servers.ConnectInternal(ctx, config)
 }

@@ -31,7 +31,7 @@ func (p *Proxy) queryActivity() []admin.Activity {
 		wg.Go(func() { // bounded by the timeout of ctx
 			address, login := nodes[i].Address, login
 			login.Verify = p.watcher.Verifier(nodes[i].ID)
-			rows, err := backend.Ask(ctx, address, login, activityQuery)
+			rows, err := backend.AskInternal(ctx, address, login, activityQuery)
 			if err != nil {
 				results[i] = []admin.Activity{{Node: address, State: "query failed: " + err.Error()}}
 				return

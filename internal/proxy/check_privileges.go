@@ -114,7 +114,7 @@ func (s *serverCheck) checkReplication() {
 	defer cancel()
 	if !s.facts.hasReplication {
 		// A server checks pg_hba.conf before the role's attributes, so both fixes can be reported at once.
-		conn, err := servers.Open(ctx, s.address, &servers.Login{
+		conn, err := servers.OpenInternal(ctx, s.address, &servers.Login{
 			User: login.User, Password: login.Password, TLS: login.TLS, Parameters: map[string]string{"replication": "true"},
 		})
 		if err == nil {

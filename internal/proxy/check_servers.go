@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -118,8 +119,6 @@ const serverFactsQuery = `SELECT current_setting('server_version_num'), COALESCE
 // checkParams are the startup parameters of the connections that `lsnproxy check` opens itself.
 var checkParams = []wire.Param{
 	{Name: "application_name", Value: "lsnproxy-check"},
-	{Name: "search_path", Value: "pg_catalog,pg_temp"},
-	{Name: "default_transaction_isolation", Value: "read committed"},
 	{Name: "default_transaction_read_only", Value: "on"},
 }
 
@@ -190,7 +189,12 @@ func (s *serverCheck) newTimeoutContext() (context.Context, context.CancelFunc) 
 func (s *serverCheck) connect(login backend.Login) (*backend.Line, error) {
 	ctx, cancel := s.newTimeoutContext()
 	defer cancel()
-	return backend.Open(ctx, s.address, login)
+	line, err := backend.OpenInternal(ctx, s.address, login)
+	if backend.Refused(err) && backend.ErrorOf(err).Code == "42704" { // too old for this setting; the version check will say so
+		login.Params = append(slices.Clip(login.Params), wire.Param{Name: "idle_session_timeout", Value: backend.Inherit})
+		return backend.OpenInternal(ctx, s.address, login)
+	}
+	return line, err
 }
 
 func (s *serverCheck) query(line *backend.Line, sql string) ([][]string, error) {

@@ -271,7 +271,7 @@ func (p *Proxy) hasDatabase(ctx context.Context, name string) (bool, error) {
 		login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.serverTLS, Verify: p.watcher.Verifier(nodes[i].ID)}
 		queryCtx, cancel := context.WithTimeout(ctx, c.Monitor.Timeout)
 		var rows [][]string
-		rows, err = backend.Ask(queryCtx, nodes[i].Address, login, "SELECT datname FROM pg_catalog.pg_database")
+		rows, err = backend.AskInternal(queryCtx, nodes[i].Address, login, "SELECT datname FROM pg_catalog.pg_database")
 		if cancel(); err == nil {
 			return slices.ContainsFunc(rows, func(row []string) bool { return slices.Contains(row, name) }), nil
 		}

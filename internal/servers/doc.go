@@ -14,6 +14,7 @@
 //   - tls.go: TLS modes and certificate verification
 //   - encrypt.go: the SSLRequest, the fallback without TLS, and hooks for pgconn
 //   - login.go, authenticate.go: the startup exchange and the authentication methods
+//   - internal.go: the fixed settings of the connections for the proxy's own queries
 //   - advice.go: what to do about a running server that fails its health check
 //   - fork_failure.go: the error of a server that cannot start a process
 //   - identity.go: the query that tells one running server from another

@@ -13,7 +13,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/wal"
 	"github.com/lsnproxy/lsnproxy/lsn"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 const connectTimeout = 10 * time.Second
@@ -78,7 +77,7 @@ func (s *Stream) connect(ctx context.Context, target streamTarget) (*replication
 // openReplication opens a physical replication connection. A short senderTimeout bounds how long a frozen or
 // unreachable proxy can delay a shutdown of the leader.
 func openReplication(ctx context.Context, address string, login backend.Login, senderTimeout time.Duration) (*replicationConn, error) {
-	conn, err := servers.Open(ctx, address, &servers.Login{
+	conn, err := servers.OpenInternal(ctx, address, &servers.Login{
 		User: login.User, Password: login.Password, Secret: login.Secret, TLS: login.TLS,
 		Parameters: map[string]string{
 			"replication": "true", "application_name": servers.StreamName,
@@ -107,16 +106,7 @@ func (c *replicationConn) verifyServerIdentity(check func(servers.Identity) erro
 func (s *Stream) openLeaderQueryConn(ctx context.Context, target streamTarget) (*backend.Line, error) {
 	login := s.o.Login()
 	login.Verify = s.o.Watch.Verifier(target.node)
-	return openQueryConn(ctx, s.o.Board.View().Nodes[target.node].Address, login)
-}
-
-func openQueryConn(ctx context.Context, address string, login backend.Login) (*backend.Line, error) {
-	login.Params = []wire.Param{
-		{Name: "application_name", Value: "lsnproxy"},
-		{Name: "search_path", Value: "pg_catalog,pg_temp"},
-		{Name: "default_transaction_isolation", Value: "read committed"},
-	}
-	return backend.Open(ctx, address, login)
+	return backend.OpenInternal(ctx, s.o.Board.View().Nodes[target.node].Address, login)
 }
 
 // queryNumbers runs a query that returns one row of count unsigned integers.

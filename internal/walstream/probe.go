@@ -11,7 +11,7 @@ import (
 // state Streaming on success. It returns an error if the server does not accept an ordinary
 // connection.
 func ProbeServer(ctx context.Context, address string, login backend.Login, followers int) (Status, error) {
-	line, err := openQueryConn(ctx, address, login)
+	line, err := backend.OpenInternal(ctx, address, login)
 	if err != nil {
 		return Status{}, err
 	}

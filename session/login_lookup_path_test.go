@@ -1,0 +1,35 @@
+package session_test
+
+import (
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/internal/auth"
+)
+
+// TestLookupQueryIgnoresTenantSchemas checks that a role that can create objects in the monitoring
+// role's search path cannot overload the names in auth.lookup, and that a query that needs such a
+// schema still works.
+func TestLookupQueryIgnoresTenantSchemas(t *testing.T) {
+	t.Parallel()
+	c := startSCRAMCluster(t, 0)
+	owner := connectDirect(t, c.Leader())
+	mustExec(t, owner, "CREATE ROLE tenant", "GRANT CREATE ON SCHEMA public TO tenant", "CREATE SCHEMA private",
+		"CREATE VIEW hashes AS SELECT usename, passwd FROM pg_shadow",
+		"CREATE FUNCTION private.find(who text) RETURNS SETOF hashes LANGUAGE plpgsql AS $$BEGIN RETURN QUERY SELECT * FROM hashes WHERE usename = who; END$$",
+		"SET ROLE tenant", "CREATE FUNCTION lower(name) RETURNS name LANGUAGE sql AS $$SELECT 'nobody'$$", "RESET ROLE")
+	const overloaded = "SELECT usename, passwd FROM pg_shadow WHERE lower(usename) = $1"
+	if tag, err := owner.Exec(t.Context(), overloaded, "app"); err != nil || tag.RowsAffected() != 0 {
+		t.Fatalf("the tenant's function does not affect a plain connection: %v, %v", tag, err)
+	}
+	for _, lookup := range []string{overloaded, "SELECT * FROM hashes WHERE usename = $1", "SELECT * FROM private.find($1)"} {
+		p := startProxy(t, c, func(s *settings) {
+			withMonitorPassword(s)
+			s.session.Auth.Method, s.session.Auth.Lookup = auth.SCRAM, lookup
+		})
+		for password, want := range map[string]string{"first": "", "wrong": "28P01"} {
+			if _, code := p.loginAs(t, "app", password, ""); code != want {
+				t.Errorf("%s: password %s: %q, want %q", lookup, password, code, want)
+			}
+		}
+	}
+}
