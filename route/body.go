@@ -34,6 +34,7 @@ type codeAnalysis struct {
 	catches   bool // the text has an exception handler
 
 	called map[string]bool // for each name in the text, whether it is followed by a parenthesis somewhere
+	budget *budget
 }
 
 const (
@@ -53,22 +54,42 @@ func analyzeSQLBody(text string) body { return analyzeFunctionSource(text, false
 // is neither SQL nor PL/pgSQL: it is then assumed to run dynamic SQL, and its double-quoted tokens
 // are treated as string literals.
 func analyzeFunctionSource(text string, otherLanguage bool) body {
-	b := body{code: codeAnalysis{effect: noEffect}, strings: codeAnalysis{effect: noEffect}}
+	return analyzeSource([]byte(text[:min(len(text), maxSource+1)]), otherLanguage, new(budget), new(budget))
+}
+
+// analyzeSource implements analyzeFunctionSource. String literals have their own budget, because they
+// are only data unless the source runs dynamic SQL.
+func analyzeSource(src []byte, otherLanguage bool, code, literals *budget) body {
+	unanalyzed := codeAnalysis{effect: unanalyzedEffect}
+	if len(src) > maxSource {
+		return body{code: unanalyzed, strings: unanalyzed}
+	}
+	b := body{code: codeAnalysis{effect: noEffect, budget: code}, strings: codeAnalysis{effect: noEffect, budget: literals}}
 	r := codeAnalyzer{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
-	src := []byte(text)
 	if valid := r.read(src); !valid || otherLanguage {
 		b.code.effect = b.code.effect.merge(dynamicSQL)
 	}
 	// The server parses the source at each call, perhaps with standard_conforming_strings off.
 	// Literals then end elsewhere, so that other words are code.
-	if !otherLanguage && strings.Contains(text, `\'`) {
-		if tokens, valid := tokenize(src, false); valid {
+	if !otherLanguage && bytes.Contains(src, []byte(`\'`)) {
+		if tokens, valid := tokenize(src, false, code); valid {
 			r.tokens = tokens
 			r.readTokens()
 		}
 	}
+	if code.exceeded() {
+		return body{code: unanalyzed, strings: unanalyzed}
+	}
+	if literals.exceeded() {
+		b.strings = unanalyzed
+	}
 	b.code.effect.timed = Timely(src)
-	b.code.called, b.strings.called = nil, nil
+	for _, found := range []*codeAnalysis{&b.code, &b.strings} {
+		found.called, found.budget = nil, nil
+		if found.effect.manySettings { // their names are lost, so they cannot be queried afterwards
+			found.effect.pin |= PinSetting
+		}
+	}
 	return b
 }
 
@@ -91,13 +112,16 @@ type codeAnalyzer struct {
 // read analyzes src, and reports whether it consists entirely of valid SQL tokens.
 func (r *codeAnalyzer) read(src []byte) (valid bool) {
 	r.src = src
-	r.tokens, valid = tokenize(src, true)
+	r.tokens, valid = tokenize(src, true, r.found.budget)
 	r.readTokens()
 	return valid
 }
 
 func (r *codeAnalyzer) readTokens() {
 	for i, t := range r.tokens {
+		if r.found.budget.exceeded() {
+			return
+		}
 		switch t.Kind {
 		case lex.TSemicolon:
 			r.endCommand()
@@ -119,18 +143,24 @@ func (r *codeAnalyzer) readTokens() {
 }
 
 // tokenize returns the tokens of src. It skips bytes that begin no token, as in a fragment of a
-// statement or in another language.
-func tokenize(src []byte, conforming bool) (tokens []lex.Token, valid bool) {
+// statement or in another language. It stops when the budget is exceeded.
+func tokenize(src []byte, conforming bool, work *budget) (tokens []lex.Token, valid bool) {
 	from := 0
 	for restarts := 0; restarts < maxRestarts; restarts++ {
 		l := lex.Lexer{Src: src[from:], Conforming: conforming}
 		t := l.Next()
 		for ; t.Kind != lex.TEnd && t.Kind != lex.TBad; t = l.Next() {
+			if !work.spend(1) {
+				return nil, false
+			}
 			t.From, t.To = t.From+int32(from), t.To+int32(from)
 			tokens = append(tokens, t)
 		}
 		if t.Kind == lex.TEnd {
 			return tokens, restarts == 0
+		}
+		if !work.spend(1) || !work.spendBytes(l.Wasted) {
+			return nil, false
 		}
 		tokens = append(tokens, lex.Token{Kind: lex.TBad})
 		from += int(t.From) + 1
@@ -162,7 +192,10 @@ func (r *codeAnalyzer) identifierAt(i int) string {
 	return string(lex.AppendFoldedIdentifier(nil, r.tokenText(i)))
 }
 
-func (r *codeAnalyzer) addEffect(e effect) { r.found.effect = r.found.effect.merge(e) }
+func (r *codeAnalyzer) addEffect(e effect) {
+	r.found.budget.spendBytes(r.found.effect.mergeCost(e))
+	r.found.effect = r.found.effect.merge(e)
+}
 
 // readOperator records an operator. A source with too many distinct operators counts as dynamic
 // SQL.
@@ -178,7 +211,7 @@ func (r *codeAnalyzer) readOperator(operator string) {
 
 // readLiteral analyzes the content of string literal i as SQL.
 func (r *codeAnalyzer) readLiteral(i int) {
-	if r.depth == maxNesting {
+	if r.depth == maxNesting || !r.strings.budget.spendBytes(len(r.tokenText(i))) {
 		return
 	}
 	appended := string(r.tokenText(i-1)) == "||"

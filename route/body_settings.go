@@ -39,7 +39,7 @@ func (r *codeAnalyzer) readSet(i int) {
 func (r *codeAnalyzer) dottedName(i int) string {
 	name := r.identifierAt(i)
 	for ; r.tokenKind(i+1) == lex.TDot; i += 2 {
-		if r.identifierAt(i+2) == "" {
+		if r.identifierAt(i+2) == "" || len(name) > lex.MaxName {
 			return ""
 		}
 		name += "." + r.identifierAt(i+2)
@@ -102,10 +102,12 @@ func (r *codeAnalyzer) findClosingParenthesis(open int) int {
 			depth++
 		case lex.TClose:
 			if depth--; depth == 0 {
+				r.found.budget.spendBytes(i - open)
 				return i
 			}
 		}
 	}
+	r.found.budget.spendBytes(maxArgumentTokens)
 	return len(r.tokens)
 }
 

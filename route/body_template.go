@@ -31,6 +31,9 @@ func (r *codeAnalyzer) isConstantQueryWithQuotedValues(i int) bool {
 	// part
 	var text strings.Builder
 	for {
+		if !r.found.budget.spend(1) || !r.found.budget.spendBytes(len(r.tokenText(i))) {
+			return false
+		}
 		switch {
 		case r.tokenKind(i) == lex.TString:
 			content, exact := unquote(r.tokenText(i))
@@ -43,6 +46,9 @@ func (r *codeAnalyzer) isConstantQueryWithQuotedValues(i int) bool {
 			text.WriteByte(0)
 			i = r.findClosingParenthesis(i+1) + 1
 		case r.tokenKind(i+1) == lex.TOpen && r.identifierAt(i) == "format":
+			if !r.found.budget.spend(len(r.tokenText(i+2)) / 2) {
+				return false
+			}
 			pattern := quotedFormat.ReplaceAllString(r.firstArgumentLiteral(i+1), "\x00")
 			if pattern == "" || strings.Contains(pattern, "%") {
 				return false
@@ -56,6 +62,9 @@ func (r *codeAnalyzer) isConstantQueryWithQuotedValues(i int) bool {
 			break
 		}
 		i++
+	}
+	if !r.found.budget.spend(text.Len() / 2) { // regular expressions are slow
+		return false
 	}
 	next, query := r.identifierAt(i), text.String()
 	if splitToken.MatchString(query) { // a token that is split across two concatenated strings would escape the analysis

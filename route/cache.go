@@ -21,7 +21,15 @@ type classCache [classCacheSlots]struct {
 const (
 	classCacheSlots = 512
 	maxCachedText   = 8 << 10 // longer texts are never cached
+	// maxCachedClassText limits the names in a cached Class. With the limits above, a cache holds at
+	// most 5 MB.
+	maxCachedClassText = 1 << 10
 )
+
+// textLen returns the total length of the strings in c.
+func (c *Class) textLen() int {
+	return len(c.Sets) + len(c.Reads) + len(c.Empties) + len(c.Owns) + len(c.Unseen) + len(c.Name)
+}
 
 type cachedClass struct {
 	shape      string
@@ -51,7 +59,7 @@ func (k *classCache) classify(sql []byte, c *Catalog) (Class, *cachedClass) {
 	// Statements that differ only in their literals share a cache entry, but their byte offsets
 	// differ after the first literal. So the result is not cached if its offset (Class.At) lies
 	// after the first literal.
-	if !literal && class.At <= first && slot.last.Swap(hash) == hash {
+	if !literal && class.At <= first && class.textLen() <= maxCachedClassText && slot.last.Swap(hash) == hash {
 		slot.text.Store(&cachedClass{shape: string(shape), class: class, simpleRead: Mere(shape, &class), fingerprint: FingerprintOf(sql, true)})
 	}
 	return class, nil

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
@@ -169,23 +168,18 @@ type catalogBuilder struct {
 	// table row
 	columnCallable   map[string]bool
 	builtinFunctions []string // names of the functions in pg_catalog
-	changedNames     []string // the names whose effects changed, in order of the changes
-	changed          bool
+	rules            ruleGraph
 
 	conversions   map[string]effect // for each type, the side effects of converting a value to it
 	sources       map[string][]body // the sources of all functions with each name
+	sourceWrites  map[string]bool   // function names for which the source of some overload may write
 	withoutSource map[string]bool   // function names for which at least one overload has no source
 }
 
 // definitionQuery is the query of a view, a policy or a domain.
 type definitionQuery struct {
-	row           []string
-	lower         string // the query's text in lower case
-	usesStartTime bool
-	calls         []string
-	// how many name changes had been recorded when this query was last classified; 0 if it never
-	// was
-	seen int
+	row  []string
+	code codeAnalysis
 }
 
 // source is the code of a function and its argument defaults, or the code that runs when a relation
@@ -209,7 +203,7 @@ func NewCatalog(rows [][]string) (*Catalog, error) {
 func newCatalogBuilder(rows [][]string, loadedRelations map[string]struct{}) (*catalogBuilder, error) {
 	b := &catalogBuilder{Catalog: newCatalog(), columnCallable: make(map[string]bool)}
 	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
-	b.loadedNames = loadedRelations
+	b.sourceWrites, b.loadedNames = make(map[string]bool), loadedRelations
 	for i, row := range rows {
 		if len(row) != columnCount {
 			return nil, fmt.Errorf("catalog: row %d has %d columns, want %d", i, len(row), columnCount)
@@ -224,10 +218,7 @@ func newCatalogBuilder(rows [][]string, loadedRelations map[string]struct{}) (*c
 // build propagates side effects between dependent objects until nothing changes, and returns the
 // finished Catalog.
 func (b *catalogBuilder) build() *Catalog {
-	for b.changed = true; b.changed; {
-		b.changed = false
-		b.propagateEffectsOnce()
-	}
+	b.propagateEffects()
 	b.finish()
 	b.recordLeaderOnlyCauses()
 	b.Catalog.builtin = newCatalog()
@@ -275,7 +266,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		b.mergeEffect(b.relations, row[colName], e)
 	case "view", "policy", "domain": // row[colText] is the object's defining query
 		body := analyzeSQLBody(row[colText])
-		b.queries = append(b.queries, definitionQuery{row: row, lower: strings.ToLower(row[colText]), usesStartTime: body.code.effect.timed, calls: body.code.calls})
+		b.queries = append(b.queries, definitionQuery{row: row, code: body.code})
 		if row[colKind] == "view" { // a write to the view may reach its base tables
 			b.writeSources = append(b.writeSources, source{name: row[colName], body: body})
 		}
@@ -379,7 +370,7 @@ func builtinEffect(function, volatility string) effect {
 }
 
 // mergeEffect adds the side effects in e to the map entry for the given name. If that changes the
-// entry, it records that another round of propagation is needed.
+// entry, the rules that read the name must run again.
 func (b *catalogBuilder) mergeEffect(table map[string]effect, name string, e effect) {
 	old, ok := table[name]
 	joined := e
@@ -388,67 +379,7 @@ func (b *catalogBuilder) mergeEffect(table map[string]effect, name string, e eff
 	}
 	if !ok || joined != old {
 		table[name] = joined
-		b.changedNames = append(b.changedNames, name)
-		b.changed = true
-	}
-}
-
-// isClassificationCurrent reports whether classifying the query q again would give the same result. That is so
-// if its text mentions no object whose side effects have changed since the last classification. An
-// object whose name has special characters is assumed to be mentioned in every text. A domain's
-// query is never up to date, because it also depends on the source code of its functions.
-func (b *catalogBuilder) isClassificationCurrent(q *definitionQuery) bool {
-	if q.seen == 0 || q.row[colKind] == "domain" || strings.Contains(q.lower, `\`) {
-		return false
-	}
-	return !slices.ContainsFunc(b.changedNames[q.seen:], func(name string) bool {
-		return name == "" || !hasOnlyWordCharacters(name) || strings.Contains(q.lower, strings.ToLower(name))
-	})
-}
-
-// hasOnlyWordCharacters reports whether name consists only of letters, digits and underscores.
-func hasOnlyWordCharacters(name string) bool {
-	return !strings.ContainsFunc(name, func(c rune) bool { return c != '_' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
-}
-
-// propagateEffectsOnce makes one pass over all objects, and adds to each the side effects of the
-// objects that it uses directly.
-func (b *catalogBuilder) propagateEffectsOnce() {
-	for _, source := range b.bodies {
-		e := b.effectOfSource(source)
-		e.hiddenReads = b.mayReadTables(&source.code)
-		b.mergeEffect(b.functions, source.name, e)
-	}
-	for _, source := range b.writeSources {
-		b.addWriteEffect(source.name, b.effectOfFunctionBody(source.body))
-	}
-	b.propagateImplicitTypeEffects()
-	for i := range b.queries {
-		q := &b.queries[i]
-		if b.isClassificationCurrent(q) {
-			continue
-		}
-		q.seen = len(b.changedNames)
-		row := q.row
-		catalog := b.Catalog
-		if row[colKind] == "domain" {
-			catalog = b.catalogIgnoringReadOnlyVolatile(q.calls)
-		}
-		class := classifyDefinitionQuery(row[colText], catalog)
-		e := effect{
-			reason: class.Reason, pin: class.Pin, frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
-			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.usesStartTime,
-			userCode: class.RunsUserCode(), dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
-			hiddenReads: !class.Footprint.Known,
-		}
-		if row[colKind] == "domain" {
-			b.addConversionEffect(row[colName], e)
-		} else {
-			b.mergeEffectWithReason(b.relations, row[colName], e, ReasonRelation)
-		}
-	}
-	for _, row := range b.links {
-		b.propagateEffectAlongDependency(row)
+		b.rules.markChanged(name)
 	}
 }
 
@@ -473,12 +404,17 @@ func (b *catalogBuilder) addWriteEffect(relation string, e effect) {
 }
 
 // effectOfFunctionBody returns what a function does according to its source.
-func (c *Catalog) effectOfFunctionBody(body body) effect { return c.effectOfSource(source{body: body}) }
+func (c *Catalog) effectOfFunctionBody(body body) effect {
+	return c.effectOfSource(&source{body: body}, new(budget))
+}
 
-func (c *Catalog) effectOfSource(s source) effect {
-	e := c.effectOfCommands(&s.code, s.readOnly)
+func (c *Catalog) effectOfSource(s *source, work *budget) effect {
+	e := c.effectOfCommands(&s.code, s.readOnly, work)
 	if e.dynamic || s.code.templates {
-		e = e.merge(c.effectOfCommands(&s.strings, s.readOnly))
+		e = e.merge(c.effectOfCommands(&s.strings, s.readOnly, work))
+	}
+	if work.exceeded() {
+		return e.merge(unanalyzedEffect)
 	}
 	return e
 }
@@ -501,23 +437,28 @@ func (c *Catalog) mayReadTables(code *codeAnalysis) bool {
 	return slices.ContainsFunc(code.operators, func(operator string) bool { return c.operators[operator].hiddenReads })
 }
 
-func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool) effect {
+func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool, work *budget) effect {
 	e := found.effect
+	add := func(o effect) {
+		if work.spendBytes(e.mergeCost(o)) {
+			e = e.merge(o)
+		}
+	}
 	for _, call := range found.calls {
 		if called, ok := c.functions[call]; ok {
 			called.arg = argNone
-			e = e.merge(called)
+			add(called)
 		} else if !lex.IsASCII(call) && !c.Has(call) { // the name may differ from the Catalog's in encoding or case
-			e = e.merge(dynamicSQL)
+			add(dynamicSQL)
 		}
 	}
 	for _, word := range found.words {
 		if r, ok := c.relations[word]; ok {
 			r.nextval = r.nextval && !readOnly
-			e = e.merge(r)
+			add(r)
 		}
 		if !readOnly {
-			e = e.merge(c.writeEffects[word].orNoEffect())
+			add(c.writeEffects[word].orNoEffect())
 		}
 	}
 	return e
@@ -559,17 +500,34 @@ func (b *catalogBuilder) finish() {
 		}
 	}
 	b.summarizeNonASCIINames()
-	for _, table := range []map[string]effect{b.functions, b.relations, b.types, b.writeEffects} {
-		for _, e := range table {
-			for name := range strings.FieldsSeq(e.reads + " " + e.sets) {
-				if isCustomSetting(name) {
-					b.settings = append(b.settings, name)
-				}
+	b.listCustomSettings()
+}
+
+// maxCatalogSettings limits the number of names that CustomSettings returns.
+const maxCatalogSettings = 10000
+
+// listCustomSettings collects the custom settings that the sources name.
+func (b *catalogBuilder) listCustomSettings() {
+	names := make(map[string]struct{})
+	add := func(e *effect) {
+		for name := range strings.FieldsSeq(e.reads + " " + e.sets) {
+			if len(names) < maxCatalogSettings && isCustomSetting(name) {
+				names[strings.Clone(name)] = struct{}{}
 			}
 		}
 	}
-	slices.Sort(b.settings)
-	b.settings = slices.Clone(slices.Compact(b.settings))
+	for _, list := range [][]source{b.bodies, b.writeSources} {
+		for i := range list {
+			s := &list[i]
+			if add(&s.code.effect); s.code.templates || s.code.effect.dynamic || b.functions[s.name].dynamic || b.writeEffects[s.name].dynamic {
+				add(&s.strings.effect)
+			}
+		}
+	}
+	for i := range b.queries {
+		add(&b.queries[i].code.effect)
+	}
+	b.settings = slices.Sorted(maps.Keys(names))
 }
 
 // anyNonASCIIName is the key of the combined side effects of all objects whose names are not ASCII.

@@ -127,11 +127,11 @@ const maxUnseen = 4 << 10
 // recordUnloadedRelation adds name to the statement's list of relations that must still be loaded
 // (Class.Unseen), if the Catalog is partial and has not looked that name up.
 func (w *sqlClassifier) recordUnloadedRelation(name []byte) {
-	if w.cat.loadedNames == nil || len(name) == 0 || len(w.class.Unseen) > maxUnseen {
+	if w.cat.loadedNames == nil || len(name) == 0 || len(w.unseen) > maxUnseen {
 		return
 	}
 	if _, ok := w.cat.loadedNames[string(name)]; !ok {
-		w.class.Unseen += "\x00" + string(name)
+		w.unseen = append(append(w.unseen, 0), name...)
 	}
 }
 

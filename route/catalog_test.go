@@ -117,9 +117,9 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 	mustQuery(t, conn, "RESET lock_timeout")
 }
 
-// TestSettledQueries checks that, in any order of the rows, classifying the queries that isClassificationCurrent
-// skipped would change nothing.
-func TestSettledQueries(t *testing.T) {
+// TestSettledEffects checks that, in any order of the rows, running all rules again would change
+// nothing.
+func TestSettledEffects(t *testing.T) {
 	rows, err := storedRows()
 	if err != nil {
 		t.Fatal(err)
@@ -131,15 +131,18 @@ func TestSettledQueries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for b.changed = true; b.changed; {
-			b.changed = false
-			b.propagateEffectsOnce()
+		b.propagateEffects()
+		b.rules.clock++
+		for _, r := range b.rules.rules {
+			r.run()
 		}
-		for i := range b.queries {
-			b.queries[i].seen = 0
+		for name, n := range b.rules.names {
+			if n.time == b.rules.clock {
+				t.Errorf("running all rules again changed the effect of %q", name)
+			}
 		}
-		if b.propagateEffectsOnce(); b.changed {
-			t.Errorf("classifying all queries again changed the effects of %q", b.changedNames[b.queries[0].seen:])
+		if b.rules.restart {
+			t.Error("running all rules again changed the effect of all expressions")
 		}
 	}
 }

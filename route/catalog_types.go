@@ -36,16 +36,13 @@ func (b *catalogBuilder) propagateTypeEffect(row []string) {
 	// colName is the target type; colText is pg_cast.castcontext, followed by "b" if the type is
 	// built in
 	case "cast":
-		b.propagateCastEffect(row)
+		b.propagateCastEffect(row, row[colName])
 	case "operator": // row[colText] is not empty if the operator may be used implicitly
 		e := b.effectOfImplementingFunction(row)
 		if _, builtin := fallbackCatalog.operators[row[colName]]; builtin || row[colText] != "" {
 			e = b.ignoreVolatileIfSourceIsReadOnly(row[colDetail], e)
 		}
 		b.mergeEffectWithReason(b.operators, row[colName], e, ReasonOperator)
-		if row[colText] != "" {
-			b.addEffectToAllExpressions(b.operators[row[colName]], ReasonOperator)
-		}
 	case "support": // a support function of an operator class, called to sort, group and compare
 		b.addEffectToAllExpressions(b.ignoreVolatileIfSourceIsReadOnly(row[colDetail], b.effectOfImplementingFunction(row)), ReasonOperator)
 	case "uses": // the type row[colName] contains the type row[colDetail]
@@ -64,15 +61,13 @@ func (b *catalogBuilder) propagateTypeEffect(row []string) {
 	}
 }
 
-func (b *catalogBuilder) propagateCastEffect(row []string) {
+// propagateCastEffect records the side effects of a cast under one name of its target type.
+func (b *catalogBuilder) propagateCastEffect(row []string, name string) {
 	e := b.effectOfImplementingFunction(row)
 	if strings.HasSuffix(row[colText], "b") {
 		e = b.ignoreVolatileIfSourceIsReadOnly(row[colDetail], e)
 	}
-	b.addConversionEffect(row[colName], e)
-	for alias := range strings.FieldsSeq(typeAliases[row[colName]]) {
-		b.addConversionEffect(alias, e)
-	}
+	b.addConversionEffect(name, e)
 	switch row[colText] {
 	case "ib":
 		b.addEffectToAllExpressions(e, ReasonType)
@@ -111,17 +106,19 @@ var writingWords = strings.Fields(`insert update delete merge truncate copy lock
 // call implicitly. VOLATILE is the default, so it says little. A source with an exception handler
 // does not qualify, because the handler could hide that a follower has refused a write.
 func (b *catalogBuilder) ignoreVolatileIfSourceIsReadOnly(function string, e effect) effect {
-	if e.reason != ReasonVolatile || b.sources[function] == nil || b.withoutSource[function] {
-		return e
+	if e.reason == ReasonVolatile && b.sources[function] != nil && !b.withoutSource[function] && !b.sourceWrites[function] {
+		e.reason = ReasonRead
 	}
-	writes := func(word string) bool { return slices.Contains(writingWords, word) }
-	for _, body := range b.sources[function] {
-		if body.code.catches || b.effectOfFunctionBody(body).reason != ReasonRead || slices.ContainsFunc(body.code.words, writes) {
-			return e
-		}
-	}
-	e.reason = ReasonRead
 	return e
+}
+
+// recordIfSourceWrites records whether the source of a function, whose effect is e, may write.
+func (b *catalogBuilder) recordIfSourceWrites(s *source, e effect) {
+	writes := func(word string) bool { return slices.Contains(writingWords, word) }
+	if !b.sourceWrites[s.name] && (e.reason != ReasonRead || s.code.catches || slices.ContainsFunc(s.code.words, writes)) {
+		b.sourceWrites[s.name] = true
+		b.rules.markChanged(s.name)
+	}
 }
 
 // catalogIgnoringReadOnlyVolatile returns a copy of the Catalog that has only the given functions. In the copy, a
@@ -156,8 +153,7 @@ func (b *catalogBuilder) addEffectToAllExpressions(e effect, r Reason) {
 	e = b.everywhere.merge(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, hiddenReads: e.hiddenReads})
 	if e != b.everywhere {
 		b.everywhere = e
-		b.changedNames = append(b.changedNames, "") // the empty name forces every view, policy and domain to be classified again
-		b.changed = true
+		b.rules.restart = true
 	}
 }
 

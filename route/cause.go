@@ -71,9 +71,10 @@ type leaderOnlyCause struct {
 }
 
 const (
-	maxObstacles  = 32 // most constructs requiring the leader that are listed for one statement
-	maxCauseDepth = 4  // maximum number of nested objects that an explanation names
-	maxRemedies   = 8  // maximum number of SQL commands that an explanation suggests
+	maxObstacles    = 32  // most constructs requiring the leader that are listed for one statement
+	maxCauseDepth   = 4   // maximum number of nested objects that an explanation names
+	maxRemedies     = 8   // maximum number of SQL commands that an explanation suggests
+	maxRemedySearch = 256 // maximum number of objects that are searched for remedies
 
 	markStable = "ALTER FUNCTION %s STABLE"
 	setLogged  = "ALTER TABLE %s SET LOGGED"
@@ -179,6 +180,10 @@ func (s *remedySearch) collectFixCommands(obstacles []followerReadBlocker) {
 		}
 		if s.seen[o.object] {
 			continue
+		}
+		if len(s.seen) == maxRemedySearch {
+			s.permanent, s.writes = true, true
+			return
 		}
 		s.seen[o.object] = true
 		s.permanent, s.writes = s.permanent || from.permanent, s.writes || from.writes

@@ -97,7 +97,7 @@ func releaseCommandParser(w *sqlClassifier) {
 // classify reads all statements of the text and returns their combined class.
 func (w *sqlClassifier) classify() Class {
 	w.prev2, w.prev, w.cur, w.next, w.before = lex.Token{}, lex.Token{}, lex.Token{}, lex.Token{}, lex.Token{}
-	w.tail = tailOperand
+	w.tail, w.budget, w.literalBudget = tailOperand, budget{}, budget{}
 	w.advance()
 	w.advance()
 	all := Class{Kind: Empty, Reason: ReasonEmpty, Footprint: Footprint{Known: true}}
@@ -115,6 +115,11 @@ func (w *sqlClassifier) classify() Class {
 		}
 		if w.cur.Kind == lex.TBad {
 			return w.classForLexicalError()
+		}
+		one.limitSettings()
+		if !w.budget.spendBytes(joinCost(&all, &one)) {
+			w.dependsOnLiteral = true
+			return unanalyzedClass
 		}
 		if n++; n == 1 {
 			all = one
@@ -141,7 +146,7 @@ func (w *sqlClassifier) readStatement() Class {
 	w.class = Class{Kind: Write, Reason: ReasonRead, Footprint: Footprint{Known: true}, At: int(w.cur.From)}
 	w.target, w.anyNameIsTarget, w.dynamic = false, false, false
 	w.depth, w.nctes, w.calling, w.arg, w.atomic = 0, 0, false, argNone, 0
-	w.writeEffect, w.evaluates = effect{}, false
+	w.writeEffect, w.evaluates, w.unseen = effect{}, false, w.unseen[:0]
 	w.fields, w.functionInFrom, w.sourceList = effect{}, false, false
 	w.frames[0] = parenthesisLevel{fresh: true}
 	w.prev = lex.Token{} // ignore the previous statement's last token
@@ -174,7 +179,9 @@ func (w *sqlClassifier) readStatement() Class {
 	}
 	w.class.SetsOnly = w.class.SetsOnly && !declares
 	if w.class.Reason == ReasonRead {
-		w.class.Kind, w.class.Unseen = Read, ""
+		w.class.Kind = Read
+	} else {
+		w.class.Unseen = string(w.unseen)
 	}
 	return w.class
 }
@@ -206,7 +213,7 @@ func (w *sqlClassifier) mayEvaluateExpressions() bool {
 // afterwards.
 func (w *sqlClassifier) analyzeLiteralsAsDynamicSQL(first lex.Token) {
 	w.dependsOnLiteral = true
-	e := analyzeSQLBody(string(w.lex.Src[first.From:w.cur.From])).strings.effect
+	e := w.analyzeBody(w.lex.Src[first.From:w.cur.From], false).strings.effect
 	w.applyEffect(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary})
 }
 
@@ -489,24 +496,32 @@ func (w *sqlClassifier) readRoleOrDatabaseSettings() {
 // readDo reads a DO statement and analyzes the code in its string.
 func (w *sqlClassifier) readDo() {
 	w.markNotRead(ReasonUtility)
-	var source string
+	var code []byte
 	otherLanguage := false
 	for w.advance(); !w.atEnd(); w.readToken() {
 		switch text := w.text(w.cur); {
 		case w.prev.Kind == lex.TWord && bytes.EqualFold(w.text(w.prev), []byte("language")):
 			otherLanguage = !bytes.EqualFold(bytes.Trim(text, `"'`), []byte("plpgsql"))
 		case w.cur.Kind == lex.TString:
-			content, exact := unquote(text)
-			if source = string(content); !exact {
+			var exact bool
+			if len(text) > maxSource { // too long to analyze, so spare the copy
+				code = text
+			} else if code, exact = unquote(text); !exact {
 				w.applyEffect(dynamicSQL)
 			}
 		}
 	}
-	body := analyzeFunctionSource(source, otherLanguage)
+	body := w.analyzeBody(code, otherLanguage)
 	for _, word := range body.allNames() {
 		w.recordUnloadedRelation([]byte(word))
 	}
-	e := w.cat.effectOfFunctionBody(body)
+	e := w.cat.effectOfSource(&source{body: body}, &w.budget)
 	w.applyEffect(e)
 	w.class.Nextval = w.class.Nextval || e.nextval
+	w.class.Schema = w.class.Schema || e.pin&PinUnread != 0
+}
+
+// analyzeBody analyzes code inside the text, within the budget that is left for the text.
+func (w *sqlClassifier) analyzeBody(src []byte, otherLanguage bool) body {
+	return analyzeSource(src, otherLanguage, &w.budget, &w.literalBudget)
 }

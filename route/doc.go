@@ -15,6 +15,7 @@
 //   - class.go, join.go, footprint.go, settings.go: the Class and its parts.
 //   - classify.go, command.go: the entry point and the commands.
 //   - walk.go, clause.go, lookup.go: the walk through a query, and the lookup of its names.
+//   - budget.go: the limits on the analysis of one text.
 //   - cache.go: the cache of classes.
 //   - fingerprint.go: statements without their literals, and their fingerprints.
 //   - cause.go: the explanation of why a statement is not a read, with its remedy.

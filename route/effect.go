@@ -23,6 +23,9 @@ type effect struct {
 	defaults bool   // may change the default settings of later sessions
 	signals  bool   // may cancel or terminate other sessions
 
+	// the settings are too many to list, so the object counts as running dynamic SQL
+	manySettings bool
+
 	userCode     bool // may run user-defined code
 	dynamic      bool // may run SQL that is computed at run time
 	temporary    bool // may create a temporary object
@@ -70,8 +73,21 @@ func (e effect) merge(o effect) effect {
 	e.temporary = e.temporary || o.temporary
 	e.unreplicated = e.unreplicated || o.unreplicated
 	e.hiddenReads = e.hiddenReads || o.hiddenReads
-	e.sets, e.reads = Union(e.sets, o.sets), Union(e.reads, o.reads)
+	if e.manySettings = e.manySettings || o.manySettings; !e.manySettings {
+		e.sets, e.reads = Union(e.sets, o.sets), Union(e.reads, o.reads)
+	}
+	if e.manySettings || len(e.sets) > MaxSettingsLen || len(e.reads) > MaxSettingsLen {
+		e.manySettings, e.sets, e.reads, e.dynamic, e.userCode = true, "", "", true, true
+		if e.reason == ReasonRead {
+			e.reason = ReasonSessionState
+		}
+	}
 	return e
+}
+
+// mergeCost returns the cost of e.merge(o) in copied bytes.
+func (e *effect) mergeCost(o effect) int {
+	return mergeCost(e.sets, o.sets) + mergeCost(e.reads, o.reads)
 }
 
 // effectOverride returns the hard-coded side effects of a function for which the volatility in

@@ -60,7 +60,17 @@ func Join(a, b Class) Class {
 	if a.Reset >= ResetDeallocate && b.Reset >= ResetDeallocate {
 		both.Reset = max(both.Reset, ResetDeallocateAll)
 	}
+	both.limitSettings()
 	return both
+}
+
+// joinCost returns the cost of Join(a, b) in copied bytes.
+func joinCost(a, b *Class) int {
+	cost := mergeCost(a.Sets, b.Sets) + mergeCost(a.Sets, b.Made()) + mergeCost(a.Reads, b.Reads)
+	if b.Owns != "" {
+		cost += len(a.Owns)
+	}
+	return cost
 }
 
 // Running returns the classification of a statement that executes another one, as EXECUTE does. The

@@ -15,13 +15,12 @@ type LongText struct {
 	catalog *Catalog
 	pending []byte // the end of the text so far, which has not been examined
 	found   effect
+	work    budget // the work on commands that may change custom settings
 }
 
 const (
 	// lookahead is how much text after a word is examined with it.
 	lookahead = 256
-	// maxLongSettings bounds the length of the list of settings.
-	maxLongSettings = 4 << 10
 )
 
 // NewLongText returns a LongText that looks names up in c, which may be nil.
@@ -76,7 +75,7 @@ func (t *LongText) examineWord(word, context []byte) {
 		t.addEffect(e)
 	}
 	switch {
-	case string(name) == "set" && mayNameCustomSetting(rest), string(name) == "set_config":
+	case string(name) == "set" && mayNameCustomSetting(rest) && hasDottedName(rest), string(name) == "set_config":
 		t.readSetting(context)
 	case len(rest) == 0:
 	case string(name) == "load" && mayBeginWithFileName(rest):
@@ -105,6 +104,14 @@ func mayNameCustomSetting(text []byte) bool {
 	return true
 }
 
+// hasDottedName reports whether the second or third token of the text after SET is a dot, as in
+// SET [SESSION] app.name. That is not so in UPDATE.
+func hasDottedName(text []byte) bool {
+	l := lex.Lexer{Src: text, Conforming: true}
+	l.Next()
+	return l.Next().Kind == lex.TDot || l.Next().Kind == lex.TDot
+}
+
 // mayBeginWithFileName reports whether text may begin with the quoted file name of a LOAD command. It
 // returns false for a quote followed by other punctuation, which more likely closes a string that
 // ends in the word "load".
@@ -118,8 +125,15 @@ func mayBeginWithFileName(text []byte) bool {
 // readSetting records the custom setting that SET or set_config at the beginning of text may
 // change.
 func (t *LongText) readSetting(text []byte) {
-	r := codeAnalyzer{found: &codeAnalysis{effect: noEffect}, src: text}
-	r.tokens, _ = tokenize(text, true)
+	if !t.work.spendBytes(len(text)) {
+		t.found.pin |= PinSetting
+		return
+	}
+	r := codeAnalyzer{found: &codeAnalysis{effect: noEffect, budget: &t.work}, src: text}
+	r.tokens, _ = tokenize(text, true, &t.work)
+	if t.work.exceeded() {
+		t.found.pin |= PinSetting
+	}
 	switch {
 	case r.identifierAt(0) == "set_config" && r.tokenKind(1) == lex.TOpen:
 		r.readSetConfig(1)
@@ -131,12 +145,13 @@ func (t *LongText) readSetting(text []byte) {
 
 func (t *LongText) addEffect(e effect) {
 	t.found.pin |= e.pin
-	if len(t.found.sets) > maxLongSettings {
+	if len(t.found.sets) > MaxSettingsLen || e.sets != "" && t.work.exceeded() {
 		t.found.pin |= PinSetting
 		return
 	}
 	for name := range strings.FieldsSeq(e.sets) {
 		if isCustomSetting(name) {
+			t.work.spendBytes(mergeCost(t.found.sets, name))
 			t.found.sets = Union(t.found.sets, name)
 		}
 	}

@@ -64,7 +64,7 @@ func (w *sqlClassifier) checkNameForImplicitCalls(f *parenthesisLevel) {
 	column := w.isColumnReference(f)
 	if len(w.cat.writeEffects) > 0 && !column {
 		if e, ok := w.cat.writeEffects[string(w.implicitCallKey())]; ok {
-			w.writeEffect = w.writeEffect.orNoEffect().merge(e)
+			w.writeEffect = w.mergeEffects(w.writeEffect, e)
 		}
 	}
 	dotted := w.prev.Kind == lex.TDot && w.next.Kind != lex.TOpen
@@ -120,7 +120,7 @@ func (w *sqlClassifier) applyFieldAccessEffect(e effect) {
 	if w.before.Kind == lex.TDot {
 		w.applyEffect(e)
 	} else {
-		w.fields = w.fields.orNoEffect().merge(e)
+		w.fields = w.mergeEffects(w.fields, e)
 	}
 }
 
@@ -161,7 +161,11 @@ func (w *sqlClassifier) isCTE(name []byte) bool {
 	}
 	var buf [lex.MaxName]byte
 	for _, s := range w.ctes[:w.nctes] {
-		if bytes.Equal(name, lex.AppendFoldedIdentifier(buf[:0], w.lex.Src[s.from:s.to])) {
+		// Folding takes time, and cannot match if the lengths differ by more than the quotes.
+		if written := int(s.to - s.from); written < len(name) || len(name) < lex.MaxName && written > 2*len(name)+2 {
+			continue
+		}
+		if w.budget.spendBytes(len(name)) && bytes.Equal(name, lex.AppendFoldedIdentifier(buf[:0], w.lex.Src[s.from:s.to])) {
 			return true
 		}
 	}
@@ -184,7 +188,7 @@ func (w *sqlClassifier) readCall(f *parenthesisLevel) {
 		w.markNotRead(ReasonUnknownFunction)
 		w.class.Nextval = true
 		if w.isCallEvaluatedAtRunTime() {
-			w.class.Sets = Union(w.class.Sets, AnySetting)
+			w.class.Sets = w.mergeSettings(w.class.Sets, AnySetting)
 		}
 	}
 	w.calling, w.arg = true, e.arg
@@ -291,7 +295,15 @@ func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	if e.hiddenReads {
 		w.class.Footprint = Footprint{}
 	}
-	w.class.Sets, w.class.Reads = Union(w.class.Sets, e.sets), Union(w.class.Reads, e.reads)
+	w.class.Sets, w.class.Reads = w.mergeSettings(w.class.Sets, e.sets), w.mergeSettings(w.class.Reads, e.reads)
+}
+
+// mergeEffects returns the union of two effects, and counts the work. The first may be the zero value.
+func (w *sqlClassifier) mergeEffects(a, b effect) effect {
+	if !w.budget.spendBytes(a.mergeCost(b)) {
+		return a
+	}
+	return a.orNoEffect().merge(b)
 }
 
 // foldedName returns the identifier that t stands for: without its quotes if it is quoted, and

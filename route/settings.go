@@ -15,7 +15,12 @@ const AllSettings = "all"
 // that any setting may change, because the statement calls a function that is not in the catalog.
 const AnySetting = "?"
 
-// Union merges two lists of settings in the form of Class.Sets: sorted names separated by spaces.
+// MaxSettingsLen limits the length in bytes of a list of settings. A session that changes more keeps
+// its connection (PinSetting), and a statement that reads more runs on the leader.
+const MaxSettingsLen = 4 << 10
+
+// Union merges two lists of settings in the form of Class.Sets: sorted names separated by spaces. It
+// takes linear time, and allocates only if b adds a name to a.
 func Union(a, b string) string {
 	switch {
 	case b == "" || a == b:
@@ -23,9 +28,67 @@ func Union(a, b string) string {
 	case a == "":
 		return b
 	}
-	names := append(strings.Fields(a), strings.Fields(b)...)
-	slices.Sort(names)
-	return strings.Join(slices.Compact(names), " ")
+	var merged strings.Builder
+	copied, at := 0, 0 // offsets in a: the end of what merged has, and the first name that is not less than b's
+	for name := range strings.SplitSeq(b, " ") {
+		next := ""
+		for ; at < len(a); at += len(next) + 1 {
+			if next, _, _ = strings.Cut(a[at:], " "); next >= name {
+				break
+			}
+		}
+		if at < len(a) && next == name {
+			continue
+		}
+		if merged.Len() == 0 {
+			merged.Grow(len(a) + len(b) + 2)
+		}
+		if end := min(at, len(a)+1); end > copied {
+			merged.WriteString(a[copied : end-1])
+			merged.WriteByte(' ')
+			copied = end
+		}
+		merged.WriteString(name)
+		merged.WriteByte(' ')
+	}
+	switch {
+	case merged.Len() == 0:
+		return a
+	case copied >= len(a):
+		return merged.String()[:merged.Len()-1]
+	}
+	merged.WriteString(a[copied:])
+	return merged.String()
+}
+
+// limitSettings shortens the lists of settings that exceed MaxSettingsLen.
+func (c *Class) limitSettings() {
+	if len(c.Sets) > MaxSettingsLen {
+		c.Sets, c.Pin = AnySetting, c.Pin|PinSetting
+	}
+	if len(c.Reads) > MaxSettingsLen {
+		c.Reads = unlistedSettings
+	}
+}
+
+// unlistedSettings stands in Class.Reads for settings that are too many to list. No session has set
+// it, so the statement runs on the leader.
+const unlistedSettings = "?"
+
+// mergeSettings returns the Union of two lists, and counts the work.
+func (w *sqlClassifier) mergeSettings(a, b string) string {
+	if b == "" || !w.budget.spendBytes(mergeCost(a, b)) {
+		return a
+	}
+	return Union(a, b)
+}
+
+// mergeCost returns the cost of a Union in copied bytes. Comparing names is slower than copying them.
+func mergeCost(a, b string) int {
+	if b == "" {
+		return 0
+	}
+	return 4 * (len(a) + len(b))
 }
 
 // Without returns a list of settings with name removed.
@@ -64,7 +127,7 @@ func (w *sqlClassifier) recordSettingChange(name string) {
 		w.addPin(PinSetting)
 		return
 	}
-	w.class.Sets = Union(w.class.Sets, names)
+	w.class.Sets = w.mergeSettings(w.class.Sets, names)
 }
 
 // isCustomSetting reports whether a lower-case name is a custom setting ("Customized Options" in
@@ -80,7 +143,7 @@ func (w *sqlClassifier) recordSettingRead(name string) bool {
 	if !isCustomSetting(name) {
 		return nodeIndependentSettings[name].reason == ReasonRead
 	}
-	w.class.Reads = Union(w.class.Reads, name)
+	w.class.Reads = w.mergeSettings(w.class.Reads, name)
 	return true
 }
 

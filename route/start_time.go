@@ -23,6 +23,7 @@ func usesStartTime(text []byte, conforming bool) bool {
 	l := lex.Lexer{Src: text, Conforming: conforming}
 	var buf [lex.MaxName]byte
 	var prev2, prev lex.Token
+	var lookahead budget
 	is := func(t lex.Token, word string) bool {
 		return t.Kind == lex.TWord && bytes.EqualFold(text[t.From:t.To], []byte(word))
 	}
@@ -45,7 +46,7 @@ func usesStartTime(text []byte, conforming bool) bool {
 			case "now", "transaction_timestamp", "current_timestamp", "current_date", "current_time", "localtime", "localtimestamp":
 				return true
 			case "age":
-				if next.Kind != lex.TOpen || hasOneArgument(l) { // (value).age is a call, too
+				if next.Kind != lex.TOpen || hasOneArgument(l, &lookahead) { // (value).age is a call, too
 					return true
 				}
 			}
@@ -55,11 +56,19 @@ func usesStartTime(text []byte, conforming bool) bool {
 }
 
 // hasOneArgument reports whether the argument list at the lexer's position may have just one
-// argument.
-func hasOneArgument(l lex.Lexer) bool {
-	depth := 0
+// argument. Nested calls scan the same text again, so the work is counted.
+func hasOneArgument(l lex.Lexer, work *budget) bool {
+	depth, end := 0, int32(-1)
 	for range maxArgumentTokens {
-		switch l.Next().Kind {
+		t := l.Next()
+		if end < 0 {
+			end = t.From
+		}
+		if !work.spend(1) || !work.spendBytes(int(t.To-end)) {
+			break
+		}
+		end = t.To
+		switch t.Kind {
 		case lex.TOpen, lex.TOpenBracket:
 			depth++
 		case lex.TClose, lex.TCloseBracket:

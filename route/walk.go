@@ -18,12 +18,15 @@ type sqlClassifier struct {
 	prev2, prev, cur, next lex.Token
 	before                 lex.Token // the token that precedes the current name and its schema qualifier, if any
 
-	class       Class
-	writeEffect effect // side effects, such as triggers, of writing the relations named so far
-	depth       int    // nesting depth of parentheses and brackets; frames[depth] is the current frame
-	frames      [maxDepth]parenthesisLevel
-	ctes        [maxCTEs]span // the WITH names that are in scope
-	nctes       int
+	budget        budget // the work on the whole text
+	literalBudget budget // the work on string literals that may be run as SQL
+	unseen        []byte // the statement's Class.Unseen
+	class         Class
+	writeEffect   effect // side effects, such as triggers, of writing the relations named so far
+	depth         int    // nesting depth of parentheses and brackets; frames[depth] is the current frame
+	frames        [maxDepth]parenthesisLevel
+	ctes          [maxCTEs]span // the WITH names that are in scope
+	nctes         int
 
 	target           bool    // the next name is the relation that the statement writes
 	anyNameIsTarget  bool    // any name in the statement may be a relation that it writes
@@ -269,7 +272,7 @@ func (w *sqlClassifier) closeParenthesis(f *parenthesisLevel) {
 		if f.commas != 2 || w.prev.Word != lex.WTrue || w.prev2.Kind != lex.TComma {
 			w.recordSettingChange(name)
 		} else if isCustomSetting(name) {
-			w.class.Local, w.class.Name = true, Union(w.class.Name, name)
+			w.class.Local, w.class.Name = true, w.mergeSettings(w.class.Name, name)
 		}
 	}
 	if f.tail == tailOperator {

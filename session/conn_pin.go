@@ -49,6 +49,11 @@ func (s *session) pinConnForSessionState(class *route.Class) {
 		return
 	}
 	pin := class.Pin
+	// The names of changed settings accumulate during a transaction.
+	if len(s.dirtySettings) > 2*route.MaxSettingsLen {
+		s.dirtySettings = route.AnySetting
+		s.setPinReasons(s.pins | route.PinSetting)
+	}
 	if s.cycle.failedWithoutEffect() && !class.Multi && s.txnStatus == wire.Idle {
 		pin &= checkablePins // an advisory lock survives a failed statement
 	}

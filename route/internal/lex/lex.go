@@ -46,6 +46,7 @@ type Lexer struct {
 	Src        []byte // must not contain a zero byte
 	Conforming bool   // standard_conforming_strings
 	Junk       bool   // set after a lexical error if some PostgreSQL version may still accept the text
+	Wasted     int    // after a lexical error, the number of bytes that were scanned in search of a token's end
 	pos        int
 }
 
@@ -112,11 +113,17 @@ func (l *Lexer) emit(k Kind, to int) Token {
 // emitErrorToken returns a TBad token for the rest of the text.
 func (l *Lexer) emitErrorToken() Token { return l.emit(TBad, len(l.Src)) }
 
+// emitErrorAfter is like emitErrorToken, for an error that was found after scanning up to end.
+func (l *Lexer) emitErrorAfter(end int) Token {
+	l.Wasted = end - l.pos
+	return l.emitErrorToken()
+}
+
 // Next returns the next token. At the end of the text, and after a lexical error, the token has
 // kind TEnd.
 func (l *Lexer) Next() Token {
 	if !l.skipSpace() {
-		return l.emitErrorToken()
+		return l.emitErrorAfter(len(l.Src))
 	}
 	if l.pos == len(l.Src) {
 		return l.emit(TEnd, l.pos)
@@ -289,7 +296,7 @@ func (l *Lexer) scanQuoted(k Kind, i int, quote byte, escapes, doubled bool) Tok
 			i++
 		}
 	}
-	return l.emitErrorToken()
+	return l.emitErrorAfter(len(l.Src))
 }
 
 // findLiteralContinuation returns the offset at which a string literal that ended before i continues, or
@@ -328,12 +335,12 @@ func (l *Lexer) scanDollar() Token {
 		i++
 	}
 	if l.byteAt(i) != '$' {
-		return l.emitErrorToken()
+		return l.emitErrorAfter(i)
 	}
 	tag := l.Src[l.pos : i+1]
 	n := bytes.Index(l.Src[i+1:], tag)
 	if n < 0 {
-		return l.emitErrorToken()
+		return l.emitErrorAfter(len(l.Src))
 	}
 	return l.emit(TString, i+1+n+len(tag))
 }
@@ -391,7 +398,7 @@ func (l *Lexer) skipDigits(i int) int {
 func (l *Lexer) endNumber(k Kind, i int) Token {
 	if classes[l.byteAt(i)]&cStart != 0 {
 		l.Junk = true
-		return l.emitErrorToken()
+		return l.emitErrorAfter(i)
 	}
 	return l.emit(k, i)
 }
@@ -415,7 +422,7 @@ func (l *Lexer) scanOperator() Token {
 	}
 	if i-l.pos > 2*MaxName { // unrealistically long, and slow to split
 		l.Junk = true
-		return l.emitErrorToken()
+		return l.emitErrorAfter(i)
 	}
 	for i > l.pos+1 && !foreign && (l.Src[i-1] == '+' || l.Src[i-1] == '-') {
 		i--
