@@ -35,6 +35,11 @@ type Conn struct {
 	TLSInfo   string            // TLS version and cipher suite, for display; set by Conn.Adopt
 	Floor     lsn.Position      // a WAL position that this connection's server is known to have reached
 
+	// The connection's database, and its server's role when it was opened. They are queried only if
+	// Login.Verify is set; zero means unknown.
+	DatabaseOID uint32
+	Role        topology.Role
+
 	In         wire.Buffer       // input from the server that has not been processed yet
 	Statements Statements        // statements prepared on the server
 	Settings   *Settings         // the session settings last applied to the connection; nil if none

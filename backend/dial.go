@@ -39,6 +39,10 @@ type Identity = servers.Identity
 // OnServers returns the name of the database on the servers.
 func (l *Login) OnServers() string { return cmp.Or(l.DBName, l.Database) }
 
+func (l *Login) isReplication() bool {
+	return slices.ContainsFunc(l.Params, func(p wire.Param) bool { return p.Name == "replication" })
+}
+
 // Dial connects to address and logs in. address is host:port, or directory:port for the Unix socket
 // in that directory. Dial blocks, so it must not run on an event loop. The caller must then call
 // Adopt or Close on the connection. An error from the server is a *pgconn.PgError.
@@ -51,6 +55,9 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, cancelKey: h.Key, Demanded: h.AuthMethod, encrypt: newCancelRequestTLSFunc(h, address, login)}
 	if err = c.loadInitialSettings(ctx, h, login); err == nil {
 		err = readAndVerifyServerIdentity(ctx, h, login.Verify)
+	}
+	if err == nil && login.Verify != nil && !login.isReplication() {
+		err = c.loadBinding(ctx, h)
 	}
 	if err == nil {
 		err = drainReadBuffer(ctx, h)
@@ -71,7 +78,7 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 // loadInitialSettings queries the settings that a new connection starts with, including those made
 // by login triggers. It skips replication connections.
 func (c *Conn) loadInitialSettings(ctx context.Context, h *servers.Conn, login Login) (err error) {
-	if slices.ContainsFunc(login.Params, func(p wire.Param) bool { return p.Name == "replication" }) {
+	if login.isReplication() {
 		return nil
 	}
 	c.Others, err = queryDefaultSettings(ctx, h)

@@ -42,6 +42,9 @@ func Full(err error) bool {
 // the password hash stored on the server. The server has not seen a failed login.
 func Keyless(err error) bool { return errors.Is(err, auth.ErrNoKeys) }
 
+// ErrWrongServer is wrapped by the errors for which WrongServer is true.
+var ErrWrongServer = servers.ErrWrongServer
+
 // WrongServer reports whether err means that Login.Verify has refused the server. Unavailable is
 // also true for such an error.
 func WrongServer(err error) bool { return errors.Is(err, servers.ErrWrongServer) }

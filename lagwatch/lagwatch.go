@@ -93,6 +93,8 @@ type Watcher struct {
 
 	onChange atomic.Pointer[func(node int)] // the callback registered with Watcher.OnServerChange
 
+	onDatabases atomic.Pointer[func(map[string]uint32, topology.Instant)]
+
 	// lifecycle serializes Start, SetNodes and Close.
 	lifecycle struct {
 		sync.Mutex

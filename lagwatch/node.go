@@ -199,6 +199,7 @@ func (n *nodeMonitor) connectAndSample(ctx context.Context) (lived time.Duration
 			"until its next restartpoint", "node", n.address)
 	}
 	histories := timelineHistoryCache{n: n, conn: l}
+	var databases databaseWatch
 	n.conflictsQueriedAt, n.peerCounter = 0, peerCounter{}
 	for n.isRunning() {
 		if err := n.takeSample(l, &s); err != nil {
@@ -211,6 +212,9 @@ func (n *nodeMonitor) connectAndSample(ctx context.Context) (lived time.Duration
 			return 0, err
 		}
 		if err := n.refreshUpstreamReport(l, &s); err != nil {
+			return 0, err
+		}
+		if err := n.checkDatabases(l, &s, &databases); err != nil {
 			return 0, err
 		}
 		n.publishSample(s)

@@ -16,6 +16,7 @@
 //   - A connection serves only sessions with the same startup parameters (the same fingerprint),
 //     because RESET and DISCARD restore the startup values. All fingerprints count toward the same
 //     limit.
+//   - A connection is closed when its server's role changes, or its database loses the group's name.
 //   - A group has at most Size + Reserve connections, plus one spare for brief requests.
 //   - A connection that is closed with [Group.Abandon] counts toward all limits until its backend
 //     has exited, or its server is unreachable or replaced.
@@ -39,4 +40,5 @@
 //   - full.go: delaying new dials after a server has refused a login
 //   - pause.go: draining and renewing a database's connections
 //   - monitor.go: verifying the server's identity
+//   - database.go: verifying a connection's database and its server's role
 package pool

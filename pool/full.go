@@ -44,6 +44,10 @@ func (g *Group) openConn(ctx context.Context, r *Request) (*backend.Conn, error)
 	c, server, err := g.pool.dialAndVerifyServer(ctx, g.key.Node, g.address, r.Login)
 	if err == nil {
 		c.Idle = &idleWatcher{group: g, conn: c, server: server}
+		if err := g.checkNewConn(c); err != nil {
+			c.Close()
+			return nil, err
+		}
 	}
 	if backend.Keyless(err) {
 		g.mu.Lock()

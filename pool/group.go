@@ -24,6 +24,7 @@ type Group struct {
 	pool          *Pool
 	key           Key
 	address       string
+	database      *databaseName
 	currentLimits atomic.Pointer[Limits] // replaced by Configure
 	sharedLimits  [2]*sharedLimit        // the per-database limit and the per-user limit
 

@@ -23,7 +23,10 @@ type reachabilityMonitor interface {
 
 // SetMonitor makes the pool use a connection only if m confirms that it reaches the node's current
 // server. It must be called before the pool opens a connection.
-func (p *Pool) SetMonitor(m Monitor) { p.monitor = m }
+func (p *Pool) SetMonitor(m Monitor) {
+	p.monitor = m
+	p.roles, _ = m.(roleMonitor)
+}
 
 // dialAndVerifyServer calls backend.Dial and also returns the server's identity. It fails if the
 // connection reaches a different server than the one that the Monitor sees at the node's address.
@@ -44,8 +47,9 @@ func (p *Pool) dialAndVerifyServer(ctx context.Context, node int, address string
 	return c, server, err
 }
 
-// isConnToCurrentServer reports whether c's node still refers to the server that c is connected to.
+// isConnToCurrentServer reports whether c's node still refers to the server that c is connected to, in the
+// same role, and whether c is still in the group's database.
 func (g *Group) isConnToCurrentServer(c *backend.Conn) bool {
 	m := g.pool.monitor
-	return m == nil || m.Watches(c.Node, c.Idle.(*idleWatcher).server)
+	return m == nil || m.Watches(c.Node, c.Idle.(*idleWatcher).server) && g.HasCurrentRole(c) && g.InCurrentDatabase(c)
 }

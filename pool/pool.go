@@ -74,7 +74,8 @@ type Pool struct {
 	cancel         context.CancelFunc
 	work           sync.WaitGroup // counts the maintenance loop, the dials, and functions posted to event loops
 
-	monitor Monitor // if nil, server identities are not verified
+	monitor Monitor     // if nil, server identities are not verified
+	roles   roleMonitor // the monitor, if it knows the nodes' roles
 
 	permits permits
 
@@ -87,6 +88,10 @@ type Pool struct {
 		groups       map[Key]weak.Pointer[Group]
 		sharedLimits map[sharedLimitKey]weak.Pointer[sharedLimit]
 		closed       bool
+
+		databaseNames  map[string]weak.Pointer[databaseName]
+		databaseOIDs   map[string]uint32 // as of the last SetDatabases
+		databaseOIDsAt topology.Instant
 	}
 }
 
@@ -100,6 +105,7 @@ func New(o Options) *Pool {
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.mu.groups = make(map[Key]weak.Pointer[Group])
 	p.mu.sharedLimits = make(map[sharedLimitKey]weak.Pointer[sharedLimit])
+	p.mu.databaseNames = make(map[string]weak.Pointer[databaseName])
 	p.SetTemplate("template1", true) // the default template of CREATE DATABASE
 	p.work.Add(1)
 	go p.maintenanceLoop() // this goroutine ends when p.ctx is cancelled; Pool.Close waits for it
@@ -114,7 +120,7 @@ func (p *Pool) Group(k Key, address string) *Group {
 	if g := p.mu.groups[k].Value(); g != nil {
 		return g
 	}
-	g := &Group{pool: p, key: k, address: address}
+	g := &Group{pool: p, key: k, address: address, database: p.databaseNameLocked(k.serverDBName())}
 	limits := p.options().limitsForGroup(k)
 	g.currentLimits.Store(limits)
 	g.sharedLimits = [...]*sharedLimit{
@@ -137,6 +143,9 @@ func (p *Pool) removeGarbageCollectedGroup(k Key) {
 	defer p.mu.Unlock()
 	if p.mu.groups[k].Value() == nil {
 		delete(p.mu.groups, k)
+	}
+	if name := k.serverDBName(); p.mu.databaseNames[name].Value() == nil {
+		delete(p.mu.databaseNames, name)
 	}
 }
 
@@ -248,7 +257,7 @@ func (g *Group) isTemplateDatabase() bool {
 }
 
 // isConnObsolete reports whether c must not be reused: it was opened before the last call of
-// Pool.Renew, its node refers to another server, or it has exceeded Limits.Lifetime.
+// Pool.Renew, its server, role or database has changed, or it has exceeded Limits.Lifetime.
 func (g *Group) isConnObsolete(c *backend.Conn, now time.Time) bool {
 	lifetime := g.limits().Lifetime
 	return g.Outdated(c) || !g.isConnToCurrentServer(c) || lifetime > 0 && now.Sub(c.Born) > lifetime

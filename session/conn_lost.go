@@ -153,6 +153,8 @@ func newConnLossClientError(cause error, fatal *wire.Error) *wire.Error {
 	case errors.Is(cause, errServerShuttingDown):
 		e := serverShutdownError
 		return &e
+	case errors.Is(cause, errFollowerPromoted), errors.Is(cause, errDatabaseRenamed):
+		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: cause.Error()}
 	case errors.Is(cause, errServerChanged):
 		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: errServerChanged.Error()}
 	case errors.Is(cause, errServerUnresponsive):

@@ -207,7 +207,7 @@ func (s *session) queueUnsentMessages(conn *backend.Conn, preQueries []string) {
 		s.scanForSuppressedWarnings()
 	}
 	needsSentinel := s.batchMayDeallocate() && s.txnStatus != wire.Failed && c.input != inputSkip
-	if s.pendingSettings == nil && len(preQueries) == 0 && !c.needsClientNames && !needsSentinel && s.canForwardUnchanged(conn) {
+	if s.pendingSettings == nil && len(preQueries) == 0 && !c.needsClientNames && !needsSentinel && !s.needsReadOnlyGuard() && s.canForwardUnchanged(conn) {
 		first, last := &c.steps[c.nextUnsent], &c.steps[len(c.steps)-1]
 		s.serverOut = append(s.serverOut, s.clientIn.Bytes()[first.off:last.off+last.size]...)
 		c.nextUnsent = len(c.steps)
@@ -274,6 +274,9 @@ func (s *session) rewriteAndQueueMessages(conn *backend.Conn, preQueries []strin
 	}
 	if detectDeallocate {
 		s.prepareMarkerToDetectDeallocateAll(conn)
+	}
+	if len(unsent) > 0 && s.needsReadOnlyGuard() {
+		s.queueReadOnlyGuard(unsent[0].typ)
 	}
 	for i := range unsent {
 		s.rewriteAndQueueMessage(conn, unsent[i])

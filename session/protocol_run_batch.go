@@ -24,6 +24,11 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if s.onLeader && s.readOnly {
 		return errNowReadOnly
 	}
+	if !s.onLeader {
+		if err := s.checkFollowerConn(); err != nil {
+			return err
+		}
+	}
 	s.markConnRanUserCode()
 	c.retryable, c.inReadOnlyBlock = retryable && b.complete, s.optimistic && s.onLeader && c.hasBind
 	c.mayCommit = s.needsCommitLSN(&c.class)

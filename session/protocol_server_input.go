@@ -150,6 +150,9 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		s.beginCopyIn(st)
 	case wire.ParameterStatus:
 		name, value := parseParameterStatus(msg)
+		if name == "in_hot_standby" {
+			s.recordStandbyStatus(value)
+		}
 		// Do not tell the client whether the node is a standby, or repeat values that the client
 		// already has.
 		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) {

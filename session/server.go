@@ -189,6 +189,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 		Board: board, Watch: watch, Stream: s.stream, OnTemplateStatus: p.SetTemplate, Log: s.log,
 		MonitorLogin: func() backend.Login { return s.options().Monitor },
 	})
+	s.watchDatabases()
 	s.auth = s.newAuthenticator(&o)
 	s.background.Add(3)
 	go s.fenceLoop()     // exits when s.ctx is cancelled; Close waits for it

@@ -1,0 +1,105 @@
+package session
+
+import (
+	"errors"
+	"sync/atomic"
+
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// A follower's connection belongs to one database, and to a server that refuses writes. The pool
+// drops its idle connections when either changes. This file does the same for held connections.
+
+// Causes of a connection loss.
+var (
+	errFollowerPromoted = errors.New("the follower that served this session was promoted")
+	errDatabaseRenamed  = errors.New("the database was renamed or dropped")
+)
+
+// watchDatabases passes the leader's list of databases to the pool, and discards the catalog of a name
+// that has come to mean another database.
+func (s *Server) watchDatabases() {
+	var last atomic.Pointer[map[string]uint32]
+	s.watcher.OnDatabases(func(oids map[string]uint32, at topology.Instant) {
+		s.pool.SetDatabases(oids, at)
+		if before := last.Swap(&oids); before != nil {
+			for name, oid := range *before {
+				if oids[name] != oid {
+					s.catalogs.InvalidateDatabase(name)
+				}
+			}
+		}
+	})
+}
+
+// checkFollowerConn returns a connLostError if the batch must not run on the held follower connection.
+func (s *session) checkFollowerConn() error {
+	if !s.group.InCurrentDatabase(s.serverConn) {
+		return &connLostError{cause: errDatabaseRenamed}
+	}
+	// A transaction that began on a standby stays read-only, so only a new one can write.
+	class := &s.cycle.class
+	mayBeginWrite := !isReadKind(class.Kind) && (class.Multi || class.Kind == route.Write && s.txnStatus == wire.Idle)
+	if mayBeginWrite && !s.isPromoted() {
+		if err := s.refreshStandbyStatus(); err != nil {
+			return err
+		}
+	}
+	if s.isPromoted() && (s.readOnly || mayBeginWrite || s.txnStatus == wire.Idle) {
+		return &connLostError{cause: errFollowerPromoted}
+	}
+	return nil
+}
+
+// refreshStandbyStatus makes the server report whether it was promoted, which it does before each
+// ReadyForQuery. A health check may show that much later. A Sync does not affect an open transaction.
+func (s *session) refreshStandbyStatus() error {
+	run := s.queryBeforeBatch
+	if s.pendingSettings != nil { // they are sent together with the batch
+		run = s.runInternalQueries
+	}
+	return run(func() error {
+		s.ensureServerWriteBuffer()
+		return s.sendSyncAndWait()
+	})
+}
+
+// isPromoted reports whether the server of the held follower connection is known to accept writes.
+func (s *session) isPromoted() bool {
+	return s.serverConn.Role == topology.RoleLeader || !s.group.HasCurrentRole(s.serverConn)
+}
+
+// recordStandbyStatus handles a server's report of in_hot_standby.
+func (s *session) recordStandbyStatus(value string) {
+	if c := s.serverConn; value == "off" && c.Role != topology.RoleLeader {
+		c.Role, c.Unfit = topology.RoleLeader, true
+	}
+}
+
+// needsReadOnlyGuard reports whether a read-only session is about to send a batch that may begin a
+// transaction and write. DISCARD ALL must be the first statement of its transaction.
+func (s *session) needsReadOnlyGuard() bool {
+	c := &s.cycle
+	return s.readOnly && s.txnStatus == wire.Idle && !c.sentToServer && !isReadKind(c.class.Kind) &&
+		(c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly && c.class.Reset != route.ResetDiscardAll)
+}
+
+// queueReadOnlyGuard makes the transaction read-only in which the next message of a read-only session
+// runs, in case its follower is promoted while the message is on its way. No Sync follows the guard,
+// so both share a transaction. It takes no snapshot, so the client can still choose the isolation level.
+func (s *session) queueReadOnlyGuard(next byte) {
+	if next == wire.Query && !s.cycle.class.Multi && s.serverKeepsImplicitTxn() {
+		return
+	}
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
+	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, []byte("SET transaction_read_only = on\x00\x00\x00"))
+	s.serverOut = append(wire.AppendBindHead(s.serverOut, []byte(internalQueryName), internalQueryName, 6), 0, 0, 0, 0, 0, 0)
+	s.serverOut = wire.AppendExecute(s.serverOut, internalQueryName)
+	s.serverOut = wire.AppendClosePortal(s.serverOut, internalQueryName)
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
+	for _, typ := range [...]byte{wire.Close, wire.Parse, wire.Bind, wire.Execute, wire.Close, wire.Close} {
+		s.cycle.trackInternalMessage(step{typ: typ, purpose: purposeInternalQuery})
+	}
+}
