@@ -116,14 +116,6 @@ func TestNodesByName(t *testing.T) {
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
-	// The catalog is loaded over a new connection, which could reach the second address before that
-	// address is a node.
-	pgtest.Eventually(t, "the catalog is loaded", func() bool {
-		var node string
-		proxytest.Exec(t, conn, "SELECT 1")
-		pgtest.Must(t, conn.QueryRow(t.Context(), "SHOW lsnproxy.node", pgx.QueryExecModeSimpleProtocol).Scan(&node))
-		return strings.Contains(node, "no usable follower")
-	})
 	proxytest.Exec(t, conn, "BEGIN")
 	proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)")
 
@@ -235,5 +227,29 @@ func TestChangingAddresses(t *testing.T) {
 		if r.Node == last && r.Count > 2 {
 			t.Errorf("%d reads are reported for %s, including those of former nodes", r.Count, r.Node)
 		}
+	}
+}
+
+// TestNameGainsAddress checks that new connections still reach a node's server, and that its held
+// connections stay open, while the node's name has a second address that is not a node yet.
+func TestNameGainsAddress(t *testing.T) {
+	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	s := newService(t)
+	s.forward("127.0.0.2", cluster.Leader().Addr())
+	s.forward("127.0.0.3", cluster.Followers()[0].Addr())
+	s.dns.Host(serviceName, "127.0.0.2")
+	p := s.startProxy("dns.refresh=1h", "leader_wait=2s")
+	s.awaitNodes(p, serviceName+" usable")
+	var open []*pgx.Conn
+	for i := range 3 { // each transaction needs a new server connection
+		conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/postgres?sslmode=disable")
+		pgtest.Must(t, err)
+		defer conn.Close(t.Context())
+		proxytest.Exec(t, conn, fmt.Sprintf("BEGIN; CREATE TABLE t%d ()", i))
+		open = append(open, conn)
+		s.dns.Host(serviceName, "127.0.0.3", "127.0.0.2")
+	}
+	for _, conn := range open {
+		proxytest.Exec(t, conn, "COMMIT")
 	}
 }

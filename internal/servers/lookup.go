@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 )
@@ -63,7 +64,7 @@ type hostCache struct {
 
 // hostEntry is the state of one host name. hostCache.mu guards it.
 type hostEntry struct {
-	known []netip.Addr // the latest successful result; nil once DNS says that the name does not exist
+	known []netip.Addr // the latest successful result, in dialing order; nil once DNS says that the name does not exist
 	// the latest lookup took longer than connections are willing to wait for DNS
 	wasSlow bool
 	running *dnsLookup
@@ -75,6 +76,7 @@ type dnsLookup struct {
 	started time.Time
 	done    chan struct{} // closed when the lookup has finished and its result is set
 	found   []netip.Addr
+	ordered []netip.Addr // the same addresses, in the order in which they are dialed
 	err     error
 }
 
@@ -83,13 +85,13 @@ func (c *hostCache) lookUpAddresses(ctx context.Context, host string) ([]netip.A
 	l, known, wasSlow := c.startLookup(host)
 	switch {
 	case known == nil:
-		return l.await(ctx)
+		return l.awaitInDialOrder(ctx)
 	case wasSlow:
 		return known, nil
 	}
 	ctx, cancel := context.WithDeadline(ctx, l.started.Add(c.patience))
 	defer cancel()
-	found, err := l.await(ctx)
+	found, err := l.awaitInDialOrder(ctx)
 	if err != nil && !isNotFound(err) {
 		return known, nil
 	}
@@ -138,7 +140,8 @@ func (c *hostCache) runLookup(e *hostEntry, l *dnsLookup) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if l.err == nil || isNotFound(l.err) {
-		e.known = l.found
+		l.ordered = keepOrder(e.known, l.found)
+		e.known = l.ordered
 	}
 	e.running, e.wasSlow = nil, time.Since(l.started) > c.patience
 	close(l.done)
@@ -153,6 +156,26 @@ func (l *dnsLookup) await(ctx context.Context) ([]netip.Addr, error) {
 		err := ctx.Err()
 		return nil, &net.DNSError{Name: l.host, Err: "no response from DNS", UnwrapErr: err, IsTimeout: errors.Is(err, context.DeadlineExceeded)}
 	}
+}
+
+// awaitInDialOrder is like await, but returns the addresses in the order in which to dial them.
+func (l *dnsLookup) awaitInDialOrder(ctx context.Context) ([]netip.Addr, error) {
+	if _, err := l.await(ctx); err != nil {
+		return nil, err
+	}
+	return l.ordered, nil
+}
+
+// keepOrder returns the addresses found, with the known ones first and in their previous order. Name
+// servers return addresses in any order. If a name gains the address of another server, new
+// connections must still reach the one that is monitored, or the name would seem to have moved.
+func keepOrder(known, found []netip.Addr) (ordered []netip.Addr) {
+	for _, a := range slices.Concat(known, found) {
+		if slices.Contains(found, a) && !slices.Contains(ordered, a) {
+			ordered = append(ordered, a)
+		}
+	}
+	return ordered
 }
 
 // isNotFound reports whether err is a name server's response that the name does not exist.
