@@ -69,6 +69,7 @@ func analyzeSource(src []byte, otherLanguage bool, code, literals *budget) body 
 	if valid := r.read(src); !valid || otherLanguage {
 		b.code.effect = b.code.effect.merge(dynamicSQL)
 	}
+	b.code.effect.lasting = otherLanguage // the language's interpreter has global variables
 	// The server parses the source at each call, perhaps with standard_conforming_strings off.
 	// Literals then end elsewhere, so that other words are code.
 	if !otherLanguage && bytes.Contains(src, []byte(`\'`)) {

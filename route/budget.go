@@ -31,11 +31,11 @@ func (b *budget) exceeded() bool { return b.spent > maxWork }
 // unanalyzedEffect is the effect of code that is too large to analyze.
 var unanalyzedEffect = effect{
 	reason: ReasonUnreadable, pin: PinUnread, timed: true, nextval: true, prepared: true,
-	userCode: true, dynamic: true, temporary: true, unreplicated: true, hiddenReads: true,
+	userCode: true, lasting: true, dynamic: true, temporary: true, unreplicated: true, hiddenReads: true,
 }
 
 // unanalyzedClass is the class of a query string that is too large to analyze.
 var unanalyzedClass = Class{
 	Reason: ReasonUnreadable, Pin: PinUnread, Prepared: PreparedAny, CopyIn: true, Multi: true, Ends: true, Schema: true, Drop: true,
-	Defaults: true, Timed: true, Nextval: true, Currval: true, UserCode: true, Dynamic: true, Temporary: true, Unreplicated: true,
+	Defaults: true, Timed: true, Nextval: true, Currval: true, UserCode: true, Lasting: true, Dynamic: true, Temporary: true, Unreplicated: true,
 }

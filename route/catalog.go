@@ -37,7 +37,7 @@ type Catalog struct {
 	// side effects of writing each relation, such as those of its triggers; the key "" is for event
 	// triggers
 	writeEffects map[string]effect
-	native       bool // some C functions may keep state in the server process
+	native       bool // see Native
 	incomplete   bool // some definitions could not be read because of locks
 	builtin      *Catalog
 	loadedNames  map[string]struct{}         // relation names that were looked up; nil if all relations are loaded
@@ -51,6 +51,7 @@ type Catalog struct {
 	everywhere       effect
 	anyType          effect   // union of the side effects of all types' casts, constraints and operators
 	anyWriteRunsCode bool     // an assignment cast between built-in types has user code
+	lastingRelations bool     // reading or writing some relation may leave state that no reset removes
 	libraryTypes     bool     // an extension defines a type in a loadable library
 	hasNonASCIINames bool     // some table of side effects has the key anyNonASCIIName
 	hasLegacyNames   bool     // some of those names are not in UTF-8
@@ -135,7 +136,8 @@ func (c *Catalog) HasLibraryTypes() bool { return c.libraryTypes }
 // relations or user-defined functions.
 func (c *Catalog) Builtin() *Catalog { return c.builtin }
 
-// Native reports whether the database has C functions that may keep state in the server process.
+// Native reports whether the database has code that may keep state in the server process: unknown C
+// functions, dblink, or a language other than SQL and PL/pgSQL.
 func (c *Catalog) Native() bool { return c.native }
 
 // Held reports whether some definitions could not be read because another session held a lock.
@@ -278,9 +280,11 @@ func (b *catalogBuilder) addRow(row []string) error {
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
 	case "fires": // row[colText] is code that runs when the relation is written
 		b.writeSources = append(b.writeSources, source{name: row[colName], body: analyzeSQLBody(strings.TrimPrefix(row[colText], "CREATE RULE "))})
+	case "language": // DO can run code in the language
+		b.Catalog.native = true
 	case "held":
 		b.Catalog.incomplete = true
-	case "inherits", "cascades", "uses", "signature", "operand", "carries", "cast", "support":
+	case "inherits", "cascades", "uses", "signature", "operand", "carries", "cast", "support", "plans":
 		b.links = append(b.links, row)
 	default:
 		return fmt.Errorf("catalog: unknown row kind %q", row[colKind])
@@ -329,9 +333,10 @@ func (b *catalogBuilder) addFunction(row []string) {
 	}
 	e, ok := effectOverride(function)
 	if e = e.orNoEffect().merge(volatilityEffect(row[colMark], ReasonVolatile)); !ok && is("c") {
-		e.pin = PinLibrary
-		b.Catalog.native = true
+		e.pin, e.lasting = PinLibrary, true
 	}
+	e.lasting = e.lasting && !is("q") || is("o") // an SQL function may have the name of a special one
+	b.Catalog.native = b.Catalog.native || e.lasting
 	if is("h") {
 		e = e.merge(unknownEffect)
 	}
@@ -416,7 +421,16 @@ func (c *Catalog) effectOfSource(s *source, work *budget) effect {
 	if work.exceeded() {
 		return e.merge(unanalyzedEffect)
 	}
+	e.lasting = e.lasting || c.native && (e.dynamic || c.mayRunLastingCodeImplicitly(&s.code))
 	return e
+}
+
+// mayRunLastingCodeImplicitly reports whether a source may leave state that no reset removes, other
+// than by a plain call: through an operator, a type, column notation or a relation with a computed name.
+func (c *Catalog) mayRunLastingCodeImplicitly(code *codeAnalysis) bool {
+	return c.everywhere.lasting || code.templates && c.lastingRelations ||
+		slices.ContainsFunc(code.words, func(word string) bool { return c.functions[word].lasting || c.types[word].lasting }) ||
+		slices.ContainsFunc(code.operators, func(operator string) bool { return c.operators[operator].lasting })
 }
 
 // mayReadTables reports whether the source of a function may read a table. Any word may be the name
@@ -476,6 +490,9 @@ func (b *catalogBuilder) propagateEffectAlongDependency(row []string) {
 		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orNoEffect())
 	case "cascades": // a write to a referenced table cascades to the referencing table
 		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orNoEffect())
+	case "plans": // the planner may run the function for any statement on the relation
+		b.mergeEffectWithReason(b.relations, row[colName], b.functions[row[colDetail]].forIsolation(), ReasonRelation)
+		b.addWriteEffect(row[colName], b.functions[row[colDetail]].forIsolation())
 	default:
 		b.propagateTypeEffect(row)
 	}

@@ -81,6 +81,9 @@ WITH RECURSIVE named AS (
   SELECT t.oid, t.typname FROM pg_catalog.pg_type t
   WHERE t.oid IN (SELECT p.prorettype FROM routine p WHERE p.oid >= 16384 AND p.prolang = 13 AND p.oid NOT IN (SELECT oid FROM member))
     AND t.oid >= 16384 AND t.typtype = 'b' AND t.typinput::pg_catalog.oid >= 16384 AND t.typinput NOT IN (SELECT oid FROM member)
+), range_with_code AS MATERIALIZED (
+  -- The planner calls a range type's subtype_diff function for its estimates.
+  SELECT r.rngtypid, p.function FROM pg_catalog.pg_range r JOIN callee p ON p.oid = r.rngsubdiff WHERE r.rngtypid >= 16384 AND NOT p.compiled
 ), type_with_code(oid, part) AS (
   -- Types for which code may run that a statement does not name, and the types that contain them.
   -- An operator that is chosen by its operand brings in its result type as if the operand contained it.
@@ -90,6 +93,7 @@ WITH RECURSIVE named AS (
     UNION SELECT CASE WHEN by_source THEN castsource ELSE casttarget END FROM user_cast
     UNION SELECT pg_catalog.unnest(ARRAY[oprleft, oprright]) FROM any_operator WHERE function <> '' AND (by_operand OR sorts)
     UNION SELECT oid FROM unreviewed_type
+    UNION SELECT rngtypid FROM range_with_code
     UNION SELECT amproclefttype FROM user_support) AS seeds(seed)
   WHERE seed >= 16384
   UNION

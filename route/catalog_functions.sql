@@ -29,6 +29,8 @@ WHERE p.oid NOT IN (SELECT oid FROM topology_overload)
 UNION ALL
 -- Keywords that look like function calls and cannot name a function on this server.
 SELECT 'keyword', word, '', '', '' FROM pg_catalog.pg_get_keywords() WHERE catcode = 'C'
+UNION ALL
+SELECT 'language', lanname::text, '', '', '' FROM pg_catalog.pg_language WHERE lanispl AND lanname <> 'plpgsql'
 -- CHECK constraints of domains.
 UNION ALL
 SELECT 'domain', t.typname::text, '', '', 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0)

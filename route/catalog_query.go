@@ -30,7 +30,8 @@ var (
 	//go:embed catalog_functions.sql
 	functionsPart string
 	//go:embed catalog_relations.sql
-	relationsPart string
+	relationsText string
+	relationsPart = strings.Replace(relationsText, "(planner_calls)", "("+plannerCalls+")", 1)
 	//go:embed catalog_types.sql
 	typesPart string
 )

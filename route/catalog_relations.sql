@@ -23,6 +23,10 @@ SELECT 'policy', relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END,
        CASE WHEN h.oid IS NULL THEN 'SELECT ' || pg_catalog.pg_get_expr(p.polqual, p.polrelid) ELSE '' END
 FROM pg_catalog.pg_policy p JOIN relation c ON c.oid = p.polrelid LEFT JOIN held h ON h.oid = p.polrelid
 WHERE p.polcmd IN ('r', '*') AND p.polqual IS NOT NULL
+-- Functions that the planner runs. See plannerCalls in tables.go, which is substituted here.
+UNION ALL
+SELECT DISTINCT 'plans', c.relname::text, '', p.proname::text, ''
+FROM (planner_calls) e JOIN relation c ON c.oid = e.relid JOIN pg_catalog.pg_proc p ON p.oid = e.function
 -- Code that runs when a relation is written: triggers, rules, defaults and CHECK constraints.
 -- Foreign keys and views propagate such writes to other relations.
 UNION ALL

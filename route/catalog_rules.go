@@ -139,7 +139,8 @@ func (b *catalogBuilder) propagateEffects() {
 	g.names = make(map[string]*ruleNode)
 	b.addRules()
 	components := g.components()
-	// Catalog.everywhere and Catalog.anyType are not names. They change only a few times.
+	// The effects that stand for all expressions, types or relations have no names. They change only
+	// a few times.
 	for changed := true; changed; {
 		for _, rules := range components {
 			g.settle(rules)
@@ -147,6 +148,9 @@ func (b *catalogBuilder) propagateEffects() {
 		before := b.anyType
 		g.clock++
 		b.propagateImplicitTypeEffects()
+		if b.native && !b.lastingRelations && (hasLasting(b.relations) || hasLasting(b.writeEffects)) {
+			b.lastingRelations, g.restart = true, true
+		}
 		if changed = g.restart || b.anyType != before; g.restart {
 			g.restart = false
 			for _, r := range g.rules {
@@ -154,6 +158,15 @@ func (b *catalogBuilder) propagateEffects() {
 			}
 		}
 	}
+}
+
+func hasLasting(table map[string]effect) bool {
+	for _, e := range table {
+		if e.lasting {
+			return true
+		}
+	}
+	return false
 }
 
 func (b *catalogBuilder) addRules() {
@@ -181,6 +194,8 @@ func (b *catalogBuilder) addRules() {
 		switch row[colKind] {
 		case "inherits", "cascades":
 			input, output, table = output, input, b.relations
+		case "plans":
+			table = b.relations
 		case "signature":
 			table = b.functions
 		case "operator", "operand":
@@ -220,7 +235,7 @@ func (b *catalogBuilder) applyDefinitionQuery(q *definitionQuery) {
 		e = effect{
 			reason: class.Reason, pin: class.Pin, frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
 			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.code.effect.timed,
-			userCode: class.RunsUserCode(), dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
+			userCode: class.RunsUserCode(), lasting: class.Lasting, dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
 			hiddenReads: !class.Footprint.Known,
 		}
 	}

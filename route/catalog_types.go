@@ -32,6 +32,10 @@ func (b *catalogBuilder) propagateTypeEffect(row []string) {
 	// values of the type in colName may implicitly call the function in colDetail, whose volatility
 	// is in colMark
 	case "carries":
+		if row[colMark] == "p" { // the planner calls the function, which cannot change a result
+			b.addTypeEffect(row[colName], b.functions[row[colDetail]].forIsolation())
+			return
+		}
 		b.addTypeEffect(row[colName], b.effectOfImplementingFunction(row))
 	// colName is the target type; colText is pg_cast.castcontext, followed by "b" if the type is
 	// built in
@@ -150,7 +154,7 @@ func (b *catalogBuilder) addEffectToAllExpressions(e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
 	}
-	e = b.everywhere.merge(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, hiddenReads: e.hiddenReads})
+	e = b.everywhere.merge(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, lasting: e.lasting, hiddenReads: e.hiddenReads})
 	if e != b.everywhere {
 		b.everywhere = e
 		b.rules.restart = true
@@ -185,6 +189,7 @@ func (c *Catalog) ApplyParameterTypes(class *Class, types []byte) {
 		class.Kind, class.Reason, class.SetsOnly = Write, ReasonType, false
 	}
 	class.UserCode = class.UserCode || c.anyType.userCode
+	class.Lasting = class.Lasting || c.anyType.lasting
 	if c.anyType.hiddenReads || c.anyType.reason != ReasonRead {
 		class.Footprint = Footprint{}
 	}

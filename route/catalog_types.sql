@@ -28,6 +28,8 @@ SELECT DISTINCT CASE WHEN t.oid IN (SELECT oid FROM closed_type) THEN 'carries' 
 FROM user_support s JOIN pg_catalog.pg_type t ON t.oid = s.amproclefttype
 UNION ALL
 SELECT 'carries', typname::text, 'r', '', '' FROM unreviewed_type
+UNION ALL
+SELECT 'carries', t.typname::text, 'p', r.function, '' FROM range_with_code r JOIN pg_catalog.pg_type t ON t.oid = r.rngtypid
 -- Types, functions and operators that contain, take or return a type with implicitly run code.
 UNION ALL
 SELECT DISTINCT 'uses', whole.typname::text, '', part.typname::text, ''

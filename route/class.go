@@ -218,6 +218,9 @@ type Class struct {
 	// UserCode means that the statement may run code other than PostgreSQL's own: a function, a
 	// trigger or a DO block. RunsUserCode also covers statements that could not be parsed.
 	UserCode bool
+	// Lasting means that the statement may leave state in the server process that no reset removes,
+	// such as a dblink connection or the global variables of PL/Perl.
+	Lasting bool
 	// Dynamic means that the statement may run SQL that is computed at run time. Only the server
 	// can tell which session state that SQL has left.
 	Dynamic bool

@@ -192,7 +192,7 @@ func (w *sqlClassifier) applyImplicitCallEffects(first lex.Token) {
 	if w.fields.reason != ReasonUnreadable && (w.functionInFrom || w.sourceList) {
 		w.applyEffectAt(first, w.fields)
 	}
-	if e := &w.cat.everywhere; e.reason != ReasonRead || e.userCode || e.hiddenReads {
+	if e := &w.cat.everywhere; e.reason != ReasonRead || e.userCode || e.lasting || e.hiddenReads {
 		w.applyEffectAt(first, *e)
 	}
 	w.class.UserCode = w.class.UserCode || w.class.Reason == ReasonUtility
@@ -214,7 +214,7 @@ func (w *sqlClassifier) mayEvaluateExpressions() bool {
 func (w *sqlClassifier) analyzeLiteralsAsDynamicSQL(first lex.Token) {
 	w.dependsOnLiteral = true
 	e := w.analyzeBody(w.lex.Src[first.From:w.cur.From], false).strings.effect
-	w.applyEffect(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary})
+	w.applyEffect(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary, lasting: e.lasting || e.pin&PinLibrary != 0})
 }
 
 // readCommand reads the leading words that identify the statement. The caller reads the remaining
@@ -395,6 +395,10 @@ func (w *sqlClassifier) readDDL() {
 	w.advance()
 	w.class.Schema = !w.currentTokenIsOneOf("index", "unique", "role", "user", "group", "database", "tablespace",
 		"publication", "subscription", "statistics", "system", "collation", "conversion", "server")
+	if create && w.currentTokenIsOneOf("index", "unique", "statistics") {
+		w.readPlannerExpressions()
+		return
+	}
 	w.class.Native = create && w.currentTokenIsOneOf("extension")
 	for w.cur.Word == lex.WOr || w.cur.Word == lex.WReplace || w.cur.Word == lex.WLocal || w.cur.Word == lex.WGlobal {
 		w.advance()
@@ -431,6 +435,20 @@ func (w *sqlClassifier) readDDL() {
 	if drop {
 		w.class.Schema, w.class.Drop = false, w.class.Schema
 	}
+}
+
+// readPlannerExpressions reads the rest of CREATE INDEX or CREATE STATISTICS. These change the Catalog
+// only if their expressions run user code, which the planner then runs for reads of the table.
+func (w *sqlClassifier) readPlannerExpressions() {
+	statistics := w.currentTokenIsOneOf("statistics")
+	for expressions := false; !w.atEnd(); {
+		expressions = expressions || w.cur.Word == lex.WWhere || statistics && w.cur.Word == lex.WOn
+		counts := expressions || w.depth > 0 // elsewhere, a parenthesis follows the name of a table or a method
+		w.callsUserCode = false
+		w.readToken()
+		w.class.Schema = w.class.Schema || counts && w.callsUserCode
+	}
+	w.class.Schema = w.class.Schema && w.class.Pin != PinTemporary
 }
 
 // readDatabaseDDL reads CREATE, ALTER and DROP DATABASE.

@@ -27,6 +27,7 @@ type effect struct {
 	manySettings bool
 
 	userCode     bool // may run user-defined code
+	lasting      bool // may leave state in the server process that no reset removes
 	dynamic      bool // may run SQL that is computed at run time
 	temporary    bool // may create a temporary object
 	unreplicated bool // may read a sequence or an unlogged table
@@ -69,6 +70,7 @@ func (e effect) merge(o effect) effect {
 	e.defaults = e.defaults || o.defaults
 	e.signals = e.signals || o.signals
 	e.userCode = e.userCode || o.userCode
+	e.lasting = e.lasting || o.lasting
 	e.dynamic = e.dynamic || o.dynamic
 	e.temporary = e.temporary || o.temporary
 	e.unreplicated = e.unreplicated || o.unreplicated
@@ -83,6 +85,11 @@ func (e effect) merge(o effect) effect {
 		}
 	}
 	return e
+}
+
+// forIsolation returns the part of e that decides whether the next client may use the connection.
+func (e effect) forIsolation() effect {
+	return effect{reason: ReasonRead, userCode: e.userCode, lasting: e.lasting}
 }
 
 // mergeCost returns the cost of e.merge(o) in copied bytes.
@@ -132,11 +139,13 @@ var specialFunctions = newEffectTable(map[effect]string{
 		txid_current_if_assigned pg_current_xact_id_if_assigned`,
 	{reason: ReasonSessionState, prepared: true}:  `pg_prepared_statement`,
 	{reason: ReasonSessionState, currval: true}:   `currval lastval`,
-	{reason: ReasonSessionState, pin: PinSetting}: `setseed set_limit pg_replication_origin_session_setup`,
+	{reason: ReasonSessionState, pin: PinSetting}: `setseed set_limit`,
+	// DISCARD ALL does not end the session's replication origin.
+	{reason: ReasonSessionState, pin: PinSetting, lasting: true}: `pg_replication_origin_session_setup`,
 	// The client will use the process ID on the server that returned it.
 	{reason: ReasonSessionState, pin: PinIdentity}: `pg_backend_pid`,
 	// dblink's connections live in the session that opened them.
-	{reason: ReasonSessionState, pin: PinBackend}: `dblink_connect dblink_connect_u`,
+	{reason: ReasonSessionState, pin: PinBackend, lasting: true}: `dblink_connect dblink_connect_u`,
 	// The effect of set_config depends on its arguments.
 	{reason: ReasonSessionState, arg: argLocal}: `set_config`,
 	{reason: ReasonVolatile, defaults: true}:    `pg_reload_conf`,

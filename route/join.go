@@ -26,6 +26,7 @@ func Join(a, b Class) Class {
 		Nextval:  a.Nextval || b.Nextval,
 
 		UserCode:     a.RunsUserCode() || b.RunsUserCode(),
+		Lasting:      a.Lasting || b.Lasting,
 		Dynamic:      a.Dynamic || b.Dynamic,
 		Temporary:    a.Temporary || b.Temporary,
 		Unreplicated: a.Unreplicated || b.Unreplicated,

@@ -175,6 +175,7 @@ func (w *sqlClassifier) isCTE(name []byte) bool {
 // readCall reads the last part of a function's name, or a keyword that looks like a function call.
 func (w *sqlClassifier) readCall(f *parenthesisLevel) {
 	e, ok := w.cat.functions[string(w.foldedName(w.cur))]
+	w.callsUserCode = w.callsUserCode || e.userCode || !ok && w.cur.Word == lex.WNone
 	switch {
 	case ok:
 		setsOnly := e.arg == argLocal && !e.userCode && (w.class.Reason == ReasonRead || w.class.SetsOnly)
@@ -289,6 +290,7 @@ func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	w.class.Defaults = w.class.Defaults || e.defaults
 	w.class.Signals = w.class.Signals || e.signals
 	w.class.UserCode = w.class.UserCode || e.userCode
+	w.class.Lasting = w.class.Lasting || e.lasting || e.dynamic && w.cat.native
 	w.class.Dynamic = w.class.Dynamic || e.dynamic
 	w.class.Temporary = w.class.Temporary || e.temporary
 	w.class.Unreplicated = w.class.Unreplicated || e.unreplicated

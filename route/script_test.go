@@ -138,6 +138,7 @@ func formatClass(sql []byte, c Class) string {
 		{c.Defaults, "defaults"},
 		{c.Signals, "signals"},
 		{c.UserCode, "user-code"},
+		{c.Lasting, "lasting"},
 		{c.Dynamic, "dynamic"},
 		{c.Temporary, "temporary"},
 		{c.Unreplicated, "unreplicated"},

@@ -47,6 +47,7 @@ func TestServers(t *testing.T) {
 	t.Run("Extensions", func(t *testing.T) { testExtensions(t, bare) })
 	t.Run("Footprints", func(t *testing.T) { testFootprints(t, leader) })
 	t.Run("Unrecognized", func(t *testing.T) { testUnrecognized(t, bare) })
+	t.Run("PlannerCode", func(t *testing.T) { testPlannerCode(t, bare) })
 	t.Run("Held", func(t *testing.T) { testLockedRelations(t, leader, connect(t, c.Leader())) })
 	t.Run("Timely", func(t *testing.T) { testTimelyLiterals(t, leader) })
 	t.Run("Words", func(t *testing.T) { testReservedWords(t, leader) })

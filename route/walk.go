@@ -36,6 +36,7 @@ type sqlClassifier struct {
 	tail             tail    // what may follow the most recently closed parenthesis
 	atomic           int     // inside BEGIN ATOMIC: the number of ENDs still expected
 	dynamic          bool    // the statement calls a function that runs dynamic SQL
+	callsUserCode    bool    // a function or operator that is user code, or unknown, has been read
 	dependsOnLiteral bool    // the class depends on the value of a literal
 	name             [lex.MaxName]byte
 
@@ -203,6 +204,8 @@ func (w *sqlClassifier) readOperator() {
 		w.markNotRead(ReasonOperator)
 	}
 	w.class.UserCode = w.class.UserCode || e.userCode || !known
+	w.class.Lasting = w.class.Lasting || e.lasting
+	w.callsUserCode = w.callsUserCode || e.userCode || !known
 	w.class.Timed = w.class.Timed || e.timed
 	if e.hiddenReads {
 		w.class.Footprint = Footprint{}
@@ -271,6 +274,8 @@ func (w *sqlClassifier) closeParenthesis(f *parenthesisLevel) {
 		name := strings.ToLower(string(w.lex.Src[f.name.from:f.name.to]))
 		if f.commas != 2 || w.prev.Word != lex.WTrue || w.prev2.Kind != lex.TComma {
 			w.recordSettingChange(name)
+		} else if name == "seed" || name == "" { // the seed outlasts the transaction, so the connection needs a reset
+			w.class.UserCode = true
 		} else if isCustomSetting(name) {
 			w.class.Local, w.class.Name = true, w.mergeSettings(w.class.Name, name)
 		}

@@ -176,6 +176,7 @@ func (s *session) updateStateAfterCatalogReload() error {
 		s.setPinReasons(route.PinNone)
 		return nil
 	}
+	s.markConnIfStateLasts(class)
 	s.setPinReasons(s.pins | class.Pin)
 	if class.Schema {
 		s.ddlCatalogLoad = s.db.Invalidate()

@@ -155,9 +155,9 @@ func (s *session) recordDeallocateOrDiscard(class *route.Class) {
 		s.forgetNamedStatements()
 	}
 	if class.Reset == route.ResetDiscardAll && s.cycle.hasExecute && !s.cycle.failed {
-		// DISCARD ALL does not unload libraries or close connections that the backend itself has
-		// opened. Other sessions must not get a connection that has them.
-		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || s.pins&(route.PinLibrary|route.PinBackend|route.PinUnread) != route.PinNone
+		// DISCARD ALL does not unload libraries, close connections that the backend itself has
+		// opened, or change the random seed. Other sessions must not get a connection that has them.
+		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || s.pins&(lastingPins|route.PinSetting) != route.PinNone
 		// In a multi-statement batch, statements that await a catalog reload may follow the DISCARD
 		// ALL, so they are kept.
 		if !class.Multi {

@@ -1,6 +1,9 @@
 package session
 
-import "github.com/lsnproxy/lsnproxy/backend"
+import (
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/route"
+)
 
 // User-defined code can change the server session in ways that the proxy cannot detect, and
 // PostgreSQL cannot list custom settings. So a connection that has run such code is reset before a
@@ -10,6 +13,10 @@ import "github.com/lsnproxy/lsnproxy/backend"
 // The proxy uses its catalog to decide whether a statement runs user-defined code, and the catalog
 // may have been outdated. So a connection is also reset if the catalog has changed since its last
 // reset.
+//
+// No reset closes a dblink connection, unloads a library or clears the global variables of PL/Perl.
+// A connection that may have such state serves only the session that made it, and is closed when
+// another session would get it.
 
 // connNeedsReset reports whether c may hold state of another session.
 func (s *session) connNeedsReset(c *backend.Conn) bool {
@@ -33,6 +40,30 @@ func (s *session) markConnRanUserCode() {
 	if s.cycle.class.RunsUserCode() || s.ranDDL || s.db.Catalog() == nil {
 		s.serverConn.RanUserCode = true
 	}
+	s.markConnIfStateLasts(&s.cycle.class)
+}
+
+// markConnIfStateLasts makes this session the owner of its server connection if statements of the
+// given class may leave state that no reset removes. A statement that awaits a catalog load is
+// judged afterwards.
+func (s *session) markConnIfStateLasts(class *route.Class) {
+	if class.Lasting || class.Pin&lastingPins != route.PinNone ||
+		class.Sets != "" && class.Unknown() && !s.batchHasUnclassifiedStatements() && s.db.HasNativeFunctions() {
+		s.serverConn.Owner = s.id
+	}
+	if class.Pin&route.PinSetting != route.PinNone { // the seed, which a failed statement may have set too
+		s.serverConn.RanUserCode = true
+	}
+}
+
+// lastingPins are the pins whose state outlasts a reset.
+const lastingPins = route.PinLibrary | route.PinBackend | route.PinUnread
+
+// mayHaveOtherSessionsLastingState reports whether another session may have left state on c that no
+// reset removes. If the catalog has changed, it may have been outdated when user code ran.
+func (s *session) mayHaveOtherSessionsLastingState(c *backend.Conn) bool {
+	return c.Owner != 0 && c.Owner != s.id ||
+		c.RanUserCode && c.Session != s.id && c.Generation != s.db.Generation() && s.db.HasNativeFunctions()
 }
 
 // mustReplaceConn reports whether the session needs another connection because c may hold state
@@ -42,5 +73,6 @@ func (s *session) mustReplaceConn(c *backend.Conn) bool {
 	if s.db == nil { // the client is still logging in
 		return false
 	}
-	return c.Unfit || c.Made != nil && s.connHasOtherSessionsCustomSetting(c) || c.Triggered != nil && s.connNeedsReset(c)
+	return c.Unfit || s.mayHaveOtherSessionsLastingState(c) ||
+		c.Made != nil && s.connHasOtherSessionsCustomSetting(c) || c.Triggered != nil && s.connNeedsReset(c)
 }

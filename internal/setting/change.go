@@ -44,8 +44,10 @@ func (c *Change) Empty() bool { return c.Reset == "" && c.Encoding == "" && len(
 // clients share. The variant for followers is shorter, because a follower cannot have LISTEN,
 // temporary objects or sequence values.
 const (
-	resetFollower = "SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; CLOSE ALL; SELECT pg_catalog.pg_advisory_unlock_all(); "
-	resetLeader   = resetFollower + "UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; "
+	resetFollower = "SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; CLOSE ALL; SELECT pg_catalog.pg_advisory_unlock_all(), " + reseed + "; "
+	// reseed gives random() an unpredictable seed, which DISCARD ALL does not. Any code can call setseed.
+	reseed      = "pg_catalog.setseed(pg_catalog.float8div(pg_catalog.float8(pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), '0')), '9223372036854775808'))"
+	resetLeader = resetFollower + "UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; "
 )
 
 // DiffAfterReset returns the Change that resets a server session from any state, and then applies the

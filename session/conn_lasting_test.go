@@ -1,0 +1,83 @@
+package session_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+)
+
+// TestLastingStateDoesNotReachTheNextClient leaves state that DISCARD ALL does not remove on the
+// only connection of the pool, and looks for it from another client.
+func TestLastingStateDoesNotReachTheNextClient(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `CREATE EXTENSION dblink;
+		CREATE FUNCTION run(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END';
+		CREATE FUNCTION ordinary() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'`, withOneConnection)
+	const leader = "/* lsnproxy: consistency=leader */ "
+	connect := fmt.Sprintf("SELECT dblink_connect('remote', '%s')", c.Leader().URL("postgres"))
+	const connections = leader + "SELECT dblink_get_connections() IS NOT NULL"
+
+	direct := dialRaw(t, c.Leader().Addr(), nil)
+	direct.mustRun("SELECT setseed(0.5)")
+	seeded := leader + "SELECT random() = " + direct.firstRow("SELECT random()")
+	direct.mustRun(connect, "SELECT setseed(0.5)", "DISCARD ALL")
+	direct.expectRow(connections, "t")
+	direct.expectRow(seeded, "t")
+
+	runHidden := func(r *rawClient, sql string) {
+		got := r.sendBatch(&pgproto3.Parse{Query: "SELECT run($1)"}, &pgproto3.Bind{Parameters: [][]byte{[]byte(sql)}}, &pgproto3.Execute{})
+		if text := strings.Join(got, "; "); strings.Contains(text, "ErrorResponse") {
+			t.Fatal(text)
+		}
+	}
+	first, next := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	next.expectRow(connections, "f") // replaces the connection whose process ID the first client was told
+	runHidden(first, connect)
+	first.expectRow(connections, "t") // the client keeps its state until another needs the connection
+	next.expectRow(connections, "f")
+
+	first.exchange(query(connect + ", 1 / (random() * 0)::int")) // the error does not close the new connection
+	next.expectRow(connections, "f")
+
+	for _, statements := range [][]string{
+		{"SELECT setseed(0.5)", "DISCARD ALL"},
+		{"SET seed = 0.5", "DISCARD ALL"},
+		{"BEGIN", "SET LOCAL seed = 0.5", "COMMIT"},
+		{"SELECT set_config('seed', '0.5', true)"},
+		{"SELECT set_config('se' || 'ed', '0.5', true)"},
+	} {
+		first.mustRun(statements...)
+		if next.firstRow(seeded) != "f" {
+			t.Errorf("%q decides the next client's random()", statements)
+		}
+	}
+
+	const started = leader + "SELECT max(backend_start) FROM pg_stat_activity WHERE query LIKE '%max(backend_start)%'"
+	keepsConn := func(first, next *rawClient, run func()) bool {
+		before := next.firstRow(started)
+		run()
+		return next.firstRow(started) == before
+	}
+	if !keepsConn(first, next, func() { first.mustRun("SELECT ordinary()", "DO 'BEGIN END'") }) {
+		t.Error("an ordinary function costs a new connection")
+	}
+
+	// Without dblink, dynamic SQL costs only a reset, which also changes the seed.
+	direct.mustRun("CREATE DATABASE plain")
+	inPlain := map[string]string{"database": "plain"}
+	dialRaw(t, c.Leader().Addr(), inPlain).mustRun("CREATE FUNCTION run(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'")
+	first, next = p.dialRaw(t, inPlain), p.dialRaw(t, inPlain)
+	eventually(t, "the catalog is loaded", func() bool {
+		first.mustRun("SELECT FROM pg_class LIMIT 1")
+		return strings.Contains(first.firstRow("SHOW lsnproxy.node"), " follower:")
+	})
+	if !keepsConn(first, next, func() { runHidden(first, "SELECT setseed(0.5)") }) {
+		t.Error("dynamic SQL costs a new connection")
+	}
+	next.expectRow(seeded, "f")
+	if keepsConn(first, next, func() { first.mustRun("SELECT run($$LOAD 'auto_explain'$$)") }) {
+		t.Error("a connection with a loaded library is reused")
+	}
+}
