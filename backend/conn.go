@@ -56,6 +56,10 @@ type Conn struct {
 	// ID of the session that may have left state that no reset removes, and that alone may use the
 	// connection; 0 if none
 	Owner uint64
+	// the pins (a route.Pin) that apply if the session's role can use one of the schemas, whose OIDs are
+	// separated by spaces; the session asks the server before it releases the connection
+	ScopedPins uint16
+	PinSchemas string
 	// the version number of the database's catalog when the connection was last reset or ran its
 	// first statement
 	Generation uint64

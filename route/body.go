@@ -28,12 +28,13 @@ type codeAnalysis struct {
 	calls  []string // distinct names that are followed by a parenthesis
 	words  []string // all distinct names
 
-	operators []string // distinct operators, up to maxOperators
+	qualifiers []string // distinct names that are followed by a dot
+	operators  []string // distinct operators, up to maxOperators
 
 	templates bool // the text uses EXECUTE on a query that is constant except for quoted values (body_template.go)
 	catches   bool // the text has an exception handler
 
-	called map[string]bool // for each name in the text, whether it is followed by a parenthesis somewhere
+	called map[string]bool // for each name in the text, whether it is followed by a parenthesis somewhere; a qualifier is also listed with a zero byte
 	budget *budget
 }
 
@@ -261,6 +262,9 @@ func (r *codeAnalyzer) readName(i int) {
 		r.readKeyword(i, name)
 	}
 	r.found.addWord(name, call)
+	if r.tokenKind(i+1) == lex.TDot && !r.found.called[name+"\x00"] {
+		r.found.called[name+"\x00"], r.found.qualifiers = true, append(r.found.qualifiers, name)
+	}
 }
 
 func (c *codeAnalysis) addWord(word string, call bool) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
@@ -171,6 +172,7 @@ type catalogBuilder struct {
 	columnCallable   map[string]bool
 	builtinFunctions []string // names of the functions in pg_catalog
 	rules            ruleGraph
+	schemas          schemaGraph
 
 	conversions   map[string]effect // for each type, the side effects of converting a value to it
 	sources       map[string][]body // the sources of all functions with each name
@@ -189,7 +191,9 @@ type definitionQuery struct {
 type source struct {
 	name string
 	body
-	readOnly bool // the function is STABLE or IMMUTABLE, so it fires no trigger
+	schema   string // the OID of the object's schema, if that is private
+	definer  bool   // the function is SECURITY DEFINER
+	readOnly bool   // the function is STABLE or IMMUTABLE, so it fires no trigger
 }
 
 // NewCatalog builds a Catalog from the rows of CatalogQuery.
@@ -205,6 +209,7 @@ func NewCatalog(rows [][]string) (*Catalog, error) {
 func newCatalogBuilder(rows [][]string, loadedRelations map[string]struct{}) (*catalogBuilder, error) {
 	b := &catalogBuilder{Catalog: newCatalog(), columnCallable: make(map[string]bool)}
 	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
+	b.schemas = schemaGraph{oids: make(map[string]string), exposed: make(map[string]map[string]bool)}
 	b.sourceWrites, b.loadedNames = make(map[string]bool), loadedRelations
 	for i, row := range rows {
 		if len(row) != columnCount {
@@ -266,11 +271,11 @@ func (b *catalogBuilder) addRow(row []string) error {
 			b.recordLeaderOnlyRelation(row[colName], row[colMark])
 		}
 		b.mergeEffect(b.relations, row[colName], e)
-	case "view", "policy", "domain": // row[colText] is the object's defining query
+	case "view", "policy", "domain": // row[colText] is the object's defining query, and row[colDetail] its schema if that is private
 		body := analyzeSQLBody(row[colText])
 		b.queries = append(b.queries, definitionQuery{row: row, code: body.code})
 		if row[colKind] == "view" { // a write to the view may reach its base tables
-			b.writeSources = append(b.writeSources, source{name: row[colName], body: body})
+			b.writeSources = append(b.writeSources, source{name: row[colName], body: body, schema: row[colDetail]})
 		}
 	case "operator":
 		b.mergeEffect(b.operators, row[colName], noEffect)
@@ -279,7 +284,11 @@ func (b *catalogBuilder) addRow(row []string) error {
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
 	case "fires": // row[colText] is code that runs when the relation is written
-		b.writeSources = append(b.writeSources, source{name: row[colName], body: analyzeSQLBody(strings.TrimPrefix(row[colText], "CREATE RULE "))})
+		b.writeSources = append(b.writeSources, source{name: row[colName], body: analyzeSQLBody(strings.TrimPrefix(row[colText], "CREATE RULE ")), schema: row[colDetail]})
+	case "private": // row[colDetail] is the OID of a schema that PUBLIC cannot use
+		b.schemas.oids[row[colName]] = row[colDetail]
+	case "exposes": // an object in the schema row[colDetail] is bound to one in the private schema row[colName]
+		b.schemas.expose(row[colName], row[colDetail])
 	case "language": // DO can run code in the language
 		b.Catalog.native = true
 	case "held":
@@ -314,6 +323,9 @@ func volatilityEffect(volatility string, reason Reason) effect {
 //	u  can be called like a column of another value
 //	p  an aggregate, or another name for an IMMUTABLE built-in function
 //	h  its source could not be read because of a lock
+//	e  SECURITY DEFINER
+//
+// The letters are followed by the OID of the function's schema, if that is private.
 func (b *catalogBuilder) addFunction(row []string) {
 	function, is := row[colName], func(letter string) bool { return strings.Contains(row[colDetail], letter) }
 	if is("d") || is("u") {
@@ -346,9 +358,10 @@ func (b *catalogBuilder) addFunction(row []string) {
 	e.userCode = e.userCode || !is("s") && (row[colMark] == "v" || hasText)
 	// IMMUTABLE does not prove that a C function reads no table.
 	e.hiddenReads = e.hiddenReads || !is("q") && !(is("p") && row[colMark] == "i")
-	b.mergeEffect(b.functions, function, e)
+	schema := strings.TrimLeftFunc(row[colDetail], unicode.IsLetter)
+	b.mergeEffect(b.functions, function, e.inSchema(schema))
 	if hasText {
-		b.bodies = append(b.bodies, source{name: function, body: body, readOnly: row[colMark] != "v"})
+		b.bodies = append(b.bodies, source{name: function, body: body, schema: schema, definer: is("e"), readOnly: row[colMark] != "v"})
 	}
 	if is("q") {
 		b.sources[function] = append(b.sources[function], body)
@@ -510,6 +523,7 @@ func (e effect) orNoEffect() effect {
 // finish fills in the Catalog's derived fields, such as the list of custom settings, once
 // propagation has ended.
 func (b *catalogBuilder) finish() {
+	b.exposeSchemas()
 	b.operators["!="] = b.operators["<>"] // PostgreSQL's scanner converts != to <>
 	for name, ofRow := range b.columnCallable {
 		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode || e.hiddenReads {

@@ -1,8 +1,9 @@
 -- The common table expressions that all catalog queries share (catalog_query.go). The queries
 -- return the rows that a Catalog is built from, with the columns what, name, mark, detail and
 -- text. Any role can run them on PostgreSQL 14 to 19. See Catalog in catalog.go.
-WITH RECURSIVE named AS (
-  SELECT oid, nspname = 'pg_catalog' AS builtin
+WITH RECURSIVE named AS MATERIALIZED (
+  SELECT oid, nspname, nspname = 'pg_catalog' AS builtin,
+         CASE WHEN pg_catalog.has_schema_privilege('public', oid, 'USAGE') THEN '' ELSE oid::text END AS scope -- see scope.go
   FROM pg_catalog.pg_namespace
   WHERE nspname !~ '^pg_(temp|toast)'
 ), member AS MATERIALIZED (
@@ -22,7 +23,7 @@ WITH RECURSIVE named AS (
   JOIN pg_catalog.pg_depend d ON d.refclassid = 'pg_catalog.pg_extension'::pg_catalog.regclass AND d.refobjid = x.oid
     AND d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.deptype = 'e'
 ), routine AS NOT MATERIALIZED (
-  SELECT p.*, n.builtin AND p.oid < 16384 AS builtin, p.prolang IN (12, 13) AS compiled, -- internal and c (pg_language.dat)
+  SELECT p.*, n.scope, n.builtin AND p.oid < 16384 AS builtin, p.prolang IN (12, 13) AS compiled, -- internal and c (pg_language.dat)
          p.oid IN (SELECT oid FROM member WHERE computes) AS computes,
          -- also true for an aggregate, whose source is aggregate_dummy
          p.oid >= 16384 AND p.prolang = 12 AND p.prosrc IN (
@@ -110,19 +111,19 @@ WITH RECURSIVE named AS (
   WHERE whole.oid >= 16384 AND whole.oid <> e.oid
 ), made AS (
   SELECT a.aggfnoid, max(CASE WHEN p.compiled AND p.computes THEN 'i' ELSE p.provolatile::text END) AS mark,
-         string_agg(pg_catalog.quote_ident(p.proname) || '()', ' ') FILTER (WHERE NOT (p.compiled AND (p.builtin OR p.computes))) AS text
+         string_agg(p.oid::pg_catalog.regproc::text || '()', ' ') FILTER (WHERE NOT (p.compiled AND (p.builtin OR p.computes))) AS text
   FROM pg_catalog.pg_aggregate a
   CROSS JOIN LATERAL unnest(ARRAY[a.aggtransfn, a.aggfinalfn, a.aggcombinefn, a.aggserialfn,
     a.aggdeserialfn, a.aggmtransfn, a.aggminvtransfn, a.aggmfinalfn]::oid[]) AS part
   JOIN routine p ON p.oid = part
   GROUP BY a.aggfnoid
 ), permanent AS NOT MATERIALIZED (
-  SELECT c.*
+  SELECT c.*, n.scope
   FROM pg_catalog.pg_class c
   JOIN named n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND c.relpersistence <> 't'
 ), relation AS MATERIALIZED (
-  SELECT oid, relname, relkind, relpersistence FROM permanent WHERE true -- RelationsQuery substitutes a list of names
+  SELECT oid, relname, relkind, relpersistence, scope FROM permanent WHERE true -- RelationsQuery substitutes a list of names
 ), held AS MATERIALIZED (
   -- Relations on which another session holds or awaits an exclusive lock. Deparsing an expression
   -- or a query that names them would wait for that lock, so such rows are marked 'held' instead.

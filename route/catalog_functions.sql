@@ -16,7 +16,8 @@ SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provol
        || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN 'h' ELSE '' END
        || CASE WHEN p.compiled OR p.prolang IN (SELECT oid FROM pg_catalog.pg_language WHERE lanname IN ('sql', 'plpgsql'))
           THEN '' ELSE 'o' END
-       || CASE WHEN p.oid < 16384 AND NOT p.builtin THEN 's' ELSE '' END AS detail,
+       || CASE WHEN p.oid < 16384 AND NOT p.builtin THEN 's' ELSE '' END
+       || CASE WHEN p.prosecdef THEN 'e' ELSE '' END || p.scope AS detail,
        CASE WHEN p.builtin THEN '' ELSE
          CASE WHEN p.compiled OR p.prokind = 'a' THEN '' ELSE p.prosrc END
          || ' ' || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN ''
@@ -30,23 +31,26 @@ UNION ALL
 -- Keywords that look like function calls and cannot name a function on this server.
 SELECT 'keyword', word, '', '', '' FROM pg_catalog.pg_get_keywords() WHERE catcode = 'C'
 UNION ALL
+SELECT 'private', nspname::text, '', scope, '' FROM named WHERE scope <> ''
+UNION ALL
 SELECT 'language', lanname::text, '', '', '' FROM pg_catalog.pg_language WHERE lanispl AND lanname <> 'plpgsql'
 -- CHECK constraints of domains.
 UNION ALL
-SELECT 'domain', t.typname::text, '', '', 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0)
+SELECT 'domain', t.typname::text, '', n.scope, 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0)
 FROM pg_catalog.pg_constraint c
 JOIN pg_catalog.pg_type t ON t.oid = c.contypid
 JOIN named n ON n.oid = t.typnamespace
 WHERE c.contypid > 0 AND c.contype = 'c' AND NOT n.builtin
 -- Defaults of domains.
 UNION ALL
-SELECT 'domain', t.typname::text, '', '', 'SELECT ' || t.typdefault
+SELECT 'domain', t.typname::text, '', n.scope, 'SELECT ' || t.typdefault
 FROM pg_catalog.pg_type t
+JOIN named n ON n.oid = t.typnamespace
 JOIN pg_catalog.pg_depend d ON d.classid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.objid = t.oid
   AND d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid NOT IN (t.typoutput, t.typsend, t.typanalyze)
 WHERE t.typtype = 'd' AND t.typdefault IS NOT NULL
 -- Event triggers, which run on DDL.
 UNION ALL
-SELECT 'fires', '', '', '', pg_catalog.quote_ident(p.proname) || '()'
+SELECT 'fires', '', '', '', p.oid::pg_catalog.regproc::text || '()'
 FROM pg_catalog.pg_event_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.evtfoid
 WHERE t.evtenabled <> 'D'

@@ -170,16 +170,16 @@ func hasLasting(table map[string]effect) bool {
 }
 
 func (b *catalogBuilder) addRules() {
-	add := func(output string, table map[string]effect, run func(), inputs ...[]string) {
-		b.rules.add(output, run, func() { b.mergeEffect(table, output, unanalyzedEffect) }, inputs...)
+	add := func(output, schema string, table map[string]effect, run func(), inputs ...[]string) {
+		b.rules.add(output, run, func() { b.mergeEffect(table, output, unanalyzedEffect.inSchema(schema)) }, inputs...)
 	}
 	for i := range b.bodies {
 		s := &b.bodies[i]
-		add(s.name, b.functions, func() { b.applyFunctionSource(s) }, s.code.words, s.code.operators, s.strings.words, s.strings.operators)
+		add(s.name, s.schema, b.functions, func() { b.applyFunctionSource(s) }, s.code.words, s.code.operators, s.strings.words, s.strings.operators)
 	}
 	for i := range b.writeSources {
 		s := &b.writeSources[i]
-		add(s.name, b.writeEffects, func() { b.addWriteEffect(s.name, b.effectOfSource(s, new(budget))) },
+		add(s.name, s.schema, b.writeEffects, func() { b.addWriteEffect(s.name, b.effectOfSource(s, new(budget)).inSchema(s.schema)) },
 			s.code.words, s.code.operators, s.strings.words, s.strings.operators)
 	}
 	for i := range b.queries {
@@ -187,7 +187,7 @@ func (b *catalogBuilder) addRules() {
 		if q.row[colKind] == "domain" {
 			table = b.types
 		}
-		add(q.row[colName], table, func() { b.applyDefinitionQuery(q) }, q.code.words, q.code.operators, []string{"set_config"})
+		add(q.row[colName], q.row[colDetail], table, func() { b.applyDefinitionQuery(q) }, q.code.words, q.code.operators, []string{"set_config"})
 	}
 	for _, row := range b.links {
 		input, output, table := row[colDetail], row[colName], b.types
@@ -205,13 +205,13 @@ func (b *catalogBuilder) addRules() {
 			}
 		case "cast":
 			for alias := range strings.FieldsSeq(typeAliases[output]) {
-				add(alias, table, func() { b.propagateCastEffect(row, alias) }, []string{input})
+				add(alias, "", table, func() { b.propagateCastEffect(row, alias) }, []string{input})
 			}
 		}
 		if input == "" { // no function, which must not depend on the event triggers that have this name
-			add(output, table, func() { b.propagateEffectAlongDependency(row) })
+			add(output, "", table, func() { b.propagateEffectAlongDependency(row) })
 		} else {
-			add(output, table, func() { b.propagateEffectAlongDependency(row) }, []string{input})
+			add(output, "", table, func() { b.propagateEffectAlongDependency(row) }, []string{input})
 		}
 	}
 }
@@ -220,7 +220,10 @@ func (b *catalogBuilder) applyFunctionSource(s *source) {
 	e := b.effectOfSource(s, new(budget))
 	b.recordIfSourceWrites(s, e)
 	e.hiddenReads = b.mayReadTables(&s.code)
-	b.mergeEffect(b.functions, s.name, e)
+	if s.definer && e.scopedPin != PinNone {
+		e.schemas = anySchema
+	}
+	b.mergeEffect(b.functions, s.name, e.inSchema(s.schema))
 }
 
 // applyDefinitionQuery gives a view, a table with a policy or a domain the side effects of its query.
@@ -233,13 +236,14 @@ func (b *catalogBuilder) applyDefinitionQuery(q *definitionQuery) {
 	if q.code.effect.pin&PinUnread == 0 && len(q.code.operators) < maxOperators {
 		class := classifyDefinitionQuery(row[colText], catalog)
 		e = effect{
-			reason: class.Reason, pin: class.Pin, frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
-			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.code.effect.timed,
+			reason: class.Reason, pin: class.Pin &^ class.ScopedPin, scopedPin: class.ScopedPin, schemas: class.PinSchemas,
+			frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
+			prepared: class.Prepared != PreparedNone, currval: class.unscopedPins()&PinSequence != 0, timed: class.Timed || q.code.effect.timed,
 			userCode: class.RunsUserCode(), lasting: class.Lasting, dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
 			hiddenReads: !class.Footprint.Known,
 		}
 	}
-	if row[colKind] == "domain" {
+	if e = e.inSchema(row[colDetail]); row[colKind] == "domain" {
 		b.addConversionEffect(row[colName], e)
 	} else {
 		b.mergeEffectWithReason(b.relations, row[colName], e, ReasonRelation)

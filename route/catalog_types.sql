@@ -49,3 +49,28 @@ UNION ALL
 SELECT DISTINCT 'operand', o.oprname::text, '', t.typname::text, CASE WHEN t.oid = o.oprresult THEN 'result' ELSE '' END
 FROM any_operator o JOIN pg_catalog.pg_type t ON t.oid IN (o.oprleft, o.oprright, o.oprresult)
 WHERE NOT o.by_operand AND t.oid IN (SELECT oid FROM type_with_code)
+-- Functions and types in private schemas that casts, operators, operator classes and the objects of
+-- other schemas are bound to.
+UNION ALL
+SELECT DISTINCT 'exposes', n.scope, '', coalesce(through.scope, ''), ''
+FROM (
+  SELECT p.pronamespace, t.typnamespace FROM user_cast c JOIN pg_catalog.pg_proc p ON p.oid = c.castfunc
+  JOIN pg_catalog.pg_type t ON t.oid = CASE WHEN c.by_source THEN c.castsource ELSE c.casttarget END
+  UNION ALL
+  SELECT p.pronamespace, CASE WHEN o.oid IN (SELECT amopopr FROM pg_catalog.pg_amop) THEN 0 ELSE o.oprnamespace END
+  FROM pg_catalog.pg_operator o JOIN pg_catalog.pg_proc p ON p.oid = o.oprcode WHERE o.oid >= 16384
+  UNION ALL
+  SELECT p.pronamespace, 0 FROM pg_catalog.pg_amproc a JOIN pg_catalog.pg_proc p ON p.oid = a.amproc WHERE a.oid >= 16384
+  UNION ALL
+  SELECT t.typnamespace, CASE d.classid
+    WHEN 'pg_catalog.pg_type'::pg_catalog.regclass THEN (SELECT typnamespace FROM pg_catalog.pg_type WHERE oid = d.objid)
+    WHEN 'pg_catalog.pg_class'::pg_catalog.regclass THEN (SELECT relnamespace FROM pg_catalog.pg_class WHERE oid = d.objid)
+    ELSE (SELECT pronamespace FROM pg_catalog.pg_proc WHERE oid = d.objid) END
+  FROM pg_catalog.pg_type t
+  JOIN pg_catalog.pg_depend d ON d.refclassid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.refobjid = t.oid
+    AND d.classid IN ('pg_catalog.pg_type'::pg_catalog.regclass, 'pg_catalog.pg_class'::pg_catalog.regclass, 'pg_catalog.pg_proc'::pg_catalog.regclass)
+  WHERE t.oid IN (SELECT oid FROM type_with_code)
+) AS bound(private, through)
+JOIN named n ON n.oid = bound.private
+LEFT JOIN named through ON through.oid = bound.through
+WHERE n.scope <> '' AND bound.private <> bound.through AND (through.oid IS NOT NULL OR bound.through = 0)

@@ -190,6 +190,11 @@ type Class struct {
 	// names are in lower case, sorted and separated by spaces. The entry "all" (AllSettings) stands
 	// for RESET ALL, and "?" (AnySetting) means that the list may be incomplete.
 	Sets string
+	// ScopedPin is the part of Pin that comes only from objects in private schemas, whose OIDs are in
+	// PinSchemas, separated by spaces. It applies only if the session's role can use one of these
+	// schemas. PinSequence says the same of Currval.
+	ScopedPin  Pin
+	PinSchemas string
 	// Reads lists the custom settings that the statement reads: in lower case, sorted and separated
 	// by spaces.
 	Reads string

@@ -536,7 +536,7 @@ func (w *sqlClassifier) readDo() {
 	e := w.cat.effectOfSource(&source{body: body}, &w.budget)
 	w.applyEffect(e)
 	w.class.Nextval = w.class.Nextval || e.nextval
-	w.class.Schema = w.class.Schema || e.pin&PinUnread != 0
+	w.class.Schema = w.class.Schema || body.code.effect.pin&PinUnread != 0
 }
 
 // analyzeBody analyzes code inside the text, within the budget that is left for the text.

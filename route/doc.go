@@ -20,6 +20,7 @@
 //   - fingerprint.go: statements without their literals, and their fingerprints.
 //   - cause.go: the explanation of why a statement is not a read, with its remedy.
 //   - catalog*.go, catalog*.sql, tables.go: the Catalog and the queries that load it.
+//   - scope.go: pins that apply only to the roles that can use a schema.
 //   - effect.go, reviewed.txt: the effects of built-in functions.
 //   - body*.go: the analysis of function sources and DO blocks.
 //   - control.go, cursor.go, explain.go, comments.go, first.go: small parsers for single commands.

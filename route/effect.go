@@ -23,6 +23,10 @@ type effect struct {
 	defaults bool   // may change the default settings of later sessions
 	signals  bool   // may cancel or terminate other sessions
 
+	// pins that apply only to roles that can use one of the schemas; see scope.go
+	scopedPin Pin
+	schemas   string
+
 	// the settings are too many to list, so the object counts as running dynamic SQL
 	manySettings bool
 
@@ -59,6 +63,7 @@ func (e effect) merge(o effect) effect {
 	}
 	e.pin |= o.pin
 	e.frees |= o.frees
+	e.scopedPin, e.schemas = e.scopedPin|o.scopedPin, unionOfSchemas(e.schemas, o.schemas)
 	if e.arg == argNone {
 		e.arg = o.arg
 	}
@@ -94,7 +99,7 @@ func (e effect) forIsolation() effect {
 
 // mergeCost returns the cost of e.merge(o) in copied bytes.
 func (e *effect) mergeCost(o effect) int {
-	return mergeCost(e.sets, o.sets) + mergeCost(e.reads, o.reads)
+	return mergeCost(e.sets, o.sets) + mergeCost(e.reads, o.reads) + mergeCost(e.schemas, o.schemas)
 }
 
 // effectOverride returns the hard-coded side effects of a function for which the volatility in

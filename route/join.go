@@ -38,6 +38,9 @@ func Join(a, b Class) Class {
 
 		Footprint: a.Footprint.Union(b.Footprint),
 
+		ScopedPin:  (a.ScopedPin | b.ScopedPin) &^ (a.unscopedPins() | b.unscopedPins()),
+		PinSchemas: Union(a.PinSchemas, b.PinSchemas),
+
 		Reset:   max(a.Reset, b.Reset),
 		Sets:    Union(Union(a.Sets, a.Made()), Union(b.Sets, b.Made())),
 		Reads:   Union(a.Reads, b.Reads),
@@ -67,7 +70,7 @@ func Join(a, b Class) Class {
 
 // joinCost returns the cost of Join(a, b) in copied bytes.
 func joinCost(a, b *Class) int {
-	cost := mergeCost(a.Sets, b.Sets) + mergeCost(a.Sets, b.Made()) + mergeCost(a.Reads, b.Reads)
+	cost := mergeCost(a.Sets, b.Sets) + mergeCost(a.Sets, b.Made()) + mergeCost(a.Reads, b.Reads) + mergeCost(a.PinSchemas, b.PinSchemas)
 	if b.Owns != "" {
 		cost += len(a.Owns)
 	}

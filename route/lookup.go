@@ -282,7 +282,12 @@ func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	w.addPin(e.pin)
 	w.class.Frees |= e.frees
 	w.class.Schema = w.class.Schema || e.schema
-	w.class.Currval = w.class.Currval || e.currval
+	if e.currval {
+		w.class.Currval, w.class.ScopedPin = true, w.class.ScopedPin&^PinSequence
+	}
+	if e.scopedPin != PinNone {
+		w.addScopedPins(e.scopedPin, e.schemas)
+	}
 	w.class.Timed = w.class.Timed || e.timed
 	if e.prepared {
 		w.class.Prepared = PreparedAny

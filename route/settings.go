@@ -61,10 +61,13 @@ func Union(a, b string) string {
 	return merged.String()
 }
 
-// limitSettings shortens the lists of settings that exceed MaxSettingsLen.
+// limitSettings shortens the lists of settings and schemas that exceed MaxSettingsLen.
 func (c *Class) limitSettings() {
 	if len(c.Sets) > MaxSettingsLen {
-		c.Sets, c.Pin = AnySetting, c.Pin|PinSetting
+		c.Sets, c.Pin, c.ScopedPin = AnySetting, c.Pin|PinSetting, c.ScopedPin&^PinSetting
+	}
+	if c.ScopedPin == PinNone || len(c.PinSchemas) > MaxSettingsLen {
+		c.ScopedPin, c.PinSchemas = PinNone, ""
 	}
 	if len(c.Reads) > MaxSettingsLen {
 		c.Reads = unlistedSettings

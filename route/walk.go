@@ -132,6 +132,7 @@ func (w *sqlClassifier) markNotReadAt(t lex.Token, r Reason) {
 
 func (w *sqlClassifier) addPin(p Pin) {
 	w.class.Pin |= p
+	w.class.ScopedPin &^= p
 	w.class.Temporary = w.class.Temporary || p&PinTemporary != 0
 }
 

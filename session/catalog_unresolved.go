@@ -177,7 +177,7 @@ func (s *session) updateStateAfterCatalogReload() error {
 		return nil
 	}
 	s.markConnIfStateLasts(class)
-	s.setPinReasons(s.pins | class.Pin)
+	s.addPins(class.Pin, class)
 	if class.Schema {
 		s.ddlCatalogLoad = s.db.Invalidate()
 	}
@@ -213,6 +213,7 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, catalog *ro
 		all.mergeClass(c)
 	}
 	all.class.Pin |= u.overflow.Pin
+	all.class.ScopedPin &^= u.overflow.Pin
 	all.class.Sets = route.Union(all.class.Sets, u.overflow.Sets)
 	all.class.Nextval = all.class.Nextval || u.overflow.Unknown()
 	if all.class.Nextval && s.user.usesCurrval.Load() {

@@ -1,6 +1,8 @@
 package session
 
 import (
+	"strings"
+
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -64,7 +66,58 @@ func (s *session) pinConnForSessionState(class *route.Class) {
 	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnclassifiedStatements() {
 		s.recheckPins = true
 	}
-	s.setPinReasons(s.pins | pin)
+	s.addPins(pin, class)
+}
+
+// addPins adds pins of a statement of the given class. Those that come only from objects in private
+// schemas wait until the server has confirmed that the session's role can use such a schema, so that
+// one tenant's objects do not pin another's sessions.
+func (s *session) addPins(pins route.Pin, class *route.Class) {
+	scoped := pins & class.ScopedPin &^ route.PinSequence
+	s.addScopedPins(scoped&^s.pins, class.PinSchemas)
+	s.setPinReasons(s.pins | pins&^scoped)
+}
+
+// addScopedPins records pins for confirmScopedPins. PinSequence stands for a call of currval.
+func (s *session) addScopedPins(pins route.Pin, schemas string) {
+	if c := s.serverConn; pins != route.PinNone && c != nil {
+		c.ScopedPins, c.PinSchemas, s.recheckPins = c.ScopedPins|uint16(pins), route.Union(c.PinSchemas, schemas), true
+	}
+}
+
+// usableSchemaQuery returns y or n: whether the session's login, or a role that it can switch to, can
+// use one of the schemas whose OIDs are separated by spaces.
+func usableSchemaQuery(schemas string) string {
+	return "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_roles r, pg_catalog.unnest('{" + strings.ReplaceAll(schemas, " ", ",") + "}'::pg_catalog.oid[]) s" +
+		" WHERE (pg_catalog.pg_has_role(SESSION_USER, r.oid, 'MEMBER') OR pg_catalog.pg_has_role(CURRENT_USER, r.oid, 'MEMBER'))" +
+		" AND pg_catalog.has_schema_privilege(r.oid, s, 'USAGE') IS NOT FALSE) THEN 'y' ELSE 'n' END"
+}
+
+// confirmScopedPins applies the pins that addScopedPins has recorded, unless the server says that the
+// session cannot use the schemas of the objects that cause them.
+func (s *session) confirmScopedPins() error {
+	c := s.serverConn
+	pins, schemas := route.Pin(c.ScopedPins), c.PinSchemas
+	c.ScopedPins, c.PinSchemas = 0, ""
+	usable := ""
+	var err error
+	if !s.unnamedTooLong {
+		err = s.queryAfterBatch(func() (err error) {
+			if usable, err = s.queryValue(usableSchemaQuery(schemas)); err != nil {
+				s.setPinReasons(s.pins | pins&^route.PinSequence) // the state may have been lost with the connection
+			}
+			return err
+		})
+	}
+	if usable == "n" || s.serverConn == nil {
+		return err
+	}
+	if pins&route.PinSequence != route.PinNone {
+		s.user.usesCurrval.Store(true)
+	}
+	s.markConnIfStateLasts(&route.Class{Pin: pins})
+	s.setPinReasons(s.pins | pins&^route.PinSequence)
+	return err
 }
 
 // setPinReasons replaces the set of reasons for which the session is pinned to its connection, and
@@ -95,6 +148,12 @@ func (s *session) setPinReasons(pins route.Pin) {
 // and updates the session's pins to match. Pins that cannot be checked stay. If the query fails,
 // all pins stay.
 func (s *session) refreshPinReasonsFromServer() error {
+	if s.serverConn != nil && s.serverConn.ScopedPins != 0 {
+		if err := s.confirmScopedPins(); err != nil || s.serverConn == nil {
+			s.recheckPins = false
+			return err
+		}
+	}
 	if s.unnamedTooLong { // the query would drop the unnamed statement, which was too long to store and so cannot be prepared again
 		return nil
 	}

@@ -47,7 +47,7 @@ func (s *session) markConnRanUserCode() {
 // given class may leave state that no reset removes. A statement that awaits a catalog load is
 // judged afterwards.
 func (s *session) markConnIfStateLasts(class *route.Class) {
-	if class.Lasting || class.Pin&lastingPins != route.PinNone ||
+	if class.Lasting || class.Pin&^class.ScopedPin&lastingPins != route.PinNone ||
 		class.Sets != "" && class.Unknown() && !s.batchHasUnclassifiedStatements() && s.db.HasNativeFunctions() {
 		s.serverConn.Owner = s.id
 	}

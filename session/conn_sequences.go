@@ -39,7 +39,11 @@ func (s *session) takeOverSequenceState(class *route.Class) []string {
 	c := s.serverConn
 	foreign := s.hasOtherSessionsSequenceState()
 	c.Writer = s.id
-	if class.Currval && !class.Multi && s.txnStatus == idleStatus {
+	switch {
+	case !class.Currval || class.Multi || s.txnStatus != idleStatus || s.user.usesCurrval.Load():
+	case class.ScopedPin&route.PinSequence != route.PinNone:
+		s.addScopedPins(route.PinSequence, class.PinSchemas)
+	default:
 		s.user.usesCurrval.Store(true)
 	}
 	if foreign {
