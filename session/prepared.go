@@ -2,6 +2,7 @@ package session
 
 import (
 	"bytes"
+	"hash/maphash"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,6 +20,8 @@ type preparedStatements struct {
 	parsedAt       map[string]uint64     // logical time (backend.Tick) of the client's Parse of each statement, keyed by name
 	unnamed        *statement
 	explainPortals map[string]bool // names of the portals that run EXPLAIN (LSNPROXY)
+	statementBytes int32           // total storedSize of the named statements
+	excessBytes    int32           // the session's part of Server.excessBytes
 }
 
 // step is one protocol message that awaits a response, from the server or from the proxy. The steps
@@ -215,7 +218,20 @@ func init() { lastStatementID.Store(sentinelStatement.id) }
 // safe for concurrent use.
 type statementRegistry struct {
 	mu     sync.Mutex
-	byBody map[string]*statement
+	byBody map[statementKey]*statement
+}
+
+// statementKey identifies the statements that may be equal. It has a hash instead of a second copy of
+// the body.
+type statementKey struct {
+	parseContext string
+	bodyHash     uint64
+}
+
+var statementHashSeed = maphash.MakeSeed()
+
+func newStatementKey(parseContext string, body []byte) statementKey {
+	return statementKey{parseContext, maphash.Bytes(statementHashSeed, body)}
 }
 
 // acquire returns the prepared statement for the body of a Parse message, creating it if necessary,
@@ -225,8 +241,8 @@ type statementRegistry struct {
 func (s *statementRegistry) acquire(parseContext string, settings *backend.Settings, body []byte, ddlCount uint64) *statement {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	st := s.byBody[parseContext+string(body)]
-	if st == nil || st.ddlCount != ddlCount {
+	st := s.byBody[newStatementKey(parseContext, body)]
+	if st == nil || st.ddlCount != ddlCount || !bytes.Equal(st.body, body) {
 		st = newNamedStatement(parseContext, settings, body, ddlCount)
 		if !hasParseTimeConstant(body) {
 			s.registerLocked(st)
@@ -238,10 +254,10 @@ func (s *statementRegistry) acquire(parseContext string, settings *backend.Setti
 
 func (s *statementRegistry) registerLocked(st *statement) {
 	if s.byBody == nil {
-		s.byBody = make(map[string]*statement)
+		s.byBody = make(map[statementKey]*statement)
 	}
 	st.shared = true
-	s.byBody[st.parseContext+string(st.body)] = st
+	s.byBody[newStatementKey(st.parseContext, st.body)] = st
 }
 
 // release decrements the statement's reference count, and removes the statement from the registry
@@ -263,7 +279,7 @@ func (s *statementRegistry) unregister(st *statement) {
 }
 
 func (s *statementRegistry) unregisterLocked(st *statement) {
-	if key := st.parseContext + string(st.body); s.byBody[key] == st {
+	if key := newStatementKey(st.parseContext, st.body); s.byBody[key] == st {
 		delete(s.byBody, key)
 	}
 	st.shared = false
@@ -328,6 +344,7 @@ func (s *session) rememberStatement(name string, st *statement) {
 	}
 	s.forgetStatement(name) // the name may still refer to an old statement that was deallocated with SQL
 	s.statements[name] = st
+	s.statementBytes += storedSize(name, st)
 }
 
 // forgetStatement removes the statement with this name from the session and releases it.
@@ -339,6 +356,7 @@ func (s *session) forgetStatement(name string) {
 	if st := s.statements[name]; st != nil {
 		delete(s.statements, name)
 		delete(s.parsedAt, name)
+		s.statementBytes -= storedSize(name, st)
 		s.db.statements.release(st)
 	}
 }
@@ -349,5 +367,5 @@ func (s *session) forgetNamedStatements() {
 	for _, st := range s.statements {
 		s.db.statements.release(st)
 	}
-	s.statements, s.parsedAt = nil, nil
+	s.statements, s.parsedAt, s.statementBytes = nil, nil, 0
 }

@@ -25,12 +25,6 @@ const (
 	// maxHeldBytes limits how many bytes of a batch or its response the proxy buffers so that it
 	// can retry the batch on another connection.
 	maxHeldBytes = 256 << 10
-	// maxQueryLen is the longest Query message that is buffered and classified. A longer one is
-	// streamed to the leader without classification.
-	maxQueryLen = 4 << 20
-	// maxParseLen is the longest Parse message that is buffered. It exceeds maxQueryLen because a
-	// statement that is too long to store pins its session to the connection that prepared it.
-	maxParseLen = 32 << 20
 )
 
 // batch describes one request of a client: a Query, a FunctionCall, or extended-protocol messages
@@ -91,6 +85,13 @@ func (s *session) readBatch() (batch, error) {
 		if ok && (typ == wire.Parse || typ == wire.Bind) && s.detectLeadingBegin(&b) {
 			return b, nil
 		}
+		if ok && s.mustStreamMessage(data, typ, size) {
+			return b, nil
+		}
+		if s.cycle.hasTooManyPendingSteps() {
+			b.endsWithFlush = true
+			return b, nil
+		}
 		if ok && size <= len(data) {
 			if typ == wire.Flush && size == wire.HeaderLen {
 				b.size += size
@@ -105,7 +106,7 @@ func (s *session) readBatch() (batch, error) {
 			}
 			continue
 		}
-		if b.size > 0 && b.size >= maxHeldBytes || ok && size > maxBufferedLen(typ) || b.needsServer && s.isClientStalledMidBatch() {
+		if b.size > 0 && b.size >= maxHeldBytes || b.needsServer && s.isClientStalledMidBatch() {
 			return b, nil
 		}
 		if err := s.growBufferAndReadClient(b.size + max(size, wire.HeaderLen)); err == errSessionEnded && s.cycle.hasExecute {
@@ -139,22 +140,11 @@ func (s *session) isClientStalledMidBatch() bool {
 	}
 }
 
-// maxBufferedLen returns the maximum length of a message of type typ that is buffered whole. A
-// longer message is streamed to the server.
-func maxBufferedLen(typ byte) int {
-	switch typ {
-	case wire.Query:
-		return maxQueryLen
-	case wire.Parse:
-		return maxParseLen
-	}
-	return maxHeldBytes
-}
-
 // growBufferAndReadClient grows the client's input buffer to at least the given size, and then reads from
 // the client.
 func (s *session) growBufferAndReadClient(minSize int) error {
 	if s.clientIn.Attached() && minSize > s.clientIn.Cap() {
+		s.updateExcessBytes(minSize)
 		s.releaseBuffer(s.clientIn.Swap(make([]byte, roundUpBufferSize(minSize))))
 	}
 	if s.clientIn.Attached() && len(s.clientIn.Space()) == 0 {
@@ -163,8 +153,12 @@ func (s *session) growBufferAndReadClient(minSize int) error {
 	return s.readClient()
 }
 
-// roundUpBufferSize rounds n up to a power of two that is at least twice BufferSize.
+// roundUpBufferSize rounds n up to a power of two that is at least twice BufferSize. A buffer for one
+// very long message is not rounded that far.
 func roundUpBufferSize(n int) int {
+	if n > sessionShare {
+		return n + BufferSize
+	}
 	size := 2 * BufferSize
 	for size < n {
 		size *= 2
@@ -274,7 +268,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 	}
 	s.addStatementToBatch(b, st.stmt)
 	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txnLost || s.txnStatus == wire.Failed || !s.hasServerAcceptedParse(st.stmt) || !s.mustWaitForLeaderConn()
-	s.cycle.steps = append(s.cycle.steps, st)
+	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), false
 	return nil
 }
 
@@ -322,7 +316,7 @@ func (s *session) addDescribeOrClose(b *batch, st step, msg []byte) error {
 	if st.typ == wire.Describe || st.targetType != 'S' {
 		b.needsServer = true
 	}
-	s.cycle.steps = append(s.cycle.steps, st)
+	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), s.cycle.namesSettled && st.typ != wire.Close
 	return nil
 }
 
@@ -359,12 +353,15 @@ func (s *session) addMalformedMessage(b *batch, st step) error {
 // lookupStatement returns the statement that name refers to at this point in the client's message
 // stream, or nil. It takes into account Parse and Close messages whose responses are pending.
 func (s *session) lookupStatement(name []byte) *statement {
-	for i := len(s.cycle.steps) - 1; i >= s.cycle.nextPending; i-- {
-		st := &s.cycle.steps[i]
-		if st.action == actionConsume || st.form == formMalformed || st.name != string(name) {
+	c, namesSettled := &s.cycle, true
+	for i := len(c.steps) - 1; i >= c.nextPending && !c.namesSettled; i-- {
+		st := &c.steps[i]
+		if st.typ != wire.Parse && st.typ != wire.Close || st.action == actionConsume || st.form == formMalformed {
 			continue
 		}
+		namesSettled = false
 		switch {
+		case st.name != string(name):
 		case st.typ == wire.Parse && st.form == formLongParse:
 			return nil
 		case st.typ == wire.Parse && st.form != formDuplicateName:
@@ -373,6 +370,7 @@ func (s *session) lookupStatement(name []byte) *statement {
 			return nil
 		}
 	}
+	c.namesSettled = namesSettled
 	if len(name) == 0 {
 		return s.unnamed
 	}

@@ -47,8 +47,8 @@ func (s *session) clientBytesNeeded() int {
 	switch {
 	case !ok || s.cycle.clientBytesLeft > 0 || s.clientBytesToSkip > 0 || s.cycle.input == inputCopy:
 		return wire.HeaderLen
-	case size > maxBufferedLen(typ):
-		return longMessagePrefix
+	case s.mustStreamMessage(s.clientIn.Bytes(), typ, size):
+		return min(size, longMessagePrefix)
 	}
 	return size
 }
@@ -78,8 +78,11 @@ func (s *session) forwardRestOfBatch() error {
 		if err != nil {
 			return err
 		}
-		if !ok || size > len(data) {
-			if !ok || b.size > 0 || size <= maxBufferedLen(typ) {
+		if flush = s.cycle.hasTooManyPendingSteps(); flush {
+			break
+		}
+		if stream := ok && s.mustStreamMessage(data, typ, size); stream || !ok || size > len(data) {
+			if !stream || b.size > 0 || len(data) < min(size, longMessagePrefix) {
 				break
 			}
 			if s.cycle.input == inputSkip || isCopyMessage(typ) {
@@ -105,7 +108,11 @@ func (s *session) forwardRestOfBatch() error {
 	}
 	s.cycle.needsClientNames = b.class.Prepared > route.PreparedEnds && s.serverConn.Statements.Own == nil
 	s.queueUnsentMessages(s.serverConn, nil)
-	if flush {
+	if s.cycle.forwardedBytes += b.size; s.cycle.forwardedBytes >= longBatchPeriod && !b.complete {
+		s.dropCompletedSteps()
+		s.cycle.forwardedBytes, flush = 0, true // the Flush completes the remaining steps before the next call
+	}
+	if flush || !b.complete && s.cycle.hasTooManyPendingSteps() {
 		s.serverOut = wire.AppendEmpty(s.serverOut, wire.Flush)
 	}
 	s.clientIn.Consume(b.size)
@@ -136,10 +143,12 @@ func (s *session) parseClientHeader(data []byte) (typ byte, size int, ok bool, e
 }
 
 // forwardLongMessage starts streaming a client message to the server when the message is too long
-// to buffer. A long Query, Parse or FunctionCall is not classified and counts as a write. A long
+// to buffer or to store. A long Query, Parse or FunctionCall is not classified and counts as a write. A long
 // Parse also pins the session to its connection, because no other connection has the statement.
 func (s *session) forwardLongMessage(typ byte, size int) error {
 	data := s.clientIn.Bytes()
+	data = data[:min(size, len(data))]
+	s.cycle.forwardedBytes += size
 	st := step{typ: typ}
 	class := unreadableClass
 	rest := data
@@ -184,7 +193,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 	default:
 		return wire.ErrFraming
 	}
-	s.cycle.steps = append(s.cycle.steps, st)
+	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), false
 	s.cycle.nextUnsent = len(s.cycle.steps)
 	s.serverOut = append(s.serverOut, rest...)
 	s.cycle.clientBytesLeft = size - len(data)

@@ -25,6 +25,7 @@ type cycle struct {
 	cycleOutcome
 	commitTracking
 
+	namesSettled     bool // no Parse or Close of the client is pending, so lookupStatement need not search the steps
 	internal         bool // this exchange with the server contains only the proxy's own messages
 	forwardParams    bool // forward ParameterStatus messages even from internal queries
 	needsClientNames bool // the SQL text of the next messages refers to prepared statements by name, as EXECUTE does
@@ -44,6 +45,7 @@ type framingState struct {
 	copyAbortType     byte // type of the message that the client sent instead of COPY data
 	clientBytesLeft   int  // bytes of a client message still to forward to the server
 	serverBytesLeft   int  // bytes of a server message still to forward to the client
+	forwardedBytes    int  // bytes of a long batch that were forwarded since dropCompletedSteps
 
 	longQuery *route.LongText // scans the long Query that is being streamed, if any
 }
@@ -344,7 +346,8 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 	case st.typ == wire.Describe && st.stmt != nil:
 		s.ensurePrepared(conn, st.stmt, st.name)
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, st.stmt.name)
-	case st.typ == wire.Close && st.targetType == 'S':
+	// A statement that the proxy has not stored exists on the pinned connection under the client's name.
+	case st.typ == wire.Close && st.targetType == 'S' && (st.stmt != nil || st.name == "" || (s.pins|s.cycle.class.Pin)&route.PinUnread == 0):
 		st.action = actionRespond
 	case st.typ == wire.Bind || st.typ == wire.Describe && st.targetType == 'S':
 		s.closeOtherSessionsStatement(conn, []byte(st.name))
@@ -463,9 +466,16 @@ func (s *session) revertSkippedMessage(st *step) {
 	}
 }
 
-// cleanUpAfterBatch adds the batch's messages to the statistics, releases the statements whose
-// Parse did not succeed, and resets the per-batch state.
+// cleanUpAfterBatch resets the per-batch state.
 func (s *session) cleanUpAfterBatch() {
+	s.finishSteps()
+	clear(s.cycle.steps)
+	s.cycle.reset()
+}
+
+// finishSteps adds the batch's messages to the statistics, and releases the statements whose Parse
+// did not succeed.
+func (s *session) finishSteps() {
 	s.recordQueryStats()
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
@@ -474,8 +484,7 @@ func (s *session) cleanUpAfterBatch() {
 			s.db.statements.release(st.stmt)
 		}
 	}
-	clear(s.cycle.steps)
-	s.cycle.reset()
+	s.updateExcessBytes(0)
 }
 
 // forgetStatementsPreparedInBatch removes from the session the named statements that this batch prepared. It

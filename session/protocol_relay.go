@@ -200,10 +200,13 @@ func (s *session) expectsClientInput() bool {
 	return c.clientBytesLeft > 0 || c.input == inputCopy || c.awaitingSync && !s.mustDeferClientInput()
 }
 
-// mustDeferClientInput reports whether the client's next message must wait for all pending
-// responses. See mustWaitForEarlierMessages.
+// mustDeferClientInput reports whether the client's next message must wait for pending
+// responses.
 func (s *session) mustDeferClientInput() bool {
 	c := &s.cycle
+	if c.hasTooManyPendingSteps() {
+		return true
+	}
 	if c.nextPending == len(c.steps) || c.input == inputSkip || s.clientIn.Len() == 0 {
 		return false
 	}

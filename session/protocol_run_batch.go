@@ -123,7 +123,7 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 		c.nextUnsent = len(c.steps)
 	}
 	if !b.complete {
-		if b.endsWithFlush {
+		if b.endsWithFlush || c.hasTooManyPendingSteps() {
 			s.serverOut = wire.AppendEmpty(s.serverOut, wire.Flush)
 		}
 		c.mayCommit = s.onLeader && !s.srv.options().IgnorePositions // the rest of the batch may write

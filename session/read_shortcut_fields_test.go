@@ -32,7 +32,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 		"used or updated by the shortcut as by a task": {
 			&s.connSpec, &s.readOnly, &s.policy, &s.sessionPolicy, &s.tokenState, &s.followerRead, &s.readConflicted,
 			&s.tracksReads, &s.followerSeed, &s.rebalanceCheckedAt, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
-			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.parsedAt, &s.unnamed, &s.traffic,
+			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.parsedAt, &s.statementBytes, &s.excessBytes, &s.unnamed, &s.traffic,
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {

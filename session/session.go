@@ -285,6 +285,7 @@ func (s *session) close(err error) {
 		s.releaseServerWriteBuffer()
 	}
 	s.forgetNamedStatements()
+	s.updateExcessBytes(0)
 	s.srv.removeSession(s)
 }
 

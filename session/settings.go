@@ -185,6 +185,10 @@ func (s *session) refreshSettings() error {
 		s.storeQueriedSettings(func(string) bool { return false }) // store only the parameters that the server has reported
 		return nil
 	}
+	if c.class.Reset == route.ResetNone && s.dirtySettings != "" && areSettingsTooLarge(s.settings) {
+		s.setPinReasons(s.pins | route.PinSetting)
+		c.settingsRow, s.dirtySettings = nil, ""
+	}
 	if c.failed && c.stmtCompleted { // discard the result of the settings query, which assumed that the SET would succeed
 		c.settingsRow = nil
 	}

@@ -115,7 +115,10 @@ func (tr *recordedTxn) recordPortals(s *session) {
 			tr.removePortal("")
 		case p == nil:
 		case st.typ == wire.Bind:
-			tr.removePortal(p.name)
+			if tr.removePortal(p.name); len(tr.portals) == maxTranscriptEntries {
+				tr.incomplete = true
+				break
+			}
 			tr.portals = append(tr.portals, p)
 		case st.typ == wire.Close:
 			tr.removePortal(p.name)

@@ -111,17 +111,20 @@ func (tr *recordedTxn) recordBatch(s *session, text string) {
 }
 
 // canRecordStatement reports whether a batch with this SQL text can be recorded: the list of statements must
-// not be nearly full, and the text must contain no "$", which may be a parameter.
+// not be nearly full, and isRecordable must hold.
 func (tr *recordedTxn) canRecordStatement(text string) bool {
 	const entriesPerBatch = 3
-	return len(tr.entries)+entriesPerBatch <= maxTranscriptEntries && !strings.Contains(text, "$")
+	return len(tr.entries)+entriesPerBatch <= maxTranscriptEntries && isRecordable(text)
 }
+
+// isRecordable reports whether a statement can be run again from its text, which must contain no "$"
+// that may be a parameter, and is short enough to store.
+func isRecordable(text string) bool { return len(text) <= maxHeldBytes && !strings.Contains(text, "$") }
 
 func (tr *recordedTxn) appendRecordedStatement(e recordedStatement) {
 	switch {
 	case e.text == readPlaceholder && e.portal == nil && tr.countReads() > 0:
-	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && strings.Contains(e.text, "$"):
-		// A statement with parameters cannot be rerun from its text.
+	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && !isRecordable(e.text):
 		tr.incomplete = true
 	default:
 		tr.entries = append(tr.entries, e)
@@ -401,12 +404,18 @@ func (s *session) canMoveTxn() (bool, error) {
 	}
 	var found string
 	err := s.queryBeforeBatch(func() (err error) {
-		found, err = s.queryValue("SELECT pg_catalog.concat(pg_catalog.current_setting('transaction_isolation'), (SELECT pg_catalog.count(*)" +
-			" FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['','" + internalQueryName + "'" + restorable + "])))")
+		found, err = s.queryValue(buildOpenCursorsQuery(restorable))
 		return err
 	})
 	level, movable := strings.CutSuffix(found, "0")
 	return movable && (tr.countReads() == 0 || takesSnapshotPerStatement(level)), err
+}
+
+// buildOpenCursorsQuery returns a query for the isolation level, followed by the number of open cursors
+// other than the given ones, each of which is quoted and preceded by a comma.
+func buildOpenCursorsQuery(except string) string {
+	return "SELECT pg_catalog.concat(pg_catalog.current_setting('transaction_isolation'), (SELECT pg_catalog.count(*)" +
+		" FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['','" + internalQueryName + "'" + except + "])))"
 }
 
 // errStateOnFollower rejects a statement that would create a lock or session state on a follower,

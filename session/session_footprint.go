@@ -1,0 +1,92 @@
+package session
+
+import (
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// The proxy buffers a client's statements to classify them, and stores its prepared statements and
+// settings to move them between connections. These limits keep one client from exhausting the
+// proxy's memory. No request fails because of them: a message that may not be buffered is streamed to
+// the leader, and a session whose state may not be stored keeps the connection that has it.
+const (
+	// maxQueryLen is the longest Query message that is buffered and classified.
+	maxQueryLen = 4 << 20
+	// maxParseLen is the longest Parse message that is buffered. It exceeds maxQueryLen because a
+	// statement that is too long to store pins its session to the connection that prepared it.
+	maxParseLen = 32 << 20
+
+	sessionShare    = 4 << 20   // bytes of prepared statements that every session may have
+	maxSessionBytes = 48 << 20  // the most that one session may have
+	maxExcessBytes  = 128 << 20 // what all sessions together may have beyond their shares
+
+	maxSettingsBytes = 1 << 20 // for the settings of one session
+
+	// entryOverhead is roughly what a stored statement or setting needs besides its text.
+	entryOverhead = 256
+)
+
+// maxBufferedLen returns the maximum length of a message of type typ that is buffered whole. A
+// longer message is streamed to the server.
+func maxBufferedLen(typ byte) int {
+	switch typ {
+	case wire.Query:
+		return maxQueryLen
+	case wire.Parse:
+		return maxParseLen
+	}
+	return maxHeldBytes
+}
+
+// mayStoreStatement reports whether a session that has own bytes of statements may store size more,
+// while the other sessions together have othersExcess bytes beyond their shares.
+func mayStoreStatement(size, own, othersExcess int) bool {
+	total := own + size
+	return total <= sessionShare || total <= maxSessionBytes && othersExcess+total-sessionShare <= maxExcessBytes
+}
+
+// mustStreamMessage reports whether the client message at the front of data, of which at least the
+// header has arrived, must be streamed to the leader instead of being buffered and stored.
+func (s *session) mustStreamMessage(data []byte, typ byte, size int) bool {
+	if size > maxBufferedLen(typ) {
+		return true
+	}
+	if typ != wire.Parse || len(data) == wire.HeaderLen {
+		return false
+	}
+	own := int(s.statementBytes)
+	if data[wire.HeaderLen] == 0 { // the unnamed statement replaces its predecessor, and counts on its own
+		own = 0
+	}
+	return own+size > sessionShare && !mayStoreStatement(size, own, int(s.srv.excessBytes.Load())-int(s.excessBytes))
+}
+
+// storedSize returns how many bytes a named statement counts toward its session's limit.
+func storedSize(name string, st *statement) int32 {
+	return int32(len(name) + len(st.body) + entryOverhead)
+}
+
+// updateExcessBytes updates what the session counts toward maxExcessBytes. The argument is the size
+// of a message that the session is about to buffer, or 0.
+func (s *session) updateExcessBytes(incoming int) {
+	total := int(s.statementBytes) + incoming
+	if s.unnamed != nil {
+		total += len(s.unnamed.body)
+	}
+	if s.ended {
+		total = 0
+	}
+	if excess := int32(max(0, total-sessionShare)); excess != s.excessBytes {
+		s.srv.excessBytes.Add(int64(excess - s.excessBytes))
+		s.excessBytes = excess
+	}
+}
+
+// areSettingsTooLarge reports whether a session has as many settings as the proxy stores.
+func areSettingsTooLarge(settings *backend.Settings) bool {
+	size := 0
+	for name, value := range settings.Values {
+		size += len(name) + len(value) + entryOverhead
+	}
+	return size > maxSettingsBytes
+}

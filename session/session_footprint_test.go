@@ -1,0 +1,84 @@
+package session_test
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+func liveHeap() int {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// TestClientCannotFillMemory checks that the proxy stores a limited amount for one client, whatever it
+// sends, and that the client's statements and settings still work.
+func TestClientCannotFillMemory(t *testing.T) {
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitFollowers(t, 2)
+	p.awaitCatalog(t)
+	padding := "/*" + strings.Repeat("x", 1<<20) + "*/"
+	for _, c := range []struct {
+		name   string
+		limit  int
+		pinned string
+		send   func(r *rawClient)
+		check  func(r *rawClient)
+	}{
+		{"prepared statements", 56 << 20, "statement not understood", func(r *rawClient) {
+			for i := range 80 {
+				r.sendBatch(parse(fmt.Sprint(i), fmt.Sprint("select ", i, padding)))
+			}
+		}, func(r *rawClient) {
+			for _, name := range []string{"0", "79"} {
+				r.expect(messageTurn(bind("", name), execute("", 0), sync), "BindComplete", "DataRow "+name, "CommandComplete SELECT 1", "ReadyForQuery I")
+			}
+			r.expect(messageTurn(closeMsg('S', "79"), parse("79", "select 'again'"+padding), bind("", "79"), execute("", 0), sync),
+				"CloseComplete", "ParseComplete", "BindComplete", "DataRow again", "CommandComplete SELECT 1", "ReadyForQuery I")
+		}},
+		{"settings", 4 << 20, "setting", func(r *rawClient) {
+			for i := range 40 {
+				r.mustRun(fmt.Sprintf("set app.v%d = '%s'", i, padding[:200<<10]))
+			}
+		}, func(r *rawClient) {
+			r.expectRow("select length(current_setting('app.v0') || current_setting('app.v39'))", fmt.Sprint(400<<10))
+		}},
+		{"batch without Sync", 16 << 20, "", func(r *rawClient) {
+			var part []byte
+			for range 20_000 {
+				part = append(part, wireBytes(bind("", "s"), execute("", 0))...)
+			}
+			r.sendBatch(parse("s", ""))
+			for range 10 {
+				r.exchange(rawTurn(part, wireBytes(parse("", "select 1"+padding), &pgproto3.Flush{})).readUntil("ParseComplete"))
+			}
+		}, func(r *rawClient) { r.expect(messageTurn(sync), "ReadyForQuery I") }},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			r, before := p.dialRaw(t, nil), liveHeap()
+			c.send(r)
+			if grown := liveHeap() - before; grown > c.limit {
+				t.Errorf("the heap has grown by %d MB, want at most %d", grown>>20, c.limit>>20)
+			}
+			c.check(r)
+			if got := r.showVariable("pinned"); got != c.pinned {
+				t.Errorf("pinned: %q, want %q", got, c.pinned)
+			}
+			other := p.dialRaw(t, nil)
+			other.sendBatch(parse("s", "select 1"+padding))
+			if got := other.showVariable("pinned"); got != "" {
+				t.Errorf("another client is pinned: %s", got)
+			}
+			pgtest.Must(t, r.conn.Close())
+			pgtest.Must(t, other.conn.Close())
+			eventually(t, "the sessions' bytes are released", func() bool { return p.server.ExcessBytes() == 0 && p.server.Stat().Connected == 0 })
+		})
+	}
+}
