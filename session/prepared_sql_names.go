@@ -299,7 +299,7 @@ func (s *session) detectDeallocateAll() error {
 	}
 	var remaining string
 	err := s.queryAfterBatch(func() (err error) {
-		remaining, err = s.queryValue("SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_statements WHERE name OPERATOR(pg_catalog.=) '" + sentinelStatement.name + "'")
+		remaining, err = s.queryValue(countSentinelQuery)
 		return err
 	})
 	if err == nil && s.serverConn != nil && remaining == "0" {
@@ -312,11 +312,9 @@ func (s *session) detectDeallocateAll() error {
 // useSharedStatementNames deallocates the client-named statements on the connection, so that other
 // sessions can use it. The session forgets the statements that SQL had already deallocated.
 func (s *session) useSharedStatementNames() error {
-	const names = "SELECT pg_catalog.string_agg(pg_catalog.encode(pg_catalog.convert_to(name, pg_catalog.pg_client_encoding()), 'hex'), ' ')" +
-		" FROM pg_catalog.pg_prepared_statements"
 	var remaining string
 	err := s.queryAfterBatch(func() (err error) {
-		if remaining, err = s.queryValue(names); err == nil {
+		if remaining, err = s.queryValue(statementNamesQuery); err == nil {
 			_, err = s.queryValue("DEALLOCATE ALL")
 		}
 		return err
@@ -335,3 +333,10 @@ func (s *session) useSharedStatementNames() error {
 	}
 	return nil
 }
+
+// countSentinelQuery returns 0 if the sentinel statement has been deallocated.
+var countSentinelQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_statements WHERE name OPERATOR(pg_catalog.=) '" + sentinelStatement.name + "'"
+
+// statementNamesQuery returns the names of all prepared statements, in hexadecimal.
+const statementNamesQuery = "SELECT pg_catalog.string_agg(pg_catalog.encode(pg_catalog.convert_to(name, pg_catalog.pg_client_encoding()), 'hex'), ' ')" +
+	" FROM pg_catalog.pg_prepared_statements"

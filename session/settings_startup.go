@@ -152,25 +152,12 @@ func (s *session) checkStartupSettings(a *cachedAccount, settings map[string]str
 // It returns a nil map if the server rejects them.
 func (s *session) trySettingsOnServer(settings map[string]string) (canonical map[string]string, err error) {
 	names := sortedKeys(settings)
-	var sql strings.Builder
-	// Start from the connection's initial role and settings, as a new login would.
-	sql.WriteString("BEGIN ISOLATION LEVEL READ COMMITTED; RESET SESSION AUTHORIZATION; RESET ALL")
-	for _, name := range names {
-		sql.WriteString("; SELECT pg_catalog.set_config('" + name + "', pg_catalog.convert_from(pg_catalog.decode('" +
-			hex.EncodeToString([]byte(settings[name])) + "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL")
-	}
-	sql.WriteString("; SELECT pg_catalog.concat_ws(' '")
-	for _, name := range names {
-		sql.WriteString(", '=' OPERATOR(pg_catalog.||) pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting('" +
-			name + "'), pg_catalog.getdatabaseencoding()), 'hex')")
-	}
-	sql.WriteString(")")
 	var row string
 	err = s.withAnyConn(func(c *backend.Conn) (err error) {
 		for _, name := range names {
 			recordCustomSetting(c, name)
 		}
-		row, err = s.queryAndRollBack(c, sql.String())
+		row, err = s.queryAndRollBack(c, buildSettingsTrial(names, settings))
 		return err
 	})
 	values := strings.Fields(row)
@@ -186,6 +173,25 @@ func (s *session) trySettingsOnServer(settings map[string]string) (canonical map
 		canonical[name] = string(value)
 	}
 	return canonical, nil
+}
+
+// buildSettingsTrial returns SQL that begins a transaction, applies the named settings and returns their
+// values in hexadecimal.
+func buildSettingsTrial(names []string, settings map[string]string) string {
+	var sql strings.Builder
+	// Start from the connection's initial role and settings, as a new login would.
+	sql.WriteString("BEGIN ISOLATION LEVEL READ COMMITTED; RESET SESSION AUTHORIZATION; RESET ALL")
+	for _, name := range names {
+		sql.WriteString("; SELECT pg_catalog.set_config('" + name + "', pg_catalog.convert_from(pg_catalog.decode('" +
+			hex.EncodeToString([]byte(settings[name])) + "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL")
+	}
+	sql.WriteString("; SELECT pg_catalog.concat_ws(' '")
+	for _, name := range names {
+		sql.WriteString(", '=' OPERATOR(pg_catalog.||) pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting('" +
+			name + "'), pg_catalog.getdatabaseencoding()), 'hex')")
+	}
+	sql.WriteString(")")
+	return sql.String()
 }
 
 // withAnyConn calls the function use with a connection to any usable node, opened with the

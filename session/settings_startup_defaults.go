@@ -108,11 +108,15 @@ func (s *session) restoreStartupDefaults() error {
 // the empty string.
 func (s *session) querySettingsAtDefault(names []string) (reset []string, err error) {
 	err = s.queryBeforeBatch(func() error {
-		list, err := s.queryValue("SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" +
-			" WHERE COALESCE((SELECT source OPERATOR(pg_catalog.<>) 'session' FROM pg_catalog.pg_settings WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) n)," +
-			" pg_catalog.current_setting(n, true) OPERATOR(pg_catalog.=) '')")
+		list, err := s.queryValue(buildAtDefaultQuery(names))
 		reset = strings.Fields(list)
 		return err
 	})
 	return reset, err
+}
+
+func buildAtDefaultQuery(names []string) string {
+	return "SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" +
+		" WHERE COALESCE((SELECT source OPERATOR(pg_catalog.<>) 'session' FROM pg_catalog.pg_settings WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) n)," +
+		" pg_catalog.current_setting(n, true) OPERATOR(pg_catalog.=) '')"
 }
