@@ -100,7 +100,7 @@ var allowedInAllTests = allowedImports{
 // extraTestImports lists, by package, further packages that its tests may import, mostly from
 // higher layers. For example, the election simulation drives the failover plan, and the test of the
 // metrics page reads the counters that session defines.
-var extraTestImports = map[string]string{"election": "failover topology", "internal/agent": "failover election", "session": "internal/certs", "admin": "session", "internal/pgbouncer/convert": "internal/proxy", "internal/testkit/oracle": "internal/config internal/proxy"}
+var extraTestImports = map[string]string{"election": "failover topology", "internal/agent": "failover election", "session": "internal/certs internal/config", "admin": "session", "internal/pgbouncer/convert": "internal/proxy", "internal/testkit/oracle": "internal/config internal/proxy"}
 
 // wireTestOnlyModule may be imported only by the tests of package wire, as a reference
 // implementation. It must never parse bytes from a socket (see docs/ARCHITECTURE.md).

@@ -53,7 +53,7 @@ func TestRequestIsSentAfterClientCloses(t *testing.T) {
 	t.Parallel()
 	createTable(t, "sent_and_closed")
 	leader := connectDirect(t, sharedCluster(t).Leader())
-	p := startProxy(t, sharedCluster(t), func(s *settings) { shippedDefaults(s); s.pool.Size = 2 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
 	obstacles := map[string]func() (remove func()){

@@ -18,7 +18,8 @@ func TestPrepareAndLoginWhilePoolIsFull(t *testing.T) {
 	holder.exchange(query("begin"))
 	holder.expect(query("insert into brief values (1)"), "CommandComplete INSERT 0 1", "ReadyForQuery T")
 	third := p.dialRaw(t, nil)
-	third.Send(&pgproto3.Query{String: "begin"})
+	third.mustRun("begin")
+	third.Send(&pgproto3.Query{String: holdLeaderConn})
 	third.flush()
 	waits := func() bool {
 		n := 0

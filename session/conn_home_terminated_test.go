@@ -81,7 +81,7 @@ func TestTerminationWithoutWriteLease(t *testing.T) {
 	mustExec(t, direct, "alter role unleased set default_transaction_read_only = on") // the cluster is shared, so not ALTER SYSTEM
 	terminateBackendOf(t, direct, kept)
 	for range 3 {
-		mustExec(t, kept, "select 1")
+		mustExec(t, kept, "/* lsnproxy: consistency=session */ select 1") // the default level needs a leader
 	}
 }
 

@@ -202,7 +202,7 @@ func TestLostWriteFailsAnyNextStatement(t *testing.T) {
 	if err := f.Set(t.Context(), "primary_conninfo", ""); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, "select count(*) from pg_stat_replication") == 0 })
+	eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, countStandbys) == 0 })
 	for _, conn := range conns {
 		mustExec(t, conn, "insert into lossy values (1)")
 	}

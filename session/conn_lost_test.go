@@ -179,7 +179,7 @@ func TestLeaderConnectionLost(t *testing.T) {
 
 	t.Run("in a transaction under a statement", func(t *testing.T) {
 		conn := p.connect(t, "application_name=lost4&default_query_exec_mode=simple_protocol")
-		mustExec(t, conn, "begin")
+		mustExec(t, conn, "begin", holdLeaderConn)
 		result := make(chan error, 1)
 		go func() {
 			_, err := conn.Exec(ctx, "select pg_sleep(10)")
@@ -291,7 +291,10 @@ func TestNoLeader(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), "create table never(i int)"); sqlState(err) != "57P03" {
 		t.Fatalf("write without a leader: %v", err)
 	}
-	if _, err := conn.Exec(t.Context(), "select 1"); err != nil { // reads still work
+	if _, err := conn.Exec(t.Context(), "select 1"); sqlState(err) != "57P03" { // only a leader knows the latest commit
+		t.Fatalf("read without a leader: %v", err)
+	}
+	if _, err := conn.Exec(t.Context(), "/* lsnproxy: consistency=session */ select 1"); err != nil {
 		t.Fatalf("%v; nodes: %+v", err, p.board.View().Nodes)
 	}
 }
@@ -362,10 +365,12 @@ func TestBeginOnClosedConnection(t *testing.T) {
 	p.awaitFollowers(t, 0)
 	r := p.dialRaw(t, nil)
 	r.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
-	closes.Store(1)
-	r.expect(query("begin"), "CommandComplete BEGIN", "ReadyForQuery T")
-	r.expect(query("rollback"), "CommandComplete ROLLBACK", "ReadyForQuery I")
-	if closes.Load() >= 0 {
-		t.Error("no connection was closed")
+	for _, begin := range [][]string{{"begin isolation level serializable"}, {"begin", holdLeaderConn}} {
+		closes.Store(1)
+		r.mustRun(begin...)
+		r.expect(query("rollback"), "CommandComplete ROLLBACK", "ReadyForQuery I")
+		if closes.Load() >= 0 {
+			t.Errorf("%q: no connection was closed", begin)
+		}
 	}
 }

@@ -161,6 +161,7 @@ func TestFunctionNotKnownYet(t *testing.T) {
 		"'begin perform pg_advisory_lock(4712); execute ''create temp table pins_made(i int)''; return 1; end'")
 	t.Cleanup(func() { _, _ = maker.Exec(context.Background(), "drop function pins_new()") })
 	one.expect(query("select pins_new()"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
+	eventually(t, "the catalog with the function", func() bool { return one.showVariable("pinned") != "definitions" })
 	if got := one.showVariable("pinned"); got != "temporary object, advisory lock" {
 		t.Errorf("pinned by %q", got)
 	}

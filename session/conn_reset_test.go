@@ -104,7 +104,7 @@ const leftoverStateQuery = `SELECT concat_ws(' ', current_user, current_setting(
 
 func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, hiddenCodeSchema, withOneConnection)
+	c, p := startWithSchema(t, 1, hiddenCodeSchema, func(s *settings) { withOneConnection(s); withoutWALStream(s) })
 	next := p.dialRaw(t, nil)
 	clean := next.firstRow(leftoverStateQuery)
 	mustExec(t, connectDirect(t, c.Leader()), redefineHiddenSQL)
@@ -263,7 +263,7 @@ func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
 	c, p := startWithSchema(t, 1, `CREATE TABLE plain AS SELECT 1 AS i; CREATE UNLOGGED TABLE cache AS SELECT 1 AS i;
 		CREATE SEQUENCE numbers; SELECT nextval('numbers'); CREATE VIEW counter AS SELECT last_value FROM numbers;
 		CREATE FUNCTION value_of(t text) RETURNS bigint LANGUAGE plpgsql STABLE AS
-			'DECLARE n bigint; BEGIN EXECUTE ''SELECT last_value FROM '' || t INTO n; RETURN n; END'`, nil)
+			'DECLARE n bigint; BEGIN EXECUTE ''SELECT last_value FROM '' || t INTO n; RETURN n; END'`, withoutWALStream)
 	mustExec(t, connectDirect(t, c.Leader()), "CREATE SEQUENCE unknown; SELECT nextval('unknown')")
 	r := p.dialRaw(t, nil)
 	r.mustRun("INSERT INTO plain VALUES (2)") // after this write, reads require a follower that has both sequences

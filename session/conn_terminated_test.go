@@ -27,8 +27,8 @@ func TestSessionEndedByServer(t *testing.T) {
 		last   string // a statement that is sent without waiting for its response
 		end    func(*testing.T)
 	}{
-		{"transaction", []string{"begin"}, "", terminated("ordered")},
-		{"statement", []string{"begin"}, "select pg_sleep(30)", func(t *testing.T) {
+		{"transaction", []string{"begin", holdLeaderConn}, "", terminated("ordered")},
+		{"statement", []string{"begin", holdLeaderConn}, "select pg_sleep(30)", func(t *testing.T) {
 			awaitRunning(t, sharedCluster(t), "ordered")
 			terminateBackends(t, sharedCluster(t), "ordered")
 		}},
@@ -40,7 +40,7 @@ func TestSessionEndedByServer(t *testing.T) {
 			awaitRunning(t, sharedCluster(t), "ordered")
 			terminateBackends(t, sharedCluster(t), "ordered")
 		}},
-		{"idle in transaction", []string{"set idle_in_transaction_session_timeout = '50ms'", "begin"}, "", func(*testing.T) {}},
+		{"idle in transaction", []string{"set idle_in_transaction_session_timeout = '50ms'", "begin; " + holdLeaderConn}, "", func(*testing.T) {}},
 		{"idle", []string{"listen ordered", "set idle_session_timeout = '50ms'"}, "", func(*testing.T) {}},
 		{"own", nil, "select pg_terminate_backend(pg_backend_pid())", func(*testing.T) {}},
 	} {
@@ -95,7 +95,7 @@ func TestClientOutlivesShutdown(t *testing.T) {
 	p.awaitFollowers(t, 0)
 	idle := p.connect(t, "default_query_exec_mode=simple_protocol")
 	busy := p.connect(t, "application_name=shutdown&default_query_exec_mode=simple_protocol")
-	mustExec(t, idle, "begin")
+	mustExec(t, idle, "begin", holdLeaderConn)
 	result := make(chan error, 1)
 	go func() { // ends when the server stops; awaited below
 		_, err := busy.Exec(t.Context(), "begin; select pg_sleep(30)")

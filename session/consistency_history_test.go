@@ -46,7 +46,7 @@ func expectCleanHistory(t *testing.T, r *history.Result) {
 func TestReadYourWritesWithApplyDelay(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 200 * time.Millisecond})
-	p := startProxy(t, c, nil)
+	p := startProxy(t, c, useLevelSession)
 	p.awaitFollowers(t, 2)
 	expectCleanHistory(t, runHistory(t, p, history.Options{Pairs: pairsPerSession}))
 }
@@ -56,7 +56,7 @@ func TestReadYourWritesWithApplyDelay(t *testing.T) {
 func TestReadYourWritesWithReplayPauses(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
-	p := startProxy(t, c, func(s *settings) { s.session.Return = time.Millisecond }) // rebalance sessions often
+	p := startProxy(t, c, func(s *settings) { useLevelSession(s); s.session.Return = time.Millisecond }) // rebalance sessions often
 	p.awaitFollowers(t, 2)
 	r := runHistory(t, p, history.Options{Pairs: pairsPerSession, InjectFaults: func(ctx context.Context) error {
 		return pauseAtRandom(ctx, c)
@@ -103,7 +103,7 @@ func sleepContext(ctx context.Context, d time.Duration) {
 func TestCheckerFindsStaleReads(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 200 * time.Millisecond})
-	p := startProxy(t, c, func(s *settings) { s.session.IgnorePositions = true })
+	p := startProxy(t, c, func(s *settings) { useLevelSession(s); s.session.IgnorePositions = true })
 	p.awaitFollowers(t, 2)
 	r := runHistory(t, p, history.Options{Pairs: 40, Ready: func(ctx context.Context) error {
 		sleepContext(ctx, time.Second) // wait for the tables to reach the followers

@@ -79,8 +79,7 @@ func TestGuarantees(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: late})
 	var proxies []*proxy
 	for range 3 {
-		p := startProxy(t, c, func(s *settings) { s.session.Policy.Wait = 3 * late })
-		p.server.SetAnnouncing(true)
+		p := startProxy(t, c, func(s *settings) { s.setWait(3 * late) })
 		p.awaitFollowers(t, 2)
 		proxies = append(proxies, p)
 	}

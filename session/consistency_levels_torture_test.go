@@ -42,7 +42,6 @@ func TestTortureLevels(t *testing.T) {
 					s.watch.MaxLag = 500 * time.Millisecond
 					s.session.Return = 10 * time.Millisecond // rebalance sessions often
 				})
-				p.server.SetAnnouncing(true)
 				p.awaitFollowers(t, 2)
 				proxies = append(proxies, p)
 			}

@@ -74,13 +74,12 @@ func (c *tableCluster) startProxy(t *testing.T, change func(*settings)) *proxy {
 			s.addresses = append(s.addresses, n.ServerAddr())
 		}
 		shippedDefaults(s)
-		s.session.Policy.Wait = 20 * time.Millisecond // most reads of the hot table go to the leader
+		s.setWait(20 * time.Millisecond) // most reads of the hot table go to the leader
 		s.session.Return = 10 * time.Millisecond
 		if change != nil {
 			change(s)
 		}
 	})
-	p.server.SetAnnouncing(true)
 	return p
 }
 

@@ -98,6 +98,7 @@
 //   - A read's response reaches the client only if the follower had replayed the required position when it ran the
 //     read. The exceptions are the stale fallback, which a policy or a read-only database selects, and
 //     Options.IgnorePositions.
+//   - A write that the proxy has received in full is sent, even if its client is gone.
 //   - A commit is recorded before the client learns of it.
 //   - A batch that may have committed is never sent again. If its connection is lost, the client gets SQLSTATE 08007.
 //   - With Options.SyncCommits, a commit whose wait for the synchronous standbys was cancelled also gets 08007.
@@ -120,7 +121,7 @@
 //
 //   - server*.go: the Server, its configuration and policies, pause, cutover, shutdown, and the WAL stream.
 //   - session*.go: the session type, the dispatch and completion of a batch, the write path, the token, timeouts,
-//     and panics.
+//     memory limits, and panics.
 //   - login*.go: the PROXY protocol, the startup packet, TLS, the link to package login, and the response to a login.
 //   - read*.go: placement, levels, load, retries, the shortcut, speculative reads, dry runs, and read-only sessions.
 //   - write_*.go: the write lease, recording commits, delaying their acknowledgement, and cancelled commits.

@@ -36,8 +36,8 @@ func TestScenes(t *testing.T) {
 				t.Fatal(err)
 			}
 			st := st
-			if strings.HasSuffix(first, " optimistic") {
-				st.change = optimistic
+			if strings.HasSuffix(first, " begin on server") {
+				st.change = beginOnServer
 			}
 			st.expectSameResponses(t, scene, a)
 		})

@@ -14,8 +14,8 @@ func (s *Server) Drain(urgent, grace time.Duration) { s.drainClients(urgent, gra
 // DisableShortcut disables the shortcut, so that a task serves every read.
 func (s *Server) DisableShortcut() { s.noShortcut.Store(true) }
 
-// SetAnnouncing sets whether commits wait until other proxies must have noticed this one.
-func (s *Server) SetAnnouncing(on bool) { s.skipsAnnouncement.Store(!on) }
-
 // PretendIdentServer makes the server assume that an ident server runs on its host.
 func (s *Server) PretendIdentServer() { s.auth.AssumeIdentServer() }
+
+// ExcessBytes returns what the sessions together store beyond their shares.
+func (s *Server) ExcessBytes() int64 { return s.excessBytes.Load() }

@@ -31,7 +31,7 @@ func startWithStoppedReplication(t *testing.T, change func(*settings)) (*pgclust
 	if err := c.Followers()[0].Set(t.Context(), "primary_conninfo", ""); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, "select count(*) from pg_stat_replication") == 0 })
+	eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, countStandbys) == 0 })
 	return c, p
 }
 
@@ -135,7 +135,7 @@ func TestReadsByUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.Close(t.Context())
-	is(other, "session", "4s")
+	is(other, "auto", "4s")
 }
 
 // TestRollbackAfterServerRestart restarts the server while a transaction is idle. A following

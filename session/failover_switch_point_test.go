@@ -66,7 +66,7 @@ func TestLostWritesWithoutHistoryFile(t *testing.T) {
 		eventually(t, "a sample of the follower on timeline 2", func() bool { return p.board.View().Nodes[2].Position.Timeline == 2 })
 	}
 	pgtest.Must(t, nodes[2].Set(t.Context(), "primary_conninfo", ""))
-	eventually(t, "the end of streaming", func() bool { return queryInt(t, second, "select count(*) from pg_stat_replication") == 0 })
+	eventually(t, "the end of streaming", func() bool { return queryInt(t, second, countStandbys) == 0 })
 	for _, p := range byRole {
 		write(p.loser)
 	}

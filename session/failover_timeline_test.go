@@ -33,7 +33,7 @@ func startBeforeTimelineFork(t *testing.T, change func(*settings), write func(*p
 		if err := c.Nodes()[i].Set(t.Context(), "primary_conninfo", ""); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, "select count(*) from pg_stat_replication") == left })
+		eventually(t, "the end of streaming", func() bool { return queryInt(t, watch, countStandbys) == left })
 	}
 	cut(2, 1)
 	if err := c.Nodes()[2].SetApplyDelay(t.Context(), time.Hour); err != nil {
@@ -70,7 +70,7 @@ func repointSecondFollower(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 		t.Fatal(err)
 	}
 	next := connectDirect(t, c.Nodes()[1])
-	eventually(t, "streaming", func() bool { return queryInt(t, next, "select count(*) from pg_stat_replication") == 1 })
+	eventually(t, "streaming", func() bool { return queryInt(t, next, countStandbys) == 1 })
 	p.awaitFollowers(t, 1)
 }
 
@@ -175,7 +175,7 @@ func TestLossReportedToReaders(t *testing.T) {
 	t.Parallel()
 	var before, follower *pgx.Conn
 	c, p := startBeforeTimelineFork(t, nil, func(p *proxy) {
-		follower = p.connectWithVars(t, "")
+		follower = p.connectWithVars(t, "consistency=session") // stays on its follower, which lacks the write
 		awaitFollower(t, follower, "select count(*) from lossy")
 		before = p.connectWithVars(t, "consistency=leader")
 		if n := queryInt(t, before, "select count(*) from lossy"); n != 0 {
@@ -283,7 +283,7 @@ func TestTokenWithoutLeader(t *testing.T) {
 		mustExec(t, writer, "insert into lossy values (1)")
 		kept = writer.PgConn().ParameterStatus("lsnproxy.token")
 	})
-	writer, reader := p.connectWithVars(t, ""), p.connectWithVars(t, "")
+	writer, reader := p.connectWithVars(t, ""), p.connectWithVars(t, "consistency=session")
 	mustExec(t, writer, "insert into lossy values (2)")
 	lost = writer.PgConn().ParameterStatus("lsnproxy.token")
 	if err := c.Nodes()[0].Kill(); err != nil {

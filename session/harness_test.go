@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
@@ -49,7 +50,28 @@ func useLinks(s *settings) { s.links = true }
 
 // useLongWait gives reads a long wait budget, so that a busy machine does not send them to the
 // leader.
-func useLongWait(s *settings) { s.session.Policy.Wait = 4 * time.Second }
+func useLongWait(s *settings) { s.setWait(4 * time.Second) }
+
+// setWait has the effect of the configuration key reads.wait.
+func (s *settings) setWait(d time.Duration) {
+	s.session.Policy.Wait, s.session.Policy.ShortWait = d, false
+}
+
+// useLevelSession is for tests of tokens and of what a session itself has written and read. At the
+// default level, a read sees every commit anyway.
+func useLevelSession(s *settings) { s.session.Policy.Level = placement.LevelSession }
+
+// beginOnServer is for tests of reads.optimistic: false, with which every BEGIN acquires a connection.
+func beginOnServer(s *settings) { s.session.Policy.Optimistic = false }
+
+// withoutWALStream is for tests of what the proxy does when it cannot see the leader's commits and DDL.
+func withoutWALStream(s *settings) { s.session.WALStream = false }
+
+// holdLeaderConn makes an open transaction hold a connection to the leader, as its first write does.
+const holdLeaderConn = "select pg_current_xact_id()"
+
+// countStandbys counts the servers that stream from a node, without the proxy's own stream.
+const countStandbys = "select count(*) from pg_stat_replication where application_name <> 'lsnproxy-stream'"
 
 type settings struct {
 	session session.Options
@@ -62,20 +84,33 @@ type settings struct {
 	addresses []string // server addresses, if there is no pgcluster.Cluster
 }
 
-// startProxy starts a proxy in front of the cluster's nodes, and stops it when the test ends.
-// change, if not nil, adjusts the settings.
-func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *proxy {
-	t.Helper()
-	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	o := settings{
+// defaultSettings returns the settings of a configuration file that names only the nodes.
+func defaultSettings(log *slog.Logger) settings {
+	c := config.Defaults()
+	return settings{
 		session: session.Options{
-			LoginTimeout: time.Minute, Policy: placement.Policy{Wait: 50 * time.Millisecond}, LeaderWait: 5 * time.Second,
-			Statements: 200, Replications: 10, Log: log, Monitor: backend.Login{User: "postgres"},
+			Monitor:      backend.Login{User: c.Monitor.User, Database: c.Monitor.Database},
+			LoginTimeout: c.LoginTimeout, LeaderWait: c.LeaderWait, Timeouts: c.Timeouts(),
+			Policy: c.Reads.Policy(), Return: c.Reads.ReturnAfter, Silence: c.Reads.Silence, WALStream: c.Monitor.WALStream,
+			Statements: c.MaxPreparedStatements, Replications: c.Replication.MaxConnections, Log: log,
 		},
-		pool:  pool.Options{Limits: pool.Limits{Size: 20, Wait: 20 * time.Second}, Connect: 5 * time.Second, Log: log},
-		watch: lagwatch.Options{User: "postgres", Database: "postgres", Interval: 50 * time.Millisecond, Log: log},
+		pool: pool.Options{Limits: c.PoolLimits("", ""), Connect: c.Pool.Connect, Log: log},
+		watch: lagwatch.Options{
+			User: c.Monitor.User, Database: c.Monitor.Database, Interval: c.Monitor.Interval, Timeout: c.Monitor.Timeout,
+			MaxLag: c.Reads.MaxLag, MaxLagBytes: uint64(c.Reads.MaxLagBytes), SlowStart: c.Reads.SlowStart, Log: log,
+		},
 		loops: 1,
 	}
+}
+
+// startProxy starts a proxy in front of the cluster's nodes, and stops it when the test ends. It has
+// the shipped defaults, except for useLongWait on a shared cluster. change, if not nil, adjusts the
+// settings.
+func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *proxy {
+	t.Helper()
+	pgtest.Deadline(t)
+	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	o := defaultSettings(log)
 	if isSharedCluster(c) {
 		useLongWait(&o)
 	}
@@ -111,7 +146,6 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 	p.watch.Start()
 	p.pool = pool.New(o.pool)
 	p.server = session.NewServer(o.session, engine, p.pool, p.board, p.watch)
-	p.server.SetAnnouncing(false)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -360,6 +394,7 @@ func sharedCluster(t testing.TB) *pgcluster.Cluster {
 	if part {
 		t.Fatal("the test has to call lent before its parts do: they would get one each")
 	}
+	pgtest.Deadline(t)
 	if len(sharedClusters.free) == 0 {
 		if err := startSharedCluster(); err != nil {
 			t.Fatal(err)

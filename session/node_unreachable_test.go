@@ -151,6 +151,7 @@ func TestReadsWhileLeaderIsUnreachable(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		useLinks(s)
+		useLevelSession(s) // at the default level, reads need the leader
 		s.watch.MaxLag, s.session.LeaderWait = time.Second, 500*time.Millisecond
 	})
 	p.awaitFollowers(t, 2)

@@ -59,7 +59,7 @@ func TestTransactionOnUnresponsiveFollower(t *testing.T) {
 		p := startProxyWithSilenceTimeout(t, 250*time.Millisecond)
 		r := p.dialRaw(t, nil)
 		p.awaitRead(t, r)
-		r.exchange(query("begin read only"))
+		r.exchange(query("begin read only, isolation level repeatable read"))
 		p.blackholeFollower(t, r)
 		if resting {
 			eventually(t, "the connection is given up", func() bool { return p.server.Stat().Silent > 0 })

@@ -137,7 +137,7 @@ func TestResponseDoesNotWaitForSnapshot(t *testing.T) {
 		w := startWithholdingRelay(t, sharedCluster(t).Followers()[0].Addr())
 		p := startProxy(t, nil, func(s *settings) {
 			s.addresses = []string{sharedCluster(t).Leader().Addr(), w.addr}
-			s.session.Policy.Wait = 10 * time.Second
+			s.setWait(10 * time.Second)
 		})
 		p.awaitFollowers(t, 1)
 		p.awaitCatalog(t)
@@ -183,7 +183,6 @@ func TestOptimisticReadIsRunAgain(t *testing.T) {
 	t.Parallel()
 	w := startWithholdingRelay(t, sharedCluster(t).Followers()[0].Addr())
 	p := startProxy(t, nil, func(s *settings) {
-		optimistic(s)
 		s.addresses = []string{sharedCluster(t).Leader().Addr(), w.addr}
 	})
 	p.awaitFollowers(t, 1)
@@ -225,7 +224,7 @@ func TestConnLossAfterResponse(t *testing.T) {
 		r.flush()
 		return r.untilReady()
 	}
-	ask("begin")
+	ask("begin isolation level repeatable read")
 	m.end.Store(&inTx)
 	for _, x := range []struct{ sql, want string }{
 		{"select 1", "RowDescription|DataRow 1|CommandComplete SELECT 1|ReadyForQuery T"},

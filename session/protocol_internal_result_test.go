@@ -13,7 +13,7 @@ import (
 func TestSettingIsNotTakenForCommitLSN(t *testing.T) {
 	t.Parallel()
 	createTable(t, "eight_bytes")
-	p := startProxy(t, sharedCluster(t), func(s *settings) { shippedDefaults(s); withOneConnection(s) })
+	p := startProxy(t, sharedCluster(t), withOneConnection)
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
 	leader := connectDirect(t, sharedCluster(t).Leader())

@@ -178,7 +178,7 @@ func TestQueriesInDryRun(t *testing.T) {
 }
 
 func TestBlockedStatement(t *testing.T) {
-	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Policy.Optimistic = true })
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	p.awaitCatalog(t)

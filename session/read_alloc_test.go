@@ -15,7 +15,7 @@ import (
 // TestSteadyReadsAllocateNothing checks that repeated reads do not allocate in any protocol, even
 // when they wait for a connection. The race detector allocates, so the test is not built with it.
 func TestSteadyReadsAllocateNothing(t *testing.T) {
-	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size, s.watch.Interval = 1, time.Second })
+	p := startProxy(t, sharedCluster(t), withOneConnection)
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
 	const sql, rounds = "select relname from pg_class where oid = 1259", 500
@@ -40,6 +40,11 @@ func TestSteadyReadsAllocateNothing(t *testing.T) {
 			}
 		}
 	}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	time.Sleep(time.Second)
+	runtime.ReadMemStats(&after)
+	idlePerSecond := float64(after.Mallocs - before.Mallocs) // health checks allocate, however fast the reads are
 	for protocol, turn := range map[string]turn{
 		"simple":   query(sql),
 		"extended": messageTurn(parse("", sql), bind("", ""), describeMsg('P', ""), execute("", 0), sync),
@@ -48,12 +53,12 @@ func TestSteadyReadsAllocateNothing(t *testing.T) {
 		for _, c := range clients {
 			pgtest.Must(t, c.conn.SetDeadline(time.Now().Add(time.Minute)))
 		}
-		var before, after runtime.MemStats
 		play(turn.bytes())
+		begun := time.Now()
 		runtime.ReadMemStats(&before)
 		play(turn.bytes())
 		runtime.ReadMemStats(&after)
-		if each := float64(after.Mallocs-before.Mallocs) / float64(rounds*len(clients)); each > 0.3 { // the watcher's samples allocate a little
+		if each := (float64(after.Mallocs-before.Mallocs) - idlePerSecond*time.Since(begun).Seconds()) / float64(rounds*len(clients)); each > 0.3 {
 			t.Errorf("%s: %.2f allocations a read", protocol, each)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-func enableDryRun(s *settings) { s.session.Policy.Advise, s.session.Policy.Wait = true, time.Minute }
+func enableDryRun(s *settings) { s.session.Policy.Advise = true; s.setWait(time.Minute) }
 
 // sumAdvice sums the dry-run results for one kind of statement, or for all kinds if statement is
 // empty.
@@ -44,8 +44,9 @@ const onlyReads = "reads only"
 // TestDryRun checks that a dry run predicts exactly the statements that followers serve without it.
 func TestDryRun(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Policy.Wait = time.Minute })
-	dry := startProxy(t, sharedCluster(t), enableDryRun)
+	// A BEGIN that the proxy answers itself runs on no node, so SHOW lsnproxy.node could not be the control.
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.setWait(time.Minute); beginOnServer(s) })
+	dry := startProxy(t, sharedCluster(t), func(s *settings) { enableDryRun(s); beginOnServer(s) })
 	for _, p := range []*proxy{p, dry} {
 		p.awaitFollowers(t, 2)
 	}
@@ -89,7 +90,7 @@ func TestDryRun(t *testing.T) {
 func TestDryRunWithReplayDelay(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	p := startProxy(t, c, enableDryRun)
+	p := startProxy(t, c, func(s *settings) { enableDryRun(s); useLevelSession(s) })
 	p.awaitFollowers(t, 1)
 	conn := p.connectWithVars(t, "")
 	mustExec(t, conn, "create table delayed(i int)")

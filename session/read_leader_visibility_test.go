@@ -19,10 +19,10 @@ func TestLeaderVisibility(t *testing.T) {
 	const onLeader = "select 1; select count(*) from seen" // a multi-statement query runs on the leader
 	for _, who := range []string{"itself", "itself, having told its token", "its token", "another, strong", "another's transaction, strong", "ignorant"} {
 		ignore := who == "ignorant"
-		p := startProxy(t, c, func(s *settings) { s.session.IgnorePositions = ignore })
+		p := startProxy(t, c, func(s *settings) { useLevelSession(s); s.session.IgnorePositions = ignore })
 		p.awaitFollowers(t, 1)
 		reader := p.connect(t, "default_query_exec_mode=simple_protocol")
-		other := startProxy(t, c, nil)
+		other := startProxy(t, c, useLevelSession)
 		other.awaitFollowers(t, 1)
 		leader := c.Nodes()[0]
 		mustExec(t, reader, "drop table if exists seen", "create table seen(i int)")
@@ -86,6 +86,7 @@ func TestNoFallbackToLeaderThatHidesCommit(t *testing.T) {
 	direct := connectDirect(t, leader)
 	mustExec(t, direct, "set synchronous_commit = local", "create table ahead(a int)")
 	p := startProxy(t, c, func(s *settings) {
+		useLevelSession(s)
 		s.session.Overtake, s.session.LeaderWait = 50*time.Millisecond, 200*time.Millisecond
 	})
 	p.awaitFollowers(t, 1)

@@ -43,9 +43,6 @@ type sharedConsistency struct {
 
 	streamStalledLSN  atomic.Uint64 // the LSN that the WAL stream had reached when a read last timed out waiting for the stream
 	shortWaitMissedAt atomic.Int64  // the instant at which a short wait for a follower last timed out
-	// skipsAnnouncement is set by tests. Without it, the first commit would wait until other
-	// proxies have noticed that this proxy is running.
-	skipsAnnouncement atomic.Bool
 }
 
 // Acknowledged returns, for each of the latest timelines, the highest known position of a commit

@@ -15,7 +15,7 @@ import (
 func TestStrongWithOpenTransaction(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"wal_writer_delay": "10s", "autovacuum": "off"}})
-	p := startProxy(t, cluster, func(s *settings) { s.session.Policy.Wait = time.Minute })
+	p := startProxy(t, cluster, func(s *settings) { s.setWait(time.Minute) })
 	p.awaitFollowers(t, 1)
 	writer, reader := connectDirect(t, cluster.Leader()), p.connectWithVars(t, "consistency=strong")
 	const read, rounds = "select count(*) from opened", 10

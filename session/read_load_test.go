@@ -178,7 +178,11 @@ func TestReadsUseTheWholePoolOfALoneLeader(t *testing.T) {
 // idle one that lacks what the session has seen.
 func TestMovingForLoadKeepsReadsMonotonic(t *testing.T) {
 	t.Parallel()
-	f := newLoadFixture(t, func(s *settings) { s.session.Policy.Spent = placement.FallbackError })
+	f := newLoadFixture(t, func(s *settings) {
+		useLevelSession(s)
+		withoutWALStream(s)
+		s.session.Policy.Spent = placement.FallbackError
+	})
 	leader, behind := connectDirect(t, f.cluster.Leader()), connectDirect(t, f.cluster.Nodes()[2])
 	mustExec(t, leader, "create table moving_for_load as select 1 as n")
 	defer mustExec(t, leader, "drop table moving_for_load")

@@ -101,7 +101,7 @@ func (f *conflictFixture) testAfterRows(t *testing.T) {
 // connection.
 func (f *conflictFixture) testInTransaction(t *testing.T) {
 	conn := f.p.connect(t, "application_name=within&default_query_exec_mode=simple_protocol")
-	mustExec(t, conn, "begin read only", "select count(*) from seen")
+	mustExec(t, conn, "begin isolation level repeatable read read only", "select count(*) from seen")
 	result := f.startOnFollower(t, conn, "within", "select count(*), pg_sleep(10) from seen")
 	f.vacuumRows(t)
 	if err := <-result; sqlState(err) != "40001" {
@@ -167,7 +167,7 @@ func (f *conflictFixture) testDroppedDatabase(t *testing.T) {
 	}
 	idle, running := inDoomed("doomed1"), inDoomed("doomed2")
 	awaitFollower(t, idle, "select count(*) from pg_class")
-	mustExec(t, idle, "begin read only", "select count(*) from pg_class")
+	mustExec(t, idle, "begin isolation level repeatable read read only", "select count(*) from pg_class")
 	result := f.startOnFollower(t, running, "doomed2", "select count(*), pg_sleep(10) from pg_class")
 	mustExec(t, f.leader, "drop database doomed with (force)")
 	if err := <-result; sqlState(err) != "3D000" { // from the leader, where the read was to be retried

@@ -19,7 +19,7 @@ func TestRefusedReadCountsAsWrite(t *testing.T) {
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	p := startProxy(t, c, useLinks)
+	p := startProxy(t, c, func(s *settings) { useLinks(s); useLongWait(s); withoutWALStream(s) }) // the stream would report the new definition
 	p.awaitFollowers(t, 1)
 	conn, reader := p.connectWithVars(t, ""), p.connectWithVars(t, "consistency=service")
 	awaitFollower(t, conn, "select writes()")

@@ -98,12 +98,12 @@ var shortcutConversations = map[string]struct {
 // shortcut.
 func TestShortcutChangesNothing(t *testing.T) {
 	t.Parallel()
-	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	mustExec(t, connectDirect(t, c.Leader()),
-		"create function tells(i int) returns int stable language plpgsql as 'begin if i > 0 then raise notice ''told''; end if; return i; end'",
-		"create function pretends(i int) returns int stable language plpgsql as 'begin if i > 0 then raise sqlstate ''25006''; end if; return i; end'")
-	pgtest.Must(t, c.WaitStreaming(t.Context()))
 	start := func() *proxy {
+		c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+		mustExec(t, connectDirect(t, c.Leader()),
+			"create function tells(i int) returns int stable language plpgsql as 'begin if i > 0 then raise notice ''told''; end if; return i; end'",
+			"create function pretends(i int) returns int stable language plpgsql as 'begin if i > 0 then raise sqlstate ''25006''; end if; return i; end'")
+		pgtest.Must(t, c.WaitStreaming(t.Context()))
 		p := startProxy(t, c, func(s *settings) { useLongWait(s); s.pool.Size = 1 })
 		p.awaitFollowers(t, 1)
 		p.awaitCatalog(t)
@@ -248,7 +248,7 @@ func TestShortcutWaitsForConn(t *testing.T) {
 			return p.server.Stat().Shortcuts > before
 		})
 		eventually(t, "the follower's connection is taken", func() bool {
-			mustExec(t, holder, "rollback", "begin read only")
+			mustExec(t, holder, "rollback", "begin isolation level repeatable read read only")
 			return servedByFollower(t, holder)
 		})
 		answer := conn.PgConn().Exec(t.Context(), "select 1")
@@ -389,7 +389,11 @@ func TestFailedSpeculation(t *testing.T) {
 		"never":    {sql: "select i, pg_sleep(100 * (1 - i)) from guessed", long: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := startProxy(t, c, func(s *settings) { s.watch.Interval, s.session.Policy.Level = time.Second, placement.LevelStrong })
+			p := startProxy(t, c, func(s *settings) {
+				withoutWALStream(s) // the stream would report the commit before the read is sent
+				s.setWait(50 * time.Millisecond)
+				s.watch.Interval, s.session.Policy.Level = time.Second, placement.LevelStrong
+			})
 			p.awaitFollowers(t, 1)
 			r := p.dialRaw(t, map[string]string{"application_name": "guesses"})
 			r.exchange(messageTurn(parse("s", first.sql), sync))

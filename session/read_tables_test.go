@@ -103,7 +103,7 @@ func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 
 func TestWithoutStreamReadsAreCorrect(t *testing.T) {
 	t.Parallel()
-	_, p := startWithStalledFollower(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
+	_, p := startWithStalledFollower(t, func(s *settings) { s.session.WALStream = false })
 	p.dialRaw(t, nil).mustRun("INSERT INTO hot VALUES (1)")
 	r := p.dialRaw(t, nil)
 	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "1")
@@ -126,7 +126,6 @@ func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 	})
 	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), time.Hour))
 	other := startProxy(t, c, noStream)
-	other.server.SetAnnouncing(true)
 	writer := other.dialRaw(t, nil)
 	for i := range 3 {
 		writer.mustRun("INSERT INTO hot VALUES (1)")
@@ -165,7 +164,7 @@ func TestTransactionPlacesEachRead(t *testing.T) {
 // A read that turns out to write must be rolled back with its transaction, also if it was placed on the leader.
 func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
+	c, p := startWithStalledFollower(t, func(s *settings) { s.session.WALStream = false })
 	bypass, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	bypass.mustRun("CREATE OR REPLACE FUNCTION count_hot() RETURNS bigint LANGUAGE sql AS 'INSERT INTO hot VALUES (1); SELECT count(*) FROM hot'")
 	r.mustRun("BEGIN")

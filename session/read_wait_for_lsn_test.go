@@ -13,7 +13,7 @@ import (
 // PostgreSQL 19 and later, and samples on older versions.
 func TestWaitForLSN(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLevelSession)
 	p.awaitFollowers(t, 2)
 	createTable(t, "awaited")
 	conn := p.connectWithVars(t, "")

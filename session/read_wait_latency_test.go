@@ -28,7 +28,8 @@ func BenchmarkWaitOvershoot(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 1})
 	tap := &timingRelay{to: c.Followers()[0].Addr(), seen: make(map[string]time.Time)}
 	p := startProxy(b, nil, func(s *settings) {
-		s.session.Policy.Wait = time.Second
+		useLevelSession(s)
+		s.setWait(time.Second)
 		s.addresses = []string{c.Leader().Addr(), tap.listen(b)}
 	})
 	p.awaitFollowers(b, 1)

@@ -61,7 +61,7 @@ func TestFollowerSlowStart(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	slow := startProxy(t, c, func(s *settings) { s.watch.SlowStart = 10 * time.Minute })
-	quick := startProxy(t, c, nil)
+	quick := startProxy(t, c, func(s *settings) { s.watch.SlowStart = 0 })
 	spare := startProxy(t, c, func(s *settings) { s.watch.Weights = []uint{1, 1, 0} })
 	all := []*proxy{slow, quick, spare}
 	for _, p := range all {

@@ -19,7 +19,7 @@ func TestConfigure(t *testing.T) {
 	p.awaitFollowers(t, 2)
 	plain, busy := p.connect(t, ""), p.connect(t, "")
 	set, brought := p.connect(t, ""), p.connect(t, "lsnproxy.consistency=session")
-	mustExec(t, set, "set lsnproxy.consistency = 'session'") // equal to the current default
+	mustExec(t, set, "set lsnproxy.consistency = 'auto'") // equal to the current default
 	mustExec(t, busy, "begin")
 	mustExec(t, busy, "select 1")
 
@@ -33,10 +33,10 @@ func TestConfigure(t *testing.T) {
 		}
 	}
 	want("a session", plain, "eventual", "70ms")
-	want("one that has set it", set, "session", "70ms")
+	want("one that has set it", set, "auto", "70ms")
 	want("one that has begun with it", brought, "session", "70ms")
 	want("a new one", p.connect(t, ""), "eventual", "70ms")
-	want("one in a transaction", busy, "session", "4s")
+	want("one in a transaction", busy, "auto", "4s")
 	mustExec(t, busy, "commit")
 	want("one behind its transaction", busy, "eventual", "70ms")
 	mustExec(t, set, "reset lsnproxy.consistency")

@@ -120,8 +120,7 @@ func TestPause(t *testing.T) {
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	conn, other := p.connect(t, ""), p.connect(t, "")
-	mustExec(t, conn, "begin")
-	mustExec(t, conn, "select 1")
+	mustExec(t, conn, "begin", holdLeaderConn)
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := p.server.Pause(short, ""); !errors.Is(err, context.DeadlineExceeded) || p.server.Paused("") {

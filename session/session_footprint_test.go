@@ -43,12 +43,12 @@ func TestClientCannotFillMemory(t *testing.T) {
 			r.expect(messageTurn(closeMsg('S', "79"), parse("79", "select 'again'"+padding), bind("", "79"), execute("", 0), sync),
 				"CloseComplete", "ParseComplete", "BindComplete", "DataRow again", "CommandComplete SELECT 1", "ReadyForQuery I")
 		}},
-		{"settings", 4 << 20, "setting", func(r *rawClient) {
-			for i := range 40 {
+		{"settings", 8 << 20, "setting", func(r *rawClient) {
+			for i := range 80 {
 				r.mustRun(fmt.Sprintf("set app.v%d = '%s'", i, padding[:200<<10]))
 			}
 		}, func(r *rawClient) {
-			r.expectRow("select length(current_setting('app.v0') || current_setting('app.v39'))", fmt.Sprint(400<<10))
+			r.expectRow("select length(current_setting('app.v0') || current_setting('app.v79'))", fmt.Sprint(400<<10))
 		}},
 		{"batch without Sync", 16 << 20, "", func(r *rawClient) {
 			var part []byte

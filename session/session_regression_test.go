@@ -234,7 +234,7 @@ func TestConnectionLostWithinMessage(t *testing.T) {
 	p := startProxy(t, sharedCluster(t), useLinks)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, map[string]string{"application_name": "within"})
-	r.expect(query("begin"), "CommandComplete BEGIN", "ReadyForQuery T")
+	r.mustRun("begin", holdLeaderConn)
 	rest := p.beginMessage(r, query("rollback").bytes())
 	p.resetLink(0)
 	awaitNoBackends(t, "within")

@@ -145,7 +145,7 @@ func countWaiting(t *testing.T, app, event string) (sum int) {
 // TestIdleTimeouts checks that each timeout ends exactly the clients in its state.
 func TestIdleTimeouts(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Policy.Optimistic = true })
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	client := func(app string, statements ...string) *rawClient {
 		r := p.dialRaw(t, map[string]string{"application_name": app})

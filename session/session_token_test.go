@@ -105,7 +105,7 @@ func TestDelivery(t *testing.T) {
 func TestReadYourWritesLazily(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 50 * time.Millisecond})
-	p := startProxy(t, c, func(s *settings) { s.session.Policy.Delivery = placement.DeliverLazy })
+	p := startProxy(t, c, func(s *settings) { useLevelSession(s); s.session.Policy.Delivery = placement.DeliverLazy })
 	p.awaitFollowers(t, 2)
 	expectCleanHistory(t, runHistory(t, p, history.Options{Pairs: pairsPerSession}))
 	if n := p.server.Stat().Probes; n != 0 {
@@ -139,7 +139,7 @@ func TestLazyDeliveryAfterFailover(t *testing.T) {
 	})
 	t.Run("kept", func(t *testing.T) {
 		c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-		p := startProxy(t, c, nil)
+		p := startProxy(t, c, useLevelSession)
 		p.awaitFollowers(t, 1)
 		conn := p.connectWithVars(t, "delivery=lazy")
 		mustExec(t, conn, "create table kept(i int)", "insert into kept values (1)")
@@ -183,7 +183,8 @@ func TestTokenAtPageEnd(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) {
-		s.session.Policy.Wait = 20 * time.Second
+		useLevelSession(s)
+		s.setWait(20 * time.Second)
 		s.watch.NudgeAfter = time.Hour
 	})
 	p.awaitFollowers(t, 1)

@@ -105,7 +105,7 @@ func TestDroppedRole(t *testing.T) {
 	other.exchange(query("insert into pg_description select where false"))
 	execOnNode(t, leader, "drop role fleeting")
 	for _, sql := range []string{
-		"select current_user", "create table mine(i int)", "rollback", "rollback; create table mine(i int)", "begin", "select 1; select 2",
+		"select current_user", "create table mine(i int)", "rollback", "rollback; create table mine(i int)", "begin isolation level serializable", "select 1; select 2",
 	} {
 		if got := r.queryValue(sql); !strings.Contains(got, `role "fleeting" does not exist`) {
 			t.Errorf("%s: %q", sql, got)

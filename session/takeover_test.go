@@ -137,7 +137,7 @@ func TestHandOver(t *testing.T) {
 func TestHandOverKeepsReadYourWrites(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	old, next := startProxy(t, c, nil), startProxy(t, c, nil)
+	old, next := startProxy(t, c, useLevelSession), startProxy(t, c, useLevelSession)
 	old.awaitFollowers(t, 1)
 	next.awaitFollowers(t, 1)
 	careful, careless := old.connect(t, ""), old.connect(t, "application_name=careless")

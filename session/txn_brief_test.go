@@ -34,7 +34,7 @@ var briefConversations = map[string][]turn{
 func TestOptimisticTxnDoesNotWaitToPrepare(t *testing.T) {
 	t.Parallel()
 	createTable(t, "brief_txn")
-	p := startProxy(t, sharedCluster(t), func(s *settings) { shippedDefaults(s); withOneConnection(s) })
+	p := startProxy(t, sharedCluster(t), withOneConnection)
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
 	for name, turns := range briefConversations {
@@ -74,7 +74,7 @@ func TestOptimisticTxnDoesNotWaitToPrepare(t *testing.T) {
 func TestParseWithoutSpareConnection(t *testing.T) {
 	t.Parallel()
 	createTable(t, "no_spare")
-	p := startProxy(t, sharedCluster(t), func(s *settings) { shippedDefaults(s); s.pool.Size, s.pool.OfDatabase = 1, 1 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size, s.pool.OfDatabase = 1, 1 })
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
 	holder, r := p.dialRaw(t, nil), p.dialRaw(t, nil)

@@ -33,7 +33,7 @@ func TestRollbackWhileConnectionsFail(t *testing.T) {
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	for _, end := range []string{"rollback", "commit"} {
 		failuresLeft.Store(0)
-		mustExec(t, conn, "begin")
+		mustExec(t, conn, "begin", holdLeaderConn)
 		failuresLeft.Store(1)
 		if _, err := conn.Exec(t.Context(), "select generate_series(1, 7)"); sqlState(err) != "08006" {
 			t.Fatalf("under a statement: %v", err)

@@ -16,8 +16,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-func optimistic(s *settings) { s.session.Policy.Optimistic = true }
-
 // beginOnFollower begins a transaction and reads in it, and retries until a follower serves the
 // read.
 func beginOnFollower(t *testing.T, conn *pgx.Conn, begin string) {
@@ -39,7 +37,7 @@ func TestOptimistic(t *testing.T) {
 	cluster := sharedCluster(t)
 	for _, mode := range []string{"simple_protocol", "cache_statement", "exec"} {
 		t.Run(mode, func(t *testing.T) {
-			p := startProxy(t, cluster, optimistic)
+			p := startProxy(t, cluster, nil)
 			p.awaitFollowers(t, 2)
 			createTable(t, "hoped")
 			conn := p.connect(t, "default_query_exec_mode="+mode)
@@ -149,7 +147,7 @@ func TestOptimistic(t *testing.T) {
 // follower's connections.
 func TestOptimisticRefused(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), func(s *settings) { optimistic(s); useLinks(s) })
+	p := startProxy(t, sharedCluster(t), useLinks)
 	p.awaitFollowers(t, 2)
 	createTable(t, "hoped")
 	watch := connectDirect(t, sharedCluster(t).Nodes()[0])
@@ -198,7 +196,7 @@ func TestOptimisticRefused(t *testing.T) {
 func TestOptimisticMonotonic(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	p := startProxy(t, c, optimistic)
+	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 1)
 	leader := c.Nodes()[0]
 	mustExec(t, connectDirect(t, leader), "create table ahead(a int)")
@@ -226,7 +224,7 @@ func TestOptimisticMonotonic(t *testing.T) {
 // optimistic transaction. They require the leader.
 func TestOptimisticPortals(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), optimistic)
+	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitFollowers(t, 2)
 	warm := p.connectWithVars(t, "")
 	beginOnFollower(t, warm, "begin")
@@ -248,12 +246,12 @@ func TestOptimisticPortals(t *testing.T) {
 	}
 }
 
-// TestRandomOptimistic compares random sessions with a direct connection, with optimistic
-// transactions enabled.
-func TestRandomOptimistic(t *testing.T) {
+// TestRandomNotOptimistic compares random sessions with a direct connection, with optimistic
+// transactions disabled.
+func TestRandomNotOptimistic(t *testing.T) {
 	t.Parallel()
 	st := newSceneEnv(t)
-	st.change = optimistic
+	st.change = beginOnServer
 	acts := []playOptions{{20, false}, {2, true}}
 	for n := range 4 {
 		a := acts[n%len(acts)]
@@ -270,7 +268,6 @@ func TestOptimisticUnderFaults(t *testing.T) {
 	const sessions, each = 8, 40
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 5 * time.Millisecond})
 	p := startProxy(t, c, func(s *settings) {
-		optimistic(s)
 		useLinks(s)
 		s.session.Policy.Delivery = placement.DeliverLazy
 		s.session.Return = time.Millisecond

@@ -25,7 +25,7 @@ type lagFixture struct {
 func newLagFixture(t *testing.T) *lagFixture {
 	t.Helper()
 	h := &lagFixture{t: t, c: pgtest.Start(t, pgcluster.Options{Followers: 1})}
-	h.p = startProxy(t, h.c, nil)
+	h.p = startProxy(t, h.c, func(s *settings) { useLevelSession(s); beginOnServer(s); s.setWait(50 * time.Millisecond) })
 	h.p.awaitFollowers(t, 1)
 	h.writer = h.p.connectWithVars(t, "")
 	mustExec(t, h.writer, "create table n(i int)", "insert into n values (0)")

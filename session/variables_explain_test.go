@@ -48,7 +48,7 @@ func TestExplain(t *testing.T) {
 				if route := show(t, conn, "route"); got != route {
 					t.Errorf("explained as\n%s\nand then shown as\n%s", got, route)
 				}
-				for _, want := range []string{"statement: reads only\n", "level: session\n", "follower: ", "node: " + leader} {
+				for _, want := range []string{"statement: reads only\n", "level: auto", "follower: ", "node: " + leader} {
 					if !strings.Contains(got, want) {
 						t.Errorf("%q is not in\n%s", want, got)
 					}
@@ -57,7 +57,7 @@ func TestExplain(t *testing.T) {
 				if want := "served by: " + leader + " leader: not provably a read; statement: INSERT"; !strings.Contains(got, want) {
 					t.Errorf("%q is not in\n%s", want, got)
 				}
-				mustExec(t, conn, "begin")
+				mustExec(t, conn, "begin", holdLeaderConn)
 				if got := explainRoute(t, conn, "select count(*) from explained"); !strings.Contains(got, "connection held") {
 					t.Errorf("in a transaction:\n%s", got)
 				}

@@ -57,7 +57,7 @@ func TestSetOwnVariables(t *testing.T) {
 				}
 				mustExec(t, other, "select 1")
 			}
-			is("consistency", "session")
+			is("consistency", "auto")
 			mustExec(t, conn, "set lsnproxy.consistency = 'eventual'")
 			is("consistency", "eventual")
 			mustExec(t, conn, "set lsnproxy.wait to '1.5s'", "set lsnproxy.staleness = '500ms, 16MB'")
@@ -86,16 +86,16 @@ func TestSetOwnVariables(t *testing.T) {
 			mustExec(t, conn, "select set_config('lsnproxy.consistency', 'bounded', false)")
 			is("consistency", "bounded")
 			mustExec(t, conn, "reset lsnproxy.consistency")
-			is("consistency", "session")
+			is("consistency", "auto")
 			is("wait", "1s")
 			mustExec(t, conn, "set lsnproxy.consistency to service", "reset all")
-			is("consistency", "session")
+			is("consistency", "auto")
 			is("wait", "4s")
 			if mode != "cache_statement" { // DISCARD ALL would invalidate pgx's statement cache
 				mustExec(t, conn, "set lsnproxy.consistency to service", "discard all")
-				is("consistency", "session")
+				is("consistency", "auto")
 			}
-			if got := show(t, other, "consistency"); got != "session" {
+			if got := show(t, other, "consistency"); got != "auto" {
 				t.Errorf("the other session is at %q", got)
 			}
 			var left string
@@ -126,16 +126,16 @@ func TestSetAmongOthers(t *testing.T) {
 	is("eventual 1s ")
 	awaitFollower(t, conn, "select 1")
 	mustExec(t, conn, "select 1; reset lsnproxy.consistency")
-	is("session 1s ")
+	is("auto 1s ")
 	mustExec(t, conn, "begin; set local lsnproxy.consistency = 'strong'; select 1")
 	is("strong 1s ")
 	mustExec(t, conn, "commit")
-	is("session 1s ")
+	is("auto 1s ")
 	for _, bad := range []string{"consistency = 'sesion'", "token = 'nonsense'"} {
 		if got := errorCode(t, conn, "set lsnproxy.wait = '2s'; set lsnproxy."+bad+"; select 1"); got != "22023" {
 			t.Errorf("%s: %q", bad, got)
 		}
-		is("session 1s ")
+		is("auto 1s ")
 	}
 }
 
@@ -143,7 +143,7 @@ func TestSetAmongOthers(t *testing.T) {
 // hints and startup options.
 func TestBoundedWithoutBound(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.session.Policy.MaxAge = 0 })
 	p.awaitFollowers(t, 2)
 	conn := p.connectWithVars(t, "")
 	for _, sql := range []string{"set lsnproxy.consistency = bounded", "select 1 /*lsnproxy_consistency='bounded'*/"} {
@@ -186,7 +186,7 @@ func TestHintsAtTheEnd(t *testing.T) {
 			t.Errorf("after a hint: %s", got)
 		}
 		mustExec(t, conn, "discard all /*lsnproxy_wait='1ms'*/")
-		if got := show(t, conn, "consistency") + " " + show(t, conn, "wait"); got != "session 4s" {
+		if got := show(t, conn, "consistency") + " " + show(t, conn, "wait"); got != "auto 4s" {
 			t.Errorf("after DISCARD ALL with a hint: %s", got)
 		}
 	}
@@ -280,7 +280,7 @@ func TestShowRoute(t *testing.T) {
 	awaitFollower(t, conn, "select i from routed")
 	mustExec(t, conn, "select i from routed")
 	got := show(t, conn, "route")
-	for _, want := range []string{"statement: reads only\n", "level: session\n", "served by: ", " follower: ", "needed: ", "node: ", "no lag", "behind"} {
+	for _, want := range []string{"statement: reads only\n", "level: auto", "served by: ", " follower: ", "needed: ", "node: ", "no lag", "behind"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q is not in\n%s", want, got)
 		}

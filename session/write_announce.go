@@ -18,7 +18,7 @@ import (
 // not have noticed this proxy yet, because their reads could then miss the commit. It must be
 // called before the client learns of the commit. It does not wait; waitUntilPeersDetectThisProxy does.
 func (s *session) scheduleCommitAckDelayForPeers() {
-	if now := topology.Now(); !s.srv.board.View().Announced(now) && !s.srv.skipsAnnouncement.Load() {
+	if now := topology.Now(); !s.srv.board.View().Announced(now) {
 		s.ackAfter = now + topology.Instant(topology.Lease)
 	}
 }

@@ -85,7 +85,7 @@ func TestChainedCommitGivesTokenAndPublishesDDL(t *testing.T) {
 
 func TestOptimisticTransactionsLoseNoUpdate(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "CREATE TABLE stock AS SELECT 0 AS n", optimistic)
+	c, p := startWithSchema(t, 1, "CREATE TABLE stock AS SELECT 0 AS n", nil)
 	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 30*time.Millisecond))
 	clients := []*rawClient{p.dialRaw(t, nil), p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=eventual -c lsnproxy.fallback=stale"}), dialRaw(t, c.Leader().Addr(), nil)}
 	onFollower := 0

@@ -80,7 +80,7 @@ func sqlStateOrMessage(err error) string {
 	return ""
 }
 
-// Without a write lease nothing is written, but followers still serve reads.
+// Without a write lease nothing is written, but followers still serve reads at level session.
 func TestNoLeaseNoWrite(t *testing.T) {
 	t.Parallel()
 	p, m, _ := startProxyWithLease(t, nil)
@@ -95,13 +95,21 @@ func TestNoLeaseNoWrite(t *testing.T) {
 	if got := exec("insert into leased values (1)"); got != "57P03" {
 		t.Errorf("a write without a lease: %q, want 57P03", got)
 	}
-	if got := exec("begin"); got != "57P03" {
+	if got := exec("begin isolation level serializable"); got != "57P03" {
 		t.Errorf("BEGIN without a lease: %q, want 57P03", got)
 	}
+	mustExec(t, conn, "begin")
+	if got := exec("insert into leased values (1)"); got != "57P03" {
+		t.Errorf("the first write of a transaction without a lease: %q, want 57P03", got)
+	}
+	mustExec(t, conn, "rollback")
 	if got := exec("set lsnproxy.consistency = 'strong'"); got != "57P03" {
 		t.Errorf("SET without a lease: %q, want 57P03", got)
 	}
-	if got := exec("select count(*) from leased"); got != "" {
+	if got := exec("select count(*) from leased"); got != "57P03" { // another proxy may have a new leader
+		t.Errorf("a read at the default level without a lease: %q, want 57P03", got)
+	}
+	if got := exec("/* lsnproxy: consistency=session */ select count(*) from leased"); got != "" {
 		t.Errorf("a read that a follower may serve: %q", got)
 	}
 	if got := exec("/* lsnproxy: consistency=strong */ select count(*) from leased"); got != "57P03" {

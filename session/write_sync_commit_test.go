@@ -121,7 +121,7 @@ func TestCancelledSyncCommit(t *testing.T) {
 	mustExec(t, connectDirect(t, leader), "create table paid(i int)", "create role quiet login superuser", "alter role quiet set client_min_messages = error",
 		"create procedure pay() language plpgsql as 'begin insert into paid values (1); commit; end'",
 		"create function pay_quietly() returns void language plpgsql as $$begin execute 'set local client_min' || '_messages = error'; insert into paid values (1); end$$")
-	follower := queryString(t, connectDirect(t, leader), "select application_name from pg_stat_replication")
+	follower := queryString(t, connectDirect(t, leader), "select application_name from pg_stat_replication where application_name <> 'lsnproxy-stream'")
 	// One standby has every commit, but two are required.
 	pgtest.Must(t, leader.Set(t.Context(), "synchronous_standby_names", fmt.Sprintf("ANY 2 (%q, missing)", follower)))
 	start := func(change func(*settings)) *proxy {
@@ -168,7 +168,8 @@ func TestCancelledSyncCommit(t *testing.T) {
 		{name: "chain", before: []string{"begin", insert}, request: simple("commit and chain"), want: unknown},
 		{name: "several", request: simple("begin; " + insert + "; commit; select 1"), want: "BEGIN, INSERT 0 1, " + unknown},
 		{name: "pipeline", request: extended(insert, insert), want: "INSERT 0 1, INSERT 0 1, " + unknown},
-		{name: "extended commit", request: extended("begin", insert, "commit", "begin"), want: "BEGIN, INSERT 0 1, " + unknown},
+		// The proxy has answered the first BEGIN on its own, so the client must end a transaction.
+		{name: "extended commit", request: extended("begin", insert, "commit", "begin"), want: "BEGIN, INSERT 0 1, 08007, ready E"},
 		{name: "copy", request: append(simple("copy paid from stdin"), &pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.CopyDone{}), want: unknown},
 		{name: "procedure", request: simple("call pay()"), want: unknown},
 		{name: "pinned", before: []string{"listen payments"}, request: simple(insert), want: "08007, closed"},

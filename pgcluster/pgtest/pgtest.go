@@ -20,6 +20,7 @@ import (
 // test fails with the command that installs it: a test that needs a database is never skipped.
 func Start(t testing.TB, o pgcluster.Options) *pgcluster.Cluster {
 	t.Helper()
+	Deadline(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	c, err := pgcluster.Start(ctx, Quick(o))
