@@ -6,7 +6,8 @@
 # make clean     remove bin
 # make demo      start a local cluster with the proxy in front of it; takes ARGS
 # make test      run all tests against real servers, with the race detector except for simulations
-#                and allocation counts; includes the psql, pgbench and Go clients of make compat
+#                and allocation counts; includes the psql, pgbench and Go clients of make compat, and
+#                a short scripts/pgbench-matrix.sh
 # make lint      check formatting, vet, staticcheck, go.mod files, the exported API and leftovers
 # make torture   run make fuzz and the long TestTorture tests (build tag torture)
 # make fuzz      fuzz every decoder and the session, for FUZZTIME (1m) each
@@ -27,7 +28,7 @@
 #
 # ARGS is passed to the command: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-io-uring test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
+.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-io-uring test-simulations test-nested test-clients test-pgbench lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither parse this go.mod nor download the toolchain that it names. The
@@ -41,7 +42,7 @@ TOOLS := $(CURDIR)/bin/tools
 # The nested Go modules.
 NESTED := $(patsubst %/go.mod,%,$(wildcard */go.mod */*/go.mod))
 # The latest release, whose exported Go API make lint compares with.
-RELEASED := 402ea07
+RELEASED := cd9ba3c9
 # The components of scripts/install.sh that make compat needs.
 COMPAT := python jdbc node php ruby perl
 # The version under development. VERSION adds the commit when building from a Git checkout.
@@ -94,7 +95,7 @@ test-raced:
 
 test-meanwhile:
 	GOGC=400 nice $(MAKE) -j1 test-simulations test-nested build
-	$(MAKE) -j1 test-allocations test-io-uring test-clients
+	$(MAKE) -j1 test-allocations test-io-uring test-clients test-pgbench
 
 # The next two targets run without the race detector. The simulations are single-threaded
 # computation, and the detector's own allocations would distort the allocation counts.
@@ -116,6 +117,10 @@ test-nested:
 
 test-clients:
 	$(MAKE) clients ARGS="-clients psql,pgbench,pgx,lib/pq"
+
+# With fewer and with more clients than the default pool.size.
+test-pgbench: build
+	bin/lsnproxy demo --listen 127.0.0.1:0 --http 127.0.0.1:0 -- scripts/pgbench-matrix.sh 1 2 4 32
 
 torture: fuzz
 	go test -race -tags torture -run '^TestTorture' -p 1 -timeout 3h -v ./...

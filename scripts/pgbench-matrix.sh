@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # Runs pgbench in every workload, protocol and number of clients against the
-# proxy of `lsnproxy demo`, and fails if any transaction does:
+# proxy of `lsnproxy demo`, and fails if any transaction does or a run hangs:
 #
-#   bin/lsnproxy demo -- scripts/pgbench-matrix.sh [SECONDS of each run] [SCALE]
+#   bin/lsnproxy demo -- scripts/pgbench-matrix.sh [SECONDS of each run] [SCALE] [CLIENTS...]
 #
 # For select-only it also prints which share of the reads followers served.
 set -euo pipefail
 seconds=${1:-3}
 scale=${2:-10}
+client_counts=("${@:3}")
+[ $# -gt 2 ] || client_counts=(1 16 64)
 : "${LSNPROXY_HTTP:?run this through: bin/lsnproxy demo -- $0}"
 pgbench=$(command -v pgbench || ls /usr/lib/postgresql/*/bin/pgbench | tail -1)
 
@@ -23,9 +25,11 @@ count_reads() {
 printf '%-14s %-9s %7s %10s %12s %s\n' workload protocol clients tps failed 'reads on followers'
 for workload in tpcb-like select-only simple-update; do
 	for protocol in simple extended prepared; do
-		for clients in 1 16 64; do
+		for clients in "${client_counts[@]}"; do
 			leader=$(count_reads leader) follower=$(count_reads follower)
-			out=$("$pgbench" -n -b "$workload" -M "$protocol" -c "$clients" -j 2 -T "$seconds" 2>&1) || {
+			# One thread, so that a blocking call stops every client, including those that hold connections.
+			out=$(timeout $((seconds + 60)) "$pgbench" -n -b "$workload" -M "$protocol" -c "$clients" -j 1 -T "$seconds" 2>&1) || {
+				echo "$workload, $protocol, $clients clients: exit status $? (124 means that it hung)" >&2
 				echo "$out" >&2
 				exit 1
 			}
