@@ -14,7 +14,7 @@ import (
 //
 // conforming is the session's standard_conforming_strings. sql must be in an encoding in which no
 // byte below 0x80 is part of a multibyte character. If client_encoding is SJIS, SHIFT_JIS_2004,
-// BIG5, GBK, UHC, GB18030 or JOHAB, the caller must instead use a zero Class with CopyIn set.
+// BIG5, GBK, UHC, GB18030 or JOHAB, the caller must pass the result of [Encoding.Mask].
 // Identifiers are compared with the Catalog byte by byte, so non-ASCII names in another encoding
 // than the Catalog's are unknown.
 //
@@ -117,6 +117,7 @@ func (w *sqlClassifier) classify() Class {
 			return w.classForLexicalError()
 		}
 		one.limitSettings()
+		one.forgetMaskedName()
 		if !w.budget.spendBytes(joinCost(&all, &one)) {
 			w.dependsOnLiteral = true
 			return unanalyzedClass

@@ -17,6 +17,7 @@
 //   - walk.go, clause.go, lookup.go: the walk through a query, and the lookup of its names.
 //   - budget.go: the limits on the analysis of one text.
 //   - cache.go: the cache of classes.
+//   - encoding.go: texts in encodings whose multibyte characters contain ASCII bytes.
 //   - fingerprint.go: statements without their literals, and their fingerprints.
 //   - cause.go: the explanation of why a statement is not a read, with its remedy.
 //   - catalog*.go, catalog*.sql, tables.go: the Catalog and the queries that load it.

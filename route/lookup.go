@@ -156,7 +156,7 @@ func (w *sqlClassifier) readRelation() {
 // isCTE reports whether name, already unquoted or lower-cased, belongs to a WITH item that is in
 // scope.
 func (w *sqlClassifier) isCTE(name []byte) bool {
-	if w.nctes == 0 || len(name) == 0 {
+	if w.nctes == 0 || len(name) == 0 || bytes.IndexByte(name, maskByte) >= 0 {
 		return false
 	}
 	var buf [lex.MaxName]byte

@@ -193,7 +193,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
 			b.mergeClass(class)
 			b.countLastStatementIfRead()
-			b.addHint(variable.ParseHint(text))
+			b.addHint(variable.ParseHint(s.syntax.masked(text)))
 		} else {
 			b.mergeClass(malformedClass)
 		}
@@ -391,7 +391,8 @@ func (s *session) classifySQL(text []byte) route.Class {
 
 // classifyAndFingerprintSQL returns the routing classification and the fingerprint of SQL text.
 func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fingerprint) {
-	if !s.syntax.canTokenize(text) {
+	text, ok := s.syntax.mask(text)
+	if !ok {
 		return unreadableClass, route.Unparsable
 	}
 	names := s.db.CatalogOrBuiltin()
@@ -487,7 +488,7 @@ func (s *session) addStatementToBatch(b *batch, st *statement) {
 		return
 	}
 	b.mergeClass(s.classifyStatement(st))
-	b.addHint(st.hint)
+	b.addHint(s.syntax.hintOf(st))
 	if b.numStatements == 1 && b.class.Prepared == route.PreparedNone { // do not cache the class of EXECUTE or DEALLOCATE, whose target may be a different statement next time
 		b.soleStmt = st
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -65,11 +66,27 @@ func (s *Server) Queries() []QueryStat {
 	return all
 }
 
-// canTokenize reports whether text can be split into tokens. That is not so if the client encoding
-// allows ASCII bytes inside multibyte characters and the text is not pure ASCII. Pure ASCII is
-// safe, because every multibyte character begins with a non-ASCII byte.
-func (x sqlSyntax) canTokenize(text []byte) bool {
-	return x.asciiSafe || !bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf })
+// mask returns the text in the form that package route reads, and whether it can be split into
+// tokens. See route.Encoding.Mask.
+func (x sqlSyntax) mask(text []byte) ([]byte, bool) {
+	if x.encoding == route.EncodingASCIISafe {
+		return text, true
+	}
+	return x.encoding.Mask(text)
+}
+
+// masked is like mask, for a text whose class already says whether it could be read.
+func (x sqlSyntax) masked(text []byte) []byte {
+	text, _ = x.mask(text)
+	return text
+}
+
+// hintOf returns the routing hint of a prepared statement.
+func (x sqlSyntax) hintOf(st *statement) *variable.Hint {
+	if x.encoding == route.EncodingASCIISafe {
+		return st.hint
+	}
+	return variable.ParseHint(x.masked(st.text()))
 }
 
 // recordParseSyntax stores the statement's fingerprint if the session has a non-default SQL syntax,
@@ -79,8 +96,8 @@ func (st *statement) recordParseSyntax(x sqlSyntax) {
 		return
 	}
 	fingerprint := route.Unparsable
-	if x.canTokenize(st.text()) {
-		fingerprint = route.FingerprintOf(st.text(), x.standardStrings)
+	if text, ok := x.mask(st.text()); ok {
+		fingerprint = route.FingerprintOf(text, x.standardStrings)
 	}
 	st.unusualFingerprint.Store(&fingerprint)
 }
@@ -97,6 +114,7 @@ func (st *statement) fingerprint(k *cachedClass) route.Fingerprint {
 // attachStatsEntryOrBlock links a Query or Bind message to the statistics entry of its statement. If the
 // administrator has blocked the statement, it marks the message as blocked instead.
 func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) {
+	text = s.syntax.masked(text)
 	// Skip the check for blocked statements if the read began on the fast path (the shortcut). That
 	// path has already done the check, and the read may be running.
 	if !s.onShortcut() && s.capture == nil && s.markIfStatementBlocked(st, text, class, fingerprint) {
@@ -122,7 +140,11 @@ func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class
 // message as blocked.
 func (s *session) attachStatsEntryToBind(b *batch, st *step) {
 	k := st.stmt.classifyWithCatalog(s.db.CatalogOrBuiltin())
-	s.attachStatsEntryOrBlock(b, st, st.stmt.text(), &k.class, st.stmt.fingerprint(k))
+	class := &k.class
+	if s.syntax.encoding != route.EncodingASCIISafe { // the cached class is for the unmasked text
+		class = new(route.Classify(s.syntax.masked(st.stmt.text()), s.syntax.standardStrings, s.db.CatalogOrBuiltin()))
+	}
+	s.attachStatsEntryOrBlock(b, st, st.stmt.text(), class, st.stmt.fingerprint(k))
 }
 
 // countsAsWrite reports whether the statistics should count a batch as a write. It is called only
@@ -177,7 +199,14 @@ func (c *cycle) recordFailedStep(msg []byte) {
 	}
 	code := wire.Field(msg, 'C')
 	c.hasFailedStep, c.failedStep = true, c.nextPending
-	c.textRejected = bytes.HasPrefix(code, []byte("42")) && string(code) != sqlstate.InsufficientPrivilege || isMalformedMessageCode(string(code))
+	c.textRejected = bytes.HasPrefix(code, []byte("42")) && string(code) != sqlstate.InsufficientPrivilege || isMalformedMessageCode(string(code)) ||
+		string(code) == sqlstate.InFailedTransaction || wire.Field(msg, 'P') != nil // an error with a position has ended the parsing
+}
+
+// mayBeUnchecked reports whether the statement of a failed request may have failed before the server
+// had looked up all its names. The statements that follow an error in a query string are skipped.
+func (c *cycle) mayBeUnchecked(e *querystats.Entry) bool {
+	return c.textRejected || !c.hasFailedStep || e.Reason == route.ReasonMultiple || e.Reason == route.ReasonUnreadable
 }
 
 // executedSteps returns the request's messages up to the last statement that the server has run or
@@ -231,7 +260,7 @@ func (s *session) recordQueryStats() {
 		if i >= len(steps) {
 			table.Discard(e)
 			continue
-		} else if isFailed && c.textRejected && e.Count == 0 {
+		} else if isFailed && e.Count == 0 && c.mayBeUnchecked(e) {
 			table.Discard(e)
 			e = s.statsEntryForUnparsableSQL()
 		}

@@ -14,7 +14,7 @@ import (
 // shortcutGuards returns the fields that keep a session off the shortcut unless they have their usual value.
 func shortcutGuards(s *session) []any {
 	return []any{
-		&s.db, &s.config, &s.txnScope.policy, &s.syntax.standardStrings, &s.syntax.asciiSafe, &s.dirtySettings,
+		&s.db, &s.config, &s.txnScope.policy, &s.syntax.standardStrings, &s.syntax.encoding, &s.dirtySettings,
 		&s.defaultSerializable, &s.unnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.ranDDLOrDrop,
 		&s.unresolvedOnLostConn, &s.checkingTermination, &s.terminated,
 	}

@@ -103,11 +103,11 @@ type routeDecision struct {
 
 // sqlSyntax holds the session settings that affect how SQL text is tokenized.
 type sqlSyntax struct {
-	standardStrings bool // standard_conforming_strings
-	asciiSafe       bool // in client_encoding, ASCII bytes never occur inside multibyte characters
+	standardStrings bool           // standard_conforming_strings
+	encoding        route.Encoding // client_encoding
 }
 
-var defaultSyntax = sqlSyntax{standardStrings: true, asciiSafe: true}
+var defaultSyntax = sqlSyntax{standardStrings: true}
 
 // applyParameter updates d from a parameter that the server has reported.
 func (d *sqlSyntax) applyParameter(name, value string) {
@@ -115,14 +115,7 @@ func (d *sqlSyntax) applyParameter(name, value string) {
 	case "standard_conforming_strings":
 		d.standardStrings = value == "on"
 	case "client_encoding":
-		// In these client-only encodings (see PG_ENCODING_BE_LAST in mb/pg_wchar.h), the second
-		// byte of a character may look like ASCII.
-		switch value {
-		case "SJIS", "BIG5", "GBK", "UHC", "GB18030", "JOHAB", "SHIFT_JIS_2004":
-			d.asciiSafe = false
-		default:
-			d.asciiSafe = true
-		}
+		d.encoding = route.EncodingOf(value)
 	}
 }
 

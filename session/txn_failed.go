@@ -14,7 +14,7 @@ import (
 // leadingCommitOrRollback returns the batch's first statement if it is a COMMIT, ROLLBACK or savepoint
 // command that the server will run. Otherwise text is nil.
 func (s *session) leadingCommitOrRollback(b *batch) (text []byte, class route.Class, err error) {
-	if s.syntax.asciiSafe && b.complete && s.executesFirstStatement() {
+	if s.syntax.encoding == route.EncodingASCIISafe && b.complete && s.executesFirstStatement() {
 		all := []byte(s.batchText())
 		text = route.First(all, s.syntax.standardStrings)
 		class = route.Classify(text, s.syntax.standardStrings, nil)

@@ -281,9 +281,9 @@ func (s *session) usesTxnStartTime(class *route.Class) bool {
 	}
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && route.Timely(s.stepBody(st)):
+		case st.typ == wire.Query && route.Timely(s.syntax.masked(s.stepBody(st))):
 			return true
-		case st.typ == wire.Bind && st.stmt != nil && (route.Timely(st.stmt.body) || bindsTxnStartTime(s.stepBody(st))):
+		case st.typ == wire.Bind && st.stmt != nil && (route.Timely(s.syntax.masked(st.stmt.text())) || bindsTxnStartTime(s.stepBody(st))):
 			return true
 		}
 	}

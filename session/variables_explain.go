@@ -23,7 +23,7 @@ func (st *statement) isProxyExplain() bool { return strings.HasSuffix(st.parseCo
 // reports whether it found the option. The length stays the same, so error positions match the
 // client's text.
 func (s *session) rewriteExplainOption(text []byte) bool {
-	if !s.syntax.asciiSafe {
+	if s.syntax.encoding != route.EncodingASCIISafe {
 		return false
 	}
 	from, to, ok := route.Explained(text, s.syntax.standardStrings)
