@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// The definitions in this file use qualified names only. A backend keeps the plans of a function,
-// so with unqualified names two connections to the leader could disagree.
+// The definitions in this file use no name that DDL could shadow. A backend keeps the plans of a
+// function, so with such a name two connections to the leader could disagree. No function is SECURITY
+// DEFINER for the same reason: some privileges are checked only when a plan is made.
 
 func (g *generator) addComposite() {
 	t, late := g.newName("c"), g.newName("c")
@@ -35,6 +36,21 @@ func (g *generator) addEnum() {
 	g.ddl.add("enum", alter+"ADD VALUE IF NOT EXISTS 'b'", alter+"RENAME VALUE 'a' TO 'first'", alter+"RENAME VALUE 'first' TO 'a'")
 }
 
+func (g *generator) addLargeObject() {
+	const oid = 4000000000
+	g.define("SELECT lo_from_bytea(%d, 'a'); GRANT SELECT ON LARGE OBJECT %[1]d TO PUBLIC", oid)
+	g.exposeExpression("get_byte(lo_get(%d), 0)", oid)
+	g.writes.add("large object", fmt.Sprintf("SELECT lo_put(%d, 0, 'b')", oid), fmt.Sprintf("SELECT lo_put(%d, 0, 'a')", oid))
+}
+
+func (g *generator) addTextSearch() {
+	c := g.newName("ts")
+	g.define("CREATE TEXT SEARCH CONFIGURATION %s (COPY = simple)", c)
+	g.addRead("SELECT to_tsvector(%s, 'words')", c.regclass())
+	alter := fmt.Sprintf("ALTER TEXT SEARCH CONFIGURATION %s ALTER MAPPING FOR asciiword WITH ", c)
+	g.ddl.add("text search", alter+"english_stem", alter+"simple")
+}
+
 // functionBody returns the language and the body of a function that returns an expression.
 func (g *generator) functionBody(expression string) string {
 	return pick(g.rng, []string{
@@ -51,7 +67,7 @@ func (g *generator) functionBody(expression string) string {
 func (g *generator) createFunction(arguments any) name {
 	f := g.newName("f")
 	g.addReplaceable("function", func() string {
-		attributes := pick(g.rng, []string{"STABLE", "STABLE", "STABLE", "STABLE", "STABLE SECURITY DEFINER", "STABLE SET work_mem = 1000", "VOLATILE"})
+		attributes := pick(g.rng, []string{"STABLE", "STABLE", "STABLE", "STABLE", "STABLE PARALLEL SAFE", "STABLE SET work_mem = 1000", "VOLATILE"})
 		return fmt.Sprintf("CREATE OR REPLACE FUNCTION %s(%s) RETURNS int %s %s", f, arguments, attributes, g.functionBody(g.pickExpression()))
 	})
 	return f
@@ -61,6 +77,13 @@ func (g *generator) addFunction() {
 	f := g.createFunction("")
 	g.exposeExpression("%s()", f)
 	g.ddl.add("function privilege", fmt.Sprintf("REVOKE EXECUTE ON FUNCTION %s FROM PUBLIC", f), fmt.Sprintf("GRANT EXECUTE ON FUNCTION %s TO PUBLIC", f))
+}
+
+// addSearchPathFunction adds a function whose own search path has one schema.
+func (g *generator) addSearchPathFunction() {
+	f, relation := g.newName("f"), g.pickRelation()
+	g.define("CREATE FUNCTION %s() RETURNS int STABLE SET search_path = %s LANGUAGE sql AS %s", f, relation.schema, literal("SELECT "+sumOf(relation.local)))
+	g.exposeExpression("%s()", f)
 }
 
 // addSetFunction adds a function in FROM, or one whose default argument does the reading.
@@ -112,10 +135,14 @@ func (g *generator) addCheckingDomain() {
 // argument is a subquery, so that the planner cannot replace an IMMUTABLE call by its result.
 func (g *generator) addQueryFunction() {
 	f, relation := g.newName("f"), g.pickRelation()
-	if g.rng.IntN(2) == 0 {
+	if g.rng.IntN(3) == 0 {
 		g.exposeExpression("hashtext(table_to_xml((SELECT %s::text)::regclass, true, true, '')::text) %% 1000", relation.regclass())
 		return
 	}
-	g.define("CREATE FUNCTION %s(text) RETURNS TABLE (id int, v int) IMMUTABLE STRICT LANGUAGE c AS '$libdir/tablefunc', 'crosstab'", f)
-	g.exposeExpression("%s", sumOf(fmt.Sprintf("%s((SELECT %s))", f, literal("SELECT 1, 1, "+sumOf(relation)))))
+	columns, code, query := "id int, v int", "c AS '$libdir/tablefunc', 'crosstab'", "SELECT 1, 1, "+sumOf(relation)
+	if g.rng.IntN(2) == 0 {
+		columns, code, query = "word text, documents int, v int", "internal AS 'ts_stat1'", fmt.Sprintf("SELECT 'a'::tsvector FROM generate_series(1, %s %% 50)", sumOf(relation))
+	}
+	g.define("CREATE FUNCTION %s(text) RETURNS TABLE (%s) IMMUTABLE STRICT LANGUAGE %s", f, columns, code)
+	g.exposeExpression("%s", sumOf(fmt.Sprintf("%s((SELECT %s))", f, literal(query))))
 }

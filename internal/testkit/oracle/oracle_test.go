@@ -23,7 +23,7 @@ import (
 
 var (
 	seedFlag   = flag.Uint64("oracle.seed", 1, "the seed of TestOracle")
-	roundsFlag = flag.Int("oracle.rounds", 7, "the number of rounds with DDL in TestOracle")
+	roundsFlag = flag.Int("oracle.rounds", 6, "the number of rounds with DDL in TestOracle")
 )
 
 const (

@@ -94,6 +94,19 @@ func (g *generator) addCatalogReads() {
 	g.ddl.add("rename index", fmt.Sprintf("ALTER INDEX %s RENAME TO %s", index, renamed.local), fmt.Sprintf("ALTER INDEX %s RENAME TO %s", renamed, index.local))
 }
 
+// addUnreplicated adds an unlogged table and a sequence, whose contents a follower lacks at any position.
+func (g *generator) addUnreplicated() {
+	t, sequence := g.createTable(g.newName("t")), g.newName("q")
+	g.addWrites(t, 3)
+	g.addRead("TABLE %s", t)
+	g.ddl.add("unlogged", fmt.Sprintf("ALTER TABLE %s SET UNLOGGED; UPDATE %[1]s SET v = v + 1", t), fmt.Sprintf("ALTER TABLE %s SET LOGGED", t))
+	v := g.newName("v")
+	g.define("CREATE SEQUENCE %s; GRANT SELECT ON %[1]s TO PUBLIC; CREATE VIEW %s AS SELECT last_value, is_called FROM %[1]s", sequence, v)
+	g.addRead("SELECT last_value, is_called FROM %s", sequence)
+	g.addRead("TABLE %s", v)
+	g.writes.add("sequence", fmt.Sprintf("SELECT nextval(%s)", sequence.regclass()))
+}
+
 // addReplaceable creates an object with one definition, and adds DDL that alternates it with another.
 func (g *generator) addReplaceable(kind string, definition func() string) {
 	first := definition()

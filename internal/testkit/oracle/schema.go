@@ -96,14 +96,14 @@ func generateWorkload(rng *rand.Rand, database string) *workload {
 	g.addSchemasAndRoles(database)
 	for _, add := range []func(){
 		g.addTable, g.addTable, g.addTable, g.addPartitions, g.addInheritance, g.addTrigger, g.addNamesakes,
-		g.addComposite, g.addDomain, g.addEnum, g.addCatalogReads,
+		g.addComposite, g.addDomain, g.addEnum, g.addCatalogReads, g.addUnreplicated, g.addLargeObject, g.addTextSearch,
 	} {
 		add()
 	}
 	g.finishLayer()
 	upper := []func(){
 		g.addView, g.addView, g.addViewOfExpression, g.addMaterializedView, g.addPolicy,
-		g.addFunction, g.addFunction, g.addFunction, g.addFunction, g.addFunction, g.addSetFunction,
+		g.addFunction, g.addFunction, g.addFunction, g.addFunction, g.addFunction, g.addSetFunction, g.addSearchPathFunction,
 		g.addOperator, g.addCast, g.addAggregate, g.addCheckingDomain, g.addQueryFunction,
 	}
 	for range layers {
