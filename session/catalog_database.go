@@ -58,8 +58,8 @@ const (
 )
 
 // awaitCatalog delays a request that arrives while the database's catalog is not loaded. It may
-// wait briefly for the first load. It also waits while there is no leader, because without a
-// catalog or a leader not even reads can be served.
+// wait briefly for the first load, or the first after the database was idle. It also waits while
+// there is no leader, because without a catalog or a leader not even reads can be served.
 func (s *session) awaitCatalog() {
 	if s.clientIn.Len() == 0 { // read the request first, so that it can be cancelled
 		if s.readClient() != nil {
@@ -70,6 +70,9 @@ func (s *session) awaitCatalog() {
 	d := s.db
 	if d.LastLoad().Load == 0 && s.serverConn == nil && s.shouldAwaitFirstCatalog() {
 		s.awaitCatalogLoad(d.firstLoginAt.Add(firstCatalogTimeout), func() bool { return d.LastLoad().Load != 0 })
+	}
+	if until := d.ResumedAt().Add(firstCatalogTimeout); s.serverConn == nil && time.Now().Before(until) && s.shouldAwaitFirstCatalog() {
+		s.awaitCatalogLoad(until, func() bool { return d.Catalog() != nil })
 	}
 	// Without a catalog a read counts as a write, and would wait until the write pause ends.
 	if s.srv.WritesPaused() && s.serverConn == nil {

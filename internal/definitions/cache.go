@@ -20,11 +20,15 @@ var catalogCache struct {
 	all []cachedCatalog
 }
 
-const maxCachedCatalogs = 8
+const (
+	maxCachedCatalogs     = 8
+	maxCachedCatalogBytes = 32 << 20 // counts the text of the rows that the catalogs were built from
+)
 
 type cachedCatalog struct {
 	digest  digest
 	catalog *route.Catalog
+	bytes   int
 }
 
 // buildCatalog builds a catalog from the rows of the catalog queries. It reuses a cached catalog if
@@ -35,7 +39,13 @@ func buildCatalog(rows [][]string, rowsDigest digest) (c *route.Catalog, err err
 			return nil, err
 		}
 	}
-	cacheCatalog(cachedCatalog{rowsDigest, c})
+	bytes := 0
+	for _, row := range rows {
+		for _, value := range row {
+			bytes += len(value)
+		}
+	}
+	cacheCatalog(cachedCatalog{rowsDigest, c, bytes})
 	return c.Clone(), nil // a clone, because sessions detect a new load by comparing pointers
 }
 
@@ -51,10 +61,20 @@ func findCachedCatalog(rowsDigest digest) *route.Catalog {
 }
 
 func cacheCatalog(newest cachedCatalog) {
+	if newest.bytes > maxCachedCatalogBytes {
+		return
+	}
 	catalogCache.Lock()
 	defer catalogCache.Unlock()
 	others := slices.DeleteFunc(catalogCache.all, func(b cachedCatalog) bool { return b.digest == newest.digest })
-	catalogCache.all = slices.Insert(others[:min(len(others), maxCachedCatalogs-1)], 0, newest)
+	all, bytes := slices.Insert(others, 0, newest), 0
+	for i, b := range all {
+		if bytes += b.bytes; i == maxCachedCatalogs || bytes > maxCachedCatalogBytes {
+			all = slices.Delete(all, i, len(all))
+			break
+		}
+	}
+	catalogCache.all = all
 }
 
 // digest is a hash of a set of rows that does not depend on their order.

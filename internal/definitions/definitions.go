@@ -38,7 +38,7 @@ type Keeper struct {
 	running sync.WaitGroup
 	peers   ddlNoticeExchange
 
-	mapLoads chan struct{} // semaphore that limits how many relation maps are loaded at the same time
+	catalogLoads, mapLoads loadLimiter
 
 	mu struct {
 		sync.Mutex
@@ -48,7 +48,7 @@ type Keeper struct {
 
 // New returns a Keeper whose goroutines run until ctx ends.
 func New(ctx context.Context, o Options) *Keeper {
-	k := &Keeper{o: o, ctx: ctx, mapLoads: make(chan struct{}, maxMapLoads)}
+	k := &Keeper{o: o, ctx: ctx, catalogLoads: newLoadLimiter(maxCatalogLoads), mapLoads: newLoadLimiter(maxMapLoads)}
 	k.mu.databases = make(map[string]*Database)
 	k.running.Add(1)
 	go k.refreshLoop() // ends with ctx; Wait waits for the goroutine
@@ -119,6 +119,7 @@ type Database struct {
 	builtin        atomic.Pointer[route.Catalog] // the built-in functions of the last catalog, which DDL does not change
 	native         atomic.Bool
 	changes        atomic.Uint64
+	unusedTicks    atomic.Int32  // ticks of refreshLoop since the last request; written only under mu
 	differingLoads atomic.Uint64 // counts loads whose result differed from the previous load's
 	// signaled when a client logs in and so supplies the first credentials with which the catalog
 	// can be loaded
@@ -141,14 +142,23 @@ type Database struct {
 		data         *catalogData        // result of the last successful load
 		requested    map[string]struct{} // relations that statements named and that the catalog lacked
 
+		suspended bool // the database is idle, and a load is due
+		resumedAt time.Time
+		took      time.Duration // how long the last full load used its connection
+
 		streamed walCatalogChanges
 		mapper   mapperState
 	}
 }
 
 // Catalog returns the current catalog. It returns nil before the first load and while the catalog
-// is invalid; reads of tables then run on the leader.
-func (d *Database) Catalog() *route.Catalog { return d.catalog.Load() }
+// is invalid; reads of tables then run on the leader. A call shows that the database is in use.
+func (d *Database) Catalog() *route.Catalog {
+	if d.unusedTicks.Load() != 0 {
+		d.markUsed()
+	}
+	return d.catalog.Load()
+}
 
 // LastLoad returns the result of the last load, which may be out of date.
 func (d *Database) LastLoad() *LoadResult { return d.lastLoad.Load() }
@@ -188,6 +198,7 @@ func (d *Database) RecordDDL() {
 // loads. If they are the only credentials, it starts loading the catalog and the map from data
 // files to tables.
 func (d *Database) RecordLogin(login backend.Login) {
+	d.markUsed()
 	d.mu.Lock()
 	first := d.mu.logins.add(login)
 	d.mu.exists = true
@@ -226,6 +237,7 @@ func (d *Database) invalidateCatalogLocked() uint64 {
 // AddWaiter registers w to be notified after each load. It returns the number of the first load that
 // includes all changes so far.
 func (d *Database) AddWaiter(w Waiter) uint64 {
+	d.markUsed()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.waiters[w] = struct{}{}
@@ -258,7 +270,9 @@ func (d *Database) LoadRelations(class *route.Class) {
 	defer d.mu.Unlock()
 	before := len(d.mu.requested)
 	for name := range class.UnseenNames() {
-		d.mu.requested[name] = struct{}{}
+		if len(name) <= maxNameBytes && len(d.mu.requested) < maxRequestedNames {
+			d.mu.requested[name] = struct{}{}
+		}
 	}
 	if len(d.mu.requested) > before && !d.mu.loading && d.mu.data.lacksAnyRelation(d.mu.requested) {
 		d.startLoadLocked()

@@ -19,6 +19,7 @@
 //   - definitions.go: Keeper and Database.
 //   - load.go, logins.go: the load loop, and the logins that it connects with.
 //   - fetch.go, catalog_data.go: the choice of a node, and the queries of one load.
+//   - limit.go, idle.go: the limit on concurrent loads, and putting off those of idle databases.
 //   - encoding.go: the conversion of results to UTF-8.
 //   - cache.go, system_views.go: results that are shared between loads and databases.
 //   - stream.go, peers.go: changes that the WAL stream and other proxies report.

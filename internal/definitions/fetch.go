@@ -26,8 +26,7 @@ var loadParams = []wire.Param{{Name: "lock_timeout", Value: "20ms"}}
 // is usable, or if sessions have no catalog and the followers lag. After repeated failures, every
 // fifth attempt also uses the leader.
 func (k *Keeper) fetchCatalog(login backend.Login, attempt int, request *loadRequest) (*catalogData, error) {
-	ctx, cancel := context.WithTimeout(k.ctx, loadTimeout)
-	defer cancel()
+	ctx := k.ctx
 	login.Params = loadParams
 	v := k.o.Board.View()
 	candidate := acceptAnyFollower
@@ -71,14 +70,27 @@ type loadRequest struct {
 	urgent bool         // sessions have no catalog until this load ends
 	after  lsn.Position // the last catalog change in the WAL stream
 	xids   []uint32     // transactions that changed the catalog since the last load
+
+	lastTook     time.Duration // how long the database's previous load used its connection
+	queued, took time.Duration // results: how long this load waited for its turn, and used its connection
 }
 
 // fetchCatalogFromNode loads the catalog from one node. It returns errBehind if the node has not replayed
 // up to the required WAL position. A zero position disables this check.
 func (k *Keeper) fetchCatalogFromNode(ctx context.Context, node int, login backend.Login, required lsn.Position, request *loadRequest) (*catalogData, error) {
-	v := k.o.Board.View()
-	ctx, cancel := k.o.Watch.WhileReachable(ctx, node)
+	arrived := time.Now()
+	release, err := k.catalogLoads.acquire(ctx, request.lastTook)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	request.queued = time.Since(arrived)
+	defer func() { request.took = time.Since(arrived) - request.queued }()
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
+	v := k.o.Board.View()
+	ctx, stop := k.o.Watch.WhileReachable(ctx, node)
+	defer stop()
 	login.Verify = k.o.Watch.Verifier(node)
 	line, err := backend.OpenInternal(ctx, v.Nodes[node].Address, login)
 	if err != nil {

@@ -47,7 +47,7 @@ func (d *Database) startFullLoadLocked() uint64 {
 // relations to the current catalog.
 func (d *Database) startLoadLocked() uint64 {
 	switch {
-	case !d.mu.exists:
+	case !d.mu.exists, d.suspendIfIdleLocked():
 	case d.mu.loading:
 		d.mu.again = true
 	default:
@@ -68,9 +68,15 @@ func (d *Database) loadLoop() {
 		d.mu.Unlock()
 		d.sleepBetweenLoads(time.Until(next))
 		d.mu.Lock()
+		if d.suspendIfIdleLocked() { // for example, after failing for a long time
+			d.mu.loading = false
+			d.mu.Unlock()
+			return
+		}
 		d.mu.again = false
 		d.mu.started++
 		login, load, w := d.chooseLoginLocked(), d.mu.started, loadRequest{names: d.requestedRelationNames, urgent: d.catalog.Load() == nil}
+		w.lastTook = d.mu.took
 		w.after, w.xids = d.mu.streamed.beginLoad()
 		if base := d.mu.data; base != nil && base.asked != nil && base.load >= d.mu.nextFullLoad {
 			w.base = base
@@ -78,6 +84,11 @@ func (d *Database) loadLoop() {
 		d.mu.Unlock()
 		start := time.Now()
 		p, err := d.keeper.fetchCatalog(login, try, &w)
+		if w.base == nil && w.took > 0 {
+			d.mu.Lock()
+			d.mu.took = w.took
+			d.mu.Unlock()
+		}
 		switch {
 		case err == nil && warned:
 			d.keeper.o.Log.Info("catalog loaded after earlier failures", "database", d.name)
@@ -89,7 +100,7 @@ func (d *Database) loadLoop() {
 			d.keeper.o.Log.Warn("could not load the catalog; reads of tables may run on the leader until a load succeeds",
 				"database", d.name, "user", login.User, "error", err)
 		}
-		done = d.finishLoad(p, err, loadAttempt{load, try, login, time.Since(start), w.base == nil, len(w.xids)})
+		done = d.finishLoad(p, err, loadAttempt{load, try, login, time.Since(start) - w.queued, w.base == nil, len(w.xids)})
 	}
 }
 
@@ -103,9 +114,14 @@ type loadAttempt struct {
 	xids  int  // number of catalog-changing transactions, reported by the WAL stream, that this load includes
 }
 
-// maxRequestedNames limits the set of relation names that are loaded on demand. When the set grows
-// larger, the names of relations that do not exist are removed from it.
-const maxRequestedNames = 10000
+// Limits on the set of relation names that are loaded on demand. A statement with a name that does not
+// fit runs on the leader.
+const (
+	maxRequestedNames = 50_000
+	// when the set is larger than this, a full load removes the names of relations that do not exist
+	manyRequestedNames = 10_000
+	maxNameBytes       = 3 * 63 // PostgreSQL's limit, after a conversion to UTF-8
+)
 
 // requestedRelationNames returns the names of the relations that are loaded on demand because statements
 // have used them.
@@ -198,7 +214,7 @@ func (d *Database) finishLoad(data *catalogData, err error, attempt loadAttempt)
 			}
 		}
 		d.lastLoad.Store(&LoadResult{catalog, attempt.load}) // stored last, so that a reader of this value also sees the new catalog
-		if attempt.full && len(d.mu.requested) > maxRequestedNames {
+		if attempt.full && len(d.mu.requested) > manyRequestedNames {
 			maps.DeleteFunc(d.mu.requested, func(name string, _ struct{}) bool { return !catalog.Has(name) })
 		}
 		if done = !d.mu.again && !catalog.Held() && !data.lacksAnyRelation(d.mu.requested); catalog.Held() {
@@ -224,6 +240,7 @@ func (k *Keeper) refreshLoop() {
 		case <-tick.C:
 		}
 		for _, d := range k.allDatabases() {
+			d.countUnusedTick()
 			d.reloadCatalogIfDue()
 		}
 	}

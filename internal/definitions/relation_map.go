@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,7 +19,6 @@ import (
 // show.
 
 const (
-	maxMapLoads      = 2               // concurrent loads, over all databases
 	mapReplayTimeout = 1 * time.Second // how long one attempt waits for a follower to replay the last catalog change
 	mapTimeout       = time.Minute     // timeout for the queries of one load
 )
@@ -28,8 +28,9 @@ var errOutdatedMap = errors.New("the catalog changed during the load")
 // mapperState is the state of the goroutine that loads a Database's relation map.
 type mapperState struct {
 	running bool
-	again   bool      // another load was requested since the loading goroutine last checked
-	next    time.Time // the earliest start of the next load
+	again   bool          // another load was requested since the loading goroutine last checked
+	next    time.Time     // the earliest start of the next load
+	took    time.Duration // how long the last load used its connection
 }
 
 // startRelationMapLoad loads the relation map in the background if it is not current. It does not block.
@@ -51,9 +52,12 @@ func (d *Database) runRelationMapLoader() {
 			continue
 		}
 		d.mu.Lock()
-		login := d.chooseLoginLocked()
+		login, lastTook, idle := d.chooseLoginLocked(), d.mu.mapper.took, d.suspendIfIdleLocked()
 		d.mu.Unlock()
-		took, err := k.installRelationMap(load, login)
+		if idle {
+			continue
+		}
+		took, err := k.installRelationMap(load, login, lastTook)
 
 		pause := min(pauseFactor*took, max(maxPause, took))
 		switch {
@@ -77,7 +81,7 @@ func (d *Database) runRelationMapLoader() {
 		}
 		d.mu.Lock()
 		d.mu.mapper.again = d.mu.mapper.again || err != nil
-		d.mu.mapper.next = time.Now().Add(pause)
+		d.mu.mapper.next, d.mu.mapper.took = time.Now().Add(pause), cmp.Or(took, lastTook)
 		d.mu.Unlock()
 	}
 }
@@ -98,7 +102,7 @@ func (d *Database) awaitRelationMapRequest() bool {
 
 // installRelationMap makes one attempt to load and install a relation map, and returns how long the queries
 // took.
-func (k *Keeper) installRelationMap(load freshness.Load, login backend.Login) (took time.Duration, err error) {
+func (k *Keeper) installRelationMap(load freshness.Load, login backend.Login, lastTook time.Duration) (took time.Duration, err error) {
 	// no client waits for this load, so polling the followers' replay positions at a moderate rate
 	// is enough
 	k.o.Watch.Want(load.From)
@@ -106,17 +110,16 @@ func (k *Keeper) installRelationMap(load freshness.Load, login backend.Login) (t
 	if follower == placement.NoNode {
 		return 0, errBehind
 	}
-	select {
-	case k.mapLoads <- struct{}{}:
-	case <-k.ctx.Done():
-		return 0, k.ctx.Err()
+	release, err := k.mapLoads.acquire(k.ctx, lastTook)
+	if err != nil {
+		return 0, err
 	}
 	ctx, cancel := context.WithTimeout(k.ctx, mapTimeout)
 	defer cancel()
 	start := time.Now()
 	m, replayed, err := k.queryRelationMap(ctx, follower, login)
 	took = time.Since(start)
-	<-k.mapLoads
+	release()
 	if err != nil {
 		return took, err
 	}

@@ -1,6 +1,7 @@
 package login
 
 import (
+	"crypto/sha256"
 	"sync"
 	"time"
 
@@ -25,8 +26,8 @@ import (
 // Account is what the catalog says about one role in one database. The exported fields are
 // immutable, and the methods are safe for concurrent use.
 type Account struct {
-	catalogState  string        // the catalog rows that affect a login, as text; compared to detect changes
-	configVersion configVersion // the version of the leader's configuration files
+	catalogState  [sha256.Size]byte // a hash of the catalog rows that affect a login; compared to detect changes
+	configVersion configVersion     // the version of the leader's configuration files
 	// when the proxy first saw this catalog state; server connections opened earlier may have
 	// outdated settings or privileges
 	ChangedAt topology.Instant
@@ -94,6 +95,8 @@ type accountKey struct{ user, database string }
 const (
 	maxTrials   = 1000
 	maxAccounts = 50_000
+	// PostgreSQL truncates longer names, so a client could make up any number of them for one account
+	maxCachedNameBytes = 63
 )
 
 // featuresQuery checks whether the server has privileges on parameters, and whether the current

@@ -2,6 +2,7 @@ package login
 
 import (
 	"context"
+	"crypto/sha256"
 	"slices"
 	"strconv"
 	"strings"
@@ -456,9 +457,12 @@ func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accou
 		if a != nil && (version.startedAt == "" || !a.configVersion.differsFrom(version)) {
 			version = a.configVersion
 		}
-		if a == nil || a.catalogState != state || a.configVersion != version || a.MayLogIn != mayLogIn || a.HasLoginTriggers != triggers {
-			a = &Account{catalogState: state, configVersion: version, ChangedAt: now, MayLogIn: mayLogIn, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(state), "datestyle=")}
-			r.mu.accounts.set(key, a)
+		digest := sha256.Sum256([]byte(state))
+		if a == nil || a.catalogState != digest || a.configVersion != version || a.MayLogIn != mayLogIn || a.HasLoginTriggers != triggers {
+			a = &Account{catalogState: digest, configVersion: version, ChangedAt: now, MayLogIn: mayLogIn, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(state), "datestyle=")}
+			if max(len(key.user), len(key.database)) <= maxCachedNameBytes {
+				r.mu.accounts.set(key, a)
+			}
 		}
 		a.setPasswordDigest(row[6])
 		accounts[key] = a

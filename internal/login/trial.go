@@ -2,6 +2,7 @@ package login
 
 import (
 	"context"
+	"crypto/sha256"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,8 +38,8 @@ type TrialLogin struct {
 // trialKey is the key under which an account caches the result of a test login to a server. Logins
 // with equal keys must have the same result.
 type trialKey struct {
-	fingerprint string       // identifies the startup parameters
-	secret      *auth.Secret // credentials of the test login; nil if it has no password
+	fingerprint [sha256.Size]byte // a hash of the startup parameters
+	secret      *auth.Secret      // credentials of the test login; nil if it has no password
 	// replication mode; set only for a test login without a password, which sends no other startup
 	// parameters
 	replication Replication
@@ -154,7 +155,7 @@ func (a *Authenticator) StartTrialLoginToNode(node int, login backend.Login) *Tr
 // parameters share a successful result for a limited time (RecheckInterval).
 func (at *Attempt) VerifyServerAcceptsLogin(a *Account, login backend.Login, fingerprint string) error {
 	return at.client.Host.OnAnyNode(func(node int) error {
-		key := trialKey{fingerprint: fingerprint, secret: login.Secret}
+		key := trialKey{fingerprint: sha256.Sum256([]byte(fingerprint)), secret: login.Secret}
 		_, err := at.auth.getOrStartTrialLogin(a, key, at.auth.newTrialLoginFunc(node, login)).Wait(at.client.Task)
 		return err
 	})
@@ -166,5 +167,5 @@ func (at *Attempt) VerifyServerAcceptsLogin(a *Account, login backend.Login, fin
 func (a *Account) RecordSuccessfulServerLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.cacheTrialLoginLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, newSuccessfulTrialLogin(dialed))
+	a.cacheTrialLoginLocked(trialKey{fingerprint: sha256.Sum256([]byte(fingerprint)), secret: login.Secret}, newSuccessfulTrialLogin(dialed))
 }
