@@ -80,7 +80,7 @@ func queryPatroniPrimaryStatus(ctx context.Context, client *http.Client, url str
 	if response.StatusCode == http.StatusOK {
 		return "", nil
 	}
-	return fmt.Sprintf("%s answers %s", url, response.Status), nil
+	return fmt.Sprintf("%s answers %s", withoutCredentials(request), response.Status), nil
 }
 
 // isLeadershipDeniedByPatroni reports whether the leader's Patroni agent has been saying for at least Timeout
@@ -88,4 +88,11 @@ func queryPatroniPrimaryStatus(ctx context.Context, client *http.Client, url str
 // Patroni's lock is about to be stopped.
 func (in *Input) isLeadershipDeniedByPatroni(leader *Node) bool {
 	return leader.Denial != "" && in.Now.Since(leader.Denied) >= in.Timeout
+}
+
+// withoutCredentials returns a request's URL for the status and the log.
+func withoutCredentials(request *http.Request) string {
+	u := *request.URL
+	u.User = nil
+	return u.String()
 }

@@ -70,7 +70,7 @@ func queryPatroniTags(ctx context.Context, client *http.Client, url string) (pat
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return patroniTags{}, fmt.Errorf("%s responded with %s", url, response.Status)
+		return patroniTags{}, fmt.Errorf("%s responded with %s", withoutCredentials(request), response.Status)
 	}
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxPatroniResponse))
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 	"github.com/lsnproxy/lsnproxy/internal/child"
 )
 
@@ -28,7 +29,7 @@ func main() {
 	case errors.As(err, &status):
 		os.Exit(int(status))
 	default:
-		fmt.Fprintln(os.Stderr, "lsnproxy:", err)
+		fmt.Fprintln(os.Stderr, "lsnproxy:", adminclient.EscapeText(err.Error()))
 		os.Exit(1)
 	}
 }

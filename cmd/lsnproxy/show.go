@@ -36,7 +36,7 @@ queries contains the text of statements, and needs the proxy's http_token.`,
 				return err
 			}
 			if asJSON {
-				_, err := cmd.OutOrStdout().Write(append(rows, '\n'))
+				_, err := adminclient.Terminal{To: cmd.OutOrStdout()}.Write(append(rows, '\n'))
 				return err
 			}
 			return adminclient.PrintRows(cmd.OutOrStdout(), rows)

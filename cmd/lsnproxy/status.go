@@ -1,11 +1,8 @@
 package main
 
 import (
-	"net/http"
-
 	"github.com/spf13/cobra"
 
-	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 	"github.com/lsnproxy/lsnproxy/internal/child"
 )
@@ -25,11 +22,11 @@ currently not possible, 3 if clients are blocked otherwise, such as by a pause
 or an exhausted pool, and 1 if the proxy does not respond.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var s admin.Status
-			if err := r.Call(http.MethodGet, "/status", &s); err != nil {
+			s, err := r.Status()
+			if err != nil {
 				return err
 			}
-			if err := r.PrintStatus(cmd.OutOrStdout(), &s, asJSON); err != nil {
+			if err := r.PrintStatus(cmd.OutOrStdout(), s, asJSON); err != nil {
 				return err
 			}
 			if s.ReadOnly != "" {

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"reflect"
 	"strings"
 	"syscall"
 	"time"
@@ -28,8 +29,21 @@ type Client struct {
 }
 
 // Call sends a request and decodes the JSON response into result, unless result is nil. It follows
-// redirects to the coordinator. For an error status, the response body becomes the error.
+// redirects to the coordinator. For an error status, the response body becomes the error. Control
+// characters in the result's strings are escaped, so that they can be printed.
 func (r *Client) Call(method, path string, result any) error {
+	err := r.callVerbatim(method, path, result)
+	escapeStrings(reflect.ValueOf(result))
+	return err
+}
+
+// Status returns the proxy's status unchanged, for PrintStatus.
+func (r *Client) Status() (*admin.Status, error) {
+	var s admin.Status
+	return &s, r.callVerbatim(http.MethodGet, "/status", &s)
+}
+
+func (r *Client) callVerbatim(method, path string, result any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(r.Timeout, time.Minute))
 	defer cancel()
 	body, err := r.sendRequest(ctx, method, path)
@@ -64,7 +78,7 @@ func (r *Client) sendRequest(ctx context.Context, method, path string) (io.ReadC
 	if response.StatusCode >= 300 {
 		defer response.Body.Close()
 		text, _ := io.ReadAll(io.LimitReader(response.Body, 4096))
-		return nil, errors.New(strings.TrimSpace(string(text)))
+		return nil, errors.New(EscapeText(strings.TrimSpace(string(text))))
 	}
 	return response.Body, nil
 }

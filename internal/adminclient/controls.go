@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"reflect"
 	"text/tabwriter"
 	"time"
 
@@ -26,6 +27,7 @@ func (r *Client) RunControl(to io.Writer, method, path string) error {
 }
 
 func printOutcomes(to io.Writer, outcomes []admin.Outcome) error {
+	escapeStrings(reflect.ValueOf(outcomes))
 	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
 	for _, o := range outcomes {
 		if o.Detail != "" {

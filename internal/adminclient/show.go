@@ -47,7 +47,7 @@ func decodeFlatObject(d *json.Decoder) (names, values []string, err error) {
 		if err != nil {
 			return nil, nil, err
 		}
-		names, values = append(names, fmt.Sprint(name)), append(values, fmt.Sprint(value))
+		names, values = append(names, escapeControls(fmt.Sprint(name))), append(values, escapeControls(fmt.Sprint(value)))
 	}
 	_, err = d.Token() // the closing }
 	return names, values, err

@@ -15,7 +15,7 @@ import (
 // progress.
 func (r *Client) PrintStatus(to io.Writer, s *admin.Status, asJSON bool) error {
 	if asJSON {
-		e := json.NewEncoder(to)
+		e := json.NewEncoder(Terminal{to})
 		e.SetIndent("", "  ")
 		return e.Encode(s)
 	}

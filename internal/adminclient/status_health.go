@@ -4,10 +4,8 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/lsnproxy/lsnproxy/admin"
 )
@@ -24,7 +22,7 @@ func printHealth(w io.Writer, s *admin.Status) {
 	}
 	line := func(prefix, text string) {
 		if text != "" {
-			fmt.Fprintln(w, prefix+escapeControls(text))
+			fmt.Fprintln(w, prefix+text)
 		}
 	}
 	if line("health: "+healthLabels[h.Verdict.State]+". ", h.Verdict.Title); h.Blocked() {
@@ -47,16 +45,7 @@ func printHealth(w io.Writer, s *admin.Status) {
 		}
 		held := time.Duration(c.Seconds * float64(time.Second)).Round(time.Millisecond)
 		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\t%v\t%s\n",
-			c.ID, c.Address, escapeControls(c.User), escapeControls(c.Database), escapeControls(c.Application), state, held, c.Node)
+			c.ID, c.Address, c.User, c.Database, c.Application, state, held, c.Node)
 	}
 	fmt.Fprintln(w)
-}
-
-// escapeControls quotes text that contains control characters. Clients choose some of the names that
-// status prints, and must not be able to send commands to the operator's terminal.
-func escapeControls(text string) string {
-	if strings.ContainsFunc(text, unicode.IsControl) {
-		return strconv.Quote(text)
-	}
-	return text
 }

@@ -3,6 +3,7 @@ package adminclient
 import (
 	"fmt"
 	"io"
+	"reflect"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -13,6 +14,7 @@ import (
 
 // printStatus prints a status as text.
 func printStatus(to io.Writer, s *admin.Status) error {
+	escapeStrings(reflect.ValueOf(s))
 	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
 	printHealth(w, s)
 	if c := s.Cluster; c != nil {

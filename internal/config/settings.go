@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"reflect"
+	"regexp"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/admin"
@@ -19,11 +20,30 @@ func (c *Config) ListSettings(defaultHost string) []admin.Setting {
 	for i := range all {
 		s := &all[i]
 		s.Default, s.Changes = defaults[s.Key], WhenApplied[listIndexPattern.ReplaceAllString(s.Key, "[]")]
-		if s.Value != "" && isSecretKey(s.Key) {
-			s.Value = "(secret)"
-		}
+		s.Value = hideSecrets(s.Key, s.Value)
 	}
 	return all
+}
+
+var (
+	urlCredentials = regexp.MustCompile(`://[^/]*@`)
+	programPath    = regexp.MustCompile(`^[^\s=]*?(, |$)`)
+)
+
+// hideSecrets returns a key's value without the parts that may be secret. Any argument of a hook may be.
+func hideSecrets(key, value string) string {
+	const hidden = "(secret)"
+	switch {
+	case value == "":
+		return ""
+	case isSecretKey(key):
+		return hidden
+	case keyTypes[key] == reflect.TypeFor[Command]():
+		if program := programPath.FindString(value); program != value {
+			return program + hidden
+		}
+	}
+	return urlCredentials.ReplaceAllString(value, "://"+hidden+"@")
 }
 
 // isSecretKey reports whether a key's value must not be shown.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/session"
@@ -34,6 +35,7 @@ type loginChecker struct{ *config.Config }
 // CheckLogin writes to w how the given user would authenticate from this host. If the user cannot
 // log in, it returns an error that says what is missing. It connects to the servers.
 func CheckLogin(w io.Writer, c *config.Config, user string) error {
+	w = adminclient.Terminal{To: w}
 	e, err := loginChecker{c}.predictLogin(user)
 	if err != nil {
 		return err

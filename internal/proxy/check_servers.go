@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -41,7 +42,7 @@ func CheckServers(w io.Writer, c *config.Config) CheckResult {
 	if resolveErr != nil {
 		general = append(general, finding{problem: "could not resolve all nodes: " + resolveErr.Error()})
 	}
-	return printReport(w, checks, general)
+	return printReport(adminclient.Terminal{To: w}, checks, general)
 }
 
 // checkCluster checks that the usable servers form one cluster with exactly one leader, and returns
