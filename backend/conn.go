@@ -80,7 +80,8 @@ type Conn struct {
 	Fallback bool
 	Idle     reactor.Runner // watches the connection while it is idle in the pool
 
-	home atomic.Pointer[Home]
+	home   atomic.Pointer[Home]
+	closed atomic.Bool
 
 	// Demanded is the authentication method that the server required: auth.SCRAM, auth.MD5 or
 	// auth.Password; auth.Cert if it asked only for the proxy's certificate; "" if it asked for
@@ -166,6 +167,7 @@ func (c *Conn) Adopt(l *reactor.Loop) error {
 // Close closes the connection, first sending Terminate if that is possible without blocking. If the
 // connection is attached to a loop, Close must be called on that loop.
 func (c *Conn) Close() {
+	c.closed.Store(true)
 	if h := c.home.Load(); h != nil {
 		h.conn.CompareAndSwap(c, nil)
 	}
@@ -184,6 +186,9 @@ func (c *Conn) Close() {
 	_ = unix.Close(c.fd)
 	c.fd = -1
 }
+
+// Closed reports whether Close has been called. It may be called from any goroutine.
+func (c *Conn) Closed() bool { return c.closed.Load() }
 
 // cancelTimeout limits the time to deliver a cancel request.
 const cancelTimeout = 5 * time.Second

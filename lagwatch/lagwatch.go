@@ -93,6 +93,7 @@ type Watcher struct {
 
 	onChange atomic.Pointer[func(node int)] // the callback registered with Watcher.OnServerChange
 
+	ownsBackend atomic.Pointer[func(servers.Identity, uint32) bool]
 	onDatabases atomic.Pointer[func(map[string]uint32, topology.Instant)]
 
 	// lifecycle serializes Start, SetNodes and Close.

@@ -3,8 +3,11 @@ package lagwatch
 import (
 	"errors"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -143,9 +146,25 @@ func (n *nodeMonitor) countOtherProxies(list *proxyConnList) (count int) {
 	}
 	nodes := *n.w.nodes.Load()
 	for _, backend := range list.backends {
-		if !slices.ContainsFunc(nodes, func(n *nodeMonitor) bool { return slices.Contains(n.backends, backend) }) {
+		if !n.isClientBackend(backend) && !slices.ContainsFunc(nodes, func(n *nodeMonitor) bool { return slices.Contains(n.backends, backend) }) {
 			count++
 		}
 	}
 	return count
+}
+
+// IgnoreBackends registers a function that recognizes the server processes of this proxy's clients.
+// They never count as other proxies, whatever application_name a client has chosen. Direct connections
+// of any role do count, because a proxy's monitoring role needs no privilege by which it could be
+// recognized, and a missed proxy means stale reads. The function must not block.
+func (w *Watcher) IgnoreBackends(owns func(server servers.Identity, pid uint32) bool) {
+	w.ownsBackend.Store(&owns)
+}
+
+// isClientBackend reports whether an identifier from peersQuery belongs to a client of this proxy.
+func (n *nodeMonitor) isClientBackend(identifier string) bool {
+	text, _, _ := strings.Cut(identifier, " ")
+	pid, err := strconv.ParseUint(text, 10, 32)
+	owns := n.w.ownsBackend.Load()
+	return err == nil && owns != nil && (*owns)(n.server, uint32(pid))
 }

@@ -40,5 +40,6 @@
 //   - full.go: delaying new dials after a server has refused a login
 //   - pause.go: draining and renewing a database's connections
 //   - monitor.go: verifying the server's identity
+//   - backends.go: which server processes belong to the pool
 //   - database.go: verifying a connection's database and its server's role
 package pool

@@ -44,6 +44,9 @@ func (p *Pool) dialAndVerifyServer(ctx context.Context, node int, address string
 		defer cancel()
 	}
 	c, err = backend.Dial(ctx, node, address, login)
+	if err == nil {
+		p.registerBackend(c, server)
+	}
 	return c, server, err
 }
 

@@ -80,6 +80,7 @@ type Pool struct {
 	permits permits
 
 	templates sync.Map // set of the names of template databases
+	backends  sync.Map // weak pointers to the connections, by backendKey
 
 	mu struct {
 		sync.Mutex

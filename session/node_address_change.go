@@ -19,6 +19,7 @@ var errServerChanged = errors.New("node address now points to a different server
 // address starts to reach another server.
 func (s *Server) watchForReplacedServers() {
 	s.pool.SetMonitor(s.watcher)
+	s.watcher.IgnoreBackends(s.pool.OwnsBackend)
 	s.watcher.OnServerChange(s.closeHeldConnections)
 }
 
