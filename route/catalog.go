@@ -15,11 +15,11 @@ import (
 // Catalog describes the functions, relations, operators and types of one database: whether a
 // statement that uses them may run on a follower, and which session state it may leave. Names are
 // unqualified, and each name stands for all objects with that name in any schema, so search_path
-// does not matter. A Catalog is immutable and safe for concurrent use.
+// does not matter (but see scope.go). A Catalog is immutable and safe for concurrent use.
 //
 // A Catalog assumes that functions marked STABLE or IMMUTABLE write nothing, unless their source
 // shows otherwise or they are built-in functions of a later PostgreSQL release. It also assumes
-// that C functions that support indexes and types write nothing. A statement that names an object
+// that C functions that support indexes and types write nothing, and that the former read no table. A statement that names an object
 // newer than the Catalog is not classified as a read. A known name may have been redefined, so the
 // Catalog must be reloaded after DDL (Class.Schema), and periodically for DDL that bypasses the
 // proxy.

@@ -33,7 +33,7 @@ func ParseHint(text []byte) *Hint {
 		return nil
 	}
 	h := &Hint{}
-	for _, comment := range route.Comments(text, true) {
+	for comment := range route.CommentsSeq(text, true) {
 		if !hasProxyVariables(comment) {
 			continue
 		}
