@@ -159,3 +159,21 @@ func TestAskEndsWithContext(t *testing.T) {
 	}
 	runSQL(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(60)'")
 }
+
+// An internal connection has no timeouts, whichever of them the server's version lets a role set.
+func TestInternalConnectionHasNoTimeouts(t *testing.T) {
+	const timeouts = "FROM pg_settings WHERE name LIKE '%timeout' AND context = 'user' AND name !~ '^(tcp|wal)_'"
+	_, err := backend.Ask(soon(t), server.Addr(), superuserLogin(), `CREATE ROLE hasty LOGIN; DO $$DECLARE n text; BEGIN
+ FOR n IN SELECT name `+timeouts+` LOOP EXECUTE format('ALTER ROLE hasty SET %I = 60000', n); END LOOP; END$$`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const sql = "SELECT name " + timeouts + " AND setting <> '0'"
+	login := backend.Login{User: "hasty", Database: "postgres"}
+	if rows, err := backend.Ask(soon(t), server.Addr(), login, sql); err != nil || len(rows) < 4 {
+		t.Errorf("a plain connection has the timeouts %q, %v", rows, err)
+	}
+	if rows, err := backend.AskInternal(soon(t), server.Addr(), login, sql); err != nil || len(rows) > 0 {
+		t.Errorf("an internal connection has the timeouts %q, %v", rows, err)
+	}
+}

@@ -91,7 +91,7 @@ func (s *session) needsReadOnlyGuard() bool {
 // so both share a transaction. It takes no snapshot, so the client can still choose the isolation level.
 func (s *session) queueReadOnlyGuard(next byte) {
 	if next == wire.Query && !s.cycle.class.Multi && s.serverKeepsImplicitTxn() {
-		return
+		return // the guard's transaction would stay open, even if its Execute were suspended
 	}
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, []byte("SET transaction_read_only = on\x00\x00\x00"))

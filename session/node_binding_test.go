@@ -122,8 +122,12 @@ func TestReadOnlySessionsAfterPromotion(t *testing.T) {
 	}
 	var running gosync.WaitGroup
 	promoted := make(chan struct{})
+	modes := []pgx.QueryExecMode{pgx.QueryExecModeExec}
+	if guarded, _ := bindingValue(t, direct, "SELECT (current_setting('server_version_num')::int < 180000)::text"); guarded == "true" {
+		modes = append(modes, pgx.QueryExecModeSimpleProtocol) // see queueReadOnlyGuard
+	}
 	for i := range 6 {
-		conn, mode := p.connect(t, ""), []pgx.QueryExecMode{pgx.QueryExecModeSimpleProtocol, pgx.QueryExecModeExec}[i%2]
+		conn, mode := p.connect(t, ""), modes[i%len(modes)]
 		mustExec(t, conn, "SET default_transaction_read_only = off")
 		running.Go(func() {
 			for {
