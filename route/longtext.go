@@ -109,7 +109,8 @@ func mayNameCustomSetting(text []byte) bool {
 func hasDottedName(text []byte) bool {
 	l := lex.Lexer{Src: text, Conforming: true}
 	l.Next()
-	return l.Next().Kind == lex.TDot || l.Next().Kind == lex.TDot
+	second, third := l.Next(), l.Next()
+	return second.Kind == lex.TDot || third.Kind == lex.TDot
 }
 
 // mayBeginWithFileName reports whether text may begin with the quoted file name of a LOAD command. It
