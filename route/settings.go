@@ -66,7 +66,7 @@ func (c *Class) limitSettings() {
 	if len(c.Sets) > MaxSettingsLen {
 		c.Sets, c.Pin, c.ScopedPin = AnySetting, c.Pin|PinSetting, c.ScopedPin&^PinSetting
 	}
-	if c.ScopedPin == PinNone || len(c.PinSchemas) > MaxSettingsLen {
+	if len(c.PinSchemas) > MaxSettingsLen {
 		c.ScopedPin, c.PinSchemas = PinNone, ""
 	}
 	if len(c.Reads) > MaxSettingsLen {
