@@ -15,7 +15,7 @@ func TestRebalanceToRecoveredFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	p := startProxy(t, c, func(s *settings) {
-		s.watch.MaxLagBytes = 64 << 10
+		s.watch.MaxLagBytes, s.watch.SlowStart = 64<<10, 0
 		s.session.Return = 10 * time.Millisecond
 	})
 	p.awaitFollowers(t, 2)
