@@ -90,7 +90,7 @@ func TestTerminationWithoutWriteLease(t *testing.T) {
 func TestClientOutlivesRestartReportedLate(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
-	p := startProxy(t, c, func(s *settings) { useLinks(s); withoutWALStream(s) }) // a shutdown would wait for the stream
+	p := startProxy(t, c, func(s *settings) { useLinks(s); withoutWALStream(s) }) // a shutdown would wait for a stream that is cut off while it logs in
 	p.awaitFollowers(t, 0)
 	client := p.connect(t, "")
 	p.links[0].Blackhole()

@@ -52,6 +52,13 @@ func useLinks(s *settings) { s.links = true }
 // leader.
 func useLongWait(s *settings) { s.setWait(4 * time.Second) }
 
+// useDefaultWait undoes useLongWait.
+func useDefaultWait(s *settings) {
+	c := config.Defaults()
+	reads := c.Reads.Policy()
+	s.session.Policy.Wait, s.session.Policy.ShortWait = reads.Wait, reads.ShortWait
+}
+
 // setWait has the effect of the configuration key reads.wait.
 func (s *settings) setWait(d time.Duration) {
 	s.session.Policy.Wait, s.session.Policy.ShortWait = d, false

@@ -30,7 +30,7 @@ func queriesOnClientConnections() []string {
 		strings.Replace(buildSettingsTrial(names, values), "; RESET ALL", "", 1),
 		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false), buildAtDefaultQuery(names),
 		pinCheckQuery, countSentinelQuery, statementNamesQuery, loadLibrariesQuery, lockedSequencesQuery,
-		buildOpenCursorsQuery(",'c'"), buildSignalPrivilegeQuery("tenant"),
+		buildOpenCursorsQuery(",'c'"), buildSignalPrivilegeQuery("tenant"), usableSchemaQuery("11 2200"),
 	)
 }
 

@@ -9,17 +9,10 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
-
-// shippedDefaults applies the settings of a configuration without a reads section.
-func shippedDefaults(s *settings) {
-	s.session.Policy = placement.Policy{Level: placement.LevelAuto, Optimistic: true, Wait: time.Second, ShortWait: true}
-	s.session.WALStream = true
-}
 
 const hotAndQuiet = `CREATE TABLE hot (i int); CREATE TABLE quiet AS SELECT 7 AS i; CREATE TABLE probe (i int);
 	CREATE VIEW both_tables AS SELECT i FROM hot UNION ALL SELECT i FROM quiet;
@@ -69,7 +62,7 @@ func startWithStalledFollower(t *testing.T, change func(*settings)) (*pgcluster.
 
 func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 	t.Parallel()
-	_, p := startWithStalledFollower(t, shippedDefaults)
+	_, p := startWithStalledFollower(t, useDefaultWait)
 	writer, rows := p.dialRaw(t, nil), 0
 	for _, level := range []string{"auto", "session", "service", "strong"} {
 		r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=200ms -c lsnproxy.consistency=" + level})
@@ -92,7 +85,7 @@ func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 // A token may point into the unflushed WAL of an open transaction, which the stream does not carry.
 func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, shippedDefaults)
+	c, p := startWithStalledFollower(t, useDefaultWait)
 	open, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	r.mustRun("SET synchronous_commit = off")
 	open.mustRun("BEGIN", "INSERT INTO quiet VALUES (8)")
@@ -115,7 +108,7 @@ func TestWithoutStreamReadsAreCorrect(t *testing.T) {
 func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 	t.Parallel()
 	noStream := func(s *settings) {
-		shippedDefaults(s)
+		useDefaultWait(s)
 		s.session.WALStream, s.watch.Interval = false, 250*time.Millisecond
 	}
 	c, p := startWithSchema(t, 1, hotAndQuiet, noStream)
@@ -138,7 +131,7 @@ func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 
 func TestTransactionPlacesEachRead(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, shippedDefaults)
+	c, p := startWithStalledFollower(t, useDefaultWait)
 	bypass, rows := dialRaw(t, c.Leader().Addr(), nil), 0
 	r := p.dialRaw(t, nil)
 	for _, begin := range []string{"BEGIN", "BEGIN READ WRITE", "BEGIN READ ONLY", "START TRANSACTION ISOLATION LEVEL READ COMMITTED"} {
@@ -175,7 +168,7 @@ func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 
 func TestReadThatCreatesTheTemporarySchemaStaysInItsTransaction(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, shippedDefaults)
+	c, p := startWithStalledFollower(t, useDefaultWait)
 	var answers [2]string
 	for i, r := range []*rawClient{dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)} {
 		r.mustRun("INSERT INTO hot VALUES (1)", "SET search_path = pg_temp", "BEGIN", "SELECT current_schema() FROM public.hot")
@@ -189,7 +182,7 @@ func TestReadThatCreatesTheTemporarySchemaStaysInItsTransaction(t *testing.T) {
 // A READ ONLY transaction with a cursor is tied to its follower, and must still see new commits.
 func TestReadOnlyTransactionOnAFollowerStaysCurrent(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	c, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
 	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 100*time.Millisecond))
 	writer, r := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for i, setup := range [][]string{
@@ -208,7 +201,7 @@ func TestReadOnlyTransactionOnAFollowerStaysCurrent(t *testing.T) {
 
 func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	c, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
 	writer, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	r.mustRun("BEGIN")
 	r.expectValueOnNode(true, "SELECT count(*) FROM hot", "0")
@@ -223,7 +216,7 @@ func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
 // The proxy's own responses to transaction commands must match those of a server.
 func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	c, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
 	type messages = []pgproto3.FrontendMessage
 	extended := func(texts ...string) (all messages) {
 		for _, sql := range texts {
@@ -286,7 +279,7 @@ func TestBeginSentWithItsFirstQuery(t *testing.T) {
 
 func TestReadsAreCountedAsStatements(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	_, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
 	total := func() (sum uint64) {
 		for _, n := range p.server.Stat().Reads {
 			sum += n
@@ -305,7 +298,7 @@ func TestReadsAreCountedAsStatements(t *testing.T) {
 // A buffered cursor moves to the leader before BEGIN, and the transaction must use that connection.
 func TestBeginSentWithAFetch(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	_, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
 	r := p.dialRaw(t, nil)
 	r.mustRun("DECLARE c NO SCROLL CURSOR WITH HOLD FOR SELECT i FROM quiet")
 	r.expect(messageTurn(parse("", "BEGIN"), bind("", ""), execute("", 0), parse("", "FETCH 1 FROM c"), bind("", ""), execute("", 0), sync),

@@ -79,6 +79,7 @@ func (s *session) makeTxnOptimisticAgain() {
 	s.clearUnclassifiedStatements()
 	s.setPinReasons(route.PinNone)
 	s.recheckPins, s.unexecutedBinds = false, nil
+	s.serverConn.ScopedPins, s.serverConn.PinSchemas = 0, ""
 	if s.cycle.mustDiscardConn {
 		s.discardConn()
 	}
