@@ -217,10 +217,9 @@ func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(pgops.
 func alterSystem(ctx context.Context, conn *pgx.Conn, name string, value any) error {
 	statement := "ALTER SYSTEM RESET " + name
 	if value != nil {
-		quoted, err := conn.PgConn().EscapeString(value.(string))
-		if err != nil {
-			return err
-		}
+		// Internal connections have standard_conforming_strings on, and no encoding in which a quote
+		// can be part of another character. pgconn's EscapeString accepts only UTF8.
+		quoted := strings.ReplaceAll(value.(string), "'", "''")
 		statement = "ALTER SYSTEM SET " + name + " = '" + quoted + "'"
 	}
 	if _, err := conn.Exec(ctx, statement); err != nil {
