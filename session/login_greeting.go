@@ -21,8 +21,8 @@ type cachedAccount struct {
 	closed disconnectedClientPIDs
 
 	mu              sync.Mutex
-	greetings       map[string]*serverGreeting // server login responses, keyed by user and startup parameters; guarded by mu
-	checkedSettings map[string]checkedSettings // results of validating startup settings, keyed by those settings; guarded by mu
+	greetings       boundedCache[string, *serverGreeting] // server login responses, keyed by user and startup parameters; guarded by mu
+	checkedSettings boundedCache[string, checkedSettings] // results of validating startup settings, keyed by those settings; guarded by mu
 }
 
 // getOrCreateCachedAccount returns the cache that all clients of the given account share, and creates it on
@@ -31,9 +31,9 @@ func getOrCreateCachedAccount(a *login.Account) *cachedAccount {
 	return a.GetOrCreateCallerData(func() any { return &cachedAccount{Account: a} }).(*cachedAccount)
 }
 
-// maxCachedGreetings limits the entries in each cache of login responses, because clients may send
-// any number of different startup parameters.
-const maxCachedGreetings = 1000
+// maxServerGreetings limits an account's server greetings, each of which has a cache of its own. Only
+// startup parameters that SET cannot apply need another greeting.
+const maxServerGreetings = 32
 
 // serverGreeting holds the parameters and notices that a server sends at login, and the resulting
 // initial settings, before any client's startup settings are applied. Event loops share it. It is
@@ -45,7 +45,7 @@ type serverGreeting struct {
 	settings      *backend.Settings
 
 	mu                sync.Mutex
-	byStartupSettings map[string]*clientGreeting // cached login responses, keyed by the client's startup settings
+	byStartupSettings boundedCache[string, *clientGreeting] // cached login responses, keyed by the client's startup settings
 }
 
 // clientGreeting is the login response for a client: the server's parameters and notices, with the
@@ -109,7 +109,7 @@ func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]s
 func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) {
 	key := s.connSpec.fingerprint
 	a.mu.Lock()
-	g := a.greetings[key]
+	g := a.greetings.entries[key]
 	a.mu.Unlock()
 	if g != nil {
 		return g, nil
@@ -135,10 +135,7 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 	a.RecordSuccessfulServerLogin(s.connSpec.login, key, dialed)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.greetings == nil || len(a.greetings) >= maxCachedGreetings {
-		a.greetings = make(map[string]*serverGreeting)
-	}
-	a.greetings[key] = g
+	a.greetings.put(key, g, maxCacheBytes/maxServerGreetings)
 	return g, nil
 }
 
@@ -163,7 +160,7 @@ func (g *serverGreeting) withStartupSettings(startupSettings map[string]string) 
 	key := settingsKey(startupSettings)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if o := g.byStartupSettings[key]; o != nil {
+	if o := g.byStartupSettings.entries[key]; o != nil {
 		return o
 	}
 	o := &clientGreeting{settings: g.initialSettings(startupSettings), syntax: g.syntax, messages: slices.Clone(g.notices)}
@@ -174,10 +171,7 @@ func (g *serverGreeting) withStartupSettings(startupSettings map[string]string) 
 	for _, name := range g.reportedNames {
 		o.messages = wire.AppendParameterStatus(o.messages, name, o.settings.Of(strings.ToLower(name)))
 	}
-	if g.byStartupSettings == nil || len(g.byStartupSettings) >= maxCachedGreetings {
-		g.byStartupSettings = make(map[string]*clientGreeting)
-	}
-	g.byStartupSettings[key] = o
+	g.byStartupSettings.put(key, o, cacheEntrySize(key))
 	return o
 }
 

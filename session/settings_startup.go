@@ -286,17 +286,14 @@ type checkedSettings struct {
 func (a *cachedAccount) loadCheckedSettings(key string, maxAge time.Duration) (canonical map[string]string, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	checked := a.checkedSettings[key]
+	checked := a.checkedSettings.entries[key]
 	return checked.values, time.Since(checked.checkedAt) < maxAge
 }
 
 func (a *cachedAccount) storeCheckedSettings(key string, canonical map[string]string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.checkedSettings == nil || len(a.checkedSettings) >= maxCachedGreetings {
-		a.checkedSettings = make(map[string]checkedSettings)
-	}
-	a.checkedSettings[key] = checkedSettings{canonical, time.Now()}
+	a.checkedSettings.put(key, checkedSettings{canonical, time.Now()}, cacheEntrySize(key))
 }
 
 // loginFingerprint returns a key that is equal for logins that can share server connections.

@@ -16,15 +16,11 @@ import (
 // configuration with a similar delay.
 const isolationTTL = 100 * time.Millisecond
 
-// maxIsolationDefaults is the maximum number of cached default isolation levels. The cache is
-// emptied when it is full.
-const maxIsolationDefaults = 10_000
-
 // isolationCache caches the default isolation level per database and login. It is safe for
 // concurrent use.
 type isolationCache struct {
-	mu      sync.Mutex
-	entries map[isolationKey]isolationEntry
+	mu     sync.Mutex
+	levels boundedCache[isolationKey, isolationEntry]
 }
 
 type isolationKey struct{ database, fingerprint string }
@@ -38,17 +34,14 @@ type isolationEntry struct {
 func (d *isolationCache) load(key isolationKey) (isolationEntry, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	cached, ok := d.entries[key]
+	cached, ok := d.levels.entries[key]
 	return cached, ok
 }
 
 func (d *isolationCache) store(key isolationKey, cached isolationEntry) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.entries == nil || len(d.entries) >= maxIsolationDefaults {
-		d.entries = make(map[isolationKey]isolationEntry)
-	}
-	d.entries[key] = cached
+	d.levels.put(key, cached, len(key.database)+len(key.fingerprint)+entryOverhead)
 }
 
 // takesSnapshotPerStatement reports whether an isolation level, as SHOW prints it, takes a new
