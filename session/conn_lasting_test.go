@@ -41,6 +41,17 @@ func TestLastingStateDoesNotReachTheNextClient(t *testing.T) {
 	first.exchange(query(connect + ", 1 / (random() * 0)::int")) // the error does not close the new connection
 	next.expectRow(connections, "f")
 
+	// The catalog does not know a new function, and is being reloaded after another client's DDL.
+	define := "CREATE FUNCTION linked(text) RETURNS text LANGUAGE sql AS $$" + connect + "$$"
+	first.mustRun("BEGIN", define)
+	first.exchange(query("SELECT linked('')::int"))
+	first.mustRun("ROLLBACK")
+	next.expectRow(connections, "f")
+	next.mustRun(define)
+	first.exchange(query("SELECT (''::text).linked::int"))
+	next.expectRow(connections, "f")
+	p.awaitCatalog(t)
+
 	for _, statements := range [][]string{
 		{"SELECT setseed(0.5)", "DISCARD ALL"},
 		{"SET seed = 0.5", "DISCARD ALL"},

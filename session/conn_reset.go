@@ -44,16 +44,19 @@ func (s *session) markConnRanUserCode() {
 }
 
 // markConnIfStateLasts makes this session the owner of its server connection if statements of the
-// given class may leave state that no reset removes. A statement that awaits a catalog load is
-// judged afterwards.
+// given class may leave state that no reset removes. Without a current catalog, any expression may.
 func (s *session) markConnIfStateLasts(class *route.Class) {
-	if class.Lasting || class.Pin&^class.ScopedPin&lastingPins != route.PinNone ||
-		class.Sets != "" && class.Unknown() && !s.batchHasUnclassifiedStatements() && s.db.HasNativeFunctions() {
+	if class.Lasting || class.Pin&^class.ScopedPin&lastingPins != route.PinNone || s.db.HasNativeFunctions() && s.mayRunUnknownCode(class) {
 		s.serverConn.Owner = s.id
 	}
 	if class.Pin&route.PinSetting != route.PinNone { // the seed, which a failed statement may have set too
 		s.serverConn.RanUserCode = true
 	}
+}
+
+// mayRunUnknownCode reports whether statements of this class may run code that the catalog does not describe.
+func (s *session) mayRunUnknownCode(class *route.Class) bool {
+	return class.Unknown() || mayEvaluateExpressions(class) && (s.db.Catalog() == nil || s.db.Catalog().ID() != s.catalogID)
 }
 
 // lastingPins are the pins whose state outlasts a reset.

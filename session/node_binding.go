@@ -82,8 +82,8 @@ func (s *session) recordStandbyStatus(value string) {
 // transaction and write. DISCARD ALL must be the first statement of its transaction.
 func (s *session) needsReadOnlyGuard() bool {
 	c := &s.cycle
-	return s.readOnly && s.txnStatus == wire.Idle && !c.sentToServer && !isReadKind(c.class.Kind) &&
-		(c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly && c.class.Reset != route.ResetDiscardAll)
+	return s.readOnly && s.txnStatus == wire.Idle && !c.sentToServer && !isReadKind(c.class.Kind) && c.class.Reset != route.ResetDiscardAll &&
+		(c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly)
 }
 
 // queueReadOnlyGuard makes the transaction read-only in which the next message of a read-only session

@@ -2,6 +2,7 @@ package session_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	gosync "sync"
 	"testing"
@@ -104,6 +105,10 @@ func TestReadOnlySessionsAfterPromotion(t *testing.T) {
 		}
 	})
 	p.awaitFollowers(t, 1)
+	r := p.dialRaw(t, nil) // the guard must not keep DISCARD ALL from being the first statement
+	if got := r.exchange(rawTurn(runExtended("DISCARD ALL", "SELECT 1"), wireBytes(sync))); !slices.Contains(got, "DataRow 1") {
+		t.Errorf("a pipeline that begins with DISCARD ALL: %q", got)
+	}
 	var writes []func()
 	for _, x := range [][]string{
 		{"SELECT 1", "INSERT INTO t VALUES ('pooled')"},

@@ -85,11 +85,7 @@ func (s *session) readBatch() (batch, error) {
 		if ok && (typ == wire.Parse || typ == wire.Bind) && s.detectLeadingBegin(&b) {
 			return b, nil
 		}
-		if ok && s.mustStreamMessage(data, typ, size) {
-			return b, nil
-		}
-		if s.cycle.hasTooManyPendingSteps() {
-			b.endsWithFlush = true
+		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.hasTooManyPendingSteps() {
 			return b, nil
 		}
 		if ok && size <= len(data) {
@@ -449,11 +445,13 @@ func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, n
 // lacksRelationInfo reports whether the catalog may lack the triggers and views of the relations
 // that a statement uses.
 func (s *session) lacksRelationInfo(c *route.Class) bool {
-	switch {
-	case c.Bare, c.Reason == route.ReasonTransaction, c.Reason == route.ReasonSavepoint, c.Reason == route.ReasonSetting:
-		return false
-	}
-	return c.Kind == route.Write && (c.Unseen != "" || s.db.Catalog() == nil) || s.ranDDL && (c.Kind == route.Write || c.Kind == route.Read)
+	return mayEvaluateExpressions(c) &&
+		(c.Kind == route.Write && (c.Unseen != "" || s.db.Catalog() == nil) || s.ranDDL && (c.Kind == route.Write || c.Kind == route.Read))
+}
+
+// mayEvaluateExpressions reports whether statements of this class have a place for a function call.
+func mayEvaluateExpressions(c *route.Class) bool {
+	return !c.Bare && c.Reason != route.ReasonTransaction && c.Reason != route.ReasonSavepoint && c.Reason != route.ReasonSetting
 }
 
 // mergeClass merges the classification of one more statement into the batch's classification. A

@@ -50,6 +50,20 @@ func TestClientCannotFillMemory(t *testing.T) {
 		}, func(r *rawClient) {
 			r.expectRow("select length(current_setting('app.v0') || current_setting('app.v79'))", fmt.Sprint(400<<10))
 		}},
+		{"one long setting", 16 << 20, "setting", func(r *rawClient) {
+			r.mustRun("begin", "set app.long = '"+strings.Repeat(padding, 3)+"'", "commit")
+		}, func(r *rawClient) {
+			r.expectRow("select length(current_setting('app.long'))", fmt.Sprint(3*len(padding)))
+		}},
+		{"portals of closed statements", 16 << 20, "", func(r *rawClient) {
+			r.mustRun("begin read only")
+			for i := range 60 {
+				r.sendBatch(parse("s", fmt.Sprint("select ", i, padding)), bind(fmt.Sprint(i), "s"), closeMsg('S', "s"))
+			}
+		}, func(r *rawClient) {
+			r.expect(messageTurn(execute("7", 0), sync), "DataRow 7", "CommandComplete SELECT 1", "ReadyForQuery T")
+			r.mustRun("commit")
+		}},
 		{"batch without Sync", 16 << 20, "", func(r *rawClient) {
 			var part []byte
 			for range 20_000 {

@@ -322,7 +322,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		}
 	}
 	entryText, onFollower := "", !s.onLeader && !s.readOnly
-	partial := b.endsWithFlush && (s.txnStatus == wire.Failed || s.txnStatus == wire.InTx && (onFollower || s.briefUse))
+	partial := s.mayEndWithProxySync(b)
 	b.complete = b.complete || partial
 	if onFollower {
 		var err error
@@ -357,6 +357,16 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		}
 	}
 	return err
+}
+
+// mayEndWithProxySync reports whether the proxy ends a batch that the client has only flushed with a
+// Sync of its own, so that it can set up or change the connection before the next messages. A Sync has
+// no effect in a transaction block. But it would commit statements that follow the end of the block.
+func (s *session) mayEndWithProxySync(b *batch) bool {
+	if !b.endsWithFlush || s.onLeader && b.class.Multi && b.class.MayEndTransaction() {
+		return false
+	}
+	return s.txnStatus == wire.Failed || s.txnStatus == wire.InTx && (!s.onLeader && !s.readOnly || s.briefUse)
 }
 
 // recordRoute records, for SHOW lsnproxy.node, that a batch runs on the session's current server

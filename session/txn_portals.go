@@ -58,7 +58,11 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	class := s.classifyStatement(stmt)
 	text, _, _ := wire.CString(stmt.body)
 	p.entryText = statementTextToRecord(&class, string(text))
-	if class.Reason != route.ReasonCursor { // a cursor command cannot be repeated: the cursor may be closed, or would be reopened
+	if len(stmt.body) > maxHeldBytes { // a portal outlives its statement, and must not keep a long one in memory
+		if len(p.entryText) > len(readPlaceholder) {
+			p.entryText = unrecordableText
+		}
+	} else if class.Reason != route.ReasonCursor { // a cursor command cannot be repeated: the cursor may be closed, or would be reopened
 		p.stmt, p.bindTail = stmt, slices.Clone(rest)
 	}
 	return p

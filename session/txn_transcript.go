@@ -117,6 +117,9 @@ func (tr *recordedTxn) canRecordStatement(text string) bool {
 	return len(tr.entries)+entriesPerBatch <= maxTranscriptEntries && isRecordable(text)
 }
 
+// unrecordableText stands for a statement for which isRecordable is false.
+const unrecordableText = "$"
+
 // isRecordable reports whether a statement can be run again from its text, which must contain no "$"
 // that may be a parameter, and is short enough to store.
 func isRecordable(text string) bool { return len(text) <= maxHeldBytes && !strings.Contains(text, "$") }

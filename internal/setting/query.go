@@ -10,7 +10,8 @@ import (
 
 // ValuesQuery returns a query for the values of the named settings. The values are in hexadecimal,
 // because they may be in any encoding. If names[0] is route.AnySetting, the query also returns
-// every setting that pg_settings lists as set in the session.
+// every setting that pg_settings lists as set in the session. It returns no row if the values
+// have more than 1.5 MB, which is more than the proxy stores.
 //
 // If the second argument is false, a setting whose source in pg_settings is not "session" is
 // returned without a value. This matters after a rolled-back SET: the setting has its default
@@ -26,8 +27,9 @@ func ValuesQuery(names []string, set bool) string {
 	if names[0] == route.AnySetting {
 		others, names = " UNION SELECT pg_catalog.lower(name) FROM pg_catalog.pg_settings WHERE source OPERATOR(pg_catalog.=) 'session'", names[1:]
 	}
-	return "SELECT pg_catalog.concat(' ', pg_catalog.string_agg(n OPERATOR(pg_catalog.||) " + value + ", ' '))" +
-		" FROM (SELECT n FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" + others + ") AS s(n)"
+	return "SELECT r FROM (SELECT pg_catalog.concat(' ', pg_catalog.string_agg(n OPERATOR(pg_catalog.||) " + value + ", ' '))" +
+		" FROM (SELECT n FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" + others + ") AS s(n)" +
+		") AS t(r) WHERE pg_catalog.octet_length(r) OPERATOR(pg_catalog.<) 3000000"
 }
 
 // isInPgSettings reports whether pg_settings shows the source of a setting's value. It does not for
