@@ -164,7 +164,9 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 	if o.tunnel {
 		p.addr = startTLSTunnel(t, p.addr)
 	}
+	runningProxies.Store(p.addr, p)
 	t.Cleanup(func() {
+		runningProxies.CompareAndDelete(p.addr, p)
 		p.server.Close(5 * time.Second)
 		p.pool.Close()
 		p.watch.Close()
@@ -207,15 +209,27 @@ func (p *proxy) awaitCatalog(t testing.TB) {
 	t.Helper()
 	conn := p.connect(t, "")
 	defer func() { _ = conn.Close(t.Context()) }()
+	if p.options.PolicyOf != nil && p.options.PolicyOf("postgres", "postgres").Mode == session.ModeSession {
+		// In this mode, a read that comes before the catalog would pin the session to the leader.
+		eventually(t, "the catalog", func() bool { return !p.server.IsLoadingRelationMap("postgres") && p.server.HasCatalog("postgres") })
+	}
 	awaitFollower(t, conn, "select from pg_catalog.pg_class limit 1")
 }
 
-// awaitFollower repeats a read until a follower serves it.
+// runningProxies holds the proxies by the address that their clients connect to.
+var runningProxies groups.Map
+
+// awaitFollower repeats a read until a follower serves it, and the proxy is not about to load its
+// catalog again. A follower that does not replay keeps the relation map from loading, so the second
+// condition is dropped after a while.
 func awaitFollower(t testing.TB, conn *pgx.Conn, read string) {
 	t.Helper()
+	p, known := runningProxies.Load(conn.PgConn().Conn().RemoteAddr().String())
+	begun := time.Now()
 	eventually(t, "on a follower: "+read, func() bool {
+		settled := !known || time.Since(begun) > 5*time.Second || !p.(*proxy).server.IsLoadingRelationMap(conn.Config().Database)
 		mustExec(t, conn, read)
-		return servedByFollower(t, conn)
+		return servedByFollower(t, conn) && settled
 	})
 }
 

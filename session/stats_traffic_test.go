@@ -62,7 +62,7 @@ func TestTraffic(t *testing.T) {
 		t.Errorf("of %d queries in %v: %d in %v", got.Queries, got.InQueries, n, total)
 	}
 	before = traffic()
-	mustExec(t, conn, "begin", "select 1", "commit")
+	mustExec(t, conn, "begin isolation level serializable", "select 1", "commit")
 	if got = traffic(); got.OnLeader.Count() != before.OnLeader.Count()+3 {
 		t.Errorf("a transaction that may write: %+v", got.OnLeader)
 	}
