@@ -542,5 +542,7 @@ func (w *sqlClassifier) readDo() {
 
 // analyzeBody analyzes code inside the text, within the budget that is left for the text.
 func (w *sqlClassifier) analyzeBody(src []byte, otherLanguage bool) body {
+	const setUp = 64 // even an empty body needs allocations
+	w.budget.spend(setUp)
 	return analyzeSource(src, otherLanguage, &w.budget, &w.literalBudget)
 }

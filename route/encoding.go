@@ -66,6 +66,18 @@ func (e Encoding) Mask(sql []byte) (masked []byte, ok bool) {
 	return masked, !hasMaskedDollarTag(masked)
 }
 
+// MaskNonASCII is like Mask, for a text in an encoding like EncodingASCIISafe that is not UTF-8. The
+// Catalog has its names in UTF-8, so a name in such a text could be taken for another.
+func MaskNonASCII(sql []byte) (masked []byte, ok bool) {
+	masked = bytes.Clone(sql)
+	for i, c := range masked {
+		if c >= 0x80 {
+			masked[i] = maskByte
+		}
+	}
+	return masked, !hasMaskedDollarTag(masked)
+}
+
 // isPlainPair reports whether every server takes two bytes for one character that is not ASCII, or
 // rejects them.
 func (e Encoding) isPlainPair(first, second byte) bool {

@@ -132,6 +132,7 @@ type statement struct {
 	refs             int               // number of references from sessions; guarded by statementRegistry.mu
 	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
+	ascii            bool   // the text has only ASCII characters
 	ddlCount         uint64 // number of schema changes seen in the database when the statement was first parsed
 	shared           bool
 
@@ -158,7 +159,7 @@ func (st *statement) classifyWithCatalog(c *route.Catalog) *cachedClass {
 		return k
 	}
 	k := &cachedClass{catalogID: c.ID()}
-	k.class, k.fingerprint = route.Identify(st.text(), true, c)
+	k.class, k.fingerprint = identify(st.text(), true, c)
 	c.ApplyParameterTypes(&k.class, st.parameterTypes())
 	k.isSimpleRead = route.Mere(st.text(), &k.class) && !st.isProxyExplain()
 	st.class.Store(k)
@@ -317,7 +318,7 @@ func newNamedStatement(parseContext string, settings *backend.Settings, body []b
 
 func newStatement(parseContext string, body []byte) *statement {
 	text, _, _ := wire.CString(body)
-	return &statement{id: lastStatementID.Add(1), body: append([]byte(nil), body...), textLen: len(text), hint: variable.ParseHint(text), parseContext: parseContext}
+	return &statement{id: lastStatementID.Add(1), body: append([]byte(nil), body...), textLen: len(text), ascii: isASCII(text), hint: variable.ParseHint(text), parseContext: parseContext}
 }
 
 // reuseOrCreateUnnamedStatement returns the statement for a Parse of the unnamed statement. Many clients

@@ -388,17 +388,28 @@ func (s *session) classifySQL(text []byte) route.Class {
 // classifyAndFingerprintSQL returns the routing classification and the fingerprint of SQL text.
 func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fingerprint) {
 	text, ok := s.syntax.mask(text)
+	if s.syntax.encoding == route.EncodingASCIISafe && !isASCII(text) && !s.sendsNamesAsInCatalog() {
+		text, ok = route.MaskNonASCII(text)
+	}
 	if !ok {
 		return unreadableClass, route.Unparsable
 	}
 	names := s.db.CatalogOrBuiltin()
-	c, fingerprint := route.Identify(text, s.syntax.standardStrings, names)
+	c, fingerprint := identify(text, s.syntax.standardStrings, names)
 	s.adjustClassForSessionState(&c, text, names)
 	return c, fingerprint
 }
 
+// sendsNamesAsInCatalog reports whether names that are not ASCII have the same bytes in the client's
+// statements as in the catalog. That has them in UTF-8, or unconverted if the database is SQL_ASCII.
+func (s *session) sendsNamesAsInCatalog() bool {
+	client, _ := s.reportedParam("client_encoding")
+	server, _ := s.reportedParam("server_encoding")
+	return client == "UTF8" || server == "SQL_ASCII" || client == "SQL_ASCII" && server == "UTF8"
+}
+
 func (s *session) classifyStatement(st *statement) route.Class {
-	if s.syntax != defaultSyntax {
+	if s.syntax != defaultSyntax || !st.ascii && !s.sendsNamesAsInCatalog() {
 		c := s.classifySQL(st.text())
 		s.db.CatalogOrBuiltin().ApplyParameterTypes(&c, st.parameterTypes())
 		return c
@@ -412,6 +423,9 @@ func (s *session) classifyStatement(st *statement) route.Class {
 // adjustClassForSessionState extends the classification c with effects that depend on the session, such as
 // those of the prepared statements that an EXECUTE runs.
 func (s *session) adjustClassForSessionState(c *route.Class, text []byte, catalog *route.Catalog) {
+	if len(text) > maxQueryLen { // no catalog will help, so the text must not be saved for one
+		return
+	}
 	s.handleObjectsMissingFromCatalog(c, text, catalog)
 	s.mergeClassesOfExecuteTargets(c)
 	if c.Dynamic { // dynamic SQL may change any setting, so query them afterwards

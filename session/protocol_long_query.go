@@ -1,6 +1,10 @@
 package session
 
-import "github.com/lsnproxy/lsnproxy/route"
+import (
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/route"
+)
 
 // A Query longer than maxQueryLen is streamed to the server without being classified first. The
 // session stays pinned to the connection only if the query has created session state. The proxy
@@ -28,4 +32,19 @@ func (s *session) scanLongQueryChunk(piece []byte) {
 		s.mergeClassIntoRunningBatch(c.longQuery.Class(), 1)
 		c.longQuery = nil
 	}
+}
+
+// identify is like route.Identify. But the text of a prepared statement can be longer than
+// maxQueryLen, and analyzing it would stall the event loop, so it is then only scanned.
+func identify(text []byte, standardStrings bool, c *route.Catalog) (route.Class, route.Fingerprint) {
+	if len(text) <= maxQueryLen {
+		return route.Identify(text, standardStrings, c)
+	}
+	scan := route.NewLongText(c)
+	for piece := range slices.Chunk(text, maxHeldBytes) {
+		scan.Add(piece)
+	}
+	class := unreadableClass
+	class.Pin, class.Lasting = route.PinNone, true
+	return route.Join(class, scan.Class()), route.Unparsable
 }

@@ -96,7 +96,7 @@ func (st *statement) recordParseSyntax(x sqlSyntax) {
 		return
 	}
 	fingerprint := route.Unparsable
-	if text, ok := x.mask(st.text()); ok {
+	if text, ok := x.mask(st.text()); ok && len(text) <= maxQueryLen {
 		fingerprint = route.FingerprintOf(text, x.standardStrings)
 	}
 	st.unusualFingerprint.Store(&fingerprint)

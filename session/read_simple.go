@@ -36,6 +36,10 @@ const (
 // matchSimpleRead reports whether the client's buffer holds exactly one simple read, and if so
 // fills in r.
 func (s *session) matchSimpleRead(r *simpleRead) bool {
+	return s.matchSimpleMessages(r) && (r.stmt != nil && r.stmt.ascii || isASCII(r.text) || s.sendsNamesAsInCatalog())
+}
+
+func (s *session) matchSimpleMessages(r *simpleRead) bool {
 	catalog := s.db.Catalog()
 	s.catalogID = catalog.ID()
 	typ, body, rest := cutMessage(s.clientIn.Bytes())

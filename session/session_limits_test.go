@@ -43,6 +43,11 @@ func TestClientCannotFillMemory(t *testing.T) {
 			r.expect(messageTurn(closeMsg('S', "79"), parse("79", "select 'again'"+padding), bind("", "79"), execute("", 0), sync),
 				"CloseComplete", "ParseComplete", "BindComplete", "DataRow again", "CommandComplete SELECT 1", "ReadyForQuery I")
 		}},
+		{"a statement too long to analyze", 56 << 20, "", func(r *rawClient) {
+			r.sendBatch(parse("long", "select 7"+strings.Repeat(padding, 5)))
+		}, func(r *rawClient) {
+			r.expect(messageTurn(bind("", "long"), execute("", 0), sync), "BindComplete", "DataRow 7", "CommandComplete SELECT 1", "ReadyForQuery I")
+		}},
 		{"settings", 8 << 20, "setting", func(r *rawClient) {
 			for i := range 80 {
 				r.mustRun(fmt.Sprintf("set app.v%d = '%s'", i, padding[:200<<10]))
