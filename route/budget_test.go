@@ -57,6 +57,7 @@ func TestLargeTexts(t *testing.T) {
 		"long DO":           {"DO $$" + strings.Repeat("(", 30<<20) + "$$", PinUnread},
 		"tokens":            {"DO $$" + strings.Repeat("(", 3<<20) + "$$", PinUnread},
 		"many DO":           {strings.Repeat("DO $$"+strings.Repeat("(", 1000)+"$$;", 3000), PinUnread},
+		"empty DO":          {strings.Repeat("do'';", 800_000), PinUnread},
 		"unterminated":      {"DO $$" + strings.Repeat("/* ", 1<<20) + "$$", PinUnread},
 		"dotted name":       {"DO $$ BEGIN SET " + strings.Repeat("a.", 200_000) + "a = 1; END $$", PinSetting},
 		"nested set_config": {"DO $$" + strings.Repeat("set_config(", 200_000) + "$$", PinUnread},
@@ -104,18 +105,31 @@ func TestFunctionChains(t *testing.T) {
 	}
 }
 
-// TestCycleThatDoesNotSettle has a cycle in which an effect advances by one function in each pass.
-func TestCycleThatDoesNotSettle(t *testing.T) {
-	const n = 10 * maxRulePasses
-	rows := [][]string{{"function", "f0", "s", "q", "LISTEN a; SELECT f1()"}}
-	for i := 1; i <= n; i++ {
-		rows = append(rows, []string{"function", fmt.Sprint("f", i), "s", "q", fmt.Sprintf("SELECT f%d(), f%d()", i-1, i+1)})
-	}
-	c, err := NewCatalog(append(rows, []string{"function", "caller", "s", "q", fmt.Sprintf("SELECT f%d()", n)}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := Classify([]byte("SELECT caller()"), true, c); got.Kind != Write || got.Pin&PinUnread == 0 {
-		t.Errorf("%+v", got)
+// TestLongCycle has a cycle in which effects advance by one function at a time. A view of another tenant
+// is part of it through the names of a column and of the view itself.
+func TestLongCycle(t *testing.T) {
+	const n = 50 * maxRuleRuns
+	for name, own := range map[string]string{"pin": "", "settings": ", current_setting('a.k%[3]d')"} {
+		rows := [][]string{
+			{"function", "f0", "s", "q17", "LISTEN a; SELECT f1()"},
+			{"function", "id", "s", "q17", "SELECT " + repeatNumbered(n, "f%d(),")},
+			{"relation", "orders", "", "", ""},
+			{"relation", "recent", "", "", ""},
+			{"view", "recent", "", "", "SELECT id FROM orders"},
+		}
+		for i := 1; i <= n; i++ {
+			rows = append(rows, []string{"function", fmt.Sprint("f", i), "s", "q17", fmt.Sprintf("SELECT f%[1]d(), f%[2]d() AS recent /* %[3]d */"+own, i-1, i+1, i)})
+		}
+		b, err := newCatalogBuilder(rows, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := b.build()
+		if got := Classify(fmt.Appendf(nil, "SELECT f%d()", n), true, c); got.Pin != PinListen || b.rules.runs > 2*maxRuleRuns*n {
+			t.Errorf("%s: %d runs, %+v", name, b.rules.runs, got)
+		}
+		if got := Classify([]byte("TABLE recent"), true, c); got.Kind != Read || got.Pin != PinNone {
+			t.Errorf("%s: the other tenant's view: %+v", name, got)
+		}
 	}
 }

@@ -1,33 +1,47 @@
 package route
 
-import "strings"
+import (
+	"container/heap"
+	"strings"
+)
 
 // The side effects of a Catalog's objects depend on each other. Each dependency is a rule, which
 // reads the effects of some names and adds to the effect of one name. Rules run in the order of their
-// dependencies, so each runs once unless it is part of a cycle. The rules of a cycle run until nothing
-// changes, but at most maxRulePasses times. The work is therefore linear in the size of the sources.
+// dependencies, so each runs once unless it is part of a cycle. There, a rule runs again whenever one
+// of its names changes. An effect only grows, so it can change only a limited number of times.
+//
+// Names are matched in all schemas, so a cycle can include the objects of several tenants. No limit on
+// it may therefore pin a session.
 
-// maxRulePasses is how often the rules of a cycle run before their objects are assumed to do anything.
-const maxRulePasses = 64
+// maxRuleRuns is how often a rule runs before the settings of its object are no longer listed. Those
+// lists are the part of an effect that can grow most often.
+const maxRuleRuns = 64
 
 // ruleNode is a rule or a name. A name depends on the rules that add to its effect, and a rule on the
 // names that it reads. Functions, relations, operators and types share one name space here.
 type ruleNode struct {
 	dependsOn []*ruleNode
-	run       func() // nil for a name
-	giveUp    func() // gives the rule's object the worst effect
-	time      int    // when a rule last ran, or a name last changed; 0 if never
+
+	readers []*ruleNode // the rules that read a name
+
+	run          func() // nil for a name
+	stopSettings func() // marks the rule's object as having too many settings to list
+	inputs       [][]string
+	due          bool // the rule has not run since one of its names changed
+	runs         int
+	component    int // counted from 1
 
 	index, low int // for Tarjan's algorithm; 0 before the node is visited
 	assigned   bool
 }
 
 type ruleGraph struct {
-	names   map[string]*ruleNode
-	rules   []*ruleNode
-	clock   int
-	runs    int  // how many times a rule has run
-	restart bool // an input of all rules has changed
+	names    map[string]*ruleNode // only the names whose effects rules can change
+	rules    []*ruleNode
+	settling int       // the component whose rules are running
+	queue    ruleQueue // its rules that are due
+	runs     int       // how many times a rule has run
+	restart  bool      // an input of all rules has changed
 }
 
 func (g *ruleGraph) name(name string) *ruleNode {
@@ -37,36 +51,59 @@ func (g *ruleGraph) name(name string) *ruleNode {
 	return g.names[name]
 }
 
-func (g *ruleGraph) add(output string, run, giveUp func(), inputs ...[]string) {
-	r := &ruleNode{run: run, giveUp: giveUp}
-	for _, list := range inputs {
-		for _, input := range list {
-			r.dependsOn = append(r.dependsOn, g.name(input))
-		}
-	}
+func (g *ruleGraph) add(output string, run, stopSettings func(), inputs ...[]string) {
+	r := &ruleNode{run: run, stopSettings: stopSettings, inputs: inputs, due: true}
 	out := g.name(output)
 	out.dependsOn, g.rules = append(out.dependsOn, r), append(g.rules, r)
 }
 
-// markChanged makes the rules that read the name run again.
-func (g *ruleGraph) markChanged(name string) {
-	if n := g.names[name]; n != nil {
-		n.time = g.clock
+// link connects each rule with the names that it reads. Most words of a source name nothing.
+func (g *ruleGraph) link() {
+	for _, r := range g.rules {
+		for _, list := range r.inputs {
+			for _, input := range list {
+				if n := g.names[input]; n != nil {
+					r.dependsOn, n.readers = append(r.dependsOn, n), append(n.readers, r)
+				}
+			}
+		}
 	}
 }
 
-// isDue reports whether the rule has not run since one of its inputs changed.
-func (r *ruleNode) isDue() bool {
-	for _, input := range r.dependsOn {
-		if input.time >= r.time {
-			return true
-		}
+// markChanged makes the rules that read the name run again.
+func (g *ruleGraph) markChanged(name string) {
+	n := g.names[name]
+	if n == nil {
+		return
 	}
-	return r.time == 0
+	for _, r := range n.readers {
+		if !r.due && r.component == g.settling {
+			heap.Push(&g.queue, r)
+		}
+		r.due = true
+	}
+}
+
+// ruleQueue is a heap of rules. The one that has cost the least comes first, so that a rule with many
+// names does not run again for each of them.
+type ruleQueue []*ruleNode
+
+func (r *ruleNode) cost() int { return r.runs * len(r.dependsOn) }
+
+func (q ruleQueue) Len() int           { return len(q) }
+func (q ruleQueue) Less(i, j int) bool { return q[i].cost() < q[j].cost() }
+func (q ruleQueue) Swap(i, j int)      { q[i], q[j] = q[j], q[i] }
+func (q *ruleQueue) Push(r any)        { *q = append(*q, r.(*ruleNode)) }
+
+func (q *ruleQueue) Pop() any {
+	last := len(*q) - 1
+	r := (*q)[last]
+	*q = (*q)[:last]
+	return r
 }
 
 // components returns the rules by strongly connected component. A component follows those that it
-// depends on, and its rules are in depth-first postorder, which needs the fewest passes.
+// depends on, and its rules are in depth-first postorder, in which the fewest must run again.
 func (g *ruleGraph) components() (all [][]*ruleNode) {
 	type frame struct {
 		*ruleNode
@@ -101,7 +138,7 @@ func (g *ruleGraph) components() (all [][]*ruleNode) {
 			var rules []*ruleNode
 			for _, n := range finished[f.finished:] {
 				if n.assigned = true; n.run != nil {
-					rules = append(rules, n)
+					rules, n.component = append(rules, n), len(all)+1
 				}
 			}
 			if finished = finished[:f.finished]; rules != nil {
@@ -114,23 +151,26 @@ func (g *ruleGraph) components() (all [][]*ruleNode) {
 
 // settle runs the rules of one component until none is due.
 func (g *ruleGraph) settle(rules []*ruleNode) {
-	for range maxRulePasses {
-		before := g.runs
-		for _, r := range rules {
-			if r.isDue() {
-				g.clock++
-				g.runs++
-				r.time = g.clock
-				r.run()
-			}
-		}
-		if g.runs == before {
-			return
-		}
-	}
+	g.settling = rules[0].component
 	for _, r := range rules {
-		r.giveUp()
+		g.runIfDue(r)
 	}
+	for len(g.queue) > 0 {
+		g.runIfDue(heap.Pop(&g.queue).(*ruleNode))
+	}
+	g.settling = 0
+}
+
+func (g *ruleGraph) runIfDue(r *ruleNode) {
+	if !r.due {
+		return
+	}
+	r.due = false
+	g.runs++
+	if r.runs++; r.runs == maxRuleRuns {
+		r.stopSettings()
+	}
+	r.run()
 }
 
 // propagateEffects adds to each object the side effects of the objects that it uses.
@@ -138,6 +178,10 @@ func (b *catalogBuilder) propagateEffects() {
 	g := &b.rules
 	g.names = make(map[string]*ruleNode)
 	b.addRules()
+	for _, function := range convertByArgument { // changed by propagateImplicitTypeEffects
+		g.name(function)
+	}
+	g.link()
 	components := g.components()
 	// The effects that stand for all expressions, types or relations have no names. They change only
 	// a few times.
@@ -146,7 +190,6 @@ func (b *catalogBuilder) propagateEffects() {
 			g.settle(rules)
 		}
 		before := b.anyType
-		g.clock++
 		b.propagateImplicitTypeEffects()
 		if b.native && !b.lastingRelations && (hasLasting(b.relations) || hasLasting(b.writeEffects)) {
 			b.lastingRelations, g.restart = true, true
@@ -154,7 +197,7 @@ func (b *catalogBuilder) propagateEffects() {
 		if changed = g.restart || b.anyType != before; g.restart {
 			g.restart = false
 			for _, r := range g.rules {
-				r.time = 0
+				r.due = true
 			}
 		}
 	}
@@ -170,16 +213,20 @@ func hasLasting(table map[string]effect) bool {
 }
 
 func (b *catalogBuilder) addRules() {
-	add := func(output, schema string, table map[string]effect, run func(), inputs ...[]string) {
-		b.rules.add(output, run, func() { b.mergeEffect(table, output, unanalyzedEffect.inSchema(schema)) }, inputs...)
+	add := func(output string, table map[string]effect, run func(), inputs ...[]string) {
+		b.rules.add(output, run, func() {
+			if e := table[output]; e.sets != "" || e.reads != "" {
+				b.mergeEffect(table, output, effect{reason: ReasonRead, manySettings: true})
+			}
+		}, inputs...)
 	}
 	for i := range b.bodies {
 		s := &b.bodies[i]
-		add(s.name, s.schema, b.functions, func() { b.applyFunctionSource(s) }, s.code.words, s.code.operators, s.strings.words, s.strings.operators)
+		add(s.name, b.functions, func() { b.applyFunctionSource(s) }, s.code.words, s.code.operators, s.strings.words, s.strings.operators)
 	}
 	for i := range b.writeSources {
 		s := &b.writeSources[i]
-		add(s.name, s.schema, b.writeEffects, func() { b.addWriteEffect(s.name, b.effectOfSource(s, new(budget)).inSchema(s.schema)) },
+		add(s.name, b.writeEffects, func() { b.addWriteEffect(s.name, b.effectOfSource(s, new(budget)).inSchema(s.schema)) },
 			s.code.words, s.code.operators, s.strings.words, s.strings.operators)
 	}
 	for i := range b.queries {
@@ -187,7 +234,7 @@ func (b *catalogBuilder) addRules() {
 		if q.row[colKind] == "domain" {
 			table = b.types
 		}
-		add(q.row[colName], q.row[colDetail], table, func() { b.applyDefinitionQuery(q) }, q.code.words, q.code.operators, []string{"set_config"})
+		add(q.row[colName], table, func() { b.applyDefinitionQuery(q) }, q.code.words, q.code.operators, []string{"set_config"})
 	}
 	for _, row := range b.links {
 		input, output, table := row[colDetail], row[colName], b.types
@@ -205,13 +252,13 @@ func (b *catalogBuilder) addRules() {
 			}
 		case "cast":
 			for alias := range strings.FieldsSeq(typeAliases[output]) {
-				add(alias, "", table, func() { b.propagateCastEffect(row, alias) }, []string{input})
+				add(alias, table, func() { b.propagateCastEffect(row, alias) }, []string{input})
 			}
 		}
 		if input == "" { // no function, which must not depend on the event triggers that have this name
-			add(output, "", table, func() { b.propagateEffectAlongDependency(row) })
+			add(output, table, func() { b.propagateEffectAlongDependency(row) })
 		} else {
-			add(output, "", table, func() { b.propagateEffectAlongDependency(row) }, []string{input})
+			add(output, table, func() { b.propagateEffectAlongDependency(row) }, []string{input})
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"maps"
 	"math/rand/v2"
 	"strings"
 	"testing"
@@ -132,13 +133,19 @@ func TestSettledEffects(t *testing.T) {
 			t.Fatal(err)
 		}
 		b.propagateEffects()
-		b.rules.clock++
+		tables := []map[string]effect{b.functions, b.relations, b.operators, b.types, b.writeEffects, b.conversions}
+		var before []map[string]effect
+		for _, table := range tables {
+			before = append(before, maps.Clone(table))
+		}
 		for _, r := range b.rules.rules {
 			r.run()
 		}
-		for name, n := range b.rules.names {
-			if n.time == b.rules.clock {
-				t.Errorf("running all rules again changed the effect of %q", name)
+		for i, table := range tables {
+			for name, e := range table {
+				if before[i][name] != e {
+					t.Errorf("running all rules again changed the effect of %q", name)
+				}
 			}
 		}
 		if b.rules.restart {
