@@ -93,6 +93,6 @@ func (in *Input) isLeadershipDeniedByPatroni(leader *Node) bool {
 // withoutCredentials returns a request's URL for the status and the log.
 func withoutCredentials(request *http.Request) string {
 	u := *request.URL
-	u.User = nil
+	u.User, u.RawQuery = nil, ""
 	return u.String()
 }

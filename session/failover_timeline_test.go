@@ -286,6 +286,8 @@ func TestTokenWithoutLeader(t *testing.T) {
 	writer, reader := p.connectWithVars(t, ""), p.connectWithVars(t, "consistency=session")
 	mustExec(t, writer, "insert into lossy values (2)")
 	lost = writer.PgConn().ParameterStatus("lsnproxy.token")
+	replayed := topology.Now()
+	eventually(t, "a sample of the follower", func() bool { return p.board.View().Nodes[1].Sampled > replayed })
 	if err := c.Nodes()[0].Kill(); err != nil {
 		t.Fatal(err)
 	}

@@ -27,6 +27,7 @@ func (c *Config) ListSettings(defaultHost string) []admin.Setting {
 
 var (
 	urlCredentials = regexp.MustCompile(`://[^/]*@`)
+	urlQuery       = regexp.MustCompile(`(://.*?\?).+`)
 	programPath    = regexp.MustCompile(`^[^\s=]*?(, |$)`)
 )
 
@@ -43,7 +44,7 @@ func hideSecrets(key, value string) string {
 			return program + hidden
 		}
 	}
-	return urlCredentials.ReplaceAllString(value, "://"+hidden+"@")
+	return urlQuery.ReplaceAllString(urlCredentials.ReplaceAllString(value, "://"+hidden+"@"), "${1}"+hidden)
 }
 
 // isSecretKey reports whether a key's value must not be shown.

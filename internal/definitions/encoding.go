@@ -41,7 +41,9 @@ func newUTF8QueryFunc(ctx context.Context, line *backend.Line) queryFunc {
 func convertValues(query queryFunc, rows [][]string, from, to string) error {
 	converted := make(map[string]string)
 	var parts []string
-	replaceNonASCII(rows, func(part string) string {
+	// In a single-byte encoding each byte is a part, so that at most 128 of them can fail.
+	bytewise := from != "UTF8" && from != "MULE_INTERNAL" && !strings.HasPrefix(from, "EUC_")
+	replaceNonASCII(rows, bytewise, func(part string) string {
 		if _, seen := converted[part]; !seen {
 			converted[part], parts = part, append(parts, part)
 		}
@@ -52,7 +54,7 @@ func convertValues(query queryFunc, rows [][]string, from, to string) error {
 			return err
 		}
 	}
-	replaceNonASCII(rows, func(part string) string { return converted[part] })
+	replaceNonASCII(rows, bytewise, func(part string) string { return converted[part] })
 	return nil
 }
 
@@ -92,21 +94,23 @@ func convertParts(query queryFunc, parts []string, from, to string, converted ma
 const undefinedFunction = "42883"
 
 // replaceNonASCII replaces each longest sequence of non-ASCII bytes in the values of rows. Such a
-// sequence consists of whole characters, because no server encoding uses ASCII bytes within one.
-func replaceNonASCII(rows [][]string, replace func(part string) string) {
+// sequence consists of whole characters, because no server encoding uses ASCII bytes within one. If
+// bytewise is set, it replaces each such byte instead.
+func replaceNonASCII(rows [][]string, bytewise bool, replace func(part string) string) {
 	for _, row := range rows {
 		for column, value := range row {
 			var result []byte
 			copied := 0
-			for i := 0; i < len(value); i++ {
+			for i := 0; i < len(value); {
 				start := i
-				for i < len(value) && value[i] >= utf8.RuneSelf {
+				if i++; value[start] < utf8.RuneSelf {
+					continue
+				}
+				for !bytewise && i < len(value) && value[i] >= utf8.RuneSelf {
 					i++
 				}
-				if i > start {
-					result = append(append(result, value[copied:start]...), replace(value[start:i])...)
-					copied = i
-				}
+				result = append(append(result, value[copied:start]...), replace(value[start:i])...)
+				copied = i
 			}
 			if copied > 0 {
 				row[column] = string(append(result, value[copied:]...))
