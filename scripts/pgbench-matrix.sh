@@ -14,10 +14,11 @@ client_counts=("${@:3}")
 pgbench=$(command -v pgbench || ls /usr/lib/postgresql/*/bin/pgbench | tail -1)
 
 # count_reads ROLE prints how many reads nodes of that role have served so far.
+# The value is the last field, because labels contain spaces.
 count_reads() {
 	exec 3<>"/dev/tcp/${LSNPROXY_HTTP%:*}/${LSNPROXY_HTTP##*:}"
 	printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3
-	awk -v role="role=\"$1\"" '/^lsnproxy_reads_total\{/ && index($0, role) { n += $2 } END { printf "%d", n }' <&3
+	awk -v role="role=\"$1\"" '/^lsnproxy_reads_total\{/ && index($0, role) { n += $NF } END { printf "%d", n }' <&3
 	exec 3>&-
 }
 
@@ -39,6 +40,10 @@ for workload in tpcb-like select-only simple-update; do
 			share=-
 			if [ "$workload" = select-only ]; then
 				share=$(awk -v f="$follower" -v l="$leader" 'BEGIN { printf "%.2f%%", f + l ? 100 * f / (f + l) : 0 }')
+				[ $((leader + follower)) -gt 0 ] || {
+					echo "$workload, $protocol, $clients clients: lsnproxy_reads_total counted no read" >&2
+					exit 1
+				}
 			fi
 			printf '%-14s %-9s %7d %10s %12s %s\n' "$workload" "$protocol" "$clients" "$tps" "$failed" "$share"
 			case $failed in
