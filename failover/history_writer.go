@@ -154,11 +154,11 @@ func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready 
 			return false, err
 		}
 	}
-	var stranger string
-	if err := k.conn.QueryRow(ctx, untrustedOwnerQuery).Scan(&stranger); err != nil {
+	var owner string
+	if err := k.conn.QueryRow(ctx, untrustedOwnerQuery).Scan(&owner); err != nil {
 		return false, err
-	} else if stranger != "" {
-		return false, fmt.Errorf("role %q owns the schema lsnproxy or a table in it, and could run code as the proxy's role; change the owner", stranger)
+	} else if owner != "" {
+		return false, fmt.Errorf("role %q owns the schema lsnproxy or a table in it, and could run code as the proxy's role; change the owner", owner)
 	}
 	switch {
 	case !hasTables:
