@@ -39,7 +39,7 @@ type batch struct {
 	// mixesProtocols is set if a Query or FunctionCall follows extended-protocol messages without a
 	// Sync. After an error in those messages, the server still waits for a Sync.
 	mixesProtocols bool
-	endsWithFlush  bool             // the batch ends with a Flush, or was cut off before a message that may be COPY data
+	endsWithFlush  bool             // the batch ends with a Flush, or was cut off and is handled as if it did
 	leadingBegin   bool             // the batch is a BEGIN that was split off the front of a longer request
 	numReads       uint64           // number of reads that the batch executes
 	lastKind       route.Kind       // kind of the most recently merged statement

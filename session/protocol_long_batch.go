@@ -1,5 +1,10 @@
 package session
 
+import (
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
 // A client can send any number of messages before its Sync. The proxy forwards such a batch in
 // parts, and limits how many of its messages it tracks.
 
@@ -27,4 +32,32 @@ func (s *session) dropCompletedSteps() {
 	c.steps = all[:copy(all, all[done:])]
 	clear(all[len(c.steps):])
 	c.nextPending, c.nextUnsent = 0, c.nextUnsent-done
+}
+
+// startsWithLongMessage reports whether the batch's first message must be streamed, so that nothing is
+// known about the batch.
+func (b *batch) startsWithLongMessage() bool { return b.size == 0 && !b.complete }
+
+// prepareFollowerTxnForCutBatch handles a batch that was cut off before its Sync or Flush, in a
+// transaction on a follower. The rest may read any table or create session state, so the transaction
+// moves to the leader if it can.
+func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
+	if s.txnStatus == wire.InTx {
+		if movable, err := s.canMoveTxn(); err != nil {
+			return err
+		} else if movable {
+			return s.moveTxnToLeader(b)
+		}
+	}
+	switch {
+	// The rest becomes a batch of its own, and is checked as one. That needs a Sync, which would drop
+	// the open portals if the transaction block has ended.
+	case b.size > 0 && !(b.class.Multi && b.class.MayEndTransaction()):
+		b.endsWithFlush = true
+		return nil
+	case b.startsWithLongMessage() && s.clientIn.Bytes()[0] == wire.Parse: // only this connection would have the statement
+		return errStateOnFollower
+	}
+	s.cycle.hasBind, s.recordedTxn.incomplete = true, true
+	return s.ensureTxnIsFresh(&batch{class: route.Class{Kind: route.Read}})
 }

@@ -2,13 +2,14 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // The proxy buffers a client's statements to classify them, and stores its prepared statements and
 // settings to move them between connections. These limits keep one client from exhausting the
-// proxy's memory. No request fails because of them: a message that may not be buffered is streamed to
-// the leader, and a session whose state may not be stored keeps the connection that has it.
+// proxy's memory. A message that may not be buffered is streamed to the leader, and a session whose
+// state may not be stored keeps the connection that has it.
 const (
 	// maxQueryLen is the longest Query message that is buffered and classified.
 	maxQueryLen = 4 << 20
@@ -80,6 +81,12 @@ func (s *session) updateExcessBytes(incoming int) {
 		s.srv.excessBytes.Add(int64(excess - s.excessBytes))
 		s.excessBytes = excess
 	}
+}
+
+// wouldExceedSettingsLimit reports whether a statement changes a setting that the proxy may not store.
+// That pins the session, so the statement must run on the leader.
+func (s *session) wouldExceedSettingsLimit(class *route.Class) bool {
+	return class.Sets != "" && class.Reset == route.ResetNone && areSettingsTooLarge(s.settings)
 }
 
 // areSettingsTooLarge reports whether a session has as many settings as the proxy stores.

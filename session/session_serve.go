@@ -150,7 +150,7 @@ func (s *session) dispatchBatch(b *batch) error {
 	} else if deferred, err := s.deferBegin(b); deferred {
 		return err
 	}
-	if (b.class.Chain || b.class.Multi) && s.cycle.hasBind && s.serverConn != nil && !s.onLeader && !s.readOnly && s.txnStatus == wire.Failed && s.pins == route.PinNone {
+	if ((b.class.Chain || b.class.Multi) && s.cycle.hasBind || b.startsWithLongMessage()) && s.serverConn != nil && !s.onLeader && !s.readOnly && s.txnStatus == wire.Failed && s.pins == route.PinNone {
 		if err := s.moveFailedTxnToLeader(b); err != nil {
 			return s.finishBatch(b, err)
 		}
@@ -187,7 +187,7 @@ func (s *session) onlyPreparesOrDescribes(b *batch) bool {
 
 // mayRunOnFollower reports whether a follower may serve the batch.
 func (s *session) mayRunOnFollower(b *batch) bool {
-	return !b.mixesProtocols && !s.defaultSerializable && (isReadKind(b.class.Kind) && (b.class.Reads == "" || s.hasAllSettings(b.class.Reads)) ||
+	return !b.mixesProtocols && !s.defaultSerializable && !s.wouldExceedSettingsLimit(&b.class) && (isReadKind(b.class.Kind) && (b.class.Reads == "" || s.hasAllSettings(b.class.Reads)) ||
 		b.class.Kind == route.BeginReadOnly || b.class.SetsOnAnyServer())
 }
 
@@ -312,6 +312,13 @@ func (s *session) rollBackFailedFollowerTxn() {
 // recreate the failed transaction on another connection.
 var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "current transaction is aborted, commands ignored until end of transaction block"}
 
+// errPinnedToFollower ends a session whose state turned out to exist only on a follower. There its
+// writes would fail and its reads could be stale, and on another connection the state would be missing.
+var errPinnedToFollower = &wire.Error{
+	Severity: "FATAL", Code: sqlstate.ReadOnlyTransaction, Message: "terminating connection because it has created session state on a follower",
+	Hint: "Begin the transaction that creates the state without READ ONLY.",
+}
+
 // serveOnHeldConn runs a batch on the connection that the session already holds, because of an open
 // transaction or session state such as LISTEN.
 func (s *session) serveOnHeldConn(b *batch) error {
@@ -322,6 +329,15 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		}
 	}
 	entryText, onFollower := "", !s.onLeader && !s.readOnly
+	if onFollower && s.txnStatus == wire.Idle && s.pins != route.PinNone {
+		return errPinnedToFollower
+	}
+	if onFollower && !b.complete && !b.endsWithFlush {
+		if err := s.prepareFollowerTxnForCutBatch(b); err != nil {
+			return s.finishBatch(b, err)
+		}
+		onFollower = !s.onLeader
+	}
 	partial := s.mayEndWithProxySync(b)
 	b.complete = b.complete || partial
 	if onFollower {

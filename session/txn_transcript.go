@@ -168,21 +168,15 @@ func (s *session) batchText() string {
 // the follower.
 func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	class := &b.class
-	if s.needsFresherData(class) {
-		if err := s.awaitFollowerOrMoveTxnToLeader(b); err != nil || s.onLeader {
-			return "", err
-		}
-	} else if s.policy.Level == placement.LevelAuto && s.txnStatus == wire.InTx && s.cycle.hasBind && readsRows(class) {
-		if err := s.ensureTxnSeesLatestCommits(b); err != nil || s.onLeader {
-			return "", err
-		}
+	if err := s.ensureTxnIsFresh(b); err != nil || s.onLeader {
+		return "", err
 	}
 	switch {
 	case s.txnStatus == wire.Idle:
 		return "", nil
 	case s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
 		return s.batchTextToRecord(class), nil
-	case canStayOnFollower(class):
+	case canStayOnFollower(class) && !s.wouldExceedSettingsLimit(class):
 		return s.batchTextToRecord(class), nil
 	case s.txnStatus == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
 		return "", nil
@@ -199,6 +193,19 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 		return "", errStateOnFollower
 	}
 	return "", s.rejectSequenceOrUnloggedRead(class)
+}
+
+// ensureTxnIsFresh waits for the transaction's follower, or moves the transaction to the leader, if the
+// batch would otherwise read older data than the session requires.
+func (s *session) ensureTxnIsFresh(b *batch) error {
+	class := &b.class
+	if s.needsFresherData(class) {
+		return s.awaitFollowerOrMoveTxnToLeader(b)
+	}
+	if s.policy.Level == placement.LevelAuto && s.txnStatus == wire.InTx && s.cycle.hasBind && readsRows(class) {
+		return s.ensureTxnSeesLatestCommits(b)
+	}
+	return nil
 }
 
 // needsFresherData reports whether a batch reads rows and may need newer data than the
