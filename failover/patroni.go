@@ -3,8 +3,10 @@ package failover
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -72,7 +74,7 @@ func queryPatroniPrimaryStatus(ctx context.Context, client *http.Client, url str
 	if err != nil {
 		return "", err
 	}
-	response, err := client.Do(request)
+	response, err := sendToPatroni(client, request)
 	if err != nil {
 		return "", err
 	}
@@ -88,6 +90,15 @@ func queryPatroniPrimaryStatus(ctx context.Context, client *http.Client, url str
 // Patroni's lock is about to be stopped.
 func (in *Input) isLeadershipDeniedByPatroni(leader *Node) bool {
 	return leader.Denial != "" && in.Now.Since(leader.Denied) >= in.Timeout
+}
+
+// sendToPatroni is like client.Do, but its error has no credentials.
+func sendToPatroni(client *http.Client, request *http.Request) (*http.Response, error) {
+	response, err := client.Do(request)
+	if e, ok := errors.AsType[*url.Error](err); ok {
+		e.URL = withoutCredentials(request)
+	}
+	return response, err
 }
 
 // withoutCredentials returns a request's URL for the status and the log.

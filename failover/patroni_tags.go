@@ -64,7 +64,7 @@ func queryPatroniTags(ctx context.Context, client *http.Client, url string) (pat
 	if err != nil {
 		return patroniTags{}, err
 	}
-	response, err := client.Do(request)
+	response, err := sendToPatroni(client, request)
 	if err != nil {
 		return patroniTags{}, err
 	}

@@ -19,4 +19,13 @@ func TestPatroniMessagesHaveNoPassword(t *testing.T) {
 			t.Errorf("%q", text)
 		}
 	}
+	server.Close()
+	url = strings.Replace(server.URL, "://", "://hunter2@", 1) + "/?token=hunter2"
+	_, first := queryPatroniPrimaryStatus(t.Context(), server.Client(), url)
+	_, second := queryPatroniTags(t.Context(), server.Client(), url)
+	for _, err := range []error{first, second} {
+		if err == nil || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("an unreachable agent: %v", err)
+		}
+	}
 }
