@@ -39,13 +39,7 @@ func buildCatalog(rows [][]string, rowsDigest digest) (c *route.Catalog, err err
 			return nil, err
 		}
 	}
-	bytes := 0
-	for _, row := range rows {
-		for _, value := range row {
-			bytes += len(value)
-		}
-	}
-	cacheCatalog(cachedCatalog{rowsDigest, c, bytes})
+	cacheCatalog(cachedCatalog{rowsDigest, c, sizeOfRows(rows)})
 	return c.Clone(), nil // a clone, because sessions detect a new load by comparing pointers
 }
 

@@ -78,6 +78,16 @@ type loadRequest struct {
 // fetchCatalogFromNode loads the catalog from one node. It returns errBehind if the node has not replayed
 // up to the required WAL position. A zero position disables this check.
 func (k *Keeper) fetchCatalogFromNode(ctx context.Context, node int, login backend.Login, required lsn.Position, request *loadRequest) (*catalogData, error) {
+	data, err := k.fetchCatalogInTurn(ctx, node, login, required, request)
+	if errors.Is(err, errNotQuick) {
+		request.lastTook = slowLoad
+		return k.fetchCatalogInTurn(ctx, node, login, required, request)
+	}
+	return data, err
+}
+
+// fetchCatalogInTurn waits for the load's turn, and then makes one attempt.
+func (k *Keeper) fetchCatalogInTurn(ctx context.Context, node int, login backend.Login, required lsn.Position, request *loadRequest) (*catalogData, error) {
 	arrived := time.Now()
 	release, err := k.catalogLoads.acquire(ctx, request.lastTook)
 	if err != nil {
@@ -85,7 +95,8 @@ func (k *Keeper) fetchCatalogFromNode(ctx context.Context, node int, login backe
 	}
 	defer release()
 	request.queued = time.Since(arrived)
-	defer func() { request.took = time.Since(arrived) - request.queued }()
+	size := loadSize{admittedAsSlow: request.lastTook >= slowLoad}
+	defer func() { request.took = size.duration(time.Since(arrived) - request.queued) }()
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
 	v := k.o.Board.View()
@@ -98,7 +109,7 @@ func (k *Keeper) fetchCatalogFromNode(ctx context.Context, node int, login backe
 	}
 	defer line.Close()
 	line.Long()
-	query := newUTF8QueryFunc(ctx, line)
+	query := size.counting(newUTF8QueryFunc(ctx, line))
 	rows, err := query(nodeStateQuery)
 	if err != nil {
 		return nil, err
@@ -118,13 +129,13 @@ func (k *Keeper) fetchCatalogFromNode(ctx context.Context, node int, login backe
 		}
 	}
 	k.o.OnTemplateStatus(login.Database, rows[0][1] == "t")
-	size, err := strconv.ParseInt(rows[0][2], 10, 64)
+	pgClassBytes, err := strconv.ParseInt(rows[0][2], 10, 64)
 	switch {
 	case err != nil:
 		return nil, err
 	case request.base != nil:
 		return request.base.addRelations(query, request.names())
-	case size < largePgClassBytes:
+	case pgClassBytes < largePgClassBytes:
 		return loadFullCatalog(query)
 	default:
 		return loadPartialCatalog(query, request.names)

@@ -2,6 +2,7 @@ package definitions
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -114,5 +115,19 @@ func TestCachesHaveByteLimits(t *testing.T) {
 	}
 	if len(d.mu.requested) != maxRequestedNames {
 		t.Errorf("%d names are remembered", len(d.mu.requested))
+	}
+}
+
+func TestLargeLoadGivesUpQuickTurn(t *testing.T) {
+	half := func(string) ([][]string, error) { return [][]string{{strings.Repeat("x", largeLoad/2+1)}}, nil }
+	for _, slow := range []bool{false, true} {
+		size := loadSize{admittedAsSlow: slow}
+		query := size.counting(half)
+		if _, err := query(""); err != nil || size.duration(1) != 1 {
+			t.Errorf("a small load: %v, %v", err, size.duration(1))
+		}
+		if _, err := query(""); errors.Is(err, errNotQuick) == slow || size.duration(1) != slowLoad {
+			t.Errorf("a large load, admitted as slow %t: %v, %v", slow, err, size.duration(1))
+		}
 	}
 }
