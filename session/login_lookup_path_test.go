@@ -15,7 +15,8 @@ func TestLookupQueryIgnoresTenantSchemas(t *testing.T) {
 	owner := connectDirect(t, c.Leader())
 	mustExec(t, owner, "CREATE ROLE tenant", "GRANT CREATE ON SCHEMA public TO tenant", "CREATE SCHEMA private",
 		"CREATE VIEW hashes AS SELECT usename, passwd FROM pg_shadow",
-		"CREATE FUNCTION private.find(who text) RETURNS SETOF hashes LANGUAGE plpgsql AS $$BEGIN RETURN QUERY SELECT * FROM hashes WHERE usename = who; END$$",
+		"CREATE FUNCTION private.find(who text) RETURNS SETOF hashes LANGUAGE plpgsql AS "+
+			"$$BEGIN IF who = 'app' THEN RETURN QUERY SELECT * FROM hashes WHERE usename = who; END IF; END$$",
 		"SET ROLE tenant", "CREATE FUNCTION lower(name) RETURNS name LANGUAGE sql AS $$SELECT 'nobody'$$", "RESET ROLE")
 	const overloaded = "SELECT usename, passwd FROM pg_shadow WHERE lower(usename) = $1"
 	if tag, err := owner.Exec(t.Context(), overloaded, "app"); err != nil || tag.RowsAffected() != 0 {

@@ -69,7 +69,8 @@ type hashStatement struct {
 	setPath    string // the command that sets the search path for the statement
 	iterations int    // the server's scram_iterations; 0 if unknown
 
-	untrustedSchemas []string // schemas in the statement's search path in which other roles can create objects
+	untrustedSchemas     []string     // schemas in the statement's search path in which other roles can create objects
+	prepareWithWholePath func() error // prepares the statement with those schemas too; nil if it has them, or there are none
 }
 
 // prepareHashQuery prepares the statement that reads password hashes, using the query callback to
@@ -88,7 +89,7 @@ func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) (
 	}
 	h.iterations, _ = strconv.Atoi(rows[0][0])
 	source := rows[0][2]
-	h.setPath = setCatalogPath
+	h.setPath, h.prepareWithWholePath = setCatalogPath, nil
 	switch {
 	case isOperatorQuery(lookup):
 		err = h.prepareOperatorQuery(lookup, query)
@@ -145,12 +146,13 @@ func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []st
 		if err := r.prepareHashQuery(r.auth.config.Load().Auth.Lookup, r.queryOpenConn); err != nil || !r.prepared {
 			return nil, err
 		}
+		rows, err := r.execute(users, r.queryOpenConn)
 		if len(r.untrustedSchemas) > 0 {
 			r.auth.env.WarnRepeated("auth.lookup needs schemas in which other roles can create objects; qualify the names in the query and its functions",
 				"schemas", strings.Join(r.untrustedSchemas, ", "))
 			r.untrustedSchemas = nil
 		}
-		return r.queryOpenConn(r.buildCredentialsSQL(users))
+		return rows, err
 	})
 	if err != nil {
 		return err
@@ -159,9 +161,9 @@ func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []st
 }
 
 // buildCredentialsSQL returns the query string that looks up the credentials of users.
-func (r *roleCache) buildCredentialsSQL(users []string) string {
+func (h *hashStatement) buildCredentialsSQL(users []string) string {
 	var sql strings.Builder
-	sql.WriteString(r.setPath)
+	sql.WriteString(h.setPath)
 	for _, user := range users {
 		sql.WriteString("EXECUTE verifier(" + quoteLiteral(user) + ", " + quoteLiteral(user) + ");")
 	}

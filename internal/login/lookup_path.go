@@ -15,13 +15,13 @@ import (
 
 // lookupSchemasQuery lists the schemas of the default search path, and after them those of
 // PostgreSQL's built-in path, which the database's owner may have replaced. Each row has the quoted
-// name, whether the schema is in the default path, whether only superusers and the monitoring role
-// can create objects in it, and the name of the monitoring role.
+// name, whether the schema is in the default path, and whether only superusers and the monitoring role
+// can create objects in it.
 const lookupSchemasQuery = setMonitorPath +
 	"SELECT FROM pg_catalog.set_config('lsnproxy_lookup.schemas', pg_catalog.current_schemas(false)::pg_catalog.text, true);" +
 	setCatalogPath + `SELECT quote_ident(nspname), i <= cardinality(usual),
  NOT EXISTS (SELECT FROM pg_roles r WHERE NOT rolsuper AND rolname NOT IN (session_user, 'pg_database_owner')
-  AND (pg_has_role(r.oid, n.nspowner, 'MEMBER') OR has_schema_privilege(r.oid, n.oid, 'CREATE'))), session_user
+  AND (pg_has_role(r.oid, n.nspowner, 'MEMBER') OR has_schema_privilege(r.oid, n.oid, 'CREATE')))
 FROM CAST(current_setting('lsnproxy_lookup.schemas') AS name[]) AS usual,
  unnest(usual || ARRAY[session_user, 'public']) WITH ORDINALITY AS path(name, i) JOIN pg_namespace n ON nspname = name
 ORDER BY i`
@@ -33,11 +33,11 @@ func (h *hashStatement) prepareOperatorQuery(lookup string, query func(sql strin
 	if err != nil {
 		return err
 	}
-	trusted, usual, monitor := []string{"pg_catalog"}, []string{"pg_catalog"}, ""
+	trusted, usual := []string{"pg_catalog"}, []string{"pg_catalog"}
 	for _, row := range rows {
 		if len(row) == 0 { // the row of set_config
 			continue
-		} else if len(row) != 4 {
+		} else if len(row) != 3 {
 			return clienterr.ErrUnexpectedResponse
 		}
 		if row[1] == "t" {
@@ -46,7 +46,6 @@ func (h *hashStatement) prepareOperatorQuery(lookup string, query func(sql strin
 		if row[2] == "t" {
 			trusted = append(trusted, row[0])
 		}
-		monitor = quoteLiteral(row[3])
 	}
 	prepare := func(schemas []string) error {
 		h.setPath = "SET LOCAL search_path = " + strings.Join(schemas, ", ") + ", pg_temp;"
@@ -54,25 +53,36 @@ func (h *hashStatement) prepareOperatorQuery(lookup string, query func(sql strin
 		return err
 	}
 	untrusted := slices.DeleteFunc(slices.Clone(usual), func(schema string) bool { return slices.Contains(trusted, schema) })
-	h.untrustedSchemas = nil
+	h.untrustedSchemas, h.prepareWithWholePath = nil, nil
 	if err = prepare(trusted); len(untrusted) == 0 {
 		return err
 	}
-	if err == nil { // the names in a function's body are resolved only when it runs
-		if _, err = query(h.setPath + "EXECUTE verifier(" + monitor + ", " + monitor + ")"); !isUndefinedName(err) {
-			return nil // any other error may be specific to this role
-		}
-		if _, err := query("DEALLOCATE verifier"); err != nil {
-			return err
-		}
+	wholePath := func() error {
+		h.untrustedSchemas, h.prepareWithWholePath = untrusted, nil
+		return prepare(usual)
 	}
-	if !isUndefinedName(err) {
-		return err
+	if isUndefinedName(err) {
+		return wholePath()
 	}
-	if err = prepare(usual); err == nil {
-		h.untrustedSchemas = untrusted
-	}
+	h.prepareWithWholePath = wholePath
 	return err
+}
+
+// execute looks up the password hashes of users. The names in a function's body are resolved only
+// when they are reached, so any lookup may show that the query needs the whole search path.
+func (h *hashStatement) execute(users []string, query func(sql string) ([][]string, error)) ([][]string, error) {
+	rows, err := query(h.buildCredentialsSQL(users))
+	if h.prepareWithWholePath == nil || !isUndefinedName(err) {
+		return rows, err
+	}
+	if _, err = query("DEALLOCATE verifier"); err != nil {
+		return nil, err
+	}
+	if err = h.prepareWithWholePath(); err != nil {
+		h.prepared = false
+		return nil, err
+	}
+	return query(h.buildCredentialsSQL(users))
 }
 
 // isUndefinedName reports whether err may mean that a name is not in the search path. Class 42 has

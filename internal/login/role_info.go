@@ -32,14 +32,15 @@ func LookUpRole(ctx context.Context, address string, login backend.Login, lookup
 	}
 	role.Exists, role.MayLogin = true, rows[0][0] == "t"
 	var statement hashStatement
-	if err := statement.prepareHashQuery(lookup, func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }); err != nil {
+	query := func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }
+	if err := statement.prepareHashQuery(lookup, query); err != nil {
 		return role, fmt.Errorf("auth.lookup: %w", err)
 	}
 	role.Readable = statement.prepared
 	if !statement.prepared {
 		return role, nil
 	}
-	rows, err = line.Ask(ctx, statement.setPath+"EXECUTE verifier("+quoteLiteral(user)+", "+quoteLiteral(user)+")")
+	rows, err = statement.execute([]string{user}, query)
 	if err != nil {
 		return role, fmt.Errorf("auth.lookup: %w", err)
 	}
