@@ -51,6 +51,7 @@ type Catalog struct {
 	// run
 	everywhere       effect
 	anyType          effect   // union of the side effects of all types' casts, constraints and operators
+	nonASCIIPins     effect   // the session state that any function or relation with a non-ASCII name may create
 	anyWriteRunsCode bool     // an assignment cast between built-in types has user code
 	lastingRelations bool     // reading or writing some relation may leave state that no reset removes
 	libraryTypes     bool     // an extension defines a type in a loadable library
@@ -566,8 +567,19 @@ func (b *catalogBuilder) listCustomSettings() {
 const anyNonASCIIName = "\x00"
 
 // summarizeNonASCIINames adds the key anyNonASCIIName to the tables that list only objects with side
-// effects.
+// effects, and computes nonASCIIPins.
 func (b *catalogBuilder) summarizeNonASCIINames() {
+	b.nonASCIIPins = noEffect
+	for _, table := range []map[string]effect{b.functions, b.relations} {
+		for name, e := range table {
+			if !lex.IsASCII(name) {
+				b.nonASCIIPins = b.nonASCIIPins.merge(effect{
+					reason: ReasonRead, pin: e.pin, scopedPin: e.scopedPin, schemas: e.schemas,
+					currval: e.currval, prepared: e.prepared, temporary: e.temporary, lasting: e.lasting,
+				})
+			}
+		}
+	}
 	isNonASCII := func(name string) bool {
 		if lex.IsASCII(name) {
 			return false

@@ -150,6 +150,15 @@ func (w *sqlClassifier) readRelation() {
 	w.recordUnloadedRelation(name) // matters only if the statement turns out to write
 	if !w.cat.tables.has(name) {
 		w.markNotRead(ReasonUnknownRelation)
+		w.addPinsIfNameIsMasked()
+	}
+}
+
+// addPinsIfNameIsMasked handles the current name, which is not in the Catalog. If it is masked, no later
+// Catalog will have it either, and it may mean any object whose name is not ASCII.
+func (w *sqlClassifier) addPinsIfNameIsMasked() {
+	if bytes.IndexByte(w.text(w.cur), maskByte) >= 0 {
+		w.applyEffect(w.cat.nonASCIIPins.orNoEffect())
 	}
 }
 
@@ -187,6 +196,7 @@ func (w *sqlClassifier) readCall(f *parenthesisLevel) {
 		return
 	default:
 		w.markNotRead(ReasonUnknownFunction)
+		w.addPinsIfNameIsMasked()
 		w.class.Nextval = true
 		if w.isCallEvaluatedAtRunTime() {
 			w.class.Sets = w.mergeSettings(w.class.Sets, AnySetting)

@@ -23,3 +23,21 @@ func TestNameInOtherEncoding(t *testing.T) {
 		latin.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 2", "CommandComplete SELECT 1", "ReadyForQuery I")
 	}
 }
+
+// TestStateFromNameInOtherEncoding checks that a function or view pins the session although the proxy
+// cannot compare its name with the catalog's.
+func TestStateFromNameInOtherEncoding(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `CREATE FUNCTION 種() RETURNS void LANGUAGE sql AS 'SELECT setseed(0.5)'; CREATE VIEW 表 AS SELECT 種() IS NULL`, nil)
+	for _, c := range []struct{ encoding, sql, pinned string }{
+		{"SJIS", "SELECT \x8e\xed()", "setting"},
+		{"SJIS", "SELECT * FROM \x95\x5c", "setting"},
+		{"EUC_JP", "SELECT \xbc\xef()", "setting"},
+		{"SJIS", "SELECT length('\x8e\xed') AS \x8e\xed", ""},
+	} {
+		r := p.dialRaw(t, map[string]string{"client_encoding": c.encoding})
+		if r.mustRun(c.sql); r.showVariable("pinned") != c.pinned {
+			t.Errorf("%s %q: pinned by %q, want %q", c.encoding, c.sql, r.showVariable("pinned"), c.pinned)
+		}
+	}
+}
