@@ -39,9 +39,10 @@ func (s *session) checkFollowerConn() error {
 	if !s.group.InCurrentDatabase(s.serverConn) {
 		return &connLostError{cause: errDatabaseRenamed}
 	}
-	// A transaction that began on a standby stays read-only, so only a new one can write.
+	// A transaction that began on a standby stays read-only, so only a new one can write. Before its
+	// Sync has arrived, a batch may still begin one.
 	class := &s.cycle.class
-	mayBeginWrite := !isReadKind(class.Kind) && (class.Multi || class.Kind == route.Write && s.txnStatus == wire.Idle)
+	mayBeginWrite := s.cycle.awaitingSync || !isReadKind(class.Kind) && (class.Multi || class.Kind == route.Write && s.txnStatus == wire.Idle)
 	if mayBeginWrite && !s.isPromoted() {
 		if err := s.refreshStandbyStatus(); err != nil {
 			return err
@@ -82,8 +83,8 @@ func (s *session) recordStandbyStatus(value string) {
 // transaction and write. DISCARD ALL must be the first statement of its transaction.
 func (s *session) needsReadOnlyGuard() bool {
 	c := &s.cycle
-	return s.readOnly && s.txnStatus == wire.Idle && !c.sentToServer && !isReadKind(c.class.Kind) && c.class.Reset != route.ResetDiscardAll &&
-		(c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly)
+	return s.readOnly && s.txnStatus == wire.Idle && !c.sentToServer && c.class.Reset != route.ResetDiscardAll &&
+		(c.awaitingSync || !isReadKind(c.class.Kind) && (c.class.Multi || c.class.Kind == route.Write && !c.class.SetsOnly))
 }
 
 // queueReadOnlyGuard makes the transaction read-only in which the next message of a read-only session

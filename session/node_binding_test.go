@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 	"github.com/lsnproxy/lsnproxy/session"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 func bindingValue(t *testing.T, conn *pgx.Conn, sql string) (value string, err error) {
@@ -125,6 +127,24 @@ func TestReadOnlySessionsAfterPromotion(t *testing.T) {
 			}
 		})
 	}
+	for who, first := range map[string][]byte{
+		"after Flush":      slices.Concat(runExtended("SELECT 1"), wireBytes(&pgproto3.Flush{})),
+		"after many reads": slices.Repeat(runExtended("SELECT 1"), 1500),
+	} {
+		r := p.dialRaw(t, nil)
+		r.mustRun("SELECT pg_advisory_lock_shared(3)")
+		writes = append(writes, func() {
+			_, _ = r.conn.Write(slices.Concat(first, runExtended("INSERT INTO t VALUES ('"+who+"')"), wireBytes(sync)))
+			for {
+				if msg, err := r.Receive(); err != nil || strings.HasPrefix(formatMessage(msg), "ReadyForQuery") {
+					return
+				}
+			}
+		})
+	}
+	open := p.dialRaw(t, nil) // its batch stays open until a health check has shown the promotion
+	open.mustRun("BEGIN", "SELECT 1")
+	open.exchange(rawTurn(runExtended("COMMIT"), wireBytes(&pgproto3.Flush{})).readUntil("CommandComplete"))
 	var running gosync.WaitGroup
 	promoted := make(chan struct{})
 	modes := []pgx.QueryExecMode{pgx.QueryExecModeExec}
@@ -152,6 +172,8 @@ func TestReadOnlySessionsAfterPromotion(t *testing.T) {
 		running.Go(write)
 	}
 	running.Wait()
+	eventually(t, "the promotion is seen", func() bool { return p.board.View().Nodes[1].Role == topology.RoleLeader })
+	open.exchange(rawTurn(runExtended("INSERT INTO t VALUES ('open batch')"), wireBytes(sync)))
 	mustExec(t, direct, "INSERT INTO t VALUES ('direct')")
 	if got, err := bindingValue(t, direct, "SELECT string_agg(DISTINCT who, ', ') FROM t"); got != "direct" {
 		t.Errorf("the promoted server has the rows %q, %v", got, err)

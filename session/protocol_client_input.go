@@ -19,6 +19,9 @@ func (s *session) forwardClientInput() error {
 			return err
 		}
 	}
+	if s.readOnly && s.isPromoted() { // a client can keep a batch open for as long as it likes
+		return &connLostError{cause: errFollowerPromoted}
+	}
 	s.lastInputAt = s.loop.Clock()
 	s.ensureServerWriteBuffer()
 	switch {
