@@ -22,7 +22,8 @@ func (s *session) executesNothing(b *batch) bool {
 	if !b.complete && !b.endsWithFlush || b.class.Prepared != route.PreparedNone || s.recordedTxn.needsServer {
 		return false
 	}
-	return !s.cycle.hasBind && !s.cycle.hasExecute || s.txnStatus == wire.Failed && !b.class.MayEndTransaction()
+	staysFailed := !b.class.MayEndTransaction() || b.class.Savepoint == route.SavepointDefine || b.class.Savepoint == route.SavepointRelease
+	return !s.cycle.hasBind && !s.cycle.hasExecute || s.txnStatus == wire.Failed && staysFailed
 }
 
 // serveWithoutWaitingForPool serves a batch for which executesNothing holds.

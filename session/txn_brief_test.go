@@ -22,7 +22,7 @@ var briefConversations = map[string][]turn{
 	"commands": {messageTurn(parse("a", "END"), parse("b", "set local work_mem = 100"), parse("c", "create temp table x ()"), sync)},
 	"invalid": {
 		query("savepoint p"), messageTurn(parse("s", "update brief_txn set missing = 1"), sync),
-		messageTurn(parse("s", "update brief_txn set a = 1"), sync), query("update brief_txn set a = 1"),
+		messageTurn(parse("s", "update brief_txn set a = 1"), sync), query("update brief_txn set a = 1"), query("savepoint q"), query("release p"),
 		query("rollback to p"), messageTurn(parse("s", "update brief_txn set a = 2"), sync),
 	},
 	"duplicate name": {messageTurn(parse("s", "delete from brief_txn"), sync), messageTurn(parse("s", "delete from brief_txn"), sync)},
