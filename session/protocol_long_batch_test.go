@@ -69,11 +69,13 @@ func TestLongRequestInFollowerTxn(t *testing.T) {
 		{"many messages", rawTurn(manyReads, runExtended("table changed"), end), "25001"},
 		{"long Bind", rawTurn(longBind, end), "25001"},
 		{"long Query", query("table changed" + padding), "25001"},
+		{"Parse that is not analyzed", rawTurn(runExtended("table changed"+padding), end), "25001"},
+		{"write after COMMIT", rawTurn(manyReads, runExtended("table changed", "commit", "delete from unchanged"), end), "25006"},
 		{"lock after many messages", rawTurn(manyReads, runExtended(lock), end), "25006"},
 		{"Parse that is not stored", rawTurn(runExtended("table changed"+strings.Repeat(padding, 7)), end), "25006"},
 	} {
 		r, got := run("close c", e.request)
-		if !slices.Contains(got, fmt.Sprint("DataRow ", value)) {
+		if !slices.Contains(got, fmt.Sprint("DataRow ", value)) || strings.HasPrefix(got[len(got)-2], "ErrorResponse") {
 			t.Errorf("%s: %q, want %d", e.name, got[max(0, len(got)-4):], value)
 		}
 		r.exchange(query("commit"))

@@ -221,9 +221,9 @@ func (s *session) needsFresherData(class *route.Class) bool {
 	return readsRows(class) && (tr.tokenAdvanced && s.policy.Remembers() || s.policy.Exceeds(tr.policy))
 }
 
-// readsRows reports whether a statement is a query or opens a cursor.
+// readsRows reports whether a statement is a query or opens a cursor, or may be.
 func readsRows(class *route.Class) bool {
-	return !class.Bare && (class.Kind == route.Read || class.Opens)
+	return !class.Bare && (class.Kind == route.Read || class.Opens) || class.Lasting // Lasting includes statements too long to analyze
 }
 
 // ensureTxnSeesLatestCommits checks, for each new snapshot of a transaction on a follower, that the
