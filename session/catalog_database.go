@@ -34,6 +34,7 @@ func (s *Server) getOrCreateDatabaseState(login backend.Login) (*database, *user
 	d := s.mu.databases[name]
 	if d == nil {
 		d = &database{Database: s.catalogs.Database(name), users: make(map[string]*userState), firstLoginAt: time.Now()}
+		d.statements.storedBytes = &s.storedBytes
 		s.mu.databases[name] = d
 	}
 	u := d.users[login.User]

@@ -18,4 +18,4 @@ func (s *Server) DisableShortcut() { s.noShortcut.Store(true) }
 func (s *Server) PretendIdentServer() { s.auth.AssumeIdentServer() }
 
 // ExcessBytes returns what the sessions together store beyond their shares.
-func (s *Server) ExcessBytes() int64 { return s.excessBytes.Load() }
+func (s *Server) StoredBytes() int64 { return s.storedBytes.Load() }

@@ -20,8 +20,8 @@ type preparedStatements struct {
 	parsedAt       map[string]uint64     // logical time (backend.Tick) of the client's Parse of each statement, keyed by name
 	unnamed        *statement
 	explainPortals map[string]bool // names of the portals that run EXPLAIN (LSNPROXY)
-	statementBytes int32           // total storedSize of the named statements
-	excessBytes    int32           // the session's part of Server.excessBytes
+	statementBytes int32           // size of the named statements; see countStatement
+	excessBytes    int32           // see updateExcessBytes
 }
 
 // step is one protocol message that awaits a response, from the server or from the proxy. The steps
@@ -218,8 +218,9 @@ func init() { lastStatementID.Store(sentinelStatement.id) }
 // the same text share one entry, and therefore its prepared copies on server connections. It is
 // safe for concurrent use.
 type statementRegistry struct {
-	mu     sync.Mutex
-	byBody map[statementKey]*statement
+	mu          sync.Mutex
+	byBody      map[statementKey]*statement
+	storedBytes *atomic.Int64 // Server.storedBytes, which counts the body of each statement that has references
 }
 
 // statementKey identifies the statements that may be equal. It has a hash instead of a second copy of
@@ -245,6 +246,7 @@ func (s *statementRegistry) acquire(parseContext string, settings *backend.Setti
 	st := s.byBody[newStatementKey(parseContext, body)]
 	if st == nil || st.ddlCount != ddlCount || !bytes.Equal(st.body, body) {
 		st = newNamedStatement(parseContext, settings, body, ddlCount)
+		s.storedBytes.Add(int64(len(st.body)))
 		if !hasParseTimeConstant(body) {
 			s.registerLocked(st)
 		}
@@ -267,6 +269,7 @@ func (s *statementRegistry) release(st *statement) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if st.refs--; st.refs == 0 {
+		s.storedBytes.Add(-int64(len(st.body)))
 		s.unregisterLocked(st)
 	}
 }
@@ -345,7 +348,7 @@ func (s *session) rememberStatement(name string, st *statement) {
 	}
 	s.forgetStatement(name) // the name may still refer to an old statement that was deallocated with SQL
 	s.statements[name] = st
-	s.statementBytes += storedSize(name, st)
+	s.countStatement(name, st, 1)
 }
 
 // forgetStatement removes the statement with this name from the session and releases it.
@@ -357,7 +360,7 @@ func (s *session) forgetStatement(name string) {
 	if st := s.statements[name]; st != nil {
 		delete(s.statements, name)
 		delete(s.parsedAt, name)
-		s.statementBytes -= storedSize(name, st)
+		s.countStatement(name, st, -1)
 		s.db.statements.release(st)
 	}
 }
@@ -365,8 +368,9 @@ func (s *session) forgetStatement(name string) {
 // forgetNamedStatements removes all of the session's named statements. The unnamed statement stays,
 // as in DropAllPreparedStatements in commands/prepare.c.
 func (s *session) forgetNamedStatements() {
-	for _, st := range s.statements {
+	for name, st := range s.statements {
+		s.countStatement(name, st, -1)
 		s.db.statements.release(st)
 	}
-	s.statements, s.parsedAt, s.statementBytes = nil, nil, 0
+	s.statements, s.parsedAt = nil, nil
 }

@@ -120,7 +120,7 @@ type Server struct {
 	standbyChecks     standbyChecks
 	blocked           atomic.Pointer[blockedSet] // nil if no statement is blocked
 	peerCancels       atomic.Int32               // cancel requests that are being forwarded to Options.CancelPeers
-	excessBytes       atomic.Int64               // what the sessions together store beyond their shares (session_limits.go)
+	storedBytes       atomic.Int64               // size of the prepared statements of all sessions (session_limits.go)
 	sweepRequests     chan struct{}              // wakes the goroutine that enforces timeouts
 	// disables the fast path for reads (the shortcut), for the test that compares it with the
 	// general path

@@ -19,7 +19,7 @@ const (
 
 	sessionShare    = 4 << 20   // bytes of prepared statements that every session may have
 	maxSessionBytes = 48 << 20  // the most that one session may have
-	maxExcessBytes  = 128 << 20 // what all sessions together may have beyond their shares
+	maxStoredBytes  = 128 << 20 // no session exceeds its share while the proxy stores this much
 
 	maxSettingsBytes = 1 << 20 // for the settings of one session
 
@@ -40,10 +40,10 @@ func maxBufferedLen(typ byte) int {
 }
 
 // mayStoreStatement reports whether a session that has own bytes of statements may store size more,
-// while the other sessions together have othersExcess bytes beyond their shares.
-func mayStoreStatement(size, own, othersExcess int) bool {
+// while the proxy has stored bytes for all sessions.
+func mayStoreStatement(size, own, stored int) bool {
 	total := own + size
-	return total <= sessionShare || total <= maxSessionBytes && othersExcess+total-sessionShare <= maxExcessBytes
+	return total <= sessionShare || total <= maxSessionBytes && stored+size <= maxStoredBytes
 }
 
 // mustStreamMessage reports whether the client message at the front of data, of which at least the
@@ -59,18 +59,21 @@ func (s *session) mustStreamMessage(data []byte, typ byte, size int) bool {
 	if data[wire.HeaderLen] == 0 { // the unnamed statement replaces its predecessor, and counts on its own
 		own = 0
 	}
-	return own+size > sessionShare && !mayStoreStatement(size, own, int(s.srv.excessBytes.Load())-int(s.excessBytes))
+	return own+size > sessionShare && !mayStoreStatement(size, own, int(s.srv.storedBytes.Load())-int(s.excessBytes))
 }
 
-// storedSize returns how many bytes a named statement counts toward its session's limit.
-func storedSize(name string, st *statement) int32 {
-	return int32(len(name) + len(st.body) + entryOverhead)
+// countStatement adds a named statement to the stored bytes, or with sign -1 subtracts it. The proxy's
+// total gets the body from the statementRegistry instead, because sessions can share one.
+func (s *session) countStatement(name string, st *statement, sign int) {
+	entry := len(name) + entryOverhead
+	s.statementBytes += int32(sign * (entry + len(st.body)))
+	s.srv.storedBytes.Add(int64(sign * entry))
 }
 
-// updateExcessBytes updates what the session counts toward maxExcessBytes. The argument is the size
-// of a message that the session is about to buffer, or 0.
+// updateExcessBytes updates what the session's unnamed statement and input buffer count toward
+// maxStoredBytes. The argument is the size of a message that the session is about to buffer, or 0.
 func (s *session) updateExcessBytes(incoming int) {
-	total := int(s.statementBytes) + incoming
+	total := incoming
 	if s.unnamed != nil {
 		total += len(s.unnamed.body)
 	}
@@ -78,7 +81,7 @@ func (s *session) updateExcessBytes(incoming int) {
 		total = 0
 	}
 	if excess := int32(max(0, total-sessionShare)); excess != s.excessBytes {
-		s.srv.excessBytes.Add(int64(excess - s.excessBytes))
+		s.srv.storedBytes.Add(int64(excess - s.excessBytes))
 		s.excessBytes = excess
 	}
 }

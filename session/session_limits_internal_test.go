@@ -4,16 +4,16 @@ import "testing"
 
 func TestMayStoreStatement(t *testing.T) {
 	for _, c := range []struct {
-		size, own, othersExcess int
-		want                    bool
+		size, own, stored int
+		want              bool
 	}{
-		{1, sessionShare - 1, 10 * maxExcessBytes, true}, // other clients cannot take a session's share
-		{1, sessionShare, maxExcessBytes, false},
-		{1, sessionShare, maxExcessBytes - 1, true},
+		{1, sessionShare - 1, 10 * maxStoredBytes, true}, // other clients cannot take a session's share
+		{1, sessionShare, maxStoredBytes, false},
+		{1, sessionShare, maxStoredBytes - 1, true},
 		{maxParseLen, 0, 0, true},
 		{1, maxSessionBytes, 0, false},
 	} {
-		if got := mayStoreStatement(c.size, c.own, c.othersExcess); got != c.want {
+		if got := mayStoreStatement(c.size, c.own, c.stored); got != c.want {
 			t.Errorf("%+v: %t", c, got)
 		}
 	}

@@ -97,7 +97,28 @@ func TestClientCannotFillMemory(t *testing.T) {
 			}
 			pgtest.Must(t, r.conn.Close())
 			pgtest.Must(t, other.conn.Close())
-			eventually(t, "the sessions' bytes are released", func() bool { return p.server.ExcessBytes() == 0 && p.server.Stat().Connected == 0 })
+			eventually(t, "the sessions' bytes are released", func() bool { return p.server.StoredBytes() == 0 && p.server.Stat().Connected == 0 })
 		})
+	}
+}
+
+// TestSharedStatementsCountOnce checks that clients are not pinned for statements that the proxy stores
+// once, and that the same amount of different statements does pin them.
+func TestSharedStatementsCountOnce(t *testing.T) {
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitCatalog(t)
+	padding := "/*" + strings.Repeat("x", 4<<20) + "*/" // too long to analyze, which is quicker
+	for _, different := range []int{0, 1} {
+		pinned := false
+		for client := range 10 {
+			r := p.dialRaw(t, nil)
+			for i := range 5 {
+				r.sendBatch(parse(fmt.Sprint(i), fmt.Sprintf("select %d, %d %s", i, client*different, padding)))
+			}
+			pinned = pinned || r.showVariable("pinned") != ""
+		}
+		if pinned != (different == 1) {
+			t.Errorf("different statements: %d, pinned: %t", different, pinned)
+		}
 	}
 }
