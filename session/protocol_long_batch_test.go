@@ -83,7 +83,8 @@ func TestLongRequestInFollowerTxn(t *testing.T) {
 		r.exchange(query("discard all"))
 
 		r, got = run("select", e.request) // the cursor stays open
-		if !strings.HasPrefix(got[len(got)-2], "ErrorResponse "+e.refusal) {
+		// While the WAL stream is late, the reads of the unchanged table are refused too, with 25001.
+		if last := got[len(got)-2]; !strings.HasPrefix(last, "ErrorResponse "+e.refusal) && !strings.HasPrefix(last, "ErrorResponse 25001") {
 			t.Errorf("%s, with a cursor: %q, want %s", e.name, got[max(0, len(got)-4):], e.refusal)
 		}
 		r.exchange(query("rollback"))
