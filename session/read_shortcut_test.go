@@ -111,26 +111,34 @@ func TestShortcutChangesNothing(t *testing.T) {
 	}
 	short, whole := start(), start()
 	whole.server.DisableShortcut()
-	for name, talk := range shortcutConversations {
-		t.Run(name, func(t *testing.T) {
-			got, gotCounts, shortcuts := runShortcutConversation(t, short, talk.turns, true)
-			want, wantCounts, none := runShortcutConversation(t, whole, talk.turns, false)
-			if !slices.Equal(got, want) {
-				t.Errorf("heard\n%q\nwant\n%q", got, want)
-			}
-			if !reflect.DeepEqual(gotCounts, wantCounts) {
-				t.Errorf("counted %v, want %v", gotCounts, wantCounts)
-			}
-			if shortcuts < talk.short || talk.short == 0 && shortcuts > 0 || none > 0 {
-				t.Errorf("%d and %d reads took the shortcut, want %d and none", shortcuts, none, talk.short)
-			}
-		})
+	for _, level := range []string{"auto", "session"} {
+		for name, talk := range shortcutConversations {
+			t.Run(level+"/"+name, func(t *testing.T) {
+				got, gotCounts, shortcuts := runShortcutConversation(t, short, level, talk.turns, true)
+				want, wantCounts, none := runShortcutConversation(t, whole, level, talk.turns, false)
+				if !slices.Equal(got, want) {
+					t.Errorf("heard\n%q\nwant\n%q", got, want)
+				}
+				// At auto, reads are speculative while the proxy cannot tell that it is the only one. Such a
+				// read acquires a second connection if the first needs the session's settings.
+				if level == "auto" {
+					gotCounts["lent"] = min(gotCounts["lent"], wantCounts["lent"])
+				}
+				if !reflect.DeepEqual(gotCounts, wantCounts) {
+					t.Errorf("counted %v, want %v", gotCounts, wantCounts)
+				}
+				if shortcuts < talk.short || talk.short == 0 && shortcuts > 0 || none > 0 {
+					t.Errorf("%d and %d reads took the shortcut, want %d and none", shortcuts, none, talk.short)
+				}
+			})
+		}
 	}
 }
 
 // runShortcutConversation runs one conversation, and returns the responses and counts after its first turn.
-func runShortcutConversation(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, counted map[string]uint64, shortcuts uint64) {
-	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+func runShortcutConversation(t *testing.T, p *proxy, level string, turns []turn, warm bool) (heard []string, counted map[string]uint64, shortcuts uint64) {
+	params := map[string]string{"lsnproxy.consistency": level}
+	r, other := p.dialRaw(t, params), p.dialRaw(t, params)
 	others := messageTurn(parse("", "select 'of another'"), bind("", ""), execute("", 1), sync)
 	other.exchange(others)
 	if r.exchange(turns[0]); warm {
