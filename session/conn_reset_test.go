@@ -205,6 +205,9 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 	for _, scene := range []struct {
 		name, own, others, want string
 		parsesFirst             bool
+		// Without a home connection, the proxy responds to a known Parse itself, and keeps the old result
+		// type until it learns of the DDL.
+		hasHomeConn bool
 	}{
 		{name: "temporary table", own: "CREATE TEMP TABLE orders AS SELECT 'temp' AS origin", want: "temp"},
 		{name: "ON COMMIT DROP", own: "CREATE TEMP TABLE orders ON COMMIT DROP AS SELECT 'temp' AS origin", want: "temp"},
@@ -212,10 +215,14 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 		{name: "first temporary table after the Parse", own: "CREATE TEMP TABLE orders AS SELECT 'temp' AS origin", want: "temp", parsesFirst: true},
 		{name: "own uncommitted DDL", own: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
 		{name: "DDL bypassing the proxy", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
-		{name: "other columns", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin, 2 AS more", want: "first 2"},
+		{name: "other columns", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin, 2 AS more", want: "first 2", hasHomeConn: true},
 	} {
 		for _, addr := range []string{c.Leader().Addr(), p.addr} {
+			eventually(t, "no clients", func() bool { return statWhenIdle(t, p).Connected == 0 })
 			admin, earlier, client := connectDirect(t, c.Leader()), dialRaw(t, addr, params), dialRaw(t, addr, params)
+			if scene.hasHomeConn { // the first client gets it
+				earlier, client = client, earlier
+			}
 			earlier.mustRun("CREATE TEMP TABLE scratch ()", "DROP TABLE scratch")
 			earlier.sendBatch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
 			if scene.parsesFirst {
