@@ -3,7 +3,8 @@
 //
 // The ports lie below the kernel's ephemeral range. So no outgoing connection takes a port before
 // its server starts or restarts, and a client that dials an unused port cannot connect to itself.
-// Another program may still take a port first.
+// Each process that uses this package reserves its ports in blocks, so that none takes the port of
+// another's stopped server. Any other program may still take a port first.
 package ports
 
 import (
@@ -12,34 +13,69 @@ import (
 	"net"
 	"os"
 	"strconv"
-	"sync/atomic"
+	"sync"
 	"syscall"
 )
 
-// Ports are tried in sequence, so that none is returned twice. Each process starts at a random
-// offset.
-var (
-	startOffset = rand.Uint32()
-	tried       atomic.Uint32
+const (
+	lowest    = 15000
+	blockSize = 32
+	minBlocks = 32
 )
+
+// An allocator returns each port of the blocks that it has reserved at most once.
+type allocator struct {
+	mu           sync.Mutex
+	next, end    int              // the unused part of the latest block
+	reservations []net.PacketConn // kept open until the process exits
+}
+
+var processPorts allocator
 
 // Next returns a free port. If it finds none it returns a port in use, and the server then fails to
 // listen.
-func Next() (port int) {
-	const lowest, tries = 15000, 1000
-	highest := 32768
-	if text, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range"); err == nil {
-		_, _ = fmt.Sscan(string(text), &highest)
-	}
-	if highest < lowest+tries {
-		highest = 65536 // the ephemeral range starts too low to stay below it
-	}
-	for range tries {
-		if port = lowest + int((startOffset+tried.Add(1))%uint32(highest-lowest)); Free(port) {
+func Next() (port int) { return processPorts.nextFree(blockCount()) }
+
+func (a *allocator) nextFree(blocks int) (port int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for range minBlocks * blockSize {
+		if a.next == a.end {
+			a.next = lowest + a.reserveBlock(blocks)*blockSize
+			a.end = a.next + blockSize
+		}
+		port = a.next
+		if a.next++; Free(port) {
 			break
 		}
 	}
 	return port
+}
+
+// reserveBlock returns the number of a block that no other allocator has, or of any block if none
+// is left. The reservation is an abstract Unix socket, because its name is unique in the network
+// namespace, as a port is, and disappears with the process.
+func (a *allocator) reserveBlock(blocks int) int {
+	order := rand.Perm(blocks)
+	for _, block := range order {
+		if reservation, err := net.ListenPacket("unixgram", "@lsnproxy-ports-"+strconv.Itoa(block)); err == nil {
+			a.reservations = append(a.reservations, reservation)
+			return block
+		}
+	}
+	return order[0]
+}
+
+// blockCount returns how many blocks fit below the kernel's ephemeral range.
+func blockCount() int {
+	highest := 32768
+	if text, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range"); err == nil {
+		_, _ = fmt.Sscan(string(text), &highest)
+	}
+	if highest < lowest+minBlocks*blockSize {
+		highest = 65536 // the ephemeral range starts too low to stay below it
+	}
+	return (highest - lowest) / blockSize
 }
 
 // NextAddress returns the result of Next as host:port.

@@ -42,8 +42,22 @@ func TestNextSkipsPortInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stream.Close()
-	tried.Store(tried.Load() - 1) // make Next try the same port again
+	processPorts.next-- // make Next try the same port again
 	if port := Next(); port == taken || !Free(port) {
 		t.Errorf("port %d is not free; %d was taken", port, taken)
+	}
+}
+
+// Each allocator stands for a process. No port is in use, as when its servers are stopped.
+func TestProcessesGetDifferentPorts(t *testing.T) {
+	processes := make([]allocator, 100) // enough that randomly chosen blocks would collide
+	owner := make(map[int]int)
+	for i := range processes {
+		port := processes[i].nextFree(blockCount())
+		defer processes[i].reservations[0].Close()
+		if other, taken := owner[port]; taken {
+			t.Errorf("processes %d and %d both got port %d", other, i, port)
+		}
+		owner[port] = i
 	}
 }
