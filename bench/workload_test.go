@@ -13,7 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestWorkloads runs every workload once in each supported mode, in parallel.
+// TestWorkloads runs every workload once in each supported mode, in parallel. Only stale-reads runs
+// alone: it expects its account's balance to grow, and other workloads subtract from any account.
 func TestWorkloads(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	load := setUpPgbench(t, c)
@@ -25,6 +26,11 @@ func TestWorkloads(t *testing.T) {
 	defer follower.Close(t.Context())
 	_, err = follower.Exec(t.Context(), "SELECT pg_wal_replay_pause()")
 	pgtest.Must(t, err)
+	pgtest.Eventually(t, "replay is paused", func() bool {
+		var paused bool
+		pgtest.Must(t, follower.QueryRow(t.Context(), "SELECT pg_get_wal_replay_pause_state() = 'paused'").Scan(&paused))
+		return paused
+	})
 
 	leader := &system{address: c.Leader().Addr()}
 	t.Run("each", func(t *testing.T) {
@@ -34,7 +40,9 @@ func TestWorkloads(t *testing.T) {
 					continue
 				}
 				t.Run(w.name+"/"+mode, func(t *testing.T) {
-					t.Parallel()
+					if w.name != "stale-reads" {
+						t.Parallel()
+					}
 					m, err := load.runWorkload(t.Context(), leader, Cell{Workload: w.name, Mode: mode, Clients: 1}, func() {})
 					if err != nil || m.Transactions == 0 || m.TPS <= 0 || m.Latency <= 0 || m.Stale > 0 {
 						t.Errorf("%+v, %v", m, err)
@@ -44,7 +52,6 @@ func TestWorkloads(t *testing.T) {
 		}
 		// Control: replay is paused on the follower, so every read there must be stale.
 		t.Run("stale", func(t *testing.T) {
-			t.Parallel()
 			behind := &system{address: c.Followers()[0].Addr(), writeAddress: c.Leader().Addr()}
 			m, err := load.runWorkload(t.Context(), behind, Cell{Workload: "stale-reads", Mode: "simple", Clients: 1}, func() {})
 			if err != nil || m.Stale == 0 || m.Stale != m.Transactions {
