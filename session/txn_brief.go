@@ -19,7 +19,7 @@ import (
 // that a later batch could need. That is so if it only prepares or describes statements, or if the
 // transaction has failed and the batch cannot end it.
 func (s *session) executesNothing(b *batch) bool {
-	if !b.complete && !b.endsWithFlush || b.class.Prepared != route.PreparedNone || s.recordedTxn.needsServer {
+	if !b.complete && !b.endsWithFlush || s.recordedTxn.needsServer {
 		return false
 	}
 	staysFailed := !b.class.MayEndTransaction() || b.class.Savepoint == route.SavepointDefine || b.class.Savepoint == route.SavepointRelease
@@ -81,7 +81,7 @@ func (s *session) makeTxnOptimisticAgain() {
 	s.setPinReasons(route.PinNone)
 	s.recheckPins, s.unexecutedBinds = false, nil
 	s.serverConn.ScopedPins, s.serverConn.PinSchemas = 0, ""
-	if s.cycle.mustDiscardConn {
+	if s.cycle.mustDiscardConn || s.serverConn.Statements.Own != nil { // no other session can use statements under the client's names
 		s.discardConn()
 	}
 	s.rollBackAndReleaseConn()

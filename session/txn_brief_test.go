@@ -25,6 +25,13 @@ var briefConversations = map[string][]turn{
 		messageTurn(parse("s", "update brief_txn set a = 1"), sync), query("update brief_txn set a = 1"), query("savepoint q"), query("release p"),
 		query("rollback to p"), messageTurn(parse("s", "update brief_txn set a = 2"), sync),
 	},
+	"resets": {messageTurn(parse("a", "discard all"), sync), messageTurn(parse("b", "deallocate all"), sync), messageTurn(parse("c", "deallocate a"), sync)},
+	"statement names": {
+		messageTurn(parse("s", "select a from brief_txn"), sync), messageTurn(parse("e", "execute s"), describeMsg('S', "e"), sync),
+		messageTurn(parse("p", "prepare q as select 1"), sync), messageTurn(parse("l", "select name from pg_prepared_statements"), sync),
+		messageTurn(describeMsg('S', "s"), describeMsg('S', "e"), sync), messageTurn(parse("s", "select 2"), sync),
+		query("deallocate s"), query("execute s"), query("discard all"),
+	},
 	"duplicate name": {messageTurn(parse("s", "delete from brief_txn"), sync), messageTurn(parse("s", "delete from brief_txn"), sync)},
 }
 
