@@ -39,12 +39,12 @@ func TestBodySpelling(t *testing.T) {
 		{body: "BEGIN FOR r IN EXECUTE q LOOP NULL; END LOOP; END", dynamic: true},
 		{body: "BEGIN OPEN c FOR EXECUTE q; END", dynamic: true},
 	} {
-		e := fallbackCatalog.effectOfFunctionBody(analyzeSQLBody(c.body))
+		e := effectOfBody(analyzeSQLBody(c.body))
 		if e.sets != c.sets || e.pin != c.pin || e.dynamic != c.dynamic {
 			t.Errorf("%s: sets %q, pin %q, dynamic %v; want %q, %q, %v", c.body, e.sets, e.pin, e.dynamic, c.sets, c.pin, c.dynamic)
 		}
 	}
-	if e := fallbackCatalog.effectOfFunctionBody(analyzeFunctionSource(`plv8.execute("SET app.a = 1");`, true)); !e.dynamic || e.sets != "app.a" {
+	if e := effectOfBody(analyzeFunctionSource(`plv8.execute("SET app.a = 1");`, true)); !e.dynamic || e.sets != "app.a" {
 		t.Errorf("another language: %+v", e)
 	}
 }
@@ -53,8 +53,12 @@ func FuzzBody(f *testing.F) {
 	f.Add("BEGIN EXECUTE format($q$SET app.%I = E'\\''$q$, k); PERFORM set_config(U&'a.b'::text, '', true); END", false)
 	f.Add(`{ plv8.execute("set a.b = '" + v); /* `, true)
 	f.Fuzz(func(t *testing.T, text string, otherLanguage bool) {
-		if e := fallbackCatalog.effectOfFunctionBody(analyzeFunctionSource(text, otherLanguage)); otherLanguage && !e.dynamic || e.dynamic && !e.userCode {
+		if e := effectOfBody(analyzeFunctionSource(text, otherLanguage)); otherLanguage && !e.dynamic || e.dynamic && !e.userCode {
 			t.Errorf("%q: %+v", text, e)
 		}
 	})
+}
+
+func effectOfBody(b body) effect {
+	return fallbackCatalog.effectOfSource(&source{body: b}, new(budget))
 }
