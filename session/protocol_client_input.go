@@ -168,6 +168,9 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		if !ok {
 			return newProtocolError("statement name too long")
 		}
+		if len(name) > 0 && s.lookupStatement(name) != nil && s.serverConn.Statements.Own == nil {
+			s.queueStatementsUnderClientNames(func() {}) // so that the server finds the name in use
+		}
 		st.setsUnnamed, st.unnamedID = len(name) == 0, backend.Unknown
 		st.form, st.name, st.stmt = formLongParse, string(name), newUnnamedStatement("", nil)
 	case wire.Bind:

@@ -3,6 +3,7 @@ package session_test
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -119,6 +120,24 @@ func TestSharedStatementsCountOnce(t *testing.T) {
 		}
 		if pinned != (different == 1) {
 			t.Errorf("different statements: %d, pinned: %t", different, pinned)
+		}
+	}
+}
+
+// TestLongParseOfNameInUse checks that a statement which the proxy cannot store does not replace one
+// with the same name.
+func TestLongParseOfNameInUse(t *testing.T) {
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitCatalog(t)
+	long := parse("s", "select 2 /*"+strings.Repeat("x", 32<<20)+"*/")
+	run := messageTurn(bind("", "s"), execute("", 0), sync)
+	for _, turns := range [][]turn{
+		{messageTurn(parse("s", "select 1"), sync), messageTurn(long, sync), run},
+		{messageTurn(parse("s", "select 1"), long, sync), run, messageTurn(closeMsg('S', "s"), long, sync), run},
+	} {
+		want := dialRaw(t, sharedCluster(t).Leader().Addr(), nil).runConversation(turns)
+		if got := p.dialRaw(t, nil).runConversation(turns); !slices.Equal(got, want) {
+			t.Errorf("got  %q\nwant %q", got, want)
 		}
 	}
 }
