@@ -135,6 +135,7 @@ type statement struct {
 	ascii            bool   // the text has only ASCII characters
 	ddlCount         uint64 // number of schema changes seen in the database when the statement was first parsed
 	shared           bool
+	bodyHash         uint64 // for the statementKey of a named statement
 
 	unusualFingerprint atomic.Pointer[route.Fingerprint] // the statement's fingerprint if it was parsed under non-default syntax settings; otherwise nil
 }
@@ -232,20 +233,18 @@ type statementKey struct {
 
 var statementHashSeed = maphash.MakeSeed()
 
-func newStatementKey(parseContext string, body []byte) statementKey {
-	return statementKey{parseContext, maphash.Bytes(statementHashSeed, body)}
-}
-
 // acquire returns the prepared statement for the body of a Parse message, creating it if necessary,
 // and increments its reference count. Sessions share a statement only if preparing it again would
 // give the same result: no DDL has run in between, the settings that affect parsing are equal, and
 // the text has no constant that is evaluated at parse time.
 func (s *statementRegistry) acquire(parseContext string, settings *backend.Settings, body []byte, ddlCount uint64) *statement {
+	bodyHash := maphash.Bytes(statementHashSeed, body)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	st := s.byBody[newStatementKey(parseContext, body)]
+	st := s.byBody[statementKey{parseContext, bodyHash}]
 	if st == nil || st.ddlCount != ddlCount || !bytes.Equal(st.body, body) {
 		st = newNamedStatement(parseContext, settings, body, ddlCount)
+		st.bodyHash = bodyHash
 		s.storedBytes.Add(int64(len(st.body)))
 		if !hasParseTimeConstant(body) {
 			s.registerLocked(st)
@@ -260,7 +259,7 @@ func (s *statementRegistry) registerLocked(st *statement) {
 		s.byBody = make(map[statementKey]*statement)
 	}
 	st.shared = true
-	s.byBody[newStatementKey(st.parseContext, st.body)] = st
+	s.byBody[statementKey{st.parseContext, st.bodyHash}] = st
 }
 
 // release decrements the statement's reference count, and removes the statement from the registry
@@ -283,7 +282,7 @@ func (s *statementRegistry) unregister(st *statement) {
 }
 
 func (s *statementRegistry) unregisterLocked(st *statement) {
-	if key := newStatementKey(st.parseContext, st.body); s.byBody[key] == st {
+	if key := (statementKey{st.parseContext, st.bodyHash}); s.byBody[key] == st {
 		delete(s.byBody, key)
 	}
 	st.shared = false

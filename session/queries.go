@@ -83,7 +83,7 @@ func (x sqlSyntax) masked(text []byte) []byte {
 
 // hintOf returns the routing hint of a prepared statement.
 func (x sqlSyntax) hintOf(st *statement) *variable.Hint {
-	if x.encoding == route.EncodingASCIISafe {
+	if x.encoding == route.EncodingASCIISafe || st.ascii {
 		return st.hint
 	}
 	return variable.ParseHint(x.masked(st.text()))
@@ -141,8 +141,9 @@ func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class
 func (s *session) attachStatsEntryToBind(b *batch, st *step) {
 	k := st.stmt.classifyWithCatalog(s.db.CatalogOrBuiltin())
 	class := &k.class
-	if s.syntax.encoding != route.EncodingASCIISafe { // the cached class is for the unmasked text
-		class = new(route.Classify(s.syntax.masked(st.stmt.text()), s.syntax.standardStrings, s.db.CatalogOrBuiltin()))
+	if s.syntax.encoding != route.EncodingASCIISafe && !st.stmt.ascii { // the cached class is for the unmasked text
+		masked, _ := identify(s.syntax.masked(st.stmt.text()), s.syntax.standardStrings, s.db.CatalogOrBuiltin())
+		class = &masked
 	}
 	s.attachStatsEntryOrBlock(b, st, st.stmt.text(), class, st.stmt.fingerprint(k))
 }
