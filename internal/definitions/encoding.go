@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // Catalogs and relation maps hold names in UTF-8, which nearly all clients use. If the server
@@ -67,7 +68,7 @@ func convertParts(query queryFunc, parts []string, from, to string, converted ma
 	rows, err := query("SELECT encode(convert(decode(part, 'hex'), '" + from + "', '" + to + "'), 'hex') FROM string_to_table('" +
 		strings.Join(coded, " ") + "', ' ') WITH ORDINALITY AS parts(part, i) ORDER BY i")
 	switch {
-	case err != nil && backend.ErrorOf(err).Code == undefinedFunction: // MULE_INTERNAL has no conversion to UTF-8
+	case err != nil && backend.ErrorOf(err).Code == sqlstate.UndefinedFunction: // MULE_INTERNAL has no conversion to UTF-8
 		return nil
 	case isEncodingError(err) && len(parts) == 1:
 		return nil
@@ -90,8 +91,6 @@ func convertParts(query queryFunc, parts []string, from, to string, converted ma
 	}
 	return nil
 }
-
-const undefinedFunction = "42883"
 
 // replaceNonASCII replaces each longest sequence of non-ASCII bytes in the values of rows. Such a
 // sequence consists of whole characters, because no server encoding uses ASCII bytes within one. If

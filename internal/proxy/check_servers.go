@@ -191,7 +191,7 @@ func (s *serverCheck) connect(login backend.Login) (*backend.Line, error) {
 	ctx, cancel := s.newTimeoutContext()
 	defer cancel()
 	line, err := backend.OpenInternal(ctx, s.address, login)
-	if backend.Refused(err) && backend.ErrorOf(err).Code == "42704" { // too old for this setting; the version check will say so
+	if backend.Refused(err) && backend.ErrorOf(err).Code == sqlstate.UndefinedObject { // too old for this setting; the version check will say so
 		login.Params = append(slices.Clip(login.Params), wire.Param{Name: "idle_session_timeout", Value: backend.Inherit})
 		return backend.OpenInternal(ctx, s.address, login)
 	}

@@ -25,6 +25,7 @@ const (
 	DeadlockDetected             = "40P01"
 	InsufficientPrivilege        = "42501"
 	SyntaxError                  = "42601"
+	UndefinedFunction            = "42883"
 	UndefinedObject              = "42704"
 	InsufficientResources        = "53000"
 	TooManyConnections           = "53300"
