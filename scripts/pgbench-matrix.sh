@@ -22,18 +22,25 @@ count_reads() {
 	exec 3>&-
 }
 
+# run_pgbench OPTIONS runs the current cell and sets out. It uses one thread, so that a blocking call
+# stops every client, including those that hold connections.
+run_pgbench() {
+	out=$(timeout $((seconds + 60)) "$pgbench" -n -b "$workload" -M "$protocol" -c "$clients" -j 1 "$@" 2>&1) || {
+		echo "$workload, $protocol, $clients clients: exit status $? (124 means that it hung)" >&2
+		echo "$out" >&2
+		exit 1
+	}
+}
+
 "$pgbench" -i -q -s "$scale"
 printf '%-14s %-9s %7s %10s %12s %s\n' workload protocol clients tps failed 'reads on followers'
 for workload in tpcb-like select-only simple-update; do
 	for protocol in simple extended prepared; do
 		for clients in "${client_counts[@]}"; do
 			leader=$(count_reads leader) follower=$(count_reads follower)
-			# One thread, so that a blocking call stops every client, including those that hold connections.
-			out=$(timeout $((seconds + 60)) "$pgbench" -n -b "$workload" -M "$protocol" -c "$clients" -j 1 -T "$seconds" 2>&1) || {
-				echo "$workload, $protocol, $clients clients: exit status $? (124 means that it hung)" >&2
-				echo "$out" >&2
-				exit 1
-			}
+			run_pgbench -T "$seconds"
+			# Logins count toward -T, and many of them can use it up. A run without a transaction shows nothing.
+			if grep -q 'actually processed: 0$' <<<"$out"; then run_pgbench -t 5; fi
 			failed=$(awk -F': ' '/number of failed transactions/ { print $2 }' <<<"$out")
 			tps=$(awk '/^tps = / { printf "%.0f", $3 }' <<<"$out")
 			leader=$(($(count_reads leader) - leader)) follower=$(($(count_reads follower) - follower))
