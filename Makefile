@@ -99,7 +99,7 @@ test-meanwhile:
 
 # The next two targets run without the race detector. The simulations are single-threaded
 # computation, and the detector's own allocations would distort the allocation counts.
-SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Linear$$|SettledQueries)
+SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Linear$$|SettledEffects)
 test-simulations:
 	go test -vet=off -p 1 -timeout 25m -run '$(SIMULATIONS)' ./election ./failover ./route
 

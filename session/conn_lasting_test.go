@@ -80,6 +80,7 @@ func TestLastingStateDoesNotReachTheNextClient(t *testing.T) {
 	inPlain := map[string]string{"database": "plain"}
 	dialRaw(t, c.Leader().Addr(), inPlain).mustRun("CREATE FUNCTION run(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'")
 	first, next = p.dialRaw(t, inPlain), p.dialRaw(t, inPlain)
+	p.awaitRelationMap(t, "plain")
 	eventually(t, "the catalog is loaded", func() bool {
 		first.mustRun("SELECT FROM pg_class LIMIT 1")
 		return strings.Contains(first.firstRow("SHOW lsnproxy.node"), " follower:")

@@ -53,6 +53,7 @@ func TestReadAfterUnknownOutcome(t *testing.T) {
 	watch, follower := connectDirect(t, c.Nodes()[0]), c.Followers()[0]
 	conn := p.connect(t, "application_name=unknown&default_query_exec_mode=simple_protocol")
 	mustExec(t, watch, "create table unknown(a int)")
+	p.awaitRelationMap(t, "postgres")
 	eventually(t, "a read on the follower", func() bool {
 		_, err := conn.Exec(t.Context(), "select count(*) from unknown")
 		return err == nil && servingNodeAddr(t, conn) == p.links[1].Addr()
@@ -273,6 +274,7 @@ func TestCancelDuringLeaderVisibilityWait(t *testing.T) {
 // from written.
 func insertVisibleOnFollowerOnly(t *testing.T, c *pgcluster.Cluster, conn *pgx.Conn) (written chan error) {
 	t.Helper()
+	awaitFollower(t, conn, "select 1")
 	eventually(t, "a read on the follower", func() bool {
 		_, err := conn.Exec(t.Context(), "select count(*) from ahead")
 		return err == nil && servingNodeAddr(t, conn) == c.Nodes()[1].Addr()

@@ -150,12 +150,10 @@ func TestFunctionCallThatLocks(t *testing.T) {
 // TestFunctionNotKnownYet checks that the proxy detects session state created by a function that
 // was just defined over a direct connection.
 func TestFunctionNotKnownYet(t *testing.T) {
-	p := startSingleConnProxy(t)
+	p := startProxy(t, sharedCluster(t), func(s *settings) { withOneConnection(s); withoutWALStream(s) }) // the stream would report the function
+	p.awaitFollowers(t, 2)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	eventually(t, "the catalog", func() bool {
-		one.exchange(query("select 1"))
-		return strings.Contains(one.showVariable("node"), " follower")
-	})
+	p.awaitRead(t, one)
 	maker := connectDirect(t, sharedCluster(t).Nodes()[0])
 	mustExec(t, maker, "create or replace function pins_new() returns int language plpgsql as "+
 		"'begin perform pg_advisory_lock(4712); execute ''create temp table pins_made(i int)''; return 1; end'")

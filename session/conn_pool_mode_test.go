@@ -27,12 +27,9 @@ func TestSessionMode(t *testing.T) {
 	p.awaitFollowers(t, 2)
 	const options = "default_query_exec_mode=simple_protocol"
 	var node, pinned string
+	p.awaitCatalog(t)
 	first := p.connect(t, options)
-	eventually(t, "a read on a follower", func() bool {
-		scanRow(t, first, new(int), "select 1")
-		scanRow(t, first, &node, "show lsnproxy.node")
-		return strings.Contains(node, " follower")
-	})
+	awaitFollower(t, first, "select 1")
 	scanRow(t, first, &pinned, "show lsnproxy.pinned")
 	if pinned != "" {
 		t.Errorf("pinned by %q before it has used the leader", pinned)

@@ -102,6 +102,7 @@ var conversations = map[string][]turn{
 		messageTurn(parse("", "select nonsense from nowhere"), sync), messageTurn(bind("", "", "3"), execute("", 0), sync),
 	},
 	"unnamed statement is not replaced by what is skipped or cannot be read": {
+		// SET LOCAL begins the transaction on a server. A failed optimistic one answers an invalid Bind with 25P02.
 		query("begin"), query("set local work_mem = 100"), messageTurn(parse("", "select $1::int + 1"), sync), messageTurn(execute("r", 0), parse("", "select 2"), sync),
 		messageTurn(bind("", ""), execute("", 0), sync), query("rollback"),
 		messageTurn(parse("", "select $1::int + 1"), sync), query("select '\xff'"), messageTurn(parse("", "select '\xff'"), sync),

@@ -14,8 +14,11 @@ func (s *Server) Drain(urgent, grace time.Duration) { s.drainClients(urgent, gra
 // DisableShortcut disables the shortcut, so that a task serves every read.
 func (s *Server) DisableShortcut() { s.noShortcut.Store(true) }
 
+// SetSpareConnTimeout changes how long a Parse waits for the spare connection.
+func (s *Server) SetSpareConnTimeout(d time.Duration) { s.spareWait.Store(int64(d)) }
+
 // PretendIdentServer makes the server assume that an ident server runs on its host.
 func (s *Server) PretendIdentServer() { s.auth.AssumeIdentServer() }
 
-// ExcessBytes returns what the sessions together store beyond their shares.
+// StoredBytes returns what counts toward maxStoredBytes.
 func (s *Server) StoredBytes() int64 { return s.storedBytes.Load() }

@@ -216,20 +216,27 @@ func (p *proxy) awaitCatalog(t testing.TB) {
 	awaitFollower(t, conn, "select from pg_catalog.pg_class limit 1")
 }
 
+// awaitRelationMap waits until no relation map is due for a database that a client has logged in to. The
+// first map discards the catalog, so a read on a follower before it does not show that the next runs there.
+func (p *proxy) awaitRelationMap(t testing.TB, database string) {
+	t.Helper()
+	eventually(t, "the relation map", func() bool { return !p.server.IsLoadingRelationMap(database) })
+}
+
 // runningProxies holds the proxies by the address that their clients connect to.
 var runningProxies groups.Map
 
 // awaitFollower repeats a read until a follower serves it, and the proxy is not about to load its
-// catalog again. A follower that does not replay keeps the relation map from loading, so the second
-// condition is dropped after a while.
+// catalog again.
 func awaitFollower(t testing.TB, conn *pgx.Conn, read string) {
 	t.Helper()
 	p, known := runningProxies.Load(conn.PgConn().Conn().RemoteAddr().String())
-	begun := time.Now()
+	if known {
+		p.(*proxy).awaitRelationMap(t, conn.Config().Database)
+	}
 	eventually(t, "on a follower: "+read, func() bool {
-		settled := !known || time.Since(begun) > 5*time.Second || !p.(*proxy).server.IsLoadingRelationMap(conn.Config().Database)
 		mustExec(t, conn, read)
-		return servedByFollower(t, conn) && settled
+		return servedByFollower(t, conn)
 	})
 }
 

@@ -50,6 +50,7 @@ func TestReplacedDatabase(t *testing.T) {
 		name := fmt.Sprint("shop", i)
 		create(name, "old")
 		create(name+"_new", "new")
+		pgtest.Must(t, c.WaitStreaming(pgtest.Soon(t)))
 		pooled, held := p.connect(t, "dbname="+name), p.connect(t, "dbname="+name)
 		mustExec(t, pooled, "SET lsnproxy.consistency = eventual")
 		awaitFollower(t, pooled, read)

@@ -73,6 +73,7 @@ func TestTransactionOnUnresponsiveFollower(t *testing.T) {
 // awaitRead waits until reads of the session go to a follower.
 func (p *proxy) awaitRead(t *testing.T, r *rawClient) {
 	t.Helper()
+	p.awaitRelationMap(t, "postgres")
 	eventually(t, "a read on a follower", func() bool {
 		r.exchange(query("select 1"))
 		return strings.Contains(r.showVariable("node"), " follower")

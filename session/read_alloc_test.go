@@ -42,10 +42,13 @@ func TestSteadyReadsAllocateNothing(t *testing.T) {
 		}
 	}
 	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	time.Sleep(time.Second)
-	runtime.ReadMemStats(&after)
-	idlePerSecond := float64(after.Mallocs - before.Mallocs) // health checks allocate, however fast the reads are
+	idlePerSecond := math.Inf(1) // health checks allocate, however fast the reads are
+	for range 3 {                // a catalog load during one sample would hide a regression
+		runtime.ReadMemStats(&before)
+		time.Sleep(time.Second)
+		runtime.ReadMemStats(&after)
+		idlePerSecond = min(idlePerSecond, float64(after.Mallocs-before.Mallocs))
+	}
 	for protocol, turn := range map[string]turn{
 		"simple":   query(sql),
 		"extended": messageTurn(parse("", sql), bind("", ""), describeMsg('P', ""), execute("", 0), sync),

@@ -37,6 +37,7 @@ func TestLevels(t *testing.T) {
 	leader := c.Leader().Addr()
 	writer := p.connectWithVars(t, "")
 	mustExec(t, writer, "create table n(i int)", "insert into n values (0)")
+	p.awaitRelationMap(t, "postgres")
 	eventually(t, "the row on a follower", func() bool {
 		return queryInt(t, writer, "select i from n") == 0 && servingNodeAddr(t, writer) != leader
 	})

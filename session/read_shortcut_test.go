@@ -99,7 +99,8 @@ var shortcutConversations = map[string]struct {
 func TestShortcutChangesNothing(t *testing.T) {
 	t.Parallel()
 	start := func() *proxy {
-		c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+		// A background commit that the follower has not reported yet would keep a read at auto off the shortcut.
+		c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"autovacuum": "off"}})
 		mustExec(t, connectDirect(t, c.Leader()),
 			"create function tells(i int) returns int stable language plpgsql as 'begin if i > 0 then raise notice ''told''; end if; return i; end'",
 			"create function pretends(i int) returns int stable language plpgsql as 'begin if i > 0 then raise sqlstate ''25006''; end if; return i; end'")

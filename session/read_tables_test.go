@@ -25,15 +25,15 @@ func (r *rawClient) queryValueAndNode(sql string) (string, bool) {
 }
 
 // expectValueOnNode checks a query's first value, and where it ran. A read may go to the leader on a busy
-// machine, so one that should run on a follower gets a few tries.
+// machine, so one that should run on a follower is repeated until it does.
 func (r *rawClient) expectValueOnNode(follower bool, sql, want string) {
 	r.t.Helper()
-	for try := 1; ; try++ {
+	for begun := time.Now(); ; {
 		got, onFollower := r.queryValueAndNode(sql)
 		if got == want && onFollower == follower {
 			return
 		}
-		if got != want || !follower || try == 5 {
+		if got != want || !follower || time.Since(begun) > 10*time.Second {
 			r.t.Errorf("%s: %s, want %s; on a follower: %t, want %t\n%s", sql, got, want, onFollower, follower, r.showVariable("node"))
 			return
 		}
@@ -96,7 +96,7 @@ func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 
 func TestWithoutStreamReadsAreCorrect(t *testing.T) {
 	t.Parallel()
-	_, p := startWithStalledFollower(t, func(s *settings) { s.session.WALStream = false })
+	_, p := startWithStalledFollower(t, func(s *settings) { useDefaultWait(s); withoutWALStream(s) })
 	p.dialRaw(t, nil).mustRun("INSERT INTO hot VALUES (1)")
 	r := p.dialRaw(t, nil)
 	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "1")
@@ -157,7 +157,7 @@ func TestTransactionPlacesEachRead(t *testing.T) {
 // A read that turns out to write must be rolled back with its transaction, also if it was placed on the leader.
 func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, func(s *settings) { s.session.WALStream = false })
+	c, p := startWithStalledFollower(t, func(s *settings) { useDefaultWait(s); withoutWALStream(s) })
 	bypass, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	bypass.mustRun("CREATE OR REPLACE FUNCTION count_hot() RETURNS bigint LANGUAGE sql AS 'INSERT INTO hot VALUES (1); SELECT count(*) FROM hot'")
 	r.mustRun("BEGIN")

@@ -125,6 +125,7 @@ type Server struct {
 	// disables the fast path for reads (the shortcut), for the test that compares it with the
 	// general path
 	noShortcut atomic.Bool
+	spareWait  atomic.Int64 // replaces spareConnTimeout in tests, unless it is 0
 
 	mu struct {
 		sync.Mutex

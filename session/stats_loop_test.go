@@ -17,6 +17,7 @@ func TestCounts(t *testing.T) {
 	first, second := p.connectWithVars(t, "consistency=eventual"), p.connectWithVars(t, "consistency=eventual") // one session on each loop
 	mustExec(t, first, "create table counted(i int)")
 	leader := c.Leader().Addr()
+	p.awaitRelationMap(t, "postgres")
 	eventually(t, "reads on the follower", func() bool {
 		mustExec(t, first, "select i from counted")
 		mustExec(t, second, "select i from counted")

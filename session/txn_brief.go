@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -30,7 +31,7 @@ func (s *session) executesNothing(b *batch) bool {
 func (s *session) serveWithoutWaitingForPool(b *batch, toLeader bool) error {
 	s.briefUse = true
 	if toLeader && s.onlyParsesOrCloses() {
-		s.readQueue.giveUp = giveUpAt(time.Now().Add(spareConnTimeout))
+		s.readQueue.giveUp = giveUpAt(time.Now().Add(cmp.Or(time.Duration(s.srv.spareWait.Load()), spareConnTimeout)))
 	}
 	err := s.beginTxnOnServer(b, toLeader)
 	s.readQueue = readQueue{}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 )
@@ -42,6 +43,7 @@ func TestOptimisticTxnDoesNotWaitToPrepare(t *testing.T) {
 	t.Parallel()
 	createTable(t, "brief_txn")
 	p := startProxy(t, sharedCluster(t), withOneConnection)
+	p.server.SetSpareConnTimeout(time.Hour) // a busy machine may need longer than the default to connect
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
 	for name, turns := range briefConversations {

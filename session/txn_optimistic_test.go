@@ -20,6 +20,7 @@ import (
 // read.
 func beginOnFollower(t *testing.T, conn *pgx.Conn, begin string) {
 	t.Helper()
+	awaitFollower(t, conn, "select 1")
 	eventually(t, "a transaction on a follower", func() bool {
 		mustExec(t, conn, begin, "select 1")
 		if servingNodeAddr(t, conn) != sharedCluster(t).Leader().Addr() {
@@ -154,6 +155,7 @@ func TestOptimisticRefused(t *testing.T) {
 	mustExec(t, watch, "create or replace function disguised() returns int stable language sql as 'select 1'")
 	t.Cleanup(func() { _, _ = watch.Exec(context.Background(), "drop function disguised()") })
 	conn := p.connectWithVars(t, "")
+	p.awaitRelationMap(t, "postgres")
 	eventually(t, "the function to be known", func() bool {
 		mustExec(t, conn, "select disguised()")
 		return servingNodeAddr(t, conn) != p.links[0].Addr()
@@ -196,7 +198,7 @@ func TestOptimisticRefused(t *testing.T) {
 func TestOptimisticMonotonic(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	p := startProxy(t, c, nil)
+	p := startProxy(t, c, useLevelSession)
 	p.awaitFollowers(t, 1)
 	leader := c.Nodes()[0]
 	mustExec(t, connectDirect(t, leader), "create table ahead(a int)")
@@ -269,6 +271,7 @@ func TestOptimisticUnderFaults(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 5 * time.Millisecond})
 	p := startProxy(t, c, func(s *settings) {
 		useLinks(s)
+		useLevelSession(s)
 		s.session.Policy.Delivery = placement.DeliverLazy
 		s.session.Return = time.Millisecond
 	})

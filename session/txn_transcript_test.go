@@ -20,10 +20,7 @@ func TestReadOnlyTransactionThatMoves(t *testing.T) {
 		return n
 	}
 	r := p.dialRaw(t, nil)
-	eventually(t, "reads on a follower", func() bool {
-		r.exchange(query("select 1"))
-		return strings.Contains(r.showVariable("node"), " follower")
-	})
+	p.awaitRead(t, r)
 	for _, begin := range []string{"begin isolation level repeatable read read only; ", "begin read only; declare c cursor for select 1"} {
 		for sql := range strings.SplitSeq(begin, "; ") {
 			r.exchange(query(sql))

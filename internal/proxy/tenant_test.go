@@ -70,7 +70,7 @@ func TestTenantCannotAffectOwnQueries(t *testing.T) {
 	}
 
 	c := mustLoad(t, config.Source{Nodes: []string{leader, cluster.Followers()[0].Addr()}, Overrides: []string{
-		"listen=127.0.0.1:0", "http=", "monitor.user=monitor", "failover.mode=promote", "cluster.data=" + t.TempDir(),
+		"listen=127.0.0.1:0", "http=", "monitor.user=monitor", "monitor.timeout=1m", "failover.mode=promote", "cluster.data=" + t.TempDir(),
 	}})
 	CheckServers(io.Discard, &c)
 	_ = CheckLogin(io.Discard, &c, "tenant") // reports that the role has no password
