@@ -2,9 +2,7 @@ package session
 
 import (
 	"bytes"
-	"hash/maphash"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -128,14 +126,14 @@ type statement struct {
 	paramDescription atomic.Pointer[string] // the server's ParameterDescription; stored only if there are no result rows
 	accepted         atomic.Pointer[parseAcceptance]
 	parseContext     string            // identifies the settings that affect parsing
-	settings         *backend.Settings // the session's settings at the first Parse
+	settings         *backend.Settings // the session's parseSettings at the first Parse
 	refs             int               // number of references from sessions; guarded by statementRegistry.mu
 	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
 	ascii            bool   // the text has only ASCII characters
 	ddlCount         uint64 // number of schema changes seen in the database when the statement was first parsed
 	shared           bool
-	bodyHash         uint64 // for the statementKey of a named statement
+	stored           *storedBody // owns the body of a named statement
 
 	unusualFingerprint atomic.Pointer[route.Fingerprint] // the statement's fingerprint if it was parsed under non-default syntax settings; otherwise nil
 }
@@ -215,79 +213,6 @@ var lastStatementID atomic.Uint64
 
 func init() { lastStatementID.Store(sentinelStatement.id) }
 
-// statementRegistry holds the named statements of all sessions of a database. Sessions that prepare
-// the same text share one entry, and therefore its prepared copies on server connections. It is
-// safe for concurrent use.
-type statementRegistry struct {
-	mu          sync.Mutex
-	byBody      map[statementKey]*statement
-	storedBytes *atomic.Int64 // Server.storedBytes, which counts the body of each statement that has references
-}
-
-// statementKey identifies the statements that may be equal. It has a hash instead of a second copy of
-// the body.
-type statementKey struct {
-	parseContext string
-	bodyHash     uint64
-}
-
-var statementHashSeed = maphash.MakeSeed()
-
-// acquire returns the prepared statement for the body of a Parse message, creating it if necessary,
-// and increments its reference count. Sessions share a statement only if preparing it again would
-// give the same result: no DDL has run in between, the settings that affect parsing are equal, and
-// the text has no constant that is evaluated at parse time.
-func (s *statementRegistry) acquire(parseContext string, settings *backend.Settings, body []byte, ddlCount uint64) *statement {
-	bodyHash := maphash.Bytes(statementHashSeed, body)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	st := s.byBody[statementKey{parseContext, bodyHash}]
-	if st == nil || st.ddlCount != ddlCount || !bytes.Equal(st.body, body) {
-		st = newNamedStatement(parseContext, settings, body, ddlCount)
-		st.bodyHash = bodyHash
-		s.storedBytes.Add(int64(len(st.body)))
-		if !hasParseTimeConstant(body) {
-			s.registerLocked(st)
-		}
-	}
-	st.refs++
-	return st
-}
-
-func (s *statementRegistry) registerLocked(st *statement) {
-	if s.byBody == nil {
-		s.byBody = make(map[statementKey]*statement)
-	}
-	st.shared = true
-	s.byBody[statementKey{st.parseContext, st.bodyHash}] = st
-}
-
-// release decrements the statement's reference count, and removes the statement from the registry
-// at zero.
-func (s *statementRegistry) release(st *statement) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if st.refs--; st.refs == 0 {
-		s.storedBytes.Add(-int64(len(st.body)))
-		s.unregisterLocked(st)
-	}
-}
-
-// unregister removes the statement from the registry, so that a later Parse of the same text creates a
-// new one. Sessions that have the statement keep it.
-func (s *statementRegistry) unregister(st *statement) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.unregisterLocked(st)
-}
-
-func (s *statementRegistry) unregisterLocked(st *statement) {
-	if key := (statementKey{st.parseContext, st.bodyHash}); s.byBody[key] == st {
-		delete(s.byBody, key)
-	}
-	st.shared = false
-}
-
 // hasParseTimeConstant reports whether the text may contain a constant whose value depends on when
 // it is parsed: a special date or time such as 'now' or 'today' ("Date/Time Input" in the manual),
 // or an object name that is converted to an OID ('t'::regclass).
@@ -307,20 +232,20 @@ func hasParseTimeConstant(body []byte) bool {
 
 // newUnnamedStatement creates an unnamed statement. Unnamed statements are never shared.
 func newUnnamedStatement(parseContext string, body []byte) *statement {
-	st := newStatement(parseContext, body)
+	st := newStatement(parseContext, bytes.Clone(body))
 	st.unnamed = true
 	return st
 }
 
-func newNamedStatement(parseContext string, settings *backend.Settings, body []byte, ddlCount uint64) *statement {
-	st := newStatement(parseContext, body)
-	st.name, st.settings, st.ddlCount = statementName(st.id), settings, ddlCount
+func newNamedStatement(parseContext string, settings *backend.Settings, body *storedBody, ddlCount uint64) *statement {
+	st := newStatement(parseContext, body.bytes)
+	st.name, st.settings, st.stored, st.ddlCount = statementName(st.id), settings, body, ddlCount
 	return st
 }
 
 func newStatement(parseContext string, body []byte) *statement {
 	text, _, _ := wire.CString(body)
-	return &statement{id: lastStatementID.Add(1), body: append([]byte(nil), body...), textLen: len(text), ascii: isASCII(text), hint: variable.ParseHint(text), parseContext: parseContext}
+	return &statement{id: lastStatementID.Add(1), body: body, textLen: len(text), ascii: isASCII(text), hint: variable.ParseHint(text), parseContext: parseContext}
 }
 
 // reuseOrCreateUnnamedStatement returns the statement for a Parse of the unnamed statement. Many clients

@@ -1,6 +1,9 @@
 package session
 
 import (
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -10,25 +13,41 @@ import (
 // for search_path (RevalidateCachedQuery in utils/cache/plancache.c). So when a connection must
 // prepare a session's statement after a SET, it does so under the statement's original settings.
 
+// noParseSettings is the result of parseSettings for most sessions.
+var noParseSettings = new(backend.Settings)
+
+// parseSettings returns the settings that a statement prepared now must remember. A statement that kept
+// all settings would keep up to maxSettingsBytes in memory, which no limit counts.
+func (s *clientSettings) parseSettings() *backend.Settings {
+	if s.cachedParseSettings == nil {
+		s.cachedParseSettings = noParseSettings
+		if values := valuesFixedAtParse(s.settings); values != nil {
+			s.cachedParseSettings = &backend.Settings{Values: values}
+		}
+	}
+	return s.cachedParseSettings
+}
+
+// valuesFixedAtParse returns the values of the settings that affect parsing, except search_path.
+func valuesFixedAtParse(settings *backend.Settings) (values map[string]string) {
+	for _, name := range setting.ParserSettings {
+		if value, ok := settings.Values[name]; ok && name != "search_path" {
+			if values == nil {
+				values = make(map[string]string)
+			}
+			values[name] = strings.Clone(value) // the value may be a part of a longer string
+		}
+	}
+	return values
+}
+
 // commandsToRestoreParseSettings returns the SQL commands that restore the settings that affect parsing,
 // except search_path, to the values they had when stmt was first prepared.
 func (s *clientSettings) commandsToRestoreParseSettings(stmt *statement) []string {
-	if stmt.settings == s.settings || stmt.settings == nil {
+	if stmt.settings == nil || stmt.settings == s.parseSettings() {
 		return nil
 	}
-	current, original := make(map[string]string), make(map[string]string)
-	for _, name := range setting.ParserSettings {
-		if name == "search_path" {
-			continue
-		}
-		if value, ok := s.settings.Values[name]; ok {
-			current[name] = value
-		}
-		if value, ok := stmt.settings.Values[name]; ok {
-			original[name] = value
-		}
-	}
-	return setting.Diff(current, original).Commands
+	return setting.Diff(s.parseSettings().Values, valuesFixedAtParse(stmt.settings)).Commands // an older process hands over all settings
 }
 
 // prepareWithOriginalSettings finds the batch's statements that are not yet prepared on the
@@ -41,7 +60,7 @@ func (s *session) prepareWithOriginalSettings() error {
 	}
 	for i := c.nextUnsent; i < len(c.steps); i++ {
 		st := &c.steps[i]
-		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.settings || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
+		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.parseSettings() || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
 			continue
 		}
 		commands := s.commandsToRestoreParseSettings(st.stmt)

@@ -245,7 +245,7 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 	case st.typ == wire.Parse:
 		if st.form == formDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.stmt, st.form = s.db.statements.acquire(s.statementSharingKey(), s.settings, body, s.db.ChangeCount()), formNormal
+			st.stmt, st.form = s.db.statements.acquire(s.statementSharingKey(), s.parseSettings(), body, s.db.ChangeCount()), formNormal
 		}
 		if _, exists := connStmts.Own[st.name]; !exists {
 			st.nameChange = nameAdded

@@ -255,7 +255,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			if mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
 				parseContext = s.privateStatementKey()
 			}
-			st.stmt = s.db.statements.acquire(parseContext+mark, s.settings, body, s.db.ChangeCount())
+			st.stmt = s.db.statements.acquire(parseContext+mark, s.parseSettings(), body, s.db.ChangeCount())
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}

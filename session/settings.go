@@ -1,6 +1,8 @@
 package session
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -34,6 +36,7 @@ type clientSettings struct {
 	dirtySettings       string            // space-separated names of settings to query once the session is idle
 	parseContext        string            // encoded values of the settings that affect how statements are parsed
 	searchPath          string            // the value of search_path
+	cachedParseSettings *backend.Settings // nil until parseSettings needs it
 }
 
 // recordParameterStatus records the new value of a parameter whose ParameterStatus message is
@@ -345,7 +348,11 @@ func parserSettingsKey(settings *backend.Settings) string {
 func (s *session) cacheDerivedSettings(parseContext string) {
 	s.defaultSerializable = s.settings.Values["default_transaction_isolation"] == "serializable"
 	s.searchPath = s.settings.Of("search_path")
+	s.cachedParseSettings = nil
 	s.cacheIdleSessionTimeout()
+	if len(parseContext) > entryOverhead { // every statement keeps its context, and search_path can be very long
+		parseContext = fmt.Sprintf("%x", sha256.Sum256([]byte(parseContext)))
+	}
 	// The login role determines what "$user" means, and client_encoding determines how the names of
 	// result columns are sent.
 	s.parseContext = unique.Make(s.connSpec.fingerprint + "\x00" + s.settings.Of("client_encoding") + "\x00" + parseContext).Value()
@@ -365,7 +372,7 @@ func (s *session) handleSettingsChange() {
 		if st.isProxyExplain() {
 			parseContext += explainMark
 		}
-		replacement := s.db.statements.acquire(parseContext, s.settings, st.body, s.db.ChangeCount())
+		replacement := s.db.statements.acquire(parseContext, s.parseSettings(), st.body, s.db.ChangeCount())
 		if params := st.paramDescription.Load(); params != nil {
 			replacement.paramDescription.CompareAndSwap(nil, params) // the server keeps the original parameter types
 		}

@@ -268,9 +268,7 @@ func (s *statementRegistry) acquireRestoredStatement(p *preparedState, settings 
 		}
 		s.release(st)
 	}
-	st := newNamedStatement(p.Meaning.raw, settings, body, outdatedDDLCount)
-	s.storedBytes.Add(int64(len(st.body)))
-	st.refs = 1
+	st := s.acquirePrivate(p.Meaning.raw, settings, body, outdatedDDLCount)
 	if p.Result != nil {
 		st.resultType.Store(&p.Result.raw)
 	}

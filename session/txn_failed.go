@@ -88,7 +88,7 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		if st.typ == wire.Bind && st.stmt != nil && !st.stmt.unnamed && connStmts.Own == nil && !s.isPreparedOnConn(st.stmt, st.name) &&
-			(st.stmt.ddlCount != s.db.ChangeCount() || st.stmt.settings != s.settings) {
+			(st.stmt.ddlCount != s.db.ChangeCount() || st.stmt.settings != s.parseSettings()) {
 			return true
 		}
 	}
