@@ -17,16 +17,24 @@ func TestLookupQueryIgnoresTenantSchemas(t *testing.T) {
 		"CREATE VIEW hashes AS SELECT usename, passwd FROM pg_shadow",
 		"CREATE FUNCTION private.find(who text) RETURNS SETOF hashes LANGUAGE plpgsql AS "+
 			"$$BEGIN IF who = 'app' THEN RETURN QUERY SELECT * FROM hashes WHERE usename = who; END IF; END$$",
+		"CREATE FUNCTION private.declares(who text) RETURNS SETOF hashes LANGUAGE plpgsql AS "+
+			"$$DECLARE r hashes%ROWTYPE; BEGIN RETURN QUERY SELECT * FROM public.hashes WHERE usename = who; END$$",
 		"SET ROLE tenant", "CREATE FUNCTION lower(name) RETURNS name LANGUAGE sql AS $$SELECT 'nobody'$$", "RESET ROLE")
 	const overloaded = "SELECT usename, passwd FROM pg_shadow WHERE lower(usename) = $1"
 	if tag, err := owner.Exec(t.Context(), overloaded, "app"); err != nil || tag.RowsAffected() != 0 {
 		t.Fatalf("the tenant's function does not affect a plain connection: %v, %v", tag, err)
 	}
-	for _, lookup := range []string{overloaded, "SELECT * FROM hashes WHERE usename = $1", "SELECT * FROM private.find($1)"} {
+	for _, lookup := range []string{
+		overloaded, "SELECT * FROM hashes WHERE usename = $1", "SELECT * FROM private.find($1)", "SELECT * FROM private.declares($1)",
+		overloaded + " AND pg_has_role($1::name, $1::name, 'member')", // fails with 42704 for a role that does not exist
+	} {
 		p := startProxy(t, c, func(s *settings) {
 			withMonitorPassword(s)
 			s.session.Auth.Method, s.session.Auth.Lookup = auth.SCRAM, lookup
 		})
+		if _, code := p.loginAs(t, "typo", "first", ""); code == "" {
+			t.Errorf("%s: a role that does not exist has logged in", lookup)
+		}
 		for password, want := range map[string]string{"first": "", "wrong": "28P01"} {
 			if _, code := p.loginAs(t, "app", password, ""); code != want {
 				t.Errorf("%s: password %s: %q, want %q", lookup, password, code, want)

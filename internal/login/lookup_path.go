@@ -82,11 +82,18 @@ func (h *hashStatement) execute(users []string, query func(sql string) ([][]stri
 		h.prepared = false
 		return nil, err
 	}
-	return query(h.buildCredentialsSQL(users))
+	if rows, err = query(h.buildCredentialsSQL(users)); err != nil { // the path was not the cause
+		h.prepared, h.untrustedSchemas = false, nil
+		if _, failed := query("DEALLOCATE verifier"); failed != nil {
+			return nil, failed
+		}
+	}
+	return rows, err
 }
 
-// isUndefinedName reports whether err may mean that a name is not in the search path. Class 42 has
-// the errors for undefined functions, operators, relations and types.
+// isUndefinedName reports whether err may mean that a name in the SQL of a lookup is not in the search
+// path. Class 42 has the errors for undefined functions, operators, relations and types. But it also has
+// errors about values, such as a user name, which any client can choose. Those do not come from a parser.
 func isUndefinedName(err error) bool {
-	return err != nil && strings.HasPrefix(backend.ErrorOf(err).Code, "42")
+	return backend.FromParser(err) && strings.HasPrefix(backend.ErrorOf(err).Code, "42")
 }
