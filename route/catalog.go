@@ -42,15 +42,15 @@ type Catalog struct {
 	id uint64
 	// side effects of user-defined casts and operators on built-in types, which any expression may
 	// run
-	everywhere       effect
-	anyType          effect   // union of the side effects of all types' casts, constraints and operators
-	nonASCIIPins     effect   // the session state that any function or relation with a non-ASCII name may create
-	anyWriteRunsCode bool     // an assignment cast between built-in types has user code
-	lastingRelations bool     // reading or writing some relation may leave state that no reset removes
-	libraryTypes     bool     // an extension defines a type in a loadable library
-	hasNonASCIINames bool     // some table of side effects has the key anyNonASCIIName
-	hasLegacyNames   bool     // some of those names are not in UTF-8
-	settings         []string // custom settings that functions, views, policies and defaults read or set
+	everywhere                 effect
+	anyType                    effect // union of the side effects of all types' casts, constraints and operators
+	functionPins, relationPins pinsByOutline
+	anyWriteRunsCode           bool     // an assignment cast between built-in types has user code
+	lastingRelations           bool     // reading or writing some relation may leave state that no reset removes
+	libraryTypes               bool     // an extension defines a type in a loadable library
+	hasNonASCIINames           bool     // some table of side effects has outlines (catalog_outline.go)
+	hasLegacyNames             bool     // some of those names are not in UTF-8
+	settings                   []string // custom settings that functions, views, policies and defaults read or set
 }
 
 // columnFunction is a function that can be called like a column, as value.name.

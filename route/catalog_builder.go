@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"unicode"
-	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
@@ -335,6 +334,7 @@ func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool, work *bud
 			add(called)
 		} else if !lex.IsASCII(call) && !c.Has(call) { // the name may differ from the Catalog's in encoding or case
 			add(dynamicSQL)
+			add(c.functionPins.of([]byte(call)))
 		}
 	}
 	for _, word := range found.words {
@@ -417,43 +417,4 @@ func (b *catalogBuilder) listCustomSettings() {
 		add(&b.queries[i].code.effect)
 	}
 	b.settings = slices.Sorted(maps.Keys(names))
-}
-
-// anyNonASCIIName is the key of the combined side effects of all objects whose names are not ASCII.
-// A statement in another encoding, or a long name that the server truncates, may mean any of them.
-const anyNonASCIIName = "\x00"
-
-// summarizeNonASCIINames adds the key anyNonASCIIName to the tables that list only objects with side
-// effects, and computes nonASCIIPins.
-func (b *catalogBuilder) summarizeNonASCIINames() {
-	b.nonASCIIPins = noEffect
-	for _, table := range []map[string]effect{b.functions, b.relations} {
-		for name, e := range table {
-			if !lex.IsASCII(name) {
-				b.nonASCIIPins = b.nonASCIIPins.merge(effect{
-					reason: ReasonRead, pin: e.pin, scopedPin: e.scopedPin, schemas: e.schemas,
-					currval: e.currval, prepared: e.prepared, temporary: e.temporary, lasting: e.lasting,
-				})
-			}
-		}
-	}
-	isNonASCII := func(name string) bool {
-		if lex.IsASCII(name) {
-			return false
-		}
-		b.hasNonASCIINames, b.hasLegacyNames = true, b.hasLegacyNames || !utf8.ValidString(name)
-		return true
-	}
-	for _, table := range []map[string]effect{b.types, b.writeEffects} {
-		for name, e := range table {
-			if isNonASCII(name) {
-				table[anyNonASCIIName] = table[anyNonASCIIName].orNoEffect().merge(e)
-			}
-		}
-	}
-	for name, f := range b.columns {
-		if all := b.columns[anyNonASCIIName]; isNonASCII(name) {
-			b.columns[anyNonASCIIName] = columnFunction{all.orNoEffect().merge(f.effect), all.ofRow || f.ofRow}
-		}
-	}
 }

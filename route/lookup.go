@@ -88,11 +88,12 @@ func (w *sqlClassifier) checkNameForImplicitCalls(f *parenthesisLevel) {
 
 // implicitCallKey returns the key under which the current name is looked up in the tables that list
 // only objects with side effects. A miss there means that the name is harmless, so a name that
-// cannot be compared with the Catalog's gets the key anyNonASCIIName.
+// cannot be compared with the Catalog's is looked up by its outline.
 func (w *sqlClassifier) implicitCallKey() []byte {
 	name := w.foldedName(w.cur)
 	if len(name) == 0 || w.cat.hasNonASCIINames && !lex.IsASCII(name) && (w.cat.hasLegacyNames || !utf8.Valid(name)) {
-		return append(w.name[:0], anyNonASCIIName...)
+		var buf [lex.MaxName + 1]byte
+		return append(w.name[:0], appendOutlineOfWritten(buf[:0], name)...)
 	}
 	return name
 }
@@ -150,15 +151,15 @@ func (w *sqlClassifier) readRelation() {
 	w.recordUnloadedRelation(name) // matters only if the statement turns out to write
 	if !w.cat.tables.has(name) {
 		w.markNotRead(ReasonUnknownRelation)
-		w.addPinsIfNameIsMasked()
+		w.addPinsIfNameIsMasked(w.cat.relationPins)
 	}
 }
 
 // addPinsIfNameIsMasked handles the current name, which is not in the Catalog. If it is masked, no later
-// Catalog will have it either, and it may mean any object whose name is not ASCII.
-func (w *sqlClassifier) addPinsIfNameIsMasked() {
+// Catalog will have it either, and it may mean any object whose name has the same outline.
+func (w *sqlClassifier) addPinsIfNameIsMasked(pins pinsByOutline) {
 	if bytes.IndexByte(w.text(w.cur), maskByte) >= 0 {
-		w.applyEffect(w.cat.nonASCIIPins.orNoEffect())
+		w.applyEffect(pins.of(w.foldedName(w.cur)))
 	}
 }
 
@@ -196,7 +197,7 @@ func (w *sqlClassifier) readCall(f *parenthesisLevel) {
 		return
 	default:
 		w.markNotRead(ReasonUnknownFunction)
-		w.addPinsIfNameIsMasked()
+		w.addPinsIfNameIsMasked(w.cat.functionPins)
 		w.class.Nextval = true
 		if w.isCallEvaluatedAtRunTime() {
 			w.class.Sets = w.mergeSettings(w.class.Sets, AnySetting)

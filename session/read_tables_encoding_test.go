@@ -1,6 +1,7 @@
 package session_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -28,11 +29,18 @@ func TestNameInOtherEncoding(t *testing.T) {
 // cannot compare its name with the catalog's.
 func TestStateFromNameInOtherEncoding(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, `CREATE FUNCTION 種() RETURNS void LANGUAGE sql AS 'SELECT setseed(0.5)'; CREATE VIEW 表 AS SELECT 種() IS NULL`, nil)
+	_, p := startWithSchema(t, 1, `CREATE FUNCTION 種() RETURNS void LANGUAGE sql AS 'SELECT setseed(0.5)'; CREATE VIEW 表 AS SELECT 種() IS NULL;
+		CREATE FUNCTION sesión() RETURNS int LANGUAGE sql AS 'SELECT pg_backend_pid()'; CREATE FUNCTION año() RETURNS int LANGUAGE sql AS 'SELECT 1';
+		CREATE TABLE años (); CREATE TABLE sesión ();
+		CREATE FUNCTION `+strings.Repeat("é", 32)+`_cut() RETURNS void LANGUAGE sql AS 'SELECT setseed(0.5)'`, nil)
 	for _, c := range []struct{ encoding, sql, pinned string }{
 		{"SJIS", "SELECT \x8e\xed()", "setting"},
 		{"SJIS", "SELECT * FROM \x95\x5c", "setting"},
 		{"EUC_JP", "SELECT \xbc\xef()", "setting"},
+		{"LATIN1", "SELECT sesi\xf3n()", "process id"},
+		{"LATIN1", "SELECT a\xf1o() FROM a\xf1os, sesi\xf3n", ""},
+		{"SJIS", "DO $$BEGIN PERFORM \x8e\xed(); END$$", "setting"},
+		{"LATIN1", "SELECT " + strings.Repeat("\xe9", 32) + "_cut()", "setting, process id"}, // truncated, so it may be any function
 		{"SJIS", "SELECT length('\x8e\xed') AS \x8e\xed", ""},
 	} {
 		r := p.dialRaw(t, map[string]string{"client_encoding": c.encoding})
