@@ -11,7 +11,7 @@ const (
 	maxCatalogLoads = 3
 	maxMapLoads     = 2
 	slowLoad        = time.Second // a database is slow if its last load took this long
-	largeLoad       = 4 << 20     // or fetched more bytes than this, whose analysis may take that long
+	largeLoad       = 16 << 20    // or fetched more bytes than this, whose analysis may take several times that
 )
 
 // loadLimiter admits loads in the order of their arrival. Only one load of a slow database runs at a

@@ -84,7 +84,7 @@ func (d *Database) loadLoop() {
 		d.mu.Unlock()
 		start := time.Now()
 		p, err := d.keeper.fetchCatalog(login, try, &w)
-		if w.base == nil && w.took > 0 {
+		if w.base == nil && w.took > 0 || w.took >= slowLoad { // a quick load of a few relations says nothing about a full one
 			d.mu.Lock()
 			d.mu.took = w.took
 			d.mu.Unlock()
