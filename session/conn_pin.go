@@ -51,8 +51,7 @@ func (s *session) pinConnForSessionState(class *route.Class) {
 		return
 	}
 	pin := class.Pin
-	// The names of changed settings accumulate during a transaction.
-	if len(s.dirtySettings) > 2*route.MaxSettingsLen {
+	if len(s.dirtySettings) > maxDirtySettingsLen {
 		s.dirtySettings = route.AnySetting
 		s.setPinReasons(s.pins | route.PinSetting)
 	}

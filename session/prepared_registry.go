@@ -117,6 +117,9 @@ func (s *statementRegistry) unregister(st *statement) {
 }
 
 func (s *statementRegistry) unregisterLocked(st *statement) {
+	if !st.shared { // for example, an unnamed statement
+		return
+	}
 	if key := (statementKey{st.parseContext, st.stored.hash}); s.byBody[key] == st {
 		delete(s.byBody, key)
 	}

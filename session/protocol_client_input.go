@@ -181,6 +181,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 		}
 		st.stmt = s.lookupStatement(name)
 		if st.stmt != nil {
+			class = s.classifyStatement(st.stmt)
 			s.attachStatsEntryToBind(new(batch), &st)
 		}
 		fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
@@ -189,7 +190,6 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 			rest = after
 		} else if st.stmt != nil && s.serverConn.Statements.Own == nil {
 			st.name = string(name)
-			class = s.classifyStatement(st.stmt)
 			s.ensurePrepared(s.serverConn, st.stmt, st.name)
 			s.serverOut = wire.AppendBindHead(s.serverOut, portal, st.stmt.name, size-fixed)
 			rest = after

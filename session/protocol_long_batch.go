@@ -34,15 +34,24 @@ func (s *session) dropCompletedSteps() {
 	c.nextPending, c.nextUnsent = 0, c.nextUnsent-done
 }
 
-// startsWithLongMessage reports whether the batch's first message must be streamed, so that nothing is
-// known about the batch.
-func (b *batch) startsWithLongMessage() bool { return b.size == 0 && !b.complete }
+// startsWithLongMessage reports whether the batch's first message has the given type and must be streamed,
+// so that nothing else is known about the batch.
+func (s *session) startsWithLongMessage(b *batch, typ byte) bool {
+	return b.size == 0 && !b.complete && s.clientIn.Bytes()[0] == typ
+}
 
 // prepareFollowerTxnForCutBatch handles a batch that was cut off before its Sync or Flush, in a
-// transaction on a follower. The rest may read any table or create session state, so the transaction
-// moves to the leader if it can.
+// transaction on a follower. The rest may read any table or create session state.
 func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
-	if s.txnStatus == wire.InTx {
+	// The rest can become a batch of its own, and be checked as one. That needs a Sync, which would drop
+	// the open portals if the transaction block has ended.
+	splittable := b.size > 0 && !(b.class.Multi && b.class.MayEndTransaction())
+	pins := s.startsWithLongMessage(b, wire.Parse) // only this connection would have the statement
+	needsLeader := pins || b.size > 0 && !splittable
+	// A split between Bind and Execute would keep the transaction from moving later. So the leader is the
+	// safer place for it, as for a long message. But a read must not wait for the leader's pool.
+	prefersLeader := !splittable || s.cycle.unexecutedPortals > 0
+	if s.txnStatus == wire.InTx && (needsLeader || prefersLeader && !s.mustWaitForLeaderConn()) {
 		if movable, err := s.canMoveTxn(); err != nil {
 			return err
 		} else if movable {
@@ -50,14 +59,17 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 		}
 	}
 	switch {
-	// The rest becomes a batch of its own, and is checked as one. That needs a Sync, which would drop
-	// the open portals if the transaction block has ended.
-	case b.size > 0 && !(b.class.Multi && b.class.MayEndTransaction()):
+	case splittable:
 		b.endsWithFlush = true
 		return nil
-	case b.startsWithLongMessage() && s.clientIn.Bytes()[0] == wire.Parse: // only this connection would have the statement
+	case pins:
 		return errStateOnFollower
 	}
-	s.cycle.hasBind, s.recordedTxn.incomplete = true, true
-	return s.ensureTxnIsFresh(&batch{class: route.Class{Kind: route.Read}})
+	s.cycle.hasBind = true
+	err := s.ensureTxnIsFresh(anyRead())
+	s.recordedTxn.incomplete = s.recordedTxn.incomplete || err == nil && !s.onLeader
+	return err
 }
+
+// anyRead returns a batch that stands for reads of unknown tables.
+func anyRead() *batch { return &batch{class: route.Class{Kind: route.Read}} }

@@ -109,6 +109,128 @@ func TestLongRequestInFollowerTxn(t *testing.T) {
 	r.expectFatal("25006")
 }
 
+// beginOnServingFollower begins a READ ONLY transaction that holds a connection to a follower.
+func (r *rawClient) beginOnServingFollower(statements ...string) {
+	r.t.Helper()
+	eventually(r.t, "a transaction on the follower", func() bool {
+		if r.mustRun("begin read only", "select now()"); strings.Contains(r.showVariable("node"), " follower") {
+			return true
+		}
+		r.mustRun("rollback")
+		return false
+	})
+	for _, sql := range statements {
+		r.exchange(query(sql))
+	}
+}
+
+// TestLongReadDoesNotWaitForLeader checks that a transaction on a follower responds to long requests
+// while another transaction, perhaps of the same thread, holds the leader's pool.
+func TestLongReadDoesNotWaitForLeader(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table held ()", withOneConnection)
+	end := wireBytes(sync)
+	holder, r := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	r.sendBatch(parse("length", "select length($1)"))
+	holder.mustRun("begin", "lock held in access share mode")
+	for name, c := range map[string]struct {
+		request turn
+		want    string
+	}{
+		"long Bind":             {messageTurn(bind("", "length", strings.Repeat("x", 300_000)), execute("", 0), sync), "DataRow 300000"},
+		"long Bind after Parse": {messageTurn(parse("", "select length($1)"), bind("", "", strings.Repeat("x", 300_000)), execute("", 0), sync), "DataRow 300000"},
+		"long Query":            {query("select 5" + strings.Repeat(" ", 5<<20)), "DataRow 5"},
+		"many messages":         {rawTurn(slices.Repeat(wireBytes(parse("a", "select 1"), closeMsg('S', "a")), 2500), end), "CloseComplete"},
+	} {
+		r.beginOnServingFollower()
+		if got := r.exchange(c.request); !slices.Contains(got, c.want) || got[len(got)-1] != "ReadyForQuery T" {
+			t.Errorf("%s: %q", name, got[max(0, len(got)-4):])
+		}
+		r.mustRun("rollback")
+	}
+}
+
+// TestRequestThatEndsFailedFollowerTxn checks that a request which rolls back a failed transaction
+// and goes on reads no stale row, and that a request which fails leaves the savepoints alone.
+func TestRequestThatEndsFailedFollowerTxn(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v; create table unchanged ()",
+		func(s *settings) { s.session.LeaderWait, s.watch.Timeout = 500*time.Millisecond, time.Minute })
+	follower, writer := c.Followers()[0], p.connect(t, "")
+	end, flush, padding := wireBytes(sync), wireBytes(&pgproto3.Flush{}), strings.Repeat(" ", 5<<20)
+	longBind := wireBytes(bind("", "read", padding[:300_000]), execute("", 0))
+	longRead := slices.Concat(wireBytes(parse("", "select v from changed where $1 <> ''")), wireBytes(bind("", "", padding[:300_000]), execute("", 0)))
+	const savepoint, cursor = "savepoint s", "declare c cursor for table unchanged"
+	for i, e := range []struct {
+		name, before string
+		requests     []turn
+		refused      bool
+	}{
+		{"long read", savepoint, []turn{rawTurn(runExtended("rollback"), longRead, end)}, false},
+		{"long read after ROLLBACK TO", savepoint, []turn{rawTurn(runExtended("rollback to s"), longRead, end)}, false},
+		{"long Bind after ROLLBACK TO", savepoint, []turn{rawTurn(runExtended("rollback to s"), longBind, end)}, false},
+		{"Flush", savepoint, []turn{rawTurn(runExtended("rollback", "table changed"), flush, end)}, false},
+		{"Close first", savepoint, []turn{rawTurn(wireBytes(closeMsg('S', "x")), runExtended("rollback", "table changed"), end)}, false},
+		{"long Query", "select", []turn{query("rollback; table changed" + padding)}, false},
+		{"failed long Bind", savepoint, []turn{rawTurn(longBind, end), query("rollback to s"), query("table changed")}, true},
+		{"long Query with a savepoint", savepoint, []turn{query("rollback to s; table changed" + padding)}, true},
+		{"Parse first", savepoint, []turn{rawTurn(wireBytes(parse("x", "commit")), runExtended("rollback", "table changed"), end)}, true},
+		{"open cursor", cursor + ";" + savepoint, []turn{rawTurn(runExtended("rollback to s", "table changed"), end)}, true},
+	} {
+		r := p.dialRaw(t, nil)
+		r.sendBatch(parse("read", "select v from changed where $1 <> ''"))
+		r.beginOnServingFollower(append(strings.Split(e.before, ";"), "select 1/0")...)
+		pgtest.Must(t, follower.PauseReplay(t.Context()))
+		mustExec(t, writer, "update changed set v = v + 1")
+		var got []string
+		for _, request := range e.requests {
+			got = r.exchange(request)
+		}
+		if !slices.Contains(got, fmt.Sprint("DataRow ", i+1)) && !(e.refused && strings.HasPrefix(got[0], "ErrorResponse 25001")) {
+			t.Errorf("%s: %q, want %d", e.name, got, i+1)
+		}
+		pgtest.Must(t, follower.ResumeReplay(t.Context()))
+		if e.refused {
+			r.mustRun("rollback to s")
+		}
+		r.mustRun("rollback")
+	}
+}
+
+// TestFollowerTxnLeavesSessionUsable runs statements that create no state on the transaction's follower,
+// or that the proxy must refuse before they do.
+func TestFollowerTxnLeavesSessionUsable(t *testing.T) {
+	t.Parallel()
+	createTable(t, "usable")
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitCatalog(t)
+	cursor, big := query("declare c cursor for select 1"), strings.Repeat("x", 600_000)
+	var manySets []turn
+	for i := range 400 {
+		manySets = append(manySets, query(fmt.Sprintf("set local usable.a_long_name_of_a_setting_%d = 1", i)))
+	}
+	for _, c := range []struct {
+		name   string
+		before []string
+		turns  []turn
+		last   string
+	}{
+		{"failed", nil, []turn{query("select 1/0"), query("select setseed(0.5)")}, "ErrorResponse 25P02"},
+		{"client's names", nil, []turn{cursor, query("execute one"), messageTurn(bind("", "length", big), execute("", 0), sync)}, "CommandComplete SELECT"},
+		{"many settings", nil, manySets, "CommandComplete SET"},
+		{"large settings", []string{"set usable.a = '" + big + "'", "set usable.b = '" + big + "'"}, []turn{cursor, query("set work_mem = 100")}, "ErrorResponse 25006"},
+	} {
+		r := p.dialRaw(t, nil)
+		r.sendBatch(parse("one", "select 1"), parse("length", "select length($1)"))
+		r.mustRun(c.before...)
+		r.beginOnServingFollower()
+		if got := r.runConversation(c.turns); !strings.Contains(got[len(got)-2], c.last) {
+			t.Errorf("%s: %q, want %s", c.name, got[len(got)-2:], c.last)
+		}
+		r.mustRun("commit", "insert into usable values (1)")
+	}
+}
+
 // TestTooManySettingsPinToLeader checks that the SET which pins a session does not run on a follower.
 func TestTooManySettingsPinToLeader(t *testing.T) {
 	t.Parallel()

@@ -86,7 +86,7 @@ func (s *session) preparePoolForBatch(b *batch) error {
 //   - After that query, prepare statements that the batch only describes. Preparing takes a
 //     snapshot, which inside the batch would make a later SET TRANSACTION fail.
 func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
-	if err = s.setUpConnInFailedTxn(b); err != nil {
+	if err = s.setUpConnInFailedTxn(); err != nil {
 		return nil, err
 	}
 	if err = s.loadExtensionLibraries(); err != nil {

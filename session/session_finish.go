@@ -45,6 +45,9 @@ func (s *session) finishBatch(b *batch, err error) error {
 		}
 		return newTxnInStatementModeError()
 	}
+	if s.txnStatus == wire.Failed && c.readyStatus == wire.Failed && c.failedWithoutEffect() {
+		c.class.Pin = route.PinNone // the failed transaction refused the batch's first statement
+	}
 	s.txnStatus = c.readyStatus
 	if s.txnStatus == wire.Idle {
 		s.explainPortals = nil // portals end with their transaction

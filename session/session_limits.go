@@ -21,7 +21,8 @@ const (
 	maxSessionBytes = 48 << 20  // the most that one session may have
 	maxStoredBytes  = 128 << 20 // no session exceeds its share while the proxy stores this much
 
-	maxSettingsBytes = 1 << 20 // for the settings of one session
+	maxSettingsBytes    = 1 << 20   // for the settings of one session
+	maxDirtySettingsLen = 128 << 10 // for the names of the settings that one transaction changes
 
 	// entryOverhead is roughly what a stored statement or setting needs besides its text.
 	entryOverhead = 256
@@ -89,7 +90,11 @@ func (s *session) updateExcessBytes(incoming int) {
 // wouldExceedSettingsLimit reports whether a statement changes a setting that the proxy may not store.
 // That pins the session, so the statement must run on the leader.
 func (s *session) wouldExceedSettingsLimit(class *route.Class) bool {
-	return class.Sets != "" && class.Reset == route.ResetNone && areSettingsTooLarge(s.settings)
+	added := len(class.Sets)
+	if made := class.Made(); made != "" && !s.hasCustomSetting(made) {
+		added += len(made)
+	}
+	return added > 0 && (len(s.dirtySettings)+added+2 > maxDirtySettingsLen || class.Reset == route.ResetNone && areSettingsTooLarge(s.settings))
 }
 
 // areSettingsTooLarge reports whether a session has as many settings as the proxy stores.

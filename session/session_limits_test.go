@@ -56,6 +56,23 @@ func TestClientCannotFillMemory(t *testing.T) {
 		}, func(r *rawClient) {
 			r.expectRow("select length(current_setting('app.v0') || current_setting('app.v79'))", fmt.Sprint(400<<10))
 		}},
+		{"statements after different settings", 16 << 20, "", func(r *rawClient) {
+			for i := range 80 {
+				r.mustRun(fmt.Sprintf("set app.v = '%d%s'", i, padding[:500<<10]))
+				r.sendBatch(parse(fmt.Sprint(i), fmt.Sprint("select ", i)))
+			}
+		}, func(r *rawClient) {
+			r.expect(messageTurn(bind("", "7"), execute("", 0), sync), "BindComplete", "DataRow 7", "CommandComplete SELECT 1", "ReadyForQuery I")
+		}},
+		{"statements with a long search_path", 16 << 20, "", func(r *rawClient) {
+			r.mustRun("set search_path = " + strings.Repeat(strings.Repeat("x", 60)+",", 8000) + "public")
+			for i := range 80 {
+				r.mustRun(fmt.Sprintf("set time zone '%d:%d'", i/60, i%60))
+				r.sendBatch(parse(fmt.Sprint(i), fmt.Sprint("select ", i)))
+			}
+		}, func(r *rawClient) {
+			r.expect(messageTurn(bind("", "7"), execute("", 0), sync), "BindComplete", "DataRow 7", "CommandComplete SELECT 1", "ReadyForQuery I")
+		}},
 		{"one long setting", 16 << 20, "setting", func(r *rawClient) {
 			r.mustRun("begin", "set app.long = '"+strings.Repeat(padding, 3)+"'", "commit")
 		}, func(r *rawClient) {
@@ -121,6 +138,22 @@ func TestSharedStatementsCountOnce(t *testing.T) {
 		if pinned != (different == 1) {
 			t.Errorf("different statements: %d, pinned: %t", different, pinned)
 		}
+	}
+}
+
+// TestSearchPathDoesNotCopyStatements checks that the statements which replace a session's statements after
+// a change of search_path need no copy of their text.
+func TestSearchPathDoesNotCopyStatements(t *testing.T) {
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitCatalog(t)
+	for client := range 10 {
+		r := p.dialRaw(t, nil)
+		r.sendBatch(parse("s", "select 1 /*"+strings.Repeat("x", 1<<20)+"*/"))
+		r.mustRun(fmt.Sprint("set search_path = tenant", client))
+		r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
+	}
+	if stored := p.server.StoredBytes(); stored>>20 != 1 {
+		t.Errorf("the proxy stores %d bytes, want one copy", stored)
 	}
 }
 

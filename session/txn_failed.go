@@ -13,8 +13,8 @@ import (
 
 // leadingCommitOrRollback returns the batch's first statement if it is a COMMIT, ROLLBACK or savepoint
 // command that the server will run. Otherwise text is nil.
-func (s *session) leadingCommitOrRollback(b *batch) (text []byte, class route.Class, err error) {
-	if s.syntax.encoding == route.EncodingASCIISafe && b.complete && s.executesFirstStatement() {
+func (s *session) leadingCommitOrRollback() (text []byte, class route.Class, err error) {
+	if s.knowsFirstStatement() {
 		all := []byte(s.batchText())
 		text = route.First(all, s.syntax.standardStrings)
 		class = route.Classify(text, s.syntax.standardStrings, nil)
@@ -29,12 +29,18 @@ func (s *session) leadingCommitOrRollback(b *batch) (text []byte, class route.Cl
 	return nil, route.Class{}, err
 }
 
-// executesFirstStatement reports whether the current batch executes its first statement before any
-// other message could fail.
-func (s *session) executesFirstStatement() bool {
+// knowsFirstStatement reports whether the current batch executes its first statement before any other
+// message could fail, and whether the proxy can read that statement.
+func (s *session) knowsFirstStatement() bool {
 	steps := s.cycle.steps
+	if s.syntax.encoding != route.EncodingASCIISafe || len(steps) == 0 {
+		return false
+	}
 	if steps[0].typ == wire.Query {
 		return true
+	}
+	for len(steps) > 1 && steps[0].typ == wire.Close && steps[0].form == formNormal {
+		steps = steps[1:]
 	}
 	i := 0
 	if steps[0].typ == wire.Parse {
@@ -98,11 +104,11 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 // setUpConnInFailedTxn handles a batch that rolls back a failed transaction on the leader and then
 // runs more statements. It sets up the connection for those statements, and leaves the transaction
 // failed.
-func (s *session) setUpConnInFailedTxn(b *batch) error {
+func (s *session) setUpConnInFailedTxn() error {
 	if s.txnStatus != wire.Failed || !s.onLeader || !s.needsSetupAfterRollback(&s.cycle.class) {
 		return nil
 	}
-	text, class, err := s.leadingCommitOrRollback(b)
+	text, class, err := s.leadingCommitOrRollback()
 	if err != nil || text == nil {
 		return err
 	}
@@ -144,13 +150,19 @@ func (s *session) recoverFailedTxn(text string) (err error) {
 }
 
 // moveFailedTxnToLeader replaces a failed transaction on a follower with a failed transaction on
-// the leader, because the batch may need the leader after it rolls back.
+// the leader, because the batch may need the leader after it rolls back. If the transaction must stay,
+// it makes sure that the follower has what the rest of the batch may read.
 func (s *session) moveFailedTxnToLeader(b *batch) error {
-	if !b.class.Multi {
+	longQuery := s.startsWithLongMessage(b, wire.Query)
+	switch {
+	case longQuery && (s.recordedTxn.mayHaveSavepoints() || s.mustWaitForLeaderConn()),
+		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement():
+		return s.awaitCurrentTxnFollower()
+	case !b.class.Multi:
 		s.rollBackFailedFollowerTxn()
 		return nil
 	}
-	text, class, err := s.leadingCommitOrRollback(b)
+	text, class, err := s.leadingCommitOrRollback()
 	switch {
 	case err != nil || text == nil:
 		return err
@@ -162,12 +174,14 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 		return err
 	}
 	s.recordedTxn.appendRecordedStatement(recordedStatement{text: string(text)})
-	if movable, err := s.canMoveTxn(); err != nil {
+	movable, err := s.canMoveTxn()
+	if err == nil && movable {
+		err = s.moveTxnToLeader(b)
+	} else if err == nil {
+		err = s.ensureTxnIsFresh(anyRead())
+	}
+	if err != nil {
 		return err
-	} else if movable {
-		if err := s.moveTxnToLeader(b); err != nil {
-			return err
-		}
 	}
 	if s.forceTxnFailure(); s.serverConn == nil {
 		return &errTxnAborted

@@ -144,6 +144,11 @@ func (tr *recordedTxn) countReads() (n int) {
 	return n
 }
 
+// mayHaveSavepoints reports whether the transaction has run anything but its BEGIN and reads.
+func (tr *recordedTxn) mayHaveSavepoints() bool {
+	return tr.incomplete || len(tr.entries) > 1+tr.countReads()
+}
+
 // batchText returns the SQL text of the current batch's first statement, or the whole string of a
 // Query.
 func (s *session) batchText() string {
@@ -189,7 +194,7 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 		return "", err
 	case movable:
 		return "", s.moveTxnToLeader(b)
-	case class.Pin != route.PinNone || class.Reason == route.ReasonLocking:
+	case class.Pin != route.PinNone || class.Reason == route.ReasonLocking || s.wouldExceedSettingsLimit(class):
 		return "", errStateOnFollower
 	}
 	return "", s.rejectSequenceOrUnloggedRead(class)
@@ -238,11 +243,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 		s.setTablesRead(b)
 		defer s.clearTablesRead()
 	}
-	isCurrent := func() (bool, error) {
-		r, err := s.chooseNodeForRead(^(1 << uint(s.serverConn.Node)), false)
-		return err == nil && (r.why == placement.WhyStale || !r.onLeader && s.isReplayConfirmed()), err
-	}
-	if current, err := isCurrent(); current || err != nil {
+	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
 		return err
 	}
 	if movable, err := s.canMoveTxn(); err != nil {
@@ -250,11 +251,23 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	} else if movable {
 		return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
 	}
+	return s.awaitCurrentTxnFollower()
+}
+
+// isTxnFollowerCurrent reports whether a new read could run on the transaction's follower.
+func (s *session) isTxnFollowerCurrent() (bool, error) {
+	r, err := s.chooseNodeForRead(^(1 << uint(s.serverConn.Node)), false)
+	return err == nil && (r.why == placement.WhyStale || !r.onLeader && s.isReplayConfirmed()), err
+}
+
+// awaitCurrentTxnFollower waits until isTxnFollowerCurrent holds, for a transaction that cannot move. It
+// returns errSnapshotOnFollower after Options.LeaderWait.
+func (s *session) awaitCurrentTxnFollower() error {
 	savedPolicy, longWait := s.policy, *s.policy
 	longWait.Waits[longWait.Level] = placement.LevelWait{Set: true, Time: s.srv.options().LeaderWait}
 	s.policy = &longWait
 	defer func() { s.policy = savedPolicy }()
-	if current, err := isCurrent(); current || err != nil {
+	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
 		return err
 	}
 	return errSnapshotOnFollower
