@@ -45,10 +45,13 @@ func appendOutlineOfWritten(dst, name []byte) []byte {
 func mergeByOutline[T any](objects map[string]T, merge func(all, one T) T) map[string]T {
 	merged := make(map[string]T)
 	for name, value := range objects {
-		if !lex.IsASCII(name) {
-			for _, key := range []string{anyOutline, string(appendOutline(nil, []byte(name)))} {
-				merged[key] = merge(merged[key], value)
-			}
+		ascii := lex.IsASCII(name)
+		if !ascii {
+			key := string(appendOutline(nil, []byte(name)))
+			merged[key] = merge(merged[key], value)
+		}
+		if !ascii || len(name) > lex.MaxName-utf8.UTFMax { // truncation may have removed the other characters
+			merged[anyOutline] = merge(merged[anyOutline], value)
 		}
 	}
 	return merged
@@ -90,4 +93,14 @@ func addOutlines[T any](c *Catalog, table map[string]T, merge func(all, one T) T
 	outlines := mergeByOutline(table, merge)
 	c.hasNonASCIINames = c.hasNonASCIINames || len(outlines) > 0
 	maps.Copy(table, outlines)
+}
+
+// effectOfMaskedRelation returns what reading or writing a relation with the outline of word may do.
+func (c *Catalog) effectOfMaskedRelation(word string) effect {
+	outline := string(appendOutlineOfWritten(nil, []byte(word)))
+	e := c.writeEffects[outline].orNoEffect()
+	if pins, found := c.relationPins[outline]; found {
+		e = e.merge(pins).merge(dynamicSQL) // it may also change settings
+	}
+	return e
 }

@@ -39,6 +39,7 @@ func TestStateFromNameInOtherEncoding(t *testing.T) {
 		{"EUC_JP", "SELECT \xbc\xef()", "setting"},
 		{"LATIN1", "SELECT sesi\xf3n()", "process id"},
 		{"LATIN1", "SELECT a\xf1o() FROM a\xf1os, sesi\xf3n", ""},
+		{"SJIS", "DO $$BEGIN PERFORM FROM \x95\x5c; END$$", "setting"},
 		{"SJIS", "DO $$BEGIN PERFORM \x8e\xed(); END$$", "setting"},
 		{"LATIN1", "SELECT " + strings.Repeat("\xe9", 32) + "_cut()", "setting, process id"}, // truncated, so it may be any function
 		{"SJIS", "SELECT length('\x8e\xed') AS \x8e\xed", ""},
@@ -47,5 +48,27 @@ func TestStateFromNameInOtherEncoding(t *testing.T) {
 		if r.mustRun(c.sql); r.showVariable("pinned") != c.pinned {
 			t.Errorf("%s %q: pinned by %q, want %q", c.encoding, c.sql, r.showVariable("pinned"), c.pinned)
 		}
+	}
+}
+
+// TestNameThatTheServerChanges reads through functions in column notation whose names the server
+// truncates or converts, so that the catalog has them in another form.
+func TestNameThatTheServerChanges(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "CREATE DATABASE japanese TEMPLATE template0 ENCODING 'EUC_JP' LOCALE 'C'", useDefaultWait)
+	for database, name := range map[string]string{"postgres": strings.Repeat("a", 62) + "é", "japanese": strings.Repeat("é", 25)} {
+		conn := p.connect(t, "client_encoding=UTF8&default_query_exec_mode=simple_protocol&dbname="+database)
+		mustExec(t, conn, "CREATE TABLE outer_table AS SELECT 0 AS i", "CREATE TABLE inner_table AS SELECT 1 AS i",
+			"CREATE FUNCTION "+name+"(outer_table) RETURNS int STABLE LANGUAGE sql AS 'SELECT i FROM inner_table'")
+		read := "SELECT o." + name + " FROM outer_table o"
+		awaitFollower(t, conn, read)
+		pgtest.Must(t, c.Followers()[0].PauseReplay(t.Context()))
+		mustExec(t, conn, "UPDATE inner_table SET i = 2")
+		for range 20 { // the WAL stream must have reported the commit before the read could be stale
+			if got := queryInt(t, conn, read); got != 2 {
+				t.Fatalf("%s: read %d", database, got)
+			}
+		}
+		pgtest.Must(t, c.Followers()[0].ResumeReplay(t.Context()))
 	}
 }
