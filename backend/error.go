@@ -3,7 +3,6 @@ package backend
 import (
 	"errors"
 	"net"
-	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -75,12 +74,6 @@ func ErrorOf(err error) *wire.Error {
 		}
 	}
 	return &wire.Error{Severity: "FATAL", Code: sqlstate.UnableToConnect, Message: "could not connect to the server", Detail: innermostErrorText(err)}
-}
-
-// FromParser reports whether a server raised err while it parsed a statement or a function's source.
-func FromParser(err error) bool {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (e.Position != 0 || e.InternalPosition != 0 || strings.Contains(e.Where, "compilation of PL/pgSQL"))
 }
 
 // innermostErrorText returns the text of the innermost error. The wrapping errors contain the server's

@@ -3,9 +3,11 @@ package login
 import (
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // An operator's query in auth.lookup, and the functions that it calls, may rely on the monitoring
@@ -72,7 +74,7 @@ func (h *hashStatement) prepareOperatorQuery(lookup string, query func(sql strin
 // when they are reached, so any lookup may show that the query needs the whole search path.
 func (h *hashStatement) execute(users []string, query func(sql string) ([][]string, error)) ([][]string, error) {
 	rows, err := query(h.buildCredentialsSQL(users))
-	if h.prepareWithWholePath == nil || !isUndefinedName(err) {
+	if h.prepareWithWholePath == nil || !isUndefinedName(err) || mentionsAny(backend.ErrorOf(err).Message, users) {
 		return rows, err
 	}
 	if _, err = query("DEALLOCATE verifier"); err != nil {
@@ -83,7 +85,7 @@ func (h *hashStatement) execute(users []string, query func(sql string) ([][]stri
 		return nil, err
 	}
 	if rows, err = query(h.buildCredentialsSQL(users)); err != nil { // the path was not the cause
-		h.prepared, h.untrustedSchemas = false, nil
+		h.prepared = false
 		if _, failed := query("DEALLOCATE verifier"); failed != nil {
 			return nil, failed
 		}
@@ -91,9 +93,21 @@ func (h *hashStatement) execute(users []string, query func(sql string) ([][]stri
 	return rows, err
 }
 
-// isUndefinedName reports whether err may mean that a name in the SQL of a lookup is not in the search
-// path. Class 42 has the errors for undefined functions, operators, relations and types. But it also has
-// errors about values, such as a user name, which any client can choose. Those do not come from a parser.
+// isUndefinedName reports whether err may mean that a name is not in the search path. Class 42 has
+// the errors for undefined functions, operators, relations and types.
 func isUndefinedName(err error) bool {
-	return backend.FromParser(err) && strings.HasPrefix(backend.ErrorOf(err).Code, "42")
+	return err != nil && strings.HasPrefix(backend.ErrorOf(err).Code, "42") && backend.ErrorOf(err).Code != sqlstate.InsufficientPrivilege
+}
+
+// mentionsAny reports whether an error's message has a word of one of the user names. Any client can choose
+// that name, so such an error must not change the search path.
+func mentionsAny(message string, users []string) bool {
+	words := func(text string) []string {
+		return strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) })
+	}
+	inMessage := words(message)
+	return slices.ContainsFunc(users, func(user string) bool {
+		inName := words(user)
+		return len(inName) == 0 || slices.ContainsFunc(inName, func(word string) bool { return slices.Contains(inMessage, word) })
+	})
 }
