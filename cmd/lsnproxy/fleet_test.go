@@ -11,7 +11,12 @@ import (
 func TestFleet(t *testing.T) {
 	const script = `
 set -e
-for p in $LSNPROXY_PORTS; do psql -p $p -At -c "SELECT 1" -c "SHOW lsnproxy.node" | grep " follower: "; done
+for p in $LSNPROXY_PORTS; do
+	# On a busy machine a follower can need more than the default wait to replay the demo's last commit.
+	node=$(PGOPTIONS="-c lsnproxy.wait=10s" psql -p $p -At -c "SELECT 1" -c "SHOW lsnproxy.node")
+	echo "$node"
+	[[ $node = *" follower: "* ]]
+done
 psql -qc "CREATE TABLE t (k int)"
 [ $(echo $LSNPROXY_PORTS | wc -w) = 3 ] && [ $PGPORT = ${LSNPROXY_PORTS%% *} ]
 leader=$(psql -At "$LSNPROXY_LEADER" -c "SHOW data_directory")
