@@ -24,6 +24,8 @@ type Settings struct {
 	// Values holds the settings from the client's startup message and the settings that the session
 	// has changed since login. The values are in the format of SHOW, in the database's encoding.
 	Values map[string]string
+	// AtParse has only those Values that a statement keeps from its Parse. Package session sets it.
+	AtParse *Settings
 }
 
 // Of returns the session's current value of a setting that servers report.

@@ -61,7 +61,7 @@ type clientGreeting struct {
 // newServerGreeting builds the server's part of the login response from the ParameterStatus values
 // that the server has reported.
 func newServerGreeting(params map[string]string) *serverGreeting {
-	g := &serverGreeting{reportedNames: sortedKeys(params), syntax: defaultSyntax, settings: &backend.Settings{Begun: make(map[string]string, len(params))}}
+	g := &serverGreeting{reportedNames: sortedKeys(params), syntax: defaultSyntax, settings: &backend.Settings{Begun: make(map[string]string, len(params)), AtParse: noParseSettings}}
 	for name, value := range params {
 		if name == "in_hot_standby" {
 			value = "off" // the session can write, even if these parameters came from a follower
@@ -186,5 +186,7 @@ func (g *serverGreeting) initialSettings(startupSettings map[string]string) *bac
 	if len(own) == 0 {
 		return g.settings
 	}
-	return &backend.Settings{Begun: g.settings.Begun, Others: g.settings.Others, Brought: own, Values: own}
+	settings := &backend.Settings{Begun: g.settings.Begun, Others: g.settings.Others, Brought: own, Values: own}
+	settings.AtParse = settingsAtParse(settings)
+	return settings
 }

@@ -122,11 +122,12 @@ type statement struct {
 	hint    *variable.Hint // routing hint in the text, or nil
 
 	class            atomic.Pointer[cachedClass]
+	otherClass       atomic.Pointer[cachedOtherClass]
 	resultType       atomic.Pointer[string] // result type at the first Parse; nil if unknown
 	paramDescription atomic.Pointer[string] // the server's ParameterDescription; stored only if there are no result rows
 	accepted         atomic.Pointer[parseAcceptance]
 	parseContext     string            // identifies the settings that affect parsing
-	settings         *backend.Settings // the session's parseSettings at the first Parse
+	settings         *backend.Settings // the session's settings.AtParse at the first Parse
 	refs             int               // number of references from sessions; guarded by statementRegistry.mu
 	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
@@ -162,6 +163,30 @@ func (st *statement) classifyWithCatalog(c *route.Catalog) *cachedClass {
 	c.ApplyParameterTypes(&k.class, st.parameterTypes())
 	k.isSimpleRead = route.Mere(st.text(), &k.class) && !st.isProxyExplain()
 	st.class.Store(k)
+	return k
+}
+
+// cachedOtherClass is like cachedClass, for a session that does not read the text as the default syntax does.
+type cachedOtherClass struct {
+	catalogID uint64
+	reading   textReading
+	masked    []byte // nil if the text cannot be scanned
+	class     route.Class
+	hint      *variable.Hint
+}
+
+// classifyForReading is like classifyWithCatalog. Only the last result is cached.
+func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *cachedOtherClass {
+	if k := st.otherClass.Load(); k != nil && k.catalogID == c.ID() && k.reading == reading {
+		return k
+	}
+	k := &cachedOtherClass{catalogID: c.ID(), reading: reading, class: unreadableClass, hint: variable.ParseHint(reading.masked(st.text()))}
+	if text, ok := reading.maskForCatalog(st.text()); ok {
+		k.masked = text
+		k.class, _ = identify(text, reading.standardStrings, c)
+	}
+	c.ApplyParameterTypes(&k.class, st.parameterTypes())
+	st.otherClass.Store(k)
 	return k
 }
 

@@ -1,6 +1,8 @@
 package session
 
 import (
+	"crypto/sha256"
+
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -49,6 +51,9 @@ func (s *session) checkResultTypes() error {
 // oldType. If the statement must not run, it returns the ErrorResponse for the client.
 func (s *session) prepareAndCompareResultType(stmt *statement, name, oldType string) (errResponse []byte, err error) {
 	var newType string
+	if err = s.prepareIfSettingsDiffer(stmt, name); err != nil {
+		return nil, err
+	}
 	err = s.queryBeforeBatch(func() error {
 		s.ensureServerWriteBuffer()
 		s.ensurePrepared(s.serverConn, stmt, name)
@@ -95,7 +100,7 @@ func (s *session) queueDescribe(stmt *statement, name string) {
 // recordResultType stores a statement's result type from the RowDescription or NoData that responds
 // to an internal Describe.
 func (s *session) recordResultType(st *step, msg []byte) {
-	result := parseResultType(msg)
+	result := shortenResultType(parseResultType(msg))
 	s.cycle.resultType = result
 	if !st.stmt.resultType.CompareAndSwap(nil, &result) && *st.stmt.resultType.Load() != result && !s.cycle.internal {
 		s.handleChangedResultType(st.stmt, st.name, result)
@@ -126,4 +131,17 @@ func parseResultType(msg []byte) string {
 		kept = append(kept, rest[12:16]...) // type modifier
 		body = rest[18:]
 	}
+}
+
+// maxResultTypeLen limits what a statement keeps of its result type. A short statement can have a
+// result type of 100 kB, which the limits on stored statements do not count.
+const maxResultTypeLen = 1 << 10
+
+// shortenResultType replaces a long result type by its hash.
+func shortenResultType(result string) string {
+	if len(result) <= maxResultTypeLen {
+		return result
+	}
+	sum := sha256.Sum256([]byte(result))
+	return string(sum[:])
 }

@@ -75,3 +75,16 @@ func runAcrossSchemaChange(t *testing.T, addr, change string, inBlock bool) (see
 	seen = append(seen, simple(r, "SELECT count(*) FROM changed WHERE id = 2")...)
 	return seen
 }
+
+// TestResultCheckKeepsConstants checks that the comparison of result types after DDL does not prepare a
+// statement under later settings.
+func TestResultCheckKeepsConstants(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "SELECT", nil)
+	r := p.dialRaw(t, map[string]string{"TimeZone": "Asia/Tokyo"})
+	r.mustRun("begin", holdLeaderConn)
+	r.sendBatch(parse("s", "select timestamptz '2020-01-01 00:00'"))
+	r.mustRun("commit", "set time zone 'UTC'", "create table unrelated ()")
+	p.awaitCatalog(t)
+	r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 2019-12-31 15:00:00+00", "CommandComplete SELECT 1", "ReadyForQuery I")
+}

@@ -13,41 +13,31 @@ import (
 // for search_path (RevalidateCachedQuery in utils/cache/plancache.c). So when a connection must
 // prepare a session's statement after a SET, it does so under the statement's original settings.
 
-// noParseSettings is the result of parseSettings for most sessions.
+// noParseSettings is the result of settingsAtParse for most sessions.
 var noParseSettings = new(backend.Settings)
 
-// parseSettings returns the settings that a statement prepared now must remember. A statement that kept
-// all settings would keep up to maxSettingsBytes in memory, which no limit counts.
-func (s *clientSettings) parseSettings() *backend.Settings {
-	if s.cachedParseSettings == nil {
-		s.cachedParseSettings = noParseSettings
-		if values := valuesFixedAtParse(s.settings); values != nil {
-			s.cachedParseSettings = &backend.Settings{Values: values}
-		}
-	}
-	return s.cachedParseSettings
-}
-
-// valuesFixedAtParse returns the values of the settings that affect parsing, except search_path.
-func valuesFixedAtParse(settings *backend.Settings) (values map[string]string) {
+// settingsAtParse returns the value for settings.AtParse: the settings that affect parsing, except
+// search_path. A statement that kept all settings would keep up to maxSettingsBytes, which no limit counts.
+func settingsAtParse(settings *backend.Settings) *backend.Settings {
+	values := make(map[string]string)
 	for _, name := range setting.ParserSettings {
 		if value, ok := settings.Values[name]; ok && name != "search_path" {
-			if values == nil {
-				values = make(map[string]string)
-			}
 			values[name] = strings.Clone(value) // the value may be a part of a longer string
 		}
 	}
-	return values
+	if len(values) == 0 {
+		return noParseSettings
+	}
+	return &backend.Settings{Values: values}
 }
 
 // commandsToRestoreParseSettings returns the SQL commands that restore the settings that affect parsing,
 // except search_path, to the values they had when stmt was first prepared.
 func (s *clientSettings) commandsToRestoreParseSettings(stmt *statement) []string {
-	if stmt.settings == nil || stmt.settings == s.parseSettings() {
+	if stmt.settings == nil || stmt.settings == s.settings.AtParse {
 		return nil
 	}
-	return setting.Diff(s.parseSettings().Values, valuesFixedAtParse(stmt.settings)).Commands // an older process hands over all settings
+	return setting.Diff(s.settings.AtParse.Values, stmt.settings.Values).Commands
 }
 
 // prepareWithOriginalSettings finds the batch's statements that are not yet prepared on the
@@ -60,21 +50,25 @@ func (s *session) prepareWithOriginalSettings() error {
 	}
 	for i := c.nextUnsent; i < len(c.steps); i++ {
 		st := &c.steps[i]
-		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.parseSettings() || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
+		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.settings.AtParse || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
 			continue
 		}
-		commands := s.commandsToRestoreParseSettings(st.stmt)
-		if len(commands) == 0 {
-			continue
-		}
-		err := s.queryBeforeBatch(func() error {
-			return s.prepareWithSettings(commands, func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
-		})
-		if err != nil {
+		if err := s.prepareIfSettingsDiffer(st.stmt, st.name); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// prepareIfSettingsDiffer prepares a statement under its original settings, unless the session still has them.
+func (s *session) prepareIfSettingsDiffer(stmt *statement, name string) error {
+	commands := s.commandsToRestoreParseSettings(stmt)
+	if len(commands) == 0 {
+		return nil
+	}
+	return s.queryBeforeBatch(func() error {
+		return s.prepareWithSettings(commands, func() { s.ensurePrepared(s.serverConn, stmt, name) })
+	})
 }
 
 // prepareWithSettings runs the given commands and then calls the prepare function, inside a

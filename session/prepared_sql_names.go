@@ -192,7 +192,8 @@ func (s *session) queueStatementsUnderClientNames(sync func()) {
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, statementName(id))
 		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
 	}
-	for name, stmt := range stmts {
+	for _, name := range s.namesInParseOrder(stmts) {
+		stmt := stmts[name]
 		// Statements that must be prepared under their original settings are skipped here and
 		// prepared later.
 		if _, onConn := s.serverConn.Statements.Own[name]; !onConn && !(s.cycle.internal && len(s.commandsToRestoreParseSettings(stmt)) > 0) {
@@ -200,6 +201,20 @@ func (s *session) queueStatementsUnderClientNames(sync func()) {
 			sync()
 		}
 	}
+}
+
+// namesInParseOrder returns the names of stmts, with those of EXECUTE statements last. A server takes
+// the result type of an EXECUTE from its target, which must therefore exist.
+func (s *session) namesInParseOrder(stmts map[string]*statement) []string {
+	var names, executes []string
+	for name, stmt := range stmts {
+		if stmt.classifyWithCatalog(s.db.CatalogOrBuiltin()).class.Prepared == route.PreparedExecute {
+			executes = append(executes, name)
+		} else {
+			names = append(names, name)
+		}
+	}
+	return append(names, executes...)
 }
 
 // statementsIncludingPending returns the session's named statements as they will be after the pending
@@ -245,7 +260,7 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 	case st.typ == wire.Parse:
 		if st.form == formDuplicateName { // SQL may have deallocated the old statement
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.stmt, st.form = s.db.statements.acquire(s.statementSharingKey(), s.parseSettings(), body, s.db.ChangeCount()), formNormal
+			st.stmt, st.form = s.db.statements.acquire(s.statementSharingKey(), s.settings.AtParse, body, s.db.ChangeCount()), formNormal
 		}
 		if _, exists := connStmts.Own[st.name]; !exists {
 			st.nameChange = nameAdded

@@ -186,10 +186,11 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 				st.purpose = purposeExplain
 			}
 			class, fingerprint := s.classifyAndFingerprintSQL(text)
-			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
+			masked := s.syntax.masked(text)
+			s.attachStatsEntryOrBlock(b, &st, masked, &class, fingerprint)
 			b.mergeClass(class)
 			b.countLastStatementIfRead()
-			b.addHint(variable.ParseHint(s.syntax.masked(text)))
+			b.addHint(variable.ParseHint(masked))
 		} else {
 			b.mergeClass(malformedClass)
 		}
@@ -255,7 +256,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			if mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
 				parseContext = s.privateStatementKey()
 			}
-			st.stmt = s.db.statements.acquire(parseContext+mark, s.parseSettings(), body, s.db.ChangeCount())
+			st.stmt = s.db.statements.acquire(parseContext+mark, s.settings.AtParse, body, s.db.ChangeCount())
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}
@@ -387,10 +388,7 @@ func (s *session) classifySQL(text []byte) route.Class {
 
 // classifyAndFingerprintSQL returns the routing classification and the fingerprint of SQL text.
 func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fingerprint) {
-	text, ok := s.syntax.mask(text)
-	if s.syntax.encoding == route.EncodingASCIISafe && !isASCII(text) && !s.sendsNamesAsInCatalog() {
-		text, ok = route.MaskNonASCII(text)
-	}
+	text, ok := s.readingOf(isASCII(text)).maskForCatalog(text)
 	if !ok {
 		return unreadableClass, route.Unparsable
 	}
@@ -408,15 +406,47 @@ func (s *session) sendsNamesAsInCatalog() bool {
 	return client == "UTF8" || server == "SQL_ASCII" || client == "SQL_ASCII" && server == "UTF8"
 }
 
-func (s *session) classifyStatement(st *statement) route.Class {
-	if s.syntax != defaultSyntax || !st.ascii && !s.sendsNamesAsInCatalog() {
-		c := s.classifySQL(st.text())
-		s.db.CatalogOrBuiltin().ApplyParameterTypes(&c, st.parameterTypes())
-		return c
+// textReading is what the classification of a text depends on, besides the catalog.
+type textReading struct {
+	sqlSyntax
+	masksNames bool // names that are not ASCII cannot be compared with the catalog's
+}
+
+var defaultReading = textReading{sqlSyntax: defaultSyntax}
+
+// readingOf returns how the session reads a text. The encoding does not matter if the text is ASCII.
+func (s *session) readingOf(ascii bool) textReading {
+	if ascii {
+		return textReading{sqlSyntax: sqlSyntax{standardStrings: s.syntax.standardStrings}}
 	}
+	return textReading{s.syntax, s.syntax.encoding == route.EncodingASCIISafe && !s.sendsNamesAsInCatalog()}
+}
+
+// maskForCatalog is like mask, but also masks the names that could be taken for others.
+func (r textReading) maskForCatalog(text []byte) ([]byte, bool) {
+	if r.masksNames {
+		return route.MaskNonASCII(text)
+	}
+	return r.mask(text)
+}
+
+// readStatement returns the class of a prepared statement apart from the session's state, its masked
+// text, which is nil if it cannot be scanned, and its routing hint.
+func (s *session) readStatement(st *statement, names *route.Catalog) (class *route.Class, masked []byte, hint *variable.Hint) {
+	if reading := s.readingOf(st.ascii); reading != defaultReading {
+		k := st.classifyForReading(names, reading)
+		return &k.class, k.masked, k.hint
+	}
+	return &st.classifyWithCatalog(names).class, st.text(), st.hint
+}
+
+func (s *session) classifyStatement(st *statement) route.Class {
 	names := s.db.CatalogOrBuiltin()
-	c := st.classifyWithCatalog(names).class
-	s.adjustClassForSessionState(&c, st.text(), names)
+	class, masked, _ := s.readStatement(st, names)
+	c := *class
+	if masked != nil {
+		s.adjustClassForSessionState(&c, masked, names)
+	}
 	return c
 }
 
@@ -500,7 +530,8 @@ func (s *session) addStatementToBatch(b *batch, st *statement) {
 		return
 	}
 	b.mergeClass(s.classifyStatement(st))
-	b.addHint(s.syntax.hintOf(st))
+	_, _, hint := s.readStatement(st, s.db.CatalogOrBuiltin())
+	b.addHint(hint)
 	if b.numStatements == 1 && b.class.Prepared == route.PreparedNone { // do not cache the class of EXECUTE or DEALLOCATE, whose target may be a different statement next time
 		b.soleStmt = st
 	}

@@ -164,12 +164,18 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 			st.query = s.statsEntryForUnparsableSQL()
 		}
 	case wire.Parse:
-		name, _, ok := wire.CString(data[wire.HeaderLen:])
+		name, after, ok := wire.CString(data[wire.HeaderLen:])
 		if !ok {
 			return newProtocolError("statement name too long")
 		}
-		if len(name) > 0 && s.lookupStatement(name) != nil && s.serverConn.Statements.Own == nil {
-			s.queueStatementsUnderClientNames(func() {}) // so that the server finds the name in use
+		// With the client's names on the connection, the server itself finds a name in use. After a
+		// DEALLOCATE in this batch, the name may be free.
+		if len(name) > 0 && s.lookupStatement(name) != nil && s.serverConn.Statements.Own == nil && s.cycle.class.Reset < route.ResetDeallocate {
+			st.form, st.name, st.stmt, class = formDuplicateName, string(name), scratchStatement, malformedClass
+			s.queueParseUnderScratchName([]byte{0, 0, 0}) // so that the server finds the name in use
+			rest = after
+			s.serverOut = wire.AppendParseHead(s.serverOut, scratchStatement.name, size-(len(data)-len(after)))
+			break
 		}
 		st.setsUnnamed, st.unnamedID = len(name) == 0, backend.Unknown
 		st.form, st.name, st.stmt = formLongParse, string(name), newUnnamedStatement("", nil)

@@ -46,12 +46,9 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 	// The rest can become a batch of its own, and be checked as one. That needs a Sync, which would drop
 	// the open portals if the transaction block has ended.
 	splittable := b.size > 0 && !(b.class.Multi && b.class.MayEndTransaction())
-	pins := s.startsWithLongMessage(b, wire.Parse) // only this connection would have the statement
-	needsLeader := pins || b.size > 0 && !splittable
-	// A split between Bind and Execute would keep the transaction from moving later. So the leader is the
-	// safer place for it, as for a long message. But a read must not wait for the leader's pool.
-	prefersLeader := !splittable || s.cycle.unexecutedPortals > 0
-	if s.txnStatus == wire.InTx && (needsLeader || prefersLeader && !s.mustWaitForLeaderConn()) {
+	// A split between Bind and Execute would keep the transaction from moving later, so the leader is the
+	// safer place then too. But a read must not wait for the leader's pool.
+	if s.txnStatus == wire.InTx && (!splittable || s.cycle.unexecutedPortals > 0 && !s.mustWaitForLeaderConn()) {
 		if movable, err := s.canMoveTxn(); err != nil {
 			return err
 		} else if movable {
@@ -62,13 +59,39 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 	case splittable:
 		b.endsWithFlush = true
 		return nil
-	case pins:
+	case s.startsWithLongMessage(b, wire.Parse): // only this connection would have the statement
 		return errStateOnFollower
+	case s.txnStatus == wire.InTx && s.startsWithLongMessage(b, wire.Bind):
+		if err := s.checkLongBindOnFollower(); err != nil {
+			return err
+		}
 	}
-	s.cycle.hasBind = true
-	err := s.ensureTxnIsFresh(anyRead())
-	s.recordedTxn.incomplete = s.recordedTxn.incomplete || err == nil && !s.onLeader
-	return err
+	s.cycle.hasBind, s.recordedTxn.incomplete = true, true
+	return s.ensureTxnIsFresh(anyRead())
+}
+
+// checkLongBindOnFollower refuses a long Bind, in a transaction that cannot move, if its statement
+// needs the leader.
+func (s *session) checkLongBindOnFollower() error {
+	for s.clientIn.Len() < longMessagePrefix {
+		if err := s.growBufferAndReadClient(longMessagePrefix); err != nil {
+			return err
+		}
+	}
+	_, rest, _ := wire.CString(s.clientIn.Bytes()[wire.HeaderLen:])
+	name, _, _ := wire.CString(rest)
+	stmt := s.lookupStatement(name)
+	if stmt == nil {
+		return nil
+	}
+	class := s.classifyStatement(stmt)
+	return s.refuseOnFollower(&class, string(stmt.text()))
+}
+
+// isTxnForFollower reports whether the client is in a transaction that is on a follower or may begin on
+// one, and that could move to the leader.
+func (s *session) isTxnForFollower() bool {
+	return s.txnStatus != wire.Idle && !s.readOnly && (s.optimistic && s.recordedTxn.readOnly || s.serverConn != nil && !s.onLeader)
 }
 
 // anyRead returns a batch that stands for reads of unknown tables.

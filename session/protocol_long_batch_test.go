@@ -71,6 +71,8 @@ func TestLongRequestInFollowerTxn(t *testing.T) {
 		{"long Query", query("table changed" + padding), "25001"},
 		{"Parse that is not analyzed", rawTurn(runExtended("table changed"+padding), end), "25001"},
 		{"write after COMMIT", rawTurn(manyReads, runExtended("table changed", "commit", "delete from unchanged"), end), "25006"},
+		{"lock with a long Bind", rawTurn(wireBytes(parse("", lock+" where $1 <> ''"), bind("", "", padding), execute("", 0)), end), "25006"},
+		{"lock with a buffered Bind", rawTurn(wireBytes(parse("", lock+" where $1 <> ''"), bind("", "", padding[:300_000]), execute("", 0)), end), "25006"},
 		{"lock after many messages", rawTurn(manyReads, runExtended(lock), end), "25006"},
 		{"Parse that is not stored", rawTurn(runExtended("table changed"+strings.Repeat(padding, 7)), end), "25006"},
 	} {
@@ -139,7 +141,7 @@ func TestLongReadDoesNotWaitForLeader(t *testing.T) {
 	}{
 		"long Bind":             {messageTurn(bind("", "length", strings.Repeat("x", 300_000)), execute("", 0), sync), "DataRow 300000"},
 		"long Bind after Parse": {messageTurn(parse("", "select length($1)"), bind("", "", strings.Repeat("x", 300_000)), execute("", 0), sync), "DataRow 300000"},
-		"long Query":            {query("select 5" + strings.Repeat(" ", 5<<20)), "DataRow 5"},
+		"long Query":            {query("select 5" + strings.Repeat(" ", 3<<20)), "DataRow 5"},
 		"many messages":         {rawTurn(slices.Repeat(wireBytes(parse("a", "select 1"), closeMsg('S', "a")), 2500), end), "CloseComplete"},
 	} {
 		r.beginOnServingFollower()
@@ -194,6 +196,16 @@ func TestRequestThatEndsFailedFollowerTxn(t *testing.T) {
 			r.mustRun("rollback to s")
 		}
 		r.mustRun("rollback")
+	}
+
+	// A request that reads nothing does not need a current follower.
+	for _, encoding := range []string{"UTF8", "SJIS"} {
+		r := p.dialRaw(t, map[string]string{"client_encoding": encoding})
+		r.beginOnServingFollower(cursor, savepoint, "select 1/0")
+		pgtest.Must(t, follower.PauseReplay(t.Context()))
+		mustExec(t, writer, "update changed set v = v + 1")
+		r.mustRun("rollback to s; release s", "rollback")
+		pgtest.Must(t, follower.ResumeReplay(t.Context()))
 	}
 }
 

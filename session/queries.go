@@ -8,7 +8,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/querystats"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -81,14 +80,6 @@ func (x sqlSyntax) masked(text []byte) []byte {
 	return text
 }
 
-// hintOf returns the routing hint of a prepared statement.
-func (x sqlSyntax) hintOf(st *statement) *variable.Hint {
-	if x.encoding == route.EncodingASCIISafe || st.ascii {
-		return st.hint
-	}
-	return variable.ParseHint(x.masked(st.text()))
-}
-
 // recordParseSyntax stores the statement's fingerprint if the session has a non-default SQL syntax,
 // such as standard_conforming_strings = off, when the statement is prepared.
 func (st *statement) recordParseSyntax(x sqlSyntax) {
@@ -113,8 +104,8 @@ func (st *statement) fingerprint(k *cachedClass) route.Fingerprint {
 
 // attachStatsEntryOrBlock links a Query or Bind message to the statistics entry of its statement. If the
 // administrator has blocked the statement, it marks the message as blocked instead.
+// The text must be masked.
 func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) {
-	text = s.syntax.masked(text)
 	// Skip the check for blocked statements if the read began on the fast path (the shortcut). That
 	// path has already done the check, and the read may be running.
 	if !s.onShortcut() && s.capture == nil && s.markIfStatementBlocked(st, text, class, fingerprint) {
@@ -139,13 +130,13 @@ func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class
 // attachStatsEntryToBind links a Bind message to the statistics entry of its prepared statement, or marks the
 // message as blocked.
 func (s *session) attachStatsEntryToBind(b *batch, st *step) {
-	k := st.stmt.classifyWithCatalog(s.db.CatalogOrBuiltin())
-	class := &k.class
-	if s.syntax.encoding != route.EncodingASCIISafe && !st.stmt.ascii { // the cached class is for the unmasked text
-		masked, _ := identify(s.syntax.masked(st.stmt.text()), s.syntax.standardStrings, s.db.CatalogOrBuiltin())
-		class = &masked
+	names := s.db.CatalogOrBuiltin()
+	k := st.stmt.classifyWithCatalog(names)
+	class, text := &k.class, st.stmt.text()
+	if s.syntax.encoding != route.EncodingASCIISafe { // that class is for the unmasked text
+		class, text, _ = s.readStatement(st.stmt, names)
 	}
-	s.attachStatsEntryOrBlock(b, st, st.stmt.text(), class, st.stmt.fingerprint(k))
+	s.attachStatsEntryOrBlock(b, st, text, class, st.stmt.fingerprint(k))
 }
 
 // countsAsWrite reports whether the statistics should count a batch as a write. It is called only

@@ -28,6 +28,7 @@ func newLoadFixture(t *testing.T, change func(*settings)) *loadFixture {
 	c := sharedCluster(t)
 	p := startProxy(t, c, func(s *settings) {
 		s.pool.Size, s.pool.FallbackShare, s.watch.Weights, s.loops = 2, 75, []uint{1, 1, 0}, 2
+		s.watch.Timeout = time.Minute // a late health check would send reads to another node
 		if change != nil {
 			change(s)
 		}
@@ -127,7 +128,10 @@ func TestReadsAvoidFullFollowers(t *testing.T) {
 // error.
 func TestQueuedReadMoves(t *testing.T) {
 	t.Parallel()
-	f := newLoadFixture(t, func(s *settings) { s.session.Policy.Spent = placement.FallbackError })
+	f := newLoadFixture(t, func(s *settings) {
+		useLevelSession(s) // at auto, a background commit could decide in which queue the read begins
+		s.session.Policy.Spent = placement.FallbackError
+	})
 	conn := f.session()
 	for range 2 {
 		f.expectServed("control", conn, f.start(conn, "select 1"), 1)

@@ -30,11 +30,13 @@ const (
 
 // maxBufferedLen returns the maximum length of a message of type typ that is buffered whole. A
 // longer message is streamed to the server.
-func maxBufferedLen(typ byte) int {
-	switch typ {
-	case wire.Query:
+func (s *session) maxBufferedLen(typ byte) int {
+	switch {
+	case typ == wire.Query:
 		return maxQueryLen
-	case wire.Parse:
+	case typ == wire.Bind && s.isTxnForFollower(): // a streamed Bind would take the transaction to the leader
+		return maxQueryLen
+	case typ == wire.Parse:
 		return maxParseLen
 	}
 	return maxHeldBytes
@@ -50,7 +52,7 @@ func mayStoreStatement(size, own, stored int) bool {
 // mustStreamMessage reports whether the client message at the front of data, of which at least the
 // header has arrived, must be streamed to the leader instead of being buffered and stored.
 func (s *session) mustStreamMessage(data []byte, typ byte, size int) bool {
-	if size > maxBufferedLen(typ) {
+	if size > s.maxBufferedLen(typ) {
 		return true
 	}
 	if typ != wire.Parse || len(data) == wire.HeaderLen {
@@ -104,4 +106,20 @@ func areSettingsTooLarge(settings *backend.Settings) bool {
 		size += len(name) + len(value) + entryOverhead
 	}
 	return size > maxSettingsBytes
+}
+
+// textScan limits a search through the texts of a batch's prepared statements. A short batch can
+// use a long statement thousands of times.
+type textScan struct {
+	last  *statement
+	bytes int
+}
+
+// next returns the text to search for a message that uses st, which is empty if the previous message used
+// it too. ok is false past the limit, and the caller must then assume the worst.
+func (t *textScan) next(st *statement) (text []byte, ok bool) {
+	if st != t.last {
+		text, t.last, t.bytes = st.text(), st, t.bytes+st.textLen
+	}
+	return text, t.bytes <= maxQueryLen
 }

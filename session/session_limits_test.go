@@ -26,6 +26,10 @@ func TestClientCannotFillMemory(t *testing.T) {
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
 	padding := "/*" + strings.Repeat("x", 1<<20) + "*/"
+	wideColumns := "0"
+	for i := range 1500 {
+		wideColumns += fmt.Sprintf(", 0 AS c%060d", i)
+	}
 	for _, c := range []struct {
 		name   string
 		limit  int
@@ -72,6 +76,16 @@ func TestClientCannotFillMemory(t *testing.T) {
 			}
 		}, func(r *rawClient) {
 			r.expect(messageTurn(bind("", "7"), execute("", 0), sync), "BindComplete", "DataRow 7", "CommandComplete SELECT 1", "ReadyForQuery I")
+		}},
+		{"wide results", 16 << 20, "", func(r *rawClient) {
+			r.mustRun("create or replace view wide_results as select " + wideColumns)
+			for i := range 400 {
+				r.sendBatch(parse(fmt.Sprint(i), fmt.Sprint("table wide_results limit ", i)))
+			}
+		}, func(r *rawClient) {
+			r.expect(messageTurn(bind("", "0"), execute("", 0), sync), "BindComplete", "CommandComplete SELECT 0", "ReadyForQuery I")
+			r.mustRun("drop view wide_results")
+			p.awaitCatalog(t)
 		}},
 		{"one long setting", 16 << 20, "setting", func(r *rawClient) {
 			r.mustRun("begin", "set app.long = '"+strings.Repeat(padding, 3)+"'", "commit")
@@ -166,11 +180,32 @@ func TestLongParseOfNameInUse(t *testing.T) {
 	run := messageTurn(bind("", "s"), execute("", 0), sync)
 	for _, turns := range [][]turn{
 		{messageTurn(parse("s", "select 1"), sync), messageTurn(long, sync), run},
+		{messageTurn(parse("s", "select 1"), sync), rawTurn(runExtended("deallocate s"), wireBytes(long, sync)), run},
 		{messageTurn(parse("s", "select 1"), long, sync), run, messageTurn(closeMsg('S', "s"), long, sync), run},
 	} {
 		want := dialRaw(t, sharedCluster(t).Leader().Addr(), nil).runConversation(turns)
 		if got := p.dialRaw(t, nil).runConversation(turns); !slices.Equal(got, want) {
 			t.Errorf("got  %q\nwant %q", got, want)
 		}
+	}
+}
+
+// TestBindsOfLongStatementDoNotCopyIt checks that the work for a batch is not the product of a statement's
+// length and its number of executions. It counts allocations, which each search of the text makes.
+func TestBindsOfLongStatementDoNotCopyIt(t *testing.T) {
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitCatalog(t)
+	for _, encoding := range []string{"UTF8", "LATIN1", "SJIS"} {
+		r := p.dialRaw(t, map[string]string{"client_encoding": encoding, "TimeZone": "Asia/Tokyo"})
+		r.sendBatch(parse("s", "select /* é "+strings.Repeat("x", 1<<20)+"*/"))
+		r.mustRun("begin")
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		got := r.exchange(rawTurn(slices.Repeat(wireBytes(bind("", "s"), execute("", 0)), 500), wireBytes(sync)))
+		runtime.ReadMemStats(&after)
+		if allocated := (after.TotalAlloc - before.TotalAlloc) >> 20; allocated > 200 || got[len(got)-1] != "ReadyForQuery T" {
+			t.Errorf("%s: %d MB were allocated; %q", encoding, allocated, got[len(got)-2:])
+		}
+		r.mustRun("rollback")
 	}
 }

@@ -36,7 +36,6 @@ type clientSettings struct {
 	dirtySettings       string            // space-separated names of settings to query once the session is idle
 	parseContext        string            // encoded values of the settings that affect how statements are parsed
 	searchPath          string            // the value of search_path
-	cachedParseSettings *backend.Settings // nil until parseSettings needs it
 }
 
 // recordParameterStatus records the new value of a parameter whose ParameterStatus message is
@@ -312,6 +311,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	if !maps.Equal(values, s.settings.Values) {
 		changed := *s.settings
 		changed.Values = values
+		changed.AtParse = settingsAtParse(&changed)
 		s.settings = &changed
 		s.handleSettingsChange()
 	}
@@ -348,7 +348,6 @@ func parserSettingsKey(settings *backend.Settings) string {
 func (s *session) cacheDerivedSettings(parseContext string) {
 	s.defaultSerializable = s.settings.Values["default_transaction_isolation"] == "serializable"
 	s.searchPath = s.settings.Of("search_path")
-	s.cachedParseSettings = nil
 	s.cacheIdleSessionTimeout()
 	if len(parseContext) > entryOverhead { // every statement keeps its context, and search_path can be very long
 		parseContext = fmt.Sprintf("%x", sha256.Sum256([]byte(parseContext)))
@@ -372,7 +371,7 @@ func (s *session) handleSettingsChange() {
 		if st.isProxyExplain() {
 			parseContext += explainMark
 		}
-		replacement := s.db.statements.acquire(parseContext, s.parseSettings(), st.body, s.db.ChangeCount())
+		replacement := s.db.statements.acquire(parseContext, s.settings.AtParse, st.body, s.db.ChangeCount())
 		if params := st.paramDescription.Load(); params != nil {
 			replacement.paramDescription.CompareAndSwap(nil, params) // the server keeps the original parameter types
 		}

@@ -27,12 +27,17 @@ func (s *session) checkIfBatchUsesStartupDefaults() {
 		return
 	}
 	var texts [][]byte
+	var scan textScan
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
 		case st.typ == wire.Query && st.size > 0 && st.off+st.size <= s.clientIn.Len():
 			texts = append(texts, wire.Body(s.clientIn.Bytes()[st.off:st.off+st.size]))
 		case st.typ == wire.Bind && st.stmt != nil:
-			text, _, _ := wire.CString(st.stmt.body)
+			text, ok := scan.next(st.stmt)
+			if !ok {
+				s.defaultsUse = setting.ReadsDefaults
+				return
+			}
 			texts = append(texts, text)
 		}
 	}

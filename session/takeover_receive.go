@@ -129,6 +129,7 @@ func (a *Arrivals) decodeSettings(p *sessionState) ([]*backend.Settings, error) 
 		all[i] = &backend.Settings{
 			Begun: fromByteStringMap(read.Begun), Others: fromByteStringMap(read.Others), Brought: fromByteStringMap(read.Brought), Values: fromByteStringMap(read.Values),
 		}
+		all[i].AtParse = settingsAtParse(all[i])
 		a.settings[string(raw)] = all[i]
 	}
 	return all, nil
@@ -190,7 +191,7 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 		st := &p.Statements[i]
 		var stmtSettings *backend.Settings
 		if st.Settings >= 0 {
-			stmtSettings = settings[st.Settings]
+			stmtSettings = settings[st.Settings].AtParse
 		}
 		s.rememberStatement(st.Name.raw, s.db.statements.acquireRestoredStatement(st, stmtSettings, s.db.ChangeCount()))
 	}
@@ -257,6 +258,9 @@ func (s *statementRegistry) acquireRestoredStatement(p *preparedState, settings 
 	body := []byte(p.Body.raw)
 	if p.Name.raw == "" {
 		return newUnnamedStatement(p.Meaning.raw, body)
+	}
+	if p.Result != nil {
+		p.Result.raw = shortenResultType(p.Result.raw) // an older process sends all of it
 	}
 	if !p.Outdated {
 		st := s.acquire(p.Meaning.raw, settings, body, ddlCount)

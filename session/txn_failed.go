@@ -94,7 +94,7 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		if st.typ == wire.Bind && st.stmt != nil && !st.stmt.unnamed && connStmts.Own == nil && !s.isPreparedOnConn(st.stmt, st.name) &&
-			(st.stmt.ddlCount != s.db.ChangeCount() || st.stmt.settings != s.parseSettings()) {
+			(st.stmt.ddlCount != s.db.ChangeCount() || st.stmt.settings != s.settings.AtParse) {
 			return true
 		}
 	}
@@ -153,10 +153,9 @@ func (s *session) recoverFailedTxn(text string) (err error) {
 // the leader, because the batch may need the leader after it rolls back. If the transaction must stay,
 // it makes sure that the follower has what the rest of the batch may read.
 func (s *session) moveFailedTxnToLeader(b *batch) error {
-	longQuery := s.startsWithLongMessage(b, wire.Query)
 	switch {
-	case longQuery && (s.recordedTxn.mayHaveSavepoints() || s.mustWaitForLeaderConn()),
-		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement():
+	case s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
+		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement() && s.batchMayReadRows(b):
 		return s.awaitCurrentTxnFollower()
 	case !b.class.Multi:
 		s.rollBackFailedFollowerTxn()
@@ -177,7 +176,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	movable, err := s.canMoveTxn()
 	if err == nil && movable {
 		err = s.moveTxnToLeader(b)
-	} else if err == nil {
+	} else if err == nil && s.batchMayReadRows(b) {
 		err = s.ensureTxnIsFresh(anyRead())
 	}
 	if err != nil {
@@ -187,4 +186,31 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 		return &errTxnAborted
 	}
 	return nil
+}
+
+// batchMayReadRows reports whether any statement that the batch executes may read a table. The batch's
+// class does not tell that for several statements.
+func (s *session) batchMayReadRows(b *batch) bool {
+	for i := range s.cycle.steps {
+		switch st := &s.cycle.steps[i]; {
+		case st.typ == wire.Query:
+			text, _, _ := wire.CString(s.stepBody(st))
+			text, ok := s.syntax.mask(text)
+			if !ok {
+				return true
+			}
+			for part := range route.Statements(text, s.syntax.standardStrings) {
+				if class := route.Classify(part, s.syntax.standardStrings, nil); class.Kind != route.Empty && mayEvaluateExpressions(&class) {
+					return true
+				}
+			}
+		case st.typ == wire.Bind && st.stmt != nil:
+			if class := s.classifyStatement(st.stmt); mayEvaluateExpressions(&class) {
+				return true
+			}
+		case st.typ == wire.FunctionCall:
+			return true
+		}
+	}
+	return !b.complete && !b.endsWithFlush
 }

@@ -279,12 +279,15 @@ func (s *session) usesTxnStartTime(class *route.Class) bool {
 	if class.Timed {
 		return true
 	}
+	var scan textScan
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
 		case st.typ == wire.Query && route.Timely(s.syntax.masked(s.stepBody(st))):
 			return true
-		case st.typ == wire.Bind && st.stmt != nil && (route.Timely(s.syntax.masked(st.stmt.text())) || bindsTxnStartTime(s.stepBody(st))):
-			return true
+		case st.typ == wire.Bind && st.stmt != nil:
+			if text, ok := scan.next(st.stmt); !ok || route.Timely(s.syntax.masked(text)) || bindsTxnStartTime(s.stepBody(st)) {
+				return true
+			}
 		}
 	}
 	return false

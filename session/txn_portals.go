@@ -19,6 +19,7 @@ type portal struct {
 	stmt      *statement // nil if the portal cannot be recreated
 	bindTail  []byte     // the Bind body after the portal and statement names
 	entryText string     // the SQL to record when the portal is executed, for recreating the transaction on another server
+	tooLong   bool       // the statement and parameters are too long to keep
 	started   bool       // executed at least once
 	completed bool       // executed to completion
 }
@@ -56,13 +57,14 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 		return p
 	}
 	class := s.classifyStatement(stmt)
-	text, _, _ := wire.CString(stmt.body)
-	p.entryText = statementTextToRecord(&class, string(text))
-	if len(stmt.body) > maxHeldBytes { // a portal outlives its statement, and must not keep a long one in memory
-		if len(p.entryText) > len(readPlaceholder) {
-			p.entryText = unrecordableText
-		}
-	} else if class.Reason != route.ReasonCursor { // a cursor command cannot be repeated: the cursor may be closed, or would be reopened
+	text := unrecordableText
+	if stmt.textLen <= maxHeldBytes {
+		text = string(stmt.text())
+	}
+	p.entryText = statementTextToRecord(&class, text)
+	// A portal outlives its statement, and must not keep a long one in memory. A cursor command cannot
+	// be repeated: the cursor may be closed, or would be reopened.
+	if p.tooLong = len(stmt.body)+len(rest) > maxHeldBytes; !p.tooLong && class.Reason != route.ReasonCursor {
 		p.stmt, p.bindTail = stmt, slices.Clone(rest)
 	}
 	return p
@@ -143,7 +145,7 @@ func (tr *recordedTxn) restorablePortals(replaced bool) (names string, lost bool
 	for _, p := range tr.portals {
 		switch {
 		case p.name == "":
-			lost = !replaced && p.stmt != nil && !p.completed
+			lost = !replaced && (p.stmt != nil || p.tooLong) && !p.completed
 		case p.stmt != nil && p.completed && strings.Trim(p.name, safeNameChars) == "":
 			names += ",'" + p.name + "'"
 		}

@@ -194,10 +194,16 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 		return "", err
 	case movable:
 		return "", s.moveTxnToLeader(b)
-	case class.Pin != route.PinNone || class.Reason == route.ReasonLocking || s.wouldExceedSettingsLimit(class):
-		return "", errStateOnFollower
 	}
-	return "", s.rejectSequenceOrUnloggedRead(class)
+	return "", s.refuseOnFollower(class, s.batchText())
+}
+
+// refuseOnFollower returns the error, if any, for a statement in a transaction that cannot leave its follower.
+func (s *session) refuseOnFollower(class *route.Class, text string) error {
+	if class.Pin != route.PinNone || class.Reason == route.ReasonLocking || s.wouldExceedSettingsLimit(class) {
+		return errStateOnFollower
+	}
+	return s.rejectSequenceOrUnloggedRead(class, text)
 }
 
 // ensureTxnIsFresh waits for the transaction's follower, or moves the transaction to the leader, if the

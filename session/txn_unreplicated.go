@@ -18,7 +18,7 @@ var errUnreplicatedRead = &wire.Error{
 
 // rejectSequenceOrUnloggedRead returns errUnreplicatedRead if the batch may read a sequence or an
 // unlogged table.
-func (s *session) rejectSequenceOrUnloggedRead(class *route.Class) error {
+func (s *session) rejectSequenceOrUnloggedRead(class *route.Class, text string) error {
 	switch {
 	case class.Reason == route.ReasonDML || class.Reason == route.ReasonUtility: // the follower rejects the statement as a write
 		return nil
@@ -30,7 +30,6 @@ func (s *session) rejectSequenceOrUnloggedRead(class *route.Class) error {
 	// A relation is missing from the catalog, so ask the follower. Parsing a statement locks every
 	// relation that it reads, including through views, so pg_locks shows whether one of them is a
 	// sequence.
-	text := s.batchText()
 	var locked string
 	err := s.queryBeforeBatch(func() (err error) {
 		if err = s.queryIgnoringErrors(func() { s.queueParseUnderScratchName(append([]byte(text), 0, 0, 0)) }); err == nil {

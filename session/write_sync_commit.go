@@ -65,9 +65,13 @@ func (s *session) scanForSuppressedWarnings() {
 		return bytes.Contains(text, []byte(minMessagesSetting)) || bytes.Contains(text, []byte("CLIENT_MIN_MESSAGES"))
 	}
 	found := strings.Contains(c.class.Sets, minMessagesSetting) || c.class.Name == minMessagesSetting
+	var scan textScan
 	for i := c.nextUnsent; i < len(c.steps) && !found; i++ {
 		st := &c.steps[i]
-		found = mentions(s.clientIn.Bytes()[st.off:st.off+st.size]) || st.stmt != nil && mentions(st.stmt.body)
+		if found = mentions(s.clientIn.Bytes()[st.off : st.off+st.size]); !found && st.stmt != nil {
+			text, ok := scan.next(st.stmt)
+			found = !ok || mentions(text)
+		}
 	}
 	s.txnMaySuppressWarnings = s.txnMaySuppressWarnings || found
 }

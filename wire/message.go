@@ -202,6 +202,15 @@ func AppendParse(dst []byte, name string, rest []byte) []byte {
 	return endMessage(append(dst, rest...), start)
 }
 
+// AppendParseHead appends the beginning of a Parse message, up to the statement's name. The caller must
+// append rest more bytes.
+func AppendParseHead(dst []byte, name string, rest int) []byte {
+	start := len(dst)
+	dst = append(append(beginMessage(dst, Parse), name...), 0)
+	binary.BigEndian.PutUint32(dst[start+1:], uint32(len(dst)-start-1+rest))
+	return dst
+}
+
 // AppendTarget appends a Describe or Close message, according to typ, for the named prepared
 // statement.
 func AppendTarget(dst []byte, typ byte, name string) []byte {
