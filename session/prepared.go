@@ -166,30 +166,6 @@ func (st *statement) classifyWithCatalog(c *route.Catalog) *cachedClass {
 	return k
 }
 
-// cachedOtherClass is like cachedClass, for a session that does not read the text as the default syntax does.
-type cachedOtherClass struct {
-	catalogID uint64
-	reading   textReading
-	masked    []byte // nil if the text cannot be scanned
-	class     route.Class
-	hint      *variable.Hint
-}
-
-// classifyForReading is like classifyWithCatalog. Only the last result is cached.
-func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *cachedOtherClass {
-	if k := st.otherClass.Load(); k != nil && k.catalogID == c.ID() && k.reading == reading {
-		return k
-	}
-	k := &cachedOtherClass{catalogID: c.ID(), reading: reading, class: unreadableClass, hint: variable.ParseHint(reading.masked(st.text()))}
-	if text, ok := reading.maskForCatalog(st.text()); ok {
-		k.masked = text
-		k.class, _ = identify(text, reading.standardStrings, c)
-	}
-	c.ApplyParameterTypes(&k.class, st.parameterTypes())
-	st.otherClass.Store(k)
-	return k
-}
-
 // parseAcceptance records that a server parsed a statement without error. The record is valid only
 // for sessions with the same user and startup parameters, and only until the catalog changes.
 type parseAcceptance struct {

@@ -1,0 +1,157 @@
+package session
+
+import (
+	"github.com/lsnproxy/lsnproxy/internal/variable"
+	"github.com/lsnproxy/lsnproxy/route"
+)
+
+// Package route classifies a text from the catalog alone. This file adds what depends on the session: its
+// encoding, its prepared statements, and what its catalog may lack.
+
+// unreadableClass is the class of SQL text that the proxy cannot scan. Such a statement may have
+// any effect and create any session state.
+var unreadableClass = route.Class{
+	Reason: route.ReasonUnreadable, Pin: route.PinUnread, CopyIn: true, Prepared: route.PreparedAny, Currval: true, Nextval: true,
+}
+
+// classifySQL returns the class of SQL text, or unreadableClass if the text cannot be scanned.
+func (s *session) classifySQL(text []byte) route.Class {
+	c, _ := s.classifyAndFingerprintSQL(text)
+	return c
+}
+
+// classifyAndFingerprintSQL returns the routing classification and the fingerprint of SQL text.
+func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fingerprint) {
+	text, ok := s.readingOf(isASCII(text)).maskForCatalog(text)
+	if !ok {
+		return unreadableClass, route.Unparsable
+	}
+	names := s.db.CatalogOrBuiltin()
+	c, fingerprint := identify(text, s.syntax.standardStrings, names)
+	s.adjustClassForSessionState(&c, text, names)
+	return c, fingerprint
+}
+
+// sendsNamesAsInCatalog reports whether names that are not ASCII have the same bytes in the client's
+// statements as in the catalog. That has them in UTF-8, or unconverted if the database is SQL_ASCII.
+func (s *session) sendsNamesAsInCatalog() bool {
+	client, _ := s.reportedParam("client_encoding")
+	server, _ := s.reportedParam("server_encoding")
+	return client == "UTF8" || server == "SQL_ASCII" || client == "SQL_ASCII" && server == "UTF8"
+}
+
+// textReading is what the classification of a text depends on, besides the catalog.
+type textReading struct {
+	sqlSyntax
+	masksNames bool // names that are not ASCII cannot be compared with the catalog's
+}
+
+var defaultReading = textReading{sqlSyntax: defaultSyntax}
+
+// readingOf returns how the session reads a text. The encoding does not matter if the text is ASCII.
+func (s *session) readingOf(ascii bool) textReading {
+	if ascii {
+		return textReading{sqlSyntax: sqlSyntax{standardStrings: s.syntax.standardStrings}}
+	}
+	return textReading{s.syntax, s.syntax.encoding == route.EncodingASCIISafe && !s.sendsNamesAsInCatalog()}
+}
+
+// maskForCatalog is like mask, but also masks the names that could be taken for others.
+func (r textReading) maskForCatalog(text []byte) ([]byte, bool) {
+	if r.masksNames {
+		return route.MaskNonASCII(text)
+	}
+	return r.mask(text)
+}
+
+// cachedOtherClass is like cachedClass, for a session that does not read the text as the default syntax does.
+type cachedOtherClass struct {
+	catalogID uint64
+	reading   textReading
+	masked    []byte // nil if the text cannot be scanned
+	class     route.Class
+	hint      *variable.Hint
+}
+
+// classifyForReading is like classifyWithCatalog. Only the last result is cached.
+func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *cachedOtherClass {
+	if k := st.otherClass.Load(); k != nil && k.catalogID == c.ID() && k.reading == reading {
+		return k
+	}
+	k := &cachedOtherClass{catalogID: c.ID(), reading: reading, class: unreadableClass, hint: variable.ParseHint(reading.masked(st.text()))}
+	if text, ok := reading.maskForCatalog(st.text()); ok {
+		k.masked = text
+		k.class, _ = identify(text, reading.standardStrings, c)
+	}
+	c.ApplyParameterTypes(&k.class, st.parameterTypes())
+	st.otherClass.Store(k)
+	return k
+}
+
+// readStatement returns the class of a prepared statement apart from the session's state, its masked
+// text, which is nil if it cannot be scanned, and its routing hint.
+func (s *session) readStatement(st *statement, names *route.Catalog) (class *route.Class, masked []byte, hint *variable.Hint) {
+	if reading := s.readingOf(st.ascii); reading != defaultReading {
+		k := st.classifyForReading(names, reading)
+		return &k.class, k.masked, k.hint
+	}
+	return &st.classifyWithCatalog(names).class, st.text(), st.hint
+}
+
+func (s *session) classifyStatement(st *statement) route.Class {
+	names := s.db.CatalogOrBuiltin()
+	class, masked, _ := s.readStatement(st, names)
+	c := *class
+	if masked != nil {
+		s.adjustClassForSessionState(&c, masked, names)
+	}
+	return c
+}
+
+// adjustClassForSessionState extends the classification c with effects that depend on the session, such as
+// those of the prepared statements that an EXECUTE runs.
+func (s *session) adjustClassForSessionState(c *route.Class, text []byte, catalog *route.Catalog) {
+	if len(text) > maxQueryLen { // no catalog will help, so the text must not be saved for one
+		return
+	}
+	s.handleObjectsMissingFromCatalog(c, text, catalog)
+	s.mergeClassesOfExecuteTargets(c)
+	if c.Dynamic { // dynamic SQL may change any setting, so query them afterwards
+		c.Sets = route.Union(c.Sets, route.AnySetting)
+	}
+}
+
+// handleObjectsMissingFromCatalog marks a statement as possibly changing any setting if it calls an unknown
+// function, or if the triggers and views of its relations are unknown. It starts loading the
+// missing relations, and saves the statement to be classified again if a newer catalog may help.
+// The last argument is the catalog that produced the classification c; a newer catalog may have
+// been loaded since.
+func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, names *route.Catalog) {
+	if c.Unseen != "" {
+		s.db.LoadRelations(c)
+	} else if c.Reason == route.ReasonUnknownRelation && s.pins&route.PinTemporary == 0 && s.db.Catalog() != nil {
+		s.db.ReloadForUnknownRelation() // the relation may have been created by DDL that bypassed this proxy
+	}
+	if !c.Unknown() && !s.lacksRelationInfo(c) {
+		return
+	}
+	if s.catalogReloadMayClassify(c) || s.db.CatalogOrBuiltin() != names {
+		if s.cycle.unresolved == nil {
+			s.cycle.unresolved = make(map[string]unclassifiedStatementInfo)
+		}
+		s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{standardStrings: s.syntax.standardStrings, changesSchema: c.Schema, changesDefaults: c.Defaults}
+	}
+	c.Sets = route.Union(c.Sets, route.AnySetting)
+}
+
+// lacksRelationInfo reports whether the catalog may lack the triggers and views of the relations
+// that a statement uses.
+func (s *session) lacksRelationInfo(c *route.Class) bool {
+	return mayEvaluateExpressions(c) &&
+		(c.Kind == route.Write && (c.Unseen != "" || s.db.Catalog() == nil) || s.ranDDL && (c.Kind == route.Write || c.Kind == route.Read))
+}
+
+// mayEvaluateExpressions reports whether statements of this class have a place for a function call.
+func mayEvaluateExpressions(c *route.Class) bool {
+	return !c.Bare && c.Reason != route.ReasonTransaction && c.Reason != route.ReasonSavepoint && c.Reason != route.ReasonSetting
+}
