@@ -49,7 +49,8 @@ type Catalog struct {
 	lastingRelations           bool     // reading or writing some relation may leave state that no reset removes
 	libraryTypes               bool     // an extension defines a type in a loadable library
 	hasNonASCIINames           bool     // some table of side effects has outlines (catalog_outline.go)
-	hasLegacyNames             bool     // some of those names are not in UTF-8, or may not be as they were written
+	hasLegacyNames             bool     // some of those names are not in UTF-8
+	hasWideEncoding            bool     // the database's encoding is multibyte, but not UTF-8
 	settings                   []string // custom settings that functions, views, policies and defaults read or set
 }
 

@@ -152,8 +152,8 @@ func (b *catalogBuilder) addRow(row []string) error {
 		b.schemas.expose(row[colName], row[colDetail])
 	case "language": // DO can run code in the language
 		b.Catalog.native = true
-	case "converted": // the server's encoding can change where a name is truncated, and even its characters
-		b.Catalog.hasLegacyNames = true
+	case "converted": // the server's encoding can change where a name is truncated
+		b.Catalog.hasWideEncoding = true
 	case "held":
 		b.Catalog.incomplete = true
 	case "inherits", "cascades", "uses", "signature", "operand", "carries", "cast", "support", "plans":

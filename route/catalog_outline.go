@@ -1,7 +1,9 @@
 package route
 
 import (
+	"bytes"
 	"maps"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
@@ -85,21 +87,53 @@ func (b *catalogBuilder) summarizeNonASCIINames() {
 	})
 }
 
-// addOutlines adds the outlines of its names to one of the Catalog's tables.
+// addOutlines adds the outlines of its non-ASCII names to one of the Catalog's tables, and their lower-case forms.
 func addOutlines[T any](c *Catalog, table map[string]T, merge func(all, one T) T) {
 	for name := range table {
 		c.hasLegacyNames = c.hasLegacyNames || !utf8.ValidString(name)
 	}
 	outlines := mergeByOutline(table, merge)
 	c.hasNonASCIINames = c.hasNonASCIINames || len(outlines) > 0
+	lowered := make(map[string]T)
+	for name, value := range table {
+		if lower := strings.ToLower(name); lower != name && !lex.IsASCII(name) && utf8.ValidString(name) {
+			lowered[lower] = merge(lowered[lower], value)
+		}
+	}
+	for name, value := range lowered {
+		table[name] = merge(table[name], value)
+	}
 	maps.Copy(table, outlines)
+}
+
+// appendImplicitCallKey appends the key for a folded name that is not ASCII, in the tables that have outlines.
+func (c *Catalog) appendImplicitCallKey(dst, name []byte) []byte {
+	switch {
+	case c.hasLegacyNames || !utf8.Valid(name):
+		return appendOutlineOfWritten(dst, name)
+	case c.mayTruncate(string(name)):
+		return append(dst, anyOutline...)
+	}
+	return append(dst, bytes.ToLower(name)...) // a server with a single-byte encoding folds these letters too
+}
+
+// mayTruncate reports whether the server may truncate a name that fits in UTF-8, because its encoding
+// needs three bytes for a letter such as é.
+func (c *Catalog) mayTruncate(name string) bool {
+	size := 0
+	for _, r := range name {
+		if size++; r >= utf8.RuneSelf {
+			size += 2
+		}
+	}
+	return c.hasWideEncoding && size > lex.MaxName
 }
 
 // effectOfMaskedRelation returns what reading or writing a relation with the outline of word may do.
 func (c *Catalog) effectOfMaskedRelation(word string) effect {
-	outline := string(appendOutlineOfWritten(nil, []byte(word)))
-	e := c.writeEffects[outline].orNoEffect()
-	if pins, found := c.relationPins[outline]; found {
+	outline := appendOutlineOfWritten(nil, []byte(word))
+	e := c.writeEffects[string(outline)].orNoEffect()
+	if pins, found := c.relationPins[string(outline)]; found {
 		e = e.merge(pins).merge(dynamicSQL) // it may also change settings
 	}
 	return e

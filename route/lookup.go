@@ -2,7 +2,6 @@ package route
 
 import (
 	"bytes"
-	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
@@ -91,9 +90,12 @@ func (w *sqlClassifier) checkNameForImplicitCalls(f *parenthesisLevel) {
 // cannot be compared with the Catalog's is looked up by its outline.
 func (w *sqlClassifier) implicitCallKey() []byte {
 	name := w.foldedName(w.cur)
-	if len(name) == 0 || w.cat.hasNonASCIINames && !lex.IsASCII(name) && (w.cat.hasLegacyNames || !utf8.Valid(name)) {
+	switch {
+	case len(name) == 0:
+		return append(w.name[:0], anyOutline...)
+	case w.cat.hasNonASCIINames && !lex.IsASCII(name):
 		var buf [lex.MaxName + 1]byte
-		return append(w.name[:0], appendOutlineOfWritten(buf[:0], name)...)
+		return append(w.name[:0], w.cat.appendImplicitCallKey(buf[:0], name)...)
 	}
 	return name
 }
