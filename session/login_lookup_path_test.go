@@ -28,7 +28,8 @@ func TestLookupQueryIgnoresTenantSchemas(t *testing.T) {
 	}
 	for _, lookup := range []string{
 		overloaded, "SELECT * FROM hashes WHERE usename = $1", "SELECT * FROM private.find($1)", "SELECT * FROM private.declares($1)", "SELECT * FROM private.locks($1)",
-		overloaded + " AND pg_has_role($1::name, $1::name, 'member')", // fails with 42704 for a role that does not exist
+		overloaded + " AND pg_has_role($1::name, $1::name, 'member')",                                       // fails with 42704 for a role that does not exist
+		overloaded + " AND CASE WHEN $1 = 'app' THEN true ELSE ('pg_catalog.' || $1)::regclass IS NULL END", // and this with 42P01
 	} {
 		p := startProxy(t, c, func(s *settings) {
 			withMonitorPassword(s)

@@ -3,11 +3,9 @@ package login
 import (
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // An operator's query in auth.lookup, and the functions that it calls, may rely on the monitoring
@@ -63,7 +61,7 @@ func (h *hashStatement) prepareOperatorQuery(lookup string, query func(sql strin
 		h.untrustedSchemas, h.prepareWithWholePath = untrusted, nil
 		return prepare(usual)
 	}
-	if isUndefinedName(err) {
+	if err != nil && strings.HasPrefix(backend.ErrorOf(err).Code, "42") { // the class of errors for undefined names
 		return wholePath()
 	}
 	h.prepareWithWholePath = wholePath
@@ -71,10 +69,11 @@ func (h *hashStatement) prepareOperatorQuery(lookup string, query func(sql strin
 }
 
 // execute looks up the password hashes of users. The names in a function's body are resolved only
-// when they are reached, so any lookup may show that the query needs the whole search path.
+// when they are reached, so any lookup may show that the query needs the whole search path. Any
+// client can choose a user name, so an error about a value must not count.
 func (h *hashStatement) execute(users []string, query func(sql string) ([][]string, error)) ([][]string, error) {
 	rows, err := query(h.buildCredentialsSQL(users))
-	if h.prepareWithWholePath == nil || !isUndefinedName(err) || mentionsAny(backend.ErrorOf(err).Message, users) {
+	if h.prepareWithWholePath == nil || !backend.NotInSearchPath(err) {
 		return rows, err
 	}
 	if _, err = query("DEALLOCATE verifier"); err != nil {
@@ -91,23 +90,4 @@ func (h *hashStatement) execute(users []string, query func(sql string) ([][]stri
 		}
 	}
 	return rows, err
-}
-
-// isUndefinedName reports whether err may mean that a name is not in the search path. Class 42 has
-// the errors for undefined functions, operators, relations and types.
-func isUndefinedName(err error) bool {
-	return err != nil && strings.HasPrefix(backend.ErrorOf(err).Code, "42") && backend.ErrorOf(err).Code != sqlstate.InsufficientPrivilege
-}
-
-// mentionsAny reports whether an error's message has a word of one of the user names. Any client can choose
-// that name, so such an error must not change the search path.
-func mentionsAny(message string, users []string) bool {
-	words := func(text string) []string {
-		return strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) })
-	}
-	inMessage := words(message)
-	return slices.ContainsFunc(users, func(user string) bool {
-		inName := words(user)
-		return len(inName) == 0 || slices.ContainsFunc(inName, func(word string) bool { return slices.Contains(inMessage, word) })
-	})
 }

@@ -26,6 +26,7 @@ const (
 	InsufficientPrivilege        = "42501"
 	SyntaxError                  = "42601"
 	UndefinedFunction            = "42883"
+	UndefinedTable               = "42P01"
 	UndefinedObject              = "42704"
 	InsufficientResources        = "53000"
 	TooManyConnections           = "53300"
