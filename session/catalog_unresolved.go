@@ -36,7 +36,7 @@ type unclassifiedStatements struct {
 // unclassifiedStatementInfo records what was known about a statement when it ran, for classifying it again
 // after a catalog reload.
 type unclassifiedStatementInfo struct {
-	standardStrings bool // the value of standard_conforming_strings
+	reading         textReading
 	changesSchema   bool // the statement was known to be DDL
 	changesDefaults bool // the statement was known to change the defaults of new sessions
 }
@@ -208,7 +208,8 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, catalog *ro
 			s.task.Yield()
 			read = 0
 		}
-		c := route.Classify([]byte(text), info.standardStrings, catalog)
+		masked, _ := info.reading.maskForCatalog([]byte(text)) // it was masked before
+		c := route.Classify(masked, info.reading.standardStrings, catalog)
 		c.Schema, c.Defaults = c.Schema && !info.changesSchema, c.Defaults && !info.changesDefaults
 		all.mergeClass(c)
 	}

@@ -186,11 +186,10 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 				st.purpose = purposeExplain
 			}
 			class, fingerprint := s.classifyAndFingerprintSQL(text)
-			masked := s.syntax.masked(text)
-			s.attachStatsEntryOrBlock(b, &st, masked, &class, fingerprint)
+			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
 			b.mergeClass(class)
 			b.countLastStatementIfRead()
-			b.addHint(variable.ParseHint(masked))
+			b.addHint(variable.ParseHint(s.syntax.masked(text)))
 		} else {
 			b.mergeClass(malformedClass)
 		}
@@ -406,7 +405,7 @@ func (s *session) addStatementToBatch(b *batch, st *statement) {
 		return
 	}
 	b.mergeClass(s.classifyStatement(st))
-	_, _, hint := s.readStatement(st, s.db.CatalogOrBuiltin())
+	_, hint, _ := s.readStatement(st, s.db.CatalogOrBuiltin())
 	b.addHint(hint)
 	if b.numStatements == 1 && b.class.Prepared == route.PreparedNone { // do not cache the class of EXECUTE or DEALLOCATE, whose target may be a different statement next time
 		b.soleStmt = st

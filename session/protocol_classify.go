@@ -1,6 +1,8 @@
 package session
 
 import (
+	"bytes"
+
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 )
@@ -22,12 +24,12 @@ func (s *session) classifySQL(text []byte) route.Class {
 
 // classifyAndFingerprintSQL returns the routing classification and the fingerprint of SQL text.
 func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fingerprint) {
-	text, ok := s.readingOf(isASCII(text)).maskForCatalog(text)
+	masked, ok := s.readingOf(isASCII(text)).maskForCatalog(text)
 	if !ok {
 		return unreadableClass, route.Unparsable
 	}
 	names := s.db.CatalogOrBuiltin()
-	c, fingerprint := identify(text, s.syntax.standardStrings, names)
+	c, fingerprint := identify(masked, s.syntax.standardStrings, names)
 	s.adjustClassForSessionState(&c, text, names)
 	return c, fingerprint
 }
@@ -68,7 +70,7 @@ func (r textReading) maskForCatalog(text []byte) ([]byte, bool) {
 type cachedOtherClass struct {
 	catalogID uint64
 	reading   textReading
-	masked    []byte // nil if the text cannot be scanned
+	scanned   bool // the text could be split into tokens
 	class     route.Class
 	hint      *variable.Hint
 }
@@ -80,7 +82,7 @@ func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *
 	}
 	k := &cachedOtherClass{catalogID: c.ID(), reading: reading, class: unreadableClass, hint: variable.ParseHint(reading.masked(st.text()))}
 	if text, ok := reading.maskForCatalog(st.text()); ok {
-		k.masked = text
+		k.scanned = true
 		k.class, _ = identify(text, reading.standardStrings, c)
 	}
 	c.ApplyParameterTypes(&k.class, st.parameterTypes())
@@ -88,24 +90,33 @@ func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *
 	return k
 }
 
-// readStatement returns the class of a prepared statement apart from the session's state, its masked
-// text, which is nil if it cannot be scanned, and its routing hint.
-func (s *session) readStatement(st *statement, names *route.Catalog) (class *route.Class, masked []byte, hint *variable.Hint) {
+// readStatement returns the class of a prepared statement apart from the session's state, and its routing
+// hint. scanned is false if the text could not be split into tokens.
+func (s *session) readStatement(st *statement, names *route.Catalog) (class *route.Class, hint *variable.Hint, scanned bool) {
 	if reading := s.readingOf(st.ascii); reading != defaultReading {
 		k := st.classifyForReading(names, reading)
-		return &k.class, k.masked, k.hint
+		return &k.class, k.hint, k.scanned
 	}
-	return &st.classifyWithCatalog(names).class, st.text(), st.hint
+	return &st.classifyWithCatalog(names).class, st.hint, true
 }
 
 func (s *session) classifyStatement(st *statement) route.Class {
 	names := s.db.CatalogOrBuiltin()
-	class, masked, _ := s.readStatement(st, names)
+	class, _, scanned := s.readStatement(st, names)
 	c := *class
-	if masked != nil {
-		s.adjustClassForSessionState(&c, masked, names)
+	if c.Kind == route.Read && s.mayHaveBeenReadDifferently(st) {
+		c.Footprint = route.Footprint{}
+	}
+	if scanned {
+		s.adjustClassForSessionState(&c, st.text(), names)
 	}
 	return c
+}
+
+// mayHaveBeenReadDifferently reports whether the session's syntax has changed since it prepared st, in
+// a way that can move the end of a string. The statement may then read other tables than its class says.
+func (s *session) mayHaveBeenReadDifferently(st *statement) bool {
+	return (st.unusualFingerprint.Load() == nil) != (s.syntax == defaultSyntax) && bytes.IndexByte(st.text(), '\\') >= 0
 }
 
 // adjustClassForSessionState extends the classification c with effects that depend on the session, such as
@@ -139,7 +150,9 @@ func (s *session) handleObjectsMissingFromCatalog(c *route.Class, text []byte, n
 		if s.cycle.unresolved == nil {
 			s.cycle.unresolved = make(map[string]unclassifiedStatementInfo)
 		}
-		s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{standardStrings: s.syntax.standardStrings, changesSchema: c.Schema, changesDefaults: c.Defaults}
+		if _, saved := s.cycle.unresolved[string(text)]; !saved { // the lookup does not copy the text
+			s.cycle.unresolved[string(text)] = unclassifiedStatementInfo{reading: s.readingOf(isASCII(text)), changesSchema: c.Schema, changesDefaults: c.Defaults}
+		}
 	}
 	c.Sets = route.Union(c.Sets, route.AnySetting)
 }

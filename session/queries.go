@@ -104,7 +104,6 @@ func (st *statement) fingerprint(k *cachedClass) route.Fingerprint {
 
 // attachStatsEntryOrBlock links a Query or Bind message to the statistics entry of its statement. If the
 // administrator has blocked the statement, it marks the message as blocked instead.
-// The text must be masked.
 func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class *route.Class, fingerprint route.Fingerprint) {
 	// Skip the check for blocked statements if the read began on the fast path (the shortcut). That
 	// path has already done the check, and the read may be running.
@@ -132,11 +131,11 @@ func (s *session) attachStatsEntryOrBlock(b *batch, st *step, text []byte, class
 func (s *session) attachStatsEntryToBind(b *batch, st *step) {
 	names := s.db.CatalogOrBuiltin()
 	k := st.stmt.classifyWithCatalog(names)
-	class, text := &k.class, st.stmt.text()
+	class := &k.class
 	if s.syntax.encoding != route.EncodingASCIISafe { // that class is for the unmasked text
-		class, text, _ = s.readStatement(st.stmt, names)
+		class, _, _ = s.readStatement(st.stmt, names)
 	}
-	s.attachStatsEntryOrBlock(b, st, text, class, st.stmt.fingerprint(k))
+	s.attachStatsEntryOrBlock(b, st, st.stmt.text(), class, st.stmt.fingerprint(k))
 }
 
 // countsAsWrite reports whether the statistics should count a batch as a write. It is called only
@@ -154,7 +153,7 @@ func (s *session) statsEntryForStatement(text []byte, class *route.Class, finger
 	}
 	e := table.Find(key)
 	if e == nil {
-		normalized, check := route.Normalize(text, s.syntax.standardStrings)
+		normalized, check := route.Normalize(s.syntax.masked(text), s.syntax.standardStrings)
 		if check != fingerprint { // the syntax has changed since the statement was prepared
 			return s.statsEntryForUnparsableSQL()
 		}

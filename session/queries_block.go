@@ -62,7 +62,7 @@ func (s *session) markIfStatementBlocked(st *step, text []byte, class *route.Cla
 	}
 	blocked := s.srv.isBlocked(fingerprint) && isBlockable(class)
 	if !blocked && class.Multi && st.typ == wire.Query {
-		fingerprint, blocked = s.findBlockedStatement(text)
+		fingerprint, blocked = s.findBlockedStatement(s.syntax.masked(text))
 	}
 	if !blocked {
 		return false

@@ -51,6 +51,35 @@ func TestStateFromNameInOtherEncoding(t *testing.T) {
 	}
 }
 
+// TestUnrelatedNameDoesNotPin checks that a UTF-8 client of a database in another encoding is pinned only
+// by the table that it names.
+func TestUnrelatedNameDoesNotPin(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "CREATE DATABASE japanese TEMPLATE template0 ENCODING 'EUC_JP' LOCALE 'C'", nil)
+	params := map[string]string{"database": "japanese", "client_encoding": "UTF8"}
+	dialRaw(t, c.Leader().Addr(), params).mustRun("CREATE TABLE 顧客 (i int)", "CREATE TABLE 監査 (i int DEFAULT pg_backend_pid())")
+	awaitFollower(t, p.connect(t, "dbname=japanese&client_encoding=UTF8"), "TABLE 顧客")
+	for table, want := range map[string]string{"顧客": "", "監査": "process id"} {
+		r := p.dialRaw(t, params)
+		if r.mustRun("INSERT INTO " + table + " DEFAULT VALUES"); r.showVariable("pinned") != want {
+			t.Errorf("%s: pinned by %q, want %q", table, r.showVariable("pinned"), want)
+		}
+	}
+}
+
+// TestStatementKeepsItsSyntax reads through a statement in which a table is inside a string under the later syntax.
+func TestStatementKeepsItsSyntax(t *testing.T) {
+	t.Parallel()
+	_, p := startWithStalledFollower(t, useDefaultWait)
+	r := p.dialRaw(t, nil)
+	r.mustRun("SET standard_conforming_strings = off", "SET escape_string_warning = off")
+	r.sendBatch(parse("s", `SELECT length('\'') + (SELECT count(*) FROM hot) -- ')`))
+	r.mustRun("RESET standard_conforming_strings", "INSERT INTO hot VALUES (1)")
+	for range 20 { // the WAL stream must have reported the commit before the read could be stale
+		r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 2", "CommandComplete SELECT 1", "ReadyForQuery I")
+	}
+}
+
 // TestNameThatTheServerChanges reads through functions in column notation whose names the server
 // truncates or converts, so that the catalog has them in another form.
 func TestNameThatTheServerChanges(t *testing.T) {
