@@ -100,7 +100,7 @@ func (s *session) queueDescribe(stmt *statement, name string) {
 // recordResultType stores a statement's result type from the RowDescription or NoData that responds
 // to an internal Describe.
 func (s *session) recordResultType(st *step, msg []byte) {
-	result := shortenResultType(parseResultType(msg))
+	result := shortenResultType(parseResultType(msg), st.stmt.body)
 	s.cycle.resultType = result
 	if !st.stmt.resultType.CompareAndSwap(nil, &result) && *st.stmt.resultType.Load() != result && !s.cycle.internal {
 		s.handleChangedResultType(st.stmt, st.name, result)
@@ -133,13 +133,11 @@ func parseResultType(msg []byte) string {
 	}
 }
 
-// maxResultTypeLen limits what a statement keeps of its result type. A short statement can have a
-// result type of 100 kB, which the limits on stored statements do not count.
-const maxResultTypeLen = 1 << 10
-
-// shortenResultType replaces a long result type by its hash.
-func shortenResultType(result string) string {
-	if len(result) <= maxResultTypeLen {
+// shortenResultType replaces a result type by its hash if it is much longer than its statement. A short
+// statement can have a result type of 100 kB, which the limits on stored statements do not count. Other
+// result types stay whole, because an older process that takes over cannot compare a hash.
+func shortenResultType(result string, body []byte) string {
+	if len(result) <= 4<<10+2*len(body) {
 		return result
 	}
 	sum := sha256.Sum256([]byte(result))

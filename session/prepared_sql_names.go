@@ -91,6 +91,9 @@ func (s *session) prepareForSQLExecute(name string) error {
 	return err
 }
 
+// manyStatements is how many statements a session examines before it lets other sessions run.
+const manyStatements = 100
+
 // mergeClassesOfExecuteTargets extends the classification c of an SQL EXECUTE with the effects of the
 // protocol-level prepared statements that it may run. Those statements can be any SQL command.
 func (s *session) mergeClassesOfExecuteTargets(c *route.Class) {
@@ -102,6 +105,9 @@ func (s *session) mergeClassesOfExecuteTargets(c *route.Class) {
 	case route.PreparedAny:
 		for _, st := range s.statements {
 			s.mergeClassOfExecuteTarget(c, st)
+		}
+		if len(s.statements) > manyStatements && s.task != nil { // one batch can need this thousands of times
+			s.task.Yield()
 		}
 	}
 }

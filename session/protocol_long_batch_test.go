@@ -229,6 +229,7 @@ func TestFollowerTxnLeavesSessionUsable(t *testing.T) {
 	}{
 		{"failed", nil, []turn{query("select 1/0"), query("select setseed(0.5)")}, "ErrorResponse 25P02"},
 		{"client's names", nil, []turn{cursor, query("execute one"), messageTurn(bind("", "length", big), execute("", 0), sync)}, "CommandComplete SELECT"},
+		{"long value", nil, []turn{messageTurn(parse("", "select length(set_config('usable.v', $1, false))"), bind("", "", strings.Repeat(big, 5)), execute("", 0), sync)}, "CommandComplete SELECT"},
 		{"many settings", nil, manySets, "CommandComplete SET"},
 		{"large settings", []string{"set usable.a = '" + big + "'", "set usable.b = '" + big + "'"}, []turn{cursor, query("set work_mem = 100")}, "ErrorResponse 25006"},
 	} {

@@ -96,7 +96,8 @@ func (s *session) wouldExceedSettingsLimit(class *route.Class) bool {
 	if made := class.Made(); made != "" && !s.hasCustomSetting(made) {
 		added += len(made)
 	}
-	return added > 0 && (len(s.dirtySettings)+added+2 > maxDirtySettingsLen || class.Reset == route.ResetNone && areSettingsTooLarge(s.settings))
+	return added > 0 && (len(s.dirtySettings)+added+2 > maxDirtySettingsLen || s.cycle.batchLen > maxSettingsBytes ||
+		class.Reset == route.ResetNone && areSettingsTooLarge(s.settings))
 }
 
 // areSettingsTooLarge reports whether a session has as many settings as the proxy stores.
@@ -111,15 +112,24 @@ func areSettingsTooLarge(settings *backend.Settings) bool {
 // textScan limits a search through the texts of a batch's prepared statements. A short batch can
 // use a long statement thousands of times.
 type textScan struct {
-	last  *statement
-	bytes int
+	first  *statement
+	others map[*statement]bool
+	bytes  int
 }
 
-// next returns the text to search for a message that uses st, which is empty if the previous message used
-// it too. ok is false past the limit, and the caller must then assume the worst.
+// next returns the text to search for a message that uses st, which is nil if an earlier message used
+// it too. ok is false past the limit.
 func (t *textScan) next(st *statement) (text []byte, ok bool) {
-	if st != t.last {
-		text, t.last, t.bytes = st.text(), st, t.bytes+st.textLen
+	switch {
+	case st == t.first || t.others[st]:
+		return nil, true
+	case t.first == nil:
+		t.first = st
+	case t.others == nil:
+		t.others = map[*statement]bool{st: true}
+	default:
+		t.others[st] = true
 	}
-	return text, t.bytes <= maxQueryLen
+	t.bytes += st.textLen
+	return st.text(), t.bytes <= maxQueryLen
 }

@@ -209,3 +209,21 @@ func TestBindsOfLongStatementDoNotCopyIt(t *testing.T) {
 		r.mustRun("rollback")
 	}
 }
+
+// TestLongBatchKeepsSettings checks that a batch with more statement text than the proxy searches is not
+// taken for a reset of the client's startup settings.
+func TestLongBatchKeepsSettings(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitCatalog(t)
+	for _, size := range []int{5 << 10, 3 << 20} {
+		r := p.dialRaw(t, map[string]string{"options": "-c app.tenant=1"})
+		for _, name := range []string{"a", "b"} {
+			r.sendBatch(parse(name, "select /*"+strings.Repeat(name, size)+"*/"))
+		}
+		r.mustRun("set app.tenant = ''", "begin", holdLeaderConn)
+		r.exchange(rawTurn(slices.Repeat(wireBytes(bind("", "a"), execute("", 0), bind("", "b"), execute("", 0)), 500), wireBytes(sync)))
+		r.expectRow("select length(current_setting('app.tenant'))", "0")
+		r.mustRun("rollback")
+	}
+}

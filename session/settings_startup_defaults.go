@@ -34,9 +34,11 @@ func (s *session) checkIfBatchUsesStartupDefaults() {
 			texts = append(texts, wire.Body(s.clientIn.Bytes()[st.off:st.off+st.size]))
 		case st.typ == wire.Bind && st.stmt != nil:
 			text, ok := scan.next(st.stmt)
-			if !ok {
+			if !ok && (class.Sets != "" || class.Reset != route.ResetNone) {
 				s.defaultsUse = setting.ReadsDefaults
 				return
+			} else if !ok || text == nil {
+				text = []byte(readPlaceholder) // it resets nothing new, but may use what was reset
 			}
 			texts = append(texts, text)
 		}

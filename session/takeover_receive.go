@@ -260,7 +260,7 @@ func (s *statementRegistry) acquireRestoredStatement(p *preparedState, settings 
 		return newUnnamedStatement(p.Meaning.raw, body)
 	}
 	if p.Result != nil {
-		p.Result.raw = shortenResultType(p.Result.raw) // an older process sends all of it
+		p.Result.raw = shortenResultType(p.Result.raw, body) // an older process sends all of it
 	}
 	if !p.Outdated {
 		st := s.acquire(p.Meaning.raw, settings, body, ddlCount)

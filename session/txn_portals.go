@@ -3,6 +3,7 @@ package session
 import (
 	"slices"
 	"strings"
+	"unique"
 
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -61,7 +62,9 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	if stmt.textLen <= maxHeldBytes {
 		text = string(stmt.text())
 	}
-	p.entryText = statementTextToRecord(&class, text)
+	if p.entryText = statementTextToRecord(&class, text); len(p.entryText) > entryOverhead {
+		p.entryText = unique.Make(p.entryText).Value() // a batch can bind the statement thousands of times
+	}
 	// A portal outlives its statement, and must not keep a long one in memory. A cursor command cannot
 	// be repeated: the cursor may be closed, or would be reopened.
 	if p.tooLong = len(stmt.body)+len(rest) > maxHeldBytes; !p.tooLong && class.Reason != route.ReasonCursor {
