@@ -77,7 +77,7 @@ func ErrorOf(err error) *wire.Error {
 	return &wire.Error{Severity: "FATAL", Code: sqlstate.UnableToConnect, Message: "could not connect to the server", Detail: innermostErrorText(err)}
 }
 
-// NotInSearchPath reports whether err says that a function, operator, relation or type does not exist,
+// NotInSearchPath reports whether err says that an object that belongs in a schema does not exist,
 // so that another search path might help.
 func NotInSearchPath(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
@@ -86,10 +86,10 @@ func NotInSearchPath(err error) bool {
 		return false
 	case e.Code == sqlstate.UndefinedFunction:
 		return true
-	case e.Code == sqlstate.UndefinedTable, e.Code == sqlstate.UndefinedObject && e.File == "parse_type.c":
+	case e.Code == sqlstate.UndefinedTable, e.Code == sqlstate.UndefinedObject && (e.File == "parse_type.c" || e.File == "namespace.c"):
 		return !strings.Contains(e.Message, ".") // a qualified name does not depend on the path
 	}
-	return e.Code == sqlstate.SyntaxError && strings.Contains(e.Where, "compilation of PL/pgSQL") // as for %TYPE
+	return e.Code == sqlstate.SyntaxError && strings.Contains(e.Where, "PL/pgSQL") // as for %TYPE
 }
 
 // innermostErrorText returns the text of the innermost error. The wrapping errors contain the server's

@@ -50,7 +50,7 @@ type Catalog struct {
 	libraryTypes               bool     // an extension defines a type in a loadable library
 	hasNonASCIINames           bool     // some table of side effects has outlines (catalog_outline.go)
 	hasLegacyNames             bool     // some of those names are not in UTF-8
-	hasWideEncoding            bool     // the database's encoding is multibyte, but not UTF-8
+	bytesPerChar               int      // the most that the database's encoding needs, if it is multibyte and not UTF-8
 	settings                   []string // custom settings that functions, views, policies and defaults read or set
 }
 

@@ -153,7 +153,9 @@ func (b *catalogBuilder) addRow(row []string) error {
 	case "language": // DO can run code in the language
 		b.Catalog.native = true
 	case "converted": // the server's encoding can change where a name is truncated
-		b.Catalog.hasWideEncoding = true
+		if b.Catalog.bytesPerChar = 3; row[colName] == "EUC_TW" || row[colName] == "MULE_INTERNAL" {
+			b.Catalog.bytesPerChar = 4
+		}
 	case "held":
 		b.Catalog.incomplete = true
 	case "inherits", "cascades", "uses", "signature", "operand", "carries", "cast", "support", "plans":

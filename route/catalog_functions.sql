@@ -35,7 +35,7 @@ SELECT 'private', nspname::text, '', scope, '' FROM named WHERE scope <> ''
 UNION ALL
 SELECT 'language', lanname::text, '', '', '' FROM pg_catalog.pg_language WHERE lanispl AND lanname <> 'plpgsql'
 UNION ALL
-SELECT 'converted', '', '', '', '' WHERE pg_catalog.getdatabaseencoding() LIKE ANY (ARRAY['EUC%', 'MULE%'])
+SELECT 'converted', pg_catalog.getdatabaseencoding()::text, '', '', '' WHERE pg_catalog.getdatabaseencoding() LIKE ANY (ARRAY['EUC%', 'MULE%'])
 -- CHECK constraints of domains.
 UNION ALL
 SELECT 'domain', t.typname::text, '', n.scope, 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0)

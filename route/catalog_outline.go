@@ -118,15 +118,15 @@ func (c *Catalog) appendImplicitCallKey(dst, name []byte) []byte {
 }
 
 // mayTruncate reports whether the server may truncate a name that fits in UTF-8, because its encoding
-// needs three bytes for a letter such as é.
+// needs more bytes for a letter such as é.
 func (c *Catalog) mayTruncate(name string) bool {
 	size := 0
 	for _, r := range name {
 		if size++; r >= utf8.RuneSelf {
-			size += 2
+			size += c.bytesPerChar - 1
 		}
 	}
-	return c.hasWideEncoding && size > lex.MaxName
+	return c.bytesPerChar > 0 && size > lex.MaxName
 }
 
 // effectOfMaskedRelation returns what reading or writing a relation with the outline of word may do.

@@ -30,6 +30,11 @@ func (s *Server) watchDatabases() {
 					s.catalogs.InvalidateDatabase(name)
 				}
 			}
+			for name, oid := range oids {
+				if (*before)[name] != oid {
+					s.catalogs.RecordDatabaseExists(name)
+				}
+			}
 		}
 	})
 }

@@ -92,6 +92,25 @@ func TestReplacedDatabase(t *testing.T) {
 	}
 }
 
+// TestDatabaseThatReturns checks that the catalog is loaded again, without a new login, after a database's
+// name was missing for a while.
+func TestDatabaseThatReturns(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "CREATE DATABASE shop", nil)
+	admin, conn := connectDirect(t, c.Leader()), p.connect(t, "dbname=shop")
+	awaitFollower(t, conn, "SELECT FROM pg_class LIMIT 1")
+	mustExec(t, admin, "CREATE DATABASE shop_new")
+	eventually(t, "the database is renamed", func() bool {
+		p.pool.Vacate(0, "shop")
+		_, err := admin.Exec(t.Context(), "ALTER DATABASE shop RENAME TO shop_old")
+		return err == nil
+	})
+	eventually(t, "the catalog is discarded", func() bool { return !p.server.HasCatalog("shop") })
+	time.Sleep(2 * time.Second) // a load must find the database missing, which nothing reports
+	mustExec(t, admin, "ALTER DATABASE shop_new RENAME TO shop")
+	eventually(t, "the catalog is loaded", func() bool { return p.server.HasCatalog("shop") })
+}
+
 // TestReadOnlySessionsAfterPromotion promotes the follower of read-only sessions between two health
 // checks. Some sessions hold their connection, and others try to write all the time.
 func TestReadOnlySessionsAfterPromotion(t *testing.T) {

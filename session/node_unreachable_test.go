@@ -112,6 +112,8 @@ func TestReadLeavesUnreachableFollowers(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), func(s *settings) {
 		useLinks(s)
+		beginOnServer(s)   // so that the transaction holds a connection, and BEGIN needs one
+		useLevelSession(s) // so that each session stays on the follower where it left a connection
 		s.session.Silence, s.pool.Connect = time.Hour, time.Hour
 	})
 	p.awaitFollowers(t, 2)

@@ -88,3 +88,18 @@ func TestResultCheckKeepsConstants(t *testing.T) {
 	p.awaitCatalog(t)
 	r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 2019-12-31 15:00:00+00", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
+
+// TestConstantsFollowTheSettingsAtParse prepares a statement before the proxy has stored a new time zone,
+// and runs it later on a follower.
+func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
+	t.Parallel()
+	prepare, run := wireBytes(parse("s", "select extract(epoch from timestamptz '2024-01-01 00:00')"), sync), messageTurn(bind("", "s"), execute("", 0), sync)
+	const set, local = "set time zone 'Asia/Tokyo'", "set local time zone 'Asia/Tokyo'"
+	expectSameAsDirect(t, map[string][]turn{
+		"same batch":          {rawTurn(runExtended(set), prepare), run, query("reset time zone"), run},
+		"transaction":         {query("begin"), query(set), rawTurn(prepare), query("commit"), run},
+		"local":               {query("begin"), query(local), rawTurn(prepare), query("commit"), run},
+		"local in same batch": {query("begin"), rawTurn(runExtended(local), prepare), query("commit"), run},
+		"local afterwards":    {rawTurn(prepare), query("begin read only"), query(local), run, query("commit"), run},
+	})
+}

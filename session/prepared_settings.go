@@ -1,10 +1,13 @@
 package session
 
 import (
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -31,13 +34,52 @@ func settingsAtParse(settings *backend.Settings) *backend.Settings {
 	return &backend.Settings{Values: values}
 }
 
+// reportedParserSettings are the settings that affect constants and that a server reports with each
+// ReadyForQuery. The proxy knows their values inside a transaction too, and those of SET LOCAL.
+var reportedParserSettings = [...]string{"datestyle", "intervalstyle", "standard_conforming_strings", "timezone"}
+
+// currentParseSettings returns s.settings.AtParse, with the changes that the open transaction is known to have made.
+func (s *clientSettings) currentParseSettings() *backend.Settings {
+	current := s.settings.AtParse
+	if len(s.reportedParams) == 0 {
+		return current
+	}
+	for _, name := range reportedParserSettings {
+		if value, reported := s.reportedParam(name); reported && value != s.settings.Of(name) {
+			values := map[string]string{}
+			maps.Copy(values, current.Values)
+			values[name] = value
+			current = &backend.Settings{Values: values}
+		}
+	}
+	return current
+}
+
+// namesReportedParserSetting reports whether statements of this class may set one of reportedParserSettings.
+func namesReportedParserSetting(class *route.Class) bool {
+	return slices.ContainsFunc(reportedParserSettings[:], func(name string) bool {
+		return class.Name == name || strings.Contains(class.Sets, name)
+	})
+}
+
+// recordSettingsOfLateParses gives the statements that the finished batch prepared after a SET the
+// settings that the server has reported since. Such a statement is private to the session.
+func (s *session) recordSettingsOfLateParses() {
+	for i := range s.cycle.steps {
+		if st := &s.cycle.steps[i]; st.followsSet && st.applied {
+			st.stmt.settings = s.currentParseSettings()
+		}
+	}
+}
+
 // commandsToRestoreParseSettings returns the SQL commands that restore the settings that affect parsing,
 // except search_path, to the values they had when stmt was first prepared.
 func (s *clientSettings) commandsToRestoreParseSettings(stmt *statement) []string {
-	if stmt.settings == nil || stmt.settings == s.settings.AtParse {
+	current := s.currentParseSettings()
+	if stmt.settings == nil || stmt.settings == current {
 		return nil
 	}
-	return setting.Diff(s.settings.AtParse.Values, stmt.settings.Values).Commands
+	return setting.Diff(current.Values, stmt.settings.Values).Commands
 }
 
 // prepareWithOriginalSettings finds the batch's statements that are not yet prepared on the
@@ -50,7 +92,7 @@ func (s *session) prepareWithOriginalSettings() error {
 	}
 	for i := c.nextUnsent; i < len(c.steps); i++ {
 		st := &c.steps[i]
-		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.settings.AtParse || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
+		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
 			continue
 		}
 		if err := s.prepareIfSettingsDiffer(st.stmt, st.name); err != nil {

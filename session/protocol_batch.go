@@ -251,11 +251,16 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			st.stmt, st.form = existing, formDuplicateName
 			b.mergeClass(s.classifySQL(text)) // the name is in use, but the Parse still succeeds if DEALLOCATE has removed the old statement
 		} else {
-			parseContext := s.statementSharingKey()
+			parseContext, settings := s.statementSharingKey(), s.currentParseSettings()
 			if mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
 				parseContext = s.privateStatementKey()
+				st.followsSet = namesReportedParserSetting(&b.class) || namesReportedParserSetting(&s.cycle.class)
 			}
-			st.stmt = s.db.statements.acquire(parseContext+mark, s.settings.AtParse, body, s.db.ChangeCount())
+			if st.followsSet || settings != s.settings.AtParse { // the same text may mean something else than earlier in the session
+				st.stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
+			} else {
+				st.stmt = s.db.statements.acquire(parseContext+mark, settings, body, s.db.ChangeCount())
+			}
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}

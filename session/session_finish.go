@@ -39,6 +39,9 @@ func (s *session) finishBatch(b *batch, err error) error {
 			return err
 		}
 	}
+	if c.paramReported || c.class.Sets != "" {
+		s.recordSettingsOfLateParses()
+	}
 	if s.inTxnInStatementMode() {
 		if err := s.flushToClient(); err != nil {
 			return err

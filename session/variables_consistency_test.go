@@ -82,8 +82,11 @@ func (h *lagFixture) beginOnFollower(begin string) (conn *pgx.Conn) {
 	h.t.Helper()
 	eventually(h.t, "on a follower: "+begin, func() bool {
 		conn = h.p.connectWithVars(h.t, "")
-		mustExec(h.t, conn, begin)
-		return servedByFollower(h.t, conn)
+		if mustExec(h.t, conn, begin); servedByFollower(h.t, conn) {
+			return true
+		}
+		_ = conn.Close(h.t.Context()) // or its transaction would keep one of the leader's connections
+		return false
 	})
 	return conn
 }

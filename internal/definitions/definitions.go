@@ -96,6 +96,22 @@ func (k *Keeper) InvalidateDatabase(database string) {
 	}
 }
 
+// RecordDatabaseExists resumes the loads for a name whose database was missing. Its sessions may have
+// stayed connected, so no login need follow.
+func (k *Keeper) RecordDatabaseExists(database string) {
+	k.mu.Lock()
+	d := k.mu.databases[database]
+	k.mu.Unlock()
+	if d == nil || d.LastLoad().Load == 0 {
+		return
+	}
+	d.mu.Lock()
+	d.mu.exists = true
+	d.mu.due = d.startFullLoadLocked()
+	d.mu.Unlock()
+	d.startRelationMapLoad()
+}
+
 // Waiter is notified whenever a catalog load ends. Its method may be called from any goroutine, and
 // must not block.
 type Waiter interface{ NotifyLoadDone() }

@@ -189,6 +189,9 @@ func (d *Database) finishLoad(data *catalogData, err error, attempt loadAttempt)
 	done := true
 	switch {
 	case d.keeper.ctx.Err() != nil:
+	case isDatabaseMissing(err) && d.mu.again: // the name may exist again by now
+		d.catalog.Store(nil)
+		done = false
 	case isDatabaseMissing(err): // forget the catalog and credentials: a new database may later get the same name
 		d.mu.exists, d.mu.logins, d.mu.data = false, logins{}, nil
 		d.catalog.Store(nil)
