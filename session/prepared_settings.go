@@ -36,7 +36,7 @@ func settingsAtParse(settings *backend.Settings) *backend.Settings {
 
 // reportedParserSettings are the settings that affect constants and that a server reports with each
 // ReadyForQuery. The proxy knows their values inside a transaction too, and those of SET LOCAL.
-var reportedParserSettings = [...]string{"datestyle", "intervalstyle", "standard_conforming_strings", "timezone"}
+var reportedParserSettings = [...]string{"datestyle", "intervalstyle", standardStringsSetting, "timezone"}
 
 // currentParseSettings returns s.settings.AtParse, with the changes that the open transaction is known to have made.
 func (s *clientSettings) currentParseSettings() *backend.Settings {
@@ -57,9 +57,11 @@ func (s *clientSettings) currentParseSettings() *backend.Settings {
 
 // namesReportedParserSetting reports whether statements of this class may set one of reportedParserSettings.
 func namesReportedParserSetting(class *route.Class) bool {
-	return slices.ContainsFunc(reportedParserSettings[:], func(name string) bool {
-		return class.Name == name || strings.Contains(class.Sets, name)
-	})
+	return slices.ContainsFunc(reportedParserSettings[:], func(name string) bool { return namesSetting(class, name) })
+}
+
+func namesSetting(class *route.Class, name string) bool {
+	return class.Name == name || strings.Contains(class.Sets, name)
 }
 
 // recordSettingsOfLateParses gives the statements that the finished batch prepared after a SET the

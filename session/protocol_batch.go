@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"encoding/binary"
 	"slices"
 	"time"
@@ -266,6 +267,9 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 	}
 	if st.form != formDuplicateName {
 		st.stmt.recordParseSyntax(s.syntax)
+	}
+	if (namesSetting(&b.class, standardStringsSetting) || namesSetting(&s.cycle.class, standardStringsSetting)) && bytes.IndexByte(text, '\\') >= 0 {
+		b.mergeClass(unreadableClass) // the server has not reported yet how it reads a backslash
 	}
 	s.addStatementToBatch(b, st.stmt)
 	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txnLost || s.txnStatus == wire.Failed || !s.hasServerAcceptedParse(st.stmt) || !s.mustWaitForLeaderConn()

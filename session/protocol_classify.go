@@ -93,7 +93,8 @@ func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *
 // readStatement returns the class of a prepared statement apart from the session's state, and its routing
 // hint. scanned is false if the text could not be split into tokens.
 func (s *session) readStatement(st *statement, names *route.Catalog) (class *route.Class, hint *variable.Hint, scanned bool) {
-	if reading := s.readingOf(st.ascii); reading != defaultReading {
+	reading := s.readingOf(st.ascii)
+	if reading.standardStrings = s.parsedWithStandardStrings(st); reading != defaultReading {
 		k := st.classifyForReading(names, reading)
 		return &k.class, k.hint, k.scanned
 	}
@@ -113,10 +114,26 @@ func (s *session) classifyStatement(st *statement) route.Class {
 	return c
 }
 
+// parsedWithStandardStrings returns the value of standard_conforming_strings under which servers prepare st.
+func (s *session) parsedWithStandardStrings(st *statement) bool {
+	if st.settings == nil || st.settings == s.currentParseSettings() {
+		return s.syntax.standardStrings
+	}
+	value, changed := st.settings.Values[standardStringsSetting]
+	if !changed {
+		value = s.settings.Begun[standardStringsSetting]
+	}
+	return value != "off"
+}
+
+const standardStringsSetting = "standard_conforming_strings"
+
 // mayHaveBeenReadDifferently reports whether the session's syntax has changed since it prepared st, in
 // a way that can move the end of a string. The statement may then read other tables than its class says.
 func (s *session) mayHaveBeenReadDifferently(st *statement) bool {
-	return (st.unusualFingerprint.Load() == nil) != (s.syntax == defaultSyntax) && bytes.IndexByte(st.text(), '\\') >= 0
+	changed := (st.unusualFingerprint.Load() == nil) != (s.syntax == defaultSyntax) ||
+		st.settings != s.settings.AtParse && s.parsedWithStandardStrings(st) != s.syntax.standardStrings
+	return changed && bytes.IndexByte(st.text(), '\\') >= 0
 }
 
 // adjustClassForSessionState extends the classification c with effects that depend on the session, such as

@@ -199,6 +199,9 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 			s.ensurePrepared(s.serverConn, st.stmt, st.name)
 			s.serverOut = wire.AppendBindHead(s.serverOut, portal, st.stmt.name, size-fixed)
 			rest = after
+		} else if st.stmt != nil {
+			st.name = string(name)
+			s.queueMessageWithClientStatementName(s.serverConn, &st, nil)
 		} else {
 			s.closeOtherSessionsStatement(s.serverConn, name)
 		}

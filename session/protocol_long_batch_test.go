@@ -259,3 +259,14 @@ func TestTooManySettingsPinToLeader(t *testing.T) {
 	}
 	r.expect(query("insert into many_settings values (1)"), "CommandComplete INSERT 0 1", "ReadyForQuery I")
 }
+
+// TestLongBindAfterPrepare streams a Bind on a connection that has the statements under the client's names.
+func TestLongBindAfterPrepare(t *testing.T) {
+	t.Parallel()
+	value := strings.Repeat("x", 300_000)
+	expectSameAsDirect(t, map[string][]turn{"unnamed and named": {
+		query("prepare p as select 1"), messageTurn(parse("s", "select length($1)"), sync),
+		messageTurn(parse("", "select length($1)"), bind("", "", value), execute("", 0), sync),
+		messageTurn(bind("", "s", value), execute("", 0), sync), query("deallocate all"),
+	}})
+}

@@ -80,6 +80,24 @@ func TestStatementKeepsItsSyntax(t *testing.T) {
 	}
 }
 
+// TestStateBehindOtherSyntax takes a lock in a part of the text that is a string under the other syntax.
+func TestStateBehindOtherSyntax(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "SELECT", nil)
+	const off, lock = "SET standard_conforming_strings = off", `SELECT '\'', pg_advisory_lock_shared(1) -- '`
+	earlier, pipelined := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	earlier.mustRun(off)
+	earlier.exchange(messageTurn(parse("s", lock), sync))
+	earlier.mustRun("RESET standard_conforming_strings")
+	earlier.exchange(messageTurn(bind("", "s"), execute("", 0), sync))
+	pipelined.exchange(rawTurn(runExtended(off, lock), wireBytes(sync)))
+	for i, r := range []*rawClient{earlier, pipelined} {
+		if r.showVariable("pinned") == "" {
+			t.Errorf("client %d is not pinned", i)
+		}
+	}
+}
+
 // TestNameThatTheServerChanges reads through functions in column notation whose names the server
 // truncates or converts, so that the catalog has them in another form.
 func TestNameThatTheServerChanges(t *testing.T) {

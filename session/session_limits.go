@@ -96,8 +96,7 @@ func (s *session) wouldExceedSettingsLimit(class *route.Class) bool {
 	if made := class.Made(); made != "" && !s.hasCustomSetting(made) {
 		added += len(made)
 	}
-	return added > 0 && (len(s.dirtySettings)+added+2 > maxDirtySettingsLen || s.cycle.batchLen > maxSettingsBytes ||
-		class.Reset == route.ResetNone && areSettingsTooLarge(s.settings))
+	return added > 0 && (len(s.dirtySettings)+added+2 > maxDirtySettingsLen || class.Reset == route.ResetNone && areSettingsTooLarge(s.settings))
 }
 
 // areSettingsTooLarge reports whether a session has as many settings as the proxy stores.

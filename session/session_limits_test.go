@@ -223,6 +223,7 @@ func TestLongBatchKeepsSettings(t *testing.T) {
 		}
 		r.mustRun("set app.tenant = ''", "begin", holdLeaderConn)
 		r.exchange(rawTurn(slices.Repeat(wireBytes(bind("", "a"), execute("", 0), bind("", "b"), execute("", 0)), 500), wireBytes(sync)))
+		r.mustRun("reset work_mem; select 1", "select * from pg_settings limit 0")
 		r.expectRow("select length(current_setting('app.tenant'))", "0")
 		r.mustRun("rollback")
 	}

@@ -82,6 +82,10 @@ func (s *session) restoreStartupDefaults() error {
 	case command && c.class.Name != "":
 		names = slices.DeleteFunc(names, func(n string) bool { return n != c.class.Name })
 	}
+	if changed := strings.Fields(c.class.Sets); !command && !c.class.Local && !c.class.Unknown() && !slices.Contains(changed, route.AllSettings) {
+		// A custom setting that the client has emptied looks like one that was reset.
+		names = slices.DeleteFunc(names, func(n string) bool { return strings.Contains(n, ".") && !slices.Contains(changed, n) })
+	}
 	if len(names) > 0 && !command {
 		var err error
 		if names, err = s.querySettingsAtDefault(names); err != nil {

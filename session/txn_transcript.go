@@ -181,7 +181,7 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 		return "", nil
 	case s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
 		return s.batchTextToRecord(class), nil
-	case canStayOnFollower(class) && !s.wouldExceedSettingsLimit(class):
+	case canStayOnFollower(class) && !s.wouldExceedSettingsLimit(class) && (class.Sets == "" || b.size <= maxSettingsBytes): // a longer value may not be storable
 		return s.batchTextToRecord(class), nil
 	case s.txnStatus == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
 		return "", nil
@@ -194,6 +194,8 @@ func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 		return "", err
 	case movable:
 		return "", s.moveTxnToLeader(b)
+	case canStayOnFollower(class) && !s.wouldExceedSettingsLimit(class):
+		return s.batchTextToRecord(class), nil
 	}
 	return "", s.refuseOnFollower(class, s.batchText())
 }
