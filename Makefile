@@ -98,12 +98,13 @@ test-meanwhile:
 	$(MAKE) -j1 test-allocations test-io-uring test-clients test-pgbench
 
 # The next two targets run without the race detector. The simulations are single-threaded
-# computation, and the detector's own allocations would distort the allocation counts.
+# computation, and the detector's own allocations would distort the allocation counts. The tests of
+# memory limits send hundreds of megabytes, which takes minutes with it.
 SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Linear$$|SettledEffects)
 test-simulations:
 	go test -vet=off -p 1 -timeout 25m -run '$(SIMULATIONS)' ./election ./failover ./route
 
-ALLOCATIONS := ^TestSteady
+ALLOCATIONS := ^Test(Steady|ClientCannotFillMemory|SharedStatementsCountOnce|SearchPathDoesNotCopy|BindsOfLongStatement|LongParseOfNameInUse)
 test-allocations:
 	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./session ./route
 
