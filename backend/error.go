@@ -89,7 +89,8 @@ func NotInSearchPath(err error) bool {
 	case e.Code == sqlstate.UndefinedTable, e.Code == sqlstate.UndefinedObject && (e.File == "parse_type.c" || e.File == "namespace.c"):
 		return !strings.Contains(e.Message, ".") // a qualified name does not depend on the path
 	}
-	return e.Code == sqlstate.SyntaxError && strings.Contains(e.Where, "PL/pgSQL") // as for %TYPE
+	// as for %TYPE; input functions raise this code too, but in other files
+	return e.Code == sqlstate.SyntaxError && strings.Contains(e.Where, "PL/pgSQL") && (e.File == "scan.l" || strings.HasPrefix(e.File, "pl_"))
 }
 
 // innermostErrorText returns the text of the innermost error. The wrapping errors contain the server's

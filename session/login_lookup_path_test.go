@@ -21,6 +21,8 @@ func TestLookupQueryIgnoresTenantSchemas(t *testing.T) {
 			"$$DECLARE r hashes%ROWTYPE; BEGIN RETURN QUERY SELECT * FROM public.hashes WHERE usename = who; END$$",
 		"CREATE FUNCTION private.locks(who text) RETURNS SETOF hashes LANGUAGE plpgsql AS "+
 			"$$BEGIN LOCK hashes IN ACCESS SHARE MODE; RETURN QUERY SELECT * FROM public.hashes WHERE usename = who; END$$",
+		"CREATE FUNCTION private.copies(who text) RETURNS SETOF hashes LANGUAGE plpgsql AS "+
+			"$$DECLARE u hashes.usename%TYPE; BEGIN RETURN QUERY SELECT * FROM public.hashes WHERE usename = who; END$$",
 		"SET ROLE tenant", "CREATE FUNCTION lower(name) RETURNS name LANGUAGE sql AS $$SELECT 'nobody'$$", "RESET ROLE")
 	const overloaded = "SELECT usename, passwd FROM pg_shadow WHERE lower(usename) = $1"
 	if tag, err := owner.Exec(t.Context(), overloaded, "app"); err != nil || tag.RowsAffected() != 0 {
@@ -28,6 +30,7 @@ func TestLookupQueryIgnoresTenantSchemas(t *testing.T) {
 	}
 	for _, lookup := range []string{
 		overloaded, "SELECT * FROM hashes WHERE usename = $1", "SELECT * FROM private.find($1)", "SELECT * FROM private.declares($1)", "SELECT * FROM private.locks($1)",
+		"SELECT * FROM private.copies($1)",
 		overloaded + " AND pg_has_role($1::name, $1::name, 'member')",                                       // fails with 42704 for a role that does not exist
 		overloaded + " AND CASE WHEN $1 = 'app' THEN true ELSE ('pg_catalog.' || $1)::regclass IS NULL END", // and this with 42P01
 	} {

@@ -39,7 +39,7 @@ type step struct {
 
 	applied             bool // the effect of this Parse or Close is already recorded in the session's statement list
 	rejectedAsMalformed bool // the server may have rejected the message as unreadable, without any effect
-	followsSet          bool // the Parse follows a change of a setting that affects it, in the same batch
+	followsSet          bool // the Parse follows a SET or ROLLBACK that may affect it, in the same batch
 	suspended           bool // the Execute ended with PortalSuspended
 	setsUnnamed         bool // the message replaces or drops the connection's unnamed statement; unnamedID is the new statement's ID
 	unnamedID           uint64

@@ -100,6 +100,8 @@ func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
 		"transaction":         {query("begin"), query(set), rawTurn(prepare), query("commit"), run},
 		"local":               {query("begin"), query(local), rawTurn(prepare), query("commit"), run},
 		"local in same batch": {query("begin"), rawTurn(runExtended(local), prepare), query("commit"), run},
+		"after rollback":      {query("begin"), query(set), rawTurn(runExtended("rollback"), prepare), run},
+		"similar name":        {rawTurn(runExtended("set app.timezone = 1"), prepare[:len(prepare)-5], runExtended(set), wireBytes(sync)), run},
 		"local afterwards":    {rawTurn(prepare), query("begin read only"), query(local), run, query("commit"), run},
 	})
 }

@@ -61,7 +61,7 @@ func namesReportedParserSetting(class *route.Class) bool {
 }
 
 func namesSetting(class *route.Class, name string) bool {
-	return class.Name == name || strings.Contains(class.Sets, name)
+	return class.Name == name || strings.Contains(class.Sets, name) && slices.Contains(strings.Fields(class.Sets), name)
 }
 
 // recordSettingsOfLateParses gives the statements that the finished batch prepared after a SET the

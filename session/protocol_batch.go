@@ -257,7 +257,9 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 				parseContext = s.privateStatementKey()
 				st.followsSet = namesReportedParserSetting(&b.class) || namesReportedParserSetting(&s.cycle.class)
 			}
-			if st.followsSet || settings != s.settings.AtParse { // the same text may mean something else than earlier in the session
+			changed := settings != s.settings.AtParse
+			st.followsSet = st.followsSet || changed && (b.numStatements > 0 && b.class.MayEndTransaction() || s.cycle.sentToServer && s.cycle.class.MayEndTransaction())
+			if st.followsSet || changed { // the same text may mean something else than earlier in the session
 				st.stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
 			} else {
 				st.stmt = s.db.statements.acquire(parseContext+mark, settings, body, s.db.ChangeCount())
@@ -268,10 +270,13 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 	if st.form != formDuplicateName {
 		st.stmt.recordParseSyntax(s.syntax)
 	}
-	if (namesSetting(&b.class, standardStringsSetting) || namesSetting(&s.cycle.class, standardStringsSetting)) && bytes.IndexByte(text, '\\') >= 0 {
-		b.mergeClass(unreadableClass) // the server has not reported yet how it reads a backslash
-	}
+	syntaxMayChange := namesSetting(&b.class, standardStringsSetting) || namesSetting(&s.cycle.class, standardStringsSetting)
 	s.addStatementToBatch(b, st.stmt)
+	if syntaxMayChange && bytes.IndexByte(text, '\\') >= 0 { // the server has not reported yet how it reads a backslash
+		other := s.readingOf(st.stmt.ascii)
+		other.standardStrings = !other.standardStrings
+		b.mergeClass(st.stmt.classifyForReading(s.db.CatalogOrBuiltin(), other).class)
+	}
 	b.needsServer = b.needsServer || st.form == formDuplicateName || s.txnLost || s.txnStatus == wire.Failed || !s.hasServerAcceptedParse(st.stmt) || !s.mustWaitForLeaderConn()
 	s.cycle.steps, s.cycle.namesSettled = append(s.cycle.steps, st), false
 	return nil

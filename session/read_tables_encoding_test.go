@@ -96,6 +96,11 @@ func TestStateBehindOtherSyntax(t *testing.T) {
 			t.Errorf("client %d is not pinned", i)
 		}
 	}
+	harmless := p.dialRaw(t, nil)
+	harmless.exchange(rawTurn(runExtended("SET standard_conforming_strings = on", `SELECT '1' ~ '\d', '\'`), wireBytes(sync)))
+	if got := harmless.showVariable("pinned"); got != "" {
+		t.Errorf("a backslash pins the session: %s", got)
+	}
 }
 
 // TestNameThatTheServerChanges reads through functions in column notation whose names the server

@@ -39,9 +39,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 			return err
 		}
 	}
-	if c.paramReported || c.class.Sets != "" {
-		s.recordSettingsOfLateParses()
-	}
+	s.recordSettingsOfLateParses()
 	if s.inTxnInStatementMode() {
 		if err := s.flushToClient(); err != nil {
 			return err
