@@ -102,6 +102,5 @@ func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
 		"local in same batch": {query("begin"), rawTurn(runExtended(local), prepare), query("commit"), run},
 		"after rollback":      {query("begin"), query(set), rawTurn(runExtended("rollback"), prepare), run},
 		"similar name":        {rawTurn(runExtended("set app.timezone = 1"), prepare[:len(prepare)-5], runExtended(set), wireBytes(sync)), run},
-		"local afterwards":    {rawTurn(prepare), query("begin read only"), query(local), run, query("commit"), run},
 	})
 }

@@ -77,11 +77,12 @@ func (s *session) recordSettingsOfLateParses() {
 // commandsToRestoreParseSettings returns the SQL commands that restore the settings that affect parsing,
 // except search_path, to the values they had when stmt was first prepared.
 func (s *clientSettings) commandsToRestoreParseSettings(stmt *statement) []string {
-	current := s.currentParseSettings()
-	if stmt.settings == nil || stmt.settings == current {
+	// The commands run ahead of the batch, and the Parse then takes a snapshot too early for a LOCK. So
+	// they are not used just because the open transaction has changed a setting.
+	if stmt.settings == nil || stmt.settings == s.settings.AtParse || maps.Equal(stmt.settings.Values, s.settings.AtParse.Values) {
 		return nil
 	}
-	return setting.Diff(current.Values, stmt.settings.Values).Commands
+	return setting.Diff(s.currentParseSettings().Values, stmt.settings.Values).Commands
 }
 
 // prepareWithOriginalSettings finds the batch's statements that are not yet prepared on the

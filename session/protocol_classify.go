@@ -105,7 +105,10 @@ func (s *session) classifyStatement(st *statement) route.Class {
 	names := s.db.CatalogOrBuiltin()
 	class, _, scanned := s.readStatement(st, names)
 	c := *class
-	if c.Kind == route.Read && s.mayHaveBeenReadDifferently(st) {
+	if s.mayHaveBeenReadDifferently(st) { // in the middle of a batch, a server prepares it under the current syntax
+		if now := st.classifyForReading(names, s.readingOf(st.ascii)).class; now != c {
+			c = route.Join(c, now)
+		}
 		c.Footprint = route.Footprint{}
 	}
 	if scanned {

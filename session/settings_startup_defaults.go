@@ -82,7 +82,8 @@ func (s *session) restoreStartupDefaults() error {
 	case command && c.class.Name != "":
 		names = slices.DeleteFunc(names, func(n string) bool { return n != c.class.Name })
 	}
-	if changed := strings.Fields(c.class.Sets); !command && !c.class.Local && !c.class.Unknown() && !slices.Contains(changed, route.AllSettings) {
+	if changed := strings.Fields(c.class.Sets); !command && !c.class.Local && !c.class.Unknown() && c.class.Pin&route.PinSetting == 0 &&
+		!slices.Contains(changed, route.AllSettings) {
 		// A custom setting that the client has emptied looks like one that was reset.
 		names = slices.DeleteFunc(names, func(n string) bool { return strings.Contains(n, ".") && !slices.Contains(changed, n) })
 	}

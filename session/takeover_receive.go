@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net"
 	"sync"
@@ -264,7 +265,9 @@ func (s *statementRegistry) acquireRestoredStatement(p *preparedState, settings 
 	}
 	if !p.Outdated {
 		st := s.acquire(p.Meaning.raw, settings, body, ddlCount)
-		if p.Result == nil || st.resultType.CompareAndSwap(nil, &p.Result.raw) || *st.resultType.Load() == p.Result.raw {
+		// A session can have the same text under the settings of different transactions.
+		sameSettings := settings == nil || st.settings == nil || maps.Equal(st.settings.Values, settings.Values)
+		if sameSettings && (p.Result == nil || st.resultType.CompareAndSwap(nil, &p.Result.raw) || *st.resultType.Load() == p.Result.raw) {
 			if p.Params != nil {
 				st.paramDescription.CompareAndSwap(nil, &p.Params.raw)
 			}
