@@ -220,6 +220,7 @@ func (s *session) withAnyConn(use func(*backend.Conn) error) error {
 func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, err error) {
 	var in wire.Buffer
 	in.Attach(make([]byte, 4<<10))
+	c.Statements.Unnamed = 0 // a Query drops the unnamed statement, which may be another session's
 	for _, query := range [...]string{sql, "ROLLBACK"} {
 		if _, err := c.Net.Write(wire.AppendQuery(nil, query)); err != nil {
 			return "", err
