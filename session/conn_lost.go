@@ -33,7 +33,6 @@ func (s *session) handleConnLossInFollowUpQuery() {
 	} else {
 		s.recordRead(s.serverConn.Node)
 	}
-	s.clientOut.copyPendingServerBytes(s.serverConn)
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
 	s.releaseServerWriteBuffer()
@@ -44,7 +43,6 @@ func (s *session) handleConnLossInFollowUpQuery() {
 // forwarded. An open transaction is lost, which the client learns with its next request.
 func (s *session) handleConnLossAfterResponse(lost *connLostError) error {
 	s.txnStatus = s.cycle.readyStatus
-	s.clientOut.copyPendingServerBytes(s.serverConn)
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
 	s.releaseServerWriteBuffer()
@@ -94,11 +92,9 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 		s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
 			"cause", l.cause, "told", clientErr.Code)
 	}
-	if c.responseHeld && !l.endsSession {
+	if c.responseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
 		s.clientOut.discard(s.serverConn)
 		s.forgetStatementsPreparedInBatch()
-	} else {
-		s.clientOut.copyPendingServerBytes(s.serverConn) // forward the part of the response that has arrived
 	}
 	s.releaseServerWriteBuffer()
 	s.abandonPendingMessages(len(c.steps))

@@ -45,6 +45,13 @@ func (o *clientWriteBuffer) copyPendingServerBytes(c *backend.Conn) {
 	o.start, o.end = 0, 0
 }
 
+// detach makes the output independent of the server connection c, which the session is giving up.
+// An offset into c's buffer must never be applied to the next connection's.
+func (o *clientWriteBuffer) detach(c *backend.Conn) {
+	o.copyPendingServerBytes(c)
+	o.scanned = 0
+}
+
 // bytes returns the output to write to the client. c may be nil if no server bytes were forwarded.
 func (o *clientWriteBuffer) bytes(c *backend.Conn) []byte {
 	if len(o.copied) > 0 || c == nil {

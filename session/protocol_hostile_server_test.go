@@ -27,7 +27,8 @@ import (
 type faultyServerFixture struct {
 	hostileFixture
 	fault     atomic.Pointer[serverFault]
-	numFaults int // number of faults checked so far
+	numFaults int    // number of faults checked so far
+	turns     []turn // the victim's requests
 }
 
 // serverFault describes the bytes to inject into the server's responses to the victim, and when.
@@ -52,7 +53,7 @@ func isolatingOptions(name string) string { return "-c post_auth_delay=0 -c appl
 var errFaultClosesConn = errors.New("fault closes the connection")
 
 func newFaultyServerFixture(t testing.TB) *faultyServerFixture {
-	b := &faultyServerFixture{}
+	b := &faultyServerFixture{turns: victimTurns()}
 	spoil := func(opening []byte) pgtest.Meddler {
 		plan := b.fault.Load()
 		if plan == nil || !bytes.Contains(opening, []byte(victimAppPrefix)) {
@@ -164,7 +165,7 @@ func (b *faultyServerFixture) checkFault(t testing.TB, l *serverFault) {
 	})
 }
 
-// runVictim logs in and sends victimTurns, until the connection closes or a response is invalid.
+// runVictim logs in and sends the requests, until the connection closes or a response is invalid.
 func (b *faultyServerFixture) runVictim(t testing.TB, name string, l *serverFault) {
 	t.Helper()
 	conn, err := net.Dial("tcp", b.addr)
@@ -178,7 +179,7 @@ func (b *faultyServerFixture) runVictim(t testing.TB, name string, l *serverFaul
 		Parameters:      map[string]string{"user": "postgres", "database": "postgres", "options": isolatingOptions(name)},
 	}
 	said, copies := wireBytes(startup), false
-	for i, turn := range append([]turn{{}}, victimTurns()...) {
+	for i, turn := range append([]turn{{}}, b.turns...) {
 		if i > 0 {
 			said = turn.bytes()
 		}
@@ -280,6 +281,30 @@ const approxServerMessages = 280
 func TestHostileServer(t *testing.T) {
 	t.Parallel()
 	checkRandomFaults(t, rand.New(rand.NewPCG(4, 1)), 150)
+}
+
+// TestFatalErrorWhileTransactionMoves replaces each server message of transactions that change servers,
+// one at a time, with a FATAL error. The session must keep nothing of the lost connection's input.
+func TestFatalErrorWhileTransactionMoves(t *testing.T) {
+	t.Parallel()
+	b := newFaultyServerFixture(t)
+	const needsLeader = "select pg_advisory_xact_lock_shared(815)"
+	b.turns = []turn{
+		query("begin read only"), query("select 1"), query(needsLeader), query("commit"),
+		query("begin"), query("select 1"), query("savepoint a"), query("select 1/0"), query("rollback to a"), query(needsLeader), query("commit"),
+	}
+	fatal := encode(&pgproto3.ErrorResponse{
+		Severity: "FATAL", SeverityUnlocalized: "FATAL", Code: "40001", Message: "terminating connection due to conflict with recovery",
+	})
+	for at := int32(0); ; at++ {
+		l := &serverFault{at: at, where: 1, text: fatal}
+		if b.checkFault(t, l); !l.injected.Load() {
+			if at < 2*int32(len(b.turns)) {
+				t.Errorf("the session had only %d server messages", at)
+			}
+			return
+		}
+	}
 }
 
 // checkRandomFaults checks n random faults, and that at least half of them were injected.

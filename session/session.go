@@ -305,6 +305,7 @@ func (s *session) releaseConn() {
 	// the server
 	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || s.pendingSettings != nil
 	s.pendingSettings = nil
+	s.clientOut.detach(c)
 	s.releaseBuffer(c.In.Detach())
 	if mustDiscard {
 		g.Destroy(c)
@@ -319,6 +320,7 @@ func (s *session) discardConn() {
 	c, g, cancelAfter := s.serverConn, s.group, s.abandonedCancelDelay()
 	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
 	s.clearUnclassifiedStatements()
+	s.clientOut.detach(c)
 	s.releaseBuffer(c.In.Detach())
 	g.Abandon(c, cancelAfter)
 }
@@ -354,7 +356,6 @@ func (s *session) handleIdleServerInput() error {
 // request.
 func (s *session) handleIdleConnLoss(lost *connLostError) error {
 	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
-	s.clientOut.copyPendingServerBytes(s.serverConn)
 	hadState := s.discardLostConn()
 	if err := s.flushToClient(); err != nil {
 		return err
