@@ -132,9 +132,9 @@ type statement struct {
 	refs             int               // number of references from sessions; guarded by statementRegistry.mu
 	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
-	ascii            bool   // the text has only ASCII characters
-	ddlCount         uint64 // number of schema changes seen in the database when the statement was first parsed
-	shared           bool
+	ascii            bool        // the text has only ASCII characters
+	ddlCount         uint64      // number of schema changes seen in the database when the statement was first parsed
+	shared           atomic.Bool // the statement is in the registry; changes only under statementRegistry.mu
 	stored           *storedBody // owns the body of a named statement
 
 	unusualFingerprint atomic.Pointer[route.Fingerprint] // the statement's fingerprint if it was parsed under non-default syntax settings; otherwise nil
@@ -180,14 +180,14 @@ type parseAcceptance struct {
 // blocks on a Parse while its other clients' open transactions hold all server connections.
 func (s *session) hasServerAcceptedParse(st *statement) bool {
 	p := st.accepted.Load()
-	return p != nil && p.fingerprint == s.connSpec.fingerprint && p.generation == s.db.Generation() && st.shared
+	return p != nil && p.fingerprint == s.connSpec.fingerprint && p.generation == s.db.Generation() && st.shared.Load()
 }
 
 // recordServerAcceptedParse records that a server parsed a shared prepared statement without error. It does
 // nothing if the session is pinned. A statement that depends on its transaction's settings or DDL is
 // private to the session (statementSharingKey), and is not recorded either.
 func (s *session) recordServerAcceptedParse(st *statement) {
-	if st.shared && s.pins == route.PinNone && strings.TrimSuffix(st.parseContext, explainMark) == s.parseContext && !s.hasServerAcceptedParse(st) {
+	if st.shared.Load() && s.pins == route.PinNone && strings.TrimSuffix(st.parseContext, explainMark) == s.parseContext && !s.hasServerAcceptedParse(st) {
 		st.accepted.Store(&parseAcceptance{fingerprint: s.connSpec.fingerprint, generation: s.db.Generation()})
 	}
 }

@@ -93,7 +93,7 @@ func (s *statementRegistry) registerLocked(st *statement) {
 	if s.byBody == nil {
 		s.byBody = make(map[statementKey]*statement)
 	}
-	st.shared = true
+	st.shared.Store(true)
 	s.byBody[statementKey{st.parseContext, st.stored.hash}] = st
 }
 
@@ -117,11 +117,11 @@ func (s *statementRegistry) unregister(st *statement) {
 }
 
 func (s *statementRegistry) unregisterLocked(st *statement) {
-	if !st.shared { // for example, an unnamed statement
+	if !st.shared.Load() { // for example, an unnamed statement
 		return
 	}
 	if key := (statementKey{st.parseContext, st.stored.hash}); s.byBody[key] == st {
 		delete(s.byBody, key)
 	}
-	st.shared = false
+	st.shared.Store(false)
 }

@@ -438,7 +438,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, wire.AddField(msg, 'H', explainHint)...) })
 		return nil
 	}
-	if stmt != nil && stmt.shared && isStalePlanError(msg) {
+	if stmt != nil && stmt.shared.Load() && isStalePlanError(msg) {
 		s.db.statements.unregister(stmt)
 	}
 	if stmt != nil && !stmt.unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
