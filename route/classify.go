@@ -145,7 +145,7 @@ func (w *sqlClassifier) classForLexicalError() Class {
 // readStatement reads one statement, up to its semicolon or the end of the text.
 func (w *sqlClassifier) readStatement() Class {
 	w.class = Class{Kind: Write, Reason: ReasonRead, Footprint: Footprint{Known: true}, At: int(w.cur.From)}
-	w.target, w.anyNameIsTarget, w.dynamic = false, false, false
+	w.target, w.anyNameIsTarget, w.onlyQueries, w.dynamic = false, false, false, false
 	w.depth, w.nctes, w.calling, w.arg, w.atomic = 0, 0, false, argNone, 0
 	w.writeEffect, w.evaluates, w.unseen = effect{}, false, w.unseen[:0]
 	w.fields, w.functionInFrom, w.sourceList = effect{}, false, false
@@ -176,7 +176,9 @@ func (w *sqlClassifier) readStatement() Class {
 	case ReasonUtility:
 		w.applyEffect(w.writeEffect.orNoEffect().merge(w.cat.writeEffects[""].orNoEffect()))
 	default:
-		w.applyEffect(w.writeEffect.orNoEffect())
+		if !w.onlyQueries { // a query that merely needs the leader, such as one of pg_settings, fires no trigger or rule
+			w.applyEffect(w.writeEffect.orNoEffect())
+		}
 	}
 	w.class.SetsOnly = w.class.SetsOnly && !declares
 	if w.class.Reason == ReasonRead {
@@ -230,6 +232,7 @@ func (w *sqlClassifier) readCommand() {
 	}
 	switch w.cur.Word {
 	case lex.WSelect, lex.WValues, lex.WTable, lex.WWith:
+		w.onlyQueries = true
 	case lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge:
 		w.markNotRead(ReasonDML)
 	case lex.WExplain:

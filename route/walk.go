@@ -30,6 +30,7 @@ type sqlClassifier struct {
 
 	target           bool    // the next name is the relation that the statement writes
 	anyNameIsTarget  bool    // any name in the statement may be a relation that it writes
+	onlyQueries      bool    // the statement is a query that writes none of the relations that it names
 	evaluates        bool    // the following expressions are evaluated when the statement runs
 	calling          bool    // the next parenthesis holds the arguments of a call
 	arg              argRule // whether the next parenthesis holds the arguments of set_config or current_setting
@@ -120,6 +121,11 @@ func (w *sqlClassifier) markNotReadAt(t lex.Token, r Reason) {
 	switch r {
 	case ReasonUnreadable, ReasonUnknownFunction, ReasonUnknownRelation:
 		w.class.UserCode = true
+	}
+	switch r {
+	case ReasonRelation, ReasonNodeSpecific, ReasonSessionState, ReasonVolatile, ReasonLocking:
+	default:
+		w.onlyQueries = false
 	}
 	w.class.SetsOnly = false
 	if w.obstacles != nil {

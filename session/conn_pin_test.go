@@ -46,10 +46,11 @@ func TestPinsAndReleases(t *testing.T) {
 			"listen pins_a; create temp table pins_t(i int)", "listen, temporary object",
 			"do 'begin unlisten *; drop table pins_t; end'",
 		},
-		"block":       {"do 'begin perform pg_advisory_lock(4711); end'", "advisory lock", "do 'begin perform pg_advisory_unlock(4711); end'"},
-		"library":     {"load 'auto_explain'", "library", "discard all"},
-		"all":         {"listen pins_a; prepare pins_p as select 1", "prepared statement, listen", "discard all"},
-		"transaction": {"begin; create temp table pins_t(i int); commit", "temporary object", "begin; drop table pins_t; commit"},
+		"block":           {"do 'begin perform pg_advisory_lock(4711); end'", "advisory lock", "do 'begin perform pg_advisory_unlock(4711); end'"},
+		"library":         {"load 'auto_explain'", "library", "discard all"},
+		"rule in a query": {"with u as (update pg_settings set setting = '5MB' where name = 'work_mem') select 1", "setting", "discard all"},
+		"all":             {"listen pins_a; prepare pins_p as select 1", "prepared statement, listen", "discard all"},
+		"transaction":     {"begin; create temp table pins_t(i int); commit", "temporary object", "begin; drop table pins_t; commit"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startSingleConnProxy(t)
@@ -102,6 +103,8 @@ func TestNoPinWithoutSessionState(t *testing.T) {
 		{query("begin"), query("create temp table pins_t(i int)"), query("drop table pins_t"), query("commit")},
 		{query("do 'begin create temp table pins_t(i int); drop table pins_t; end'")},
 		{messageTurn(parse("l", "listen x"), describeMsg('S', "l"), sync)},
+		{query("select setting from pg_settings where name = 'max_index_keys'")}, // only an UPDATE of the view sets anything
+		{query("select version(), current_setting('work_mem'), count(*) from pg_catalog.pg_settings")},
 	} {
 		for _, turn := range turns {
 			one.exchange(turn)
