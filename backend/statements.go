@@ -25,6 +25,8 @@ type Statements struct {
 
 	byID  map[uint64]*list.Element
 	order list.List // of *preparedStatement, most recently used first
+
+	provisional map[uint64]struct{} // the statements that EndUse expires
 }
 
 // preparedStatement is one statement prepared on a connection.
@@ -58,6 +60,25 @@ func (s *Statements) Expire(id uint64) {
 	}
 }
 
+// ExpireAfterUse marks statement id, which must be present, as valid only until EndUse.
+func (s *Statements) ExpireAfterUse(id uint64) {
+	if s.provisional == nil {
+		s.provisional = make(map[uint64]struct{})
+	}
+	s.provisional[id] = struct{}{}
+}
+
+// EndUse expires the statements given to ExpireAfterUse.
+func (s *Statements) EndUse() {
+	if s.provisional == nil {
+		return
+	}
+	for id := range s.provisional {
+		s.Expire(id)
+	}
+	s.provisional = nil
+}
+
 // Has reports whether statement id is prepared, and marks it as recently used.
 func (s *Statements) Has(id uint64) bool {
 	e, ok := s.byID[id]
@@ -84,6 +105,7 @@ func (s *Statements) Remove(id uint64) {
 	if e, ok := s.byID[id]; ok {
 		s.order.Remove(e)
 		delete(s.byID, id)
+		delete(s.provisional, id)
 	}
 }
 
@@ -99,7 +121,7 @@ func (s *Statements) Oldest(limit int) (id uint64, ok bool) {
 // only another Parse or a Query replaces the unnamed statement (DropAllPreparedStatements in
 // commands/prepare.c).
 func (s *Statements) Clear() {
-	s.byID, s.Own = nil, nil
+	s.byID, s.provisional, s.Own = nil, nil, nil
 	s.order.Init()
 }
 
@@ -108,7 +130,7 @@ func (s *Statements) Clear() {
 // server. Statements that already have client-chosen names are kept.
 func (s *Statements) Expose() []uint64 {
 	ids := slices.Collect(maps.Keys(s.byID))
-	s.byID = nil
+	s.byID, s.provisional = nil, nil
 	if s.Own == nil {
 		s.Own = make(map[string]struct{})
 	}

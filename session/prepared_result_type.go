@@ -51,7 +51,7 @@ func (s *session) checkResultTypes() error {
 // oldType. If the statement must not run, it returns the ErrorResponse for the client.
 func (s *session) prepareAndCompareResultType(stmt *statement, name, oldType string) (errResponse []byte, err error) {
 	var newType string
-	if err = s.prepareIfSettingsDiffer(stmt, name); err != nil {
+	if err = s.prepareIfSettingsDiffer(stmt); err != nil {
 		return nil, err
 	}
 	err = s.queryBeforeBatch(func() error {

@@ -3,6 +3,7 @@ package session_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -103,4 +104,33 @@ func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
 		"after rollback":      {query("begin"), query(set), rawTurn(runExtended("rollback"), prepare), run},
 		"similar name":        {rawTurn(runExtended("set app.timezone = 1"), prepare[:len(prepare)-5], runExtended(set), wireBytes(sync)), run},
 	})
+}
+
+// TestConstantsIgnoreOtherClients lets one client be the first to run a shared statement on a connection,
+// under a time zone of its own. Another client must still get the constant that it prepared.
+func TestConstantsIgnoreOtherClients(t *testing.T) {
+	t.Parallel()
+	sharedCluster(t)
+	const local = "set local time zone 'Asia/Tokyo'"
+	run := func(value string) []byte { return wireBytes(bind("", "s", value), execute("", 0)) }
+	end := wireBytes(sync)
+	for name, turns := range map[string][]turn{
+		"one batch":       {rawTurn(runExtended("begin"), runExtended(local), run("x"), runExtended("commit"), end)},
+		"SET in batch":    {rawTurn(runExtended("set time zone 'Asia/Tokyo'"), run("x"), end)},
+		"transaction":     {query("begin"), query(local), rawTurn(run("x"), end), query("commit")},
+		"long Bind":       {query("set time zone 'Asia/Tokyo'"), rawTurn(run(strings.Repeat("x", 300_000)), end)},
+		"long after SET":  {rawTurn(runExtended(local), run(strings.Repeat("x", 300_000)), end)},
+		"unreported name": {query("begin"), query("set local array_nulls = off"), rawTurn(run("x"), end), query("commit")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := startSingleConnProxy(t)
+			first, other := p.dialRaw(t, map[string]string{"TimeZone": "UTC"}), p.dialRaw(t, map[string]string{"TimeZone": "UTC"})
+			for _, r := range []*rawClient{first, other} {
+				r.sendBatch(parse("s", "select extract(hour from timestamptz $t$2024-01-01 00:00$t$ at time zone $t$UTC$t$), ($t${NULL}$t$::text[])[1] is null where length($1) > 0 and pg_current_xact_id() is not null"))
+			}
+			p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit") // the connection loses the statement
+			first.runConversation(turns)
+			other.expect(rawTurn(run("x"), end), "BindComplete", "DataRow 0 t", "CommandComplete SELECT 1", "ReadyForQuery I")
+		})
+	}
 }

@@ -85,6 +85,36 @@ func (s *clientSettings) commandsToRestoreParseSettings(stmt *statement) []strin
 	return setting.Diff(s.currentParseSettings().Values, stmt.settings.Values).Commands
 }
 
+// hasStringConstant reports whether the text may contain a string constant, in single or dollar quotes.
+func hasStringConstant(text []byte) bool {
+	for i, c := range text {
+		if c == '\'' || c == '$' && i+1 < len(text) && (text[i+1] < '0' || text[i+1] > '9') {
+			return true
+		}
+	}
+	return false
+}
+
+// mayParseWithOtherSettings reports whether a Parse of stmt that is queued now may give its constants
+// other values than its first Parse did. Such a copy must not outlive the session's use of the connection.
+func (s *session) mayParseWithOtherSettings(stmt *statement) bool {
+	if stmt.settings == nil || !hasStringConstant(stmt.text()) {
+		return false
+	}
+	if !maps.Equal(stmt.settings.Values, s.currentParseSettings().Values) {
+		return true
+	}
+	// Changes that the server has not reported count only if other sessions may have the statement.
+	// Otherwise a client that begins each transaction with SET LOCAL would have to parse in each.
+	return (s.hasLocalSettings || mayAffectLaterParsing(&s.cycle.class) && s.cycle.hasQueuedExecute()) &&
+		!strings.HasPrefix(stmt.parseContext, s.privateStatementKey())
+}
+
+// hasQueuedExecute reports whether a statement of the client may run ahead of the next message to be queued.
+func (c *cycle) hasQueuedExecute() bool {
+	return c.sentToServer || slices.ContainsFunc(c.steps, func(st step) bool { return st.typ == wire.Execute && st.action != actionConsume })
+}
+
 // prepareWithOriginalSettings finds the batch's statements that are not yet prepared on the
 // connection and whose Parse ran under different settings, and prepares them under those original
 // settings.
@@ -98,21 +128,24 @@ func (s *session) prepareWithOriginalSettings() error {
 		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
 			continue
 		}
-		if err := s.prepareIfSettingsDiffer(st.stmt, st.name); err != nil {
+		if err := s.prepareIfSettingsDiffer(st.stmt); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// prepareIfSettingsDiffer prepares a statement under its original settings, unless the session still has them.
-func (s *session) prepareIfSettingsDiffer(stmt *statement, name string) error {
+// prepareIfSettingsDiffer prepares a statement that the connection lacks under its original settings,
+// unless the session still has them.
+func (s *session) prepareIfSettingsDiffer(stmt *statement) error {
 	commands := s.commandsToRestoreParseSettings(stmt)
 	if len(commands) == 0 {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
-		return s.prepareWithSettings(commands, func() { s.ensurePrepared(s.serverConn, stmt, name) })
+		return s.prepareWithSettings(commands, func() {
+			s.queueParse(s.serverConn, step{typ: wire.Parse, action: actionConsume, stmt: stmt})
+		})
 	})
 }
 

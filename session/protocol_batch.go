@@ -259,7 +259,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			}
 			changed := settings != s.settings.AtParse
 			st.followsSet = st.followsSet || changed && (b.numStatements > 0 && b.class.MayEndTransaction() || s.cycle.sentToServer && s.cycle.class.MayEndTransaction())
-			if !bytes.Contains(text, []byte("'")) && !bytes.Contains(text, []byte("$$")) { // without a constant, these settings do not matter
+			if !hasStringConstant(text) { // without a constant, these settings do not matter
 				st.followsSet, changed, settings = false, false, s.settings.AtParse
 			}
 			if st.followsSet || changed { // the same text may mean something else than earlier in the session

@@ -310,6 +310,7 @@ func (s *session) releaseConn() {
 	if mustDiscard {
 		g.Destroy(c)
 	} else {
+		c.Statements.EndUse()
 		g.Release(c)
 	}
 }
