@@ -151,7 +151,7 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 	}
 	acquired, err = s.verifyReplayLSN(r)
 	if !acquired && !r.waitOnFollower { // after a WAIT FOR LSN, the node may still catch up
-		t.markNodeFailed(r.node)
+		s.avoidNodeUnlessLast(t, r.node)
 	}
 	return acquired, err
 }
@@ -211,7 +211,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	s.discardConn()
 	s.releaseServerWriteBuffer()
 	c.resetForRetry()
-	t.markNodeFailed(r.node)
+	s.avoidNodeUnlessLast(t, r.node)
 	return true
 }
 

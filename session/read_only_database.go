@@ -41,6 +41,15 @@ func (s *session) acquireFollowerConn(b *batch) (node int, err error) {
 	}
 }
 
+// avoidNodeUnlessLast excludes a node from further attempts, after one of its connections could not
+// serve the read. A read-only session cannot turn to the leader, so it tries its last follower again.
+func (s *session) avoidNodeUnlessLast(t *readAttempts, node int) {
+	const attempts = 3
+	if !s.readOnly || t.count >= attempts || hasFollowerForStaleRead(s.srv.board.View(), t.failedNodes|1<<uint(node)) {
+		t.markNodeFailed(node)
+	}
+}
+
 // awaitAnyFollower waits until a follower that the read has not tried yet is usable, or until the
 // timeout Options.LeaderWait expires. It fails only if the statement is cancelled.
 func (s *session) awaitAnyFollower(tried uint64) error {

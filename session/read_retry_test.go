@@ -1,11 +1,16 @@
 package session_test
 
 import (
+	"bytes"
+	"io"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
+	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // TestRefusedReadCountsAsWrite checks that a statement that was routed as a read, and that a follower refused
@@ -57,5 +62,30 @@ func TestRefusedReadCountsAsWrite(t *testing.T) {
 	time.Sleep(300 * time.Millisecond)
 	if n := queryInt(t, leader, "select count(*) from refused"); n > 2 {
 		t.Errorf("%d rows: it has run again", n)
+	}
+}
+
+// TestReadOnlySessionRetriesItsOnlyFollower loses one connection to a follower that stays healthy.
+func TestReadOnlySessionRetriesItsOnlyFollower(t *testing.T) {
+	t.Parallel()
+	nodes := sharedCluster(t).Nodes()
+	var lost atomic.Bool
+	spoil := func([]byte) pgtest.Meddler {
+		return func(proxy io.Writer, msg []byte) (bool, error) {
+			if msg[0] == wire.RowDescription && bytes.Contains(msg, []byte("spoiled")) && !lost.Swap(true) {
+				return false, errFaultClosesConn
+			}
+			_, err := proxy.Write(msg)
+			return false, err
+		}
+	}
+	p := startProxy(t, nil, func(s *settings) {
+		s.addresses = []string{nodes[0].Addr(), pgtest.NewSpoiler(t, nodes[1].Addr(), spoil).Addr()}
+		s.session.PolicyOf = func(string, string) session.Policy { return session.Policy{ReadOnly: true} }
+	})
+	p.awaitFollowers(t, 1)
+	p.dialRaw(t, nil).expect(query("select 1 as spoiled"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
+	if !lost.Load() {
+		t.Error("no connection was lost")
 	}
 }
