@@ -3,6 +3,7 @@ package session_test
 import (
 	"errors"
 	"slices"
+	"strconv"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -83,4 +84,20 @@ func TestCredentialLost(t *testing.T) {
 	writer, _ := p.loginAs(t, "app", "second", "")
 	_, err = writer.Exec(t.Context(), "insert into kept values (1)")
 	pgtest.Must(t, err)
+}
+
+// TestSettingsTrialKeepsUnnamedStatements checks that a login whose settings are tried on a pooled
+// connection does not drop the unnamed statement that an idle session has there.
+func TestSettingsTrialKeepsUnnamedStatements(t *testing.T) {
+	t.Parallel()
+	p := startSingleConnProxy(t)
+	// A login avoids the home connection of another session, so the idle session must have none.
+	owner, idle := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	_ = owner.conn.Close()
+	eventually(t, "the other sessions to end", func() bool { return p.server.Stat().Connected == 1 })
+	for i := range 4 {
+		idle.sendBatch(parse("", holdLeaderConn))
+		_ = p.dialRaw(t, map[string]string{"lock_timeout": strconv.Itoa(1000 + i)}).conn.Close()
+		idle.expect(messageTurn(describeMsg('S', ""), sync), "ParameterDescription", "RowDescription", "ReadyForQuery I")
+	}
 }
