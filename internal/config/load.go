@@ -297,7 +297,7 @@ func decodeValue(from, to reflect.Value) (any, error) {
 		}
 	case reflect.Slice:
 		if from.Kind() != reflect.Slice {
-			return nil, fmt.Errorf("want a list, not %v", in)
+			return nil, errors.New("want a list, such as [a, b]") // the value may be a hook with a secret argument
 		}
 	case reflect.Struct:
 		if from.Kind() != reflect.Map && from.Type() != to.Type() {

@@ -66,7 +66,7 @@ func TestErrorExplanations(t *testing.T) {
 		"listen: /run/postgresql":                     `listen: want host:port`,
 		"nodes: [10.0.0.300]":                         `nodes[0]: want host:port, not "10.0.0.300"`,
 		"listen: 6432":                                `listen: want host:port, not "6432"`,
-		"failover: {hooks: {fence: /bin/fence now}}":  "failover.hooks.fence: want a list, not /bin/fence now",
+		"failover: {hooks: {fence: /bin/fence now}}":  "failover.hooks.fence: want a list, such as [a, b]",
 	} {
 		s := Source{File: proxytest.WriteFile(t, text)}
 		if !strings.HasPrefix(text, "nodes") {
