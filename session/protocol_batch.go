@@ -421,8 +421,8 @@ func (s *session) addStatementToBatch(b *batch, st *statement) {
 		b.numStatements++
 		return
 	}
-	b.mergeClass(s.classifyStatement(st))
-	_, hint, _ := s.readStatement(st, s.db.CatalogOrBuiltin())
+	class, hint := s.classifyStatementWithHint(st)
+	b.mergeClass(class)
 	b.addHint(hint)
 	if b.numStatements == 1 && b.class.Prepared == route.PreparedNone { // do not cache the class of EXECUTE or DEALLOCATE, whose target may be a different statement next time
 		b.soleStmt = st

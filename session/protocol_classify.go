@@ -102,8 +102,13 @@ func (s *session) readStatement(st *statement, names *route.Catalog) (class *rou
 }
 
 func (s *session) classifyStatement(st *statement) route.Class {
+	c, _ := s.classifyStatementWithHint(st)
+	return c
+}
+
+func (s *session) classifyStatementWithHint(st *statement) (route.Class, *variable.Hint) {
 	names := s.db.CatalogOrBuiltin()
-	class, _, scanned := s.readStatement(st, names)
+	class, hint, scanned := s.readStatement(st, names)
 	c := *class
 	if s.mayHaveBeenReadDifferently(st) { // in the middle of a batch, a server prepares it under the current syntax
 		if now := st.classifyForReading(names, s.readingOf(st.ascii)).class; now != c {
@@ -114,7 +119,7 @@ func (s *session) classifyStatement(st *statement) route.Class {
 	if scanned {
 		s.adjustClassForSessionState(&c, st.text(), names)
 	}
-	return c
+	return c, hint
 }
 
 // parsedWithStandardStrings returns the value of standard_conforming_strings under which servers prepare st.

@@ -88,20 +88,22 @@ func (k *Keeper) allDatabases() []*Database {
 
 // InvalidateDatabase invalidates the catalog of a database that may have been dropped or renamed.
 func (k *Keeper) InvalidateDatabase(database string) {
-	k.mu.Lock()
-	d := k.mu.databases[database]
-	k.mu.Unlock()
-	if d != nil {
+	if d := k.find(database); d != nil {
 		d.Invalidate()
 	}
+}
+
+// find returns the entry of a database, or nil if no client has used its name.
+func (k *Keeper) find(database string) *Database {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.mu.databases[database]
 }
 
 // RecordDatabaseExists resumes the loads for a name whose database was missing. Its sessions may have
 // stayed connected, so no login need follow.
 func (k *Keeper) RecordDatabaseExists(database string) {
-	k.mu.Lock()
-	d := k.mu.databases[database]
-	k.mu.Unlock()
+	d := k.find(database)
 	if d == nil || d.LastLoad().Load == 0 {
 		return
 	}
