@@ -25,8 +25,6 @@ type Statements struct {
 
 	byID  map[uint64]*list.Element
 	order list.List // of *preparedStatement, most recently used first
-
-	provisional map[uint64]struct{} // the statements that EndUse expires
 }
 
 // preparedStatement is one statement prepared on a connection.
@@ -35,6 +33,7 @@ type preparedStatement struct {
 	// the logical clock value (see Tick) when the statement was prepared; 0 if it must be prepared
 	// again
 	preparedAt uint64
+	reservedBy uint32 // the only client that may use the statement, or 0
 }
 
 var tickCounter atomic.Uint64
@@ -42,15 +41,26 @@ var tickCounter atomic.Uint64
 // Tick advances a process-wide logical clock and returns a number greater than all earlier results.
 func Tick() uint64 { return tickCounter.Add(1) }
 
-// HasSince reports whether statement id was prepared after the logical time tick and has not
-// expired. It also marks the statement as recently used.
-func (s *Statements) HasSince(id, tick uint64) bool {
+// HasSince reports whether statement id was prepared after the logical time tick, and is neither
+// expired nor reserved. It also marks the statement as recently used.
+func (s *Statements) HasSince(id, tick uint64) bool { return s.HasReservedSince(id, tick, 0) }
+
+// HasReservedSince is like HasSince, for a statement that the given client has reserved.
+func (s *Statements) HasReservedSince(id, tick uint64, client uint32) bool {
 	e, ok := s.byID[id]
 	if !ok {
 		return false
 	}
 	s.order.MoveToFront(e)
-	return e.Value.(*preparedStatement).preparedAt > tick
+	p := e.Value.(*preparedStatement)
+	return p.preparedAt > tick && p.reservedBy == client
+}
+
+// Reserve keeps statement id, if present, from other clients until it is prepared again.
+func (s *Statements) Reserve(id uint64, client uint32) {
+	if e, ok := s.byID[id]; ok {
+		e.Value.(*preparedStatement).reservedBy = client
+	}
 }
 
 // Expire marks statement id, if present, as needing to be prepared again before its next use.
@@ -58,25 +68,6 @@ func (s *Statements) Expire(id uint64) {
 	if e, ok := s.byID[id]; ok {
 		e.Value.(*preparedStatement).preparedAt = 0
 	}
-}
-
-// ExpireAfterUse marks statement id, which must be present, as valid only until EndUse.
-func (s *Statements) ExpireAfterUse(id uint64) {
-	if s.provisional == nil {
-		s.provisional = make(map[uint64]struct{})
-	}
-	s.provisional[id] = struct{}{}
-}
-
-// EndUse expires the statements given to ExpireAfterUse.
-func (s *Statements) EndUse() {
-	if s.provisional == nil {
-		return
-	}
-	for id := range s.provisional {
-		s.Expire(id)
-	}
-	s.provisional = nil
 }
 
 // Has reports whether statement id is prepared, and marks it as recently used.
@@ -94,7 +85,7 @@ func (s *Statements) Add(id uint64) {
 		s.byID = make(map[uint64]*list.Element)
 	}
 	if e, ok := s.byID[id]; ok {
-		e.Value.(*preparedStatement).preparedAt = Tick()
+		*e.Value.(*preparedStatement) = preparedStatement{id: id, preparedAt: Tick()}
 		return
 	}
 	s.byID[id] = s.order.PushFront(&preparedStatement{id: id, preparedAt: Tick()})
@@ -105,7 +96,6 @@ func (s *Statements) Remove(id uint64) {
 	if e, ok := s.byID[id]; ok {
 		s.order.Remove(e)
 		delete(s.byID, id)
-		delete(s.provisional, id)
 	}
 }
 
@@ -121,7 +111,7 @@ func (s *Statements) Oldest(limit int) (id uint64, ok bool) {
 // only another Parse or a Query replaces the unnamed statement (DropAllPreparedStatements in
 // commands/prepare.c).
 func (s *Statements) Clear() {
-	s.byID, s.provisional, s.Own = nil, nil, nil
+	s.byID, s.Own = nil, nil
 	s.order.Init()
 }
 
@@ -130,7 +120,7 @@ func (s *Statements) Clear() {
 // server. Statements that already have client-chosen names are kept.
 func (s *Statements) Expose() []uint64 {
 	ids := slices.Collect(maps.Keys(s.byID))
-	s.byID, s.provisional = nil, nil
+	s.byID = nil
 	if s.Own == nil {
 		s.Own = make(map[string]struct{})
 	}

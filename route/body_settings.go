@@ -19,8 +19,12 @@ func (r *codeAnalyzer) readSet(i int) {
 		}
 	}
 	name := r.dottedName(i)
+	local := name == "local"
+	if local {
+		name = r.dottedName(i + 1)
+	}
 	switch name {
-	case "local", "transaction", "constraints":
+	case "transaction", "constraints":
 		return
 	case "time":
 		name = "timezone"
@@ -31,7 +35,18 @@ func (r *codeAnalyzer) readSet(i int) {
 	case "xml":
 		name = "xmloption"
 	}
+	if local {
+		r.recordLocalSetting(name)
+		return
+	}
 	r.recordChangedSettings(settingsChangedBy(name))
+}
+
+// recordLocalSetting records that the code changes a setting for the transaction. The name is "" if it is computed.
+func (r *codeAnalyzer) recordLocalSetting(name string) {
+	if mayBeConstantSetting(name) {
+		r.addEffect(effect{reason: ReasonRead, constants: true})
+	}
 }
 
 // dottedName returns the name of a setting that begins with token i, in lower case. It returns ""
@@ -56,8 +71,10 @@ func (r *codeAnalyzer) dottedName(i int) string {
 // opening parenthesis.
 func (r *codeAnalyzer) readSetConfig(open int) {
 	r.addEffect(effect{reason: ReasonSessionState})
-	if !r.lastArgumentIsTrue(open) {
-		r.recordChangedSettings(settingsChangedBy(r.firstArgumentLiteral(open)))
+	if name := r.firstArgumentLiteral(open); r.lastArgumentIsTrue(open) {
+		r.recordLocalSetting(name)
+	} else {
+		r.recordChangedSettings(settingsChangedBy(name))
 	}
 }
 

@@ -31,7 +31,7 @@ func (b *budget) exceeded() bool { return b.spent > maxWork }
 // unanalyzedEffect is the effect of code that is too large to analyze.
 var unanalyzedEffect = effect{
 	reason: ReasonUnreadable, pin: PinUnread, timed: true, nextval: true, prepared: true,
-	userCode: true, lasting: true, dynamic: true, temporary: true, unreplicated: true, hiddenReads: true,
+	userCode: true, lasting: true, dynamic: true, temporary: true, unreplicated: true, hiddenReads: true, constants: true,
 }
 
 // unanalyzedClass is the class of a query string that is too large to analyze.

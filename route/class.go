@@ -185,7 +185,10 @@ type Class struct {
 	// the statement changes a setting for the current transaction only: SET LOCAL, or
 	// set_config(..., true) of a custom setting
 	Local bool
-	Reset Reset
+	// the statement is known to change one of ConstantSettings, even if only for the transaction, or
+	// it passes set_config a name that may be one of them
+	Constants bool
+	Reset     Reset
 	// Sets lists the settings that the statement may change beyond the end of the transaction. The
 	// names are in lower case, sorted and separated by spaces. The entry "all" (AllSettings) stands
 	// for RESET ALL, and "?" (AnySetting) means that the list may be incomplete.

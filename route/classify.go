@@ -176,11 +176,12 @@ func (w *sqlClassifier) readStatement() Class {
 	case ReasonUtility:
 		w.applyEffect(w.writeEffect.orNoEffect().merge(w.cat.writeEffects[""].orNoEffect()))
 	default:
-		if !w.onlyQueries { // a query that merely needs the leader, such as one of pg_settings, fires no trigger or rule
+		if !w.onlyQueries || w.class.UserCode { // a query that merely needs the leader, such as one of pg_settings, fires no trigger or rule
 			w.applyEffect(w.writeEffect.orNoEffect())
 		}
 	}
 	w.class.SetsOnly = w.class.SetsOnly && !declares
+	w.class.Constants = w.class.Constants || includesConstantSetting(w.class.Sets)
 	if w.class.Reason == ReasonRead {
 		w.class.Kind = Read
 	} else {

@@ -36,6 +36,7 @@ type effect struct {
 	temporary    bool // may create a temporary object
 	unreplicated bool // may read a sequence or an unlogged table
 	hiddenReads  bool // may read tables that the statement does not name
+	constants    bool // may change one of ConstantSettings for the transaction
 }
 
 // argRule marks the functions whose side effects depend on their arguments: set_config and
@@ -80,6 +81,7 @@ func (e effect) merge(o effect) effect {
 	e.temporary = e.temporary || o.temporary
 	e.unreplicated = e.unreplicated || o.unreplicated
 	e.hiddenReads = e.hiddenReads || o.hiddenReads
+	e.constants = e.constants || o.constants
 	if e.manySettings = e.manySettings || o.manySettings; !e.manySettings {
 		e.sets, e.reads = Union(e.sets, o.sets), Union(e.reads, o.reads)
 	}

@@ -30,6 +30,7 @@ func Join(a, b Class) Class {
 		Dynamic:      a.Dynamic || b.Dynamic,
 		Temporary:    a.Temporary || b.Temporary,
 		Unreplicated: a.Unreplicated || b.Unreplicated,
+		Constants:    a.Constants || b.Constants,
 		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
 
 		// These flags are set in the result only if both statements have them.

@@ -311,6 +311,7 @@ func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	w.class.Lasting = w.class.Lasting || e.lasting || e.dynamic && w.cat.native
 	w.class.Dynamic = w.class.Dynamic || e.dynamic
 	w.class.Temporary = w.class.Temporary || e.temporary
+	w.class.Constants = w.class.Constants || e.constants
 	w.class.Unreplicated = w.class.Unreplicated || e.unreplicated
 	if e.hiddenReads {
 		w.class.Footprint = Footprint{}

@@ -15,6 +15,28 @@ const AllSettings = "all"
 // that any setting may change, because the statement calls a function that is not in the catalog.
 const AnySetting = "?"
 
+// ConstantSettings lists the settings that decide what the constants of a statement mean when a server
+// analyzes it. It must not be modified.
+var ConstantSettings = []string{
+	"array_nulls", "backslash_quote", "datestyle", "intervalstyle", "lc_monetary", "standard_conforming_strings", "timezone",
+	"transform_null_equals", "xmloption",
+}
+
+// mayBeConstantSetting reports whether name is one of ConstantSettings, or "" for a name that is not known.
+func mayBeConstantSetting(name string) bool {
+	return name == "" || slices.Contains(ConstantSettings, name)
+}
+
+// includesConstantSetting reports whether a list like Class.Sets names one of ConstantSettings.
+func includesConstantSetting(list string) bool {
+	for name := range strings.FieldsSeq(list) {
+		if name == AllSettings || mayBeConstantSetting(name) {
+			return true
+		}
+	}
+	return false
+}
+
 // MaxSettingsLen limits the length in bytes of a list of settings. A session that changes more keeps
 // its connection (PinSetting), and a statement that reads more runs on the leader.
 const MaxSettingsLen = 4 << 10

@@ -279,6 +279,7 @@ func (w *sqlClassifier) closeParenthesis(f *parenthesisLevel) {
 	w.checkSettingArgument(f)
 	if f.arg == argLocal {
 		name := strings.ToLower(string(w.lex.Src[f.name.from:f.name.to]))
+		w.class.Constants = w.class.Constants || mayBeConstantSetting(name)
 		if f.commas != 2 || w.prev.Word != lex.WTrue || w.prev2.Kind != lex.TComma {
 			w.recordSettingChange(name)
 		} else if name == "seed" || name == "" { // the seed outlasts the transaction, so the connection needs a reset

@@ -123,15 +123,16 @@ type statement struct {
 	hint    *variable.Hint // routing hint in the text, or nil
 
 	class            atomic.Pointer[cachedClass]
-	otherClass       atomic.Pointer[cachedOtherClass]
-	resultType       atomic.Pointer[string] // result type at the first Parse; nil if unknown
-	paramDescription atomic.Pointer[string] // the server's ParameterDescription; stored only if there are no result rows
+	otherClass       [2]atomic.Pointer[cachedOtherClass] // one for each value of standard_conforming_strings
+	resultType       atomic.Pointer[string]              // result type at the first Parse; nil if unknown
+	paramDescription atomic.Pointer[string]              // the server's ParameterDescription; stored only if there are no result rows
 	accepted         atomic.Pointer[parseAcceptance]
 	parseContext     string            // identifies the settings that affect parsing
 	settings         *backend.Settings // the session's settings.AtParse at the first Parse
 	refs             int               // number of references from sessions; guarded by statementRegistry.mu
 	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
+	hasConstants     bool        // the statement is named, and route.ConstantSettings may affect it
 	ascii            bool        // the text has only ASCII characters
 	ddlCount         uint64      // number of schema changes seen in the database when the statement was first parsed
 	shared           atomic.Bool // the statement is in the registry; changes only under statementRegistry.mu
@@ -242,6 +243,7 @@ func newUnnamedStatement(parseContext string, body []byte) *statement {
 func newNamedStatement(parseContext string, settings *backend.Settings, body *storedBody, ddlCount uint64) *statement {
 	st := newStatement(parseContext, body.bytes)
 	st.name, st.settings, st.stored, st.ddlCount = statementName(st.id), settings, body, ddlCount
+	st.hasConstants = settings != nil && dependsOnConstantSettings(st.text())
 	return st
 }
 

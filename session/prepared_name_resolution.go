@@ -17,7 +17,8 @@ import (
 // client's own Parse, so that this session may use it. The name argument is the client's name for
 // the statement.
 func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
-	return s.serverConn.Statements.HasSince(stmt.id, s.parsedAt[name])
+	onConn, parsedAt := &s.serverConn.Statements, s.parsedAt[name]
+	return onConn.HasSince(stmt.id, parsedAt) || onConn.HasReservedSince(stmt.id, parsedAt, s.pid) && s.mayAnalyzeWithOtherSettings(stmt)
 }
 
 // recordParseTime records the time of the client's Parse of a named statement.
@@ -48,7 +49,7 @@ func (s *session) mayHaveTempObjects() bool {
 // the same transaction are parsed, so that the same text means something different than in other
 // sessions.
 func mayAffectLaterParsing(class *route.Class) bool {
-	return class.Local || class.Sets != "" || class.Schema || class.Temporary
+	return class.Local || class.Constants || class.Sets != "" || class.Schema || class.Temporary
 }
 
 // queueParse queues a Parse of st.stmt on conn. If the statement is already prepared there, it

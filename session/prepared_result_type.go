@@ -29,7 +29,7 @@ func (s *session) checkResultTypes() error {
 		return nil
 	}
 	ddlCount := s.db.ChangeCount()
-	for i := c.nextUnsent; i < len(c.steps); i++ {
+	for i, end := c.nextUnsent, s.endOfEarlyParses(); i < end; i++ {
 		st := &c.steps[i]
 		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.ddlCount == ddlCount && !s.mayHaveTempObjects() || st.typ != wire.Bind && st.typ != wire.Describe {
 			continue

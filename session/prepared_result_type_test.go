@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestChangedResult checks that a prepared statement whose result type has changed fails as on a
@@ -106,31 +108,95 @@ func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
 	})
 }
 
-// TestConstantsIgnoreOtherClients lets one client be the first to run a shared statement on a connection,
-// under a time zone of its own. Another client must still get the constant that it prepared.
+// TestConstantsIgnoreOtherClients lets one client run a shared statement under settings of its own, when
+// the server must analyze it. Another client must still get the constants that it prepared.
 func TestConstantsIgnoreOtherClients(t *testing.T) {
 	t.Parallel()
-	sharedCluster(t)
-	const local = "set local time zone 'Asia/Tokyo'"
-	run := func(value string) []byte { return wireBytes(bind("", "s", value), execute("", 0)) }
-	end := wireBytes(sync)
+	c, p := startWithSchema(t, 1, `create table analyzed as select 1 i;
+		create function in_tokyo() returns void language plpgsql as $$begin set local time zone 'Asia/Tokyo'; end$$`, withOneConnection)
+	direct := connectDirect(t, c.Leader())
+	const (
+		read = "select extract(hour from timestamptz $t$2024-01-01 00:00$t$ at time zone $t$UTC$t$), ($t${NULL}$t$::text[])[1] is null" +
+			" from analyzed where length($1) > 0 limit 1"
+		set, local = "set time zone 'Asia/Tokyo'", "set local time zone 'Asia/Tokyo'"
+	)
+	run, end := wireBytes(bind("", "s", "x"), execute("", 0)), wireBytes(sync)
+	longRun := wireBytes(bind("", "s", strings.Repeat("x", 300_000)), execute("", 0))
 	for name, turns := range map[string][]turn{
-		"one batch":       {rawTurn(runExtended("begin"), runExtended(local), run("x"), runExtended("commit"), end)},
-		"SET in batch":    {rawTurn(runExtended("set time zone 'Asia/Tokyo'"), run("x"), end)},
-		"transaction":     {query("begin"), query(local), rawTurn(run("x"), end), query("commit")},
-		"long Bind":       {query("set time zone 'Asia/Tokyo'"), rawTurn(run(strings.Repeat("x", 300_000)), end)},
-		"long after SET":  {rawTurn(runExtended(local), run(strings.Repeat("x", 300_000)), end)},
-		"unreported name": {query("begin"), query("set local array_nulls = off"), rawTurn(run("x"), end), query("commit")},
+		"session":         {query(set), rawTurn(run, end), rawTurn(run, end)},
+		"Describe":        {query(set), messageTurn(describeMsg('S', "s"), sync)},
+		"one batch":       {rawTurn(runExtended("begin", local), run, runExtended("commit"), end)},
+		"SET in batch":    {rawTurn(runExtended(set), run, end)},
+		"set_config":      {rawTurn(runExtended("select set_config('TimeZone', 'Asia/Tokyo', true)"), run, end)},
+		"computed name":   {rawTurn(runExtended("select set_config('Time' || 'Zone', 'Asia/Tokyo', true)"), run, end)},
+		"function":        {rawTurn(runExtended("select in_tokyo()"), run, end)},
+		"DO block":        {rawTurn(runExtended("do $$begin perform set_config('timezone', 'Asia/Tokyo', true); end$$"), run, end)},
+		"two settings":    {query(set), query("begin"), query("set local array_nulls = off"), rawTurn(run, end), query("commit")},
+		"transaction":     {query("begin"), query(local), rawTurn(run, end), query("commit")},
+		"long Bind":       {query(set), rawTurn(longRun, end)},
+		"long after SET":  {rawTurn(runExtended(local), longRun, end)},
+		"unreported name": {query("begin; set local array_nulls = off"), rawTurn(run, end), query("commit")},
 	} {
-		t.Run(name, func(t *testing.T) {
-			p := startSingleConnProxy(t)
-			first, other := p.dialRaw(t, map[string]string{"TimeZone": "UTC"}), p.dialRaw(t, map[string]string{"TimeZone": "UTC"})
-			for _, r := range []*rawClient{first, other} {
-				r.sendBatch(parse("s", "select extract(hour from timestamptz $t$2024-01-01 00:00$t$ at time zone $t$UTC$t$), ($t${NULL}$t$::text[])[1] is null where length($1) > 0 and pg_current_xact_id() is not null"))
-			}
-			p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit") // the connection loses the statement
+		for event, happen := range map[string]func(*rawClient){
+			"DEALLOCATE": func(r *rawClient) { r.mustRun("begin", holdLeaderConn, "deallocate all", "commit") },
+			"ANALYZE":    func(*rawClient) { mustExec(t, direct, "insert into analyzed values (1)", "analyze analyzed") },
+		} {
+			params := map[string]string{"TimeZone": "UTC", "lsnproxy.consistency": "leader"}
+			first, other, third := p.dialRaw(t, params), p.dialRaw(t, params), p.dialRaw(t, params)
+			first.sendBatch(parse("s", read))
+			other.sendBatch(parse("s", read))
+			happen(third)
 			first.runConversation(turns)
-			other.expect(rawTurn(run("x"), end), "BindComplete", "DataRow 0 t", "CommandComplete SELECT 1", "ReadyForQuery I")
-		})
+			if got := other.exchange(rawTurn(run, end)); !slices.Contains(got, "DataRow 0 t") {
+				t.Errorf("%s after %s: %q", name, event, got)
+			}
+			for _, r := range []*rawClient{first, other, third} {
+				_ = r.conn.Close()
+			}
+		}
+	}
+}
+
+// TestNoParseAheadOfLock checks that a pipelined read sees the commit that the LOCK before it waited for,
+// although its connection must prepare it first.
+func TestNoParseAheadOfLock(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table guarded (i int)", withOneConnection)
+	writer, watch := connectDirect(t, c.Leader()), connectDirect(t, c.Leader())
+	for i, change := range []string{"create table unrelated ()", "set time zone 'Asia/Tokyo'"} {
+		r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		r.sendBatch(parse("s", "select count(*) from guarded where 'a' <> ''"))
+		r.mustRun(change)
+		other.mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+		mustExec(t, writer, "begin", "insert into guarded values (1)")
+		r.mustRun("begin isolation level repeatable read")
+		_, err := r.conn.Write(slices.Concat(runExtended("lock guarded"), wireBytes(bind("", "s"), execute("", 0), sync)))
+		pgtest.Must(t, err)
+		eventually(t, "the LOCK waits", func() bool { return queryInt(t, watch, "select count(*) from pg_locks where not granted") > 0 })
+		mustExec(t, writer, "commit")
+		if got := r.untilReady(); !slices.Contains(got, fmt.Sprint("DataRow ", i+1)) {
+			t.Errorf("after %s: %q", change, got)
+		}
+		r.mustRun("commit")
+	}
+}
+
+// TestOtherSettingsDoNotCauseParses checks that a client which changes settings in each transaction
+// keeps using its connection's copy of a statement.
+func TestOtherSettingsDoNotCauseParses(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "select", withOneConnection)
+	r := p.dialRaw(t, nil)
+	r.sendBatch(parse("s", "select extract(epoch from timestamptz 'now')")) // the time of the Parse
+	for _, set := range []string{"set local app.tenant = 1", "set local time zone 'Asia/Tokyo'"} {
+		var preparedAt [2]string
+		for i := range preparedAt {
+			r.mustRun("begin", holdLeaderConn, set)
+			preparedAt[i] = r.sendBatch(bind("", "s"), execute("", 0))[1]
+			r.mustRun("commit")
+		}
+		if preparedAt[0] != preparedAt[1] || !strings.HasPrefix(preparedAt[0], "DataRow ") {
+			t.Errorf("%s: %q", set, preparedAt)
+		}
 	}
 }

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"maps"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 // its constants, and the privilege checks on its schemas. A later SET changes none of these, except
 // for search_path (RevalidateCachedQuery in utils/cache/plancache.c). So when a connection must
 // prepare a session's statement after a SET, it does so under the statement's original settings.
+// A copy that a session has used under other settings is reserved for such uses by that session.
 
 // noParseSettings is the result of settingsAtParse for most sessions.
 var noParseSettings = new(backend.Settings)
@@ -95,19 +97,35 @@ func hasStringConstant(text []byte) bool {
 	return false
 }
 
-// mayParseWithOtherSettings reports whether a Parse of stmt that is queued now may give its constants
-// other values than its first Parse did. Such a copy must not outlive the session's use of the connection.
-func (s *session) mayParseWithOtherSettings(stmt *statement) bool {
-	if stmt.settings == nil || !hasStringConstant(stmt.text()) {
+// dependsOnConstantSettings reports whether route.ConstantSettings may affect the meaning of a text.
+func dependsOnConstantSettings(text []byte) bool {
+	return hasStringConstant(text) || bytes.Contains(bytes.ToLower(text), []byte("null")) // transform_null_equals
+}
+
+// hasOtherConstantSettings reports whether the session is known to have other values of
+// route.ConstantSettings than stmt was first prepared with, and whether that may matter.
+func (s *clientSettings) hasOtherConstantSettings(stmt *statement) bool {
+	if !stmt.hasConstants {
 		return false
 	}
-	if !maps.Equal(stmt.settings.Values, s.currentParseSettings().Values) {
-		return true
+	current := s.currentParseSettings()
+	valueIn := func(changed *backend.Settings, name string) string {
+		value, ok := changed.Values[name]
+		if !ok {
+			value, _ = s.settings.Base(name)
+		}
+		return value
 	}
-	// Changes that the server has not reported count only if other sessions may have the statement.
-	// Otherwise a client that begins each transaction with SET LOCAL would have to parse in each.
-	return (s.hasLocalSettings || mayAffectLaterParsing(&s.cycle.class) && s.cycle.hasQueuedExecute()) &&
-		!strings.HasPrefix(stmt.parseContext, s.privateStatementKey())
+	return stmt.settings != current && slices.ContainsFunc(route.ConstantSettings, func(name string) bool {
+		return valueIn(stmt.settings, name) != valueIn(current, name)
+	})
+}
+
+// mayAnalyzeWithOtherSettings reports whether a message that is queued now may give the connection's
+// copy of stmt other constants than its first Parse did. Any Bind or Describe can, because a server
+// analyzes a statement again after an invalidation, such as by ANALYZE.
+func (s *session) mayAnalyzeWithOtherSettings(stmt *statement) bool {
+	return stmt.hasConstants && (s.changedConstants || s.cycle.class.Constants && s.cycle.hasQueuedExecute() || s.hasOtherConstantSettings(stmt))
 }
 
 // hasQueuedExecute reports whether a statement of the client may run ahead of the next message to be queued.
@@ -123,7 +141,7 @@ func (s *session) prepareWithOriginalSettings() error {
 	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
 		return nil
 	}
-	for i := c.nextUnsent; i < len(c.steps); i++ {
+	for i, end := c.nextUnsent, s.endOfEarlyParses(); i < end; i++ {
 		st := &c.steps[i]
 		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
 			continue
@@ -133,6 +151,20 @@ func (s *session) prepareWithOriginalSettings() error {
 		}
 	}
 	return nil
+}
+
+// endOfEarlyParses returns the index of the first step whose statement must not be prepared ahead of
+// the batch. That is one behind a LOCK, because a Parse takes the transaction's snapshot and locks.
+func (s *session) endOfEarlyParses() int {
+	c := &s.cycle
+	for i := c.nextUnsent; i < len(c.steps) && c.class.Multi && s.txnStatus == wire.InTx; i++ {
+		if st := &c.steps[i]; st.typ == wire.Bind && st.stmt != nil {
+			if class, _, _ := s.readStatement(st.stmt, s.db.CatalogOrBuiltin()); class.Bare && class.Reason == route.ReasonLocking {
+				return i
+			}
+		}
+	}
+	return len(c.steps)
 }
 
 // prepareIfSettingsDiffer prepares a statement that the connection lacks under its original settings,

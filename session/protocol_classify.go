@@ -75,9 +75,13 @@ type cachedOtherClass struct {
 	hint      *variable.Hint
 }
 
-// classifyForReading is like classifyWithCatalog. Only the last result is cached.
+// classifyForReading is like classifyWithCatalog. One Bind can need the class under both kinds of strings.
 func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *cachedOtherClass {
-	if k := st.otherClass.Load(); k != nil && k.catalogID == c.ID() && k.reading == reading {
+	cache := &st.otherClass[0]
+	if reading.standardStrings {
+		cache = &st.otherClass[1]
+	}
+	if k := cache.Load(); k != nil && k.catalogID == c.ID() && k.reading == reading {
 		return k
 	}
 	k := &cachedOtherClass{catalogID: c.ID(), reading: reading, class: unreadableClass, hint: variable.ParseHint(reading.masked(st.text()))}
@@ -86,7 +90,7 @@ func (st *statement) classifyForReading(c *route.Catalog, reading textReading) *
 		k.class, _ = identify(text, reading.standardStrings, c)
 	}
 	c.ApplyParameterTypes(&k.class, st.parameterTypes())
-	st.otherClass.Store(k)
+	cache.Store(k)
 	return k
 }
 

@@ -423,9 +423,9 @@ func (s *session) ensurePrepared(conn *backend.Conn, stmt *statement, name strin
 		s.cycle.trackInternalMessage(step{typ: wire.Parse, stmt: stmt, setsUnnamed: true, unnamedID: stmt.id})
 	case !stmt.unnamed && !s.isPreparedOnConn(stmt, name):
 		s.queueParse(conn, step{typ: wire.Parse, action: actionConsume, stmt: stmt})
-		if s.mayParseWithOtherSettings(stmt) {
-			conn.Statements.ExpireAfterUse(stmt.id)
-		}
+	}
+	if s.mayAnalyzeWithOtherSettings(stmt) {
+		conn.Statements.Reserve(stmt.id, s.pid)
 	}
 }
 

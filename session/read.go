@@ -142,6 +142,9 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 	case errors.Is(acquireErr, pool.ErrAlternative):
 		t.count-- // moving to a less busy node is not an attempt
 		return false, nil
+	case acquireErr != nil && clienterr.IsUnreachable(acquireErr):
+		s.avoidNodeUnlessLast(t, r.node)
+		return false, s.handleAcquireError(r.node, t.count, acquireErr)
 	case acquireErr != nil:
 		t.markNodeFailed(r.node)
 		return false, s.handleAcquireError(r.node, t.count, acquireErr)

@@ -36,7 +36,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 			&s.requestStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
-			&s.txnStatus, &s.optimistic, &s.ranDDL, &s.hasLocalSettings, &s.createdTempObjects, &s.txnLost, &s.txnLostErr,
+			&s.txnStatus, &s.optimistic, &s.ranDDL, &s.hasLocalSettings, &s.changedConstants, &s.createdTempObjects, &s.txnLost, &s.txnLostErr,
 			&s.unexecutedBinds, &s.txnScope.strictest, &s.epoch, &s.unresolved, &s.explainPortals, &s.dryRunTxn,
 		},
 		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.defaultsUse, &s.hungUpAt, &s.hangUpProbed},

@@ -66,7 +66,8 @@ func (s *session) matchSimpleMessages(r *simpleRead) bool {
 		}
 		k := st.classifyWithCatalog(catalog)
 		*r = simpleRead{stmt: st, parsedAt: s.parsedAt[string(name)], text: st.text(), bindTail: values, class: &k.class, fingerprint: st.fingerprint(k)}
-		return r.matchExecuteAndSync(rest, "2CZ", "2TCZ") && k.isSimpleRead && !st.hadConflict.Load() && !s.mayHaveBeenReadDifferently(st)
+		return r.matchExecuteAndSync(rest, "2CZ", "2TCZ") && k.isSimpleRead && !st.hadConflict.Load() &&
+			!s.mayHaveBeenReadDifferently(st) && !s.hasOtherConstantSettings(st)
 	}
 	return false
 }

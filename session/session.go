@@ -310,7 +310,6 @@ func (s *session) releaseConn() {
 	if mustDiscard {
 		g.Destroy(c)
 	} else {
-		c.Statements.EndUse()
 		g.Release(c)
 	}
 }

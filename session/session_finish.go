@@ -240,6 +240,7 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 		s.srv.catalogs.InvalidateDatabase(class.Empties)
 	}
 	s.hasLocalSettings = s.txnStatus != wire.Idle && (s.hasLocalSettings || maySetLocalSettings(class))
+	s.changedConstants = s.txnStatus != wire.Idle && (s.changedConstants || class.Constants)
 	s.createdTempObjects = s.txnStatus != wire.Idle && (s.createdTempObjects || class.Temporary)
 	if class.Temporary && s.cycle.hasExecute {
 		s.forceReprepareOfStatements()

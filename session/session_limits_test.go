@@ -210,6 +210,26 @@ func TestBindsOfLongStatementDoNotCopyIt(t *testing.T) {
 	}
 }
 
+// TestBindsOfLongStatementsUnderOtherSyntax checks that a statement which is classified under both
+// values of standard_conforming_strings is not analyzed again at each Bind.
+func TestBindsOfLongStatementsUnderOtherSyntax(t *testing.T) {
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitCatalog(t)
+	r := p.dialRaw(t, map[string]string{"client_encoding": "SJIS"}) // each analysis then makes a masked copy
+	r.mustRun("set standard_conforming_strings = off")
+	for _, name := range []string{"a", "b"} {
+		r.sendBatch(parse(name, "select E'\\\\' /* \x8e\xed "+strings.Repeat(name, 1<<20)+"*/"))
+	}
+	r.mustRun("reset standard_conforming_strings")
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	got := r.exchange(rawTurn(slices.Repeat(wireBytes(bind("", "a"), execute("", 0), bind("", "b"), execute("", 0)), 100), wireBytes(sync)))
+	runtime.ReadMemStats(&after)
+	if allocated := (after.TotalAlloc - before.TotalAlloc) >> 20; allocated > 100 || len(got) != 601 {
+		t.Errorf("%d MB were allocated; %q", allocated, got[len(got)-2:])
+	}
+}
+
 // TestLongBatchKeepsSettings checks that a batch with more statement text than the proxy searches is not
 // taken for a reset of the client's startup settings.
 func TestLongBatchKeepsSettings(t *testing.T) {

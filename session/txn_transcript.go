@@ -33,6 +33,7 @@ type txnState struct {
 	ranDDL             bool        // the transaction may have changed the catalog
 	ranDDLOrDrop       bool        // the transaction may have changed the catalog or dropped objects
 	hasLocalSettings   bool        // the transaction may have local settings, as from SET LOCAL
+	changedConstants   bool        // the transaction has changed one of route.ConstantSettings
 	createdTempObjects bool        // the transaction may have created temporary objects
 	txnLost            bool        // the transaction's connection was lost
 	txnLostErr         *wire.Error // error to report for a connection lost between requests

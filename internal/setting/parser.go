@@ -1,13 +1,15 @@
 package setting
 
-import "unique"
+import (
+	"slices"
+	"unique"
+
+	"github.com/lsnproxy/lsnproxy/route"
+)
 
 // ParserSettings lists the settings that affect how a statement is parsed and analyzed when it is
 // prepared.
-var ParserSettings = []string{
-	"array_nulls", "backslash_quote", "datestyle", "intervalstyle", "lc_monetary", "role", "search_path",
-	"session_authorization", "standard_conforming_strings", "timezone", "transform_null_equals", "xmloption",
-}
+var ParserSettings = slices.Sorted(slices.Values(append([]string{"role", "search_path", "session_authorization"}, route.ConstantSettings...)))
 
 // commonValues holds the values that the parser settings have on nearly every server
 // (utils/misc/guc.c).
