@@ -33,7 +33,7 @@ type preparedStatement struct {
 	// the logical clock value (see Tick) when the statement was prepared; 0 if it must be prepared
 	// again
 	preparedAt uint64
-	reservedBy uint32 // the only client that may use the statement, or 0
+	reservedBy uint64 // the only session that may use the statement, or 0
 }
 
 var tickCounter atomic.Uint64
@@ -45,21 +45,21 @@ func Tick() uint64 { return tickCounter.Add(1) }
 // expired nor reserved. It also marks the statement as recently used.
 func (s *Statements) HasSince(id, tick uint64) bool { return s.HasReservedSince(id, tick, 0) }
 
-// HasReservedSince is like HasSince, for a statement that the given client has reserved.
-func (s *Statements) HasReservedSince(id, tick uint64, client uint32) bool {
+// HasReservedSince is like HasSince, for a statement that the given session has reserved.
+func (s *Statements) HasReservedSince(id, tick uint64, session uint64) bool {
 	e, ok := s.byID[id]
 	if !ok {
 		return false
 	}
 	s.order.MoveToFront(e)
 	p := e.Value.(*preparedStatement)
-	return p.preparedAt > tick && p.reservedBy == client
+	return p.preparedAt > tick && p.reservedBy == session
 }
 
-// Reserve keeps statement id, if present, from other clients until it is prepared again.
-func (s *Statements) Reserve(id uint64, client uint32) {
+// Reserve keeps statement id, if present, from other sessions until it is prepared again.
+func (s *Statements) Reserve(id uint64, session uint64) {
 	if e, ok := s.byID[id]; ok {
-		e.Value.(*preparedStatement).reservedBy = client
+		e.Value.(*preparedStatement).reservedBy = session
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 // the statement.
 func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
 	onConn, parsedAt := &s.serverConn.Statements, s.parsedAt[name]
-	return onConn.HasSince(stmt.id, parsedAt) || onConn.HasReservedSince(stmt.id, parsedAt, s.pid) && s.mayAnalyzeWithOtherSettings(stmt)
+	return onConn.HasSince(stmt.id, parsedAt) || onConn.HasReservedSince(stmt.id, parsedAt, s.id) && s.mayAnalyzeWithOtherSettings(stmt)
 }
 
 // recordParseTime records the time of the client's Parse of a named statement.

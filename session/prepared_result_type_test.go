@@ -112,12 +112,10 @@ func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
 // the server must analyze it. Another client must still get the constants that it prepared.
 func TestConstantsIgnoreOtherClients(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, `create table analyzed as select 1 i;
-		create function in_tokyo() returns void language plpgsql as $$begin set local time zone 'Asia/Tokyo'; end$$`, withOneConnection)
-	direct := connectDirect(t, c.Leader())
+	_, p := startWithSchema(t, 1, `create function in_tokyo() returns void language plpgsql as $$begin set local time zone 'Asia/Tokyo'; end$$`, withOneConnection)
 	const (
 		read = "select extract(hour from timestamptz $t$2024-01-01 00:00$t$ at time zone $t$UTC$t$), ($t${NULL}$t$::text[])[1] is null" +
-			" from analyzed where length($1) > 0 limit 1"
+			" where length($1) > 0"
 		set, local = "set time zone 'Asia/Tokyo'", "set local time zone 'Asia/Tokyo'"
 	)
 	run, end := wireBytes(bind("", "s", "x"), execute("", 0)), wireBytes(sync)
@@ -137,15 +135,13 @@ func TestConstantsIgnoreOtherClients(t *testing.T) {
 		"long after SET":  {rawTurn(runExtended(local), longRun, end)},
 		"unreported name": {query("begin; set local array_nulls = off"), rawTurn(run, end), query("commit")},
 	} {
-		for event, happen := range map[string]func(*rawClient){
-			"DEALLOCATE": func(r *rawClient) { r.mustRun("begin", holdLeaderConn, "deallocate all", "commit") },
-			"ANALYZE":    func(*rawClient) { mustExec(t, direct, "insert into analyzed values (1)", "analyze analyzed") },
-		} {
+		// The connection loses the statement, or must analyze it again, as after an ANALYZE.
+		for _, event := range []string{"deallocate all", "discard plans"} {
 			params := map[string]string{"TimeZone": "UTC", "lsnproxy.consistency": "leader"}
 			first, other, third := p.dialRaw(t, params), p.dialRaw(t, params), p.dialRaw(t, params)
 			first.sendBatch(parse("s", read))
 			other.sendBatch(parse("s", read))
-			happen(third)
+			third.mustRun("begin", holdLeaderConn, event, "commit")
 			first.runConversation(turns)
 			if got := other.exchange(rawTurn(run, end)); !slices.Contains(got, "DataRow 0 t") {
 				t.Errorf("%s after %s: %q", name, event, got)

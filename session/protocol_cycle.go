@@ -425,7 +425,7 @@ func (s *session) ensurePrepared(conn *backend.Conn, stmt *statement, name strin
 		s.queueParse(conn, step{typ: wire.Parse, action: actionConsume, stmt: stmt})
 	}
 	if s.mayAnalyzeWithOtherSettings(stmt) {
-		conn.Statements.Reserve(stmt.id, s.pid)
+		conn.Statements.Reserve(stmt.id, s.id)
 	}
 }
 
