@@ -112,10 +112,13 @@ func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
 // the server must analyze it. Another client must still get the constants that it prepared.
 func TestConstantsIgnoreOtherClients(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, `create function in_tokyo() returns void language plpgsql as $$begin set local time zone 'Asia/Tokyo'; end$$`, withOneConnection)
+	c, p := startWithSchema(t, 1, `create table analyzed as select 1 i;
+		create function in_tokyo() returns void language plpgsql as $$begin set local time zone 'Asia/Tokyo'; end$$`,
+		func(s *settings) { withOneConnection(s); withoutWALStream(s) }) // a reported change would reset the connection
+	direct := connectDirect(t, c.Leader())
 	const (
-		read = "select extract(hour from timestamptz $t$2024-01-01 00:00$t$ at time zone $t$UTC$t$), ($t${NULL}$t$::text[])[1] is null" +
-			" where length($1) > 0"
+		read = "select timestamptz $t$2024-01-01 00:00$t$ = timestamptz $t$2024-01-01 00:00+00$t$, ($t${NULL}$t$::text[])[1] is null" +
+			" from analyzed where length($1) > 0 limit 1"
 		set, local = "set time zone 'Asia/Tokyo'", "set local time zone 'Asia/Tokyo'"
 	)
 	run, end := wireBytes(bind("", "s", "x"), execute("", 0)), wireBytes(sync)
@@ -135,15 +138,18 @@ func TestConstantsIgnoreOtherClients(t *testing.T) {
 		"long after SET":  {rawTurn(runExtended(local), longRun, end)},
 		"unreported name": {query("begin; set local array_nulls = off"), rawTurn(run, end), query("commit")},
 	} {
-		// The connection loses the statement, or must analyze it again, as after an ANALYZE.
-		for _, event := range []string{"deallocate all", "discard plans"} {
+		for event, happen := range map[string]func(*rawClient){
+			"DEALLOCATE": func(r *rawClient) { r.mustRun("begin", holdLeaderConn, "deallocate all", "commit") },
+			"ANALYZE":    func(*rawClient) { mustExec(t, direct, "insert into analyzed values (1)", "analyze analyzed") },
+		} {
 			params := map[string]string{"TimeZone": "UTC", "lsnproxy.consistency": "leader"}
 			first, other, third := p.dialRaw(t, params), p.dialRaw(t, params), p.dialRaw(t, params)
 			first.sendBatch(parse("s", read))
 			other.sendBatch(parse("s", read))
-			third.mustRun("begin", holdLeaderConn, event, "commit")
+			other.exchange(rawTurn(run, end)) // the proxy may have answered the Parse without the connection
+			happen(third)
 			first.runConversation(turns)
-			if got := other.exchange(rawTurn(run, end)); !slices.Contains(got, "DataRow 0 t") {
+			if got := other.exchange(rawTurn(run, end)); !slices.Contains(got, "DataRow t t") {
 				t.Errorf("%s after %s: %q", name, event, got)
 			}
 			for _, r := range []*rawClient{first, other, third} {
