@@ -179,7 +179,7 @@ users: [{name: u, max_conections: 3, pool: {size: 3}, reads: {staleness: 0}}, {n
 		"users[1].reads.max_lag":           "unknown key; did you mean reads.max_lag?",
 		"users[0].max_conections":          "unknown key; did you mean users[0].max_connections?",
 		"users[0].pool.size":               "the minimum pool size (30) exceeds the pool size (3)",
-		"users[1].pool":                    "want a section of keys, not 7",
+		"users[1].pool":                    "want a section of keys",
 	}
 	for key, what := range want {
 		if got[key] != what {

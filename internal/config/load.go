@@ -301,7 +301,7 @@ func decodeValue(from, to reflect.Value) (any, error) {
 		}
 	case reflect.Struct:
 		if from.Kind() != reflect.Map && from.Type() != to.Type() {
-			return nil, fmt.Errorf("want a section of keys, not %v", in)
+			return nil, errors.New("want a section of keys") // the value may contain a password
 		}
 	}
 	return in, nil
