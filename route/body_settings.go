@@ -42,9 +42,9 @@ func (r *codeAnalyzer) readSet(i int) {
 	r.recordChangedSettings(settingsChangedBy(name))
 }
 
-// recordLocalSetting records that the code changes a setting for the transaction. The name is "" if it is computed.
+// recordLocalSetting records that the code changes a setting for the transaction.
 func (r *codeAnalyzer) recordLocalSetting(name string) {
-	if mayBeConstantSetting(name) {
+	if isConstantSetting(name) {
 		r.addEffect(effect{reason: ReasonRead, constants: true})
 	}
 }

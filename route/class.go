@@ -185,8 +185,7 @@ type Class struct {
 	// the statement changes a setting for the current transaction only: SET LOCAL, or
 	// set_config(..., true) of a custom setting
 	Local bool
-	// the statement is known to change one of ConstantSettings, even if only for the transaction, or
-	// it passes set_config a name that may be one of them
+	// the statement is known to change one of ConstantSettings, even if only for the transaction
 	Constants bool
 	Reset     Reset
 	// Sets lists the settings that the statement may change beyond the end of the transaction. The

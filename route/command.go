@@ -142,7 +142,7 @@ func (w *sqlClassifier) readSet() {
 		w.readProxyVariable(own)
 	}
 	w.class.Name = name
-	w.class.Constants = w.class.Local && mayBeConstantSetting(name)
+	w.class.Constants = w.class.Local && isConstantSetting(name)
 	w.class.UserCode = w.class.UserCode || w.class.Local && name == "seed" // the seed outlasts the transaction, so the connection needs a reset
 	switch {
 	case name == "transaction_isolation", name == "transaction_read_only", name == "transaction_deferrable":

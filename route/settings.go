@@ -19,18 +19,17 @@ const AnySetting = "?"
 // analyzes it. It must not be modified.
 var ConstantSettings = []string{
 	"array_nulls", "backslash_quote", "datestyle", "intervalstyle", "lc_monetary", "standard_conforming_strings", "timezone",
-	"transform_null_equals", "xmloption",
+	"timezone_abbreviations", "transform_null_equals", "xmloption",
 }
 
-// mayBeConstantSetting reports whether name is one of ConstantSettings, or "" for a name that is not known.
-func mayBeConstantSetting(name string) bool {
-	return name == "" || slices.Contains(ConstantSettings, name)
-}
+// isConstantSetting reports whether name is one of ConstantSettings. A computed name does not count,
+// because applications with row security pass one to set_config in every transaction.
+func isConstantSetting(name string) bool { return slices.Contains(ConstantSettings, name) }
 
 // includesConstantSetting reports whether a list like Class.Sets names one of ConstantSettings.
 func includesConstantSetting(list string) bool {
 	for name := range strings.FieldsSeq(list) {
-		if name == AllSettings || mayBeConstantSetting(name) {
+		if name == AllSettings || isConstantSetting(name) {
 			return true
 		}
 	}

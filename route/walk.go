@@ -214,6 +214,7 @@ func (w *sqlClassifier) readOperator() {
 	w.class.Lasting = w.class.Lasting || e.lasting
 	w.callsUserCode = w.callsUserCode || e.userCode || !known
 	w.class.Timed = w.class.Timed || e.timed
+	w.class.Constants = w.class.Constants || e.constants || includesConstantSetting(e.sets)
 	if e.hiddenReads {
 		w.class.Footprint = Footprint{}
 	}
@@ -279,7 +280,7 @@ func (w *sqlClassifier) closeParenthesis(f *parenthesisLevel) {
 	w.checkSettingArgument(f)
 	if f.arg == argLocal {
 		name := strings.ToLower(string(w.lex.Src[f.name.from:f.name.to]))
-		w.class.Constants = w.class.Constants || mayBeConstantSetting(name)
+		w.class.Constants = w.class.Constants || isConstantSetting(name)
 		if f.commas != 2 || w.prev.Word != lex.WTrue || w.prev2.Kind != lex.TComma {
 			w.recordSettingChange(name)
 		} else if name == "seed" || name == "" { // the seed outlasts the transaction, so the connection needs a reset

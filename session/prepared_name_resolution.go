@@ -53,8 +53,8 @@ func mayAffectLaterParsing(class *route.Class) bool {
 }
 
 // queueParse queues a Parse of st.stmt on conn. If the statement is already prepared there, it
-// queues a Close first. In that case, or if the Parse came from the client, it also queues a
-// Describe to learn the result type.
+// queues a Close first. It also queues a Describe to learn the result type, if the Parse came from the
+// client or the type may have changed. Other sessions trust the copy without a check of their own.
 func (s *session) queueParse(conn *backend.Conn, st step) {
 	stmt := st.stmt
 	replaces := conn.Statements.Has(stmt.id)
@@ -67,7 +67,8 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 	conn.Statements.Add(stmt.id)
 	s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.body)
 	s.cycle.steps = append(s.cycle.steps, st)
-	if st.action != actionConsume || replaces && !s.cycle.internal {
+	mayHaveChanged := replaces || stmt.resultType.Load() != nil && stmt.ddlCount != s.db.ChangeCount()
+	if st.action != actionConsume || mayHaveChanged && !s.cycle.internal {
 		s.queueDescribe(stmt, st.name)
 	}
 }

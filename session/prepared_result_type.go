@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -29,7 +30,7 @@ func (s *session) checkResultTypes() error {
 		return nil
 	}
 	ddlCount := s.db.ChangeCount()
-	for i, end := c.nextUnsent, s.endOfEarlyParses(); i < end; i++ {
+	for i, end := c.nextUnsent, s.endOfTypeChecks(); i < end; i++ {
 		st := &c.steps[i]
 		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.ddlCount == ddlCount && !s.mayHaveTempObjects() || st.typ != wire.Bind && st.typ != wire.Describe {
 			continue
@@ -45,6 +46,20 @@ func (s *session) checkResultTypes() error {
 		c.steps[i].errorOverride = errResponse
 	}
 	return nil
+}
+
+// endOfTypeChecks returns the index of the first step whose result type is not checked ahead of the
+// batch. That is one behind a LOCK, because a Parse takes the transaction's snapshot and locks.
+func (s *session) endOfTypeChecks() int {
+	c := &s.cycle
+	for i := c.nextUnsent; i < len(c.steps) && c.class.Multi && s.txnStatus == wire.InTx; i++ {
+		if st := &c.steps[i]; st.typ == wire.Bind && st.stmt != nil {
+			if class, _, _ := s.readStatement(st.stmt, s.db.CatalogOrBuiltin()); class.Bare && class.Reason == route.ReasonLocking {
+				return i
+			}
+		}
+	}
+	return len(c.steps)
 }
 
 // prepareAndCompareResultType prepares stmt on the held connection and compares its result type with

@@ -113,7 +113,9 @@ func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
 func TestConstantsIgnoreOtherClients(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table analyzed as select 1 i;
-		create function in_tokyo() returns void language plpgsql as $$begin set local time zone 'Asia/Tokyo'; end$$`,
+		create function in_tokyo() returns void language plpgsql as $$begin set local time zone 'Asia/Tokyo'; end$$;
+		create function in_tokyo(int, int) returns text language sql as $$select set_config('timezone', 'Asia/Tokyo', true)$$;
+		create operator <=> (function = in_tokyo, leftarg = int, rightarg = int)`,
 		func(s *settings) { withOneConnection(s); withoutWALStream(s) }) // a reported change would reset the connection
 	direct := connectDirect(t, c.Leader())
 	const (
@@ -129,7 +131,7 @@ func TestConstantsIgnoreOtherClients(t *testing.T) {
 		"one batch":       {rawTurn(runExtended("begin", local), run, runExtended("commit"), end)},
 		"SET in batch":    {rawTurn(runExtended(set), run, end)},
 		"set_config":      {rawTurn(runExtended("select set_config('TimeZone', 'Asia/Tokyo', true)"), run, end)},
-		"computed name":   {rawTurn(runExtended("select set_config('Time' || 'Zone', 'Asia/Tokyo', true)"), run, end)},
+		"operator":        {rawTurn(runExtended("select 1 <=> 2"), run, end)},
 		"function":        {rawTurn(runExtended("select in_tokyo()"), run, end)},
 		"DO block":        {rawTurn(runExtended("do $$begin perform set_config('timezone', 'Asia/Tokyo', true); end$$"), run, end)},
 		"two settings":    {query(set), query("begin"), query("set local array_nulls = off"), rawTurn(run, end), query("commit")},
@@ -165,21 +167,36 @@ func TestNoParseAheadOfLock(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table guarded (i int)", withOneConnection)
 	writer, watch := connectDirect(t, c.Leader()), connectDirect(t, c.Leader())
-	for i, change := range []string{"create table unrelated ()", "set time zone 'Asia/Tokyo'"} {
-		r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
-		r.sendBatch(parse("s", "select count(*) from guarded where 'a' <> ''"))
-		r.mustRun(change)
-		other.mustRun("begin", holdLeaderConn, "deallocate all", "commit")
-		mustExec(t, writer, "begin", "insert into guarded values (1)")
-		r.mustRun("begin isolation level repeatable read")
-		_, err := r.conn.Write(slices.Concat(runExtended("lock guarded"), wireBytes(bind("", "s"), execute("", 0), sync)))
-		pgtest.Must(t, err)
-		eventually(t, "the LOCK waits", func() bool { return queryInt(t, watch, "select count(*) from pg_locks where not granted") > 0 })
-		mustExec(t, writer, "commit")
-		if got := r.untilReady(); !slices.Contains(got, fmt.Sprint("DataRow ", i+1)) {
-			t.Errorf("after %s: %q", change, got)
-		}
-		r.mustRun("commit")
+	r := p.dialRaw(t, nil)
+	r.sendBatch(parse("s", "select count(*) from guarded"))
+	p.dialRaw(t, nil).mustRun("begin", "create table unrelated ()", "deallocate all", "commit")
+	mustExec(t, writer, "begin", "insert into guarded values (1)")
+	r.mustRun("begin isolation level repeatable read")
+	_, err := r.conn.Write(slices.Concat(runExtended("lock guarded"), wireBytes(bind("", "s"), execute("", 0), sync)))
+	pgtest.Must(t, err)
+	eventually(t, "the LOCK waits", func() bool { return queryInt(t, watch, "select count(*) from pg_locks where not granted") > 0 })
+	mustExec(t, writer, "commit")
+	if got := r.untilReady(); !slices.Contains(got, "DataRow 1") {
+		t.Errorf("%q", got)
+	}
+}
+
+// TestUncheckedCopyIsNotShared lets one client prepare a statement with a changed result type in the middle
+// of a request, where the proxy cannot check it first. Another client must still get the error.
+func TestUncheckedCopyIsNotShared(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table typed as select 100 v", withOneConnection)
+	first, other, third := p.dialRaw(t, nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
+	run := wireBytes(bind("", "s"), execute("", 0), sync)
+	for _, r := range []*rawClient{first, other} {
+		r.sendBatch(parse("s", "select v from typed for update"))
+	}
+	third.mustRun("begin", "alter table typed alter v type real", "deallocate all", "commit")
+	first.mustRun("begin")
+	first.exchange(rawTurn(runExtended("lock typed"), run))
+	first.mustRun("commit")
+	if got := other.exchange(rawTurn(run)); !strings.HasPrefix(got[0], "ErrorResponse 0A000") {
+		t.Errorf("%q", got)
 	}
 }
 

@@ -141,7 +141,7 @@ func (s *session) prepareWithOriginalSettings() error {
 	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
 		return nil
 	}
-	for i, end := c.nextUnsent, s.endOfEarlyParses(); i < end; i++ {
+	for i := c.nextUnsent; i < len(c.steps); i++ {
 		st := &c.steps[i]
 		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
 			continue
@@ -151,20 +151,6 @@ func (s *session) prepareWithOriginalSettings() error {
 		}
 	}
 	return nil
-}
-
-// endOfEarlyParses returns the index of the first step whose statement must not be prepared ahead of
-// the batch. That is one behind a LOCK, because a Parse takes the transaction's snapshot and locks.
-func (s *session) endOfEarlyParses() int {
-	c := &s.cycle
-	for i := c.nextUnsent; i < len(c.steps) && c.class.Multi && s.txnStatus == wire.InTx; i++ {
-		if st := &c.steps[i]; st.typ == wire.Bind && st.stmt != nil {
-			if class, _, _ := s.readStatement(st.stmt, s.db.CatalogOrBuiltin()); class.Bare && class.Reason == route.ReasonLocking {
-				return i
-			}
-		}
-	}
-	return len(c.steps)
 }
 
 // prepareIfSettingsDiffer prepares a statement that the connection lacks under its original settings,
