@@ -53,6 +53,7 @@ type Conn struct {
 
 	Session     uint64 // ID of the session that last ran a statement here; 0 if none
 	RanUserCode bool   // user-defined code may have run since the last reset
+	Plans       Plans
 	// ID of the session that may have left state that no reset removes, and that alone may use the
 	// connection; 0 if none
 	Owner uint64

@@ -53,9 +53,9 @@ func (s *Settings) Base(name string) (value string, known bool) {
 // initdb takes from the host's locale. idle_session_timeout is listed because the proxy enforces it,
 // and client_min_messages because it can suppress the warning about a cancelled commit.
 var unreportedSettings = []string{
-	"array_nulls", "bytea_output", "client_min_messages", "default_text_search_config", "extra_float_digits", "idle_session_timeout",
-	"lc_monetary", "lc_numeric", "lc_time", "quote_all_identifiers", "row_security", "search_path",
-	"transform_null_equals", "xmlbinary", "xmloption",
+	"array_nulls", "backslash_quote", "bytea_output", "client_min_messages", "default_text_search_config", "extra_float_digits",
+	"idle_session_timeout", "lc_monetary", "lc_numeric", "lc_time", "quote_all_identifiers", "row_security", "search_path",
+	"timezone_abbreviations", "transform_null_equals", "xmlbinary", "xmloption",
 }
 
 var errUnexpectedResult = errors.New("unexpected result from the server for a settings query")

@@ -127,3 +127,11 @@ func (s *Statements) Expose() []uint64 {
 	s.order.Init()
 	return ids
 }
+
+// Plans describes the plans that a server process may have cached for user-defined code.
+type Plans struct {
+	// Session is the ID of the session that ran the code: 0 if none did, and Unknown if several did.
+	Session     uint64
+	Settings    *Settings // the settings under which the code ran; nil if they varied
+	DiscardedAt uint64    // the logical time (see Tick) of the last DISCARD PLANS
+}

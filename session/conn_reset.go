@@ -39,6 +39,7 @@ func (s *session) recordSessionAsConnUser() (reset bool) {
 func (s *session) markConnRanUserCode() {
 	if s.cycle.class.RunsUserCode() || s.ranDDL || s.db.Catalog() == nil {
 		s.serverConn.RanUserCode = true
+		s.recordPlans(s.changedConstants || s.cycle.class.Constants)
 	}
 	s.markConnIfStateLasts(&s.cycle.class)
 }

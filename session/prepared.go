@@ -27,7 +27,7 @@ type preparedStatements struct {
 type step struct {
 	typ        byte
 	action     stepAction
-	off        int // offset of the message in the client's input buffer; valid until the batch is consumed
+	off        int // offset of the message in the client's input buffer, valid until the batch is consumed; see also purposeCheckResultType
 	size       int
 	stmt       *statement // the statement that a Parse, Bind, Describe or Close refers to
 	name       string     // the client's name for the statement
@@ -39,7 +39,7 @@ type step struct {
 
 	applied             bool // the effect of this Parse or Close is already recorded in the session's statement list
 	rejectedAsMalformed bool // the server may have rejected the message as unreadable, without any effect
-	followsSet          bool // the Parse follows a SET or ROLLBACK that may affect it, in the same batch
+	followsSet          bool // the Parse may run under settings that the proxy does not know, and must ask for
 	suspended           bool // the Execute ended with PortalSuspended
 	setsUnnamed         bool // the message replaces or drops the connection's unnamed statement; unnamedID is the new statement's ID
 	unnamedID           uint64
@@ -78,6 +78,9 @@ const (
 	purposeSetApplicationName // only sets application_name; the batch runs even if it fails
 	purposeReadSettings       // queries the current values of settings
 	purposeInternalQuery      // part of the proxy's own query; its errors are hidden from the client
+	// compares a statement's result type with the recorded one. Until then, the output for the server
+	// stops when cycle.sentBytes reaches step.off.
+	purposeCheckResultType
 )
 
 // syncsSettings reports whether the message is one that the proxy sends to apply the session's
@@ -129,9 +132,11 @@ type statement struct {
 	accepted         atomic.Pointer[parseAcceptance]
 	parseContext     string            // identifies the settings that affect parsing
 	settings         *backend.Settings // the session's settings.AtParse at the first Parse
+	localScope       *nameScope        // the first Parse's, if a transaction may have had its own
 	refs             int               // number of references from sessions; guarded by statementRegistry.mu
 	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
+	analyzed         bool        // the statement is named, and route.IsAnalyzedAtParse
 	hasConstants     bool        // the statement is named, and route.ConstantSettings may affect it
 	ascii            bool        // the text has only ASCII characters
 	ddlCount         uint64      // number of schema changes seen in the database when the statement was first parsed
@@ -243,6 +248,7 @@ func newUnnamedStatement(parseContext string, body []byte) *statement {
 func newNamedStatement(parseContext string, settings *backend.Settings, body *storedBody, ddlCount uint64) *statement {
 	st := newStatement(parseContext, body.bytes)
 	st.name, st.settings, st.stored, st.ddlCount = statementName(st.id), settings, body, ddlCount
+	st.analyzed = route.IsAnalyzedAtParse(st.text())
 	st.hasConstants = settings != nil && dependsOnConstantSettings(st.text())
 	return st
 }

@@ -18,7 +18,11 @@ import (
 // the statement.
 func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
 	onConn, parsedAt := &s.serverConn.Statements, s.parsedAt[name]
-	return onConn.HasSince(stmt.id, parsedAt) || onConn.HasReservedSince(stmt.id, parsedAt, s.id) && s.mayAnalyzeWithOtherSettings(stmt)
+	if !s.mayAnalyzeWithOtherSettings(stmt) {
+		return onConn.HasSince(stmt.id, parsedAt)
+	}
+	since := max(parsedAt, s.serverConn.Plans.DiscardedAt) // the server would analyze an older copy again
+	return onConn.HasSince(stmt.id, since) || onConn.HasReservedSince(stmt.id, since, s.id)
 }
 
 // recordParseTime records the time of the client's Parse of a named statement.
@@ -65,11 +69,17 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 		s.evictOldestStatement(conn)
 	}
 	conn.Statements.Add(stmt.id)
-	s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.body)
-	s.cycle.steps = append(s.cycle.steps, st)
-	mayHaveChanged := replaces || stmt.resultType.Load() != nil && stmt.ddlCount != s.db.ChangeCount()
-	if st.action != actionConsume || mayHaveChanged && !s.cycle.internal {
+	if st.action != actionConsume {
+		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.body)
+		s.cycle.steps = append(s.cycle.steps, st)
 		s.queueDescribe(stmt, st.name)
+		return
+	}
+	s.queueParseWithOriginalSettings(stmt.name, st)
+	if s.resultTypeMayHaveChanged(stmt) {
+		s.queueResultTypeCheck(stmt)
+	} else if replaces {
+		s.queueDescribe(stmt, "")
 	}
 }
 
@@ -89,17 +99,6 @@ func (s *session) handleChangedResultType(stmt *statement, name, result string) 
 	own.resultType.CompareAndSwap(nil, &result)
 	s.rememberStatement(name, own)
 	s.recordParseTime(name, s.cycle.parsedAt)
-}
-
-// isParsedInBatch reports whether the statement of the batch's i'th message is prepared by an
-// earlier Parse in the same batch.
-func (c *cycle) isParsedInBatch(i int) bool {
-	for j := i - 1; j >= c.nextUnsent; j-- {
-		if c.steps[j].typ == wire.Parse && c.steps[j].stmt == c.steps[i].stmt && c.steps[j].form != formDuplicateName {
-			return true
-		}
-	}
-	return false
 }
 
 // mustWaitForLeaderConn reports whether all connections to the leader belong to other sessions.

@@ -2,9 +2,9 @@ package session
 
 import (
 	"crypto/sha256"
+	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -12,7 +12,9 @@ import (
 // DDL changes the type, PostgreSQL refuses to run the statement (RevalidateCachedQuery in
 // utils/cache/plancache.c). A connection that first prepares the statement after the DDL cannot
 // detect the change. So the proxy records the type, and compares it before such a connection runs
-// the statement.
+// the statement. The Parse and its Describe stay at the statement's place in the batch, because earlier
+// messages may set the search path or take a lock. The proxy withholds the rest of the batch from the
+// server until it has the description.
 
 // missingStatementName is a statement name that exists on no connection, because IDs begin at 1.
 const missingStatementName = statementPrefix + "0"
@@ -21,88 +23,44 @@ const missingStatementName = statementPrefix + "0"
 // Rails recognize it by the routine name, and prepare the statement again.
 var resultTypeChangedResponse = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
-// checkResultTypes prepares each of the batch's statements that is not yet prepared on the
-// connection and that DDL may have affected. If a statement's result type has changed, the message
-// that uses it is marked to fail.
-func (s *session) checkResultTypes() error {
+// resultTypeMayHaveChanged reports whether the proxy knows of a reason why a Parse of stmt that is queued
+// now could give another result type than the recorded one.
+func (s *session) resultTypeMayHaveChanged(stmt *statement) bool {
+	return stmt.resultType.Load() != nil && (stmt.ddlCount != s.db.ChangeCount() || s.ranDDL || s.mayHaveTempObjects() || s.hasLocalSettings ||
+		mayAffectLaterParsing(&s.cycle.class) && s.cycle.hasQueuedExecute())
+}
+
+// queueResultTypeCheck queues a Describe of stmt. No later message is sent before its response has arrived.
+func (s *session) queueResultTypeCheck(stmt *statement) {
 	c := &s.cycle
-	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
-		return nil
-	}
-	ddlCount := s.db.ChangeCount()
-	for i, end := c.nextUnsent, s.endOfTypeChecks(); i < end; i++ {
-		st := &c.steps[i]
-		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.ddlCount == ddlCount && !s.mayHaveTempObjects() || st.typ != wire.Bind && st.typ != wire.Describe {
-			continue
-		}
-		oldType := st.stmt.resultType.Load()
-		if oldType == nil || s.isPreparedOnConn(st.stmt, st.name) || c.isParsedInBatch(i) {
-			continue
-		}
-		errResponse, err := s.prepareAndCompareResultType(st.stmt, st.name, *oldType)
-		if err != nil {
-			return err
-		}
-		c.steps[i].errorOverride = errResponse
-	}
-	return nil
+	s.serverOut = wire.AppendEmpty(wire.AppendTarget(s.serverOut, wire.Describe, stmt.name), wire.Flush)
+	c.trackInternalMessage(step{typ: wire.Describe, targetType: 'S', stmt: stmt, purpose: purposeCheckResultType, off: c.sentBytes + len(s.serverOut)})
+	c.checksResultTypes = true
 }
 
-// endOfTypeChecks returns the index of the first step whose result type is not checked ahead of the
-// batch. That is one behind a LOCK, because a Parse takes the transaction's snapshot and locks.
-func (s *session) endOfTypeChecks() int {
+// sendableOutput returns the part of the output for the server that no check of a result type withholds.
+func (s *session) sendableOutput() []byte {
 	c := &s.cycle
-	for i := c.nextUnsent; i < len(c.steps) && c.class.Multi && s.txnStatus == wire.InTx; i++ {
-		if st := &c.steps[i]; st.typ == wire.Bind && st.stmt != nil {
-			if class, _, _ := s.readStatement(st.stmt, s.db.CatalogOrBuiltin()); class.Bare && class.Reason == route.ReasonLocking {
-				return i
-			}
+	if !c.checksResultTypes {
+		return s.serverOut
+	}
+	for i := c.nextPending; i < len(c.steps); i++ {
+		if st := &c.steps[i]; st.purpose == purposeCheckResultType {
+			return s.serverOut[:st.off-c.sentBytes]
 		}
 	}
-	return len(c.steps)
+	c.checksResultTypes = false
+	return s.serverOut
 }
 
-// prepareAndCompareResultType prepares stmt on the held connection and compares its result type with
-// oldType. If the statement must not run, it returns the ErrorResponse for the client.
-func (s *session) prepareAndCompareResultType(stmt *statement, name, oldType string) (errResponse []byte, err error) {
-	var newType string
-	if err = s.prepareIfSettingsDiffer(stmt); err != nil {
-		return nil, err
-	}
-	err = s.queryBeforeBatch(func() error {
-		s.ensureServerWriteBuffer()
-		s.ensurePrepared(s.serverConn, stmt, name)
-		s.queueDescribe(stmt, "")
-		err := s.sendSyncAndWait()
-		newType, errResponse = s.cycle.resultType, s.cycle.errorResponse
-		return err
-	})
-	switch {
-	case err != nil || errResponse != nil && s.txnStatus == wire.Idle: // outside a transaction the error can be ignored here, because running the batch will raise it again
-		return nil, err
-	case errResponse != nil || newType == oldType:
-		return errResponse, nil
-	}
-	err = s.queryBeforeBatch(func() error {
-		s.ensureServerWriteBuffer()
-		s.serverConn.Statements.Remove(stmt.id)
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.name)
-		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: stmt})
-		return s.sendSyncAndWait()
-	})
-	return resultTypeChangedResponse, err
-}
-
-// queueMessageThatFails replaces a Bind or Describe with one for a statement that does not exist. The
-// server then skips the rest of the batch and aborts the transaction, as for any error.
-func (s *session) queueMessageThatFails(st *step, msg []byte) {
-	if st.typ == wire.Describe {
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
-		return
-	}
-	portal, rest, _ := wire.CString(wire.Body(msg))
-	_, rest, _ = wire.CString(rest)
-	s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, missingStatementName, len(rest)), rest...)
+// failResultTypeCheck puts a message that fails in front of the withheld ones, and makes st await its
+// error. The server then skips the rest of the batch and aborts the transaction, as for any error.
+func (s *session) failResultTypeCheck(st *step) {
+	s.serverConn.Statements.Expire(st.stmt.id)
+	failing := wire.AppendTarget(nil, wire.Describe, missingStatementName)
+	s.ensureServerWriteBuffer()
+	s.serverOut = slices.Insert(s.serverOut, st.off-s.cycle.sentBytes, failing...)
+	st.off, st.errorOverride = st.off+len(failing), resultTypeChangedResponse
 }
 
 // queueDescribe queues an internal Describe to get the result type of stmt. name is the client's
@@ -113,18 +71,22 @@ func (s *session) queueDescribe(stmt *statement, name string) {
 }
 
 // recordResultType stores a statement's result type from the RowDescription or NoData that responds
-// to an internal Describe.
-func (s *session) recordResultType(st *step, msg []byte) {
+// to an internal Describe. It returns false if st awaits another response.
+func (s *session) recordResultType(st *step, msg []byte) (done bool) {
 	result := shortenResultType(parseResultType(msg), st.stmt.body)
-	s.cycle.resultType = result
-	if !st.stmt.resultType.CompareAndSwap(nil, &result) && *st.stmt.resultType.Load() != result && !s.cycle.internal {
+	switch changed := !st.stmt.resultType.CompareAndSwap(nil, &result) && *st.stmt.resultType.Load() != result; {
+	case changed && st.purpose == purposeCheckResultType:
+		s.failResultTypeCheck(st)
+		return false
+	case changed:
 		s.handleChangedResultType(st.stmt, st.name, result)
-		return
+		return true
 	}
 	if msg[0] == wire.NoData {
 		params := s.cycle.paramDescription
 		st.stmt.paramDescription.CompareAndSwap(nil, &params)
 	}
+	return true
 }
 
 // parseResultType extracts from a RowDescription the parts that must not change for a prepared

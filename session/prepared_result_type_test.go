@@ -104,6 +104,9 @@ func TestConstantsFollowTheSettingsAtParse(t *testing.T) {
 		"local":               {query("begin"), query(local), rawTurn(prepare), query("commit"), run},
 		"local in same batch": {query("begin"), rawTurn(runExtended(local), prepare), query("commit"), run},
 		"after rollback":      {query("begin"), query(set), rawTurn(runExtended("rollback"), prepare), run},
+		"undone in its batch": {rawTurn(runExtended(set), prepare[:len(prepare)-5], runExtended("reset time zone"), wireBytes(sync)), run},
+		"computed name":       {rawTurn(runExtended("select set_config('time' || 'zone', 'Asia/Tokyo', true)"), prepare), run},
+		"RESET ALL":           {query(set), rawTurn(runExtended("reset all"), prepare), query(set), run},
 		"similar name":        {rawTurn(runExtended("set app.timezone = 1"), prepare[:len(prepare)-5], runExtended(set), wireBytes(sync)), run},
 	})
 }
@@ -182,7 +185,7 @@ func TestNoParseAheadOfLock(t *testing.T) {
 }
 
 // TestUncheckedCopyIsNotShared lets one client prepare a statement with a changed result type in the middle
-// of a request, where the proxy cannot check it first. Another client must still get the error.
+// of a request. Another client must still get the error.
 func TestUncheckedCopyIsNotShared(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, "create table typed as select 100 v", withOneConnection)

@@ -2,6 +2,7 @@ package session
 
 import (
 	"bytes"
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -15,7 +16,8 @@ import (
 // The settings at parse time determine how a statement's string literals are read, the values of
 // its constants, and the privilege checks on its schemas. A later SET changes none of these, except
 // for search_path (RevalidateCachedQuery in utils/cache/plancache.c). So when a connection must
-// prepare a session's statement after a SET, it does so under the statement's original settings.
+// prepare a session's statement after a SET, it does so under the statement's original settings. That
+// happens at the statement's place in the batch: an earlier Parse would take a snapshot and locks too soon.
 // A copy that a session has used under other settings is reserved for such uses by that session.
 
 // noParseSettings is the result of settingsAtParse for most sessions.
@@ -57,34 +59,81 @@ func (s *clientSettings) currentParseSettings() *backend.Settings {
 	return current
 }
 
-// namesReportedParserSetting reports whether statements of this class may set one of reportedParserSettings.
-func namesReportedParserSetting(class *route.Class) bool {
-	return slices.ContainsFunc(reportedParserSettings[:], func(name string) bool { return namesSetting(class, name) })
-}
-
 func namesSetting(class *route.Class, name string) bool {
 	return class.Name == name || strings.Contains(class.Sets, name) && slices.Contains(strings.Fields(class.Sets), name)
 }
 
-// recordSettingsOfLateParses gives the statements that the finished batch prepared after a SET the
-// settings that the server has reported since. Such a statement is private to the session.
-func (s *session) recordSettingsOfLateParses() {
-	for i := range s.cycle.steps {
-		if st := &s.cycle.steps[i]; st.followsSet && st.applied {
-			st.stmt.settings = s.currentParseSettings()
+// maySetAnySetting reports whether statements of this class may change a setting, even if only for their
+// transaction. UserCode covers set_config with a computed name.
+func maySetAnySetting(class *route.Class) bool {
+	return class.Local || class.Constants || class.Sets != "" || class.UserCode
+}
+
+// acquireStatementForParse returns the statement for a client's Parse under a new name. followsSet is true
+// if the server must be asked for the settings that decide its constants.
+func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *statement, followsSet bool) {
+	key, settings := s.statementSharingKey(), s.currentParseSettings()
+	mayDiffer := s.hasLocalSettings || settings != s.settings.AtParse ||
+		(s.cycle.hasExecute || s.cycle.hasQueuedExecute()) && (maySetAnySetting(&b.class) || maySetAnySetting(&s.cycle.class))
+	if mayDiffer && dependsOnConstantSettings(text) { // the same text may mean something else than earlier in the session
+		stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
+		return stmt, stmt.analyzed
+	}
+	if mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
+		key = s.privateStatementKey()
+	}
+	return s.db.statements.acquire(key+mark, s.settings.AtParse, body, s.db.ChangeCount()), false
+}
+
+// nameScope holds the settings whose change can make a server analyze a statement again.
+type nameScope struct{ searchPath, role string }
+
+var parseSettingsQuery = setting.ValuesQuery(setting.ParserSettings, true)
+
+// queueParseSettingsQuery asks the server for the settings under which it has just prepared stmt.
+func (s *session) queueParseSettingsQuery(stmt *statement) {
+	s.queueOpenPortal(parseSettingsQuery)
+	s.queueFetch(0, step{result: resultParseSettings, stmt: stmt})
+	s.queueClosePortal()
+}
+
+// recordParseSettings stores the result of parseSettingsQuery in stmt, which is private to the session.
+func (s *session) recordParseSettings(stmt *statement, row string) {
+	values, scope := map[string]string{}, new(nameScope)
+	maps.Copy(values, stmt.settings.Values)
+	for field := range strings.FieldsSeq(row) {
+		name, value, _ := setting.ParseValueField(field)
+		switch {
+		case name == "search_path":
+			scope.searchPath = value
+		case name == "role":
+			scope.role = value
+		case slices.Contains(route.ConstantSettings, name) && value != s.parseSetting(stmt.settings, name).Value:
+			values[strings.Clone(name)] = value
 		}
+	}
+	if stmt.localScope = scope; !maps.Equal(values, stmt.settings.Values) {
+		stmt.settings = &backend.Settings{Values: values}
 	}
 }
 
-// commandsToRestoreParseSettings returns the SQL commands that restore the settings that affect parsing,
-// except search_path, to the values they had when stmt was first prepared.
-func (s *clientSettings) commandsToRestoreParseSettings(stmt *statement) []string {
-	// The commands run ahead of the batch, and the Parse then takes a snapshot too early for a LOCK. So
-	// they are not used just because the open transaction has changed a setting.
-	if stmt.settings == nil || stmt.settings == s.settings.AtParse || maps.Equal(stmt.settings.Values, s.settings.AtParse.Values) {
-		return nil
+// parseSetting returns the value of a setting for a statement that keeps the given settings from its Parse.
+func (s *clientSettings) parseSetting(atParse *backend.Settings, name string) setting.Assignment {
+	value, known := atParse.Values[name]
+	if !known {
+		value, known = s.settings.Base(name)
 	}
-	return setting.Diff(s.currentParseSettings().Values, stmt.settings.Values).Commands
+	return setting.Assignment{Name: name, Value: value, HasValue: known}
+}
+
+// dependsOnConstantSettings reports whether route.ConstantSettings may affect the meaning of a prepared
+// statement: it may have a string constant or NULL (transform_null_equals). Unless the server analyzes the
+// statement at its Parse, only the meaning of a backslash is decided then.
+func dependsOnConstantSettings(text []byte) bool {
+	if !route.IsAnalyzedAtParse(text) {
+		return hasStringConstant(text) && bytes.IndexByte(text, '\\') >= 0
+	}
+	return hasStringConstant(text) || bytes.Contains(bytes.ToLower(text), []byte("null"))
 }
 
 // hasStringConstant reports whether the text may contain a string constant, in single or dollar quotes.
@@ -97,28 +146,19 @@ func hasStringConstant(text []byte) bool {
 	return false
 }
 
-// dependsOnConstantSettings reports whether route.ConstantSettings may affect the meaning of a text.
-func dependsOnConstantSettings(text []byte) bool {
-	return hasStringConstant(text) || bytes.Contains(bytes.ToLower(text), []byte("null")) // transform_null_equals
+// hasChangedSince reports whether the session is known to have changed one of the named settings since
+// the first Parse of stmt.
+func (s *clientSettings) hasChangedSince(stmt *statement, names ...string) bool {
+	current := s.currentParseSettings()
+	return stmt.settings != nil && stmt.settings != current && slices.ContainsFunc(names, func(name string) bool {
+		return s.parseSetting(stmt.settings, name) != s.parseSetting(current, name)
+	})
 }
 
 // hasOtherConstantSettings reports whether the session is known to have other values of
 // route.ConstantSettings than stmt was first prepared with, and whether that may matter.
 func (s *clientSettings) hasOtherConstantSettings(stmt *statement) bool {
-	if !stmt.hasConstants {
-		return false
-	}
-	current := s.currentParseSettings()
-	valueIn := func(changed *backend.Settings, name string) string {
-		value, ok := changed.Values[name]
-		if !ok {
-			value, _ = s.settings.Base(name)
-		}
-		return value
-	}
-	return stmt.settings != current && slices.ContainsFunc(route.ConstantSettings, func(name string) bool {
-		return valueIn(stmt.settings, name) != valueIn(current, name)
-	})
+	return stmt.hasConstants && s.hasChangedSince(stmt, route.ConstantSettings...)
 }
 
 // mayAnalyzeWithOtherSettings reports whether a message that is queued now may give the connection's
@@ -129,63 +169,75 @@ func (s *session) mayAnalyzeWithOtherSettings(stmt *statement) bool {
 }
 
 // hasQueuedExecute reports whether a statement of the client may run ahead of the next message to be queued.
-func (c *cycle) hasQueuedExecute() bool {
-	return c.sentToServer || slices.ContainsFunc(c.steps, func(st step) bool { return st.typ == wire.Execute && st.action != actionConsume })
+func (c *cycle) hasQueuedExecute() bool { return c.sentToServer || c.executeQueued }
+
+// settingsToRestore returns the settings of the first Parse of stmt that a Parse which is queued now may
+// lack. They apply only under the conditions in onlyIf: if the transaction has set another search path or
+// role, a server analyzes the statement again under the current settings.
+func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.Assignment) {
+	uncertain := s.hasLocalSettings || maySetAnySetting(&s.cycle.class) && s.cycle.hasQueuedExecute()
+	add := func(names ...string) {
+		for _, name := range names {
+			restore = append(restore, s.parseSetting(stmt.settings, name))
+		}
+	}
+	if !stmt.analyzed { // the query that restores settings would take a snapshot, so it must be really needed
+		if stmt.hasConstants && s.hasChangedSince(stmt, "backslash_quote", standardStringsSetting) {
+			add("backslash_quote", standardStringsSetting)
+		}
+		return restore, nil
+	}
+	if stmt.hasConstants && uncertain || s.hasOtherConstantSettings(stmt) {
+		add(route.ConstantSettings...)
+	}
+	if s.hasChangedSince(stmt, "session_authorization") {
+		add("session_authorization")
+	}
+	restoresRole := s.hasChangedSince(stmt, "session_authorization", "role")
+	if restoresRole {
+		add("role")
+	}
+	if restore == nil || !uncertain {
+		return restore, nil
+	}
+	scope := cmp.Or(stmt.localScope, &nameScope{searchPath: s.searchPath, role: cmp.Or(s.settings.Of("role"), "none")})
+	if onlyIf = []setting.Assignment{{Name: "search_path", Value: scope.searchPath}}; !restoresRole {
+		onlyIf = append(onlyIf, setting.Assignment{Name: "role", Value: scope.role})
+	}
+	return restore, onlyIf
 }
 
-// prepareWithOriginalSettings finds the batch's statements that are not yet prepared on the
-// connection and whose Parse ran under different settings, and prepares them under those original
-// settings.
-func (s *session) prepareWithOriginalSettings() error {
+// queueParseWithOriginalSettings queues the internal Parse st under the given statement name. If the
+// settings may have changed since the client's Parse, they are restored around it.
+func (s *session) queueParseWithOriginalSettings(name string, st step) {
+	restore, onlyIf := s.settingsToRestore(st.stmt)
+	if restore != nil {
+		s.queueOpenPortal(setting.SwapQuery(restore, onlyIf))
+		s.queueFetch(len(restore), step{})
+	}
+	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.body)
+	s.cycle.trackInternalMessage(st)
+	if restore != nil {
+		s.queueFetch(0, step{})
+		s.queueClosePortal()
+	}
+}
+
+// prepareFirstStatement prepares the batch's first statement in a separate round trip, if it may write and
+// needs its original settings. Behind the query that restores them, a procedure could not commit on
+// PostgreSQL 18. An error is ignored, because the batch raises it again.
+func (s *session) prepareFirstStatement() error {
 	c := &s.cycle
-	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
+	if s.txnStatus != wire.Idle || isReadKind(c.class.Kind) || c.nextUnsent == len(c.steps) || s.serverConn.Statements.Own != nil {
 		return nil
 	}
-	for i := c.nextUnsent; i < len(c.steps); i++ {
-		st := &c.steps[i]
-		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.typ != wire.Bind && st.typ != wire.Describe || s.isPreparedOnConn(st.stmt, st.name) {
-			continue
-		}
-		if err := s.prepareIfSettingsDiffer(st.stmt); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// prepareIfSettingsDiffer prepares a statement that the connection lacks under its original settings,
-// unless the session still has them.
-func (s *session) prepareIfSettingsDiffer(stmt *statement) error {
-	commands := s.commandsToRestoreParseSettings(stmt)
-	if len(commands) == 0 {
+	st := &c.steps[c.nextUnsent]
+	if st.typ != wire.Bind || st.stmt == nil || !s.hasChangedSince(st.stmt, setting.ParserSettings...) || s.isPreparedOnConn(st.stmt, st.name) {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
-		return s.prepareWithSettings(commands, func() {
-			s.queueParse(s.serverConn, step{typ: wire.Parse, action: actionConsume, stmt: stmt})
-		})
+		return s.queryIgnoringErrors(func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
 	})
-}
-
-// prepareWithSettings runs the given commands and then calls the prepare function, inside a
-// transaction or savepoint that it rolls back afterwards. The prepared statement survives the
-// rollback. If the Parse fails, the client gets the error when it runs the statement.
-func (s *session) prepareWithSettings(commands []string, prepare func()) error {
-	begin, end := "BEGIN", []string{"ROLLBACK"}
-	if s.txnStatus == wire.InTx {
-		begin, end = "SAVEPOINT lsnproxy_before", []string{"ROLLBACK TO SAVEPOINT lsnproxy_before", "RELEASE SAVEPOINT lsnproxy_before"}
-	}
-	s.ensureServerWriteBuffer()
-	s.queueQuery(begin)
-	for _, sql := range commands {
-		s.queueQuery(sql)
-	}
-	prepare()
-	s.queueSync()
-	for _, sql := range end {
-		s.queueQuery(sql)
-	}
-	return s.awaitInternalResponses()
 }
 
 // prepareDescribedStatements prepares, in a separate round trip, the statements that the batch

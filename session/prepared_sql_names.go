@@ -73,13 +73,8 @@ func (s *session) prepareForSQLExecute(name string) error {
 		return nil
 	}
 	var errResponse []byte
-	err := s.queryBeforeBatch(func() (err error) {
-		prepare := func() { s.queueParseWithClientName(s.serverConn, name, stmt) }
-		if commands := s.commandsToRestoreParseSettings(stmt); len(commands) > 0 {
-			err = s.prepareWithSettings(commands, prepare)
-		} else {
-			err = s.queryIgnoringErrors(prepare)
-		}
+	err := s.queryBeforeBatch(func() error {
+		err := s.queryIgnoringErrors(func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
 		errResponse = s.cycle.errorResponse
 		return err
 	})
@@ -145,14 +140,9 @@ func (s *session) useClientStatementNames() error {
 	return s.queryBeforeBatch(func() error {
 		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.queueSync) })
 		for name, stmt := range s.statements {
-			if _, ok := s.serverConn.Statements.Own[name]; ok || err != nil {
-				continue
-			}
-			switch prepare, commands := func() { s.queueParseWithClientName(s.serverConn, name, stmt) }, s.commandsToRestoreParseSettings(stmt); {
-			case len(commands) > 0:
-				err = s.prepareWithSettings(commands, prepare)
-			case s.txnStatus == wire.InTx: // in a transaction, one failed Parse makes the later ones fail
-				err = s.queryIgnoringErrors(prepare)
+			// in a transaction, one failed Parse makes the later ones fail
+			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && s.txnStatus == wire.InTx {
+				err = s.queryIgnoringErrors(func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
 			}
 		}
 		return err
@@ -199,11 +189,8 @@ func (s *session) queueStatementsUnderClientNames(sync func()) {
 		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})
 	}
 	for _, name := range s.namesInParseOrder(stmts) {
-		stmt := stmts[name]
-		// Statements that must be prepared under their original settings are skipped here and
-		// prepared later.
-		if _, onConn := s.serverConn.Statements.Own[name]; !onConn && !(s.cycle.internal && len(s.commandsToRestoreParseSettings(stmt)) > 0) {
-			s.queueParseWithClientName(s.serverConn, name, stmt)
+		if _, onConn := s.serverConn.Statements.Own[name]; !onConn {
+			s.queueParseWithClientName(s.serverConn, name, stmts[name])
 			sync()
 		}
 	}
@@ -248,8 +235,7 @@ func (s *session) statementsIncludingPending() map[string]*statement {
 
 // queueParseWithClientName queues an internal Parse of stmt under the client's name.
 func (s *session) queueParseWithClientName(conn *backend.Conn, name string, stmt *statement) {
-	s.serverOut = wire.AppendParse(s.serverOut, name, stmt.body)
-	s.cycle.trackInternalMessage(step{typ: wire.Parse, name: name, stmt: stmt})
+	s.queueParseWithOriginalSettings(name, step{typ: wire.Parse, name: name, stmt: stmt})
 	conn.Statements.Own[name] = struct{}{}
 }
 

@@ -252,21 +252,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			st.stmt, st.form = existing, formDuplicateName
 			b.mergeClass(s.classifySQL(text)) // the name is in use, but the Parse still succeeds if DEALLOCATE has removed the old statement
 		} else {
-			parseContext, settings := s.statementSharingKey(), s.currentParseSettings()
-			if mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
-				parseContext = s.privateStatementKey()
-				st.followsSet = namesReportedParserSetting(&b.class) || namesReportedParserSetting(&s.cycle.class)
-			}
-			changed := settings != s.settings.AtParse
-			st.followsSet = st.followsSet || changed && (b.numStatements > 0 && b.class.MayEndTransaction() || s.cycle.sentToServer && s.cycle.class.MayEndTransaction())
-			if !hasStringConstant(text) { // without a constant, these settings do not matter
-				st.followsSet, changed, settings = false, false, s.settings.AtParse
-			}
-			if st.followsSet || changed { // the same text may mean something else than earlier in the session
-				st.stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
-			} else {
-				st.stmt = s.db.statements.acquire(parseContext+mark, settings, body, s.db.ChangeCount())
-			}
+			st.stmt, st.followsSet = s.acquireStatementForParse(b, mark, text, body)
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}

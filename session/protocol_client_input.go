@@ -110,6 +110,7 @@ func (s *session) forwardRestOfBatch() error {
 		}
 	}
 	s.cycle.needsClientNames = b.class.Prepared > route.PreparedEnds && s.serverConn.Statements.Own == nil
+	s.mergeClassIntoRunningBatch(b.class, b.numStatements)
 	s.queueUnsentMessages(s.serverConn, nil)
 	if s.cycle.forwardedBytes += b.size; s.cycle.forwardedBytes >= longBatchPeriod && !b.complete {
 		s.dropCompletedSteps()
@@ -120,7 +121,6 @@ func (s *session) forwardRestOfBatch() error {
 	}
 	s.clientIn.Consume(b.size)
 	s.cycle.awaitingSync = !b.complete
-	s.mergeClassIntoRunningBatch(b.class, b.numStatements)
 	s.respondToProxyHandledMessages()
 	return s.flushToClient()
 }

@@ -45,6 +45,9 @@ type framingState struct {
 	copyAbortType     byte // type of the message that the client sent instead of COPY data
 	clientBytesLeft   int  // bytes of a client message still to forward to the server
 	serverBytesLeft   int  // bytes of a server message still to forward to the client
+	sentBytes         int  // bytes written to the server
+	executeQueued     bool // rewriteAndQueueMessage has queued an Execute of the client
+	checksResultTypes bool // a pending message may have purposeCheckResultType
 	forwardedBytes    int  // bytes of a long batch that were forwarded since dropCompletedSteps
 
 	longQuery *route.LongText // scans the long Query that is being streamed, if any
@@ -282,6 +285,9 @@ func (s *session) rewriteAndQueueMessages(conn *backend.Conn, preQueries []strin
 	}
 	for i := range unsent {
 		s.rewriteAndQueueMessage(conn, unsent[i])
+		if unsent[i].followsSet {
+			s.queueParseSettingsQuery(unsent[i].stmt)
+		}
 	}
 	c.nextUnsent = len(c.steps)
 }
@@ -325,8 +331,6 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 	case st.typ == wire.Parse:
 		s.queueParse(conn, st)
 		return
-	case st.errorOverride != nil:
-		s.queueMessageThatFails(&st, msg)
 	case st.typ == wire.Bind && st.stmt != nil:
 		if c := &s.cycle.class; c.Temporary && c.Multi { // a temporary object created earlier in the batch may shadow a name
 			connStmts.Expire(st.stmt.id)
@@ -356,6 +360,7 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 		s.serverOut = append(s.serverOut, msg...)
 	}
 	st.setsUnnamed = st.setsUnnamed || st.typ == wire.Query // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
+	s.cycle.executeQueued = s.cycle.executeQueued || st.typ == wire.Execute
 	s.cycle.steps = append(s.cycle.steps, st)
 }
 

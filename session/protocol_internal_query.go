@@ -177,6 +177,30 @@ func (s *session) queueQueryInPortal(portal string, parse, bind []byte) {
 	}
 }
 
+// queueOpenPortal opens the portal for internal queries in the middle of a batch. Unlike queueQuery, it
+// sends no Sync, and the client gets any error, because the server then skips the rest of the batch.
+func (s *session) queueOpenPortal(sql string) {
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
+	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, append([]byte(sql), 0, 0, 0))
+	s.serverOut = append(wire.AppendBindHead(s.serverOut, []byte(internalQueryName), internalQueryName, 6), 0, 0, 0, 0, 0, 0)
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
+	for _, typ := range [...]byte{wire.Close, wire.Parse, wire.Bind, wire.Close} {
+		s.cycle.trackInternalMessage(step{typ: typ})
+	}
+}
+
+// queueFetch fetches rows from the portal of queueOpenPortal, or all remaining rows if rows is 0.
+func (s *session) queueFetch(rows int, st step) {
+	s.serverOut = wire.AppendExecuteRows(s.serverOut, internalQueryName, uint32(rows))
+	st.typ = wire.Execute
+	s.cycle.trackInternalMessage(st)
+}
+
+func (s *session) queueClosePortal() {
+	s.serverOut = wire.AppendClosePortal(s.serverOut, internalQueryName)
+	s.cycle.trackInternalMessage(step{typ: wire.Close})
+}
+
 // sendSyncAndWait ends the queued internal messages with a Sync and waits for their responses.
 func (s *session) sendSyncAndWait() error {
 	s.queueSync()

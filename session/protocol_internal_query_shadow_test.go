@@ -30,7 +30,9 @@ func queriesOnClientConnections() []string {
 		strings.Replace(buildSettingsTrial(names, values), "; RESET ALL", "", 1),
 		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false), buildAtDefaultQuery(names),
 		pinCheckQuery, countSentinelQuery, statementNamesQuery, loadLibrariesQuery, lockedSequencesQuery,
-		buildOpenCursorsQuery(",'c'"), buildSignalPrivilegeQuery("tenant"), usableSchemaQuery("11 2200"),
+		buildOpenCursorsQuery(",'c'"), buildSignalPrivilegeQuery("tenant"), usableSchemaQuery("11 2200"), parseSettingsQuery,
+		setting.SwapQuery([]setting.Assignment{{Name: "timezone"}, {Name: "role", Value: "postgres", HasValue: true}},
+			[]setting.Assignment{{Name: "search_path", Value: "tenant, pg_catalog"}}),
 	)
 }
 

@@ -21,6 +21,7 @@ const (
 	resultLSN
 	resultSnapshot
 	resultSettings
+	resultParseSettings // stored in the step's statement instead
 )
 
 // internalResults holds the server's responses to internal queries.
@@ -29,7 +30,6 @@ type internalResults struct {
 	lsn              lsn.LSN           // result of queueLSNCall; 0 if the call failed
 	snapshot         topology.Snapshot // result of queueSnapshotCall; zero if the call failed
 	settingsRow      []byte            // result of the query for the session's settings
-	resultType       string            // result type from an internal Describe
 	paramDescription string            // ParameterDescription from an internal Describe
 	errorResponse    []byte            // ErrorResponse to an internal message, if any
 }

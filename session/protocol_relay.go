@@ -35,9 +35,9 @@ func (s *session) relayUntilResponseEnds() error {
 		}
 	}
 	for {
-		if len(s.serverOut) > 0 && server.Writable() {
-			n, err := server.TryWrite(s.serverOut)
-			s.cycle.sentToServer = s.cycle.sentToServer || n > 0
+		if out := s.sendableOutput(); len(out) > 0 && server.Writable() {
+			n, err := server.TryWrite(out)
+			c.sentToServer, c.sentBytes = c.sentToServer || n > 0, c.sentBytes+n
 			s.serverOut = s.serverOut[n:]
 			if len(s.serverOut) == 0 {
 				s.releaseServerWriteBuffer()
@@ -84,9 +84,9 @@ func (s *session) awaitIO() (err error) {
 	}
 	cause := reactor.Cause(0)
 	switch {
-	case len(s.serverOut) > 0:
+	case len(s.sendableOutput()) > 0:
 		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: server, Write: true})
-	case s.expectsClientInput():
+	case len(s.serverOut) == 0 && s.expectsClientInput():
 		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server}, reactor.Interest{Conn: s.client})
 	default:
 		cause = s.task.Wait(recheckAt, reactor.Interest{Conn: server})

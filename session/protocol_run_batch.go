@@ -76,12 +76,8 @@ func (s *session) preparePoolForBatch(b *batch) error {
 //
 //   - In a failed transaction, do the setup that the statements after the rollback need. Then load
 //     libraries.
-//   - If SQL refers to prepared statements by name, prepare them under the client's names. The next
-//     two items are then left to the server.
-//   - Prepare statements whose result type may have changed, and compare the types. This must
-//     precede the next item, because a statement that is already prepared on the connection is not
-//     checked.
-//   - Prepare statements that were parsed before a SET under their original settings.
+//   - If SQL refers to prepared statements by name, prepare them under the client's names.
+//   - Prepare the first statement if it needs its original settings and a transaction of its own.
 //   - Add a query that discards other sessions' sequence state.
 //   - After that query, prepare statements that the batch only describes. Preparing takes a
 //     snapshot, which inside the batch would make a later SET TRANSACTION fail.
@@ -95,10 +91,7 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 	if err = s.prepareStatementsReferencedInSQL(); err != nil {
 		return nil, err
 	}
-	if err = s.checkResultTypes(); err != nil {
-		return nil, err
-	}
-	if err = s.prepareWithOriginalSettings(); err != nil {
+	if err = s.prepareFirstStatement(); err != nil {
 		return nil, err
 	}
 	return s.prepareDescribedStatements(b, s.sequenceResetSQL(b))

@@ -102,7 +102,9 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			return nil
 		}
 		c.responseHeld = c.responseHeld && !forward
-		if !forward {
+		if !forward && st.result == resultParseSettings {
+			s.recordParseSettings(st.stmt, string(firstColumn(msg)))
+		} else if !forward {
 			c.storeRow(st.result, msg)
 		} else if c.signal != nil {
 			c.signal.processResultRow(msg)
@@ -125,7 +127,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	case wire.RowDescription, wire.NoData:
 		stepDone = st != nil && st.typ == wire.Describe
 		if stepDone && !forward {
-			s.recordResultType(st, msg)
+			stepDone = s.recordResultType(st, msg)
 		}
 	case wire.CommandComplete, wire.EmptyQueryResponse:
 		stepDone = st != nil && st.typ == wire.Execute

@@ -98,9 +98,11 @@ func isBlockable(class *route.Class) bool {
 func (s *session) queueFailureForBlockedStatement(st *step, msg []byte) {
 	if st.typ == wire.Query {
 		s.serverOut = wire.AppendQuery(s.serverOut, "statement blocked by lsnproxy") // deliberately invalid SQL, so that the server reports an error
-	} else {
-		s.queueMessageThatFails(st, msg)
+		return
 	}
+	portal, rest, _ := wire.CString(wire.Body(msg))
+	_, rest, _ = wire.CString(rest)
+	s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, missingStatementName, len(rest)), rest...)
 }
 
 func blockedError(f route.Fingerprint) *wire.Error {

@@ -162,11 +162,14 @@ func (s *session) tryAcquireConn() bool {
 // setup first. It returns false if the read must continue on the general path, in a task.
 func (s *session) sendShortcutRequest() bool {
 	c, request := s.serverConn, &s.shortcut.request
-	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed() {
+	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || s.mustDiscardPlans(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed() {
 		return false
 	}
 	s.recordSessionAsConnUser()
-	c.RanUserCode = c.RanUserCode || request.class.UserCode
+	if request.class.UserCode {
+		c.RanUserCode = true
+		s.recordPlans(false)
+	}
 	s.shortcut.stage, s.lastRoute = stageSent, s.shortcut.route
 	if s.shortcut.speculation.arrivedAt != 0 {
 		s.shortcut.stage, s.shortcut.speculation.followerPos = stageSpeculating, s.knownFollowerPosition()

@@ -39,7 +39,6 @@ func (s *session) finishBatch(b *batch, err error) error {
 			return err
 		}
 	}
-	s.recordSettingsOfLateParses()
 	if s.inTxnInStatementMode() {
 		if err := s.flushToClient(); err != nil {
 			return err

@@ -26,8 +26,8 @@ import (
 // running. Otherwise syncSettings sends them first and waits for the result.
 func (s *session) syncSettings(b *batch) error {
 	c := s.serverConn
-	reset := s.recordSessionAsConnUser()
-	if c.Settings == s.settings && !reset {
+	reset, discardPlans := s.recordSessionAsConnUser(), s.mustDiscardPlans(c)
+	if c.Settings == s.settings && !reset && !discardPlans {
 		return nil
 	}
 	want := s.wantedSettings(c)
@@ -38,6 +38,10 @@ func (s *session) syncSettings(b *batch) error {
 		p, c.Writer = setting.DiffAfterReset(want, s.onLeader), 0
 	} else {
 		p = setting.Diff(c.Set, want)
+	}
+	if discardPlans {
+		p.DiscardPlans()
+		c.Plans = backend.Plans{DiscardedAt: backend.Tick()}
 	}
 	s.cycle.previousSettings = c.Set
 	c.Settings, c.Set = s.settings, want

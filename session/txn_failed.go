@@ -5,7 +5,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// In a failed transaction the proxy cannot prepare statements, discard state or move to another
+// In a failed transaction the proxy cannot rename statements, discard state or move to another
 // server. But a batch may begin with ROLLBACK, COMMIT or ROLLBACK TO SAVEPOINT and continue with
 // statements that need such setup. The proxy then sends its own rollback, does the setup, and makes
 // the transaction fail again, so that the batch finds the transaction status that the client
@@ -87,18 +87,7 @@ func (s *session) needsSetupAfterRollback(class *route.Class) bool {
 	if !class.Multi || !s.cycle.hasExecute {
 		return false
 	}
-	connStmts := &s.serverConn.Statements
-	if class.Prepared > route.PreparedEnds && connStmts.Own == nil || (class.Nextval || class.Currval) && s.hasOtherSessionsSequenceState() {
-		return true
-	}
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
-		if st.typ == wire.Bind && st.stmt != nil && !st.stmt.unnamed && connStmts.Own == nil && !s.isPreparedOnConn(st.stmt, st.name) &&
-			(st.stmt.ddlCount != s.db.ChangeCount() || st.stmt.settings != s.settings.AtParse) {
-			return true
-		}
-	}
-	return false
+	return class.Prepared > route.PreparedEnds && s.serverConn.Statements.Own == nil || (class.Nextval || class.Currval) && s.hasOtherSessionsSequenceState()
 }
 
 // setUpConnInFailedTxn handles a batch that rolls back a failed transaction on the leader and then
@@ -118,12 +107,7 @@ func (s *session) setUpConnInFailedTxn() error {
 	if err := s.recoverFailedTxn(string(text)); err != nil || s.txnStatus != wire.InTx {
 		return err
 	}
-	if err = s.prepareStatementsReferencedInSQL(); err == nil {
-		err = s.checkResultTypes()
-	}
-	if err == nil {
-		err = s.prepareWithOriginalSettings()
-	}
+	err = s.prepareStatementsReferencedInSQL()
 	if c := &s.cycle.class; err == nil && (c.Nextval || c.Currval) {
 		for _, sql := range s.takeOverSequenceState(c) {
 			_, err = s.queryTxnStatus(func() { s.queueQuery(sql) })

@@ -227,10 +227,14 @@ func AppendClosePortal(dst []byte, portal string) []byte {
 }
 
 // AppendExecute appends an Execute message for a portal, with no row limit.
-func AppendExecute(dst []byte, portal string) []byte {
+func AppendExecute(dst []byte, portal string) []byte { return AppendExecuteRows(dst, portal, 0) }
+
+// AppendExecuteRows appends an Execute message that fetches at most the given number of rows, or all
+// rows if that is 0.
+func AppendExecuteRows(dst []byte, portal string, rows uint32) []byte {
 	start := len(dst)
 	dst = append(append(beginMessage(dst, Execute), portal...), 0)
-	return endMessage(append(dst, 0, 0, 0, 0), start)
+	return endMessage(binary.BigEndian.AppendUint32(dst, rows), start)
 }
 
 // AppendBindHead appends the start of a Bind message, up to the portal and statement names. rest is

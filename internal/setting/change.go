@@ -61,6 +61,23 @@ func DiffAfterReset(want map[string]string, leader bool) Change {
 	return c
 }
 
+// DiscardPlans makes c drop the server's cached plans too.
+func (c *Change) DiscardPlans() { c.Commands = append(c.Commands, "DISCARD PLANS") }
+
+// GiveSamePlans reports whether sessions with these settings may share cached plans. Code can read any
+// setting, but application_name is ignored, because it often differs for every client.
+func GiveSamePlans(a, b map[string]string) bool {
+	includes := func(all, part map[string]string) bool {
+		for name, value := range part {
+			if other, ok := all[name]; name != "application_name" && (!ok || other != value) {
+				return false
+			}
+		}
+		return true
+	}
+	return includes(a, b) && includes(b, a)
+}
+
 // Diff returns the Change that turns a connection's current settings into the wanted ones. Roles
 // are reset first and set last, so that the other settings are changed with the privileges of the
 // login role.
@@ -108,21 +125,34 @@ func Diff(current, want map[string]string) Change {
 // SetSQL returns the SQL that gives a setting a value for the session. It uses set_config for lists
 // of names, which SET would quote again, and for text that depends on the encoding.
 func SetSQL(name, value string) string {
-	if strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) >= 0 {
-		return "SELECT pg_catalog.set_config('" + name + "', pg_catalog.convert_from(pg_catalog.decode('" +
-			// IS NULL keeps the value out of the result, since the client's encoding may not be
-			// able to represent it
-			hex.EncodeToString([]byte(value)) + "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL"
-	}
-	quoted := "'" + strings.ReplaceAll(value, "'", "''") + "'"
-	if strings.Contains(value, `\`) {
-		quoted = "E" + strings.ReplaceAll(quoted, `\`, `\\`)
+	quoted := textSQL(value)
+	if !isPrintableASCII(value) {
+		// IS NULL keeps the value out of the result, since the client's encoding may not be able to
+		// represent it
+		return "SELECT pg_catalog.set_config('" + name + "', " + quoted + ", false) IS NULL"
 	}
 	switch name {
 	case "search_path", "temp_tablespaces", "local_preload_libraries", "session_preload_libraries": // settings that hold a list of quoted names (GUC_LIST_QUOTE in guc.h)
 		return "SELECT pg_catalog.set_config('" + name + "', " + quoted + ", false)"
 	}
 	return "SET " + quotedName(name) + " TO " + quoted
+}
+
+// textSQL returns an expression for a text in the database's encoding. It means the same under any
+// client encoding and string syntax.
+func textSQL(value string) string {
+	if !isPrintableASCII(value) {
+		return "pg_catalog.convert_from(pg_catalog.decode('" + hex.EncodeToString([]byte(value)) + "', 'hex'), pg_catalog.getdatabaseencoding())"
+	}
+	quoted := "'" + strings.ReplaceAll(value, "'", "''") + "'"
+	if strings.Contains(value, `\`) {
+		quoted = "E" + strings.ReplaceAll(quoted, `\`, `\\`)
+	}
+	return quoted
+}
+
+func isPrintableASCII(text string) bool {
+	return strings.IndexFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) < 0
 }
 
 // setEmptyValueSQL returns the SQL that makes a custom setting exist with an empty value. An extension's

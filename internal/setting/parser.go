@@ -2,6 +2,7 @@ package setting
 
 import (
 	"slices"
+	"strings"
 	"unique"
 
 	"github.com/lsnproxy/lsnproxy/route"
@@ -14,8 +15,8 @@ var ParserSettings = slices.Sorted(slices.Values(append([]string{"role", "search
 // commonValues holds the values that the parser settings have on nearly every server
 // (utils/misc/guc.c).
 var commonValues = map[string]string{
-	"array_nulls": "on", "datestyle": "ISO, MDY", "intervalstyle": "postgres", "search_path": `"$user", public`,
-	"standard_conforming_strings": "on", "transform_null_equals": "off", "xmloption": "content",
+	"array_nulls": "on", "backslash_quote": "safe_encoding", "datestyle": "ISO, MDY", "intervalstyle": "postgres", "search_path": `"$user", public`,
+	"standard_conforming_strings": "on", "timezone_abbreviations": "Default", "transform_null_equals": "off", "xmloption": "content",
 }
 
 // ParserSettingsKey returns a key for the settings that affect parsing, leaving out those with their common
@@ -29,4 +30,42 @@ func ParserSettingsKey(lookup func(name string) (value string, known bool)) stri
 		}
 	}
 	return unique.Make(string(b)).Value() // interned: each session keeps a key, and most keys are equal
+}
+
+// Assignment gives a setting a value, or its default if HasValue is false.
+type Assignment struct {
+	Name, Value string
+	HasValue    bool
+}
+
+// SwapQuery returns a query that changes settings for a moment, without a savepoint or a round trip. Its
+// first len(to) rows make the assignments, and its remaining rows restore the previous values. So the
+// caller can prepare a statement between two fetches. The query does nothing unless the settings in
+// onlyIf have the given values.
+//
+// A change of session_authorization resets the role, so the role must follow it in to.
+func SwapQuery(to, onlyIf []Assignment) string {
+	var names, values, previous []string
+	changesUser := slices.ContainsFunc(to, func(a Assignment) bool { return a.Name == "session_authorization" })
+	for _, a := range to {
+		current, value := "pg_catalog.current_setting('"+a.Name+"')", "NULL"
+		if a.HasValue {
+			value = textSQL(a.Value)
+		}
+		if a.HasValue && a.Value != "none" && !isInPgSettings(a.Name) { // the role may have been dropped or revoked
+			member := " AND pg_catalog.pg_has_role(SESSION_USER, oid, 'member')"
+			if changesUser {
+				member = ""
+			}
+			value = "COALESCE((SELECT rolname::pg_catalog.text FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) " + value + member + "), " + current + ")"
+		}
+		names, values, previous = append(names, "'"+a.Name+"'"), append(values, value), append(previous, current)
+	}
+	conditions := []string{"true"}
+	for _, a := range onlyIf {
+		conditions = append(conditions, "pg_catalog.current_setting('"+a.Name+"') OPERATOR(pg_catalog.=) "+textSQL(a.Value))
+	}
+	return "SELECT CASE WHEN pg_catalog.current_setting(n) OPERATOR(pg_catalog.=) v THEN true ELSE pg_catalog.set_config(n, v, true) IS NULL END" +
+		" FROM ROWS FROM (pg_catalog.unnest(ARRAY[" + strings.Join(slices.Concat(names, names), ", ") + "]), pg_catalog.unnest(ARRAY[" +
+		strings.Join(slices.Concat(values, previous), ", ") + "])) AS s(n, v) WHERE " + strings.Join(conditions, " AND ")
 }

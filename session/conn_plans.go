@@ -1,0 +1,41 @@
+package session
+
+import (
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/route"
+)
+
+// A server process caches the plans of user-defined code, and they hold values that depend on settings:
+// the dates in a function's body, and the results of IMMUTABLE functions. So DISCARD PLANS precedes a
+// session whose settings differ from those under which other sessions ran such code. Sessions with equal
+// settings keep sharing the plans.
+
+// recordPlans records that the session is about to run user-defined code on its server connection.
+func (s *session) recordPlans(changesConstants bool) {
+	p := &s.serverConn.Plans
+	if p.Session == 0 {
+		p.Session, p.Settings = s.id, s.settings
+	} else if p.Session != s.id {
+		p.Session = backend.Unknown
+	}
+	if changesConstants || !s.matchPlanSettings(p) {
+		p.Settings = nil
+	}
+}
+
+// matchPlanSettings reports whether the plans were made under settings like the session's. If so, it
+// stores the session's own, so that the next comparison is one of pointers.
+func (s *session) matchPlanSettings(p *backend.Plans) bool {
+	if p.Settings != s.settings && (p.Settings == nil || !setting.GiveSamePlans(p.Settings.Values, s.settings.Values)) {
+		return false
+	}
+	p.Settings = s.settings
+	return true
+}
+
+// mustDiscardPlans reports whether c may have plans that another session made under other settings. A
+// pinned session keeps them, because the server would analyze its statements again too.
+func (s *session) mustDiscardPlans(c *backend.Conn) bool {
+	return c.Plans.Session != 0 && c.Plans.Session != s.id && s.pins == route.PinNone && !s.matchPlanSettings(&c.Plans)
+}
