@@ -24,7 +24,7 @@
 //   - scope.go: pins that apply only to the roles that can use a schema.
 //   - effect.go, reviewed.txt: the effects of built-in functions.
 //   - body*.go: the analysis of function sources and DO blocks.
-//   - control.go, cursor.go, explain.go, comments.go, first.go: small parsers for single commands.
+//   - analyzed.go, control.go, cursor.go, explain.go, comments.go, first.go: small parsers for single commands.
 //   - start_time.go: statements that use the transaction's start time.
 //   - longtext.go: statements that are too long to classify.
 //
