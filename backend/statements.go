@@ -70,6 +70,13 @@ func (s *Statements) Expire(id uint64) {
 	}
 }
 
+// ExpireIfBefore is like Expire, for a statement that was prepared before the logical time tick.
+func (s *Statements) ExpireIfBefore(id, tick uint64) {
+	if e, ok := s.byID[id]; ok && e.Value.(*preparedStatement).preparedAt < tick {
+		s.Expire(id)
+	}
+}
+
 // Has reports whether statement id is prepared, and marks it as recently used.
 func (s *Statements) Has(id uint64) bool {
 	e, ok := s.byID[id]

@@ -187,7 +187,9 @@ type Class struct {
 	Local bool
 	// the statement is known to change one of ConstantSettings, even if only for the transaction
 	Constants bool
-	Reset     Reset
+	// the statement calls set_config with a name that is computed at run time
+	SetsComputedName bool
+	Reset            Reset
 	// Sets lists the settings that the statement may change beyond the end of the transaction. The
 	// names are in lower case, sorted and separated by spaces. The entry "all" (AllSettings) stands
 	// for RESET ALL, and "?" (AnySetting) means that the list may be incomplete.

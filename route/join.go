@@ -33,6 +33,8 @@ func Join(a, b Class) Class {
 		Constants:    a.Constants || b.Constants,
 		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
 
+		SetsComputedName: a.SetsComputedName || b.SetsComputedName,
+
 		// These flags are set in the result only if both statements have them.
 		Bare:   a.Bare && b.Bare,
 		Listen: a.Listen && b.Listen,

@@ -281,6 +281,7 @@ func (w *sqlClassifier) closeParenthesis(f *parenthesisLevel) {
 	if f.arg == argLocal {
 		name := strings.ToLower(string(w.lex.Src[f.name.from:f.name.to]))
 		w.class.Constants = w.class.Constants || isConstantSetting(name)
+		w.class.SetsComputedName = w.class.SetsComputedName || name == ""
 		if f.commas != 2 || w.prev.Word != lex.WTrue || w.prev2.Kind != lex.TComma {
 			w.recordSettingChange(name)
 		} else if name == "seed" || name == "" { // the seed outlasts the transaction, so the connection needs a reset

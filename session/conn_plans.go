@@ -11,15 +11,22 @@ import (
 // session whose settings differ from those under which other sessions ran such code. Sessions with equal
 // settings keep sharing the plans.
 
+// mayHaveUnrecordedSettings reports whether the batch may run under other settings than s.settings. Local
+// settings count only if they affect constants, because row security sets others in every transaction.
+func (s *session) mayHaveUnrecordedSettings() bool {
+	class := &s.cycle.class
+	return s.changedConstants || class.Constants || s.dirtySettings != "" || class.Sets != "" || s.currentParseSettings() != s.settings.AtParse
+}
+
 // recordPlans records that the session is about to run user-defined code on its server connection.
-func (s *session) recordPlans(changesConstants bool) {
+func (s *session) recordPlans(otherSettings bool) {
 	p := &s.serverConn.Plans
 	if p.Session == 0 {
 		p.Session, p.Settings = s.id, s.settings
 	} else if p.Session != s.id {
 		p.Session = backend.Unknown
 	}
-	if changesConstants || !s.matchPlanSettings(p) {
+	if otherSettings || !s.matchPlanSettings(p) {
 		p.Settings = nil
 	}
 }

@@ -3,6 +3,7 @@ package session
 import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // User-defined code can change the server session in ways that the proxy cannot detect, and
@@ -39,7 +40,9 @@ func (s *session) recordSessionAsConnUser() (reset bool) {
 func (s *session) markConnRanUserCode() {
 	if s.cycle.class.RunsUserCode() || s.ranDDL || s.db.Catalog() == nil {
 		s.serverConn.RanUserCode = true
-		s.recordPlans(s.changedConstants || s.cycle.class.Constants)
+		s.recordPlans(s.mayHaveUnrecordedSettings())
+	} else if s.txnStatus != wire.Idle && s.serverConn.RanUserCode && s.mayHaveUnrecordedSettings() {
+		s.recordPlans(true) // a deferred trigger or a cursor may still run
 	}
 	s.markConnIfStateLasts(&s.cycle.class)
 }

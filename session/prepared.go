@@ -128,15 +128,16 @@ type statement struct {
 	class            atomic.Pointer[cachedClass]
 	otherClass       [2]atomic.Pointer[cachedOtherClass] // one for each value of standard_conforming_strings
 	resultType       atomic.Pointer[string]              // result type at the first Parse; nil if unknown
+	inferredTypes    atomic.Pointer[string]              // parameter types at the first Parse, encoded as in a Parse message; nil if unknown
 	paramDescription atomic.Pointer[string]              // the server's ParameterDescription; stored only if there are no result rows
 	accepted         atomic.Pointer[parseAcceptance]
 	parseContext     string            // identifies the settings that affect parsing
 	settings         *backend.Settings // the session's settings.AtParse at the first Parse
-	localScope       *nameScope        // the first Parse's, if a transaction may have had its own
+	localPath        *string           // search_path at the first Parse, if a transaction may have had its own
 	refs             int               // number of references from sessions; guarded by statementRegistry.mu
 	hadConflict      atomic.Bool       // a follower has cancelled the statement for a recovery conflict
 	unnamed          bool
-	analyzed         bool        // the statement is named, and route.IsAnalyzedAtParse
+	analyzed         bool        // route.IsAnalyzedAtParse; for an unnamed statement, set with its types
 	hasConstants     bool        // the statement is named, and route.ConstantSettings may affect it
 	ascii            bool        // the text has only ASCII characters
 	ddlCount         uint64      // number of schema changes seen in the database when the statement was first parsed
@@ -263,10 +264,16 @@ func newStatement(parseContext string, body []byte) *statement {
 func (s *session) reuseOrCreateUnnamedStatement(parseContext string, body []byte) *statement {
 	st := s.unnamed
 	if st == nil || s.txnStatus != wire.Idle || len(s.cycle.steps) > 0 || st.parseContext != parseContext || !bytes.Equal(st.body, body) {
-		return newUnnamedStatement(parseContext, body) // pending messages or portals may still refer to the old statement
+		st = newUnnamedStatement(parseContext, body) // pending messages or portals may still refer to the old statement
+	} else {
+		st.id = lastStatementID.Add(1)
+		st.hadConflict.Store(false)
 	}
-	st.id = lastStatementID.Add(1)
-	st.hadConflict.Store(false)
+	if st.ddlCount = s.db.ChangeCount(); st.analyzed {
+		st.analyzed = false
+		st.resultType.Store(nil)
+		st.inferredTypes.Store(nil)
+	}
 	return st
 }
 

@@ -18,11 +18,11 @@ import (
 // the statement.
 func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
 	onConn, parsedAt := &s.serverConn.Statements, s.parsedAt[name]
-	if !s.mayAnalyzeWithOtherSettings(stmt) {
-		return onConn.HasSince(stmt.id, parsedAt)
+	otherConstants := s.mayAnalyzeWithOtherSettings(stmt)
+	if at := s.serverConn.Plans.DiscardedAt; at > parsedAt && (otherConstants || s.hasChangedSince(stmt, "session_authorization", "role")) {
+		parsedAt = at // the server would analyze an older copy again
 	}
-	since := max(parsedAt, s.serverConn.Plans.DiscardedAt) // the server would analyze an older copy again
-	return onConn.HasSince(stmt.id, since) || onConn.HasReservedSince(stmt.id, since, s.id)
+	return onConn.HasSince(stmt.id, parsedAt) || otherConstants && onConn.HasReservedSince(stmt.id, parsedAt, s.id)
 }
 
 // recordParseTime records the time of the client's Parse of a named statement.
@@ -44,6 +44,46 @@ func (s *session) forceReprepareOfStatements() {
 	}
 }
 
+// tempCreation describes the last queued message that may create a temporary object.
+type tempCreation struct {
+	at   uint64 // logical time; 0 before the first message
+	stmt *statement
+}
+
+// expireIfShadowed is called before st is queued in a batch that creates temporary objects. It makes a Bind
+// prepare its statement again, if one of them may have shadowed a name since the statement was prepared.
+func (s *session) expireIfShadowed(conn *backend.Conn, st *step, last *tempCreation) {
+	if last.at == 0 || st.typ == wire.Query { // an earlier part of the batch may have created one
+		*last = tempCreation{at: backend.Tick()}
+	}
+	if st.typ != wire.Bind || st.stmt == nil {
+		return
+	}
+	if st.stmt != last.stmt {
+		conn.Statements.ExpireIfBefore(st.stmt.id, last.at)
+	}
+	if s.classifyStatement(st.stmt).Temporary {
+		*last = tempCreation{at: backend.Tick(), stmt: st.stmt}
+	}
+}
+
+// statementForNewPath returns the statement that replaces st after a change of search_path. It keeps the
+// types of st, as a server does. The caller must release st.
+func (s *session) statementForNewPath(st *statement) *statement {
+	mark, body, result := "", st.bodyForReparse(), st.resultType.Load()
+	if st.isProxyExplain() {
+		mark = explainMark
+	}
+	replacement := s.db.statements.acquire(s.parseContext+mark, s.settings.AtParse, body, s.db.ChangeCount())
+	if result != nil && st.analyzed && !storeOnce(&replacement.resultType, *result) {
+		s.db.statements.release(replacement)
+		replacement = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, s.settings.AtParse, body, s.db.ChangeCount())
+		replacement.resultType.Store(result)
+	}
+	replacement.paramDescription.CompareAndSwap(nil, st.paramDescription.Load())
+	return replacement
+}
+
 // mayHaveTempObjects reports whether the session may have temporary objects.
 func (s *session) mayHaveTempObjects() bool {
 	return s.createdTempObjects || s.pins&route.PinTemporary != 0
@@ -57,12 +97,11 @@ func mayAffectLaterParsing(class *route.Class) bool {
 }
 
 // queueParse queues a Parse of st.stmt on conn. If the statement is already prepared there, it
-// queues a Close first. It also queues a Describe to learn the result type, if the Parse came from the
-// client or the type may have changed. Other sessions trust the copy without a check of their own.
+// queues a Close first. It also queues a Describe to learn or check the statement's types.
+// Other sessions trust the copy without a check of their own.
 func (s *session) queueParse(conn *backend.Conn, st step) {
 	stmt := st.stmt
-	replaces := conn.Statements.Has(stmt.id)
-	if replaces {
+	if conn.Statements.Has(stmt.id) {
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.name)
 		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: stmt})
 	} else {
@@ -76,27 +115,23 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 		return
 	}
 	s.queueParseWithOriginalSettings(stmt.name, st)
-	if s.resultTypeMayHaveChanged(stmt) {
+	if s.mustCheckResultType(stmt) {
 		s.queueResultTypeCheck(stmt)
-	} else if replaces {
-		s.queueDescribe(stmt, "")
 	}
 }
 
-// handleChangedResultType is called when a statement that sessions share has just been prepared on a
-// connection and its result type differs from the recorded one. This means that DDL has run without
-// the proxy seeing it. Sessions that prepared the statement earlier must not use the new version,
-// and will compare the type at their next use. If this session's client sent the Parse, the session
-// gets a new statement with the new type.
-func (s *session) handleChangedResultType(stmt *statement, name, result string) {
+// handleChangedTypes is called when the client's Parse of a statement that sessions share gives other
+// types than the recorded ones. This means that DDL has run without the proxy seeing it. Sessions that
+// prepared the statement earlier must not use the new version, and this session gets a new statement.
+func (s *session) handleChangedTypes(stmt *statement, name, params, result string) {
 	s.serverConn.Statements.Expire(stmt.id)
 	s.db.statements.unregister(stmt)
 	s.db.RecordDDL()
-	if name == "" || s.statements[name] != stmt {
+	if s.statements[name] != stmt {
 		return
 	}
 	own := s.db.statements.acquire(stmt.parseContext, stmt.settings, stmt.body, s.db.ChangeCount())
-	own.resultType.CompareAndSwap(nil, &result)
+	own.storeTypes(params, result)
 	s.rememberStatement(name, own)
 	s.recordParseTime(name, s.cycle.parsedAt)
 }

@@ -23,6 +23,7 @@ func TestStatementIsPreparedAtItsPlace(t *testing.T) {
 		"SET TRANSACTION": inTxn(runExtended("set transaction isolation level repeatable read"), run),
 		"LOCK":            inTxn(runExtended("lock placed"), run, run),
 		"SET LOCAL":       inTxn(runExtended("set local time zone 'America/Lima'", "set local array_nulls = off"), run),
+		"SET LOCAL ROLE":  inTxn(runExtended("set local role postgres"), run),
 		"SET":             inTxn(runExtended("set time zone 'America/Lima'"), run),
 		"computed name":   {rawTurn(runExtended("select set_config('time' || 'zone', 'America/Lima', true)"), run, end), after},
 		"other path":      inTxn(runExtended("set local search_path = tenant, public", "set local time zone 'America/Lima'"), run),
@@ -118,5 +119,42 @@ func TestPlansOfOtherSettingsAreDiscarded(t *testing.T) {
 				t.Errorf("%s: %q", level, got)
 			}
 		}
+	}
+}
+
+// TestPlansOfTransactionSettingsAreDiscarded lets a trigger make its plan under a setting of its transaction.
+func TestPlansOfTransactionSettingsAreDiscarded(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `create table events (i int); create table noted (at int);
+		create function note() returns trigger language plpgsql as
+		$$begin insert into noted values (extract(epoch from timestamptz '1970-01-01 12:00')); return null; end$$;
+		create constraint trigger note after insert on events initially deferred for each row execute function note()`, withOneConnection)
+	const insert = "insert into events values (1)"
+	utc := map[string]string{"TimeZone": "UTC"}
+	for _, statements := range [][]string{
+		{"set time zone 'Asia/Tokyo'", insert},
+		{"select set_config('time' || 'zone', 'Asia/Tokyo', true)", insert},
+		{insert, "set local time zone 'Asia/Tokyo'"},
+	} {
+		first, second := p.dialRaw(t, utc), p.dialRaw(t, utc)
+		first.mustRun(slices.Concat([]string{"begin", "delete from noted", "discard plans"}, statements, []string{"commit"})...)
+		second.mustRun(insert)
+		if got := second.firstRow("select array_agg(at order by at) from noted"); got != "{10800,43200}" {
+			t.Errorf("%q: %s", statements, got)
+		}
+	}
+}
+
+// TestTempObjectCausesOneParse runs a statement many times behind a temporary table that hides its table.
+func TestTempObjectCausesOneParse(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table hidden as select 'public' place", withOneConnection)
+	r := p.dialRaw(t, nil)
+	r.sendBatch(parse("s", "select place, (select max(prepare_time) from pg_prepared_statements) from hidden"))
+	run := wireBytes(bind("", "s"), execute("", 0))
+	rows := slices.DeleteFunc(r.exchange(rawTurn(run, runExtended("create temp table hidden as select 'temp' place"), run, run, run, wireBytes(sync))),
+		func(line string) bool { return !strings.HasPrefix(line, "DataRow ") })
+	if len(rows) != 4 || !strings.HasPrefix(rows[0], "DataRow public") || !strings.HasPrefix(rows[1], "DataRow temp") || rows[1] != rows[3] {
+		t.Errorf("%q", rows)
 	}
 }

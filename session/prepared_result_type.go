@@ -3,18 +3,20 @@ package session
 import (
 	"crypto/sha256"
 	"slices"
+	"sync/atomic"
 
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A prepared statement must keep its original result type, because the client may rely on it. If
-// DDL changes the type, PostgreSQL refuses to run the statement (RevalidateCachedQuery in
-// utils/cache/plancache.c). A connection that first prepares the statement after the DDL cannot
-// detect the change. So the proxy records the type, and compares it before such a connection runs
-// the statement. The Parse and its Describe stay at the statement's place in the batch, because earlier
-// messages may set the search path or take a lock. The proxy withholds the rest of the batch from the
-// server until it has the description.
+// A prepared statement keeps the types of its first Parse, because the client relies on them to encode
+// parameters and decode rows. If DDL changes the result type, PostgreSQL refuses to run the statement
+// (RevalidateCachedQuery in utils/cache/plancache.c). A connection that first prepares the statement after
+// the DDL knows neither. So the proxy records the types. It states the parameter types in its own Parse,
+// and withholds the rest of the batch from the server until it has compared the result type. It does so
+// even if it knows of no DDL, because its Parse may wait for the lock of a migration.
 
 // missingStatementName is a statement name that exists on no connection, because IDs begin at 1.
 const missingStatementName = statementPrefix + "0"
@@ -23,11 +25,21 @@ const missingStatementName = statementPrefix + "0"
 // Rails recognize it by the routine name, and prepare the statement again.
 var resultTypeChangedResponse = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
-// resultTypeMayHaveChanged reports whether the proxy knows of a reason why a Parse of stmt that is queued
-// now could give another result type than the recorded one.
-func (s *session) resultTypeMayHaveChanged(stmt *statement) bool {
-	return stmt.resultType.Load() != nil && (stmt.ddlCount != s.db.ChangeCount() || s.ranDDL || s.mayHaveTempObjects() || s.hasLocalSettings ||
-		mayAffectLaterParsing(&s.cycle.class) && s.cycle.hasQueuedExecute())
+// bodyForReparse returns the body of a Parse that gives the statement the parameter types of its first one.
+func (st *statement) bodyForReparse() []byte {
+	types := st.inferredTypes.Load()
+	if types == nil || *types == string(st.parameterTypes()) {
+		return st.body
+	}
+	return append(append(slices.Clip(st.text()), 0), *types...)
+}
+
+// mustCheckResultType reports whether the proxy's own Parse of stmt needs a check, which costs a round trip.
+// Without known DDL, it is left out if there is no result. It is also left out for an unnamed statement,
+// which some drivers describe and run in separate requests each time.
+func (s *session) mustCheckResultType(stmt *statement) bool {
+	result := stmt.resultType.Load()
+	return stmt.analyzed && (stmt.ddlCount != s.db.ChangeCount() || !stmt.unnamed && (result == nil || *result != ""))
 }
 
 // queueResultTypeCheck queues a Describe of stmt. No later message is sent before its response has arrived.
@@ -56,37 +68,61 @@ func (s *session) sendableOutput() []byte {
 // failResultTypeCheck puts a message that fails in front of the withheld ones, and makes st await its
 // error. The server then skips the rest of the batch and aborts the transaction, as for any error.
 func (s *session) failResultTypeCheck(st *step) {
-	s.serverConn.Statements.Expire(st.stmt.id)
+	if s.serverConn.Statements.Expire(st.stmt.id); st.stmt.unnamed {
+		s.serverConn.Statements.Unnamed = backend.Unknown
+	}
 	failing := wire.AppendTarget(nil, wire.Describe, missingStatementName)
 	s.ensureServerWriteBuffer()
 	s.serverOut = slices.Insert(s.serverOut, st.off-s.cycle.sentBytes, failing...)
 	st.off, st.errorOverride = st.off+len(failing), resultTypeChangedResponse
 }
 
-// queueDescribe queues an internal Describe to get the result type of stmt. name is the client's
-// name for the statement if the client sent the preceding Parse.
+// queueDescribe queues an internal Describe to get the types of stmt after the client's Parse. name is the
+// client's name for the statement.
 func (s *session) queueDescribe(stmt *statement, name string) {
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, stmt.name)
 	s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S', stmt: stmt, name: name})
 }
 
-// recordResultType stores a statement's result type from the RowDescription or NoData that responds
-// to an internal Describe. It returns false if st awaits another response.
-func (s *session) recordResultType(st *step, msg []byte) (done bool) {
-	result := shortenResultType(parseResultType(msg), st.stmt.body)
-	switch changed := !st.stmt.resultType.CompareAndSwap(nil, &result) && *st.stmt.resultType.Load() != result; {
+// recordsTypes reports whether st is a Describe from which the proxy learns a statement's types. The proxy
+// describes each named statement itself. For an unnamed one, it learns them only if the client does.
+func (st *step) recordsTypes() bool {
+	return st != nil && st.typ == wire.Describe && st.stmt != nil && (st.action == actionConsume || st.stmt.unnamed)
+}
+
+// recordTypes stores a statement's types when the RowDescription or NoData for its Describe arrives. It
+// returns false if st awaits another response.
+func (s *session) recordTypes(st *step, msg []byte) (done bool) {
+	stmt, description := st.stmt, s.cycle.paramDescription
+	if stmt.unnamed && st.action != actionConsume {
+		if stmt.analyzed = route.IsAnalyzedAtParse(stmt.text()); !stmt.analyzed {
+			return true
+		}
+	}
+	params, result := description[min(wire.HeaderLen, len(description)):], shortenResultType(parseResultType(msg), stmt.body)
+	// The result of FETCH or EXECUTE may change, because the server does not fix it at the Parse.
+	switch changed := !stmt.storeTypes(params, result) && stmt.analyzed; {
 	case changed && st.purpose == purposeCheckResultType:
 		s.failResultTypeCheck(st)
 		return false
-	case changed:
-		s.handleChangedResultType(st.stmt, st.name, result)
-		return true
-	}
-	if msg[0] == wire.NoData {
-		params := s.cycle.paramDescription
-		st.stmt.paramDescription.CompareAndSwap(nil, &params)
+	case changed && !stmt.unnamed:
+		s.handleChangedTypes(stmt, st.name, params, result)
+	case msg[0] == wire.NoData && !stmt.unnamed:
+		stmt.paramDescription.CompareAndSwap(nil, &description)
 	}
 	return true
+}
+
+// storeTypes records the statement's types unless it has some, and reports whether the recorded ones are the same.
+func (st *statement) storeTypes(params, result string) (same bool) {
+	return storeOnce(&st.resultType, result) && storeOnce(&st.inferredTypes, params)
+}
+
+func storeOnce(p *atomic.Pointer[string], value string) (same bool) {
+	if p.Load() == nil {
+		p.CompareAndSwap(nil, new(value))
+	}
+	return *p.Load() == value
 }
 
 // parseResultType extracts from a RowDescription the parts that must not change for a prepared

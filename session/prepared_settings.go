@@ -63,10 +63,10 @@ func namesSetting(class *route.Class, name string) bool {
 	return class.Name == name || strings.Contains(class.Sets, name) && slices.Contains(strings.Fields(class.Sets), name)
 }
 
-// maySetAnySetting reports whether statements of this class may change a setting, even if only for their
-// transaction. UserCode covers set_config with a computed name.
-func maySetAnySetting(class *route.Class) bool {
-	return class.Local || class.Constants || class.Sets != "" || class.UserCode
+// maySetConstantSetting reports whether statements of this class may change one of route.ConstantSettings,
+// even if only for their transaction.
+func maySetConstantSetting(class *route.Class) bool {
+	return class.Constants || class.SetsComputedName || namesSetting(class, route.AnySetting)
 }
 
 // acquireStatementForParse returns the statement for a client's Parse under a new name. followsSet is true
@@ -74,7 +74,7 @@ func maySetAnySetting(class *route.Class) bool {
 func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *statement, followsSet bool) {
 	key, settings := s.statementSharingKey(), s.currentParseSettings()
 	mayDiffer := s.hasLocalSettings || settings != s.settings.AtParse ||
-		(s.cycle.hasExecute || s.cycle.hasQueuedExecute()) && (maySetAnySetting(&b.class) || maySetAnySetting(&s.cycle.class))
+		(s.cycle.hasExecute || s.cycle.hasQueuedExecute()) && (maySetConstantSetting(&b.class) || maySetConstantSetting(&s.cycle.class))
 	if mayDiffer && dependsOnConstantSettings(text) { // the same text may mean something else than earlier in the session
 		stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
 		return stmt, stmt.analyzed
@@ -85,8 +85,8 @@ func (s *session) acquireStatementForParse(b *batch, mark string, text, body []b
 	return s.db.statements.acquire(key+mark, s.settings.AtParse, body, s.db.ChangeCount()), false
 }
 
-// nameScope holds the settings whose change can make a server analyze a statement again.
-type nameScope struct{ searchPath, role string }
+// maxComparedPath is the longest search_path that is kept for a statement, or put into a query for it.
+const maxComparedPath = 1 << 10
 
 var parseSettingsQuery = setting.ValuesQuery(setting.ParserSettings, true)
 
@@ -99,20 +99,18 @@ func (s *session) queueParseSettingsQuery(stmt *statement) {
 
 // recordParseSettings stores the result of parseSettingsQuery in stmt, which is private to the session.
 func (s *session) recordParseSettings(stmt *statement, row string) {
-	values, scope := map[string]string{}, new(nameScope)
+	values := map[string]string{}
 	maps.Copy(values, stmt.settings.Values)
 	for field := range strings.FieldsSeq(row) {
 		name, value, _ := setting.ParseValueField(field)
 		switch {
 		case name == "search_path":
-			scope.searchPath = value
-		case name == "role":
-			scope.role = value
+			stmt.localPath = new(strings.Clone(value[:min(len(value), maxComparedPath+1)]))
 		case slices.Contains(route.ConstantSettings, name) && value != s.parseSetting(stmt.settings, name).Value:
 			values[strings.Clone(name)] = value
 		}
 	}
-	if stmt.localScope = scope; !maps.Equal(values, stmt.settings.Values) {
+	if !maps.Equal(values, stmt.settings.Values) {
 		stmt.settings = &backend.Settings{Values: values}
 	}
 }
@@ -172,10 +170,10 @@ func (s *session) mayAnalyzeWithOtherSettings(stmt *statement) bool {
 func (c *cycle) hasQueuedExecute() bool { return c.sentToServer || c.executeQueued }
 
 // settingsToRestore returns the settings of the first Parse of stmt that a Parse which is queued now may
-// lack. They apply only under the conditions in onlyIf: if the transaction has set another search path or
-// role, a server analyzes the statement again under the current settings.
+// lack. They apply only under the conditions in onlyIf: if the transaction has set another search path,
+// a server analyzes the statement again under the current settings.
 func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.Assignment) {
-	uncertain := s.hasLocalSettings || maySetAnySetting(&s.cycle.class) && s.cycle.hasQueuedExecute()
+	class, followsExecute := &s.cycle.class, s.cycle.hasQueuedExecute()
 	add := func(names ...string) {
 		for _, name := range names {
 			restore = append(restore, s.parseSetting(stmt.settings, name))
@@ -187,22 +185,20 @@ func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.
 		}
 		return restore, nil
 	}
-	if stmt.hasConstants && uncertain || s.hasOtherConstantSettings(stmt) {
+	if s.mayAnalyzeWithOtherSettings(stmt) || stmt.hasConstants && followsExecute && maySetConstantSetting(class) {
 		add(route.ConstantSettings...)
 	}
 	if s.hasChangedSince(stmt, "session_authorization") {
 		add("session_authorization")
 	}
-	restoresRole := s.hasChangedSince(stmt, "session_authorization", "role")
-	if restoresRole {
+	if s.hasChangedSince(stmt, "session_authorization", "role") {
 		add("role")
 	}
-	if restore == nil || !uncertain {
+	if restore == nil || !s.hasLocalSettings && !(followsExecute && maySetLocalSettings(class)) {
 		return restore, nil
 	}
-	scope := cmp.Or(stmt.localScope, &nameScope{searchPath: s.searchPath, role: cmp.Or(s.settings.Of("role"), "none")})
-	if onlyIf = []setting.Assignment{{Name: "search_path", Value: scope.searchPath}}; !restoresRole {
-		onlyIf = append(onlyIf, setting.Assignment{Name: "role", Value: scope.role})
+	if path := *cmp.Or(stmt.localPath, &s.searchPath); len(path) <= maxComparedPath {
+		onlyIf = []setting.Assignment{{Name: "search_path", Value: path}}
 	}
 	return restore, onlyIf
 }
@@ -215,7 +211,7 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 		s.queueOpenPortal(setting.SwapQuery(restore, onlyIf))
 		s.queueFetch(len(restore), step{})
 	}
-	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.body)
+	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.bodyForReparse())
 	s.cycle.trackInternalMessage(st)
 	if restore != nil {
 		s.queueFetch(0, step{})

@@ -283,7 +283,11 @@ func (s *session) rewriteAndQueueMessages(conn *backend.Conn, preQueries []strin
 	if len(unsent) > 0 && s.needsReadOnlyGuard() {
 		s.queueReadOnlyGuard(unsent[0].typ)
 	}
+	var temp tempCreation
 	for i := range unsent {
+		if c.class.Temporary && c.class.Multi {
+			s.expireIfShadowed(conn, &unsent[i], &temp)
+		}
 		s.rewriteAndQueueMessage(conn, unsent[i])
 		if unsent[i].followsSet {
 			s.queueParseSettingsQuery(unsent[i].stmt)
@@ -332,9 +336,6 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 		s.queueParse(conn, st)
 		return
 	case st.typ == wire.Bind && st.stmt != nil:
-		if c := &s.cycle.class; c.Temporary && c.Multi { // a temporary object created earlier in the batch may shadow a name
-			connStmts.Expire(st.stmt.id)
-		}
 		s.ensurePrepared(conn, st.stmt, st.name)
 		if st.stmt.unnamed {
 			s.serverOut = append(s.serverOut, msg...)
@@ -424,8 +425,11 @@ func (c *cycle) hasPendingLongParse() bool {
 func (s *session) ensurePrepared(conn *backend.Conn, stmt *statement, name string) {
 	switch {
 	case stmt.unnamed && s.expectedUnnamedStatementID() != stmt.id:
-		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.body)
+		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.bodyForReparse())
 		s.cycle.trackInternalMessage(step{typ: wire.Parse, stmt: stmt, setsUnnamed: true, unnamedID: stmt.id})
+		if s.mustCheckResultType(stmt) {
+			s.queueResultTypeCheck(stmt)
+		}
 	case !stmt.unnamed && !s.isPreparedOnConn(stmt, name):
 		s.queueParse(conn, step{typ: wire.Parse, action: actionConsume, stmt: stmt})
 	}

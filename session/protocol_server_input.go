@@ -121,13 +121,13 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			st.suspended = true
 		}
 	case wire.ParameterDescription:
-		if !forward {
+		if st.recordsTypes() {
 			c.paramDescription = string(msg)
 		}
 	case wire.RowDescription, wire.NoData:
 		stepDone = st != nil && st.typ == wire.Describe
-		if stepDone && !forward {
-			stepDone = s.recordResultType(st, msg)
+		if st.recordsTypes() {
+			stepDone = s.recordTypes(st, msg)
 		}
 	case wire.CommandComplete, wire.EmptyQueryResponse:
 		stepDone = st != nil && st.typ == wire.Execute

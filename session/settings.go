@@ -367,20 +367,15 @@ func (s *session) handleSettingsChange() {
 		return
 	}
 	for name, st := range s.statements {
-		parseContext := s.parseContext
-		if st.isProxyExplain() {
-			parseContext += explainMark
-		}
-		replacement := s.db.statements.acquire(parseContext, s.settings.AtParse, st.body, s.db.ChangeCount())
-		if params := st.paramDescription.Load(); params != nil {
-			replacement.paramDescription.CompareAndSwap(nil, params) // the server keeps the original parameter types
-		}
+		replacement := s.statementForNewPath(st)
 		s.statements[name] = replacement
+		s.countStatement(name, st, -1)
+		s.countStatement(name, replacement, 1)
 		s.db.statements.release(st)
 	}
 	s.forceReprepareOfStatements()
 	if s.unnamed != nil {
-		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.body)
+		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.bodyForReparse())
 	}
 }
 
