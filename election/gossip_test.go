@@ -116,9 +116,11 @@ func TestRestartOfAll(t *testing.T) {
 	g.start(three...)
 	for _, id := range three {
 		g.waitFor(id+" may write again", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
-		if f := g.nodes[id].State().Failovers; len(f) != 1 || f[0].Old != "pg0:5432" {
-			t.Errorf("%s remembers %v", id, f)
-		}
+		// Only a majority had stored the record, and a write lease does not wait for the rest of the log.
+		g.waitFor(id+" has the failover", func() bool {
+			f := g.nodes[id].State().Failovers
+			return len(f) == 1 && f[0].Old == "pg0:5432"
+		})
 	}
 }
 
