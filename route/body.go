@@ -48,9 +48,6 @@ const (
 	maxOperators = 100
 )
 
-// analyzeSQLBody analyzes SQL or PL/pgSQL source.
-func analyzeSQLBody(text string) body { return analyzeFunctionSource(text, false) }
-
 // analyzeFunctionSource analyzes the source code of a function or DO block. If otherLanguage is true, the code
 // is neither SQL nor PL/pgSQL: it is then assumed to run dynamic SQL, and its double-quoted tokens
 // are treated as string literals.
@@ -61,9 +58,8 @@ func analyzeFunctionSource(text string, otherLanguage bool) body {
 // analyzeSource implements analyzeFunctionSource. String literals have their own budget, because they
 // are only data unless the source runs dynamic SQL.
 func analyzeSource(src []byte, otherLanguage bool, code, literals *budget) body {
-	unanalyzed := codeAnalysis{effect: unanalyzedEffect}
 	if len(src) > maxSource {
-		return body{code: unanalyzed, strings: unanalyzed}
+		return unanalyzedBody
 	}
 	b := body{code: codeAnalysis{effect: noEffect, budget: code}, strings: codeAnalysis{effect: noEffect, budget: literals}}
 	r := codeAnalyzer{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
@@ -80,10 +76,10 @@ func analyzeSource(src []byte, otherLanguage bool, code, literals *budget) body 
 		}
 	}
 	if code.exceeded() {
-		return body{code: unanalyzed, strings: unanalyzed}
+		return unanalyzedBody
 	}
 	if literals.exceeded() {
-		b.strings = unanalyzed
+		b.strings = unanalyzedBody.strings
 	}
 	b.code.effect.timed = Timely(src)
 	for _, found := range []*codeAnalysis{&b.code, &b.strings} {

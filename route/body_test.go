@@ -39,7 +39,7 @@ func TestBodySpelling(t *testing.T) {
 		{body: "BEGIN FOR r IN EXECUTE q LOOP NULL; END LOOP; END", dynamic: true},
 		{body: "BEGIN OPEN c FOR EXECUTE q; END", dynamic: true},
 	} {
-		e := effectOfBody(analyzeSQLBody(c.body))
+		e := effectOfBody(analyzeFunctionSource(c.body, false))
 		if e.sets != c.sets || e.pin != c.pin || e.dynamic != c.dynamic {
 			t.Errorf("%s: sets %q, pin %q, dynamic %v; want %q, %q, %v", c.body, e.sets, e.pin, e.dynamic, c.sets, c.pin, c.dynamic)
 		}

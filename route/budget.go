@@ -1,5 +1,7 @@
 package route
 
+import "slices"
+
 // Statements are classified on an event loop, which serves other clients too. One pass over a text
 // is linear and needs no memory. All other work is counted, and a text that exceeds its budget is
 // assumed to do anything.
@@ -12,7 +14,27 @@ const (
 	bytesPerWork = 32
 	// maxSource is the length of the longest function source or DO block that is analyzed.
 	maxSource = 4 << 20
+	// maxCatalogSources is the total length of the sources that are analyzed for one catalog.
+	maxCatalogSources = 64 << 20
 )
+
+// longestAnalyzedSource returns the length up to which the sources in a catalog's rows fit into total. The
+// longest are left out, so that a few huge functions do not affect the others.
+func longestAnalyzedSource(rows [][]string, total int) int {
+	var lengths []int
+	for _, row := range rows {
+		if n := len(row[colText]); n > 0 && n <= maxSource {
+			lengths = append(lengths, n)
+		}
+	}
+	slices.Sort(lengths)
+	for _, n := range lengths {
+		if total -= n; total < 0 {
+			return n - 1
+		}
+	}
+	return maxSource
+}
 
 // budget counts the work that has been done on a text.
 type budget struct{ spent int }
@@ -33,6 +55,8 @@ var unanalyzedEffect = effect{
 	reason: ReasonUnreadable, pin: PinUnread, timed: true, nextval: true, prepared: true,
 	userCode: true, lasting: true, dynamic: true, temporary: true, unreplicated: true, hiddenReads: true, constants: true,
 }
+
+var unanalyzedBody = body{code: codeAnalysis{effect: unanalyzedEffect}, strings: codeAnalysis{effect: unanalyzedEffect}}
 
 // unanalyzedClass is the class of a query string that is too large to analyze.
 var unanalyzedClass = Class{

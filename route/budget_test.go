@@ -133,3 +133,23 @@ func TestLongCycle(t *testing.T) {
 		}
 	}
 }
+
+func TestLongestSourcesOfCatalogAreNotAnalyzed(t *testing.T) {
+	rows := [][]string{{"function", "short", "s", "q", "select 1"}}
+	long := "select 1 /*" + strings.Repeat("x", 3<<20) + "*/"
+	for _, c := range []struct {
+		functions int
+		pin       Pin
+	}{{20, PinNone}, {2, PinUnread}} {
+		for range c.functions {
+			rows = append(rows, []string{"function", "long", "s", "q", long})
+		}
+		catalog, err := NewCatalog(rows)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if long, short := Classify([]byte("select long()"), true, catalog), Classify([]byte("select short()"), true, catalog); long.Pin != c.pin || short.Kind != Read {
+			t.Errorf("%d sources: long has pin %q, short has kind %v", len(rows), long.Pin, short.Kind)
+		}
+	}
+}

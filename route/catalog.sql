@@ -74,6 +74,9 @@ WITH RECURSIVE named AS MATERIALIZED (
 ), user_cast AS MATERIALIZED (
   SELECT c.*, p.mark, p.function, c.castsource >= 16384 AND (c.castcontext <> 'e' OR c.casttarget < 16384) AS by_source
   FROM pg_catalog.pg_cast c JOIN callee p ON p.oid = c.castfunc WHERE c.oid >= 16384 AND p.function <> ''
+), cast_from_row AS MATERIALIZED (
+  SELECT c.casttarget AS oid FROM pg_catalog.pg_cast c
+  WHERE c.oid >= 16384 AND c.castcontext = 'i' AND (SELECT t.typtype = 'c' FROM pg_catalog.pg_type t WHERE t.oid = c.castsource)
 ), user_support AS MATERIALIZED (
   SELECT a.amproclefttype, p.mark, p.function
   FROM pg_catalog.pg_amproc a JOIN callee p ON p.oid = a.amproc WHERE a.oid >= 16384 AND NOT p.compiled AND p.function <> ''

@@ -33,6 +33,7 @@ type catalogBuilder struct {
 	columnCallable   map[string]bool
 	builtinFunctions []string // names of the functions in pg_catalog
 	rules            ruleGraph
+	longestSource    int // longer sources are not analyzed
 	schemas          schemaGraph
 
 	conversions   map[string]effect // for each type, the side effects of converting a value to it
@@ -72,10 +73,11 @@ func newCatalogBuilder(rows [][]string, loadedRelations map[string]struct{}) (*c
 	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
 	b.schemas = schemaGraph{oids: make(map[string]string), exposed: make(map[string]map[string]bool)}
 	b.sourceWrites, b.loadedNames = make(map[string]bool), loadedRelations
-	for i, row := range rows {
-		if len(row) != columnCount {
-			return nil, fmt.Errorf("catalog: row %d has %d columns, want %d", i, len(row), columnCount)
-		}
+	if i := slices.IndexFunc(rows, func(row []string) bool { return len(row) != columnCount }); i >= 0 {
+		return nil, fmt.Errorf("catalog: row %d has %d columns, want %d", i, len(rows[i]), columnCount)
+	}
+	b.longestSource = longestAnalyzedSource(rows, maxCatalogSources)
+	for _, row := range rows {
 		if err := b.addRow(row); err != nil {
 			return nil, err
 		}
@@ -101,6 +103,14 @@ func (b *catalogBuilder) build() *Catalog {
 	}
 	b.builtin.relations, b.builtin.operators, b.builtin.loadedNames = fallbackCatalog.relations, fallbackCatalog.operators, fallbackCatalog.loadedNames
 	return b.Catalog
+}
+
+// analyze analyzes a source, if the catalog's budget covers it.
+func (b *catalogBuilder) analyze(text string, otherLanguage bool) body {
+	if len(text) > b.longestSource {
+		return unanalyzedBody
+	}
+	return analyzeFunctionSource(text, otherLanguage)
 }
 
 // addRow parses one row of CatalogQuery.
@@ -133,7 +143,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		}
 		b.mergeEffect(b.relations, row[colName], e)
 	case "view", "policy", "domain": // row[colText] is the object's defining query, and row[colDetail] its schema if that is private
-		body := analyzeSQLBody(row[colText])
+		body := b.analyze(row[colText], false)
 		b.queries = append(b.queries, definitionQuery{row: row, code: body.code})
 		if row[colKind] == "view" { // a write to the view may reach its base tables
 			b.writeSources = append(b.writeSources, source{name: row[colName], body: body, schema: row[colDetail]})
@@ -145,7 +155,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
 	case "fires": // row[colText] is code that runs when the relation is written
-		b.writeSources = append(b.writeSources, source{name: row[colName], body: analyzeSQLBody(strings.TrimPrefix(row[colText], "CREATE RULE ")), schema: row[colDetail]})
+		b.writeSources = append(b.writeSources, source{name: row[colName], body: b.analyze(strings.TrimPrefix(row[colText], "CREATE RULE "), false), schema: row[colDetail]})
 	case "private": // row[colDetail] is the OID of a schema that PUBLIC cannot use
 		b.schemas.oids[row[colName]] = row[colDetail]
 	case "exposes": // an object in the schema row[colDetail] is bound to one in the private schema row[colName]
@@ -202,7 +212,7 @@ func (b *catalogBuilder) addFunction(row []string) {
 		b.mergeEffect(b.functions, function, builtinEffect(function, row[colMark]))
 		return
 	}
-	body := analyzeFunctionSource(row[colText], is("o"))
+	body := b.analyze(row[colText], is("o"))
 	_, listed := harmlessInExtensions[function]
 	if is("x") && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
 		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed, hiddenReads: extensionFunctionReadsTables(function)})

@@ -1,10 +1,12 @@
 -- Functions and procedures. An aggregate is always marked immutable, so its component functions
 -- are checked instead. Argument defaults count as part of the source. A function with one argument
--- can be called like a column, and like a table's column if that argument is a composite or pseudo type.
+-- can be called like a column, and like a table's column if that argument is a composite or pseudo type,
+-- or if a row has an implicit cast to it. For a variadic argument, its elements count.
 SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provolatile::text) AS mark,
        CASE WHEN p.builtin THEN 'b' ELSE '' END
        || CASE WHEN p.pronargs = 0 OR p.pronargs - p.pronargdefaults > 1 THEN '' -- a join would read two types for each table
-            WHEN (SELECT t.typtype IN ('c', 'd', 'p') FROM pg_catalog.pg_type t WHERE t.oid = p.proargtypes[0]) THEN 'd'
+            WHEN (SELECT t.typtype IN ('c', 'd', 'p') OR t.oid IN (SELECT oid FROM cast_from_row) FROM pg_catalog.pg_type t
+                  WHERE t.oid = CASE WHEN p.pronargs = 1 AND p.provariadic <> 0 THEN p.provariadic ELSE p.proargtypes[0] END) THEN 'd'
             WHEN NOT p.builtin OR p.provolatile <> 'i' THEN 'u' ELSE '' END
        || CASE WHEN p.compiled AND NOT p.builtin AND p.provolatile = 'v' AND p.oid NOT IN (SELECT oid FROM member)
             AND 'pg_catalog.internal'::pg_catalog.regtype <> ALL (p.proargtypes) -- otherwise SQL cannot call the function

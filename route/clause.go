@@ -163,7 +163,7 @@ func (w *sqlClassifier) readWithOrValuesKeyword(f *parenthesisLevel) bool {
 		}
 		f.state = sSearchSet
 	case lex.WValues:
-		if w.next.Kind != lex.TOpen {
+		if w.next.Kind != lex.TOpen || f.state == sAfterItem || f.state == sCTE { // an alias or a query's name, with its columns
 			return false
 		}
 		f.state = sExpr

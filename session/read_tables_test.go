@@ -45,7 +45,13 @@ func (r *rawClient) expectValueOnNode(follower bool, sql, want string) {
 // from replaying further commits.
 func startWithStalledFollower(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
-	c, p := startWithSchema(t, 1, hotAndQuiet, change)
+	return startWithSchemaAndStalledFollower(t, hotAndQuiet, change)
+}
+
+// startWithSchemaAndStalledFollower takes a schema that includes hotAndQuiet.
+func startWithSchemaAndStalledFollower(t *testing.T, schema string, change func(*settings)) (*pgcluster.Cluster, *proxy) {
+	t.Helper()
+	c, p := startWithSchema(t, 1, schema, change)
 	r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=0"})
 	eventually(t, "tracking by table", func() bool {
 		pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 0))
@@ -83,6 +89,27 @@ func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 }
 
 // A token may point into the unflushed WAL of an open transaction, which the stream does not carry.
+// TestTablesBehindUnusualSyntax reads a changed table in ways that name it where few statements do.
+func TestTablesBehindUnusualSyntax(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchemaAndStalledFollower(t, hotAndQuiet+`; CREATE TABLE other AS SELECT 1 AS i;
+		CREATE FUNCTION of_rows(VARIADIC quiet[]) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM hot';
+		CREATE FUNCTION of_point(point) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM hot';
+		CREATE FUNCTION to_point(other) RETURNS point IMMUTABLE LANGUAGE sql AS 'SELECT point(0, 0)';
+		CREATE CAST (other AS point) WITH FUNCTION to_point AS IMPLICIT`, useDefaultWait)
+	r := p.dialRaw(t, nil)
+	r.mustRun("INSERT INTO hot VALUES (1)")
+	for range 5 { // the WAL stream must have reported the commit before a read could be stale
+		r.expectValueOnNode(true, "SELECT i FROM quiet", "7")
+		for _, sql := range []string{
+			"SELECT count(*) FROM unnest(ARRAY[1]) values(x) JOIN hot ON true", "SELECT count(*) FROM quiet values(x), hot",
+			"SELECT count(*) FROM (WITH values(x) AS (SELECT 1) TABLE hot) h", "SELECT q.of_rows FROM quiet q", "SELECT o.of_point FROM other o",
+		} {
+			r.expectValueOnNode(false, sql, "1")
+		}
+	}
+}
+
 func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 	t.Parallel()
 	c, p := startWithStalledFollower(t, useDefaultWait)
