@@ -45,17 +45,18 @@ const onlyReads = "reads only"
 func TestDryRun(t *testing.T) {
 	t.Parallel()
 	// A BEGIN that the proxy answers itself runs on no node, so SHOW lsnproxy.node could not be the control.
-	p := startProxy(t, sharedCluster(t), func(s *settings) { s.setWait(time.Minute); beginOnServer(s) })
-	dry := startProxy(t, sharedCluster(t), func(s *settings) { enableDryRun(s); beginOnServer(s) })
-	for _, p := range []*proxy{p, dry} {
-		p.awaitFollowers(t, 2)
-	}
-	createTable(t, "advised")
+	// On a shared cluster, an earlier test's temporary tables could be dropped now, which discards the catalogs.
+	c, p := startWithSchema(t, 1, "create table advised (i int)", func(s *settings) { s.setWait(time.Minute); beginOnServer(s) })
+	dry := startProxy(t, c, func(s *settings) { enableDryRun(s); beginOnServer(s) })
+	dry.awaitFollowers(t, 1)
 	awaitFollower(t, p.connectWithVars(t, ""), "select from advised")
 	known := dry.connectWithVars(t, "")
+	dry.awaitRelationMap(t, "postgres")
 	eventually(t, "a read that would have run on a follower", func() bool {
+		before := dry.sumAdvice("").Followers
 		mustExec(t, known, "select from advised")
-		return dry.sumAdvice("").Followers > 0
+		eventually(t, "the simulation of the read", func() bool { a := dry.sumAdvice(onlyReads); return a.Followers+a.Late == a.Count })
+		return dry.sumAdvice("").Followers > before
 	})
 	before := dry.sumAdvice("").Followers
 	for _, script := range [][]string{

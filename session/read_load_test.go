@@ -137,14 +137,16 @@ func TestQueuedReadMoves(t *testing.T) {
 		f.expectServed("control", conn, f.start(conn, "select 1"), 1)
 	}
 	f.occupy(1)
-	f.occupy(1)
+	cancels := map[int]func(){1: f.occupy(1)}
 	f.occupy(2)
-	cancel := f.occupy(2)
+	cancels[2] = f.occupy(2)
 	queued := f.start(conn, "select 1")
-	eventually(t, "the read queues", func() bool { return f.stat(1).Waiting == 1 })
+	// The read prefers node 1, unless that pool has been stalled much longer than the other.
+	eventually(t, "the read queues", func() bool { return f.stat(1).Waiting+f.stat(2).Waiting == 1 })
 	time.Sleep(10 * placement.QueuePatience)
-	cancel()
-	f.expectServed("a connection became free on the other follower", conn, queued, 2)
+	other := 2 - f.stat(2).Waiting
+	cancels[other]()
+	f.expectServed("a connection became free on the other follower", conn, queued, other)
 }
 
 func TestFallbackReadsLeaveRoomForWrites(t *testing.T) {
