@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
@@ -110,4 +111,44 @@ func TestHalfClosedKeepsServerEncoding(t *testing.T) {
 		t.Errorf("got %q, but the login reported %q", got, login)
 	}
 	pgtest.Must(t, r.conn.(*net.TCPConn).SetLinger(0))
+}
+
+// TestNoResponseBeforeRequestHasArrived sends a request up to its last bytes. A server has sent nothing by
+// then, although it has run the first statement. If it had, a client that closes right after its write would
+// get a reset, and lose what is still in its socket.
+func TestNoResponseBeforeRequestHasArrived(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table large (v text)", withOneConnection)
+	observer := connectDirect(t, c.Leader())
+	long := strings.Repeat("x", 5<<20)
+	lock := wireBytes(bind("", "lock"), execute("", 0))
+	insert := wireBytes(&pgproto3.Bind{PreparedStatement: "insert", Parameters: [][]byte{[]byte(long)}}, execute("", 0), sync)
+	for name, request := range map[string][]byte{
+		"prepared again": slices.Concat(lock, insert),
+		"Close":          slices.Concat(wireBytes(&pgproto3.Close{ObjectType: 'S', Name: "none"}), lock, insert),
+		"Query":          slices.Concat(wireBytes(&pgproto3.Close{ObjectType: 'S', Name: "none"}), lock, query("select /*"+long+"*/").bytes()),
+		"Flush":          slices.Concat(lock, wireBytes(&pgproto3.Flush{}), insert), // the control
+	} {
+		for _, addr := range []string{c.Leader().Addr(), p.addr} {
+			r := dialRaw(t, addr, nil)
+			r.sendBatch(parse("lock", "select pg_advisory_xact_lock(1)"), parse("insert", "insert into large values ($1) returning 1"))
+			r.mustRun("set search_path = public")
+			_, err := r.conn.Write(request[:len(request)-100])
+			pgtest.Must(t, err)
+			eventually(t, "the first statement runs", func() bool {
+				return queryInt(t, observer, "select count(*) from pg_locks where locktype = 'advisory'") == 1
+			})
+			wait := map[bool]time.Duration{false: 200 * time.Millisecond, true: time.Minute}[name == "Flush"]
+			pgtest.Must(t, r.conn.SetReadDeadline(time.Now().Add(wait)))
+			if msg, err := r.Receive(); (err == nil) != (name == "Flush") {
+				t.Errorf("%s, through the proxy: %t: %T, %v", name, addr == p.addr, msg, err)
+			}
+			_, err = r.conn.Write(request[len(request)-100:])
+			pgtest.Must(t, err)
+			if got := r.untilReady(); !strings.HasPrefix(got[len(got)-2], "CommandComplete") {
+				t.Errorf("%s: %q", name, got)
+			}
+			pgtest.Must(t, r.conn.Close())
+		}
+	}
 }

@@ -34,11 +34,16 @@ func (s *session) recordPlans(otherSettings bool) {
 // matchPlanSettings reports whether the plans were made under settings like the session's. If so, it
 // stores the session's own, so that the next comparison is one of pointers.
 func (s *session) matchPlanSettings(p *backend.Plans) bool {
-	if p.Settings != s.settings && (p.Settings == nil || !setting.GiveSamePlans(p.Settings.Values, s.settings.Values)) {
+	if p.Settings != s.settings && (p.Settings == nil || !giveSamePlans(p.Settings, s.settings)) {
 		return false
 	}
 	p.Settings = s.settings
 	return true
+}
+
+// giveSamePlans compares the defaults too, which differ between logins before and after ALTER ROLE ... SET.
+func giveSamePlans(a, b *backend.Settings) bool {
+	return setting.GiveSamePlans(a.Values, b.Values) && setting.GiveSamePlans(a.Begun, b.Begun) && setting.GiveSamePlans(a.Others, b.Others)
 }
 
 // mustDiscardPlans reports whether c may have plans that another session made under other settings. A

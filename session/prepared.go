@@ -130,6 +130,7 @@ type statement struct {
 	resultType       atomic.Pointer[string]              // result type at the first Parse; nil if unknown
 	inferredTypes    atomic.Pointer[string]              // parameter types at the first Parse, encoded as in a Parse message; nil if unknown
 	paramDescription atomic.Pointer[string]              // the server's ParameterDescription; stored only if there are no result rows
+	database         atomic.Uint32                       // OID of the database that those types belong to; 0 if unknown
 	accepted         atomic.Pointer[parseAcceptance]
 	parseContext     string            // identifies the settings that affect parsing
 	settings         *backend.Settings // the session's settings.AtParse at the first Parse
@@ -268,6 +269,7 @@ func (s *session) reuseOrCreateUnnamedStatement(parseContext string, body []byte
 	} else {
 		st.id = lastStatementID.Add(1)
 		st.hadConflict.Store(false)
+		st.database.Store(0)
 	}
 	if st.ddlCount = s.db.ChangeCount(); st.analyzed {
 		st.analyzed = false

@@ -70,7 +70,7 @@ func (s *session) expireIfShadowed(conn *backend.Conn, st *step, last *tempCreat
 // statementForNewPath returns the statement that replaces st after a change of search_path. It keeps the
 // types of st, as a server does. The caller must release st.
 func (s *session) statementForNewPath(st *statement) *statement {
-	mark, body, result := "", st.bodyForReparse(), st.resultType.Load()
+	mark, body, result := "", st.bodyWithTypes(), st.resultType.Load()
 	if st.isProxyExplain() {
 		mark = explainMark
 	}
@@ -80,6 +80,7 @@ func (s *session) statementForNewPath(st *statement) *statement {
 		replacement = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, s.settings.AtParse, body, s.db.ChangeCount())
 		replacement.resultType.Store(result)
 	}
+	replacement.database.CompareAndSwap(0, st.database.Load())
 	replacement.paramDescription.CompareAndSwap(nil, st.paramDescription.Load())
 	return replacement
 }
@@ -115,9 +116,6 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 		return
 	}
 	s.queueParseWithOriginalSettings(stmt.name, st)
-	if s.mustCheckResultType(stmt) {
-		s.queueResultTypeCheck(stmt)
-	}
 }
 
 // handleChangedTypes is called when the client's Parse of a statement that sessions share gives other
@@ -131,7 +129,7 @@ func (s *session) handleChangedTypes(stmt *statement, name, params, result strin
 		return
 	}
 	own := s.db.statements.acquire(stmt.parseContext, stmt.settings, stmt.body, s.db.ChangeCount())
-	own.storeTypes(params, result)
+	own.storeTypes(params, result, s.serverConn.DatabaseOID)
 	s.rememberStatement(name, own)
 	s.recordParseTime(name, s.cycle.parsedAt)
 }

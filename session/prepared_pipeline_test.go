@@ -120,6 +120,18 @@ func TestPlansOfOtherSettingsAreDiscarded(t *testing.T) {
 			}
 		}
 	}
+	var clients []*rawClient
+	for _, zone := range []string{"UTC", "Asia/Tokyo"} {
+		p.dialRaw(t, nil).mustRun("alter role postgres set timezone = '" + zone + "'")
+		r := p.dialRaw(t, map[string]string{"app.tenant": "a"})
+		r.expectRow("show timezone", zone)
+		clients = append(clients, r)
+	}
+	for range 2 {
+		if got := call(clients[0]) + ", " + call(clients[1]); got != "DataRow a 43200, DataRow a 10800" {
+			t.Errorf("with different defaults: %s", got)
+		}
+	}
 }
 
 // TestPlansOfTransactionSettingsAreDiscarded lets a trigger make its plan under a setting of its transaction.

@@ -1,11 +1,12 @@
 package session
 
 import (
+	"cmp"
 	"crypto/sha256"
+	"encoding/binary"
 	"slices"
 	"sync/atomic"
 
-	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -25,13 +26,42 @@ const missingStatementName = statementPrefix + "0"
 // Rails recognize it by the routine name, and prepare the statement again.
 var resultTypeChangedResponse = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
-// bodyForReparse returns the body of a Parse that gives the statement the parameter types of its first one.
-func (st *statement) bodyForReparse() []byte {
+// bodyWithTypes returns the body of a Parse that gives the statement the parameter types of its first one.
+func (st *statement) bodyWithTypes() []byte {
 	types := st.inferredTypes.Load()
 	if types == nil || *types == string(st.parameterTypes()) {
 		return st.body
 	}
 	return append(append(slices.Clip(st.text()), 0), *types...)
+}
+
+// bodyForReparse is like bodyWithTypes, for a connection to the given database. If that has replaced the
+// database of the first Parse, the server must infer the user-defined types, whose OIDs differ.
+func (st *statement) bodyForReparse(database uint32) []byte {
+	body := st.bodyWithTypes()
+	if !st.isFromOtherDatabase(database) {
+		return body
+	}
+	head := min(st.textLen+1, len(body))
+	return append(slices.Clip(body[:head]), withoutUserTypes(string(body[head:]))...)
+}
+
+// isFromOtherDatabase reports whether the statement's types are known to belong to another database. The first
+// call records the database that they belong to.
+func (st *statement) isFromOtherDatabase(database uint32) bool {
+	st.database.CompareAndSwap(0, database)
+	return database != 0 && st.database.Load() != database
+}
+
+// withoutUserTypes replaces the user-defined types by 0 in a list that is encoded as in a Parse message.
+func withoutUserTypes(types string) string {
+	list := []byte(types)
+	for i := 2; i+4 <= len(list); i += 4 {
+		if binary.BigEndian.Uint32(list[i:]) >= firstUserOID {
+			clear(list[i : i+4])
+		}
+	}
+	return string(list)
 }
 
 // mustCheckResultType reports whether the proxy's own Parse of stmt needs a check, which costs a round trip.
@@ -42,11 +72,15 @@ func (s *session) mustCheckResultType(stmt *statement) bool {
 	return stmt.analyzed && (stmt.ddlCount != s.db.ChangeCount() || !stmt.unnamed && (result == nil || *result != ""))
 }
 
-// queueResultTypeCheck queues a Describe of stmt. No later message is sent before its response has arrived.
-func (s *session) queueResultTypeCheck(stmt *statement) {
+// queueResultTypeCheck follows the proxy's own Parse of stmt, under the given name on the server, with a Describe
+// if it needs a check. No later message is sent before the response has arrived.
+func (s *session) queueResultTypeCheck(name string, stmt *statement) {
 	c := &s.cycle
-	s.serverOut = wire.AppendEmpty(wire.AppendTarget(s.serverOut, wire.Describe, stmt.name), wire.Flush)
-	c.trackInternalMessage(step{typ: wire.Describe, targetType: 'S', stmt: stmt, purpose: purposeCheckResultType, off: c.sentBytes + len(s.serverOut)})
+	if !s.mustCheckResultType(stmt) {
+		return
+	}
+	s.serverOut = wire.AppendEmpty(wire.AppendTarget(s.serverOut, wire.Describe, name), wire.Flush)
+	c.trackInternalMessage(step{typ: wire.Describe, targetType: 'S', stmt: stmt, name: name, purpose: purposeCheckResultType, off: c.sentBytes + len(s.serverOut)})
 	c.checksResultTypes = true
 }
 
@@ -65,16 +99,19 @@ func (s *session) sendableOutput() []byte {
 	return s.serverOut
 }
 
-// failResultTypeCheck puts a message that fails in front of the withheld ones, and makes st await its
-// error. The server then skips the rest of the batch and aborts the transaction, as for any error.
+// failResultTypeCheck puts two messages in front of the withheld ones: a Close of the statement, and a
+// Describe of it that fails. st awaits that error. The server then skips the rest of the batch and aborts
+// the transaction, as for any error.
 func (s *session) failResultTypeCheck(st *step) {
-	if s.serverConn.Statements.Expire(st.stmt.id); st.stmt.unnamed {
-		s.serverConn.Statements.Unnamed = backend.Unknown
-	}
-	failing := wire.AppendTarget(nil, wire.Describe, missingStatementName)
+	failing := wire.AppendTarget(wire.AppendTarget(nil, wire.Close, st.name), wire.Describe, st.name)
 	s.ensureServerWriteBuffer()
-	s.serverOut = slices.Insert(s.serverOut, st.off-s.cycle.sentBytes, failing...)
-	st.off, st.errorOverride = st.off+len(failing), resultTypeChangedResponse
+	c := &s.cycle
+	s.serverOut, st.errorOverride = slices.Insert(s.serverOut, st.off-c.sentBytes, failing...), resultTypeChangedResponse
+	for i := c.nextPending; i < len(c.steps); i++ { // st, and the checks behind it
+		if c.steps[i].purpose == purposeCheckResultType {
+			c.steps[i].off += len(failing)
+		}
+	}
 }
 
 // queueDescribe queues an internal Describe to get the types of stmt after the client's Parse. name is the
@@ -101,7 +138,7 @@ func (s *session) recordTypes(st *step, msg []byte) (done bool) {
 	}
 	params, result := description[min(wire.HeaderLen, len(description)):], shortenResultType(parseResultType(msg), stmt.body)
 	// The result of FETCH or EXECUTE may change, because the server does not fix it at the Parse.
-	switch changed := !stmt.storeTypes(params, result) && stmt.analyzed; {
+	switch changed := !stmt.storeTypes(params, result, s.serverConn.DatabaseOID) && stmt.analyzed; {
 	case changed && st.purpose == purposeCheckResultType:
 		s.failResultTypeCheck(st)
 		return false
@@ -114,7 +151,11 @@ func (s *session) recordTypes(st *step, msg []byte) (done bool) {
 }
 
 // storeTypes records the statement's types unless it has some, and reports whether the recorded ones are the same.
-func (st *statement) storeTypes(params, result string) (same bool) {
+func (st *statement) storeTypes(params, result string, database uint32) (same bool) {
+	if st.isFromOtherDatabase(database) {
+		first := cmp.Or(st.inferredTypes.Load(), &params)
+		return storeOnce(&st.resultType, result) && withoutUserTypes(*first) == withoutUserTypes(params)
+	}
 	return storeOnce(&st.resultType, result) && storeOnce(&st.inferredTypes, params)
 }
 

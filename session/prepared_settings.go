@@ -40,7 +40,7 @@ func settingsAtParse(settings *backend.Settings) *backend.Settings {
 
 // reportedParserSettings are the settings that affect constants and that a server reports with each
 // ReadyForQuery. The proxy knows their values inside a transaction too, and those of SET LOCAL.
-var reportedParserSettings = [...]string{"datestyle", "intervalstyle", standardStringsSetting, "timezone"}
+var reportedParserSettings = [...]string{"client_encoding", "datestyle", "intervalstyle", standardStringsSetting, "timezone"}
 
 // currentParseSettings returns s.settings.AtParse, with the changes that the open transaction is known to have made.
 func (s *clientSettings) currentParseSettings() *backend.Settings {
@@ -79,10 +79,11 @@ func (s *session) acquireStatementForParse(b *batch, mark string, text, body []b
 		stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
 		return stmt, stmt.analyzed
 	}
-	if mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
-		key = s.privateStatementKey()
+	if key != s.parseContext || settings != s.settings.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
+		// Even within the session, the text may name other objects than at its last Parse.
+		return s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount()), false
 	}
-	return s.db.statements.acquire(key+mark, s.settings.AtParse, body, s.db.ChangeCount()), false
+	return s.db.statements.acquire(key+mark, settings, body, s.db.ChangeCount()), false
 }
 
 // maxComparedPath is the longest search_path that is kept for a statement, or put into a query for it.
@@ -179,6 +180,9 @@ func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.
 			restore = append(restore, s.parseSetting(stmt.settings, name))
 		}
 	}
+	if (stmt.analyzed || !stmt.ascii) && s.hasChangedSince(stmt, "client_encoding") { // of the text, and of the result's column names
+		add("client_encoding")
+	}
 	if !stmt.analyzed { // the query that restores settings would take a snapshot, so it must be really needed
 		if stmt.hasConstants && s.hasChangedSince(stmt, "backslash_quote", standardStringsSetting) {
 			add("backslash_quote", standardStringsSetting)
@@ -211,8 +215,9 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 		s.queueOpenPortal(setting.SwapQuery(restore, onlyIf))
 		s.queueFetch(len(restore), step{})
 	}
-	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.bodyForReparse())
+	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.bodyForReparse(s.serverConn.DatabaseOID))
 	s.cycle.trackInternalMessage(st)
+	s.queueResultTypeCheck(name, st.stmt)
 	if restore != nil {
 		s.queueFetch(0, step{})
 		s.queueClosePortal()

@@ -74,3 +74,108 @@ func TestResultOfFetchMayChange(t *testing.T) {
 	r.mustRun("begin", holdLeaderConn, "declare c cursor for select 'text'")
 	r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow text", "CommandComplete FETCH 1", "ReadyForQuery T")
 }
+
+// TestResultTypeIsKeptUnderClientNames changes a result type before SQL makes the proxy prepare the session's
+// statements under the client's names.
+func TestResultTypeIsKeptUnderClientNames(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "select", withOneConnection)
+	run := messageTurn(bind("", "s"), execute("", 0), sync)
+	for _, middle := range [][]turn{
+		{query("prepare other as select 1")},
+		{query("begin"), query(holdLeaderConn), query("prepare other as select 1"), query("commit")},
+		{query("execute s"), query("execute s")},
+	} {
+		turns := slices.Concat([]turn{
+			query("drop table if exists t; create table t as select 100 v"),
+			messageTurn(parse("s", "table t"), parse("same", "select 1"), sync), run, query("alter table t alter v type real"),
+		}, middle, []turn{run, run, messageTurn(bind("", "same"), execute("", 0), sync), query("deallocate s"), run})
+		answers := func(addr string) []string {
+			r := dialRaw(t, addr, nil)
+			defer r.conn.Close()
+			return slices.DeleteFunc(r.runConversation(turns), func(line string) bool { // the transaction IDs differ
+				return strings.Contains(line, "DataRow") && !strings.HasSuffix(line, " 100") || strings.Contains(line, "Notice")
+			})
+		}
+		if want, got := answers(c.Leader().Addr()), answers(p.addr); !slices.Equal(got, want) || !strings.Contains(strings.Join(want, ""), "0A000") {
+			t.Errorf("direct %q\nproxy  %q", want, got)
+		}
+	}
+}
+
+// TestParameterTypesAfterDatabaseSwap replaces a database by one in which an enum has another OID.
+func TestParameterTypesAfterDatabaseSwap(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "select", withOneConnection)
+	admin := p.dialRaw(t, nil)
+	for _, name := range []string{"app", "restored"} {
+		admin.mustRun("create database " + name)
+		r := dialRaw(t, c.Leader().Addr(), map[string]string{"database": name})
+		r.mustRun("create type state as enum ('open'); create table jobs (s state, n int)")
+		r.conn.Close()
+	}
+	var clients []*rawClient
+	for _, set := range []string{"select", "set search_path = public"} {
+		r := p.dialRaw(t, map[string]string{"database": "app"})
+		r.sendBatch(parse("s", "insert into jobs values ($1, $2) returning n"), describeMsg('S', "s"))
+		r.mustRun(set)
+		clients = append(clients, r)
+	}
+	admin.mustRun("alter database app rename to old", "alter database restored rename to app")
+	for _, r := range clients {
+		r.expect(messageTurn(&pgproto3.Bind{PreparedStatement: "s", Parameters: [][]byte{[]byte("open"), []byte("7")}}, execute("", 0), sync),
+			"BindComplete", "DataRow 7", "CommandComplete INSERT 0 1", "ReadyForQuery I")
+	}
+}
+
+// TestStatementKeepsRoleWithoutPgRoles prepares a statement again under its first role, where pg_roles is hidden.
+func TestStatementKeepsRoleWithoutPgRoles(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `create role "A ""b"; create role other; create role app login in role "A ""b", other;
+		create schema own authorization "A ""b"; create table own.t as select 1; grant select on own.t to public;
+		revoke select on pg_roles from public`, withOneConnection)
+	r := p.dialRaw(t, map[string]string{"user": "app"})
+	r.mustRun(`set role "A ""b"`)
+	r.sendBatch(parse("s", "table own.t"))
+	r.mustRun("set role other")
+	p.dialRaw(t, map[string]string{"user": "app"}).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+	r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
+}
+
+// TestStatementKeepsItsEncoding runs statements after a change of client_encoding, and after a client with
+// another encoding has prepared the same bytes.
+func TestStatementKeepsItsEncoding(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `create table named as select 1 as "é"`, withOneConnection)
+	const length = "select length('é') from pg_current_xact_id()"
+	run := func(r *rawClient, name string) {
+		t.Helper()
+		r.expect(messageTurn(bind("", name), execute("", 0), sync), "BindComplete", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
+	}
+	r := p.dialRaw(t, map[string]string{"client_encoding": "UTF8"})
+	r.sendBatch(parse("text", length), parse("names", "table named for share"))
+	p.dialRaw(t, map[string]string{"client_encoding": "LATIN1"}).sendBatch(parse("text", length))
+	run(r, "text")
+	r.mustRun("set client_encoding = LATIN1")
+	p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+	run(r, "text")
+	run(r, "names")
+	r.expectRow("show client_encoding", "LATIN1")
+}
+
+// TestSameTextUnderLocalPaths prepares one text under two names, for tables whose columns differ.
+func TestSameTextUnderLocalPaths(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create schema a; create schema b; create table a.t (v int); create table b.t (v real)", withOneConnection)
+	const insert = "insert into t values ($1) returning v::text"
+	for _, addr := range []string{c.Leader().Addr(), p.addr} {
+		r := dialRaw(t, addr, nil)
+		r.mustRun("begin", "set local search_path = a")
+		r.sendBatch(parse("first", insert))
+		r.mustRun("set local search_path = b")
+		seven := &pgproto3.Bind{PreparedStatement: "first", ParameterFormatCodes: []int16{1}, Parameters: [][]byte{{0, 0, 0, 7}}}
+		if got := r.sendBatch(parse("second", insert), seven, execute("", 0)); !slices.Contains(got, "DataRow 7") {
+			t.Errorf("through the proxy: %t: %q", addr == p.addr, got)
+		}
+	}
+}

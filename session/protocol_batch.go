@@ -31,12 +31,14 @@ const (
 // batch describes one request of a client: a Query, a FunctionCall, or extended-protocol messages
 // up to a Sync or Flush.
 type batch struct {
-	size          int         // length in bytes, at the front of the client's buffer
-	class         route.Class // combined routing classification of all statements in the batch
-	numStatements int         // number of statements whose classifications were merged into the class field
-	soleStmt      *statement  // set if all messages refer to this one prepared statement
-	needsServer   bool        // the proxy cannot respond without a server
-	complete      bool        // ends with a Query, FunctionCall or Sync
+	size           int         // length in bytes, at the front of the client's buffer
+	class          route.Class // combined routing classification of all statements in the batch
+	numStatements  int         // number of statements whose classifications were merged into the class field
+	soleStmt       *statement  // set if all messages refer to this one prepared statement
+	lastStmt       *statement  // the statement of the last message that has one
+	statementBytes int         // total size of the statements that the proxy may have to prepare for the batch
+	needsServer    bool        // the proxy cannot respond without a server
+	complete       bool        // ends with a Query, FunctionCall or Sync
 	// mixesProtocols is set if a Query or FunctionCall follows extended-protocol messages without a
 	// Sync. After an error in those messages, the server still waits for a Sync.
 	mixesProtocols bool
@@ -86,7 +88,7 @@ func (s *session) readBatch() (batch, error) {
 		if ok && (typ == wire.Parse || typ == wire.Bind) && s.detectLeadingBegin(&b) {
 			return b, nil
 		}
-		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.hasTooManyPendingSteps() {
+		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.hasTooManyPendingSteps() || ok && b.mustBeCutBefore(typ) {
 			return b, nil
 		}
 		if ok && size <= len(data) {
@@ -403,6 +405,9 @@ func (b *batch) mergeClass(c route.Class) {
 // addStatementToBatch merges a prepared statement's classification and routing hint into the batch. Most
 // batches have several messages for a single statement, which is then classified only once.
 func (s *session) addStatementToBatch(b *batch, st *statement) {
+	if b.lastStmt != st {
+		b.lastStmt, b.statementBytes = st, b.statementBytes+len(st.body)
+	}
 	if b.soleStmt == st {
 		b.numStatements++
 		return

@@ -81,7 +81,7 @@ func (s *session) forwardRestOfBatch() error {
 		if err != nil {
 			return err
 		}
-		if flush = s.cycle.hasTooManyPendingSteps(); flush {
+		if flush = s.cycle.hasTooManyPendingSteps(); flush || ok && b.mustBeCutBefore(typ) {
 			break
 		}
 		if stream := ok && s.mustStreamMessage(data, typ, size); stream || !ok || size > len(data) {
@@ -102,7 +102,7 @@ func (s *session) forwardRestOfBatch() error {
 			b.size = 0
 		case typ == wire.Flush && size == wire.HeaderLen:
 			b.size += size
-			flush = true
+			flush, s.cycle.outputIsDue = true, true
 		default:
 			if err := s.addMessage(&b, typ, data[:size]); err != nil {
 				return err
@@ -122,7 +122,7 @@ func (s *session) forwardRestOfBatch() error {
 	s.clientIn.Consume(b.size)
 	s.cycle.awaitingSync = !b.complete
 	s.respondToProxyHandledMessages()
-	return s.flushToClient()
+	return s.flushUnlessEarly()
 }
 
 // parseClientHeader parses the header of a client message. Like SocketBackend in tcop/postgres.c,

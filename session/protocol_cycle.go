@@ -40,6 +40,7 @@ type cycle struct {
 // message streams.
 type framingState struct {
 	awaitingSync      bool // the client has not sent its Sync yet
+	outputIsDue       bool // a server would send its buffered output: it has received a Flush, or sent a message that flushes
 	endsWithProxySync bool // the batch ends with a Flush, and the proxy adds a Sync
 	input             inputMode
 	copyAbortType     byte // type of the message that the client sent instead of COPY data
@@ -425,11 +426,9 @@ func (c *cycle) hasPendingLongParse() bool {
 func (s *session) ensurePrepared(conn *backend.Conn, stmt *statement, name string) {
 	switch {
 	case stmt.unnamed && s.expectedUnnamedStatementID() != stmt.id:
-		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.bodyForReparse())
+		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.bodyForReparse(conn.DatabaseOID))
 		s.cycle.trackInternalMessage(step{typ: wire.Parse, stmt: stmt, setsUnnamed: true, unnamedID: stmt.id})
-		if s.mustCheckResultType(stmt) {
-			s.queueResultTypeCheck(stmt)
-		}
+		s.queueResultTypeCheck("", stmt)
 	case !stmt.unnamed && !s.isPreparedOnConn(stmt, name):
 		s.queueParse(conn, step{typ: wire.Parse, action: actionConsume, stmt: stmt})
 	}
@@ -460,6 +459,11 @@ func (s *session) revertSkippedMessage(st *step) {
 	}
 	connStmts := &s.serverConn.Statements
 	switch {
+	case st.purpose == purposeCheckResultType && st.errorOverride != nil: // failResultTypeCheck has closed the statement
+		if delete(connStmts.Own, st.name); st.stmt.unnamed {
+			connStmts.Unnamed = 0
+		}
+		connStmts.Remove(st.stmt.id)
 	case st.nameChange == namesExposed:
 		connStmts.Own = nil
 	case st.nameChange == nameAdded:

@@ -19,6 +19,15 @@ const longBatchPeriod = 1 << 20
 // server must then be sent a Flush, because it buffers short responses.
 func (c *cycle) hasTooManyPendingSteps() bool { return len(c.steps)-c.nextPending >= maxPendingSteps }
 
+// maxBatchStatementBytes limits the statements of one part of a batch. A Bind of a few bytes can make the
+// proxy queue a Parse of megabytes.
+const maxBatchStatementBytes = 16 << 20
+
+// mustBeCutBefore reports whether the batch must be forwarded before a message of this type is added.
+func (b *batch) mustBeCutBefore(typ byte) bool {
+	return b.statementBytes > maxBatchStatementBytes && (typ == wire.Bind || typ == wire.Describe)
+}
+
 // dropCompletedSteps adds the messages that have their responses to the statistics, and forgets them.
 func (s *session) dropCompletedSteps() {
 	c := &s.cycle

@@ -30,7 +30,7 @@ func (s *session) relayUntilResponseEnds() error {
 	c, server := &s.cycle, s.serverConn.Net
 	s.respondToProxyHandledMessages()
 	if !c.responseHeld && c.awaitingSync {
-		if err := s.flushToClient(); err != nil { // the client may be waiting for this output
+		if err := s.flushUnlessEarly(); err != nil { // the client may be waiting for this output
 			return err
 		}
 	}
@@ -167,6 +167,22 @@ func (s *session) flushResponseIfAllowed() error {
 	}
 	if c.readyStatus != 0 && (!c.readyForwarded || c.nextPending == len(c.steps)) {
 		return nil // the end of the response is sent later, together with any session token
+	}
+	return s.flushUnlessEarly()
+}
+
+// serverSendBuffer is how much output a server buffers (PQ_SEND_BUFFER_SIZE in libpq/pqcomm.c).
+const serverSendBuffer = 8192
+
+// flushUnlessEarly writes the pending output to the client, unless the request is still arriving and a
+// server would keep that output in its buffer. A client may close its socket once it has written a request.
+// Any response would then reset the socket, and the part of the request that is still in it would be lost.
+func (s *session) flushUnlessEarly() error {
+	c := &s.cycle
+	if (c.awaitingSync || c.clientBytesLeft > 0) && !c.outputIsDue && !s.midMessage && c.serverBytesLeft == 0 {
+		if n := len(s.clientOut.bytes(s.serverConn)); n > 0 && n < serverSendBuffer {
+			return nil
+		}
 	}
 	return s.flushToClient()
 }

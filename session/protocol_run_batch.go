@@ -115,7 +115,7 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 		s.queueSync()
 		c.nextUnsent = len(c.steps)
 	}
-	if !b.complete {
+	if c.outputIsDue = b.endsWithFlush; !b.complete {
 		if b.endsWithFlush || c.hasTooManyPendingSteps() {
 			s.serverOut = wire.AppendEmpty(s.serverOut, wire.Flush)
 		}

@@ -96,6 +96,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	st := c.oldestPendingMessage()
 	forward := st == nil || st.action != actionConsume
 	stepDone := false
+	c.outputIsDue = c.outputIsDue || typ == wire.ErrorResponse || typ == wire.CopyInResponse
 	switch typ {
 	case wire.DataRow, wire.CopyData:
 		if st != nil && st.purpose == purposeExplain {
@@ -114,7 +115,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	case wire.ReadyForQuery:
 		return s.handleReadyForQuery(msg, offset)
 	case wire.ParseComplete, wire.BindComplete, wire.CloseComplete:
-		stepDone = true
+		stepDone = st == nil || st.purpose != purposeCheckResultType // see failResultTypeCheck
 	case wire.PortalSuspended:
 		stepDone = true
 		if st != nil {
@@ -186,6 +187,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 		return &connLostError{cause: errors.New("unexpected message of type " + string(typ))}
 	}
 	if forward {
+		c.outputIsDue = c.outputIsDue || typ == wire.NoticeResponse
 		s.clientOut.appendServerBytes(s.serverConn, offset, offset+len(msg))
 	}
 	if stepDone {
@@ -397,7 +399,9 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		return nil // an internal query failed; its ReadyForQuery follows
 	}
 	if c.internal {
-		c.errorResponse = append([]byte(nil), msg...)
+		if c.errorResponse = st.errorOverride; c.errorResponse == nil {
+			c.errorResponse = append([]byte(nil), msg...)
+		}
 		s.skipToSync()
 		return nil
 	}

@@ -210,6 +210,30 @@ func TestBindsOfLongStatementDoNotCopyIt(t *testing.T) {
 	}
 }
 
+// TestBindsOfLongStatementsAreQueuedInParts sends a short pipeline in which each Bind needs a Parse of 1 MB,
+// and measures the heap while the server reads none of it.
+func TestBindsOfLongStatementsAreQueuedInParts(t *testing.T) {
+	c := sharedCluster(t)
+	p := startProxy(t, c, func(s *settings) { s.session.Statements = 1 })
+	r, holder := p.dialRaw(t, nil), connectDirect(t, c.Leader())
+	for _, name := range []string{"a", "b"} {
+		r.sendBatch(parse(name, "select /*"+strings.Repeat(name, 1<<20)+"*/"))
+	}
+	mustExec(t, holder, "select pg_advisory_lock(33)")
+	before := liveHeap()
+	_, err := r.conn.Write(slices.Concat(runExtended("select pg_advisory_xact_lock(33)"),
+		slices.Repeat(wireBytes(bind("", "a"), execute("", 0), bind("", "b"), execute("", 0)), 60), wireBytes(sync)))
+	pgtest.Must(t, err)
+	eventually(t, "the pipeline waits", func() bool { return queryInt(t, holder, "select count(*) from pg_locks where not granted") == 1 })
+	if grown := (liveHeap() - before) >> 20; grown > 50 {
+		t.Errorf("the heap has grown by %d MB", grown)
+	}
+	mustExec(t, holder, "select pg_advisory_unlock(33)")
+	if got := r.untilReady(); len(got) != 4+120*3+1 {
+		t.Errorf("%d messages, ending with %q", len(got), got[len(got)-2:])
+	}
+}
+
 // TestBindsOfLongStatementsUnderOtherSyntax checks that a statement which is classified under both
 // values of standard_conforming_strings is not analyzed again at each Bind.
 func TestBindsOfLongStatementsUnderOtherSyntax(t *testing.T) {

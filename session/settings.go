@@ -366,7 +366,12 @@ func (s *session) handleSettingsChange() {
 	if s.cacheDerivedSettings(parserSettingsKey(s.settings)); s.searchPath == path {
 		return
 	}
+	read := 0
 	for name, st := range s.statements {
+		if read += len(st.body); read > maxHeldBytes && s.task != nil { // let other sessions run
+			s.task.Yield()
+			read = 0
+		}
 		replacement := s.statementForNewPath(st)
 		s.statements[name] = replacement
 		s.countStatement(name, st, -1)
@@ -375,7 +380,7 @@ func (s *session) handleSettingsChange() {
 	}
 	s.forceReprepareOfStatements()
 	if s.unnamed != nil {
-		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.bodyForReparse())
+		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.bodyWithTypes())
 	}
 }
 

@@ -270,7 +270,7 @@ func (s *statementRegistry) acquireRestoredStatement(p *preparedState, settings 
 		st := s.acquire(p.Meaning.raw, settings, body, ddlCount)
 		// A session can have the same text under the settings of different transactions.
 		sameSettings := settings == nil || st.settings == nil || maps.Equal(st.settings.Values, settings.Values)
-		if sameSettings && (p.Result == nil || st.resultType.CompareAndSwap(nil, &p.Result.raw) || *st.resultType.Load() == p.Result.raw) {
+		if sameSettings && (p.Result == nil || storeOnce(&st.resultType, p.Result.raw)) {
 			if p.Params != nil {
 				st.paramDescription.CompareAndSwap(nil, &p.Params.raw)
 			}

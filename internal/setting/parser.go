@@ -10,12 +10,12 @@ import (
 
 // ParserSettings lists the settings that affect how a statement is parsed and analyzed when it is
 // prepared.
-var ParserSettings = slices.Sorted(slices.Values(append([]string{"role", "search_path", "session_authorization"}, route.ConstantSettings...)))
+var ParserSettings = slices.Sorted(slices.Values(append([]string{"client_encoding", "role", "search_path", "session_authorization"}, route.ConstantSettings...)))
 
 // commonValues holds the values that the parser settings have on nearly every server
 // (utils/misc/guc.c).
 var commonValues = map[string]string{
-	"array_nulls": "on", "backslash_quote": "safe_encoding", "datestyle": "ISO, MDY", "intervalstyle": "postgres", "search_path": `"$user", public`,
+	"array_nulls": "on", "backslash_quote": "safe_encoding", "client_encoding": "UTF8", "datestyle": "ISO, MDY", "intervalstyle": "postgres", "search_path": `"$user", public`,
 	"standard_conforming_strings": "on", "timezone_abbreviations": "Default", "transform_null_equals": "off", "xmloption": "content",
 }
 
@@ -53,11 +53,12 @@ func SwapQuery(to, onlyIf []Assignment) string {
 			value = textSQL(a.Value)
 		}
 		if a.HasValue && a.Value != "none" && !isInPgSettings(a.Name) { // the role may have been dropped or revoked
-			member := " AND pg_catalog.pg_has_role(SESSION_USER, oid, 'member')"
+			role := "pg_catalog.to_regrole(" + textSQL(`"`+strings.ReplaceAll(a.Value, `"`, `""`)+`"`) + ")::pg_catalog.oid"
+			allowed := "pg_catalog.pg_has_role(SESSION_USER, " + role + ", 'member')"
 			if changesUser {
-				member = ""
+				allowed = role + " IS NOT NULL"
 			}
-			value = "COALESCE((SELECT rolname::pg_catalog.text FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) " + value + member + "), " + current + ")"
+			value = "CASE WHEN " + allowed + " THEN " + value + " ELSE " + current + " END"
 		}
 		names, values, previous = append(names, "'"+a.Name+"'"), append(values, value), append(previous, current)
 	}
