@@ -136,7 +136,7 @@ func TestStatementKeepsRoleWithoutPgRoles(t *testing.T) {
 		revoke select on pg_roles from public`, withOneConnection)
 	r := p.dialRaw(t, map[string]string{"user": "app"})
 	r.mustRun(`set role "A ""b"`)
-	r.sendBatch(parse("s", "table own.t"))
+	r.sendBatch(parse("s", "select * from own.t where txid_current() > 0"))
 	r.mustRun("set role other")
 	p.dialRaw(t, map[string]string{"user": "app"}).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
 	r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
