@@ -66,7 +66,7 @@ func runSwitchovers(t *testing.T, times int) {
 		cancel()
 	}
 	time.Sleep(time.Second)
-	_ = load.Process.Signal(syscall.SIGINT)
+	_ = load.Process.Signal(syscall.SIGTERM) // a background job inherits that SIGINT is ignored
 	<-ended
 	if strings.Contains(output.String(), "ERROR") || strings.Contains(output.String(), "aborted") || strings.Contains(output.String(), "FATAL") {
 		t.Errorf("clients got errors:\n%s", output.String())
