@@ -29,12 +29,13 @@ type codeAnalysis struct {
 	words  []string // all distinct names
 
 	qualifiers []string // distinct names that are followed by a dot
+	fields     []string // distinct names that follow a dot
 	operators  []string // distinct operators, up to maxOperators
 
 	templates bool // the text uses EXECUTE on a query that is constant except for quoted values (body_template.go)
 	catches   bool // the text has an exception handler
 
-	called map[string]bool // for each name in the text, whether it is followed by a parenthesis somewhere; a qualifier is also listed with a zero byte
+	called map[string]bool // for each name in the text, whether it is followed by a parenthesis somewhere; a qualifier or field is also listed with a zero byte after or before it
 	budget *budget
 }
 
@@ -198,6 +199,9 @@ func (r *codeAnalyzer) addEffect(e effect) {
 // readOperator records an operator. A source with too many distinct operators counts as dynamic
 // SQL.
 func (r *codeAnalyzer) readOperator(operator string) {
+	if operator == "!=" { // as in PostgreSQL's scanner
+		operator = "<>"
+	}
 	switch {
 	case slices.Contains(r.found.operators, operator):
 	case len(r.found.operators) == maxOperators:
@@ -249,9 +253,7 @@ func (r *codeAnalyzer) readName(i int) {
 		r.readSetConfig(i + 1)
 		return
 	case name == "current_setting" && call:
-		if setting := r.firstArgumentLiteral(i + 1); isCustomSetting(setting) {
-			r.addEffect(effect{reason: ReasonRead, reads: setting})
-		}
+		r.readCurrentSetting(i + 1)
 	case strings.HasPrefix(name, "pg_temp"):
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinTemporary, temporary: true})
 	case r.tokenKind(i) == lex.TWord:
@@ -260,6 +262,9 @@ func (r *codeAnalyzer) readName(i int) {
 	r.found.addWord(name, call)
 	if r.tokenKind(i+1) == lex.TDot && !r.found.called[name+"\x00"] {
 		r.found.called[name+"\x00"], r.found.qualifiers = true, append(r.found.qualifiers, name)
+	}
+	if r.tokenKind(i-1) == lex.TDot && !r.found.called["\x00"+name] {
+		r.found.called["\x00"+name], r.found.fields = true, append(r.found.fields, name)
 	}
 }
 

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"bytes"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
@@ -75,6 +76,21 @@ func (r *codeAnalyzer) readSetConfig(open int) {
 		r.recordLocalSetting(name)
 	} else {
 		r.recordChangedSettings(settingsChangedBy(name))
+	}
+}
+
+// readCurrentSetting records the setting that current_setting reads. open is the index of the call's
+// opening parenthesis.
+func (r *codeAnalyzer) readCurrentSetting(open int) {
+	name := r.firstArgumentLiteral(open)
+	_, independent := nodeIndependentSettings[name]
+	switch {
+	case isCustomSetting(name):
+		r.addEffect(effect{reason: ReasonRead, reads: name})
+	case independent:
+	case r.tokenKind(open+1) == lex.TString && bytes.IndexByte(r.tokenText(open+1), '.') >= 0: // as in 'app.' || key
+	default:
+		r.addEffect(effect{reason: ReasonNodeSpecific})
 	}
 }
 

@@ -14,26 +14,28 @@ const (
 	bytesPerWork = 32
 	// maxSource is the length of the longest function source or DO block that is analyzed.
 	maxSource = 4 << 20
-	// maxCatalogSources is the total length of the sources that are analyzed for one catalog.
-	maxCatalogSources = 64 << 20
+	// maxSchemaSources is the total length of the sources that are analyzed for one private schema, or for
+	// all other schemas. A limit for the whole catalog would let one tenant use up another's.
+	maxSchemaSources = 64 << 20
 )
 
-// longestAnalyzedSource returns the length up to which the sources in a catalog's rows fit into total. The
-// longest are left out, so that a few huge functions do not affect the others.
-func longestAnalyzedSource(rows [][]string, total int) int {
-	var lengths []int
+// longestAnalyzedSources returns, for each schema whose sources exceed maxSchemaSources, the length up to
+// which they fit. The longest are left out, so that a few huge functions do not affect the others.
+func longestAnalyzedSources(rows [][]string) map[string]int {
+	lengths, longest := make(map[string][]int), make(map[string]int)
 	for _, row := range rows {
 		if n := len(row[colText]); n > 0 && n <= maxSource {
-			lengths = append(lengths, n)
+			lengths[privateSchemaOf(row)] = append(lengths[privateSchemaOf(row)], n)
 		}
 	}
-	slices.Sort(lengths)
-	for _, n := range lengths {
-		if total -= n; total < 0 {
-			return n - 1
+	for schema, list := range lengths {
+		slices.Sort(list)
+		total := 0
+		if i := slices.IndexFunc(list, func(n int) bool { total += n; return total > maxSchemaSources }); i >= 0 {
+			longest[schema] = list[i] - 1
 		}
 	}
-	return maxSource
+	return longest
 }
 
 // budget counts the work that has been done on a text.

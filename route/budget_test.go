@@ -137,6 +137,7 @@ func TestLongCycle(t *testing.T) {
 func TestLongestSourcesOfCatalogAreNotAnalyzed(t *testing.T) {
 	rows := [][]string{{"function", "short", "s", "q", "select 1"}}
 	long := "select 1 /*" + strings.Repeat("x", 3<<20) + "*/"
+	rows = append(rows, []string{"function", "of_other_tenant", "s", "q16385", long})
 	for _, c := range []struct {
 		functions int
 		pin       Pin
@@ -148,7 +149,7 @@ func TestLongestSourcesOfCatalogAreNotAnalyzed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if long, short := Classify([]byte("select long()"), true, catalog), Classify([]byte("select short()"), true, catalog); long.Pin != c.pin || short.Kind != Read {
+		if long, short := Classify([]byte("select long()"), true, catalog), Classify([]byte("select short(), of_other_tenant()"), true, catalog); long.Pin != c.pin || short.Kind != Read {
 			t.Errorf("%d sources: long has pin %q, short has kind %v", len(rows), long.Pin, short.Kind)
 		}
 	}

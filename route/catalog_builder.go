@@ -33,7 +33,7 @@ type catalogBuilder struct {
 	columnCallable   map[string]bool
 	builtinFunctions []string // names of the functions in pg_catalog
 	rules            ruleGraph
-	longestSource    int // longer sources are not analyzed
+	longestSources   map[string]int // see longestAnalyzedSources
 	schemas          schemaGraph
 
 	conversions   map[string]effect // for each type, the side effects of converting a value to it
@@ -76,7 +76,7 @@ func newCatalogBuilder(rows [][]string, loadedRelations map[string]struct{}) (*c
 	if i := slices.IndexFunc(rows, func(row []string) bool { return len(row) != columnCount }); i >= 0 {
 		return nil, fmt.Errorf("catalog: row %d has %d columns, want %d", i, len(rows[i]), columnCount)
 	}
-	b.longestSource = longestAnalyzedSource(rows, maxCatalogSources)
+	b.longestSources = longestAnalyzedSources(rows)
 	for _, row := range rows {
 		if err := b.addRow(row); err != nil {
 			return nil, err
@@ -105,12 +105,17 @@ func (b *catalogBuilder) build() *Catalog {
 	return b.Catalog
 }
 
-// analyze analyzes a source, if the catalog's budget covers it.
-func (b *catalogBuilder) analyze(text string, otherLanguage bool) body {
-	if len(text) > b.longestSource {
+// privateSchemaOf returns the OID of the schema of a row that has a source, or "" if that is not private.
+func privateSchemaOf(row []string) string {
+	return strings.TrimLeftFunc(row[colDetail], unicode.IsLetter)
+}
+
+// analyze analyzes the source in a row, if the budget of its schema covers it.
+func (b *catalogBuilder) analyze(row []string, otherLanguage bool) body {
+	if longest, limited := b.longestSources[privateSchemaOf(row)]; limited && len(row[colText]) > longest {
 		return unanalyzedBody
 	}
-	return analyzeFunctionSource(text, otherLanguage)
+	return analyzeFunctionSource(strings.TrimPrefix(row[colText], "CREATE RULE "), otherLanguage)
 }
 
 // addRow parses one row of CatalogQuery.
@@ -143,7 +148,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		}
 		b.mergeEffect(b.relations, row[colName], e)
 	case "view", "policy", "domain": // row[colText] is the object's defining query, and row[colDetail] its schema if that is private
-		body := b.analyze(row[colText], false)
+		body := b.analyze(row, false)
 		b.queries = append(b.queries, definitionQuery{row: row, code: body.code})
 		if row[colKind] == "view" { // a write to the view may reach its base tables
 			b.writeSources = append(b.writeSources, source{name: row[colName], body: body, schema: row[colDetail]})
@@ -155,7 +160,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
 	case "fires": // row[colText] is code that runs when the relation is written
-		b.writeSources = append(b.writeSources, source{name: row[colName], body: b.analyze(strings.TrimPrefix(row[colText], "CREATE RULE "), false), schema: row[colDetail]})
+		b.writeSources = append(b.writeSources, source{name: row[colName], body: b.analyze(row, false), schema: row[colDetail]})
 	case "private": // row[colDetail] is the OID of a schema that PUBLIC cannot use
 		b.schemas.oids[row[colName]] = row[colDetail]
 	case "exposes": // an object in the schema row[colDetail] is bound to one in the private schema row[colName]
@@ -212,7 +217,7 @@ func (b *catalogBuilder) addFunction(row []string) {
 		b.mergeEffect(b.functions, function, builtinEffect(function, row[colMark]))
 		return
 	}
-	body := b.analyze(row[colText], is("o"))
+	body := b.analyze(row, is("o"))
 	_, listed := harmlessInExtensions[function]
 	if is("x") && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
 		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed, hiddenReads: extensionFunctionReadsTables(function)})
@@ -233,7 +238,7 @@ func (b *catalogBuilder) addFunction(row []string) {
 	e.userCode = e.userCode || !is("s") && (row[colMark] == "v" || hasText)
 	// IMMUTABLE does not prove that a C function reads no table.
 	e.hiddenReads = e.hiddenReads || !is("q") && !(is("p") && row[colMark] == "i")
-	schema := strings.TrimLeftFunc(row[colDetail], unicode.IsLetter)
+	schema := privateSchemaOf(row)
 	b.mergeEffect(b.functions, function, e.inSchema(schema))
 	if hasText {
 		b.bodies = append(b.bodies, source{name: function, body: body, schema: schema, definer: is("e"), readOnly: row[colMark] != "v"})

@@ -264,13 +264,40 @@ func (b *catalogBuilder) addRules() {
 }
 
 func (b *catalogBuilder) applyFunctionSource(s *source) {
-	e := b.effectOfSource(s, new(budget))
+	e := b.effectOfSource(s, new(budget)).merge(b.routingOfImplicitCalls(&s.code))
+	if s.code.templates {
+		e = e.merge(b.routingOfImplicitCalls(&s.strings))
+	}
 	b.recordIfSourceWrites(s, e)
 	e.hiddenReads = b.mayReadTables(&s.code)
 	if s.definer && e.scopedPin != PinNone {
 		e.schemas = anySchema
 	}
 	b.mergeEffect(b.functions, s.name, e.inSchema(s.schema))
+}
+
+// routingOfImplicitCalls returns where code must run because of the functions that it may reach through
+// operators, types and column notation.
+func (b *catalogBuilder) routingOfImplicitCalls(code *codeAnalysis) effect {
+	all := noEffect
+	add := func(e effect) {
+		e = e.orNoEffect()
+		all = all.merge(effect{reason: e.reason, unreplicated: e.unreplicated, timed: e.timed})
+	}
+	for _, operator := range code.operators {
+		add(b.operators[operator])
+	}
+	for _, word := range code.words {
+		if e, ok := b.types[word]; ok {
+			add(e)
+		}
+	}
+	for _, field := range code.fields {
+		if _, ok := b.columnCallable[field]; ok {
+			add(b.functions[field])
+		}
+	}
+	return all
 }
 
 // applyDefinitionQuery gives a view, a table with a policy or a domain the side effects of its query.

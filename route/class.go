@@ -183,7 +183,7 @@ type Class struct {
 	Drop   bool // DDL that may remove objects from the Catalog, but changes no others
 	Native bool // the statement may define C functions
 	// the statement changes a setting for the current transaction only: SET LOCAL, or
-	// set_config(..., true) of a custom setting
+	// set_config(..., true) of a custom setting, the role or the search path
 	Local bool
 	// the statement is known to change one of ConstantSettings, even if only for the transaction
 	Constants bool

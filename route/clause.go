@@ -20,8 +20,13 @@ func (w *sqlClassifier) readWord(f *parenthesisLevel) {
 		}
 		return
 	}
-	if !w.readClauseKeyword(f) && !w.cur.Word.Reserved() {
+	switch {
+	case w.readClauseKeyword(f):
+	case !w.cur.Word.Reserved():
 		w.readIdentifier(f)
+	case f.state == sItem && w.cur.Word != lex.WLateral && w.cur.Word != lex.WOnly:
+		// a function with its own syntax, such as CAST or CURRENT_DATE (func_expr_common_subexpr)
+		f.state, w.functionInFrom, w.calling = sAfterItem, true, w.next.Kind == lex.TOpen
 	}
 }
 

@@ -288,6 +288,8 @@ func (w *sqlClassifier) closeParenthesis(f *parenthesisLevel) {
 			w.class.UserCode = true
 		} else if isCustomSetting(name) {
 			w.class.Local, w.class.Name = true, w.mergeSettings(w.class.Name, name)
+		} else if name == "role" || name == "search_path" {
+			w.class.Local = true
 		}
 	}
 	if f.tail == tailOperator {

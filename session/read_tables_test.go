@@ -104,9 +104,33 @@ func TestTablesBehindUnusualSyntax(t *testing.T) {
 		for _, sql := range []string{
 			"SELECT count(*) FROM unnest(ARRAY[1]) values(x) JOIN hot ON true", "SELECT count(*) FROM quiet values(x), hot",
 			"SELECT count(*) FROM (WITH values(x) AS (SELECT 1) TABLE hot) h", "SELECT q.of_rows FROM quiet q", "SELECT o.of_point FROM other o",
+			"SELECT n FROM quiet, LATERAL CAST(abs(1) * count_hot() AS int) n", "SELECT * FROM CAST(abs(1) * coalesce((TABLE hot), 0) AS int)",
+			"SELECT x.of_point FROM CAST(('0,0') AS point) x", "SELECT count(*) FROM ROWS FROM (CAST((1) AS int)), current_date d, hot",
 		} {
 			r.expectValueOnNode(false, sql, "1")
 		}
+	}
+}
+
+// TestLeaderOnlyValuesInFunctions reaches a sequence, which is ahead on a follower, and settings that differ there.
+func TestLeaderOnlyValuesInFunctions(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `CREATE SEQUENCE s; SELECT nextval('s'); CREATE TABLE o AS SELECT 1 AS k; CREATE TYPE e AS ENUM ('a');
+		CREATE FUNCTION of_row(o) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT last_value FROM s';
+		CREATE FUNCTION of_int(int) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT last_value FROM s';
+		CREATE FUNCTION of_enum(e) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT last_value FROM s';
+		CREATE OPERATOR +# (RIGHTARG = int, FUNCTION = of_int); CREATE CAST (e AS bigint) WITH FUNCTION of_enum`, nil)
+	expressions := []string{
+		"o.of_row", "(o.k).of_int", "+# 0", "'a'::e::bigint", "current_setting('port')", "current_setting('transaction_' || 'read_only')",
+		"current_setting('app.' || 'key', true) IS NULL", "current_setting('block_size')", // these two may use a follower
+	}
+	r, direct := p.dialRaw(t, nil), dialRaw(t, c.Leader().Addr(), nil)
+	for i, expression := range expressions {
+		r.mustRun(fmt.Sprintf("CREATE FUNCTION f%d() RETURNS text STABLE LANGUAGE sql AS $$SELECT (%s)::text FROM o$$", i, expression))
+	}
+	for i := range slices.Backward(expressions) { // the first read waits for the catalog
+		call := fmt.Sprintf("SELECT f%d()", i)
+		r.expectValueOnNode(i >= len(expressions)-2, call, direct.firstRow(call))
 	}
 }
 
