@@ -22,6 +22,8 @@ type Statements struct {
 	// the client chose. It is nil until Statements.Expose is called. While it is not nil, the
 	// statements that the proxy names and shares between sessions are not used on this connection.
 	Own map[string]struct{}
+	// Unchecked holds the names in Own whose result type must be checked before they are used.
+	Unchecked map[string]struct{}
 
 	byID  map[uint64]*list.Element
 	order list.List // of *preparedStatement, most recently used first
@@ -118,7 +120,7 @@ func (s *Statements) Oldest(limit int) (id uint64, ok bool) {
 // only another Parse or a Query replaces the unnamed statement (DropAllPreparedStatements in
 // commands/prepare.c).
 func (s *Statements) Clear() {
-	s.byID, s.Own = nil, nil
+	s.byID, s.Own, s.Unchecked = nil, nil, nil
 	s.order.Init()
 }
 
@@ -129,7 +131,7 @@ func (s *Statements) Expose() []uint64 {
 	ids := slices.Collect(maps.Keys(s.byID))
 	s.byID = nil
 	if s.Own == nil {
-		s.Own = make(map[string]struct{})
+		s.Own, s.Unchecked = make(map[string]struct{}), make(map[string]struct{})
 	}
 	s.order.Init()
 	return ids

@@ -127,11 +127,14 @@ func TestNoResponseBeforeRequestHasArrived(t *testing.T) {
 		"prepared again": slices.Concat(lock, insert),
 		"Close":          slices.Concat(wireBytes(&pgproto3.Close{ObjectType: 'S', Name: "none"}), lock, insert),
 		"Query":          slices.Concat(wireBytes(&pgproto3.Close{ObjectType: 'S', Name: "none"}), lock, query("select /*"+long+"*/").bytes()),
+		"Close and long": slices.Concat(wireBytes(&pgproto3.Close{ObjectType: 'S', Name: "none"}, bind("", "wide", long), execute("", 0)), insert),
+		"BEGIN":          slices.Concat(runExtended("begin"), lock, insert),
 		"Flush":          slices.Concat(lock, wireBytes(&pgproto3.Flush{}), insert), // the control
 	} {
 		for _, addr := range []string{c.Leader().Addr(), p.addr} {
 			r := dialRaw(t, addr, nil)
-			r.sendBatch(parse("lock", "select pg_advisory_xact_lock(1)"), parse("insert", "insert into large values ($1) returning 1"))
+			r.sendBatch(parse("lock", "select pg_advisory_xact_lock(1)"), parse("wide", "select pg_advisory_xact_lock(1) where $1 <> ''"),
+				parse("insert", "insert into large values ($1) returning 1"))
 			r.mustRun("set search_path = public")
 			_, err := r.conn.Write(request[:len(request)-100])
 			pgtest.Must(t, err)

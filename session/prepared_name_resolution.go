@@ -70,7 +70,7 @@ func (s *session) expireIfShadowed(conn *backend.Conn, st *step, last *tempCreat
 // statementForNewPath returns the statement that replaces st after a change of search_path. It keeps the
 // types of st, as a server does. The caller must release st.
 func (s *session) statementForNewPath(st *statement) *statement {
-	mark, body, result := "", st.bodyWithTypes(), st.resultType.Load()
+	mark, body, result := "", st.portableBody(), st.resultType.Load()
 	if st.isProxyExplain() {
 		mark = explainMark
 	}
@@ -80,7 +80,6 @@ func (s *session) statementForNewPath(st *statement) *statement {
 		replacement = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, s.settings.AtParse, body, s.db.ChangeCount())
 		replacement.resultType.Store(result)
 	}
-	replacement.database.CompareAndSwap(0, st.database.Load())
 	replacement.paramDescription.CompareAndSwap(nil, st.paramDescription.Load())
 	return replacement
 }
@@ -112,7 +111,7 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 	if st.action != actionConsume {
 		s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.body)
 		s.cycle.steps = append(s.cycle.steps, st)
-		s.queueDescribe(stmt, st.name)
+		s.queueDescribe(stmt.name, st)
 		return
 	}
 	s.queueParseWithOriginalSettings(stmt.name, st)
@@ -129,7 +128,7 @@ func (s *session) handleChangedTypes(stmt *statement, name, params, result strin
 		return
 	}
 	own := s.db.statements.acquire(stmt.parseContext, stmt.settings, stmt.body, s.db.ChangeCount())
-	own.storeTypes(params, result, s.serverConn.DatabaseOID)
+	s.storeTypes(own, params, result)
 	s.rememberStatement(name, own)
 	s.recordParseTime(name, s.cycle.parsedAt)
 }

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"slices"
@@ -26,24 +25,36 @@ const missingStatementName = statementPrefix + "0"
 // Rails recognize it by the routine name, and prepare the statement again.
 var resultTypeChangedResponse = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
-// bodyWithTypes returns the body of a Parse that gives the statement the parameter types of its first one.
-func (st *statement) bodyWithTypes() []byte {
+// bodyForReparse returns the body of a Parse that gives the statement the parameter types of its first one,
+// on a connection to the given database.
+func (st *statement) bodyForReparse(database uint32) []byte {
 	types := st.inferredTypes.Load()
 	if types == nil || *types == string(st.parameterTypes()) {
 		return st.body
 	}
+	if st.isFromOtherDatabase(database) {
+		return st.portableBody()
+	}
 	return append(append(slices.Clip(st.text()), 0), *types...)
 }
 
-// bodyForReparse is like bodyWithTypes, for a connection to the given database. If that has replaced the
-// database of the first Parse, the server must infer the user-defined types, whose OIDs differ.
-func (st *statement) bodyForReparse(database uint32) []byte {
-	body := st.bodyWithTypes()
-	if !st.isFromOtherDatabase(database) {
+// portableBody is like bodyForReparse, but leaves user-defined types for the server to infer again. Their
+// OIDs differ in a database that has replaced the one of the first Parse.
+func (st *statement) portableBody() []byte {
+	if types := st.inferredTypes.Load(); types != nil {
+		return withBuiltinTypes(st.body, *types)
+	}
+	return st.body
+}
+
+// withBuiltinTypes adds the built-in ones of the inferred parameter types to the body of a Parse.
+func withBuiltinTypes(body []byte, inferred string) []byte {
+	_, declared, _ := wire.CString(body)
+	types := withoutUserTypes(inferred, declared)
+	if types == string(declared) {
 		return body
 	}
-	head := min(st.textLen+1, len(body))
-	return append(slices.Clip(body[:head]), withoutUserTypes(string(body[head:]))...)
+	return append(slices.Clip(body[:len(body)-len(declared)]), types...)
 }
 
 // isFromOtherDatabase reports whether the statement's types are known to belong to another database. The first
@@ -53,12 +64,14 @@ func (st *statement) isFromOtherDatabase(database uint32) bool {
 	return database != 0 && st.database.Load() != database
 }
 
-// withoutUserTypes replaces the user-defined types by 0 in a list that is encoded as in a Parse message.
-func withoutUserTypes(types string) string {
+// withoutUserTypes replaces each user-defined type by the declared one, or by 0. Both lists are encoded as in
+// a Parse message.
+func withoutUserTypes(types string, declared []byte) string {
 	list := []byte(types)
 	for i := 2; i+4 <= len(list); i += 4 {
-		if binary.BigEndian.Uint32(list[i:]) >= firstUserOID {
-			clear(list[i : i+4])
+		if oid := list[i : i+4]; binary.BigEndian.Uint32(oid) >= firstUserOID {
+			clear(oid)
+			copy(oid, declared[min(i, len(declared)):])
 		}
 	}
 	return string(list)
@@ -99,11 +112,11 @@ func (s *session) sendableOutput() []byte {
 	return s.serverOut
 }
 
-// failResultTypeCheck puts two messages in front of the withheld ones: a Close of the statement, and a
-// Describe of it that fails. st awaits that error. The server then skips the rest of the batch and aborts
+// failResultTypeCheck puts two messages in front of the withheld ones: a Close of a name, and a
+// Describe of it that therefore fails. st awaits that error. The server then skips the rest of the batch and aborts
 // the transaction, as for any error.
 func (s *session) failResultTypeCheck(st *step) {
-	failing := wire.AppendTarget(wire.AppendTarget(nil, wire.Close, st.name), wire.Describe, st.name)
+	failing := wire.AppendTarget(wire.AppendTarget(nil, wire.Close, missingStatementName), wire.Describe, missingStatementName)
 	s.ensureServerWriteBuffer()
 	c := &s.cycle
 	s.serverOut, st.errorOverride = slices.Insert(s.serverOut, st.off-c.sentBytes, failing...), resultTypeChangedResponse
@@ -114,11 +127,11 @@ func (s *session) failResultTypeCheck(st *step) {
 	}
 }
 
-// queueDescribe queues an internal Describe to get the types of stmt after the client's Parse. name is the
-// client's name for the statement.
-func (s *session) queueDescribe(stmt *statement, name string) {
-	s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, stmt.name)
-	s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S', stmt: stmt, name: name})
+// queueDescribe queues an internal Describe to get a statement's types after the client's Parse. name is the
+// statement's name on the server.
+func (s *session) queueDescribe(name string, parse step) {
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, name)
+	s.cycle.trackInternalMessage(step{typ: wire.Describe, targetType: 'S', stmt: parse.stmt, name: parse.name})
 }
 
 // recordsTypes reports whether st is a Describe from which the proxy learns a statement's types. The proxy
@@ -136,9 +149,9 @@ func (s *session) recordTypes(st *step, msg []byte) (done bool) {
 			return true
 		}
 	}
-	params, result := description[min(wire.HeaderLen, len(description)):], shortenResultType(parseResultType(msg), stmt.body)
+	params, result := description[min(wire.HeaderLen, len(description)):], parseResultType(msg)
 	// The result of FETCH or EXECUTE may change, because the server does not fix it at the Parse.
-	switch changed := !stmt.storeTypes(params, result, s.serverConn.DatabaseOID) && stmt.analyzed; {
+	switch changed := !s.storeTypes(stmt, params, result) && stmt.analyzed; {
 	case changed && st.purpose == purposeCheckResultType:
 		s.failResultTypeCheck(st)
 		return false
@@ -151,12 +164,15 @@ func (s *session) recordTypes(st *step, msg []byte) (done bool) {
 }
 
 // storeTypes records the statement's types unless it has some, and reports whether the recorded ones are the same.
-func (st *statement) storeTypes(params, result string, database uint32) (same bool) {
-	if st.isFromOtherDatabase(database) {
-		first := cmp.Or(st.inferredTypes.Load(), &params)
-		return storeOnce(&st.resultType, result) && withoutUserTypes(*first) == withoutUserTypes(params)
+func (s *session) storeTypes(st *statement, params, result string) (same bool) {
+	if st.resultType.Load() == nil {
+		storeOnce(&st.resultType, s.resultTypeToStore(result))
 	}
-	return storeOnce(&st.resultType, result) && storeOnce(&st.inferredTypes, params)
+	if recorded := *st.resultType.Load(); recorded != result && recorded != hashResultType(result) {
+		return false
+	}
+	replaced := st.isFromOtherDatabase(s.serverConn.DatabaseOID)
+	return storeOnce(&st.inferredTypes, params) || replaced && withoutUserTypes(*st.inferredTypes.Load(), nil) == withoutUserTypes(params, nil)
 }
 
 func storeOnce(p *atomic.Pointer[string], value string) (same bool) {
@@ -187,13 +203,22 @@ func parseResultType(msg []byte) string {
 	}
 }
 
-// shortenResultType replaces a result type by its hash if it is much longer than its statement. A short
-// statement can have a result type of 100 kB, which the limits on stored statements do not count. Other
-// result types stay whole, because an older process that takes over cannot compare a hash.
-func shortenResultType(result string, body []byte) string {
-	if len(result) <= 4<<10+2*len(body) {
+// A short statement can have a result type of 100 kB, which the limits on stored statements do not count. So a
+// session keeps only this many result types of this size, and a hash of the others. It does not hash them all,
+// because an older process that takes over cannot compare a hash.
+const (
+	maxWholeResultTypes = 256
+	maxWholeResultType  = 8 << 10
+)
+
+func (s *session) resultTypeToStore(result string) string {
+	if len(result) <= sha256.Size || len(result) <= maxWholeResultType && len(s.statements) <= maxWholeResultTypes {
 		return result
 	}
+	return hashResultType(result)
+}
+
+func hashResultType(result string) string {
 	sum := sha256.Sum256([]byte(result))
 	return string(sum[:])
 }

@@ -70,18 +70,16 @@ func maySetConstantSetting(class *route.Class) bool {
 }
 
 // acquireStatementForParse returns the statement for a client's Parse under a new name. followsSet is true
-// if the server must be asked for the settings that decide its constants.
-func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *statement, followsSet bool) {
+// if the server must be asked for the settings of that Parse.
+func (s *session) acquireStatementForParse(b *batch, mark string, body []byte) (stmt *statement, followsSet bool) {
 	key, settings := s.statementSharingKey(), s.currentParseSettings()
-	mayDiffer := s.hasLocalSettings || settings != s.settings.AtParse ||
-		(s.cycle.hasExecute || s.cycle.hasQueuedExecute()) && (maySetConstantSetting(&b.class) || maySetConstantSetting(&s.cycle.class))
-	if mayDiffer && dependsOnConstantSettings(text) { // the same text may mean something else than earlier in the session
+	maySet := func(class *route.Class) bool { return class.Sets != "" || class.Local || maySetConstantSetting(class) }
+	followsSet = s.hasLocalSettings || settings != s.settings.AtParse ||
+		(s.cycle.hasExecute || s.cycle.hasQueuedExecute()) && (maySet(&b.class) || maySet(&s.cycle.class))
+	if followsSet || key != s.parseContext || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
+		// Even within the session, the text may mean something else than at its last Parse.
 		stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
-		return stmt, stmt.analyzed
-	}
-	if key != s.parseContext || settings != s.settings.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
-		// Even within the session, the text may name other objects than at its last Parse.
-		return s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount()), false
+		return stmt, followsSet && stmt.analyzed
 	}
 	return s.db.statements.acquire(key+mark, settings, body, s.db.ChangeCount()), false
 }
@@ -107,7 +105,8 @@ func (s *session) recordParseSettings(stmt *statement, row string) {
 		switch {
 		case name == "search_path":
 			stmt.localPath = new(strings.Clone(value[:min(len(value), maxComparedPath+1)]))
-		case slices.Contains(route.ConstantSettings, name) && value != s.parseSetting(stmt.settings, name).Value:
+		case name == "role" && value == "none" && !s.parseSetting(stmt.settings, name).HasValue:
+		case value != s.parseSetting(stmt.settings, name).Value:
 			values[strings.Clone(name)] = value
 		}
 	}
@@ -180,7 +179,8 @@ func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.
 			restore = append(restore, s.parseSetting(stmt.settings, name))
 		}
 	}
-	if (stmt.analyzed || !stmt.ascii) && s.hasChangedSince(stmt, "client_encoding") { // of the text, and of the result's column names
+	// The encoding is that of the text, and of the result's column names.
+	if (stmt.analyzed || !stmt.ascii) && (s.hasChangedSince(stmt, "client_encoding") || followsExecute && namesSetting(class, "client_encoding")) {
 		add("client_encoding")
 	}
 	if !stmt.analyzed { // the query that restores settings would take a snapshot, so it must be really needed
@@ -217,7 +217,11 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 	}
 	s.serverOut = wire.AppendParse(s.serverOut, name, st.stmt.bodyForReparse(s.serverConn.DatabaseOID))
 	s.cycle.trackInternalMessage(st)
-	s.queueResultTypeCheck(name, st.stmt)
+	if onConn := &s.serverConn.Statements; onConn.Own == nil {
+		s.queueResultTypeCheck(name, st.stmt)
+	} else { // the client may never use the statement, and must still be able to deallocate it
+		onConn.Unchecked[name] = struct{}{}
+	}
 	if restore != nil {
 		s.queueFetch(0, step{})
 		s.queueClosePortal()

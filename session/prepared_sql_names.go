@@ -272,6 +272,10 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 		if _, ok := connStmts.Own[st.name]; !ok {
 			s.queueParseWithClientName(conn, st.name, st.stmt)
 		}
+		if _, unchecked := connStmts.Unchecked[st.name]; unchecked {
+			delete(connStmts.Unchecked, st.name)
+			s.queueResultTypeCheck(st.name, st.stmt)
+		}
 	}
 	s.serverOut = append(s.serverOut, msg...)
 }

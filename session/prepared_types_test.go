@@ -15,16 +15,20 @@ func TestParameterTypesAreKept(t *testing.T) {
 	c, p := startWithSchema(t, 1, "select", withOneConnection)
 	direct := dialRaw(t, c.Leader().Addr(), nil)
 	for _, tc := range []struct {
-		name, statement, set string
+		name, statement, set string // set runs after the Parse
 		migrate              *rawClient
 	}{
 		{"named", "s", "", p.dialRaw(t, nil)},
 		{"unnamed", "", "", p.dialRaw(t, nil)},
 		{"DDL on the leader", "s", "", direct},
+		{"client's names", "s", "deallocate other", p.dialRaw(t, nil)},
 		{"other path", "s", "set search_path = public, pg_catalog", p.dialRaw(t, nil)},
 	} {
 		r := p.dialRaw(t, nil)
 		r.mustRun("drop table if exists amounts; create table amounts (v int)")
+		if tc.name == "client's names" {
+			r.mustRun("prepare other as select")
+		}
 		r.sendBatch(parse(tc.statement, "insert into amounts values ($1)"), describeMsg('S', tc.statement))
 		if tc.set != "" {
 			r.mustRun(tc.set)
@@ -84,12 +88,14 @@ func TestResultTypeIsKeptUnderClientNames(t *testing.T) {
 	for _, middle := range [][]turn{
 		{query("prepare other as select 1")},
 		{query("begin"), query(holdLeaderConn), query("prepare other as select 1"), query("commit")},
-		{query("execute s"), query("execute s")},
+		{query("prepare other as select 1"), run, query("rollback; deallocate same"), messageTurn(parse("same", "select 1"), sync)},
+		{rawTurn(runExtended("update t set v = 100"), wireBytes(flushMsg), runExtended("prepare other as select 1"), wireBytes(sync))},
+		{query("deallocate all; select"), messageTurn(parse("s", "table t"), parse("same", "select 1"), sync), query("alter table t add w int")},
 	} {
 		turns := slices.Concat([]turn{
 			query("drop table if exists t; create table t as select 100 v"),
 			messageTurn(parse("s", "table t"), parse("same", "select 1"), sync), run, query("alter table t alter v type real"),
-		}, middle, []turn{run, run, messageTurn(bind("", "same"), execute("", 0), sync), query("deallocate s"), run})
+		}, middle, []turn{run, run, messageTurn(bind("", "same"), execute("", 0), sync), query("rollback; deallocate s"), run})
 		answers := func(addr string) []string {
 			r := dialRaw(t, addr, nil)
 			defer r.conn.Close()
@@ -161,6 +167,12 @@ func TestStatementKeepsItsEncoding(t *testing.T) {
 	run(r, "text")
 	run(r, "names")
 	r.expectRow("show client_encoding", "LATIN1")
+
+	r.exchange(rawTurn(runExtended("set client_encoding = UTF8"), wireBytes(parse("pipelined", length), sync)))
+	p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+	if got := r.exchange(rawTurn(runExtended("set client_encoding = LATIN1"), wireBytes(bind("", "pipelined"), execute("", 0), sync))); !slices.Contains(got, "DataRow 1") {
+		t.Errorf("in pipelines: %q", got)
+	}
 }
 
 // TestSameTextUnderLocalPaths prepares one text under two names, for tables whose columns differ.
@@ -176,6 +188,29 @@ func TestSameTextUnderLocalPaths(t *testing.T) {
 		seven := &pgproto3.Bind{PreparedStatement: "first", ParameterFormatCodes: []int16{1}, Parameters: [][]byte{{0, 0, 0, 7}}}
 		if got := r.sendBatch(parse("second", insert), seven, execute("", 0)); !slices.Contains(got, "DataRow 7") {
 			t.Errorf("through the proxy: %t: %q", addr == p.addr, got)
+		}
+	}
+}
+
+// TestStatementKeepsRoleOfItsTransaction prepares statements after a SET ROLE that has not been committed. The
+// login role cannot resolve their names.
+func TestStatementKeepsRoleOfItsTransaction(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `create role acme; create role app login noinherit in role acme;
+		create schema authorization acme create table t (i int) grant all on t to acme`, withOneConnection)
+	prepare := wireBytes(parse("s", "insert into t values (1)"), sync)
+	for name, turns := range map[string][]turn{
+		"SET":                {query("begin"), query("set role acme"), rawTurn(prepare), query("commit")},
+		"SET LOCAL":          {query("begin"), query("set local role acme"), rawTurn(prepare), query("commit")},
+		"pipeline":           {rawTurn(runExtended("set role acme"), prepare)},
+		"pipeline and LOCAL": {rawTurn(runExtended("begin", "set local role acme"), prepare), query("commit")},
+		"set_config":         {rawTurn(runExtended("begin", "select set_config('role', 'acme', true)"), prepare), query("commit")},
+	} {
+		r := p.dialRaw(t, map[string]string{"user": "app"})
+		r.runConversation(append(turns, query("set role acme")))
+		p.dialRaw(t, map[string]string{"user": "app"}).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+		if got := r.sendBatch(bind("", "s"), execute("", 0)); !slices.Contains(got, "CommandComplete INSERT 0 1") {
+			t.Errorf("%s: %q", name, got)
 		}
 	}
 }

@@ -85,8 +85,11 @@ func (s *session) readBatch() (batch, error) {
 			s.clientBytesToSkip = size
 			continue
 		}
-		if ok && (typ == wire.Parse || typ == wire.Bind) && s.detectLeadingBegin(&b) {
-			return b, nil
+		if ok && (typ == wire.Parse || typ == wire.Bind) {
+			if s.detectLeadingBegin(&b) {
+				return b, nil
+			}
+			data = s.clientIn.Bytes()[b.size:] // it may have read more
 		}
 		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.hasTooManyPendingSteps() || ok && b.mustBeCutBefore(typ) {
 			return b, nil
@@ -254,7 +257,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			st.stmt, st.form = existing, formDuplicateName
 			b.mergeClass(s.classifySQL(text)) // the name is in use, but the Parse still succeeds if DEALLOCATE has removed the old statement
 		} else {
-			st.stmt, st.followsSet = s.acquireStatementForParse(b, mark, text, body)
+			st.stmt, st.followsSet = s.acquireStatementForParse(b, mark, body)
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}

@@ -321,7 +321,11 @@ func (s *session) rewriteAndQueueMessage(conn *backend.Conn, st step) {
 	case st.form == formBlocked:
 		s.queueFailureForBlockedStatement(&st, msg)
 	case connStmts.Own != nil:
-		s.queueMessageWithClientStatementName(conn, &st, msg)
+		if s.queueMessageWithClientStatementName(conn, &st, msg); st.typ == wire.Parse && !st.stmt.unnamed {
+			s.cycle.steps = append(s.cycle.steps, st)
+			s.queueDescribe(st.name, st)
+			return
+		}
 	case st.typ == wire.Parse && st.stmt.unnamed:
 		s.serverOut = append(s.serverOut, msg...)
 		st.setsUnnamed, st.unnamedID = true, st.stmt.id
@@ -459,11 +463,12 @@ func (s *session) revertSkippedMessage(st *step) {
 	}
 	connStmts := &s.serverConn.Statements
 	switch {
-	case st.purpose == purposeCheckResultType && st.errorOverride != nil: // failResultTypeCheck has closed the statement
-		if delete(connStmts.Own, st.name); st.stmt.unnamed {
-			connStmts.Unnamed = 0
+	case st.purpose == purposeCheckResultType && st.stmt.unnamed:
+		connStmts.Unnamed = backend.Unknown
+	case st.purpose == purposeCheckResultType:
+		if connStmts.Expire(st.stmt.id); connStmts.Own != nil {
+			connStmts.Unchecked[st.name] = struct{}{}
 		}
-		connStmts.Remove(st.stmt.id)
 	case st.nameChange == namesExposed:
 		connStmts.Own = nil
 	case st.nameChange == nameAdded:

@@ -399,9 +399,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		return nil // an internal query failed; its ReadyForQuery follows
 	}
 	if c.internal {
-		if c.errorResponse = st.errorOverride; c.errorResponse == nil {
-			c.errorResponse = append([]byte(nil), msg...)
-		}
+		c.errorResponse = append([]byte(nil), msg...)
 		s.skipToSync()
 		return nil
 	}

@@ -87,6 +87,20 @@ func TestClientCannotFillMemory(t *testing.T) {
 			r.mustRun("drop view wide_results")
 			p.awaitCatalog(t)
 		}},
+		{"many results", 16 << 20, "", func(r *rawClient) {
+			r.mustRun("create or replace view many_results as select " + wideColumns[:strings.Index(wideColumns, "0054")+4])
+			for i := range 100 {
+				var parses []pgproto3.FrontendMessage
+				for j := range 50 {
+					parses = append(parses, parse(fmt.Sprint(i, j), fmt.Sprint("table many_results limit ", 50*i+j)))
+				}
+				r.sendBatch(parses...)
+			}
+		}, func(r *rawClient) {
+			r.expect(messageTurn(bind("", "99 49"), execute("", 1), sync), "BindComplete", "DataRow"+strings.Repeat(" 0", 56), "PortalSuspended", "ReadyForQuery I")
+			r.mustRun("drop view many_results")
+			p.awaitCatalog(t)
+		}},
 		{"one long setting", 16 << 20, "setting", func(r *rawClient) {
 			r.mustRun("begin", "set app.long = '"+strings.Repeat(padding, 3)+"'", "commit")
 		}, func(r *rawClient) {

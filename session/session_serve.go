@@ -175,8 +175,8 @@ func (s *session) dispatchBatch(b *batch) error {
 // needsNoServer reports whether the proxy can respond to a batch without a server.
 func (s *session) needsNoServer(b *batch) bool {
 	// A batch that has a Parse but no Sync yet shares a transaction with the messages that follow,
-	// so it needs a server.
-	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0)
+	// so it needs a server. A Close in front of a long message must not be answered early (flushUnlessEarly).
+	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0 && (b.endsWithFlush || s.cycle.hasTooManyPendingSteps()))
 }
 
 // onlyPreparesOrDescribes reports whether the batch only prepares or describes statements, so that its

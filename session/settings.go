@@ -380,7 +380,7 @@ func (s *session) handleSettingsChange() {
 	}
 	s.forceReprepareOfStatements()
 	if s.unnamed != nil {
-		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.bodyWithTypes())
+		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.portableBody())
 	}
 }
 

@@ -257,14 +257,14 @@ const outdatedDDLCount = math.MaxUint64
 // change, or the shared entry has another result type, the session gets a private entry.
 func (s *statementRegistry) acquireRestoredStatement(p *preparedState, settings *backend.Settings, ddlCount uint64) *statement {
 	body := []byte(p.Body.raw)
-	if text, _, ok := wire.CString(body); ok && p.Params != nil && len(p.Params.raw) > wire.HeaderLen { // an older process does not put the types there
-		body = append(body[:len(text)+1], p.Params.raw[wire.HeaderLen:]...)
+	if p.Params != nil && len(p.Params.raw) > wire.HeaderLen { // an older process does not put the types there
+		body = withBuiltinTypes(body, p.Params.raw[wire.HeaderLen:])
 	}
 	if p.Name.raw == "" {
 		return newUnnamedStatement(p.Meaning.raw, body)
 	}
-	if p.Result != nil {
-		p.Result.raw = shortenResultType(p.Result.raw, body) // an older process sends all of it
+	if p.Result != nil && len(p.Result.raw) > maxWholeResultType { // an older process sends all of it
+		p.Result.raw = hashResultType(p.Result.raw)
 	}
 	if !p.Outdated {
 		st := s.acquire(p.Meaning.raw, settings, body, ddlCount)

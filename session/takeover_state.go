@@ -182,7 +182,7 @@ func newSessionState(s *session) *sessionState {
 	ddlCount := s.db.ChangeCount()
 	state.Definitions = ddlCount
 	addStatement := func(name string, st *statement) {
-		p := preparedState{Name: byteString{name}, Body: byteString{string(st.bodyWithTypes())}, Meaning: byteString{st.parseContext}, Settings: settingsIndex(st.settings), Outdated: !st.unnamed && st.ddlCount != ddlCount}
+		p := preparedState{Name: byteString{name}, Body: byteString{string(st.portableBody())}, Meaning: byteString{st.parseContext}, Settings: settingsIndex(st.settings), Outdated: !st.unnamed && st.ddlCount != ddlCount}
 		if result := st.resultType.Load(); result != nil {
 			p.Result = &byteString{*result}
 		}

@@ -93,8 +93,31 @@ func (s *session) detectLeadingBegin(b *batch) bool {
 		return false
 	}
 	b.leadingBegin = true
-	_, b.leadingBegin = s.parseTxnControl(b)
+	_, ok := s.parseTxnControl(b)
+	// An early response could make a write get lost (see flushUnlessEarly). A long request needs the leader anyway.
+	b.leadingBegin = ok && (b.class.Kind == route.BeginReadOnly || s.bufferRestOfRequest(b.size))
 	return b.leadingBegin
+}
+
+// bufferRestOfRequest reads the client's messages that begin at an offset, up to one that asks for a response.
+// It returns false if they are too long, or do not arrive.
+func (s *session) bufferRestOfRequest(offset int) bool {
+	for {
+		typ, size, ok, err := s.parseClientHeader(s.clientIn.Bytes()[offset:])
+		end := offset + max(size, wire.HeaderLen)
+		switch {
+		case err != nil || end > maxHeldBytes:
+			return false
+		case !ok || end > s.clientIn.Len():
+			if s.isClientStalledMidBatch() || s.growBufferAndReadClient(end) != nil {
+				return false
+			}
+		case typ == wire.Sync || typ == wire.Flush || typ == wire.Query || typ == wire.FunctionCall:
+			return true
+		default:
+			offset = end
+		}
+	}
 }
 
 // respondToTxnControl responds to a BEGIN, COMMIT, ROLLBACK or savepoint command without a server,

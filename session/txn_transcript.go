@@ -563,7 +563,9 @@ func (s *session) rerunRecordedTxn(b *batch) (err error) {
 
 // recreateAndExecutePortal recreates a client's portal on the held connection and executes it.
 func (s *session) recreateAndExecutePortal(e recordedStatement) (err error) {
-	run := func() { s.queueQueryInPortal(e.portal.name, e.portal.stmt.bodyForReparse(s.serverConn.DatabaseOID), e.portal.bindTail) }
+	run := func() {
+		s.queueQueryInPortal(e.portal.name, e.portal.stmt.bodyForReparse(s.serverConn.DatabaseOID), e.portal.bindTail)
+	}
 	if e.text == readPlaceholder || e.text == "" { // a repeated read may fail, which must not abort the transaction
 		return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(run) })
 	}
