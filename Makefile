@@ -28,7 +28,7 @@
 #
 # ARGS is passed to the command: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-io-uring test-simulations test-nested test-clients test-pgbench lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
+.PHONY: build install packages image clean demo test test-raced test-meanwhile test-sweeps test-allocations test-io-uring test-simulations test-nested test-clients test-pgbench lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither parse this go.mod nor download the toolchain that it names. The
@@ -90,12 +90,12 @@ test:
 	$(MAKE) -j2 test-raced test-meanwhile
 
 test-raced:
-	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' \
+	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)|$(SWEEPS)' \
 		./session ./election ./pgcluster ./pool ./lagwatch ./cmd/lsnproxy ./internal/proxy ./failover ./internal/rejoin ./reactor ./bench ./...
 
 test-meanwhile:
 	GOGC=400 nice $(MAKE) -j1 test-simulations test-nested build
-	$(MAKE) -j1 test-allocations test-io-uring test-clients test-pgbench
+	$(MAKE) -j1 test-sweeps test-allocations test-io-uring test-clients test-pgbench
 
 # The next two targets run without the race detector. The simulations are single-threaded
 # computation, and the detector's own allocations would distort the allocation counts. The tests of
@@ -108,8 +108,14 @@ ALLOCATIONS := ^Test(Steady|ClientCannotFillMemory|SharedStatementsCountOnce|Sea
 test-allocations:
 	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./session ./route
 
+# These session tests repeat one conversation in many variations, which the race detector makes up to
+# three times as slow. Other tests take the same paths with it, and make torture runs these with it too.
+SWEEPS := ^Test(Scenes|RandomSessions(With.*|OverTLS)|FatalErrorWhileTransactionMoves|Hostile(Server|Clients)|AuthMatrix|HBAMatchesPostgreSQL|LongRequestInFollowerTxn|LongStatements|StatementIsPreparedAtItsPlace|SameAsDirectInCorners|TLSModes)$$
+test-sweeps:
+	go test -vet=off -timeout 20m -run '$(SWEEPS)' ./session
+
 # The session tests that depend most on socket I/O run a second time on io_uring.
-IO_URING := ^Test(QueryThroughProxy|RawProtocol|Token|Cancel|Scenes|SameAsDirect|ShortcutChangesNothing|ShortcutInterrupted|ClientGone|HalfClosed|ClientThatDoesNotRead|NotifiedWhileIdle|TLSWithLibpq|HandOver|Drain)$$
+IO_URING := ^Test(QueryThroughProxy|RawProtocol|Token|Cancel|SameAsDirect|ShortcutChangesNothing|ShortcutInterrupted|ClientGone|HalfClosed|ClientThatDoesNotRead|NotifiedWhileIdle|TLSWithLibpq|HandOver|Drain)$$
 test-io-uring:
 	LSNPROXY_TEST_KERNEL=io_uring go test -vet=off -run '$(IO_URING)' ./session
 
@@ -125,6 +131,8 @@ test-pgbench: build
 
 torture: fuzz
 	go test -race -tags torture -run '^TestTorture' -p 1 -timeout 3h -v ./...
+	go test -race -timeout 1h -run '$(SWEEPS)' ./session
+	LSNPROXY_TEST_KERNEL=io_uring go test -run '^TestScenes$$' ./session
 	go -C route/oracle test -timeout 3h -v -seed 0 -each 5000000
 
 FUZZTIME ?= 1m

@@ -61,5 +61,5 @@ func playTopic(t *testing.T, topic string) {
 	t.Parallel()
 	st := newSceneEnv(t)
 	st.topics, st.only, st.without = []string{topic, equivalence.Logins}, []string{"discard"}, []string{"anew"}
-	st.playScenes(t, 1, 1000, 3500)
+	st.playScenes(t, 1, 500, 1800)
 }

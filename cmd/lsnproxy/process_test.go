@@ -318,9 +318,9 @@ func TestDemoSuggestedCommands(t *testing.T) {
 		shell(try)
 	}
 	// Once the proxy knows the new table, the second psql command and the metrics must show a read
-	// on a follower.
+	// on a follower. On a busy machine, replay takes longer than a read waits by default.
 	for end := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		node, metrics := shell(tries[1]), shell(tries[4])
+		node, metrics := shell("PGOPTIONS='-c lsnproxy.wait=10s' "+tries[1]), shell(tries[4])
 		if strings.Contains(node, "follower: follower") && regexp.MustCompile(`reads_total\{.*role="follower"\} [1-9]`).MatchString(metrics) {
 			break
 		}
