@@ -219,11 +219,11 @@ func (b *catalogBuilder) addFunction(row []string) {
 	}
 	body := b.analyze(row, is("o"))
 	_, listed := harmlessInExtensions[function]
-	if is("x") && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
+	e, ok := effectOverride(function)
+	if is("x") && !e.lasting && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
 		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed, hiddenReads: extensionFunctionReadsTables(function)})
 		return
 	}
-	e, ok := effectOverride(function)
 	if e = e.orNoEffect().merge(volatilityEffect(row[colMark], ReasonVolatile)); !ok && is("c") {
 		e.pin, e.lasting = PinLibrary, true
 	}

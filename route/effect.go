@@ -152,7 +152,12 @@ var specialFunctions = newEffectTable(map[effect]string{
 	// The client will use the process ID on the server that returned it.
 	{reason: ReasonSessionState, pin: PinIdentity}: `pg_backend_pid`,
 	// dblink's connections live in the session that opened them.
-	{reason: ReasonSessionState, pin: PinBackend, lasting: true}: `dblink_connect dblink_connect_u`,
+	// So does a replication slot, if it is temporary.
+	{reason: ReasonSessionState, pin: PinBackend, lasting: true}: `dblink_connect dblink_connect_u
+		pg_create_physical_replication_slot pg_create_logical_replication_slot
+		pg_copy_physical_replication_slot pg_copy_logical_replication_slot`,
+	// Before PostgreSQL 18 this sets a C variable, although it is marked IMMUTABLE.
+	{reason: ReasonSessionState, pin: PinLibrary, lasting: true}: `isn_weak`,
 	// The effect of set_config depends on its arguments.
 	{reason: ReasonSessionState, arg: argLocal}: `set_config`,
 	{reason: ReasonVolatile, defaults: true}:    `pg_reload_conf`,

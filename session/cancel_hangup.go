@@ -96,10 +96,12 @@ func (s *session) canEndWithoutLosingWrite() bool {
 // laterInputMayWrite reports whether a client that is gone has sent anything after the current batch
 // that may write or commit. Input that does not fit in the buffer counts as a write.
 func (s *session) laterInputMayWrite() bool {
-	if s.cycle.clientBytesLeft > 0 || s.clientBytesToSkip > 0 || !s.readRemainingClientInput() {
-		return true
-	}
-	for data := s.clientIn.Bytes()[s.cycle.batchLen:]; ; {
+	return s.cycle.clientBytesLeft > 0 || s.clientBytesToSkip > 0 || !s.readRemainingClientInput() || s.bufferedInputMayWrite(s.cycle.batchLen)
+}
+
+// bufferedInputMayWrite reports whether a whole message at or after an offset in the client's buffer may write or commit.
+func (s *session) bufferedInputMayWrite(offset int) bool {
+	for data := s.clientIn.Bytes()[offset:]; ; {
 		typ, size, ok, err := s.parseClientHeader(data)
 		if err != nil || !ok || size > len(data) || typ == wire.Terminate {
 			return false // a server would stop reading here

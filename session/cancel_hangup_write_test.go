@@ -128,6 +128,7 @@ func TestNoResponseBeforeRequestHasArrived(t *testing.T) {
 		"Close":          slices.Concat(wireBytes(&pgproto3.Close{ObjectType: 'S', Name: "none"}), lock, insert),
 		"Query":          slices.Concat(wireBytes(&pgproto3.Close{ObjectType: 'S', Name: "none"}), lock, query("select /*"+long+"*/").bytes()),
 		"Close and long": slices.Concat(wireBytes(&pgproto3.Close{ObjectType: 'S', Name: "none"}, bind("", "wide", long), execute("", 0)), insert),
+		"READ ONLY":      slices.Concat(runExtended("begin read only", "select 1", "commit"), lock, insert),
 		"BEGIN":          slices.Concat(runExtended("begin"), lock, insert),
 		"Flush":          slices.Concat(lock, wireBytes(&pgproto3.Flush{}), insert), // the control
 	} {

@@ -8,6 +8,27 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
+// TestStateOfBuiltinFunctionsDoesNotReachTheNextClient covers state that DISCARD ALL keeps, in functions that
+// are otherwise trusted.
+func TestStateOfBuiltinFunctionsDoesNotReachTheNextClient(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "CREATE EXTENSION isn", withOneConnection)
+	for leave, seen := range map[string]string{
+		"SELECT isn_weak(true)": "SELECT isn_weak() FROM txid_current()",
+		"SELECT pg_create_physical_replication_slot('s' || pg_current_xact_id(), false, true)": "SELECT count(*) > 0 FROM pg_replication_slots WHERE active_pid = pg_backend_pid()",
+	} {
+		direct := dialRaw(t, c.Leader().Addr(), nil)
+		direct.mustRun(leave)
+		direct.expectRow(seen, "t")
+		first := p.dialRaw(t, nil)
+		first.mustRun(leave)
+		_ = first.conn.Close()
+		next := p.dialRaw(t, nil)
+		next.expectRow(seen, "f")
+		_ = next.conn.Close()
+	}
+}
+
 // TestLastingStateDoesNotReachTheNextClient leaves state that DISCARD ALL does not remove on the
 // only connection of the pool, and looks for it from another client.
 func TestLastingStateDoesNotReachTheNextClient(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
 	onConn, parsedAt := &s.serverConn.Statements, s.parsedAt[name]
 	otherConstants := s.mayAnalyzeWithOtherSettings(stmt)
-	if at := s.serverConn.Plans.DiscardedAt; at > parsedAt && (otherConstants || s.hasChangedSince(stmt, "session_authorization", "role")) {
+	if at := s.serverConn.Plans.DiscardedAt; at > parsedAt && (otherConstants || s.hasOtherRole(stmt)) {
 		parsedAt = at // the server would analyze an older copy again
 	}
 	return onConn.HasSince(stmt.id, parsedAt) || otherConstants && onConn.HasReservedSince(stmt.id, parsedAt, s.id)

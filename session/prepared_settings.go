@@ -9,6 +9,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -18,6 +19,7 @@ import (
 // for search_path (RevalidateCachedQuery in utils/cache/plancache.c). So when a connection must
 // prepare a session's statement after a SET, it does so under the statement's original settings. That
 // happens at the statement's place in the batch: an earlier Parse would take a snapshot and locks too soon.
+// The original role is only a fallback, because under another role a server may resolve the names again.
 // A copy that a session has used under other settings is reserved for such uses by that session.
 
 // noParseSettings is the result of settingsAtParse for most sessions.
@@ -70,13 +72,14 @@ func maySetConstantSetting(class *route.Class) bool {
 }
 
 // acquireStatementForParse returns the statement for a client's Parse under a new name. followsSet is true
-// if the server must be asked for the settings of that Parse.
-func (s *session) acquireStatementForParse(b *batch, mark string, body []byte) (stmt *statement, followsSet bool) {
-	key, settings := s.statementSharingKey(), s.currentParseSettings()
-	maySet := func(class *route.Class) bool { return class.Sets != "" || class.Local || maySetConstantSetting(class) }
-	followsSet = s.hasLocalSettings || settings != s.settings.AtParse ||
-		(s.cycle.hasExecute || s.cycle.hasQueuedExecute()) && (maySet(&b.class) || maySet(&s.cycle.class))
-	if followsSet || key != s.parseContext || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&s.cycle.class) {
+// if the server must be asked for the settings that decide its constants and its encoding.
+func (s *session) acquireStatementForParse(b *batch, mark string, text, body []byte) (stmt *statement, followsSet bool) {
+	c, key, settings := &s.cycle, s.statementSharingKey(), s.currentParseSettings()
+	followsExecute := c.hasExecute || c.hasQueuedExecute()
+	mayDiffer := s.hasLocalSettings || settings != s.settings.AtParse || followsExecute && (maySetConstantSetting(&b.class) || maySetConstantSetting(&c.class))
+	followsSet = mayDiffer && dependsOnConstantSettings(text) ||
+		followsExecute && (namesSetting(&b.class, "client_encoding") || namesSetting(&c.class, "client_encoding"))
+	if followsSet || key != s.parseContext || settings != s.settings.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&c.class) {
 		// Even within the session, the text may mean something else than at its last Parse.
 		stmt = s.db.statements.acquirePrivate(s.privateStatementKey()+mark, settings, body, s.db.ChangeCount())
 		return stmt, followsSet && stmt.analyzed
@@ -105,7 +108,7 @@ func (s *session) recordParseSettings(stmt *statement, row string) {
 		switch {
 		case name == "search_path":
 			stmt.localPath = new(strings.Clone(value[:min(len(value), maxComparedPath+1)]))
-		case name == "role" && value == "none" && !s.parseSetting(stmt.settings, name).HasValue:
+		case name == "role" || name == "session_authorization":
 		case value != s.parseSetting(stmt.settings, name).Value:
 			values[strings.Clone(name)] = value
 		}
@@ -192,10 +195,10 @@ func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.
 	if s.mayAnalyzeWithOtherSettings(stmt) || stmt.hasConstants && followsExecute && maySetConstantSetting(class) {
 		add(route.ConstantSettings...)
 	}
-	if s.hasChangedSince(stmt, "session_authorization") {
+	if s.cycle.restoresRole && s.hasChangedSince(stmt, "session_authorization") {
 		add("session_authorization")
 	}
-	if s.hasChangedSince(stmt, "session_authorization", "role") {
+	if s.cycle.restoresRole {
 		add("role")
 	}
 	if restore == nil || !s.hasLocalSettings && !(followsExecute && maySetLocalSettings(class)) {
@@ -228,21 +231,46 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 	}
 }
 
-// prepareFirstStatement prepares the batch's first statement in a separate round trip, if it may write and
-// needs its original settings. Behind the query that restores them, a procedure could not commit on
-// PostgreSQL 18. An error is ignored, because the batch raises it again.
+// prepareFirstStatement prepares the batch's first statement in a separate round trip, in two cases. An error
+// is ignored, because the batch raises it again.
+//
+//   - It may write and needs its original settings. Behind the query that restores them, a procedure could
+//     not commit on PostgreSQL 18.
+//   - The role has changed. If the current one may not use the statement's schemas, the original one is tried.
 func (s *session) prepareFirstStatement() error {
 	c := &s.cycle
-	if s.txnStatus != wire.Idle || isReadKind(c.class.Kind) || c.nextUnsent == len(c.steps) || s.serverConn.Statements.Own != nil {
+	if s.txnStatus == wire.Failed || c.nextUnsent == len(c.steps) || s.serverConn.Statements.Own != nil {
 		return nil
 	}
 	st := &c.steps[c.nextUnsent]
-	if st.typ != wire.Bind || st.stmt == nil || !s.hasChangedSince(st.stmt, setting.ParserSettings...) || s.isPreparedOnConn(st.stmt, st.name) {
+	if st.typ != wire.Bind && st.typ != wire.Describe || st.stmt == nil || !s.hasChangedSince(st.stmt, setting.ParserSettings...) {
+		return nil
+	}
+	if !s.hasOtherRole(st.stmt) && (s.txnStatus != wire.Idle || isReadKind(c.class.Kind)) || s.isPreparedOnConn(st.stmt, st.name) {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
-		return s.queryIgnoringErrors(func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
+		return s.prepareUnderEitherRole(st.stmt, func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
 	})
+}
+
+// hasOtherRole reports whether the session is known to have changed its role since a server analyzed stmt.
+func (s *session) hasOtherRole(stmt *statement) bool {
+	return stmt.analyzed && s.hasChangedSince(stmt, "session_authorization", "role")
+}
+
+// prepareUnderEitherRole runs the Parse of stmt that queue appends. If the current role lacks a privilege,
+// it tries again under the role of the first Parse. Errors are ignored.
+func (s *session) prepareUnderEitherRole(stmt *statement, queue func()) error {
+	c := &s.cycle
+	c.errorResponse = nil
+	err := s.queryIgnoringErrors(queue)
+	if err != nil || !s.hasOtherRole(stmt) || c.errorResponse == nil || string(wire.Field(c.errorResponse, 'C')) != sqlstate.InsufficientPrivilege {
+		return err
+	}
+	c.restoresRole = true
+	defer func() { c.restoresRole = false }()
+	return s.queryIgnoringErrors(queue)
 }
 
 // prepareDescribedStatements prepares, in a separate round trip, the statements that the batch

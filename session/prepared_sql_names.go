@@ -141,8 +141,8 @@ func (s *session) useClientStatementNames() error {
 		err := s.queryIgnoringErrors(func() { s.queueStatementsUnderClientNames(s.queueSync) })
 		for name, stmt := range s.statements {
 			// in a transaction, one failed Parse makes the later ones fail
-			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && s.txnStatus == wire.InTx {
-				err = s.queryIgnoringErrors(func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
+			if _, ok := s.serverConn.Statements.Own[name]; !ok && err == nil && (s.txnStatus == wire.InTx || s.hasOtherRole(stmt)) {
+				err = s.prepareUnderEitherRole(stmt, func() { s.queueParseWithClientName(s.serverConn, name, stmt) })
 			}
 		}
 		return err

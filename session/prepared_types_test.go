@@ -146,6 +146,20 @@ func TestStatementKeepsRoleWithoutPgRoles(t *testing.T) {
 	r.mustRun("set role other")
 	p.dialRaw(t, map[string]string{"user": "app"}).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
 	r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
+
+	for _, begin := range [][]string{{"begin"}, {"begin read only"}, {"begin", holdLeaderConn}} {
+		for _, level := range []string{"auto", "leader"} {
+			r := p.dialRaw(t, map[string]string{"user": "app", "lsnproxy.consistency": level})
+			r.mustRun(`set role "A ""b"`)
+			r.sendBatch(parse("read", "table own.t"))
+			r.mustRun("set role other")
+			p.dialRaw(t, map[string]string{"user": "app"}).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+			r.mustRun(begin...)
+			r.expect(messageTurn(bind("", "read"), execute("", 0), sync), "BindComplete", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery T")
+			r.expectRow("select current_user", "other")
+			r.mustRun("commit")
+		}
+	}
 }
 
 // TestStatementKeepsItsEncoding runs statements after a change of client_encoding, and after a client with
@@ -212,5 +226,41 @@ func TestStatementKeepsRoleOfItsTransaction(t *testing.T) {
 		if got := r.sendBatch(bind("", "s"), execute("", 0)); !slices.Contains(got, "CommandComplete INSERT 0 1") {
 			t.Errorf("%s: %q", name, got)
 		}
+	}
+}
+
+// TestStatementFollowsTenantRole runs one statement for two tenants, while the first one's table is locked.
+func TestStatementFollowsTenantRole(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create role a; create schema authorization a create table t (v text default 'a') grant all on t to a;
+		create role b; create schema authorization b create table t (v text default 'b') grant all on t to b`, withOneConnection)
+	migration := dialRaw(t, c.Leader().Addr(), nil)
+	for name, enter := range map[string][]string{
+		"role":           {"set role ?"},
+		"path then role": {"set search_path = ?", "set role ?"},
+		"user":           {"set search_path = ?", "set session authorization ?"},
+		"transaction":    {"commit", "begin", "set local role ?"},
+	} {
+		r := p.dialRaw(t, nil)
+		for _, tenant := range []string{"a", "b"} {
+			for _, sql := range enter {
+				if r.mustRun(strings.ReplaceAll(sql, "?", tenant)); sql == "commit" {
+					p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+				}
+			}
+			if tenant == "a" {
+				r.sendBatch(parse("s", "insert into t default values returning v"))
+				continue
+			}
+			if name != "transaction" {
+				p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+			}
+			migration.mustRun("begin", "lock a.t")
+			if got := r.sendBatch(bind("", "s"), execute("", 0)); !slices.Contains(got, "DataRow b") {
+				t.Errorf("%s: %q", name, got)
+			}
+			migration.mustRun("commit")
+		}
+		r.mustRun("commit")
 	}
 }

@@ -257,7 +257,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			st.stmt, st.form = existing, formDuplicateName
 			b.mergeClass(s.classifySQL(text)) // the name is in use, but the Parse still succeeds if DEALLOCATE has removed the old statement
 		} else {
-			st.stmt, st.followsSet = s.acquireStatementForParse(b, mark, body)
+			st.stmt, st.followsSet = s.acquireStatementForParse(b, mark, text, body)
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}

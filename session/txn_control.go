@@ -94,8 +94,9 @@ func (s *session) detectLeadingBegin(b *batch) bool {
 	}
 	b.leadingBegin = true
 	_, ok := s.parseTxnControl(b)
-	// An early response could make a write get lost (see flushUnlessEarly). A long request needs the leader anyway.
-	b.leadingBegin = ok && (b.class.Kind == route.BeginReadOnly || s.bufferRestOfRequest(b.size))
+	// An early response could make a write get lost (see flushUnlessEarly). A long request that may write needs
+	// the leader anyway.
+	b.leadingBegin = ok && (s.bufferRestOfRequest(b.size) || b.class.Kind == route.BeginReadOnly && !s.bufferedInputMayWrite(b.size))
 	return b.leadingBegin
 }
 

@@ -46,19 +46,10 @@ type Assignment struct {
 // A change of session_authorization resets the role, so the role must follow it in to.
 func SwapQuery(to, onlyIf []Assignment) string {
 	var names, values, previous []string
-	changesUser := slices.ContainsFunc(to, func(a Assignment) bool { return a.Name == "session_authorization" })
 	for _, a := range to {
 		current, value := "pg_catalog.current_setting('"+a.Name+"')", "NULL"
 		if a.HasValue {
 			value = textSQL(a.Value)
-		}
-		if a.HasValue && a.Value != "none" && !isInPgSettings(a.Name) { // the role may have been dropped or revoked
-			role := "pg_catalog.to_regrole(" + textSQL(`"`+strings.ReplaceAll(a.Value, `"`, `""`)+`"`) + ")::pg_catalog.oid"
-			allowed := "pg_catalog.pg_has_role(SESSION_USER, " + role + ", 'member')"
-			if changesUser {
-				allowed = role + " IS NOT NULL"
-			}
-			value = "CASE WHEN " + allowed + " THEN " + value + " ELSE " + current + " END"
 		}
 		names, values, previous = append(names, "'"+a.Name+"'"), append(values, value), append(previous, current)
 	}
