@@ -279,10 +279,13 @@ func (b *catalogBuilder) applyFunctionSource(s *source) {
 // routingOfImplicitCalls returns where code must run because of the functions that it may reach through
 // operators, types and column notation.
 func (b *catalogBuilder) routingOfImplicitCalls(code *codeAnalysis) effect {
-	all := noEffect
+	all, work := noEffect, budget{}
 	add := func(e effect) {
-		e = e.orNoEffect()
-		all = all.merge(effect{reason: e.reason, unreplicated: e.unreplicated, timed: e.timed})
+		e = effect{reason: e.orNoEffect().reason, unreplicated: e.unreplicated, timed: e.timed, reads: e.reads}
+		if !work.spendBytes(all.mergeCost(e)) {
+			e.reason, e.reads = ReasonUnreadable, ""
+		}
+		all = all.merge(e)
 	}
 	for _, operator := range code.operators {
 		add(b.operators[operator])

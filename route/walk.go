@@ -215,6 +215,7 @@ func (w *sqlClassifier) readOperator() {
 	w.callsUserCode = w.callsUserCode || e.userCode || !known
 	w.class.Timed = w.class.Timed || e.timed
 	w.class.Constants = w.class.Constants || e.constants || includesConstantSetting(e.sets)
+	w.class.Reads = w.mergeSettings(w.class.Reads, e.reads)
 	if e.hiddenReads {
 		w.class.Footprint = Footprint{}
 	}

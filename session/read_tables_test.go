@@ -119,9 +119,12 @@ func TestLeaderOnlyValuesInFunctions(t *testing.T) {
 		CREATE FUNCTION of_row(o) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT last_value FROM s';
 		CREATE FUNCTION of_int(int) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT last_value FROM s';
 		CREATE FUNCTION of_enum(e) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT last_value FROM s';
+		CREATE FUNCTION app_mode(int) RETURNS text STABLE LANGUAGE sql AS $$SELECT current_setting('app.mode', true)$$;
+		CREATE OPERATOR -# (RIGHTARG = int, FUNCTION = app_mode);
 		CREATE OPERATOR +# (RIGHTARG = int, FUNCTION = of_int); CREATE CAST (e AS bigint) WITH FUNCTION of_enum`, nil)
 	expressions := []string{
 		"o.of_row", "(o.k).of_int", "+# 0", "'a'::e::bigint", "current_setting('port')", "current_setting('transaction_' || 'read_only')",
+		"(-# 0) IS NULL", "(o.k).app_mode IS NULL", // the session has not set app.mode, and the leader's configuration may
 		"current_setting('app.' || 'key', true) IS NULL", "current_setting('block_size')", // these two may use a follower
 	}
 	r, direct := p.dialRaw(t, nil), dialRaw(t, c.Leader().Addr(), nil)
@@ -132,6 +135,7 @@ func TestLeaderOnlyValuesInFunctions(t *testing.T) {
 		call := fmt.Sprintf("SELECT f%d()", i)
 		r.expectValueOnNode(i >= len(expressions)-2, call, direct.firstRow(call))
 	}
+	r.expectValueOnNode(false, "SELECT (-# 0) IS NULL", "t")
 }
 
 func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {

@@ -81,13 +81,14 @@ func loadPartialCatalog(query queryFunc, names func() []string) (*catalogData, e
 
 // addRelations returns a copy of p that also has the named relations and those that they depend on.
 // It loads the whole catalog instead if a name is not valid in the database's encoding, or if a
-// definition is not valid UTF-8 and so may name a relation that cannot be fetched by name.
+// definition is not valid UTF-8 and so may name a relation that cannot be fetched by name, or if the
+// dependencies are very deep.
 func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogData, error) {
 	more := &catalogData{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables, tablesDigest: p.tablesDigest}
 	if more.asked == nil {
 		more.asked = make(map[string]struct{})
 	}
-	for {
+	for range maxDependencyDepth {
 		names = slices.DeleteFunc(names, func(name string) bool {
 			_, known := more.asked[name]
 			more.asked[name] = struct{}{}
@@ -117,7 +118,11 @@ func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogDat
 			return more, nil
 		}
 	}
+	return loadFullCatalog(query)
 }
+
+// maxDependencyDepth limits the rounds of addRelations, each of which runs a query and builds a catalog.
+const maxDependencyDepth = 32
 
 // isEncodingError reports whether err is a data exception (SQLSTATE class 22). Here that means that
 // a name cannot be converted between UTF-8 and the database's encoding.

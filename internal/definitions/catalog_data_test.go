@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -112,5 +113,19 @@ func TestLegacyBytesLoadWholeCatalog(t *testing.T) {
 	f := &fakeServer{functions: [][]string{{"function", "f", "s", "q", "SELECT i FROM caf\xe9"}}}
 	if p, err := loadPartialCatalog(f.query, func() []string { return nil }); err != nil || p.asked != nil {
 		t.Errorf("asked for %q, %v", f.asked, err)
+	}
+}
+
+func TestDeepDependenciesLoadWholeCatalog(t *testing.T) {
+	f := &fakeServer{relations: make(map[string][][]string)}
+	for i := range 600 {
+		name := fmt.Sprint("v", i)
+		f.relations[name] = [][]string{{"relation", name, "", "", ""}, {"view", name, "", "", fmt.Sprint("TABLE v", i+1)}}
+	}
+	if _, err := loadPartialCatalog(f.query, func() []string { return []string{"v0"} }); err != nil {
+		t.Fatal(err)
+	}
+	if last := len(f.asked) - 1; last > 50 || f.asked[last] != "everything" {
+		t.Errorf("%d queries, of which the last was for %q", len(f.asked), f.asked[last])
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -17,8 +18,14 @@ import (
 
 // loadParams are the additional startup parameters of connections that load a catalog. A load must
 // not wait for a lock: on a follower, replay holds the locks of the leader's transactions, and would
-// in turn wait for the load's snapshot.
-var loadParams = []wire.Param{{Name: "lock_timeout", Value: "20ms"}}
+// in turn wait for the load's snapshot. A database's owner must not be able to force slow plans on it.
+var loadParams = func() []wire.Param {
+	params := []wire.Param{{Name: "lock_timeout", Value: "20ms"}}
+	for method := range strings.FieldsSeq("seqscan indexscan indexonlyscan bitmapscan nestloop hashjoin mergejoin hashagg material sort") {
+		params = append(params, wire.Param{Name: "enable_" + method, Value: "on"})
+	}
+	return params
+}()
 
 // fetchCatalog loads the catalog, preferably from a follower that has replayed up to the leader's
 // current position. That spares the leader the work, and an open snapshot that would keep VACUUM
