@@ -47,7 +47,7 @@ type Conn struct {
 	Made       map[string]bool   // custom settings created by any session; PostgreSQL cannot remove them
 	Cancels    int               // cancel requests in flight for this connection's server process
 	// the connection must not be reused, because it ran a statement whose effects the proxy does
-	// not know
+	// not know, or may have logged in under an outdated role
 	Unfit  bool
 	Hunted bool // a cancel request was not confirmed and may still arrive
 

@@ -23,7 +23,8 @@ type database struct {
 
 // userState is the state that the sessions of one role in a database share.
 type userState struct {
-	usesCurrval atomic.Bool // a session of this role has called currval or lastval
+	usesCurrval atomic.Bool  // a session of this role has called currval or lastval
+	alteredAt   atomic.Int64 // the topology.Instant at which a login last found that the role or its settings had changed
 }
 
 // getOrCreateDatabaseState returns the shared state of the login's database and role, creating it if necessary,

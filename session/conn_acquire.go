@@ -157,6 +157,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 		s.addStartupSettingsToRequest(&request)
 	}
 	s.applyReadAcquireOptions(&request)
+	outdated := s.mayLackRoleChange(node)
 	c, err := g.Acquire(s.task, &request)
 	for err == nil && s.mustReplaceConn(c) {
 		g.Destroy(c)
@@ -177,7 +178,15 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	if err != nil {
 		return nil, nil, err
 	}
+	c.Unfit = c.Unfit || outdated
 	return c, g, nil
+}
+
+// mayLackRoleChange reports whether a follower may not yet have replayed the last change to the session's role.
+// A connection that is opened there would keep the old role and settings after the replay.
+func (s *session) mayLackRoleChange(node int) bool {
+	v := s.srv.board.View()
+	return s.user != nil && node != v.Leader && int64(v.Nodes[node].Fresh) < s.user.alteredAt.Load()
 }
 
 // waitsForFormerLeader reports whether the session is waiting for a connection to a node that is no

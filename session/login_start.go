@@ -76,6 +76,9 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	s.cacheDerivedSettings(o.parseContext)
 	s.poolMode = policy.Mode
 	s.db, s.user = s.srv.getOrCreateDatabaseState(s.connSpec.login)
+	if at := int64(account.ChangedAt); account.Altered && at > s.user.alteredAt.Load() {
+		s.user.alteredAt.Store(at)
+	}
 	for name, value := range g.settings.Values { // settings made by a login trigger
 		if _, reported := g.settings.Begun[name]; reported {
 			s.setReportedParam(name, value)

@@ -112,9 +112,9 @@ func (s *session) sendableOutput() []byte {
 	return s.serverOut
 }
 
-// failResultTypeCheck puts two messages in front of the withheld ones: a Close of a name, and a
-// Describe of it that therefore fails. st awaits that error. The server then skips the rest of the batch and aborts
-// the transaction, as for any error.
+// failResultTypeCheck puts two messages in front of the withheld ones: a Close of a name, and a Describe of
+// it that therefore fails. st awaits that error. The server then skips the rest of the batch and aborts the
+// transaction, as for any error.
 func (s *session) failResultTypeCheck(st *step) {
 	failing := wire.AppendTarget(wire.AppendTarget(nil, wire.Close, missingStatementName), wire.Describe, missingStatementName)
 	s.ensureServerWriteBuffer()

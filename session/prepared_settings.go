@@ -232,7 +232,7 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 }
 
 // prepareFirstStatement prepares the batch's first statement in a separate round trip, in two cases. An error
-// is ignored, because the batch raises it again.
+// other than a cancellation is ignored, because the batch raises it again.
 //
 //   - It may write and needs its original settings. Behind the query that restores them, a procedure could
 //     not commit on PostgreSQL 18.
@@ -250,7 +250,11 @@ func (s *session) prepareFirstStatement() error {
 		return nil
 	}
 	return s.queryBeforeBatch(func() error {
-		return s.prepareUnderEitherRole(st.stmt, func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
+		err := s.prepareUnderEitherRole(st.stmt, func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
+		if err == nil && s.cycle.failedWith(sqlstate.QueryCanceled) { // the batch would wait for the same lock again
+			return &wire.Error{Code: sqlstate.QueryCanceled, Message: string(wire.Field(s.cycle.errorResponse, 'M'))}
+		}
+		return err
 	})
 }
 
@@ -265,12 +269,17 @@ func (s *session) prepareUnderEitherRole(stmt *statement, queue func()) error {
 	c := &s.cycle
 	c.errorResponse = nil
 	err := s.queryIgnoringErrors(queue)
-	if err != nil || !s.hasOtherRole(stmt) || c.errorResponse == nil || string(wire.Field(c.errorResponse, 'C')) != sqlstate.InsufficientPrivilege {
+	if err != nil || !s.hasOtherRole(stmt) || !c.failedWith(sqlstate.InsufficientPrivilege) {
 		return err
 	}
 	c.restoresRole = true
 	defer func() { c.restoresRole = false }()
 	return s.queryIgnoringErrors(queue)
+}
+
+// failedWith reports whether an internal query has failed with the given SQLSTATE.
+func (c *cycle) failedWith(code string) bool {
+	return c.errorResponse != nil && string(wire.Field(c.errorResponse, 'C')) == code
 }
 
 // prepareDescribedStatements prepares, in a separate round trip, the statements that the batch

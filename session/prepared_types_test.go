@@ -264,3 +264,28 @@ func TestStatementFollowsTenantRole(t *testing.T) {
 		r.mustRun("commit")
 	}
 }
+
+// TestCancelOfSeparateParse cancels a statement whose Parse, ahead of its batch, waits for a lock.
+func TestCancelOfSeparateParse(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create role other superuser; create table locked ()", withOneConnection)
+	migration, observer := dialRaw(t, c.Leader().Addr(), nil), connectDirect(t, c.Leader())
+	for status, begin := range map[string][]string{"I": nil, "E": {"begin", holdLeaderConn}} {
+		r := p.dialRaw(t, nil)
+		r.sendBatch(parse("s", "delete from locked"))
+		r.mustRun("set role other")
+		p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+		r.mustRun(begin...)
+		migration.mustRun("begin", "lock locked")
+		_, _ = r.conn.Write(wireBytes(bind("", "s"), execute("", 0), sync))
+		eventually(t, "the cancellation", func() bool {
+			return queryInt(t, observer, "select count(pg_cancel_backend(pid)) from pg_locks where not granted") == 1
+		})
+		if got := r.untilReady(); !slices.Equal(got, []string{"ErrorResponse 57014 canceling statement due to user request", "ReadyForQuery " + status}) {
+			t.Errorf("%q", got)
+		}
+		migration.mustRun("commit")
+		r.mustRun("rollback")
+		r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "CommandComplete DELETE 0", "ReadyForQuery I")
+	}
+}

@@ -31,6 +31,7 @@ type Account struct {
 	// when the proxy first saw this catalog state; server connections opened earlier may have
 	// outdated settings or privileges
 	ChangedAt topology.Instant
+	Altered   bool // the proxy had seen another catalog state before
 	MayLogIn  bool // nothing in the catalog prevents the login
 
 	unknown          bool // the lookup failed, so the other fields assume the worst

@@ -459,7 +459,10 @@ func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accou
 		}
 		digest := sha256.Sum256([]byte(state))
 		if a == nil || a.catalogState != digest || a.configVersion != version || a.MayLogIn != mayLogIn || a.HasLoginTriggers != triggers {
-			a = &Account{catalogState: digest, configVersion: version, ChangedAt: now, MayLogIn: mayLogIn, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(state), "datestyle=")}
+			a = &Account{
+				catalogState: digest, configVersion: version, ChangedAt: now, Altered: a != nil && a.catalogState != digest,
+				MayLogIn: mayLogIn, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(state), "datestyle="),
+			}
 			if max(len(key.user), len(key.database)) <= maxCachedNameBytes {
 				r.mu.accounts.set(key, a)
 			}
