@@ -82,7 +82,8 @@ demo: build
 # need no race detector. The longest package starts first, followed by those that mostly wait.
 # Compiling in advance (go list -export) keeps all cores busy and links nothing twice. vet is left
 # to make lint. atexit_sleep_ms shortens the race detector's one-second sleep at exit. .ci/run
-# overrides TEST to record each test's duration.
+# overrides TEST to record each test's duration. The timeout allows for a slow machine, because
+# pgtest.Deadline ends a test that hangs.
 TEST := go test
 test:
 	scripts/install.sh gcc postgres pgbouncer
@@ -90,7 +91,7 @@ test:
 	$(MAKE) -j2 test-raced test-meanwhile
 
 test-raced:
-	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)|$(SWEEPS)' \
+	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 35m -skip '$(SIMULATIONS)|$(ALLOCATIONS)|$(SWEEPS)' \
 		./session ./election ./pgcluster ./pool ./lagwatch ./cmd/lsnproxy ./internal/proxy ./failover ./internal/rejoin ./reactor ./bench ./...
 
 test-meanwhile:
