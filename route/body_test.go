@@ -62,3 +62,14 @@ func FuzzBody(f *testing.F) {
 func effectOfBody(b body) effect {
 	return fallbackCatalog.effectOfSource(&source{body: b}, new(budget))
 }
+
+// The catalog leaves out the first words of a rule's definition, but not those of a function that creates one.
+func TestFunctionThatCreatesRule(t *testing.T) {
+	c, err := NewCatalog([][]string{{"function", "f", "v", "q", "CREATE RULE r AS ON INSERT TO t DO NOTHING"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !Classify([]byte("SELECT f()"), true, c).Schema {
+		t.Error("the call does not count as DDL")
+	}
+}

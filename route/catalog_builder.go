@@ -115,7 +115,11 @@ func (b *catalogBuilder) analyze(row []string, otherLanguage bool) body {
 	if longest, limited := b.longestSources[privateSchemaOf(row)]; limited && len(row[colText]) > longest {
 		return unanalyzedBody
 	}
-	return analyzeFunctionSource(strings.TrimPrefix(row[colText], "CREATE RULE "), otherLanguage)
+	text := row[colText]
+	if row[colKind] == "fires" { // a write runs the rule's actions, not its CREATE
+		text = strings.TrimPrefix(text, "CREATE RULE ")
+	}
+	return analyzeFunctionSource(text, otherLanguage)
 }
 
 // addRow parses one row of CatalogQuery.
