@@ -109,8 +109,8 @@ ALLOCATIONS := ^Test(Steady|ClientCannotFillMemory|SharedStatementsCountOnce|Sea
 test-allocations:
 	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./session ./route
 
-# These session tests repeat one conversation in many variations, which the race detector makes up to
-# three times as slow. Other tests take the same paths with it, and make torture runs these with it too.
+# These session tests repeat one conversation in many variations, which the race detector makes
+# slower. Other tests take the same paths with it, and make torture runs these with it too.
 SWEEPS := ^Test(Scenes|RandomSessions(With.*|OverTLS)|FatalErrorWhileTransactionMoves|Hostile(Server|Clients)|AuthMatrix|HBAMatchesPostgreSQL|LongRequestInFollowerTxn|LongStatements|StatementIsPreparedAtItsPlace|SameAsDirectInCorners|TLSModes)$$
 test-sweeps:
 	go test -vet=off -timeout 20m -run '$(SWEEPS)' ./session

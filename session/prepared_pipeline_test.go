@@ -86,7 +86,7 @@ func TestStatementOutlivesItsRole(t *testing.T) {
 	r.sendBatch(parse("s", "select current_user"))
 	r.mustRun("reset role")
 	mustExec(t, connectDirect(t, c.Leader()), "drop role brief")
-	p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+	p.dialRaw(t, nil).deallocateOnLeader()
 	r.mustRun("begin", holdLeaderConn)
 	r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow postgres", "CommandComplete SELECT 1", "ReadyForQuery T")
 }

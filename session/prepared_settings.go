@@ -234,9 +234,9 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 // prepareFirstStatement prepares the batch's first statement in a separate round trip, in two cases. An error
 // other than a cancellation is ignored, because the batch raises it again.
 //
-//   - It may write and needs its original settings. Behind the query that restores them, a procedure could
-//     not commit on PostgreSQL 18.
-//   - The role has changed. If the current one may not use the statement's schemas, the original one is tried.
+//   - The statement may write, and a setting has changed since the client's Parse. Restoring the setting takes
+//     a SELECT. If that ran in the same implicit transaction, a CALL could not COMMIT on PostgreSQL 18.
+//   - The session's role has changed. If the current role lacks USAGE on a schema, the original role is tried.
 func (s *session) prepareFirstStatement() error {
 	c := &s.cycle
 	if s.txnStatus == wire.Failed || c.nextUnsent == len(c.steps) || s.serverConn.Statements.Own != nil {

@@ -8,6 +8,12 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
+// deallocateOnLeader drops the statements of a leader connection, so that the proxy must prepare them again.
+func (r *rawClient) deallocateOnLeader() {
+	r.t.Helper()
+	r.mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+}
+
 // TestParameterTypesAreKept changes a column's type after a statement was described. The client still sends
 // its parameter in the binary format of the first type, which the new type would read as another number.
 func TestParameterTypesAreKept(t *testing.T) {
@@ -34,7 +40,7 @@ func TestParameterTypesAreKept(t *testing.T) {
 			r.mustRun(tc.set)
 		}
 		tc.migrate.mustRun("alter table amounts alter v type real")
-		p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+		p.dialRaw(t, nil).deallocateOnLeader()
 		got := r.sendBatch(&pgproto3.Bind{PreparedStatement: tc.statement, ParameterFormatCodes: []int16{1}, Parameters: [][]byte{{0, 0, 0, 5}}}, execute("", 0))
 		if row := direct.firstRow("table amounts"); row != "5" {
 			t.Errorf("%s: stored %s after %q", tc.name, row, got)
@@ -144,7 +150,7 @@ func TestStatementKeepsRoleWithoutPgRoles(t *testing.T) {
 	r.mustRun(`set role "A ""b"`)
 	r.sendBatch(parse("s", "select * from own.t where txid_current() > 0"))
 	r.mustRun("set role other")
-	p.dialRaw(t, map[string]string{"user": "app"}).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+	p.dialRaw(t, map[string]string{"user": "app"}).deallocateOnLeader()
 	r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
 
 	for _, begin := range [][]string{{"begin"}, {"begin read only"}, {"begin", holdLeaderConn}} {
@@ -153,7 +159,7 @@ func TestStatementKeepsRoleWithoutPgRoles(t *testing.T) {
 			r.mustRun(`set role "A ""b"`)
 			r.sendBatch(parse("read", "table own.t"))
 			r.mustRun("set role other")
-			p.dialRaw(t, map[string]string{"user": "app"}).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+			p.dialRaw(t, map[string]string{"user": "app"}).deallocateOnLeader()
 			r.mustRun(begin...)
 			r.expect(messageTurn(bind("", "read"), execute("", 0), sync), "BindComplete", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery T")
 			r.expectRow("select current_user", "other")
@@ -177,13 +183,13 @@ func TestStatementKeepsItsEncoding(t *testing.T) {
 	p.dialRaw(t, map[string]string{"client_encoding": "LATIN1"}).sendBatch(parse("text", length))
 	run(r, "text")
 	r.mustRun("set client_encoding = LATIN1")
-	p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+	p.dialRaw(t, nil).deallocateOnLeader()
 	run(r, "text")
 	run(r, "names")
 	r.expectRow("show client_encoding", "LATIN1")
 
 	r.exchange(rawTurn(runExtended("set client_encoding = UTF8"), wireBytes(parse("pipelined", length), sync)))
-	p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+	p.dialRaw(t, nil).deallocateOnLeader()
 	if got := r.exchange(rawTurn(runExtended("set client_encoding = LATIN1"), wireBytes(bind("", "pipelined"), execute("", 0), sync))); !slices.Contains(got, "DataRow 1") {
 		t.Errorf("in pipelines: %q", got)
 	}
@@ -206,9 +212,9 @@ func TestSameTextUnderLocalPaths(t *testing.T) {
 	}
 }
 
-// TestStatementKeepsRoleOfItsTransaction prepares statements after a SET ROLE that has not been committed. The
+// TestStatementPreparedAfterSetRole prepares statements after a SET ROLE that has not been committed. The
 // login role cannot resolve their names.
-func TestStatementKeepsRoleOfItsTransaction(t *testing.T) {
+func TestStatementPreparedAfterSetRole(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, `create role acme; create role app login noinherit in role acme;
 		create schema authorization acme create table t (i int) grant all on t to acme`, withOneConnection)
@@ -222,7 +228,7 @@ func TestStatementKeepsRoleOfItsTransaction(t *testing.T) {
 	} {
 		r := p.dialRaw(t, map[string]string{"user": "app"})
 		r.runConversation(append(turns, query("set role acme")))
-		p.dialRaw(t, map[string]string{"user": "app"}).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+		p.dialRaw(t, map[string]string{"user": "app"}).deallocateOnLeader()
 		if got := r.sendBatch(bind("", "s"), execute("", 0)); !slices.Contains(got, "CommandComplete INSERT 0 1") {
 			t.Errorf("%s: %q", name, got)
 		}
@@ -245,7 +251,7 @@ func TestStatementFollowsTenantRole(t *testing.T) {
 		for _, tenant := range []string{"a", "b"} {
 			for _, sql := range enter {
 				if r.mustRun(strings.ReplaceAll(sql, "?", tenant)); sql == "commit" {
-					p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+					p.dialRaw(t, nil).deallocateOnLeader()
 				}
 			}
 			if tenant == "a" {
@@ -253,7 +259,7 @@ func TestStatementFollowsTenantRole(t *testing.T) {
 				continue
 			}
 			if name != "transaction" {
-				p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+				p.dialRaw(t, nil).deallocateOnLeader()
 			}
 			migration.mustRun("begin", "lock a.t")
 			if got := r.sendBatch(bind("", "s"), execute("", 0)); !slices.Contains(got, "DataRow b") {
@@ -274,7 +280,7 @@ func TestCancelOfSeparateParse(t *testing.T) {
 		r := p.dialRaw(t, nil)
 		r.sendBatch(parse("s", "delete from locked"))
 		r.mustRun("set role other")
-		p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "deallocate all", "commit")
+		p.dialRaw(t, nil).deallocateOnLeader()
 		r.mustRun(begin...)
 		migration.mustRun("begin", "lock locked")
 		_, _ = r.conn.Write(wireBytes(bind("", "s"), execute("", 0), sync))

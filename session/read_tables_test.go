@@ -88,7 +88,6 @@ func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 	eventual.expectValueOnNode(true, "SELECT count(*) FROM hot", "0") // control: the follower is stale
 }
 
-// A token may point into the unflushed WAL of an open transaction, which the stream does not carry.
 // TestTablesBehindUnusualSyntax reads a changed table in ways that name it where few statements do.
 func TestTablesBehindUnusualSyntax(t *testing.T) {
 	t.Parallel()
@@ -138,6 +137,7 @@ func TestLeaderOnlyValuesInFunctions(t *testing.T) {
 	r.expectValueOnNode(false, "SELECT (-# 0) IS NULL", "t")
 }
 
+// A token may point into the unflushed WAL of an open transaction, which the stream does not carry.
 func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 	t.Parallel()
 	c, p := startWithStalledFollower(t, useDefaultWait)
