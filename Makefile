@@ -111,9 +111,10 @@ test-allocations:
 
 # These session tests repeat one conversation in many variations, which the race detector makes
 # slower. Other tests take the same paths with it, and make torture runs these with it too.
+# They run one at a time, because tests with timeouts share the two cores.
 SWEEPS := ^Test(Scenes|RandomSessions(With.*|OverTLS)|FatalErrorWhileTransactionMoves|Hostile(Server|Clients)|AuthMatrix|HBAMatchesPostgreSQL|LongRequestInFollowerTxn|LongStatements|StatementIsPreparedAtItsPlace|SameAsDirectInCorners|TLSModes)$$
 test-sweeps:
-	go test -vet=off -timeout 20m -run '$(SWEEPS)' ./session
+	go test -vet=off -parallel 1 -timeout 30m -run '$(SWEEPS)' ./session
 
 # The session tests that depend most on socket I/O run a second time on io_uring.
 IO_URING := ^Test(QueryThroughProxy|RawProtocol|Token|Cancel|SameAsDirect|ShortcutChangesNothing|ShortcutInterrupted|ClientGone|HalfClosed|ClientThatDoesNotRead|NotifiedWhileIdle|TLSWithLibpq|HandOver|Drain)$$
