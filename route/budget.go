@@ -1,7 +1,5 @@
 package route
 
-import "slices"
-
 // Statements are classified on an event loop, which serves other clients too. One pass over a text
 // is linear and needs no memory. All other work is counted, and a text that exceeds its budget is
 // assumed to do anything.
@@ -14,29 +12,7 @@ const (
 	bytesPerWork = 32
 	// maxSource is the length of the longest function source or DO block that is analyzed.
 	maxSource = 4 << 20
-	// maxSchemaSources is the total length of the sources that are analyzed for one private schema, or for
-	// all other schemas. A limit for the whole catalog would let one tenant use up another's.
-	maxSchemaSources = 64 << 20
 )
-
-// longestAnalyzedSources returns, for each schema whose sources exceed maxSchemaSources, the length up to
-// which they fit. The longest are left out, so that a few huge functions do not affect the others.
-func longestAnalyzedSources(rows [][]string) map[string]int {
-	lengths, longest := make(map[string][]int), make(map[string]int)
-	for _, row := range rows {
-		if n := len(row[colText]); n > 0 && n <= maxSource {
-			lengths[privateSchemaOf(row)] = append(lengths[privateSchemaOf(row)], n)
-		}
-	}
-	for schema, list := range lengths {
-		slices.Sort(list)
-		total := 0
-		if i := slices.IndexFunc(list, func(n int) bool { total += n; return total > maxSchemaSources }); i >= 0 {
-			longest[schema] = list[i] - 1
-		}
-	}
-	return longest
-}
 
 // budget counts the work that has been done on a text.
 type budget struct{ spent int }

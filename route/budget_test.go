@@ -88,7 +88,7 @@ func TestFunctionChains(t *testing.T) {
 			rows = append(rows, []string{"function", fmt.Sprint("f", i), "s", "q", source(i)})
 		}
 		slices.Reverse(rows[:3])
-		b, err := newCatalogBuilder(rows, nil)
+		b, err := newCatalogBuilder(rows, nil, maxCatalogNames)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -120,7 +120,7 @@ func TestLongCycle(t *testing.T) {
 		for i := 1; i <= n; i++ {
 			rows = append(rows, []string{"function", fmt.Sprint("f", i), "s", "q17", fmt.Sprintf("SELECT f%[1]d(), f%[2]d() AS recent /* %[3]d */"+own, i-1, i+1, i)})
 		}
-		b, err := newCatalogBuilder(rows, nil)
+		b, err := newCatalogBuilder(rows, nil, maxCatalogNames)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -130,27 +130,6 @@ func TestLongCycle(t *testing.T) {
 		}
 		if got := Classify([]byte("TABLE recent"), true, c); got.Kind != Read || got.Pin != PinNone {
 			t.Errorf("%s: the other tenant's view: %+v", name, got)
-		}
-	}
-}
-
-func TestLongestSourcesOfCatalogAreNotAnalyzed(t *testing.T) {
-	rows := [][]string{{"function", "short", "s", "q", "select 1"}}
-	long := "select 1 /*" + strings.Repeat("x", 3<<20) + "*/"
-	rows = append(rows, []string{"function", "of_other_tenant", "s", "q16385", long})
-	for _, c := range []struct {
-		functions int
-		pin       Pin
-	}{{20, PinNone}, {2, PinUnread}} {
-		for range c.functions {
-			rows = append(rows, []string{"function", "long", "s", "q", long})
-		}
-		catalog, err := NewCatalog(rows)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if long, short := Classify([]byte("select long()"), true, catalog), Classify([]byte("select short(), of_other_tenant()"), true, catalog); long.Pin != c.pin || short.Kind != Read {
-			t.Errorf("%d sources: long has pin %q, short has kind %v", len(rows), long.Pin, short.Kind)
 		}
 	}
 }

@@ -140,12 +140,47 @@ WITH RECURSIVE named AS MATERIALIZED (
   SELECT objid AS oid FROM dependent WHERE classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass
 ), held_function AS (
   SELECT objid AS oid FROM dependent WHERE classid = 'pg_catalog.pg_proc'::pg_catalog.regclass
+), large_tree AS NOT MATERIALIZED (
+  -- Objects with a parse tree that is too large or too deep to print. The attempt could exceed the
+  -- server's stack or the limit on a row, and so fail the query for all objects.
+  SELECT of_relation, oid FROM (
+    SELECT true, ev_class, pg_catalog.concat(ev_qual, ev_action) FROM pg_catalog.pg_rewrite
+    WHERE oid >= 16384 AND ev_class IN (SELECT oid FROM relation)
+    UNION ALL
+    SELECT true, polrelid, pg_catalog.concat(polqual, polwithcheck) FROM pg_catalog.pg_policy WHERE polrelid IN (SELECT oid FROM relation)
+    UNION ALL
+    SELECT true, adrelid, adbin::text FROM pg_catalog.pg_attrdef WHERE adrelid IN (SELECT oid FROM relation)
+    UNION ALL
+    SELECT true, conrelid, conbin::text FROM pg_catalog.pg_constraint WHERE contype = 'c' AND conrelid IN (SELECT oid FROM relation)
+    UNION ALL
+    SELECT false, oid, conbin::text FROM pg_catalog.pg_constraint WHERE contype = 'c' AND contypid > 0
+    UNION ALL
+    SELECT false, oid, pg_catalog.concat(prosqlbody, proargdefaults) FROM pg_catalog.pg_proc
+    WHERE oid >= 16384 AND (prosqlbody IS NOT NULL OR proargdefaults IS NOT NULL)) AS trees(of_relation, oid, tree)
+  -- Each node is in braces, and a name's braces follow a backslash.
+  WHERE CASE WHEN pg_catalog.octet_length(tree) > 32 << 20 THEN true
+    WHEN pg_catalog.octet_length(tree) - pg_catalog.octet_length(pg_catalog.replace(tree, '{', '')) <= 2000 THEN false
+    ELSE 2000 < ANY (
+      SELECT pg_catalog.sum(CASE WHEN brace = '{' THEN 1 ELSE -1 END) OVER (ORDER BY i)
+      FROM pg_catalog.string_to_table(pg_catalog.regexp_replace(tree, '\\.|[^{}\\]+', '', 'g'), NULL) WITH ORDINALITY AS braces(brace, i)) END
+), large_relation AS MATERIALIZED (
+  SELECT DISTINCT oid FROM large_tree WHERE of_relation
+), large_code AS MATERIALIZED (
+  -- Functions, and constraints of domains.
+  SELECT oid FROM large_tree WHERE NOT of_relation
+  UNION SELECT oid FROM pg_catalog.pg_proc WHERE oid >= 16384 AND pg_catalog.octet_length(prosrc) > 4 << 20 -- maxSource in budget.go
+), unprinted AS MATERIALIZED (
+  -- Relations whose expressions are left out, and the mark that says why.
+  SELECT oid, 'held' AS mark FROM held UNION SELECT oid, 'large' FROM large_relation
+), unprinted_rule AS MATERIALIZED (
+  SELECT oid, ev_class, 'held' AS mark FROM pg_catalog.pg_rewrite WHERE oid IN (SELECT oid FROM held_rule)
+  UNION SELECT oid, ev_class, 'large' FROM pg_catalog.pg_rewrite WHERE ev_class IN (SELECT oid FROM large_relation)
 ), counted AS (
   -- Relations whose writes may call nextval: through a default, an identity column, a trigger or a
   -- rule, or because they are views or foreign tables. Most foreign key triggers only read.
   SELECT c.oid FROM relation c JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid WHERE a.attidentity <> ''
   UNION SELECT c.oid FROM relation c JOIN pg_catalog.pg_attrdef d ON d.adrelid = c.oid
-  WHERE CASE WHEN c.oid IN (SELECT oid FROM held) THEN true
+  WHERE CASE WHEN c.oid IN (SELECT oid FROM unprinted) THEN true
     ELSE pg_catalog.pg_get_expr(d.adbin, d.adrelid) LIKE '%nextval(%' END OR EXISTS ( -- or the default calls a user-defined function
     SELECT FROM pg_catalog.pg_depend f
     WHERE f.classid = 'pg_catalog.pg_attrdef'::regclass AND f.objid = d.oid AND f.refclassid = 'pg_catalog.pg_proc'::regclass)

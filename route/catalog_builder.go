@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
@@ -33,7 +32,7 @@ type catalogBuilder struct {
 	columnCallable   map[string]bool
 	builtinFunctions []string // names of the functions in pg_catalog
 	rules            ruleGraph
-	longestSources   map[string]int // see longestAnalyzedSources
+	limits           sourceLimits
 	schemas          schemaGraph
 
 	conversions   map[string]effect // for each type, the side effects of converting a value to it
@@ -60,7 +59,7 @@ type source struct {
 
 // NewCatalog builds a Catalog from the rows of CatalogQuery.
 func NewCatalog(rows [][]string) (*Catalog, error) {
-	b, err := newCatalogBuilder(rows, nil)
+	b, err := newCatalogBuilder(rows, nil, maxCatalogNames)
 	if err != nil {
 		return nil, err
 	}
@@ -68,15 +67,22 @@ func NewCatalog(rows [][]string) (*Catalog, error) {
 }
 
 // newCatalogBuilder returns a builder that has parsed the rows.
-func newCatalogBuilder(rows [][]string, loadedRelations map[string]struct{}) (*catalogBuilder, error) {
-	b := &catalogBuilder{Catalog: newCatalog(), columnCallable: make(map[string]bool)}
-	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
-	b.schemas = schemaGraph{oids: make(map[string]string), exposed: make(map[string]map[string]bool)}
-	b.sourceWrites, b.loadedNames = make(map[string]bool), loadedRelations
+func newCatalogBuilder(rows [][]string, loadedRelations map[string]struct{}, maxNames int) (*catalogBuilder, error) {
 	if i := slices.IndexFunc(rows, func(row []string) bool { return len(row) != columnCount }); i >= 0 {
 		return nil, fmt.Errorf("catalog: row %d has %d columns, want %d", i, len(rows[i]), columnCount)
 	}
-	b.longestSources = longestAnalyzedSources(rows)
+	b, err := parseCatalogRows(rows, loadedRelations, newSourceLimits(rows, maxNames))
+	if err == nil && b.limits.hasTooManyNames() {
+		return parseCatalogRows(rows, loadedRelations, b.limits.withFairShares())
+	}
+	return b, err
+}
+
+func parseCatalogRows(rows [][]string, loadedRelations map[string]struct{}, limits sourceLimits) (*catalogBuilder, error) {
+	b := &catalogBuilder{Catalog: newCatalog(), columnCallable: make(map[string]bool), limits: limits}
+	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
+	b.schemas = schemaGraph{oids: make(map[string]string), exposed: make(map[string]map[string]bool)}
+	b.sourceWrites, b.loadedNames = make(map[string]bool), loadedRelations
 	for _, row := range rows {
 		if err := b.addRow(row); err != nil {
 			return nil, err
@@ -103,23 +109,6 @@ func (b *catalogBuilder) build() *Catalog {
 	}
 	b.builtin.relations, b.builtin.operators, b.builtin.loadedNames = fallbackCatalog.relations, fallbackCatalog.operators, fallbackCatalog.loadedNames
 	return b.Catalog
-}
-
-// privateSchemaOf returns the OID of the schema of a row that has a source, or "" if that is not private.
-func privateSchemaOf(row []string) string {
-	return strings.TrimLeftFunc(row[colDetail], unicode.IsLetter)
-}
-
-// analyze analyzes the source in a row, if the budget of its schema covers it.
-func (b *catalogBuilder) analyze(row []string, otherLanguage bool) body {
-	if longest, limited := b.longestSources[privateSchemaOf(row)]; limited && len(row[colText]) > longest {
-		return unanalyzedBody
-	}
-	text := row[colText]
-	if row[colKind] == "fires" { // a write runs the rule's actions, not its CREATE
-		text = strings.TrimPrefix(text, "CREATE RULE ")
-	}
-	return analyzeFunctionSource(text, otherLanguage)
 }
 
 // addRow parses one row of CatalogQuery.
@@ -152,7 +141,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		}
 		b.mergeEffect(b.relations, row[colName], e)
 	case "view", "policy", "domain": // row[colText] is the object's defining query, and row[colDetail] its schema if that is private
-		body := b.analyze(row, false)
+		body := b.limits.analyze(row)
 		b.queries = append(b.queries, definitionQuery{row: row, code: body.code})
 		if row[colKind] == "view" { // a write to the view may reach its base tables
 			b.writeSources = append(b.writeSources, source{name: row[colName], body: body, schema: row[colDetail]})
@@ -164,7 +153,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
 	case "fires": // row[colText] is code that runs when the relation is written
-		b.writeSources = append(b.writeSources, source{name: row[colName], body: b.analyze(row, false), schema: row[colDetail]})
+		b.writeSources = append(b.writeSources, source{name: row[colName], body: b.limits.analyze(row), schema: row[colDetail]})
 	case "private": // row[colDetail] is the OID of a schema that PUBLIC cannot use
 		b.schemas.oids[row[colName]] = row[colDetail]
 	case "exposes": // an object in the schema row[colDetail] is bound to one in the private schema row[colName]
@@ -207,6 +196,7 @@ func volatilityEffect(volatility string, reason Reason) effect {
 //	u  can be called like a column of another value
 //	p  an aggregate, or another name for an IMMUTABLE built-in function
 //	h  its source could not be read because of a lock
+//	l  its source is too large to be printed
 //	e  SECURITY DEFINER
 //
 // The letters are followed by the OID of the function's schema, if that is private.
@@ -221,7 +211,7 @@ func (b *catalogBuilder) addFunction(row []string) {
 		b.mergeEffect(b.functions, function, builtinEffect(function, row[colMark]))
 		return
 	}
-	body := b.analyze(row, is("o"))
+	body := b.limits.analyze(row)
 	_, listed := harmlessInExtensions[function]
 	e, ok := effectOverride(function)
 	if is("x") && !e.lasting && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
@@ -236,7 +226,7 @@ func (b *catalogBuilder) addFunction(row []string) {
 	if is("h") {
 		e = e.merge(unknownEffect)
 	}
-	hasText := strings.TrimSpace(row[colText]) != ""
+	hasText := strings.TrimSpace(row[colText]) != "" || is("l")
 	e.nextval = e.nextval || !hasText && row[colMark] == "v" // a volatile C function
 	// Only a C function that is declared STABLE or IMMUTABLE is trusted like a built-in one.
 	e.userCode = e.userCode || !is("s") && (row[colMark] == "v" || hasText)

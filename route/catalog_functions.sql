@@ -16,11 +16,12 @@ SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provol
        || CASE WHEN p.renames_builtin THEN 'p' ELSE '' END
        || CASE WHEN p.compiled OR p.builtin THEN '' ELSE 'q' END
        || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN 'h' ELSE '' END
+       || CASE WHEN p.oid IN (SELECT oid FROM large_code) THEN 'l' ELSE '' END
        || CASE WHEN p.compiled OR p.prolang IN (SELECT oid FROM pg_catalog.pg_language WHERE lanname IN ('sql', 'plpgsql'))
           THEN '' ELSE 'o' END
        || CASE WHEN p.oid < 16384 AND NOT p.builtin THEN 's' ELSE '' END
        || CASE WHEN p.prosecdef THEN 'e' ELSE '' END || p.scope AS detail,
-       CASE WHEN p.builtin THEN '' ELSE
+       CASE WHEN p.builtin OR p.oid IN (SELECT oid FROM large_code) THEN '' ELSE
          CASE WHEN p.compiled OR p.prokind = 'a' THEN '' ELSE p.prosrc END
          || ' ' || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN ''
                    ELSE coalesce(pg_catalog.pg_get_function_sqlbody(p.oid), '') END
@@ -40,14 +41,16 @@ UNION ALL
 SELECT 'converted', pg_catalog.getdatabaseencoding()::text, '', '', '' WHERE pg_catalog.getdatabaseencoding() LIKE ANY (ARRAY['EUC%', 'MULE%'])
 -- CHECK constraints of domains.
 UNION ALL
-SELECT 'domain', t.typname::text, '', n.scope, 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0)
+SELECT 'domain', t.typname::text, CASE WHEN c.oid IN (SELECT oid FROM large_code) THEN 'large' ELSE '' END, n.scope,
+       CASE WHEN c.oid IN (SELECT oid FROM large_code) THEN '' ELSE 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0) END
 FROM pg_catalog.pg_constraint c
 JOIN pg_catalog.pg_type t ON t.oid = c.contypid
 JOIN named n ON n.oid = t.typnamespace
 WHERE c.contypid > 0 AND c.contype = 'c' AND NOT n.builtin
 -- Defaults of domains.
 UNION ALL
-SELECT 'domain', t.typname::text, '', n.scope, 'SELECT ' || t.typdefault
+SELECT 'domain', t.typname::text, CASE WHEN pg_catalog.octet_length(t.typdefault) > 4 << 20 THEN 'large' ELSE '' END, n.scope,
+       CASE WHEN pg_catalog.octet_length(t.typdefault) > 4 << 20 THEN '' ELSE 'SELECT ' || t.typdefault END
 FROM pg_catalog.pg_type t
 JOIN named n ON n.oid = t.typnamespace
 JOIN pg_catalog.pg_depend d ON d.classid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.objid = t.oid

@@ -58,7 +58,7 @@ const everyRelation = "WHERE true"
 // their names instead of a Catalog. The caller must then fetch those relations and call NewPart
 // again.
 func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Catalog, more []string, err error) {
-	b, err := newCatalogBuilder(rows, asked)
+	b, err := newCatalogBuilder(rows, asked, maxCatalogNames)
 	if err != nil {
 		return nil, nil, err
 	}

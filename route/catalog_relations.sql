@@ -13,15 +13,15 @@ JOIN pg_catalog.pg_inherits i ON i.inhparent = parent.oid
 JOIN permanent child ON child.oid = i.inhrelid
 -- Queries that run when a relation is read.
 UNION ALL
-SELECT 'view', c.relname::text, CASE WHEN r.oid IS NULL THEN '' ELSE 'held' END, c.scope,
+SELECT 'view', c.relname::text, coalesce(r.mark, ''), c.scope,
        CASE WHEN r.oid IS NULL THEN coalesce(pg_catalog.pg_get_viewdef(c.oid), '') ELSE '' END
 FROM relation c
-LEFT JOIN (SELECT DISTINCT ev_class AS oid FROM pg_catalog.pg_rewrite WHERE oid IN (SELECT oid FROM held_rule)) r ON r.oid = c.oid
+LEFT JOIN (SELECT DISTINCT ev_class AS oid, mark FROM unprinted_rule) r ON r.oid = c.oid
 WHERE c.relkind = 'v' -- all views
 UNION ALL
-SELECT 'policy', relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END, c.scope,
+SELECT 'policy', relname::text, coalesce(h.mark, ''), c.scope,
        CASE WHEN h.oid IS NULL THEN 'SELECT ' || pg_catalog.pg_get_expr(p.polqual, p.polrelid) ELSE '' END
-FROM pg_catalog.pg_policy p JOIN relation c ON c.oid = p.polrelid LEFT JOIN held h ON h.oid = p.polrelid
+FROM pg_catalog.pg_policy p JOIN relation c ON c.oid = p.polrelid LEFT JOIN unprinted h ON h.oid = p.polrelid
 WHERE p.polcmd IN ('r', '*') AND p.polqual IS NOT NULL
 -- Functions that the planner runs. See plannerCalls in tables.go, which is substituted here.
 UNION ALL
@@ -36,25 +36,25 @@ JOIN relation c ON c.oid = t.tgrelid
 JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
 WHERE NOT t.tgisinternal AND t.tgenabled <> 'D'
 UNION ALL
-SELECT 'fires', c.relname::text, CASE WHEN r.oid IN (SELECT oid FROM held_rule) THEN 'held' ELSE '' END, c.scope,
-       CASE WHEN r.oid IN (SELECT oid FROM held_rule) THEN '' ELSE pg_catalog.pg_get_ruledef(r.oid) END
-FROM pg_catalog.pg_rewrite r JOIN relation c ON c.oid = r.ev_class
+SELECT 'fires', c.relname::text, coalesce(h.mark, ''), c.scope,
+       CASE WHEN h.oid IS NULL THEN pg_catalog.pg_get_ruledef(r.oid) ELSE '' END
+FROM pg_catalog.pg_rewrite r JOIN relation c ON c.oid = r.ev_class LEFT JOIN unprinted_rule h ON h.oid = r.oid
 WHERE r.ev_type <> '1'
 UNION ALL
-SELECT 'fires', c.relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END, c.scope,
+SELECT 'fires', c.relname::text, coalesce(h.mark, ''), c.scope,
        CASE WHEN h.oid IS NULL THEN coalesce(pg_catalog.pg_get_expr(d.adbin, d.adrelid), '') ELSE '' END
-FROM pg_catalog.pg_attrdef d JOIN relation c ON c.oid = d.adrelid LEFT JOIN held h ON h.oid = d.adrelid
+FROM pg_catalog.pg_attrdef d JOIN relation c ON c.oid = d.adrelid LEFT JOIN unprinted h ON h.oid = d.adrelid
 UNION ALL
-SELECT 'fires', c.relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END, c.scope,
+SELECT 'fires', c.relname::text, coalesce(h.mark, ''), c.scope,
        CASE WHEN h.oid IS NULL THEN coalesce(pg_catalog.pg_get_expr(k.conbin, k.conrelid), '') ELSE '' END
-FROM pg_catalog.pg_constraint k JOIN relation c ON c.oid = k.conrelid LEFT JOIN held h ON h.oid = k.conrelid
+FROM pg_catalog.pg_constraint k JOIN relation c ON c.oid = k.conrelid LEFT JOIN unprinted h ON h.oid = k.conrelid
 WHERE k.contype = 'c'
 -- The policies that apply to writes.
 UNION ALL
-SELECT 'fires', c.relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END, c.scope,
+SELECT 'fires', c.relname::text, coalesce(h.mark, ''), c.scope,
        CASE WHEN h.oid IS NULL THEN pg_catalog.concat_ws(' ', pg_catalog.pg_get_expr(p.polqual, p.polrelid),
          pg_catalog.pg_get_expr(p.polwithcheck, p.polrelid)) ELSE '' END
-FROM pg_catalog.pg_policy p JOIN relation c ON c.oid = p.polrelid LEFT JOIN held h ON h.oid = p.polrelid
+FROM pg_catalog.pg_policy p JOIN relation c ON c.oid = p.polrelid LEFT JOIN unprinted h ON h.oid = p.polrelid
 WHERE p.polcmd <> 'r'
 -- Functions in index expressions and predicates, partition keys and WHEN conditions of triggers.
 UNION ALL

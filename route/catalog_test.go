@@ -128,7 +128,7 @@ func TestSettledEffects(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 10 {
 		rng.Shuffle(len(rows), func(i, j int) { rows[i], rows[j] = rows[j], rows[i] })
-		b, err := newCatalogBuilder(rows, nil)
+		b, err := newCatalogBuilder(rows, nil, maxCatalogNames)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -49,6 +49,7 @@ func TestServers(t *testing.T) {
 	t.Run("Unrecognized", func(t *testing.T) { testUnrecognized(t, bare) })
 	t.Run("PlannerCode", func(t *testing.T) { testPlannerCode(t, bare) })
 	t.Run("PrivateSchemas", func(t *testing.T) { testPrivateSchemas(t, bare) })
+	t.Run("Unprintable", func(t *testing.T) { testUnprintable(t, bare) })
 	t.Run("Encodings", func(t *testing.T) { testEncodings(t, leader) })
 	t.Run("Held", func(t *testing.T) { testLockedRelations(t, leader, connect(t, c.Leader())) })
 	t.Run("Timely", func(t *testing.T) { testTimelyLiterals(t, leader) })

@@ -1,10 +1,10 @@
 package definitions
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/lsnproxy/lsnproxy/route"
@@ -61,9 +61,9 @@ func cacheCatalog(newest cachedCatalog) {
 	catalogCache.Lock()
 	defer catalogCache.Unlock()
 	others := slices.DeleteFunc(catalogCache.all, func(b cachedCatalog) bool { return b.digest == newest.digest })
-	all, bytes := slices.Insert(others, 0, newest), 0
+	all, size := slices.Insert(others, 0, newest), 0
 	for i, b := range all {
-		if bytes += b.bytes; i == maxCachedCatalogs || bytes > maxCachedCatalogBytes {
+		if size += b.bytes; i == maxCachedCatalogs || size > maxCachedCatalogBytes {
 			all = slices.Delete(all, i, len(all))
 			break
 		}
@@ -75,15 +75,19 @@ func cacheCatalog(newest cachedCatalog) {
 type digest [sha256.Size]byte
 
 func hashRows(rows [][]string) digest {
-	coded := make([]string, len(rows))
+	hashes := make([]digest, len(rows))
 	var b []byte
 	for i, row := range rows {
 		b = binary.AppendUvarint(b[:0], uint64(len(row)))
 		for _, value := range row {
 			b = append(binary.AppendUvarint(b, uint64(len(value))), value...)
 		}
-		coded[i] = string(b)
+		hashes[i] = sha256.Sum256(b)
 	}
-	slices.Sort(coded)
-	return sha256.Sum256([]byte(strings.Join(coded, "")))
+	slices.SortFunc(hashes, func(a, b digest) int { return bytes.Compare(a[:], b[:]) })
+	all := sha256.New()
+	for i := range hashes {
+		all.Write(hashes[i][:])
+	}
+	return digest(all.Sum(nil))
 }
