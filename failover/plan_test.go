@@ -257,7 +257,7 @@ func runRandomHistory(rt *rapid.T, j failureReporter, injectBug func(*Input)) {
 	w.injectBug = injectBug
 	w.applyRandomEvents(rt, 11)
 	for _, s := range w.servers {
-		s.up, s.frozen, s.slow = true, false, false
+		s.up, s.frozen, s.slow, s.starting = true, false, false, false
 	}
 	w.advance(0)
 	if last := w.runUntilStable(); w.decree.Leader == "" && !last.Blocked {
