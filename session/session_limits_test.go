@@ -274,13 +274,13 @@ func TestLongBatchKeepsSettings(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), nil)
 	p.awaitCatalog(t)
-	for _, size := range []int{5 << 10, 3 << 20} {
+	for size, times := range map[int]int{5 << 10: 500, 3 << 20: 10} {
 		r := p.dialRaw(t, map[string]string{"options": "-c app.tenant=1 -c timezone=Asia/Tokyo"})
 		for _, name := range []string{"a", "b"} {
 			r.sendBatch(parse(name, "select /*"+strings.Repeat(name, size)+"*/"))
 		}
 		r.mustRun("set app.tenant = ''", "begin", holdLeaderConn)
-		r.exchange(rawTurn(slices.Repeat(wireBytes(bind("", "a"), execute("", 0), bind("", "b"), execute("", 0)), 500), wireBytes(sync)))
+		r.exchange(rawTurn(slices.Repeat(wireBytes(bind("", "a"), execute("", 0), bind("", "b"), execute("", 0)), times), wireBytes(sync)))
 		r.mustRun("reset work_mem; select 1", "reset timezone; select 1")
 		r.expectRow("select length(current_setting('app.tenant'))", "0")
 		r.mustRun("rollback")

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -33,7 +35,7 @@ func runSwitchovers(t *testing.T, times int) {
 	if out, err := pgbench("-i", "-q", "-s", "4").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	load := pgbench("-c", "16", "-j", "2", "-T", "3600", "-l", "--log-prefix=load")
+	load := pgbench("-n", "-c", "16", "-j", "2", "-T", "3600", "-l", "--log-prefix=load")
 	var output strings.Builder
 	load.Stdout, load.Stderr = &output, &output
 	pgtest.Must(t, load.Start())
@@ -42,13 +44,23 @@ func runSwitchovers(t *testing.T, times int) {
 	go func() { ended <- load.Wait() }()
 	defer func() { _ = load.Process.Kill() }()
 
-	for done := 0; done < times; {
-		time.Sleep(time.Second)
-		select {
-		case err := <-ended:
-			t.Fatalf("pgbench ended after %d switchovers: %v\n%s", done, err, output.String())
-		default:
+	committed := 0
+	awaitTransactions := func(switchovers int) {
+		before := committed
+		for deadline := time.Now().Add(time.Minute); committed < before+200; time.Sleep(200 * time.Millisecond) {
+			select {
+			case err := <-ended:
+				t.Fatalf("pgbench ended after %d switchovers: %v\n%s", switchovers, err, output.String())
+			default:
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("only %d transactions after %d switchovers", committed-before, switchovers)
+			}
+			committed = countPgbenchTransactions(t, f.Members[0].ClientAddr)
 		}
+	}
+	for done := 0; done < times; {
+		awaitTransactions(done)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		if f.CheckReady(ctx, 2) == nil {
 			m := f.Members[done%3] // any proxy accepts the command, not only the coordinator
@@ -61,21 +73,28 @@ func runSwitchovers(t *testing.T, times int) {
 			if err != nil {
 				t.Errorf("switchover %d: %v\n%s", done+1, err, out)
 			}
-			done++
+			done, committed = done+1, countPgbenchTransactions(t, f.Members[0].ClientAddr)
 		}
 		cancel()
 	}
-	time.Sleep(time.Second)
+	awaitTransactions(times)
 	_ = load.Process.Signal(syscall.SIGTERM) // a background job inherits that SIGINT is ignored
 	<-ended
 	if strings.Contains(output.String(), "ERROR") || strings.Contains(output.String(), "aborted") || strings.Contains(output.String(), "FATAL") {
 		t.Errorf("clients got errors:\n%s", output.String())
 	}
-	count, longest := readPgbenchLogs(t, load.Dir)
-	if count < 100 {
-		t.Errorf("only %d transactions", count)
-	}
-	t.Logf("%d switchovers, %d transactions, the longest took %v", times, count, longest)
+	_, longest := readPgbenchLogs(t, load.Dir)
+	t.Logf("%d switchovers, %d transactions, the longest took %v", times, committed, longest)
+}
+
+// countPgbenchTransactions returns the number of committed transactions. pgbench's logs cannot tell, because
+// it does not flush them when it is interrupted.
+func countPgbenchTransactions(t *testing.T, address string) (count int) {
+	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+address+"/postgres?sslmode=disable")
+	pgtest.Must(t, err)
+	defer conn.Close(t.Context())
+	pgtest.Must(t, conn.QueryRow(t.Context(), "SELECT count(*) FROM pgbench_history").Scan(&count))
+	return count
 }
 
 // readPgbenchLogs returns the number of transactions in pgbench's logs and the longest latency. See
