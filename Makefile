@@ -5,11 +5,12 @@
 # make image     build the container image lsnproxy
 # make clean     remove bin
 # make demo      start a local cluster with the proxy in front of it; takes ARGS
-# make test      run all tests against real servers, with the race detector except for simulations
-#                and allocation counts; includes the psql, pgbench and Go clients of make compat, and
-#                a short scripts/pgbench-matrix.sh
+# make test      run all tests against real servers, those of concurrent code with the race detector;
+#                includes the psql, pgbench and Go clients of make compat, and a short
+#                scripts/pgbench-matrix.sh
+# make race      run the remaining tests of session and cmd/lsnproxy with the race detector
 # make lint      check formatting, vet, staticcheck, go.mod files, the exported API and leftovers
-# make torture   run make fuzz and the long TestTorture tests (build tag torture)
+# make torture   run make fuzz, make race and the long TestTorture tests (build tag torture)
 # make fuzz      fuzz every decoder and the session, for FUZZTIME (1m) each
 # make regress   run PostgreSQL's regression suite directly and through the proxy; takes ARGS, such as --secure
 # make bench     compare lsnproxy, PgBouncer and direct connections; takes ARGS, such as -workload web
@@ -28,7 +29,7 @@
 #
 # ARGS is passed to the command: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-raced test-meanwhile test-sweeps test-allocations test-io-uring test-simulations test-nested test-clients test-pgbench lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
+.PHONY: build install packages image clean demo test test-session test-program test-packages test-concurrency test-io-uring test-simulations test-nested test-clients race lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither parse this go.mod nor download the toolchain that it names. The
@@ -78,43 +79,46 @@ demo: build
 	scripts/install.sh postgres
 	bin/lsnproxy demo $(ARGS)
 
-# make test runs the race-detector tests, two packages at a time, in parallel with the tests that
-# need no race detector. The longest package starts first, followed by those that mostly wait.
-# Compiling in advance (go list -export) keeps all cores busy and links nothing twice. vet is left
-# to make lint. atexit_sleep_ms shortens the race detector's one-second sleep at exit. .ci/run
+# make test runs three targets at a time, the longest first, because most tests spend part of their time
+# waiting. Compiling in advance (go list -export) keeps all cores busy and links nothing twice. vet is
+# left to make lint. atexit_sleep_ms shortens the race detector's one-second sleep at exit. .ci/run
 # overrides TEST to record each test's duration. The timeout allows for a slow machine, because
 # pgtest.Deadline ends a test that hangs.
 TEST := go test
+TESTFLAGS := -vet=off -p 1 -timeout 35m
+test race: export GORACE := atexit_sleep_ms=100
 test:
 	scripts/install.sh gcc postgres pgbouncer
 	go list -race -test -export ./... >/dev/null
-	$(MAKE) -j2 test-raced test-meanwhile
+	$(MAKE) -k -j3 test-session test-packages test-program test-concurrency test-nested test-clients test-simulations test-io-uring
 
-test-raced:
-	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 35m -skip '$(SIMULATIONS)|$(ALLOCATIONS)|$(SWEEPS)' \
-		./session ./election ./pgcluster ./pool ./lagwatch ./cmd/lsnproxy ./internal/proxy ./failover ./internal/rejoin ./reactor ./bench ./...
+# With the race detector, the two largest packages keep two cores so busy that tests with timeouts fail.
+# So make test uses it there only for the tests in which event loops and goroutines interact most.
+CONCURRENCY := ^Test(Guarantees|RandomSessionsAcross|HandOver|Cancel|Shortcut|Drain|Pause|Configure|Catalog|ContinuousDDL|Signals|Terminat|HomeConn|Panic|Queries|Lookup|Replication|Leader|Follower|Smart|ReloadUnderLoad|TakeOver$$|Fleet$$)
+test-concurrency:
+	$(TEST) $(TESTFLAGS) -race -run '$(CONCURRENCY)' ./session ./cmd/lsnproxy
 
-test-meanwhile:
-	GOGC=400 nice $(MAKE) -j1 test-simulations test-nested build
-	$(MAKE) -j1 test-sweeps test-allocations test-io-uring test-clients test-pgbench
+test-session:
+	$(TEST) $(TESTFLAGS) -skip '$(CONCURRENCY)' ./session
 
-# The next two targets run without the race detector. The simulations are single-threaded
-# computation, and the detector's own allocations would distort the allocation counts. The tests of
-# memory limits send hundreds of megabytes, which takes minutes with it.
+test-program:
+	$(TEST) $(TESTFLAGS) -skip '$(CONCURRENCY)' ./cmd/lsnproxy
+
+test-packages:
+	$(TEST) $(TESTFLAGS) -race -skip '$(SIMULATIONS)|$(ALLOCATIONS)' $$(go list ./... | grep -vE '/(session|cmd/lsnproxy)$$')
+
+race:
+	scripts/install.sh gcc postgres pgbouncer
+	go test -race -p 1 -timeout 2h -skip '$(CONCURRENCY)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy
+
+# These tests never run with the race detector. The simulations are single-threaded computation, and
+# the detector's own allocations would distort the allocation counts. The tests of memory limits send
+# hundreds of megabytes, which takes minutes with it.
 SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Linear$$|SettledEffects)
-test-simulations:
-	go test -vet=off -p 1 -timeout 25m -run '$(SIMULATIONS)' ./election ./failover ./route
-
 ALLOCATIONS := ^Test(Steady|ClientCannotFillMemory|SharedStatementsCountOnce|SearchPathDoesNotCopy|BindsOfLongStatement|LongParseOfNameInUse)
-test-allocations:
-	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./session ./route
-
-# These session tests repeat one conversation in many variations, which the race detector makes
-# slower. Other tests take the same paths with it, and make torture runs these with it too.
-# They run one at a time, because tests with timeouts share the two cores.
-SWEEPS := ^Test(Scenes|RandomSessions(With.*|OverTLS)|FatalErrorWhileTransactionMoves|Hostile(Server|Clients)|AuthMatrix|HBAMatchesPostgreSQL|LongRequestInFollowerTxn|LongStatements|StatementIsPreparedAtItsPlace|SameAsDirectInCorners|TLSModes)$$
-test-sweeps:
-	go test -vet=off -parallel 1 -timeout 30m -run '$(SWEEPS)' ./session
+test-simulations:
+	GOGC=400 nice $(TEST) $(TESTFLAGS) -run '$(SIMULATIONS)' ./election ./failover ./route
+	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./route
 
 # The session tests that depend most on socket I/O run a second time on io_uring.
 IO_URING := ^Test(QueryThroughProxy|RawProtocol|Token|Cancel|SameAsDirect|ShortcutChangesNothing|ShortcutInterrupted|ClientGone|HalfClosed|ClientThatDoesNotRead|NotifiedWhileIdle|TLSWithLibpq|HandOver|Drain)$$
@@ -122,18 +126,15 @@ test-io-uring:
 	LSNPROXY_TEST_KERNEL=io_uring go test -vet=off -run '$(IO_URING)' ./session
 
 test-nested:
-	for m in $(NESTED); do go -C $$m test -vet=off -timeout 12m ./... || exit 1; done
+	for m in $(NESTED); do GOGC=400 nice go -C $$m test -vet=off -timeout 12m ./... || exit 1; done
 
+# pgbench runs with fewer and with more clients than the default pool.size.
 test-clients:
 	$(MAKE) clients ARGS="-clients psql,pgbench,pgx,lib/pq"
-
-# With fewer and with more clients than the default pool.size.
-test-pgbench: build
 	bin/lsnproxy demo --listen 127.0.0.1:0 --http 127.0.0.1:0 -- scripts/pgbench-matrix.sh 1 2 4 32
 
-torture: fuzz
+torture: fuzz race
 	go test -race -tags torture -run '^TestTorture' -p 1 -timeout 3h -v ./...
-	go test -race -timeout 1h -run '$(SWEEPS)' ./session
 	LSNPROXY_TEST_KERNEL=io_uring go test -run '^TestScenes$$' ./session
 	go -C route/oracle test -timeout 3h -v -seed 0 -each 5000000
 
