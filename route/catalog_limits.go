@@ -52,7 +52,9 @@ func (l *sourceLimits) withFairShares() sourceLimits {
 // analyze analyzes the source in a row, if the server could print it and the limits cover it.
 func (l *sourceLimits) analyze(row []string) body {
 	schema, text := privateSchemaOf(row), row[colText]
-	functionIs := func(letter string) bool { return row[colKind] == "function" && strings.Contains(row[colDetail], letter) }
+	functionIs := func(letter string) bool {
+		return row[colKind] == "function" && strings.Contains(row[colDetail], letter)
+	}
 	if longest, limited := l.longest[schema]; limited && len(text) > longest || row[colMark] == "large" || functionIs("l") {
 		return unanalyzedBody
 	}
