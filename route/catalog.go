@@ -12,10 +12,11 @@ import (
 //
 // A Catalog assumes that functions marked STABLE or IMMUTABLE write nothing, unless their source
 // shows otherwise or they are built-in functions of a later PostgreSQL release. It also assumes
-// that C functions that support indexes and types write nothing, and that the former read no table. A statement that names an object
-// newer than the Catalog is not classified as a read. A known name may have been redefined, so the
-// Catalog must be reloaded after DDL (Class.Schema), and periodically for DDL that bypasses the
-// proxy.
+// that C functions that support indexes and types write nothing, and that the former read no table.
+//
+// A statement that names an object newer than the Catalog is not classified as a read. A known name
+// may have been redefined, so the Catalog must be reloaded after DDL (Class.Schema), and periodically
+// for DDL that bypasses the proxy.
 //
 // Temporary objects are left out: only the session that created them sees them, and that session
 // keeps its server connection.

@@ -46,7 +46,10 @@ func TestWeights(t *testing.T) {
 		{[]uint{1, 3, 1}, 120, 180},
 		{[]uint{1, 0, 1}, 0, 0},
 	} {
-		p := startProxy(t, sharedCluster(t), func(s *settings) { s.watch.Weights = c.weights })
+		p := startProxy(t, sharedCluster(t), func(s *settings) {
+			// At other levels, a follower of weight 0 serves a read for which the other is not yet fresh enough.
+			s.watch.Weights, s.session.Policy.Level = c.weights, placement.LevelEventual
+		})
 		p.awaitFollowers(t, 2)
 		p.awaitCatalog(t)
 		if on := p.countReadsByNode(t, 200); on[0] != 0 || !inRange(on[1], c.least, c.most) {
