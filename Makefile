@@ -8,7 +8,7 @@
 # make test      run all tests against real servers, those of concurrent code with the race detector;
 #                includes the psql, pgbench and Go clients of make compat, and a short
 #                scripts/pgbench-matrix.sh
-# make race      run the remaining tests of session and cmd/lsnproxy with the race detector
+# make race      run the tests of all packages with the race detector
 # make lint      check formatting, vet, staticcheck, go.mod files, the exported API and leftovers
 # make torture   run make fuzz, make race and the long TestTorture tests (build tag torture)
 # make fuzz      fuzz every decoder and the session, for FUZZTIME (1m) each
@@ -29,7 +29,7 @@
 #
 # ARGS is passed to the command: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-session test-program test-packages test-concurrency test-io-uring test-simulations test-nested test-clients race lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
+.PHONY: build install packages image clean demo test test-session test-plain test-raced test-concurrency test-io-uring test-simulations test-nested test-clients race lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni partitions page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither parse this go.mod nor download the toolchain that it names. The
@@ -80,7 +80,7 @@ demo: build
 	bin/lsnproxy demo $(ARGS)
 
 # make test runs three targets at a time, the longest first, because most tests spend part of their time
-# waiting. Compiling in advance (go list -export) keeps all cores busy and links nothing twice. vet is
+# waiting. Compiling in advance (go list -export) keeps that work away from tests with timeouts. vet is
 # left to make lint. atexit_sleep_ms shortens the race detector's one-second sleep at exit. .ci/run
 # overrides TEST to record each test's duration. The timeout allows for a slow machine, because
 # pgtest.Deadline ends a test that hangs.
@@ -89,27 +89,32 @@ TESTFLAGS := -vet=off -p 1 -timeout 35m
 test race: export GORACE := atexit_sleep_ms=100
 test:
 	scripts/install.sh gcc postgres pgbouncer
-	go list -race -test -export ./... >/dev/null
-	$(MAKE) -k -j3 test-session test-packages test-program test-concurrency test-nested test-clients test-simulations test-io-uring
+	go list -race -test -export ./session ./cmd/lsnproxy $(RACED) >/dev/null
+	go list -test -export ./session $(PLAIN) >/dev/null
+	$(MAKE) -k -j3 test-session test-raced test-plain test-concurrency test-clients test-nested test-simulations test-io-uring
 
-# With the race detector, the two largest packages keep two cores so busy that tests with timeouts fail.
-# So make test uses it there only for the tests in which event loops and goroutines interact most.
-CONCURRENCY := ^Test(Guarantees|RandomSessionsAcross|HandOver|Cancel|Shortcut|Drain|Pause|Configure|Catalog|ContinuousDDL|Signals|Terminat|HomeConn|Panic|Queries|Lookup|Replication|Leader|Follower|Smart|ReloadUnderLoad|TakeOver$$|Fleet$$)
-test-concurrency:
-	$(TEST) $(TESTFLAGS) -race -run '$(CONCURRENCY)' ./session ./cmd/lsnproxy
+# With the race detector everywhere, two cores are so busy that tests with timeouts fail. So make test
+# leaves it out for the PLAIN packages and session, except for the tests in which event loops and
+# goroutines interact most.
+PLAIN := ./cmd/lsnproxy . ./bench/... ./internal/auth ./internal/config ./internal/pgbouncer/... ./internal/rejoin ./internal/wal ./route/...
+RACED = $(filter-out $(shell go list ./session $(PLAIN)),$(shell go list ./...))
+CONCURRENCY := ^Test(Guarantees|RandomSessionsAcross|HandOver|Cancel|Shortcut|Drain|Pause|Configure|Catalog|ContinuousDDL|Signals|Terminat|HomeConn|Panic|Queries|Lookup|Replication|Leader|Follower|Smart)
 
 test-session:
 	$(TEST) $(TESTFLAGS) -skip '$(CONCURRENCY)' ./session
 
-test-program:
-	$(TEST) $(TESTFLAGS) -skip '$(CONCURRENCY)' ./cmd/lsnproxy
+test-plain:
+	$(TEST) $(TESTFLAGS) $(PLAIN)
 
-test-packages:
-	$(TEST) $(TESTFLAGS) -race -skip '$(SIMULATIONS)|$(ALLOCATIONS)' $$(go list ./... | grep -vE '/(session|cmd/lsnproxy)$$')
+test-raced:
+	$(TEST) $(TESTFLAGS) -race -skip '$(SIMULATIONS)|$(ALLOCATIONS)' $(RACED)
+
+test-concurrency:
+	$(TEST) $(TESTFLAGS) -race -run '$(CONCURRENCY)|^Test(ReloadUnderLoad|TakeOverPause)$$' ./session ./cmd/lsnproxy
 
 race:
 	scripts/install.sh gcc postgres pgbouncer
-	go test -race -p 1 -timeout 2h -skip '$(CONCURRENCY)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy
+	go test -race -p 1 -timeout 2h -skip '$(SIMULATIONS)|$(ALLOCATIONS)' ./...
 
 # These tests never run with the race detector. The simulations are single-threaded computation, and
 # the detector's own allocations would distort the allocation counts. The tests of memory limits send
@@ -117,8 +122,8 @@ race:
 SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Linear$$|SettledEffects)
 ALLOCATIONS := ^Test(Steady|ClientCannotFillMemory|SharedStatementsCountOnce|SearchPathDoesNotCopy|BindsOfLongStatement|LongParseOfNameInUse)
 test-simulations:
-	GOGC=400 nice $(TEST) $(TESTFLAGS) -run '$(SIMULATIONS)' ./election ./failover ./route
-	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./route
+	GOGC=400 nice $(TEST) $(TESTFLAGS) -run '$(SIMULATIONS)' ./election ./failover
+	go test -vet=off -run '$(ALLOCATIONS)' ./reactor
 
 # The session tests that depend most on socket I/O run a second time on io_uring.
 IO_URING := ^Test(QueryThroughProxy|RawProtocol|Token|Cancel|SameAsDirect|ShortcutChangesNothing|ShortcutInterrupted|ClientGone|HalfClosed|ClientThatDoesNotRead|NotifiedWhileIdle|TLSWithLibpq|HandOver|Drain)$$
