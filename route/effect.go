@@ -152,8 +152,8 @@ var specialFunctions = newEffectTable(map[effect]string{
 	// The client will use the process ID on the server that returned it.
 	{reason: ReasonSessionState, pin: PinIdentity}: `pg_backend_pid`,
 	// dblink's connections live in the session that opened them.
-	// So does a replication slot, if it is temporary.
-	{reason: ReasonSessionState, pin: PinBackend, lasting: true}: `dblink_connect dblink_connect_u
+	// So do a backup, and a replication slot if it is temporary.
+	{reason: ReasonSessionState, pin: PinBackend, lasting: true}: `dblink_connect dblink_connect_u pg_backup_start pg_start_backup
 		pg_create_physical_replication_slot pg_create_logical_replication_slot
 		pg_copy_physical_replication_slot pg_copy_logical_replication_slot`,
 	// Before PostgreSQL 18 this sets a C variable, although it is marked IMMUTABLE.

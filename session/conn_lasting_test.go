@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/route"
 )
 
 // TestStateOfBuiltinFunctionsDoesNotReachTheNextClient covers state that DISCARD ALL keeps, in functions that
@@ -27,6 +29,21 @@ func TestStateOfBuiltinFunctionsDoesNotReachTheNextClient(t *testing.T) {
 		next.expectRow(seen, "f")
 		_ = next.conn.Close()
 	}
+}
+
+// TestBackupBelongsToItsSession starts a backup, which a server process keeps until it is stopped.
+func TestBackupBelongsToItsSession(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "SELECT", withOneConnection)
+	first := p.dialRaw(t, nil)
+	start := "SELECT pg_backup_start('', true)"
+	if first.firstRow("SELECT to_regproc('pg_backup_start') IS NULL") == "t" { // PostgreSQL 14
+		start = "SELECT pg_start_backup('', true, false)"
+	}
+	first.mustRun(start)
+	first.expectRow("SHOW lsnproxy.pinned", route.PinBackend.String())
+	_ = first.conn.Close()
+	p.dialRaw(t, nil).mustRun(start)
 }
 
 // TestLastingStateDoesNotReachTheNextClient leaves state that DISCARD ALL does not remove on the
