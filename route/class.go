@@ -185,7 +185,7 @@ type Class struct {
 	// the statement changes a setting for the current transaction only: SET LOCAL, or
 	// set_config(..., true) of a custom setting, the role or the search path
 	Local bool
-	// the statement is known to change one of ConstantSettings, even if only for the transaction
+	// the statement is known to change client_encoding or one of ConstantSettings, even if only for the transaction
 	Constants bool
 	// the statement calls set_config with a name that is computed at run time
 	SetsComputedName bool

@@ -22,11 +22,14 @@ var ConstantSettings = []string{
 	"timezone_abbreviations", "transform_null_equals", "xmloption",
 }
 
-// isConstantSetting reports whether name is one of ConstantSettings. A computed name does not count,
-// because applications with row security pass one to set_config in every transaction.
-func isConstantSetting(name string) bool { return slices.Contains(ConstantSettings, name) }
+// isConstantSetting reports whether name is one of ConstantSettings, or the encoding in which a server reads
+// the constants. A computed name does not count, because applications with row security pass one to set_config
+// in every transaction.
+func isConstantSetting(name string) bool {
+	return name == "client_encoding" || slices.Contains(ConstantSettings, name)
+}
 
-// includesConstantSetting reports whether a list like Class.Sets names one of ConstantSettings.
+// includesConstantSetting reports whether isConstantSetting holds for a name in a list like Class.Sets.
 func includesConstantSetting(list string) bool {
 	for name := range strings.FieldsSeq(list) {
 		if name == AllSettings || isConstantSetting(name) {

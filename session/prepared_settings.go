@@ -77,7 +77,7 @@ func (s *session) acquireStatementForParse(b *batch, mark string, text, body []b
 	c, key, settings := &s.cycle, s.statementSharingKey(), s.currentParseSettings()
 	followsExecute := c.hasExecute || c.hasQueuedExecute()
 	mayDiffer := s.hasLocalSettings || settings != s.settings.AtParse || followsExecute && (maySetConstantSetting(&b.class) || maySetConstantSetting(&c.class))
-	followsSet = mayDiffer && dependsOnConstantSettings(text) ||
+	followsSet = mayDiffer && (dependsOnConstantSettings(text) || !isASCII(text)) ||
 		followsExecute && (namesSetting(&b.class, "client_encoding") || namesSetting(&c.class, "client_encoding"))
 	if followsSet || key != s.parseContext || settings != s.settings.AtParse || mayAffectLaterParsing(&b.class) || mayAffectLaterParsing(&c.class) {
 		// Even within the session, the text may mean something else than at its last Parse.
@@ -183,7 +183,8 @@ func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.
 		}
 	}
 	// The encoding is that of the text, and of the result's column names.
-	if (stmt.analyzed || !stmt.ascii) && (s.hasChangedSince(stmt, "client_encoding") || followsExecute && namesSetting(class, "client_encoding")) {
+	changed := s.hasChangedSince(stmt, "client_encoding") || followsExecute && namesSetting(class, "client_encoding")
+	if stmt.analyzed && changed || !stmt.ascii && (changed || s.changedConstants || followsExecute && maySetConstantSetting(class)) {
 		add("client_encoding")
 	}
 	if !stmt.analyzed { // the query that restores settings would take a snapshot, so it must be really needed
@@ -232,7 +233,7 @@ func (s *session) queueParseWithOriginalSettings(name string, st step) {
 }
 
 // prepareFirstStatement prepares the batch's first statement in a separate round trip, in two cases. An error
-// other than a cancellation is ignored, because the batch raises it again.
+// other than a cancellation or a timeout is ignored, because the batch raises it again.
 //
 //   - The statement may write, and a setting has changed since the client's Parse. Restoring the setting takes
 //     a SELECT. If that ran in the same implicit transaction, a CALL could not COMMIT on PostgreSQL 18.
@@ -251,8 +252,9 @@ func (s *session) prepareFirstStatement() error {
 	}
 	return s.queryBeforeBatch(func() error {
 		err := s.prepareUnderEitherRole(st.stmt, func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
-		if err == nil && s.cycle.failedWith(sqlstate.QueryCanceled) { // the batch would wait for the same lock again
-			return &wire.Error{Code: sqlstate.QueryCanceled, Message: string(wire.Field(s.cycle.errorResponse, 'M'))}
+		// The batch would wait for the same lock again.
+		if err == nil && (c.failedWith(sqlstate.QueryCanceled) || c.failedWith(sqlstate.LockNotAvailable)) {
+			return &wire.Error{Code: string(wire.Field(c.errorResponse, 'C')), Message: string(wire.Field(c.errorResponse, 'M'))}
 		}
 		return err
 	})

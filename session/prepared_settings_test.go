@@ -1,11 +1,14 @@
 package session_test
 
 import (
+	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestStatementKeepsRoleWithoutPgRoles prepares a statement again under its first role, where pg_roles is hidden.
@@ -60,6 +63,37 @@ func TestStatementKeepsItsEncoding(t *testing.T) {
 	p.dialRaw(t, nil).deallocateOnLeader()
 	if got := r.exchange(rawTurn(runExtended("set client_encoding = LATIN1"), wireBytes(bind("", "pipelined"), execute("", 0), sync))); !slices.Contains(got, "DataRow 1") {
 		t.Errorf("in pipelines: %q", got)
+	}
+}
+
+// TestEncodingOfOtherClientIsNotShared changes the encoding in the pipeline that makes a connection prepare a
+// shared statement.
+func TestEncodingOfOtherClientIsNotShared(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "select", withOneConnection)
+	run, utf8 := wireBytes(bind("", "s"), execute("", 0), sync), map[string]string{"client_encoding": "UTF8"}
+	for _, c := range []struct {
+		before []string
+		change string
+	}{
+		{nil, "set local client_encoding = LATIN1"},
+		{nil, "select set_config('client_encoding', 'LATIN1', true)"},
+		{nil, "select set_config('client_' || 'encoding', 'LATIN1', true)"},
+		{nil, "do 'begin set local client_encoding = LATIN1; end'"},
+		{[]string{"begin", "set client_encoding = LATIN1", "savepoint a", "set client_encoding = UTF8"}, "rollback to a"},
+		{[]string{"begin", "set client_encoding = LATIN1", "set local client_encoding = UTF8"}, "commit"},
+	} {
+		changer, other := p.dialRaw(t, utf8), p.dialRaw(t, utf8)
+		for _, r := range []*rawClient{changer, other} {
+			r.sendBatch(parse("s", "select length('é') from pg_current_xact_id()"))
+		}
+		p.dialRaw(t, nil).deallocateOnLeader()
+		changer.mustRun(c.before...)
+		got := changer.exchange(rawTurn(runExtended(c.change), run))
+		changer.mustRun("rollback")
+		if ofOther := other.exchange(rawTurn(run)); !slices.Contains(got, "DataRow 1") || !slices.Contains(ofOther, "DataRow 1") {
+			t.Errorf("%s: %q; the other client: %q", c.change, got, ofOther)
+		}
 	}
 }
 
@@ -161,5 +195,22 @@ func TestCancelOfSeparateParse(t *testing.T) {
 		migration.mustRun("commit")
 		r.mustRun("rollback")
 		r.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "CommandComplete DELETE 0", "ReadyForQuery I")
+	}
+}
+
+// TestLockTimeoutOfSeparateParse checks that a statement whose Parse has timed out does not wait a second time.
+func TestLockTimeoutOfSeparateParse(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create role other superuser; create table locked ()", withOneConnection)
+	r := p.dialRaw(t, nil)
+	r.sendBatch(parse("s", "delete from locked"))
+	r.mustRun("set role other", "set lock_timeout = 10")
+	p.dialRaw(t, nil).deallocateOnLeader()
+	dialRaw(t, c.Leader().Addr(), nil).mustRun("begin", "lock locked")
+	got := r.exchange(messageTurn(bind("", "s"), execute("", 0), sync))
+	log, err := os.ReadFile(c.Leader().LogFile())
+	pgtest.Must(t, err)
+	if timeouts := strings.Count(string(log), "delete from locked"); timeouts != 1 || !strings.HasPrefix(got[0], "ErrorResponse 55P03") {
+		t.Errorf("%d timeouts; %q", timeouts, got)
 	}
 }
