@@ -3,6 +3,7 @@ package session
 import (
 	"encoding/hex"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -272,12 +273,20 @@ func (s *session) queueMessageWithClientStatementName(conn *backend.Conn, st *st
 		if _, ok := connStmts.Own[st.name]; !ok {
 			s.queueParseWithClientName(conn, st.name, st.stmt)
 		}
-		if _, unchecked := connStmts.Unchecked[st.name]; unchecked {
+		if _, unchecked := connStmts.Unchecked[st.name]; unchecked && !s.cycle.hasPendingParse(st.name) {
 			delete(connStmts.Unchecked, st.name)
 			s.queueResultTypeCheck(st.name, st.stmt)
 		}
 	}
 	s.serverOut = append(s.serverOut, msg...)
+}
+
+// hasPendingParse reports whether the client's Parse of a name awaits its response. Later messages then use the
+// new statement, or are skipped.
+func (c *cycle) hasPendingParse(name string) bool {
+	return slices.ContainsFunc(c.steps[c.nextPending:], func(st step) bool {
+		return st.typ == wire.Parse && st.action != actionConsume && st.name == name
+	})
 }
 
 // sentinelStatement is an empty statement, so preparing it cannot fail. If it disappears from a

@@ -96,6 +96,7 @@ func TestResultTypeIsKeptUnderClientNames(t *testing.T) {
 		{query("begin"), query(holdLeaderConn), query("prepare other as select 1"), query("commit")},
 		{query("prepare other as select 1"), run, query("rollback; deallocate same"), messageTurn(parse("same", "select 1"), sync)},
 		{rawTurn(runExtended("update t set v = 100"), wireBytes(flushMsg), runExtended("prepare other as select 1"), wireBytes(sync))},
+		{rawTurn(runExtended("deallocate same"), wireBytes(parse("same", "select 1, 2"), bind("", "same"), execute("", 0), sync))},
 		{query("deallocate all; select"), messageTurn(parse("s", "table t"), parse("same", "select 1"), sync), query("alter table t add w int")},
 	} {
 		turns := slices.Concat([]turn{
