@@ -28,10 +28,11 @@ func (b *budget) spendBytes(n int) bool { return b.spend(n / bytesPerWork) }
 
 func (b *budget) exceeded() bool { return b.spent > maxWork }
 
-// unanalyzedEffect is the effect of code that is too large to analyze.
+// unanalyzedEffect is the effect of code that is too large to analyze. As for dynamic SQL, its state lasts if the
+// database has native code.
 var unanalyzedEffect = effect{
 	reason: ReasonUnreadable, pin: PinUnread, timed: true, nextval: true, prepared: true,
-	userCode: true, lasting: true, dynamic: true, temporary: true, unreplicated: true, hiddenReads: true, constants: true,
+	userCode: true, dynamic: true, temporary: true, unreplicated: true, hiddenReads: true, constants: true,
 }
 
 var unanalyzedBody = body{code: codeAnalysis{effect: unanalyzedEffect}, strings: codeAnalysis{effect: unanalyzedEffect}}

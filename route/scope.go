@@ -112,16 +112,24 @@ func (g *schemaGraph) closure(list string) string {
 
 // exposeSchemas adds to each scoped pin the schemas through which its object can be reached.
 func (b *catalogBuilder) exposeSchemas() {
+	tables := []map[string]effect{b.functions, b.relations, b.types, b.writeEffects}
+	// A qualifier may just be an alias, so only those of an object that reaches a pin count.
+	expose := func(name string, code *codeAnalysis, schema string) {
+		if slices.ContainsFunc(tables, func(table map[string]effect) bool { return table[name].scopedPin != PinNone }) {
+			b.schemas.exposeQualifiers(code, schema)
+		}
+	}
 	for _, list := range [][]source{b.bodies, b.writeSources} {
 		for i := range list {
-			b.schemas.exposeQualifiers(&list[i].code, list[i].schema)
+			expose(list[i].name, &list[i].code, list[i].schema)
 		}
 	}
 	for i := range b.queries {
-		b.schemas.exposeQualifiers(&b.queries[i].code, b.queries[i].row[colDetail])
+		q := &b.queries[i]
+		expose(q.row[colName], &q.code, q.row[colDetail])
 	}
 	closures := make(map[string]string)
-	for _, table := range []map[string]effect{b.functions, b.relations, b.types, b.writeEffects} {
+	for _, table := range tables {
 		for name, e := range table {
 			if e.schemas == "" {
 				continue

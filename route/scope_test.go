@@ -17,6 +17,7 @@ func testPrivateSchemas(t *testing.T, conn *pgconn.PgConn) {
 		{"", "SELECT pid(); TABLE v", "a"},
 		{"", "SELECT pid(), pg_backend_pid()", "all"},
 		{"", "SELECT pg_backend_pid(); TABLE v", "all"},
+		{"CREATE VIEW w AS SELECT a.i FROM b.t a, b.t c", "TABLE v", "a"},
 		{"GRANT USAGE ON SCHEMA a TO PUBLIC", "TABLE v", "all"},
 		{"CREATE TABLE b.v (); CREATE VIEW b.w AS TABLE b.v", "TABLE w", "a"},
 		{"CREATE FUNCTION f() RETURNS int LANGUAGE sql SET search_path = a AS 'SELECT pid()'", "SELECT f()", "a"},
