@@ -130,19 +130,25 @@ WITH RECURSIVE named AS MATERIALIZED (
 ), held AS MATERIALIZED (
   -- Relations on which another session holds or awaits an exclusive lock. Deparsing an expression
   -- or a query that names them would wait for that lock, so such rows are marked 'held' instead.
-  SELECT r.oid FROM pg_catalog.pg_locks l JOIN permanent r ON r.oid = l.relation
+  SELECT r.oid, r.reltype FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class r ON r.oid = l.relation
+    AND r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND r.relpersistence <> 't'
   WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock'
     AND l.database = (SELECT d.oid FROM pg_catalog.pg_database d WHERE d.datname = pg_catalog.current_database())
 ), dependent AS MATERIALIZED (
-  SELECT d.classid, d.objid FROM pg_catalog.pg_depend d JOIN held h ON h.oid = d.refobjid
-  WHERE d.refclassid = 'pg_catalog.pg_class'::pg_catalog.regclass
+  -- Deparsing also opens a relation for its row type, and for a function that returns it.
+  SELECT d.classid, d.objid
+  FROM (SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, oid FROM held
+        UNION ALL SELECT 'pg_catalog.pg_type'::pg_catalog.regclass, reltype FROM held
+        UNION ALL SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass, p.oid FROM held h JOIN pg_catalog.pg_proc p ON p.prorettype = h.reltype
+  ) AS opened(classid, oid)
+  JOIN pg_catalog.pg_depend d ON d.refclassid = opened.classid AND d.refobjid = opened.oid
 ), held_rule AS (
   SELECT objid AS oid FROM dependent WHERE classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass
 ), held_function AS (
-  SELECT objid AS oid FROM dependent WHERE classid = 'pg_catalog.pg_proc'::pg_catalog.regclass
+  SELECT p.oid FROM dependent d JOIN pg_catalog.pg_proc p ON p.oid = d.objid
+  WHERE d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND (p.prosqlbody IS NOT NULL OR p.proargdefaults IS NOT NULL)
 ), large_tree AS NOT MATERIALIZED (
-  -- Objects with a parse tree that is too large or too deep to print. The attempt could exceed the
-  -- server's stack or the limit on a row, and so fail the query for all objects.
+  -- Objects with a parse tree so deep that printing it could exceed the server's stack.
   SELECT of_relation, oid FROM (
     SELECT true, ev_class, pg_catalog.concat(ev_qual, ev_action) FROM pg_catalog.pg_rewrite
     WHERE oid >= 16384 AND ev_class IN (SELECT oid FROM relation)
@@ -158,7 +164,7 @@ WITH RECURSIVE named AS MATERIALIZED (
     SELECT false, oid, pg_catalog.concat(prosqlbody, proargdefaults) FROM pg_catalog.pg_proc
     WHERE oid >= 16384 AND (prosqlbody IS NOT NULL OR proargdefaults IS NOT NULL)) AS trees(of_relation, oid, tree)
   -- Each node is in braces, and a name's braces follow a backslash.
-  WHERE CASE WHEN pg_catalog.octet_length(tree) > 32 << 20 THEN true
+  WHERE false /* see WithoutDeepTrees */ AND CASE
     WHEN pg_catalog.octet_length(tree) - pg_catalog.octet_length(pg_catalog.replace(tree, '{', '')) <= 2000 THEN false
     ELSE 2000 < ANY (
       SELECT pg_catalog.sum(CASE WHEN brace = '{' THEN 1 ELSE -1 END) OVER (ORDER BY i)
@@ -171,7 +177,13 @@ WITH RECURSIVE named AS MATERIALIZED (
   UNION SELECT oid FROM pg_catalog.pg_proc WHERE oid >= 16384 AND pg_catalog.octet_length(prosrc) > 4 << 20 -- maxSource in budget.go
 ), unprinted AS MATERIALIZED (
   -- Relations whose expressions are left out, and the mark that says why.
-  SELECT oid, 'held' AS mark FROM held UNION SELECT oid, 'large' FROM large_relation
+  SELECT oid, 'held' AS mark FROM held
+  UNION SELECT CASE d.classid
+    WHEN 'pg_catalog.pg_policy'::pg_catalog.regclass THEN (SELECT polrelid FROM pg_catalog.pg_policy WHERE oid = d.objid)
+    WHEN 'pg_catalog.pg_attrdef'::pg_catalog.regclass THEN (SELECT adrelid FROM pg_catalog.pg_attrdef WHERE oid = d.objid)
+    WHEN 'pg_catalog.pg_constraint'::pg_catalog.regclass THEN (SELECT conrelid FROM pg_catalog.pg_constraint WHERE oid = d.objid AND contype = 'c')
+    END, 'held' FROM dependent d
+  UNION SELECT oid, 'large' FROM large_relation
 ), unprinted_rule AS MATERIALIZED (
   SELECT oid, ev_class, 'held' AS mark FROM pg_catalog.pg_rewrite WHERE oid IN (SELECT oid FROM held_rule)
   UNION SELECT oid, ev_class, 'large' FROM pg_catalog.pg_rewrite WHERE ev_class IN (SELECT oid FROM large_relation)

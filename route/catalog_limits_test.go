@@ -74,7 +74,7 @@ func testUnprintable(t *testing.T, conn *pgconn.PgConn) {
 		for expression, want := range map[string]Pin{deep: PinUnread, wide: PinNone} {
 			mustQuery(t, conn, "SET jit = off; BEGIN; CREATE SCHEMA a; CREATE TABLE a.t (b bool); CREATE VIEW other AS SELECT 1;"+
 				strings.Replace(c.definition, "?", expression, 1)+"; COMMIT")
-			catalog, err := NewCatalog(mustQuery(t, conn, RestQuery))
+			catalog, err := NewCatalog(mustQuery(t, conn, WithoutDeepTrees(RestQuery)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -88,7 +88,6 @@ func testUnprintable(t *testing.T, conn *pgconn.PgConn) {
 		}
 	}
 
-	mustQuery(t, conn, "CREATE VIEW x AS SELECT true"+strings.Repeat(" IS NULL", 8000)) // pg_get_viewdef fails on this one
 	mustQuery(t, conn, `DO $$ BEGIN EXECUTE format('CREATE FUNCTION f() RETURNS int STABLE LANGUAGE sql AS %L', 'SELECT 1' || repeat(' ', 5 << 20)); END $$`)
 	rows := mustQuery(t, conn, RestQuery)
 	for _, row := range rows {
@@ -99,5 +98,5 @@ func testUnprintable(t *testing.T, conn *pgconn.PgConn) {
 	if catalog, err := NewCatalog(rows); err != nil || Classify([]byte("SELECT f()"), true, catalog).Pin != PinUnread {
 		t.Errorf("a source that was not fetched does not pin: %v", err)
 	}
-	mustQuery(t, conn, "DROP FUNCTION f; DROP VIEW x")
+	mustQuery(t, conn, "DROP FUNCTION f")
 }

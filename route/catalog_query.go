@@ -52,6 +52,12 @@ func RelationsQuery(names []string) string {
 // everyRelation is the condition in catalog.sql that RelationsQuery replaces with a list of names.
 const everyRelation = "WHERE true"
 
+// WithoutDeepTrees returns a catalog query that leaves out deeply nested definitions, whose objects then count as
+// not analyzed. It is for a query that has exceeded the server's stack, because finding them is slow.
+func WithoutDeepTrees(query string) string {
+	return strings.Replace(query, "false /* see WithoutDeepTrees */", "true", 1)
+}
+
 // NewPart builds a partial Catalog, which has only the relations whose names are in the given set.
 // Its input is the rows of FunctionsQuery and of RelationsQuery for those names, and the result of
 // TablesQuery. If function sources, views or defaults may refer to further relations, it returns

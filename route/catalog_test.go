@@ -90,11 +90,15 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 		CREATE RULE r AS ON UPDATE TO free DO ALSO SELECT i FROM mine;
 		CREATE TABLE ruled (i int); CREATE RULE r AS ON INSERT TO ruled DO ALSO SELECT i FROM mine;
 		CREATE FUNCTION of_mine() RETURNS int LANGUAGE sql STABLE BEGIN ATOMIC SELECT i FROM mine; END;
+		CREATE TABLE guarded (i int); CREATE POLICY p ON guarded USING (i IN (SELECT i FROM mine));
+		CREATE FUNCTION rows_of_mine() RETURNS SETOF mine LANGUAGE sql STABLE AS 'SELECT 1'; CREATE VIEW over_function AS SELECT i FROM rows_of_mine();
+		CREATE TYPE pair AS (a int); CREATE TABLE paired (p pair CHECK ((p).a > 0)); CREATE VIEW over_field AS SELECT (p).a FROM paired;
+		CREATE TABLE defaulted (i int DEFAULT (ROW(1)::pair).a);
 		RESET search_path`)
 	defer mustQuery(t, conn, "DROP SCHEMA held CASCADE")
 	for _, locks := range []bool{false, true} {
 		if locks {
-			mustQuery(t, other, "BEGIN; LOCK TABLE held.mine")
+			mustQuery(t, other, "BEGIN; LOCK TABLE held.mine; ALTER TYPE held.pair ADD ATTRIBUTE b int")
 			defer mustQuery(t, other, "ROLLBACK")
 		}
 		mustQuery(t, conn, "SET lock_timeout = '1s'")
@@ -109,6 +113,8 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 			"SELECT i FROM held.over_mine": true, "SELECT i FROM held.over_view": true, "SELECT i FROM held.over_free": false,
 			"SELECT held.of_mine()": true, "INSERT INTO held.mine VALUES (1)": true, "INSERT INTO held.ruled VALUES (1)": true,
 			"DELETE FROM held.over_mine": true, "SELECT i FROM held.free": false,
+			"TABLE held.guarded": true, "TABLE held.over_function": true, "SELECT held.rows_of_mine()": false,
+			"TABLE held.over_field": true, "DELETE FROM held.paired": true, "DELETE FROM held.defaulted": true,
 		} {
 			if c := Classify([]byte(sql), true, catalog); c.Unknown() != (unclear && locks) {
 				t.Errorf("%s: locked %v, %+v", sql, locks, c)

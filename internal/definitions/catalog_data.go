@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
@@ -48,6 +49,18 @@ const largePgClassBytes = 2 << 20
 
 // queryFunc runs a query on one server connection and returns its rows.
 type queryFunc func(sql string) ([][]string, error)
+
+// skippingDeepTrees returns a queryFunc with which a definition that the server cannot print affects only its
+// own object.
+func skippingDeepTrees(query queryFunc) queryFunc {
+	return func(sql string) ([][]string, error) {
+		rows, err := query(sql)
+		if err != nil && backend.ErrorOf(err).Code == sqlstate.StatementTooComplex {
+			return query(route.WithoutDeepTrees(sql))
+		}
+		return rows, err
+	}
+}
 
 // loadFullCatalog loads the whole catalog.
 func loadFullCatalog(query queryFunc) (*catalogData, error) {

@@ -20,7 +20,16 @@ import (
 // not wait for a lock: on a follower, replay holds the locks of the leader's transactions, and would
 // in turn wait for the load's snapshot. A database's owner must not be able to force slow plans on it.
 var loadParams = func() []wire.Param {
-	params := []wire.Param{{Name: "lock_timeout", Value: "20ms"}}
+	params := []wire.Param{
+		{Name: "lock_timeout", Value: "20ms"},
+		{Name: "seq_page_cost", Value: "1"},
+		{Name: "random_page_cost", Value: "4"},
+		{Name: "cpu_tuple_cost", Value: "0.01"},
+		{Name: "cpu_index_tuple_cost", Value: "0.005"},
+		{Name: "cpu_operator_cost", Value: "0.0025"},
+		{Name: "join_collapse_limit", Value: "8"},
+		{Name: "from_collapse_limit", Value: "8"},
+	}
 	for method := range strings.FieldsSeq("seqscan indexscan indexonlyscan bitmapscan nestloop hashjoin mergejoin hashagg material sort") {
 		params = append(params, wire.Param{Name: "enable_" + method, Value: "on"})
 	}
@@ -116,7 +125,7 @@ func (k *Keeper) fetchCatalogInTurn(ctx context.Context, node int, login backend
 	}
 	defer line.Close()
 	line.Long()
-	query := size.counting(newUTF8QueryFunc(ctx, line))
+	query := size.counting(skippingDeepTrees(newUTF8QueryFunc(ctx, line)))
 	rows, err := query(nodeStateQuery)
 	if err != nil {
 		return nil, err
