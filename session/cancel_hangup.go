@@ -96,17 +96,17 @@ func (s *session) canEndWithoutLosingWrite() bool {
 // laterInputMayWrite reports whether a client that is gone has sent anything after the current batch
 // that may write or commit. Input that does not fit in the buffer counts as a write.
 func (s *session) laterInputMayWrite() bool {
-	return s.cycle.clientBytesLeft > 0 || s.clientBytesToSkip > 0 || !s.readRemainingClientInput() || s.bufferedInputMayWrite(s.cycle.batchLen)
+	return s.cycle.clientBytesLeft > 0 || s.clientBytesToSkip > 0 || !s.readRemainingClientInput() || s.bufferedInputHas(s.cycle.batchLen, s.messageMayWrite)
 }
 
-// bufferedInputMayWrite reports whether a whole message at or after an offset in the client's buffer may write or commit.
-func (s *session) bufferedInputMayWrite(offset int) bool {
+// bufferedInputHas reports whether a whole message at or after an offset in the client's buffer matches.
+func (s *session) bufferedInputHas(offset int, matches func(typ byte, body []byte) bool) bool {
 	for data := s.clientIn.Bytes()[offset:]; ; {
 		typ, size, ok, err := s.parseClientHeader(data)
 		if err != nil || !ok || size > len(data) || typ == wire.Terminate {
 			return false // a server would stop reading here
 		}
-		if s.messageMayWrite(typ, wire.Body(data[:size])) {
+		if matches(typ, wire.Body(data[:size])) {
 			return true
 		}
 		data = data[size:]
@@ -133,16 +133,10 @@ func (s *session) readRemainingClientInput() bool {
 // messageMayWrite reports whether a client message that has not been added to a batch may be part of
 // a write or a commit.
 func (s *session) messageMayWrite(typ byte, body []byte) bool {
-	first, rest, _ := wire.CString(body)
-	second, _, _ := wire.CString(rest)
 	switch typ {
-	case wire.Query:
-		return !isReadKind(s.classifySQL(first).Kind)
-	case wire.Parse:
-		return !isReadKind(s.classifySQL(second).Kind)
-	case wire.Bind: // a statement that is not known yet was judged by its Parse
-		st := s.lookupStatement(second)
-		return st != nil && !isReadKind(s.classifyStatement(st).Kind)
+	case wire.Query, wire.Parse, wire.Bind:
+		class, ok := s.classifyUnreadMessage(typ, body)
+		return ok && !isReadKind(class.Kind)
 	case wire.Execute:
 		return s.unexecutedBinds != nil
 	case wire.Describe, wire.Close, wire.Flush, wire.Sync: // a Sync commits what the current batch has written

@@ -90,6 +90,10 @@ func (s *session) readBatch() (batch, error) {
 				return b, nil
 			}
 			data = s.clientIn.Bytes()[b.size:] // it may have read more
+			if s.mustSplitToStayOnFollower(&b, typ, data[:min(size, len(data))]) {
+				b.endsWithFlush = true
+				return b, nil
+			}
 		}
 		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.hasTooManyPendingSteps() || ok && b.mustBeCutBefore(typ) {
 			return b, nil

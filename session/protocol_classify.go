@@ -5,6 +5,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // Package route classifies a text from the catalog alone. This file adds what depends on the session: its
@@ -32,6 +33,24 @@ func (s *session) classifyAndFingerprintSQL(text []byte) (route.Class, route.Fin
 	c, fingerprint := identify(masked, s.syntax.standardStrings, names)
 	s.adjustClassForSessionState(&c, text, names)
 	return c, fingerprint
+}
+
+// classifyUnreadMessage returns the class of the statement in a client message that has not been added to a
+// batch. ok is false if it has none, or binds one whose Parse is unread too.
+func (s *session) classifyUnreadMessage(typ byte, body []byte) (class route.Class, ok bool) {
+	first, rest, _ := wire.CString(body)
+	second, _, _ := wire.CString(rest)
+	switch typ {
+	case wire.Query:
+		return s.classifySQL(first), true
+	case wire.Parse:
+		return s.classifySQL(second), true
+	case wire.Bind:
+		if st := s.lookupStatement(second); st != nil {
+			return s.classifyStatement(st), true
+		}
+	}
+	return class, false
 }
 
 // sendsNamesAsInCatalog reports whether names that are not ASCII have the same bytes in the client's

@@ -79,6 +79,21 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 	return s.ensureTxnIsFresh(anyRead())
 }
 
+// mustSplitToStayOnFollower reports whether the batch must end before a Parse or Bind, of which msg has arrived.
+// A batch of several statements that are not all reads, such as SET LOCAL and a query, takes its transaction to
+// the leader. If it would have to wait there, each such statement is served alone.
+func (s *session) mustSplitToStayOnFollower(b *batch, typ byte, msg []byte) bool {
+	steps := s.cycle.steps
+	if len(steps) == 0 || steps[len(steps)-1].typ != wire.Execute || s.txnStatus != wire.InTx || !s.isTxnForFollower() || !s.mustWaitForLeaderConn() {
+		return false
+	}
+	if !isReadKind(b.class.Kind) {
+		return true
+	}
+	next, ok := s.classifyUnreadMessage(typ, wire.Body(msg))
+	return ok && !isReadKind(next.Kind)
+}
+
 // checkLongBindOnFollower refuses a long Bind, in a transaction that cannot move, if its statement
 // needs the leader.
 func (s *session) checkLongBindOnFollower() error {

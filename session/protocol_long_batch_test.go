@@ -152,6 +152,34 @@ func TestLongReadDoesNotWaitForLeader(t *testing.T) {
 	}
 }
 
+// TestLongPipelineWithBeginDoesNotWaitForLeader is like TestLongReadDoesNotWaitForLeader, for requests that
+// begin their transaction.
+func TestLongPipelineWithBeginDoesNotWaitForLeader(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table held ()", withOneConnection)
+	holder, r := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	holder.mustRun("begin", "lock held in access share mode")
+	read := func(size int) []byte {
+		return wireBytes(parse("", "select length($1)"), bind("", "", strings.Repeat("x", size)), execute("", 0))
+	}
+	for name, request := range map[string][]byte{
+		"two reads":   slices.Concat(runExtended("begin read only"), read(1), read(300_000)),
+		"SET LOCAL":   slices.Concat(runExtended("begin read only", "set local work_mem = 1000"), read(300_000)),
+		"COMMIT":      slices.Concat(runExtended("begin read only"), read(300_000), runExtended("commit")),
+		"short":       runExtended("begin read only", "select set_config('app.t', '1', true)", "select 1", "savepoint s", "select 2", "commit"),
+		"long Parse":  slices.Concat(runExtended("begin"), wireBytes(parse("s", "select 1"+strings.Repeat(" ", 300_000)))),
+		"beyond 4 MB": slices.Concat(runExtended("begin read only", "savepoint s"), slices.Repeat(read(100_000), 50)),
+	} {
+		got := r.exchange(rawTurn(request, wireBytes(sync)))
+		if slices.ContainsFunc(got, func(line string) bool { return strings.HasPrefix(line, "ErrorResponse") }) {
+			t.Errorf("%s: %q", name, got[max(0, len(got)-4):])
+		}
+		if got[len(got)-1] != "ReadyForQuery I" {
+			r.mustRun("rollback")
+		}
+	}
+}
+
 // TestRequestThatEndsFailedFollowerTxn checks that a request which rolls back a failed transaction
 // and goes on reads no stale row, and that a request which fails leaves the savepoints alone.
 func TestRequestThatEndsFailedFollowerTxn(t *testing.T) {

@@ -94,9 +94,9 @@ func (s *session) detectLeadingBegin(b *batch) bool {
 	}
 	b.leadingBegin = true
 	_, ok := s.parseTxnControl(b)
-	// An early response could make a write get lost (see flushUnlessEarly). A long request that may write needs
-	// the leader anyway.
-	b.leadingBegin = ok && (s.bufferRestOfRequest(b.size) || b.class.Kind == route.BeginReadOnly && !s.bufferedInputMayWrite(b.size))
+	// A response before the whole request has arrived could make a write get lost (see flushUnlessEarly). A
+	// read-only transaction must end before there can be one.
+	b.leadingBegin = ok && (s.bufferRestOfRequest(b.size) || b.class.Kind == route.BeginReadOnly && !s.bufferedInputHas(b.size, s.messageMayEndTxn))
 	return b.leadingBegin
 }
 
@@ -107,7 +107,7 @@ func (s *session) bufferRestOfRequest(offset int) bool {
 		typ, size, ok, err := s.parseClientHeader(s.clientIn.Bytes()[offset:])
 		end := offset + max(size, wire.HeaderLen)
 		switch {
-		case err != nil || end > maxHeldBytes:
+		case err != nil || end > maxQueryLen:
 			return false
 		case !ok || end > s.clientIn.Len():
 			if s.isClientStalledMidBatch() || s.growBufferAndReadClient(end) != nil {
@@ -119,6 +119,13 @@ func (s *session) bufferRestOfRequest(offset int) bool {
 			offset = end
 		}
 	}
+}
+
+// messageMayEndTxn reports whether a client message that has not been added to a batch has a statement that
+// may end the transaction.
+func (s *session) messageMayEndTxn(typ byte, body []byte) bool {
+	class, ok := s.classifyUnreadMessage(typ, body)
+	return ok && class.MayEndTransaction() && class.Reason != route.ReasonSavepoint
 }
 
 // respondToTxnControl responds to a BEGIN, COMMIT, ROLLBACK or savepoint command without a server,
