@@ -176,6 +176,9 @@ func (c *cycle) hasQueuedExecute() bool { return c.sentToServer || c.executeQueu
 // lack. They apply only under the conditions in onlyIf: if the transaction has set another search path,
 // a server analyzes the statement again under the current settings.
 func (s *session) settingsToRestore(stmt *statement) (restore, onlyIf []setting.Assignment) {
+	if stmt.settings == nil { // for example, one of the proxy's own statements
+		return nil, nil
+	}
 	class, followsExecute := &s.cycle.class, s.cycle.hasQueuedExecute()
 	add := func(names ...string) {
 		for _, name := range names {
