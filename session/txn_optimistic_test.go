@@ -288,6 +288,28 @@ func TestOptimisticUnderFaults(t *testing.T) {
 		mustExec(t, warm, "rollback")
 		return where != p.links[0].Addr()
 	})
+	followerReads := func() uint64 {
+		reads := p.server.Stat().Reads
+		return reads[1] + reads[2]
+	}
+	before := followerReads()
+	var conns []*pgx.Conn
+	for range sessions {
+		conns = append(conns, p.connectWithVars(t, ""))
+	}
+	var all errgroup.Group
+	for k, conn := range conns {
+		all.Go(func() error {
+			for n := range each {
+				if err := incrementOwnRow(t.Context(), conn, k, (k+1)%sessions, n); err != nil {
+					return fmt.Errorf("session %d, transaction %d: %w", k, n, err)
+				}
+			}
+			return nil
+		})
+	}
+	// The faults come faster than a follower becomes usable again, so they begin once the sessions read there.
+	eventually(t, "reads on followers", func() bool { return followerReads() >= before+sessions })
 	run, stop := context.WithCancel(t.Context())
 	faults, ctx := errgroup.WithContext(run)
 	faults.Go(func() error { return pauseAtRandom(ctx, c) })
@@ -298,33 +320,12 @@ func TestOptimisticUnderFaults(t *testing.T) {
 		}
 		return nil
 	})
-	var all errgroup.Group
-	for k := range sessions {
-		conn := p.connectWithVars(t, "")
-		all.Go(func() error {
-			for n := range each {
-				if err := incrementOwnRow(t.Context(), conn, k, (k+1)%sessions, n); err != nil {
-					return fmt.Errorf("session %d, transaction %d: %w", k, n, err)
-				}
-			}
-			return nil
-		})
-	}
 	if err := all.Wait(); err != nil {
 		t.Error(err)
 	}
 	stop()
 	if err := faults.Wait(); err != nil {
 		t.Error(err)
-	}
-	followed := uint64(0)
-	for _, r := range p.server.Stat().ReadsBy {
-		if r.Node > 0 {
-			followed += r.Count
-		}
-	}
-	if followed < sessions {
-		t.Errorf("too few reads ran on followers: %+v", p.server.Stat())
 	}
 }
 
