@@ -2,12 +2,14 @@ package session_test
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -41,6 +43,10 @@ func TestUnreachableLeader(t *testing.T) {
 		mustExec(t, conn, "begin", "select pg_current_xact_id()")
 	}
 	mustExec(t, write, "select pg_current_xact_id()")
+	hasIdleConn := func() bool {
+		return slices.ContainsFunc(p.pool.Stat(), func(g pool.Stat) bool { return g.Node == 0 && g.Idle > 0 })
+	}
+	eventually(t, "the release, which follows the response", hasIdleConn)
 
 	p.links[0].Blackhole()
 	defer func() { _ = p.links[0].Heal() }()
@@ -49,14 +55,7 @@ func TestUnreachableLeader(t *testing.T) {
 		"08007 for COMMIT":                    execInBackground(t, commit, "commit"),
 		"08006 for a statement before COMMIT": execInBackground(t, statement, "select pg_current_xact_id()"),
 	}
-	eventually(t, "a full pool", func() bool {
-		for _, g := range p.pool.Stat() {
-			if g.Node == 0 && g.Idle > 0 {
-				return false
-			}
-		}
-		return true
-	})
+	eventually(t, "a full pool", func() bool { return !hasIdleConn() })
 	results["57P03 for a write that was not sent"] = execInBackground(t, queued, "select pg_current_xact_id()")
 	p.connect(t, "statement_timeout=1234") // a follower checks the setting instead
 	for want, result := range results {
