@@ -120,7 +120,7 @@ func TestLeaseIgnoresOwnAbandonedConnection(t *testing.T) {
 	admin := dialNode(t, leader)
 	w := startWatcher(t, Options{Timeout: time.Second}, leader)
 	first := w.awaitStates("leader 0: usable").Nodes[0].Watched
-	defer stopProcess(t, queryValue[int](t, admin, "SELECT pid FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'"))()
+	defer stopIdleBackend(t, admin, queryValue[int](t, admin, "SELECT pid FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'"))()
 	w.awaitView("it has reconnected", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Watched > first })
 	w.awaitAlone()
 	if n := queryValue[int](t, admin, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'"); n != 2 {
@@ -191,9 +191,19 @@ func TestAnnouncedAfterFailover(t *testing.T) {
 	w.awaitAlone()
 }
 
-// stopProcess stops one backend of the test's server until resume is called.
-func stopProcess(t *testing.T, pid int) (resume func()) {
+// stopIdleBackend stops a backend until resume is called. A backend that is stopped inside a query may hold
+// a lock that every other backend then waits for, so it is resumed and stopped again until it is idle.
+func stopIdleBackend(t *testing.T, admin *pgx.Conn, pid int) (resume func()) {
 	t.Helper()
-	must(t, syscall.Kill(pid, syscall.SIGSTOP))
+	pgtest.Eventually(t, "the backend is stopped while it is idle", func() bool {
+		must(t, syscall.Kill(pid, syscall.SIGSTOP))
+		unblock := time.AfterFunc(time.Second, func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
+		idle := queryValue[bool](t, admin, "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE pid = $1 AND wait_event = 'ClientRead')", pid)
+		if unblock.Stop() && idle {
+			return true
+		}
+		must(t, syscall.Kill(pid, syscall.SIGCONT))
+		return false
+	})
 	return func() { must(t, syscall.Kill(pid, syscall.SIGCONT)) }
 }
