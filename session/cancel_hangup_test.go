@@ -95,12 +95,14 @@ func TestWriteOutlivesClient(t *testing.T) {
 	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size = 1 })
 	p.awaitFollowers(t, 2)
 	leader := connectDirect(t, sharedCluster(t).Nodes()[0])
-	mustExec(t, leader, "create table outlives(i int)", "create function slow() returns trigger language plpgsql as 'begin perform pg_sleep(0.3); return null; end'",
+	// A statement waits for the test's lock, and then runs for long enough to be cancelled.
+	const slowly = "from pg_advisory_xact_lock_shared(3301), pg_sleep(0.3)"
+	mustExec(t, leader, "create table outlives(i int)", "create function slow() returns trigger language plpgsql as 'begin perform "+slowly+"; return null; end'",
 		"create constraint trigger slow after insert on outlives deferrable initially deferred for each row when (new.i > 100) execute function slow()")
 	defer mustExec(t, leader, "drop table outlives", "drop function slow")
 	n := 0
 	for name, statements := range map[string][]string{
-		"write":    {"insert into outlives select %d from pg_sleep(0.3)"},
+		"write":    {"insert into outlives select %d " + slowly},
 		"commit":   {"begin", "insert into outlives values (100 + %d)", "commit"},
 		"together": {"begin; insert into outlives values (100 + %d); commit"},
 	} {
@@ -112,6 +114,7 @@ func TestWriteOutlivesClient(t *testing.T) {
 				n++
 				t.Run(name+" "+how+" at "+at, func(t *testing.T) {
 					before := queryInt(t, leader, "select count(*) from outlives")
+					mustExec(t, leader, "select pg_advisory_lock(3301)")
 					r := p.dialRaw(t, map[string]string{"application_name": "outlived"})
 					for i, sql := range statements {
 						if strings.Contains(sql, "%") {
@@ -127,6 +130,7 @@ func TestWriteOutlivesClient(t *testing.T) {
 						awaitActive(t, "outlived")
 					}
 					leave(r)
+					mustExec(t, leader, "select pg_advisory_unlock(3301)")
 					mustExec(t, p.connect(t, ""), "begin", "rollback")
 					eventually(t, "the row", func() bool { return queryInt(t, leader, "select count(*) from outlives") == before+1 })
 				})

@@ -29,7 +29,7 @@ func TestRefusedReadCountsAsWrite(t *testing.T) {
 	conn, reader := p.connectWithVars(t, ""), p.connectWithVars(t, "consistency=service")
 	awaitFollower(t, conn, "select writes()")
 	awaitFollower(t, reader, "select count(*) from refused")
-	mustExec(t, leader, "create or replace function writes() returns bigint language sql as 'insert into refused select 1 from pg_sleep(0.2) returning 1'")
+	mustExec(t, leader, "create or replace function writes() returns bigint language sql as 'insert into refused select 1 from pg_advisory_xact_lock_shared(1) returning 1'")
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -50,16 +50,17 @@ func TestRefusedReadCountsAsWrite(t *testing.T) {
 		t.Error("nothing was refused: this shows nothing")
 	}
 	mustExec(t, conn, "set lsnproxy.consistency = eventual") // otherwise the statement goes straight to the leader
+	mustExec(t, leader, "select pg_advisory_lock(1)")
 	result := make(chan string, 1)
 	go func() { result <- errorCode(t, conn, "select writes()") }() // waited for below
 	eventually(t, "the write to run", func() bool {
-		return queryInt(t, leader, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == 1
+		return queryInt(t, leader, "select count(*) from pg_stat_activity where wait_event = 'advisory'") == 1
 	})
 	p.resetLink(0)
 	if got := <-result; got != "08007" {
 		t.Errorf("its connection is lost: %q", got)
 	}
-	time.Sleep(300 * time.Millisecond)
+	mustExec(t, leader, "select pg_advisory_unlock(1)", "select pg_advisory_lock(1)") // waits for each write that has begun
 	if n := queryInt(t, leader, "select count(*) from refused"); n > 2 {
 		t.Errorf("%d rows: it has run again", n)
 	}
