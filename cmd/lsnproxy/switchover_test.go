@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -44,20 +45,25 @@ func runSwitchovers(t *testing.T, times int) {
 	go func() { ended <- load.Wait() }()
 	defer func() { _ = load.Process.Kill() }()
 
+	counter, err := pgx.Connect(t.Context(), "postgres://postgres@"+f.Members[0].ClientAddr+"/postgres?sslmode=disable")
+	pgtest.Must(t, err)
+	defer counter.Close(t.Context())
+	countTransactions := func() (count int) { // pgbench does not flush its logs when it is interrupted
+		pgtest.Must(t, counter.QueryRow(t.Context(), "SELECT count(*) FROM pgbench_history").Scan(&count))
+		return count
+	}
 	committed := 0
 	awaitTransactions := func(switchovers int) {
 		before := committed
-		for deadline := time.Now().Add(time.Minute); committed < before+200; time.Sleep(200 * time.Millisecond) {
+		pgtest.Eventually(t, fmt.Sprintf("200 transactions after %d switchovers", switchovers), func() bool {
 			select {
 			case err := <-ended:
 				t.Fatalf("pgbench ended after %d switchovers: %v\n%s", switchovers, err, output.String())
 			default:
 			}
-			if time.Now().After(deadline) {
-				t.Fatalf("only %d transactions after %d switchovers", committed-before, switchovers)
-			}
-			committed = countPgbenchTransactions(t, f.Members[0].ClientAddr)
-		}
+			committed = countTransactions()
+			return committed >= before+200
+		})
 	}
 	for done := 0; done < times; {
 		awaitTransactions(done)
@@ -73,7 +79,7 @@ func runSwitchovers(t *testing.T, times int) {
 			if err != nil {
 				t.Errorf("switchover %d: %v\n%s", done+1, err, out)
 			}
-			done, committed = done+1, countPgbenchTransactions(t, f.Members[0].ClientAddr)
+			done, committed = done+1, countTransactions()
 		}
 		cancel()
 	}
@@ -85,16 +91,6 @@ func runSwitchovers(t *testing.T, times int) {
 	}
 	_, longest := readPgbenchLogs(t, load.Dir)
 	t.Logf("%d switchovers, %d transactions, the longest took %v", times, committed, longest)
-}
-
-// countPgbenchTransactions returns the number of committed transactions. pgbench's logs cannot tell, because
-// it does not flush them when it is interrupted.
-func countPgbenchTransactions(t *testing.T, address string) (count int) {
-	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+address+"/postgres?sslmode=disable")
-	pgtest.Must(t, err)
-	defer conn.Close(t.Context())
-	pgtest.Must(t, conn.QueryRow(t.Context(), "SELECT count(*) FROM pgbench_history").Scan(&count))
-	return count
 }
 
 // readPgbenchLogs returns the number of transactions in pgbench's logs and the longest latency. See
