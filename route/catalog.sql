@@ -142,8 +142,6 @@ WITH RECURSIVE named AS MATERIALIZED (
         UNION ALL SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass, p.oid FROM held h JOIN pg_catalog.pg_proc p ON p.prorettype = h.reltype
   ) AS opened(classid, oid)
   JOIN pg_catalog.pg_depend d ON d.refclassid = opened.classid AND d.refobjid = opened.oid
-), held_rule AS (
-  SELECT objid AS oid FROM dependent WHERE classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass
 ), held_function AS (
   SELECT p.oid FROM dependent d JOIN pg_catalog.pg_proc p ON p.oid = d.objid
   WHERE d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND (p.prosqlbody IS NOT NULL OR p.proargdefaults IS NOT NULL)
@@ -174,7 +172,7 @@ WITH RECURSIVE named AS MATERIALIZED (
 ), large_code AS MATERIALIZED (
   -- Functions, and constraints of domains.
   SELECT oid FROM large_tree WHERE NOT of_relation
-  UNION SELECT oid FROM pg_catalog.pg_proc WHERE oid >= 16384 AND pg_catalog.octet_length(prosrc) > 4 << 20 -- maxSource in budget.go
+  UNION SELECT oid FROM pg_catalog.pg_proc WHERE oid >= 16384 AND pg_catalog.octet_length(prosrc) > (max_source)
 ), unprinted AS MATERIALIZED (
   -- Relations whose expressions are left out, and the mark that says why.
   SELECT oid, 'held' AS mark FROM held
@@ -185,7 +183,8 @@ WITH RECURSIVE named AS MATERIALIZED (
     END, 'held' FROM dependent d
   UNION SELECT oid, 'large' FROM large_relation
 ), unprinted_rule AS MATERIALIZED (
-  SELECT oid, ev_class, 'held' AS mark FROM pg_catalog.pg_rewrite WHERE oid IN (SELECT oid FROM held_rule)
+  SELECT oid, ev_class, 'held' AS mark FROM pg_catalog.pg_rewrite WHERE oid IN (
+    SELECT objid FROM dependent WHERE classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass)
   UNION SELECT oid, ev_class, 'large' FROM pg_catalog.pg_rewrite WHERE ev_class IN (SELECT oid FROM large_relation)
 ), counted AS (
   -- Relations whose writes may call nextval: through a default, an identity column, a trigger or a

@@ -141,7 +141,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		}
 		b.mergeEffect(b.relations, row[colName], e)
 	case "view", "policy", "domain": // row[colText] is the object's defining query, and row[colDetail] its schema if that is private
-		body := b.limits.analyze(row)
+		body := b.limits.analyze(row, false)
 		b.queries = append(b.queries, definitionQuery{row: row, code: body.code})
 		if row[colKind] == "view" { // a write to the view may reach its base tables
 			b.writeSources = append(b.writeSources, source{name: row[colName], body: body, schema: row[colDetail]})
@@ -153,7 +153,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
 	case "fires": // row[colText] is code that runs when the relation is written
-		b.writeSources = append(b.writeSources, source{name: row[colName], body: b.limits.analyze(row), schema: row[colDetail]})
+		b.writeSources = append(b.writeSources, source{name: row[colName], body: b.limits.analyze(row, false), schema: row[colDetail]})
 	case "private": // row[colDetail] is the OID of a schema that PUBLIC cannot use
 		b.schemas.oids[row[colName]] = row[colDetail]
 	case "exposes": // an object in the schema row[colDetail] is bound to one in the private schema row[colName]
@@ -211,7 +211,10 @@ func (b *catalogBuilder) addFunction(row []string) {
 		b.mergeEffect(b.functions, function, builtinEffect(function, row[colMark]))
 		return
 	}
-	body := b.limits.analyze(row)
+	body := unanalyzedBody
+	if !is("l") {
+		body = b.limits.analyze(row, is("o"))
+	}
 	_, listed := harmlessInExtensions[function]
 	e, ok := effectOverride(function)
 	if is("x") && !e.lasting && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {

@@ -49,8 +49,8 @@ JOIN named n ON n.oid = t.typnamespace
 WHERE c.contypid > 0 AND c.contype = 'c' AND NOT n.builtin
 -- Defaults of domains.
 UNION ALL
-SELECT 'domain', t.typname::text, CASE WHEN pg_catalog.octet_length(t.typdefault) > 4 << 20 THEN 'large' ELSE '' END, n.scope,
-       CASE WHEN pg_catalog.octet_length(t.typdefault) > 4 << 20 THEN '' ELSE 'SELECT ' || t.typdefault END
+SELECT 'domain', t.typname::text, CASE WHEN pg_catalog.octet_length(t.typdefault) > (max_source) THEN 'large' ELSE '' END, n.scope,
+       CASE WHEN pg_catalog.octet_length(t.typdefault) > (max_source) THEN '' ELSE 'SELECT ' || t.typdefault END
 FROM pg_catalog.pg_type t
 JOIN named n ON n.oid = t.typnamespace
 JOIN pg_catalog.pg_depend d ON d.classid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.objid = t.oid

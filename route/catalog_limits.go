@@ -24,9 +24,8 @@ type sourceLimits struct {
 	longest   map[string]int // for each schema that exceeds a limit, the largest source that fits
 	mostNames map[string]int
 
-	names     map[string][]int // the number of names in each source of each schema
-	namesLeft int              // negative if the sources have too many
-	maxNames  int
+	names                map[string][]int // the number of names in each source of each schema
+	totalNames, maxNames int
 }
 
 func newSourceLimits(rows [][]string, maxNames int) sourceLimits {
@@ -36,38 +35,35 @@ func newSourceLimits(rows [][]string, maxNames int) sourceLimits {
 			lengths[privateSchemaOf(row)] = append(lengths[privateSchemaOf(row)], n)
 		}
 	}
-	return sourceLimits{longest: largestThatFit(lengths, maxSchemaSources), names: make(map[string][]int), namesLeft: maxNames, maxNames: maxNames}
+	return sourceLimits{longest: largestThatFit(lengths, maxSchemaSources), names: make(map[string][]int), maxNames: maxNames}
 }
 
-func (l *sourceLimits) hasTooManyNames() bool { return l.namesLeft < 0 }
+func (l *sourceLimits) hasTooManyNames() bool { return l.totalNames > l.maxNames }
 
 // withFairShares returns limits under which the names of the same sources fit.
 func (l *sourceLimits) withFairShares() sourceLimits {
 	return sourceLimits{
 		longest: l.longest, mostNames: largestThatFit(l.names, fairShare(l.names, l.maxNames)),
-		names: make(map[string][]int), namesLeft: l.maxNames, maxNames: l.maxNames,
+		names: make(map[string][]int), maxNames: l.maxNames,
 	}
 }
 
 // analyze analyzes the source in a row, if the server could print it and the limits cover it.
-func (l *sourceLimits) analyze(row []string) body {
+func (l *sourceLimits) analyze(row []string, otherLanguage bool) body {
 	schema, text := privateSchemaOf(row), row[colText]
-	functionIs := func(letter string) bool {
-		return row[colKind] == "function" && strings.Contains(row[colDetail], letter)
-	}
-	if longest, limited := l.longest[schema]; limited && len(text) > longest || row[colMark] == "large" || functionIs("l") {
+	if longest, limited := l.longest[schema]; limited && len(text) > longest || row[colMark] == "large" {
 		return unanalyzedBody
 	}
 	if row[colKind] == "fires" { // a write runs the rule's actions, not its CREATE
 		text = strings.TrimPrefix(text, "CREATE RULE ")
 	}
-	b := analyzeFunctionSource(text, functionIs("o"))
+	b := analyzeFunctionSource(text, otherLanguage)
 	names := b.code.countNames() + b.strings.countNames()
 	if most, limited := l.mostNames[schema]; limited && names > most {
 		return unanalyzedBody
 	}
 	l.names[schema] = append(l.names[schema], names)
-	if l.namesLeft -= names; l.hasTooManyNames() {
+	if l.totalNames += names; l.hasTooManyNames() {
 		return unanalyzedBody
 	}
 	return b

@@ -2,6 +2,7 @@ package route
 
 import (
 	_ "embed"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 )
@@ -25,13 +26,17 @@ FROM pg_catalog.pg_class WHERE relkind OPERATOR(pg_catalog.=) 'v' AND oid OPERAT
 var FunctionsQuery = commonPart + functionsPart + "UNION ALL\n" + typesPart
 
 var (
+	placeholders = strings.NewReplacer("(planner_calls)", "("+plannerCalls+")", "(max_source)", strconv.Itoa(maxSource))
+
 	//go:embed catalog.sql
-	commonPart string
+	commonText string
+	commonPart = placeholders.Replace(commonText)
 	//go:embed catalog_functions.sql
-	functionsPart string
+	functionsText string
+	functionsPart = placeholders.Replace(functionsText)
 	//go:embed catalog_relations.sql
 	relationsText string
-	relationsPart = strings.Replace(relationsText, "(planner_calls)", "("+plannerCalls+")", 1)
+	relationsPart = placeholders.Replace(relationsText)
 	//go:embed catalog_types.sql
 	typesPart string
 )
