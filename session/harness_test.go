@@ -223,6 +223,15 @@ func (p *proxy) awaitRelationMap(t testing.TB, database string) {
 	eventually(t, "the relation map", func() bool { return !p.server.IsLoadingRelationMap(database) })
 }
 
+// awaitIdleSessions waits until no session is active. A session still is after its response, while the
+// proxy queries its state and releases its connection.
+func (p *proxy) awaitIdleSessions(t testing.TB) {
+	t.Helper()
+	eventually(t, "idle sessions", func() bool {
+		return !slices.ContainsFunc(p.server.List(), func(c session.Client) bool { return c.State == "active" })
+	})
+}
+
 // runningProxies holds the proxies by the address that their clients connect to.
 var runningProxies groups.Map
 

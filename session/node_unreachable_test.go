@@ -43,10 +43,7 @@ func TestUnreachableLeader(t *testing.T) {
 		mustExec(t, conn, "begin", "select pg_current_xact_id()")
 	}
 	mustExec(t, write, "select pg_current_xact_id()")
-	hasIdleConn := func() bool {
-		return slices.ContainsFunc(p.pool.Stat(), func(g pool.Stat) bool { return g.Node == 0 && g.Idle > 0 })
-	}
-	eventually(t, "the release, which follows the response", hasIdleConn)
+	p.awaitIdleSessions(t)
 
 	p.links[0].Blackhole()
 	defer func() { _ = p.links[0].Heal() }()
@@ -55,7 +52,9 @@ func TestUnreachableLeader(t *testing.T) {
 		"08007 for COMMIT":                    execInBackground(t, commit, "commit"),
 		"08006 for a statement before COMMIT": execInBackground(t, statement, "select pg_current_xact_id()"),
 	}
-	eventually(t, "a full pool", func() bool { return !hasIdleConn() })
+	eventually(t, "a full pool", func() bool {
+		return !slices.ContainsFunc(p.pool.Stat(), func(g pool.Stat) bool { return g.Node == 0 && g.Idle > 0 })
+	})
 	results["57P03 for a write that was not sent"] = execInBackground(t, queued, "select pg_current_xact_id()")
 	p.connect(t, "statement_timeout=1234") // a follower checks the setting instead
 	for want, result := range results {
