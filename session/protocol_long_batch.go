@@ -119,4 +119,4 @@ func (s *session) isTxnForFollower() bool {
 }
 
 // anyRead returns a batch that stands for reads of unknown tables.
-func anyRead() *batch { return &batch{class: route.Class{Kind: route.Read}} }
+func anyRead() *batch { return &batch{class: route.Class{Kind: route.Read}, numStatements: 1} }

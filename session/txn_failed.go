@@ -171,30 +171,3 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	}
 	return nil
 }
-
-// batchMayReadRows reports whether any statement that the batch executes may read a table. The batch's
-// class does not tell that for several statements.
-func (s *session) batchMayReadRows(b *batch) bool {
-	for i := range s.cycle.steps {
-		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query:
-			text, _, _ := wire.CString(s.stepBody(st))
-			text, ok := s.syntax.mask(text)
-			if !ok {
-				return true
-			}
-			for part := range route.Statements(text, s.syntax.standardStrings) {
-				if class := route.Classify(part, s.syntax.standardStrings, nil); class.Kind != route.Empty && mayEvaluateExpressions(&class) {
-					return true
-				}
-			}
-		case st.typ == wire.Bind && st.stmt != nil:
-			if class := s.classifyStatement(st.stmt); mayEvaluateExpressions(&class) {
-				return true
-			}
-		case st.typ == wire.FunctionCall:
-			return true
-		}
-	}
-	return !b.complete && !b.endsWithFlush
-}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -50,7 +49,8 @@ type recordedTxn struct {
 	policy        *placement.Policy // the policy under which the follower was chosen
 	tokenAdvanced bool              // a newer token was imported after the follower was chosen
 
-	isolation isolationKind
+	isolation       isolationKind
+	mayHaveSnapshot bool // a batch may have taken a snapshot on the follower, even if no read is recorded
 
 	// The following fields are used only while the transaction has not begun on any server.
 	readOnly        bool              // the transaction was begun READ ONLY
@@ -173,10 +173,15 @@ func (s *session) batchText() string {
 // the follower. It returns the SQL to record, for a possible later move, if the batch succeeds on
 // the follower.
 func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
-	class := &b.class
-	if err := s.ensureTxnIsFresh(b); err != nil || s.onLeader {
-		return "", err
+	if entryText, err = s.moveTxnForStatement(b); err == nil && !s.onLeader {
+		err = s.ensureTxnIsFresh(b)
 	}
+	return entryText, err
+}
+
+// moveTxnForStatement is the part of moveTxnIfNeeded that does not depend on the follower's lag.
+func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
+	class := &b.class
 	switch {
 	case s.txnStatus == wire.Idle:
 		return "", nil
@@ -207,146 +212,6 @@ func (s *session) refuseOnFollower(class *route.Class, text string) error {
 		return errStateOnFollower
 	}
 	return s.rejectSequenceOrUnloggedRead(class, text)
-}
-
-// ensureTxnIsFresh waits for the transaction's follower, or moves the transaction to the leader, if the
-// batch would otherwise read older data than the session requires.
-func (s *session) ensureTxnIsFresh(b *batch) error {
-	class := &b.class
-	if s.needsFresherData(class) {
-		return s.awaitFollowerOrMoveTxnToLeader(b)
-	}
-	if s.policy.Level == placement.LevelAuto && s.txnStatus == wire.InTx && s.cycle.hasBind && readsRows(class) {
-		return s.ensureTxnSeesLatestCommits(b)
-	}
-	return nil
-}
-
-// needsFresherData reports whether a batch reads rows and may need newer data than the
-// transaction's follower has. That is so if the session's token has advanced, or its consistency
-// level has become stricter, since the follower was chosen.
-func (s *session) needsFresherData(class *route.Class) bool {
-	tr := &s.recordedTxn
-	// Usually neither the policy nor the token has changed. The recorded policy (tr.policy) is nil
-	// if the server began the transaction implicitly.
-	if s.policy == tr.policy && !tr.tokenAdvanced || s.txnStatus != wire.InTx || tr.policy == nil {
-		return false
-	}
-	return readsRows(class) && (tr.tokenAdvanced && s.policy.Remembers() || s.policy.Exceeds(tr.policy))
-}
-
-// readsRows reports whether a statement is a query or opens a cursor, or may be.
-func readsRows(class *route.Class) bool {
-	return !class.Bare && (class.Kind == route.Read || class.Opens) || class.Lasting // Lasting includes statements too long to analyze
-}
-
-// ensureTxnSeesLatestCommits checks, for each new snapshot of a transaction on a follower, that the
-// follower has every commit that consistency level auto requires. If not, the transaction moves to
-// the leader, or waits if it cannot move.
-func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
-	tr := &s.recordedTxn
-	if tr.countReads() > 0 || len(tr.portals) > 0 {
-		if perStatement, err := s.hasPerStatementSnapshots(); err != nil || !perStatement {
-			return err
-		}
-		s.setTablesRead(b)
-		defer s.clearTablesRead()
-	}
-	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
-		return err
-	}
-	if movable, err := s.canMoveTxn(); err != nil {
-		return err
-	} else if movable {
-		return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
-	}
-	return s.awaitCurrentTxnFollower()
-}
-
-// isTxnFollowerCurrent reports whether a new read could run on the transaction's follower.
-func (s *session) isTxnFollowerCurrent() (bool, error) {
-	r, err := s.chooseNodeForRead(^(1 << uint(s.serverConn.Node)), false)
-	return err == nil && (r.why == placement.WhyStale || !r.onLeader && s.isReplayConfirmed()), err
-}
-
-// awaitCurrentTxnFollower waits until isTxnFollowerCurrent holds, for a transaction that cannot move. It
-// returns errSnapshotOnFollower after Options.LeaderWait.
-func (s *session) awaitCurrentTxnFollower() error {
-	savedPolicy, longWait := s.policy, *s.policy
-	longWait.Waits[longWait.Level] = placement.LevelWait{Set: true, Time: s.srv.options().LeaderWait}
-	s.policy = &longWait
-	defer func() { s.policy = savedPolicy }()
-	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
-		return err
-	}
-	return errSnapshotOnFollower
-}
-
-// awaitFollowerOrMoveTxnToLeader makes a transaction on a follower see the data that the session's current token
-// and consistency level require. The transaction stays if the follower catches up in time, and
-// otherwise moves to the leader. If neither is possible, the result is errSnapshotOnFollower.
-func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
-	tr, conn := &s.recordedTxn, s.serverConn
-	// The follower may have restarted between the session's last read there and the opening of this
-	// connection. In that case, first advance the token to cover that read.
-	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.updateTokenWithPendingLSNs(time.Now().Add(s.policy.Budget()))
-	r, err := s.chooseNodeForRead(^(1 << uint(conn.Node)), false)
-	if err != nil || r.why == placement.WhyStale {
-		return err
-	}
-	noSnapshot := tr.countReads() == 0 && len(tr.portals) == 0 // the transaction has not run a query yet
-	canStay := known && !r.onLeader && s.isReplayConfirmed()
-	if canStay && !noSnapshot {
-		if canStay, err = s.hasPerStatementSnapshots(); err != nil {
-			return err
-		}
-	}
-	if canStay {
-		if noSnapshot {
-			both := s.policy.Join(tr.policy)
-			tr.policy = &both
-		}
-		tr.tokenAdvanced = tr.tokenAdvanced && !s.policy.Remembers()
-		s.tracksReads = s.tracksReads || s.needsMonotonicReads(r)
-		return nil
-	}
-	movable, err := s.canMoveTxn()
-	switch {
-	case err != nil:
-		return err
-	case !movable:
-		return errSnapshotOnFollower
-	}
-	return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
-}
-
-// hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its
-// own. The transaction must already have run a query, so that its isolation level can no longer
-// change.
-func (s *session) hasPerStatementSnapshots() (bool, error) {
-	tr := &s.recordedTxn
-	if tr.isolation != isolationUnknown {
-		return tr.isolation == isolationPerStatement, nil
-	}
-	var level string
-	err := s.queryBeforeBatch(func() (err error) {
-		level, err = s.queryValue("SHOW transaction_isolation")
-		return err
-	})
-	if takesSnapshotPerStatement(level) {
-		tr.isolation = isolationPerStatement
-	} else if level != "" {
-		tr.isolation = isolationPerTransaction
-	}
-	return tr.isolation == isolationPerStatement, err
-}
-
-// errSnapshotOnFollower is returned when a transaction needs newer data than it can see on its
-// follower, and cannot move to the leader.
-var errSnapshotOnFollower = &wire.Error{
-	Code: sqlstate.ActiveTransaction, Message: "transaction cannot satisfy the requested token or consistency level",
-	Detail: "The transaction runs on a follower. It cannot move to the leader because it holds a snapshot or has run statements that cannot be repeated.",
-	Hint:   "Set the token or the level with BEGIN or before the first query, or begin the transaction without READ ONLY.",
 }
 
 // canStayOnFollower reports whether a statement in a READ ONLY transaction behaves the same on a
@@ -385,10 +250,9 @@ var objectNameSettings = []string{
 func (s *session) batchTextToRecord(class *route.Class) string {
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && i == 0:
-			return statementTextToRecord(class, s.batchText())
 		case st.typ == wire.Query:
-			return readPlaceholder
+			text, _, _ := wire.CString(s.stepBody(st))
+			return statementTextToRecord(class, string(text))
 		case (st.typ == wire.Parse || st.typ == wire.Bind) && st.stmt != nil:
 			if c := s.classifyStatement(st.stmt); parseTakesSnapshot(&c) {
 				return readPlaceholder
