@@ -96,7 +96,7 @@ func TestConnLossWithUnresolvedStatements(t *testing.T) {
 					t.Fatal(sql, got)
 				}
 			}
-			if p.server.Stat().Pins["definitions"] == doubted {
+			if p.awaitIdleSessions(t); p.server.Stat().Pins["definitions"] == doubted {
 				t.Fatal("not in doubt")
 			}
 			if c.last != "" {

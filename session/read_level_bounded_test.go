@@ -18,7 +18,7 @@ func TestBoundedBySize(t *testing.T) {
 	p.awaitFollowers(t, 1)
 	behind := connectDirect(t, c.Leader()) // bypasses the proxy, which does not see these commits
 	mustExec(t, behind, "create table sized(i int)", "insert into sized values (0)")
-	wide, narrow := p.connectWithVars(t, "consistency=bounded staleness=1GB"), p.connectWithVars(t, "consistency=bounded staleness=1B")
+	wide, narrow := p.connectWithVars(t, "consistency=bounded staleness=1GB wait=4s"), p.connectWithVars(t, "consistency=bounded staleness=1B")
 	awaitFollower(t, wide, "select i from sized")
 	awaitFollower(t, narrow, "select i from sized")
 	if err := c.Followers()[0].SetApplyDelay(t.Context(), time.Hour); err != nil {

@@ -68,6 +68,7 @@ func TestPanicEndsClientWithError(t *testing.T) {
 		"on the shortcut": func(t *testing.T, p *proxy) {
 			client := p.dialRaw(t, nil)
 			client.exchange(query("select 1"))
+			p.awaitIdleSessions(t)
 			p.expectPanic("(*session).readShortcutRequest")
 			p.server.BreakShortcut()
 			client.exchange(query("select 1").withoutReading(1))

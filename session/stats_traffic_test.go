@@ -14,6 +14,7 @@ func TestTraffic(t *testing.T) {
 	p := startProxy(t, sharedCluster(t), func(s *settings) { s.loops = 2 })
 	p.awaitFollowers(t, 2)
 	traffic := func() session.Traffic {
+		p.awaitIdleSessions(t)
 		for _, of := range p.server.Traffic() {
 			if of.Database == "postgres" {
 				return of
