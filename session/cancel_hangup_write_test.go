@@ -98,6 +98,37 @@ func TestRequestIsSentAfterClientCloses(t *testing.T) {
 	}
 }
 
+// TestNoResponseBeforeCommitAndWriteHaveArrived is like TestNoResponseBeforeRequestHasArrived, for requests that
+// the proxy would split to keep their READ ONLY transaction on its follower.
+func TestNoResponseBeforeCommitAndWriteHaveArrived(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table large (v text)", withOneConnection)
+	withParameter := func(sql string) []byte {
+		return wireBytes(parse("", sql), bind("", "", strings.Repeat("x", 300_000)), execute("", 0))
+	}
+	write := slices.Concat(runExtended("commit"), withParameter("insert into large values ($1)"), wireBytes(sync))
+	holder, leader, rows := p.dialRaw(t, nil), connectDirect(t, c.Leader()), 0
+	for name, before := range map[string][]byte{
+		"COMMIT": nil, "SET LOCAL": runExtended("set local work_mem = 1000", "select 1"), "long read": withParameter("select length($1)"),
+	} {
+		r, request := p.dialRaw(t, nil), slices.Concat(before, write)
+		r.beginOnServingFollower()
+		holder.mustRun("begin", "lock large in access share mode")
+		_, err := r.conn.Write(request[:len(request)-100])
+		pgtest.Must(t, err)
+		pgtest.Must(t, r.conn.SetReadDeadline(time.Now().Add(700*time.Millisecond)))
+		if msg, err := r.Receive(); err == nil {
+			t.Errorf("%s: %T", name, msg)
+		}
+		_, err = r.conn.Write(request[len(request)-100:])
+		pgtest.Must(t, err)
+		pgtest.Must(t, r.conn.Close())
+		holder.mustRun("rollback")
+		rows++
+		eventually(t, "the row after "+name, func() bool { return queryInt(t, leader, "select count(*) from large") == rows })
+	}
+}
+
 // TestHalfClosedKeepsServerEncoding checks the message with which the proxy probes a half-closed client.
 func TestHalfClosedKeepsServerEncoding(t *testing.T) {
 	t.Parallel()

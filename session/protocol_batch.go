@@ -44,6 +44,7 @@ type batch struct {
 	mixesProtocols bool
 	endsWithFlush  bool             // the batch ends with a Flush, or was cut off and is handled as if it did
 	leadingBegin   bool             // the batch is a BEGIN that was split off the front of a longer request
+	split          splitDecision    // whether the batch may be split off its request
 	numReads       uint64           // number of reads that the batch executes
 	lastKind       route.Kind       // kind of the most recently merged statement
 	shownVariables []string         // names of the lsnproxy.* settings that the batch reads with SHOW
@@ -89,11 +90,11 @@ func (s *session) readBatch() (batch, error) {
 			if s.detectLeadingBegin(&b) {
 				return b, nil
 			}
-			data = s.clientIn.Bytes()[b.size:] // it may have read more
-			if s.mustSplitToStayOnFollower(&b, typ, data[:min(size, len(data))]) {
+			if s.mustSplitFollowerTxnBatch(&b, typ, size) {
 				b.endsWithFlush = true
 				return b, nil
 			}
+			data = s.clientIn.Bytes()[b.size:] // both may have read more
 		}
 		if ok && s.mustStreamMessage(data, typ, size) || s.cycle.hasTooManyPendingSteps() || ok && b.mustBeCutBefore(typ) {
 			return b, nil

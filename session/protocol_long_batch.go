@@ -57,7 +57,7 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 	splittable := b.size > 0 && !(b.class.Multi && b.class.MayEndTransaction())
 	// A split between Bind and Execute would keep the transaction from moving later, so the leader is the
 	// safer place then too. But a read must not wait for the leader's pool.
-	if s.txnStatus == wire.InTx && (!splittable || s.cycle.unexecutedPortals > 0 && !s.mustWaitForLeaderConn()) {
+	if s.txnStatus == wire.InTx && (!splittable || s.cycle.unexecutedPortals > 0 && !s.mustWaitForLeaderConn() || !s.maySplitRequest(b, true)) {
 		if movable, err := s.canMoveTxn(); err != nil {
 			return err
 		} else if movable {
@@ -79,19 +79,76 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 	return s.ensureTxnIsFresh(anyRead())
 }
 
-// mustSplitToStayOnFollower reports whether the batch must end before a Parse or Bind, of which msg has arrived.
+// mustSplitFollowerTxnBatch reports whether the batch must end before a Parse or Bind of the given size. What
+// follows the end of a transaction on a follower needs another server, and the transaction may be unable to move.
 // A batch of several statements that are not all reads, such as SET LOCAL and a query, takes its transaction to
 // the leader. If it would have to wait there, each such statement is served alone.
-func (s *session) mustSplitToStayOnFollower(b *batch, typ byte, msg []byte) bool {
+func (s *session) mustSplitFollowerTxnBatch(b *batch, typ byte, size int) bool {
 	steps := s.cycle.steps
-	if len(steps) == 0 || steps[len(steps)-1].typ != wire.Execute || s.txnStatus != wire.InTx || !s.isTxnForFollower() || !s.mustWaitForLeaderConn() {
+	if len(steps) == 0 || steps[len(steps)-1].typ != wire.Execute || s.txnStatus != wire.InTx || !s.isTxnForFollower() {
 		return false
 	}
-	if !isReadKind(b.class.Kind) {
-		return true
+	endsTxn := s.serverConn != nil && (b.lastKind == route.Commit || b.lastKind == route.Rollback)
+	if !endsTxn && !s.mustWaitForLeaderConn() {
+		return false
 	}
-	next, ok := s.classifyUnreadMessage(typ, wire.Body(msg))
-	return ok && !isReadKind(next.Kind)
+	if isReadKind(b.class.Kind) {
+		msg := s.clientIn.Bytes()[b.size:min(b.size+size, s.clientIn.Len())]
+		if next, ok := s.classifyUnreadMessage(typ, wire.Body(msg)); !ok || isReadKind(next.Kind) {
+			return false
+		}
+	}
+	return s.maySplitRequest(b, true)
+}
+
+// splitDecision is what maySplitRequest has decided for a batch.
+type splitDecision uint8
+
+const (
+	splitUndecided splitDecision = iota
+	splitAllowed
+	splitRefused
+)
+
+// maySplitRequest reports whether the proxy may respond to the batch, although the client has not asked for a
+// response yet. That could make a write get lost (see flushUnlessEarly), so the rest of the request must have
+// arrived. Or the transaction must be read-only, and not end in what has. It may read from the client.
+func (s *session) maySplitRequest(b *batch, readOnly bool) bool {
+	if b.split == splitUndecided {
+		b.split = splitRefused
+		if s.requestWasSplit || s.bufferRestOfRequest(b.size) || readOnly && !s.bufferedInputHas(0, s.messageMayEndTxn) {
+			b.split = splitAllowed
+		}
+	}
+	return b.split == splitAllowed
+}
+
+// bufferRestOfRequest reads the client's messages that begin at an offset, up to one that asks for a response.
+// It returns false if they are too long, or do not arrive.
+func (s *session) bufferRestOfRequest(offset int) bool {
+	for {
+		typ, size, ok, err := s.parseClientHeader(s.clientIn.Bytes()[offset:])
+		end := offset + max(size, wire.HeaderLen)
+		switch {
+		case err != nil || end > maxQueryLen:
+			return false
+		case !ok || end > s.clientIn.Len():
+			if s.isClientStalledMidBatch() || s.growBufferAndReadClient(end) != nil {
+				return false
+			}
+		case typ == wire.Sync || typ == wire.Flush || typ == wire.Query || typ == wire.FunctionCall:
+			return true
+		default:
+			offset = end
+		}
+	}
+}
+
+// messageMayEndTxn reports whether a client message that has not been added to a batch has a statement that
+// may end the transaction.
+func (s *session) messageMayEndTxn(typ byte, body []byte) bool {
+	class, ok := s.classifyUnreadMessage(typ, body)
+	return ok && class.MayEndTransaction() && class.Reason != route.ReasonSavepoint
 }
 
 // checkLongBindOnFollower refuses a long Bind, in a transaction that cannot move, if its statement

@@ -55,6 +55,7 @@ func (s *session) serveNextBatch() error {
 		s.cancelAbandonedQuery(err)
 	}
 	s.countFinishedRequest()
+	s.requestWasSplit = b.split == splitAllowed && !s.cycle.failed && (b.leadingBegin || b.endsWithFlush)
 	s.servingRequest, s.mayWrite = false, false
 	return err
 }

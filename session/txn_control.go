@@ -94,38 +94,8 @@ func (s *session) detectLeadingBegin(b *batch) bool {
 	}
 	b.leadingBegin = true
 	_, ok := s.parseTxnControl(b)
-	// A response before the whole request has arrived could make a write get lost (see flushUnlessEarly). A
-	// read-only transaction must end before there can be one.
-	b.leadingBegin = ok && (s.bufferRestOfRequest(b.size) || b.class.Kind == route.BeginReadOnly && !s.bufferedInputHas(b.size, s.messageMayEndTxn))
+	b.leadingBegin = ok && s.maySplitRequest(b, b.class.Kind == route.BeginReadOnly)
 	return b.leadingBegin
-}
-
-// bufferRestOfRequest reads the client's messages that begin at an offset, up to one that asks for a response.
-// It returns false if they are too long, or do not arrive.
-func (s *session) bufferRestOfRequest(offset int) bool {
-	for {
-		typ, size, ok, err := s.parseClientHeader(s.clientIn.Bytes()[offset:])
-		end := offset + max(size, wire.HeaderLen)
-		switch {
-		case err != nil || end > maxQueryLen:
-			return false
-		case !ok || end > s.clientIn.Len():
-			if s.isClientStalledMidBatch() || s.growBufferAndReadClient(end) != nil {
-				return false
-			}
-		case typ == wire.Sync || typ == wire.Flush || typ == wire.Query || typ == wire.FunctionCall:
-			return true
-		default:
-			offset = end
-		}
-	}
-}
-
-// messageMayEndTxn reports whether a client message that has not been added to a batch has a statement that
-// may end the transaction.
-func (s *session) messageMayEndTxn(typ byte, body []byte) bool {
-	class, ok := s.classifyUnreadMessage(typ, body)
-	return ok && class.MayEndTransaction() && class.Reason != route.ReasonSavepoint
 }
 
 // respondToTxnControl responds to a BEGIN, COMMIT, ROLLBACK or savepoint command without a server,

@@ -47,7 +47,7 @@ func TestEverySnapshotOnFollowerIsFresh(t *testing.T) {
 		{"volatile function", committed, []turn{cursor}, []turn{query("select changed()")}, true},
 		{"after COMMIT", repeatable, []turn{query("table unchanged")}, []turn{query("commit; table changed")}, true},
 		{"after COMMIT at level strong", "/* lsnproxy: consistency=strong */" + repeatable, []turn{query("table unchanged")}, []turn{query("/* lsnproxy: consistency=strong */ commit; table changed")}, true},
-		{"after extended COMMIT", repeatable, []turn{query("table unchanged")}, []turn{extended("commit", "table changed")}, true},
+		{"after extended COMMIT", repeatable, []turn{query("table unchanged")}, []turn{extended("commit", "table changed")}, false},
 	} {
 		for _, addr := range []string{c.Leader().Addr(), p.addr} {
 			r := dialRaw(t, addr, nil)
@@ -91,5 +91,21 @@ func TestRepeatableReadEndsWithoutWaiting(t *testing.T) {
 	mustExec(t, p.connect(t, ""), "update changed set v = 1")
 	if got := r.exchange(query("table changed; commit")); !slices.Contains(got, "DataRow 0") {
 		t.Errorf("%q", got)
+	}
+}
+
+// TestPipelineWritesAfterFollowerTxn checks that a pipeline can end a transaction that cannot leave its
+// follower, and then write.
+func TestPipelineWritesAfterFollowerTxn(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table written (v int)", nil)
+	leader := connectDirect(t, c.Leader())
+	for i, statements := range [][]string{{"commit"}, {"rollback"}, {"select 1", "commit"}, {"set local work_mem = 1000", "commit"}} {
+		r := p.dialRaw(t, nil)
+		r.beginOnServingFollower("declare c cursor for select 1")
+		got := r.exchange(rawTurn(runExtended(append(statements, "insert into written values (1)")...), wireBytes(sync)))
+		if n := queryInt(t, leader, "select count(*) from written"); n != i+1 || got[len(got)-1] != "ReadyForQuery I" {
+			t.Fatalf("after %q: %d rows, and %q", statements, n, got)
+		}
 	}
 }
