@@ -79,7 +79,9 @@ func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
 				text, _, _ := wire.CString(s.stepBody(st))
 				text, ok := s.syntax.mask(text)
 				if !ok { // one may end the transaction, and another read
-					_ = yield(route.Class{}) && yield(route.Class{})
+					if yield(route.Class{}) {
+						yield(route.Class{})
+					}
 					return
 				}
 				for part := range route.Statements(text, s.syntax.standardStrings) {
