@@ -46,6 +46,26 @@ func TestBackupBelongsToItsSession(t *testing.T) {
 	p.dialRaw(t, nil).mustRun(start)
 }
 
+// TestFailedUnanalyzedFunctionKeepsItsLibrary loads a library in a function of a private schema that is too large
+// to analyze, and that then fails.
+func TestFailedUnanalyzedFunctionKeepsItsLibrary(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `CREATE SCHEMA private; CREATE FUNCTION private.large(z int) RETURNS int LANGUAGE plpgsql
+		AS $$BEGIN /*`+strings.Repeat("x", 5<<20)+`*/ LOAD 'auto_explain'; RETURN 1 / z; END$$`, withOneConnection)
+	const loaded = "SELECT count(*) > 0 FROM pg_settings, txid_current() WHERE name LIKE 'auto_explain%'"
+	direct := dialRaw(t, c.Leader().Addr(), nil)
+	direct.exchange(query("SELECT private.large(0)"))
+	direct.expectRow(loaded, "t")
+	for _, statements := range [][]string{{"SELECT private.large(0)"}, {"BEGIN", "SELECT private.large(0)"}, {"BEGIN", "SELECT private.large(0)", "ROLLBACK"}} {
+		first := p.dialRaw(t, nil)
+		for _, sql := range statements {
+			first.exchange(query(sql))
+		}
+		_ = first.conn.Close()
+		p.dialRaw(t, nil).expectRow(loaded, "f")
+	}
+}
+
 // TestLastingStateDoesNotReachTheNextClient leaves state that DISCARD ALL does not remove on the
 // only connection of the pool, and looks for it from another client.
 func TestLastingStateDoesNotReachTheNextClient(t *testing.T) {

@@ -56,7 +56,9 @@ func (s *session) pinConnForSessionState(class *route.Class) {
 		s.setPinReasons(s.pins | route.PinSetting)
 	}
 	if s.cycle.failedWithoutEffect() && !class.Multi && s.txnStatus == wire.Idle {
-		pin &= checkablePins // an advisory lock survives a failed statement
+		// An advisory lock survives a failed statement. So does a library, for which markConnIfStateLasts
+		// has marked the connection unless the pin is scoped.
+		pin &= checkablePins | class.ScopedPin&lastingPins
 	}
 	// A failure does not undo nextval.
 	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnclassifiedStatements()) {
