@@ -134,17 +134,34 @@ WITH RECURSIVE named AS MATERIALIZED (
     AND r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND r.relpersistence <> 't'
   WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock'
     AND l.database = (SELECT d.oid FROM pg_catalog.pg_database d WHERE d.datname = pg_catalog.current_database())
+), held_type(oid) AS (
+  -- Deparsing also opens a relation for its row type, even inside an array, a domain or another row.
+  SELECT reltype FROM held WHERE reltype <> 0
+  UNION
+  SELECT whole.oid FROM held_type h CROSS JOIN LATERAL (
+    SELECT CASE WHEN d.classid = 'pg_catalog.pg_type'::pg_catalog.regclass THEN d.objid
+                ELSE (SELECT c.reltype FROM pg_catalog.pg_class c WHERE c.oid = d.objid) END
+    FROM pg_catalog.pg_depend d
+    WHERE d.refclassid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.refobjid = h.oid
+      AND d.classid IN ('pg_catalog.pg_type'::pg_catalog.regclass, 'pg_catalog.pg_class'::pg_catalog.regclass)) AS whole(oid)
+  WHERE whole.oid <> 0
 ), dependent AS MATERIALIZED (
-  -- Deparsing also opens a relation for its row type, and for a function that returns it.
+  -- Objects that name a held relation or type, a column of such a type, or a function that returns one.
   SELECT d.classid, d.objid
   FROM (SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, oid FROM held
-        UNION ALL SELECT 'pg_catalog.pg_type'::pg_catalog.regclass, reltype FROM held
-        UNION ALL SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass, p.oid FROM held h JOIN pg_catalog.pg_proc p ON p.prorettype = h.reltype
+        UNION SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, (SELECT t.typrelid FROM pg_catalog.pg_type t WHERE t.oid = h.oid) FROM held_type h
+        UNION ALL SELECT 'pg_catalog.pg_type'::pg_catalog.regclass, oid FROM held_type
+        UNION ALL SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass, p.oid FROM held_type h JOIN pg_catalog.pg_proc p ON p.prorettype = h.oid
   ) AS opened(classid, oid)
   JOIN pg_catalog.pg_depend d ON d.refclassid = opened.classid AND d.refobjid = opened.oid
-), held_function AS (
-  SELECT p.oid FROM dependent d JOIN pg_catalog.pg_proc p ON p.oid = d.objid
-  WHERE d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND (p.prosqlbody IS NOT NULL OR p.proargdefaults IS NOT NULL)
+), held_code AS MATERIALIZED (
+  -- Functions, and constraints of domains.
+  SELECT p.oid, pg_catalog.concat(p.prosqlbody, p.proargdefaults) AS tree FROM pg_catalog.pg_proc p
+  WHERE p.oid IN (SELECT objid FROM dependent WHERE classid = 'pg_catalog.pg_proc'::pg_catalog.regclass)
+    AND (p.prosqlbody IS NOT NULL OR p.proargdefaults IS NOT NULL)
+  UNION ALL
+  SELECT oid, conbin::text FROM pg_catalog.pg_constraint
+  WHERE contypid > 0 AND contype = 'c' AND oid IN (SELECT objid FROM dependent WHERE classid = 'pg_catalog.pg_constraint'::pg_catalog.regclass)
 ), large_tree AS NOT MATERIALIZED (
   -- Objects with a parse tree so deep that printing it could exceed the server's stack.
   SELECT of_relation, oid FROM (
@@ -186,6 +203,25 @@ WITH RECURSIVE named AS MATERIALIZED (
   SELECT oid, ev_class, 'held' AS mark FROM pg_catalog.pg_rewrite WHERE oid IN (
     SELECT objid FROM dependent WHERE classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass)
   UNION SELECT oid, ev_class, 'large' FROM pg_catalog.pg_rewrite WHERE ev_class IN (SELECT oid FROM large_relation)
+), held_use AS MATERIALIZED (
+  -- For each held definition, a query that names the functions and relations in its parse tree, which can be
+  -- read without a lock. what is the kind of its row, or 'code' for those of held_code.
+  SELECT what, oid, 'SELECT ' || pg_catalog.string_agg(DISTINCT CASE WHEN m[1] = 'relid'
+    THEN (SELECT '(TABLE ' || pg_catalog.quote_ident(c.relname) || ')' FROM pg_catalog.pg_class c WHERE c.oid = m[2]::pg_catalog.oid)
+    ELSE (SELECT pg_catalog.quote_ident(p.proname) || '()' FROM pg_catalog.pg_proc p WHERE p.oid = m[2]::pg_catalog.oid) END, ', ') AS text
+  FROM (
+    SELECT 'code', oid, tree FROM held_code
+    UNION ALL
+    SELECT CASE WHEN r.ev_type = '1' THEN 'view' ELSE 'fires' END, r.ev_class, pg_catalog.concat(r.ev_qual, r.ev_action)
+    FROM unprinted_rule h JOIN pg_catalog.pg_rewrite r ON r.oid = h.oid WHERE h.mark = 'held'
+    UNION ALL
+    SELECT e.what, h.oid, e.tree FROM unprinted h CROSS JOIN LATERAL (
+      SELECT pg_catalog.unnest('{policy, fires}'::text[]), pg_catalog.concat(polqual, polwithcheck) FROM pg_catalog.pg_policy WHERE polrelid = h.oid
+      UNION ALL SELECT 'fires', adbin::text FROM pg_catalog.pg_attrdef WHERE adrelid = h.oid
+      UNION ALL SELECT 'fires', conbin::text FROM pg_catalog.pg_constraint WHERE conrelid = h.oid AND contype = 'c') AS e(what, tree)
+    WHERE h.mark = 'held') AS trees(what, oid, tree)
+  CROSS JOIN LATERAL pg_catalog.regexp_matches(tree, ' :(relid|funcid|opfuncid|aggfnoid|winfnoid) ([0-9]+)', 'g') AS m
+  GROUP BY what, oid
 ), counted AS (
   -- Relations whose writes may call nextval: through a default, an identity column, a trigger or a
   -- rule, or because they are views or foreign tables. Most foreign key triggers only read.

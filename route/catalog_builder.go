@@ -114,7 +114,7 @@ func (b *catalogBuilder) build() *Catalog {
 // addRow parses one row of CatalogQuery.
 func (b *catalogBuilder) addRow(row []string) error {
 	// a lock kept a definition, such as that of a view, policy, rule or default, from being read
-	if row[colMark] == "held" {
+	if row[colMark] == "held" && row[colKind] != "domain" {
 		b.addWriteEffect(row[colName], unknownEffect)
 		if row[colKind] != "fires" {
 			b.mergeEffectWithReason(b.relations, row[colName], unknownEffect, ReasonRelation)

@@ -15,7 +15,7 @@ SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provol
        || CASE WHEN p.computes THEN 'x' ELSE '' END
        || CASE WHEN p.renames_builtin THEN 'p' ELSE '' END
        || CASE WHEN p.compiled OR p.builtin THEN '' ELSE 'q' END
-       || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN 'h' ELSE '' END
+       || CASE WHEN p.oid IN (SELECT oid FROM held_code) THEN 'h' ELSE '' END
        || CASE WHEN p.oid IN (SELECT oid FROM large_code) THEN 'l' ELSE '' END
        || CASE WHEN p.compiled OR p.prolang IN (SELECT oid FROM pg_catalog.pg_language WHERE lanname IN ('sql', 'plpgsql'))
           THEN '' ELSE 'o' END
@@ -23,12 +23,12 @@ SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provol
        || CASE WHEN p.prosecdef THEN 'e' ELSE '' END || p.scope AS detail,
        CASE WHEN p.builtin OR p.oid IN (SELECT oid FROM large_code) THEN '' ELSE
          CASE WHEN p.compiled OR p.prokind = 'a' THEN '' ELSE p.prosrc END
-         || ' ' || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN ''
-                   ELSE coalesce(pg_catalog.pg_get_function_sqlbody(p.oid), '') END
-         || ' ' || coalesce(pg_catalog.pg_get_expr(p.proargdefaults, 0), '')
+         || ' ' || CASE WHEN p.oid IN (SELECT oid FROM held_code) THEN coalesce(h.text, '')
+                   ELSE coalesce(pg_catalog.pg_get_function_sqlbody(p.oid), '') || ' ' || coalesce(pg_catalog.pg_get_expr(p.proargdefaults, 0), '') END
          || ' ' || coalesce(made.text, '') END AS text
 FROM routine p
 LEFT JOIN made ON made.aggfnoid = p.oid
+LEFT JOIN held_use h ON h.what = 'code' AND h.oid = p.oid
 WHERE p.oid NOT IN (SELECT oid FROM topology_overload)
 UNION ALL
 -- Keywords that look like function calls and cannot name a function on this server.
@@ -41,9 +41,12 @@ UNION ALL
 SELECT 'converted', pg_catalog.getdatabaseencoding()::text, '', '', '' WHERE pg_catalog.getdatabaseencoding() LIKE ANY (ARRAY['EUC%', 'MULE%'])
 -- CHECK constraints of domains.
 UNION ALL
-SELECT 'domain', t.typname::text, CASE WHEN c.oid IN (SELECT oid FROM large_code) THEN 'large' ELSE '' END, n.scope,
-       CASE WHEN c.oid IN (SELECT oid FROM large_code) THEN '' ELSE 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0) END
+SELECT 'domain', t.typname::text,
+       CASE WHEN c.oid IN (SELECT oid FROM large_code) THEN 'large' WHEN c.oid IN (SELECT oid FROM held_code) THEN 'held' ELSE '' END, n.scope,
+       CASE WHEN c.oid IN (SELECT oid FROM large_code) THEN '' WHEN c.oid IN (SELECT oid FROM held_code) THEN coalesce(h.text, '')
+       ELSE 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0) END
 FROM pg_catalog.pg_constraint c
+LEFT JOIN held_use h ON h.what = 'code' AND h.oid = c.oid
 JOIN pg_catalog.pg_type t ON t.oid = c.contypid
 JOIN named n ON n.oid = t.typnamespace
 WHERE c.contypid > 0 AND c.contype = 'c' AND NOT n.builtin

@@ -89,5 +89,8 @@ JOIN pg_catalog.pg_trigger t ON t.tgrelid = parent.oid
 JOIN pg_catalog.pg_constraint k ON k.oid = t.tgconstraint AND k.confrelid = parent.oid
 JOIN permanent child ON child.oid = k.conrelid
 WHERE (k.confdeltype IN ('c', 'n', 'd') OR k.confupdtype IN ('c', 'n', 'd')) AND child.scope NOT IN ('', parent.scope)
+-- What the definitions that are marked 'held' above use.
+UNION ALL
+SELECT h.what, c.relname::text, '', c.scope, h.text FROM held_use h JOIN relation c ON c.oid = h.oid WHERE h.what <> 'code' AND h.text IS NOT NULL
 UNION ALL
 SELECT DISTINCT 'held', '', '', '', '' FROM held

@@ -321,6 +321,9 @@ func (b *catalogBuilder) applyDefinitionQuery(q *definitionQuery) {
 			hiddenReads: !class.Footprint.Known,
 		}
 	}
+	if row[colMark] == "held" {
+		e = e.merge(unknownEffect)
+	}
 	if e = e.inSchema(row[colDetail]); row[colKind] == "domain" {
 		b.addConversionEffect(row[colName], e)
 	} else {

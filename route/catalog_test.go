@@ -94,6 +94,18 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 		CREATE FUNCTION rows_of_mine() RETURNS SETOF mine LANGUAGE sql STABLE AS 'SELECT 1'; CREATE VIEW over_function AS SELECT i FROM rows_of_mine();
 		CREATE TYPE pair AS (a int); CREATE TABLE paired (p pair CHECK ((p).a > 0)); CREATE VIEW over_field AS SELECT (p).a FROM paired;
 		CREATE TABLE defaulted (i int DEFAULT (ROW(1)::pair).a);
+		CREATE DOMAIN checked_pair AS pair CHECK ((VALUE).a > 0); CREATE DOMAIN checked_row AS mine CHECK ((VALUE).i > 0);
+		CREATE TABLE arrays (pairs pair[], mines mine[] DEFAULT '{(1)}'); CREATE VIEW over_array AS SELECT count(*) FROM arrays, unnest(pairs);
+		CREATE FUNCTION with_default(x pair[] DEFAULT '{(1)}') RETURNS int LANGUAGE sql AS 'SELECT 1';
+		CREATE FUNCTION checked_rows() RETURNS SETOF checked_row LANGUAGE sql STABLE AS 'SELECT NULL::held.checked_row';
+		CREATE VIEW over_domain AS SELECT count(*) FROM checked_rows();
+		CREATE TYPE outer_pair AS (p pair); CREATE TABLE nested (o outer_pair DEFAULT '("(1)")');
+		CREATE VIEW locks AS SELECT pg_try_advisory_lock(1); CREATE VIEW locks_mine AS SELECT FROM locks, mine;
+		CREATE FUNCTION locks_with_mine() RETURNS bool BEGIN ATOMIC SELECT pg_try_advisory_lock(i) FROM mine; END;
+		CREATE TABLE locking_policy (); CREATE POLICY p ON locking_policy USING ((SELECT pg_try_advisory_lock(i) FROM mine));
+		CREATE TABLE locking_default (b bool DEFAULT pg_try_advisory_lock((ROW(1)::pair).a));
+		CREATE TABLE locking_rule (); CREATE RULE r AS ON DELETE TO locking_rule DO ALSO SELECT pg_try_advisory_lock(i) FROM mine;
+		CREATE DOMAIN locking_pair AS pair CHECK (pg_try_advisory_lock((VALUE).a));
 		RESET search_path`)
 	defer mustQuery(t, conn, "DROP SCHEMA held CASCADE")
 	for _, locks := range []bool{false, true} {
@@ -115,8 +127,18 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 			"DELETE FROM held.over_mine": true, "SELECT i FROM held.free": false,
 			"TABLE held.guarded": true, "TABLE held.over_function": true, "SELECT held.rows_of_mine()": false,
 			"TABLE held.over_field": true, "DELETE FROM held.paired": true, "DELETE FROM held.defaulted": true,
+			"TABLE held.over_array": true, "TABLE held.over_domain": true, "SELECT held.with_default()": true, "DELETE FROM held.nested": true,
+			"SELECT NULL::held.checked_pair": true,
 		} {
-			if c := Classify([]byte(sql), true, catalog); c.Unknown() != (unclear && locks) {
+			if c := Classify([]byte(sql), true, catalog); c.Unknown() != (unclear && locks) || c.Pin != PinNone {
+				t.Errorf("%s: locked %v, %+v", sql, locks, c)
+			}
+		}
+		for _, sql := range []string{ // the lock must not hide their session state
+			"TABLE held.locks_mine", "SELECT held.locks_with_mine()", "TABLE held.locking_policy", "DELETE FROM held.locking_default",
+			"DELETE FROM held.locking_rule", "SELECT NULL::held.locking_pair",
+		} {
+			if c := Classify([]byte(sql), true, catalog); c.Pin != PinLock {
 				t.Errorf("%s: locked %v, %+v", sql, locks, c)
 			}
 		}
