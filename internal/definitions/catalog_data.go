@@ -95,13 +95,16 @@ func loadPartialCatalog(query queryFunc, names func() []string) (*catalogData, e
 // addRelations returns a copy of p that also has the named relations and those that they depend on.
 // It loads the whole catalog instead if a name is not valid in the database's encoding, or if a
 // definition is not valid UTF-8 and so may name a relation that cannot be fetched by name, or if the
-// dependencies are very deep.
+// dependencies are very deep or many.
 func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogData, error) {
 	more := &catalogData{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables, tablesDigest: p.tablesDigest}
 	if more.asked == nil {
 		more.asked = make(map[string]struct{})
 	}
 	for range maxDependencyDepth {
+		if len(names) > maxDependencyNames {
+			break
+		}
 		names = slices.DeleteFunc(names, func(name string) bool {
 			_, known := more.asked[name]
 			more.asked[name] = struct{}{}
@@ -136,6 +139,10 @@ func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogDat
 
 // maxDependencyDepth limits the rounds of addRelations, each of which runs a query and builds a catalog.
 const maxDependencyDepth = 32
+
+// maxDependencyNames limits the names in one query of addRelations. Any word in a function's source is one, and
+// the server needs about 1 kB for each.
+const maxDependencyNames = 2 * maxRequestedNames
 
 // isEncodingError reports whether err is a data exception (SQLSTATE class 22). Here that means that
 // a name cannot be converted between UTF-8 and the database's encoding.

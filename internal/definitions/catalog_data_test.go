@@ -129,3 +129,19 @@ func TestDeepDependenciesLoadWholeCatalog(t *testing.T) {
 		t.Errorf("%d queries, of which the last was for %q", len(f.asked), f.asked[last])
 	}
 }
+
+func TestManyDependenciesLoadWholeCatalog(t *testing.T) {
+	for words, whole := range map[int]bool{100: false, maxDependencyNames + 1: true} {
+		var source strings.Builder
+		for i := range words {
+			fmt.Fprintf(&source, "w%x ", i)
+		}
+		f := &fakeServer{relations: map[string][][]string{"t": {{"relation", "t", "", "", ""}, {"fires", "t", "", "", source.String()}}}}
+		if _, err := loadPartialCatalog(f.query, func() []string { return []string{"t"} }); err != nil {
+			t.Fatal(err)
+		}
+		if last := f.asked[len(f.asked)-1]; (last == "everything") != whole || whole && len(strings.Join(f.asked, "")) > 1000 {
+			t.Errorf("%d words: queries for %.100q", words, f.asked)
+		}
+	}
+}
