@@ -74,7 +74,7 @@ func TestCatalogLoadsWhileTableIsLocked(t *testing.T) {
 // Dropping an object, such as a temporary table, does not invalidate the rest of the catalog.
 func TestCatalogSurvivesDrop(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), withoutWALStream) // in the stream, a backend's first temporary table counts as DDL
+	p := startProxy(t, sharedCluster(t), func(s *settings) { useLongWait(s); withoutWALStream(s) }) // in the stream, a backend's first temporary table counts as DDL
 	p.awaitFollowers(t, 2)
 	p.awaitCatalog(t)
 	conn, other := p.connect(t, ""), p.connect(t, "")

@@ -54,11 +54,7 @@ func startWithSchema(t *testing.T, followers int, schema string, change func(*se
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: followers})
 	mustExec(t, connectDirect(t, c.Leader()), schema)
-	p := startProxy(t, c, func(s *settings) {
-		if useLongWait(s); change != nil {
-			change(s)
-		}
-	})
+	p := startProxy(t, c, change)
 	p.awaitFollowers(t, followers)
 	p.awaitCatalog(t)
 	return c, p
@@ -251,7 +247,7 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 
 func TestExtensionSettings(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, "CREATE EXTENSION pg_trgm", withOneConnection)
+	_, p := startWithSchema(t, 1, "CREATE EXTENSION pg_trgm", func(s *settings) { useLongWait(s); withOneConnection(s) })
 	const name, search = "pg_trgm.similarity_threshold", "SELECT 'word' % 'words'"
 	reset := p.dialRaw(t, nil)
 	reset.mustRun("SET "+name+" = 0.9", "RESET ALL") // runs on a connection that has not loaded the library
@@ -270,7 +266,7 @@ func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
 	c, p := startWithSchema(t, 1, `CREATE TABLE plain AS SELECT 1 AS i; CREATE UNLOGGED TABLE cache AS SELECT 1 AS i;
 		CREATE SEQUENCE numbers; SELECT nextval('numbers'); CREATE VIEW counter AS SELECT last_value FROM numbers;
 		CREATE FUNCTION value_of(t text) RETURNS bigint LANGUAGE plpgsql STABLE AS
-			'DECLARE n bigint; BEGIN EXECUTE ''SELECT last_value FROM '' || t INTO n; RETURN n; END'`, withoutWALStream)
+			'DECLARE n bigint; BEGIN EXECUTE ''SELECT last_value FROM '' || t INTO n; RETURN n; END'`, func(s *settings) { useLongWait(s); withoutWALStream(s) })
 	mustExec(t, connectDirect(t, c.Leader()), "CREATE SEQUENCE unknown; SELECT nextval('unknown')")
 	r := p.dialRaw(t, nil)
 	r.mustRun("INSERT INTO plain VALUES (2)") // after this write, reads require a follower that has both sequences

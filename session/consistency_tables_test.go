@@ -73,7 +73,6 @@ func (c *tableCluster) startProxy(t *testing.T, change func(*settings)) *proxy {
 		for _, n := range c.cluster.Nodes() {
 			s.addresses = append(s.addresses, n.ServerAddr())
 		}
-		useDefaultWait(s)
 		s.setWait(20 * time.Millisecond) // most reads of the hot table go to the leader
 		s.session.Return = 10 * time.Millisecond
 		if change != nil {

@@ -107,6 +107,7 @@ func TestLossAsNotice(t *testing.T) {
 func TestReadsByUser(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, sharedCluster(t), func(s *settings) {
+		useLongWait(s)
 		s.session.PolicyOf = func(database, user string) session.Policy {
 			if database == "postgres" && user == "postgres" {
 				return session.Policy{Reads: &placement.Policy{Level: placement.LevelEventual, Wait: time.Second}}

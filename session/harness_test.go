@@ -48,16 +48,9 @@ func (p *proxy) resetLink(node int) { p.links[node].Reset() }
 // useLinks makes the proxy reach the servers over links that the test can break.
 func useLinks(s *settings) { s.links = true }
 
-// useLongWait gives reads a long wait budget, so that a busy machine does not send them to the
-// leader.
+// useLongWait is for tests that require a read to run on a follower. With the default wait, a busy
+// machine may send it to the leader.
 func useLongWait(s *settings) { s.setWait(4 * time.Second) }
-
-// useDefaultWait undoes useLongWait.
-func useDefaultWait(s *settings) {
-	c := config.Defaults()
-	reads := c.Reads.Policy()
-	s.session.Policy.Wait, s.session.Policy.ShortWait = reads.Wait, reads.ShortWait
-}
 
 // setWait has the effect of the configuration key reads.wait.
 func (s *settings) setWait(d time.Duration) {
@@ -111,16 +104,12 @@ func defaultSettings(log *slog.Logger) settings {
 }
 
 // startProxy starts a proxy in front of the cluster's nodes, and stops it when the test ends. It has
-// the shipped defaults, except for useLongWait on a shared cluster. change, if not nil, adjusts the
-// settings.
+// the shipped defaults. change, if not nil, adjusts the settings.
 func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *proxy {
 	t.Helper()
 	pgtest.Deadline(t)
 	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	o := defaultSettings(log)
-	if isSharedCluster(c) {
-		useLongWait(&o)
-	}
 	if change != nil {
 		change(&o)
 	}
@@ -447,12 +436,6 @@ func sharedCluster(t testing.TB) *pgcluster.Cluster {
 		delete(sharedClusters.to, test)
 	})
 	return c
-}
-
-func isSharedCluster(c *pgcluster.Cluster) bool {
-	sharedClusters.Lock()
-	defer sharedClusters.Unlock()
-	return slices.Contains(sharedClusters.all, c)
 }
 
 // startSharedCluster starts a cluster and adds it to the pool of shared clusters.

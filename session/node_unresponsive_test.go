@@ -13,6 +13,7 @@ import (
 // as unresponsive after the given time.
 func startProxyWithSilenceTimeout(t *testing.T, after time.Duration) *proxy {
 	p := startProxy(t, sharedCluster(t), func(s *settings) {
+		useLongWait(s)
 		useLinks(s)
 		s.watch.Timeout = after
 		s.session.Silence = after

@@ -130,7 +130,7 @@ func (r *rawClient) beginOnServingFollower(statements ...string) {
 // while another transaction, perhaps of the same thread, holds the leader's pool.
 func TestLongReadDoesNotWaitForLeader(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, "create table held ()", withOneConnection)
+	_, p := startWithSchema(t, 1, "create table held ()", func(s *settings) { useLongWait(s); withOneConnection(s) })
 	end := wireBytes(sync)
 	holder, r := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	r.sendBatch(parse("length", "select length($1)"))
@@ -156,7 +156,7 @@ func TestLongReadDoesNotWaitForLeader(t *testing.T) {
 // begin their transaction.
 func TestLongPipelineWithBeginDoesNotWaitForLeader(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, "create table held ()", withOneConnection)
+	_, p := startWithSchema(t, 1, "create table held ()", func(s *settings) { useLongWait(s); withOneConnection(s) })
 	holder, r := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	holder.mustRun("begin", "lock held in access share mode")
 	read := func(size int) []byte {
@@ -185,7 +185,10 @@ func TestLongPipelineWithBeginDoesNotWaitForLeader(t *testing.T) {
 func TestRequestThatEndsFailedFollowerTxn(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v; create table unchanged ()",
-		func(s *settings) { s.session.LeaderWait, s.watch.Timeout = 500*time.Millisecond, time.Minute })
+		func(s *settings) {
+			useLongWait(s)
+			s.session.LeaderWait, s.watch.Timeout = 500*time.Millisecond, time.Minute
+		})
 	follower, writer := c.Followers()[0], p.connect(t, "")
 	end, flush, padding := wireBytes(sync), wireBytes(&pgproto3.Flush{}), strings.Repeat(" ", 5<<20)
 	longBind := wireBytes(bind("", "read", padding[:300_000]), execute("", 0))
@@ -242,7 +245,7 @@ func TestRequestThatEndsFailedFollowerTxn(t *testing.T) {
 func TestFollowerTxnLeavesSessionUsable(t *testing.T) {
 	t.Parallel()
 	createTable(t, "usable")
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitCatalog(t)
 	cursor, big := query("declare c cursor for select 1"), strings.Repeat("x", 600_000)
 	var manySets []turn

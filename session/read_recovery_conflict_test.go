@@ -215,7 +215,7 @@ func (f *conflictFixture) testReplayedLock(t *testing.T) {
 // the leader.
 func TestRecoveryDeadlock(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitFollowers(t, 2)
 	leader, locker := connectDirect(t, sharedCluster(t).Nodes()[0]), connectDirect(t, sharedCluster(t).Nodes()[0])
 	mustExec(t, leader, "create table locked_later(i int)", "create table pinned with (autovacuum_enabled = off) as select generate_series(1, 100) as i",

@@ -11,7 +11,7 @@ import (
 // TestNameInOtherEncoding reads a table whose name in LATIN1 has the bytes of another table's name in UTF-8.
 func TestNameInOtherEncoding(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, `CREATE TABLE "Ã©" AS SELECT 1 AS i; CREATE TABLE "é" AS SELECT 1 AS i`, useDefaultWait)
+	c, p := startWithSchema(t, 1, `CREATE TABLE "Ã©" AS SELECT 1 AS i; CREATE TABLE "é" AS SELECT 1 AS i`, nil)
 	const read = `SELECT count(*) FROM "é"`
 	latin, utf := p.dialRaw(t, map[string]string{"client_encoding": "LATIN1"}), p.dialRaw(t, map[string]string{"client_encoding": "UTF8"})
 	latin.sendBatch(parse("s", read))
@@ -70,7 +70,7 @@ func TestUnrelatedNameDoesNotPin(t *testing.T) {
 // TestStatementKeepsItsSyntax reads through a statement in which a table is inside a string under the later syntax.
 func TestStatementKeepsItsSyntax(t *testing.T) {
 	t.Parallel()
-	_, p := startWithStalledFollower(t, useDefaultWait)
+	_, p := startWithStalledFollower(t, nil)
 	r := p.dialRaw(t, nil)
 	r.mustRun("SET standard_conforming_strings = off", "SET escape_string_warning = off")
 	r.sendBatch(parse("s", `SELECT length('\'') + (SELECT count(*) FROM hot) -- ')`))
@@ -107,7 +107,7 @@ func TestStateBehindOtherSyntax(t *testing.T) {
 // truncates or converts, so that the catalog has them in another form.
 func TestNameThatTheServerChanges(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "CREATE DATABASE japanese TEMPLATE template0 ENCODING 'EUC_JP' LOCALE 'C'", useDefaultWait)
+	c, p := startWithSchema(t, 1, "CREATE DATABASE japanese TEMPLATE template0 ENCODING 'EUC_JP' LOCALE 'C'", nil)
 	for database, name := range map[string]string{"postgres": strings.Repeat("a", 62) + "é", "japanese": strings.Repeat("é", 25)} {
 		conn := p.connect(t, "client_encoding=UTF8&default_query_exec_mode=simple_protocol&dbname="+database)
 		mustExec(t, conn, "CREATE TABLE outer_table AS SELECT 0 AS i", "CREATE TABLE inner_table AS SELECT 1 AS i",

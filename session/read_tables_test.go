@@ -68,7 +68,7 @@ func startWithSchemaAndStalledFollower(t *testing.T, schema string, change func(
 
 func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 	t.Parallel()
-	_, p := startWithStalledFollower(t, useDefaultWait)
+	_, p := startWithStalledFollower(t, nil)
 	writer, rows := p.dialRaw(t, nil), 0
 	for _, level := range []string{"auto", "session", "service", "strong"} {
 		r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=200ms -c lsnproxy.consistency=" + level})
@@ -95,7 +95,7 @@ func TestTablesBehindUnusualSyntax(t *testing.T) {
 		CREATE FUNCTION of_rows(VARIADIC quiet[]) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM hot';
 		CREATE FUNCTION of_point(point) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM hot';
 		CREATE FUNCTION to_point(other) RETURNS point IMMUTABLE LANGUAGE sql AS 'SELECT point(0, 0)';
-		CREATE CAST (other AS point) WITH FUNCTION to_point AS IMPLICIT`, useDefaultWait)
+		CREATE CAST (other AS point) WITH FUNCTION to_point AS IMPLICIT`, nil)
 	r := p.dialRaw(t, nil)
 	r.mustRun("INSERT INTO hot VALUES (1)")
 	for range 5 { // the WAL stream must have reported the commit before a read could be stale
@@ -140,7 +140,7 @@ func TestLeaderOnlyValuesInFunctions(t *testing.T) {
 // A token may point into the unflushed WAL of an open transaction, which the stream does not carry.
 func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, useDefaultWait)
+	c, p := startWithStalledFollower(t, nil)
 	open, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	r.mustRun("SET synchronous_commit = off")
 	open.mustRun("BEGIN", "INSERT INTO quiet VALUES (8)")
@@ -151,7 +151,7 @@ func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 
 func TestWithoutStreamReadsAreCorrect(t *testing.T) {
 	t.Parallel()
-	_, p := startWithStalledFollower(t, func(s *settings) { useDefaultWait(s); withoutWALStream(s) })
+	_, p := startWithStalledFollower(t, withoutWALStream)
 	p.dialRaw(t, nil).mustRun("INSERT INTO hot VALUES (1)")
 	r := p.dialRaw(t, nil)
 	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "1")
@@ -163,7 +163,6 @@ func TestWithoutStreamReadsAreCorrect(t *testing.T) {
 func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 	t.Parallel()
 	noStream := func(s *settings) {
-		useDefaultWait(s)
 		s.session.WALStream, s.watch.Interval = false, 250*time.Millisecond
 	}
 	c, p := startWithSchema(t, 1, hotAndQuiet, noStream)
@@ -186,7 +185,7 @@ func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 
 func TestTransactionPlacesEachRead(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, useDefaultWait)
+	c, p := startWithStalledFollower(t, nil)
 	bypass, rows := dialRaw(t, c.Leader().Addr(), nil), 0
 	r := p.dialRaw(t, nil)
 	for _, begin := range []string{"BEGIN", "BEGIN READ WRITE", "BEGIN READ ONLY", "START TRANSACTION ISOLATION LEVEL READ COMMITTED"} {
@@ -212,7 +211,7 @@ func TestTransactionPlacesEachRead(t *testing.T) {
 // A read that turns out to write must be rolled back with its transaction, also if it was placed on the leader.
 func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, func(s *settings) { useDefaultWait(s); withoutWALStream(s) })
+	c, p := startWithStalledFollower(t, withoutWALStream)
 	bypass, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	bypass.mustRun("CREATE OR REPLACE FUNCTION count_hot() RETURNS bigint LANGUAGE sql AS 'INSERT INTO hot VALUES (1); SELECT count(*) FROM hot'")
 	r.mustRun("BEGIN")
@@ -223,7 +222,7 @@ func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 
 func TestReadThatCreatesTheTemporarySchemaStaysInItsTransaction(t *testing.T) {
 	t.Parallel()
-	c, p := startWithStalledFollower(t, useDefaultWait)
+	c, p := startWithStalledFollower(t, nil)
 	var answers [2]string
 	for i, r := range []*rawClient{dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)} {
 		r.mustRun("INSERT INTO hot VALUES (1)", "SET search_path = pg_temp", "BEGIN", "SELECT current_schema() FROM public.hot")
@@ -237,7 +236,7 @@ func TestReadThatCreatesTheTemporarySchemaStaysInItsTransaction(t *testing.T) {
 // A READ ONLY transaction with a cursor is tied to its follower, and must still see new commits.
 func TestReadOnlyTransactionOnAFollowerStaysCurrent(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
+	c, p := startWithSchema(t, 1, hotAndQuiet, nil)
 	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 100*time.Millisecond))
 	writer, r := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for i, setup := range [][]string{
@@ -256,7 +255,7 @@ func TestReadOnlyTransactionOnAFollowerStaysCurrent(t *testing.T) {
 
 func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
+	c, p := startWithSchema(t, 1, hotAndQuiet, nil)
 	writer, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	r.mustRun("BEGIN")
 	r.expectValueOnNode(true, "SELECT count(*) FROM hot", "0")
@@ -271,7 +270,7 @@ func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
 // The proxy's own responses to transaction commands must match those of a server.
 func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
+	c, p := startWithSchema(t, 1, hotAndQuiet, nil)
 	type messages = []pgproto3.FrontendMessage
 	extended := func(texts ...string) (all messages) {
 		for _, sql := range texts {
@@ -321,7 +320,7 @@ func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
 
 func TestBeginSentWithItsFirstQuery(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, hotAndQuiet, nil)
+	_, p := startWithSchema(t, 1, hotAndQuiet, useLongWait)
 	for begin, optimistic := range map[string]string{"BEGIN": "on", "BEGIN READ ONLY": "off", "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY": "on"} {
 		r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.optimistic=" + optimistic})
 		r.expect(messageTurn(parse("b", begin), bind("", "b"), execute("", 1), parse("", "SELECT i FROM quiet"), bind("", ""), execute("", 0), sync),
@@ -334,7 +333,7 @@ func TestBeginSentWithItsFirstQuery(t *testing.T) {
 
 func TestReadsAreCountedAsStatements(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
+	_, p := startWithSchema(t, 1, hotAndQuiet, nil)
 	total := func() (sum uint64) {
 		for _, n := range p.server.Stat().Reads {
 			sum += n
@@ -353,7 +352,7 @@ func TestReadsAreCountedAsStatements(t *testing.T) {
 // A buffered cursor moves to the leader before BEGIN, and the transaction must use that connection.
 func TestBeginSentWithAFetch(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, hotAndQuiet, useDefaultWait)
+	_, p := startWithSchema(t, 1, hotAndQuiet, nil)
 	r := p.dialRaw(t, nil)
 	r.mustRun("DECLARE c NO SCROLL CURSOR WITH HOLD FOR SELECT i FROM quiet")
 	r.expect(messageTurn(parse("", "BEGIN"), bind("", ""), execute("", 0), parse("", "FETCH 1 FROM c"), bind("", ""), execute("", 0), sync),

@@ -15,7 +15,7 @@ import (
 // variables that they have set themselves.
 func TestConfigure(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitFollowers(t, 2)
 	plain, busy := p.connect(t, ""), p.connect(t, "")
 	set, brought := p.connect(t, ""), p.connect(t, "lsnproxy.consistency=session")

@@ -10,7 +10,7 @@ import (
 // transaction cannot move.
 func TestReadOnlyTransactionThatMoves(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitFollowers(t, 2)
 	watch := connectDirect(t, sharedCluster(t).Nodes()[0])
 	locked := func() (n int) {

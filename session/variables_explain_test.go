@@ -37,7 +37,7 @@ func TestExplain(t *testing.T) {
 	cluster := sharedCluster(t)
 	for _, mode := range []string{"simple_protocol", "cache_statement", "cache_describe", "describe_exec", "exec"} {
 		t.Run(mode, func(t *testing.T) {
-			p := startProxy(t, cluster, nil)
+			p := startProxy(t, cluster, useLongWait)
 			p.awaitFollowers(t, 2)
 			createTable(t, "explained")
 			conn := p.connect(t, "default_query_exec_mode="+mode)

@@ -43,7 +43,7 @@ func TestSetOwnVariables(t *testing.T) {
 	cluster := sharedCluster(t)
 	for _, mode := range []string{"simple_protocol", "cache_statement", "exec"} {
 		t.Run(mode, func(t *testing.T) {
-			p := startProxy(t, cluster, func(s *settings) { s.pool.Size = 1 })
+			p := startProxy(t, cluster, func(s *settings) { useLongWait(s); s.pool.Size = 1 })
 			p.awaitFollowers(t, 2)
 			conn := p.connect(t, "default_query_exec_mode="+mode)
 			other := p.connect(t, "default_query_exec_mode="+mode)
@@ -166,7 +166,7 @@ func TestBoundedWithoutBound(t *testing.T) {
 // applies only to its own statement.
 func TestHintsAtTheEnd(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitFollowers(t, 2)
 	const bad = " /*lsnproxy_token='1:1:0/1',lsnproxy_wait='soon'*/"
 	for _, mode := range []string{"simple_protocol", "exec"} {
@@ -196,7 +196,7 @@ func TestHintsAtTheEnd(t *testing.T) {
 // leaves the variable unchanged.
 func TestWarnedOfOwnVariable(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	query := func(sql string) string {
