@@ -146,12 +146,13 @@ WITH RECURSIVE named AS MATERIALIZED (
       AND d.classid IN ('pg_catalog.pg_type'::pg_catalog.regclass, 'pg_catalog.pg_class'::pg_catalog.regclass)) AS whole(oid)
   WHERE whole.oid <> 0
 ), dependent AS MATERIALIZED (
-  -- Objects that name a held relation or type, a column of such a type, or a function that returns one.
+  -- Objects that name a held relation or type, a column of such a type, or a function that takes or returns one.
   SELECT d.classid, d.objid
   FROM (SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, oid FROM held
         UNION SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, (SELECT t.typrelid FROM pg_catalog.pg_type t WHERE t.oid = h.oid) FROM held_type h
         UNION ALL SELECT 'pg_catalog.pg_type'::pg_catalog.regclass, oid FROM held_type
-        UNION ALL SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass, p.oid FROM held_type h JOIN pg_catalog.pg_proc p ON p.prorettype = h.oid
+        UNION ALL SELECT d.classid, d.objid FROM held_type h JOIN pg_catalog.pg_depend d ON d.refobjid = h.oid
+          AND d.refclassid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass
   ) AS opened(classid, oid)
   JOIN pg_catalog.pg_depend d ON d.refclassid = opened.classid AND d.refobjid = opened.oid
 ), held_code AS MATERIALIZED (
