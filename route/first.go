@@ -18,3 +18,16 @@ func First(sql []byte, conforming bool) []byte {
 		}
 	}
 }
+
+// AnalyzesAtParse reports whether a server analyzes the statement when it is prepared, which takes a snapshot
+// (analyze_requires_snapshot in parser/analyze.c). Other commands, such as COPY, do nothing until they are
+// executed. It may return false for CREATE TABLE AS.
+func AnalyzesAtParse(sql []byte) bool {
+	l := lex.Lexer{Src: sql, Conforming: true}
+	t := l.Next()
+	switch t.Word {
+	case lex.WSelect, lex.WValues, lex.WTable, lex.WWith, lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge, lex.WExplain, lex.WCall, lex.WDeclare:
+		return true
+	}
+	return t.Kind == lex.TOpen
+}

@@ -232,6 +232,9 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, catalog *ro
 func (s *session) discardLostConn() (hadState bool) {
 	pinned, unresolved := s.pins, s.unresolved
 	s.discardConn()
+	if s.hasCommittedSettings {
+		return true
+	}
 	if pinned == route.PinDefinition {
 		s.unresolvedOnLostConn = unresolved
 		return false

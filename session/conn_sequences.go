@@ -28,9 +28,23 @@ func (s *session) sequenceResetSQL(b *batch) []string {
 		}
 	case class.Nextval || class.Currval || !b.complete:
 		return s.takeOverSequenceState(class)
+	case s.txnStatus == wire.Idle && (class.Kind == route.Begin || class.Kind == route.BeginReadOnly || class.Multi):
+		return s.clearSequenceStateBeforeTxn()
 	}
 	return nil
 }
+
+// clearSequenceStateBeforeTxn returns DISCARD SEQUENCES if the connection has another session's state. Inside
+// the transaction that command could take the first snapshot, and make SET TRANSACTION fail.
+func (s *session) clearSequenceStateBeforeTxn() []string {
+	if !s.onLeader || !s.hasOtherSessionsSequenceState() {
+		return nil
+	}
+	s.serverConn.Writer = 0
+	return []string{discardSequences}
+}
+
+const discardSequences = "DISCARD SEQUENCES"
 
 // takeOverSequenceState records that the currval and lastval state of the server connection now
 // belongs to this session. If another session has called nextval on the connection, it returns
@@ -47,7 +61,7 @@ func (s *session) takeOverSequenceState(class *route.Class) []string {
 		s.user.usesCurrval.Store(true)
 	}
 	if foreign {
-		return []string{"DISCARD SEQUENCES"}
+		return []string{discardSequences}
 	}
 	return nil
 }

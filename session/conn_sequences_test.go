@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
 )
 
 // createSerialTable creates a table with a serial column on the shared leader, and drops it when the test
@@ -141,4 +143,29 @@ func TestSequenceValueIsolationAfterFlush(t *testing.T) {
 	two.exchange(messageTurn(parse("", "rollback"), bind("", ""), execute("", 0), flushMsg).readUntil("CommandComplete"))
 	two.expect(messageTurn(parse("", "select lastval()"), bind("", ""), execute("", 0), sync),
 		"ParseComplete", "BindComplete", "ErrorResponse 55000 lastval is not yet defined in this session", "ReadyForQuery I")
+}
+
+// TestSequenceStateIsClearedBeforeTxn uses a connection on which another session has called nextval. Clearing
+// that state must not take the transaction's snapshot, after which SET TRANSACTION fails.
+func TestSequenceStateIsClearedBeforeTxn(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create sequence numbers", withOneConnection)
+	const level = "set transaction isolation level repeatable read"
+	end := wireBytes(sync)
+	for _, begin := range []string{"begin", "begin isolation level serializable", "begin; set local work_mem = 1000"} {
+		for name, request := range map[string]turn{
+			"query string": query(level + "; select lastval()"),
+			"pipeline":     rawTurn(runExtended(level, "select lastval()"), end),
+			"Flush":        rawTurn(runExtended(level), wireBytes(&pgproto3.Flush{}), runExtended("select lastval()"), end),
+		} {
+			r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+			other.mustRun("select nextval('numbers')")
+			r.mustRun(begin)
+			if got := strings.Join(r.exchange(request), "; "); !strings.Contains(got, "CommandComplete SET") || !strings.Contains(got, "ErrorResponse 55000") {
+				t.Errorf("%s, %s: %s", begin, name, got)
+			}
+			r.mustRun("rollback")
+			_, _ = r.conn.Close(), other.conn.Close()
+		}
+	}
 }

@@ -94,6 +94,8 @@ type cycleOutcome struct {
 	hasFailedStep   bool        // a message of the batch has failed, and the client gets its error
 	textRejected    bool        // the error of the failed message may mean that the statement is not valid SQL
 	failedStep      int         // index in cycle.steps of the message that failed
+	sawCommit       bool        // a statement of the client had the command tag COMMIT
+	sawRollback     bool        // likewise ROLLBACK, which is also the tag of ROLLBACK TO SAVEPOINT
 	block           blockState
 	commit          commitState
 }

@@ -133,7 +133,7 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	case wire.CommandComplete, wire.EmptyQueryResponse:
 		stepDone = st != nil && st.typ == wire.Execute
 		c.stmtCompleted = c.stmtCompleted || forward
-		if forward && c.mayCommit && typ == wire.CommandComplete {
+		if forward && typ == wire.CommandComplete {
 			s.recordCommandTag(msg)
 		}
 		if st != nil && st.purpose == purposeEndSyncSettings {

@@ -75,7 +75,7 @@ func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 			continue
 		}
 		if err = s.finishRead(b, &r, err); beginsTxn && err == nil {
-			s.recordTxnStatement(entryText)
+			s.recordFollowerBatch(followerBatch{entryText: entryText})
 		}
 		return err
 	}

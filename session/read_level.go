@@ -223,6 +223,9 @@ func (s *session) awaitLeaderHealthCheck(since topology.Instant, deadline time.T
 // Depending on the fallback f, it chooses the leader, chooses a stale follower, or returns an
 // error.
 func (s *session) chooseFallbackNode(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
+	if s.readOnly && f == placement.FallbackLeader && s.policy.Spent == placement.FallbackError { // reads.no_follower has its default
+		f = placement.FallbackError
+	}
 	if s.readOnly && f != placement.FallbackError {
 		f = placement.FallbackStale
 		if err := s.awaitAnyFollower(tried); err != nil {

@@ -248,7 +248,7 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	if s.txnStatus != wire.Idle {
 		return nil
 	}
-	if s.recordedTxn.entries != nil && !s.optimistic {
+	if !s.optimistic {
 		s.recordedTxn = recordedTxn{}
 	}
 	return s.releaseIfUnpinned()

@@ -329,27 +329,29 @@ func (s *session) serveOnHeldConn(b *batch) error {
 			return err
 		}
 	}
-	entryText, onFollower := "", !s.onLeader && !s.readOnly
-	if onFollower && s.txnStatus == wire.Idle && s.pins != route.PinNone {
-		return errPinnedToFollower
-	}
-	if onFollower && !b.complete && !b.endsWithFlush {
-		if err := s.prepareFollowerTxnForCutBatch(b); err != nil {
-			return s.finishBatch(b, err)
+	if !s.onLeader && !s.readOnly {
+		if s.txnStatus == wire.Idle && s.pins != route.PinNone {
+			return errPinnedToFollower
 		}
-		onFollower = !s.onLeader
+		if !b.complete && !b.endsWithFlush {
+			if err := s.prepareFollowerTxnForCutBatch(b); err != nil {
+				return s.finishBatch(b, err)
+			}
+		}
 	}
 	partial := s.mayEndWithProxySync(b)
 	b.complete = b.complete || partial
-	if onFollower {
-		var err error
-		if entryText, err = s.moveTxnIfNeeded(b); err != nil {
+	var onFollower followerBatch
+	if !s.onLeader {
+		entryText, err := s.moveTxnIfNeeded(b)
+		if err != nil {
 			return s.finishBatch(b, err)
 		}
 		if partial = partial && !s.onLeader; s.onLeader {
 			b.complete = !b.endsWithFlush && b.complete
 		} else {
 			s.linkMessagesToPortals(b)
+			onFollower = s.describeFollowerBatch(b, entryText)
 		}
 	}
 	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
@@ -364,8 +366,8 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		s.loopState.counts.nodes[s.serverConn.Node].writes++
 	}
 	err := s.finishBatch(b, s.runBatch(b, false))
-	if onFollower && err == nil {
-		s.recordTxnStatement(entryText)
+	if err == nil {
+		s.recordFollowerBatch(onFollower)
 	}
 	if s.cycle.endsWithProxySync && s.cycle.failed && err == nil {
 		var done bool

@@ -30,12 +30,14 @@ import (
 type clientSettings struct {
 	settings            *backend.Settings // the settings as of the last time that the session was idle
 	syntax              sqlSyntax
-	defaultSerializable bool              // default_transaction_isolation is serializable, which followers do not support
-	idleSessionMillis   int32             // the value of idle_session_timeout
-	reportedParams      map[string]string // last reported values that differ from the session's defaults, by lower-case name
-	dirtySettings       string            // space-separated names of settings to query once the session is idle
-	parseContext        string            // encoded values of the settings that affect how statements are parsed
-	searchPath          string            // the value of search_path
+	defaultSerializable bool // default_transaction_isolation is serializable, which followers do not support
+	// Some of dirtySettings were committed, as by COMMIT AND CHAIN, so only the held connection has their values.
+	hasCommittedSettings bool
+	idleSessionMillis    int32             // the value of idle_session_timeout
+	reportedParams       map[string]string // last reported values that differ from the session's defaults, by lower-case name
+	dirtySettings        string            // space-separated names of settings to query once the session is idle
+	parseContext         string            // encoded values of the settings that affect how statements are parsed
+	searchPath           string            // the value of search_path
 }
 
 // recordParameterStatus records the new value of a parameter whose ParameterStatus message is
@@ -179,6 +181,7 @@ func (s *session) queueSettingsQuery(names []string, set bool) {
 func (s *session) refreshSettings() error {
 	c := &s.cycle
 	s.dirtySettings = route.Union(s.dirtySettings, s.settingsToQueryNow(c.class.Sets))
+	s.hasCommittedSettings = c.readyStatus != wire.Idle && (s.hasCommittedSettings || c.sawCommit && s.dirtySettings != "")
 	if c.readyStatus != wire.Idle || s.dirtySettings == "" && !c.paramReported {
 		return nil
 	}
@@ -426,7 +429,7 @@ func (s *clientSettings) hasAllSettings(names string) bool {
 // the client had already been told about. It undoes those changes, and returns the ParameterStatus
 // messages that tell the client the restored values.
 func (s *session) revertReportedParams() (messages []byte) {
-	s.dirtySettings = ""
+	s.dirtySettings, s.hasCommittedSettings = "", false
 	for _, name := range s.reportedParamNames() {
 		current := s.settings.Of(name)
 		if reported, _ := s.reportedParam(name); current == reported || name == "in_hot_standby" {

@@ -69,12 +69,7 @@ func (s *session) portalName(st *step) string {
 func (s *session) checkSyntax(text []byte) (ok bool, err error) {
 	query := s.cycle.steps[0].typ == wire.Query
 	err = s.queryBeforeBatch(func() error {
-		s.ensureServerWriteBuffer()
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
-		s.cycle.trackInternalMessage(step{typ: wire.Close})
-		s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, append(text, 0, 0, 0))
-		s.cycle.trackInternalMessage(step{typ: wire.Parse})
-		err := s.sendSyncAndWait()
+		err := s.queryIgnoringErrors(func() { s.queueParseUnderScratchName(append(text, 0, 0, 0)) })
 		ok = s.cycle.errorResponse == nil || query && string(wire.Field(s.cycle.errorResponse, 'R')) == "exec_parse_message"
 		return err
 	})
@@ -138,7 +133,9 @@ func (s *session) recoverFailedTxn(text string) (err error) {
 // it makes sure that the follower has what the rest of the batch may read.
 func (s *session) moveFailedTxnToLeader(b *batch) error {
 	switch {
-	case s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
+	case s.hasCommittedSettings && (!b.class.Multi || !s.batchMayReadRows(b)) && b.complete:
+		return nil
+	case s.hasCommittedSettings, s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
 		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement() && s.batchMayReadRows(b):
 		return s.awaitCurrentTxnFollower()
 	case !b.class.Multi:

@@ -7,6 +7,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -16,17 +17,23 @@ import (
 // ensureTxnIsFresh waits for the transaction's follower, or moves the transaction to the leader, if the
 // batch would otherwise read older data than the session requires.
 func (s *session) ensureTxnIsFresh(b *batch) (err error) {
-	tr := &s.recordedTxn
-	if s.txnStatus != wire.InTx || !s.batchMayTakeSnapshot(b) {
+	if s.txnStatus != wire.InTx && !s.readOnly || !s.batchMayTakeSnapshot(b) {
 		return nil
 	}
 	switch {
+	case s.readOnly: // the session accepts stale reads, unless it has asked for an error
+		if s.policy.Spent == placement.FallbackError && (s.txnStatus != wire.Failed || b.class.Ends) {
+			err = s.ensureTxnSeesLatestCommits(b)
+		}
 	case s.needsFresherData():
 		err = s.awaitFollowerOrMoveTxnToLeader(b)
 	case s.policy.Level == placement.LevelAuto || s.batchMayReadAfterTxnEnds(b):
 		err = s.ensureTxnSeesLatestCommits(b)
 	}
-	tr.mayHaveSnapshot = tr.mayHaveSnapshot || err == nil
+	if tr := &s.recordedTxn; err == nil {
+		tr.mayHaveSnapshot = true
+		tr.mayHaveRead = tr.mayHaveRead || (s.cycle.hasBind || s.cycle.hasExecute) && mayReadTables(&b.class)
+	}
 	return err
 }
 
@@ -36,12 +43,27 @@ func mayTakeSnapshot(class *route.Class) bool {
 	return class.Kind != route.Empty && class.Kind != route.Own && mayEvaluateExpressions(class) && (class.Reason != route.ReasonCursor || class.Opens)
 }
 
-// batchMayTakeSnapshot reports whether mayTakeSnapshot holds for a statement of the batch.
+// mayReadTables is like mayTakeSnapshot, but false for a query that only passes values to set_config.
+func mayReadTables(class *route.Class) bool {
+	return mayTakeSnapshot(class) && !(class.SetsOnly && class.Footprint.Known && class.Footprint.Count == 0)
+}
+
+// batchMayTakeSnapshot reports whether the batch may take a snapshot that a read will use.
 func (s *session) batchMayTakeSnapshot(b *batch) bool {
-	if b.class.Multi && s.cycle.hasBind {
+	switch {
+	case s.runsEarlierReader(b):
+		return true
+	case b.class.Frees&route.PinCursor != 0 && !s.recordedTxn.tookSnapshot(): // CLOSE reads nothing, but can take the first snapshot
+		return true
+	case b.class.Multi && s.cycle.hasBind:
 		return s.batchMayReadRows(b)
 	}
 	return b.numStatements > 0 && mayTakeSnapshot(&b.class)
+}
+
+// runsEarlierReader reports whether the batch may run what batchMayLeaveReader found in an earlier one.
+func (s *session) runsEarlierReader(b *batch) bool {
+	return s.recordedTxn.portalsMayRead && s.cycle.hasExecute && (b.class.Reason == route.ReasonCursor || b.class.Multi || s.usesPortalAcrossBatches())
 }
 
 // batchMayReadRows reports whether any statement that the batch executes may read a table.
@@ -116,30 +138,40 @@ func (s *session) needsFresherData() bool {
 // follower has every commit that consistency level auto requires. If not, the transaction moves to
 // the leader, or waits if it cannot move.
 func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
-	switch hasRead := s.recordedTxn.countReads() > 0; {
-	case !s.cycle.hasBind: // the snapshot of a Parse matters only if later queries use it
-		if hasRead {
-			return nil
-		}
-		if perStatement, err := s.hasPerStatementSnapshots(); err != nil || perStatement {
+	// Usually the next snapshot is the transaction's first, and then any table may be read with it.
+	if took := s.recordedTxn.tookSnapshot(); s.txnStatus == wire.InTx && (took || s.onlyPrepares()) && !s.batchMayReadAfterTxnEnds(b) {
+		switch perStatement, err := s.hasPerStatementSnapshots(); {
+		case err != nil || took && !perStatement:
 			return err
+		case perStatement && !s.runsEarlierReader(b):
+			s.setTablesRead(b)
+			defer s.clearTablesRead()
 		}
-	case hasRead && !s.batchMayReadAfterTxnEnds(b):
-		if perStatement, err := s.hasPerStatementSnapshots(); err != nil || !perStatement {
-			return err
-		}
-		s.setTablesRead(b)
-		defer s.clearTablesRead()
 	}
 	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
 		return err
 	}
 	if movable, err := s.canMoveTxn(); err != nil {
 		return err
-	} else if movable && (s.cycle.hasBind || !s.mustWaitForLeaderConn()) { // a Parse must not wait for the leader's pool
+	} else if movable && !s.parseWouldWaitForLeaderConn() {
 		return s.moveTxnToLeaderForRead(b)
 	}
 	return s.awaitCurrentTxnFollower()
+}
+
+// onlyPrepares reports whether the batch neither binds nor executes a statement.
+func (s *session) onlyPrepares() bool { return !s.cycle.hasBind && !s.cycle.hasExecute }
+
+// parseWouldWaitForLeaderConn reports whether a move would make a batch that only prepares statements wait
+// for other clients. Those may belong to the same blocked thread (txn_brief.go).
+func (s *session) parseWouldWaitForLeaderConn() bool {
+	return s.onlyPrepares() && !s.hasLeaderConnForRead()
+}
+
+// hasLeaderConnForRead reports whether the leader's pool, and its share for reads, has room for one more.
+func (s *session) hasLeaderConnForRead() bool {
+	leader := s.srv.board.View().Leader
+	return leader != topology.NoLeader && s.poolGroup(leader).FallbackLoad().Free > 0
 }
 
 // moveTxnToLeaderForRead moves a transaction whose follower is too far behind.
@@ -148,9 +180,20 @@ func (s *session) moveTxnToLeaderForRead(b *batch) error {
 	return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
 }
 
+// chooseTxnFollower is like chooseNodeForRead, with the transaction's follower as the only one. A missing
+// catalog does not count against it: moveTxnForStatement has decided where the statement may run.
+func (s *session) chooseTxnFollower() (routeDecision, error) {
+	others := ^(uint64(1) << uint(s.serverConn.Node))
+	if s.leaderOnlyReason(false) != placement.WhyNoCatalog {
+		return s.chooseNodeForRead(others, false)
+	}
+	s.readQueue.resetForNodeChoice(others, &s.footprint)
+	return s.chooseNodeWithinTimeout(others)
+}
+
 // isTxnFollowerCurrent reports whether a new read could run on the transaction's follower.
 func (s *session) isTxnFollowerCurrent() (bool, error) {
-	r, err := s.chooseNodeForRead(^(1 << uint(s.serverConn.Node)), false)
+	r, err := s.chooseTxnFollower()
 	return err == nil && (r.why == placement.WhyStale || !r.onLeader && s.isReplayConfirmed()), err
 }
 
@@ -175,12 +218,18 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	// The follower may have restarted between the session's last read there and the opening of this
 	// connection. In that case, first advance the token to cover that read.
 	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.updateTokenWithPendingLSNs(time.Now().Add(s.policy.Budget()))
-	r, err := s.chooseNodeForRead(^(1 << uint(conn.Node)), false)
+	r, err := s.chooseTxnFollower()
 	if err != nil || r.why == placement.WhyStale {
 		return err
 	}
 	noSnapshot := tr.countReads() == 0 && !tr.mayHaveSnapshot
 	canStay := known && !r.onLeader && s.isReplayConfirmed()
+	if !canStay && (s.parseWouldWaitForLeaderConn() || noSnapshot && !s.isTxnFullyRecorded()) {
+		if err := s.awaitCurrentTxnFollower(); err != nil {
+			return err
+		}
+		canStay = known
+	}
 	if canStay && !noSnapshot {
 		if canStay, err = s.hasPerStatementSnapshots(); err != nil {
 			return err
@@ -218,7 +267,7 @@ func (s *session) hasPerStatementSnapshots() (bool, error) {
 		return err
 	})
 	perStatement := takesSnapshotPerStatement(level)
-	if level != "" && tr.countReads() > 0 {
+	if level != "" && tr.tookSnapshot() {
 		if tr.isolation = isolationPerTransaction; perStatement {
 			tr.isolation = isolationPerStatement
 		}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
-	"github.com/lsnproxy/lsnproxy/session"
 )
 
 // TestEverySnapshotOnFollowerIsFresh commits while a READ ONLY transaction is open on a follower that
@@ -26,7 +25,7 @@ func TestEverySnapshotOnFollowerIsFresh(t *testing.T) {
 	onLeader, onFollower := connectDirect(t, c.Leader()), connectDirect(t, follower)
 	extended := func(sql ...string) turn { return rawTurn(runExtended(sql...), wireBytes(sync)) }
 	const (
-		repeatable, committed = "begin isolation level repeatable read read only", "begin read only"
+		repeatable, committed = beginRepeatable, beginCommitted
 		local, setConfig      = "set local work_mem = 1000", "select set_config('app.t', '1', true)"
 	)
 	read, cursor := query("table changed"), query("declare c cursor for table unchanged")
@@ -56,8 +55,7 @@ func TestEverySnapshotOnFollowerIsFresh(t *testing.T) {
 				for _, request := range e.before {
 					r.exchange(request)
 				}
-				p.awaitIdleSessions(t) // SHOW lsnproxy.node would drop the unnamed portal
-				return addr != p.addr || slices.ContainsFunc(p.server.List(), func(c session.Client) bool { return c.Holds && c.Node == 1 })
+				return addr != p.addr || p.holdsFollowerConn(t)
 			})
 			pgtest.Must(t, follower.PauseReplay(t.Context()))
 			mustExec(t, writer, "update changed set v = v + 1")

@@ -149,11 +149,16 @@ func (tr *recordedTxn) restorablePortals(replaced bool) (names string, lost bool
 		switch {
 		case p.name == "":
 			lost = !replaced && (p.stmt != nil || p.tooLong) && !p.completed
-		case p.stmt != nil && p.completed && strings.Trim(p.name, safeNameChars) == "":
+		case p.isRestorable():
 			names += ",'" + p.name + "'"
 		}
 	}
 	return names, lost
+}
+
+// isRestorable reports whether a named portal can be recreated on another server.
+func (p *portal) isRestorable() bool {
+	return p.stmt != nil && p.completed && strings.Trim(p.name, safeNameChars) == ""
 }
 
 const safeNameChars = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-."

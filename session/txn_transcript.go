@@ -50,7 +50,10 @@ type recordedTxn struct {
 	tokenAdvanced bool              // a newer token was imported after the follower was chosen
 
 	isolation       isolationKind
-	mayHaveSnapshot bool // a batch may have taken a snapshot on the follower, even if no read is recorded
+	hasSnapshot     bool // a statement that is not recorded as a read has taken a snapshot; see tookSnapshot
+	mayHaveSnapshot bool // a batch may have taken a snapshot on the follower
+	mayHaveRead     bool // the client may have seen rows of that snapshot, even in an error
+	portalsMayRead  bool // an open cursor or portal may take a new snapshot whenever it runs
 
 	// The following fields are used only while the transaction has not begun on any server.
 	readOnly        bool              // the transaction was begun READ ONLY
@@ -84,24 +87,9 @@ const readPlaceholder = "SELECT 1"
 // transaction on another server.
 const maxTranscriptEntries = 100
 
-// eventualPolicy is the weakest read policy. It is recorded for a transaction begun by AND CHAIN,
-// which inherits its follower unchecked, so that any stricter consistency level triggers a check of
-// that follower.
+// eventualPolicy is the weakest read policy. It is recorded for a transaction that inherits its
+// follower unchecked from the previous one, so that any stricter consistency level triggers a check.
 var eventualPolicy = &placement.Policy{Level: placement.LevelEventual}
-
-// recordTxnStatement records a successful batch of a transaction on a follower, so that the
-// transaction can be recreated on the leader.
-func (s *session) recordTxnStatement(entryText string) {
-	tr := &s.recordedTxn
-	if s.serverConn == nil || s.onLeader || s.cycle.failed || s.txnStatus != wire.InTx {
-		return
-	}
-	if s.cycle.class.Chain { // the chained transaction inherits the characteristics of the original BEGIN
-		*tr = recordedTxn{entries: []recordedStatement{{text: tr.entries[0].text}}, policy: eventualPolicy}
-		return
-	}
-	tr.recordBatch(s, entryText)
-}
 
 // recordBatch records the given SQL text, unless it is empty, and the batch's use of portals.
 func (tr *recordedTxn) recordBatch(s *session, text string) {
@@ -145,6 +133,9 @@ func (tr *recordedTxn) countReads() (n int) {
 	return n
 }
 
+// tookSnapshot reports whether the transaction has certainly taken a snapshot.
+func (tr *recordedTxn) tookSnapshot() bool { return tr.hasSnapshot || tr.countReads() > 0 }
+
 // mayHaveSavepoints reports whether the transaction has run anything but its BEGIN and reads.
 func (tr *recordedTxn) mayHaveSavepoints() bool {
 	return tr.incomplete || len(tr.entries) > 1+tr.countReads()
@@ -185,8 +176,10 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 	switch {
 	case s.txnStatus == wire.Idle:
 		return "", nil
-	case s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
+	case s.readOnly, s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
 		return s.batchTextToRecord(class), nil
+	case class.Chain && s.txnStatus == wire.InTx && s.dirtySettings != "" && s.hasLeaderConnForRead():
+		// Once it has committed settings on the follower, the next transaction could not move.
 	case canStayOnFollower(class) && !s.wouldExceedSettingsLimit(class) && (class.Sets == "" || b.size <= maxSettingsBytes): // a longer value may not be storable
 		return s.batchTextToRecord(class), nil
 	case s.txnStatus == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
@@ -200,7 +193,7 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 		return "", err
 	case movable:
 		return "", s.moveTxnToLeader(b)
-	case canStayOnFollower(class) && !s.wouldExceedSettingsLimit(class):
+	case (canStayOnFollower(class) || class.Reason == route.ReasonSetting && class.Pin == route.PinNone) && !s.wouldExceedSettingsLimit(class):
 		return s.batchTextToRecord(class), nil
 	}
 	return "", s.refuseOnFollower(class, s.batchText())
@@ -254,7 +247,7 @@ func (s *session) batchTextToRecord(class *route.Class) string {
 			text, _, _ := wire.CString(s.stepBody(st))
 			return statementTextToRecord(class, string(text))
 		case (st.typ == wire.Parse || st.typ == wire.Bind) && st.stmt != nil:
-			if c := s.classifyStatement(st.stmt); parseTakesSnapshot(&c) {
+			if c := s.classifyStatement(st.stmt); parseTakesSnapshot(&c) && route.AnalyzesAtParse(st.stmt.text()) {
 				return readPlaceholder
 			}
 		}
@@ -277,8 +270,8 @@ func statementTextToRecord(class *route.Class, text string) string {
 	return text
 }
 
-// parseTakesSnapshot reports whether parsing a statement of this class takes a snapshot
-// (analyze_requires_snapshot in parser/analyze.c).
+// parseTakesSnapshot reports whether parsing a statement of this class may take a snapshot that the
+// transaction must keep. route.AnalyzesAtParse tells whether it does take one.
 func parseTakesSnapshot(class *route.Class) bool {
 	switch class.Reason {
 	case route.ReasonTransaction, route.ReasonSavepoint, route.ReasonSessionState, route.ReasonSetting, route.ReasonUtility, route.ReasonEmpty:
@@ -287,31 +280,49 @@ func parseTakesSnapshot(class *route.Class) bool {
 	return !class.Bare
 }
 
-// canMoveTxn reports whether the transaction can be recreated on the leader. It may query the
-// follower for the isolation level and the open cursors.
-func (s *session) canMoveTxn() (bool, error) {
-	tr := &s.recordedTxn
-	restorable, lost := tr.restorablePortals(s.replacesUnnamedPortal())
-	switch {
-	case tr.incomplete || len(tr.entries) == 0 || lost:
-		return false, nil
-	case tr.countReads() == 0 && len(tr.portals) == 0:
-		return true, nil
-	}
-	var found string
-	err := s.queryBeforeBatch(func() (err error) {
-		found, err = s.queryValue(buildOpenCursorsQuery(restorable))
-		return err
-	})
-	level, movable := strings.CutSuffix(found, "0")
-	return movable && (tr.countReads() == 0 || takesSnapshotPerStatement(level)), err
+// isTxnFullyRecorded reports whether the recorded statements would recreate the transaction and the session's
+// settings on the leader, and the session may go there.
+func (s *session) isTxnFullyRecorded() bool {
+	return !s.readOnly && !s.hasCommittedSettings && !s.recordedTxn.incomplete && len(s.recordedTxn.entries) > 0
 }
 
-// buildOpenCursorsQuery returns a query for the isolation level, followed by the number of open cursors
-// other than the given ones, each of which is quoted and preceded by a comma.
+// canMoveTxn reports whether the transaction can be recreated on the leader. It may query the follower.
+func (s *session) canMoveTxn() (bool, error) {
+	if !s.isTxnFullyRecorded() {
+		return false, nil
+	}
+	if needed, err := s.txnHoldsSnapshot(); !needed || err != nil {
+		return err == nil, err
+	}
+	// Nothing can use the snapshot if the batch begins by ending the transaction.
+	text, class, err := s.leadingCommitOrRollback()
+	return text != nil && class.Reason != route.ReasonSavepoint, err
+}
+
+// txnHoldsSnapshot reports whether the transaction, or one of its cursors or portals, may go on reading
+// with a snapshot that the client has used. It may query the follower, but never takes the only snapshot
+// of a transaction there.
+func (s *session) txnHoldsSnapshot() (bool, error) {
+	tr := &s.recordedTxn
+	restorable, lost := tr.restorablePortals(s.replacesUnnamedPortal())
+	if lost || !tr.mayHaveRead && tr.countReads() == 0 {
+		return lost || slices.ContainsFunc(tr.portals, func(p *portal) bool { return p.name != "" && !p.isRestorable() }), nil
+	}
+	if perStatement, err := s.hasPerStatementSnapshots(); !perStatement || err != nil {
+		return true, err
+	}
+	var cursors string
+	err := s.queryBeforeBatch(func() (err error) {
+		cursors, err = s.queryValue(buildOpenCursorsQuery(restorable))
+		return err
+	})
+	return cursors != "0", err
+}
+
+// buildOpenCursorsQuery returns a query for the number of open cursors other than the given ones, each of
+// which is quoted and preceded by a comma.
 func buildOpenCursorsQuery(except string) string {
-	return "SELECT pg_catalog.concat(pg_catalog.current_setting('transaction_isolation'), (SELECT pg_catalog.count(*)" +
-		" FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['','" + internalQueryName + "'" + except + "])))"
+	return "SELECT pg_catalog.count(*) FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['','" + internalQueryName + "'" + except + "])"
 }
 
 // errStateOnFollower rejects a statement that would create a lock or session state on a follower,
@@ -401,6 +412,13 @@ func (s *session) discardConnAfterFailedBegin() {
 func (s *session) rerunRecordedTxn(b *batch) (err error) {
 	tr := &s.recordedTxn
 	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
+	if !snapshot && tr.countReads() == 0 { // otherwise the state can be cleared later, without a round trip
+		for _, sql := range s.clearSequenceStateBeforeTxn() {
+			if _, err = s.queryTxnStatus(func() { s.queueQuery(sql) }); err != nil {
+				return err
+			}
+		}
+	}
 	for _, e := range tr.entries {
 		switch p := e.portal; {
 		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder):

@@ -29,7 +29,10 @@ func (s *session) rejectSequenceOrUnloggedRead(class *route.Class, text string) 
 	}
 	// A relation is missing from the catalog, so ask the follower. Parsing a statement locks every
 	// relation that it reads, including through views, so pg_locks shows whether one of them is a
-	// sequence.
+	// sequence. It also takes a snapshot.
+	if err := s.ensureTxnIsFresh(anyRead()); err != nil {
+		return err
+	}
 	var locked string
 	err := s.queryBeforeBatch(func() (err error) {
 		if err = s.queryIgnoringErrors(func() { s.queueParseUnderScratchName(append([]byte(text), 0, 0, 0)) }); err == nil {

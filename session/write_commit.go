@@ -54,10 +54,14 @@ func mayHaveCommitted(tag []byte, block blockState, status byte) (bool, blockSta
 }
 
 // recordCommandTag notes whether a CommandComplete message, which is about to be forwarded to the
-// client, indicates that a transaction may have committed.
+// client, indicates that a transaction has ended or may have committed.
 func (s *session) recordCommandTag(msg []byte) {
 	c := &s.cycle
 	tag, _, _ := wire.CString(wire.Body(msg))
+	c.sawCommit, c.sawRollback = c.sawCommit || string(tag) == "COMMIT", c.sawRollback || string(tag) == "ROLLBACK"
+	if !c.mayCommit {
+		return
+	}
 	var committed bool
 	committed, c.block = mayHaveCommitted(tag, c.block, s.txnStatus)
 	if committed {

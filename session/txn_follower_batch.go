@@ -1,0 +1,94 @@
+package session
+
+import (
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// After each batch on a follower, the record of the transaction (recordedTxn) must describe the transaction
+// that is open now. That may be another one than before the batch. A record that may be wrong is marked
+// incomplete, and its transaction stays on the follower.
+
+// followerBatch is what must be known of a batch to record it, after its messages have been sent.
+type followerBatch struct {
+	entryText      string // the SQL to record, if any
+	unrecorded     bool   // it may change the transaction in a way that will not be recorded
+	takesSnapshot  bool   // if it succeeds, it has certainly taken a snapshot
+	onlySavepoints bool   // a ROLLBACK in its response is a ROLLBACK TO SAVEPOINT
+	readsAfterEnd  bool   // it may end the transaction, and then take a snapshot
+	leavesReader   bool   // see recordedTxn.portalsMayRead
+}
+
+// describeFollowerBatch returns what recordFollowerBatch needs of a batch that is about to run on a follower.
+func (s *session) describeFollowerBatch(b *batch, entryText string) followerBatch {
+	class := &b.class
+	changesTxn := class.Multi || changesTxnState(class) || class.Reason == route.ReasonTransaction
+	hasQuery := slices.ContainsFunc(s.cycle.steps, func(st step) bool { return st.typ == wire.Query }) // portals are always recorded
+	return followerBatch{
+		entryText:      entryText,
+		unrecorded:     changesTxn && hasQuery && entryText == "",
+		takesSnapshot:  !class.Multi && class.Kind == route.Write && mayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
+		onlySavepoints: s.batchEndsOnlySavepoints(b),
+		readsAfterEnd:  s.batchMayReadAfterTxnEnds(b),
+		leavesReader:   s.batchMayLeaveReader(b),
+	}
+}
+
+// recordFollowerBatch records a batch that has run, if its transaction is open on a follower. Only the
+// command tags show whether the batch began another transaction.
+func (s *session) recordFollowerBatch(done followerBatch) {
+	tr, c := &s.recordedTxn, &s.cycle
+	if s.serverConn == nil || s.onLeader || s.txnStatus == wire.Idle {
+		return
+	}
+	switch ended := c.sawCommit || c.sawRollback && !done.onlySavepoints; {
+	case ended && c.class.Chain && !c.class.Multi && len(tr.entries) > 0 && tr.entries[0].text != "": // the characteristics are inherited
+		*tr = recordedTxn{entries: []recordedStatement{{text: tr.entries[0].text}}, policy: eventualPolicy}
+	case ended: // the new transaction's BEGIN is not known
+		*tr = recordedTxn{entries: []recordedStatement{{}}, incomplete: true, policy: eventualPolicy}
+		if done.readsAfterEnd { // the follower was checked for that
+			tr.policy, tr.mayHaveSnapshot = s.policy, true
+		}
+	case c.failed || s.txnStatus != wire.InTx: // statements before the error may have made a savepoint
+		tr.incomplete = tr.incomplete || c.stmtCompleted && c.class.Multi
+	default:
+		tr.recordBatch(s, done.entryText)
+		tr.incomplete, tr.hasSnapshot = tr.incomplete || done.unrecorded, tr.hasSnapshot || done.takesSnapshot
+	}
+	tr.portalsMayRead = tr.portalsMayRead || done.leavesReader
+}
+
+// batchEndsOnlySavepoints reports whether the batch has savepoint commands, and no other that may end its
+// transaction.
+func (s *session) batchEndsOnlySavepoints(b *batch) (found bool) {
+	if !b.class.Ends {
+		return b.class.Reason == route.ReasonSavepoint
+	}
+	for class := range s.executedClasses(b) {
+		if class.Kind == route.Rollback || class.Reason == route.ReasonUnreadable {
+			return false
+		}
+		found = found || class.Reason == route.ReasonSavepoint
+	}
+	return found
+}
+
+// batchMayLeaveReader reports whether the batch may open a cursor or portal that takes a snapshot when it runs
+// later. COPY does, and so does a VOLATILE function.
+func (s *session) batchMayLeaveReader(b *batch) bool {
+	if !b.class.Opens && !s.usesPortalAcrossBatches() {
+		return false
+	}
+	if b.class.RunsUserCode() && !isReadKind(b.class.Kind) && b.class.Reason != route.ReasonCursor {
+		return true
+	}
+	return slices.ContainsFunc(s.cycle.steps, func(st step) bool {
+		if st.typ != wire.Bind || st.stmt == nil {
+			return false
+		}
+		class := s.classifyStatement(st.stmt)
+		return mayTakeSnapshot(&class) && !route.AnalyzesAtParse(st.stmt.text())
+	})
+}

@@ -1,0 +1,243 @@
+package session_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
+)
+
+const (
+	beginRepeatable = "begin isolation level repeatable read read only"
+	beginCommitted  = "begin read only"
+)
+
+// holdsFollowerConn reports whether a session holds a connection to the only follower. SHOW lsnproxy.node
+// would drop the unnamed portal.
+func (p *proxy) holdsFollowerConn(t *testing.T) bool {
+	t.Helper()
+	p.awaitIdleSessions(t)
+	return slices.ContainsFunc(p.server.List(), func(c session.Client) bool { return c.Holds && c.Node == 1 })
+}
+
+// stopReplayFor keeps a follower from replaying commits for a time. The function that it returns ends that
+// at once.
+func stopReplayFor(t *testing.T, follower *pgcluster.Node, d time.Duration) (resume func()) {
+	t.Helper()
+	pgtest.Must(t, follower.SetApplyDelay(t.Context(), time.Hour))
+	done := make(chan error, 1)
+	timer := time.AfterFunc(d, func() { done <- follower.SetApplyDelay(t.Context(), 0) })
+	return func() {
+		if timer.Stop() {
+			done <- follower.SetApplyDelay(t.Context(), 0)
+		}
+		pgtest.Must(t, <-done)
+	}
+}
+
+// TestFollowerTxnMatchesLeader runs requests in a transaction on a follower, commits a change that the
+// follower replays late, and runs more requests. Each response must equal that of a direct connection,
+// and no other client may get the session's settings.
+func TestFollowerTxnMatchesLeader(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create table changed as select 0 v; create table unchanged as select 7 v; create table written (v int);
+		create role boss superuser; create function changed() returns int language plpgsql as 'begin return (select v from changed); end'`,
+		func(s *settings) { s.watch.Timeout = time.Minute })
+	follower, writer := c.Followers()[0], p.connect(t, "")
+	queries := func(sql ...string) (turns []turn) {
+		for _, text := range sql {
+			turns = append(turns, query(text))
+		}
+		return turns
+	}
+	extended := func(parts ...[]byte) turn { return rawTurn(append(parts, wireBytes(sync))...) }
+	const (
+		read, first, write = "select v from changed", "table unchanged", "insert into written values (1)"
+		state              = "select current_user, current_setting('work_mem'), nullif(current_setting('app.t', true), ''), v from changed"
+		cursor             = "declare c cursor for table unchanged"
+	)
+	bound := func(sql string) turn { return messageTurn(parse("", sql), bind("p", ""), sync) }
+	runBound := []turn{messageTurn(execute("p", 0), sync)}
+	for _, e := range []struct {
+		name          string
+		before, after []turn
+		ddl           string
+	}{
+		// One request ends the transaction and begins the next.
+		{"COMMIT; BEGIN", queries(beginRepeatable, first, first), queries("commit; begin", read, write), ""},
+		{"another tenant", queries(beginRepeatable, "set local app.t = 'a'", first), queries("commit; begin read only; set local app.t = 'b'", state), ""},
+		{"another tenant after a read", queries(beginRepeatable, "set local app.t = 'a'", first, first+"; commit; begin read only; set local app.t = 'b'"), queries(state), ""},
+		{"another level", queries(beginCommitted, cursor, first, first+"; rollback; "+beginRepeatable), queries(read, read), ""},
+		{"chain after a read", queries(beginRepeatable, first, first+"; commit and chain"), queries(read), ""},
+		{"error in the next transaction", queries(beginRepeatable, first, first+"; commit; begin read only; savepoint s; select 1/0"), queries("rollback to s", read), ""},
+		{"COMMIT in an earlier portal", append(queries(beginRepeatable, first), bound("commit and chain"), runBound[0]), queries(read), ""},
+		{"COMMIT that is only prepared", append(queries(beginRepeatable, first), messageTurn(parse("", "commit and chain"), sync)), queries(read), ""},
+		{"COMMIT that fails to parse", queries(beginRepeatable, first, "savepoint s"), queries("commit; selec", "rollback to s", read), ""},
+		{"write in the same string", queries(beginRepeatable, first), queries("commit; " + write), ""},
+		{"write after a Close", queries(beginRepeatable, first), []turn{extended(runExtended("commit"), wireBytes(closeMsg('S', "x")), runExtended(write))}, ""},
+
+		// Settings are committed, but the session does not become idle.
+		{"SET and chain", queries(beginCommitted, "set app.t = 'a'", first), queries("commit and chain", state, "rollback", state), ""},
+		{"SET ROLE and chain", queries(beginRepeatable, first, "set role boss"), queries("commit and chain", state, "rollback", state), ""},
+		{"SET in the string", queries(beginRepeatable, first, "set work_mem = 777; commit; begin read only"), queries(state, "rollback", state), ""},
+		{"SET and an error", queries(beginRepeatable, first, "set work_mem = 777; commit; begin read only", "select 1/0"), queries("rollback; "+state, state), ""},
+		{"SET ROLE beside a cursor", queries(beginCommitted, cursor, "set role boss", "close c"), queries(state), ""},
+		{"several SETs beside a cursor", queries(beginCommitted, cursor, "set local work_mem = 777; set local app.t = 'a'", "close c"), queries(state), ""},
+
+		// The snapshot is kept.
+		{"set_config", queries(beginRepeatable, "select set_config('app.t', 'a', true)"), queries(read), ""},
+		{"set_config of a table", queries(beginRepeatable, "select set_config('app.t', (select v::text from changed), true)"), queries(state), ""},
+		{"failed read", queries(beginRepeatable, "savepoint s", "select v/0 from changed", "rollback to s"), queries(read), ""},
+
+		// The snapshot is taken later.
+		{"CLOSE", queries(beginRepeatable), queries("close all", read), ""},
+		{"CLOSE after a chain", queries(beginRepeatable, first, "commit and chain"), queries("close all", read), ""},
+		{"prepared COPY", append(queries(beginRepeatable), messageTurn(parse("", "copy changed to stdout"), sync)), queries(read), ""},
+		{"prepared FETCH", append(queries(beginRepeatable), messageTurn(parse("", "fetch c"), sync)), queries(read), ""},
+		{"bound COPY", append(queries(beginRepeatable), bound("copy changed to stdout")), append(runBound, query(read)), ""},
+		{"function in a cursor", queries(beginCommitted, cursor, "declare d cursor for select changed()"), queries("fetch d"), ""},
+		{"function in a portal", append(queries(beginCommitted, cursor), bound("select changed()")), runBound, ""},
+
+		// A Parse reads the catalog.
+		{"new table", queries(beginCommitted, "select now() is null"), []turn{messageTurn(parse("", "table created"), sync)}, "create table created ()"},
+		{"new column", queries(beginCommitted, cursor), []turn{messageTurn(parse("", "select added from changed"), sync)}, "alter table changed add added int"},
+	} {
+		var proxied, direct *rawClient
+		var want, got []string
+		eventually(t, e.name+" on the follower", func() bool {
+			if proxied != nil {
+				_ = proxied.conn.Close()
+			}
+			proxied, got = p.dialRaw(t, nil), nil
+			for _, request := range e.before {
+				got = append(got, proxied.exchange(request)...)
+			}
+			return p.holdsFollowerConn(t)
+		})
+		direct = dialRaw(t, c.Leader().Addr(), nil)
+		for _, request := range e.before {
+			want = append(want, direct.exchange(request)...)
+		}
+		resume := stopReplayFor(t, follower, 300*time.Millisecond)
+		mustExec(t, writer, "update changed set v = v + 1", e.ddl)
+		for _, request := range e.after {
+			want, got = append(want, direct.exchange(request)...), append(got, proxied.exchange(request)...)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s:\n got %q\nwant %q", e.name, got, want)
+		}
+		resume()
+		direct.mustRun("rollback")
+		proxied.mustRun("rollback")
+		other := p.dialRaw(t, nil)
+		other.beginOnServingFollower()
+		if got := other.firstRow(state); !strings.HasPrefix(got, "postgres 4MB  ") {
+			t.Errorf("%s: another client has %q", e.name, got)
+		}
+		other.mustRun("rollback")
+	}
+}
+
+// TestCommittedSettingIsNotLostSilently loses a connection that alone knows a committed setting. The
+// session must end, and not go on without it. An uncommitted setting is lost with its transaction.
+func TestCommittedSettingIsNotLostSilently(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, sharedCluster(t), useLinks)
+	for _, e := range []struct{ last, severity string }{{"commit and chain", "FATAL"}, {"select 1", "ERROR"}} {
+		conn := p.connect(t, "default_query_exec_mode=simple_protocol")
+		mustExec(t, conn, "begin", "set work_mem = 777", e.last)
+		p.resetLink(0)
+		if _, err := conn.Exec(t.Context(), "select 1"); err == nil || conn.IsClosed() != (e.severity == "FATAL") {
+			t.Errorf("after %s: %v, want %s", e.last, err, e.severity)
+		}
+	}
+}
+
+// TestParseInFollowerTxnDoesNotWaitForLeader prepares a statement on a lagging follower, while reads that
+// may belong to the same thread hold their whole share of the leader's pool.
+func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	writer := p.connect(t, "")
+	for _, hint := range []string{"", "/* lsnproxy: consistency=strong */"} {
+		r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		eventually(t, "a transaction on the follower", func() bool { r.mustRun("rollback", beginRepeatable); return p.holdsFollowerConn(t) })
+		pgtest.Must(t, c.Followers()[0].SetApplyDelay(t.Context(), time.Hour))
+		mustExec(t, writer, "update changed set v = v + 1")
+		holder.mustRun(beginRepeatable)
+		want := holder.firstRow("table changed")
+		resume := stopReplayFor(t, c.Followers()[0], time.Second)
+		if got := r.exchange(messageTurn(parse("s", hint+"table changed"), sync)); got[0] != "ParseComplete" {
+			t.Errorf("%q", got)
+		}
+		resume()
+		holder.mustRun("commit")
+		if got := r.exchange(messageTurn(bind("", "s"), execute("", 0), sync)); !slices.Contains(got, "DataRow "+want) {
+			t.Errorf("%q, want %s", got, want)
+		}
+		r.mustRun("commit")
+	}
+}
+
+// TestReadOnlySessionRefusesStaleRead checks reads.fallback: error on a connection that a read-only session
+// holds. The control, with the default fallback, gets the stale row.
+func TestReadOnlySessionRefusesStaleRead(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) {
+		s.watch.Timeout = time.Minute
+		s.session.Policy.Spent = placement.FallbackError
+		s.session.PolicyOf = func(database, _ string) session.Policy {
+			return session.Policy{ReadOnly: database == "replica", DBName: "postgres"}
+		}
+		s.setWait(50 * time.Millisecond)
+	})
+	follower, writer := c.Followers()[0], p.connect(t, "options=-c%20lsnproxy.fallback%3Dleader")
+	onLeader, onFollower := connectDirect(t, c.Leader()), connectDirect(t, follower)
+	open := func(fallback, before string) (r *rawClient) {
+		r = p.dialRaw(t, map[string]string{"database": "replica", "options": "-c lsnproxy.wait=1min" + fallback})
+		r.mustRun(strings.Split(before, "\n")...)
+		return r
+	}
+	for _, e := range []struct {
+		before, read string
+		keepsOld     bool
+	}{
+		{"begin", "table changed", false},
+		{"begin read only\ntable changed", "table changed", false},
+		{beginRepeatable, "table changed", false},
+		{beginRepeatable + "\ntable changed", "table changed", true},
+		{beginRepeatable + "\ntable changed\ncommit and chain", "table changed", false},
+		{beginRepeatable + "\ntable changed", "commit; table changed", false},
+		{"select pg_advisory_lock_shared(1)", "table changed", false},
+		{"select pg_advisory_lock_shared(1)\n" + beginRepeatable + "\ntable changed\ncommit", "table changed", false},
+	} {
+		awaitReplay(t, onLeader, onFollower)
+		stale := "DataRow " + queryString(t, onLeader, "select v::text from changed")
+		strict, control := open("", e.before), open(" -c lsnproxy.fallback=leader", e.before)
+		resume := stopReplayFor(t, follower, time.Hour)
+		mustExec(t, writer, "update changed set v = v + 1")
+		read := query("/* lsnproxy: wait=10ms */" + e.read)
+		if got := control.exchange(read); !slices.Contains(got, stale) {
+			t.Errorf("control after %q: %q", e.before, got)
+		}
+		if got := strict.exchange(read); slices.Contains(got, stale) != e.keepsOld || !e.keepsOld && !strings.HasPrefix(got[0], "ErrorResponse LS002") {
+			t.Errorf("%s after %q: %q", e.read, e.before, got)
+		}
+		resume()
+		_, _ = strict.conn.Close(), control.conn.Close()
+	}
+
+	// reads.no_follower has its default, but that must not allow a stale read either.
+	strict := open("", "select")
+	pgtest.Must(t, follower.PauseReplay(t.Context()))
+	mustExec(t, writer, "update changed set v = v + 1")
+	p.awaitFollowers(t, 0)
+	if got := strict.exchange(query("table changed")); !strings.HasPrefix(got[0], "ErrorResponse LS002") {
+		t.Errorf("without a usable follower: %q", got)
+	}
+}
