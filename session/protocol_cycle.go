@@ -28,6 +28,7 @@ type cycle struct {
 	namesSettled     bool // no Parse or Close of the client is pending, so lookupStatement need not search the steps
 	internal         bool // this exchange with the server contains only the proxy's own messages
 	forwardParams    bool // forward ParameterStatus messages even from internal queries
+	repeatsStatement bool // the internal query repeats a statement of the client, which has had its notices
 	restoresRole     bool // the proxy's Parse messages run under the role of the client's Parse
 	needsClientNames bool // the SQL text of the next messages refers to prepared statements by name, as EXECUTE does
 

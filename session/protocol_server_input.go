@@ -177,8 +177,8 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			forward = false
 		case forward && prepares: // stop sharing the statement, so that other sessions that parse it get the notice too
 			s.db.statements.unregister(st.stmt)
-		case !forward: // hide notices from the proxy's own settings queries and repeated Parse messages
-			forward = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares
+		case !forward: // hide notices from the proxy's own settings queries, and from what it repeats
+			forward = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares && !c.repeatsStatement
 		}
 	case wire.NotificationResponse:
 		forward = true

@@ -79,6 +79,7 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"COMMIT that is only prepared", append(queries(beginRepeatable, first), messageTurn(parse("", "commit and chain"), sync)), queries(read), ""},
 		{"COMMIT that fails to parse", queries(beginRepeatable, first, "savepoint s"), queries("commit; selec", "rollback to s", read), ""},
 		{"write in the same string", queries(beginRepeatable, first), queries("commit; " + write), ""},
+		{"second BEGIN", append(queries(beginRepeatable, first), extended(runExtended("begin"))), queries("commit; " + write), ""},
 		{"write after a Close", queries(beginRepeatable, first), []turn{extended(runExtended("commit"), wireBytes(closeMsg('S', "x")), runExtended(write))}, ""},
 
 		// Settings are committed, but the session does not become idle.

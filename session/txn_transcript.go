@@ -426,7 +426,10 @@ func (s *session) rerunRecordedTxn(b *batch) (err error) {
 			// read, if the current batch replaces that portal anyway.
 			err = s.recreateAndExecutePortal(e)
 		case e.text != "" && !(e.text == readPlaceholder && snapshot):
-			s.txnStatus, err = s.queryTxnStatus(func() { s.queueQuery(e.text) })
+			s.txnStatus, err = s.queryTxnStatus(func() {
+				s.cycle.repeatsStatement = true
+				s.queueQuery(e.text)
+			})
 		}
 		switch {
 		case err != nil:
@@ -446,6 +449,7 @@ func (s *session) rerunRecordedTxn(b *batch) (err error) {
 // recreateAndExecutePortal recreates a client's portal on the held connection and executes it.
 func (s *session) recreateAndExecutePortal(e recordedStatement) (err error) {
 	run := func() {
+		s.cycle.repeatsStatement = true
 		s.queueQueryInPortal(e.portal.name, e.portal.stmt.bodyForReparse(s.serverConn.DatabaseOID), e.portal.bindTail)
 	}
 	if e.text == readPlaceholder || e.text == "" { // a repeated read may fail, which must not abort the transaction
