@@ -134,7 +134,7 @@ func (b *catalogBuilder) addRow(row []string) error {
 	// if a write may call nextval
 	case "relation":
 		e := noEffect
-		e.nextval = row[colDetail] != ""
+		e.writeNextval = row[colDetail] != ""
 		if row[colMark] != "" {
 			e.reason, e.unreplicated = ReasonRelation, row[colMark] != "foreign"
 			b.recordLeaderOnlyRelation(row[colName], row[colMark])
@@ -355,7 +355,7 @@ func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool, work *bud
 	}
 	for _, word := range found.words {
 		if r, ok := c.relations[word]; ok {
-			r.nextval = r.nextval && !readOnly
+			r.nextval, r.writeNextval = r.nextval || r.writeNextval && !readOnly, false
 			add(r)
 		}
 		if !readOnly {
@@ -373,9 +373,6 @@ func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool, work *bud
 func (b *catalogBuilder) propagateEffectAlongDependency(row []string) {
 	switch row[colKind] {
 	case "inherits": // reading or writing a parent reads or writes its children
-		if b.relations[row[colName]].nextval {
-			b.mergeEffect(b.relations, row[colDetail], effect{reason: ReasonRead, nextval: true})
-		}
 		b.mergeEffectWithReason(b.relations, row[colDetail], b.relations[row[colName]].orNoEffect(), ReasonRelation)
 		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orNoEffect())
 	case "cascades": // a write to a referenced table cascades to the referencing table

@@ -315,6 +315,7 @@ func (b *catalogBuilder) applyDefinitionQuery(q *definitionQuery) {
 		e = effect{
 			reason: class.Reason, pin: class.Pin &^ class.ScopedPin, scopedPin: class.ScopedPin, schemas: class.PinSchemas,
 			frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
+			nextval:  class.Nextval,
 			prepared: class.Prepared != PreparedNone, currval: class.unscopedPins()&PinSequence != 0, timed: class.Timed || q.code.effect.timed,
 			constants: class.Constants,
 			userCode:  class.RunsUserCode(), lasting: class.Lasting, dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,

@@ -173,15 +173,17 @@ type Class struct {
 	Frees  Pin  // existing session state that the statement may remove
 	CopyIn bool // the statement may put the server into copy-in mode
 	// the statement has no expression that could call a function, as with SHOW, LOCK and LISTEN
-	Bare   bool
-	Plain  bool // BEGIN of a read-write transaction that asks for no isolation level above READ COMMITTED
-	Opens  bool // DECLARE of a cursor
-	Listen bool // the query string has only LISTEN and UNLISTEN statements
-	Chain  bool // COMMIT or ROLLBACK ... AND CHAIN
-	Multi  bool // the query string has several statements
-	Schema bool // DDL that may change the Catalog
-	Drop   bool // DDL that may remove objects from the Catalog, but changes no others
-	Native bool // the statement may define C functions
+	Bare  bool
+	Plain bool // BEGIN of a read-write transaction that asks for no isolation level above READ COMMITTED
+	Opens bool // DECLARE of a cursor
+	// DEALLOCATE, DISCARD or CLOSE, which take a snapshot but read no table
+	Releases bool
+	Listen   bool // the query string has only LISTEN and UNLISTEN statements
+	Chain    bool // COMMIT or ROLLBACK ... AND CHAIN
+	Multi    bool // the query string has several statements
+	Schema   bool // DDL that may change the Catalog
+	Drop     bool // DDL that may remove objects from the Catalog, but changes no others
+	Native   bool // the statement may define C functions
 	// the statement changes a setting for the current transaction only: SET LOCAL, or
 	// set_config(..., true) of a custom setting, the role or the search path
 	Local bool

@@ -69,6 +69,7 @@ func (w *sqlClassifier) readTransactionEnd(k Kind) {
 // readSessionCommand reads the commands that use or change the state of the server session.
 func (w *sqlClassifier) readSessionCommand() {
 	w.markNotRead(ReasonSessionState)
+	w.class.Releases = w.cur.Word == lex.WDeallocate || w.cur.Word == lex.WDiscard || w.cur.Word == lex.WClose
 	switch w.cur.Word {
 	case lex.WSet:
 		w.readSet()

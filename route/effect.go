@@ -17,7 +17,7 @@ type effect struct {
 	prepared bool   // the object refers to prepared statements by name
 	currval  bool   // calls currval or lastval
 	timed    bool   // uses the transaction's start time
-	nextval  bool   // may call nextval; for a relation, when it is written
+	nextval  bool   // may call nextval
 	sets     string // settings that may be changed, separated by spaces
 	reads    string // custom settings that are read, separated by spaces
 	defaults bool   // may change the default settings of later sessions
@@ -36,6 +36,7 @@ type effect struct {
 	temporary    bool // may create a temporary object
 	unreplicated bool // may read a sequence or an unlogged table
 	hiddenReads  bool // may read tables that the statement does not name
+	writeNextval bool // a write to the relation may call nextval
 	constants    bool // may change one of ConstantSettings for the transaction
 }
 
@@ -72,6 +73,7 @@ func (e effect) merge(o effect) effect {
 	e.prepared = e.prepared || o.prepared
 	e.currval = e.currval || o.currval
 	e.nextval = e.nextval || o.nextval
+	e.writeNextval = e.writeNextval || o.writeNextval
 	e.timed = e.timed || o.timed
 	e.defaults = e.defaults || o.defaults
 	e.signals = e.signals || o.signals

@@ -19,15 +19,31 @@ func First(sql []byte, conforming bool) []byte {
 	}
 }
 
-// AnalyzesAtParse reports whether a server analyzes the statement when it is prepared, which takes a snapshot
-// (analyze_requires_snapshot in parser/analyze.c). Other commands, such as COPY, do nothing until they are
-// executed. It may return false for CREATE TABLE AS.
+// IsQuery reports whether a statement is known to be a query, whose portal takes its snapshot at Bind. Commands
+// such as COPY and EXPLAIN take one when they are executed.
+func IsQuery(sql []byte) bool {
+	switch t := firstToken(sql); t.Word {
+	case lex.WSelect, lex.WValues, lex.WTable, lex.WWith:
+		return true
+	default:
+		return t.Kind == lex.TOpen
+	}
+}
+
+// AnalyzesAtParse reports whether a server is known to analyze the statement when it is prepared, which takes a
+// snapshot (analyze_requires_snapshot in parser/analyze.c). Other commands do nothing until they are executed.
 func AnalyzesAtParse(sql []byte) bool {
-	l := lex.Lexer{Src: sql, Conforming: true}
-	t := l.Next()
-	switch t.Word {
-	case lex.WSelect, lex.WValues, lex.WTable, lex.WWith, lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge, lex.WExplain, lex.WCall, lex.WDeclare:
+	switch firstToken(sql).Word {
+	case lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge, lex.WExplain, lex.WCall, lex.WDeclare:
 		return true
 	}
-	return t.Kind == lex.TOpen
+	return IsQuery(sql)
+}
+
+// maxLeadingComments bounds the work of firstToken, which may be called for every Bind of a statement.
+const maxLeadingComments = 4 << 10
+
+func firstToken(sql []byte) lex.Token {
+	l := lex.Lexer{Src: sql[:min(len(sql), maxLeadingComments)], Conforming: true}
+	return l.Next()
 }

@@ -16,13 +16,14 @@ func TestFirst(t *testing.T) {
 	}
 }
 
-func TestAnalyzesAtParse(t *testing.T) {
-	for sql, want := range map[string]bool{
-		"select 1": true, " /* copy */ (VALUES (1))": true, "TABLE t": true, "declare c cursor for select": true, "explain execute s": true,
-		"copy (select 1) to stdout": false, "fetch c": false, "close all": false, "execute s": false, `"select"`: false, "": false,
+func TestFirstWord(t *testing.T) {
+	for sql, want := range map[string]struct{ isQuery, analyzes bool }{
+		"select 1": {true, true}, " /* copy */ (VALUES (1))": {true, true}, "TABLE t": {true, true},
+		"declare c cursor for select": {false, true}, "explain execute s": {false, true},
+		"copy (select 1) to stdout": {}, "fetch c": {}, "close all": {}, "execute s": {}, `"select"`: {}, "": {},
 	} {
-		if got := AnalyzesAtParse([]byte(sql)); got != want {
-			t.Errorf("%q: %t", sql, got)
+		if isQuery, analyzes := IsQuery([]byte(sql)), AnalyzesAtParse([]byte(sql)); isQuery != want.isQuery || analyzes != want.analyzes {
+			t.Errorf("%q: IsQuery is %t, AnalyzesAtParse is %t", sql, isQuery, analyzes)
 		}
 	}
 }

@@ -36,8 +36,9 @@ func Join(a, b Class) Class {
 		SetsComputedName: a.SetsComputedName || b.SetsComputedName,
 
 		// These flags are set in the result only if both statements have them.
-		Bare:   a.Bare && b.Bare,
-		Listen: a.Listen && b.Listen,
+		Bare:     a.Bare && b.Bare,
+		Listen:   a.Listen && b.Listen,
+		Releases: a.Releases && b.Releases,
 
 		Footprint: a.Footprint.Union(b.Footprint),
 

@@ -9,7 +9,7 @@ import (
 // must keep the value of every other field.
 var unmergedFields = map[string]string{
 	"Kind": "several statements are a write", "Reason": "that they are several", "At": "the second", "Name": "one statement's",
-	"Plain": "of a BEGIN and nothing else", "Bare": "both have to be", "Listen": "both have to be",
+	"Plain": "of a BEGIN and nothing else", "Bare": "both have to be", "Listen": "both have to be", "Releases": "both have to be",
 	"SetsOnly": "of one query", "Savepoint": "one statement's", "Footprint": "the union: see TestFootprint",
 	"Prepared": "any, since the other may deal with what is left",
 }

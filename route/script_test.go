@@ -125,6 +125,7 @@ func formatClass(sql []byte, c Class) string {
 		{c.Listen, "listen"},
 		{c.CopyIn, "copy-in"},
 		{c.Opens, "opens"},
+		{c.Releases, "releases"},
 		{c.Chain, "chain"},
 		{c.Multi, "multi"},
 		{c.Schema, "schema"},
