@@ -232,7 +232,7 @@ func (s *session) classifySavedStatements(u *unclassifiedStatements, catalog *ro
 func (s *session) discardLostConn() (hadState bool) {
 	pinned, unresolved := s.pins, s.unresolved
 	s.discardConn()
-	if s.hasCommittedSettings {
+	if s.txnSettings == settingsCommitted {
 		return true
 	}
 	if pinned == route.PinDefinition {

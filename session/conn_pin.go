@@ -188,6 +188,7 @@ func (s *session) refreshPinReasonsFromServer() error {
 // if executing them would change session state. A later batch of the transaction may execute these
 // portals, and then inherits that classification.
 func (s *session) recordUnexecutedPortals(class *route.Class) {
+	s.commandInPortal = s.txnStatus != wire.Idle && !s.onLeader && (s.commandInPortal || s.leavesCommandInPortal())
 	switch {
 	case s.txnStatus == wire.Idle:
 		s.unexecutedBinds = nil // portals end with their transaction

@@ -145,22 +145,22 @@ func TestSequenceValueIsolationAfterFlush(t *testing.T) {
 		"ParseComplete", "BindComplete", "ErrorResponse 55000 lastval is not yet defined in this session", "ReadyForQuery I")
 }
 
-// TestSequenceStateIsClearedBeforeTxn uses a connection on which another session has called nextval. Clearing
-// that state must not take the transaction's snapshot, after which SET TRANSACTION fails.
+// TestSequenceStateIsClearedBeforeTxn uses a connection on which another session has called nextval, in a
+// view. Clearing that state must not take the transaction's snapshot, after which SET TRANSACTION fails.
 func TestSequenceStateIsClearedBeforeTxn(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, "create sequence numbers", withOneConnection)
+	_, p := startWithSchema(t, 1, "create sequence numbers; create view drawn as select nextval('numbers')", withOneConnection)
 	const level = "set transaction isolation level repeatable read"
 	end := wireBytes(sync)
-	for _, begin := range []string{"begin", "begin isolation level serializable", "begin; set local work_mem = 1000"} {
+	for _, begin := range []string{"begin", "begin isolation level serializable", "begin; set local work_mem = 1000", "begin\nselect 1\ncommit and chain"} {
 		for name, request := range map[string]turn{
 			"query string": query(level + "; select lastval()"),
 			"pipeline":     rawTurn(runExtended(level, "select lastval()"), end),
 			"Flush":        rawTurn(runExtended(level), wireBytes(&pgproto3.Flush{}), runExtended("select lastval()"), end),
 		} {
 			r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
-			other.mustRun("select nextval('numbers')")
-			r.mustRun(begin)
+			other.mustRun("table drawn")
+			r.mustRun(strings.Split(begin, "\n")...)
 			if got := strings.Join(r.exchange(request), "; "); !strings.Contains(got, "CommandComplete SET") || !strings.Contains(got, "ErrorResponse 55000") {
 				t.Errorf("%s, %s: %s", begin, name, got)
 			}

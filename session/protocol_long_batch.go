@@ -58,7 +58,7 @@ func (s *session) prepareFollowerTxnForCutBatch(b *batch) error {
 	// A split between Bind and Execute would keep the transaction from moving later, so the leader is the
 	// safer place then too. But a read must not wait for the leader's pool.
 	if s.txnStatus == wire.InTx && (!splittable || s.cycle.unexecutedPortals > 0 && !s.mustWaitForLeaderConn() || !s.maySplitRequest(b, true)) {
-		if movable, err := s.canMoveTxn(); err != nil {
+		if movable, err := s.canMoveTxn(b); err != nil {
 			return err
 		} else if movable {
 			return s.moveTxnToLeader(b)

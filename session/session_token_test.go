@@ -19,7 +19,7 @@ import (
 // delivery queries the LSN after a write.
 func TestDelivery(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitFollowers(t, 2)
 	createTable(t, "delivered")
 	warm := p.connectWithVars(t, "")

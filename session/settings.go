@@ -31,14 +31,22 @@ type clientSettings struct {
 	settings            *backend.Settings // the settings as of the last time that the session was idle
 	syntax              sqlSyntax
 	defaultSerializable bool // default_transaction_isolation is serializable, which followers do not support
-	// Some of dirtySettings were committed, as by COMMIT AND CHAIN, so only the held connection has their values.
-	hasCommittedSettings bool
-	idleSessionMillis    int32             // the value of idle_session_timeout
-	reportedParams       map[string]string // last reported values that differ from the session's defaults, by lower-case name
-	dirtySettings        string            // space-separated names of settings to query once the session is idle
-	parseContext         string            // encoded values of the settings that affect how statements are parsed
-	searchPath           string            // the value of search_path
+	txnSettings         txnSettingsState
+	idleSessionMillis   int32             // the value of idle_session_timeout
+	reportedParams      map[string]string // last reported values that differ from the session's defaults, by lower-case name
+	dirtySettings       string            // space-separated names of settings to query once the session is idle
+	parseContext        string            // encoded values of the settings that affect how statements are parsed
+	searchPath          string            // the value of search_path
 }
+
+// txnSettingsState says what became of changes that outlast a transaction, since the session was last idle.
+type txnSettingsState uint8
+
+const (
+	settingsUnchanged txnSettingsState = iota
+	settingsChanged
+	settingsCommitted // as by COMMIT AND CHAIN, so that only the held connection has their values
+)
 
 // recordParameterStatus records the new value of a parameter whose ParameterStatus message is
 // forwarded to the client immediately.
@@ -180,8 +188,16 @@ func (s *session) queueSettingsQuery(names []string, set bool) {
 // Inside a transaction it only records which settings may have changed.
 func (s *session) refreshSettings() error {
 	c := &s.cycle
-	s.dirtySettings = route.Union(s.dirtySettings, s.settingsToQueryNow(c.class.Sets))
-	s.hasCommittedSettings = c.readyStatus != wire.Idle && (s.hasCommittedSettings || c.sawCommit && s.dirtySettings != "")
+	sets := s.settingsToQueryNow(c.class.Sets)
+	s.dirtySettings = route.Union(s.dirtySettings, sets)
+	switch changed := sets != "" || s.txnSettings != settingsUnchanged; {
+	case c.readyStatus == wire.Idle:
+		s.txnSettings = settingsUnchanged
+	case changed && c.sawCommit:
+		s.txnSettings = settingsCommitted
+	case changed:
+		s.txnSettings = max(s.txnSettings, settingsChanged)
+	}
 	if c.readyStatus != wire.Idle || s.dirtySettings == "" && !c.paramReported {
 		return nil
 	}
@@ -429,7 +445,7 @@ func (s *clientSettings) hasAllSettings(names string) bool {
 // the client had already been told about. It undoes those changes, and returns the ParameterStatus
 // messages that tell the client the restored values.
 func (s *session) revertReportedParams() (messages []byte) {
-	s.dirtySettings, s.hasCommittedSettings = "", false
+	s.dirtySettings, s.txnSettings = "", settingsUnchanged
 	for _, name := range s.reportedParamNames() {
 		current := s.settings.Of(name)
 		if reported, _ := s.reportedParam(name); current == reported || name == "in_hot_standby" {

@@ -133,9 +133,9 @@ func (s *session) recoverFailedTxn(text string) (err error) {
 // it makes sure that the follower has what the rest of the batch may read.
 func (s *session) moveFailedTxnToLeader(b *batch) error {
 	switch {
-	case s.hasCommittedSettings && (!b.class.Multi || !s.batchMayReadRows(b)) && b.complete:
+	case s.txnSettings == settingsCommitted && (!b.class.Multi || !s.batchMayReadRows(b)) && b.complete:
 		return nil
-	case s.hasCommittedSettings, s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
+	case s.txnSettings == settingsCommitted, s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
 		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement() && s.batchMayReadRows(b):
 		return s.awaitCurrentTxnFollower()
 	case !b.class.Multi:
@@ -154,7 +154,7 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 		return err
 	}
 	s.recordedTxn.appendRecordedStatement(recordedStatement{text: string(text)})
-	movable, err := s.canMoveTxn()
+	movable, err := s.canMoveTxn(b)
 	if err == nil && movable {
 		err = s.moveTxnToLeader(b)
 	} else if err == nil && s.batchMayReadRows(b) {

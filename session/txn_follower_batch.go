@@ -13,12 +13,14 @@ import (
 
 // followerBatch is what must be known of a batch to record it, after its messages have been sent.
 type followerBatch struct {
-	entryText      string // the SQL to record, if any
-	unrecorded     bool   // it may change the transaction in a way that will not be recorded
-	takesSnapshot  bool   // if it succeeds, it has certainly taken a snapshot
-	onlySavepoints bool   // a ROLLBACK in its response is a ROLLBACK TO SAVEPOINT
-	readsAfterEnd  bool   // it may end the transaction, and then take a snapshot
-	leavesReader   bool   // see recordedTxn.portalsMayRead
+	entryText        string // the SQL to record, if any
+	unrecorded       bool   // it may change the transaction in a way that will not be recorded
+	changesModes     bool   // it may change the isolation level or the access mode
+	computesSettings bool   // see recordedTxn.computesSettings
+	takesSnapshot    bool   // if it succeeds, it has certainly taken a snapshot
+	onlySavepoints   bool   // a ROLLBACK in its response is a ROLLBACK TO SAVEPOINT
+	readsAfterEnd    bool   // it may end the transaction, and then take a snapshot
+	leavesReader     bool   // see recordedTxn.portalsMayRead
 }
 
 // describeFollowerBatch returns what recordFollowerBatch needs of a batch that is about to run on a follower.
@@ -27,13 +29,20 @@ func (s *session) describeFollowerBatch(b *batch, entryText string) followerBatc
 	changesTxn := class.Multi || changesTxnState(class) || class.Reason == route.ReasonTransaction
 	hasQuery := slices.ContainsFunc(s.cycle.steps, func(st step) bool { return st.typ == wire.Query }) // portals are always recorded
 	return followerBatch{
-		entryText:      entryText,
-		unrecorded:     changesTxn && hasQuery && entryText == "",
-		takesSnapshot:  !class.Multi && class.Kind == route.Write && mayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
-		onlySavepoints: s.batchEndsOnlySavepoints(b),
-		readsAfterEnd:  s.batchMayReadAfterTxnEnds(b),
-		leavesReader:   s.batchMayLeaveReader(b),
+		entryText:        entryText,
+		unrecorded:       changesTxn && hasQuery && entryText == "",
+		changesModes:     s.txnStatus != wire.Idle && !s.recordedTxn.tookSnapshot() && s.batchExecutes(b, mayChangeTxnModes),
+		computesSettings: class.Sets != "" && s.batchExecutes(b, func(c *route.Class) bool { return c.Reason != route.ReasonSetting && mayTakeSnapshot(c) }),
+		takesSnapshot:    !class.Multi && class.Kind == route.Write && mayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
+		onlySavepoints:   s.batchEndsOnlySavepoints(b),
+		readsAfterEnd:    s.batchMayReadAfterTxnEnds(b),
+		leavesReader:     batchMayLeaveReader(b),
 	}
+}
+
+// mayChangeTxnModes reports whether a statement may be SET TRANSACTION or a second BEGIN.
+func mayChangeTxnModes(class *route.Class) bool {
+	return class.Reason == route.ReasonUnreadable || class.Reason == route.ReasonTransaction && class.Kind != route.Commit && class.Kind != route.Rollback
 }
 
 // recordFollowerBatch records a batch that has run, if its transaction is open on a follower. Only the
@@ -42,6 +51,9 @@ func (s *session) recordFollowerBatch(done followerBatch) {
 	tr, c := &s.recordedTxn, &s.cycle
 	if s.serverConn == nil || s.onLeader || s.txnStatus == wire.Idle {
 		return
+	}
+	if done.changesModes && len(tr.entries) > 0 { // AND CHAIN would inherit modes that the BEGIN does not have
+		tr.entries[0].text, tr.incomplete = "", true
 	}
 	switch ended := c.sawCommit || c.sawRollback && !done.onlySavepoints; {
 	case ended && c.class.Chain && !c.class.Multi && len(tr.entries) > 0 && tr.entries[0].text != "": // the characteristics are inherited
@@ -57,13 +69,13 @@ func (s *session) recordFollowerBatch(done followerBatch) {
 		tr.recordBatch(s, done.entryText)
 		tr.incomplete, tr.hasSnapshot = tr.incomplete || done.unrecorded, tr.hasSnapshot || done.takesSnapshot
 	}
-	tr.portalsMayRead = tr.portalsMayRead || done.leavesReader
+	tr.portalsMayRead, tr.computesSettings = tr.portalsMayRead || done.leavesReader, tr.computesSettings || done.computesSettings
 }
 
 // batchEndsOnlySavepoints reports whether the batch has savepoint commands, and no other that may end its
 // transaction.
 func (s *session) batchEndsOnlySavepoints(b *batch) (found bool) {
-	if !b.class.Ends {
+	if !b.class.Ends && !s.mayRunCommandInPortal() {
 		return b.class.Reason == route.ReasonSavepoint
 	}
 	for class := range s.executedClasses(b) {
@@ -75,20 +87,16 @@ func (s *session) batchEndsOnlySavepoints(b *batch) (found bool) {
 	return found
 }
 
-// batchMayLeaveReader reports whether the batch may open a cursor or portal that takes a snapshot when it runs
-// later. COPY does, and so does a VOLATILE function.
-func (s *session) batchMayLeaveReader(b *batch) bool {
-	if !b.class.Opens && !s.usesPortalAcrossBatches() {
-		return false
-	}
-	if b.class.RunsUserCode() && !isReadKind(b.class.Kind) && b.class.Reason != route.ReasonCursor {
-		return true
-	}
-	return slices.ContainsFunc(s.cycle.steps, func(st step) bool {
-		if st.typ != wire.Bind || st.stmt == nil {
-			return false
-		}
-		class := s.classifyStatement(st.stmt)
-		return mayTakeSnapshot(&class) && !route.AnalyzesAtParse(st.stmt.text())
+// batchMayLeaveReader reports whether the batch may leave a cursor or portal that calls a VOLATILE function, which
+// takes a snapshot at each call. Such a function can also open a cursor.
+func batchMayLeaveReader(b *batch) bool {
+	return b.class.RunsUserCode() && !isReadKind(b.class.Kind) && b.class.Reason != route.ReasonCursor
+}
+
+// leavesCommandInPortal reports whether the finished batch may have bound, but not executed, a statement other than
+// a plain read.
+func (s *session) leavesCommandInPortal() bool {
+	return s.cycle.unexecutedPortals > 0 && slices.ContainsFunc(s.cycle.steps, func(st step) bool {
+		return st.typ == wire.Bind && st.stmt != nil && (!isReadKind(s.classifyStatement(st.stmt).Kind) || !route.IsQuery(st.stmt.text()))
 	})
 }

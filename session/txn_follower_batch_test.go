@@ -46,7 +46,8 @@ func stopReplayFor(t *testing.T, follower *pgcluster.Node, d time.Duration) (res
 func TestFollowerTxnMatchesLeader(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table changed as select 0 v; create table unchanged as select 7 v; create table written (v int);
-		create role boss superuser; create function changed() returns int language plpgsql as 'begin return (select v from changed); end'`,
+		create role boss superuser; create function changed() returns int language plpgsql as 'begin return (select v from changed); end';
+		create function opens(c refcursor) returns void language plpgsql as 'begin open c for select changed(); end'`,
 		func(s *settings) { s.watch.Timeout = time.Minute })
 	follower, writer := c.Followers()[0], p.connect(t, "")
 	queries := func(sql ...string) (turns []turn) {
@@ -76,6 +77,11 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"chain after a read", queries(beginRepeatable, first, first+"; commit and chain"), queries(read), ""},
 		{"error in the next transaction", queries(beginRepeatable, first, first+"; commit; begin read only; savepoint s; select 1/0"), queries("rollback to s", read), ""},
 		{"COMMIT in an earlier portal", append(queries(beginRepeatable, first), bound("commit and chain"), runBound[0]), queries(read), ""},
+		{"read behind that portal", append(queries(beginRepeatable, first), bound("commit")), []turn{extended(wireBytes(execute("p", 0)), runExtended(read))}, ""},
+		{
+			"chain after SET TRANSACTION", queries(beginCommitted, `set local search_path = "$user", public`, "set transaction isolation level repeatable read", first, "commit and chain"),
+			queries(read, "show transaction_isolation"), "",
+		},
 		{"COMMIT that is only prepared", append(queries(beginRepeatable, first), messageTurn(parse("", "commit and chain"), sync)), queries(read), ""},
 		{"COMMIT that fails to parse", queries(beginRepeatable, first, "savepoint s"), queries("commit; selec", "rollback to s", read), ""},
 		{"write in the same string", queries(beginRepeatable, first), queries("commit; " + write), ""},
@@ -87,6 +93,8 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"SET ROLE and chain", queries(beginRepeatable, first, "set role boss"), queries("commit and chain", state, "rollback", state), ""},
 		{"SET in the string", queries(beginRepeatable, first, "set work_mem = 777; commit; begin read only"), queries(state, "rollback", state), ""},
 		{"SET and an error", queries(beginRepeatable, first, "set work_mem = 777; commit; begin read only", "select 1/0"), queries("rollback; "+state, state), ""},
+		{"computed setting", queries(beginRepeatable, "select set_config('app.t', (select v::text from changed), false)"), queries("commit and chain", state), ""},
+		{"local setting and chain", queries(beginRepeatable, "select set_config('app.u', 'a', true)", first, "commit and chain"), queries("select pg_advisory_xact_lock_shared(1)"), ""},
 		{"SET ROLE beside a cursor", queries(beginCommitted, cursor, "set role boss", "close c"), queries(state), ""},
 		{"several SETs beside a cursor", queries(beginCommitted, cursor, "set local work_mem = 777; set local app.t = 'a'", "close c"), queries(state), ""},
 
@@ -101,6 +109,8 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"prepared COPY", append(queries(beginRepeatable), messageTurn(parse("", "copy changed to stdout"), sync)), queries(read), ""},
 		{"prepared FETCH", append(queries(beginRepeatable), messageTurn(parse("", "fetch c"), sync)), queries(read), ""},
 		{"bound COPY", append(queries(beginRepeatable), bound("copy changed to stdout")), append(runBound, query(read)), ""},
+		{"bound DECLARE", append(queries(beginCommitted), bound("declare d cursor for "+read)), append(runBound, query("fetch d")), ""},
+		{"cursor of a function", queries(beginCommitted, cursor, "select opens('d')"), queries("fetch d"), ""},
 		{"function in a cursor", queries(beginCommitted, cursor, "declare d cursor for select changed()"), queries("fetch d"), ""},
 		{"function in a portal", append(queries(beginCommitted, cursor), bound("select changed()")), runBound, ""},
 
@@ -185,6 +195,35 @@ func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
 	}
 }
 
+// TestFollowerTxnDoesNotWaitWithoutReading sends requests that read no table while the follower replays nothing
+// and a writer, perhaps of the same thread, holds the leader's pool.
+func TestFollowerTxnDoesNotWaitWithoutReading(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	writer := p.dialRaw(t, nil)
+	for _, e := range []struct {
+		before  []string
+		request string
+	}{
+		{[]string{beginRepeatable, "table changed"}, "rollback; reset all"},
+		{[]string{beginRepeatable, "table changed"}, "commit; begin read only"},
+		{[]string{beginCommitted, "declare c cursor for table changed"}, "deallocate all"},
+		{[]string{beginCommitted, "set local work_mem = 1000"}, "close all"},
+	} {
+		r := p.dialRaw(t, nil)
+		eventually(t, "a transaction on the follower", func() bool {
+			r.mustRun(append([]string{"rollback"}, e.before...)...)
+			return p.holdsFollowerConn(t)
+		})
+		resume := stopReplayFor(t, c.Followers()[0], time.Hour)
+		writer.mustRun("update changed set v = v + 1", "begin", holdLeaderConn)
+		r.mustRun(e.request)
+		resume()
+		writer.mustRun("rollback")
+		_ = r.conn.Close()
+	}
+}
+
 // TestReadOnlySessionRefusesStaleRead checks reads.fallback: error on a connection that a read-only session
 // holds. The control, with the default fallback, gets the stale row.
 func TestReadOnlySessionRefusesStaleRead(t *testing.T) {
@@ -232,6 +271,16 @@ func TestReadOnlySessionRefusesStaleRead(t *testing.T) {
 		resume()
 		_, _ = strict.conn.Close(), control.conn.Close()
 	}
+
+	// A Parse beside another statement takes the snapshot of later reads.
+	parsing := open("", beginRepeatable)
+	resume := stopReplayFor(t, follower, time.Hour)
+	mustExec(t, writer, "update changed set v = v + 1")
+	request := rawTurn(runExtended("/* lsnproxy: wait=10ms */ set local work_mem = 1000"), wireBytes(parse("s", "/* lsnproxy: wait=10ms */ table changed"), sync))
+	if got := parsing.exchange(request); !strings.HasPrefix(got[0], "ErrorResponse LS002") {
+		t.Errorf("a Parse after SET LOCAL: %q", got)
+	}
+	resume()
 
 	// reads.no_follower has its default, but that must not allow a stale read either.
 	strict := open("", "select")

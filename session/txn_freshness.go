@@ -2,6 +2,7 @@ package session
 
 import (
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
@@ -17,12 +18,20 @@ import (
 // ensureTxnIsFresh waits for the transaction's follower, or moves the transaction to the leader, if the
 // batch would otherwise read older data than the session requires.
 func (s *session) ensureTxnIsFresh(b *batch) (err error) {
-	if s.txnStatus != wire.InTx && !s.readOnly || !s.batchMayTakeSnapshot(b) {
+	if s.txnStatus != wire.InTx && !s.readOnly {
 		return nil
+	}
+	if !s.batchMayTakeSnapshot(b) {
+		if s.txnStatus != wire.InTx || s.recordedTxn.tookSnapshot() || !s.batchExecutes(b, func(c *route.Class) bool { return c.Releases }) {
+			return nil
+		}
+		if perStatement, err := s.hasPerStatementSnapshots(); perStatement || err != nil { // otherwise later reads use its snapshot
+			return err
+		}
 	}
 	switch {
 	case s.readOnly: // the session accepts stale reads, unless it has asked for an error
-		if s.policy.Spent == placement.FallbackError && (s.txnStatus != wire.Failed || b.class.Ends) {
+		if s.policy.Spent == placement.FallbackError && (s.txnStatus != wire.Failed || b.class.Ends || s.mayRunCommandInPortal()) {
 			err = s.ensureTxnSeesLatestCommits(b)
 		}
 	case s.needsFresherData():
@@ -40,7 +49,8 @@ func (s *session) ensureTxnIsFresh(b *batch) (err error) {
 // mayTakeSnapshot reports whether a statement of this class may take a snapshot, and read with it
 // (PlannedStmtRequiresSnapshot in tcop/pquery.c). FETCH uses its cursor's.
 func mayTakeSnapshot(class *route.Class) bool {
-	return class.Kind != route.Empty && class.Kind != route.Own && mayEvaluateExpressions(class) && (class.Reason != route.ReasonCursor || class.Opens)
+	return class.Kind != route.Empty && class.Kind != route.Own && mayEvaluateExpressions(class) && !class.Releases &&
+		(class.Reason != route.ReasonCursor || class.Opens)
 }
 
 // mayReadTables is like mayTakeSnapshot, but false for a query that only passes values to set_config.
@@ -51,12 +61,16 @@ func mayReadTables(class *route.Class) bool {
 // batchMayTakeSnapshot reports whether the batch may take a snapshot that a read will use.
 func (s *session) batchMayTakeSnapshot(b *batch) bool {
 	switch {
-	case s.runsEarlierReader(b):
-		return true
-	case b.class.Frees&route.PinCursor != 0 && !s.recordedTxn.tookSnapshot(): // CLOSE reads nothing, but can take the first snapshot
+	case s.runsEarlierReader(b), s.mayRunCommandInPortal():
 		return true
 	case b.class.Multi && s.cycle.hasBind:
-		return s.batchMayReadRows(b)
+		return s.batchMayReadRows(b) || slices.ContainsFunc(s.cycle.steps, func(st step) bool {
+			if st.typ != wire.Parse || st.stmt == nil {
+				return false
+			}
+			class := s.classifyStatement(st.stmt)
+			return mayTakeSnapshot(&class)
+		})
 	}
 	return b.numStatements > 0 && mayTakeSnapshot(&b.class)
 }
@@ -66,10 +80,21 @@ func (s *session) runsEarlierReader(b *batch) bool {
 	return s.recordedTxn.portalsMayRead && s.cycle.hasExecute && (b.class.Reason == route.ReasonCursor || b.class.Multi || s.usesPortalAcrossBatches())
 }
 
+// mayRunCommandInPortal reports whether the batch may execute what leavesCommandInPortal found in an earlier one.
+func (s *session) mayRunCommandInPortal() bool {
+	return s.commandInPortal && s.cycle.hasExecute && s.usesPortalAcrossBatches()
+}
+
 // batchMayReadRows reports whether any statement that the batch executes may read a table.
-func (s *session) batchMayReadRows(b *batch) bool {
+func (s *session) batchMayReadRows(b *batch) bool { return s.batchExecutes(b, mayTakeSnapshot) }
+
+// batchExecutes reports whether the batch may execute a statement whose class satisfies a condition.
+func (s *session) batchExecutes(b *batch, condition func(*route.Class) bool) bool {
+	if !b.class.Multi && b.complete && b.numStatements > 0 && !s.mayRunCommandInPortal() { // the Query need not be classified again
+		return s.cycle.hasBind && condition(&b.class)
+	}
 	for class := range s.executedClasses(b) {
-		if mayTakeSnapshot(&class) {
+		if condition(&class) {
 			return true
 		}
 	}
@@ -78,7 +103,7 @@ func (s *session) batchMayReadRows(b *batch) bool {
 
 // batchMayReadAfterTxnEnds reports whether the batch may end its transaction, and then read a table.
 func (s *session) batchMayReadAfterTxnEnds(b *batch) bool {
-	if !b.class.Ends {
+	if !b.class.Ends && !s.mayRunCommandInPortal() {
 		return false
 	}
 	ended := false
@@ -95,6 +120,9 @@ func (s *session) batchMayReadAfterTxnEnds(b *batch) bool {
 // does not tell for several statements. The zero class stands for statements that are not known.
 func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
 	return func(yield func(route.Class) bool) {
+		if s.mayRunCommandInPortal() && !yield(route.Class{}) {
+			return
+		}
 		for i := range s.cycle.steps {
 			switch st := &s.cycle.steps[i]; {
 			case st.typ == wire.Query:
@@ -143,7 +171,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 		switch perStatement, err := s.hasPerStatementSnapshots(); {
 		case err != nil || took && !perStatement:
 			return err
-		case perStatement && !s.runsEarlierReader(b):
+		case perStatement && !s.runsEarlierReader(b) && !s.mayRunCommandInPortal():
 			s.setTablesRead(b)
 			defer s.clearTablesRead()
 		}
@@ -151,9 +179,9 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
 		return err
 	}
-	if movable, err := s.canMoveTxn(); err != nil {
+	if movable, err := s.canMoveTxn(b); err != nil {
 		return err
-	} else if movable && !s.parseWouldWaitForLeaderConn() {
+	} else if movable && !s.moveWouldBlockClient(b) {
 		return s.moveTxnToLeaderForRead(b)
 	}
 	return s.awaitCurrentTxnFollower()
@@ -162,10 +190,10 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 // onlyPrepares reports whether the batch neither binds nor executes a statement.
 func (s *session) onlyPrepares() bool { return !s.cycle.hasBind && !s.cycle.hasExecute }
 
-// parseWouldWaitForLeaderConn reports whether a move would make a batch that only prepares statements wait
-// for other clients. Those may belong to the same blocked thread (txn_brief.go).
-func (s *session) parseWouldWaitForLeaderConn() bool {
-	return s.onlyPrepares() && !s.hasLeaderConnForRead()
+// moveWouldBlockClient reports whether a move would make a batch that reads no rows, such as a Parse, wait for
+// other clients. Those may belong to the same blocked thread (txn_brief.go).
+func (s *session) moveWouldBlockClient(b *batch) bool {
+	return (s.onlyPrepares() || !s.batchMayTakeSnapshot(b)) && !s.hasLeaderConnForRead()
 }
 
 // hasLeaderConnForRead reports whether the leader's pool, and its share for reads, has room for one more.
@@ -224,7 +252,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	}
 	noSnapshot := tr.countReads() == 0 && !tr.mayHaveSnapshot
 	canStay := known && !r.onLeader && s.isReplayConfirmed()
-	if !canStay && (s.parseWouldWaitForLeaderConn() || noSnapshot && !s.isTxnFullyRecorded()) {
+	if !canStay && (s.moveWouldBlockClient(b) || noSnapshot && !s.isTxnFullyRecorded()) {
 		if err := s.awaitCurrentTxnFollower(); err != nil {
 			return err
 		}
@@ -244,7 +272,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 		s.tracksReads = s.tracksReads || s.needsMonotonicReads(r)
 		return nil
 	}
-	movable, err := s.canMoveTxn()
+	movable, err := s.canMoveTxn(b)
 	switch {
 	case err != nil:
 		return err

@@ -49,11 +49,12 @@ type recordedTxn struct {
 	policy        *placement.Policy // the policy under which the follower was chosen
 	tokenAdvanced bool              // a newer token was imported after the follower was chosen
 
-	isolation       isolationKind
-	hasSnapshot     bool // a statement that is not recorded as a read has taken a snapshot; see tookSnapshot
-	mayHaveSnapshot bool // a batch may have taken a snapshot on the follower
-	mayHaveRead     bool // the client may have seen rows of that snapshot, even in an error
-	portalsMayRead  bool // an open cursor or portal may take a new snapshot whenever it runs
+	isolation        isolationKind
+	hasSnapshot      bool // a statement that is not recorded as a read has taken a snapshot; see tookSnapshot
+	mayHaveSnapshot  bool // a batch may have taken a snapshot on the follower
+	mayHaveRead      bool // the client may have seen rows of that snapshot, even in an error
+	computesSettings bool // a query has changed a setting beyond the transaction, perhaps to a value that a repeat would not give
+	portalsMayRead   bool // an open cursor or portal may take a new snapshot whenever it runs
 
 	// The following fields are used only while the transaction has not begun on any server.
 	readOnly        bool              // the transaction was begun READ ONLY
@@ -178,7 +179,7 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 		return "", nil
 	case s.readOnly, s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // the batch only prepares statements or uses existing portals
 		return s.batchTextToRecord(class), nil
-	case class.Chain && s.txnStatus == wire.InTx && s.dirtySettings != "" && s.hasLeaderConnForRead():
+	case class.Chain && s.txnStatus == wire.InTx && s.txnSettings == settingsChanged && s.mayMoveToEndTxn(b):
 		// Once it has committed settings on the follower, the next transaction could not move.
 	case canStayOnFollower(class) && !s.wouldExceedSettingsLimit(class) && (class.Sets == "" || b.size <= maxSettingsBytes): // a longer value may not be storable
 		return s.batchTextToRecord(class), nil
@@ -187,7 +188,7 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // a syntax error, which any server will report
 		return "", nil
 	}
-	movable, err := s.canMoveTxn()
+	movable, err := s.canMoveTxn(b)
 	switch {
 	case err != nil:
 		return "", err
@@ -283,11 +284,11 @@ func parseTakesSnapshot(class *route.Class) bool {
 // isTxnFullyRecorded reports whether the recorded statements would recreate the transaction and the session's
 // settings on the leader, and the session may go there.
 func (s *session) isTxnFullyRecorded() bool {
-	return !s.readOnly && !s.hasCommittedSettings && !s.recordedTxn.incomplete && len(s.recordedTxn.entries) > 0
+	return !s.readOnly && s.txnSettings != settingsCommitted && !s.recordedTxn.incomplete && len(s.recordedTxn.entries) > 0
 }
 
 // canMoveTxn reports whether the transaction can be recreated on the leader. It may query the follower.
-func (s *session) canMoveTxn() (bool, error) {
+func (s *session) canMoveTxn(b *batch) (bool, error) {
 	if !s.isTxnFullyRecorded() {
 		return false, nil
 	}
@@ -295,8 +296,26 @@ func (s *session) canMoveTxn() (bool, error) {
 		return err == nil, err
 	}
 	// Nothing can use the snapshot if the batch begins by ending the transaction.
+	if !s.mayMoveToEndTxn(b) {
+		return false, nil
+	}
 	text, class, err := s.leadingCommitOrRollback()
 	return text != nil && class.Reason != route.ReasonSavepoint, err
+}
+
+// mayMoveToEndTxn reports whether a batch that ends its transaction may take it to the leader first. That must
+// not commit a setting with another value, nor wait for a connection unless the rest of the batch needs one.
+func (s *session) mayMoveToEndTxn(b *batch) bool {
+	return !s.recordedTxn.computesSettings && (s.hasLeaderConnForRead() || s.batchExecutes(b, failsOnFollower))
+}
+
+// failsOnFollower reports whether a statement of this class is known to need the leader, or is unknown.
+func failsOnFollower(class *route.Class) bool {
+	switch class.Reason {
+	case route.ReasonUnreadable, route.ReasonDML, route.ReasonUtility, route.ReasonLocking, route.ReasonRowLocking:
+		return true
+	}
+	return class.Kind == route.Begin || class.Pin != route.PinNone
 }
 
 // txnHoldsSnapshot reports whether the transaction, or one of its cursors or portals, may go on reading
@@ -412,13 +431,6 @@ func (s *session) discardConnAfterFailedBegin() {
 func (s *session) rerunRecordedTxn(b *batch) (err error) {
 	tr := &s.recordedTxn
 	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
-	if !snapshot && tr.countReads() == 0 { // otherwise the state can be cleared later, without a round trip
-		for _, sql := range s.clearSequenceStateBeforeTxn() {
-			if _, err = s.queryTxnStatus(func() { s.queueQuery(sql) }); err != nil {
-				return err
-			}
-		}
-	}
 	for _, e := range tr.entries {
 		switch p := e.portal; {
 		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder):
@@ -427,7 +439,7 @@ func (s *session) rerunRecordedTxn(b *batch) (err error) {
 			err = s.recreateAndExecutePortal(e)
 		case e.text != "" && !(e.text == readPlaceholder && snapshot):
 			s.txnStatus, err = s.queryTxnStatus(func() {
-				s.cycle.repeatsStatement = true
+				s.prepareToRepeatStatement()
 				s.queueQuery(e.text)
 			})
 		}
@@ -446,10 +458,18 @@ func (s *session) rerunRecordedTxn(b *batch) (err error) {
 	return nil
 }
 
+// prepareToRepeatStatement is called before a recorded statement is queued. The first one is the BEGIN.
+func (s *session) prepareToRepeatStatement() {
+	s.cycle.repeatsStatement = true
+	for _, sql := range s.clearSequenceStateBeforeTxn() {
+		s.queueQuery(sql)
+	}
+}
+
 // recreateAndExecutePortal recreates a client's portal on the held connection and executes it.
 func (s *session) recreateAndExecutePortal(e recordedStatement) (err error) {
 	run := func() {
-		s.cycle.repeatsStatement = true
+		s.prepareToRepeatStatement()
 		s.queueQueryInPortal(e.portal.name, e.portal.stmt.bodyForReparse(s.serverConn.DatabaseOID), e.portal.bindTail)
 	}
 	if e.text == readPlaceholder || e.text == "" { // a repeated read may fail, which must not abort the transaction

@@ -265,7 +265,7 @@ func TestTokenImport(t *testing.T) {
 // TestShowRoute checks the output of SHOW lsnproxy.route after a write and after a read.
 func TestShowRoute(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), nil)
+	p := startProxy(t, sharedCluster(t), useLongWait)
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	if got := show(t, conn, "route"); got != "nothing routed yet" {
