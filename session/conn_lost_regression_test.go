@@ -236,6 +236,7 @@ func TestCancelDuringLeaderVisibilityWait(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) {
+		useLongWait(s)
 		s.pool.Size = 1
 		s.session.Overtake = time.Minute // the cancel request may be slow to arrive
 	})

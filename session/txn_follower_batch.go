@@ -15,7 +15,7 @@ import (
 type followerBatch struct {
 	entryText        string // the SQL to record, if any
 	unrecorded       bool   // it may change the transaction in a way that will not be recorded
-	changesModes     bool   // it may change the isolation level or the access mode
+	changesModes     bool   // it binds a statement that may change the isolation level or the access mode
 	computesSettings bool   // see recordedTxn.computesSettings
 	takesSnapshot    bool   // if it succeeds, it has certainly taken a snapshot
 	onlySavepoints   bool   // a ROLLBACK in its response is a ROLLBACK TO SAVEPOINT
@@ -31,7 +31,7 @@ func (s *session) describeFollowerBatch(b *batch, entryText string) followerBatc
 	return followerBatch{
 		entryText:        entryText,
 		unrecorded:       changesTxn && hasQuery && entryText == "",
-		changesModes:     s.txnStatus != wire.Idle && !s.recordedTxn.tookSnapshot() && s.batchExecutes(b, mayChangeTxnModes),
+		changesModes:     s.txnStatus != wire.Idle && s.cycle.hasBind && !s.recordedTxn.tookSnapshot() && s.batchExecutes(b, mayChangeTxnModes),
 		computesSettings: class.Sets != "" && s.batchExecutes(b, func(c *route.Class) bool { return c.Reason != route.ReasonSetting && mayTakeSnapshot(c) }),
 		takesSnapshot:    !class.Multi && class.Kind == route.Write && mayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
 		onlySavepoints:   s.batchEndsOnlySavepoints(b),
