@@ -27,6 +27,7 @@ func TestKill(t *testing.T) {
 	w.insertRows(0, 100)
 	must(t, w.cluster.WaitStreaming(soon(t)))
 	old := w.nodes[0].Addr()
+	w.keepFirstFollowerAhead()
 	must(t, w.nodes[0].Kill())
 	w.awaitLeader(1, 2)
 	w.awaitValue(1, "SELECT count(*) FROM kept", "100")
@@ -78,6 +79,7 @@ func TestOthersReachIt(t *testing.T) {
 	seen := Sight{Leader: w.nodes[0].Addr(), Timeline: 1}
 	w.decider.addReport("second", seen)
 	w.decider.addReport("third", seen)
+	w.keepFirstFollowerAhead()
 	must(t, w.nodes[0].Kill())
 	eventually(t, "it is suspected", func() bool { return w.Status().Phase == Suspect })
 	seen.Silent = time.Second
@@ -121,6 +123,7 @@ func TestFreeze(t *testing.T) {
 	w := startCluster(t, fastOptions(), twoFollowers)
 	w.insertRows(0, 100)
 	must(t, w.cluster.WaitStreaming(soon(t)))
+	w.keepFirstFollowerAhead()
 	must(t, w.nodes[0].Freeze())
 	w.awaitLeader(1, 2)
 	must(t, w.nodes[0].Thaw())
@@ -234,6 +237,7 @@ func TestMissingPrivileges(t *testing.T) {
 	w.exec(0, "GRANT EXECUTE ON FUNCTION pg_promote TO failover")
 	must(t, w.cluster.WaitStreaming(soon(t)))
 	w.clearRefusals()
+	w.keepFirstFollowerAhead()
 	must(t, w.nodes[0].Kill())
 	w.awaitLeader(1, 2)
 	if got := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"); strings.Contains(got, pgops.DetachedDir) {
@@ -420,6 +424,7 @@ func TestRepointedAtOnce(t *testing.T) {
 	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.cluster.WaitStreaming(soon(t)))
 	w.probeFor(w.nodes[2].Addr()).recordFailedAction(RepointNode, "the leader is gone")
+	w.keepFirstFollowerAhead()
 	must(t, w.nodes[0].Kill())
 	w.awaitLeader(1, 2)
 	if info, want := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"), w.nodes[1].Addr()[len("127.0.0.1:"):]; !strings.Contains(info, want) {
@@ -460,6 +465,7 @@ func TestHooks(t *testing.T) {
 	w := &testCluster{t: t, options: o, cluster: admin.cluster, nodes: admin.nodes}
 	w.startProxy()
 	w.awaitLeader(0, 1)
+	w.keepFirstFollowerAhead()
 	must(t, w.nodes[0].Freeze())
 	w.awaitLeader(1, 2)
 	must(t, w.nodes[0].Thaw())

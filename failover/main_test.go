@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -259,6 +261,17 @@ func (w *testCluster) breakStreaming(i int) {
 func (w *testCluster) restoreStreaming(leader int) {
 	w.t.Helper()
 	w.exec(leader, "SET synchronous_commit = local", "CREATE ROLE nobody LOGIN REPLICATION")
+}
+
+// keepFirstFollowerAhead makes node 1 the follower that is promoted if node 0 is lost next. Otherwise
+// node 2 could be the only one to receive the last record, since the Runner and the server itself
+// write at any time. It suspends node 2's WAL sender until node 0 is killed or thawed.
+func (w *testCluster) keepFirstFollowerAhead() {
+	w.t.Helper()
+	pid, err := strconv.Atoi(w.mustQuery(0, "SELECT pid FROM pg_stat_replication WHERE application_name = '"+w.nodes[2].Name()+"'"))
+	must(w.t, err)
+	must(w.t, syscall.Kill(pid, syscall.SIGSTOP))
+	w.awaitReceived(1)
 }
 
 // awaitReceived waits until follower i has received all WAL that node 0 has flushed.

@@ -20,6 +20,7 @@ func TestTLS(t *testing.T) {
 	w.options.TLS = &servers.TLS{Roots: roots}
 	w.startRunner()
 	w.awaitLeader(0, 1)
+	w.keepFirstFollowerAhead()
 	must(t, w.nodes[0].Kill())
 	w.awaitLeader(1, 2)
 	w.awaitValue(2, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
