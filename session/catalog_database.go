@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"sync/atomic"
 	"time"
 
@@ -69,11 +70,11 @@ func (s *session) awaitCatalog() {
 		}
 		s.cancelled = false
 	}
-	d := s.db
+	d, timeout := s.db, cmp.Or(time.Duration(s.srv.catalogWait.Load()), firstCatalogTimeout)
 	if d.LastLoad().Load == 0 && s.serverConn == nil && s.shouldAwaitFirstCatalog() {
-		s.awaitCatalogLoad(d.firstLoginAt.Add(firstCatalogTimeout), func() bool { return d.LastLoad().Load != 0 })
+		s.awaitCatalogLoad(d.firstLoginAt.Add(timeout), func() bool { return d.LastLoad().Load != 0 })
 	}
-	if until := d.ResumedAt().Add(firstCatalogTimeout); s.serverConn == nil && time.Now().Before(until) && s.shouldAwaitFirstCatalog() {
+	if until := d.ResumedAt().Add(timeout); s.serverConn == nil && time.Now().Before(until) && s.shouldAwaitFirstCatalog() {
 		s.awaitCatalogLoad(until, func() bool { return d.Catalog() != nil })
 	}
 	// Without a catalog a read counts as a write, and would wait until the write pause ends.

@@ -16,9 +16,10 @@ func TestFirstReadAfterStart(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader := connectDirect(t, c.Leader())
 	mustExec(t, leader, "create table notes (note text)")
-	firstRead := func() (node string, took time.Duration) {
+	firstRead := func(timeout time.Duration) (node string, took time.Duration) {
 		pgtest.Must(t, c.WaitStreaming(pgtest.Soon(t)))
 		p := startProxy(t, c, useLongWait)
+		p.server.SetFirstCatalogTimeout(timeout)
 		p.awaitFollowers(t, 1)
 		begun := time.Now()
 		conn := p.connect(t, "")
@@ -27,20 +28,14 @@ func TestFirstReadAfterStart(t *testing.T) {
 		pgtest.Must(t, conn.QueryRow(t.Context(), "show lsnproxy.node").Scan(&node))
 		return node, took
 	}
-	const timeout = 500 * time.Millisecond
-	for try := 1; ; try++ { // on a busy machine, a load can take longer than the timeout
-		node, took := firstRead()
-		if strings.Contains(node, " follower: ") {
-			break
-		}
-		if took < timeout || try == 10 {
-			t.Fatalf("the first read ran after %v on %s", took, node)
-		}
+	// On a busy machine, a load takes longer than the default timeout.
+	if node, took := firstRead(time.Minute); !strings.Contains(node, " follower: ") {
+		t.Fatalf("the first read ran after %v on %s", took, node)
 	}
 
 	mustExec(t, leader, "begin", "lock pg_catalog.pg_policy") // makes every load fail
-	node, took := firstRead()
-	if !strings.Contains(node, " leader: ") || !strings.Contains(node, "after a start") || took < timeout {
+	node, took := firstRead(0)
+	if !strings.Contains(node, " leader: ") || !strings.Contains(node, "after a start") || took < 500*time.Millisecond {
 		t.Errorf("without a catalog, the first read ran after %v on %s", took, node)
 	}
 }

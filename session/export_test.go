@@ -17,6 +17,9 @@ func (s *Server) DisableShortcut() { s.noShortcut.Store(true) }
 // SetSpareConnTimeout changes how long a Parse waits for the spare connection.
 func (s *Server) SetSpareConnTimeout(d time.Duration) { s.spareWait.Store(int64(d)) }
 
+// SetFirstCatalogTimeout changes how long requests wait for a database's first catalog. 0 means the default.
+func (s *Server) SetFirstCatalogTimeout(d time.Duration) { s.catalogWait.Store(int64(d)) }
+
 // PretendIdentServer makes the server assume that an ident server runs on its host.
 func (s *Server) PretendIdentServer() { s.auth.AssumeIdentServer() }
 

@@ -124,8 +124,9 @@ type Server struct {
 	sweepRequests     chan struct{}              // wakes the goroutine that enforces timeouts
 	// disables the fast path for reads (the shortcut), for the test that compares it with the
 	// general path
-	noShortcut atomic.Bool
-	spareWait  atomic.Int64 // replaces spareConnTimeout in tests, unless it is 0
+	noShortcut  atomic.Bool
+	spareWait   atomic.Int64 // replaces spareConnTimeout in tests, unless it is 0
+	catalogWait atomic.Int64 // replaces firstCatalogTimeout in the same way
 
 	mu struct {
 		sync.Mutex
