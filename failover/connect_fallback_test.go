@@ -1,13 +1,10 @@
 package failover
 
 import (
-	"context"
-	"strings"
 	"testing"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // Followers that have reached max_connections are still checked, and one of them is promoted.
@@ -22,17 +19,7 @@ func TestFullFollowers(t *testing.T) {
 	must(t, admin.cluster.WaitStreaming(soon(t)))
 	admin.Close()
 	for _, n := range admin.nodes[1:] {
-		login := strings.Replace(n.URL("postgres"), "postgres@", "failover@", 1)
-		for full := false; !full; {
-			if conn, err := pgx.Connect(soon(t), login); err != nil {
-				full = true
-			} else {
-				must(t, conn.Close(soon(t)))
-			}
-			conn, err := pgx.Connect(soon(t), n.URL("postgres"))
-			must(t, err)
-			defer conn.Close(context.Background())
-		}
+		pgtest.ExhaustConnections(t, n)
 	}
 
 	o := fastOptions()
@@ -40,6 +27,7 @@ func TestFullFollowers(t *testing.T) {
 	w := &testCluster{t: t, options: o, cluster: admin.cluster, nodes: admin.nodes}
 	w.startProxy()
 	w.awaitLeader(0, 1)
+	w.keepFirstFollowerAhead()
 	must(t, w.nodes[0].Kill())
 	w.awaitLeader(1, 2)
 	w.awaitValue(2, "SELECT received_tli FROM pg_stat_wal_receiver", "2")

@@ -223,26 +223,6 @@ func TestServerCannotFork(t *testing.T) {
 	w.awaitView("the server accepts the watcher's login", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Detail == "" })
 }
 
-// exhaustConnections occupies all connection slots that are not reserved for superusers, and
-// returns a function that frees them.
-func exhaustConnections(t *testing.T, n *pgcluster.Node) (empty func()) {
-	t.Helper()
-	var all []*pgx.Conn
-	for {
-		conn, err := pgx.Connect(soon(t), strings.Replace(n.URL("postgres"), "postgres@", "watch@", 1))
-		if err != nil {
-			break
-		}
-		must(t, conn.Close(soon(t)))
-		all = append(all, dialNode(t, n))
-	}
-	return func() {
-		for _, conn := range all {
-			must(t, conn.Close(soon(t)))
-		}
-	}
-}
-
 // TestFullServers checks that a watcher with the REPLICATION attribute monitors full servers
 // through a WAL sender slot, and returns to an ordinary slot when one is free. It must never keep
 // the last WAL sender slot.
@@ -258,7 +238,7 @@ func TestFullServers(t *testing.T) {
 	pgtest.Eventually(t, "the follower knows the role", func() bool {
 		return queryValue[bool](t, follower, "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = 'watch')")
 	})
-	emptyLeader, emptyFollower := exhaustConnections(t, c.Nodes()[0]), exhaustConnections(t, c.Nodes()[1])
+	emptyLeader, emptyFollower := pgtest.ExhaustConnections(t, c.Nodes()[0]), pgtest.ExhaustConnections(t, c.Nodes()[1])
 
 	o := fastOptions
 	o.User, o.NudgeAfter = "watch", never

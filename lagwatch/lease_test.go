@@ -134,7 +134,7 @@ func TestLeaseInWALSenderSlot(t *testing.T) {
 		"max_connections": "100", "superuser_reserved_connections": "88", "max_wal_senders": "10",
 	}}).Leader()
 	exec(t, dialNode(t, leader), "CREATE ROLE watch LOGIN REPLICATION IN ROLE pg_monitor")
-	defer exhaustConnections(t, leader)()
+	pgtest.ExhaustConnections(t, leader)
 	a := startWatcher(t, Options{User: "watch"}, leader)
 	a.awaitAlone()
 	b := startWatcher(t, Options{User: "watch"}, leader)
