@@ -146,13 +146,14 @@ WITH RECURSIVE named AS MATERIALIZED (
       AND d.classid IN ('pg_catalog.pg_type'::pg_catalog.regclass, 'pg_catalog.pg_class'::pg_catalog.regclass)) AS whole(oid)
   WHERE whole.oid <> 0
 ), dependent AS MATERIALIZED (
-  -- Objects that name a held relation or type, a column of such a type, or a function that takes or returns one.
+  -- Objects that name a held relation or type, a column of such a type, or a function or operator that takes or returns one.
   SELECT d.classid, d.objid
   FROM (SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, oid FROM held
         UNION SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, (SELECT t.typrelid FROM pg_catalog.pg_type t WHERE t.oid = h.oid) FROM held_type h
         UNION ALL SELECT 'pg_catalog.pg_type'::pg_catalog.regclass, oid FROM held_type
         UNION ALL SELECT d.classid, d.objid FROM held_type h JOIN pg_catalog.pg_depend d ON d.refobjid = h.oid
-          AND d.refclassid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass
+          AND d.refclassid = 'pg_catalog.pg_type'::pg_catalog.regclass
+          AND d.classid IN ('pg_catalog.pg_proc'::pg_catalog.regclass, 'pg_catalog.pg_operator'::pg_catalog.regclass)
   ) AS opened(classid, oid)
   JOIN pg_catalog.pg_depend d ON d.refclassid = opened.classid AND d.refobjid = opened.oid
 ), held_code AS MATERIALIZED (
@@ -231,7 +232,8 @@ WITH RECURSIVE named AS MATERIALIZED (
   WHERE CASE WHEN c.oid IN (SELECT oid FROM unprinted) THEN true
     ELSE pg_catalog.pg_get_expr(d.adbin, d.adrelid) LIKE '%nextval(%' END OR EXISTS ( -- or the default calls a user-defined function
     SELECT FROM pg_catalog.pg_depend f
-    WHERE f.classid = 'pg_catalog.pg_attrdef'::regclass AND f.objid = d.oid AND f.refclassid = 'pg_catalog.pg_proc'::regclass)
+    WHERE f.classid = 'pg_catalog.pg_attrdef'::regclass AND f.objid = d.oid
+      AND f.refclassid IN ('pg_catalog.pg_proc'::regclass, 'pg_catalog.pg_operator'::regclass))
   UNION SELECT c.oid FROM relation c JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid
   JOIN pg_catalog.pg_type t ON t.oid = a.atttypid
   WHERE t.typtype = 'd' AND t.typdefault LIKE '%(%'

@@ -353,13 +353,15 @@ func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool, work *bud
 			add(c.functionPins.of([]byte(call)))
 		}
 	}
+	writes := !readOnly && found.hasWritingWord()
 	for _, word := range found.words {
 		if r, ok := c.relations[word]; ok {
-			r.nextval, r.writeNextval = r.nextval || r.writeNextval && !readOnly, false
+			r.nextval, r.writeNextval = r.nextval || r.writeNextval && writes, false
 			add(r)
 		}
-		if !readOnly {
-			add(c.writeEffects[word].orNoEffect())
+		if fired, ok := c.writeEffects[word]; ok && !readOnly {
+			fired.nextval = fired.nextval && writes // which could pin the session for good
+			add(fired)
 		}
 		if strings.IndexByte(word, maskByte) >= 0 { // in a DO block
 			add(c.effectOfMaskedRelation(word))

@@ -66,8 +66,9 @@ FROM (SELECT indrelid AS relid, 'pg_catalog.pg_class'::pg_catalog.regclass AS cl
       UNION ALL
       SELECT tgrelid, 'pg_catalog.pg_trigger'::pg_catalog.regclass, oid FROM pg_catalog.pg_trigger WHERE tgqual IS NOT NULL) e
 JOIN relation c ON c.oid = e.relid
-JOIN pg_catalog.pg_depend d ON d.classid = e.classid AND d.objid = e.objid AND d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass
-JOIN pg_catalog.pg_proc p ON p.oid = d.refobjid
+JOIN pg_catalog.pg_depend d ON d.classid = e.classid AND d.objid = e.objid
+JOIN pg_catalog.pg_proc p ON p.oid = CASE d.refclassid WHEN 'pg_catalog.pg_proc'::pg_catalog.regclass THEN d.refobjid
+  WHEN 'pg_catalog.pg_operator'::pg_catalog.regclass THEN (SELECT o.oprcode::pg_catalog.oid FROM pg_catalog.pg_operator o WHERE o.oid = d.refobjid) END
 UNION ALL
 SELECT DISTINCT 'cascades', child.relname::text, '', parent.relname::text, ''
 FROM relation parent

@@ -226,7 +226,7 @@ func (b *catalogBuilder) addRules() {
 	}
 	for i := range b.writeSources {
 		s := &b.writeSources[i]
-		add(s.name, b.writeEffects, func() { b.addWriteEffect(s.name, b.effectOfSource(s, new(budget)).inSchema(s.schema)) },
+		add(s.name, b.writeEffects, func() { b.addWriteEffect(s.name, b.effectWithImplicitCalls(s).inSchema(s.schema)) },
 			s.code.words, s.code.operators, s.strings.words, s.strings.operators)
 	}
 	for i := range b.queries {
@@ -264,10 +264,7 @@ func (b *catalogBuilder) addRules() {
 }
 
 func (b *catalogBuilder) applyFunctionSource(s *source) {
-	e := b.effectOfSource(s, new(budget)).merge(b.routingOfImplicitCalls(&s.code))
-	if s.code.templates {
-		e = e.merge(b.routingOfImplicitCalls(&s.strings))
-	}
+	e := b.effectWithImplicitCalls(s)
 	b.recordIfSourceWrites(s, e)
 	e.hiddenReads = b.mayReadTables(&s.code)
 	if s.definer && e.scopedPin != PinNone {
@@ -276,14 +273,23 @@ func (b *catalogBuilder) applyFunctionSource(s *source) {
 	b.mergeEffect(b.functions, s.name, e.inSchema(s.schema))
 }
 
-// routingOfImplicitCalls returns where code must run because of the functions that it may reach through
-// operators, types and column notation.
-func (b *catalogBuilder) routingOfImplicitCalls(code *codeAnalysis) effect {
+// effectWithImplicitCalls is effectOfSource with effectOfImplicitCalls.
+func (b *catalogBuilder) effectWithImplicitCalls(s *source) effect {
+	e := b.effectOfSource(s, new(budget)).merge(b.effectOfImplicitCalls(&s.code))
+	if s.code.templates {
+		e = e.merge(b.effectOfImplicitCalls(&s.strings))
+	}
+	return e
+}
+
+// effectOfImplicitCalls returns the side effects of the functions that code may reach through operators,
+// types and column notation.
+func (b *catalogBuilder) effectOfImplicitCalls(code *codeAnalysis) effect {
 	all, work := noEffect, budget{}
 	add := func(e effect) {
-		e = effect{reason: e.orNoEffect().reason, unreplicated: e.unreplicated, timed: e.timed, reads: e.reads}
+		e = e.orNoEffect().forImplicitCall()
 		if !work.spendBytes(all.mergeCost(e)) {
-			e.reason, e.reads = ReasonUnreadable, ""
+			e.reason, e.reads, e.sets, e.userCode = ReasonUnreadable, "", "", true
 		}
 		all = all.merge(e)
 	}
@@ -315,12 +321,14 @@ func (b *catalogBuilder) applyDefinitionQuery(q *definitionQuery) {
 		e = effect{
 			reason: class.Reason, pin: class.Pin &^ class.ScopedPin, scopedPin: class.ScopedPin, schemas: class.PinSchemas,
 			frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
-			nextval:  class.Nextval,
 			prepared: class.Prepared != PreparedNone, currval: class.unscopedPins()&PinSequence != 0, timed: class.Timed || q.code.effect.timed,
 			constants: class.Constants,
 			userCode:  class.RunsUserCode(), lasting: class.Lasting, dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
 			hiddenReads: !class.Footprint.Known,
 		}
+		// The reset keeps the value from the next client. Class.Nextval could pin every reader of a relation
+		// with this name.
+		e.nextval, e.userCode = class.Nextval, e.userCode || class.Nextval
 	}
 	if row[colMark] == "held" {
 		e = e.merge(unknownEffect)

@@ -101,6 +101,8 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 		CREATE VIEW over_domain AS SELECT count(*) FROM checked_rows();
 		CREATE FUNCTION out_rows(OUT pairs pair[], OUT n int) RETURNS SETOF record LANGUAGE plpgsql STABLE AS 'BEGIN END';
 		CREATE VIEW over_parameter AS SELECT count(*) FROM out_rows(), unnest(pairs);
+		CREATE FUNCTION pairs_of(int) RETURNS pair[] LANGUAGE plpgsql STABLE AS 'BEGIN END'; CREATE OPERATOR ### (RIGHTARG = int, FUNCTION = pairs_of);
+		CREATE VIEW over_operator AS SELECT count(*) FROM unnest(### 1);
 		CREATE TYPE outer_pair AS (p pair); CREATE TABLE nested (o outer_pair DEFAULT '("(1)")');
 		CREATE VIEW locks AS SELECT pg_try_advisory_lock(1); CREATE VIEW locks_mine AS SELECT FROM locks, mine;
 		CREATE FUNCTION locks_with_mine() RETURNS bool BEGIN ATOMIC SELECT pg_try_advisory_lock(i) FROM mine; END;
@@ -130,7 +132,7 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 			"TABLE held.guarded": true, "TABLE held.over_function": true, "SELECT held.rows_of_mine()": false,
 			"TABLE held.over_field": true, "DELETE FROM held.paired": true, "DELETE FROM held.defaulted": true,
 			"TABLE held.over_array": true, "TABLE held.over_domain": true, "SELECT held.with_default()": true, "DELETE FROM held.nested": true,
-			"SELECT NULL::held.checked_pair": true, "TABLE held.over_parameter": true,
+			"SELECT NULL::held.checked_pair": true, "TABLE held.over_parameter": true, "TABLE held.over_operator": true,
 		} {
 			if c := Classify([]byte(sql), true, catalog); c.Unknown() != (unclear && locks) || c.Pin != PinNone {
 				t.Errorf("%s: locked %v, %+v", sql, locks, c)

@@ -221,7 +221,7 @@ type Class struct {
 	Prepared Prepared
 	Currval  bool // the statement may call currval or lastval
 	Timed    bool // a function or view that the statement uses may read the transaction's start time
-	Nextval  bool // the statement may call nextval, perhaps through a default or a trigger
+	Nextval  bool // the statement may call nextval, perhaps through a default or a trigger; in a view or policy, that counts as UserCode
 	// Unseen lists the relations that the statement uses and that a partial Catalog has not loaded,
 	// each preceded by a zero byte. Such a statement may leave any session state.
 	Unseen string

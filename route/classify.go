@@ -540,6 +540,7 @@ func (w *sqlClassifier) readDo() {
 	}
 	e := w.cat.effectOfSource(&source{body: body}, &w.budget)
 	w.applyEffect(e)
+	w.class.Nextval = w.class.Nextval || e.nextval
 	w.class.Schema = w.class.Schema || body.code.effect.pin&PinUnread != 0
 }
 

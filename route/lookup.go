@@ -24,7 +24,7 @@ func (w *sqlClassifier) readIdentifier(f *parenthesisLevel) {
 		if !ok {
 			w.recordUnloadedRelation(w.foldedName(w.cur))
 		}
-		w.class.Nextval = w.class.Nextval || !ok || e.nextval || e.writeNextval
+		w.class.Nextval = w.class.Nextval || !ok || e.nextval || e.writeNextval || w.cat.writeEffects[string(w.foldedName(w.cur))].nextval
 		w.class.UserCode = w.class.UserCode || !ok || e.userCode || w.cat.anyWriteRunsCode
 		return // a following parenthesis lists columns, and is not a call
 	}
@@ -193,6 +193,7 @@ func (w *sqlClassifier) readCall(f *parenthesisLevel) {
 		setsOnly := e.arg == argLocal && !e.userCode && (w.class.Reason == ReasonRead || w.class.SetsOnly)
 		w.applyEffect(e)
 		w.class.SetsOnly = w.class.SetsOnly || setsOnly
+		w.class.Nextval = w.class.Nextval || e.nextval
 		w.dynamic = w.dynamic || e.dynamic
 	case w.isKeywordBeforeParenthesis(f):
 		return
@@ -301,7 +302,6 @@ func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 		w.addScopedPins(e.scopedPin, e.schemas)
 	}
 	w.class.Timed = w.class.Timed || e.timed
-	w.class.Nextval = w.class.Nextval || e.nextval
 	if e.prepared {
 		w.class.Prepared = PreparedAny
 	}
