@@ -126,7 +126,7 @@ func TestLoginTriggerRefuses(t *testing.T) {
 		t.Skip("login triggers came with PostgreSQL 17")
 	}
 	mustExec(t, owner, `CREATE FUNCTION check_login() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
-		IF session_user = 'app' AND (EXISTS (SELECT FROM kept) OR current_setting('application_name') <> 'shop') THEN RAISE 'refused'; END IF; END $$`,
+		IF session_user = 'app' AND (EXISTS (SELECT FROM public.kept) OR current_setting('application_name') <> 'shop') THEN RAISE 'refused'; END IF; END $$`,
 		"CREATE EVENT TRIGGER check_login ON login EXECUTE FUNCTION check_login()")
 	p := startProxy(t, c, func(s *settings) { withMonitorPassword(s); s.session.Passwords = map[string]string{"app": "first"} })
 	p.wantLogin(t, "allowed", "app", "first", "application_name=shop", "")
