@@ -9,6 +9,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
 )
 
 // mustRun sends each statement and fails the test if one returns an error.
@@ -78,6 +79,10 @@ const hiddenCodeSchema = `
 	CREATE TABLE deferred (i int);
 	CREATE CONSTRAINT TRIGGER t AFTER INSERT ON deferred INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fire();
 	CREATE TABLE defaulted (i int DEFAULT hidden());
+	CREATE TABLE by_operator (i int DEFAULT 1 <=> 2);
+	CREATE DOMAIN checked AS int CHECK (hidden() > 0); CREATE TABLE by_type (i int DEFAULT (1::checked)::int);
+	CREATE TABLE by_condition (i int);
+	CREATE TRIGGER t BEFORE INSERT ON by_condition FOR EACH ROW WHEN (NEW.i <=> 2 = 0) EXECUTE FUNCTION suppress_redundant_updates_trigger();
 	CREATE TABLE indexed (i int); CREATE INDEX ON indexed (pure(i));
 	CREATE TABLE parent (i int PRIMARY KEY); INSERT INTO parent VALUES (1);
 	CREATE TABLE child (i int REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1);
@@ -119,6 +124,9 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 		{"INSERT INTO triggered VALUES (1)"},
 		{"BEGIN", "INSERT INTO deferred VALUES (1)", "COMMIT"},
 		{"INSERT INTO defaulted DEFAULT VALUES"},
+		{"INSERT INTO by_operator DEFAULT VALUES"},
+		{"INSERT INTO by_type DEFAULT VALUES"},
+		{"INSERT INTO by_condition VALUES (1)"},
 		{"INSERT INTO plain VALUES (1); INSERT INTO plain SELECT hidden()"},
 		{"DELETE FROM parent"},
 		{"INSERT INTO indexed VALUES (1)"},
@@ -221,6 +229,10 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 			}
 			earlier.mustRun("CREATE TEMP TABLE scratch ()", "DROP TABLE scratch")
 			earlier.sendBatch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
+			// The earlier client's DDL may have cost the home connection. Its replacement serves as well once it is free.
+			eventually(t, "a free connection", func() bool {
+				return !slices.ContainsFunc(p.server.List(), func(c session.Client) bool { return c.Holds })
+			})
 			if scene.parsesFirst {
 				client.sendBatch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
 			}
@@ -302,4 +314,32 @@ func TestLostTransactionStaysFailedAfterReset(t *testing.T) {
 	}
 	r.mustRun("ROLLBACK")
 	r.expectRow("SELECT count(*) FROM plain", "0")
+}
+
+// TestOperatorKeepsItsClientsState lets another client use the pool between two statements of a client whose
+// operator has created state.
+func TestOperatorKeepsItsClientsState(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `create function locks(int) returns bool language sql as 'select pg_try_advisory_lock(1)';
+		create function sets(int) returns text language sql as $$select set_config('app.t', 'x', false)$$;
+		create operator #@# (rightarg = int, function = locks); create operator #!# (rightarg = int, function = sets);
+		create function indirect() returns text language sql as 'select #!# 1'; create table defaulted (b bool default #@# 1)`,
+		func(s *settings) { s.pool.Size = 2 })
+	const unlock, show = "select pg_advisory_unlock(1)::text", "select current_setting('app.t', true)"
+	for _, e := range []struct{ sql, check, want string }{
+		{"select #@# 1", unlock, "true"},
+		{"insert into defaulted default values", unlock, "true"},
+		{"select #!# 1", show, "x"},
+		{"select indirect()", show, "x"},
+	} {
+		r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		r.mustRun(e.sql)
+		p.awaitIdleSessions(t)
+		other.mustRun("begin", holdLeaderConn)
+		if got := r.firstRow(e.check); got != e.want {
+			t.Errorf("after %s: %s", e.sql, got)
+		}
+		other.mustRun("rollback")
+		_, _ = r.conn.Close(), other.conn.Close()
+	}
 }

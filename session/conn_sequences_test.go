@@ -169,3 +169,29 @@ func TestSequenceStateIsClearedBeforeTxn(t *testing.T) {
 		}
 	}
 }
+
+// TestReadsDoNotPinForSequences reads through views, policies and functions, in a role whose sessions are
+// pinned by nextval. Another client must not get a value that such a read has drawn.
+func TestReadsDoNotPinForSequences(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `create sequence numbers; create table members (id serial); create table checked (v int check (nextval('numbers') > 0));
+		create schema other; create view other.orders as select nextval('numbers'); create table orders (v int);
+		create function is_member() returns bool language plpgsql as 'begin return exists (table members); end';
+		create function enroll() returns void language plpgsql as 'begin insert into members default values; end';
+		create table guarded (); create policy p on guarded using (is_member())`, withOneConnection)
+	p.dialRaw(t, nil).exchange(query("select lastval()"))
+	for sql, want := range map[string]string{
+		"table orders": "", "table other.orders": "", "table guarded": "", "select is_member()": "", "select is_member() from members": "",
+		"select enroll()": "sequence", "insert into checked values (1)": "sequence", "do 'begin perform enroll(); end'": "sequence",
+	} {
+		r := p.dialRaw(t, nil)
+		r.mustRun(sql)
+		if got := r.showVariable("pinned"); got != want {
+			t.Errorf("%s: pinned by %q, want %q", sql, got, want)
+		}
+		_ = r.conn.Close()
+		if got := p.dialRaw(t, nil).firstRow("select lastval()"); !strings.Contains(got, "ErrorResponse 55000") {
+			t.Errorf("after %s, another client gets %s", sql, got)
+		}
+	}
+}
