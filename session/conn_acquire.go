@@ -50,7 +50,7 @@ const leaderRetryDelay = 50 * time.Millisecond
 func (s *session) acquireLeaderConn() (conn *backend.Conn, group *pool.Group, node int, err error) {
 	err = s.connectToLeaderWithRetry(func(n int) (err error) {
 		node = n
-		if conn, group, err = s.acquireConn(n, true); err == nil && !s.recordLeaderEpoch(n) {
+		if conn, group, err = s.acquireReservedOrNewConn(n); err == nil && !s.recordLeaderEpoch(n) {
 			group.Release(conn)
 			err = errLeaderChanged
 		}

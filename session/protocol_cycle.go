@@ -493,6 +493,7 @@ func (s *session) revertSkippedMessage(st *step) {
 
 // cleanUpAfterBatch resets the per-batch state.
 func (s *session) cleanUpAfterBatch() {
+	s.releaseReservedConn()
 	s.finishSteps()
 	clear(s.cycle.steps)
 	s.cycle.reset()

@@ -32,7 +32,7 @@ type readQueue struct {
 	usesShare bool // the connection counts toward the limit on leader connections for reads that no follower can serve
 	movable   bool // the read may stop waiting for a connection if another node can serve it sooner
 
-	giveUp pool.Alternative // if not nil, ends the wait of a brief request (txn_brief.go)
+	giveUp pool.Alternative // if not nil, ends the wait of a request that must not wait for other clients (txn_brief.go)
 
 	// placeAgain is set when the read has stopped waiting for a connection, and the caller must
 	// choose a node again. The other fields of this struct are then kept; otherwise they are reset
@@ -87,15 +87,14 @@ func (s *session) withLeaderReadLimit(begin func() error) error {
 // is the normal place for reads, and they may use its whole pool.
 func (s *session) hasFollowerNodes() bool { return s.srv.board.View().Servers() > 1 }
 
-// applyReadAcquireOptions copies a read's queueing options into its pool request. They do not apply to
+// applyReadAcquireOptions copies a read's queueing options into its pool request. Only giveUp applies to
 // requests marked as Brief, which can use the pool's spare connection.
 func (s *session) applyReadAcquireOptions(request *pool.Request) {
 	if s.requestState == nil {
 		return
 	}
 	q := &s.readQueue
-	if request.Brief {
-		request.Alternative = q.giveUp
+	if request.Alternative = q.giveUp; request.Brief {
 		return
 	}
 	request.Fallback = q.usesShare

@@ -19,6 +19,7 @@ type requestState struct {
 	requestTimes
 	shortcut    shortcutRead
 	readQueue   readQueue
+	reserved    reservedConn
 	cycle       cycle
 	recordedTxn recordedTxn
 	deferred    deferredReports

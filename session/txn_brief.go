@@ -31,7 +31,7 @@ func (s *session) executesNothing(b *batch) bool {
 func (s *session) serveWithoutWaitingForPool(b *batch, toLeader bool) error {
 	s.briefUse = true
 	if toLeader && s.onlyParsesOrCloses() {
-		s.readQueue.giveUp = giveUpAt(time.Now().Add(cmp.Or(time.Duration(s.srv.spareWait.Load()), spareConnTimeout)))
+		s.readQueue.giveUp = s.giveUpSoon()
 	}
 	err := s.beginTxnOnServer(b, toLeader)
 	s.readQueue = readQueue{}
@@ -61,6 +61,11 @@ type giveUpAt time.Time
 
 // Exists implements pool.Alternative.
 func (t giveUpAt) Exists() bool { return time.Now().After(time.Time(t)) }
+
+// giveUpSoon returns an Alternative that leaves time to open a connection, but not to wait for other clients.
+func (s *session) giveUpSoon() pool.Alternative {
+	return giveUpAt(time.Now().Add(cmp.Or(time.Duration(s.srv.spareWait.Load()), spareConnTimeout)))
+}
 
 // onlyParsesOrCloses reports whether the proxy could respond to every message of the batch by
 // assuming that its statements are valid.

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgproto3"
+
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -17,13 +19,15 @@ const (
 	beginCommitted  = "begin read only"
 )
 
-// holdsFollowerConn reports whether a session holds a connection to the only follower. SHOW lsnproxy.node
-// would drop the unnamed portal.
-func (p *proxy) holdsFollowerConn(t *testing.T) bool {
+// countFollowerConns returns the number of sessions that hold a connection to the only follower. SHOW
+// lsnproxy.node would drop the unnamed portal.
+func (p *proxy) countFollowerConns(t *testing.T) int {
 	t.Helper()
 	p.awaitIdleSessions(t)
-	return slices.ContainsFunc(p.server.List(), func(c session.Client) bool { return c.Holds && c.Node == 1 })
+	return len(slices.DeleteFunc(p.server.List(), func(c session.Client) bool { return !c.Holds || c.Node != 1 }))
 }
+
+func (p *proxy) holdsFollowerConn(t *testing.T) bool { return p.countFollowerConns(t) > 0 }
 
 // stopReplayFor keeps a follower from replaying commits for a time. The function that it returns ends that
 // at once.
@@ -192,6 +196,32 @@ func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
 			t.Errorf("%q, want %s", got, want)
 		}
 		r.mustRun("commit")
+	}
+}
+
+// TestParseLosesLastLeaderConn lets a read and a Parse of one thread leave their lagging follower at the same
+// time, when the leader has a connection for only one of them.
+func TestParseLosesLastLeaderConn(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	writer := p.connect(t, "")
+	for range 12 {
+		reading, parsing := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		for i, r := range []*rawClient{reading, parsing} {
+			eventually(t, "a transaction on the follower", func() bool { r.mustRun("rollback", beginRepeatable); return p.countFollowerConns(t) == i+1 })
+		}
+		resume := stopReplayFor(t, c.Followers()[0], 300*time.Millisecond)
+		mustExec(t, writer, "update changed set v = v + 1")
+		reading.Send(&pgproto3.Query{String: "table changed"})
+		reading.flush()
+		if got := parsing.exchange(messageTurn(parse("s", "table changed"), sync)); got[0] != "ParseComplete" {
+			t.Fatalf("%q", got)
+		}
+		resume()
+		parsing.mustRun("commit")
+		reading.untilReady()
+		reading.mustRun("commit")
+		_, _ = reading.conn.Close(), parsing.conn.Close()
 	}
 }
 

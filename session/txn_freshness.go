@@ -8,7 +8,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
-	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -191,15 +190,9 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 func (s *session) onlyPrepares() bool { return !s.cycle.hasBind && !s.cycle.hasExecute }
 
 // moveWouldBlockClient reports whether a move would make a batch that reads no rows, such as a Parse, wait for
-// other clients. Those may belong to the same blocked thread (txn_brief.go).
+// other clients. Those may belong to the same blocked thread (txn_brief.go). If not, it may reserve a connection.
 func (s *session) moveWouldBlockClient(b *batch) bool {
-	return (s.onlyPrepares() || !s.batchMayTakeSnapshot(b)) && !s.hasLeaderConnForRead()
-}
-
-// hasLeaderConnForRead reports whether the leader's pool, and its share for reads, has room for one more.
-func (s *session) hasLeaderConnForRead() bool {
-	leader := s.srv.board.View().Leader
-	return leader != topology.NoLeader && s.poolGroup(leader).FallbackLoad().Free > 0
+	return (s.onlyPrepares() || !s.batchMayTakeSnapshot(b)) && !s.reserveLeaderConn()
 }
 
 // moveTxnToLeaderForRead moves a transaction whose follower is too far behind.
@@ -252,7 +245,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	}
 	noSnapshot := tr.countReads() == 0 && !tr.mayHaveSnapshot
 	canStay := known && !r.onLeader && s.isReplayConfirmed()
-	if !canStay && (s.moveWouldBlockClient(b) || noSnapshot && !s.isTxnFullyRecorded()) {
+	if !canStay && (noSnapshot && !s.isTxnFullyRecorded() || s.moveWouldBlockClient(b)) {
 		if err := s.awaitCurrentTxnFollower(); err != nil {
 			return err
 		}

@@ -116,17 +116,14 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 		return err == nil, err
 	}
 	// Nothing can use the snapshot if the batch begins by ending the transaction.
-	if !s.mayMoveToEndTxn(b) {
-		return false, nil
-	}
 	text, class, err := s.leadingCommitOrRollback()
-	return text != nil && class.Reason != route.ReasonSavepoint, err
+	return err == nil && text != nil && class.Reason != route.ReasonSavepoint && s.mayMoveToEndTxn(b), err
 }
 
 // mayMoveToEndTxn reports whether a batch that ends its transaction may take it to the leader first. That must
 // not commit a setting with another value, nor wait for a connection unless the rest of the batch needs one.
 func (s *session) mayMoveToEndTxn(b *batch) bool {
-	return !s.recordedTxn.computesSettings && (s.hasLeaderConnForRead() || s.batchExecutes(b, failsOnFollower))
+	return !s.recordedTxn.computesSettings && (s.batchExecutes(b, failsOnFollower) || s.reserveLeaderConn())
 }
 
 // failsOnFollower reports whether a statement of this class is known to need the leader, or is unknown.

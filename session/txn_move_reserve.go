@@ -1,0 +1,51 @@
+package session
+
+import (
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/pool"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// A transaction that has left its follower can only wait for a leader connection. A batch that must not wait
+// for other clients (txn_brief.go) therefore acquires the connection first. It is not enough to see that one
+// is free: another session may take it during the rollback on the follower.
+
+// reservedConn is a leader connection that the current batch has acquired but not used yet.
+type reservedConn struct {
+	conn  *backend.Conn
+	group *pool.Group
+}
+
+// reserveLeaderConn acquires a connection for a move, within the leader's share for reads. It reports false if
+// there is none without waiting for other clients.
+func (s *session) reserveLeaderConn() bool {
+	if s.reserved.conn != nil {
+		return true
+	}
+	leader := s.srv.board.View().Leader
+	if leader == topology.NoLeader || s.srv.WritesPaused() || s.poolGroup(leader).FallbackLoad().Free <= 0 {
+		return false
+	}
+	queue, brief := s.readQueue, s.briefUse
+	s.readQueue, s.briefUse = readQueue{usesShare: true, giveUp: s.giveUpSoon()}, false
+	conn, group, err := s.acquireConn(leader, true)
+	s.readQueue, s.briefUse, s.reserved = queue, brief, reservedConn{conn, group}
+	return err == nil
+}
+
+// acquireReservedOrNewConn is like acquireConn for the leader, but prefers the reserved connection.
+func (s *session) acquireReservedOrNewConn(node int) (*backend.Conn, *pool.Group, error) {
+	if r := s.reserved; r.conn != nil && r.group == s.poolGroup(node) {
+		s.reserved = reservedConn{}
+		return r.conn, r.group, nil
+	}
+	s.releaseReservedConn()
+	return s.acquireConn(node, true)
+}
+
+func (s *session) releaseReservedConn() {
+	if r := s.reserved; r.conn != nil {
+		s.reserved = reservedConn{}
+		r.group.Release(r.conn)
+	}
+}
