@@ -106,6 +106,7 @@ const leftoverStateQuery = `SELECT concat_ws(' ', current_user, current_setting(
 func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, hiddenCodeSchema, func(s *settings) { withOneConnection(s); withoutWALStream(s) })
+	p.dialRaw(t, nil) // has the home connection
 	next := p.dialRaw(t, nil)
 	clean := next.firstRow(leftoverStateQuery)
 	mustExec(t, connectDirect(t, c.Leader()), redefineHiddenSQL)
@@ -115,7 +116,7 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 		t.Fatalf("control: a direct connection shows %q", control.firstRow(leftoverStateQuery))
 	}
 	control.mustRun("DISCARD ALL")
-	for _, statements := range [][]string{
+	cases := [][]string{
 		{"/* lsnproxy: consistency=leader */ SELECT hidden()"},
 		{"/* lsnproxy: consistency=leader */ SELECT * FROM viewed"},
 		{"/* lsnproxy: consistency=leader */ SELECT 1 <=> 2"},
@@ -130,8 +131,14 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 		{"INSERT INTO plain VALUES (1); INSERT INTO plain SELECT hidden()"},
 		{"DELETE FROM parent"},
 		{"INSERT INTO indexed VALUES (1)"},
-	} {
-		p.dialRaw(t, nil).mustRun(statements...)
+	}
+	// A client that logged in later would get the connection as its home, which no other client uses.
+	var clients []*rawClient
+	for range cases {
+		clients = append(clients, p.dialRaw(t, nil))
+	}
+	for i, statements := range cases {
+		clients[i].mustRun(statements...)
 		if got := next.firstRow(leftoverStateQuery); got != clean {
 			t.Errorf("after %q the next client finds %q, want %q", statements, got, clean)
 		}
@@ -316,30 +323,26 @@ func TestLostTransactionStaysFailedAfterReset(t *testing.T) {
 	r.expectRow("SELECT count(*) FROM plain", "0")
 }
 
-// TestOperatorKeepsItsClientsState lets another client use the pool between two statements of a client whose
-// operator has created state.
+// TestOperatorKeepsItsClientsState checks that a lock or a setting that an operator's function has made stays
+// with its client.
 func TestOperatorKeepsItsClientsState(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, `create function locks(int) returns bool language sql as 'select pg_try_advisory_lock(1)';
 		create function sets(int) returns text language sql as $$select set_config('app.t', 'x', false)$$;
 		create operator #@# (rightarg = int, function = locks); create operator #!# (rightarg = int, function = sets);
 		create function indirect() returns text language sql as 'select #!# 1'; create table defaulted (b bool default #@# 1)`,
-		func(s *settings) { s.pool.Size = 2 })
-	const unlock, show = "select pg_advisory_unlock(1)::text", "select current_setting('app.t', true)"
-	for _, e := range []struct{ sql, check, want string }{
-		{"select #@# 1", unlock, "true"},
-		{"insert into defaulted default values", unlock, "true"},
-		{"select #!# 1", show, "x"},
-		{"select indirect()", show, "x"},
-	} {
-		r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
-		r.mustRun(e.sql)
-		p.awaitIdleSessions(t)
-		other.mustRun("begin", holdLeaderConn)
-		if got := r.firstRow(e.check); got != e.want {
-			t.Errorf("after %s: %s", e.sql, got)
+		withOneConnection)
+	for _, sql := range []string{"select #@# 1", "insert into defaulted default values"} {
+		r := p.dialRaw(t, nil)
+		if r.mustRun(sql); r.showVariable("pinned") != "advisory lock" {
+			t.Errorf("%s does not pin the session", sql)
 		}
-		other.mustRun("rollback")
-		_, _ = r.conn.Close(), other.conn.Close()
+		r.mustRun("select pg_advisory_unlock_all()")
+	}
+	for _, sql := range []string{"select #!# 1", "select indirect()"} {
+		r := p.dialRaw(t, nil)
+		r.mustRun(sql)
+		p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "rollback")
+		r.expectRow("select current_setting('app.t', true)", "x")
 	}
 }
