@@ -101,15 +101,6 @@ func (e effect) forIsolation() effect {
 	return effect{reason: ReasonRead, userCode: e.userCode, lasting: e.lasting}
 }
 
-// forImplicitCall returns the part of e that applies where the function may run for an operator or a type.
-// Nearly any statement of any tenant may match, so only the state that the server can confirm is kept.
-func (e effect) forImplicitCall() effect {
-	return effect{
-		reason: e.reason, pin: e.pin &^ scopablePins, frees: e.frees, sets: e.sets, reads: e.reads, timed: e.timed, userCode: e.userCode,
-		lasting: e.lasting, temporary: e.temporary, unreplicated: e.unreplicated, hiddenReads: e.hiddenReads, constants: e.constants,
-	}
-}
-
 // mergeCost returns the cost of e.merge(o) in copied bytes.
 func (e *effect) mergeCost(o effect) int {
 	return mergeCost(e.sets, o.sets) + mergeCost(e.reads, o.reads) + mergeCost(e.schemas, o.schemas)

@@ -100,7 +100,7 @@ func builtinMayReadStoredData(function string) bool {
 	switch function {
 	case "pg_typeof", "pg_sleep", "pg_sleep_for", "pg_sleep_until", "pg_size_pretty", "pg_size_bytes", "pg_client_encoding":
 		return false
-	case "age", "mxid_age", "row_security_active", "ts_debug":
+	case "mxid_age", "row_security_active", "ts_debug":
 		return true
 	}
 	for _, prefix := range []string{systemPrefix, "lo_", "txid_", "has_", "to_reg"} {

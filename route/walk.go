@@ -207,13 +207,17 @@ func (w *sqlClassifier) readToken() {
 
 func (w *sqlClassifier) readOperator() {
 	e, known := w.cat.operators[string(w.text(w.cur))]
-	if e = e.forImplicitCall(); e.reason != ReasonRead {
-		e.reason = ReasonOperator
+	if e.reason != ReasonRead {
+		w.markNotRead(ReasonOperator)
 	}
-	e.userCode = e.userCode || !known
-	if e != noEffect {
-		w.applyEffect(e)
-		w.callsUserCode = w.callsUserCode || e.userCode
+	w.class.UserCode = w.class.UserCode || e.userCode || !known
+	w.class.Lasting = w.class.Lasting || e.lasting
+	w.callsUserCode = w.callsUserCode || e.userCode || !known
+	w.class.Timed = w.class.Timed || e.timed
+	w.class.Constants = w.class.Constants || e.constants || includesConstantSetting(e.sets)
+	w.class.Reads = w.mergeSettings(w.class.Reads, e.reads)
+	if e.hiddenReads {
+		w.class.Footprint = Footprint{}
 	}
 }
 

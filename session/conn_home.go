@@ -31,7 +31,7 @@ const homeConnTimeout = time.Second
 // whose process ID is sent to the client. It returns an error only if the server refuses the login.
 func (s *session) assignBackendToClient() error {
 	v := s.srv.board.View()
-	if v.Leader == topology.NoLeader {
+	if v.Leader == topology.NoLeader || s.srv.noHomeConns.Load() {
 		return nil
 	}
 	g := s.poolGroup(v.Leader)

@@ -142,7 +142,7 @@ func TestSyntheticProcessID(t *testing.T) {
 // to the next client.
 func TestHomeConnIsReassigned(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size = 1 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size, s.homeConns = 1, true })
 	p.awaitFollowers(t, 2)
 	for range 3 {
 		c := p.connect(t, "")
@@ -159,7 +159,7 @@ func TestHomeConnIsReassigned(t *testing.T) {
 // session waits until it is released and is then served.
 func TestOtherSessionsWaitForHomeConn(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, time.Minute })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size, s.pool.Wait, s.homeConns = 1, time.Minute, true })
 	p.awaitFollowers(t, 2)
 	owner, guest := p.connect(t, ""), p.connect(t, "")
 	for range 3 {

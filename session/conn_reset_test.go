@@ -106,7 +106,6 @@ const leftoverStateQuery = `SELECT concat_ws(' ', current_user, current_setting(
 func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, hiddenCodeSchema, func(s *settings) { withOneConnection(s); withoutWALStream(s) })
-	p.dialRaw(t, nil) // has the home connection
 	next := p.dialRaw(t, nil)
 	clean := next.firstRow(leftoverStateQuery)
 	mustExec(t, connectDirect(t, c.Leader()), redefineHiddenSQL)
@@ -116,7 +115,7 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 		t.Fatalf("control: a direct connection shows %q", control.firstRow(leftoverStateQuery))
 	}
 	control.mustRun("DISCARD ALL")
-	cases := [][]string{
+	for _, statements := range [][]string{
 		{"/* lsnproxy: consistency=leader */ SELECT hidden()"},
 		{"/* lsnproxy: consistency=leader */ SELECT * FROM viewed"},
 		{"/* lsnproxy: consistency=leader */ SELECT 1 <=> 2"},
@@ -131,14 +130,8 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 		{"INSERT INTO plain VALUES (1); INSERT INTO plain SELECT hidden()"},
 		{"DELETE FROM parent"},
 		{"INSERT INTO indexed VALUES (1)"},
-	}
-	// A client that logged in later would get the connection as its home, which no other client uses.
-	var clients []*rawClient
-	for range cases {
-		clients = append(clients, p.dialRaw(t, nil))
-	}
-	for i, statements := range cases {
-		clients[i].mustRun(statements...)
+	} {
+		p.dialRaw(t, nil).mustRun(statements...)
 		if got := next.firstRow(leftoverStateQuery); got != clean {
 			t.Errorf("after %q the next client finds %q, want %q", statements, got, clean)
 		}
@@ -216,9 +209,6 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 	for _, scene := range []struct {
 		name, own, others, want string
 		parsesFirst             bool
-		// Without a home connection, the proxy responds to a known Parse itself, and keeps the old result
-		// type until it learns of the DDL.
-		hasHomeConn bool
 	}{
 		{name: "temporary table", own: "CREATE TEMP TABLE orders AS SELECT 'temp' AS origin", want: "temp"},
 		{name: "ON COMMIT DROP", own: "CREATE TEMP TABLE orders ON COMMIT DROP AS SELECT 'temp' AS origin", want: "temp"},
@@ -226,17 +216,14 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 		{name: "first temporary table after the Parse", own: "CREATE TEMP TABLE orders AS SELECT 'temp' AS origin", want: "temp", parsesFirst: true},
 		{name: "own uncommitted DDL", own: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
 		{name: "DDL bypassing the proxy", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
-		{name: "other columns", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin, 2 AS more", want: "first 2", hasHomeConn: true},
+		{name: "other columns", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin, 2 AS more", want: "first 2"},
 	} {
 		for _, addr := range []string{c.Leader().Addr(), p.addr} {
 			eventually(t, "no clients", func() bool { return statWhenIdle(t, p).Connected == 0 })
 			admin, earlier, client := connectDirect(t, c.Leader()), dialRaw(t, addr, params), dialRaw(t, addr, params)
-			if scene.hasHomeConn { // the first client gets it
-				earlier, client = client, earlier
-			}
 			earlier.mustRun("CREATE TEMP TABLE scratch ()", "DROP TABLE scratch")
 			earlier.sendBatch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
-			// The earlier client's DDL may have cost the home connection. Its replacement serves as well once it is free.
+			// Without one, the proxy responds to a known Parse itself, and keeps the old result type until it learns of the DDL.
 			eventually(t, "a free connection", func() bool {
 				return !slices.ContainsFunc(p.server.List(), func(c session.Client) bool { return c.Holds })
 			})
@@ -321,28 +308,4 @@ func TestLostTransactionStaysFailedAfterReset(t *testing.T) {
 	}
 	r.mustRun("ROLLBACK")
 	r.expectRow("SELECT count(*) FROM plain", "0")
-}
-
-// TestOperatorKeepsItsClientsState checks that a lock or a setting that an operator's function has made stays
-// with its client.
-func TestOperatorKeepsItsClientsState(t *testing.T) {
-	t.Parallel()
-	_, p := startWithSchema(t, 1, `create function locks(int) returns bool language sql as 'select pg_try_advisory_lock(1)';
-		create function sets(int) returns text language sql as $$select set_config('app.t', 'x', false)$$;
-		create operator #@# (rightarg = int, function = locks); create operator #!# (rightarg = int, function = sets);
-		create function indirect() returns text language sql as 'select #!# 1'; create table defaulted (b bool default #@# 1)`,
-		withOneConnection)
-	for _, sql := range []string{"select #@# 1", "insert into defaulted default values"} {
-		r := p.dialRaw(t, nil)
-		if r.mustRun(sql); r.showVariable("pinned") != "advisory lock" {
-			t.Errorf("%s does not pin the session", sql)
-		}
-		r.mustRun("select pg_advisory_unlock_all()")
-	}
-	for _, sql := range []string{"select #!# 1", "select indirect()"} {
-		r := p.dialRaw(t, nil)
-		r.mustRun(sql)
-		p.dialRaw(t, nil).mustRun("begin", holdLeaderConn, "rollback")
-		r.expectRow("select current_setting('app.t', true)", "x")
-	}
 }

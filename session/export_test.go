@@ -14,6 +14,9 @@ func (s *Server) Drain(urgent, grace time.Duration) { s.drainClients(urgent, gra
 // DisableShortcut disables the shortcut, so that a task serves every read.
 func (s *Server) DisableShortcut() { s.noShortcut.Store(true) }
 
+// DisableHomeConns makes all later sessions log in as if every connection were already assigned.
+func (s *Server) DisableHomeConns() { s.noHomeConns.Store(true) }
+
 // SetSpareConnTimeout changes how long a Parse waits for the spare connection.
 func (s *Server) SetSpareConnTimeout(d time.Duration) { s.spareWait.Store(int64(d)) }
 

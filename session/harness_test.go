@@ -79,7 +79,10 @@ type settings struct {
 	watch   lagwatch.Options
 	loops   int
 	links   bool // the proxy reaches the servers over links that the test can break
-	tunnel  bool // cleartext clients reach the proxy through a TLS tunnel
+	// With a pool of one connection, sessions get no home connection unless this is set. The pool would replace a
+	// home connection rather than share it, and a test of what one client leaves to the next could not fail.
+	homeConns bool
+	tunnel    bool // cleartext clients reach the proxy through a TLS tunnel
 
 	addresses []string // server addresses, if there is no pgcluster.Cluster
 }
@@ -142,6 +145,9 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 	p.watch.Start()
 	p.pool = pool.New(o.pool)
 	p.server = session.NewServer(o.session, engine, p.pool, p.board, p.watch)
+	if o.pool.Size == 1 && !o.homeConns {
+		p.server.DisableHomeConns()
+	}
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -127,6 +127,7 @@ type Server struct {
 	noShortcut  atomic.Bool
 	spareWait   atomic.Int64 // replaces spareConnTimeout in tests, unless it is 0
 	catalogWait atomic.Int64 // replaces firstCatalogTimeout in the same way
+	noHomeConns atomic.Bool  // in tests, no session gets a home connection
 
 	mu struct {
 		sync.Mutex

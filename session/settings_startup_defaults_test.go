@@ -91,10 +91,7 @@ func TestCredentialLost(t *testing.T) {
 func TestSettingsTrialKeepsUnnamedStatements(t *testing.T) {
 	t.Parallel()
 	p := startSingleConnProxy(t)
-	// A login avoids the home connection of another session, so the idle session must have none.
-	owner, idle := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	_ = owner.conn.Close()
-	eventually(t, "the other sessions to end", func() bool { return p.server.Stat().Connected == 1 })
+	idle := p.dialRaw(t, nil)
 	for i := range 4 {
 		idle.sendBatch(parse("", holdLeaderConn))
 		_ = p.dialRaw(t, map[string]string{"lock_timeout": strconv.Itoa(1000 + i)}).conn.Close()
