@@ -337,6 +337,13 @@ func (c *Catalog) mayReadTables(code *codeAnalysis) bool {
 	return slices.ContainsFunc(code.operators, func(operator string) bool { return c.operators[operator].hiddenReads })
 }
 
+// rowChangingWords lists the commands that can evaluate a table's defaults or fire its triggers.
+var rowChangingWords = strings.Fields("insert update delete merge truncate copy")
+
+func (c *codeAnalysis) hasAnyWord(words []string) bool {
+	return slices.ContainsFunc(c.words, func(word string) bool { return slices.Contains(words, word) })
+}
+
 func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool, work *budget) effect {
 	e := found.effect
 	add := func(o effect) {
@@ -353,7 +360,7 @@ func (c *Catalog) effectOfCommands(found *codeAnalysis, readOnly bool, work *bud
 			add(c.functionPins.of([]byte(call)))
 		}
 	}
-	writes := !readOnly && found.hasWritingWord()
+	writes := !readOnly && found.hasAnyWord(rowChangingWords)
 	for _, word := range found.words {
 		if r, ok := c.relations[word]; ok {
 			r.nextval, r.writeNextval = r.nextval || r.writeNextval && writes, false

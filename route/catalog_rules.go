@@ -282,14 +282,15 @@ func (b *catalogBuilder) effectWithImplicitCalls(s *source) effect {
 	return e
 }
 
-// effectOfImplicitCalls returns the side effects of the functions that code may reach through operators,
-// types and column notation.
+// effectOfImplicitCalls returns where code must run because of the functions that it may reach through
+// operators, types and column notation, and whether those are user code. It leaves out their session state,
+// because one tenant's operator matches nearly all code of the others by name.
 func (b *catalogBuilder) effectOfImplicitCalls(code *codeAnalysis) effect {
 	all, work := noEffect, budget{}
 	add := func(e effect) {
-		e = e.orNoEffect().forImplicitCall()
+		e = effect{reason: e.orNoEffect().reason, unreplicated: e.unreplicated, timed: e.timed, reads: e.reads, userCode: e.userCode}
 		if !work.spendBytes(all.mergeCost(e)) {
-			e.reason, e.reads, e.sets, e.userCode = ReasonUnreadable, "", "", true
+			e.reason, e.reads = ReasonUnreadable, ""
 		}
 		all = all.merge(e)
 	}

@@ -2,7 +2,6 @@ package route
 
 import (
 	"encoding/binary"
-	"slices"
 	"strings"
 )
 
@@ -105,10 +104,6 @@ func (b *catalogBuilder) effectOfImplementingFunction(row []string) effect {
 var writingWords = strings.Fields(`insert update delete merge truncate copy lock share notify call do grant revoke comment
 	security refresh reindex cluster analyze analyse vacuum checkpoint import reassign`)
 
-func (c *codeAnalysis) hasWritingWord() bool {
-	return slices.ContainsFunc(c.words, func(word string) bool { return slices.Contains(writingWords, word) })
-}
-
 // ignoreVolatileIfSourceIsReadOnly returns e, the effect of a function, but ignores the function's VOLATILE
 // marking if its source shows no write. It is used for functions that almost any statement might
 // call implicitly. VOLATILE is the default, so it says little. A source with an exception handler
@@ -122,7 +117,7 @@ func (b *catalogBuilder) ignoreVolatileIfSourceIsReadOnly(function string, e eff
 
 // recordIfSourceWrites records whether the source of a function, whose effect is e, may write.
 func (b *catalogBuilder) recordIfSourceWrites(s *source, e effect) {
-	if !b.sourceWrites[s.name] && (e.reason != ReasonRead || s.code.catches || s.code.hasWritingWord()) {
+	if !b.sourceWrites[s.name] && (e.reason != ReasonRead || s.code.catches || s.code.hasAnyWord(writingWords)) {
 		b.sourceWrites[s.name] = true
 		b.rules.markChanged(s.name)
 	}

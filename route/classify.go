@@ -218,7 +218,7 @@ func (w *sqlClassifier) mayEvaluateExpressions() bool {
 func (w *sqlClassifier) analyzeLiteralsAsDynamicSQL(first lex.Token) {
 	w.dependsOnLiteral = true
 	e := w.analyzeBody(w.lex.Src[first.From:w.cur.From], false).strings.effect
-	w.applyEffect(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary, lasting: e.lasting || e.pin&PinLibrary != 0})
+	w.applyEffectOfOwnText(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary, lasting: e.lasting || e.pin&PinLibrary != 0})
 }
 
 // readCommand reads the leading words that identify the statement. The caller reads the remaining
@@ -539,7 +539,7 @@ func (w *sqlClassifier) readDo() {
 		w.recordUnloadedRelation([]byte(word))
 	}
 	e := w.cat.effectOfSource(&source{body: body}, &w.budget)
-	w.applyEffect(e)
+	w.applyEffectOfOwnText(e)
 	w.class.Nextval = w.class.Nextval || e.nextval
 	w.class.Schema = w.class.Schema || body.code.effect.pin&PinUnread != 0
 }

@@ -32,6 +32,7 @@ func TestFootprint(t *testing.T) {
 
 		"SELECT wf_ro()": whole, "SELECT 1; SELECT wf_ro()": whole, "SELECT lo_get(1)": whole, "SELECT (1::oid).lo_get": whole,
 		"SELECT o.lo_get FROM unnest('{1}'::oid[]) o": whole, "SELECT obj_description(1)": whole,
+		"SELECT age(xmin) FROM t": whole, "SELECT age(now(), now()) FROM t": "t",
 		"TABLE pg_class": whole, "TABLE pg_catalog.pg_tables": whole, "TABLE information_schema.sql_features": whole, "TABLE tables": whole,
 		"FETCH c": whole, "DELETE FROM t": whole, "TABLE unheard_of": whole, "SELECT '": whole,
 	} {

@@ -194,6 +194,9 @@ func (w *sqlClassifier) readCall(f *parenthesisLevel) {
 		w.applyEffect(e)
 		w.class.SetsOnly = w.class.SetsOnly || setsOnly
 		w.class.Nextval = w.class.Nextval || e.nextval
+		if string(w.foldedName(w.cur)) == "age" && hasOneArgument(w.lex, &w.budget) { // age(xid) counts all transactions
+			w.class.Footprint = Footprint{}
+		}
 		w.dynamic = w.dynamic || e.dynamic
 	case w.isKeywordBeforeParenthesis(f):
 		return
@@ -286,11 +289,23 @@ func (w *sqlClassifier) endsOperand(t lex.Token) bool {
 	}
 }
 
+// applyEffectOfOwnText is applyEffect for code in the statement itself. The Catalog does not know its settings,
+// so they are always listed.
+func (w *sqlClassifier) applyEffectOfOwnText(e effect) {
+	w.class.Sets, e.sets = w.mergeSettings(w.class.Sets, e.sets), ""
+	w.applyEffect(e)
+}
+
 func (w *sqlClassifier) applyEffect(e effect) { w.applyEffectAt(w.cur, e) }
 
 func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	if e.reason != ReasonRead {
 		w.markNotReadAt(t, e.reason)
+	}
+	if sets := w.mergeSettings(w.class.Sets, e.sets); len(sets) <= max(maxObjectSettingsLen, len(w.class.Sets)) {
+		w.class.Sets = sets
+	} else {
+		e.dynamic, e.userCode = true, true
 	}
 	w.addPin(e.pin)
 	w.class.Frees |= e.frees
@@ -316,7 +331,7 @@ func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	if e.hiddenReads {
 		w.class.Footprint = Footprint{}
 	}
-	w.class.Sets, w.class.Reads = w.mergeSettings(w.class.Sets, e.sets), w.mergeSettings(w.class.Reads, e.reads)
+	w.class.Reads = w.mergeSettings(w.class.Reads, e.reads)
 }
 
 // mergeEffects returns the union of two effects, and counts the work. The first may be the zero value.

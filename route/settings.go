@@ -43,6 +43,10 @@ func includesConstantSetting(list string) bool {
 // its connection (PinSetting), and a statement that reads more runs on the leader.
 const MaxSettingsLen = 4 << 10
 
+// maxObjectSettingsLen limits the settings that the objects of one statement add to its list. With more, it
+// counts as dynamic SQL. The objects may be another tenant's, and must not fill the list until the session is pinned.
+const maxObjectSettingsLen = 1 << 10
+
 // Union merges two lists of settings in the form of Class.Sets: sorted names separated by spaces. It
 // takes linear time, and allocates only if b adds a name to a.
 func Union(a, b string) string {

@@ -1,6 +1,9 @@
 package session_test
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+)
 
 // TestTenantsDoNotPinEachOther gives one tenant objects that pin a session, with the names of another
 // tenant's harmless objects.
@@ -40,4 +43,35 @@ func TestTenantsDoNotPinEachOther(t *testing.T) {
 		r.mustRun(statements...)
 		r.expectRow("SHOW lsnproxy.pinned", "process id")
 	}
+}
+
+// TestOtherTenantsSettingsAndOperators gives a tenant functions with many settings, and an operator that takes a lock.
+// All have built-in names, which another tenant uses.
+func TestOtherTenantsSettingsAndOperators(t *testing.T) {
+	t.Parallel()
+	schema := `CREATE ROLE app LOGIN; CREATE SCHEMA other;
+		CREATE FUNCTION other.locks(int, int) RETURNS bool LANGUAGE sql AS 'SELECT pg_try_advisory_lock(1)';
+		CREATE OPERATOR other.|| (LEFTARG = int, RIGHTARG = int, FUNCTION = other.locks);`
+	for _, name := range []string{"abs", "sign"} {
+		schema += "CREATE FUNCTION other." + name + "(text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN "
+		for i := range 80 {
+			schema += fmt.Sprintf("PERFORM set_config('app.%s_%d_abcdefghijklmnopqrstuvwxyz', 'x', false);", name, i)
+		}
+		schema += "END $$;"
+	}
+	_, p := startWithSchema(t, 1, schema, withOneConnection)
+	app, owner := p.dialRaw(t, map[string]string{"user": "app"}), p.dialRaw(t, nil)
+	for _, sql := range []string{"SELECT abs(1), sign(1)", "SELECT abs(1); SELECT sign(1)"} {
+		app.mustRun(sql)
+		app.expectRow("SHOW lsnproxy.pinned", "")
+	}
+	eventually(t, "a transaction on the follower", func() bool {
+		app.mustRun("ROLLBACK", beginRepeatable, "SELECT FROM pg_class")
+		return p.holdsFollowerConn(t)
+	})
+	app.expectRow("SELECT 'a' || 'b'", "ab")
+
+	owner.mustRun("SELECT other.abs(''), other.sign('')")
+	p.dialRaw(t, nil).mustRun("BEGIN", holdLeaderConn, "ROLLBACK")
+	owner.expectRow("SELECT current_setting('app.sign_79_abcdefghijklmnopqrstuvwxyz', true)", "x")
 }

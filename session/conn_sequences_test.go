@@ -174,9 +174,9 @@ func TestSequenceStateIsClearedBeforeTxn(t *testing.T) {
 // pinned by nextval. Another client must not get a value that such a read has drawn.
 func TestReadsDoNotPinForSequences(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, `create sequence numbers; create table members (id serial); create table checked (v int check (nextval('numbers') > 0));
+	_, p := startWithSchema(t, 1, `create sequence numbers; create table members (id serial, comment text); create table checked (v int check (nextval('numbers') > 0));
 		create schema other; create view other.orders as select nextval('numbers'); create table orders (v int);
-		create function is_member() returns bool language plpgsql as 'begin return exists (table members); end';
+		create function is_member() returns bool language plpgsql as 'begin return exists (select comment from members); end';
 		create function enroll() returns void language plpgsql as 'begin insert into members default values; end';
 		create table guarded (); create policy p on guarded using (is_member())`, withOneConnection)
 	p.dialRaw(t, nil).exchange(query("select lastval()"))
