@@ -225,6 +225,23 @@ func TestParseLosesLastLeaderConn(t *testing.T) {
 	}
 }
 
+// TestParseWaitsForSlowLeaderLogin moves a transaction for a Parse, when a new leader connection takes longer to
+// open than a Parse waits for other clients.
+func TestParseWaitsForSlowLeaderLogin(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	p.server.SetSpareConnTimeout(time.Millisecond)
+	r, leader := p.dialRaw(t, nil), connectDirect(t, c.Leader())
+	eventually(t, "a transaction on the follower", func() bool { r.mustRun("rollback", beginRepeatable); return p.holdsFollowerConn(t) })
+	defer stopReplayFor(t, c.Followers()[0], time.Hour)()
+	mustExec(t, leader, "update changed set v = v + 1")
+	pgtest.Must(t, c.Leader().Set(t.Context(), "pre_auth_delay", "1"))
+	p.pool.Vacate(0, "postgres")
+	if got := r.exchange(messageTurn(parse("s", "table changed"), sync)); got[0] != "ParseComplete" {
+		t.Errorf("%q", got)
+	}
+}
+
 // TestFollowerTxnDoesNotWaitWithoutReading sends requests that read no table while the follower replays nothing
 // and a writer, perhaps of the same thread, holds the leader's pool.
 func TestFollowerTxnDoesNotWaitWithoutReading(t *testing.T) {
