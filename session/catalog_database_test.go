@@ -1,6 +1,7 @@
 package session_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -59,4 +60,32 @@ func TestCreateDatabase(t *testing.T) {
 	use("made")
 	copied("create database copied template made")
 	mustExec(t, admin, "alter database made is_template false", "drop database made")
+}
+
+// TestVacatingNeedsPrivilege checks that only a role that may remove a database closes its connections, and that
+// it can swap two databases in one request.
+func TestVacatingNeedsPrivilege(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create role owner login createdb; create role stranger login createdb", nil)
+	admin := connectDirect(t, c.Leader())
+	mustExec(t, admin, "create database my_shop owner owner", `create database "réstored" owner owner`, "create database myxshop owner stranger")
+	app := p.dialRaw(t, map[string]string{"database": "my_shop"})
+	p.dialRaw(t, map[string]string{"database": "réstored"}).mustRun(holdLeaderConn)
+	const backend = "select max(backend_start) from pg_stat_activity where datname = 'my_shop' and query like 'select max%'"
+	before := app.firstRow(backend)
+	stranger := p.dialRaw(t, map[string]string{"user": "stranger", "database": "postgres"})
+	for _, sql := range []string{"drop database my_shop", "create database stolen template my_shop", "select; alter database my_shop rename to mine"} {
+		if got := strings.Join(stranger.exchange(query(sql)), "; "); !strings.Contains(got, "ErrorResponse 42501") {
+			t.Fatalf("%s: %s", sql, got)
+		}
+		app.expectRow(backend, before)
+	}
+	stranger.sendBatch(parse("", "drop database my_shop"))
+	app.expectRow(backend, before)
+
+	owner := p.dialRaw(t, map[string]string{"user": "owner", "database": "postgres"})
+	owner.mustRun(`alter database my_shop rename to old; alter database "réstored" rename to my_shop`)
+	app.mustRun(holdLeaderConn)
+	mustExec(t, admin, "revoke select on pg_database from public")
+	owner.mustRun("begin", "alter database my_shop rename to newer", "commit")
 }

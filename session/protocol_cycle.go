@@ -122,7 +122,8 @@ type batchInfo struct {
 	unexecutedPortals int         // number of Bind messages minus number of Execute messages
 	hasExecute        bool        // the batch has an Execute, Query or FunctionCall
 
-	signal *cancelOrTerminateCall // the batch's pg_cancel_backend or pg_terminate_backend call, if the proxy must deliver it; otherwise nil
+	removedDatabases []string               // the databases that the batch may drop or rename
+	signal           *cancelOrTerminateCall // the batch's pg_cancel_backend or pg_terminate_backend call, if the proxy must deliver it; otherwise nil
 
 	parsedAt uint64            // logical time (backend.Tick) of the last Parse of a named statement
 	blocked  route.Fingerprint // fingerprint of the batch's first statement that an administrator has blocked, if any

@@ -60,7 +60,9 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 func (s *session) preparePoolForBatch(b *batch) error {
 	class := &s.cycle.class
 	if class.Empties != "" {
-		s.srv.pool.Vacate(s.serverConn.Node, class.Empties)
+		if err := s.vacateDatabases(b); err != nil {
+			return err
+		}
 	}
 	if class.Signals && s.cycle.hasBind {
 		if err := s.authorizeCancelOrTerminateCall(b); err != nil {

@@ -235,8 +235,8 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 			return err
 		}
 	}
-	if class.Empties != "" && !class.Copies {
-		s.srv.catalogs.InvalidateDatabase(class.Empties)
+	for _, name := range s.cycle.removedDatabases {
+		s.srv.catalogs.InvalidateDatabase(name)
 	}
 	s.hasLocalSettings = s.txnStatus != wire.Idle && (s.hasLocalSettings || maySetLocalSettings(class))
 	s.changedConstants = s.txnStatus != wire.Idle && (s.changedConstants || class.Constants)

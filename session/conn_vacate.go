@@ -1,0 +1,78 @@
+package session
+
+import (
+	"encoding/hex"
+	"slices"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// PostgreSQL neither drops, renames nor copies a database that has connections, so the proxy closes its own
+// first. That costs the database's clients their connections and its catalog. So it is not done for a role
+// whose statement the server will refuse.
+
+// maxVacatedDatabases limits the databases that one batch can vacate, each of which costs a query.
+const maxVacatedDatabases = 16
+
+// vacateDatabases closes the pooled connections that would make a statement of the batch fail.
+func (s *session) vacateDatabases(b *batch) error {
+	if s.txnStatus == wire.Failed {
+		return nil
+	}
+	var seen []string
+	for class := range s.executedClasses(b) {
+		name := class.Empties
+		if name == "" || slices.Contains(seen, name) || len(seen) == maxVacatedDatabases {
+			continue
+		}
+		seen = append(seen, name)
+		if refused, err := s.lacksDatabasePrivilege(name, class.Copies); err != nil {
+			return err
+		} else if refused {
+			continue
+		}
+		if s.srv.pool.Vacate(s.serverConn.Node, name); !class.Copies {
+			s.cycle.removedDatabases = append(s.cycle.removedDatabases, name)
+		}
+	}
+	return nil
+}
+
+// lacksDatabasePrivilege asks the server whether the session cannot drop or copy a database. It reports false
+// if the role may not read pg_database.
+func (s *session) lacksDatabasePrivilege(name string, copies bool) (bool, error) {
+	var allowed string
+	err := s.queryBeforeBatch(func() error {
+		readable, err := s.queryValue(mayReadDatabasesQuery) // an error would abort the client's transaction
+		if err == nil && readable == "t" {
+			allowed, err = s.queryValue(buildDatabasePrivilegeQuery(name, copies))
+		}
+		return err
+	})
+	return allowed == "n", err
+}
+
+const mayReadDatabasesQuery = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_database', 'SELECT')"
+
+// buildDatabasePrivilegeQuery returns a query for y or n: whether the session can switch to the owner of the
+// database, or copies it and it is a template. A byte that is not ASCII matches any text, because a database's
+// name has no fixed encoding.
+func buildDatabasePrivilegeQuery(name string, copies bool) string {
+	var pattern []byte
+	for _, c := range []byte(name) {
+		switch {
+		case c >= 0x80:
+			c = '%'
+		case strings.IndexByte(`\%_`, c) >= 0:
+			pattern = append(pattern, '\\')
+		}
+		pattern = append(pattern, c)
+	}
+	allowed := "pg_catalog.pg_has_role(SESSION_USER, datdba, 'MEMBER')"
+	if copies {
+		allowed += " OR datistemplate"
+	}
+	return "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_database WHERE (" + allowed + ") AND datname OPERATOR(pg_catalog.~~) " +
+		"pg_catalog.convert_from(pg_catalog.decode('" + hex.EncodeToString(pattern) + "', 'hex'), 'SQL_ASCII')) THEN 'y' ELSE 'n' END"
+}
