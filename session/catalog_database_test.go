@@ -68,9 +68,9 @@ func TestVacatingNeedsPrivilege(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create role owner login createdb; create role stranger login createdb", nil)
 	admin := connectDirect(t, c.Leader())
-	mustExec(t, admin, "create database my_shop owner owner", `create database "réstored" owner owner`, "create database myxshop owner stranger")
+	mustExec(t, admin, "create database my_shop owner owner", `create database "ré\stored" owner owner`, "create database other owner stranger")
 	app := p.dialRaw(t, map[string]string{"database": "my_shop"})
-	p.dialRaw(t, map[string]string{"database": "réstored"}).mustRun(holdLeaderConn)
+	p.dialRaw(t, map[string]string{"database": `ré\stored`}).mustRun(holdLeaderConn)
 	const backend = "select max(backend_start) from pg_stat_activity where datname = 'my_shop' and query like 'select max%'"
 	before := app.firstRow(backend)
 	stranger := p.dialRaw(t, map[string]string{"user": "stranger", "database": "postgres"})
@@ -84,7 +84,7 @@ func TestVacatingNeedsPrivilege(t *testing.T) {
 	app.expectRow(backend, before)
 
 	owner := p.dialRaw(t, map[string]string{"user": "owner", "database": "postgres"})
-	owner.mustRun(`alter database my_shop rename to old; alter database "réstored" rename to my_shop`)
+	owner.mustRun(`alter database my_shop rename to old; alter database "ré\stored" rename to my_shop`)
 	app.mustRun(holdLeaderConn)
 	mustExec(t, admin, "revoke select on pg_database from public")
 	owner.mustRun("begin", "alter database my_shop rename to newer", "commit")

@@ -3,7 +3,6 @@ package session
 import (
 	"encoding/hex"
 	"slices"
-	"strings"
 
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -56,23 +55,14 @@ func (s *session) lacksDatabasePrivilege(name string, copies bool) (bool, error)
 const mayReadDatabasesQuery = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_database', 'SELECT')"
 
 // buildDatabasePrivilegeQuery returns a query for y or n: whether the session can switch to the owner of the
-// database, or copies it and it is a template. A byte that is not ASCII matches any text, because a database's
-// name has no fixed encoding.
+// database, or copies it and it is a template. It compares bytes, because the names of databases have no fixed
+// encoding and a conversion could fail.
 func buildDatabasePrivilegeQuery(name string, copies bool) string {
-	var pattern []byte
-	for _, c := range []byte(name) {
-		switch {
-		case c >= 0x80:
-			c = '%'
-		case strings.IndexByte(`\%_`, c) >= 0:
-			pattern = append(pattern, '\\')
-		}
-		pattern = append(pattern, c)
-	}
 	allowed := "pg_catalog.pg_has_role(SESSION_USER, datdba, 'MEMBER')"
 	if copies {
 		allowed += " OR datistemplate"
 	}
-	return "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_database WHERE (" + allowed + ") AND datname OPERATOR(pg_catalog.~~) " +
-		"pg_catalog.convert_from(pg_catalog.decode('" + hex.EncodeToString(pattern) + "', 'hex'), 'SQL_ASCII')) THEN 'y' ELSE 'n' END"
+	return "SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_database WHERE (" + allowed + ") AND " +
+		`pg_catalog.replace(datname, E'\\', E'\\\\')::pg_catalog.bytea OPERATOR(pg_catalog.=) ` +
+		"pg_catalog.decode('" + hex.EncodeToString([]byte(name)) + "', 'hex')) THEN 'y' ELSE 'n' END"
 }
