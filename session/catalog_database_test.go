@@ -66,7 +66,7 @@ func TestCreateDatabase(t *testing.T) {
 // it can swap two databases in one request.
 func TestVacatingNeedsPrivilege(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create role owner login createdb; create role stranger login createdb", nil)
+	c, p := startWithSchema(t, 1, "create role owner login createdb; create role stranger login createdb; create role dba superuser; create role ann login in role dba", nil)
 	admin := connectDirect(t, c.Leader())
 	mustExec(t, admin, "create database my_shop owner owner", `create database "ré\stored" owner owner`, "create database other owner stranger")
 	app := p.dialRaw(t, map[string]string{"database": "my_shop"})
@@ -85,7 +85,15 @@ func TestVacatingNeedsPrivilege(t *testing.T) {
 
 	owner := p.dialRaw(t, map[string]string{"user": "owner", "database": "postgres"})
 	owner.mustRun(`alter database my_shop rename to old; alter database "ré\stored" rename to my_shop`)
-	app.mustRun(holdLeaderConn)
+	p.dialRaw(t, map[string]string{"database": "old"}).mustRun(holdLeaderConn)
+
+	// asyncpg executes a statement after a Flush.
+	ann := p.dialRaw(t, map[string]string{"user": "ann", "database": "postgres"})
+	ann.mustRun("set role dba")
+	ann.exchange(messageTurn(parse("s", "create database copied template old"), flushMsg).readUntil("ParseComplete"))
+	ann.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "CommandComplete CREATE DATABASE", "ReadyForQuery I")
+
+	p.dialRaw(t, map[string]string{"database": "other"}).mustRun(holdLeaderConn)
 	mustExec(t, admin, "revoke select on pg_database from public")
-	owner.mustRun("begin", "alter database my_shop rename to newer", "commit")
+	stranger.mustRun("begin", "alter database other rename to newer", "commit")
 }

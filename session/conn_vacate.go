@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"slices"
 
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -19,27 +20,30 @@ func (s *session) vacateDatabases(b *batch) error {
 	if s.txnStatus == wire.Failed {
 		return nil
 	}
-	var seen []string
+	// The batch's class has only the first name. But it includes a statement that is prepared now and executed
+	// after a Flush, when no query can be added.
+	statements := []route.Class{s.cycle.class}
 	for class := range s.executedClasses(b) {
-		name := class.Empties
-		if name == "" || slices.Contains(seen, name) || len(seen) == maxVacatedDatabases {
-			continue
+		sameName := func(c route.Class) bool { return c.Empties == class.Empties }
+		if class.Empties != "" && len(statements) < maxVacatedDatabases && !slices.ContainsFunc(statements, sameName) {
+			statements = append(statements, class)
 		}
-		seen = append(seen, name)
-		if refused, err := s.lacksDatabasePrivilege(name, class.Copies); err != nil {
+	}
+	for _, class := range statements {
+		if refused, err := s.lacksDatabasePrivilege(class.Empties, class.Copies); err != nil {
 			return err
 		} else if refused {
 			continue
 		}
-		if s.srv.pool.Vacate(s.serverConn.Node, name); !class.Copies {
-			s.cycle.removedDatabases = append(s.cycle.removedDatabases, name)
+		if s.srv.pool.Vacate(s.serverConn.Node, class.Empties); !class.Copies {
+			s.cycle.removedDatabases = append(s.cycle.removedDatabases, class.Empties)
 		}
 	}
 	return nil
 }
 
 // lacksDatabasePrivilege asks the server whether the session cannot drop or copy a database. It reports false
-// if the role may not read pg_database.
+// if the role may not read pg_database or pg_roles.
 func (s *session) lacksDatabasePrivilege(name string, copies bool) (bool, error) {
 	var allowed string
 	err := s.queryBeforeBatch(func() error {
@@ -52,13 +56,15 @@ func (s *session) lacksDatabasePrivilege(name string, copies bool) (bool, error)
 	return allowed == "n", err
 }
 
-const mayReadDatabasesQuery = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_database', 'SELECT')"
+const mayReadDatabasesQuery = "SELECT pg_catalog.has_table_privilege('pg_catalog.pg_database', 'SELECT')" +
+	" AND pg_catalog.has_table_privilege('pg_catalog.pg_roles', 'SELECT')"
 
 // buildDatabasePrivilegeQuery returns a query for y or n: whether the session can switch to the owner of the
-// database, or copies it and it is a template. It compares bytes, because the names of databases have no fixed
-// encoding and a conversion could fail.
+// database or to a superuser, or copies the database and it is a template. It compares bytes, because the names
+// of databases have no fixed encoding and a conversion could fail.
 func buildDatabasePrivilegeQuery(name string, copies bool) string {
-	allowed := "pg_catalog.pg_has_role(SESSION_USER, datdba, 'MEMBER')"
+	allowed := "pg_catalog.pg_has_role(SESSION_USER, datdba, 'MEMBER')" +
+		" OR EXISTS (SELECT FROM pg_catalog.pg_roles r WHERE r.rolsuper AND pg_catalog.pg_has_role(SESSION_USER, r.oid, 'MEMBER'))"
 	if copies {
 		allowed += " OR datistemplate"
 	}
