@@ -36,7 +36,7 @@ func (s *session) describeFollowerBatch(b *batch, entryText string) followerBatc
 		takesSnapshot:    !class.Multi && class.Kind == route.Write && mayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
 		onlySavepoints:   s.batchEndsOnlySavepoints(b),
 		readsAfterEnd:    s.batchMayReadAfterTxnEnds(b),
-		leavesReader:     batchMayLeaveReader(b),
+		leavesReader:     s.batchMayLeaveReader(b),
 	}
 }
 
@@ -89,8 +89,12 @@ func (s *session) batchEndsOnlySavepoints(b *batch) (found bool) {
 
 // batchMayLeaveReader reports whether the batch may leave a cursor or portal that calls a VOLATILE function, which
 // takes a snapshot at each call. Such a function can also open a cursor.
-func batchMayLeaveReader(b *batch) bool {
-	return b.class.RunsUserCode() && !isReadKind(b.class.Kind) && b.class.Reason != route.ReasonCursor
+//
+// Other fetches must not wait for the follower: an open portal can block its replay with a buffer pin.
+func (s *session) batchMayLeaveReader(b *batch) bool {
+	return b.class.RunsUserCode() && s.batchExecutes(b, func(c *route.Class) bool {
+		return c.RunsUserCode() && !isReadKind(c.Kind) && c.Reason != route.ReasonCursor
+	})
 }
 
 // leavesCommandInPortal reports whether the finished batch may have bound, but not executed, a statement other than

@@ -271,6 +271,51 @@ func TestFollowerTxnDoesNotWaitWithoutReading(t *testing.T) {
 	}
 }
 
+// TestFetchDoesNotWaitForFollower fetches rows in steps, as drivers do with a fetch size, while the follower replays
+// nothing. The rows come from the portal's snapshot.
+func TestFetchDoesNotWaitForFollower(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create table changed as select generate_series(1, 10) v;
+		create function same(int) returns int stable language plpgsql as 'begin return $1; end'`, func(s *settings) { s.watch.Timeout = time.Minute })
+	writer := p.connect(t, "")
+	opens := func(sql string) []byte { return wireBytes(parse("", sql), bind("p", ""), execute("p", 1), sync) }
+	const plain, calling = "table changed", "select same(v) from changed"
+	step := messageTurn(execute("p", 1), sync)
+	for name, e := range map[string]struct {
+		before []turn
+		fetch  turn
+	}{
+		"portal":               {[]turn{query(beginCommitted), rawTurn(opens(plain))}, step},
+		"REPEATABLE READ":      {[]turn{query(beginRepeatable), rawTurn(opens(calling))}, step},
+		"STABLE function":      {[]turn{query(beginCommitted), rawTurn(opens(calling))}, step},
+		"BEGIN in the request": {[]turn{rawTurn(runExtended(beginCommitted), opens(calling))}, step},
+		"bound first":          {[]turn{query(beginCommitted), messageTurn(parse("", calling), bind("p", ""), sync)}, step},
+		"Describe between":     {[]turn{query(beginCommitted), rawTurn(opens(plain)), messageTurn(describeMsg('P', "p"), sync)}, step},
+		"cursor":               {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, query("fetch c")},
+		"prepared FETCH":       {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, rawTurn(runExtended("fetch c"), wireBytes(sync))},
+	} {
+		var r *rawClient
+		eventually(t, name+" on the follower", func() bool {
+			if r != nil {
+				_ = r.conn.Close()
+			}
+			r = p.dialRaw(t, nil)
+			r.runConversation(e.before)
+			return p.holdsFollowerConn(t)
+		})
+		resume := stopReplayFor(t, c.Followers()[0], time.Hour)
+		for range 3 {
+			mustExec(t, writer, "update changed set v = v + 1")
+			if got := strings.Join(r.exchange(e.fetch), "; "); !strings.Contains(got, "DataRow") {
+				t.Errorf("%s: %s", name, got)
+				break
+			}
+		}
+		resume()
+		r.mustRun("rollback")
+	}
+}
+
 // TestReadOnlySessionRefusesStaleRead checks reads.fallback: error on a connection that a read-only session
 // holds. The control, with the default fallback, gets the stale row.
 func TestReadOnlySessionRefusesStaleRead(t *testing.T) {
