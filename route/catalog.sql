@@ -132,7 +132,7 @@ WITH RECURSIVE named AS MATERIALIZED (
   -- or a query that names them would wait for that lock, so such rows are marked 'held' instead.
   SELECT r.oid, r.reltype FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class r ON r.oid = l.relation
     AND r.relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND r.relpersistence <> 't'
-  WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock'
+  WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock' AND l.pid IS DISTINCT FROM pg_catalog.pg_backend_pid()
     AND l.database = (SELECT d.oid FROM pg_catalog.pg_database d WHERE d.datname = pg_catalog.current_database())
 ), held_type(oid) AS (
   -- Deparsing also opens a relation for its row type, even inside an array, a domain or another row.
