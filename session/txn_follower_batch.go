@@ -93,7 +93,7 @@ func (s *session) batchEndsOnlySavepoints(b *batch) (found bool) {
 // Other fetches must not wait for the follower: an open portal can block its replay with a buffer pin.
 func (s *session) batchMayLeaveReader(b *batch) bool {
 	return b.class.RunsUserCode() && s.batchExecutes(b, func(c *route.Class) bool {
-		return c.RunsUserCode() && !isReadKind(c.Kind) && c.Reason != route.ReasonCursor
+		return c.RunsUserCode() && !isReadKind(c.Kind) && !c.SetsOnly && c.Reason != route.ReasonCursor
 	})
 }
 

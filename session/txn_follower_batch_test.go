@@ -116,6 +116,7 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"bound DECLARE", append(queries(beginCommitted), bound("declare d cursor for "+read)), append(runBound, query("fetch d")), ""},
 		{"cursor of a function", queries(beginCommitted, cursor, "select opens('d')"), queries("fetch d"), ""},
 		{"function in a cursor", queries(beginCommitted, cursor, "declare d cursor for select changed()"), queries("fetch d"), ""},
+		{"function beside set_config", append(queries(beginCommitted, cursor), bound("select set_config('app.u', 'a', true), changed()")), runBound, ""},
 		{"function in a portal", append(queries(beginCommitted, cursor), bound("select changed()")), runBound, ""},
 
 		// A Parse reads the catalog.
@@ -289,6 +290,7 @@ func TestFetchDoesNotWaitForFollower(t *testing.T) {
 		"REPEATABLE READ":      {[]turn{query(beginRepeatable), rawTurn(opens(calling))}, step},
 		"STABLE function":      {[]turn{query(beginCommitted), rawTurn(opens(calling))}, step},
 		"BEGIN in the request": {[]turn{rawTurn(runExtended(beginCommitted), opens(calling))}, step},
+		"set_config":           {[]turn{query(beginCommitted), query("select set_config('app.t', same(1)::text, true)"), rawTurn(opens(plain))}, step},
 		"bound first":          {[]turn{query(beginCommitted), messageTurn(parse("", calling), bind("p", ""), sync)}, step},
 		"Describe between":     {[]turn{query(beginCommitted), rawTurn(opens(plain)), messageTurn(describeMsg('P', "p"), sync)}, step},
 		"cursor":               {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, query("fetch c")},
