@@ -77,7 +77,7 @@ var importRules = map[string]allowedImports{
 	"internal/ports":               {},
 	"pgcluster":                    {"internal/ports", "pgx"},
 	"internal/partitions":          {"pgcluster", "pgx"},
-	"pgcluster/pgtest":             {"pgcluster", ""},
+	"pgcluster/pgtest":             {"pgcluster", "pgx"},
 	"internal/testkit/history":     {"", "pgx porcupine"},
 	"internal/testkit/equivalence": {"wire", "pgx"},
 	"internal/testkit/oracle":      {"", "pgx"},
