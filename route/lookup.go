@@ -186,17 +186,18 @@ func (w *sqlClassifier) isCTE(name []byte) bool {
 
 // readCall reads the last part of a function's name, or a keyword that looks like a function call.
 func (w *sqlClassifier) readCall(f *parenthesisLevel) {
-	e, ok := w.cat.functions[string(w.foldedName(w.cur))]
+	name := w.foldedName(w.cur)
+	e, ok := w.cat.functions[string(name)]
 	w.callsUserCode = w.callsUserCode || e.userCode || !ok && w.cur.Word == lex.WNone
 	switch {
 	case ok:
+		if string(name) == "age" && hasOneArgument(w.lex, &w.budget) { // age(xid) counts all transactions
+			w.class.Footprint = Footprint{}
+		}
 		setsOnly := e.arg == argLocal && !e.userCode && (w.class.Reason == ReasonRead || w.class.SetsOnly)
 		w.applyEffect(e)
 		w.class.SetsOnly = w.class.SetsOnly || setsOnly
 		w.class.Nextval = w.class.Nextval || e.nextval
-		if string(w.foldedName(w.cur)) == "age" && hasOneArgument(w.lex, &w.budget) { // age(xid) counts all transactions
-			w.class.Footprint = Footprint{}
-		}
 		w.dynamic = w.dynamic || e.dynamic
 	case w.isKeywordBeforeParenthesis(f):
 		return
