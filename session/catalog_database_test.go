@@ -66,21 +66,21 @@ func TestCreateDatabase(t *testing.T) {
 // it can swap two databases in one request.
 func TestVacatingNeedsPrivilege(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create role owner login createdb; create role stranger login createdb; create role dba superuser; create role ann login in role dba", nil)
+	c, p := startWithSchema(t, 1, "create role owner login createdb; create role nonowner login createdb; create role dba superuser; create role dba_member login in role dba", nil)
 	admin := connectDirect(t, c.Leader())
-	mustExec(t, admin, "create database my_shop owner owner", `create database "ré\stored" owner owner`, "create database other owner stranger")
+	mustExec(t, admin, "create database my_shop owner owner", `create database "ré\stored" owner owner`, "create database other owner nonowner")
 	app := p.dialRaw(t, map[string]string{"database": "my_shop"})
 	p.dialRaw(t, map[string]string{"database": `ré\stored`}).mustRun(holdLeaderConn)
 	const backend = "select max(backend_start) from pg_stat_activity where datname = 'my_shop' and query like 'select max%'"
 	before := app.firstRow(backend)
-	stranger := p.dialRaw(t, map[string]string{"user": "stranger", "database": "postgres"})
+	nonowner := p.dialRaw(t, map[string]string{"user": "nonowner", "database": "postgres"})
 	for _, sql := range []string{"drop database my_shop", "create database stolen template my_shop", "select; alter database my_shop rename to mine"} {
-		if got := strings.Join(stranger.exchange(query(sql)), "; "); !strings.Contains(got, "ErrorResponse 42501") {
+		if got := strings.Join(nonowner.exchange(query(sql)), "; "); !strings.Contains(got, "ErrorResponse 42501") {
 			t.Fatalf("%s: %s", sql, got)
 		}
 		app.expectRow(backend, before)
 	}
-	stranger.sendBatch(parse("", "drop database my_shop"))
+	nonowner.sendBatch(parse("", "drop database my_shop"))
 	app.expectRow(backend, before)
 
 	owner := p.dialRaw(t, map[string]string{"user": "owner", "database": "postgres"})
@@ -88,12 +88,12 @@ func TestVacatingNeedsPrivilege(t *testing.T) {
 	p.dialRaw(t, map[string]string{"database": "old"}).mustRun(holdLeaderConn)
 
 	// asyncpg executes a statement after a Flush.
-	ann := p.dialRaw(t, map[string]string{"user": "ann", "database": "postgres"})
-	ann.mustRun("set role dba")
-	ann.exchange(messageTurn(parse("s", "create database copied template old"), flushMsg).readUntil("ParseComplete"))
-	ann.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "CommandComplete CREATE DATABASE", "ReadyForQuery I")
+	member := p.dialRaw(t, map[string]string{"user": "dba_member", "database": "postgres"})
+	member.mustRun("set role dba")
+	member.exchange(messageTurn(parse("s", "create database copied template old"), flushMsg).readUntil("ParseComplete"))
+	member.expect(messageTurn(bind("", "s"), execute("", 0), sync), "BindComplete", "CommandComplete CREATE DATABASE", "ReadyForQuery I")
 
 	p.dialRaw(t, map[string]string{"database": "other"}).mustRun(holdLeaderConn)
 	mustExec(t, admin, "revoke select on pg_database from public")
-	stranger.mustRun("begin", "alter database other rename to newer", "commit")
+	nonowner.mustRun("begin", "alter database other rename to newer", "commit")
 }

@@ -223,7 +223,8 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 			admin, earlier, client := connectDirect(t, c.Leader()), dialRaw(t, addr, params), dialRaw(t, addr, params)
 			earlier.mustRun("CREATE TEMP TABLE scratch ()", "DROP TABLE scratch")
 			earlier.sendBatch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
-			// Without one, the proxy responds to a known Parse itself, and keeps the old result type until it learns of the DDL.
+			// Without a free connection, the proxy responds to a known Parse itself, and keeps the old result type
+			// until it learns of the DDL.
 			eventually(t, "a free connection", func() bool {
 				return !slices.ContainsFunc(p.server.List(), func(c session.Client) bool { return c.Holds })
 			})

@@ -12,7 +12,7 @@ import (
 // first. That costs the database's clients their connections and its catalog. So it is not done for a role
 // whose statement the server will refuse.
 
-// maxVacatedDatabases limits the databases that one batch can vacate, each of which costs a query.
+// maxVacatedDatabases limits the databases that one batch can vacate, each of which costs two queries.
 const maxVacatedDatabases = 16
 
 // vacateDatabases closes the pooled connections that would make a statement of the batch fail.
@@ -35,7 +35,8 @@ func (s *session) vacateDatabases(b *batch) error {
 		} else if refused {
 			continue
 		}
-		if s.srv.pool.Vacate(s.serverConn.Node, class.Empties); !class.Copies {
+		s.srv.pool.Vacate(s.serverConn.Node, class.Empties)
+		if !class.Copies {
 			s.cycle.removedDatabases = append(s.cycle.removedDatabases, class.Empties)
 		}
 	}

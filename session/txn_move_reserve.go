@@ -16,14 +16,14 @@ type reservedConn struct {
 	group *pool.Group
 }
 
-// lostLastConn is a pool.Alternative that ends a wait for other sessions, but not one for a slow login.
-type lostLastConn struct {
-	group *pool.Group
-	late  pool.Alternative
+// giveUpIfPoolFull is a pool.Alternative that ends a wait for other sessions, but not one for a slow login.
+type giveUpIfPoolFull struct {
+	group   *pool.Group
+	timeout pool.Alternative
 }
 
 // Exists implements pool.Alternative. The load includes the waiting request.
-func (l lostLastConn) Exists() bool { return l.late.Exists() && l.group.FallbackLoad().Free < 0 }
+func (g giveUpIfPoolFull) Exists() bool { return g.timeout.Exists() && g.group.FallbackLoad().Free < 0 }
 
 // reserveLeaderConn acquires a connection for a move, within the leader's share for reads. It reports false if
 // there is none without waiting for other clients.
@@ -36,7 +36,7 @@ func (s *session) reserveLeaderConn() bool {
 		return false
 	}
 	queue, brief := s.readQueue, s.briefUse
-	s.readQueue, s.briefUse = readQueue{usesShare: true, giveUp: lostLastConn{s.poolGroup(leader), s.giveUpSoon()}}, false
+	s.readQueue, s.briefUse = readQueue{usesShare: true, giveUp: giveUpIfPoolFull{s.poolGroup(leader), s.giveUpSoon()}}, false
 	conn, group, err := s.acquireConn(leader, true)
 	s.readQueue, s.briefUse, s.reserved = queue, brief, reservedConn{conn, group}
 	return err == nil
