@@ -260,7 +260,7 @@ func builtinEffect(function, volatility string) effect {
 			e = noEffect
 		}
 	}
-	e.hiddenReads = builtinMayReadStoredData(function)
+	e.hiddenReads = e.reason == ReasonVolatile || builtinMayReadStoredData(function)
 	return e
 }
 

@@ -110,7 +110,7 @@ func (w *sqlClassifier) classify() Class {
 		}
 		at := int(w.cur.From)
 		one := w.readStatement()
-		if !one.readsOnlyKnownTables() {
+		if !w.readsOnlyKnownTables() {
 			one.Footprint = Footprint{}
 		}
 		if w.cur.Kind == lex.TBad {
@@ -155,8 +155,8 @@ func (w *sqlClassifier) readStatement() Class {
 	w.readCommand()
 	declares := w.cur.Word == lex.WFor && w.class.Reason == ReasonCursor
 	if declares {
-		w.class.Reason = ReasonRead // provisional; the cursor's query determines the final reason
-		w.advance()                 // skip FOR; the query is read like a statement
+		w.class.Reason, w.onlyQueries = ReasonRead, true // provisional; the cursor's query determines the final reason
+		w.advance()                                      // skip FOR; the query is read like a statement
 	}
 	w.readToEnd()
 	if w.class.Kind != Write {

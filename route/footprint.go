@@ -31,6 +31,14 @@ func relationKey[T string | []byte](name T) uint16 {
 	return uint16(hash>>16 ^ hash)
 }
 
+// LargeObjects returns the footprint of a call that reads large objects and nothing else.
+func LargeObjects() Footprint {
+	f := Footprint{Known: true}
+	f.add(RelationKey("pg_largeobject"))
+	f.add(RelationKey("pg_largeobject_metadata"))
+	return f
+}
+
 // Union returns the set of the relations that are in f or in g.
 func (f Footprint) Union(g Footprint) Footprint {
 	if !g.Known {
@@ -70,9 +78,12 @@ func (w *sqlClassifier) recordTableRead(name []byte) {
 // systemPrefix begins the names of all system catalogs and system views.
 const systemPrefix = "pg_"
 
-// readsOnlyKnownTables reports whether statements of this kind read only the relations that the classifier
-// found in their text.
-func (c *Class) readsOnlyKnownTables() bool {
+// readsOnlyKnownTables reports whether the footprint of the statement that was just read is complete.
+func (w *sqlClassifier) readsOnlyKnownTables() bool {
+	c := &w.class
+	if w.onlyQueries && !c.Dynamic && !c.Unreplicated && c.Pin == PinNone { // the Catalog knows all that it calls
+		return true
+	}
 	switch c.Reason {
 	case ReasonRead, ReasonTransaction, ReasonSavepoint, ReasonSetting, ReasonOwn:
 		return true

@@ -107,7 +107,7 @@ const lockedRelations = `WITH RECURSIVE edge(target, source) AS (
   UNION SELECT locked, e.source FROM leads l JOIN edge e ON e.target = l.source)
 SELECT locked::regclass, string_agg(relname, ',') FROM leads JOIN pg_class ON oid = source GROUP BY 1`
 
-// testFootprints runs every read of the scripts, and checks that its footprint covers each relation
+// testFootprints runs every query of the scripts, and checks that its footprint covers each relation
 // that the server has locked for it.
 func testFootprints(t *testing.T, conn *pgconn.PgConn) {
 	uncovered := func(sql string, f Footprint) (locked int, missing []string) {
@@ -129,7 +129,7 @@ func testFootprints(t *testing.T, conn *pgconn.PgConn) {
 	}
 	checked := 0
 	for _, sql := range scriptStatements(t) {
-		if class := Classify([]byte(sql), true, scriptCatalog(t)); class.Kind == Read && class.Footprint.Known {
+		if class := Classify([]byte(sql), true, scriptCatalog(t)); class.Footprint.Known && (class.Kind == Read || IsQuery([]byte(sql)) && !class.Multi) {
 			locked, missing := uncovered(sql, class.Footprint)
 			if checked += locked; missing != nil {
 				t.Errorf("%s: the footprint lacks %v", sql, missing)

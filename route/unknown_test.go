@@ -36,16 +36,30 @@ func testUnrecognized(t *testing.T, conn *pgconn.PgConn) {
 		CREATE FUNCTION opaque_in(cstring) RETURNS opaque_type IMMUTABLE STRICT LANGUAGE c AS '$libdir/ltree', 'ltree_in';
 		CREATE FUNCTION opaque_out(opaque_type) RETURNS cstring IMMUTABLE STRICT LANGUAGE c AS '$libdir/ltree', 'ltree_out';
 		CREATE TYPE opaque_type (INPUT = opaque_in, OUTPUT = opaque_out);
-		CREATE TABLE has_opaque (v opaque_type)`))
+		CREATE TABLE has_opaque (v opaque_type);
+		CREATE FUNCTION vol_pure(int) RETURNS int LANGUAGE sql AS 'SELECT $1';
+		CREATE FUNCTION vol_reads() RETURNS int LANGUAGE sql AS 'SELECT calls_long()';
+		CREATE FUNCTION vol_blob() RETURNS bytea LANGUAGE sql AS 'SELECT loread(0, 1)';
+		CREATE FUNCTION vol_xml() RETURNS xml LANGUAGE sql AS 'SELECT table_to_xml(1259, true, true, '''')';
+		CREATE FUNCTION vol_executes(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END';
+		CREATE FUNCTION vol_c(text, text) RETURNS real LANGUAGE c AS '$libdir/pg_trgm', 'similarity';
+		CREATE VIEW vol_view AS SELECT vol_pure(vol_reads())`))
 	defer mustQuery(t, conn, "ROLLBACK")
-	for _, c := range loadCatalogs(t, conn, "named", "has_opaque") {
+	for _, c := range loadCatalogs(t, conn, "named", "has_opaque", "vol_view") {
 		for _, sql := range []string{
 			"SELECT calls_long()", "SELECT calls_quoted()", "SELECT calls_wide()", "SELECT calls_escaped()", "SELECT old_strings()",
 			"SELECT " + long + "x(1)", "SELECT (1)." + long + "x", "SELECT n." + wide + "éé FROM named n", "SELECT 1::" + long + "x",
 			"SELECT 1::\xe9", "SELECT in_c('a', 'b')", "SELECT 'a' <%%> 'b'", "SELECT over_c('a')", "SELECT renamed(1)",
 			"SELECT 1 <##> 'pg_class'", "SELECT 'a'::opaque_type", "TABLE has_opaque",
+			"SELECT vol_reads()", "SELECT vol_blob()", "SELECT vol_xml()", "SELECT vol_executes('')", "SELECT vol_c('a', 'b')", "TABLE vol_view",
+			"SELECT vol_pure(missing())", "SELECT vol_pure(1) FROM pg_temp.named", "SELECT loread(0, 1)", "DECLARE c CURSOR FOR SELECT vol_reads()",
 		} {
 			if got := Classify([]byte(sql), true, c); got.Footprint.Known {
+				t.Errorf("%s: %+v", sql, got)
+			}
+		}
+		for _, sql := range []string{"SELECT vol_pure(i) FROM named", "DECLARE c CURSOR FOR SELECT vol_pure(i) FROM named"} {
+			if got := Classify([]byte(sql), true, c); got.Kind == Read || got.Footprint != footprintOf("named") {
 				t.Errorf("%s: %+v", sql, got)
 			}
 		}

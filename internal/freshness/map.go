@@ -38,8 +38,9 @@ var catalogKinds = map[string]fileKind{
 	"pg_attrdef": relationCatalog, "pg_attribute": relationCatalog, "pg_constraint": relationCatalog,
 	"pg_depend": relationCatalog, "pg_trigger": relationCatalog,
 
+	"pg_largeobject": tableFile, "pg_largeobject_metadata": tableFile, // see route.LargeObjects
+
 	"pg_description": ignoredFile, "pg_shdescription": ignoredFile, "pg_shdepend": ignoredFile,
-	"pg_largeobject": ignoredFile, "pg_largeobject_metadata": ignoredFile,
 	"pg_statistic": ignoredFile, "pg_statistic_ext_data": ignoredFile,
 	"pg_replication_origin": ignoredFile, "pg_subscription_rel": ignoredFile,
 }
@@ -130,7 +131,11 @@ func newMap(oid uint32, relations []relation) *Map {
 		case sharedCatalog:
 			m.shared[r.file] = catalogKind(r.name)
 		case systemCatalog:
-			m.addFile(r.file, file{kind: catalogKind(r.name)})
+			f := file{kind: catalogKind(r.name)}
+			if f.kind == tableFile { // its readers depend on a system catalog, and so wait for every commit
+				f = m.addTableAndDependents(&relation{name: r.name})
+			}
+			m.addFile(r.file, f)
 		case ordinaryRelation:
 			r.opaque = r.opaque || r.extension
 			if r.file != 0 {
