@@ -338,7 +338,7 @@ func classifyFunctionCall(body []byte) route.Class {
 		// lo_creat, lo_create, lo_open, lo_close, loread, lowrite, lo_lseek, lo_tell, lo_truncate,
 		// their 64-bit variants, and lo_unlink (pg_proc.dat)
 		case 957, 715, 952, 953, 954, 955, 956, 958, 1004, 3170, 3171, 3172, 964:
-			return route.Class{}
+			return route.Class{Footprint: route.LargeObjects()}
 		case 2078: // set_config; its arguments are not inspected
 			return route.Class{Pin: route.PinSetting}
 		}

@@ -83,22 +83,23 @@ type retryState struct {
 
 // cycleOutcome records what has happened so far in the current exchange with the server.
 type cycleOutcome struct {
-	sentToServer    bool        // at least one byte was written to the server
-	stmtCompleted   bool        // a client statement ran to completion
-	failed          bool        // an error was forwarded to the client
-	paramReported   bool        // the server sent a ParameterStatus for the client
-	mustDiscardConn bool        // the connection's state is in doubt, so it must be closed
-	readyStatus     byte        // transaction status in the ReadyForQuery for the client's batch; 0 until it arrives
-	readyForwarded  bool        // the ReadyForQuery for the client's batch has already been forwarded to the client
-	internalStatus  byte        // transaction status after the last internal query
-	fatalErr        *wire.Error // the FATAL error that the server sent, if any
-	hasFailedStep   bool        // a message of the batch has failed, and the client gets its error
-	textRejected    bool        // the error of the failed message may mean that the statement is not valid SQL
-	failedStep      int         // index in cycle.steps of the message that failed
-	sawCommit       bool        // a statement of the client had the command tag COMMIT
-	sawRollback     bool        // likewise ROLLBACK, which is also the tag of ROLLBACK TO SAVEPOINT
-	block           blockState
-	commit          commitState
+	sentToServer        bool        // at least one byte was written to the server
+	stmtCompleted       bool        // a client statement ran to completion
+	failed              bool        // an error was forwarded to the client
+	paramReported       bool        // the server sent a ParameterStatus for the client
+	mustDiscardConn     bool        // the connection's state is in doubt, so it must be closed
+	readyStatus         byte        // transaction status in the ReadyForQuery for the client's batch; 0 until it arrives
+	readyForwarded      bool        // the ReadyForQuery for the client's batch has already been forwarded to the client
+	internalStatus      byte        // transaction status after the last internal query
+	fatalErr            *wire.Error // the FATAL error that the server sent, if any
+	hasFailedStep       bool        // a message of the batch has failed, and the client gets its error
+	textRejected        bool        // the error of the failed message may mean that the statement is not valid SQL
+	failedAfterSnapshot bool        // see followsSnapshot
+	failedStep          int         // index in cycle.steps of the message that failed
+	sawCommit           bool        // a statement of the client had the command tag COMMIT
+	sawRollback         bool        // likewise ROLLBACK, which is also the tag of ROLLBACK TO SAVEPOINT
+	block               blockState
+	commit              commitState
 }
 
 // failedWithoutEffect reports whether the batch failed before any of its statements completed. A

@@ -189,7 +189,7 @@ func (c *cycle) recordFailedStep(msg []byte) {
 		return
 	}
 	code := wire.Field(msg, 'C')
-	c.hasFailedStep, c.failedStep = true, c.nextPending
+	c.hasFailedStep, c.failedStep, c.failedAfterSnapshot = true, c.nextPending, followsSnapshot(string(code))
 	c.textRejected = bytes.HasPrefix(code, []byte("42")) && string(code) != sqlstate.InsufficientPrivilege || isMalformedMessageCode(string(code)) ||
 		string(code) == sqlstate.InFailedTransaction || wire.Field(msg, 'P') != nil // an error with a position has ended the parsing
 }

@@ -2,7 +2,9 @@ package session
 
 import (
 	"slices"
+	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -17,7 +19,7 @@ type followerBatch struct {
 	unrecorded       bool   // it may change the transaction in a way that will not be recorded
 	changesModes     bool   // it binds a statement that may change the isolation level or the access mode
 	computesSettings bool   // see recordedTxn.computesSettings
-	takesSnapshot    bool   // if it succeeds, it has certainly taken a snapshot
+	takesSnapshot    bool   // its first statement takes a snapshot, unless it fails at once
 	onlySavepoints   bool   // a ROLLBACK in its response is a ROLLBACK TO SAVEPOINT
 	readsAfterEnd    bool   // it may end the transaction, and then take a snapshot
 	leavesReader     bool   // see recordedTxn.portalsMayRead
@@ -33,7 +35,7 @@ func (s *session) describeFollowerBatch(b *batch, entryText string) followerBatc
 		unrecorded:       changesTxn && hasQuery && entryText == "",
 		changesModes:     s.txnStatus != wire.Idle && s.cycle.hasBind && !s.recordedTxn.tookSnapshot() && s.batchExecutes(b, mayChangeTxnModes),
 		computesSettings: class.Sets != "" && s.batchExecutes(b, func(c *route.Class) bool { return c.Reason != route.ReasonSetting && mayTakeSnapshot(c) }),
-		takesSnapshot:    !class.Multi && class.Kind == route.Write && mayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
+		takesSnapshot:    !s.recordedTxn.tookSnapshot() && mayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
 		onlySavepoints:   s.batchEndsOnlySavepoints(b),
 		readsAfterEnd:    s.batchMayReadAfterTxnEnds(b),
 		leavesReader:     s.batchMayLeaveReader(b),
@@ -65,11 +67,25 @@ func (s *session) recordFollowerBatch(done followerBatch) {
 		}
 	case c.failed || s.txnStatus != wire.InTx: // statements before the error may have made a savepoint
 		tr.incomplete = tr.incomplete || c.stmtCompleted && c.class.Multi
+		tr.hasSnapshot = tr.hasSnapshot || done.takesSnapshot && c.failedAfterSnapshot
 	default:
 		tr.recordBatch(s, done.entryText)
 		tr.incomplete, tr.hasSnapshot = tr.incomplete || done.unrecorded, tr.hasSnapshot || done.takesSnapshot
 	}
 	tr.portalsMayRead, tr.computesSettings = tr.portalsMayRead || done.leavesReader, tr.computesSettings || done.computesSettings
+}
+
+// followsSnapshot reports whether a query that fails with this SQLSTATE has taken its snapshot. It has not if
+// the error may come from decoding the message or from the grammar.
+func followsSnapshot(code string) bool {
+	switch code {
+	case sqlstate.ReadOnlyTransaction, sqlstate.InsufficientPrivilege, sqlstate.UndefinedFunction, sqlstate.UndefinedTable,
+		sqlstate.UndefinedObject, sqlstate.LockNotAvailable, sqlstate.QueryCanceled,
+		"21000", "22003", "22007", "22008", "22012", "22P02", // more than one row; invalid numbers, times and other values
+		"3F000", "42702", "42703", "42804": // an unknown schema; an ambiguous or unknown column; mismatched types
+		return true
+	}
+	return strings.HasPrefix(code, "P0") // PL/pgSQL
 }
 
 // batchEndsOnlySavepoints reports whether the batch has savepoint commands, and no other that may end its
@@ -87,13 +103,13 @@ func (s *session) batchEndsOnlySavepoints(b *batch) (found bool) {
 	return found
 }
 
-// batchMayLeaveReader reports whether the batch may leave a cursor or portal that calls a VOLATILE function, which
-// takes a snapshot at each call. Such a function can also open a cursor.
+// batchMayLeaveReader reports whether the batch may leave a cursor or portal in which a VOLATILE function reads a
+// table, with a new snapshot at each call. Such a function can also open a cursor.
 //
 // Other fetches must not wait for the follower: an open portal can block its replay with a buffer pin.
 func (s *session) batchMayLeaveReader(b *batch) bool {
-	return b.class.RunsUserCode() && s.batchExecutes(b, func(c *route.Class) bool {
-		return c.RunsUserCode() && !isReadKind(c.Kind) && !c.SetsOnly && c.Reason != route.ReasonCursor
+	return b.class.RunsUserCode() && !b.class.Footprint.Known && s.batchExecutes(b, func(c *route.Class) bool {
+		return c.RunsUserCode() && !c.Footprint.Known && !isReadKind(c.Kind) && !c.SetsOnly && c.Reason != route.ReasonCursor
 	})
 }
 

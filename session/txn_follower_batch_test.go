@@ -1,6 +1,7 @@
 package session_test
 
 import (
+	"encoding/binary"
 	"slices"
 	"strings"
 	"testing"
@@ -44,6 +45,25 @@ func stopReplayFor(t *testing.T, follower *pgcluster.Node, d time.Duration) (res
 	}
 }
 
+// setsTenant returns a request that passes a parameter to set_config, in the given portal.
+func setsTenant(portal string) turn {
+	return messageTurn(parse("", "select set_config('app.t', $1, true)"),
+		&pgproto3.Bind{DestinationPortal: portal, Parameters: [][]byte{[]byte("a")}}, execute(portal, 0), sync)
+}
+
+// readLargeObject returns the calls of lo_open, loread and lo_close with which libpq and JDBC read a large object.
+func readLargeObject(oid uint32) []turn {
+	call := func(function uint32, args ...uint32) turn {
+		m := &pgproto3.FunctionCall{Function: function, ArgFormatCodes: []uint16{1}, ResultFormatCode: 1}
+		for _, arg := range args {
+			m.Arguments = append(m.Arguments, binary.BigEndian.AppendUint32(nil, arg))
+		}
+		return messageTurn(m)
+	}
+	const invRead = 0x40000
+	return []turn{call(952, oid, invRead), call(954, 0, 100), call(953, 0)}
+}
+
 // TestFollowerTxnMatchesLeader runs requests in a transaction on a follower, commits a change that the
 // follower replays late, and runs more requests. Each response must equal that of a direct connection,
 // and no other client may get the session's settings.
@@ -51,7 +71,11 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table changed as select 0 v; create table unchanged as select 7 v; create table written (v int);
 		create role boss superuser; create function changed() returns int language plpgsql as 'begin return (select v from changed); end';
-		create function opens(c refcursor) returns void language plpgsql as 'begin open c for select changed(); end'`,
+		create function opens(c refcursor) returns void language plpgsql as 'begin open c for select changed(); end';
+		create function same(int) returns int language plpgsql as 'begin return $1; end';
+		create function calls() returns int language plpgsql as 'begin return same(changed()); end';
+		create view calling as select calls(); select lo_from_bytea(4242, 'a');
+		create function blob() returns bytea language plpgsql as 'begin return loread(lo_open(4242, 262144), 9); end'`,
 		func(s *settings) { s.watch.Timeout = time.Minute })
 	follower, writer := c.Followers()[0], p.connect(t, "")
 	queries := func(sql ...string) (turns []turn) {
@@ -65,6 +89,8 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		read, first, write = "select v from changed", "table unchanged", "insert into written values (1)"
 		state              = "select current_user, current_setting('work_mem'), nullif(current_setting('app.t', true), ''), v from changed"
 		cursor             = "declare c cursor for table unchanged"
+		stays              = `set local search_path = "$user", public` // cannot be recorded
+		overwrite          = "select lo_put(4242, 0, (select v::text::bytea from changed))"
 	)
 	bound := func(sql string) turn { return messageTurn(parse("", sql), bind("p", ""), sync) }
 	runBound := []turn{messageTurn(execute("p", 0), sync)}
@@ -83,7 +109,7 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"COMMIT in an earlier portal", append(queries(beginRepeatable, first), bound("commit and chain"), runBound[0]), queries(read), ""},
 		{"read behind that portal", append(queries(beginRepeatable, first), bound("commit")), []turn{extended(wireBytes(execute("p", 0)), runExtended(read))}, ""},
 		{
-			"chain after SET TRANSACTION", queries(beginCommitted, `set local search_path = "$user", public`, "set transaction isolation level repeatable read", first, "commit and chain"),
+			"chain after SET TRANSACTION", queries(beginCommitted, stays, "set transaction isolation level repeatable read", first, "commit and chain"),
 			queries(read, "show transaction_isolation"), "",
 		},
 		{"COMMIT that is only prepared", append(queries(beginRepeatable, first), messageTurn(parse("", "commit and chain"), sync)), queries(read), ""},
@@ -102,12 +128,22 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"SET ROLE beside a cursor", queries(beginCommitted, cursor, "set role boss", "close c"), queries(state), ""},
 		{"several SETs beside a cursor", queries(beginCommitted, cursor, "set local work_mem = 777; set local app.t = 'a'", "close c"), queries(state), ""},
 
+		// The transaction moves with its parameter values.
+		{"set_config with a parameter", []turn{query(beginCommitted), setsTenant("")}, queries(state), ""},
+		{"set_config in a replaced portal", []turn{query(beginCommitted), setsTenant(""), extended(runExtended(first))}, queries(state), ""},
+		{"set_config in an open portal", []turn{query(beginCommitted), setsTenant("p")}, append(queries(state), messageTurn(describeMsg('P', "p"), sync)), ""},
+		{"set_config after CLOSE", []turn{query(beginCommitted), setsTenant("p"), query("close all")}, queries(state), ""},
+		{"set_config that is rolled back", []turn{query(beginCommitted), query("savepoint s"), setsTenant(""), query("rollback to s")}, queries(state), ""},
+
 		// The snapshot is kept.
 		{"set_config", queries(beginRepeatable, "select set_config('app.t', 'a', true)"), queries(read), ""},
 		{"set_config of a table", queries(beginRepeatable, "select set_config('app.t', (select v::text from changed), true)"), queries(state), ""},
 		{"failed read", queries(beginRepeatable, "savepoint s", "select v/0 from changed", "rollback to s"), queries(read), ""},
 
 		// The snapshot is taken later.
+		{"syntax error", queries(beginRepeatable, "savepoint s", "select from from", "rollback to s"), queries(read), ""},
+		{"failed SET", queries(beginRepeatable, stays, "savepoint s", "set missing = 1; "+read, "rollback to s"), queries(read), ""},
+		{"failed SHOW", append(queries(beginRepeatable, stays, "savepoint s"), extended(runExtended("show missing"), runExtended(read)), query("rollback to s")), queries(read), ""},
 		{"CLOSE", queries(beginRepeatable), queries("close all", read), ""},
 		{"CLOSE after a chain", queries(beginRepeatable, first, "commit and chain"), queries("close all", read), ""},
 		{"prepared COPY", append(queries(beginRepeatable), messageTurn(parse("", "copy changed to stdout"), sync)), queries(read), ""},
@@ -118,6 +154,11 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"function in a cursor", queries(beginCommitted, cursor, "declare d cursor for select changed()"), queries("fetch d"), ""},
 		{"function beside set_config", append(queries(beginCommitted, cursor), bound("select set_config('app.u', 'a', true), changed()")), runBound, ""},
 		{"function in a portal", append(queries(beginCommitted, cursor), bound("select changed()")), runBound, ""},
+		{"function in a function", queries(beginCommitted, cursor, "declare d cursor for select same(calls())"), queries("fetch d"), ""},
+		{"function in a view", queries(beginCommitted, cursor, "set local work_mem = 777; declare d cursor for table calling"), queries("fetch d"), ""},
+		{"function beside a table", queries(beginCommitted, cursor), queries("select same(v) from changed"), ""},
+		{"large object in a function", queries(beginCommitted, cursor, "declare d cursor for select blob()"), queries("fetch d"), overwrite},
+		{"large object", queries(beginCommitted, cursor), readLargeObject(4242), overwrite},
 
 		// A Parse reads the catalog.
 		{"new table", queries(beginCommitted, "select now() is null"), []turn{messageTurn(parse("", "table created"), sync)}, "create table created ()"},
@@ -273,28 +314,47 @@ func TestFollowerTxnDoesNotWaitWithoutReading(t *testing.T) {
 }
 
 // TestFetchDoesNotWaitForFollower fetches rows in steps, as drivers do with a fetch size, while the follower replays
-// nothing. The rows come from the portal's snapshot.
+// nothing. The rows come from the portal's snapshot. Some other requests need no replay either.
 func TestFetchDoesNotWaitForFollower(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table changed as select generate_series(1, 10) v;
-		create function same(int) returns int stable language plpgsql as 'begin return $1; end'`, func(s *settings) { s.watch.Timeout = time.Minute })
+		create function same(int) returns int stable language plpgsql as 'begin return $1; end';
+		create function counts() returns int stable language plpgsql as 'begin return (select count(*) from changed); end';
+		create function tenant() returns text language plpgsql as 'begin return current_setting(''app.t'', true); end';
+		create view of_tenant as select v, tenant() from changed; select lo_from_bytea(4242, 'a')`, func(s *settings) { s.watch.Timeout = time.Minute })
 	writer := p.connect(t, "")
 	opens := func(sql string) []byte { return wireBytes(parse("", sql), bind("p", ""), execute("p", 1), sync) }
 	const plain, calling = "table changed", "select same(v) from changed"
 	step := messageTurn(execute("p", 1), sync)
+	withPortal := func(more ...turn) []turn {
+		return append([]turn{query(beginCommitted), rawTurn(opens(plain))}, more...)
+	}
+	failsFirst := func(failing turn) []turn {
+		return []turn{query(beginRepeatable), query("savepoint s"), failing, query("rollback to s")}
+	}
 	for name, e := range map[string]struct {
 		before []turn
 		fetch  turn
 	}{
-		"portal":               {[]turn{query(beginCommitted), rawTurn(opens(plain))}, step},
-		"REPEATABLE READ":      {[]turn{query(beginRepeatable), rawTurn(opens(calling))}, step},
-		"STABLE function":      {[]turn{query(beginCommitted), rawTurn(opens(calling))}, step},
-		"BEGIN in the request": {[]turn{rawTurn(runExtended(beginCommitted), opens(calling))}, step},
-		"set_config":           {[]turn{query(beginCommitted), query("select set_config('app.t', same(1)::text, true)"), rawTurn(opens(plain))}, step},
-		"bound first":          {[]turn{query(beginCommitted), messageTurn(parse("", calling), bind("p", ""), sync)}, step},
-		"Describe between":     {[]turn{query(beginCommitted), rawTurn(opens(plain)), messageTurn(describeMsg('P', "p"), sync)}, step},
-		"cursor":               {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, query("fetch c")},
-		"prepared FETCH":       {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, rawTurn(runExtended("fetch c"), wireBytes(sync))},
+		"VOLATILE function":           {withPortal(query("declare c cursor for select v, tenant() from changed")), query("fetch c")},
+		"view with that function":     {withPortal(query("declare c cursor for table of_tenant")), query("fetch c")},
+		"call between fetches":        {withPortal(query("select tenant()")), step},
+		"the call itself":             {withPortal(), query("select tenant()")},
+		"several statements":          {[]turn{query(beginCommitted), query("declare c cursor for table changed"), query("select 1; select counts()")}, query("fetch c")},
+		"large object":                {withPortal(readLargeObject(4242)...), step},
+		"large-object call":           {withPortal(), readLargeObject(4242)[0]},
+		"set_config with a parameter": {[]turn{query(beginCommitted), setsTenant("")}, query(plain)},
+		"failed first query":          {failsFirst(query("select 1/0")), query(plain)},
+		"failed first Parse":          {failsFirst(rawTurn(runExtended("select missing"), wireBytes(sync))), query(plain)},
+		"portal":                      {[]turn{query(beginCommitted), rawTurn(opens(plain))}, step},
+		"REPEATABLE READ":             {[]turn{query(beginRepeatable), rawTurn(opens(calling))}, step},
+		"STABLE function":             {[]turn{query(beginCommitted), rawTurn(opens(calling))}, step},
+		"BEGIN in the request":        {[]turn{rawTurn(runExtended(beginCommitted), opens(calling))}, step},
+		"set_config":                  {[]turn{query(beginCommitted), query("select set_config('app.t', same(1)::text, true)"), rawTurn(opens(plain))}, step},
+		"bound first":                 {[]turn{query(beginCommitted), messageTurn(parse("", calling), bind("p", ""), sync)}, step},
+		"Describe between":            {[]turn{query(beginCommitted), rawTurn(opens(plain)), messageTurn(describeMsg('P', "p"), sync)}, step},
+		"cursor":                      {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, query("fetch c")},
+		"prepared FETCH":              {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, rawTurn(runExtended("fetch c"), wireBytes(sync))},
 	} {
 		var r *rawClient
 		eventually(t, name+" on the follower", func() bool {
@@ -308,7 +368,7 @@ func TestFetchDoesNotWaitForFollower(t *testing.T) {
 		resume := stopReplayFor(t, c.Followers()[0], time.Hour)
 		for range 3 {
 			mustExec(t, writer, "update changed set v = v + 1")
-			if got := strings.Join(r.exchange(e.fetch), "; "); !strings.Contains(got, "DataRow") {
+			if got := strings.Join(r.exchange(e.fetch), "; "); !strings.Contains(got, "DataRow") && !strings.Contains(got, "FunctionCallResponse") {
 				t.Errorf("%s: %s", name, got)
 				break
 			}

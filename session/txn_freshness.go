@@ -126,7 +126,7 @@ func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
 			switch st := &s.cycle.steps[i]; {
 			case st.typ == wire.Query:
 				text, _, _ := wire.CString(s.stepBody(st))
-				text, ok := s.syntax.mask(text)
+				text, ok := s.readingOf(isASCII(text)).maskForCatalog(text)
 				if !ok { // one may end the transaction, and another read
 					if yield(route.Class{}) {
 						yield(route.Class{})
@@ -134,7 +134,7 @@ func (s *session) executedClasses(b *batch) iter.Seq[route.Class] {
 					return
 				}
 				for part := range route.Statements(text, s.syntax.standardStrings) {
-					if !yield(route.Classify(part, s.syntax.standardStrings, nil)) {
+					if !yield(route.Classify(part, s.syntax.standardStrings, s.db.CatalogOrBuiltin())) {
 						return
 					}
 				}

@@ -250,10 +250,12 @@ func (s *session) rerunRecordedTxn(b *batch) (err error) {
 	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
 	for _, e := range tr.entries {
 		switch p := e.portal; {
-		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder):
+		case p != nil && p.bound != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder):
 			// Recreate a portal that ran to completion. The exception is the unnamed portal of a
 			// read, if the current batch replaces that portal anyway.
 			err = s.recreateAndExecutePortal(e)
+		case e.bound != nil:
+			s.txnStatus, err = s.queryTxnStatus(func() { s.queueBoundStatement(internalQueryName, e.bound) })
 		case e.text != "" && !(e.text == readPlaceholder && snapshot):
 			s.txnStatus, err = s.queryTxnStatus(func() {
 				s.prepareToRepeatStatement()
@@ -283,12 +285,15 @@ func (s *session) prepareToRepeatStatement() {
 	}
 }
 
+// queueBoundStatement queues a recorded statement, to run in the given portal.
+func (s *session) queueBoundStatement(portal string, b *boundStatement) {
+	s.prepareToRepeatStatement()
+	s.queueQueryInPortal(portal, b.stmt.bodyForReparse(s.serverConn.DatabaseOID), b.bindTail)
+}
+
 // recreateAndExecutePortal recreates a client's portal on the held connection and executes it.
 func (s *session) recreateAndExecutePortal(e recordedStatement) (err error) {
-	run := func() {
-		s.prepareToRepeatStatement()
-		s.queueQueryInPortal(e.portal.name, e.portal.stmt.bodyForReparse(s.serverConn.DatabaseOID), e.portal.bindTail)
-	}
+	run := func() { s.queueBoundStatement(e.portal.name, e.portal.bound) }
 	if e.text == readPlaceholder || e.text == "" { // a repeated read may fail, which must not abort the transaction
 		return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(run) })
 	}

@@ -17,12 +17,17 @@ import (
 // portal is a client's portal in a transaction that may move to the leader.
 type portal struct {
 	name      string
-	stmt      *statement // nil if the portal cannot be recreated
-	bindTail  []byte     // the Bind body after the portal and statement names
-	entryText string     // the SQL to record when the portal is executed, for recreating the transaction on another server
-	tooLong   bool       // the statement and parameters are too long to keep
-	started   bool       // executed at least once
-	completed bool       // executed to completion
+	bound     *boundStatement   // nil if the portal cannot be recreated
+	entry     recordedStatement // what to record when the portal is executed, for recreating the transaction on another server
+	tooLong   bool              // the statement and parameters are too long to keep
+	started   bool              // executed at least once
+	completed bool              // executed to completion
+}
+
+// boundStatement is a prepared statement with its parameter values.
+type boundStatement struct {
+	stmt     *statement
+	bindTail []byte // the Bind body after the portal and statement names
 }
 
 // linkMessagesToPortals links each Bind, Execute and Close message of the batch to the portal that
@@ -54,6 +59,7 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	name, rest, _ := wire.CString(bind)
 	_, rest, _ = wire.CString(rest)
 	p := &portal{name: string(name)}
+	p.entry.portal = p
 	if stmt == nil {
 		return p
 	}
@@ -62,13 +68,16 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	if stmt.textLen <= maxHeldBytes {
 		text = string(stmt.text())
 	}
-	if p.entryText = statementTextToRecord(&class, text); len(p.entryText) > entryOverhead {
-		p.entryText = unique.Make(p.entryText).Value() // a batch can bind the statement thousands of times
+	if p.entry.text = statementTextToRecord(&class, text); len(p.entry.text) > entryOverhead {
+		p.entry.text = unique.Make(p.entry.text).Value() // a batch can bind the statement thousands of times
 	}
 	// A portal outlives its statement, and must not keep a long one in memory. A cursor command cannot
 	// be repeated: the cursor may be closed, or would be reopened.
 	if p.tooLong = len(stmt.body)+len(rest) > maxHeldBytes; !p.tooLong && class.Reason != route.ReasonCursor {
-		p.stmt, p.bindTail = stmt, slices.Clone(rest)
+		p.bound = &boundStatement{stmt, slices.Clone(rest)}
+	}
+	if class.SetsOnly && !mayReadTables(&class) { // otherwise a repeat could set another value
+		p.entry.bound = p.bound
 	}
 	return p
 }
@@ -114,7 +123,7 @@ func (tr *recordedTxn) removePortal(name string) {
 func (tr *recordedTxn) recordPortals(s *session) {
 	if s.cycle.class.Frees&route.PinCursor != 0 { // the SQL command CLOSE can also close protocol-level portals
 		for _, p := range tr.portals {
-			p.stmt = nil
+			p.bound = nil
 		}
 	}
 	for i := range s.cycle.steps {
@@ -133,7 +142,7 @@ func (tr *recordedTxn) recordPortals(s *session) {
 			tr.removePortal(p.name)
 		default:
 			if !p.started {
-				tr.appendRecordedStatement(recordedStatement{text: p.entryText, portal: p})
+				tr.appendRecordedStatement(p.entry)
 			}
 			p.started, p.completed = true, !st.suspended
 		}
@@ -148,7 +157,7 @@ func (tr *recordedTxn) restorablePortals(replaced bool) (names string, lost bool
 	for _, p := range tr.portals {
 		switch {
 		case p.name == "":
-			lost = !replaced && (p.stmt != nil || p.tooLong) && !p.completed
+			lost = !replaced && (p.bound != nil || p.tooLong) && !p.completed
 		case p.isRestorable():
 			names += ",'" + p.name + "'"
 		}
@@ -158,7 +167,7 @@ func (tr *recordedTxn) restorablePortals(replaced bool) (names string, lost bool
 
 // isRestorable reports whether a named portal can be recreated on another server.
 func (p *portal) isRestorable() bool {
-	return p.stmt != nil && p.completed && strings.Trim(p.name, safeNameChars) == ""
+	return p.bound != nil && p.completed && strings.Trim(p.name, safeNameChars) == ""
 }
 
 const safeNameChars = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-."

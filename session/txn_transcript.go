@@ -61,8 +61,9 @@ const (
 // recordedStatement is one recorded statement, to be run again if the transaction is recreated on
 // another server.
 type recordedStatement struct {
-	text   string  // the SQL to run again; readPlaceholder for a read; empty if the entry exists only to recreate its portal
-	portal *portal // the portal that ran the statement, if it is still open
+	text   string          // the SQL to run again; readPlaceholder for a read; empty if the entry exists only to recreate its portal
+	bound  *boundStatement // if set, it is run in place of text, which may have parameters
+	portal *portal         // the portal that ran the statement, if it is still open
 }
 
 // readPlaceholder is run in place of a transaction's earlier reads when the transaction is
@@ -102,7 +103,7 @@ func isRecordable(text string) bool { return len(text) <= maxHeldBytes && !strin
 func (tr *recordedTxn) appendRecordedStatement(e recordedStatement) {
 	switch {
 	case e.text == readPlaceholder && e.portal == nil && tr.countReads() > 0:
-	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && !isRecordable(e.text):
+	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && e.bound == nil && !isRecordable(e.text):
 		tr.incomplete = true
 	default:
 		tr.entries = append(tr.entries, e)
