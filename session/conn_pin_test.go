@@ -142,11 +142,11 @@ func TestFunctionCallThatLocks(t *testing.T) {
 	call := func(oid byte) turn { // pg_advisory_lock(int8) is 2880, pg_advisory_unlock(int8) is 2884
 		return rawTurn([]byte{'F', 0, 0, 0, 28, 0, 0, 11, oid, 0, 1, 0, 1, 0, 1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1})
 	}
-	one.expect(call(0x40), "FunctionCallResponse", "ReadyForQuery I")
+	one.expect(call(0x40), `FunctionCallResponse ""`, "ReadyForQuery I")
 	if got := one.showVariable("pinned"); got != "advisory lock" {
 		t.Errorf("pinned by %q", got)
 	}
-	one.expect(call(0x44), "FunctionCallResponse", "ReadyForQuery I")
+	one.expect(call(0x44), `FunctionCallResponse "\x01"`, "ReadyForQuery I")
 	two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 

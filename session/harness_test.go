@@ -385,6 +385,8 @@ func formatMessage(msg pgproto3.BackendMessage) string {
 			}
 		}
 		return line
+	case *pgproto3.FunctionCallResponse:
+		return fmt.Sprintf("FunctionCallResponse %q", m.Result)
 	case *pgproto3.NoticeResponse:
 		return "NoticeResponse " + m.Message
 	case *pgproto3.NotificationResponse:

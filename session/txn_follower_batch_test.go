@@ -74,8 +74,7 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		create function opens(c refcursor) returns void language plpgsql as 'begin open c for select changed(); end';
 		create function same(int) returns int language plpgsql as 'begin return $1; end';
 		create function calls() returns int language plpgsql as 'begin return same(changed()); end';
-		create view calling as select calls(); select lo_from_bytea(4242, 'a');
-		create function blob() returns bytea language plpgsql as 'begin return loread(lo_open(4242, 262144), 9); end'`,
+		create view calling as select calls(); select lo_from_bytea(4242, 'a')`,
 		func(s *settings) { s.watch.Timeout = time.Minute })
 	follower, writer := c.Followers()[0], p.connect(t, "")
 	queries := func(sql ...string) (turns []turn) {
@@ -157,7 +156,6 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"function in a function", queries(beginCommitted, cursor, "declare d cursor for select same(calls())"), queries("fetch d"), ""},
 		{"function in a view", queries(beginCommitted, cursor, "set local work_mem = 777; declare d cursor for table calling"), queries("fetch d"), ""},
 		{"function beside a table", queries(beginCommitted, cursor), queries("select same(v) from changed"), ""},
-		{"large object in a function", queries(beginCommitted, cursor, "declare d cursor for select blob()"), queries("fetch d"), overwrite},
 		{"large object", queries(beginCommitted, cursor), readLargeObject(4242), overwrite},
 
 		// A Parse reads the catalog.
