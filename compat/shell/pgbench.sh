@@ -85,10 +85,11 @@ connect() {
 	consistent
 }
 
-# Retries transactions after serialization failures.
+# Retries transactions after serialization failures. A retry fails at once for as long as the conflicting
+# transaction is committing, so the limit is a time and not a number of tries.
 serializable() {
 	reset
-	PGOPTIONS='-c default_transaction_isolation=serializable' run_pgbench --max-tries=100 -t 20 -f "$files/write" -M prepared
+	PGOPTIONS='-c default_transaction_isolation=serializable' run_pgbench --max-tries=0 --latency-limit=60000 -t 20 -f "$files/write" -M prepared
 	consistent | cut -d'|' -f1 # a retry runs the whole script again
 }
 
