@@ -191,7 +191,7 @@ var conversations = map[string][]turn{
 		query("drop table written"),
 	},
 	"function call": {
-		messageTurn(&pgproto3.FunctionCall{Function: 1598, ArgFormatCodes: nil, Arguments: nil, ResultFormatCode: 1}).readUntil("ReadyForQuery"),
+		messageTurn(&pgproto3.FunctionCall{Function: 1610, ResultFormatCode: 1}).readUntil("ReadyForQuery"), // pi()
 		messageTurn(&pgproto3.FunctionCall{Function: 0, ResultFormatCode: 0}),
 	},
 	"large": {
