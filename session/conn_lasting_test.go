@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
@@ -150,4 +151,20 @@ func TestLastingStateDoesNotReachTheNextClient(t *testing.T) {
 	if keepsConn(first, next, func() { first.mustRun("SELECT run($$LOAD 'auto_explain'$$)") }) {
 		t.Error("a connection with a loaded library is reused")
 	}
+}
+
+// TestRepeatedSeedDoesNotReachTheNextClient sets the seed on a follower, in a transaction that then moves to the leader.
+func TestRepeatedSeedDoesNotReachTheNextClient(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { withOneConnection(s); s.watch.Timeout = time.Minute })
+	direct, first, next := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
+	direct.mustRun("select setseed(0.5)")
+	seeded := "/* lsnproxy: consistency=leader */ select random() = " + direct.firstRow("select random()")
+	beginWithParameterOnFollower(t, p, first, messageTurn(parse("", "select set_config('seed', $1, true)"), bind("", "", "0.5"), execute("", 0), sync))
+	defer stopReplayFor(t, c.Followers()[0], time.Hour)()
+	direct.mustRun("update changed set v = 1")
+	first.expectRow("table changed", "1")
+	first.mustRun("commit")
+	_ = first.conn.Close()
+	next.expectRow(seeded, "f")
 }

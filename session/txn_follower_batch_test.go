@@ -239,6 +239,49 @@ func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
 	}
 }
 
+// TestTxnWithParameterDoesNotWaitForLeader reads on a lagging follower after set_config with a parameter, while reads
+// that may belong to the same thread hold their whole share of the leader's pool.
+func TestTxnWithParameterDoesNotWaitForLeader(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	writer, r, holder := p.connect(t, ""), p.dialRaw(t, nil), p.dialRaw(t, nil)
+	beginWithParameterOnFollower(t, p, r, setsTenant(""))
+	pgtest.Must(t, c.Followers()[0].SetApplyDelay(t.Context(), time.Hour))
+	mustExec(t, writer, "update changed set v = 1")
+	holder.mustRun(beginRepeatable, "table changed")
+	defer stopReplayFor(t, c.Followers()[0], time.Second)()
+	r.expectRow("table changed", "1")
+	if !p.holdsFollowerConn(t) {
+		t.Error("the transaction has left its follower")
+	}
+}
+
+// TestComputedSettingKeepsItsValue lets the follower lag behind a transaction whose set_config would give
+// another value if it were repeated on the leader.
+func TestComputedSettingKeepsItsValue(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
+	writer, r := p.connect(t, ""), p.dialRaw(t, nil)
+	for _, value := range []string{"$1 || now()", "$1::timestamptz::text"} {
+		beginWithParameterOnFollower(t, p, r, messageTurn(parse("", "select set_config('app.t', "+value+", true)"), bind("", "", "now"), execute("", 0), sync))
+		want := r.firstRow("show app.t")
+		resume := stopReplayFor(t, c.Followers()[0], 500*time.Millisecond)
+		mustExec(t, writer, "update changed set v = v + 1")
+		r.expectRow("select current_setting('app.t') from changed", want)
+		resume()
+	}
+}
+
+// beginWithParameterOnFollower begins a READ COMMITTED transaction whose first request runs on a follower.
+func beginWithParameterOnFollower(t *testing.T, p *proxy, r *rawClient, first turn) {
+	t.Helper()
+	eventually(t, "a transaction on the follower", func() bool {
+		r.mustRun("rollback", beginCommitted)
+		r.exchange(first)
+		return p.holdsFollowerConn(t)
+	})
+}
+
 // TestParseLosesLastLeaderConn lets a read and a Parse of one thread leave their lagging follower at the same
 // time, when the leader has a connection for only one of them.
 func TestParseLosesLastLeaderConn(t *testing.T) {

@@ -113,7 +113,8 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 		return false, nil
 	}
 	if needed, err := s.txnHoldsSnapshot(); !needed || err != nil {
-		return err == nil, err
+		// Row-level security gives each transaction of an application a parameter, and one thread may hold many.
+		return err == nil && (!s.recordedTxn.hasParameters() || s.needsOrReservesLeaderConn(b)), err
 	}
 	// Nothing can use the snapshot if the batch begins by ending the transaction.
 	text, class, err := s.leadingCommitOrRollback()
@@ -123,7 +124,12 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 // mayMoveToEndTxn reports whether a batch that ends its transaction may take it to the leader first. That must
 // not commit a setting with another value, nor wait for a connection unless the rest of the batch needs one.
 func (s *session) mayMoveToEndTxn(b *batch) bool {
-	return !s.recordedTxn.computesSettings && (s.batchExecutes(b, failsOnFollower) || s.reserveLeaderConn())
+	return !s.recordedTxn.computesSettings && s.needsOrReservesLeaderConn(b)
+}
+
+// needsOrReservesLeaderConn reports whether the batch must wait for a leader connection, or gets one without waiting.
+func (s *session) needsOrReservesLeaderConn(b *batch) bool {
+	return s.batchExecutes(b, failsOnFollower) || s.reserveLeaderConn()
 }
 
 // failsOnFollower reports whether a statement of this class is known to need the leader, or is unknown.
@@ -171,10 +177,13 @@ var errStateOnFollower = &wire.Error{
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
 // an error the transaction is failed.
 func (s *session) moveTxnToLeader(b *batch) error {
+	ranUserCode := s.serverConn != nil && s.serverConn.RanUserCode
 	s.rollBackAndReleaseConn()
 	err := s.beginTxnOnLeader(b)
 	if err != nil {
 		s.txnLost, s.txnStatus = true, wire.Failed
+	} else if ranUserCode { // the repeated statements may have run it again
+		s.serverConn.RanUserCode = true
 	}
 	return err
 }

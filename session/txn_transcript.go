@@ -1,6 +1,7 @@
 package session
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
@@ -62,7 +63,7 @@ const (
 // another server.
 type recordedStatement struct {
 	text   string          // the SQL to run again; readPlaceholder for a read; empty if the entry exists only to recreate its portal
-	bound  *boundStatement // if set, it is run in place of text, which may have parameters
+	bound  *boundStatement // if set, it is run in place of text, which has parameters
 	portal *portal         // the portal that ran the statement, if it is still open
 }
 
@@ -118,6 +119,11 @@ func (tr *recordedTxn) countReads() (n int) {
 		}
 	}
 	return n
+}
+
+// hasParameters reports whether a statement was recorded with parameter values.
+func (tr *recordedTxn) hasParameters() bool {
+	return slices.ContainsFunc(tr.entries, func(e recordedStatement) bool { return e.bound != nil })
 }
 
 // tookSnapshot reports whether the transaction has certainly taken a snapshot.

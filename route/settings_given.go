@@ -1,0 +1,44 @@
+package route
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
+)
+
+// givenValueWords lists the words that SetsOnlyGivenValues accepts. It has no type whose input depends on
+// the time, as 'now' does.
+var givenValueWords = strings.Fields(`select pg_catalog set_config true false null cast as
+	text varchar bool boolean int integer bigint uuid`)
+
+// maxGivenValuesText bounds the work of SetsOnlyGivenValues, which may be called for every Bind of a statement.
+const maxGivenValuesText = 1 << 10
+
+// SetsOnlyGivenValues reports whether a query only passes parameters and literals to set_config, and so sets
+// the same values whenever it runs with the same parameters.
+func SetsOnlyGivenValues(sql []byte, conforming bool) bool {
+	if len(sql) > maxGivenValuesText {
+		return false
+	}
+	l, depth, afterAs := lex.Lexer{Src: sql, Conforming: conforming}, 0, false
+	var buf [16]byte
+	for t := l.Next(); t.Kind != lex.TEnd; t = l.Next() {
+		switch t.Kind {
+		case lex.TParam, lex.TString, lex.TNumber, lex.TCast, lex.TComma, lex.TDot, lex.TSemicolon:
+		case lex.TOpen:
+			depth++
+		case lex.TClose:
+			depth--
+		case lex.TWord, lex.TQuoted:
+			isAlias := afterAs && depth == 0
+			if !isAlias && !slices.Contains(givenValueWords, string(lex.AppendFoldedIdentifier(buf[:0], sql[t.From:t.To]))) {
+				return false
+			}
+		default:
+			return false
+		}
+		afterAs = t.Word == lex.WAs
+	}
+	return true
+}
