@@ -292,7 +292,7 @@ func (b *catalogBuilder) mergeEffectWithReason(table map[string]effect, name str
 // addWriteEffect records side effects on the session that a write to the relation can have, for
 // example through a trigger.
 func (b *catalogBuilder) addWriteEffect(relation string, e effect) {
-	e.reason, e.timed, e.unreplicated, e.hiddenReads = ReasonRead, false, false, false // clear the fields that matter only for routing reads
+	e.reason, e.timed, e.unreplicated, e.hiddenReads, e.locks = ReasonRead, false, false, false, false // clear the fields that matter only for routing reads
 	if e != noEffect {
 		b.mergeEffect(b.writeEffects, relation, e)
 	}

@@ -30,7 +30,7 @@ func (k Kind) String() string {
 type Reason uint8
 
 // The reasons for a statement's classification. For a statement that runs on the leader, the reason
-// names the first construct that is not provably a read.
+// names the first construct that is not provably a read, or the one after it if that is set_config.
 const (
 	ReasonUnreadable      Reason = iota // the statement is invalid or could not be parsed
 	ReasonRead                          // the statement only reads
@@ -241,6 +241,9 @@ type Class struct {
 	// Unreplicated means that the statement may read a sequence or an unlogged table, whose content
 	// on a follower differs from the leader's.
 	Unreplicated bool
+	// Locks means that the statement is LOCK, or may take or release an advisory lock. On a follower, such a
+	// lock does not exclude the leader's clients.
+	Locks bool
 	// Ends means that the text has several statements, one of which may end the transaction. See
 	// MayEndTransaction.
 	Ends bool

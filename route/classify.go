@@ -263,7 +263,7 @@ func (w *sqlClassifier) readCommand() {
 	case lex.WDo:
 		w.readDo()
 	case lex.WLock:
-		w.class.Bare = true
+		w.class.Bare, w.class.Locks = true, true
 		w.markNotRead(ReasonLocking)
 	case lex.WCall: // the procedure's effects come from the catalog
 		w.markNotRead(ReasonUtility)

@@ -35,6 +35,7 @@ type effect struct {
 	dynamic      bool // may run SQL that is computed at run time
 	temporary    bool // may create a temporary object
 	unreplicated bool // may read a sequence or an unlogged table
+	locks        bool // may take or release an advisory lock
 	hiddenReads  bool // may read tables that the statement does not name
 	writeNextval bool // a write to the relation may call nextval
 	constants    bool // may change one of ConstantSettings for the transaction
@@ -82,6 +83,7 @@ func (e effect) merge(o effect) effect {
 	e.dynamic = e.dynamic || o.dynamic
 	e.temporary = e.temporary || o.temporary
 	e.unreplicated = e.unreplicated || o.unreplicated
+	e.locks = e.locks || o.locks
 	e.hiddenReads = e.hiddenReads || o.hiddenReads
 	e.constants = e.constants || o.constants
 	if e.manySettings = e.manySettings || o.manySettings; !e.manySettings {
@@ -167,10 +169,10 @@ var specialFunctions = newEffectTable(map[effect]string{
 	{reason: ReasonRead, arg: argSetting}:       `current_setting`,
 
 	// Advisory locks are taken on one server.
-	{reason: ReasonLocking, frees: PinLock}: `pg_advisory_unlock pg_advisory_unlock_shared pg_advisory_unlock_all`,
-	{reason: ReasonLocking}: `pg_advisory_xact_lock pg_advisory_xact_lock_shared pg_try_advisory_xact_lock
+	{reason: ReasonLocking, locks: true, frees: PinLock}: `pg_advisory_unlock pg_advisory_unlock_shared pg_advisory_unlock_all`,
+	{reason: ReasonLocking, locks: true}: `pg_advisory_xact_lock pg_advisory_xact_lock_shared pg_try_advisory_xact_lock
 		pg_try_advisory_xact_lock_shared`,
-	{reason: ReasonLocking, pin: PinLock}: `pg_advisory_lock pg_advisory_lock_shared
+	{reason: ReasonLocking, locks: true, pin: PinLock}: `pg_advisory_lock pg_advisory_lock_shared
 		pg_try_advisory_lock pg_try_advisory_lock_shared`,
 
 	// These run queries or read relations that are named in their arguments, which their volatility

@@ -24,6 +24,7 @@ func Join(a, b Class) Class {
 		Currval:  a.Currval || b.Currval,
 		Timed:    a.Timed || b.Timed,
 		Nextval:  a.Nextval || b.Nextval,
+		Locks:    a.Locks || b.Locks,
 
 		UserCode:     a.RunsUserCode() || b.RunsUserCode(),
 		Lasting:      a.Lasting || b.Lasting,

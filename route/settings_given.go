@@ -3,6 +3,7 @@ package route
 import (
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
@@ -17,11 +18,12 @@ const maxGivenValuesText = 1 << 10
 
 // SetsOnlyGivenValues reports whether a query only passes parameters and literals to set_config, and so sets
 // the same values whenever it runs with the same parameters.
-func SetsOnlyGivenValues(sql []byte, conforming bool) bool {
-	if len(sql) > maxGivenValuesText {
+func SetsOnlyGivenValues(sql []byte) bool {
+	// The meaning of a backslash or a non-ASCII byte depends on settings.
+	if len(sql) > maxGivenValuesText || slices.ContainsFunc(sql, func(c byte) bool { return c == '\\' || c >= utf8.RuneSelf }) {
 		return false
 	}
-	l, depth, afterAs := lex.Lexer{Src: sql, Conforming: conforming}, 0, false
+	l, depth, afterAs := lex.Lexer{Src: sql, Conforming: true}, 0, false
 	var buf [16]byte
 	for t := l.Next(); t.Kind != lex.TEnd; t = l.Next() {
 		switch t.Kind {

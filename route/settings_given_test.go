@@ -16,10 +16,12 @@ func TestSetsOnlyGivenValues(t *testing.T) {
 		"select set_config('app.t', cast($1 as date)::text, true)":                              false,
 		`select set_config('app.t', "now"()::text, $1)`:                                         false,
 		"select set_config('app.t', v, true) from unnest($1::text[]) v":                         false,
+		`select set_config('app.t', 'a\b', $1)`:                                                 false,
+		"select set_config('app.t', 'é', $1)":                                                   false,
 		"select set_config('app.t', $1, true) '":                                                false,
 		"select set_config('app.t', $1, true)" + strings.Repeat(" ", maxGivenValuesText):        false,
 	} {
-		if got := SetsOnlyGivenValues([]byte(sql), true); got != want {
+		if got := SetsOnlyGivenValues([]byte(sql)); got != want {
 			t.Errorf("%s: %t", sql, got)
 		}
 	}

@@ -127,11 +127,12 @@ func (w *sqlClassifier) markNotReadAt(t lex.Token, r Reason) {
 	default:
 		w.onlyQueries = false
 	}
+	replacesSetConfig := w.class.SetsOnly && r != w.class.Reason // which alone does not need the leader
 	w.class.SetsOnly = false
 	if w.obstacles != nil {
 		w.recordFollowerReadBlocker(t, r)
 	}
-	if w.class.Reason == ReasonRead {
+	if w.class.Reason == ReasonRead || replacesSetConfig {
 		w.class.Reason, w.class.At = r, int(t.From)
 	}
 }

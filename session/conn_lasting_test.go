@@ -160,7 +160,7 @@ func TestRepeatedSeedDoesNotReachTheNextClient(t *testing.T) {
 	direct, first, next := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
 	direct.mustRun("select setseed(0.5)")
 	seeded := "/* lsnproxy: consistency=leader */ select random() = " + direct.firstRow("select random()")
-	beginWithParameterOnFollower(t, p, first, messageTurn(parse("", "select set_config('seed', $1, true)"), bind("", "", "0.5"), execute("", 0), sync))
+	startTxnOnFollower(t, p, first, messageTurn(parse("", "select set_config('seed', $1, true)"), bind("", "", "0.5"), execute("", 0), sync))
 	defer stopReplayFor(t, c.Followers()[0], time.Hour)()
 	direct.mustRun("update changed set v = 1")
 	first.expectRow("table changed", "1")

@@ -31,7 +31,7 @@ type requestState struct {
 	placingStatement bool            // a node is being chosen for one statement, not for a whole transaction
 	mayWrite         bool            // the request may write, and has passed the check for paused writes
 	soleProxy        bool            // at consistency level auto, the node was chosen without querying the leader, because this is the only proxy
-	commandInPortal  bool            // a portal on the follower may hold a statement that is not a plain read, and has not run yet
+	commandInPortal  bool            // a portal on the follower may hold a statement that is not a query, and has not run yet
 	requestWasSplit  bool            // the client has a response to an earlier part of its current request
 	// the current transaction may have changed client_min_messages (write_sync_commit.go)
 	txnMaySuppressWarnings bool

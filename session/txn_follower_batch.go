@@ -114,9 +114,9 @@ func (s *session) batchMayLeaveReader(b *batch) bool {
 }
 
 // leavesCommandInPortal reports whether the finished batch may have bound, but not executed, a statement other than
-// a plain read.
+// a query. A query takes its snapshot at Bind, and cannot end the transaction.
 func (s *session) leavesCommandInPortal() bool {
 	return s.cycle.unexecutedPortals > 0 && slices.ContainsFunc(s.cycle.steps, func(st step) bool {
-		return st.typ == wire.Bind && st.stmt != nil && (!isReadKind(s.classifyStatement(st.stmt).Kind) || !route.IsQuery(st.stmt.text()))
+		return st.typ == wire.Bind && st.stmt != nil && !route.IsQuery(st.stmt.text())
 	})
 }

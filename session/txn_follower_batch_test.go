@@ -239,20 +239,67 @@ func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
 	}
 }
 
-// TestTxnWithParameterDoesNotWaitForLeader reads on a lagging follower after set_config with a parameter, while reads
-// that may belong to the same thread hold their whole share of the leader's pool.
-func TestTxnWithParameterDoesNotWaitForLeader(t *testing.T) {
+// TestTxnDoesNotWaitForReplayThatItBlocks reads in a transaction whose finished portal blocks the follower's replay, while
+// reads that may belong to the same thread hold their whole share of the leader's pool.
+func TestTxnDoesNotWaitForReplayThatItBlocks(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
-	writer, r, holder := p.connect(t, ""), p.dialRaw(t, nil), p.dialRaw(t, nil)
-	beginWithParameterOnFollower(t, p, r, setsTenant(""))
-	pgtest.Must(t, c.Followers()[0].SetApplyDelay(t.Context(), time.Hour))
-	mustExec(t, writer, "update changed set v = 1")
-	holder.mustRun(beginRepeatable, "table changed")
-	defer stopReplayFor(t, c.Followers()[0], time.Second)()
-	r.expectRow("table changed", "1")
-	if !p.holdsFollowerConn(t) {
-		t.Error("the transaction has left its follower")
+	c, p := startWithSchema(t, 1, `create table changed as select 0 v;
+		create function tenant() returns text language plpgsql as 'begin return current_setting(''app.t''); end'`,
+		func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	pgtest.Must(t, c.Followers()[0].Set(t.Context(), "hot_standby_feedback", "off"))
+	writer, follower := p.connect(t, ""), dialRaw(t, c.Followers()[0].Addr(), nil)
+	r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	for _, e := range []struct {
+		first turn
+		value string
+	}{{setsTenant(""), "tenant()"}, {setsTenant(""), "current_setting('app.t')"}, {query("set local app.t = 'a'"), "current_setting('app.t')"}} {
+		startTxnOnFollower(t, p, r, e.first)
+		r.exchange(rawTurn(runExtended("table changed"), wireBytes(sync)))
+		eventually(t, "the replay is blocked", func() bool {
+			mustExec(t, writer, "update changed set v = v + 1", "vacuum changed")
+			return follower.firstRow("select count(*) from pg_stat_activity where wait_event = 'RecoveryConflictSnapshot'") == "1"
+		})
+		mustExec(t, writer, "update changed set v = v + 1")
+		holder.mustRun(beginRepeatable)
+		want := holder.firstRow("table changed")
+		r.expectRow("select "+e.value+" || v from changed", "a"+want)
+		r.mustRun("commit")
+		holder.mustRun("commit")
+	}
+}
+
+// TestLockOrSequenceBehindAnotherConstruct checks that a statement does not take a lock or read a sequence on a
+// follower, whatever comes first in its text.
+func TestLockOrSequenceBehindAnotherConstruct(t *testing.T) {
+	t.Parallel()
+	const lock, set = "pg_try_advisory_xact_lock(7)", "set_config('lock_timeout', '1s', true)"
+	c, p := startWithSchema(t, 1, `create table unchanged (); create sequence s; select nextval('s'); select nextval('s');
+		create function locks() returns bool language plpgsql as 'begin return `+lock+`; end';
+		create view locking as select locks();
+		create function sets_and_reads() returns text stable language sql as $$select `+set+` || last_value from s$$`, nil)
+	r, direct := p.dialRaw(t, nil), dialRaw(t, c.Leader().Addr(), nil)
+	dialRaw(t, c.Leader().Addr(), nil).mustRun("select pg_advisory_lock(7)")
+	for sql, code := range map[string]string{
+		"select " + set + ", " + lock:             "25006",
+		"select " + set + ", locks()":             "25006",
+		"select locks()":                          "25006",
+		"table locking":                           "25006",
+		"savepoint a; select " + lock:             "25006",
+		"do 'begin perform " + lock + "; end'":    "25006",
+		"select " + set + ", last_value from s":   "0A000",
+		"select sets_and_reads()":                 "0A000",
+		"select " + set + ", pg_is_in_recovery()": "",
+	} {
+		direct.mustRun("rollback", beginCommitted)
+		startTxnOnFollower(t, p, r, query("select now()"))
+		r.expect(query(sql), direct.exchange(query(sql))...)
+		if code == "" {
+			continue
+		}
+		startTxnOnFollower(t, p, r, query("declare c cursor for table unchanged"))
+		if got := r.exchange(query(sql)); !strings.HasPrefix(got[0], "ErrorResponse "+code) {
+			t.Errorf("%s, beside a cursor: %q, want %s", sql, got, code)
+		}
 	}
 }
 
@@ -263,7 +310,7 @@ func TestComputedSettingKeepsItsValue(t *testing.T) {
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
 	writer, r := p.connect(t, ""), p.dialRaw(t, nil)
 	for _, value := range []string{"$1 || now()", "$1::timestamptz::text"} {
-		beginWithParameterOnFollower(t, p, r, messageTurn(parse("", "select set_config('app.t', "+value+", true)"), bind("", "", "now"), execute("", 0), sync))
+		startTxnOnFollower(t, p, r, messageTurn(parse("", "select set_config('app.t', "+value+", true)"), bind("", "", "now"), execute("", 0), sync))
 		want := r.firstRow("show app.t")
 		resume := stopReplayFor(t, c.Followers()[0], 500*time.Millisecond)
 		mustExec(t, writer, "update changed set v = v + 1")
@@ -272,8 +319,8 @@ func TestComputedSettingKeepsItsValue(t *testing.T) {
 	}
 }
 
-// beginWithParameterOnFollower begins a READ COMMITTED transaction whose first request runs on a follower.
-func beginWithParameterOnFollower(t *testing.T, p *proxy, r *rawClient, first turn) {
+// startTxnOnFollower begins a READ COMMITTED transaction whose first request runs on a follower.
+func startTxnOnFollower(t *testing.T, p *proxy, r *rawClient, first turn) {
 	t.Helper()
 	eventually(t, "a transaction on the follower", func() bool {
 		r.mustRun("rollback", beginCommitted)
@@ -377,25 +424,30 @@ func TestFetchDoesNotWaitForFollower(t *testing.T) {
 		before []turn
 		fetch  turn
 	}{
-		"VOLATILE function":           {withPortal(query("declare c cursor for select v, tenant() from changed")), query("fetch c")},
-		"view with that function":     {withPortal(query("declare c cursor for table of_tenant")), query("fetch c")},
-		"call between fetches":        {withPortal(query("select tenant()")), step},
-		"the call itself":             {withPortal(), query("select tenant()")},
-		"several statements":          {[]turn{query(beginCommitted), query("declare c cursor for table changed"), query("select 1; select counts()")}, query("fetch c")},
-		"large object":                {withPortal(readLargeObject(4242)...), step},
-		"large-object call":           {withPortal(), readLargeObject(4242)[0]},
-		"set_config with a parameter": {[]turn{query(beginCommitted), setsTenant("")}, query(plain)},
-		"failed first query":          {failsFirst(query("select 1/0")), query(plain)},
-		"failed first Parse":          {failsFirst(rawTurn(runExtended("select missing"), wireBytes(sync))), query(plain)},
-		"portal":                      {[]turn{query(beginCommitted), rawTurn(opens(plain))}, step},
-		"REPEATABLE READ":             {[]turn{query(beginRepeatable), rawTurn(opens(calling))}, step},
-		"STABLE function":             {[]turn{query(beginCommitted), rawTurn(opens(calling))}, step},
-		"BEGIN in the request":        {[]turn{rawTurn(runExtended(beginCommitted), opens(calling))}, step},
-		"set_config":                  {[]turn{query(beginCommitted), query("select set_config('app.t', same(1)::text, true)"), rawTurn(opens(plain))}, step},
-		"bound first":                 {[]turn{query(beginCommitted), messageTurn(parse("", calling), bind("p", ""), sync)}, step},
-		"Describe between":            {[]turn{query(beginCommitted), rawTurn(opens(plain)), messageTurn(describeMsg('P', "p"), sync)}, step},
-		"cursor":                      {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, query("fetch c")},
-		"prepared FETCH":              {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, rawTurn(runExtended("fetch c"), wireBytes(sync))},
+		"VOLATILE function":             {withPortal(query("declare c cursor for select v, tenant() from changed")), query("fetch c")},
+		"view with that function":       {withPortal(query("declare c cursor for table of_tenant")), query("fetch c")},
+		"call between fetches":          {withPortal(query("select tenant()")), step},
+		"the call itself":               {withPortal(), query("select tenant()")},
+		"several statements":            {[]turn{query(beginCommitted), query("declare c cursor for table changed"), query("select 1; select counts()")}, query("fetch c")},
+		"large object":                  {withPortal(readLargeObject(4242)...), step},
+		"large-object call":             {withPortal(), readLargeObject(4242)[0]},
+		"set_config with a parameter":   {[]turn{query(beginCommitted), setsTenant("")}, query(plain)},
+		"failed first query":            {failsFirst(query("select 1/0")), query(plain)},
+		"failed first Parse":            {failsFirst(rawTurn(runExtended("select missing"), wireBytes(sync))), query(plain)},
+		"portal":                        {[]turn{query(beginCommitted), rawTurn(opens(plain))}, step},
+		"REPEATABLE READ":               {[]turn{query(beginRepeatable), rawTurn(opens(calling))}, step},
+		"STABLE function":               {[]turn{query(beginCommitted), rawTurn(opens(calling))}, step},
+		"BEGIN in the request":          {[]turn{rawTurn(runExtended(beginCommitted), opens(calling))}, step},
+		"set_config":                    {[]turn{query(beginCommitted), query("select set_config('app.t', same(1)::text, true)"), rawTurn(opens(plain))}, step},
+		"bound first":                   {[]turn{query(beginCommitted), messageTurn(parse("", calling), bind("p", ""), sync)}, step},
+		"VOLATILE function bound first": {withPortal(messageTurn(parse("", "select v, tenant() from changed"), bind("q", ""), sync)), step},
+		"query beside that portal": {
+			[]turn{query(beginRepeatable), query(plain), messageTurn(parse("", "select v, tenant() from changed"), bind("q", ""), sync)},
+			messageTurn(parse("", plain), bind("", ""), execute("", 1), sync),
+		},
+		"Describe between": {[]turn{query(beginCommitted), rawTurn(opens(plain)), messageTurn(describeMsg('P', "p"), sync)}, step},
+		"cursor":           {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, query("fetch c")},
+		"prepared FETCH":   {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, rawTurn(runExtended("fetch c"), wireBytes(sync))},
 	} {
 		var r *rawClient
 		eventually(t, name+" on the follower", func() bool {

@@ -181,7 +181,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	if movable, err := s.canMoveTxn(b); err != nil {
 		return err
 	} else if movable && !s.moveWouldBlockClient(b) {
-		return s.moveTxnToLeaderForRead(b)
+		return s.moveTxnForRead(b)
 	}
 	return s.awaitCurrentTxnFollower()
 }
@@ -195,9 +195,15 @@ func (s *session) moveWouldBlockClient(b *batch) bool {
 	return (s.onlyPrepares() || !s.batchMayTakeSnapshot(b)) && !s.reserveLeaderConn()
 }
 
-// moveTxnToLeaderForRead moves a transaction whose follower is too far behind.
-func (s *session) moveTxnToLeaderForRead(b *batch) error {
+// moveTxnForRead moves a transaction whose follower is too far behind. If the leader has no connection for it,
+// it begins again like a new transaction, on the first server that can serve it. It must not wait while it is
+// open on the follower, where it may be what blocks the replay.
+func (s *session) moveTxnForRead(b *batch) error {
 	s.briefUse = false // the transaction will hold the connection
+	if !s.reserveLeaderConn() {
+		s.clearTablesRead()
+		return s.moveTxn(b, s.beginTxnOnFollower)
+	}
 	return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
 }
 
@@ -272,7 +278,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	case !movable:
 		return errSnapshotOnFollower
 	}
-	return s.moveTxnToLeaderForRead(b)
+	return s.moveTxnForRead(b)
 }
 
 // hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its

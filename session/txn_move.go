@@ -18,10 +18,10 @@ import (
 // REPEATABLE READ transaction or of an open cursor cannot be transferred, so such a transaction
 // cannot move once it has read, except to end. After a move, now() returns a different value.
 //
-// A transaction also moves if a new token or consistency level requires newer data, and the
-// follower does not catch up in time. On a follower, the messages up to a Flush form a separate
-// batch. The proxy ends that batch with a Sync, which has no effect inside a transaction block, so
-// the later messages can still move to the leader.
+// A transaction also moves if it requires newer data, and the follower does not catch up in time
+// (moveTxnForRead). On a follower, the messages up to a Flush form a separate batch. The proxy ends
+// that batch with a Sync, which has no effect inside a transaction block, so the later messages can
+// still move to the leader.
 
 // moveTxnIfNeeded moves a transaction from its follower to the leader if the batch cannot run on
 // the follower. It returns the SQL to record, for a possible later move, if the batch succeeds on
@@ -46,7 +46,7 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 		// Once it has committed settings on the follower, the next transaction could not move.
 	case canStayOnFollower(class) && !s.wouldExceedSettingsLimit(class) && (class.Sets == "" || b.size <= maxSettingsBytes): // a longer value may not be storable
 		return s.batchTextToRecord(class), nil
-	case s.txnStatus == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
+	case s.txnStatus == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Locks && !class.Unreplicated && !class.Dynamic:
 		return "", nil
 	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // a syntax error, which any server will report
 		return "", nil
@@ -55,7 +55,8 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 	switch {
 	case err != nil:
 		return "", err
-	case movable:
+	case movable && (!s.recordedTxn.hasParameters() || s.needsOrReservesLeaderConn(b)):
+		// Under row-level security every transaction has a parameter, and one thread may hold many of them.
 		return "", s.moveTxnToLeader(b)
 	case (canStayOnFollower(class) || class.Reason == route.ReasonSetting && class.Pin == route.PinNone) && !s.wouldExceedSettingsLimit(class):
 		return s.batchTextToRecord(class), nil
@@ -65,7 +66,7 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 
 // refuseOnFollower returns the error, if any, for a statement in a transaction that cannot leave its follower.
 func (s *session) refuseOnFollower(class *route.Class, text string) error {
-	if class.Pin != route.PinNone || class.Reason == route.ReasonLocking || s.wouldExceedSettingsLimit(class) {
+	if class.Pin != route.PinNone || class.Locks || s.wouldExceedSettingsLimit(class) {
 		return errStateOnFollower
 	}
 	return s.rejectSequenceOrUnloggedRead(class, text)
@@ -81,12 +82,14 @@ func canStayOnFollower(class *route.Class) bool {
 	default:
 		return true
 	}
-	if class.Pin != route.PinNone || class.Currval || class.Prepared != route.PreparedNone {
+	if class.Pin != route.PinNone || class.Locks || class.Currval || class.Prepared != route.PreparedNone {
 		return false
 	}
 	switch class.Reason {
-	case route.ReasonSavepoint, route.ReasonCursor, route.ReasonSessionState: // ReasonSessionState here means transaction-local settings
+	case route.ReasonSavepoint, route.ReasonCursor:
 		return true
+	case route.ReasonSessionState: // a change of settings, perhaps in a function that does more
+		return !class.Unreplicated && !class.Dynamic
 	case route.ReasonRowLocking: // the leader also rejects row locks in a READ ONLY transaction (ExecCheckXactReadOnly in executor/execMain.c)
 		return true
 	case route.ReasonSetting:
@@ -113,8 +116,7 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 		return false, nil
 	}
 	if needed, err := s.txnHoldsSnapshot(); !needed || err != nil {
-		// Row-level security gives each transaction of an application a parameter, and one thread may hold many.
-		return err == nil && (!s.recordedTxn.hasParameters() || s.needsOrReservesLeaderConn(b)), err
+		return err == nil, err
 	}
 	// Nothing can use the snapshot if the batch begins by ending the transaction.
 	text, class, err := s.leadingCommitOrRollback()
@@ -135,10 +137,10 @@ func (s *session) needsOrReservesLeaderConn(b *batch) bool {
 // failsOnFollower reports whether a statement of this class is known to need the leader, or is unknown.
 func failsOnFollower(class *route.Class) bool {
 	switch class.Reason {
-	case route.ReasonUnreadable, route.ReasonDML, route.ReasonUtility, route.ReasonLocking, route.ReasonRowLocking:
+	case route.ReasonUnreadable, route.ReasonDML, route.ReasonUtility, route.ReasonRowLocking, route.ReasonUnknownRelation:
 		return true
 	}
-	return class.Kind == route.Begin || class.Pin != route.PinNone
+	return class.Kind == route.Begin || class.Pin != route.PinNone || class.Locks || class.Unreplicated || class.Dynamic || class.Unseen != ""
 }
 
 // txnHoldsSnapshot reports whether the transaction, or one of its cursors or portals, may go on reading
@@ -176,10 +178,14 @@ var errStateOnFollower = &wire.Error{
 
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
 // an error the transaction is failed.
-func (s *session) moveTxnToLeader(b *batch) error {
+func (s *session) moveTxnToLeader(b *batch) error { return s.moveTxn(b, s.beginTxnOnLeader) }
+
+// moveTxn is like moveTxnToLeader, but the given function recreates the transaction.
+func (s *session) moveTxn(b *batch, begin func(*batch) error) error {
 	ranUserCode := s.serverConn != nil && s.serverConn.RanUserCode
 	s.rollBackAndReleaseConn()
-	err := s.beginTxnOnLeader(b)
+	s.txnStatus = wire.Idle
+	err := begin(b)
 	if err != nil {
 		s.txnLost, s.txnStatus = true, wire.Failed
 	} else if ranUserCode { // the repeated statements may have run it again

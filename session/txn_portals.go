@@ -76,7 +76,7 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 	if p.tooLong = len(stmt.body)+len(rest) > maxHeldBytes; !p.tooLong && class.Reason != route.ReasonCursor {
 		p.bound = &boundStatement{stmt, slices.Clone(rest)}
 	}
-	if class.SetsOnly && !isRecordable(p.entry.text) && route.SetsOnlyGivenValues(stmt.text(), s.syntax.standardStrings) {
+	if class.SetsOnly && !isRecordable(p.entry.text) && route.SetsOnlyGivenValues(stmt.text()) {
 		p.entry.bound = p.bound
 	}
 	return p
