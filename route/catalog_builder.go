@@ -260,7 +260,7 @@ func builtinEffect(function, volatility string) effect {
 			e = noEffect
 		}
 	}
-	e.hiddenReads = e.reason == ReasonVolatile || builtinMayReadStoredData(function)
+	e.hiddenReads = e.reason == ReasonVolatile || e.dynamic || builtinMayReadStoredData(function)
 	return e
 }
 

@@ -43,6 +43,8 @@ func testUnrecognized(t *testing.T, conn *pgconn.PgConn) {
 		CREATE FUNCTION vol_xml() RETURNS xml LANGUAGE sql AS 'SELECT table_to_xml(1259, true, true, '''')';
 		CREATE FUNCTION vol_executes(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END';
 		CREATE FUNCTION vol_c(text, text) RETURNS real LANGUAGE c AS '$libdir/pg_trgm', 'similarity';
+		CREATE FUNCTION xml_of(named) RETURNS xml LANGUAGE sql AS 'SELECT table_to_xml(1259, true, true, '''')';
+		CREATE FUNCTION vol_field(named) RETURNS xml LANGUAGE sql AS 'SELECT ($1).xml_of';
 		CREATE VIEW vol_view AS SELECT vol_pure(vol_reads())`))
 	defer mustQuery(t, conn, "ROLLBACK")
 	for _, c := range loadCatalogs(t, conn, "named", "has_opaque", "vol_view") {
@@ -52,7 +54,7 @@ func testUnrecognized(t *testing.T, conn *pgconn.PgConn) {
 			"SELECT 1::\xe9", "SELECT in_c('a', 'b')", "SELECT 'a' <%%> 'b'", "SELECT over_c('a')", "SELECT renamed(1)",
 			"SELECT 1 <##> 'pg_class'", "SELECT 'a'::opaque_type", "TABLE has_opaque",
 			"SELECT vol_reads()", "SELECT vol_blob()", "SELECT vol_xml()", "SELECT vol_executes('')", "SELECT vol_c('a', 'b')", "TABLE vol_view",
-			"SELECT vol_pure(missing())", "SELECT vol_pure(1) FROM pg_temp.named", "SELECT loread(0, 1)", "DECLARE c CURSOR FOR SELECT vol_reads()",
+			"SELECT vol_field(n) FROM named n", "SELECT vol_pure(missing())", "SELECT vol_pure(1) FROM pg_temp.named", "SELECT loread(0, 1)", "DECLARE c CURSOR FOR SELECT vol_reads()",
 		} {
 			if got := Classify([]byte(sql), true, c); got.Footprint.Known {
 				t.Errorf("%s: %+v", sql, got)

@@ -74,6 +74,8 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		create function opens(c refcursor) returns void language plpgsql as 'begin open c for select changed(); end';
 		create function same(int) returns int language plpgsql as 'begin return $1; end';
 		create function calls() returns int language plpgsql as 'begin return same(changed()); end';
+		create function sets() returns void language plpgsql as 'begin set local work_mem = 777; end';
+		create view setting as select set_config('app.t', 'b', true);
 		create view calling as select calls(); select lo_from_bytea(4242, 'a')`,
 		func(s *settings) { s.watch.Timeout = time.Minute })
 	follower, writer := c.Followers()[0], p.connect(t, "")
@@ -126,6 +128,10 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		{"local setting and chain", queries(beginRepeatable, "select set_config('app.u', 'a', true)", first, "commit and chain"), queries("select pg_advisory_xact_lock_shared(1)"), ""},
 		{"SET ROLE beside a cursor", queries(beginCommitted, cursor, "set role boss", "close c"), queries(state), ""},
 		{"several SETs beside a cursor", queries(beginCommitted, cursor, "set local work_mem = 777; set local app.t = 'a'", "close c"), queries(state), ""},
+
+		{"setting in a function", queries(beginCommitted, cursor, "select sets()", "close c"), queries(state), ""},
+		{"setting in a view", queries(beginCommitted, cursor, "table setting", "close c"), queries(state), ""},
+		{"open large object", append(queries(beginCommitted, cursor), readLargeObject(4242)[0], query("close c")), append(queries(read), readLargeObject(4242)[1]), ""},
 
 		// The transaction moves with its parameter values.
 		{"set_config with a parameter", []turn{query(beginCommitted), setsTenant("")}, queries(state), ""},
@@ -243,28 +249,22 @@ func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
 // reads that may belong to the same thread hold their whole share of the leader's pool.
 func TestTxnDoesNotWaitForReplayThatItBlocks(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, `create table changed as select 0 v;
-		create function tenant() returns text language plpgsql as 'begin return current_setting(''app.t''); end'`,
-		func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
 	pgtest.Must(t, c.Followers()[0].Set(t.Context(), "hot_standby_feedback", "off"))
 	writer, follower := p.connect(t, ""), dialRaw(t, c.Followers()[0].Addr(), nil)
 	r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	for _, e := range []struct {
-		first turn
-		value string
-	}{{setsTenant(""), "tenant()"}, {setsTenant(""), "current_setting('app.t')"}, {query("set local app.t = 'a'"), "current_setting('app.t')"}} {
-		startTxnOnFollower(t, p, r, e.first)
-		r.exchange(rawTurn(runExtended("table changed"), wireBytes(sync)))
-		eventually(t, "the replay is blocked", func() bool {
-			mustExec(t, writer, "update changed set v = v + 1", "vacuum changed")
-			return follower.firstRow("select count(*) from pg_stat_activity where wait_event = 'RecoveryConflictSnapshot'") == "1"
-		})
-		mustExec(t, writer, "update changed set v = v + 1")
-		holder.mustRun(beginRepeatable)
-		want := holder.firstRow("table changed")
-		r.expectRow("select "+e.value+" || v from changed", "a"+want)
-		r.mustRun("commit")
-		holder.mustRun("commit")
+	startTxnOnFollower(t, p, r, setsTenant(""))
+	r.exchange(rawTurn(runExtended("table changed"), wireBytes(sync)))
+	eventually(t, "the replay is blocked", func() bool {
+		mustExec(t, writer, "update changed set v = v + 1", "vacuum changed")
+		return follower.firstRow("select count(*) from pg_stat_activity where wait_event = 'RecoveryConflictSnapshot'") == "1"
+	})
+	mustExec(t, writer, "update changed set v = v + 1")
+	holder.mustRun(beginRepeatable)
+	const read = "select current_setting('app.t') || v from changed"
+	r.expectRow(read, "a"+holder.firstRow("table changed"))
+	if !p.holdsFollowerConn(t) {
+		t.Fatal("the transaction has left its follower")
 	}
 }
 

@@ -180,10 +180,17 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	}
 	if movable, err := s.canMoveTxn(b); err != nil {
 		return err
-	} else if movable && !s.moveWouldBlockClient(b) {
-		return s.moveTxnForRead(b)
+	} else if !movable || s.moveWouldBlockClient(b) {
+		return s.awaitCurrentTxnFollower()
 	}
-	return s.awaitCurrentTxnFollower()
+	// Under row-level security every transaction has a parameter, and one thread may hold more of them than the
+	// leader has connections for.
+	if s.recordedTxn.hasParameters() && !s.reserveLeaderConn() {
+		if recreated, err := s.awaitFollowerOutsideTxn(b); recreated {
+			return err
+		}
+	}
+	return s.moveTxnToLeaderForRead(b)
 }
 
 // onlyPrepares reports whether the batch neither binds nor executes a statement.
@@ -195,16 +202,26 @@ func (s *session) moveWouldBlockClient(b *batch) bool {
 	return (s.onlyPrepares() || !s.batchMayTakeSnapshot(b)) && !s.reserveLeaderConn()
 }
 
-// moveTxnForRead moves a transaction whose follower is too far behind. If the leader has no connection for it,
-// it begins again like a new transaction, on the first server that can serve it. It must not wait while it is
-// open on the follower, where it may be what blocks the replay.
-func (s *session) moveTxnForRead(b *batch) error {
+// moveTxnToLeaderForRead moves a transaction whose follower is too far behind.
+func (s *session) moveTxnToLeaderForRead(b *batch) error {
 	s.briefUse = false // the transaction will hold the connection
-	if !s.reserveLeaderConn() {
-		s.clearTablesRead()
-		return s.moveTxn(b, s.beginTxnOnFollower)
-	}
 	return s.withLeaderReadLimit(func() error { return s.moveTxnToLeader(b) })
+}
+
+// awaitFollowerOutsideTxn rolls a movable transaction back, waits for its follower, and recreates it on the same
+// connection. An open transaction may be what blocks the replay. If the result is false, the transaction must move.
+func (s *session) awaitFollowerOutsideTxn(b *batch) (recreated bool, err error) {
+	if !s.rollBackOnServer() {
+		return false, nil
+	}
+	if err = s.awaitCurrentTxnFollower(); err == errSnapshotOnFollower {
+		return false, nil
+	}
+	if s.rerunRecordedTxn(b) != nil { // also after a cancel, because the client may roll back to a savepoint
+		s.discardConnAfterFailedBegin()
+		return false, nil
+	}
+	return true, err
 }
 
 // chooseTxnFollower is like chooseNodeForRead, with the transaction's follower as the only one. A missing
@@ -278,7 +295,7 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 	case !movable:
 		return errSnapshotOnFollower
 	}
-	return s.moveTxnForRead(b)
+	return s.moveTxnToLeaderForRead(b)
 }
 
 // hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its

@@ -18,10 +18,10 @@ import (
 // REPEATABLE READ transaction or of an open cursor cannot be transferred, so such a transaction
 // cannot move once it has read, except to end. After a move, now() returns a different value.
 //
-// A transaction also moves if it requires newer data, and the follower does not catch up in time
-// (moveTxnForRead). On a follower, the messages up to a Flush form a separate batch. The proxy ends
-// that batch with a Sync, which has no effect inside a transaction block, so the later messages can
-// still move to the leader.
+// A transaction also moves if a new token or consistency level requires newer data, and the
+// follower does not catch up in time. On a follower, the messages up to a Flush form a separate
+// batch. The proxy ends that batch with a Sync, which has no effect inside a transaction block, so
+// the later messages can still move to the leader.
 
 // moveTxnIfNeeded moves a transaction from its follower to the leader if the batch cannot run on
 // the follower. It returns the SQL to record, for a possible later move, if the batch succeeds on
@@ -55,13 +55,17 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 	switch {
 	case err != nil:
 		return "", err
-	case movable && (!s.recordedTxn.hasParameters() || s.needsOrReservesLeaderConn(b)):
-		// Under row-level security every transaction has a parameter, and one thread may hold many of them.
+	case movable:
 		return "", s.moveTxnToLeader(b)
 	case (canStayOnFollower(class) || class.Reason == route.ReasonSetting && class.Pin == route.PinNone) && !s.wouldExceedSettingsLimit(class):
 		return s.batchTextToRecord(class), nil
 	}
-	return "", s.refuseOnFollower(class, s.batchText())
+	if err := s.refuseOnFollower(class, s.batchText()); err != nil {
+		return "", err
+	}
+	tr := &s.recordedTxn
+	tr.hasHiddenState = tr.hasHiddenState || s.batchExecutes(b, func(c *route.Class) bool { return !canStayOnFollower(c) && c.Reason != route.ReasonSetting })
+	return "", nil
 }
 
 // refuseOnFollower returns the error, if any, for a statement in a transaction that cannot leave its follower.
@@ -115,10 +119,12 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 	if !s.isTxnFullyRecorded() {
 		return false, nil
 	}
-	if needed, err := s.txnHoldsSnapshot(); !needed || err != nil {
-		return err == nil, err
+	if !s.recordedTxn.hasHiddenState {
+		if needed, err := s.txnHoldsSnapshot(); !needed || err != nil {
+			return err == nil, err
+		}
 	}
-	// Nothing can use the snapshot if the batch begins by ending the transaction.
+	// Nothing can use the snapshot or the state if the batch begins by ending the transaction.
 	text, class, err := s.leadingCommitOrRollback()
 	return err == nil && text != nil && class.Reason != route.ReasonSavepoint && s.mayMoveToEndTxn(b), err
 }
@@ -126,12 +132,7 @@ func (s *session) canMoveTxn(b *batch) (bool, error) {
 // mayMoveToEndTxn reports whether a batch that ends its transaction may take it to the leader first. That must
 // not commit a setting with another value, nor wait for a connection unless the rest of the batch needs one.
 func (s *session) mayMoveToEndTxn(b *batch) bool {
-	return !s.recordedTxn.computesSettings && s.needsOrReservesLeaderConn(b)
-}
-
-// needsOrReservesLeaderConn reports whether the batch must wait for a leader connection, or gets one without waiting.
-func (s *session) needsOrReservesLeaderConn(b *batch) bool {
-	return s.batchExecutes(b, failsOnFollower) || s.reserveLeaderConn()
+	return !s.recordedTxn.computesSettings && (s.batchExecutes(b, failsOnFollower) || s.reserveLeaderConn())
 }
 
 // failsOnFollower reports whether a statement of this class is known to need the leader, or is unknown.
@@ -178,14 +179,10 @@ var errStateOnFollower = &wire.Error{
 
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
 // an error the transaction is failed.
-func (s *session) moveTxnToLeader(b *batch) error { return s.moveTxn(b, s.beginTxnOnLeader) }
-
-// moveTxn is like moveTxnToLeader, but the given function recreates the transaction.
-func (s *session) moveTxn(b *batch, begin func(*batch) error) error {
-	ranUserCode := s.serverConn != nil && s.serverConn.RanUserCode
+func (s *session) moveTxnToLeader(b *batch) error {
+	ranUserCode := s.serverConn == nil || s.serverConn.RanUserCode
 	s.rollBackAndReleaseConn()
-	s.txnStatus = wire.Idle
-	err := begin(b)
+	err := s.beginTxnOnLeader(b)
 	if err != nil {
 		s.txnLost, s.txnStatus = true, wire.Failed
 	} else if ranUserCode { // the repeated statements may have run it again
@@ -197,14 +194,22 @@ func (s *session) moveTxn(b *batch, begin func(*batch) error) error {
 // rollBackAndReleaseConn rolls back the transaction on its server and releases the connection, if the
 // session still holds one.
 func (s *session) rollBackAndReleaseConn() {
+	if s.rollBackOnServer() {
+		s.releaseConn()
+	}
+}
+
+// rollBackOnServer rolls back the transaction on the session's connection, and reports whether the session still has
+// that connection.
+func (s *session) rollBackOnServer() bool {
 	if s.serverConn == nil {
-		return
+		return false
 	}
 	if state, err := s.queryTxnStatus(func() { s.queueSimpleQuery("ROLLBACK") }); err != nil || state != wire.Idle {
 		s.discardConn()
-	} else {
-		s.releaseConn()
+		return false
 	}
+	return true
 }
 
 // beginTxnOnLeader acquires a leader connection and recreates the transaction there by running its

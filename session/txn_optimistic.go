@@ -209,7 +209,7 @@ func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
 	return nil
 }
 
-// beginTxnOnFollower begins a READ ONLY transaction that is on no server, by running its recorded
+// beginTxnOnFollower begins a deferred READ ONLY transaction on a server, by running its recorded
 // statements. It chooses the node as it would for a read of the whole database, so the node may be
 // the leader.
 func (s *session) beginTxnOnFollower(b *batch) error {

@@ -40,6 +40,7 @@ type recordedTxn struct {
 	mayHaveSnapshot  bool // a batch may have taken a snapshot on the follower
 	mayHaveRead      bool // the client may have seen rows of that snapshot, even in an error
 	computesSettings bool // a query has changed a setting beyond the transaction, perhaps to a value that a repeat would not give
+	hasHiddenState   bool // a statement meant for the leader has run here, and may have made a local setting or opened a large object
 	portalsMayRead   bool // an open cursor or portal may take a new snapshot whenever it runs
 
 	// The following fields are used only while the transaction has not begun on any server.
