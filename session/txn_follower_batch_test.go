@@ -268,6 +268,25 @@ func TestTxnDoesNotWaitForReplayThatItBlocks(t *testing.T) {
 	}
 }
 
+// TestTxnWithParameterStaysIfLeaderIsFull calls a VOLATILE function while transactions that may belong to the same
+// thread hold the leader's whole pool. The setting that the function makes must last.
+func TestTxnWithParameterStaysIfLeaderIsFull(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create table changed as select 0 v;
+		create function sets() returns text language plpgsql as 'begin return set_config(''app.t'', ''b'', true); end'`,
+		func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	startTxnOnFollower(t, p, r, setsTenant(""))
+	holder.mustRun("begin", "update changed set v = 1")
+	r.expectRow("select sets()", "b")
+	defer stopReplayFor(t, c.Followers()[0], 300*time.Millisecond)()
+	holder.mustRun("commit")
+	r.expectRow("select current_setting('app.t') || v from changed", "b1")
+
+	startTxnOnFollower(t, p, r, setsTenant(""))
+	r.expectRow("select sets() || pg_is_in_recovery()", "bfalse")
+}
+
 // TestLockOrSequenceBehindAnotherConstruct checks that a statement does not take a lock or read a sequence on a
 // follower, whatever comes first in its text.
 func TestLockOrSequenceBehindAnotherConstruct(t *testing.T) {

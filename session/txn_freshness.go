@@ -183,8 +183,6 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	} else if !movable || s.moveWouldBlockClient(b) {
 		return s.awaitCurrentTxnFollower()
 	}
-	// Under row-level security every transaction has a parameter, and one thread may hold more of them than the
-	// leader has connections for.
 	if s.recordedTxn.hasParameters() && !s.reserveLeaderConn() {
 		if recreated, err := s.awaitFollowerOutsideTxn(b); recreated {
 			return err

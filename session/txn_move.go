@@ -52,6 +52,9 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 		return "", nil
 	}
 	movable, err := s.canMoveTxn(b)
+	if movable && s.recordedTxn.hasParameters() && !s.reserveLeaderConnWithin(maxWaitToMove) {
+		movable, s.recordedTxn.incomplete = false, true // the statement must not be repeated
+	}
 	switch {
 	case err != nil:
 		return "", err
@@ -138,10 +141,10 @@ func (s *session) mayMoveToEndTxn(b *batch) bool {
 // failsOnFollower reports whether a statement of this class is known to need the leader, or is unknown.
 func failsOnFollower(class *route.Class) bool {
 	switch class.Reason {
-	case route.ReasonUnreadable, route.ReasonDML, route.ReasonUtility, route.ReasonRowLocking, route.ReasonUnknownRelation:
+	case route.ReasonUnreadable, route.ReasonDML, route.ReasonUtility, route.ReasonRowLocking:
 		return true
 	}
-	return class.Kind == route.Begin || class.Pin != route.PinNone || class.Locks || class.Unreplicated || class.Dynamic || class.Unseen != ""
+	return class.Kind == route.Begin || class.Pin != route.PinNone || class.Locks
 }
 
 // txnHoldsSnapshot reports whether the transaction, or one of its cursors or portals, may go on reading

@@ -122,7 +122,8 @@ func (tr *recordedTxn) countReads() (n int) {
 	return n
 }
 
-// hasParameters reports whether a statement was recorded with parameter values.
+// hasParameters reports whether a statement was recorded with parameter values. Such a transaction avoids waiting for
+// the leader's pool: under row-level security all are of this kind, and one thread may hold more than the pool has room for.
 func (tr *recordedTxn) hasParameters() bool {
 	return slices.ContainsFunc(tr.entries, func(e recordedStatement) bool { return e.bound != nil })
 }
