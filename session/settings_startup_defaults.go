@@ -61,7 +61,7 @@ func (s *session) addStartupSettingsToRequest(r *pool.Request) {
 // are applied again before the next statement.
 func (s *session) restoreStartupDefaults() error {
 	c := &s.cycle
-	resets := c.class.Reset != route.ResetNone
+	resets := mayResetSettings(&c.class)
 	if !resets && s.defaultsUse != setting.IgnoresDefaults && c.hasExecute && !c.failedWithoutEffect() {
 		// It may be unknown which settings the batch has reset, so query all startup settings once
 		// the session is idle.
@@ -96,7 +96,8 @@ func (s *session) restoreStartupDefaults() error {
 	if len(names) == 0 {
 		return nil
 	}
-	class := c.class // copied, because the internal query overwrites s.cycle
+	s.recordedTxn.incomplete = s.recordedTxn.incomplete || !s.onLeader // a move would repeat only the reset
+	class := c.class                                                   // copied, because the internal query overwrites s.cycle
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
 		for _, name := range names {
@@ -113,6 +114,12 @@ func (s *session) restoreStartupDefaults() error {
 		}
 	})
 	return err
+}
+
+// mayResetSettings reports whether statements of this class may include RESET or DISCARD ALL. The class of several
+// statements keeps only the widest kind of reset.
+func mayResetSettings(class *route.Class) bool {
+	return class.Reset == route.ResetSettings || class.Reset == route.ResetDiscardAll || class.Multi && class.Reset != route.ResetNone
 }
 
 // querySettingsAtDefault asks the server which of the named settings currently have the connection's

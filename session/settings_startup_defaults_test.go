@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -26,6 +27,9 @@ func TestStartupDefaults(t *testing.T) {
 		{"begin", "do $$ begin reset search_path; end $$", show, "commit", show},
 		{"do $$ begin reset search_path; end $$", show},
 		{"reset all; " + show, show},
+		{"begin", "set search_path = other", "set local app.id = 8", "deallocate all", show, "commit", show},
+		{"begin", "set search_path = other", "prepare search_path as select", "deallocate search_path", show, "commit"},
+		{"begin", "set search_path = other", "reset work_mem; deallocate all", show, "commit", show},
 		{"begin; set datestyle = default; savepoint a; reset datestyle; rollback to a; show datestyle; commit"},
 		{"select set_config('work_mem', null, false)", show},
 		{"select reset_val from pg_settings where name = 'work_mem'"},
@@ -37,6 +41,22 @@ func TestStartupDefaults(t *testing.T) {
 			}
 		}
 		_ = r.conn.Close()
+	}
+}
+
+// TestResetInFollowerTxn resets a startup setting on a follower, which then lags. On the leader, the same RESET would
+// give the server's default.
+func TestResetInFollowerTxn(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
+	r, leader := p.dialRaw(t, map[string]string{"options": "-c work_mem=9MB"}), dialRaw(t, c.Leader().Addr(), nil)
+	for _, reset := range []string{"reset work_mem", "set local work_mem to default"} {
+		startTxnOnFollower(t, p, r, query("select now()"))
+		r.mustRun(reset)
+		resume := stopReplayFor(t, c.Followers()[0], 300*time.Millisecond)
+		v := leader.firstRow("update changed set v = v + 1 returning v")
+		r.expectRow("select current_setting('work_mem') || v from changed", "9MB"+v)
+		resume()
 	}
 }
 

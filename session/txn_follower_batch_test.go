@@ -269,22 +269,33 @@ func TestTxnDoesNotWaitForReplayThatItBlocks(t *testing.T) {
 }
 
 // TestTxnWithParameterStaysIfLeaderIsFull calls a VOLATILE function while transactions that may belong to the same
-// thread hold the leader's whole pool. The setting that the function makes must last.
+// thread hold the leader's share for reads. The setting that the function makes must last.
 func TestTxnWithParameterStaysIfLeaderIsFull(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table changed as select 0 v;
 		create function sets() returns text language plpgsql as 'begin return set_config(''app.t'', ''b'', true); end'`,
-		func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
-	r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	r, holder, writer := p.dialRaw(t, nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
+	const call = "select sets() || pg_is_in_recovery()"
+	startTxnOnFollower(t, p, holder, setsTenant(""))
+	holder.expectRow(call, "bfalse")
 	startTxnOnFollower(t, p, r, setsTenant(""))
-	holder.mustRun("begin", "update changed set v = 1")
-	r.expectRow("select sets()", "b")
-	defer stopReplayFor(t, c.Followers()[0], 300*time.Millisecond)()
-	holder.mustRun("commit")
+	r.expectRow(call, "btrue")
+	resume := stopReplayFor(t, c.Followers()[0], 300*time.Millisecond)
+	writer.mustRun("update changed set v = 1")
 	r.expectRow("select current_setting('app.t') || v from changed", "b1")
+	resume()
 
+	// A write after the end of the transaction waits for as long as it must.
 	startTxnOnFollower(t, p, r, setsTenant(""))
-	r.expectRow("select sets() || pg_is_in_recovery()", "bfalse")
+	writer.mustRun("begin", "select txid_current()")
+	r.Send(&pgproto3.Query{String: "commit; update changed set v = 2"})
+	r.flush()
+	time.Sleep(1500 * time.Millisecond) // longer than a function call waits
+	writer.mustRun("commit")
+	if got := r.untilReady(); !slices.Contains(got, "CommandComplete UPDATE 1") {
+		t.Errorf("%q", got)
+	}
 }
 
 // TestLockOrSequenceBehindAnotherConstruct checks that a statement does not take a lock or read a sequence on a

@@ -52,7 +52,8 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 		return "", nil
 	}
 	movable, err := s.canMoveTxn(b)
-	if movable && s.recordedTxn.hasParameters() && !s.reserveLeaderConnWithin(maxWaitToMove) {
+	writesAfterEnd := class.Ends && s.batchExecutes(b, failsOnFollower)
+	if movable && !writesAfterEnd && s.recordedTxn.hasParameters() && !s.reserveLeaderConnWithin(maxWaitToMove) {
 		movable, s.recordedTxn.incomplete = false, true // the statement must not be repeated
 	}
 	switch {

@@ -27,39 +27,29 @@ type giveUpIfPoolFull struct {
 // Exists implements pool.Alternative. The load includes the waiting request.
 func (g giveUpIfPoolFull) Exists() bool { return g.timeout.Exists() && g.group.FallbackLoad().Free < 0 }
 
-// reserveLeaderConn acquires a connection for a move, within the leader's share for reads. It reports false if
-// there is none without waiting for other clients.
-func (s *session) reserveLeaderConn() bool {
-	return s.reserveLeaderConnWith(func(g *pool.Group) (readQueue, bool) {
-		return readQueue{usesShare: true, giveUp: giveUpIfPoolFull{g, s.giveUpSoon()}}, g.FallbackLoad().Free > 0
-	})
-}
-
 // maxWaitToMove is how long a transaction with parameters waits for a leader connection for a statement that may
 // also run on its follower. It outlasts an ordinary queue, and ends a thread's wait for its own connections.
 const maxWaitToMove = time.Second
 
-// reserveLeaderConnWithin is like reserveLeaderConn, but may use the whole pool, and waits for it.
-func (s *session) reserveLeaderConnWithin(d time.Duration) bool {
-	return s.reserveLeaderConnWith(func(*pool.Group) (readQueue, bool) { return readQueue{giveUp: giveUpAt(time.Now().Add(d))}, true })
-}
+// reserveLeaderConn acquires a connection for a move, within the leader's share for reads. It reports false if
+// there is none without waiting for other clients.
+func (s *session) reserveLeaderConn() bool { return s.reserveLeaderConnWithin(0) }
 
-// reserveLeaderConnWith reserves a connection with the options that a function returns for the leader's pool, unless
-// that function returns false.
-func (s *session) reserveLeaderConnWith(options func(*pool.Group) (readQueue, bool)) bool {
+// reserveLeaderConnWithin is like reserveLeaderConn, but waits for other clients for the given time.
+func (s *session) reserveLeaderConnWithin(wait time.Duration) bool {
 	if s.reserved.conn != nil {
 		return true
 	}
 	leader := s.srv.board.View().Leader
-	if leader == topology.NoLeader || s.srv.WritesPaused() {
+	if leader == topology.NoLeader || s.srv.WritesPaused() || wait == 0 && s.poolGroup(leader).FallbackLoad().Free <= 0 {
 		return false
 	}
-	wanted, ok := options(s.poolGroup(leader))
-	if !ok {
-		return false
+	timeout := s.giveUpSoon()
+	if wait > 0 {
+		timeout = giveUpAt(time.Now().Add(wait))
 	}
 	queue, brief := s.readQueue, s.briefUse
-	s.readQueue, s.briefUse = wanted, false
+	s.readQueue, s.briefUse = readQueue{usesShare: true, giveUp: giveUpIfPoolFull{s.poolGroup(leader), timeout}}, false
 	conn, group, err := s.acquireConn(leader, true)
 	s.readQueue, s.briefUse, s.reserved = queue, brief, reservedConn{conn, group}
 	return err == nil
