@@ -161,6 +161,9 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	c, err := g.Acquire(s.task, &request)
 	for err == nil && s.mustReplaceConn(c) {
 		g.Destroy(c)
+		if request.QueuedAt.IsZero() { // keep the place in the queue and the timeout, or others would take every new connection
+			request.QueuedAt = time.Now().Add(-s.loop.Since(start))
+		}
 		c, err = g.Acquire(s.task, &request)
 	}
 	if err != nil && (err == pool.ErrInterrupted || clienterr.IsUnreachable(err)) && s.waitsForFormerLeader() && !s.cancelled && !s.srv.graceExpired.Load() {

@@ -21,13 +21,7 @@ func TestPrepareAndLoginWhilePoolIsFull(t *testing.T) {
 	third.mustRun("begin")
 	third.Send(&pgproto3.Query{String: holdLeaderConn})
 	third.flush()
-	waits := func() bool {
-		n := 0
-		for _, s := range p.pool.Stat() {
-			n += s.Waiting
-		}
-		return n == 1
-	}
+	waits := func() bool { return p.countWaiting() == 1 }
 	eventually(t, "a transaction waits", waits)
 
 	turn := func(r *rawClient, messages ...pgproto3.FrontendMessage) {

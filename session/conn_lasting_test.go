@@ -2,6 +2,7 @@ package session_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -167,4 +168,27 @@ func TestRepeatedSeedDoesNotReachTheNextClient(t *testing.T) {
 	first.mustRun("commit")
 	_ = first.conn.Close()
 	next.expectRow(seeded, "f")
+}
+
+// TestReplacingConnKeepsPlaceInQueue gives a waiting client a connection that it must close, because another client
+// has defined a custom setting there. The new connection must not go to a client that came later.
+func TestReplacingConnKeepsPlaceInQueue(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table written (v text)", withOneConnection)
+	holder, first, later := p.dialRaw(t, nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
+	const write, holds = "insert into written values (current_setting('app.t', true)) returning v is null", "begin; set local app.t = 'a'"
+	first.mustRun(write)
+	holder.mustRun(holds)
+	for i, e := range []struct {
+		r   *rawClient
+		sql string
+	}{{first, write}, {later, holds}} {
+		e.r.Send(&pgproto3.Query{String: e.sql})
+		e.r.flush()
+		eventually(t, "the client waits", func() bool { return p.countWaiting() == i+1 })
+	}
+	holder.mustRun("commit")
+	if got := first.untilReady(); !slices.Contains(got, "DataRow t") {
+		t.Errorf("%q", got)
+	}
 }

@@ -218,6 +218,14 @@ func (p *proxy) awaitRelationMap(t testing.TB, database string) {
 	eventually(t, "the relation map", func() bool { return !p.server.IsLoadingRelationMap(database) })
 }
 
+// countWaiting returns the number of requests that wait for a connection.
+func (p *proxy) countWaiting() (n int) {
+	for _, s := range p.pool.Stat() {
+		n += s.Waiting
+	}
+	return n
+}
+
 // awaitIdleSessions waits until no session is active. A session still is after its response, while the
 // proxy queries its state and releases its connection.
 func (p *proxy) awaitIdleSessions(t testing.TB) {

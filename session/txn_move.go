@@ -178,7 +178,7 @@ func buildOpenCursorsQuery(except string) string {
 // in a transaction that cannot move to the leader.
 var errStateOnFollower = &wire.Error{
 	Code: sqlstate.ReadOnlyTransaction, Message: "cannot acquire a lock or create session state in a read-only transaction that must stay on a follower",
-	Hint: "Make this the first statement of the transaction, close open cursors first, or begin the transaction without READ ONLY.",
+	Hint: "Make this the first statement of the transaction, or begin the transaction without READ ONLY.",
 }
 
 // moveTxnToLeader rolls the transaction back on the follower and recreates it on the leader. After
