@@ -241,8 +241,8 @@ type Class struct {
 	// Unreplicated means that the statement may read a sequence or an unlogged table, whose content
 	// on a follower differs from the leader's.
 	Unreplicated bool
-	// Locks means that the statement is LOCK, or may take or release an advisory lock. On a follower, such a
-	// lock does not exclude the leader's clients.
+	// Locks means that the statement is LOCK, or may take an advisory lock. On a follower, such a lock does
+	// not exclude the leader's clients.
 	Locks bool
 	// Ends means that the text has several statements, one of which may end the transaction. See
 	// MayEndTransaction.

@@ -35,7 +35,7 @@ type effect struct {
 	dynamic      bool // may run SQL that is computed at run time
 	temporary    bool // may create a temporary object
 	unreplicated bool // may read a sequence or an unlogged table
-	locks        bool // may take or release an advisory lock
+	locks        bool // may take an advisory lock
 	hiddenReads  bool // may read tables that the statement does not name
 	writeNextval bool // a write to the relation may call nextval
 	constants    bool // may change one of ConstantSettings for the transaction
@@ -169,7 +169,7 @@ var specialFunctions = newEffectTable(map[effect]string{
 	{reason: ReasonRead, arg: argSetting}:       `current_setting`,
 
 	// Advisory locks are taken on one server.
-	{reason: ReasonLocking, locks: true, frees: PinLock}: `pg_advisory_unlock pg_advisory_unlock_shared pg_advisory_unlock_all`,
+	{reason: ReasonLocking, frees: PinLock}: `pg_advisory_unlock pg_advisory_unlock_shared pg_advisory_unlock_all`,
 	{reason: ReasonLocking, locks: true}: `pg_advisory_xact_lock pg_advisory_xact_lock_shared pg_try_advisory_xact_lock
 		pg_try_advisory_xact_lock_shared`,
 	{reason: ReasonLocking, locks: true, pin: PinLock}: `pg_advisory_lock pg_advisory_lock_shared

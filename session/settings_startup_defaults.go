@@ -96,8 +96,10 @@ func (s *session) restoreStartupDefaults() error {
 	if len(names) == 0 {
 		return nil
 	}
-	s.recordedTxn.incomplete = s.recordedTxn.incomplete || !s.onLeader // a move would repeat only the reset
-	class := c.class                                                   // copied, because the internal query overwrites s.cycle
+	if !s.onLeader { // a move would repeat only the reset
+		s.recordedTxn.incomplete = true
+	}
+	class := c.class // copied, because the internal query overwrites s.cycle
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
 		for _, name := range names {

@@ -253,18 +253,20 @@ func TestTxnDoesNotWaitForReplayThatItBlocks(t *testing.T) {
 	pgtest.Must(t, c.Followers()[0].Set(t.Context(), "hot_standby_feedback", "off"))
 	writer, follower := p.connect(t, ""), dialRaw(t, c.Followers()[0].Addr(), nil)
 	r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	startTxnOnFollower(t, p, r, setsTenant(""))
-	r.exchange(rawTurn(runExtended("table changed"), wireBytes(sync)))
-	eventually(t, "the replay is blocked", func() bool {
-		mustExec(t, writer, "update changed set v = v + 1", "vacuum changed")
-		return follower.firstRow("select count(*) from pg_stat_activity where wait_event = 'RecoveryConflictSnapshot'") == "1"
-	})
-	mustExec(t, writer, "update changed set v = v + 1")
-	holder.mustRun(beginRepeatable)
-	const read = "select current_setting('app.t') || v from changed"
-	r.expectRow(read, "a"+holder.firstRow("table changed"))
-	if !p.holdsFollowerConn(t) {
-		t.Fatal("the transaction has left its follower")
+	for _, first := range []turn{setsTenant(""), query("set local app.t = 'a'")} {
+		startTxnOnFollower(t, p, r, first)
+		r.exchange(rawTurn(runExtended("table changed"), wireBytes(sync)))
+		eventually(t, "the replay is blocked", func() bool {
+			mustExec(t, writer, "update changed set v = v + 1", "vacuum changed")
+			return follower.firstRow("select count(*) from pg_stat_activity where wait_event = 'RecoveryConflictSnapshot'") == "1"
+		})
+		mustExec(t, writer, "update changed set v = v + 1")
+		holder.mustRun(beginRepeatable)
+		r.expectRow("select current_setting('app.t') || v from changed", "a"+holder.firstRow("table changed"))
+		if !p.holdsFollowerConn(t) {
+			t.Error("the transaction has left its follower")
+		}
+		holder.mustRun("commit")
 	}
 }
 
@@ -296,6 +298,31 @@ func TestTxnWithParameterStaysIfLeaderIsFull(t *testing.T) {
 	if got := r.untilReady(); !slices.Contains(got, "CommandComplete UPDATE 1") {
 		t.Errorf("%q", got)
 	}
+}
+
+// TestTxnCanMoveAfterCancelledWait cancels a statement while it waits for the leader. It has not run on the follower,
+// so the transaction can move later.
+func TestTxnCanMoveAfterCancelledWait(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 1 })
+	conn, holder := p.connect(t, "default_query_exec_mode=exec"), p.dialRaw(t, nil)
+	eventually(t, "a cancel during the wait", func() bool {
+		holder.mustRun("rollback")
+		mustExec(t, conn, "rollback", beginCommitted)
+		_, err := conn.Exec(t.Context(), "select set_config('app.t', $1, true)", "a")
+		if pgtest.Must(t, err); !p.holdsFollowerConn(t) {
+			return false
+		}
+		mustExec(t, conn, "savepoint s")
+		holder.mustRun("begin", "update changed set v = v")
+		done := make(chan error, 1)
+		go func() { _, err := conn.Exec(t.Context(), "select pg_is_in_recovery()"); done <- err }()
+		eventually(t, "the statement waits", func() bool { return p.countWaiting() == 1 || len(done) == 1 })
+		pgtest.Must(t, conn.PgConn().CancelRequest(t.Context()))
+		return <-done != nil // the wait may have ended first
+	})
+	holder.mustRun("rollback")
+	mustExec(t, conn, "rollback to s", "select txid_current()")
 }
 
 // TestLockOrSequenceBehindAnotherConstruct checks that a statement does not take a lock or read a sequence on a
@@ -331,6 +358,9 @@ func TestLockOrSequenceBehindAnotherConstruct(t *testing.T) {
 			t.Errorf("%s, beside a cursor: %q, want %s", sql, got, code)
 		}
 	}
+	// The pool of asyncpg ends an open transaction in this way.
+	startTxnOnFollower(t, p, r, query(`set local search_path = "$user", public`))
+	r.mustRun("rollback; select pg_advisory_unlock_all(); close all; unlisten *; reset all")
 }
 
 // TestComputedSettingKeepsItsValue lets the follower lag behind a transaction whose set_config would give

@@ -183,7 +183,11 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	} else if !movable || s.moveWouldBlockClient(b) {
 		return s.awaitCurrentTxnFollower()
 	}
-	if s.recordedTxn.hasParameters() && !s.reserveLeaderConn() {
+	wait := maxWaitToMove
+	if s.recordedTxn.hasParameters() {
+		wait = 0
+	}
+	if !s.reserveLeaderConnWithin(wait) {
 		if recreated, err := s.awaitFollowerOutsideTxn(b); recreated {
 			return err
 		}

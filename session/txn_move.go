@@ -52,9 +52,12 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 		return "", nil
 	}
 	movable, err := s.canMoveTxn(b)
-	writesAfterEnd := class.Ends && s.batchExecutes(b, failsOnFollower)
-	if movable && !writesAfterEnd && s.recordedTxn.hasParameters() && !s.reserveLeaderConnWithin(maxWaitToMove) {
-		movable, s.recordedTxn.incomplete = false, true // the statement must not be repeated
+	if movable && s.recordedTxn.hasParameters() {
+		writesAfterEnd := class.Ends && s.batchExecutes(b, failsOnFollower)
+		if movable = writesAfterEnd || s.reserveLeaderConnWithin(maxWaitToMove); !movable && s.cancelled {
+			return "", errCancelled
+		}
+		s.recordedTxn.incomplete = !movable // a later move must not repeat the statement
 	}
 	switch {
 	case err != nil:

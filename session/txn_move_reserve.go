@@ -27,8 +27,8 @@ type giveUpIfPoolFull struct {
 // Exists implements pool.Alternative. The load includes the waiting request.
 func (g giveUpIfPoolFull) Exists() bool { return g.timeout.Exists() && g.group.FallbackLoad().Free < 0 }
 
-// maxWaitToMove is how long a transaction with parameters waits for a leader connection for a statement that may
-// also run on its follower. It outlasts an ordinary queue, and ends a thread's wait for its own connections.
+// maxWaitToMove is how long a transaction waits for a leader connection for a statement that may also run on its
+// follower. It outlasts an ordinary queue, and ends a thread's wait for its own connections.
 const maxWaitToMove = time.Second
 
 // reserveLeaderConn acquires a connection for a move, within the leader's share for reads. It reports false if
