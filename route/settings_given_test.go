@@ -26,3 +26,14 @@ func TestSetsOnlyGivenValues(t *testing.T) {
 		}
 	}
 }
+
+// FuzzSetsOnlyGivenValues checks that a computed value is found wherever it follows a query.
+func FuzzSetsOnlyGivenValues(f *testing.F) {
+	f.Add(`select set_config('app.t', cast($1 as text), true) as "a"`)
+	f.Add("select set_config($1, $x$ -- $x$, true) as -- b")
+	f.Fuzz(func(t *testing.T, sql string) {
+		if SetsOnlyGivenValues([]byte(sql)) && SetsOnlyGivenValues([]byte(sql+"\n, now()")) {
+			t.Errorf("%q hides a call", sql)
+		}
+	})
+}

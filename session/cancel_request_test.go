@@ -26,14 +26,7 @@ func TestCancel(t *testing.T) {
 		_, err := waiting.Exec(t.Context(), "create table never(i int)")
 		second <- err
 	}()
-	eventually(t, "a session that waits", func() bool {
-		for _, s := range p.pool.Stat() {
-			if s.Waiting > 0 {
-				return true
-			}
-		}
-		return false
-	})
+	eventually(t, "a session that waits", func() bool { return p.countWaiting() > 0 })
 	if err := waiting.PgConn().CancelRequest(t.Context()); err != nil {
 		t.Fatal(err)
 	}

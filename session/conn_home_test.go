@@ -169,13 +169,7 @@ func TestOtherSessionsWaitForHomeConn(t *testing.T) {
 			_, err := guest.Exec(context.Background(), "select txid_current()")
 			served <- err
 		}()
-		eventually(t, "the guest waits", func() bool {
-			waiting := 0
-			for _, g := range p.pool.Stat() {
-				waiting += g.Waiting
-			}
-			return waiting == 1
-		})
+		eventually(t, "the guest waits", func() bool { return p.countWaiting() == 1 })
 		mustExec(t, owner, "commit")
 		if err := <-served; err != nil {
 			t.Errorf("the guest: %v", err)

@@ -293,6 +293,7 @@ func TestTxnWithParameterStaysIfLeaderIsFull(t *testing.T) {
 	writer.mustRun("begin", "select txid_current()")
 	r.Send(&pgproto3.Query{String: "commit; update changed set v = 2"})
 	r.flush()
+	eventually(t, "the write waits", func() bool { return p.countWaiting() == 1 })
 	time.Sleep(1500 * time.Millisecond) // longer than a function call waits
 	writer.mustRun("commit")
 	if got := r.untilReady(); !slices.Contains(got, "CommandComplete UPDATE 1") {

@@ -241,7 +241,7 @@ func TestWaitForFormerLeaderEnds(t *testing.T) {
 		_, err := b.Exec(ctx, "create table if not exists lined_too(a int)")
 		lined <- sqlStateOrMessage(err)
 	}()
-	eventually(t, "it stands in line", func() bool { return countPoolWaiters(p) == 1 })
+	eventually(t, "it stands in line", func() bool { return p.countWaiting() == 1 })
 	m.set(1, time.Hour, true)
 	rule(2, false)
 	if got := <-lined; got != "57P03" {
@@ -250,14 +250,6 @@ func TestWaitForFormerLeaderEnds(t *testing.T) {
 	if _, err := a.Exec(ctx, "commit"); err != nil {
 		t.Errorf("who had the connection: %v", err)
 	}
-}
-
-// countPoolWaiters returns the number of sessions that are waiting for a connection.
-func countPoolWaiters(p *proxy) (n int) {
-	for _, g := range p.pool.Stat() {
-		n += g.Waiting
-	}
-	return n
 }
 
 // A response that arrives after the write lease has expired is not reported as a success, because
