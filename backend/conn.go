@@ -40,6 +40,9 @@ type Conn struct {
 	DatabaseOID uint32
 	Role        topology.Role
 
+	// RESET ROLE is known to mean SET ROLE NONE: neither the login nor its database has a default role
+	StartsWithoutRole bool
+
 	In         wire.Buffer       // input from the server that has not been processed yet
 	Statements Statements        // statements prepared on the server
 	Settings   *Settings         // the session settings last applied to the connection; nil if none

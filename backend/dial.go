@@ -82,6 +82,8 @@ func (c *Conn) loadInitialSettings(ctx context.Context, h *servers.Conn, login L
 		return nil
 	}
 	c.Others, err = queryDefaultSettings(ctx, h)
+	c.StartsWithoutRole = c.Others["role"] == "none"
+	delete(c.Others, "role") // a session must not take its default role to a connection that has a newer one
 	if err != nil || !login.Triggers {
 		return err
 	}

@@ -60,12 +60,12 @@ var unreportedSettings = []string{
 
 var errUnexpectedResult = errors.New("unexpected result from the server for a settings query")
 
-// queryDefaultSettings returns the initial values of unreportedSettings on a new connection. It uses SHOW,
+// queryDefaultSettings returns the initial values of unreportedSettings and of the role on a new connection. It uses SHOW,
 // which reads no catalog and takes no snapshot, so it is very cheap.
 func queryDefaultSettings(ctx context.Context, h *servers.Conn) (map[string]string, error) {
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	names := slices.DeleteFunc(slices.Clone(unreportedSettings), func(name string) bool { _, reported := h.ServerParams[name]; return reported })
+	names := slices.DeleteFunc(append([]string{"role"}, unreportedSettings...), func(name string) bool { _, reported := h.ServerParams[name]; return reported })
 	for {
 		rows, err := runQuery(h, "SHOW "+strings.Join(names, ";SHOW "))
 		if _, refused := errors.AsType[*pgconn.PgError](err); refused && len(rows) < len(names) && len(names) > 1 {

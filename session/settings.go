@@ -294,7 +294,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 		case ok:
 			isSet = len(value) > 0
 		}
-		if !isSet || name == "role" && value == "none" {
+		if !isSet || name == "role" && value == "none" && s.serverConn.StartsWithoutRole {
 			delete(values, name)
 			delete(set, name)
 			continue
