@@ -394,6 +394,9 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	if c.input == inputCopy {
 		c.input = inputNormal
 	}
+	if st.action == actionConsume && s.txnStatus == wire.InTx && !c.repeatsStatement {
+		c.forwardParams = true // the error undoes the settings of the client's transaction
+	}
 	simple := st.typ == wire.Query || st.typ == wire.FunctionCall
 	if simple && st.action == actionConsume {
 		return nil // an internal query failed; its ReadyForQuery follows

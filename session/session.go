@@ -301,6 +301,7 @@ func (s *session) releaseConn() {
 	for c.Cancels > 0 && !closed { // a cancel request in flight must not hit the next session's query
 		closed = s.task.Wait(noDeadline)&reactor.Closed != 0
 	}
+	s.recordUnqueriedCustomSettings(c)
 	// if the commands that apply the session's settings were never sent, c.Settings does not match
 	// the server
 	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || s.pendingSettings != nil

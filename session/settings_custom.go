@@ -108,6 +108,14 @@ func recordCustomSettings(c *backend.Conn) {
 	}
 }
 
+// recordUnqueriedCustomSettings marks the custom settings that the session may have defined since its settings were last
+// queried. A transaction that moves leaves its connection before that query.
+func (s *clientSettings) recordUnqueriedCustomSettings(c *backend.Conn) {
+	for name := range strings.FieldsSeq(s.dirtySettings) {
+		recordCustomSetting(c, name)
+	}
+}
+
 // recordCustomSetting records in c.Made that the named setting is now defined on the connection, if
 // it is a custom setting. Setting a custom setting is what defines it.
 func recordCustomSetting(c *backend.Conn, name string) {

@@ -70,6 +70,7 @@ func (s *session) restoreStartupDefaults() error {
 	if c.readyStatus != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
 		return nil
 	}
+	s.recordedTxn.usesDefaults = !s.onLeader && (s.recordedTxn.usesDefaults || s.defaultsUse != setting.IgnoresDefaults)
 	names := s.settingsWithDifferentDefault()
 	// The batch is a single SET or RESET.
 	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "")
@@ -96,9 +97,7 @@ func (s *session) restoreStartupDefaults() error {
 	if len(names) == 0 {
 		return nil
 	}
-	if !s.onLeader { // a move would repeat only the reset
-		s.recordedTxn.incomplete = true
-	}
+	s.recordedTxn.usesDefaults = !s.onLeader
 	class := c.class // copied, because the internal query overwrites s.cycle
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true

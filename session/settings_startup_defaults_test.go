@@ -44,19 +44,29 @@ func TestStartupDefaults(t *testing.T) {
 	}
 }
 
-// TestResetInFollowerTxn resets a startup setting on a follower, which then lags. On the leader, the same RESET would
-// give the server's default.
+// TestResetInFollowerTxn resets a startup setting on a follower, which then lags. On a pooled connection, the same RESET
+// would give the server's default. If the leader's pool is full, the transaction must wait for its follower.
 func TestResetInFollowerTxn(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
-	r, leader := p.dialRaw(t, map[string]string{"options": "-c work_mem=9MB"}), dialRaw(t, c.Leader().Addr(), nil)
-	for _, reset := range []string{"reset work_mem", "set local work_mem to default"} {
-		startTxnOnFollower(t, p, r, query("select now()"))
-		r.mustRun(reset)
-		resume := stopReplayFor(t, c.Followers()[0], 300*time.Millisecond)
-		v := leader.firstRow("update changed set v = v + 1 returning v")
-		r.expectRow("select current_setting('work_mem') || v from changed", "9MB"+v)
-		resume()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	r, writer := p.dialRaw(t, map[string]string{"options": "-c work_mem=9MB"}), p.dialRaw(t, nil)
+	for _, reset := range []string{"reset work_mem", "set local work_mem to default", "select set_config('work_mem', null, true)"} {
+		for _, leaderIsFull := range []bool{false, true} {
+			startTxnOnFollower(t, p, r, query("select now()"))
+			r.mustRun("set local work_mem = '1MB'", reset)
+			resume := stopReplayFor(t, c.Followers()[0], 1500*time.Millisecond) // longer than a read waits for the leader
+			v := writer.firstRow("update changed set v = v + 1 returning v")
+			if leaderIsFull {
+				writer.mustRun("begin", "select txid_current()")
+			}
+			r.expectRow("select current_setting('work_mem') || v from changed", "9MB"+v)
+			resume()
+			if leaderIsFull {
+				writer.mustRun("rollback")
+			}
+			r.expectRow("select current_setting('work_mem') from txid_current()", "9MB")
+			r.mustRun("commit")
+		}
 	}
 }
 

@@ -41,6 +41,7 @@ type recordedTxn struct {
 	mayHaveRead      bool // the client may have seen rows of that snapshot, even in an error
 	computesSettings bool // a query has changed a setting beyond the transaction, perhaps to a value that a repeat would not give
 	hasHiddenState   bool // a statement meant for the leader has run here, and may have made a local setting or opened a large object
+	usesDefaults     bool // a statement may have reset a startup setting, which gives the connection's default when it is repeated
 	portalsMayRead   bool // an open cursor or portal may take a new snapshot whenever it runs
 
 	// The following fields are used only while the transaction has not begun on any server.
