@@ -49,9 +49,9 @@ func compareRandomSettings(t *testing.T, seed uint64, statements int) {
 	leader := sharedCluster(t).Nodes()[0]
 	execOnNode(t, leader, "drop function if exists sets_random(text)", "drop role if exists ra", "drop role if exists rb", "create role ra superuser", "create role rb", "drop schema if exists sr", "create schema sr",
 		"create function sets_random(v text) returns text language plpgsql as $$ begin return set_config('work_mem', v, false); end $$")
-	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 4 })
+	p := startProxy(t, sharedCluster(t), func(s *settings) { s.pool.Size = 5 })
 	p.awaitFollowers(t, 2)
-	for range 4 { // these clients take all home connections, so the tested sessions have none
+	for range 5 { // these clients take all home connections, so the tested sessions have none
 		p.dialRaw(t, nil)
 	}
 	type pair struct {
@@ -63,6 +63,7 @@ func compareRandomSettings(t *testing.T, seed uint64, statements int) {
 		nil,
 		{"application_name": "brought", "TimeZone": "Asia/Kolkata"},
 		{"options": "-c work_mem=2MB -c datestyle=SQL -c app.x=brought"},
+		{"options": "-c role=ra"},
 		{"options": `-csearch_path=sr,\ public --bytea-output=escape`, "client_encoding": "latin1", "extra_float_digits": "2"},
 	} {
 		pairs = append(pairs, &pair{proxied: p.dialRaw(t, params), direct: dialRaw(t, leader.Addr(), params)})
