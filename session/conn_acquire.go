@@ -153,7 +153,7 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 		s.queuedForLeader = node
 	}
 	request, start := s.poolRequest(), s.loop.Clock()
-	if (s.defaultsUse == setting.ReadsDefaults || s.recordedTxn.usesDefaults) && !s.onShortcut() {
+	if s.defaultsUse == setting.ReadsDefaults && !s.onShortcut() {
 		s.addStartupSettingsToRequest(&request)
 	}
 	s.applyReadAcquireOptions(&request)

@@ -70,7 +70,6 @@ func (s *session) restoreStartupDefaults() error {
 	if c.readyStatus != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
 		return nil
 	}
-	s.recordedTxn.usesDefaults = !s.onLeader && (s.recordedTxn.usesDefaults || s.defaultsUse != setting.IgnoresDefaults)
 	names := s.settingsWithDifferentDefault()
 	// The batch is a single SET or RESET.
 	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "")
@@ -97,7 +96,6 @@ func (s *session) restoreStartupDefaults() error {
 	if len(names) == 0 {
 		return nil
 	}
-	s.recordedTxn.usesDefaults = !s.onLeader
 	class := c.class // copied, because the internal query overwrites s.cycle
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
@@ -107,10 +105,12 @@ func (s *session) restoreStartupDefaults() error {
 			// already the default, a session-wide SET is correct for both a local and a
 			// session-wide reset.
 			sessionWide := resets || slices.Contains(strings.Fields(class.Sets), name) || !class.Local && s.settings.Of(name) == base
-			if sessionWide {
-				s.queueExtendedQuery(setting.SetSQL(name, base))
-			} else {
-				s.queueExtendedQuery(setting.SetLocalSQL(name, base))
+			sql := setting.SetSQL(name, base)
+			if !sessionWide {
+				sql = setting.SetLocalSQL(name, base)
+			}
+			if s.queueExtendedQuery(sql); !s.onLeader {
+				s.recordedTxn.restoredDefaults = append(s.recordedTxn.restoredDefaults, sql)
 			}
 		}
 	})

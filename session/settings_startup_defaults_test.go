@@ -44,29 +44,47 @@ func TestStartupDefaults(t *testing.T) {
 	}
 }
 
-// TestResetInFollowerTxn resets a startup setting on a follower, which then lags. On a pooled connection, the same RESET
-// would give the server's default. If the leader's pool is full, the transaction must wait for its follower.
+// TestResetInFollowerTxn resets a startup setting on a follower, which then lags. The transaction is repeated on the
+// leader, or on its own connection if the leader's pool is full. The same RESET gives the server's default on both.
 func TestResetInFollowerTxn(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
-	r, writer := p.dialRaw(t, map[string]string{"options": "-c work_mem=9MB"}), p.dialRaw(t, nil)
-	for _, reset := range []string{"reset work_mem", "set local work_mem to default", "select set_config('work_mem', null, true)"} {
+	r, writer := p.dialRaw(t, map[string]string{"options": "-c search_path=$user,public"}), p.dialRaw(t, nil)
+	for _, reset := range []turn{
+		query("reset search_path"), query("set local search_path to default"), query("select set_config('search_path', null, true)"),
+		messageTurn(append(extendedMessages("reset all"), sync)...),
+	} {
 		for _, leaderIsFull := range []bool{false, true} {
-			startTxnOnFollower(t, p, r, query("select now()"))
-			r.mustRun("set local work_mem = '1MB'", reset)
+			r.mustRun("set search_path = other")
+			startTxnOnFollower(t, p, r, reset)
 			resume := stopReplayFor(t, c.Followers()[0], 1500*time.Millisecond) // longer than a read waits for the leader
 			v := writer.firstRow("update changed set v = v + 1 returning v")
 			if leaderIsFull {
 				writer.mustRun("begin", "select txid_current()")
 			}
-			r.expectRow("select current_setting('work_mem') || v from changed", "9MB"+v)
+			r.expectRow("select current_setting('search_path') || v from changed", "$user,public"+v)
 			resume()
-			if leaderIsFull {
-				writer.mustRun("rollback")
-			}
-			r.expectRow("select current_setting('work_mem') from txid_current()", "9MB")
+			writer.mustRun("rollback")
+			r.expectRow("select current_setting('search_path') from txid_current()", "$user,public")
 			r.mustRun("commit")
 		}
+	}
+}
+
+// TestResetAfterDefaultChanged resets a setting on a follower after its role has got another default. The session
+// must keep the default of its login when the transaction moves.
+func TestResetAfterDefaultChanged(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create role app login superuser; alter role app set search_path = blue", nil)
+	r := p.dialRaw(t, map[string]string{"user": "app", "application_name": "old"})
+	p.dialRaw(t, nil).mustRun("alter role app set search_path = green")
+	eventually(t, "a follower connection with the new default", func() bool {
+		value, onFollower := p.dialRaw(t, map[string]string{"user": "app"}).queryValueAndNode("show search_path")
+		return value == "green" && onFollower
+	})
+	for _, reset := range []string{"reset search_path", "reset all"} {
+		startTxnOnFollower(t, p, r, query(reset))
+		r.expectRow("select current_setting('search_path') || pg_is_in_recovery() from txid_current()", "bluefalse")
 	}
 }
 

@@ -188,7 +188,7 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 		wait = 0
 	}
 	if !s.reserveLeaderConnWithin(wait) {
-		if stays, err := s.awaitFollowerOutsideTxn(b); stays {
+		if recreated, err := s.awaitFollowerOutsideTxn(b); recreated {
 			return err
 		}
 	}
@@ -212,11 +212,7 @@ func (s *session) moveTxnToLeaderForRead(b *batch) error {
 
 // awaitFollowerOutsideTxn rolls a movable transaction back, waits for its follower, and recreates it on the same
 // connection. An open transaction may be what blocks the replay. If the result is false, the transaction must move.
-func (s *session) awaitFollowerOutsideTxn(b *batch) (stays bool, err error) {
-	if s.recordedTxn.usesDefaults { // only the open transaction has the values that the proxy has restored
-		err = s.awaitCurrentTxnFollower()
-		return err != errSnapshotOnFollower, err
-	}
+func (s *session) awaitFollowerOutsideTxn(b *batch) (recreated bool, err error) {
 	if !s.rollBackOnServer() {
 		return false, nil
 	}

@@ -31,6 +31,8 @@ type recordedTxn struct {
 	entries    []recordedStatement // the recorded statements in order; the first is the BEGIN
 	incomplete bool                // a statement could not be recorded, so the transaction cannot be recreated on the leader
 	portals    []*portal
+	// the proxy's commands that have restored the session's defaults after the current batch, until that batch is recorded
+	restoredDefaults []string
 
 	policy        *placement.Policy // the policy under which the follower was chosen
 	tokenAdvanced bool              // a newer token was imported after the follower was chosen
@@ -41,7 +43,6 @@ type recordedTxn struct {
 	mayHaveRead      bool // the client may have seen rows of that snapshot, even in an error
 	computesSettings bool // a query has changed a setting beyond the transaction, perhaps to a value that a repeat would not give
 	hasHiddenState   bool // a statement meant for the leader has run here, and may have made a local setting or opened a large object
-	usesDefaults     bool // a statement may have reset a startup setting, which gives the connection's default when it is repeated
 	portalsMayRead   bool // an open cursor or portal may take a new snapshot whenever it runs
 
 	// The following fields are used only while the transaction has not begun on any server.
@@ -87,6 +88,12 @@ func (tr *recordedTxn) recordBatch(s *session, text string) {
 		tr.appendRecordedStatement(recordedStatement{text: text})
 	}
 	tr.recordPortals(s)
+	for _, sql := range tr.restoredDefaults { // a repeated reset gives the other connection's default
+		if tr.incomplete = tr.incomplete || len(tr.entries) == maxTranscriptEntries; !tr.incomplete {
+			tr.entries = append(tr.entries, recordedStatement{text: sql})
+		}
+	}
+	tr.restoredDefaults = nil
 }
 
 // canRecordStatement reports whether a batch with this SQL text can be recorded: the list of statements must
