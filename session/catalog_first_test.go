@@ -18,7 +18,7 @@ func TestFirstReadAfterStart(t *testing.T) {
 	mustExec(t, leader, "create table notes (note text)")
 	firstRead := func(timeout time.Duration) (node string, took time.Duration) {
 		pgtest.Must(t, c.WaitStreaming(pgtest.Soon(t)))
-		p := startProxy(t, c, useLongWait)
+		p := startProxy(t, c, func(s *settings) { useLongWait(s); withoutWALStream(s) }) // a stream that starts late discards the first catalog
 		p.server.SetFirstCatalogTimeout(timeout)
 		p.awaitFollowers(t, 1)
 		begun := time.Now()
