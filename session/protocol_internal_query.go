@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"errors"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -53,14 +54,25 @@ func (s *session) runInternalQueries(run func() error) error {
 // queryBeforeBatch executes the proxy's own queries, by calling the run function, while no client
 // message awaits a response. It first applies the session's pending settings, and it forwards the
 // server's asynchronous messages to the client.
+//
+// If a query aborts the client's transaction, the batch fails with that error, or the next batch if this one
+// has its response. Otherwise a COMMIT would roll back without any error.
 func (s *session) queryBeforeBatch(run func() error) error {
 	saved := s.cycle
+	inClientTxn := cmp.Or(saved.readyStatus, s.txnStatus) == wire.InTx && !s.optimistic
 	s.cycle = cycle{internal: true}
 	if s.pendingSettings != nil {
 		s.ensureServerWriteBuffer()
 		s.queuePendingSettings(false)
 	}
 	err := run()
+	if c := &s.cycle; err == nil && inClientTxn && c.internalStatus == wire.Failed && !c.repeatsStatement {
+		if abortErr := newInternalQueryError(c.errorResponse); saved.readyStatus == 0 {
+			err = abortErr
+		} else {
+			s.txnLostErr = cmp.Or(s.txnLostErr, abortErr)
+		}
+	}
 	saved.fatalErr = s.cycle.fatalErr
 	s.cycle = saved
 	if err != nil {
@@ -68,6 +80,14 @@ func (s *session) queryBeforeBatch(run func() error) error {
 		return err
 	}
 	return s.flushToClient()
+}
+
+// newInternalQueryError returns the client's error for the ErrorResponse to an internal query.
+func newInternalQueryError(response []byte) *wire.Error {
+	return &wire.Error{
+		Code: string(wire.Field(response, 'C')), Message: string(wire.Field(response, 'M')),
+		Detail: "A query that the proxy ran in this transaction has failed, and has aborted the transaction.",
+	}
 }
 
 // queryAfterBatch is like queryBeforeBatch, but runs after the response to a batch. If the
@@ -162,9 +182,10 @@ func (s *session) queueExtendedQuery(sql string) {
 }
 
 // queueQueryInPortal queues an internal query that runs in the given portal. If the portal has a name
-// that the client chose, it stays open afterwards. The prepared statement for internal queries is
-// closed both before and after the query, because an earlier query that failed leaves it prepared.
+// that the client chose, it stays open afterwards. The statement and the portal for internal queries are
+// closed both before and after the query, because an earlier query that failed leaves them behind.
 func (s *session) queueQueryInPortal(portal string, parse, bind []byte) {
+	s.serverOut = wire.AppendClosePortal(s.serverOut, internalQueryName)
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 	s.serverOut = wire.AppendParse(s.serverOut, internalQueryName, parse)
 	s.serverOut = append(wire.AppendBindHead(s.serverOut, []byte(portal), internalQueryName, len(bind)), bind...)
@@ -172,7 +193,7 @@ func (s *session) queueQueryInPortal(portal string, parse, bind []byte) {
 	s.serverOut = wire.AppendClosePortal(s.serverOut, internalQueryName)
 	s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, internalQueryName)
 	s.serverOut = wire.AppendEmpty(s.serverOut, wire.Sync)
-	for _, typ := range [...]byte{wire.Close, wire.Parse, wire.Bind, wire.Execute, wire.Close, wire.Close, wire.Sync} {
+	for _, typ := range [...]byte{wire.Close, wire.Close, wire.Parse, wire.Bind, wire.Execute, wire.Close, wire.Close, wire.Sync} {
 		s.cycle.trackInternalMessage(step{typ: typ, purpose: purposeInternalQuery})
 	}
 }

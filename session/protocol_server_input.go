@@ -397,18 +397,16 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	if st.action == actionConsume && s.txnStatus == wire.InTx && !c.repeatsStatement {
 		c.forwardParams = true // the error undoes the settings of the client's transaction
 	}
+	if c.internal && (c.errorResponse == nil || string(wire.Field(msg, 'C')) != sqlstate.InFailedTransaction) { // keep the cause
+		c.errorResponse = append([]byte(nil), msg...)
+	}
 	simple := st.typ == wire.Query || st.typ == wire.FunctionCall
 	if simple && st.action == actionConsume {
 		return nil // an internal query failed; its ReadyForQuery follows
 	}
-	if c.internal {
-		c.errorResponse = append([]byte(nil), msg...)
-		s.skipToSync()
-		return nil
-	}
-	// hide the error of a query that the proxy appended to the batch: such a query always fails
+	// also hide the error of a query that the proxy appended to the batch: such a query always fails
 	// after the client's statement has failed
-	if st.purpose == purposeInternalQuery {
+	if c.internal || st.purpose == purposeInternalQuery {
 		s.skipToSync()
 		return nil
 	}

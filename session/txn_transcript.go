@@ -21,7 +21,7 @@ type txnState struct {
 	changedConstants   bool        // the transaction has changed one of route.ConstantSettings
 	createdTempObjects bool        // the transaction may have created temporary objects
 	txnLost            bool        // the transaction's connection was lost
-	txnLostErr         *wire.Error // error to report for a connection lost between requests
+	txnLostErr         *wire.Error // error to report for a transaction that was lost or aborted between requests
 	unexecutedBinds    *batch      // effects of portals that were bound but not executed, applied at a later Execute
 }
 

@@ -1,0 +1,47 @@
+package session_test
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestInternalErrorInTxnIsReported makes a query of the proxy fail in a client's transaction. The client must get an
+// error, and not only a COMMIT that rolls back.
+func TestInternalErrorInTxnIsReported(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create table t (note text); create role app login; grant all on t to app;
+		revoke select on pg_settings from public`, withOneConnection)
+	leader := dialRaw(t, c.Leader().Addr(), nil)
+	const insert = "insert into t values ('please reset all passwords')" // its text makes the proxy query pg_settings
+	for _, x := range []struct {
+		params     map[string]string
+		statements []string
+	}{
+		{map[string]string{"user": "app", "options": "-c work_mem=9MB"}, []string{"begin", insert}},
+		{map[string]string{"user": "app", "options": "-c work_mem=9MB"}, []string{"begin; " + insert}},
+		{map[string]string{"options": "-c session_replication_role=replica -c work_mem=9MB"}, []string{"begin", "set local role app", "insert into t values ('')", "reset all"}},
+	} {
+		for _, end := range [][]turn{{query("commit")}, {query("select 1; commit")}, {messageTurn(append(extendedMessages("commit"), sync)...)}, nil} {
+			r := p.dialRaw(t, x.params)
+			r.mustRun(x.statements...)
+			if got := strings.Join(r.runConversation(end), "; "); end != nil && !strings.Contains(got, "ErrorResponse 42501") {
+				t.Errorf("%q: %s", x.statements, got)
+			}
+			r.mustRun("rollback")
+			r.mustRun("begin", "insert into t values ('next')", "commit")
+			leader.expectRow("with d as (delete from t returning note) select string_agg(note, ',') from d", "next")
+			_ = r.conn.Close()
+		}
+	}
+}
+
+// TestIgnoredParseErrorLeavesTxnUsable makes the proxy prepare a statement under its original time zone, which fails.
+// The client has not used that statement, so its transaction must go on.
+func TestIgnoredParseErrorLeavesTxnUsable(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table dropped (v int)", nil)
+	r := p.dialRaw(t, nil)
+	r.sendBatch(parse("s", "select v from dropped where now() > '2020-01-02'"))
+	r.mustRun("drop table dropped", "begin", "select txid_current()", "set local timezone = 'Asia/Tokyo'", "prepare n as select 1")
+	r.expectRow("execute n", "1")
+}
