@@ -254,12 +254,12 @@ func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, e
 	return value, nil
 }
 
-// settingsWithDifferentDefault returns the settings for which RESET would not restore the session's default,
-// on the held connection or on one that its transaction may move to.
+// settingsWithDifferentDefault returns the settings for which RESET on the held connection would not restore
+// the session's default.
 func (s *session) settingsWithDifferentDefault() (names []string) {
 	for _, from := range [...]map[string]string{s.settings.Brought, s.settings.Begun, s.settings.Others} {
 		for name := range from {
-			if _, atStartup := s.settings.Brought[name]; setting.IsSettable(name) && (atStartup && !s.onLeader || s.connDefaultDiffers(name)) {
+			if setting.IsSettable(name) && s.connDefaultDiffers(name) {
 				names = append(names, name)
 			}
 		}

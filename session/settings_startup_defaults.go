@@ -77,7 +77,8 @@ func (s *session) restoreStartupDefaults() error {
 	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a function that the batch called can have reset a setting
 		called := strings.Fields(c.class.Sets)
 		names = slices.DeleteFunc(names, func(n string) bool {
-			return c.class.Multi || c.class.Reason == route.ReasonSetting || !slices.Contains(called, n)
+			emptied := strings.Contains(n, ".") && !c.class.UserCode // by the client's own set_config
+			return c.class.Multi || c.class.Reason == route.ReasonSetting || !slices.Contains(called, n) || emptied
 		})
 	case command && c.class.Name != "":
 		names = slices.DeleteFunc(names, func(n string) bool { return n != c.class.Name })
@@ -96,25 +97,33 @@ func (s *session) restoreStartupDefaults() error {
 	if len(names) == 0 {
 		return nil
 	}
-	class := c.class // copied, because the internal query overwrites s.cycle
+	var commands []string
+	for _, name := range names {
+		base, _ := s.settings.Base(name)
+		sessionWide := outlastsTxn(&c.class, name) || !c.class.Local && s.settings.Of(name) == base
+		if sessionWide {
+			s.dirtySettings = route.Union(s.dirtySettings, name)
+		}
+		commands = append(commands, setting.RestoreSQL(name, base, !sessionWide, command))
+	}
+	if !s.onLeader {
+		s.recordedTxn.restoredDefaults = commands
+	}
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
-		for _, name := range names {
-			base, _ := s.settings.Base(name)
-			// The restored value must last as long as the reset does. If the session's value is
-			// already the default, a session-wide SET is correct for both a local and a
-			// session-wide reset.
-			sessionWide := resets || slices.Contains(strings.Fields(class.Sets), name) || !class.Local && s.settings.Of(name) == base
-			sql := setting.SetSQL(name, base)
-			if !sessionWide {
-				sql = setting.SetLocalSQL(name, base)
-			}
-			if s.queueExtendedQuery(sql); !s.onLeader {
-				s.recordedTxn.restoredDefaults = append(s.recordedTxn.restoredDefaults, sql)
-			}
+		for _, sql := range commands {
+			s.queueExtendedQuery(sql)
 		}
 	})
 	return err
+}
+
+// outlastsTxn reports whether statements of this class may have reset the named setting beyond the transaction. The
+// restored value must last as long. If the session has the default anyway, a session-wide SET is right in both cases.
+func outlastsTxn(class *route.Class, name string) bool {
+	return slices.ContainsFunc(strings.Fields(class.Sets), func(changed string) bool {
+		return changed == name || changed == route.AllSettings || changed == route.AnySetting && mayResetSettings(class)
+	})
 }
 
 // mayResetSettings reports whether statements of this class may include RESET or DISCARD ALL. The class of several
@@ -128,6 +137,7 @@ func mayResetSettings(class *route.Class) bool {
 // the empty string.
 func (s *session) querySettingsAtDefault(names []string) (reset []string, err error) {
 	err = s.queryBeforeBatch(func() error {
+		s.cycle.forwardParams = true // an error undoes the transaction's settings
 		list, err := s.queryValue(buildAtDefaultQuery(names))
 		reset = strings.Fields(list)
 		return err

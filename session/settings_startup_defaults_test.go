@@ -19,6 +19,7 @@ func TestStartupDefaults(t *testing.T) {
 	p.awaitFollowers(t, 2)
 	params := map[string]string{"options": "-c search_path=tenant -c work_mem=9MB -c app.id=7", "DateStyle": "SQL, DMY"}
 	const show = "select current_setting('search_path'), current_setting('work_mem'), current_setting('app.id'), current_setting('datestyle')"
+	const onLeader = " from txid_current()"
 	for _, statements := range [][]string{
 		{"set work_mem = '1MB'", "begin", "set local work_mem to default", show, "commit", show},
 		{"begin", "set local search_path to other", "set local search_path to default", show, "rollback", show},
@@ -31,6 +32,11 @@ func TestStartupDefaults(t *testing.T) {
 		{"begin", "set search_path = other", "prepare search_path as select", "deallocate search_path", show, "commit"},
 		{"begin", "set search_path = other", "reset work_mem; deallocate all", show, "commit", show},
 		{"begin; set datestyle = default; savepoint a; reset datestyle; rollback to a; show datestyle; commit"},
+		{"set search_path = other", "begin", "set local search_path to default; reset lock_timeout", show, "commit", show + onLeader},
+		{"set search_path = other", "begin", "set local search_path to default; deallocate all", show, "commit", show + onLeader},
+		{"begin", "select set_config('app.id', '', false)", show, "commit", show},
+		{"begin", "reset all", "set transaction isolation level repeatable read", show, "commit"},
+		{"begin read only", "reset search_path", "set transaction read write", show, "commit"},
 		{"select set_config('work_mem', null, false)", show},
 		{"select reset_val from pg_settings where name = 'work_mem'"},
 	} {
@@ -49,10 +55,9 @@ func TestStartupDefaults(t *testing.T) {
 func TestResetInFollowerTxn(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
-	r, writer := p.dialRaw(t, map[string]string{"options": "-c search_path=$user,public"}), p.dialRaw(t, nil)
+	r, writer := p.dialRaw(t, map[string]string{"options": "-c search_path=$User,public"}), p.dialRaw(t, nil)
 	for _, reset := range []turn{
-		query("reset search_path"), query("set local search_path to default"), query("select set_config('search_path', null, true)"),
-		messageTurn(append(extendedMessages("reset all"), sync)...),
+		query("reset search_path"), query("set local search_path to default"), messageTurn(append(extendedMessages("reset all"), sync)...),
 	} {
 		for _, leaderIsFull := range []bool{false, true} {
 			r.mustRun("set search_path = other")
@@ -62,10 +67,25 @@ func TestResetInFollowerTxn(t *testing.T) {
 			if leaderIsFull {
 				writer.mustRun("begin", "select txid_current()")
 			}
-			r.expectRow("select current_setting('search_path') || v from changed", "$user,public"+v)
+			r.expectRow("select current_setting('search_path') || v from changed", `"$user", public`+v)
 			resume()
 			writer.mustRun("rollback")
-			r.expectRow("select current_setting('search_path') from txid_current()", "$user,public")
+			r.expectRow("select current_setting('search_path') from txid_current()", `"$user", public`)
+			r.mustRun("commit")
+		}
+	}
+}
+
+// TestResetTakesNoSnapshot resets search_path before the first query of a REPEATABLE READ transaction, which must see
+// a commit between the two.
+func TestResetTakesNoSnapshot(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table changed as select 0 v", nil)
+	r, writer := p.dialRaw(t, map[string]string{"options": "-c search_path=tenant,public"}), p.dialRaw(t, nil)
+	for _, mode := range []string{"read only", "read write"} {
+		for _, reset := range []string{"reset search_path", "reset all", "set local search_path to default"} {
+			r.mustRun("begin isolation level repeatable read "+mode, reset)
+			r.expectRow("select v from changed", writer.firstRow("update changed set v = v + 1 returning v"))
 			r.mustRun("commit")
 		}
 	}

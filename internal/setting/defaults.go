@@ -2,6 +2,7 @@ package setting
 
 import (
 	"bytes"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -50,12 +51,36 @@ func ClassifyDefaultsUse(sql []byte, settings map[string]string) DefaultsUse {
 	return use
 }
 
-// SetLocalSQL returns the SQL that gives a setting a value until the end of the transaction.
-func SetLocalSQL(name, value string) string {
+// RestoreSQL returns the SQL that gives a setting a value in an open transaction, until its end if local is set. With
+// avoidSnapshot it prefers SET to a query for search_path too, although SHOW may then format the list differently.
+func RestoreSQL(name, value string, local, avoidSnapshot bool) string {
 	sql := SetSQL(name, value)
+	if list, ok := quoteNameList(value); ok && avoidSnapshot && name == "search_path" {
+		sql = "SET search_path TO " + list
+	}
+	if !local {
+		return sql
+	}
 	if rest, ok := strings.CutPrefix(sql, "SET "); ok {
 		return "SET LOCAL " + rest
 	}
 	before, after := sql[:strings.LastIndex(sql, ", false)")], sql[strings.LastIndex(sql, ")"):]
 	return before + ", true" + after
+}
+
+// listElement matches an ASCII name in a list such as search_path, unless it has an escaped quote.
+var listElement = regexp.MustCompile(`^ *(?:([\w$]+)|"([ !#-~]+)") *$`)
+
+// quoteNameList turns a list of names (SplitIdentifierString in utils/adt/varlena.c) into the arguments of SET.
+// It reports false for a list that it cannot read.
+func quoteNameList(value string) (string, bool) {
+	var names []string
+	for element := range strings.SplitSeq(value, ",") {
+		match := listElement.FindStringSubmatch(element)
+		if match == nil {
+			return "", false
+		}
+		names = append(names, `"`+strings.ToLower(match[1])+match[2]+`"`)
+	}
+	return strings.Join(names, ", "), true
 }
