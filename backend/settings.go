@@ -26,6 +26,10 @@ type Settings struct {
 	Values map[string]string
 	// AtParse has only those Values that a statement keeps from its Parse. Package session sets it.
 	AtParse *Settings
+	// ChangedAs is the role, if any, under which the session last changed a setting that may need a privilege.
+	// NeedsRole makes the proxy apply the Values under that role.
+	ChangedAs string
+	NeedsRole bool
 }
 
 // Of returns the session's current value of a setting that servers report.

@@ -379,6 +379,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		if !s.onLeader {
 			s.srv.recordRejectedSetting(s.serverConn, serverErr)
 		}
+		s.switchPrivilegesAfter(serverErr)
 		return &settingsSyncError{serverErr}
 	}
 	s.restoreConnSettingsAfterRollback()

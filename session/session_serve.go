@@ -116,10 +116,8 @@ func (s *session) forceTxnFailure() {
 // dispatchBatch chooses how to serve a batch: on the connection that the session already holds, in
 // the proxy without a server, as a read that may go to a follower, or on the leader.
 func (s *session) dispatchBatch(b *batch) error {
-	if e := s.txnLostErr; e != nil && s.serverConn != nil { // a query of the proxy has aborted the transaction
-		if s.txnLostErr = nil; b.class.Kind != route.Rollback {
-			return e
-		}
+	if err := s.checkForAbortedTxn(b); err != nil {
+		return err
 	}
 	if s.txnLostErr != nil && b.class.Kind != route.Rollback {
 		return s.reportLostTxn(b)

@@ -330,6 +330,9 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	if !maps.Equal(values, s.settings.Values) {
 		changed := *s.settings
 		changed.Values = values
+		if role, ok := values["role"]; ok && setting.MayNeedPrivilege(s.settings.Values, values) {
+			changed.ChangedAs = role
+		}
 		changed.AtParse = settingsAtParse(&changed)
 		s.settings = &changed
 		s.handleSettingsChange()

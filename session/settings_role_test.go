@@ -35,3 +35,32 @@ func TestLeavingDefaultRole(t *testing.T) {
 		}
 	}
 }
+
+// TestPrivilegedSettingUnderRole makes a setting that only the session's role may make, and not its login. The proxy must
+// be able to apply it again after another client has used the connection.
+func TestPrivilegedSettingUnderRole(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create role admin superuser; create role limited; create role app login in role admin, limited;
+		create role boss superuser login`, withOneConnection)
+	const show = "select current_user || ' ' || current_setting('session_replication_role') || ' ' || current_setting('work_mem')"
+	const replica = "set session_replication_role = replica"
+	for _, x := range []struct {
+		user       string
+		statements []string
+	}{
+		{"app", []string{"set role admin", replica, "set work_mem = '5MB'", "set session_replication_role = origin", "reset role", "discard all"}},
+		{"app", []string{"set role admin; " + replica, "set role limited", "set role admin", "reset all"}},
+		{"boss", []string{replica + "; set role limited", "set work_mem = '5MB'"}},
+	} {
+		params := map[string]string{"user": x.user}
+		r, other, control := p.dialRaw(t, params), p.dialRaw(t, params), dialRaw(t, c.Leader().Addr(), params)
+		for _, sql := range x.statements {
+			r.mustRun(sql)
+			control.mustRun(sql)
+			for _, where := range []string{" from txid_current()", ""} { // on the leader, and perhaps on the follower
+				other.expectRow(show+where, x.user+" origin 4MB")
+				r.expectRow(show+where, control.firstRow(show))
+			}
+		}
+	}
+}

@@ -255,11 +255,11 @@ func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, e
 }
 
 // settingsWithDifferentDefault returns the settings for which RESET on the held connection would not restore
-// the session's default.
-func (s *session) settingsWithDifferentDefault() (names []string) {
+// the session's default. With mayMove it adds all startup settings, whose defaults may differ on another connection.
+func (s *session) settingsWithDifferentDefault(mayMove bool) (names []string) {
 	for _, from := range [...]map[string]string{s.settings.Brought, s.settings.Begun, s.settings.Others} {
 		for name := range from {
-			if setting.IsSettable(name) && s.connDefaultDiffers(name) {
+			if _, atStartup := s.settings.Brought[name]; setting.IsSettable(name) && (atStartup && mayMove || s.connDefaultDiffers(name)) {
 				names = append(names, name)
 			}
 		}

@@ -70,9 +70,9 @@ func (s *session) restoreStartupDefaults() error {
 	if c.readyStatus != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
 		return nil
 	}
-	names := s.settingsWithDifferentDefault()
 	// The batch is a single SET or RESET.
 	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "")
+	names := s.settingsWithDifferentDefault(command && !s.onLeader)
 	switch {
 	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a function that the batch called can have reset a setting
 		called := strings.Fields(c.class.Sets)

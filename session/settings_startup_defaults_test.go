@@ -76,6 +76,20 @@ func TestResetInFollowerTxn(t *testing.T) {
 	}
 }
 
+// TestResetOnConnWithStartupDefaults resets a setting on a follower connection that was opened with the client's
+// startup parameters. The leader's connection has other defaults.
+func TestResetOnConnWithStartupDefaults(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "select", nil)
+	for _, reset := range []string{"reset search_path", "set local search_path to default", "reset all"} {
+		r := p.dialRaw(t, map[string]string{"options": "-c search_path=tenant -c app.t=7"})
+		startTxnOnFollower(t, p, r, query("select set_config('app.t', '5', true), null")) // this text selects such a connection
+		r.mustRun(reset)
+		r.expectRow("select current_setting('search_path') from txid_current()", "tenant")
+		r.mustRun("commit")
+	}
+}
+
 // TestResetTakesNoSnapshot resets search_path before the first query of a REPEATABLE READ transaction, which must see
 // a commit between the two.
 func TestResetTakesNoSnapshot(t *testing.T) {

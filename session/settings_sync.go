@@ -32,12 +32,16 @@ func (s *session) syncSettings(b *batch) error {
 	}
 	want := s.wantedSettings(c)
 	var p setting.Change
+	current := c.Set
 	s.cycle.resetsConn = reset
 	if reset {
 		s.srv.counters.ServerResets.Add(1)
-		p, c.Writer = setting.DiffAfterReset(want, s.onLeader), 0
+		p, c.Writer, current = setting.DiffAfterReset(want, s.onLeader), 0, nil
 	} else {
-		p = setting.Diff(c.Set, want)
+		p = setting.Diff(current, want)
+	}
+	if s.settings.NeedsRole && len(p.Commands) > 0 {
+		p.ApplyAsRole(s.settings.ChangedAs, current, want)
 	}
 	if discardPlans {
 		p.DiscardPlans()
@@ -59,6 +63,17 @@ func (s *session) syncSettings(b *batch) error {
 		s.queuePendingSettings(false)
 		return s.awaitInternalResponses()
 	})
+}
+
+// switchPrivilegesAfter is called when a server rejects the session's settings. A session may have made one with the
+// privileges of its login or with those of a role, and only the server knows which it needs. So the next attempt uses
+// the other. Any error ends the use of the role, which may have been dropped.
+func (s *clientSettings) switchPrivilegesAfter(serverErr *wire.Error) {
+	if s.settings.NeedsRole || s.settings.ChangedAs != "" && serverErr.Code == sqlstate.InsufficientPrivilege {
+		switched := *s.settings
+		switched.NeedsRole = !switched.NeedsRole
+		s.settings = &switched
+	}
 }
 
 // wantedSettings returns the settings that c needs for this session: those that the client has set

@@ -168,3 +168,21 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	}
 	return nil
 }
+
+// checkForAbortedTxn returns the error of an internal query that has aborted the transaction since the last batch. Drivers
+// assume that a failed COMMIT ends the transaction, so that case becomes a lost transaction, if no other state is lost.
+func (s *session) checkForAbortedTxn(b *batch) error {
+	abortErr := s.txnLostErr
+	if abortErr == nil || s.serverConn == nil {
+		return nil
+	}
+	if b.class.Kind == route.Commit && s.pins == route.PinNone && s.txnSettings != settingsCommitted {
+		s.discardConn()
+		s.txnLost = true
+		return nil
+	}
+	if s.txnLostErr = nil; b.class.Kind == route.Rollback {
+		return nil
+	}
+	return abortErr
+}

@@ -21,13 +21,15 @@ func TestInternalErrorInTxnIsReported(t *testing.T) {
 		{map[string]string{"user": "app", "options": "-c work_mem=9MB"}, []string{"begin; " + insert}},
 		{map[string]string{"options": "-c session_replication_role=replica -c work_mem=9MB"}, []string{"begin", "set local role app", "insert into t values ('')", "reset all"}},
 	} {
-		for _, end := range [][]turn{{query("commit")}, {query("select 1; commit")}, {messageTurn(append(extendedMessages("commit"), sync)...)}, nil} {
+		for i, end := range [][]turn{{query("commit")}, {messageTurn(append(extendedMessages("commit"), sync)...)}, {query("select 1; commit")}, nil} {
 			r := p.dialRaw(t, x.params)
 			r.mustRun(x.statements...)
 			if got := strings.Join(r.runConversation(end), "; "); end != nil && !strings.Contains(got, "ErrorResponse 42501") {
 				t.Errorf("%q: %s", x.statements, got)
 			}
-			r.mustRun("rollback")
+			if i >= 2 { // drivers assume that a failed COMMIT has ended the transaction
+				r.mustRun("rollback")
+			}
 			r.mustRun("begin", "insert into t values ('next')", "commit")
 			leader.expectRow("with d as (delete from t returning note) select string_agg(note, ',') from d", "next")
 			_ = r.conn.Close()

@@ -61,6 +61,28 @@ func DiffAfterReset(want map[string]string, leader bool) Change {
 	return c
 }
 
+// ApplyAsRole makes c, which turns the current settings into the wanted ones, change them with the privileges of a role.
+func (c *Change) ApplyAsRole(role string, current, want map[string]string) {
+	withRole := func(settings map[string]string) map[string]string {
+		all := map[string]string{}
+		maps.Copy(all, settings)
+		all["role"] = role
+		return all
+	}
+	from, to := withRole(current), withRole(want)
+	c.Commands, c.Immediate = slices.Concat(Diff(current, from).Commands, Diff(from, to).Commands, Diff(to, want).Commands), false
+}
+
+// MayNeedPrivilege reports whether the wanted settings have a new value that not every role may be able to set.
+func MayNeedPrivilege(current, want map[string]string) bool {
+	for name, value := range want {
+		if before, had := current[name]; (!had || before != value) && !slices.Contains(ParserSettings, name) && name != "application_name" {
+			return true
+		}
+	}
+	return false
+}
+
 // DiscardPlans makes c drop the server's cached plans too.
 func (c *Change) DiscardPlans() { c.Commands = append(c.Commands, "DISCARD PLANS") }
 
