@@ -184,6 +184,6 @@ func writesNothing(class *route.Class) bool {
 // commitsAndEndsIdle reports whether a statement of this class commits and leaves the session idle.
 // Only then can a FunctionCall for the commit LSN be sent directly after it; during COPY FROM
 // STDIN, for example, that call would be an error.
-func (t *txnState) commitsAndEndsIdle(class *route.Class) bool {
-	return t.leavesSessionIdle(class) && class.Kind != route.Rollback
+func (s *session) commitsAndEndsIdle(class *route.Class) bool {
+	return s.leavesSessionIdle(class) && class.Kind != route.Rollback
 }

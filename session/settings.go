@@ -130,14 +130,14 @@ func (s *session) isStandaloneSet(class *route.Class) bool {
 
 // leavesSessionIdle reports whether a statement of this class is certain to leave the session outside a
 // transaction, with the server ready for an internal query.
-func (t *txnState) leavesSessionIdle(class *route.Class) bool {
+func (s *session) leavesSessionIdle(class *route.Class) bool {
 	if class.CopyIn || class.Multi || class.Chain {
 		return false
 	}
-	if t.txnStatus == wire.Idle {
+	if s.txnStatus == wire.Idle {
 		return class.Kind == route.Write
 	}
-	return class.Kind == route.Commit || class.Kind == route.Rollback
+	return s.cycle.hasExecute && (class.Kind == route.Commit || class.Kind == route.Rollback)
 }
 
 // settingsNeedingQuery takes the space-separated names of settings that may have changed. It returns
@@ -176,8 +176,10 @@ func (s *session) settingsNeedingQuery(dirty string) []string {
 // if those settings are known to have been set.
 func (s *session) queueSettingsQuery(names []string, set bool) {
 	sql := setting.ValuesQuery(names, set)
-	if !s.onLeader { // a follower would reject a default isolation level of serializable
-		sql = "BEGIN ISOLATION LEVEL READ COMMITTED; " + sql + "; COMMIT"
+	// A follower would reject a default isolation level of serializable. With BEGIN, an error would leave the
+	// transaction open.
+	if !s.onLeader {
+		sql = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; " + sql
 	}
 	s.serverOut = wire.AppendQuery(s.serverOut, sql)
 	s.cycle.trackInternalMessage(step{typ: wire.Query, purpose: purposeReadSettings, result: resultSettings})

@@ -3,6 +3,8 @@ package session_test
 import (
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
 )
 
 // TestInternalErrorInTxnIsReported makes a query of the proxy fail in a client's transaction. The client must get an
@@ -46,4 +48,25 @@ func TestIgnoredParseErrorLeavesTxnUsable(t *testing.T) {
 	r.sendBatch(parse("s", "select v from dropped where now() > '2020-01-02'"))
 	r.mustRun("drop table dropped", "begin", "select txid_current()", "set local timezone = 'Asia/Tokyo'", "prepare n as select 1")
 	r.expectRow("execute n", "1")
+}
+
+// TestPreparingTxnEndRunsNothing prepares COMMIT or ROLLBACK in a request of its own, as psycopg does. The proxy must not
+// query the settings then: that could abort the transaction without an error, or commit it on a follower.
+func TestPreparingTxnEndRunsNothing(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create table t (v int); create role app login; grant all on t to app;
+		revoke select on pg_settings from public`, nil)
+	run := []pgproto3.FrontendMessage{&pgproto3.Bind{PreparedStatement: "end"}, execute("", 0)}
+
+	r := p.dialRaw(t, map[string]string{"user": "app"})
+	r.mustRun("begin", "set work_mem = '5MB'", "insert into t values (1)")
+	r.sendBatch(parse("end", "commit"))
+	r.sendBatch(run...)
+	dialRaw(t, c.Leader().Addr(), nil).expectRow("select count(*) from t", "1")
+
+	r = p.dialRaw(t, nil)
+	startTxnOnFollower(t, p, r, query("set work_mem = '5MB'"))
+	r.sendBatch(parse("end", "rollback"))
+	r.sendBatch(run...)
+	r.expectRow("show work_mem", "4MB")
 }
