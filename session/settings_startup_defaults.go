@@ -100,6 +100,8 @@ func (s *session) restoreStartupDefaults() error {
 	var commands []string
 	for _, name := range names {
 		base, _ := s.settings.Base(name)
+		// The restored value must last as long as the reset does. If the session has the default anyway, a
+		// session-wide SET is right in both cases.
 		sessionWide := outlastsTxn(&c.class, name) || !c.class.Local && s.settings.Of(name) == base
 		if sessionWide {
 			s.dirtySettings = route.Union(s.dirtySettings, name)
@@ -118,8 +120,7 @@ func (s *session) restoreStartupDefaults() error {
 	return err
 }
 
-// outlastsTxn reports whether statements of this class may have reset the named setting beyond the transaction. The
-// restored value must last as long. If the session has the default anyway, a session-wide SET is right in both cases.
+// outlastsTxn reports whether statements of this class may have reset the named setting beyond the transaction.
 func outlastsTxn(class *route.Class, name string) bool {
 	return slices.ContainsFunc(strings.Fields(class.Sets), func(changed string) bool {
 		return changed == name || changed == route.AllSettings || changed == route.AnySetting && mayResetSettings(class)
