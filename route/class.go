@@ -187,6 +187,8 @@ type Class struct {
 	// the statement changes a setting for the current transaction only: SET LOCAL, or
 	// set_config(..., true) of a custom setting, the role or the search path
 	Local bool
+	// the statement is SET LOCAL ... TO DEFAULT
+	LocalDefault bool
 	// the statement is known to change client_encoding or one of ConstantSettings, even if only for the transaction
 	Constants bool
 	// the statement calls set_config with a name that is computed at run time

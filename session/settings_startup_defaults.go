@@ -67,18 +67,20 @@ func (s *session) restoreStartupDefaults() error {
 		// the session is idle.
 		s.dirtySettings = route.Union(s.dirtySettings, strings.Join(sortedKeys(s.settings.Brought), " "))
 	}
-	if c.readyStatus != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
+	// The batch is a single reset. The words in the text of any other single SET do not matter.
+	command := !c.class.Multi && (resets || c.class.LocalDefault)
+	plainSet := !c.class.Multi && !command && c.class.Reason == route.ReasonSetting
+	inText := command || resets || s.defaultsUse != setting.IgnoresDefaults
+	if c.readyStatus != wire.InTx || plainSet || !inText && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
 		return nil
 	}
-	// The batch is a single SET or RESET.
-	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "")
 	names := s.settingsWithDifferentDefault(command && !s.onLeader)
 	switch {
-	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a function that the batch called can have reset a setting
+	case !inText: // only a function that the batch called can have reset a setting
 		called := strings.Fields(c.class.Sets)
 		names = slices.DeleteFunc(names, func(n string) bool {
 			emptied := strings.Contains(n, ".") && !c.class.UserCode // by the client's own set_config
-			return c.class.Multi || c.class.Reason == route.ReasonSetting || !slices.Contains(called, n) || emptied
+			return c.class.Multi || !slices.Contains(called, n) || emptied
 		})
 	case command && c.class.Name != "":
 		names = slices.DeleteFunc(names, func(n string) bool { return n != c.class.Name })
