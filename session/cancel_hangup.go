@@ -89,7 +89,9 @@ func (s *session) canEndWithoutLosingWrite() bool {
 	if !slices.ContainsFunc(c.steps, func(st step) bool { return st.action != actionConsume }) {
 		return false // the proxy's own query is running, and the client's batch waits behind it
 	}
-	sent := c.sentToServer && len(s.serverOut) == 0 && c.input != inputCopy
+	// If the commands that apply the settings fail, the batch is skipped and must be sent again.
+	awaitsSettings := slices.ContainsFunc(c.steps[c.nextPending:], func(st step) bool { return st.syncsSettings() })
+	sent := c.sentToServer && len(s.serverOut) == 0 && c.input != inputCopy && !awaitsSettings
 	return (sent || !s.mayHaveCommitted(&c.class)) && !s.laterInputMayWrite()
 }
 

@@ -495,6 +495,7 @@ func (s *session) revertSkippedMessage(st *step) {
 
 // cleanUpAfterBatch resets the per-batch state.
 func (s *session) cleanUpAfterBatch() {
+	s.settingsDenials = 0
 	s.releaseReservedConn()
 	s.finishSteps()
 	clear(s.cycle.steps)

@@ -331,7 +331,7 @@ func (s *session) canForwardReadyForQuery() bool {
 	switch {
 	case !c.allClientResponsesReceived(), s.optimistic, s.deferred.hasAny(), s.tokenState.IsTokenReportDue(), c.class.Signals:
 		return false
-	case c.readyStatus == wire.InTx && c.class.Reset != route.ResetNone:
+	case c.readyStatus == wire.InTx && (c.class.Reset != route.ResetNone || c.class.LocalDefault):
 		return false
 	case c.readyStatus != wire.Idle && c.commit != noCommit:
 		return false
@@ -379,7 +379,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		if !s.onLeader {
 			s.srv.recordRejectedSetting(s.serverConn, serverErr)
 		}
-		s.switchPrivilegesAfter(serverErr)
+		s.prepareToRetrySettings(serverErr)
 		return &settingsSyncError{serverErr}
 	}
 	s.restoreConnSettingsAfterRollback()

@@ -27,6 +27,8 @@ type readAttempts struct {
 	// connLost is set once an attempt has lost its connection. A second loss is not retried,
 	// because the statement itself may be the cause.
 	connLost bool
+	// leaderRetries counts the retries after the leader has denied the session's settings.
+	leaderRetries int
 
 	visibilityWait time.Duration // time spent in vain waiting for commits to become visible on the leader
 }
@@ -207,6 +209,8 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)
 	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.cancelled: // for example, the follower has not yet replayed the creation of the session's role
+	case isSettingsSyncError(err) && s.settingsDenials > 0 && t.leaderRetries < maxLeaderAttempts-1 && !s.cancelled: // see prepareToRetrySettings
+		t.leaderRetries++
 	default:
 		return false
 	}

@@ -1,6 +1,12 @@
 package session_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
 
 // TestLeavingDefaultRole runs SET ROLE NONE where the login has a default role. The client must keep that setting, and
 // another client of the connection must not get it.
@@ -63,4 +69,42 @@ func TestPrivilegedSettingUnderRole(t *testing.T) {
 			}
 		}
 	}
+}
+
+// TestPrivilegedSettingsOfOtherClients leaves a setting that the login may not reset on every connection. A client that
+// has set nothing must get no error, and its write must arrive even if it has closed its connection.
+func TestPrivilegedSettingsOfOtherClients(t *testing.T) {
+	t.Parallel()
+	const size = 5 // more than the attempts of one request
+	c, p := startWithSchema(t, 1, `create role admin superuser; create role app login in role admin;
+		create table t (v int); grant all on t to app`, func(s *settings) { s.pool.Size = size })
+	params, leader := map[string]string{"user": "app"}, connectDirect(t, c.Leader())
+	fillPool := func() (release func()) {
+		var holders []*rawClient
+		for range size {
+			r := p.dialRaw(t, params)
+			r.mustRun("begin", "set role admin", "set session_replication_role = replica")
+			holders = append(holders, r)
+		}
+		return func() {
+			for _, r := range holders {
+				r.mustRun("commit")
+			}
+		}
+	}
+	for _, sql := range []string{"insert into t values (1)", "/* lsnproxy: consistency=leader */ select 1"} {
+		r := p.dialRaw(t, params)
+		fillPool()()
+		p.awaitIdleSessions(t)
+		r.mustRun(sql)
+	}
+
+	r := p.dialRaw(t, params)
+	release := fillPool()
+	r.Send(&pgproto3.Query{String: "insert into t values (2)"})
+	r.flush()
+	pgtest.Must(t, r.conn.Close())
+	mustExec(t, leader, "select pg_sleep(0.3)") // longer than the proxy waits before it probes a closed socket
+	release()
+	eventually(t, "the closed client's row", func() bool { return queryInt(t, leader, "select count(*) from t where v = 2") == 1 })
 }

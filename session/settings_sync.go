@@ -34,7 +34,7 @@ func (s *session) syncSettings(b *batch) error {
 	var p setting.Change
 	current := c.Set
 	s.cycle.resetsConn = reset
-	if reset {
+	if reset || s.settingsDenials > 0 && c.Triggered == nil { // a reset would remove a login trigger's custom settings
 		s.srv.counters.ServerResets.Add(1)
 		p, c.Writer, current = setting.DiffAfterReset(want, s.onLeader), 0, nil
 	} else {
@@ -42,6 +42,7 @@ func (s *session) syncSettings(b *batch) error {
 	}
 	if s.settings.NeedsRole && len(p.Commands) > 0 {
 		p.ApplyAsRole(s.settings.ChangedAs, current, want)
+		c.RanUserCode = true // the next session may not be able to undo the settings one by one
 	}
 	if discardPlans {
 		p.DiscardPlans()
@@ -65,11 +66,16 @@ func (s *session) syncSettings(b *batch) error {
 	})
 }
 
-// switchPrivilegesAfter is called when a server rejects the session's settings. A session may have made one with the
-// privileges of its login or with those of a role, and only the server knows which it needs. So the next attempt uses
-// the other. Any error ends the use of the role, which may have been dropped.
-func (s *clientSettings) switchPrivilegesAfter(serverErr *wire.Error) {
-	if s.settings.NeedsRole || s.settings.ChangedAs != "" && serverErr.Code == sqlstate.InsufficientPrivilege {
+// prepareToRetrySettings is called when a server rejects the session's settings. If it denies a privilege, the cause may
+// be another session's setting or role, so later attempts reset their connection. Or the session has made a setting with
+// the privileges of a role, so the attempts alternate between that role and the login. Any error ends the use of the role,
+// which may have been dropped.
+func (s *session) prepareToRetrySettings(serverErr *wire.Error) {
+	denied := serverErr.Code == sqlstate.InsufficientPrivilege
+	if denied {
+		s.settingsDenials++
+	}
+	if s.settings.NeedsRole || s.settings.ChangedAs != "" && denied {
 		switched := *s.settings
 		switched.NeedsRole = !switched.NeedsRole
 		s.settings = &switched
