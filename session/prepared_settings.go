@@ -110,7 +110,7 @@ func (s *session) recordParseSettings(stmt *statement, row string) {
 			stmt.localPath = new(strings.Clone(value[:min(len(value), maxComparedPath+1)]))
 		case name == "role" || name == "session_authorization":
 		case value != s.parseSetting(stmt.settings, name).Value:
-			values[strings.Clone(name)] = value
+			values[name] = value
 		}
 	}
 	if !maps.Equal(values, stmt.settings.Values) {

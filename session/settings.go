@@ -137,7 +137,7 @@ func (s *session) leavesSessionIdle(class *route.Class) bool {
 	if s.txnStatus == wire.Idle {
 		return class.Kind == route.Write
 	}
-	return s.cycle.hasExecute && (class.Kind == route.Commit || class.Kind == route.Rollback)
+	return s.cycle.hasBind && s.cycle.hasExecute && (class.Kind == route.Commit || class.Kind == route.Rollback)
 }
 
 // settingsNeedingQuery takes the space-separated names of settings that may have changed. It returns

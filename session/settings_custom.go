@@ -125,7 +125,7 @@ func recordCustomSetting(c *backend.Conn, name string) {
 	if c.Made == nil {
 		c.Made = make(map[string]bool)
 	}
-	c.Made[name] = true
+	c.Made[strings.Clone(name)] = true // the name may be a part of a long list
 }
 
 // recordLocalCustomSettings schedules a query for the custom settings that the session has defined

@@ -60,6 +60,8 @@ func TestPreparingTxnEndRunsNothing(t *testing.T) {
 
 	r := p.dialRaw(t, map[string]string{"user": "app"})
 	r.mustRun("begin", "set work_mem = '5MB'", "insert into t values (1)")
+	r.sendBatch(parse("rows", "values (1), (2)"), &pgproto3.Bind{DestinationPortal: "open", PreparedStatement: "rows"}, execute("open", 1))
+	r.sendBatch(execute("open", 1), parse("", "commit"))
 	r.sendBatch(parse("end", "commit"))
 	r.sendBatch(run...)
 	dialRaw(t, c.Leader().Addr(), nil).expectRow("select count(*) from t", "1")

@@ -69,7 +69,7 @@ func RestoreSQL(name, value string, local, avoidSnapshot bool) string {
 }
 
 // listElement matches an ASCII name in a list such as search_path, unless it has an escaped quote.
-var listElement = regexp.MustCompile(`^ *(?:([\w$]+)|"([ !#-~]+)") *$`)
+var listElement = regexp.MustCompile(`^ *(?:([!#-~]+)|"([ !#-~]+)") *$`)
 
 // quoteNameList turns a list of names (SplitIdentifierString in utils/adt/varlena.c) into the arguments of SET.
 // It reports false for a list that it cannot read.

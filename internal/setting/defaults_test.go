@@ -24,7 +24,7 @@ func TestUseOfDefaults(t *testing.T) {
 
 func TestRestoreSQL(t *testing.T) {
 	for value, want := range map[string]string{
-		`Tenant,$user , "My App"`: `SET LOCAL search_path TO "tenant", "$user", "My App"`,
+		`T-1,$user , "My App"`:    `SET LOCAL search_path TO "t-1", "$user", "My App"`,
 		`"a,b"`:                   `SELECT pg_catalog.set_config('search_path', '"a,b"', true)`,
 		`"a""; drop table t; --"`: `SELECT pg_catalog.set_config('search_path', '"a""; drop table t; --"', true)`,
 		``:                        `SELECT pg_catalog.set_config('search_path', '', true)`,

@@ -42,11 +42,13 @@ func isInPgSettings(name string) bool {
 // false if the setting has no value.
 func ParseValueField(field string) (name, value string, hasValue bool) {
 	name, coded, hasValue := strings.Cut(field, "=")
+	// pg_settings has mixed-case names such as DateStyle. A stored name must not keep the whole result in memory.
+	name = strings.Clone(strings.ToLower(name))
 	text, err := hex.DecodeString(coded)
 	if err != nil {
-		return strings.ToLower(name), "", false
+		return name, "", false
 	}
-	return strings.ToLower(name), string(text), hasValue // pg_settings has mixed-case names such as DateStyle
+	return name, string(text), hasValue
 }
 
 // ReportedName returns a setting's name in the letter case that servers use in ParameterStatus.
