@@ -264,9 +264,12 @@ func TestFence(t *testing.T) {
 	lost := three[(slices.Index(three, n.options.ID)+1)%3]
 	g.setPartitioned(lost, true)
 	fence := Decree{Epoch: first.Epoch + 1, SystemID: 9}
-	if err := n.Decide(timeoutContext(t, 5*time.Second), first, fence); err != nil {
-		t.Fatal(err)
-	}
+	// With one proxy cut off, a pause of the election timeout ends the coordinator's term. Its successor must go on.
+	others := slices.DeleteFunc(slices.Clone(three), func(id string) bool { return id == lost })
+	g.waitFor("the fence is decided", func() bool {
+		n = g.awaitCoordinator(others...)
+		return n.State().Decree.Epoch == fence.Epoch || n.Decide(timeoutContext(t, 5*time.Second), first, fence) == nil
+	})
 	for id, other := range g.nodes {
 		if id != lost {
 			other.Acknowledge(fence.Epoch)
@@ -276,9 +279,13 @@ func TestFence(t *testing.T) {
 	if n.IsFenced(fence.Epoch) && g.nodes[lost].MayFinish(first.Epoch, time.Now()) {
 		t.Error("fenced while a proxy may write")
 	}
-	if err := n.Fenced(timeoutContext(t, 10*time.Second), fence.Epoch); err != nil {
-		t.Fatal(err)
-	}
+	g.waitFor("writes have stopped", func() bool {
+		err := g.awaitCoordinator(others...).Fenced(timeoutContext(t, 10*time.Second), fence.Epoch)
+		if err != nil && !errors.Is(err, ErrNotCoordinator) {
+			t.Fatal(err)
+		}
+		return err == nil
+	})
 	if g.nodes[lost].MayFinish(first.Epoch, time.Now()) {
 		t.Error("fenced while a proxy may write")
 	}
