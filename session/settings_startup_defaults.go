@@ -61,35 +61,23 @@ func (s *session) addStartupSettingsToRequest(r *pool.Request) {
 // are applied again before the next statement.
 func (s *session) restoreStartupDefaults() error {
 	c := &s.cycle
-	resets := mayResetSettings(&c.class)
-	if !resets && s.defaultsUse != setting.IgnoresDefaults && c.hasExecute && !c.failedWithoutEffect() {
+	if !c.hasExecute || c.failedWithoutEffect() {
+		return nil
+	}
+	if !mayResetSettings(&c.class) && s.defaultsUse != setting.IgnoresDefaults {
 		// It may be unknown which settings the batch has reset, so query all startup settings once
 		// the session is idle.
 		s.dirtySettings = route.Union(s.dirtySettings, strings.Join(sortedKeys(s.settings.Brought), " "))
 	}
-	// The batch is a single reset. The words in the text of any other single SET do not matter.
-	command := !c.class.Multi && (resets || c.class.LocalDefault)
-	plainSet := !c.class.Multi && !command && c.class.Reason == route.ReasonSetting
-	inText := command || resets || s.defaultsUse != setting.IgnoresDefaults
-	if c.readyStatus != wire.InTx || plainSet || !inText && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
+	if c.readyStatus != wire.InTx {
 		return nil
 	}
-	names := s.settingsWithDifferentDefault(command && !s.onLeader)
-	switch {
-	case !inText: // only a function that the batch called can have reset a setting
-		called := strings.Fields(c.class.Sets)
-		names = slices.DeleteFunc(names, func(n string) bool {
-			emptied := strings.Contains(n, ".") && !c.class.UserCode // by the client's own set_config
-			return c.class.Multi || !slices.Contains(called, n) || emptied
-		})
-	case command && c.class.Name != "":
-		names = slices.DeleteFunc(names, func(n string) bool { return n != c.class.Name })
+	form := classifyReset(&c.class, s.defaultsUse)
+	if form == noReset {
+		return nil
 	}
-	if changed := strings.Fields(c.class.Sets); !command && !c.class.Local && !c.class.Unknown() && c.class.Pin&route.PinSetting == 0 &&
-		!slices.Contains(changed, route.AllSettings) {
-		// A custom setting that the client has emptied looks like one that was reset.
-		names = slices.DeleteFunc(names, func(n string) bool { return strings.Contains(n, ".") && !slices.Contains(changed, n) })
-	}
+	command := form == resetCommand
+	names := selectResetSettings(form, &c.class, s.settingsWithDifferentDefault(command && !s.onLeader))
 	if len(names) > 0 && !command {
 		var err error
 		if names, err = s.querySettingsAtDefault(names); err != nil {
@@ -120,6 +108,49 @@ func (s *session) restoreStartupDefaults() error {
 		}
 	})
 	return err
+}
+
+// resetForm says how a batch may have reset settings.
+type resetForm uint8
+
+const (
+	resetInText  resetForm = iota // any of its statements may have done so
+	resetInCall                   // only a function that its single statement calls may have done so
+	resetCommand                  // it is a single RESET, DISCARD ALL or SET LOCAL ... TO DEFAULT
+	noReset
+)
+
+// classifyReset returns how a batch of this class, whose text makes the given use of defaults, may have reset settings.
+func classifyReset(class *route.Class, use setting.DefaultsUse) resetForm {
+	switch resets := mayResetSettings(class); {
+	case !class.Multi && (resets || class.LocalDefault):
+		return resetCommand
+	case !class.Multi && class.Reason == route.ReasonSetting: // the words in the text of any other single SET do not matter
+		return noReset
+	case resets || use != setting.IgnoresDefaults:
+		return resetInText
+	case !class.Multi && class.Sets != "":
+		return resetInCall
+	}
+	return noReset
+}
+
+// selectResetSettings returns those of the named settings that a batch of this form and class may have reset.
+// It modifies names.
+func selectResetSettings(form resetForm, class *route.Class, names []string) []string {
+	changed := strings.Fields(class.Sets)
+	allListed := !class.Local && !class.Unknown() && class.Pin&route.PinSetting == 0 && !slices.Contains(changed, route.AllSettings)
+	return slices.DeleteFunc(names, func(name string) bool {
+		// A custom setting that the client has emptied looks like one that was reset.
+		custom, listed := strings.Contains(name, "."), slices.Contains(changed, name)
+		switch form {
+		case resetCommand:
+			return class.Name != "" && name != class.Name
+		case resetInCall:
+			return !listed || custom && !class.UserCode
+		}
+		return custom && allListed && !listed
+	})
 }
 
 // outlastsTxn reports whether statements of this class may have reset the named setting beyond the transaction.

@@ -55,8 +55,10 @@ func ClassifyDefaultsUse(sql []byte, settings map[string]string) DefaultsUse {
 // avoidSnapshot it prefers SET to a query for search_path too, although SHOW may then format the list differently.
 func RestoreSQL(name, value string, local, avoidSnapshot bool) string {
 	sql := SetSQL(name, value)
-	if list, ok := quoteNameList(value); ok && avoidSnapshot && name == "search_path" {
-		sql = "SET search_path TO " + list
+	if avoidSnapshot && name == "search_path" {
+		if list, ok := quoteNameList(value); ok {
+			sql = "SET search_path TO " + list
+		}
 	}
 	if !local {
 		return sql
