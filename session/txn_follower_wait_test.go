@@ -1,0 +1,263 @@
+package session_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+// These tests check when a transaction on a follower waits, for replay or for a connection to the leader.
+
+// TestParseInFollowerTxnDoesNotWaitForLeader prepares a statement on a lagging follower, while reads that
+// may belong to the same thread hold their whole share of the leader's pool.
+func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	writer := p.connect(t, "")
+	for _, hint := range []string{"", "/* lsnproxy: consistency=strong */"} {
+		r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		eventually(t, "a transaction on the follower", func() bool { r.mustRun("rollback", beginRepeatable); return p.holdsFollowerConn(t) })
+		pgtest.Must(t, c.Followers()[0].SetApplyDelay(t.Context(), time.Hour))
+		mustExec(t, writer, "update changed set v = v + 1")
+		holder.mustRun(beginRepeatable)
+		want := holder.firstRow("table changed")
+		resume := stopReplayFor(t, c.Followers()[0], time.Second)
+		if got := r.exchange(messageTurn(parse("s", hint+"table changed"), sync)); got[0] != "ParseComplete" {
+			t.Errorf("%q", got)
+		}
+		resume()
+		holder.mustRun("commit")
+		if got := r.exchange(messageTurn(bind("", "s"), execute("", 0), sync)); !slices.Contains(got, "DataRow "+want) {
+			t.Errorf("%q, want %s", got, want)
+		}
+		r.mustRun("commit")
+	}
+}
+
+// TestTxnDoesNotWaitForReplayThatItBlocks reads in a transaction whose finished portal blocks the follower's replay, while
+// reads that may belong to the same thread hold their whole share of the leader's pool.
+func TestTxnDoesNotWaitForReplayThatItBlocks(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	pgtest.Must(t, c.Followers()[0].Set(t.Context(), "hot_standby_feedback", "off"))
+	writer, follower := p.connect(t, ""), dialRaw(t, c.Followers()[0].Addr(), nil)
+	r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	for _, first := range []turn{setsTenant(""), query("set local app.t = 'a'")} {
+		startTxnOnFollower(t, p, r, first)
+		r.exchange(rawTurn(runExtended("table changed"), wireBytes(sync)))
+		eventually(t, "the replay is blocked", func() bool {
+			mustExec(t, writer, "update changed set v = v + 1", "vacuum changed")
+			return follower.firstRow("select count(*) from pg_stat_activity where wait_event = 'RecoveryConflictSnapshot'") == "1"
+		})
+		mustExec(t, writer, "update changed set v = v + 1")
+		holder.mustRun(beginRepeatable)
+		r.expectRow("select current_setting('app.t') || v from changed", "a"+holder.firstRow("table changed"))
+		if !p.holdsFollowerConn(t) {
+			t.Error("the transaction has left its follower")
+		}
+		holder.mustRun("commit")
+	}
+}
+
+// TestTxnWithParameterStaysIfLeaderIsFull calls a VOLATILE function while transactions that may belong to the same
+// thread hold the leader's share for reads. The setting that the function makes must last.
+func TestTxnWithParameterStaysIfLeaderIsFull(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create table changed as select 0 v;
+		create function sets() returns text language plpgsql as 'begin return set_config(''app.t'', ''b'', true); end'`,
+		func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	r, holder, writer := p.dialRaw(t, nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
+	const call = "select sets() || pg_is_in_recovery()"
+	startTxnOnFollower(t, p, holder, setsTenant(""))
+	holder.expectRow(call, "bfalse")
+	startTxnOnFollower(t, p, r, setsTenant(""))
+	r.expectRow(call, "btrue")
+	resume := stopReplayFor(t, c.Followers()[0], 300*time.Millisecond)
+	writer.mustRun("update changed set v = 1")
+	r.expectRow("select current_setting('app.t') || v from changed", "b1")
+	resume()
+
+	// A write after the end of the transaction waits for as long as it must.
+	startTxnOnFollower(t, p, r, setsTenant(""))
+	writer.mustRun("begin", "select txid_current()")
+	r.Send(&pgproto3.Query{String: "commit; update changed set v = 2"})
+	r.flush()
+	eventually(t, "the write waits", func() bool { return p.countWaiting() == 1 })
+	time.Sleep(1500 * time.Millisecond) // longer than a function call waits
+	writer.mustRun("commit")
+	if got := r.untilReady(); !slices.Contains(got, "CommandComplete UPDATE 1") {
+		t.Errorf("%q", got)
+	}
+}
+
+// TestTxnCanMoveAfterCancelledWait cancels a statement while it waits for the leader. It has not run on the follower,
+// so the transaction can move later.
+func TestTxnCanMoveAfterCancelledWait(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 1 })
+	conn, holder := p.connect(t, "default_query_exec_mode=exec"), p.dialRaw(t, nil)
+	eventually(t, "a cancel during the wait", func() bool {
+		holder.mustRun("rollback")
+		mustExec(t, conn, "rollback", beginCommitted)
+		_, err := conn.Exec(t.Context(), "select set_config('app.t', $1, true)", "a")
+		if pgtest.Must(t, err); !p.holdsFollowerConn(t) {
+			return false
+		}
+		mustExec(t, conn, "savepoint s")
+		holder.mustRun("begin", "update changed set v = v")
+		done := make(chan error, 1)
+		go func() { _, err := conn.Exec(t.Context(), "select pg_is_in_recovery()"); done <- err }()
+		eventually(t, "the statement waits", func() bool { return p.countWaiting() == 1 || len(done) == 1 })
+		pgtest.Must(t, conn.PgConn().CancelRequest(t.Context()))
+		return <-done != nil // the wait may have ended first
+	})
+	holder.mustRun("rollback")
+	mustExec(t, conn, "rollback to s", "select txid_current()")
+}
+
+// TestParseLosesLastLeaderConn lets a read and a Parse of one thread leave their lagging follower at the same
+// time, when the leader has a connection for only one of them.
+func TestParseLosesLastLeaderConn(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	writer := p.connect(t, "")
+	for range 12 {
+		reading, parsing := p.dialRaw(t, nil), p.dialRaw(t, nil)
+		for i, r := range []*rawClient{reading, parsing} {
+			eventually(t, "a transaction on the follower", func() bool { r.mustRun("rollback", beginRepeatable); return p.countFollowerConns(t) == i+1 })
+		}
+		resume := stopReplayFor(t, c.Followers()[0], 300*time.Millisecond)
+		mustExec(t, writer, "update changed set v = v + 1")
+		reading.Send(&pgproto3.Query{String: "table changed"})
+		reading.flush()
+		if got := parsing.exchange(messageTurn(parse("s", "table changed"), sync)); got[0] != "ParseComplete" {
+			t.Fatalf("%q", got)
+		}
+		resume()
+		parsing.mustRun("commit")
+		reading.untilReady()
+		reading.mustRun("commit")
+		_, _ = reading.conn.Close(), parsing.conn.Close()
+	}
+}
+
+// TestParseWaitsForSlowLeaderLogin moves a transaction for a Parse, when a new leader connection takes longer to
+// open than a Parse waits for other clients.
+func TestParseWaitsForSlowLeaderLogin(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	p.server.SetSpareConnTimeout(time.Millisecond)
+	r, leader := p.dialRaw(t, nil), connectDirect(t, c.Leader())
+	eventually(t, "a transaction on the follower", func() bool { r.mustRun("rollback", beginRepeatable); return p.holdsFollowerConn(t) })
+	defer stopReplayFor(t, c.Followers()[0], time.Hour)()
+	mustExec(t, leader, "update changed set v = v + 1")
+	pgtest.Must(t, c.Leader().Set(t.Context(), "pre_auth_delay", "1"))
+	p.pool.Vacate(0, "postgres")
+	if got := r.exchange(messageTurn(parse("s", "table changed"), sync)); got[0] != "ParseComplete" {
+		t.Errorf("%q", got)
+	}
+}
+
+// TestFollowerTxnDoesNotWaitWithoutReading sends requests that read no table while the follower replays nothing
+// and a writer, perhaps of the same thread, holds the leader's pool.
+func TestFollowerTxnDoesNotWaitWithoutReading(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	writer := p.dialRaw(t, nil)
+	for _, e := range []struct {
+		before  []string
+		request string
+	}{
+		{[]string{beginRepeatable, "table changed"}, "rollback; reset all"},
+		{[]string{beginRepeatable, "table changed"}, "commit; begin read only"},
+		{[]string{beginCommitted, "declare c cursor for table changed"}, "deallocate all"},
+		{[]string{beginCommitted, "set local work_mem = 1000"}, "close all"},
+	} {
+		r := p.dialRaw(t, nil)
+		eventually(t, "a transaction on the follower", func() bool {
+			r.mustRun(append([]string{"rollback"}, e.before...)...)
+			return p.holdsFollowerConn(t)
+		})
+		resume := stopReplayFor(t, c.Followers()[0], time.Hour)
+		writer.mustRun("update changed set v = v + 1", "begin", holdLeaderConn)
+		r.mustRun(e.request)
+		resume()
+		writer.mustRun("rollback")
+		_ = r.conn.Close()
+	}
+}
+
+// TestFetchDoesNotWaitForFollower fetches rows in steps, as drivers do with a fetch size, while the follower replays
+// nothing. The rows come from the portal's snapshot. Some other requests need no replay either.
+func TestFetchDoesNotWaitForFollower(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create table changed as select generate_series(1, 10) v;
+		create function same(int) returns int stable language plpgsql as 'begin return $1; end';
+		create function counts() returns int stable language plpgsql as 'begin return (select count(*) from changed); end';
+		create function tenant() returns text language plpgsql as 'begin return current_setting(''app.t'', true); end';
+		create view of_tenant as select v, tenant() from changed; select lo_from_bytea(4242, 'a')`, func(s *settings) { s.watch.Timeout = time.Minute })
+	writer := p.connect(t, "")
+	opens := func(sql string) []byte { return wireBytes(parse("", sql), bind("p", ""), execute("p", 1), sync) }
+	const plain, calling = "table changed", "select same(v) from changed"
+	step := messageTurn(execute("p", 1), sync)
+	withPortal := func(more ...turn) []turn {
+		return append([]turn{query(beginCommitted), rawTurn(opens(plain))}, more...)
+	}
+	failsFirst := func(failing turn) []turn {
+		return []turn{query(beginRepeatable), query("savepoint s"), failing, query("rollback to s")}
+	}
+	for name, e := range map[string]struct {
+		before []turn
+		fetch  turn
+	}{
+		"VOLATILE function":             {withPortal(query("declare c cursor for select v, tenant() from changed")), query("fetch c")},
+		"view with that function":       {withPortal(query("declare c cursor for table of_tenant")), query("fetch c")},
+		"call between fetches":          {withPortal(query("select tenant()")), step},
+		"the call itself":               {withPortal(), query("select tenant()")},
+		"several statements":            {[]turn{query(beginCommitted), query("declare c cursor for table changed"), query("select 1; select counts()")}, query("fetch c")},
+		"large object":                  {withPortal(readLargeObject(4242)...), step},
+		"large-object call":             {withPortal(), readLargeObject(4242)[0]},
+		"set_config with a parameter":   {[]turn{query(beginCommitted), setsTenant("")}, query(plain)},
+		"failed first query":            {failsFirst(query("select 1/0")), query(plain)},
+		"failed first Parse":            {failsFirst(rawTurn(runExtended("select missing"), wireBytes(sync))), query(plain)},
+		"portal":                        {[]turn{query(beginCommitted), rawTurn(opens(plain))}, step},
+		"REPEATABLE READ":               {[]turn{query(beginRepeatable), rawTurn(opens(calling))}, step},
+		"STABLE function":               {[]turn{query(beginCommitted), rawTurn(opens(calling))}, step},
+		"BEGIN in the request":          {[]turn{rawTurn(runExtended(beginCommitted), opens(calling))}, step},
+		"set_config":                    {[]turn{query(beginCommitted), query("select set_config('app.t', same(1)::text, true)"), rawTurn(opens(plain))}, step},
+		"bound first":                   {[]turn{query(beginCommitted), messageTurn(parse("", calling), bind("p", ""), sync)}, step},
+		"VOLATILE function bound first": {withPortal(messageTurn(parse("", "select v, tenant() from changed"), bind("q", ""), sync)), step},
+		"query beside that portal": {
+			[]turn{query(beginRepeatable), query(plain), messageTurn(parse("", "select v, tenant() from changed"), bind("q", ""), sync)},
+			messageTurn(parse("", plain), bind("", ""), execute("", 1), sync),
+		},
+		"Describe between": {[]turn{query(beginCommitted), rawTurn(opens(plain)), messageTurn(describeMsg('P', "p"), sync)}, step},
+		"cursor":           {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, query("fetch c")},
+		"prepared FETCH":   {[]turn{query(beginCommitted), query("declare c cursor for " + calling)}, rawTurn(runExtended("fetch c"), wireBytes(sync))},
+	} {
+		var r *rawClient
+		eventually(t, name+" on the follower", func() bool {
+			if r != nil {
+				_ = r.conn.Close()
+			}
+			r = p.dialRaw(t, nil)
+			r.runConversation(e.before)
+			return p.holdsFollowerConn(t)
+		})
+		resume := stopReplayFor(t, c.Followers()[0], time.Hour)
+		for range 3 {
+			mustExec(t, writer, "update changed set v = v + 1")
+			if got := strings.Join(r.exchange(e.fetch), "; "); !strings.Contains(got, "DataRow") && !strings.Contains(got, "FunctionCallResponse") {
+				t.Errorf("%s: %s", name, got)
+				break
+			}
+		}
+		resume()
+		r.mustRun("rollback")
+	}
+}
