@@ -495,7 +495,7 @@ func (s *session) revertSkippedMessage(st *step) {
 
 // cleanUpAfterBatch resets the per-batch state.
 func (s *session) cleanUpAfterBatch() {
-	s.settingsDenials = 0
+	s.settingsDenied = false
 	s.releaseReservedConn()
 	s.finishSteps()
 	clear(s.cycle.steps)

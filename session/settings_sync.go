@@ -34,7 +34,7 @@ func (s *session) syncSettings(b *batch) error {
 	var p setting.Change
 	current := c.Set
 	s.cycle.resetsConn = reset
-	if reset || s.settingsDenials > 0 && c.Triggered == nil { // a reset would remove a login trigger's custom settings
+	if reset || s.settingsDenied && c.Triggered == nil { // a reset would remove a login trigger's custom settings
 		s.srv.counters.ServerResets.Add(1)
 		p, c.Writer, current = setting.DiffAfterReset(want, s.onLeader), 0, nil
 	} else {
@@ -72,9 +72,7 @@ func (s *session) syncSettings(b *batch) error {
 // which may have been dropped.
 func (s *session) prepareToRetrySettings(serverErr *wire.Error) {
 	denied := serverErr.Code == sqlstate.InsufficientPrivilege
-	if denied {
-		s.settingsDenials++
-	}
+	s.settingsDenied = s.settingsDenied || denied
 	if s.settings.NeedsRole || s.settings.ChangedAs != "" && denied {
 		switched := *s.settings
 		switched.NeedsRole = !switched.NeedsRole
