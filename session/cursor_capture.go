@@ -74,9 +74,6 @@ func (c *capturedResponse) addMessage(typ byte, msg []byte) {
 	case wire.ParameterStatus, wire.NotificationResponse:
 		c.asyncMessages = append(c.asyncMessages, msg...)
 	case wire.ErrorResponse:
-		c.err = &wire.Error{
-			Code: string(wire.Field(msg, 'C')), Message: string(wire.Field(msg, 'M')),
-			Detail: string(wire.Field(msg, 'D')), Hint: string(wire.Field(msg, 'H')),
-		}
+		c.err = wire.DecodeError(msg)
 	}
 }

@@ -257,7 +257,7 @@ func (s *session) prepareFirstStatement() error {
 		err := s.prepareUnderEitherRole(st.stmt, func() { s.ensurePrepared(s.serverConn, st.stmt, st.name) })
 		// The batch would wait for the same lock again.
 		if err == nil && (c.failedWith(sqlstate.QueryCanceled) || c.failedWith(sqlstate.LockNotAvailable)) {
-			return &wire.Error{Code: string(wire.Field(c.errorResponse, 'C')), Message: string(wire.Field(c.errorResponse, 'M'))}
+			return wire.DecodeError(c.errorResponse)
 		}
 		return err
 	})

@@ -67,7 +67,9 @@ func (s *session) queryBeforeBatch(run func() error) error {
 	}
 	err := run()
 	if c := &s.cycle; err == nil && inClientTxn && c.internalStatus == wire.Failed && !c.repeatsStatement {
-		if abortErr := newInternalQueryError(c.errorResponse); saved.readyStatus == 0 {
+		abortErr := wire.DecodeError(c.errorResponse)
+		abortErr.Detail, abortErr.Hint = "A query that the proxy ran in this transaction has failed, and has aborted the transaction.", ""
+		if saved.readyStatus == 0 {
 			err = abortErr
 		} else {
 			s.txnLostErr = cmp.Or(s.txnLostErr, abortErr)
@@ -80,14 +82,6 @@ func (s *session) queryBeforeBatch(run func() error) error {
 		return err
 	}
 	return s.flushToClient()
-}
-
-// newInternalQueryError returns the client's error for the ErrorResponse to an internal query.
-func newInternalQueryError(response []byte) *wire.Error {
-	return &wire.Error{
-		Code: string(wire.Field(response, 'C')), Message: string(wire.Field(response, 'M')),
-		Detail: "A query that the proxy ran in this transaction has failed, and has aborted the transaction.",
-	}
 }
 
 // queryAfterBatch is like queryBeforeBatch, but runs after the response to a batch. If the

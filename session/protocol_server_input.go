@@ -355,10 +355,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 			}
 			return errSessionEnded
 		}
-		c.fatalErr = &wire.Error{
-			Code: string(wire.Field(msg, 'C')), Message: string(wire.Field(msg, 'M')),
-			Detail: string(wire.Field(msg, 'D')), Hint: string(wire.Field(msg, 'H')),
-		}
+		c.fatalErr = wire.DecodeError(msg)
 		// The server closes the connection next. The caller chooses the client's error, which
 		// depends on what was running.
 		return &connLostError{cause: c.fatalErr, endsSession: s.serverEndedSession(c.fatalErr)}
@@ -372,10 +369,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		return nil
 	}
 	if st.syncsSettings() {
-		serverErr := &wire.Error{
-			Code: string(wire.Field(msg, 'C')), Message: string(wire.Field(msg, 'M')),
-			Detail: string(wire.Field(msg, 'D')), Hint: string(wire.Field(msg, 'H')),
-		}
+		serverErr := wire.DecodeError(msg)
 		if !s.onLeader {
 			s.srv.recordRejectedSetting(s.serverConn, serverErr)
 		}

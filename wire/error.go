@@ -40,6 +40,11 @@ func (e *Error) append(dst []byte, typ byte) []byte {
 	return endMessage(append(dst, 0), start)
 }
 
+// DecodeError returns the SQLSTATE, message, detail and hint of a complete ErrorResponse. It leaves the severity empty.
+func DecodeError(msg []byte) *Error {
+	return &Error{Code: string(Field(msg, 'C')), Message: string(Field(msg, 'M')), Detail: string(Field(msg, 'D')), Hint: string(Field(msg, 'H'))}
+}
+
 // Field returns the value of one field of a complete ErrorResponse or NoticeResponse message. The
 // result is empty if the message lacks that field.
 func Field(msg []byte, field byte) []byte {
