@@ -72,3 +72,34 @@ func TestPreparingTxnEndRunsNothing(t *testing.T) {
 	r.sendBatch(run...)
 	r.expectRow("show work_mem", "4MB")
 }
+
+// TestCancelledSettingsQueryLeavesNoTxn cancels the query for the settings that a transaction has made on a follower.
+// Neither that client nor the next user of the connection may find a failed transaction.
+func TestCancelledSettingsQueryLeavesNoTxn(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table t (v int)", withOneConnection)
+	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	locker, follower := dialRaw(t, c.Leader().Addr(), nil), dialRaw(t, c.Followers()[0].Addr(), nil)
+	const locks = " from pg_locks where relation = 'pg_settings'::regclass and "
+	for _, client := range []*rawClient{other, r} { // with equal settings, nothing is applied between the clients
+		client.mustRun("set work_mem = '8MB'")
+	}
+	startTxnOnFollower(t, p, r, query("declare c cursor for select now()"))
+	r.mustRun("set work_mem = '8MB'")
+	backend := follower.firstRow("select pid from pg_stat_activity where state = 'idle in transaction'")
+
+	locker.mustRun("begin", "lock pg_settings", "select pg_switch_wal()")
+	eventually(t, "the follower has the lock", func() bool {
+		return follower.firstRow("select count(*)"+locks+"mode = 'AccessExclusiveLock'") == "1"
+	})
+	done := make(chan []string, 1)
+	go func() { done <- r.exchange(query("commit")) }()
+	eventually(t, "the cancel", func() bool {
+		return follower.firstRow("select count(pg_cancel_backend(pid))"+locks+"not granted and pid = "+backend) == "1"
+	})
+	locker.mustRun("commit")
+	<-done
+	for _, next := range []*rawClient{other, r} {
+		next.expectOnFollower("select current_setting('work_mem')", "8MB")
+	}
+}
