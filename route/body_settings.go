@@ -37,17 +37,31 @@ func (r *codeAnalyzer) readSet(i int) {
 		name = "xmloption"
 	}
 	if local {
-		r.recordLocalSetting(name)
+		r.recordLocalSetting(name, r.hasDefaultValue(i+2))
 		return
 	}
 	r.recordChangedSettings(settingsChangedBy(name))
 }
 
-// recordLocalSetting records that the code changes a setting for the transaction.
-func (r *codeAnalyzer) recordLocalSetting(name string) {
-	if isConstantSetting(name) {
-		r.addEffect(effect{reason: ReasonRead, constants: true})
+// hasDefaultValue reports whether a SET may give DEFAULT as the value, or TIME ZONE LOCAL, which means the same.
+// Token i follows the first word of the setting's name.
+func (r *codeAnalyzer) hasDefaultValue(i int) bool {
+	const maxTokensToValue = 12 // enough for a name of six parts
+	for j := i; j < min(len(r.tokens), i+maxTokensToValue) && r.tokenKind(j) != lex.TSemicolon; j++ {
+		if word := r.tokens[j].Word; word == lex.WDefault || word == lex.WLocal && r.tokens[j-1].Word == lex.WZone {
+			return true
+		}
 	}
+	return false
+}
+
+// recordLocalSetting records that the code changes or resets a setting for the transaction.
+func (r *codeAnalyzer) recordLocalSetting(name string, resets bool) {
+	e := effect{reason: ReasonRead, constants: isConstantSetting(name)}
+	if resets {
+		e.localResets = localResetOf(name)
+	}
+	r.addEffect(e)
 }
 
 // dottedName returns the name of a setting that begins with token i, in lower case. It returns ""
@@ -73,7 +87,7 @@ func (r *codeAnalyzer) dottedName(i int) string {
 func (r *codeAnalyzer) readSetConfig(open int) {
 	r.addEffect(effect{reason: ReasonSessionState})
 	if name := r.firstArgumentLiteral(open); r.lastArgumentIsTrue(open) {
-		r.recordLocalSetting(name)
+		r.recordLocalSetting(name, r.passesNull(open))
 	} else {
 		r.recordChangedSettings(settingsChangedBy(name))
 	}
@@ -142,6 +156,17 @@ func (r *codeAnalyzer) findClosingParenthesis(open int) int {
 	}
 	r.found.budget.spendBytes(maxArgumentTokens)
 	return len(r.tokens)
+}
+
+// passesNull reports whether a later argument of a call begins with the keyword NULL, which makes set_config reset
+// the setting. open is the index of the call's opening parenthesis.
+func (r *codeAnalyzer) passesNull(open int) bool {
+	for i, end := open+1, r.findClosingParenthesis(open); i < end; i++ {
+		if r.tokens[i].Word == lex.WNull && r.tokens[i-1].Kind == lex.TComma {
+			return true
+		}
+	}
+	return false
 }
 
 // lastArgumentIsTrue reports whether the last argument of a call is the keyword TRUE. open is the

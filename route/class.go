@@ -187,8 +187,6 @@ type Class struct {
 	// the statement changes a setting for the current transaction only: SET LOCAL, or
 	// set_config(..., true) of a custom setting, the role or the search path
 	Local bool
-	// the statement is SET LOCAL ... TO DEFAULT
-	LocalDefault bool
 	// the statement is known to change client_encoding or one of ConstantSettings, even if only for the transaction
 	Constants bool
 	// the statement calls set_config with a name that is computed at run time
@@ -198,6 +196,9 @@ type Class struct {
 	// names are in lower case, sorted and separated by spaces. The entry "all" (AllSettings) stands
 	// for RESET ALL, and "?" (AnySetting) means that the list may be incomplete.
 	Sets string
+	// LocalResets lists the settings that the statement may reset until the end of the transaction, as
+	// SET LOCAL ... TO DEFAULT does. It has the form of Sets.
+	LocalResets string
 	// ScopedPin is the part of Pin that comes only from objects in private schemas, whose OIDs are in
 	// PinSchemas, separated by spaces. It applies only if the session's role can use one of these
 	// schemas. PinSequence says the same of Currval.

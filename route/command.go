@@ -155,8 +155,8 @@ func (w *sqlClassifier) readSet() {
 		if w.acceptDefaultValue() {
 			w.class.Reset = ResetSettings
 		}
-	default:
-		w.class.LocalDefault = w.acceptDefaultValue()
+	case w.acceptDefaultValue():
+		w.class.LocalResets = localResetOf(name)
 	}
 }
 

@@ -27,6 +27,9 @@ type effect struct {
 	scopedPin Pin
 	schemas   string
 
+	// settings that may be reset for the transaction; see Class.LocalResets
+	localResets string
+
 	// the settings are too many to list, so the object counts as running dynamic SQL
 	manySettings bool
 
@@ -86,6 +89,7 @@ func (e effect) merge(o effect) effect {
 	e.locks = e.locks || o.locks
 	e.hiddenReads = e.hiddenReads || o.hiddenReads
 	e.constants = e.constants || o.constants
+	e.localResets = unionOfLocalResets(e.localResets, o.localResets)
 	if e.manySettings = e.manySettings || o.manySettings; !e.manySettings {
 		e.sets, e.reads = Union(e.sets, o.sets), Union(e.reads, o.reads)
 	}

@@ -32,10 +32,10 @@ func Join(a, b Class) Class {
 		Temporary:    a.Temporary || b.Temporary,
 		Unreplicated: a.Unreplicated || b.Unreplicated,
 		Constants:    a.Constants || b.Constants,
-		LocalDefault: a.LocalDefault || b.LocalDefault,
 		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
 
 		SetsComputedName: a.SetsComputedName || b.SetsComputedName,
+		LocalResets:      unionOfLocalResets(a.LocalResets, b.LocalResets),
 
 		// These flags are set in the result only if both statements have them.
 		Bare:     a.Bare && b.Bare,
@@ -89,6 +89,6 @@ func joinCost(a, b *Class) int {
 func (c Class) Running(other Class) Class {
 	both := Join(c, other)
 	both.Kind, both.Reason, both.At = c.Kind, c.Reason, c.At
-	both.Name, both.Local, both.LocalDefault, both.Prepared = c.Name, c.Local, c.LocalDefault, c.Prepared
+	both.Name, both.Local, both.Prepared = c.Name, c.Local, c.Prepared
 	return both
 }

@@ -89,6 +89,25 @@ func Union(a, b string) string {
 	return merged.String()
 }
 
+// maxLocalResetsLen limits Class.LocalResets, so that a merge takes constant time.
+const maxLocalResetsLen = 256
+
+// unionOfLocalResets merges two lists in the form of Class.LocalResets. A list that is too long becomes AnySetting.
+func unionOfLocalResets(a, b string) string {
+	if both := Union(a, b); a != AnySetting && b != AnySetting && len(both) <= maxLocalResetsLen {
+		return both
+	}
+	return AnySetting
+}
+
+// localResetOf returns Class.LocalResets for a local reset of one setting. An empty name is a computed one.
+func localResetOf(name string) string {
+	if names, ok := settingsChangedBy(name); ok {
+		return names
+	}
+	return AnySetting
+}
+
 // limitSettings shortens the lists of settings and schemas that exceed MaxSettingsLen.
 func (c *Class) limitSettings() {
 	if len(c.Sets) > MaxSettingsLen {

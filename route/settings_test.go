@@ -1,6 +1,10 @@
 package route
 
-import "testing"
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
 
 func TestSetsOnly(t *testing.T) {
 	const anywhere, leader, writes = "on any server", "on the leader", "may write"
@@ -25,6 +29,27 @@ func TestSetsOnly(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("%s: %s, want %s", sql, got, want)
+		}
+	}
+}
+
+func TestLocalResets(t *testing.T) {
+	var many strings.Builder
+	for i := range maxLocalResetsLen {
+		fmt.Fprintf(&many, "SET LOCAL app.v%d TO DEFAULT; ", i)
+	}
+	for code, want := range map[string]string{
+		"SET LOCAL work_mem TO DEFAULT; SET LOCAL a.b.c = DEFAULT": "a.b.c work_mem",
+		"SET LOCAL TIME ZONE LOCAL":                                "timezone",
+		"SET LOCAL work_mem = 64; INSERT INTO t DEFAULT VALUES":    "",
+		"SET LOCAL search_path = 'default'":                        "",
+		"RESET work_mem":                                           "",
+		many.String() + "SET LOCAL work_mem TO DEFAULT":            AnySetting,
+	} {
+		for _, sql := range []string{code, "DO $$ BEGIN " + code + "; END $$"} {
+			if got := Classify([]byte(sql), true, scriptCatalog(t)).LocalResets; got != want {
+				t.Errorf("%.80s: %q, want %q", sql, got, want)
+			}
 		}
 	}
 }

@@ -3,6 +3,7 @@ package session
 import (
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -17,9 +18,19 @@ const loadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.
 	" FROM pg_catalog.pg_type t JOIN pg_catalog.pg_proc p ON p.oid OPERATOR(pg_catalog.=) t.typinput::pg_catalog.oid" +
 	" WHERE t.typtype OPERATOR(pg_catalog.=) 'b' AND t.typisdefined AND p.prolang OPERATOR(pg_catalog.=) 13"
 
-// loadExtensionLibraries makes the server load the libraries of extension types, if the batch may read
-// settings that those libraries define.
+// loadExtensionLibraries makes the server load the libraries of extension types, if the batch needs them.
 func (s *session) loadExtensionLibraries() error {
+	catalog := s.catalogWithMissingLibraries()
+	if catalog == nil {
+		return nil
+	}
+	s.serverConn.LibrariesOf = catalog.ID()
+	return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.queueExtendedQuery(loadLibrariesQuery) }) })
+}
+
+// catalogWithMissingLibraries returns the database's catalog if the batch may read settings that its libraries define,
+// and the held connection has not loaded them. Otherwise it returns nil.
+func (s *session) catalogWithMissingLibraries() *route.Catalog {
 	names := s.cycle.class.Reads
 	if names == "" || s.txnStatus == wire.Failed {
 		return nil
@@ -30,8 +41,7 @@ func (s *session) loadExtensionLibraries() error {
 	}
 	for name := range strings.FieldsSeq(names) {
 		if s.settings.Values[name] == "" {
-			s.serverConn.LibrariesOf = catalog.ID()
-			return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.queueExtendedQuery(loadLibrariesQuery) }) })
+			return catalog
 		}
 	}
 	return nil

@@ -72,12 +72,7 @@ func (s *session) restoreStartupDefaults() error {
 	if c.readyStatus != wire.InTx {
 		return nil
 	}
-	form := classifyReset(&c.class, s.defaultsUse)
-	if form == noReset {
-		return nil
-	}
-	command := form == resetCommand
-	names := selectResetSettings(form, &c.class, s.settingsWithDifferentDefault(command && !s.onLeader))
+	names, command := s.findResetSettings()
 	if len(names) > 0 && !command {
 		var err error
 		if names, err = s.querySettingsAtDefault(names); err != nil {
@@ -92,7 +87,7 @@ func (s *session) restoreStartupDefaults() error {
 		base, _ := s.settings.Base(name)
 		// The restored value must last as long as the reset does. If the session has the default anyway, a
 		// session-wide SET is right in both cases.
-		sessionWide := outlastsTxn(&c.class, name) || !c.class.Local && s.settings.Of(name) == base
+		sessionWide := outlastsTxn(&c.class, name) || !c.class.Local && c.class.LocalResets == "" && s.settings.Of(name) == base
 		if sessionWide {
 			s.dirtySettings = route.Union(s.dirtySettings, name)
 		}
@@ -110,26 +105,48 @@ func (s *session) restoreStartupDefaults() error {
 	return err
 }
 
+// findResetSettings returns the settings that the batch may reset to a default that is not the client's. If command is
+// true, it certainly resets them.
+func (s *session) findResetSettings() (names []string, command bool) {
+	class := &s.cycle.class
+	form := classifyReset(class, s.defaultsUse)
+	if form == noReset {
+		return nil, false
+	}
+	command = form == resetCommand
+	return selectResetSettings(form, class, s.settingsWithDifferentDefault(command && !s.onLeader)), command
+}
+
+// mayRestoreWithQuery reports whether restoreStartupDefaults may run a query after the batch, and not only SET.
+func (s *session) mayRestoreWithQuery() bool {
+	names, command := s.findResetSettings()
+	return s.cycle.hasExecute && slices.ContainsFunc(names, func(name string) bool {
+		base, _ := s.settings.Base(name)
+		return !command || !strings.HasPrefix(setting.RestoreSQL(name, base, false, true), "SET ")
+	})
+}
+
 // resetForm says how a batch may have reset settings.
 type resetForm uint8
 
 const (
 	resetInText  resetForm = iota // any of its statements may have done so
-	resetInCall                   // only a function that its single statement calls may have done so
+	resetInCall                   // only a function that it calls may have done so
 	resetCommand                  // it is a single RESET, DISCARD ALL or SET LOCAL ... TO DEFAULT
 	noReset
 )
 
 // classifyReset returns how a batch of this class, whose text makes the given use of defaults, may have reset settings.
 func classifyReset(class *route.Class, use setting.DefaultsUse) resetForm {
+	singleSet := !class.Multi && class.Reason == route.ReasonSetting
 	switch resets := mayResetSettings(class); {
-	case !class.Multi && (resets || class.LocalDefault):
+	case !class.Multi && resets, singleSet && class.LocalResets != "":
 		return resetCommand
-	case !class.Multi && class.Reason == route.ReasonSetting: // the words in the text of any other single SET do not matter
+	case singleSet: // the words in the text of any other single SET do not matter
 		return noReset
 	case resets || use != setting.IgnoresDefaults:
 		return resetInText
-	case !class.Multi && class.Sets != "":
+	case !class.Multi && class.Sets != "", class.LocalResets != "":
 		return resetInCall
 	}
 	return noReset
@@ -138,16 +155,18 @@ func classifyReset(class *route.Class, use setting.DefaultsUse) resetForm {
 // selectResetSettings returns those of the named settings that a batch of this form and class may have reset.
 // It modifies names.
 func selectResetSettings(form resetForm, class *route.Class, names []string) []string {
-	changed := strings.Fields(class.Sets)
+	changed, local := strings.Fields(class.Sets), strings.Fields(class.LocalResets)
 	allListed := !class.Local && !class.Unknown() && class.Pin&route.PinSetting == 0 && !slices.Contains(changed, route.AllSettings)
 	return slices.DeleteFunc(names, func(name string) bool {
 		// A custom setting that the client has emptied looks like one that was reset.
 		custom, listed := strings.Contains(name, "."), slices.Contains(changed, name)
-		switch form {
-		case resetCommand:
+		switch {
+		case form == resetCommand:
 			return class.Name != "" && name != class.Name
-		case resetInCall:
-			return !listed || custom && !class.UserCode
+		case slices.Contains(local, name) || class.LocalResets == route.AnySetting:
+			return false
+		case form == resetInCall:
+			return class.Multi || !listed || custom && !class.UserCode
 		}
 		return custom && allListed && !listed
 	})

@@ -2,8 +2,10 @@ package session_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -182,5 +184,70 @@ func TestSettingsTrialKeepsUnnamedStatements(t *testing.T) {
 		idle.sendBatch(parse("", holdLeaderConn))
 		_ = p.dialRaw(t, map[string]string{"lock_timeout": strconv.Itoa(1000 + i)}).conn.Close()
 		idle.expect(messageTurn(describeMsg('S', ""), sync), "ParameterDescription", "RowDescription", "ReadyForQuery I")
+	}
+}
+
+// TestLocalResetInFunction resets a startup setting for the transaction, in code that a statement calls.
+func TestLocalResetInFunction(t *testing.T) {
+	t.Parallel()
+	bodies := []string{
+		"set local search_path to other; set local search_path to default",
+		"set local app.id = default",
+		"set local time zone local",
+		"perform set_config('search_path', null, true)",
+		"perform set_config('app.' || 'id', null::text, true)",
+		"execute 'set local search_path to default'",
+		"set local search_path to default; perform set_config('app.id', '', true)",
+		"set local search_path to default; set local search_path to other",
+	}
+	var schema strings.Builder
+	for i, body := range bodies {
+		fmt.Fprintf(&schema, `create function f%[1]d() returns int language plpgsql as $$ begin %[2]s; return 1; end $$;
+			create view v%[1]d as select f%[1]d(); create table t%[1]d (v int);
+			create function g%[1]d() returns trigger language plpgsql as 'begin perform public.f%[1]d(); return new; end';
+			create trigger g before insert on t%[1]d for each row execute function g%[1]d();`, i, body)
+	}
+	c, p := startWithSchema(t, 1, schema.String(), nil)
+	params := map[string]string{"options": "-c search_path=tenant -c app.id=7", "TimeZone": "Asia/Tokyo"}
+	const show = "select current_setting('search_path') || ' ' || current_setting('app.id') || ' ' || current_setting('timezone')"
+	r, control := p.dialRaw(t, params), dialRaw(t, c.Leader().Addr(), params)
+	for i, body := range bodies {
+		for _, call := range []string{"select public.f#()", "select 1; table public.v#", "insert into public.t# values (1)", "do $$ begin " + body + "; end $$"} {
+			call = strings.ReplaceAll(call, "#", strconv.Itoa(i))
+			for _, set := range []string{"select", "set search_path = mine; set app.id = 8; set timezone = 'Europe/Paris'"} {
+				for _, sql := range []string{"begin", set, call, "commit", "reset all"} {
+					r.mustRun(sql)
+					control.mustRun(sql)
+					if got, want := r.firstRow(show), control.firstRow(show); got != want {
+						t.Errorf("%q, %q, %q: after %q got %q, want %q", body, set, call, sql, got, want)
+					}
+				}
+			}
+		}
+	}
+}
+
+// TestProxyQueryTakesFreshSnapshot runs a command that takes no snapshot, but makes the proxy run a query that does. The
+// transaction must see what was committed before that command.
+func TestProxyQueryTakesFreshSnapshot(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create extension pg_trgm; create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
+	writer := p.dialRaw(t, nil)
+	for _, command := range []string{"show pg_trgm.similarity_threshold", "reset all", "reset work_mem; reset app.name"} {
+		r := p.dialRaw(t, map[string]string{"options": "-c app.name=José"})
+		eventually(t, "a transaction on the follower", func() bool {
+			r.mustRun("rollback", beginRepeatable, "show timezone")
+			return p.holdsFollowerConn(t)
+		})
+		resume := stopReplayFor(t, c.Followers()[0], time.Hour)
+		v := writer.firstRow("update changed set v = v + 1 returning v")
+		r.mustRun(command)
+		resume()
+		follower := dialRaw(t, c.Followers()[0].Addr(), nil)
+		eventually(t, "the replay", func() bool { return follower.firstRow("table changed") == v })
+		if got := r.firstRow("table changed"); got != v {
+			t.Errorf("after %q got %s, want %s", command, got, v)
+		}
+		r.mustRun("commit")
 	}
 }

@@ -21,7 +21,7 @@ func (s *session) ensureTxnIsFresh(b *batch) (err error) {
 		return nil
 	}
 	if !s.batchMayTakeSnapshot(b) {
-		if s.txnStatus != wire.InTx || s.recordedTxn.tookSnapshot() || !s.batchExecutes(b, func(c *route.Class) bool { return c.Releases }) {
+		if s.txnStatus != wire.InTx || s.recordedTxn.tookSnapshot() || !s.mayTakeUnusedSnapshot(b) {
 			return nil
 		}
 		if perStatement, err := s.hasPerStatementSnapshots(); perStatement || err != nil { // otherwise later reads use its snapshot
@@ -72,6 +72,12 @@ func (s *session) batchMayTakeSnapshot(b *batch) bool {
 		})
 	}
 	return b.numStatements > 0 && mayTakeSnapshot(&b.class)
+}
+
+// mayTakeUnusedSnapshot reports whether the batch, or a query that the proxy runs for it, may take a snapshot
+// without reading the client's tables.
+func (s *session) mayTakeUnusedSnapshot(b *batch) bool {
+	return s.batchExecutes(b, func(c *route.Class) bool { return c.Releases }) || s.catalogWithMissingLibraries() != nil || s.mayRestoreWithQuery()
 }
 
 // runsEarlierReader reports whether the batch may run what batchMayLeaveReader found in an earlier one.
