@@ -129,6 +129,7 @@ func (a *Arrivals) decodeSettings(p *sessionState) ([]*backend.Settings, error) 
 		}
 		all[i] = &backend.Settings{
 			Begun: fromByteStringMap(read.Begun), Others: fromByteStringMap(read.Others), Brought: fromByteStringMap(read.Brought), Values: fromByteStringMap(read.Values),
+			ChangedAs: read.ChangedAs.raw,
 		}
 		all[i].AtParse = settingsAtParse(all[i])
 		a.settings[string(raw)] = all[i]

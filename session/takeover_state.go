@@ -86,6 +86,8 @@ type settingsState struct {
 	Others  map[byteString]byteString `json:"others,omitempty"`
 	Brought map[byteString]byteString `json:"brought,omitempty"`
 	Values  map[byteString]byteString `json:"values,omitempty"`
+
+	ChangedAs byteString `json:"changed_as,omitzero"`
 }
 
 // preparedState is the JSON form of a prepared statement.
@@ -174,7 +176,10 @@ func newSessionState(s *session) *sessionState {
 			return i
 		}
 		seen = append(seen, settings)
-		w, _ := json.Marshal(settingsState{toByteStringMap(settings.Begun), toByteStringMap(settings.Others), toByteStringMap(settings.Brought), toByteStringMap(settings.Values)}) // marshalling this type cannot fail
+		w, _ := json.Marshal(settingsState{ // marshalling this type cannot fail
+			toByteStringMap(settings.Begun), toByteStringMap(settings.Others), toByteStringMap(settings.Brought), toByteStringMap(settings.Values),
+			byteString{settings.ChangedAs},
+		})
 		state.Settings = append(state.Settings, w)
 		return len(seen) - 1
 	}
