@@ -36,6 +36,7 @@ func (s *session) handleConnLossInFollowUpQuery() {
 	s.clientIn.Consume(s.cycle.batchLen)
 	s.cycle.batchLen = 0
 	s.releaseServerWriteBuffer()
+	s.pinConnForSessionState(&s.cycle.class) // state that the batch has created ends the session, after the response
 	s.discardConn()
 }
 

@@ -54,6 +54,9 @@ func (s *session) serveNextBatch() error {
 	} else {
 		s.cancelAbandonedQuery(err)
 	}
+	if err == nil && s.pins != route.PinNone && s.serverConn == nil { // whatever closed the connection, its state is gone
+		err = errSessionStateLost
+	}
 	s.countFinishedRequest()
 	s.requestWasSplit = b.split == splitAllowed && !s.cycle.failed && (b.leadingBegin || b.endsWithFlush)
 	s.servingRequest, s.mayWrite = false, false
@@ -236,11 +239,13 @@ func (s *session) reportLostTxn(b *batch) error {
 // too.
 func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
 	s.txnLostErr = nil
-	for deadline := time.Now().Add(s.srv.options().LeaderWait); s.txnLost; {
-		if err := s.recreateFailedTxn(b); err != nil {
+	for deadline, rejections := time.Now().Add(s.srv.options().LeaderWait), 0; s.txnLost; {
+		if err := s.recreateFailedTxn(b); isSettingsSyncError(err) {
+			rejections++
+		} else if err != nil {
 			return err
 		}
-		if s.txnLost && (s.cancelled || time.Now().After(deadline) || s.task.Sleep(leaderRetryDelay)&reactor.Closed != 0) {
+		if s.txnLost && (s.cancelled || rejections == maxLeaderAttempts || time.Now().After(deadline) || s.task.Sleep(leaderRetryDelay)&reactor.Closed != 0) {
 			return &errTxnAborted
 		}
 	}
@@ -287,10 +292,13 @@ func (s *session) beginAndFailTxn(err error) error {
 	}
 	if err != nil {
 		s.discardConn()
-		if !isRecoverableConnLoss(err) {
-			return &errTxnAborted
+		switch {
+		case isRecoverableConnLoss(err):
+			return nil
+		case isSettingsSyncError(err):
+			return err
 		}
-		return nil
+		return &errTxnAborted
 	}
 	s.txnLost = false
 	s.forceTxnFailure()
@@ -360,7 +368,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
 	s.recordRoute(b, placement.WhyConnectionHeld)
 	if s.txnStatus == wire.Idle && (s.onLeader || s.readOnly) {
-		if err := s.syncSettings(b); err != nil { // after a RESET, the session's settings may have to be applied again
+		if err := s.syncSettingsOnHeldConn(b); err != nil {
 			return s.finishBatch(b, err)
 		}
 	}

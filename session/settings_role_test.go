@@ -100,6 +100,12 @@ func TestPrivilegedSettingsOfOtherClients(t *testing.T) {
 	}
 
 	r := p.dialRaw(t, params)
+	startTxnOnFollower(t, p, r, query("declare c cursor for select now()"))
+	r.exchange(query("select 1/0"))
+	fillPool()()
+	r.mustRun("rollback; insert into t values (1)")
+
+	r = p.dialRaw(t, params)
 	release := fillPool()
 	r.Send(&pgproto3.Query{String: "insert into t values (2)"})
 	r.flush()
@@ -107,4 +113,17 @@ func TestPrivilegedSettingsOfOtherClients(t *testing.T) {
 	mustExec(t, leader, "select pg_sleep(0.3)") // longer than the proxy waits before it probes a closed socket
 	release()
 	eventually(t, "the closed client's row", func() bool { return queryInt(t, leader, "select count(*) from t where v = 2") == 1 })
+}
+
+// TestHandOverKeepsPrivilegedSetting hands a client over that has made a setting with the privileges of a role.
+func TestHandOverKeepsPrivilegedSetting(t *testing.T) {
+	t.Parallel()
+	c, old := startWithSchema(t, 1, "create role admin superuser; create role app login in role admin", nil)
+	next := startProxy(t, c, nil)
+	next.awaitFollowers(t, 1)
+	r := old.dialRaw(t, map[string]string{"user": "app"})
+	r.mustRun("set role admin", "set session_replication_role = replica", "reset role")
+	old.handOver(t, next, nil)
+	awaitClients(t, old, next, 0, 1)
+	r.expectRow("select current_user || ' ' || current_setting('session_replication_role') from txid_current()", "app replica")
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -18,17 +19,68 @@ import (
 // end that transaction, or is not yet complete, the proxy first waits for the responses to the SET
 // commands.
 //
-// If the settings cannot be applied, the connection is discarded. A read then moves to another
-// node. On the leader, another connection is tried before the client gets the error.
+// If the settings cannot be applied, the connection is discarded, unless it is pinned. A read then moves
+// to another node. On the leader, another connection is tried before the client gets the error.
 
 // syncSettings applies the session's settings to its server connection before the batch runs. The
 // SET commands are sent together with the batch if their failure is certain to keep the batch from
 // running. Otherwise syncSettings sends them first and waits for the result.
 func (s *session) syncSettings(b *batch) error {
+	if !s.planSettings() || b.complete && !b.class.MayEndTransaction() {
+		return nil
+	}
+	return s.runInternalQueries(func() error {
+		s.ensureServerWriteBuffer()
+		s.queuePendingSettings(false)
+		return s.awaitInternalResponses()
+	})
+}
+
+// syncSettingsOnHeldConn applies the startup values that a reset has removed from the held connection. A pinned
+// connection must outlast an error, such as a cancel, so there the commands run apart from the batch.
+func (s *session) syncSettingsOnHeldConn(b *batch) error {
+	if s.pins == route.PinNone {
+		return s.syncSettings(b)
+	}
+	c, current := s.serverConn, s.serverConn.Set
+	if !s.planSettings() {
+		return nil
+	}
+	change := s.pendingSettings
+	s.pendingSettings = nil
+	err := s.applySettingsAlone(change)
+	if e, ok := asNonFatalError(err); ok && e.Code == sqlstate.InsufficientPrivilege {
+		change.ApplyAsLogin(current, c.Set)
+		err = s.applySettingsAlone(change)
+	}
+	if err != nil {
+		c.Settings, c.Set = nil, current
+	}
+	return err
+}
+
+// applySettingsAlone applies a change and waits for the result. It returns the server's error as a *wire.Error.
+func (s *session) applySettingsAlone(change *setting.Change) error {
+	return s.queryBeforeBatch(func() error {
+		for _, sql := range change.StandaloneQueries() {
+			if _, err := s.queryValue(sql); err != nil {
+				return err
+			}
+			if s.cycle.errorResponse != nil {
+				return wire.DecodeError(s.cycle.errorResponse)
+			}
+		}
+		return nil
+	})
+}
+
+// planSettings records the session's settings as those of its connection, and stores the commands that make
+// them so in s.pendingSettings. It reports whether there are any.
+func (s *session) planSettings() bool {
 	c := s.serverConn
 	reset, discardPlans := s.recordSessionAsConnUser(), s.mustDiscardPlans(c)
 	if c.Settings == s.settings && !reset && !discardPlans {
-		return nil
+		return false
 	}
 	want := s.wantedSettings(c)
 	var p setting.Change
@@ -52,18 +104,11 @@ func (s *session) syncSettings(b *batch) error {
 	c.Settings, c.Set = s.settings, want
 	recordCustomSettings(c)
 	if p.Empty() {
-		return nil
+		return false
 	}
 	s.srv.counters.SettingsSyncs.Add(1)
 	s.pendingSettings = &p
-	if b.complete && !b.class.MayEndTransaction() {
-		return nil
-	}
-	return s.runInternalQueries(func() error {
-		s.ensureServerWriteBuffer()
-		s.queuePendingSettings(false)
-		return s.awaitInternalResponses()
-	})
+	return true
 }
 
 // prepareToRetrySettings is called when a server rejects the session's settings. If it denies a privilege, the cause may

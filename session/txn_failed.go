@@ -181,7 +181,7 @@ func (s *session) checkForAbortedTxn(b *batch) error {
 		s.txnLost = true
 		return nil
 	}
-	if s.txnLostErr = nil; b.class.Kind == route.Rollback {
+	if s.txnLostErr = nil; b.class.Kind == route.Rollback || b.class.Savepoint == route.SavepointRollback && s.cycle.hasExecute {
 		return nil
 	}
 	return abortErr

@@ -37,6 +37,10 @@ func TestInternalErrorInTxnIsReported(t *testing.T) {
 			_ = r.conn.Close()
 		}
 	}
+
+	r := p.dialRaw(t, map[string]string{"user": "app", "options": "-c work_mem=9MB"})
+	r.mustRun("begin", "insert into t values ('kept')", "savepoint s", insert, "rollback to s", "commit")
+	leader.expectRow("select string_agg(note, ',') from t", "kept")
 }
 
 // TestIgnoredParseErrorLeavesTxnUsable makes the proxy prepare a statement under its original time zone, which fails.

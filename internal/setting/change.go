@@ -37,6 +37,17 @@ func (c *Change) Queries() []string {
 	return []string{c.Reset + c.Encoding, rest}
 }
 
+// StandaloneQueries is like Queries for an idle connection. Each query is an implicit transaction, so an error leaves
+// the connection idle. The isolation level overrides a default that a follower would reject.
+func (c *Change) StandaloneQueries() (queries []string) {
+	for _, sql := range []string{c.Reset + c.Encoding, strings.Join(c.Commands, "; ")} {
+		if sql != "" {
+			queries = append(queries, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "+sql)
+		}
+	}
+	return queries
+}
+
 // Empty reports whether there is nothing to change.
 func (c *Change) Empty() bool { return c.Reset == "" && c.Encoding == "" && len(c.Commands) == 0 }
 
@@ -71,6 +82,14 @@ func (c *Change) ApplyAsRole(role string, current, want map[string]string) {
 	}
 	from, to := withRole(current), withRole(want)
 	c.Commands, c.Immediate = slices.Concat(Diff(current, from).Commands, Diff(from, to).Commands, Diff(to, want).Commands), false
+}
+
+// ApplyAsLogin is like ApplyAsRole, with the privileges of the login even if the role does not change.
+func (c *Change) ApplyAsLogin(current, want map[string]string) {
+	from := maps.Clone(current)
+	delete(from, "role")
+	delete(from, "session_authorization")
+	c.Commands, c.Immediate = slices.Concat(Diff(current, from).Commands, Diff(from, want).Commands), false
 }
 
 // MayNeedPrivilege reports whether the wanted settings have a new value that not every role may be able to set.
