@@ -275,6 +275,9 @@ func (w *sqlClassifier) readCommand() {
 			w.markNotRead(ReasonUtility)
 			w.class.Bare = w.currentTokenIsOneOf("notify", "checkpoint")
 			w.class.Nextval, w.anyNameIsTarget = !w.class.Bare, !w.class.Bare
+			if w.currentTokenIsOneOf("refresh") {
+				w.applyEffect(refreshEffect)
+			}
 		default:
 			w.markNotRead(ReasonUnreadable)
 		}
@@ -342,9 +345,10 @@ func (w *sqlClassifier) currentTokenIsOneOf(words ...string) bool {
 	return false
 }
 
-// readCopy reads COPY up to TO or FROM. COPY ... TO STDOUT may run on a follower if its table or
+// readCopy reads COPY up to its WHERE clause. COPY ... TO STDOUT may run on a follower if its table or
 // query may. COPY to a file or program is specific to one server.
 func (w *sqlClassifier) readCopy() {
+	w.onlyQueries = true // until it turns out to write
 	w.advance()
 	if w.cur.Word == lex.WBinary {
 		w.advance()
@@ -366,10 +370,15 @@ func (w *sqlClassifier) readCopy() {
 		w.markNotRead(ReasonNodeSpecific)
 	}
 	w.frames[0].state = sColumns // the options that follow contain no calls
+	for !w.atEnd() && (w.depth > 0 || w.cur.Word != lex.WWhere) {
+		w.readToken()
+	}
+	w.frames[0].state = sExpr
 }
 
 // readCopyRelation reads the relation of COPY and its column list.
 func (w *sqlClassifier) readCopyRelation() {
+	w.frames[0].state = sItem
 	for ; w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted || w.cur.Kind == lex.TDot; w.advance() {
 		switch {
 		case w.cur.Kind == lex.TDot:
@@ -378,6 +387,7 @@ func (w *sqlClassifier) readCopyRelation() {
 		case w.next.Kind == lex.TDot:
 			w.readSchemaQualifier()
 		default:
+			w.checkNameForImplicitCalls(&w.frames[0])
 			w.readRelation()
 		}
 	}

@@ -59,6 +59,9 @@ const (
 var (
 	noEffect    = effect{reason: ReasonRead}
 	hiddenReads = effect{reason: ReasonRead, hiddenReads: true}
+	// refreshEffect is that of REFRESH MATERIALIZED VIEW, whose query the Catalog lacks. The server undoes or
+	// forbids the query's settings, temporary objects and LISTEN, but not its advisory locks.
+	refreshEffect = effect{reason: ReasonUtility, pin: PinLock}
 )
 
 // merge returns the union of the side effects in e and o. If both require the leader, the result
