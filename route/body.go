@@ -337,10 +337,6 @@ func (r *codeAnalyzer) readCommand(i int, word string) {
 		if r.tokenKind(i+1) == lex.TString || r.identifierAt(i+1) == "language" {
 			r.addEffect(dynamicSQL)
 		}
-	case "refresh":
-		if r.identifierAt(i+1) == "materialized" {
-			r.addEffect(refreshEffect)
-		}
 	case "prepare":
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinPrepared, prepared: true})
 	case "deallocate":

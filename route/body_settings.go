@@ -36,15 +36,18 @@ func (r *codeAnalyzer) readSet(i int) {
 	case "xml":
 		name = "xmloption"
 	}
+	if r.identifierAt(i-1) == "reset" || r.hasDefaultValue(i+1) {
+		r.addEffect(effect{reason: ReasonRead, resets: resetOf(name)})
+	}
 	if local {
-		r.recordLocalSetting(name, r.hasDefaultValue(i+2))
+		r.recordLocalSetting(name)
 		return
 	}
 	r.recordChangedSettings(settingsChangedBy(name))
 }
 
 // hasDefaultValue reports whether a SET may give DEFAULT as the value, or TIME ZONE LOCAL, which means the same.
-// Token i follows the first word of the setting's name.
+// The search begins at token i.
 func (r *codeAnalyzer) hasDefaultValue(i int) bool {
 	const maxTokensToValue = 12 // enough for a name of six parts
 	for j := i; j < min(len(r.tokens), i+maxTokensToValue) && r.tokenKind(j) != lex.TSemicolon; j++ {
@@ -55,13 +58,11 @@ func (r *codeAnalyzer) hasDefaultValue(i int) bool {
 	return false
 }
 
-// recordLocalSetting records that the code changes or resets a setting for the transaction.
-func (r *codeAnalyzer) recordLocalSetting(name string, resets bool) {
-	e := effect{reason: ReasonRead, constants: isConstantSetting(name)}
-	if resets {
-		e.localResets = localResetOf(name)
+// recordLocalSetting records that the code changes a setting for the transaction.
+func (r *codeAnalyzer) recordLocalSetting(name string) {
+	if isConstantSetting(name) {
+		r.addEffect(effect{reason: ReasonRead, constants: true})
 	}
-	r.addEffect(e)
 }
 
 // dottedName returns the name of a setting that begins with token i, in lower case. It returns ""
@@ -86,8 +87,12 @@ func (r *codeAnalyzer) dottedName(i int) string {
 // opening parenthesis.
 func (r *codeAnalyzer) readSetConfig(open int) {
 	r.addEffect(effect{reason: ReasonSessionState})
-	if name := r.firstArgumentLiteral(open); r.lastArgumentIsTrue(open) {
-		r.recordLocalSetting(name, r.passesNull(open))
+	name := r.firstArgumentLiteral(open)
+	if r.passesNull(open) {
+		r.addEffect(effect{reason: ReasonRead, resets: resetOf(name)})
+	}
+	if r.lastArgumentIsTrue(open) {
+		r.recordLocalSetting(name)
 	} else {
 		r.recordChangedSettings(settingsChangedBy(name))
 	}

@@ -28,7 +28,7 @@ const (
 
 // textLen returns the total length of the strings in c.
 func (c *Class) textLen() int {
-	return len(c.Sets) + len(c.LocalResets) + len(c.Reads) + len(c.Empties) + len(c.Owns) + len(c.Unseen) + len(c.Name) + len(c.PinSchemas)
+	return len(c.Sets) + len(c.Resets) + len(c.Reads) + len(c.Empties) + len(c.Owns) + len(c.Unseen) + len(c.Name) + len(c.PinSchemas)
 }
 
 type cachedClass struct {

@@ -323,7 +323,7 @@ func (b *catalogBuilder) applyDefinitionQuery(q *definitionQuery) {
 			reason: class.Reason, pin: class.Pin &^ class.ScopedPin, scopedPin: class.ScopedPin, schemas: class.PinSchemas,
 			frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
 			prepared: class.Prepared != PreparedNone, currval: class.unscopedPins()&PinSequence != 0, timed: class.Timed || q.code.effect.timed,
-			constants: class.Constants, locks: class.Locks, localResets: class.LocalResets,
+			constants: class.Constants, locks: class.Locks, resets: class.Resets,
 			userCode: class.RunsUserCode(), lasting: class.Lasting, dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
 			hiddenReads: !class.Footprint.Known,
 		}

@@ -196,9 +196,9 @@ type Class struct {
 	// names are in lower case, sorted and separated by spaces. The entry "all" (AllSettings) stands
 	// for RESET ALL, and "?" (AnySetting) means that the list may be incomplete.
 	Sets string
-	// LocalResets lists the settings that the statement may reset until the end of the transaction, as
-	// SET LOCAL ... TO DEFAULT does. It has the form of Sets.
-	LocalResets string
+	// Resets lists the settings that SET LOCAL ... TO DEFAULT, or code that the statement runs, may reset.
+	// It has the form of Sets, and a reset that outlasts the transaction is listed there too.
+	Resets string
 	// ScopedPin is the part of Pin that comes only from objects in private schemas, whose OIDs are in
 	// PinSchemas, separated by spaces. It applies only if the session's role can use one of these
 	// schemas. PinSequence says the same of Currval.

@@ -275,9 +275,6 @@ func (w *sqlClassifier) readCommand() {
 			w.markNotRead(ReasonUtility)
 			w.class.Bare = w.currentTokenIsOneOf("notify", "checkpoint")
 			w.class.Nextval, w.anyNameIsTarget = !w.class.Bare, !w.class.Bare
-			if w.currentTokenIsOneOf("refresh") {
-				w.applyEffect(refreshEffect)
-			}
 		default:
 			w.markNotRead(ReasonUnreadable)
 		}
@@ -348,7 +345,6 @@ func (w *sqlClassifier) currentTokenIsOneOf(words ...string) bool {
 // readCopy reads COPY up to its WHERE clause. COPY ... TO STDOUT may run on a follower if its table or
 // query may. COPY to a file or program is specific to one server.
 func (w *sqlClassifier) readCopy() {
-	w.onlyQueries = true // until it turns out to write
 	w.advance()
 	if w.cur.Word == lex.WBinary {
 		w.advance()
@@ -387,7 +383,9 @@ func (w *sqlClassifier) readCopyRelation() {
 		case w.next.Kind == lex.TDot:
 			w.readSchemaQualifier()
 		default:
-			w.checkNameForImplicitCalls(&w.frames[0])
+			if w.copiesIntoRelation() {
+				w.checkNameForImplicitCalls(&w.frames[0])
+			}
 			w.readRelation()
 		}
 	}
@@ -395,6 +393,18 @@ func (w *sqlClassifier) readCopyRelation() {
 	if w.cur.Kind == lex.TOpen {
 		w.readParenthesized()
 	}
+}
+
+// copiesIntoRelation reports whether FROM may follow the current name of COPY and its column list.
+func (w *sqlClassifier) copiesIntoRelation() bool {
+	next := w.next
+	if ahead := w.lex; next.Kind == lex.TOpen {
+		for next = ahead.Next(); next.Kind == lex.TComma || next.Kind == lex.TWord || next.Kind == lex.TQuoted; {
+			next = ahead.Next()
+		}
+		next = ahead.Next()
+	}
+	return next.Word != lex.WTo
 }
 
 // readDDL reads CREATE, ALTER, DROP and IMPORT.

@@ -156,7 +156,7 @@ func (w *sqlClassifier) readSet() {
 			w.class.Reset = ResetSettings
 		}
 	case w.acceptDefaultValue():
-		w.class.LocalResets = localResetOf(name)
+		w.class.Resets = resetOf(name)
 	}
 }
 

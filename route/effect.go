@@ -27,8 +27,8 @@ type effect struct {
 	scopedPin Pin
 	schemas   string
 
-	// settings that may be reset for the transaction; see Class.LocalResets
-	localResets string
+	// settings that may be reset; see Class.Resets
+	resets string
 
 	// the settings are too many to list, so the object counts as running dynamic SQL
 	manySettings bool
@@ -59,9 +59,6 @@ const (
 var (
 	noEffect    = effect{reason: ReasonRead}
 	hiddenReads = effect{reason: ReasonRead, hiddenReads: true}
-	// refreshEffect is that of REFRESH MATERIALIZED VIEW, whose query the Catalog lacks. The server undoes or
-	// forbids the query's settings, temporary objects and LISTEN, but not its advisory locks.
-	refreshEffect = effect{reason: ReasonUtility, pin: PinLock}
 )
 
 // merge returns the union of the side effects in e and o. If both require the leader, the result
@@ -92,7 +89,7 @@ func (e effect) merge(o effect) effect {
 	e.locks = e.locks || o.locks
 	e.hiddenReads = e.hiddenReads || o.hiddenReads
 	e.constants = e.constants || o.constants
-	e.localResets = unionOfLocalResets(e.localResets, o.localResets)
+	e.resets = unionOfResets(e.resets, o.resets)
 	if e.manySettings = e.manySettings || o.manySettings; !e.manySettings {
 		e.sets, e.reads = Union(e.sets, o.sets), Union(e.reads, o.reads)
 	}

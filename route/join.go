@@ -35,7 +35,7 @@ func Join(a, b Class) Class {
 		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
 
 		SetsComputedName: a.SetsComputedName || b.SetsComputedName,
-		LocalResets:      unionOfLocalResets(a.LocalResets, b.LocalResets),
+		Resets:           unionOfResets(a.Resets, b.Resets),
 
 		// These flags are set in the result only if both statements have them.
 		Bare:     a.Bare && b.Bare,

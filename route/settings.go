@@ -89,19 +89,19 @@ func Union(a, b string) string {
 	return merged.String()
 }
 
-// maxLocalResetsLen limits Class.LocalResets, so that a merge takes constant time.
-const maxLocalResetsLen = 256
+// maxResetsLen limits Class.Resets, so that a merge takes constant time.
+const maxResetsLen = 256
 
-// unionOfLocalResets merges two lists in the form of Class.LocalResets. A list that is too long becomes AnySetting.
-func unionOfLocalResets(a, b string) string {
-	if both := Union(a, b); a != AnySetting && b != AnySetting && len(both) <= maxLocalResetsLen {
+// unionOfResets merges two lists in the form of Class.Resets. A list that is too long becomes AnySetting.
+func unionOfResets(a, b string) string {
+	if both := Union(a, b); a != AnySetting && b != AnySetting && len(both) <= maxResetsLen {
 		return both
 	}
 	return AnySetting
 }
 
-// localResetOf returns Class.LocalResets for a local reset of one setting. An empty name is a computed one.
-func localResetOf(name string) string {
+// resetOf returns Class.Resets for a reset of one setting. An empty name is a computed one.
+func resetOf(name string) string {
 	if names, ok := settingsChangedBy(name); ok {
 		return names
 	}

@@ -33,9 +33,9 @@ func TestSetsOnly(t *testing.T) {
 	}
 }
 
-func TestLocalResets(t *testing.T) {
+func TestResets(t *testing.T) {
 	var many strings.Builder
-	for i := range maxLocalResetsLen {
+	for i := range maxResetsLen {
 		fmt.Fprintf(&many, "SET LOCAL app.v%d TO DEFAULT; ", i)
 	}
 	for code, want := range map[string]string{
@@ -43,11 +43,11 @@ func TestLocalResets(t *testing.T) {
 		"SET LOCAL TIME ZONE LOCAL":                                "timezone",
 		"SET LOCAL work_mem = 64; INSERT INTO t DEFAULT VALUES":    "",
 		"SET LOCAL search_path = 'default'":                        "",
-		"RESET work_mem":                                           "",
+		"SET LOCAL work_mem = 64":                                  "",
 		many.String() + "SET LOCAL work_mem TO DEFAULT":            AnySetting,
 	} {
 		for _, sql := range []string{code, "DO $$ BEGIN " + code + "; END $$"} {
-			if got := Classify([]byte(sql), true, scriptCatalog(t)).LocalResets; got != want {
+			if got := Classify([]byte(sql), true, scriptCatalog(t)).Resets; got != want {
 				t.Errorf("%.80s: %q, want %q", sql, got, want)
 			}
 		}

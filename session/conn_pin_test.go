@@ -172,9 +172,9 @@ func TestFunctionNotKnownYet(t *testing.T) {
 	two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
-// TestStateFromCodeThatCommandsRun runs commands whose tables have code that takes an advisory lock. The session must
+// TestStateFromCodeThatCopyRuns copies tables that have code that takes an advisory lock. The session must
 // be pinned exactly if a direct connection holds the lock afterwards.
-func TestStateFromCodeThatCommandsRun(t *testing.T) {
+func TestStateFromCodeThatCopyRuns(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create function locks() returns int language sql as 'select 1 from pg_advisory_lock_shared(1)';
 		create function fire() returns trigger language plpgsql as 'begin perform locks(); return new; end';
@@ -183,17 +183,15 @@ func TestStateFromCodeThatCommandsRun(t *testing.T) {
 		create table parent (v int) partition by list (v); create table part partition of parent default;
 		create trigger t after insert on part for each row execute function fire();
 		create table defaulted (v int, w int default locks());
-		create domain checked as int check (locks() = 1); create table typed (v checked);
-		create materialized view stored as select locks() with no data;
-		create procedure refresh() language plpgsql as 'begin refresh materialized view stored; end'`, nil)
+		create domain checked as int check (locks() = 1); create table typed (v checked)`, nil)
 	const locks = "select count(*) from pg_locks where locktype = 'advisory'"
 	r, control := p.dialRaw(t, nil), dialRaw(t, c.Leader().Addr(), nil)
 	for _, sql := range []string{
 		`copy "Triggered" from stdin`, `copy public."Triggered" (v) from stdin with (format csv)`, `copy "Triggered" from program 'echo 1'`,
 		`copy "binary" from stdin`, "copy parent from stdin", "copy defaulted (v) from stdin", "copy typed from stdin",
 		"copy plain from stdin where locks() = 1", "copy plain (v) from stdin with (format csv, force_null (v)) where v = (locks())",
-		`copy (insert into "Triggered" values (1) returning v) to '/dev/null'`, "refresh materialized view stored", "call refresh()",
-		"copy plain from stdin where v = 1", `copy "Triggered" to stdout`, `copy "Triggered" to '/dev/null'`, "table stored",
+		`copy (insert into "Triggered" values (1) returning v) to '/dev/null'`,
+		"copy plain from stdin where v = 1", `copy "Triggered" to stdout`, `copy "Triggered" to '/dev/null'`, "copy typed (v) to stdout",
 	} {
 		request := query(sql)
 		if strings.Contains(sql, "stdin") {
@@ -208,7 +206,6 @@ func TestStateFromCodeThatCommandsRun(t *testing.T) {
 		want := control.firstRow(locks) == "1"
 		control.mustRun("discard all")
 		run(r)
-		eventually(t, "the catalog's reload", func() bool { return !strings.Contains(r.showVariable("pinned"), "definitions") })
 		if got := r.showVariable("pinned"); strings.Contains(got, "advisory lock") != want {
 			t.Errorf("%s: pinned for %q, but a direct connection holds the lock: %v", sql, got, want)
 		}

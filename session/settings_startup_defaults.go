@@ -87,7 +87,7 @@ func (s *session) restoreStartupDefaults() error {
 		base, _ := s.settings.Base(name)
 		// The restored value must last as long as the reset does. If the session has the default anyway, a
 		// session-wide SET is right in both cases.
-		sessionWide := outlastsTxn(&c.class, name) || !c.class.Local && c.class.LocalResets == "" && s.settings.Of(name) == base
+		sessionWide := outlastsTxn(&c.class, name) || !c.class.Local && c.class.Resets == "" && s.settings.Of(name) == base
 		if sessionWide {
 			s.dirtySettings = route.Union(s.dirtySettings, name)
 		}
@@ -140,13 +140,13 @@ const (
 func classifyReset(class *route.Class, use setting.DefaultsUse) resetForm {
 	singleSet := !class.Multi && class.Reason == route.ReasonSetting
 	switch resets := mayResetSettings(class); {
-	case !class.Multi && resets, singleSet && class.LocalResets != "":
+	case !class.Multi && resets, singleSet && class.Resets != "":
 		return resetCommand
 	case singleSet: // the words in the text of any other single SET do not matter
 		return noReset
 	case resets || use != setting.IgnoresDefaults:
 		return resetInText
-	case !class.Multi && class.Sets != "", class.LocalResets != "":
+	case !class.Multi && class.Sets != "", class.Resets != "":
 		return resetInCall
 	}
 	return noReset
@@ -155,7 +155,7 @@ func classifyReset(class *route.Class, use setting.DefaultsUse) resetForm {
 // selectResetSettings returns those of the named settings that a batch of this form and class may have reset.
 // It modifies names.
 func selectResetSettings(form resetForm, class *route.Class, names []string) []string {
-	changed, local := strings.Fields(class.Sets), strings.Fields(class.LocalResets)
+	changed, resets := strings.Fields(class.Sets), strings.Fields(class.Resets)
 	allListed := !class.Local && !class.Unknown() && class.Pin&route.PinSetting == 0 && !slices.Contains(changed, route.AllSettings)
 	return slices.DeleteFunc(names, func(name string) bool {
 		// A custom setting that the client has emptied looks like one that was reset.
@@ -163,7 +163,7 @@ func selectResetSettings(form resetForm, class *route.Class, names []string) []s
 		switch {
 		case form == resetCommand:
 			return class.Name != "" && name != class.Name
-		case slices.Contains(local, name) || class.LocalResets == route.AnySetting:
+		case slices.Contains(resets, name), slices.Contains(resets, route.AllSettings), class.Resets == route.AnySetting && !custom:
 			return false
 		case form == resetInCall:
 			return class.Multi || !listed || custom && !class.UserCode

@@ -187,15 +187,20 @@ func TestSettingsTrialKeepsUnnamedStatements(t *testing.T) {
 	}
 }
 
-// TestLocalResetInFunction resets a startup setting for the transaction, in code that a statement calls.
-func TestLocalResetInFunction(t *testing.T) {
+// TestResetInFunction resets a startup setting in code that a statement calls.
+func TestResetInFunction(t *testing.T) {
 	t.Parallel()
 	bodies := []string{
 		"set local search_path to other; set local search_path to default",
 		"set local app.id = default",
+		"set search_path = other; reset search_path",
+		"set session app.id to default",
+		"reset all",
+		"perform set_config('timezone', null, false)",
+		"set local app.id = ''; perform set_config('app.' || 'other', null, true)",
 		"set local time zone local",
 		"perform set_config('search_path', null, true)",
-		"perform set_config('app.' || 'id', null::text, true)",
+		"perform set_config('search_' || 'path', null::text, true)",
 		"execute 'set local search_path to default'",
 		"set local search_path to default; perform set_config('app.id', '', true)",
 		"set local search_path to default; set local search_path to other",
