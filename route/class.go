@@ -196,7 +196,7 @@ type Class struct {
 	// names are in lower case, sorted and separated by spaces. The entry "all" (AllSettings) stands
 	// for RESET ALL, and "?" (AnySetting) means that the list may be incomplete.
 	Sets string
-	// Resets lists the settings that SET LOCAL ... TO DEFAULT, or code that the statement runs, may reset.
+	// Resets lists the settings that the statement or its code may reset by name or with RESET ALL.
 	// It has the form of Sets, and a reset that outlasts the transaction is listed there too.
 	Resets string
 	// ScopedPin is the part of Pin that comes only from objects in private schemas, whose OIDs are in

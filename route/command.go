@@ -153,7 +153,7 @@ func (w *sqlClassifier) readSet() {
 	case !w.class.Local || !ok:
 		w.recordSettingChange(name)
 		if w.acceptDefaultValue() {
-			w.class.Reset = ResetSettings
+			w.class.Reset, w.class.Resets = ResetSettings, resetOf(name)
 		}
 	case w.acceptDefaultValue():
 		w.class.Resets = resetOf(name)
@@ -174,7 +174,7 @@ func (w *sqlClassifier) recordReset(name string) {
 	if own, found := strings.CutPrefix(name, variablePrefix); found && w.atEnd() {
 		w.class.Owns = "\x00" + own + "="
 	}
-	w.class.Reset, w.class.Name = ResetSettings, name
+	w.class.Reset, w.class.Resets, w.class.Name = ResetSettings, resetOf(name), name
 	w.recordSettingChange(name)
 	if name == AllSettings {
 		w.class.Name = ""

@@ -43,6 +43,7 @@ func TestResets(t *testing.T) {
 		"SET LOCAL TIME ZONE LOCAL":                                "timezone",
 		"SET LOCAL work_mem = 64; INSERT INTO t DEFAULT VALUES":    "",
 		"SET LOCAL search_path = 'default'":                        "",
+		"RESET work_mem; SET a.b TO DEFAULT; RESET ALL":            "a.b all work_mem",
 		"SET LOCAL work_mem = 64":                                  "",
 		many.String() + "SET LOCAL work_mem TO DEFAULT":            AnySetting,
 	} {

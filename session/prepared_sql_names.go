@@ -309,16 +309,23 @@ func (s *session) prepareMarkerToDetectDeallocateAll(conn *backend.Conn) {
 	}
 }
 
+// checksMarkerInTxn reports whether detectDeallocateAll follows the batch although its transaction stays open. That
+// is so only right after a batch that may have run DEALLOCATE ALL. The check is a query, so running it earlier could
+// prevent the client from setting the isolation level.
+func (s *session) checksMarkerInTxn() bool {
+	return s.sentinelPending && s.batchMayDeallocate() && !s.cycle.class.Multi
+}
+
 // detectDeallocateAll checks whether the marker statement that was prepared before the batch
 // still exists. If not, a function has run DEALLOCATE ALL, and the proxy forgets the prepared
-// statements of both the connection and the session.
-func (s *session) detectDeallocateAll() error {
+// statements of both the connection and the session. run is the wrapper for the internal query.
+func (s *session) detectDeallocateAll(run func(func() error) error) error {
 	s.sentinelPending = false
 	if s.serverConn.Statements.Own != nil || !s.serverConn.Statements.Has(sentinelStatement.id) || s.unnamedTooLong {
 		return nil
 	}
 	var remaining string
-	err := s.queryAfterBatch(func() (err error) {
+	err := run(func() (err error) {
 		remaining, err = s.queryValue(countSentinelQuery)
 		return err
 	})

@@ -16,7 +16,7 @@ import (
 //     dropped, so the query can be repeated on another connection.
 //   - queryBeforeBatch: no client message awaits a response. The server's asynchronous messages are
 //     forwarded to the client in order.
-//   - queryAfterBatch: the batch has its response. If the connection is lost and held session
+//   - queryAfterBatch: the batch has its response, and the session is idle. If the connection is lost and held session
 //     state, the session ends, as it would on a direct connection.
 //
 // Inside a wrapper, queryValue runs SQL, and queryLSN calls a function by OID,
@@ -55,8 +55,8 @@ func (s *session) runInternalQueries(run func() error) error {
 // message awaits a response. It first applies the session's pending settings, and it forwards the
 // server's asynchronous messages to the client.
 //
-// If a query aborts the client's transaction, the batch fails with that error, or the next batch if this one
-// has its response. Otherwise a COMMIT would roll back without any error.
+// If a query aborts the client's transaction, the batch fails with that error, even if it has already run
+// (reportAbortedTxn). Otherwise a COMMIT would roll back without any error.
 func (s *session) queryBeforeBatch(run func() error) error {
 	saved := s.cycle
 	inClientTxn := cmp.Or(saved.readyStatus, s.txnStatus) == wire.InTx && !s.optimistic

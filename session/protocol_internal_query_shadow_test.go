@@ -28,7 +28,7 @@ func queriesOnClientConnections() []string {
 	return append(change.Commands,
 		strings.Replace(change.Reset, "RESET ALL; ", "", 1), // which would remove the shadows from the path
 		strings.Replace(buildSettingsTrial(names, values), "; RESET ALL", "", 1),
-		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false), buildAtDefaultQuery(names),
+		setting.ValuesQuery(append([]string{route.AnySetting}, names...), false, "app.text"), setting.AtDefaultQuery(names),
 		pinCheckQuery, countSentinelQuery, statementNamesQuery, loadLibrariesQuery, lockedSequencesQuery,
 		buildOpenCursorsQuery(",'c'"), buildSignalPrivilegeQuery("tenant"), usableSchemaQuery("11 2200"), parseSettingsQuery,
 		mayReadDatabasesQuery, buildDatabasePrivilegeQuery("tenant", true),

@@ -331,7 +331,7 @@ func (s *session) canForwardReadyForQuery() bool {
 	switch {
 	case !c.allClientResponsesReceived(), s.optimistic, s.deferred.hasAny(), s.tokenState.IsTokenReportDue(), c.class.Signals:
 		return false
-	case c.readyStatus == wire.InTx && (c.class.Reset != route.ResetNone || c.class.Resets != ""):
+	case c.readyStatus == wire.InTx && (c.class.Reset != route.ResetNone || classifyReset(&c.class, s.defaultsUse) != noReset || s.checksMarkerInTxn()):
 		return false
 	case c.readyStatus != wire.Idle && c.commit != noCommit:
 		return false

@@ -61,6 +61,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 		s.detectTerminatedBackends()
 	}
 	if !c.readyForwarded && !c.endsWithProxySync {
+		s.reportAbortedTxn()
 		s.writeTokenAndReadyForQuery()
 	}
 	if err := s.flushToClient(); err != nil {
@@ -87,6 +88,11 @@ func (s *session) updateTokenAndSettings() error {
 	}
 	if err := s.restoreStartupDefaults(); err != nil {
 		return err
+	}
+	if c.readyStatus == wire.InTx && s.checksMarkerInTxn() {
+		if err := s.detectDeallocateAll(s.queryBeforeBatch); err != nil {
+			return err
+		}
 	}
 	if s.mayChangeSettings() {
 		return s.refreshSettings()
@@ -227,11 +233,8 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	if s.unresolved != nil || s.batchHasUnclassifiedStatements() {
 		s.saveUnclassifiedStatements()
 	}
-	// Inside a transaction, check for DEALLOCATE ALL only right after a batch that may have run it.
-	// The check is a query, so running it earlier could prevent the client from setting the
-	// isolation level.
-	if s.sentinelPending && (s.txnStatus == wire.Idle || s.txnStatus == wire.InTx && s.batchMayDeallocate() && !class.Multi) {
-		if err := s.detectDeallocateAll(); err != nil || s.serverConn == nil {
+	if s.sentinelPending && s.txnStatus == wire.Idle {
+		if err := s.detectDeallocateAll(s.queryAfterBatch); err != nil || s.serverConn == nil {
 			return err
 		}
 	}

@@ -175,7 +175,7 @@ func (s *session) settingsNeedingQuery(dirty string) []string {
 // queueSettingsQuery queues a query for the values of the named settings. The argument set is true
 // if those settings are known to have been set.
 func (s *session) queueSettingsQuery(names []string, set bool) {
-	sql := setting.ValuesQuery(names, set)
+	sql := setting.ValuesQuery(names, set, s.customSettingsResetByBatch()...)
 	// A follower would reject a default isolation level of serializable. With BEGIN, an error would leave the
 	// transaction open.
 	if !s.onLeader {

@@ -158,7 +158,7 @@ func selectResetSettings(form resetForm, class *route.Class, names []string) []s
 	changed, resets := strings.Fields(class.Sets), strings.Fields(class.Resets)
 	allListed := !class.Local && !class.Unknown() && class.Pin&route.PinSetting == 0 && !slices.Contains(changed, route.AllSettings)
 	return slices.DeleteFunc(names, func(name string) bool {
-		// A custom setting that the client has emptied looks like one that was reset.
+		// A custom setting that the client has given the connection's default looks like one that was reset.
 		custom, listed := strings.Contains(name, "."), slices.Contains(changed, name)
 		switch {
 		case form == resetCommand:
@@ -186,20 +186,24 @@ func mayResetSettings(class *route.Class) bool {
 }
 
 // querySettingsAtDefault asks the server which of the named settings currently have the connection's
-// default value, and returns their names. Custom settings are not in pg_settings; their default is
-// the empty string.
+// default value, and returns their names.
 func (s *session) querySettingsAtDefault(names []string) (reset []string, err error) {
 	err = s.queryBeforeBatch(func() error {
 		s.cycle.forwardParams = true // an error undoes the transaction's settings
-		list, err := s.queryValue(buildAtDefaultQuery(names))
+		list, err := s.queryValue(setting.AtDefaultQuery(names))
 		reset = strings.Fields(list)
 		return err
 	})
 	return reset, err
 }
 
-func buildAtDefaultQuery(names []string) string {
-	return "SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" +
-		" WHERE COALESCE((SELECT source OPERATOR(pg_catalog.<>) 'session' FROM pg_catalog.pg_settings WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) n)," +
-		" pg_catalog.current_setting(n, true) OPERATOR(pg_catalog.=) '')"
+// customSettingsResetByBatch returns the custom startup settings that the batch is known to be able to reset.
+func (s *session) customSettingsResetByBatch() (names []string) {
+	resets := strings.Fields(s.cycle.class.Resets)
+	if len(resets) == 0 || !s.cycle.hasExecute {
+		return nil
+	}
+	return slices.DeleteFunc(sortedKeys(s.settings.Brought), func(name string) bool {
+		return !strings.Contains(name, ".") || !slices.Contains(resets, name) && !slices.Contains(resets, route.AllSettings)
+	})
 }

@@ -256,3 +256,42 @@ func TestProxyQueryTakesFreshSnapshot(t *testing.T) {
 		r.mustRun("commit")
 	}
 }
+
+// TestResetOfCustomStartupSetting resets a custom startup setting in other ways than by a single command, also where the
+// role has a default for it.
+func TestResetOfCustomStartupSetting(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `create role plain login; create role with_default login; alter role with_default set app.t = 'shared';
+		create function resets() returns void language plpgsql as $$ begin set app.t = 'other'; reset app.t; end $$;
+		create function sets(v text) returns text language sql as $$ select set_config('app.t', v, false) $$`, withOneConnection)
+	const show = "select current_setting('app.t')"
+	for _, user := range []string{"plain", "with_default"} {
+		for _, statements := range [][]string{
+			{"select pg_advisory_unlock_all(); close all; unlisten *; reset all"}, // asyncpg's pool
+			{"reset all; reset role"},
+			{"reset app.t; reset work_mem"},
+			{"set app.t to default; set work_mem = '5MB'"},
+			{"select resets()"},
+			{"do $$ begin perform set_config('app.t', null, false); end $$"},
+			{"begin", "select resets()", show, "commit"},
+			{"begin", "reset app.t; reset work_mem", show, "commit"},
+			{"begin", "reset app.t; commit"},
+			{"begin", "reset all; set app.t = 'mine'", show, "commit"},
+			{"begin", "set local app.t = 'mine'", "reset work_mem; reset lock_timeout", show, "commit"},
+			{"begin", "reset all; set local app.t = 'mine'", show, "rollback"},
+			{"reset all; set app.t = 'mine'"},
+			{"reset work_mem; set app.t = ''"},
+			{"reset work_mem; set app.t = 'shared'"},
+			{"select sets('')"},
+		} {
+			params := map[string]string{"user": user, "options": "-c app.t=acme"}
+			r, control := p.dialRaw(t, params), dialRaw(t, c.Leader().Addr(), params)
+			for _, sql := range slices.Concat([]string{"set app.t = 'before'"}, statements, []string{show, show + " from txid_current()"}) {
+				if got, want := r.exchange(query(sql)), control.exchange(query(sql)); !slices.Equal(got, want) {
+					t.Errorf("%s, %s in %q:\ngot  %q\nwant %q", user, sql, statements, got, want)
+				}
+			}
+			_, _ = r.conn.Close(), control.conn.Close()
+		}
+	}
+}

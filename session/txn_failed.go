@@ -169,19 +169,22 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	return nil
 }
 
-// checkForAbortedTxn returns the error of an internal query that has aborted the transaction since the last batch. Drivers
-// assume that a failed COMMIT ends the transaction, so that case becomes a lost transaction, if no other state is lost.
+// reportAbortedTxn adds the error of an internal query that has aborted the transaction to the batch's response. With a
+// later request, a driver that rolls back to its last savepoint would undo a statement that it took for successful.
+func (s *session) reportAbortedTxn() {
+	if s.txnLostErr != nil && s.serverConn != nil {
+		s.clientOut.appendMessage(s.serverConn, s.txnLostErr.Append)
+		s.txnLostErr, s.txnStatus, s.cycle.readyStatus = nil, wire.Failed, wire.Failed
+	}
+}
+
+// checkForAbortedTxn returns that error if the last batch ended with a Flush, so that reportAbortedTxn did not run.
 func (s *session) checkForAbortedTxn(b *batch) error {
 	abortErr := s.txnLostErr
 	if abortErr == nil || s.serverConn == nil {
 		return nil
 	}
-	if b.class.Kind == route.Commit && s.pins == route.PinNone && s.txnSettings != settingsCommitted {
-		s.discardConn()
-		s.txnLost = true
-		return nil
-	}
-	if s.txnLostErr = nil; b.class.Kind == route.Rollback || b.class.Savepoint == route.SavepointRollback && s.cycle.hasExecute {
+	if s.txnLostErr = nil; b.class.Kind == route.Rollback {
 		return nil
 	}
 	return abortErr

@@ -7,40 +7,37 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// TestInternalErrorInTxnIsReported makes a query of the proxy fail in a client's transaction. The client must get an
-// error, and not only a COMMIT that rolls back.
+// TestInternalErrorInTxnIsReported makes a query fail that the proxy runs after a client's statement. That statement must get
+// the error. Otherwise COMMIT would roll back without one, or a driver's rollback to its last savepoint would undo the statement.
 func TestInternalErrorInTxnIsReported(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table t (note text); create role app login; grant all on t to app;
-		revoke select on pg_settings from public`, withOneConnection)
+		create function resets() returns text language plpgsql as $$ begin set local work_mem to default; return ''; end $$;
+		create function runs(sql text) returns text language plpgsql as $$ begin execute sql; return ''; end $$;
+		revoke select on pg_settings, pg_prepared_statements from public`, withOneConnection)
 	leader := dialRaw(t, c.Leader().Addr(), nil)
-	const insert = "insert into t values ('please reset all passwords')" // its text makes the proxy query pg_settings
+	app := map[string]string{"user": "app", "options": "-c work_mem=9MB"}
 	for _, x := range []struct {
-		params     map[string]string
-		statements []string
+		params       map[string]string
+		before, last string
 	}{
-		{map[string]string{"user": "app", "options": "-c work_mem=9MB"}, []string{"begin", insert}},
-		{map[string]string{"user": "app", "options": "-c work_mem=9MB"}, []string{"begin; " + insert}},
-		{map[string]string{"options": "-c session_replication_role=replica -c work_mem=9MB"}, []string{"begin", "set local role app", "insert into t values ('')", "reset all"}},
+		{app, "select", "insert into t values ('please reset all passwords')"}, // its text makes the proxy query pg_settings
+		{app, "select", "insert into t values (resets())"},
+		{app, "select", "insert into t values (runs('select'))"}, // it may run DEALLOCATE ALL
+		{map[string]string{"options": "-c session_replication_role=replica"}, "set local role app", "reset all"},
 	} {
-		for i, end := range [][]turn{{query("commit")}, {messageTurn(append(extendedMessages("commit"), sync)...)}, {query("select 1; commit")}, nil} {
+		for _, request := range []turn{query(x.last), messageTurn(append(extendedMessages(x.last), sync)...)} {
 			r := p.dialRaw(t, x.params)
-			r.mustRun(x.statements...)
-			if got := strings.Join(r.runConversation(end), "; "); end != nil && !strings.Contains(got, "ErrorResponse 42501") {
-				t.Errorf("%q: %s", x.statements, got)
+			r.sendBatch(parse("named", "select 1"))
+			r.mustRun("begin", x.before, "insert into t values ('kept')", "savepoint s")
+			if got := strings.Join(r.exchange(request), "; "); !strings.Contains(got, "ErrorResponse 42501") || !strings.HasSuffix(got, "ReadyForQuery E") {
+				t.Errorf("%s: %s", x.last, got)
 			}
-			if i >= 2 { // drivers assume that a failed COMMIT has ended the transaction
-				r.mustRun("rollback")
-			}
-			r.mustRun("begin", "insert into t values ('next')", "commit")
-			leader.expectRow("with d as (delete from t returning note) select string_agg(note, ',') from d", "next")
+			r.mustRun("rollback to s; commit")
+			leader.expectRow("with d as (delete from t returning note) select string_agg(note, ',') from d", "kept")
 			_ = r.conn.Close()
 		}
 	}
-
-	r := p.dialRaw(t, map[string]string{"user": "app", "options": "-c work_mem=9MB"})
-	r.mustRun("begin", "insert into t values ('kept')", "savepoint s", insert, "rollback to s", "commit")
-	leader.expectRow("select string_agg(note, ',') from t", "kept")
 }
 
 // TestIgnoredParseErrorLeavesTxnUsable makes the proxy prepare a statement under its original time zone, which fails.

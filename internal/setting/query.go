@@ -15,21 +15,43 @@ import (
 //
 // If the second argument is false, a setting whose source in pg_settings is not "session" is
 // returned without a value. This matters after a rolled-back SET: the setting has its default
-// again, which the session may lack the privilege to set explicitly.
-func ValuesQuery(names []string, set bool) string {
+// again, which the session may lack the privilege to set explicitly. The custom settings that may have been
+// reset, which pg_settings does not list, are returned without a value if they have the connection's default.
+func ValuesQuery(names []string, set bool, reset ...string) string {
 	value := "COALESCE('=' OPERATOR(pg_catalog.||)" +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(n, true), pg_catalog.getdatabaseencoding()), 'hex'), '')"
 	if !set && slices.ContainsFunc(names, isInPgSettings) {
 		value = "CASE WHEN n OPERATOR(pg_catalog.=) ANY (SELECT pg_catalog.lower(name) FROM pg_catalog.pg_settings" +
 			" WHERE source OPERATOR(pg_catalog.<>) 'session') THEN '' ELSE " + value + " END"
 	}
+	if len(reset) > 0 {
+		value = "CASE WHEN n OPERATOR(pg_catalog.<>) ALL (" + arraySQL(reset) + ") THEN " + value + " WHEN " + hasDefaultSQL + " THEN '' ELSE " + value + " END"
+	}
 	others := ""
 	if names[0] == route.AnySetting {
 		others, names = " UNION SELECT pg_catalog.lower(name) FROM pg_catalog.pg_settings WHERE source OPERATOR(pg_catalog.=) 'session'", names[1:]
 	}
 	return "SELECT r FROM (SELECT pg_catalog.concat(' ', pg_catalog.string_agg(n OPERATOR(pg_catalog.||) " + value + ", ' '))" +
-		" FROM (SELECT n FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" + others + ") AS s(n)" +
+		" FROM (SELECT n FROM pg_catalog.unnest(" + arraySQL(names) + ") AS s(n)" + others + ") AS s(n)" +
 		") AS t(r) WHERE pg_catalog.octet_length(r) OPERATOR(pg_catalog.<) 3000000"
+}
+
+// AtDefaultQuery returns a query that lists those of the named settings that have the connection's default.
+func AtDefaultQuery(names []string) string {
+	return "SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest(" + arraySQL(names) + ") AS s(n)" +
+		" WHERE COALESCE((SELECT source OPERATOR(pg_catalog.<>) 'session' FROM pg_catalog.pg_settings WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) n), " +
+		hasDefaultSQL + ")"
+}
+
+// hasDefaultSQL tests whether the custom setting n has the connection's default. That is the empty string unless the
+// role, the database or the server's configuration gives another, and only a reset shows it. So the left operand
+// resets the setting for the transaction, and the right one restores its value.
+const hasDefaultSQL = "(SELECT pg_catalog.set_config(n, NULL, true) OPERATOR(pg_catalog.=) pg_catalog.set_config(n, v, true)" +
+	" FROM pg_catalog.current_setting(n, true) AS c(v))"
+
+// arraySQL returns an array of setting names, which need no quotes.
+func arraySQL(names []string) string {
+	return "'{" + strings.Join(names, ",") + "}'::pg_catalog.text[]"
 }
 
 // isInPgSettings reports whether pg_settings shows the source of a setting's value. It does not for
