@@ -197,7 +197,8 @@ type Class struct {
 	// for RESET ALL, and "?" (AnySetting) means that the list may be incomplete.
 	Sets string
 	// Resets lists the settings that the statement or its code may reset by name or with RESET ALL.
-	// It has the form of Sets, and a reset that outlasts the transaction is listed there too.
+	// It has the form of Sets, and a reset that outlasts the transaction is listed there too. It leaves out
+	// computed names, for which that is unknown, and names beyond maxObjectSettingsLen.
 	Resets string
 	// ScopedPin is the part of Pin that comes only from objects in private schemas, whose OIDs are in
 	// PinSchemas, separated by spaces. It applies only if the session's role can use one of these

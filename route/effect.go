@@ -109,7 +109,7 @@ func (e effect) forIsolation() effect {
 
 // mergeCost returns the cost of e.merge(o) in copied bytes.
 func (e *effect) mergeCost(o effect) int {
-	return mergeCost(e.sets, o.sets) + mergeCost(e.reads, o.reads) + mergeCost(e.schemas, o.schemas)
+	return mergeCost(e.sets, o.sets) + mergeCost(e.resets, o.resets) + mergeCost(e.reads, o.reads) + mergeCost(e.schemas, o.schemas)
 }
 
 // effectOverride returns the hard-coded side effects of a function for which the volatility in

@@ -77,6 +77,7 @@ func Join(a, b Class) Class {
 // joinCost returns the cost of Join(a, b) in copied bytes.
 func joinCost(a, b *Class) int {
 	cost := mergeCost(a.Sets, b.Sets) + mergeCost(a.Sets, b.Made()) + mergeCost(a.Reads, b.Reads) + mergeCost(a.PinSchemas, b.PinSchemas)
+	cost += mergeCost(a.Resets, b.Resets)
 	if b.Owns != "" {
 		cost += len(a.Owns)
 	}

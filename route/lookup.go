@@ -328,7 +328,9 @@ func (w *sqlClassifier) applyEffectAt(t lex.Token, e effect) {
 	w.class.Dynamic = w.class.Dynamic || e.dynamic
 	w.class.Temporary = w.class.Temporary || e.temporary
 	w.class.Constants = w.class.Constants || e.constants
-	w.class.Resets = unionOfResets(w.class.Resets, e.resets)
+	if e.resets != "" && w.budget.spendBytes(mergeCost(w.class.Resets, e.resets)) {
+		w.class.Resets = unionOfResets(w.class.Resets, e.resets)
+	}
 	w.class.Locks = w.class.Locks || e.locks
 	w.class.Unreplicated = w.class.Unreplicated || e.unreplicated
 	if e.hiddenReads {

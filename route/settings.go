@@ -89,15 +89,12 @@ func Union(a, b string) string {
 	return merged.String()
 }
 
-// maxResetsLen limits Class.Resets, so that a merge takes constant time.
-const maxResetsLen = 256
-
-// unionOfResets merges two lists in the form of Class.Resets. A list that is too long becomes AnySetting.
+// unionOfResets merges two lists in the form of Class.Resets. It returns a if the result would be too long.
 func unionOfResets(a, b string) string {
-	if both := Union(a, b); a != AnySetting && b != AnySetting && len(both) <= maxResetsLen {
+	if both := Union(a, b); len(both) <= maxObjectSettingsLen {
 		return both
 	}
-	return AnySetting
+	return a
 }
 
 // resetOf returns Class.Resets for a reset of one setting. An empty name is a computed one.
@@ -105,7 +102,7 @@ func resetOf(name string) string {
 	if names, ok := settingsChangedBy(name); ok {
 		return names
 	}
-	return AnySetting
+	return ""
 }
 
 // limitSettings shortens the lists of settings and schemas that exceed MaxSettingsLen.

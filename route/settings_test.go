@@ -35,7 +35,7 @@ func TestSetsOnly(t *testing.T) {
 
 func TestResets(t *testing.T) {
 	var many strings.Builder
-	for i := range maxResetsLen {
+	for i := range maxObjectSettingsLen {
 		fmt.Fprintf(&many, "SET LOCAL app.v%d TO DEFAULT; ", i)
 	}
 	for code, want := range map[string]string{
@@ -45,12 +45,14 @@ func TestResets(t *testing.T) {
 		"SET LOCAL search_path = 'default'":                        "",
 		"RESET work_mem; SET a.b TO DEFAULT; RESET ALL":            "a.b all work_mem",
 		"SET LOCAL work_mem = 64":                                  "",
-		many.String() + "SET LOCAL work_mem TO DEFAULT":            AnySetting,
 	} {
 		for _, sql := range []string{code, "DO $$ BEGIN " + code + "; END $$"} {
 			if got := Classify([]byte(sql), true, scriptCatalog(t)).Resets; got != want {
 				t.Errorf("%.80s: %q, want %q", sql, got, want)
 			}
 		}
+	}
+	if got := Classify([]byte(many.String()), true, scriptCatalog(t)).Resets; !strings.HasPrefix(got, "app.v0 ") || len(got) > maxObjectSettingsLen {
+		t.Errorf("many resets: %q", got)
 	}
 }

@@ -87,7 +87,7 @@ func (s *session) restoreStartupDefaults() error {
 		base, _ := s.settings.Base(name)
 		// The restored value must last as long as the reset does. If the session has the default anyway, a
 		// session-wide SET is right in both cases.
-		sessionWide := outlastsTxn(&c.class, name) || !c.class.Local && c.class.Resets == "" && s.settings.Of(name) == base
+		sessionWide := outlastsTxn(&c.class, name) || !c.class.Local && !resetsByName(&c.class, name) && s.settings.Of(name) == base
 		if sessionWide {
 			s.dirtySettings = route.Union(s.dirtySettings, name)
 		}
@@ -155,7 +155,7 @@ func classifyReset(class *route.Class, use setting.DefaultsUse) resetForm {
 // selectResetSettings returns those of the named settings that a batch of this form and class may have reset.
 // It modifies names.
 func selectResetSettings(form resetForm, class *route.Class, names []string) []string {
-	changed, resets := strings.Fields(class.Sets), strings.Fields(class.Resets)
+	changed := strings.Fields(class.Sets)
 	allListed := !class.Local && !class.Unknown() && class.Pin&route.PinSetting == 0 && !slices.Contains(changed, route.AllSettings)
 	return slices.DeleteFunc(names, func(name string) bool {
 		// A custom setting that the client has given the connection's default looks like one that was reset.
@@ -163,13 +163,18 @@ func selectResetSettings(form resetForm, class *route.Class, names []string) []s
 		switch {
 		case form == resetCommand:
 			return class.Name != "" && name != class.Name
-		case slices.Contains(resets, name), slices.Contains(resets, route.AllSettings), class.Resets == route.AnySetting && !custom:
+		case resetsByName(class, name):
 			return false
 		case form == resetInCall:
 			return class.Multi || !listed || custom && !class.UserCode
 		}
 		return custom && allListed && !listed
 	})
+}
+
+// resetsByName reports whether statements of this class, or their code, have a reset of the named setting or RESET ALL.
+func resetsByName(class *route.Class, name string) bool {
+	return slices.ContainsFunc(strings.Fields(class.Resets), func(reset string) bool { return reset == name || reset == route.AllSettings })
 }
 
 // outlastsTxn reports whether statements of this class may have reset the named setting beyond the transaction.
@@ -197,13 +202,11 @@ func (s *session) querySettingsAtDefault(names []string) (reset []string, err er
 	return reset, err
 }
 
-// customSettingsResetByBatch returns the custom startup settings that the batch is known to be able to reset.
-func (s *session) customSettingsResetByBatch() (names []string) {
-	resets := strings.Fields(s.cycle.class.Resets)
-	if len(resets) == 0 || !s.cycle.hasExecute {
+// customSettingsResetByBatch returns the custom startup settings for which resetsByName holds.
+func (s *session) customSettingsResetByBatch() []string {
+	class := &s.cycle.class
+	if class.Resets == "" || !s.cycle.hasExecute {
 		return nil
 	}
-	return slices.DeleteFunc(sortedKeys(s.settings.Brought), func(name string) bool {
-		return !strings.Contains(name, ".") || !slices.Contains(resets, name) && !slices.Contains(resets, route.AllSettings)
-	})
+	return slices.DeleteFunc(sortedKeys(s.settings.Brought), func(name string) bool { return !strings.Contains(name, ".") || !resetsByName(class, name) })
 }

@@ -200,12 +200,13 @@ func TestResetInFunction(t *testing.T) {
 		"set local app.id = ''; perform set_config('app.' || 'other', null, true)",
 		"set local time zone local",
 		"perform set_config('search_path', null, true)",
-		"perform set_config('search_' || 'path', null::text, true)",
+		"perform set_config('app.id', null::text, true)",
 		"execute 'set local search_path to default'",
 		"set local search_path to default; perform set_config('app.id', '', true)",
 		"set local search_path to default; set local search_path to other",
 	}
 	var schema strings.Builder
+	schema.WriteString("create function resets(name text) returns void language plpgsql as $$ begin execute format('reset %I', name); end $$;")
 	for i, body := range bodies {
 		fmt.Fprintf(&schema, `create function f%[1]d() returns int language plpgsql as $$ begin %[2]s; return 1; end $$;
 			create view v%[1]d as select f%[1]d(); create table t%[1]d (v int);
@@ -230,6 +231,8 @@ func TestResetInFunction(t *testing.T) {
 			}
 		}
 	}
+	r.mustRun("begin", "select public.resets('search_path'), public.resets('timezone')", "commit")
+	r.expectRow(show, "tenant 7 Asia/Tokyo")
 }
 
 // TestProxyQueryTakesFreshSnapshot runs a command that takes no snapshot, but makes the proxy run a query that does. The
