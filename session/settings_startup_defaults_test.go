@@ -298,3 +298,34 @@ func TestResetOfCustomStartupSetting(t *testing.T) {
 		}
 	}
 }
+
+// TestResetWithoutPrivileges runs RESET ALL among other statements, under a role that may not make a startup setting of a
+// library, or may not read pg_settings.
+func TestResetWithoutPrivileges(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create role limited", nil)
+	params := map[string]string{"options": "-c plpgsql.variable_conflict=use_column -c app.t=acme -c search_path=acme", "TimeZone": "Asia/Tokyo"}
+	const show = "select concat_ws(' ', current_user, current_setting('app.t'), current_setting('search_path'), current_setting('timezone'))"
+	for _, pinned := range []string{"", "setting"} {
+		r := p.dialRaw(t, params)
+		r.mustRun("do 'begin end'", "set role limited", "unlisten *; reset all")
+		r.expectRow(show, "limited acme acme Asia/Tokyo")
+		if got := r.showVariable("pinned"); got != pinned {
+			t.Errorf("pinned for %q, want %q", got, pinned)
+		}
+		dialRaw(t, c.Leader().Addr(), nil).mustRun("revoke select on pg_settings from public")
+	}
+}
+
+// TestResetInFunctionAfterDDL calls a function that resets a custom startup setting, before the proxy has read its source.
+func TestResetInFunctionAfterDDL(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create role app superuser login; alter role app set app.t = 'shared'", nil)
+	for _, user := range []string{"postgres", "app"} {
+		r := p.dialRaw(t, map[string]string{"user": user, "options": "-c app.t=acme"})
+		p.dialRaw(t, nil).mustRun("create function by_" + user + "() returns void language plpgsql as 'begin reset app.t; end'")
+		r.mustRun("select by_" + user + "()")
+		eventually(t, "the catalog's reload", func() bool { return r.showVariable("pinned") == "" })
+		r.expectRow("select current_setting('app.t')", "acme")
+	}
+}

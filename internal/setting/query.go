@@ -16,7 +16,7 @@ import (
 // If the second argument is false, a setting whose source in pg_settings is not "session" is
 // returned without a value. This matters after a rolled-back SET: the setting has its default
 // again, which the session may lack the privilege to set explicitly. The custom settings that may have been
-// reset, which pg_settings does not list, are returned without a value if they have the connection's default.
+// reset, which pg_settings does not list, are returned without a value if they are empty or have the connection's default.
 func ValuesQuery(names []string, set bool, reset ...string) string {
 	value := "COALESCE('=' OPERATOR(pg_catalog.||)" +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(n, true), pg_catalog.getdatabaseencoding()), 'hex'), '')"
@@ -25,7 +25,9 @@ func ValuesQuery(names []string, set bool, reset ...string) string {
 			" WHERE source OPERATOR(pg_catalog.<>) 'session') THEN '' ELSE " + value + " END"
 	}
 	if len(reset) > 0 {
-		value = "CASE WHEN n OPERATOR(pg_catalog.<>) ALL (" + arraySQL(reset) + ") THEN " + value + " WHEN " + hasDefaultSQL + " THEN '' ELSE " + value + " END"
+		value = "CASE WHEN n OPERATOR(pg_catalog.<>) ALL (" + arraySQL(reset) + ") THEN " + value +
+			" WHEN pg_catalog.current_setting(n, true) OPERATOR(pg_catalog.=) '' THEN ''" + // the usual default, which needs no scan of pg_settings
+			" WHEN " + hasDefaultSQL + " THEN '' ELSE " + value + " END"
 	}
 	others := ""
 	if names[0] == route.AnySetting {
@@ -38,16 +40,14 @@ func ValuesQuery(names []string, set bool, reset ...string) string {
 
 // AtDefaultQuery returns a query that lists those of the named settings that have the connection's default.
 func AtDefaultQuery(names []string) string {
-	return "SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest(" + arraySQL(names) + ") AS s(n)" +
-		" WHERE COALESCE((SELECT source OPERATOR(pg_catalog.<>) 'session' FROM pg_catalog.pg_settings WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) n), " +
-		hasDefaultSQL + ")"
+	return "SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest(" + arraySQL(names) + ") AS s(n) WHERE " + hasDefaultSQL
 }
 
-// hasDefaultSQL tests whether the custom setting n has the connection's default. That is the empty string unless the
-// role, the database or the server's configuration gives another, and only a reset shows it. So the left operand
-// resets the setting for the transaction, and the right one restores its value.
-const hasDefaultSQL = "(SELECT pg_catalog.set_config(n, NULL, true) OPERATOR(pg_catalog.=) pg_catalog.set_config(n, v, true)" +
-	" FROM pg_catalog.current_setting(n, true) AS c(v))"
+// hasDefaultSQL tests whether the setting n has the connection's default. A custom setting is not in pg_settings, and only
+// a reset shows its default. So the left operand resets it for the transaction, and the right one restores its value.
+const hasDefaultSQL = "COALESCE((SELECT source OPERATOR(pg_catalog.<>) 'session' FROM pg_catalog.pg_settings WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) n)," +
+	" (SELECT pg_catalog.set_config(n, NULL, true) OPERATOR(pg_catalog.=) pg_catalog.set_config(n, v, true)" +
+	" FROM pg_catalog.current_setting(n, true) AS c(v)))"
 
 // arraySQL returns an array of setting names, which need no quotes.
 func arraySQL(names []string) string {
