@@ -67,9 +67,7 @@ func (s *session) queryBeforeBatch(run func() error) error {
 	}
 	err := run()
 	if c := &s.cycle; err == nil && inClientTxn && c.internalStatus == wire.Failed && !c.repeatsStatement {
-		abortErr := wire.DecodeError(c.errorResponse)
-		abortErr.Detail, abortErr.Hint = "A query that the proxy ran in this transaction has failed, and has aborted the transaction.", ""
-		if saved.readyStatus == 0 {
+		if abortErr := newAbortedTxnError(c.errorResponse); saved.readyStatus == 0 {
 			err = abortErr
 		} else {
 			s.txnLostErr = cmp.Or(s.txnLostErr, abortErr)

@@ -396,13 +396,15 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		c.errorResponse = append([]byte(nil), msg...)
 	}
 	simple := st.typ == wire.Query || st.typ == wire.FunctionCall
-	if simple && st.action == actionConsume {
-		return nil // an internal query failed; its ReadyForQuery follows
-	}
-	// also hide the error of a query that the proxy appended to the batch: such a query always fails
-	// after the client's statement has failed
-	if c.internal || st.purpose == purposeInternalQuery {
-		s.skipToSync()
+	// Hide the error of an internal query. One that is appended to the batch always fails after the client's
+	// statement has failed. If that statement has left a transaction open instead, the error aborts it.
+	if simple && st.action == actionConsume || c.internal || st.purpose == purposeInternalQuery {
+		if c.readyStatus == wire.InTx && s.txnLostErr == nil {
+			s.txnLostErr = newAbortedTxnError(msg)
+		}
+		if !simple || st.action != actionConsume { // otherwise its ReadyForQuery follows
+			s.skipToSync()
+		}
 		return nil
 	}
 	c.recordFailedStep(msg)

@@ -169,6 +169,13 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	return nil
 }
 
+// newAbortedTxnError returns the client's error for the ErrorResponse to an internal query in its transaction.
+func newAbortedTxnError(response []byte) *wire.Error {
+	e := wire.DecodeError(response)
+	e.Detail, e.Hint = "A query that the proxy ran in this transaction has failed, and has aborted the transaction.", ""
+	return e
+}
+
 // reportAbortedTxn adds the error of an internal query that has aborted the transaction to the batch's response. With a
 // later request, a driver that rolls back to its last savepoint would undo a statement that it took for successful.
 func (s *session) reportAbortedTxn() {

@@ -1,6 +1,8 @@
 package session_test
 
 import (
+	"bytes"
+	"net"
 	"strings"
 	"testing"
 
@@ -37,6 +39,27 @@ func TestInternalErrorInTxnIsReported(t *testing.T) {
 			leader.expectRow("with d as (delete from t returning note) select string_agg(note, ',') from d", "kept")
 			_ = r.conn.Close()
 		}
+	}
+}
+
+// TestAppendedQueryErrorIsReported makes the RESET fail that the proxy sends together with a SHOW of its variable.
+func TestAppendedQueryErrorIsReported(t *testing.T) {
+	t.Parallel()
+	addr := startTCPRelay(t, sharedCluster(t).Leader().Addr(), func(client, up net.Conn) {
+		go copyWithFilter(up, client, func(b []byte) ([]byte, bool) {
+			return bytes.ReplaceAll(b, []byte("RESET lsnproxy.node"), []byte("WRONG lsnproxy.node")), false
+		})
+		go copyWithFilter(client, up, func(b []byte) ([]byte, bool) { return b, false })
+	})
+	p := startProxy(t, nil, func(s *settings) { s.addresses = []string{addr} })
+	p.awaitFollowers(t, 0)
+	r := p.dialRaw(t, nil)
+	for _, show := range []turn{query("show lsnproxy.node"), messageTurn(append(extendedMessages("show lsnproxy.node"), sync)...)} {
+		r.mustRun("begin", "select txid_current()", "savepoint s")
+		if got := strings.Join(r.exchange(show), "; "); !strings.Contains(got, "ErrorResponse 42601") || !strings.HasSuffix(got, "ReadyForQuery E") {
+			t.Errorf("SHOW: %s", got)
+		}
+		r.mustRun("rollback to s", "commit")
 	}
 }
 
