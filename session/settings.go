@@ -224,11 +224,6 @@ func (s *session) refreshSettings() error {
 		}
 		if attempt == 2 || s.unnamedTooLong {
 			s.setPinReasons(s.pins | route.PinSetting) // the values cannot be queried, so keep the connection that has them
-			if !c.failed && c.class.Resets != "" {     // but it must not keep its own defaults in place of the startup values
-				s.storeQueriedSettings(func(name string) bool {
-					return s.settings.Brought[name] != "" && resetsByName(&c.class, name) && name != "role"
-				})
-			}
 			s.dirtySettings = ""
 			return nil
 		}

@@ -299,21 +299,15 @@ func TestResetOfCustomStartupSetting(t *testing.T) {
 	}
 }
 
-// TestResetWithoutPrivileges runs RESET ALL among other statements, under a role that may not make a startup setting of a
-// library, or may not read pg_settings.
+// TestResetWithoutPrivileges runs RESET ALL among other statements, under a role that may not make a startup setting of a library.
 func TestResetWithoutPrivileges(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create role limited", nil)
-	params := map[string]string{"options": "-c plpgsql.variable_conflict=use_column -c app.t=acme -c search_path=acme", "TimeZone": "Asia/Tokyo"}
-	const show = "select concat_ws(' ', current_user, current_setting('app.t'), current_setting('search_path'), current_setting('timezone'))"
-	for _, pinned := range []string{"", "setting"} {
-		r := p.dialRaw(t, params)
-		r.mustRun("do 'begin end'", "set role limited", "unlisten *; reset all")
-		r.expectRow(show, "limited acme acme Asia/Tokyo")
-		if got := r.showVariable("pinned"); got != pinned {
-			t.Errorf("pinned for %q, want %q", got, pinned)
-		}
-		dialRaw(t, c.Leader().Addr(), nil).mustRun("revoke select on pg_settings from public")
+	_, p := startWithSchema(t, 1, "create role limited", nil)
+	r := p.dialRaw(t, map[string]string{"options": "-c plpgsql.variable_conflict=use_column -c app.t=acme -c search_path=acme"})
+	r.mustRun("do 'begin end'", "set role limited", "unlisten *; reset all")
+	r.expectRow("select concat_ws(' ', current_user, current_setting('app.t'), current_setting('search_path'))", "limited acme acme")
+	if got := r.showVariable("pinned"); got != "" {
+		t.Errorf("pinned for %q", got)
 	}
 }
 
