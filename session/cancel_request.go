@@ -76,7 +76,7 @@ const cancelRetries = 2
 // position. It runs on the session's event loop.
 func (s *session) cancelQuery(retries int, done func()) {
 	switch {
-	case s.ended, !s.isBusy() && retries == 0:
+	case s.ended, !s.isBusy() && retries == 0, s.requestState != nil && s.cycle.ignoresCancel:
 		done()
 		return
 	case !s.isBusy():
@@ -114,4 +114,13 @@ func (s *session) recordCancelRequestResult(c *backend.Conn, err error) {
 	c.Cancels--
 	c.Hunted = c.Hunted || err != nil
 	s.waker().Wake()
+}
+
+// awaitCancelRequests waits until the server has received all cancel requests for c. It reports whether the event loop
+// has closed instead.
+func (s *session) awaitCancelRequests(c *backend.Conn) (closed bool) {
+	for c.Cancels > 0 && !closed {
+		closed = s.task.Wait(noDeadline)&reactor.Closed != 0
+	}
+	return closed
 }

@@ -60,7 +60,11 @@ func (s *session) runInternalQueries(run func() error) error {
 func (s *session) queryBeforeBatch(run func() error) error {
 	saved := s.cycle
 	inClientTxn := cmp.Or(saved.readyStatus, s.txnStatus) == wire.InTx && !s.optimistic
-	s.cycle = cycle{internal: true}
+	// On a direct connection, a cancel does nothing once the statement has completed.
+	s.cycle = cycle{internal: true, ignoresCancel: saved.readyStatus == wire.InTx}
+	if s.cycle.ignoresCancel {
+		s.awaitCancelRequests(s.serverConn)
+	}
 	if s.pendingSettings != nil {
 		s.ensureServerWriteBuffer()
 		s.queuePendingSettings(false)

@@ -296,11 +296,8 @@ func (s *session) setServerConn(c *backend.Conn, g *pool.Group, leader bool) {
 // apply the session's settings were never sent.
 func (s *session) releaseConn() {
 	c, g := s.serverConn, s.group
-	s.serverConn, s.group = nil, nil // new cancel requests no longer reach the connection
-	closed := false
-	for c.Cancels > 0 && !closed { // a cancel request in flight must not hit the next session's query
-		closed = s.task.Wait(noDeadline)&reactor.Closed != 0
-	}
+	s.serverConn, s.group = nil, nil   // new cancel requests no longer reach the connection
+	closed := s.awaitCancelRequests(c) // one in flight must not hit the next session's query
 	s.recordUnqueriedCustomSettings(c)
 	// if the commands that apply the session's settings were never sent, c.Settings does not match
 	// the server

@@ -26,6 +26,7 @@ type requestState struct {
 	// commands that give the connection the session's settings, to be sent before the next batch
 	pendingSettings  *setting.Change
 	settingsDenied   bool            // a server has denied the session's settings during this batch
+	abortedByProxy   bool            // the transaction has failed because of an internal query, and the client was told
 	requiredPos      lsn.Position    // the WAL position that a follower must have replayed to serve the current read
 	footprint        route.Footprint // the tables that the current read uses; the zero value means all
 	catalogID        uint64          // ID of the catalog snapshot that was current just before the read was classified

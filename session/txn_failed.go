@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -176,17 +177,33 @@ func newAbortedTxnError(response []byte) *wire.Error {
 	return e
 }
 
+var errCommitAfterAbort = &wire.Error{
+	Code: sqlstate.InFailedTransaction, Message: "cannot commit, because a query that the proxy ran in this transaction has failed",
+}
+
 // reportAbortedTxn adds the error of an internal query that has aborted the transaction to the batch's response. With a
 // later request, a driver that rolls back to its last savepoint would undo a statement that it took for successful.
 func (s *session) reportAbortedTxn() {
 	if s.txnLostErr != nil && s.serverConn != nil {
 		s.clientOut.appendMessage(s.serverConn, s.txnLostErr.Append)
 		s.txnLostErr, s.txnStatus, s.cycle.readyStatus = nil, wire.Failed, wire.Failed
+		s.abortedByProxy = true
 	}
 }
 
 // checkForAbortedTxn returns that error if the last batch ended with a Flush, so that reportAbortedTxn did not run.
+//
+// A driver can miss an error that follows its results, so a COMMIT of that transaction fails too. Drivers assume that a
+// failed COMMIT ends the transaction, so it becomes a lost one, if no other state is lost.
 func (s *session) checkForAbortedTxn(b *batch) error {
+	s.abortedByProxy = s.abortedByProxy && s.txnStatus == wire.Failed
+	if s.abortedByProxy && b.class.Kind == route.Commit && s.serverConn != nil {
+		if s.pins != route.PinNone || s.txnSettings == settingsCommitted {
+			return errCommitAfterAbort
+		}
+		s.discardConn()
+		s.txnLost, s.txnLostErr = true, errCommitAfterAbort
+	}
 	abortErr := s.txnLostErr
 	if abortErr == nil || s.serverConn == nil {
 		return nil

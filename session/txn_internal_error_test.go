@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestInternalErrorInTxnIsReported makes a query fail that the proxy runs after a client's statement. That statement must get
@@ -38,8 +40,38 @@ func TestInternalErrorInTxnIsReported(t *testing.T) {
 			r.mustRun("rollback to s; commit")
 			leader.expectRow("with d as (delete from t returning note) select string_agg(note, ',') from d", "kept")
 			_ = r.conn.Close()
+
+			r = p.dialRaw(t, x.params)
+			r.sendBatch(parse("named", "select 1"))
+			r.mustRun("begin", x.before)
+			r.exchange(request) // as if the driver had missed the error
+			if got := strings.Join(r.exchange(query("commit")), "; "); !strings.Contains(got, "ErrorResponse 25P02") || !strings.HasSuffix(got, "ReadyForQuery I") {
+				t.Errorf("COMMIT after %s: %s", x.last, got)
+			}
+			r.mustRun("begin", "select txid_current()", "commit")
+			_ = r.conn.Close()
 		}
 	}
+}
+
+// TestCancelAfterStatementIsIgnored cancels while the proxy runs a query after a client's statement in a transaction.
+func TestCancelAfterStatementIsIgnored(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table t (note text)", nil)
+	conn, locker, leader := p.connect(t, "work_mem=9MB"), dialRaw(t, c.Leader().Addr(), nil), dialRaw(t, c.Leader().Addr(), nil)
+	mustExec(t, conn, "begin", "insert into t values ('')")
+	pid := leader.firstRow("select pid from pg_locks where relation = 't'::regclass and mode = 'RowExclusiveLock'")
+	locker.mustRun("begin", "lock pg_settings")
+	done := make(chan error, 1)
+	go func() { _, err := conn.Exec(t.Context(), "insert into t values ('reset all')"); done <- err }()
+	eventually(t, "the proxy's query waits", func() bool {
+		return leader.firstRow("select count(*) from pg_locks where not granted and pid = "+pid) == "1"
+	})
+	pgtest.Must(t, conn.PgConn().CancelRequest(t.Context()))
+	locker.mustRun("commit")
+	pgtest.Must(t, <-done)
+	mustExec(t, conn, "commit")
+	leader.expectRow("select count(*) from t", "2")
 }
 
 // TestAppendedQueryErrorIsReported makes the RESET fail that the proxy sends together with a SHOW of its variable.
