@@ -197,6 +197,9 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 				st.purpose = purposeExplain
 			}
 			class, fingerprint := s.classifyAndFingerprintSQL(text)
+			if showsToken(&class) {
+				st.purpose = purposeShowToken
+			}
 			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
 			b.mergeClass(class)
 			b.countLastStatementIfRead()
@@ -231,8 +234,9 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 		if s.unexecutedBinds != nil {
 			b.mergeClass(s.unexecutedBinds.class)
 		}
-		if s.explainPortals != nil && s.executesExplainPortal(msg) {
-			st.purpose = purposeExplain
+		if s.portalPurposes != nil {
+			portal, _, _ := wire.CString(wire.Body(msg))
+			st.purpose = s.portalPurposes[string(portal)]
 		}
 	case wire.CopyData, wire.CopyDone, wire.CopyFail:
 		return nil // leftover messages of a failed COPY
@@ -293,12 +297,10 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 		s.addStatementToBatch(b, st.stmt)
 		b.countLastStatementIfRead()
 		s.attachStatsEntryToBind(b, &st)
-		if s.explainPortals != nil || st.stmt.isProxyExplain() {
-			s.markExplainPortal(portal, st.stmt.isProxyExplain())
-		}
 	} else {
 		b.mergeClass(route.Class{}) // the server will report that the statement does not exist
 	}
+	s.recordPortalPurpose(portal, st.stmt, b.lastKind)
 	b.needsServer, s.cycle.hasBind = true, true
 	s.cycle.unexecutedPortals++
 	s.cycle.steps = append(s.cycle.steps, st)

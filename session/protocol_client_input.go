@@ -190,6 +190,7 @@ func (s *session) forwardLongMessage(typ byte, size int) error {
 			class = s.classifyStatement(st.stmt)
 			s.attachStatsEntryToBind(new(batch), &st)
 		}
+		s.recordPortalPurpose(portal, st.stmt, class.Kind)
 		fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
 		if st.form == formBlocked {
 			s.serverOut = wire.AppendBindHead(s.serverOut, portal, missingStatementName, size-fixed)

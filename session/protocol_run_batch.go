@@ -41,11 +41,13 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if err := s.preparePoolForBatch(b); err != nil {
 		return err
 	}
-	preQueries, err := s.prepareConnForBatch(b)
+	shown := s.variablesToShow(b)
+	preQueries, err := s.prepareConnForBatch(b, shown)
 	if err != nil {
 		return err
 	}
 	s.queueBatch(b, preQueries)
+	s.queueVariableResets(b, shown)
 	s.queueFollowUpQueries(b)
 	if !c.responseHeld {
 		s.clientIn.Consume(c.batchLen)
@@ -83,7 +85,10 @@ func (s *session) preparePoolForBatch(b *batch) error {
 //   - Add a query that discards other sessions' sequence state.
 //   - After that query, prepare statements that the batch only describes. Preparing takes a
 //     snapshot, which inside the batch would make a later SET TRANSACTION fail.
-func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
+//   - Add queries that set the lsnproxy.* settings in shown.
+//   - In a transaction, run the added queries now. If one failed directly before a COMMIT, that would
+//     roll back without an error.
+func (s *session) prepareConnForBatch(b *batch, shown []string) (preQueries []string, err error) {
 	if err = s.setUpConnInFailedTxn(); err != nil {
 		return nil, err
 	}
@@ -96,7 +101,19 @@ func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error)
 	if err = s.prepareFirstStatement(); err != nil {
 		return nil, err
 	}
-	return s.prepareDescribedStatements(b, s.sequenceResetSQL(b))
+	if preQueries, err = s.prepareDescribedStatements(b, s.sequenceResetSQL(b)); err != nil {
+		return nil, err
+	}
+	preQueries = append(preQueries, s.buildSetCommandsForVariables(shown)...)
+	if len(preQueries) == 0 || s.txnStatus != wire.InTx || s.optimistic {
+		return preQueries, nil
+	}
+	_, err = s.queryTxnStatus(func() {
+		for _, sql := range preQueries {
+			s.queueQuery(sql)
+		}
+	})
+	return nil, err
 }
 
 // queueBatch queues the batch for the held connection, with the internal queries that go before and
@@ -105,8 +122,7 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 	c := &s.cycle
 	c.responseHeld = c.retryable || s.pendingSettings != nil
 	s.ensureServerWriteBuffer()
-	shown := s.variablesToShow(b)
-	if preQueries = append(preQueries, s.buildSetCommandsForVariables(shown)...); c.inReadOnlyBlock {
+	if c.inReadOnlyBlock {
 		preQueries = append(preQueries, "BEGIN READ ONLY")
 	}
 	if s.queueUnsentMessages(s.serverConn, preQueries); c.inReadOnlyBlock {
@@ -125,7 +141,6 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 		s.clientIn.Consume(c.batchLen)
 		c.batchLen = 0
 	}
-	s.queueVariableResets(b, shown)
 }
 
 // queueVariableResets queues a RESET of each lsnproxy.* setting that was set on the connection only

@@ -86,7 +86,7 @@ func isStreamable(typ byte) bool { return typ == wire.DataRow || typ == wire.Cop
 // instead of forwarding it.
 func (s *session) interceptsNextMessage() bool {
 	st := s.cycle.oldestPendingMessage()
-	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain || s.cycle.signal != nil)
+	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain || st.purpose == purposeShowToken || s.cycle.signal != nil)
 }
 
 // handleServerMessage processes one message from the server. offset is the message's position in
@@ -103,6 +103,9 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			return nil
 		}
 		c.responseHeld = c.responseHeld && !forward
+		if st != nil && st.purpose == purposeShowToken {
+			return s.writeTokenRow()
+		}
 		if !forward && st.result == resultParseSettings {
 			s.recordParseSettings(st.stmt, string(firstColumn(msg)))
 		} else if !forward {

@@ -37,7 +37,7 @@ func shortcutNonGuards(s *session) map[string][]any {
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
 			&s.txnStatus, &s.optimistic, &s.ranDDL, &s.hasLocalSettings, &s.changedConstants, &s.createdTempObjects, &s.txnLost, &s.txnLostErr,
-			&s.unexecutedBinds, &s.txnSettings, &s.txnScope.strictest, &s.epoch, &s.unresolved, &s.explainPortals, &s.dryRunTxn,
+			&s.unexecutedBinds, &s.txnSettings, &s.txnScope.strictest, &s.epoch, &s.unresolved, &s.portalPurposes, &s.dryRunTxn,
 		},
 		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.defaultsUse, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {

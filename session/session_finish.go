@@ -50,7 +50,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 	}
 	s.txnStatus = c.readyStatus
 	if s.txnStatus == wire.Idle {
-		s.explainPortals = nil // portals end with their transaction
+		s.portalPurposes = nil // portals end with their transaction
 	}
 	// invalidate the catalog before the client can tell another session about the commit
 	if s.recordDDL(&c.class); s.txnStatus == wire.Idle {

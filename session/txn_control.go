@@ -104,7 +104,7 @@ func (s *session) detectLeadingBegin(b *batch) bool {
 func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 	c := &s.cycle
 	if status == wire.Idle {
-		s.optimistic, s.recordedTxn, s.explainPortals = false, recordedTxn{}, nil
+		s.optimistic, s.recordedTxn, s.portalPurposes = false, recordedTxn{}, nil
 	} else {
 		entryText := s.batchTextToRecord(&b.class)
 		s.linkMessagesToPortals(b)

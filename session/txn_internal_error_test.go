@@ -30,28 +30,46 @@ func TestInternalErrorInTxnIsReported(t *testing.T) {
 		{app, "select", "insert into t values (runs('select'))"}, // it may run DEALLOCATE ALL
 		{map[string]string{"options": "-c session_replication_role=replica"}, "set local role app", "reset all"},
 	} {
-		for _, request := range []turn{query(x.last), messageTurn(append(extendedMessages(x.last), sync)...)} {
+		for _, request := range []turn{query(x.last), pipelineTurn(x.last)} {
 			r := p.dialRaw(t, x.params)
 			r.sendBatch(parse("named", "select 1"))
 			r.mustRun("begin", x.before, "insert into t values ('kept')", "savepoint s")
-			if got := strings.Join(r.exchange(request), "; "); !strings.Contains(got, "ErrorResponse 42501") || !strings.HasSuffix(got, "ReadyForQuery E") {
-				t.Errorf("%s: %s", x.last, got)
-			}
+			r.expectErrorAndStatus(request, "42501", "E")
 			r.mustRun("rollback to s; commit")
 			leader.expectRow("with d as (delete from t returning note) select string_agg(note, ',') from d", "kept")
 			_ = r.conn.Close()
 
-			r = p.dialRaw(t, x.params)
-			r.sendBatch(parse("named", "select 1"))
-			r.mustRun("begin", x.before)
-			r.exchange(request) // as if the driver had missed the error
-			if got := strings.Join(r.exchange(query("commit")), "; "); !strings.Contains(got, "ErrorResponse 25P02") || !strings.HasSuffix(got, "ReadyForQuery I") {
-				t.Errorf("COMMIT after %s: %s", x.last, got)
+			for _, commit := range []turn{query("commit"), pipelineTurn("commit")} {
+				r = p.dialRaw(t, x.params)
+				r.sendBatch(parse("named", "select 1"))
+				r.mustRun("begin", x.before)
+				r.exchange(request) // as if the driver had missed the error
+				r.expectErrorAndStatus(commit, "25P02", "I")
+				r.mustRun("begin", "select txid_current()", "commit")
+				_ = r.conn.Close()
 			}
-			r.mustRun("begin", "select txid_current()", "commit")
-			_ = r.conn.Close()
 		}
 	}
+	r := p.dialRaw(t, app)
+	r.expectErrorAndStatus(query("begin; insert into t values (resets())"), "42501", "E")
+	r.expectErrorAndStatus(query("select 1; commit"), "25P02", "E")
+}
+
+// expectErrorAndStatus checks the SQLSTATE of a request's error, and the transaction status after it.
+func (r *rawClient) expectErrorAndStatus(request turn, code, status string) {
+	r.t.Helper()
+	if got := strings.Join(r.exchange(request), "; "); !strings.Contains(got, "ErrorResponse "+code) || !strings.HasSuffix(got, "ReadyForQuery "+status) {
+		r.t.Errorf("%q: got %s, want %s and status %s", request.bytes(), got, code, status)
+	}
+}
+
+// pipelineTurn returns a request that runs the statements with the extended protocol, and has one Sync.
+func pipelineTurn(statements ...string) turn {
+	var messages []pgproto3.FrontendMessage
+	for _, sql := range statements {
+		messages = append(messages, extendedMessages(sql)...)
+	}
+	return messageTurn(append(messages, sync)...)
 }
 
 // TestCancelAfterStatementIsIgnored cancels while the proxy runs a query after a client's statement in a transaction.
@@ -74,11 +92,12 @@ func TestCancelAfterStatementIsIgnored(t *testing.T) {
 	leader.expectRow("select count(*) from t", "2")
 }
 
-// TestAppendedQueryErrorIsReported makes the RESET fail that the proxy sends together with a SHOW of its variable.
-func TestAppendedQueryErrorIsReported(t *testing.T) {
+// TestErrorBesideShowIsReported makes the SET or the RESET fail that the proxy runs for a SHOW of its variable.
+func TestErrorBesideShowIsReported(t *testing.T) {
 	t.Parallel()
 	addr := startTCPRelay(t, sharedCluster(t).Leader().Addr(), func(client, up net.Conn) {
 		go copyWithFilter(up, client, func(b []byte) ([]byte, bool) {
+			b = bytes.ReplaceAll(b, []byte("SET lsnproxy.wait ="), []byte("BAD lsnproxy.wait ="))
 			return bytes.ReplaceAll(b, []byte("RESET lsnproxy.node"), []byte("WRONG lsnproxy.node")), false
 		})
 		go copyWithFilter(client, up, func(b []byte) ([]byte, bool) { return b, false })
@@ -86,11 +105,11 @@ func TestAppendedQueryErrorIsReported(t *testing.T) {
 	p := startProxy(t, nil, func(s *settings) { s.addresses = []string{addr} })
 	p.awaitFollowers(t, 0)
 	r := p.dialRaw(t, nil)
-	for _, show := range []turn{query("show lsnproxy.node"), messageTurn(append(extendedMessages("show lsnproxy.node"), sync)...)} {
+	for _, show := range []turn{
+		query("show lsnproxy.node"), pipelineTurn("show lsnproxy.node"), query("show lsnproxy.wait"), pipelineTurn("commit", "show lsnproxy.wait"),
+	} {
 		r.mustRun("begin", "select txid_current()", "savepoint s")
-		if got := strings.Join(r.exchange(show), "; "); !strings.Contains(got, "ErrorResponse 42601") || !strings.HasSuffix(got, "ReadyForQuery E") {
-			t.Errorf("SHOW: %s", got)
-		}
+		r.expectErrorAndStatus(show, "42601", "E")
 		r.mustRun("rollback to s", "commit")
 	}
 }

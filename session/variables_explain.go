@@ -36,24 +36,6 @@ func (s *session) rewriteExplainOption(text []byte) bool {
 	return ok
 }
 
-// markExplainPortal records whether a portal runs an EXPLAIN (LSNPROXY).
-func (p *preparedStatements) markExplainPortal(portal []byte, isExplain bool) {
-	switch {
-	case !isExplain:
-		delete(p.explainPortals, string(portal))
-	case p.explainPortals == nil:
-		p.explainPortals = map[string]bool{string(portal): true}
-	default:
-		p.explainPortals[string(portal)] = true
-	}
-}
-
-// executesExplainPortal reports whether the Execute message msg runs an EXPLAIN (LSNPROXY).
-func (p *preparedStatements) executesExplainPortal(msg []byte) bool {
-	portal, _, ok := wire.CString(wire.Body(msg))
-	return ok && p.explainPortals[string(portal)]
-}
-
 // writeExplainRows adds the result rows of an EXPLAIN (LSNPROXY) to the output, before its
 // CommandComplete.
 func (s *session) writeExplainRows() {
