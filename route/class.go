@@ -251,6 +251,9 @@ type Class struct {
 	// Ends means that the text has several statements, one of which may end the transaction. See
 	// MayEndTransaction.
 	Ends bool
+	// Begins means that the text has several statements, and a BEGIN that none of them ends. See
+	// LeavesTransactionOpen.
+	Begins bool
 	// SetsOnly means that the statement would be a plain read if it did not call set_config.
 	SetsOnly bool
 
@@ -314,4 +317,9 @@ func mentionsProxy(sql []byte) bool {
 		}
 	}
 	return false
+}
+
+// LeavesTransactionOpen reports whether the statement begins a transaction block and does not end it.
+func (c *Class) LeavesTransactionOpen() bool {
+	return c.Kind == Begin || c.Kind == BeginReadOnly || c.Begins
 }

@@ -33,6 +33,7 @@ func Join(a, b Class) Class {
 		Unreplicated: a.Unreplicated || b.Unreplicated,
 		Constants:    a.Constants || b.Constants,
 		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
+		Begins:       b.LeavesTransactionOpen() || a.LeavesTransactionOpen() && (b.Chain || b.Kind != Commit && b.Kind != Rollback),
 
 		SetsComputedName: a.SetsComputedName || b.SetsComputedName,
 		Resets:           unionOfResets(a.Resets, b.Resets),

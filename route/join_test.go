@@ -82,3 +82,16 @@ func TestRunning(t *testing.T) {
 		t.Errorf("%+v, not %+v", got, want)
 	}
 }
+
+func TestLeavesTransactionOpen(t *testing.T) {
+	t.Parallel()
+	for sql, want := range map[string]bool{
+		"begin": true, "start transaction isolation level serializable, read only, deferrable": true,
+		"begin; select 1": true, "begin; savepoint a; rollback to a": true, "begin; commit and chain": true, "commit; begin": true,
+		"select 1": false, "select 1; select 2": false, "begin; select 1; commit": false, "begin; rollback; select 1": false,
+	} {
+		if c := Classify([]byte(sql), true, nil); c.LeavesTransactionOpen() != want {
+			t.Errorf("%s: want %v", sql, want)
+		}
+	}
+}

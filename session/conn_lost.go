@@ -19,6 +19,7 @@ import (
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 	s.clientOut.discard(s.serverConn)
 	s.releaseServerWriteBuffer()
+	s.cycle.skipToSyncIfErrorPrecedesQuery(0)
 	s.abandonPendingMessages(len(s.cycle.steps))
 	s.discardConn()
 	return syncErr.cause
@@ -93,11 +94,14 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 		s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
 			"cause", l.cause, "told", clientErr.Code)
 	}
+	answered := c.nextPending
 	if c.responseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
 		s.clientOut.discard(s.serverConn)
 		s.forgetStatementsPreparedInBatch()
+		answered = 0
 	}
 	s.releaseServerWriteBuffer()
+	c.skipToSyncIfErrorPrecedesQuery(answered)
 	s.abandonPendingMessages(len(c.steps))
 	hadState := s.discardLostConn()
 	if midMessage {

@@ -236,7 +236,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 		}
 		if s.portalPurposes != nil {
 			portal, _, _ := wire.CString(wire.Body(msg))
-			st.purpose = s.portalPurposes[string(portal)]
+			st.purpose = s.portalPurposes[string(portalKey(portal))]
 		}
 	case wire.CopyData, wire.CopyDone, wire.CopyFail:
 		return nil // leftover messages of a failed COPY

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"errors"
 	"strconv"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -232,80 +231,4 @@ func (s *session) mergeClassIntoRunningBatch(c route.Class, numStatements int) {
 	all.mergeClass(c)
 	s.cycle.class = all.class
 	s.markConnRanUserCode()
-}
-
-// discardRestOfBatch discards the rest of a batch after the client has been sent an error, up to
-// the Sync or the end of the Query. A malformed Sync stays in the buffer so that the server can
-// report it, and done is then false.
-func (s *session) discardRestOfBatch() (done bool, err error) {
-	c := &s.cycle
-	s.clientIn.Consume(c.batchLen)
-	c.batchLen = 0
-	s.clientBytesToSkip += c.clientBytesLeft
-	c.clientBytesLeft = 0
-	for c.awaitingSync = c.awaitingSync || c.endsWithProxySync; c.awaitingSync; {
-		if s.clientIn.Len() == 0 || s.clientBytesToSkip == 0 && s.clientIn.Len() < wire.HeaderLen {
-			if err := s.growBufferAndReadClient(wire.HeaderLen); err != nil {
-				return false, err
-			}
-			continue
-		}
-		if s.clientBytesToSkip > 0 {
-			s.discardSkippedInput()
-			continue
-		}
-		typ, size, _, err := s.parseClientHeader(s.clientIn.Bytes())
-		if err != nil {
-			return false, err
-		}
-		switch typ {
-		case wire.Terminate:
-			return false, errSessionEnded
-		case wire.Sync, wire.Query, wire.FunctionCall:
-			if typ == wire.Sync && size != wire.HeaderLen {
-				c.awaitingSync = false
-				return false, nil
-			}
-			c.awaitingSync = typ != wire.Sync && len(c.steps) > 0
-		}
-		s.clientBytesToSkip = size
-		s.discardSkippedInput()
-	}
-	return true, nil
-}
-
-// sendErrorAndReadyForQuery responds to the batch with an error from the proxy, followed by ReadyForQuery
-// with the given transaction status.
-func (s *session) sendErrorAndReadyForQuery(e *wire.Error, status byte) error {
-	if s.optimistic {
-		status = wire.Failed
-	}
-	if s.serverConn == nil {
-		paramMessages := s.revertReportedParams()
-		s.clientOut.appendMessage(nil, func(p []byte) []byte { return append(p, paramMessages...) })
-	}
-	s.clientOut.appendMessage(s.serverConn, e.Append)
-	if err := s.flushToClient(); err != nil {
-		return err
-	}
-	if done, err := s.discardRestOfBatch(); err != nil || !done {
-		s.txnStatus = status
-		return err
-	}
-	return s.sendReadyForQuery(status)
-}
-
-// sendReadyForQuery records the transaction status and ends the response to a batch with
-// ReadyForQuery.
-func (s *session) sendReadyForQuery(status byte) error {
-	s.txnStatus = status
-	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, status) })
-	return s.flushToClient()
-}
-
-// asNonFatalError returns err as an error message for the client, and reports whether the session
-// can continue after that error.
-func asNonFatalError(err error) (*wire.Error, bool) {
-	e, ok := errors.AsType[*wire.Error](err)
-	return e, ok && e.Severity != "FATAL"
 }

@@ -24,15 +24,22 @@ func (s *session) recordPortalPurpose(portal []byte, stmt *statement, kind route
 			purpose = purposeShowToken
 		}
 	}
-	switch {
-	case purpose == purposeNone:
-		delete(s.portalPurposes, string(portal))
-	case s.portalPurposes == nil:
-		s.portalPurposes = map[string]stepPurpose{string(portal): purpose}
-	default:
-		s.portalPurposes[string(portal)] = purpose
+	if purpose == purposeNone {
+		delete(s.portalPurposes, string(portalKey(portal)))
+		return
 	}
+	if s.portalPurposes == nil || len(s.portalPurposes) >= maxPortalPurposes {
+		s.portalPurposes = make(map[string]stepPurpose)
+	}
+	s.portalPurposes[string(portalKey(portal))] = purpose
 }
+
+// maxPortalPurposes limits the recorded portals, which include closed ones. Past it, the older ones are
+// forgotten, and return the server's rows.
+const maxPortalPurposes = 1024
+
+// portalKey returns the part of a portal's name that the server compares (MAX_PORTALNAME_LEN in utils/mmgr/portalmem.c).
+func portalKey(name []byte) []byte { return name[:min(len(name), 63)] }
 
 var errNoCommitLSN = errors.New("could not determine the WAL position of the last write")
 
@@ -41,9 +48,10 @@ var errNoCommitLSN = errors.New("could not determine the WAL position of the las
 // is none, the connection counts as lost: the server has gone on, so the SHOW alone cannot fail.
 func (s *session) writeTokenRow() error {
 	if s.recordReportedCommit(); s.tokenState.HasPendingWrite() {
-		s.cycle.ignoresCancel = true
+		cancelled := s.cancelled // the SHOW has completed, so a cancel was for a later statement
+		s.cancelled, s.cycle.ignoresCancel = false, true
 		s.updateTokenWithPendingLSNs(time.Now().Add(s.srv.options().LeaderWait))
-		s.cycle.ignoresCancel = false
+		s.cancelled, s.cycle.ignoresCancel = cancelled, false
 		if s.tokenState.HasPendingWrite() {
 			return &connLostError{cause: errNoCommitLSN}
 		}

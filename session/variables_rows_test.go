@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
@@ -63,6 +64,38 @@ func TestReusedPortalKeepsItsRows(t *testing.T) {
 				t.Errorf("%d bytes after %s: %s", length, replaced, all)
 			}
 			r.mustRun("commit")
+		}
+	}
+}
+
+// TestCancelAfterShowTokenKeepsConn cancels a later statement of the pipeline. The server sends the row of the SHOW only then.
+func TestCancelAfterShowTokenKeepsConn(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table t (v int)", nil)
+	leader := dialRaw(t, c.Leader().Addr(), nil)
+	var conns []*pgconn.PgConn
+	for range 8 { // the health check for one client can be too early for the next
+		conns = append(conns, p.connect(t, "").PgConn())
+	}
+	for range 10 {
+		done := make(chan error, len(conns))
+		for _, conn := range conns {
+			var b pgconn.Batch
+			for _, sql := range []string{"begin", "insert into t values (1)", "commit", "show lsnproxy.token", "select pg_sleep(60)"} {
+				b.ExecParams(sql, nil, nil, nil, nil)
+			}
+			go func() { _, err := conn.ExecBatch(t.Context(), &b).ReadAll(); done <- err }()
+		}
+		eventually(t, "all clients sleep", func() bool {
+			return leader.firstRow("select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == "8"
+		})
+		for _, conn := range conns {
+			go func() { _ = conn.CancelRequest(t.Context()) }() // an error shows as a pipeline that does not end
+		}
+		for range conns {
+			if err := <-done; sqlState(err) != "57014" {
+				t.Fatal(err)
+			}
 		}
 	}
 }

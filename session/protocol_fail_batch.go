@@ -1,0 +1,122 @@
+package session
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// When the proxy fails a batch itself, the client may already have sent more. That input must not
+// run if a server would skip it, or if it belongs to a transaction that has not begun.
+
+// skipToSyncIfErrorPrecedesQuery handles a batch that ends with a Query or FunctionCall after extended-protocol
+// messages, as pgjdbc sends with autosave. If the error is for one of those, a server skips everything up to
+// the next Sync. The client has the responses to the first answered steps. A Close cannot fail.
+func (c *cycle) skipToSyncIfErrorPrecedesQuery(answered int) {
+	last := byte(0)
+	mayFail := false
+	for _, st := range c.steps[answered:] {
+		if st.action != actionConsume {
+			last, mayFail = st.typ, mayFail || slices.Contains([]byte{wire.Parse, wire.Bind, wire.Describe, wire.Execute}, st.typ)
+		}
+	}
+	c.awaitingSync = c.awaitingSync || mayFail && (last == wire.Query || last == wire.FunctionCall)
+}
+
+// errInputAfterFailedBegin ends a session whose next statements would each commit by themselves. BEGIN
+// does not wait or fail on a server, so drivers send them without waiting for its response.
+var errInputAfterFailedBegin = &wire.Error{
+	Severity: "FATAL", Code: sqlstate.InFailedTransaction,
+	Message: "terminating connection because BEGIN has failed, and the requests after it would run outside a transaction",
+}
+
+// hasSentMoreInput reports whether more input has arrived. If so, the session must end: a byte may have been dropped.
+func (s *session) hasSentMoreInput() bool {
+	if s.clientIn.Len() > 0 {
+		return true
+	}
+	n, _ := s.client.TryRead(make([]byte, 1))
+	return n > 0
+}
+
+// discardRestOfBatch discards the rest of a batch after the client has been sent an error, up to
+// the Sync or the end of the Query. A malformed Sync stays in the buffer so that the server can
+// report it, and done is then false.
+func (s *session) discardRestOfBatch() (done bool, err error) {
+	c := &s.cycle
+	s.clientIn.Consume(c.batchLen)
+	c.batchLen = 0
+	s.clientBytesToSkip += c.clientBytesLeft
+	c.clientBytesLeft = 0
+	for c.awaitingSync = c.awaitingSync || c.endsWithProxySync; c.awaitingSync; {
+		if s.clientIn.Len() == 0 || s.clientBytesToSkip == 0 && s.clientIn.Len() < wire.HeaderLen {
+			if err := s.growBufferAndReadClient(wire.HeaderLen); err != nil {
+				return false, err
+			}
+			continue
+		}
+		if s.clientBytesToSkip > 0 {
+			s.discardSkippedInput()
+			continue
+		}
+		typ, size, _, err := s.parseClientHeader(s.clientIn.Bytes())
+		if err != nil {
+			return false, err
+		}
+		switch typ {
+		case wire.Terminate:
+			return false, errSessionEnded
+		case wire.Sync, wire.Query, wire.FunctionCall:
+			if typ == wire.Sync && size != wire.HeaderLen {
+				c.awaitingSync = false
+				return false, nil
+			}
+			c.awaitingSync = typ != wire.Sync && len(c.steps) > 0
+		}
+		s.clientBytesToSkip = size
+		s.discardSkippedInput()
+	}
+	return true, nil
+}
+
+// sendErrorAndReadyForQuery responds to the batch with an error from the proxy, followed by ReadyForQuery
+// with the given transaction status.
+func (s *session) sendErrorAndReadyForQuery(e *wire.Error, status byte) error {
+	if s.optimistic {
+		status = wire.Failed
+	}
+	if s.serverConn == nil {
+		paramMessages := s.revertReportedParams()
+		s.clientOut.appendMessage(nil, func(p []byte) []byte { return append(p, paramMessages...) })
+	}
+	s.clientOut.appendMessage(s.serverConn, e.Append)
+	if err := s.flushToClient(); err != nil {
+		return err
+	}
+	s.cycle.skipToSyncIfErrorPrecedesQuery(s.cycle.nextPending)
+	if done, err := s.discardRestOfBatch(); err != nil || !done {
+		s.txnStatus = status
+		return err
+	}
+	if status == wire.Idle && s.cycle.hasExecute && s.cycle.class.LeavesTransactionOpen() && s.hasSentMoreInput() {
+		return errInputAfterFailedBegin
+	}
+	return s.sendReadyForQuery(status)
+}
+
+// sendReadyForQuery records the transaction status and ends the response to a batch with
+// ReadyForQuery.
+func (s *session) sendReadyForQuery(status byte) error {
+	s.txnStatus = status
+	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return s.appendReadyForQuery(b, status) })
+	return s.flushToClient()
+}
+
+// asNonFatalError returns err as an error message for the client, and reports whether the session
+// can continue after that error.
+func asNonFatalError(err error) (*wire.Error, bool) {
+	e, ok := errors.AsType[*wire.Error](err)
+	return e, ok && e.Severity != "FATAL"
+}
