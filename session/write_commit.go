@@ -78,7 +78,10 @@ func (s *session) recordReportedCommit() {
 	s.cycle.commit = commitRecorded
 	s.recordWrite(s.serverConn.Node)
 	s.recordDDL(&s.cycle.class)
-	s.invalidateCatalogAfterDDL()
+	ranDDL, ranDDLOrDrop := s.ranDDL, s.ranDDLOrDrop
+	if s.invalidateCatalogAfterDDL(); !s.cycle.sawCommit { // the tags ROLLBACK and PREPARE do not prove that the block has ended
+		s.ranDDL, s.ranDDLOrDrop = ranDDL, ranDDLOrDrop
+	}
 }
 
 // finishChainedCommit records a commit that leaves the session in a new transaction, as COMMIT AND

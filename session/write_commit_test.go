@@ -83,6 +83,23 @@ func TestChainedCommitGivesTokenAndPublishesDDL(t *testing.T) {
 	mustExec(t, writer, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE") // fails if the proxy has taken a snapshot
 }
 
+// TestCommitPublishesDDLAfterOtherEndTags has requests whose command tags look like the end of a block, followed by a command
+// that commits by itself. Without the WAL stream, only the real COMMIT tells the proxy of the DDL.
+func TestCommitPublishesDDLAfterOtherEndTags(t *testing.T) {
+	t.Parallel()
+	const plain = "CREATE OR REPLACE FUNCTION f() RETURNS bool LANGUAGE sql STABLE AS 'SELECT false'"
+	_, p := startWithSchema(t, 1, plain, func(s *settings) { useLongWait(s); withoutWALStream(s) })
+	writer, reader := p.connect(t, ""), p.connect(t, "")
+	for _, request := range []string{"ROLLBACK TO a; RELEASE a", "PREPARE s AS SELECT 1; RELEASE a"} {
+		mustExec(t, writer, plain, "BEGIN", "CREATE OR REPLACE FUNCTION f() RETURNS bool LANGUAGE sql AS 'SELECT pg_try_advisory_xact_lock(1)'", "SAVEPOINT a", request)
+		awaitFollower(t, reader, "SELECT f()")
+		mustExec(t, writer, "COMMIT")
+		if mustExec(t, reader, "SELECT f()"); servedByFollower(t, reader) {
+			t.Errorf("after %s, the replaced function ran on a follower", request)
+		}
+	}
+}
+
 func TestOptimisticTransactionsLoseNoUpdate(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "CREATE TABLE stock AS SELECT 0 AS n", nil)
