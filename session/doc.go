@@ -127,7 +127,7 @@
 //   - write_*.go: the write lease, recording commits, delaying their acknowledgement, and cancelled commits.
 //   - protocol_*.go: batches and cycles, relaying in both directions, COPY, and internal queries.
 //   - conn_*.go: acquiring, pinning, resetting, losing and abandoning server connections; home connections; pool modes.
-//   - txn_*.go: optimistic transactions, failed transactions, and moving a transaction to the leader.
+//   - txn_*.go: optimistic, failed and lost transactions, and moving a transaction to the leader.
 //   - prepared*.go: steps, and prepared statements that sessions share.
 //   - settings*.go: tracking a session's settings and applying them to connections.
 //   - variables*.go: SET and SHOW of the proxy's variables, hints, and EXPLAIN (LSNPROXY).

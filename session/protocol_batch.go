@@ -324,6 +324,9 @@ func (s *session) addDescribeOrClose(b *batch, st step, msg []byte) error {
 			s.addStatementToBatch(b, st.stmt)
 		}
 	}
+	if st.typ == wire.Close && st.targetType == 'P' {
+		delete(s.portalPurposes, string(portalKey(name)))
+	}
 	if st.typ == wire.Describe || st.targetType != 'S' {
 		b.needsServer = true
 	}

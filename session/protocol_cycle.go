@@ -27,7 +27,7 @@ type cycle struct {
 
 	namesSettled     bool // no Parse or Close of the client is pending, so lookupStatement need not search the steps
 	internal         bool // this exchange with the server contains only the proxy's own messages
-	ignoresCancel    bool // the proxy is doing its own work after a completed statement
+	ignoresCancel    bool // the internal queries follow a completed statement in a transaction
 	forwardParams    bool // forward ParameterStatus messages even from internal queries
 	repeatsStatement bool // the internal query repeats a statement of the client, which has had its notices
 	restoresRole     bool // the proxy's Parse messages run under the role of the client's Parse

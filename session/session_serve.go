@@ -1,11 +1,8 @@
 package session
 
 import (
-	"time"
-
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -218,111 +215,6 @@ func (s *session) respondWithoutServer() error {
 	}
 	return s.flushToClient()
 }
-
-// reportLostTxn sends the error for a connection that was lost while its transaction was idle.
-// Unless the batch is a COMMIT, the transaction stays failed until the client ends it, so that its
-// remaining statements do not run outside a transaction.
-func (s *session) reportLostTxn(b *batch) error {
-	e := s.txnLostErr
-	s.txnLostErr = nil
-	status := byte(wire.Failed)
-	if b.class.Kind == route.Commit {
-		s.txnLost = false
-		status = wire.Idle
-	}
-	return s.sendErrorAndReadyForQuery(e, status)
-}
-
-// runBatchAfterTxnConnLoss runs a batch of a transaction whose connection was lost. It recreates a failed
-// transaction on another connection, so that PostgreSQL itself produces the responses. It retries
-// for up to LeaderWait, because a server that went down has closed the other pooled connections
-// too.
-func (s *session) runBatchAfterTxnConnLoss(b *batch) error {
-	s.txnLostErr = nil
-	for deadline, rejections := time.Now().Add(s.srv.options().LeaderWait), 0; s.txnLost; {
-		if err := s.recreateFailedTxn(b); isSettingsSyncError(err) {
-			rejections++
-		} else if err != nil {
-			return err
-		}
-		if s.txnLost && (s.cancelled || rejections == maxLeaderAttempts || time.Now().After(deadline) || s.task.Sleep(leaderRetryDelay)&reactor.Closed != 0) {
-			return &errTxnAborted
-		}
-	}
-	return s.finishBatch(b, s.runBatch(b, false))
-}
-
-// recreateFailedTxn begins a transaction on the leader and makes it fail. If the new connection is
-// lost too, s.txnLost stays set.
-func (s *session) recreateFailedTxn(b *batch) error {
-	if s.readOnly {
-		return s.recreateFailedTxnOnFollower(b)
-	}
-	if err := s.waitIfWritesPaused(); err != nil {
-		return err
-	}
-	conn, group, node, err := s.acquireLeaderConn()
-	if err != nil {
-		return err
-	}
-	if b.class.Chain || b.class.Multi { // the batch may run more statements after it ends the transaction
-		if err := s.checkForLostWrites(); err != nil {
-			group.Release(conn)
-			return err
-		}
-	}
-	s.setServerConn(conn, group, true)
-	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
-	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyConnectionHeld, reason: b.class.Reason}
-	return s.beginAndFailTxn(s.syncSettings(b))
-}
-
-// beginAndFailTxn begins a transaction on the session's server connection and makes it fail. The
-// argument err is the result of applying the session's settings to that connection.
-func (s *session) beginAndFailTxn(err error) error {
-	if err == nil {
-		err = s.runInternalQueries(func() error {
-			if s.pendingSettings != nil { // apply the session's settings now, because that is not possible in a failed transaction
-				s.ensureServerWriteBuffer()
-				s.queuePendingSettings(false)
-			}
-			_, err := s.queryValue("BEGIN")
-			return err
-		})
-	}
-	if err != nil {
-		s.discardConn()
-		switch {
-		case isRecoverableConnLoss(err):
-			return nil
-		case isSettingsSyncError(err):
-			return err
-		}
-		return &errTxnAborted
-	}
-	s.txnLost = false
-	s.forceTxnFailure()
-	return nil
-}
-
-// rollBackFailedFollowerTxn rolls back a failed transaction on a follower and marks it as lost, so
-// that it is recreated on the leader.
-func (s *session) rollBackFailedFollowerTxn() {
-	err := s.runInternalQueries(func() error {
-		_, err := s.queryValue("ROLLBACK")
-		return err
-	})
-	if err != nil {
-		s.discardConn()
-	} else {
-		s.releaseConn()
-	}
-	s.txnLost = true
-}
-
-// errTxnAborted is sent to a client whose transaction lost its connection, if the proxy cannot
-// recreate the failed transaction on another connection.
-var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "current transaction is aborted, commands ignored until end of transaction block"}
 
 // errPinnedToFollower ends a session whose state turned out to exist only on a follower. There its
 // writes would fail and its reads could be stale, and on another connection the state would be missing.

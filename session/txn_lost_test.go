@@ -1,47 +1,30 @@
 package session_test
 
 import (
-	"bytes"
-	"errors"
-	"io"
-	"sync/atomic"
+	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// TestRollbackWhileConnectionsFail simulates a server that loses several connections in a row.
-// COMMIT or ROLLBACK of a transaction whose connection was lost must return the tag ROLLBACK, even
-// if the next connections fail too.
-func TestRollbackWhileConnectionsFail(t *testing.T) {
+// TestEndOfLostTxnNeedsNoConn ends a transaction whose follower has restarted, while the leader's only connection is in use.
+func TestEndOfLostTxnNeedsNoConn(t *testing.T) {
 	t.Parallel()
-	var failuresLeft atomic.Int32 // number of connections still to close instead of responding
-	spoil := func([]byte) pgtest.Meddler {
-		return func(proxy io.Writer, msg []byte) (bool, error) {
-			answer := msg[0] == wire.CommandComplete && (bytes.Contains(msg, []byte("BEGIN")) || bytes.Contains(msg, []byte("SELECT 7")))
-			if answer && failuresLeft.Add(-1) >= 0 {
-				return false, errors.New("gone")
-			}
-			_, err := proxy.Write(msg)
-			return false, err
+	c, p := startWithSchema(t, 1, "create table t (v int)", withOneConnection)
+	holder, r := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	zone := r.firstRow("show timezone")
+	for _, end := range []turn{query("rollback"), pipelineTurn("rollback"), query("commit")} {
+		startTxnOnFollower(t, p, r, query("declare c cursor for select now()"))
+		r.mustRun("set timezone = 'Asia/Tokyo'")
+		holder.mustRun("begin", "select txid_current()")
+		pgtest.Must(t, c.Followers()[0].Restart(t.Context()))
+		if got := strings.Join(r.exchange(query("select 1")), "; "); !strings.HasSuffix(got, "ReadyForQuery E") {
+			t.Fatalf("the transaction is not lost: %s", got)
 		}
-	}
-	p := startProxy(t, nil, func(s *settings) {
-		s.addresses = []string{pgtest.NewSpoiler(t, sharedCluster(t).Leader().Addr(), spoil).Addr()}
-	})
-	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
-	for _, end := range []string{"rollback", "commit"} {
-		failuresLeft.Store(0)
-		mustExec(t, conn, "begin", holdLeaderConn)
-		failuresLeft.Store(1)
-		if _, err := conn.Exec(t.Context(), "select generate_series(1, 7)"); sqlState(err) != "08006" {
-			t.Fatalf("under a statement: %v", err)
+		if got := strings.Join(r.exchange(end), "; "); !strings.HasSuffix(got, "CommandComplete ROLLBACK; ReadyForQuery I") {
+			t.Errorf("%q: %s", end.bytes(), got)
 		}
-		failuresLeft.Store(3)
-		if tag, err := conn.Exec(t.Context(), end); err != nil || tag.String() != "ROLLBACK" {
-			t.Errorf("%s: %q, %v", end, tag, err)
-		}
-		mustExec(t, conn, "select 1")
+		holder.mustRun("commit")
+		r.expectRow("select current_setting('timezone') from txid_current()", zone)
 	}
 }

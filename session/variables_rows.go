@@ -34,7 +34,7 @@ func (s *session) recordPortalPurpose(portal []byte, stmt *statement, kind route
 	s.portalPurposes[string(portalKey(portal))] = purpose
 }
 
-// maxPortalPurposes limits the recorded portals, which include closed ones. Past it, the older ones are
+// maxPortalPurposes limits the recorded portals, which include those that SQL has closed. Past it, the older ones are
 // forgotten, and return the server's rows.
 const maxPortalPurposes = 1024
 
@@ -48,14 +48,21 @@ var errNoCommitLSN = errors.New("could not determine the WAL position of the las
 // is none, the connection counts as lost: the server has gone on, so the SHOW alone cannot fail.
 func (s *session) writeTokenRow() error {
 	if s.recordReportedCommit(); s.tokenState.HasPendingWrite() {
-		cancelled := s.cancelled // the SHOW has completed, so a cancel was for a later statement
-		s.cancelled, s.cycle.ignoresCancel = false, true
-		s.updateTokenWithPendingLSNs(time.Now().Add(s.srv.options().LeaderWait))
-		s.cancelled, s.cycle.ignoresCancel = cancelled, false
+		s.awaitPendingLSNsDespiteCancel()
 		if s.tokenState.HasPendingWrite() {
 			return &connLostError{cause: errNoCommitLSN}
 		}
 	}
 	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue("token")) })
 	return nil
+}
+
+// awaitPendingLSNsDespiteCancel is for a wait after a completed statement. A cancel is then meant for a later one.
+func (s *session) awaitPendingLSNsDespiteCancel() {
+	deadline, cancelled := time.Now().Add(s.srv.options().LeaderWait), false
+	for again := true; again; {
+		cancelled, s.cancelled = cancelled || s.cancelled, false
+		again = !s.updateTokenWithPendingLSNs(deadline) && s.cancelled
+	}
+	s.cancelled = s.cancelled || cancelled
 }

@@ -65,6 +65,13 @@ func TestReusedPortalKeepsItsRows(t *testing.T) {
 			}
 			r.mustRun("commit")
 		}
+		r.mustRun("begin", "select txid_current()")
+		r.sendBatch(parse("", replaced), &pgproto3.Bind{DestinationPortal: "p"}, &pgproto3.Close{ObjectType: 'P', Name: "p"})
+		r.mustRun("declare p cursor for select 'x'")
+		if all := strings.Join(r.exchange(messageTurn(execute("p", 0), sync)), "; "); !strings.HasPrefix(all, "DataRow x; ") {
+			t.Errorf("a cursor after %s: %s", replaced, all)
+		}
+		r.mustRun("commit")
 	}
 }
 
