@@ -129,4 +129,3 @@ func (s *session) rollBackFailedFollowerTxn() {
 // errTxnAborted is sent to a client whose transaction lost its connection, if the proxy cannot
 // recreate the failed transaction on another connection.
 var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "current transaction is aborted, commands ignored until end of transaction block"}
-
