@@ -100,7 +100,7 @@ func (s *session) sendErrorAndReadyForQuery(e *wire.Error, status byte) error {
 		s.txnStatus = status
 		return err
 	}
-	if status == wire.Idle && s.cycle.hasExecute && s.cycle.class.LeavesTransactionOpen() && s.hasSentMoreInput() {
+	if status == wire.Idle && s.cycle.class.LeavesTransactionOpen() && s.hasSentMoreInput() {
 		return errInputAfterFailedBegin
 	}
 	return s.sendReadyForQuery(status)

@@ -28,6 +28,7 @@ func TestInputAfterFailedBeginDoesNotRun(t *testing.T) {
 		"whole transaction":  {[]turn{pipelineTurn(serializable, insert, "commit"), query("select 1")}, "53300 I I"},
 		"simple":             {[]turn{query(serializable), query(insert)}, "53300 25P02"},
 		"extended":           {[]turn{pipelineTurn(serializable), pipelineTurn(insert)}, "53300 25P02"},
+		"prepared first":     {[]turn{messageTurn(parse("b", serializable+", read write"), &pgproto3.Flush{}, bind("", "b"), execute("", 0), sync), query(insert)}, "53300 25P02"},
 		"in one string":      {[]turn{query("begin; set local work_mem = '5MB'"), pipelineTurn(insert)}, "53300 25P02"},
 		"with a statement":   {[]turn{pipelineTurn(serializable, insert), pipelineTurn(insert)}, "53300 25P02"},
 	} {

@@ -26,15 +26,17 @@ var showableVariables = append([]string{"token", "node", "pinned", "route"}, var
 
 // variablesToShow returns the proxy variables (lsnproxy.*) that must be set on the connection so
 // that the batch's SHOW statements can return them. It omits variables that the session has set,
-// because the server already has them.
+// because the server already has them. It also omits those that the batch sets, because the RESET
+// afterwards would undo that. The token is an exception: the session does not keep it as a setting.
 func (s *clientSettings) variablesToShow(b *batch) []string {
 	if b.shownVariables == nil {
 		return nil
 	}
-	dirty := strings.Fields(s.dirtySettings)
+	dirty, setByBatch := strings.Fields(s.dirtySettings), strings.Fields(b.class.Sets)
 	return slices.DeleteFunc(slices.Clone(b.shownVariables), func(name string) bool {
 		_, carried := s.settings.Values[variable.Prefix+name]
-		return carried || slices.Contains(dirty, variable.Prefix+name) || !slices.Contains(showableVariables, name)
+		return carried || slices.Contains(dirty, variable.Prefix+name) || name != "token" && slices.Contains(setByBatch, variable.Prefix+name) ||
+			!slices.Contains(showableVariables, name)
 	})
 }
 

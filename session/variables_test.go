@@ -139,6 +139,31 @@ func TestSetAmongOthers(t *testing.T) {
 	}
 }
 
+// TestShowKeepsSetOfItsPipeline checks that the proxy's commands around a SHOW do not undo a SET, or make a local one last.
+func TestShowKeepsSetOfItsPipeline(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, sharedCluster(t), nil)
+	p.awaitFollowers(t, 2)
+	const show = "show lsnproxy.consistency"
+	for _, x := range []struct {
+		statements []string
+		after      string
+	}{
+		{[]string{"set lsnproxy.consistency = strong", show}, "strong"},
+		{[]string{"begin", "set lsnproxy.consistency = strong", show, "commit"}, "strong"},
+		{[]string{"select set_config('lsnproxy.consistency', 'strong', false)", show}, "strong"},
+		{[]string{"begin", "set local lsnproxy.consistency = strong", show, "commit"}, "auto"},
+	} {
+		r := p.dialRaw(t, nil)
+		if got := strings.Join(r.exchange(pipelineTurn(x.statements...)), "; "); !strings.Contains(got, "DataRow strong; CommandComplete SHOW") {
+			t.Errorf("%q: %s", x.statements, got)
+		}
+		if got := r.showVariable("consistency"); got != x.after {
+			t.Errorf("after %q: %q", x.statements, got)
+		}
+	}
+}
+
 // TestBoundedWithoutBound checks that level bounded without a staleness limit is rejected in SET,
 // hints and startup options.
 func TestBoundedWithoutBound(t *testing.T) {
