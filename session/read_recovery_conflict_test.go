@@ -177,7 +177,8 @@ func (f *conflictFixture) testDroppedDatabase(t *testing.T) {
 	if got := errorCode(t, idle, "select count(*) from pg_class"); got != "57P04" {
 		t.Errorf("the idle transaction is told %q", got)
 	}
-	if got := errorCode(t, idle, "rollback"); got != "3D000" {
+	mustExec(t, idle, "rollback")
+	if got := errorCode(t, idle, "select 1"); got != "3D000" {
 		t.Errorf("behind it: %q", got)
 	}
 }
