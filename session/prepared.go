@@ -17,9 +17,9 @@ type preparedStatements struct {
 	statements     map[string]*statement // keyed by the client's name
 	parsedAt       map[string]uint64     // logical time (backend.Tick) of the client's Parse of each statement, keyed by name
 	unnamed        *statement
-	portalPurposes map[string]stepPurpose // the portals whose rows the proxy replaces, by name
-	statementBytes int32                  // size of the named statements; see countStatement
-	excessBytes    int32                  // see updateExcessBytes
+	portalPurposes map[string]portalPurpose // the portals whose rows the proxy replaces, by name
+	statementBytes int32                    // size of the named statements; see countStatement
+	excessBytes    int32                    // see updateExcessBytes
 }
 
 // step is one protocol message that awaits a response, from the server or from the proxy. The steps
@@ -71,7 +71,7 @@ type stepPurpose uint8
 const (
 	purposeNone         stepPurpose = iota
 	purposeExplain                  // the client's EXPLAIN (LSNPROXY), whose rows the proxy replaces
-	purposeShowToken                // the client's SHOW lsnproxy.token, likewise
+	purposeShowVariable             // the client's SHOW of the proxy variable in step.name, likewise
 	purposeSyncSettings             // applies the session's settings; if it fails, the batch does not run
 	// the last message that applies settings, if they are applied in the same transaction as the
 	// client's statement

@@ -197,8 +197,8 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 				st.purpose = purposeExplain
 			}
 			class, fingerprint := s.classifyAndFingerprintSQL(text)
-			if showsToken(&class) {
-				st.purpose = purposeShowToken
+			if name := shownVariable(&class); name != "" {
+				st.purpose, st.name = purposeShowVariable, name
 			}
 			s.attachStatsEntryOrBlock(b, &st, text, &class, fingerprint)
 			b.mergeClass(class)
@@ -236,7 +236,8 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 		}
 		if s.portalPurposes != nil {
 			portal, _, _ := wire.CString(wire.Body(msg))
-			st.purpose = s.portalPurposes[string(portalKey(portal))]
+			p := s.portalPurposes[string(portalKey(portal))]
+			st.purpose, st.name = p.purpose, p.variable
 		}
 	case wire.CopyData, wire.CopyDone, wire.CopyFail:
 		return nil // leftover messages of a failed COPY

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -41,13 +40,11 @@ func (s *session) runBatch(b *batch, retryable bool) error {
 	if err := s.preparePoolForBatch(b); err != nil {
 		return err
 	}
-	shown := s.variablesToShow(b)
-	preQueries, err := s.prepareConnForBatch(b, shown)
+	preQueries, err := s.prepareConnForBatch(b)
 	if err != nil {
 		return err
 	}
 	s.queueBatch(b, preQueries)
-	s.queueVariableResets(b, shown)
 	s.queueFollowUpQueries(b)
 	if !c.responseHeld {
 		s.clientIn.Consume(c.batchLen)
@@ -85,10 +82,10 @@ func (s *session) preparePoolForBatch(b *batch) error {
 //   - Add a query that discards other sessions' sequence state.
 //   - After that query, prepare statements that the batch only describes. Preparing takes a
 //     snapshot, which inside the batch would make a later SET TRANSACTION fail.
-//   - Add queries that set the lsnproxy.* settings in shown.
+//   - Add queries that define the lsnproxy.* settings that the batch shows.
 //   - In a transaction, run the added queries now. If one failed directly before a COMMIT, that would
 //     roll back without an error.
-func (s *session) prepareConnForBatch(b *batch, shown []string) (preQueries []string, err error) {
+func (s *session) prepareConnForBatch(b *batch) (preQueries []string, err error) {
 	if err = s.setUpConnInFailedTxn(); err != nil {
 		return nil, err
 	}
@@ -104,7 +101,7 @@ func (s *session) prepareConnForBatch(b *batch, shown []string) (preQueries []st
 	if preQueries, err = s.prepareDescribedStatements(b, s.sequenceResetSQL(b)); err != nil {
 		return nil, err
 	}
-	preQueries = append(preQueries, s.buildSetCommandsForVariables(shown)...)
+	preQueries = append(preQueries, s.defineShownVariablesSQL(b)...)
 	if len(preQueries) == 0 || s.txnStatus != wire.InTx || s.optimistic {
 		return preQueries, nil
 	}
@@ -140,22 +137,6 @@ func (s *session) queueBatch(b *batch, preQueries []string) {
 		c.mayCommit = s.onLeader && !s.srv.options().IgnorePositions // the rest of the batch may write
 		s.clientIn.Consume(c.batchLen)
 		c.batchLen = 0
-	}
-}
-
-// queueVariableResets queues a RESET of each lsnproxy.* setting that was set on the connection only
-// so that the client's SHOW could read it.
-func (s *session) queueVariableResets(b *batch, shown []string) {
-	if s.txnStatus == wire.Failed {
-		return
-	}
-	for _, name := range shown {
-		if b.mixesProtocols { // the Sync of an extended-protocol RESET would make the server stop skipping messages after an error
-			s.queueSimpleQuery("RESET " + variable.Prefix + name)
-		} else {
-			s.queueQuery("RESET " + variable.Prefix + name)
-		}
-		s.cycle.nextUnsent = len(s.cycle.steps)
 	}
 }
 

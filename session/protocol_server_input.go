@@ -86,7 +86,7 @@ func isStreamable(typ byte) bool { return typ == wire.DataRow || typ == wire.Cop
 // instead of forwarding it.
 func (s *session) interceptsNextMessage() bool {
 	st := s.cycle.oldestPendingMessage()
-	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain || st.purpose == purposeShowToken || s.cycle.signal != nil)
+	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain || st.purpose == purposeShowVariable || s.cycle.signal != nil)
 }
 
 // handleServerMessage processes one message from the server. offset is the message's position in
@@ -103,8 +103,8 @@ func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 			return nil
 		}
 		c.responseHeld = c.responseHeld && !forward
-		if st != nil && st.purpose == purposeShowToken {
-			return s.writeTokenRow()
+		if st != nil && st.purpose == purposeShowVariable && !s.serverShowsVariable(st.name, msg) {
+			return s.writeVariableRow(st.name)
 		}
 		if !forward && st.result == resultParseSettings {
 			s.recordParseSettings(st.stmt, string(firstColumn(msg)))

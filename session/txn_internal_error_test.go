@@ -92,12 +92,11 @@ func TestCancelAfterStatementIsIgnored(t *testing.T) {
 	leader.expectRow("select count(*) from t", "2")
 }
 
-// TestErrorBesideShowIsReported makes the SET or the RESET fail that the proxy runs for a SHOW of its variable.
+// TestErrorBesideShowIsReported makes the RESET fail that the proxy runs before a SHOW of its variable.
 func TestErrorBesideShowIsReported(t *testing.T) {
 	t.Parallel()
 	addr := startTCPRelay(t, sharedCluster(t).Leader().Addr(), func(client, up net.Conn) {
 		go copyWithFilter(up, client, func(b []byte) ([]byte, bool) {
-			b = bytes.ReplaceAll(b, []byte("SET lsnproxy.wait ="), []byte("BAD lsnproxy.wait ="))
 			return bytes.ReplaceAll(b, []byte("RESET lsnproxy.node"), []byte("WRONG lsnproxy.node")), false
 		})
 		go copyWithFilter(client, up, func(b []byte) ([]byte, bool) { return b, false })
@@ -105,9 +104,7 @@ func TestErrorBesideShowIsReported(t *testing.T) {
 	p := startProxy(t, nil, func(s *settings) { s.addresses = []string{addr} })
 	p.awaitFollowers(t, 0)
 	r := p.dialRaw(t, nil)
-	for _, show := range []turn{
-		query("show lsnproxy.node"), pipelineTurn("show lsnproxy.node"), query("show lsnproxy.wait"), pipelineTurn("commit", "show lsnproxy.wait"),
-	} {
+	for _, show := range []turn{query("show lsnproxy.node"), pipelineTurn("show lsnproxy.node"), pipelineTurn("commit", "show lsnproxy.node")} {
 		r.mustRun("begin", "select txid_current()", "savepoint s")
 		r.expectErrorAndStatus(show, "42601", "E")
 		r.mustRun("rollback to s", "commit")

@@ -18,37 +18,25 @@ import (
 
 // Servers treat the proxy's variables (lsnproxy.*) as custom settings. So a server handles their
 // SET, RESET and SHOW in any protocol, format and transaction state, and a rollback undoes a SET.
-// For SHOW, the proxy sets the value on the connection just before the statement and resets it
-// afterwards.
+// A server knows only the values that the session has set. For SHOW, the proxy therefore defines the
+// setting on the connection, and replaces the row (variables_rows.go).
 
 // showableVariables lists the proxy variables that SHOW accepts.
 var showableVariables = append([]string{"token", "node", "pinned", "route"}, variable.Names...)
 
-// variablesToShow returns the proxy variables (lsnproxy.*) that must be set on the connection so
-// that the batch's SHOW statements can return them. It omits variables that the session has set,
-// because the server already has them. It also omits those that the batch sets, because the RESET
-// afterwards would undo that. The token is an exception: the session does not keep it as a setting.
-func (s *clientSettings) variablesToShow(b *batch) []string {
-	if b.shownVariables == nil {
-		return nil
-	}
-	dirty, setByBatch := strings.Fields(s.dirtySettings), strings.Fields(b.class.Sets)
-	return slices.DeleteFunc(slices.Clone(b.shownVariables), func(name string) bool {
-		_, carried := s.settings.Values[variable.Prefix+name]
-		return carried || slices.Contains(dirty, variable.Prefix+name) || name != "token" && slices.Contains(setByBatch, variable.Prefix+name) ||
-			!slices.Contains(showableVariables, name)
-	})
+// hasSetVariable reports whether an earlier request may have given the proxy variable a value on the server.
+func (s *clientSettings) hasSetVariable(name string) bool {
+	_, carried := s.settings.Values[variable.Prefix+name]
+	return carried || slices.Contains(strings.Fields(s.dirtySettings), variable.Prefix+name)
 }
 
-// buildSetCommandsForVariables returns the SET commands that give the named variables their current values.
-// It returns nil in a failed transaction, where SHOW fails anyway.
-func (s *session) buildSetCommandsForVariables(names []string) []string {
-	if s.txnStatus == wire.Failed {
-		return nil
-	}
-	queries := make([]string, len(names))
-	for i, name := range names {
-		queries[i] = "SET " + variable.Prefix + name + " = '" + strings.ReplaceAll(s.variableValue(name), "'", "''") + "'"
+// defineShownVariablesSQL returns the commands that keep the server from rejecting the batch's SHOW
+// statements. RESET defines a custom setting. It returns nil in a failed transaction, where that would fail.
+func (s *session) defineShownVariablesSQL(b *batch) (queries []string) {
+	for _, name := range b.shownVariables {
+		if s.txnStatus != wire.Failed && slices.Contains(showableVariables, name) && !s.hasSetVariable(name) {
+			queries = append(queries, "RESET "+variable.Prefix+name)
+		}
 	}
 	return queries
 }

@@ -2,36 +2,51 @@ package session
 
 import (
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The server runs EXPLAIN (LSNPROXY) and SHOW lsnproxy.token, but the proxy replaces their rows. The
-// token cannot be set before the batch, as other variables are, because the batch may commit first.
+// The server runs EXPLAIN (LSNPROXY) and SHOW of a proxy variable, but the proxy replaces their rows.
 
-func showsToken(class *route.Class) bool { return class.Kind == route.Own && class.Name == "token" }
+// shownVariable returns the proxy variable that a statement of this class shows, or "".
+func shownVariable(class *route.Class) string {
+	if class.Kind != route.Own || !slices.Contains(showableVariables, class.Name) {
+		return ""
+	}
+	return class.Name
+}
+
+// portalPurpose says how the proxy replaces the rows of a portal.
+type portalPurpose struct {
+	purpose  stepPurpose
+	variable string // for purposeShowVariable
+}
 
 // recordPortalPurpose records whether the proxy replaces the rows of a portal. It must be called for
 // every Bind, because names are reused. stmt is nil if the proxy has not stored the statement.
 func (s *session) recordPortalPurpose(portal []byte, stmt *statement, kind route.Kind) {
-	purpose := purposeNone
+	var p portalPurpose
 	if stmt != nil && stmt.isProxyExplain() {
-		purpose = purposeExplain
+		p.purpose = purposeExplain
 	} else if stmt != nil && kind == route.Own {
-		if class := s.classifyStatement(stmt); showsToken(&class) {
-			purpose = purposeShowToken
+		class := s.classifyStatement(stmt)
+		if p.variable = shownVariable(&class); p.variable != "" {
+			p.purpose = purposeShowVariable
 		}
 	}
-	if purpose == purposeNone {
+	if p.purpose == purposeNone {
 		delete(s.portalPurposes, string(portalKey(portal)))
 		return
 	}
 	if s.portalPurposes == nil || len(s.portalPurposes) >= maxPortalPurposes {
-		s.portalPurposes = make(map[string]stepPurpose)
+		s.portalPurposes = make(map[string]portalPurpose)
 	}
-	s.portalPurposes[string(portalKey(portal))] = purpose
+	s.portalPurposes[string(portalKey(portal))] = p
 }
 
 // maxPortalPurposes limits the recorded portals, which include those that SQL has closed. Past it, the older ones are
@@ -41,19 +56,36 @@ const maxPortalPurposes = 1024
 // portalKey returns the part of a portal's name that the server compares (MAX_PORTALNAME_LEN in utils/mmgr/portalmem.c).
 func portalKey(name []byte) []byte { return name[:min(len(name), 63)] }
 
-var errNoCommitLSN = errors.New("could not determine the WAL position of the last write")
+// serverShowsVariable reports whether the server's row has a value that the session has set. The token
+// is never taken from there, because it advances with each write.
+func (s *session) serverShowsVariable(name string, row []byte) bool {
+	return name != "token" && len(firstColumn(row)) > 0 &&
+		(s.hasSetVariable(name) || slices.Contains(strings.Fields(s.cycle.class.Sets), variable.Prefix+name))
+}
 
-// writeTokenRow adds the row of SHOW lsnproxy.token to the output. The LSN of a commit earlier in the
-// batch comes from the leader's next health check, because the connection is still in use. If there
-// is none, the connection counts as lost: the server has gone on, so the SHOW alone cannot fail.
-func (s *session) writeTokenRow() error {
-	if s.recordReportedCommit(); s.tokenState.HasPendingWrite() {
-		s.awaitPendingLSNsDespiteCancel()
-		if s.tokenState.HasPendingWrite() {
-			return &connLostError{cause: errNoCommitLSN}
+// writeVariableRow adds the row of a SHOW to the output.
+func (s *session) writeVariableRow(name string) error {
+	if name == "token" {
+		if err := s.coverCommitsOfBatch(); err != nil {
+			return err
 		}
 	}
-	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue("token")) })
+	s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, s.variableValue(name)) })
+	return nil
+}
+
+var errNoCommitLSN = errors.New("could not determine the WAL position of the last write")
+
+// coverCommitsOfBatch advances the token past the commits earlier in the running batch. Their LSN comes
+// from the leader's next health check, because the connection is still in use. If there is none, the
+// connection counts as lost: the server has gone on, so the SHOW alone cannot fail.
+func (s *session) coverCommitsOfBatch() error {
+	if s.recordReportedCommit(); s.tokenState.HasPendingWrite() {
+		s.awaitPendingLSNsDespiteCancel()
+	}
+	if s.tokenState.HasPendingWrite() {
+		return &connLostError{cause: errNoCommitLSN}
+	}
 	return nil
 }
 

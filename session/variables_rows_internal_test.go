@@ -14,7 +14,7 @@ func TestPortalPurposesAreBounded(t *testing.T) {
 	s, explain := new(session), &statement{parseContext: explainMark}
 	for i := range 10 * maxPortalPurposes {
 		name := []byte(strconv.Itoa(i) + strings.Repeat("x", 1000))
-		if s.recordPortalPurpose(name, explain, route.Read); s.portalPurposes[string(portalKey(name))] != purposeExplain {
+		if s.recordPortalPurpose(name, explain, route.Read); s.portalPurposes[string(portalKey(name))].purpose != purposeExplain {
 			t.Fatalf("portal %d is not recorded", i)
 		}
 	}

@@ -1,6 +1,7 @@
 package session_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -104,5 +105,24 @@ func TestCancelAfterShowTokenKeepsConn(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+	}
+}
+
+// TestShowKeepsPipelineAtomic has a SHOW in a part of a pipeline that the proxy forwards before the Sync.
+func TestShowKeepsPipelineAtomic(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table t (v int)", withOneConnection)
+	r, leader := p.dialRaw(t, nil), dialRaw(t, c.Leader().Addr(), nil)
+	insert, fail := extendedMessages("insert into t values (1)"), extendedMessages("select 1/0")
+	flush, end := []pgproto3.FrontendMessage{&pgproto3.Flush{}}, []pgproto3.FrontendMessage{sync}
+	for _, name := range []string{"node", "token", "wait"} {
+		show := extendedMessages("show lsnproxy." + name)
+		r.expectErrorAndStatus(messageTurn(slices.Concat(insert, show, flush, fail, end)...), "22012", "I")
+		r.expectErrorAndStatus(messageTurn(slices.Concat(show, slices.Repeat(insert, 1500), fail, end)...), "22012", "I")
+		r.mustRun("begin", "select txid_current()")
+		r.expectErrorAndStatus(messageTurn(slices.Concat(fail, show, flush, extendedMessages("rollback"), insert, end)...), "22012", "E")
+		r.mustRun("rollback")
+		leader.expectRow("select count(*) from t", "0")
+		p.dialRaw(t, nil).expectRow("select 'none' || coalesce(current_setting('lsnproxy."+name+"', true), '') from txid_current()", "none")
 	}
 }
