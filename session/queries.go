@@ -322,13 +322,11 @@ func (s *session) logSlowQuery(e *querystats.Entry, took time.Duration, count in
 		"statements", count, "failed", failed, "node", node, "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", e.Database)
 }
 
-// sanitizeForStringLiteral replaces each backslash in the text with "?", and likewise each non-ASCII character
-// unless client_encoding is UTF8. The result is valid in a string literal under any session
-// settings.
-func (s *session) sanitizeForStringLiteral(text string) string {
+// sanitizeForClient replaces each non-ASCII character in the text with "?", unless client_encoding is UTF8.
+func (s *session) sanitizeForClient(text string) string {
 	isUTF8 := s.settings.Of("client_encoding") == "UTF8"
 	return string(bytes.Map(func(r rune) rune {
-		if r == '\\' || r >= utf8.RuneSelf && !isUTF8 {
+		if r >= utf8.RuneSelf && !isUTF8 {
 			return '?'
 		}
 		return r

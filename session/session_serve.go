@@ -43,7 +43,7 @@ func (s *session) serveNextBatch() error {
 			err = s.dispatchBatch(&b)
 		}
 	}
-	if err == nil && (b.setsPolicy || s.txnScope.policy != nil) {
+	if err == nil && (b.setsPolicy || s.txnScope.policy != nil || b.class.Resets != "") {
 		s.saveTxnPolicy(&b)
 	}
 	if e, ok := asNonFatalError(err); ok {

@@ -166,16 +166,28 @@ func (s *session) chooseBatchPolicy(b *batch) error {
 
 // saveTxnPolicy keeps the policy that a batch has set until the transaction ends. The proxy does
 // not track which values a rollback to a savepoint restores, so after a possible rollback it uses
-// the strictest policy that the transaction has had.
+// the strictest policy that the transaction has had. After a possible RESET ALL, the policy is at
+// least as strict as the initial one.
 func (s *session) saveTxnPolicy(b *batch) {
-	switch class := &b.class; {
-	case s.txnStatus != wire.InTx:
-	case b.setsPolicy:
-		strictest := s.policy.Join(cmp.Or(s.txnScope.strictest, s.sessionPolicy))
-		s.txnScope = txnPolicyScope{s.policy, &strictest}
-	case class.Reason == route.ReasonSavepoint, class.Multi, class.Chain:
+	if s.txnStatus != wire.InTx {
+		return
+	}
+	class := &b.class
+	if b.setsPolicy {
+		s.setTxnPolicy(s.policy)
+	}
+	if s.cycle.hasBind && slices.Contains(strings.Fields(class.Resets), route.AllSettings) {
+		both := cmp.Or(s.txnScope.policy, s.sessionPolicy).Join(s.basePolicy)
+		s.setTxnPolicy(&both)
+	}
+	if class.Reason == route.ReasonSavepoint || class.Chain || class.Multi && (class.Ends || !b.setsPolicy) {
 		s.txnScope.policy = s.txnScope.strictest
 	}
+}
+
+func (s *session) setTxnPolicy(p *placement.Policy) {
+	strictest := p.Join(cmp.Or(s.txnScope.strictest, s.sessionPolicy))
+	s.txnScope = txnPolicyScope{p, &strictest}
 }
 
 // applyQueriedVariable applies the value of a proxy variable, as queried from the server, to the
@@ -281,9 +293,9 @@ func (s *session) routeDetails() string {
 	}
 	line("statement", "%v", r.reason)
 	if c := r.cause; c != nil && c.Text != r.reason.String() {
-		line("cause", "%s", s.sanitizeForStringLiteral(c.Text))
+		line("cause", "%s", s.sanitizeForClient(c.Text))
 		if c.Remedy != "" {
-			line("remedy", "%s", s.sanitizeForStringLiteral(c.Remedy))
+			line("remedy", "%s", s.sanitizeForClient(c.Remedy))
 		}
 	}
 	line("level", "%s", r.describeConsistencyLevel())

@@ -3,8 +3,10 @@ package session_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -161,6 +163,37 @@ func TestShowKeepsSetOfItsPipeline(t *testing.T) {
 		if got := r.showVariable("consistency"); got != x.after {
 			t.Errorf("after %q: %q", x.statements, got)
 		}
+	}
+}
+
+// TestUndoneLevelGivesNoStaleRead undoes the level eventual in a transaction on a follower. The control keeps it.
+func TestUndoneLevelGivesNoStaleRead(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table t as select 0 v", nil)
+	const weak = "set local lsnproxy.consistency = eventual"
+	writer := p.dialRaw(t, nil)
+	for name, x := range map[string]struct {
+		requests []turn
+		stale    bool
+	}{
+		"control":     {[]turn{query(weak)}, true},
+		"RESET ALL":   {[]turn{query(weak), query("reset all")}, false},
+		"ROLLBACK TO": {[]turn{pipelineTurn("savepoint a", weak, "rollback to a")}, false},
+	} {
+		r := p.dialRaw(t, nil)
+		before := writer.firstRow("select v from t, txid_current()")
+		r.expectOnFollower("select v from t", before)
+		startTxnOnFollower(t, p, r, query("declare c cursor for select now()"))
+		for _, request := range x.requests {
+			r.exchange(request)
+		}
+		resume := stopReplayFor(t, c.Followers()[0], time.Minute)
+		writer.mustRun("update t set v = v + 1")
+		if got := r.exchange(query("select v from t")); slices.Contains(got, "DataRow "+before) != x.stale {
+			t.Errorf("%s: %q", name, got)
+		}
+		resume()
+		r.mustRun("rollback")
 	}
 }
 
