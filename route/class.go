@@ -297,6 +297,11 @@ func (c *Class) MayEndTransaction() bool {
 	return c.Ends
 }
 
+// LeavesTransactionOpen reports whether the statement begins a transaction block and does not end it.
+func (c *Class) LeavesTransactionOpen() bool {
+	return c.Kind == Begin || c.Kind == BeginReadOnly || c.Begins
+}
+
 // Unknown reports whether the statement calls a function that is not in the catalog, and so may
 // leave any session state.
 func (c *Class) Unknown() bool { return strings.Contains(c.Sets, AnySetting) }
@@ -317,9 +322,4 @@ func mentionsProxy(sql []byte) bool {
 		}
 	}
 	return false
-}
-
-// LeavesTransactionOpen reports whether the statement begins a transaction block and does not end it.
-func (c *Class) LeavesTransactionOpen() bool {
-	return c.Kind == Begin || c.Kind == BeginReadOnly || c.Begins
 }

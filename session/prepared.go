@@ -30,7 +30,7 @@ type step struct {
 	off        int // offset of the message in the client's input buffer, valid until the batch is consumed; see also purposeCheckResultType
 	size       int
 	stmt       *statement // the statement that a Parse, Bind, Describe or Close refers to
-	name       string     // the client's name for the statement
+	name       string     // the client's name for the statement; see also purposeShowVariable
 	targetType byte       // 'S' or 'P' for Describe and Close: statement or portal
 	form       messageForm
 	purpose    stepPurpose

@@ -49,8 +49,8 @@ func (s *session) recordPortalPurpose(portal []byte, stmt *statement, kind route
 	s.portalPurposes[string(portalKey(portal))] = p
 }
 
-// maxPortalPurposes limits the recorded portals, which include those that SQL has closed. Past it, the older ones are
-// forgotten, and return the server's rows.
+// maxPortalPurposes limits the recorded portals, which include those that SQL has closed. Past it, the
+// older ones are forgotten, and return the server's rows.
 const maxPortalPurposes = 1024
 
 // portalKey returns the part of a portal's name that the server compares (MAX_PORTALNAME_LEN in utils/mmgr/portalmem.c).
