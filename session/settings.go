@@ -289,7 +289,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 			isSet = false
 		}
 		switch own, ok := variable.CutPrefix(name); {
-		case ok && (own == "token" || !s.applyQueriedVariable(own, value)): // the value must be reset before the connection's next use
+		case ok && !s.applyQueriedVariable(own, value): // the value must be reset before the connection's next use
 			delete(values, name)
 			set[name], needsResync = "", true
 			continue

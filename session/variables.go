@@ -191,14 +191,17 @@ func (s *session) setTxnPolicy(p *placement.Policy) {
 }
 
 // applyQueriedVariable applies the value of a proxy variable, as queried from the server, to the
-// session's policy. If a function set the value, the proxy has not validated it yet. For an invalid
-// value, the client gets a warning and the result is false.
+// session's policy or token. If a function set the value, the proxy has not validated it yet, and the
+// client gets a warning if it is invalid. The result says whether the session keeps it as a setting.
 func (s *session) applyQueriedVariable(name, value string) bool {
+	if name == "token" {
+		if !s.hasToken(value) { // a SET has been imported before it ran
+			s.warnOfError(s.importToken(value))
+		}
+		return false
+	}
 	p, err := variable.Apply(*s.sessionPolicy, *s.basePolicy, name, value)
-	if e, ok := asNonFatalError(err); ok {
-		notice := *e
-		notice.Severity = "WARNING"
-		s.clientOut.appendMessage(s.serverConn, notice.AppendNotice)
+	if s.warnOfError(err) {
 		return false
 	}
 	s.sessionPolicy = &p
@@ -206,6 +209,24 @@ func (s *session) applyQueriedVariable(name, value string) bool {
 		s.sessionPolicy = s.basePolicy
 	}
 	return true
+}
+
+// warnOfError sends a non-fatal error to the client as a warning, and reports whether err is one.
+func (s *session) warnOfError(err error) bool {
+	e, ok := asNonFatalError(err)
+	if ok {
+		notice := *e
+		notice.Severity = "WARNING"
+		s.clientOut.appendMessage(s.serverConn, notice.AppendNotice)
+	}
+	return ok
+}
+
+// hasToken reports whether the session's token covers the given one.
+func (s *session) hasToken(text string) bool {
+	t, err := lsn.ParseToken(strings.TrimSpace(text))
+	v := s.srv.board.View()
+	return err == nil && t.System == v.System && v.History.Covers(s.tokenState.Token(), t.Position)
 }
 
 // importToken validates a token from the client, and makes the session's later reads see the writes

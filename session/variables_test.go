@@ -271,6 +271,23 @@ func TestWarnedOfOwnVariable(t *testing.T) {
 	}
 }
 
+// TestTokenFromSetConfig passes a token in a transaction on a follower that lacks the write. The control passes none.
+func TestTokenFromSetConfig(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table t as select 0 v", nil)
+	level := map[string]string{"options": "-c lsnproxy.consistency=session"}
+	writer, control, r := p.dialRaw(t, nil), p.dialRaw(t, level), p.dialRaw(t, level)
+	startTxnOnFollower(t, p, r, query("declare c cursor for select now()"))
+	defer stopReplayFor(t, c.Followers()[0], time.Minute)()
+	writer.mustRun("update t set v = 1")
+	r.mustRun("select set_config('lsnproxy.token', '"+writer.showVariable("token")+"', false)", "commit")
+	r.expectRow("select v from t", "1")
+	control.expectOnFollower("select v from t", "0")
+	if got := strings.Join(r.exchange(query("select set_config('lsnproxy.token', 'junk', false)")), "; "); !strings.Contains(got, `invalid value for parameter "lsnproxy.token"`) {
+		t.Errorf("an invalid token: %s", got)
+	}
+}
+
 // TestTokenImport checks that a token makes another session see the write, on the same proxy and on
 // another, and that invalid tokens are rejected.
 func TestTokenImport(t *testing.T) {
