@@ -87,7 +87,7 @@ func (s *session) makeTxnOptimisticAgain() {
 	s.setPinReasons(route.PinNone)
 	s.recheckPins, s.unexecutedBinds = false, nil
 	s.serverConn.ScopedPins, s.serverConn.PinSchemas = 0, ""
-	if s.cycle.mustDiscardConn || s.serverConn.Statements.Own != nil { // no other session can use statements under the client's names
+	if s.cycle.mustDiscardConn {
 		s.discardConn()
 	}
 	s.rollBackAndReleaseConn()
