@@ -239,11 +239,11 @@ func (s *session) warnOfError(err error) bool {
 	return ok
 }
 
-// hasToken reports whether the session's token covers the given one.
+// hasToken reports whether the session's token covers the given one, or what a failover has left of it.
 func (s *session) hasToken(text string) bool {
 	t, err := lsn.ParseToken(strings.TrimSpace(text))
 	v := s.srv.board.View()
-	return err == nil && t.System == v.System && v.History.Covers(s.tokenState.Token(), t.Position)
+	return err == nil && t.System == v.System && v.History.Covers(s.tokenState.Token(), v.Kept(t.Position))
 }
 
 // importToken validates a token from the client, and makes the session's later reads see the writes
