@@ -202,6 +202,19 @@ func (g *group) awaitCoordinator(among ...string) *Node {
 	return found
 }
 
+// submit runs a request on the coordinator among the named proxies, again if that proxy's term ends first. A disk
+// write that lasts as long as the tests' election timeout is enough for that. The request must be repeatable.
+func (g *group) submit(request func(context.Context, *Node) error, among ...string) {
+	g.t.Helper()
+	g.waitFor("a coordinator completes the request", func() bool {
+		err := request(timeoutContext(g.t, time.Minute), g.awaitCoordinator(among...))
+		if err != nil && !errors.Is(err, ErrNotCoordinator) && !errors.Is(err, ErrUnknown) {
+			g.t.Fatal(err)
+		}
+		return err == nil
+	})
+}
+
 // decide commits a decree with the given leader and the next epoch, through the coordinator among
 // the named proxies.
 func (g *group) decide(leader string, among ...string) Decree {
@@ -210,6 +223,9 @@ func (g *group) decide(leader string, among ...string) Decree {
 	g.waitFor("decided that "+leader+" leads", func() bool {
 		n := g.awaitCoordinator(among...)
 		from := n.State().Decree
+		if to.Epoch != 0 && from.Equal(to) { // an attempt with an unknown outcome has succeeded
+			return true
+		}
 		to = Decree{Epoch: from.Epoch + 1, SystemID: 9, Leader: leader, Timeline: uint32(from.Epoch + 1)}
 		return n.Decide(timeoutContext(g.t, time.Second), from, to) == nil
 	})
@@ -279,13 +295,7 @@ func TestFence(t *testing.T) {
 	if n.IsFenced(fence.Epoch) && g.nodes[lost].MayFinish(first.Epoch, time.Now()) {
 		t.Error("fenced while a proxy may write")
 	}
-	g.waitFor("writes have stopped", func() bool {
-		err := g.awaitCoordinator(others...).Fenced(timeoutContext(t, 10*time.Second), fence.Epoch)
-		if err != nil && !errors.Is(err, ErrNotCoordinator) {
-			t.Fatal(err)
-		}
-		return err == nil
-	})
+	g.submit(func(ctx context.Context, n *Node) error { return n.Fenced(ctx, fence.Epoch) }, others...)
 	if g.nodes[lost].MayFinish(first.Epoch, time.Now()) {
 		t.Error("fenced while a proxy may write")
 	}

@@ -2,6 +2,7 @@ package election
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -106,10 +107,9 @@ func TestRestartOfAll(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
-	n := g.awaitCoordinator(three...)
-	if err := n.Record(timeoutContext(t, 5*time.Second), Failover{Epoch: 1, Old: "pg0:5432", New: "pg1:5432", Trigger: "test"}); err != nil {
-		t.Fatal(err)
-	}
+	g.submit(func(ctx context.Context, n *Node) error {
+		return n.Record(ctx, Failover{Epoch: 1, Old: "pg0:5432", New: "pg1:5432", Trigger: "test"})
+	}, three...)
 	for _, id := range three {
 		g.kill(id)
 	}
@@ -174,9 +174,7 @@ func TestVoteAlone(t *testing.T) {
 		t.Fatalf("with a coordinator: %v", err)
 	}
 	until := time.Now().Add(time.Hour).Round(0)
-	if err := g.awaitCoordinator(three...).Maintain(timeoutContext(t, 5*time.Second), Maintenance{until}); err != nil {
-		t.Fatal(err)
-	}
+	g.submit(func(ctx context.Context, n *Node) error { return n.Maintain(ctx, Maintenance{until}) }, three...)
 	for _, id := range three {
 		g.waitFor(id+" knows of the maintenance", func() bool { return g.nodes[id].State().Maintenance.Until.Equal(until) })
 	}
@@ -204,10 +202,12 @@ func TestVoteAlone(t *testing.T) {
 	if second.Epoch != first.Epoch+1 {
 		t.Errorf("epoch %d follows %d", second.Epoch, first.Epoch)
 	}
+	members := []string{"c"} // any of them can become the coordinator
 	for _, id := range []string{"a", "b"} {
+		members = append(members, id)
 		g.waitFor(id+" is taken in", func() bool { return mayWrite(g.nodes[id], second.Epoch) })
 		g.waitFor(id+" has a vote", func() bool {
-			_ = g.awaitCoordinator("c", id).AddVoter(timeoutContext(t, 5*time.Second), id) // the first attempts may fail with ErrUnknown
+			_ = g.awaitCoordinator(members...).AddVoter(timeoutContext(t, 5*time.Second), id) // the first attempts may fail with ErrUnknown
 			return g.nodes[id].State().Self.Votes
 		})
 	}
