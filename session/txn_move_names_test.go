@@ -27,3 +27,31 @@ func TestMovedTxnLeavesNoClientNames(t *testing.T) {
 		})
 	}
 }
+
+// TestMoveRepeatsNoStatementThatUsesNames ends a transaction that must keep its follower's snapshot with a string that
+// could take it to the leader. There, its commands for prepared statements would fail, or drop other clients' statements.
+func TestMoveRepeatsNoStatementThatUsesNames(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table t (v int)", withOneConnection)
+	other := p.dialRaw(t, nil)
+	other.sendBatch(parse("s", "select 'other' from txid_current()"))
+	for _, sql := range []string{"deallocate m", "execute m", "deallocate all"} {
+		for _, end := range []string{"commit; select 'ended'", "rollback; select 'ended'"} {
+			r := p.dialRaw(t, nil)
+			other.sendBatch(bind("", "s"), execute("", 0))
+			r.sendBatch(parse("m", "select 2"))
+			eventually(t, "a transaction on the follower", func() bool {
+				r.mustRun("rollback", beginRepeatable, "table t")
+				return p.holdsFollowerConn(t)
+			})
+			r.exchange(pipelineTurn(sql))
+			if got := strings.Join(r.exchange(query(end)), "; "); !strings.Contains(got, "DataRow ended") {
+				t.Fatalf("%s after %s: %s", end, sql, got)
+			}
+			_ = r.conn.Close()
+			if got := strings.Join(other.sendBatch(bind("", "s"), execute("", 0)), "; "); !strings.Contains(got, "DataRow other") {
+				t.Fatalf("another client after %s: %s", sql, got)
+			}
+		}
+	}
+}

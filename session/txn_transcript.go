@@ -182,12 +182,14 @@ func (s *session) batchTextToRecord(class *route.Class) string {
 }
 
 // statementTextToRecord returns the SQL to run in place of a statement when its transaction is recreated
-// on another server: readPlaceholder for a read, "" if there is nothing to repeat, and otherwise
-// the statement itself.
+// on another server: readPlaceholder for a read, "" if there is nothing to repeat, unrecordableText if
+// it must not be repeated, and otherwise the statement itself.
 func statementTextToRecord(class *route.Class, text string) string {
 	switch {
 	case class.Kind == route.Empty || class.Kind == route.Own || class.Kind == route.Commit || class.Kind == route.Rollback || len(text) == 0:
 		return ""
+	case class.Prepared != route.PreparedNone: // another connection has other prepared statements
+		return unrecordableText
 	case class.Kind == route.Read && class.Bare: // SHOW takes no snapshot (PlannedStmtRequiresSnapshot in tcop/pquery.c)
 		return ""
 	case class.Kind == route.Read, class.Reason == route.ReasonCursor:
