@@ -78,9 +78,10 @@ func (s *session) recordReportedCommit() {
 	s.cycle.commit = commitRecorded
 	s.recordWrite(s.serverConn.Node)
 	s.recordDDL(&s.cycle.class)
-	ranDDL, ranDDLOrDrop := s.ranDDL, s.ranDDLOrDrop
-	if s.invalidateCatalogAfterDDL(); !s.cycle.sawCommit { // the tags ROLLBACK and PREPARE do not prove that the block has ended
-		s.ranDDL, s.ranDDLOrDrop = ranDDL, ranDDLOrDrop
+	if s.cycle.sawCommit {
+		s.invalidateCatalogAfterDDL()
+	} else { // the tags ROLLBACK and PREPARE do not prove that the block has ended
+		s.invalidateCatalogIfRanDDL()
 	}
 }
 
@@ -117,8 +118,12 @@ func (s *session) recordDDL(class *route.Class) {
 
 // invalidateCatalogAfterDDL invalidates the catalog if the transaction that has just ended may have run DDL.
 func (s *session) invalidateCatalogAfterDDL() {
+	s.invalidateCatalogIfRanDDL()
+	s.ranDDL, s.ranDDLOrDrop = false, false
+}
+
+func (s *session) invalidateCatalogIfRanDDL() {
 	if s.ranDDL {
 		s.ddlCatalogLoad = s.db.Invalidate()
 	}
-	s.ranDDL, s.ranDDLOrDrop = false, false
 }
