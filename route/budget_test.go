@@ -36,6 +36,23 @@ func TestUnionOfRandomLists(t *testing.T) {
 	}
 }
 
+func TestHasSetting(t *testing.T) {
+	names := []string{"?", "a", "a.b", "all", "lsnproxy.wait", "lsnproxy.waits", "z"}
+	for subset := range 1 << len(names) {
+		list := ""
+		for i, name := range names {
+			if subset>>i&1 == 1 {
+				list = Union(list, name)
+			}
+		}
+		for i, name := range names {
+			if got := HasSetting(list, name); got != (subset>>i&1 == 1) {
+				t.Fatalf("%q in %q: %v", name, list, got)
+			}
+		}
+	}
+}
+
 // TestLargeTexts checks that the memory which a large text allocates, and with it the time for
 // copying, is bounded, and that the text's session state is still kept.
 func TestLargeTexts(t *testing.T) {

@@ -138,6 +138,23 @@ func mergeCost(a, b string) int {
 	return 4 * (len(a) + len(b))
 }
 
+// HasSetting reports whether a list in the form of Class.Sets has the name. It searches by
+// halves, because it can run for each statement, and a client can make the list long.
+func HasSetting(list, name string) bool {
+	for list != "" {
+		start := strings.LastIndexByte(list[:len(list)/2], ' ') + 1
+		switch middle, rest, _ := strings.Cut(list[start:], " "); {
+		case middle == name:
+			return true
+		case middle < name:
+			list = rest
+		default:
+			list = list[:max(start-1, 0)]
+		}
+	}
+	return false
+}
+
 // Without returns a list of settings with name removed.
 func Without(list, name string) string {
 	if !slices.Contains(strings.Fields(list), name) {

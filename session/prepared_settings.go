@@ -62,7 +62,7 @@ func (s *clientSettings) currentParseSettings() *backend.Settings {
 }
 
 func namesSetting(class *route.Class, name string) bool {
-	return class.Name == name || strings.Contains(class.Sets, name) && slices.Contains(strings.Fields(class.Sets), name)
+	return class.Name == name || route.HasSetting(class.Sets, name)
 }
 
 // maySetConstantSetting reports whether statements of this class may change one of route.ConstantSettings,

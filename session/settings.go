@@ -277,7 +277,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	}
 	needsResync := false
 	queried := make(map[string]bool)
-	resets := slices.Contains(strings.Fields(s.dirtySettings), route.AllSettings)
+	resets := route.HasSetting(s.dirtySettings, route.AllSettings)
 	for field := range strings.FieldsSeq(string(s.cycle.settingsRow)) {
 		name, value, isSet := setting.ParseValueField(field)
 		queried[name] = true

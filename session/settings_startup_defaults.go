@@ -174,7 +174,7 @@ func selectResetSettings(form resetForm, class *route.Class, names []string) []s
 
 // resetsByName reports whether statements of this class, or their code, have a reset of the named setting or RESET ALL.
 func resetsByName(class *route.Class, name string) bool {
-	return slices.ContainsFunc(strings.Fields(class.Resets), func(reset string) bool { return reset == name || reset == route.AllSettings })
+	return route.HasSetting(class.Resets, name) || route.HasSetting(class.Resets, route.AllSettings)
 }
 
 // outlastsTxn reports whether statements of this class may have reset the named setting beyond the transaction.

@@ -27,24 +27,7 @@ var showableVariables = append([]string{"token", "node", "pinned", "route"}, var
 // hasSetVariable reports whether an earlier request may have given the proxy variable a value on the server.
 func (s *clientSettings) hasSetVariable(name string) bool {
 	_, carried := s.settings.Values[variable.Prefix+name]
-	return carried || listsSetting(s.dirtySettings, variable.Prefix+name)
-}
-
-// listsSetting reports whether a list in the form of route.Class.Sets has the name. It searches by
-// halves, because it runs for each SHOW, and a client can make the list long.
-func listsSetting(list, name string) bool {
-	for list != "" {
-		start := strings.LastIndexByte(list[:len(list)/2], ' ') + 1
-		switch middle, rest, _ := strings.Cut(list[start:], " "); {
-		case middle == name:
-			return true
-		case middle < name:
-			list = rest
-		default:
-			list = list[:max(start-1, 0)]
-		}
-	}
-	return false
+	return carried || route.HasSetting(s.dirtySettings, variable.Prefix+name)
 }
 
 // defineShownVariablesSQL returns the commands that keep the server from rejecting the batch's SHOW
@@ -193,7 +176,7 @@ func (s *session) saveTxnPolicy(b *batch) {
 	if b.setsPolicy {
 		s.setTxnPolicy(s.policy)
 	}
-	if s.cycle.hasBind && slices.Contains(strings.Fields(class.Resets), route.AllSettings) {
+	if s.cycle.hasBind && route.HasSetting(class.Resets, route.AllSettings) {
 		both := cmp.Or(s.txnScope.policy, s.sessionPolicy).Join(s.basePolicy)
 		s.setTxnPolicy(&both)
 	}

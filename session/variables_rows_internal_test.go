@@ -26,21 +26,3 @@ func TestPortalPurposesAreBounded(t *testing.T) {
 		t.Errorf("the names have %d bytes", size)
 	}
 }
-
-func TestListsSetting(t *testing.T) {
-	t.Parallel()
-	names := []string{"?", "a", "a.b", "all", "lsnproxy.wait", "lsnproxy.waits", "z"}
-	for subset := range 1 << len(names) {
-		list := ""
-		for i, name := range names {
-			if subset>>i&1 == 1 {
-				list = route.Union(list, name)
-			}
-		}
-		for i, name := range names {
-			if got := listsSetting(list, name); got != (subset>>i&1 == 1) {
-				t.Fatalf("%q in %q: %v", name, list, got)
-			}
-		}
-	}
-}
