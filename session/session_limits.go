@@ -1,6 +1,8 @@
 package session
 
 import (
+	"strings"
+
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -93,8 +95,10 @@ func (s *session) updateExcessBytes(incoming int) {
 // That pins the session, so the statement must run on the leader.
 func (s *session) wouldExceedSettingsLimit(class *route.Class) bool {
 	added := len(class.Sets)
-	if made := class.Made(); made != "" && !s.hasCustomSetting(made) {
-		added += len(made)
+	for name := range strings.FieldsSeq(class.Made()) {
+		if !s.hasCustomSetting(name) {
+			added += len(name) + 1
+		}
 	}
 	return added > 0 && (len(s.dirtySettings)+added+2 > maxDirtySettingsLen || class.Reset == route.ResetNone && areSettingsTooLarge(s.settings))
 }

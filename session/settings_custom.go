@@ -78,7 +78,7 @@ func (s *clientSettings) hasCustomSetting(name string) bool {
 	if _, ok := s.settings.Values[name]; ok {
 		return true
 	}
-	return strings.Contains(" "+s.dirtySettings+" ", " "+name+" ")
+	return route.HasSetting(s.dirtySettings, name)
 }
 
 // connHasOtherSessionsCustomSetting reports whether c has a custom setting that the session has not defined
