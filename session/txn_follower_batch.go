@@ -32,7 +32,7 @@ func (s *session) describeFollowerBatch(b *batch, entryText string) followerBatc
 	hasQuery := slices.ContainsFunc(s.cycle.steps, func(st step) bool { return st.typ == wire.Query }) // portals are always recorded
 	return followerBatch{
 		entryText:        entryText,
-		unrecorded:       changesTxn && hasQuery && entryText == "",
+		unrecorded:       changesTxn && hasQuery && entryText == "" && !onlyDeallocates(class),
 		changesModes:     s.txnStatus != wire.Idle && s.cycle.hasBind && !s.recordedTxn.tookSnapshot() && s.batchExecutes(b, mayChangeTxnModes),
 		computesSettings: class.Sets != "" && s.batchExecutes(b, func(c *route.Class) bool { return c.Reason != route.ReasonSetting && mayTakeSnapshot(c) }),
 		takesSnapshot:    !s.recordedTxn.tookSnapshot() && mayTakeSnapshot(class) && route.AnalyzesAtParse([]byte(s.batchText())),
@@ -72,6 +72,8 @@ func (s *session) recordFollowerBatch(done followerBatch) {
 		tr.recordBatch(s, done.entryText)
 		tr.incomplete, tr.hasSnapshot = tr.incomplete || done.unrecorded, tr.hasSnapshot || done.takesSnapshot
 	}
+	// Only this connection can run an EXECUTE again, and knows which of the client's names remain (prepared_sql_names.go).
+	tr.incomplete = tr.incomplete || c.hasExecute && s.serverConn.Statements.Own != nil
 	tr.portalsMayRead, tr.computesSettings = tr.portalsMayRead || done.leavesReader, tr.computesSettings || done.computesSettings
 }
 

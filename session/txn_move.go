@@ -71,8 +71,13 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 		return "", err
 	}
 	tr := &s.recordedTxn
-	tr.hasHiddenState = tr.hasHiddenState || s.batchExecutes(b, func(c *route.Class) bool { return !canStayOnFollower(c) && c.Reason != route.ReasonSetting })
+	tr.hasHiddenState = tr.hasHiddenState || s.batchExecutes(b, mayLeaveHiddenState)
 	return "", nil
+}
+
+// mayLeaveHiddenState reports whether running a statement on a follower sets recordedTxn.hasHiddenState.
+func mayLeaveHiddenState(class *route.Class) bool {
+	return !canStayOnFollower(class) && class.Reason != route.ReasonSetting && !onlyDeallocates(class)
 }
 
 // refuseOnFollower returns the error, if any, for a statement in a transaction that cannot leave its follower.

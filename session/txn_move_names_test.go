@@ -1,8 +1,11 @@
 package session_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
 )
 
 // TestMovedTxnLeavesNoClientNames moves a transaction whose follower connection has statements under its client's names.
@@ -28,6 +31,30 @@ func TestMovedTxnLeavesNoClientNames(t *testing.T) {
 	}
 }
 
+// TestTxnMovesAfterDeallocate runs DEALLOCATE beside a cursor, as psycopg does by itself, and then needs the leader.
+func TestTxnMovesAfterDeallocate(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "create table t (v int)", withOneConnection)
+	other := p.dialRaw(t, nil)
+	other.sendBatch(parse("s", "select 'other' from txid_current()"))
+	for _, request := range []turn{query("deallocate m"), query("deallocate all"), pipelineTurn("deallocate m"), pipelineTurn("deallocate all"),
+		messageTurn(parse("", "deallocate all"), bind("p", ""), execute("p", 0), &pgproto3.Close{ObjectType: 'P', Name: "p"}, sync)} {
+		for _, last := range []string{"select pg_advisory_xact_lock(1)", "commit; insert into t values (1)"} {
+			r := p.dialRaw(t, nil)
+			other.sendBatch(bind("", "s"), execute("", 0))
+			r.sendBatch(parse("m", "select 2"))
+			startTxnOnFollower(t, p, r, query("declare c cursor for select now()"))
+			r.exchange(request)
+			r.mustRun("close c", last, "rollback")
+			r.expectErrorAndStatus(messageTurn(bind("", "m"), execute("", 0), sync), "26000", "I")
+			_ = r.conn.Close()
+			if got := strings.Join(other.sendBatch(bind("", "s"), execute("", 0)), "; "); !strings.Contains(got, "DataRow other") {
+				t.Fatalf("another client after %q: %s", request.bytes(), got)
+			}
+		}
+	}
+}
+
 // TestMoveRepeatsNoStatementThatUsesNames ends a transaction that must keep its follower's snapshot with a string that
 // could take it to the leader. There, its commands for prepared statements would fail, or drop other clients' statements.
 func TestMoveRepeatsNoStatementThatUsesNames(t *testing.T) {
@@ -35,7 +62,14 @@ func TestMoveRepeatsNoStatementThatUsesNames(t *testing.T) {
 	_, p := startWithSchema(t, 1, "create table t (v int)", withOneConnection)
 	other := p.dialRaw(t, nil)
 	other.sendBatch(parse("s", "select 'other' from txid_current()"))
-	for _, sql := range []string{"deallocate m", "execute m", "deallocate all"} {
+	for _, x := range []struct {
+		sql  []string
+		kept bool
+	}{
+		{[]string{"deallocate m"}, false}, {[]string{"deallocate all"}, false}, {[]string{"deallocate m", "select 1"}, false},
+		{[]string{"select 1", "deallocate all"}, false}, {[]string{"execute m"}, true},
+	} {
+		sql := x.sql
 		for _, end := range []string{"commit; select 'ended'", "rollback; select 'ended'"} {
 			r := p.dialRaw(t, nil)
 			other.sendBatch(bind("", "s"), execute("", 0))
@@ -44,9 +78,12 @@ func TestMoveRepeatsNoStatementThatUsesNames(t *testing.T) {
 				r.mustRun("rollback", beginRepeatable, "table t")
 				return p.holdsFollowerConn(t)
 			})
-			r.exchange(pipelineTurn(sql))
+			r.exchange(pipelineTurn(sql...))
 			if got := strings.Join(r.exchange(query(end)), "; "); !strings.Contains(got, "DataRow ended") {
 				t.Fatalf("%s after %s: %s", end, sql, got)
+			}
+			if got := r.sendBatch(bind("", "m"), execute("", 0)); slices.Contains(got, "DataRow 2") != x.kept {
+				t.Errorf("the statement after %s and %s: %s", sql, end, got)
 			}
 			_ = r.conn.Close()
 			if got := strings.Join(other.sendBatch(bind("", "s"), execute("", 0)), "; "); !strings.Contains(got, "DataRow other") {

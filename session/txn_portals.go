@@ -72,8 +72,8 @@ func (s *session) newPortal(stmt *statement, bind []byte) *portal {
 		p.entry.text = unique.Make(p.entry.text).Value() // a batch can bind the statement thousands of times
 	}
 	// A portal outlives its statement, and must not keep a long one in memory. A cursor command cannot
-	// be repeated: the cursor may be closed, or would be reopened.
-	if p.tooLong = len(stmt.body)+len(rest) > maxHeldBytes; !p.tooLong && class.Reason != route.ReasonCursor {
+	// be repeated: the cursor may be closed, or would be reopened. DEALLOCATE would drop other clients' statements.
+	if p.tooLong = len(stmt.body)+len(rest) > maxHeldBytes; !p.tooLong && class.Reason != route.ReasonCursor && !onlyDeallocates(&class) {
 		p.bound = &boundStatement{stmt, slices.Clone(rest)}
 	}
 	if class.SetsOnly && !isRecordable(p.entry.text) && route.SetsOnlyGivenValues(stmt.text()) {

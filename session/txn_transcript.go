@@ -182,20 +182,25 @@ func (s *session) batchTextToRecord(class *route.Class) string {
 }
 
 // statementTextToRecord returns the SQL to run in place of a statement when its transaction is recreated
-// on another server: readPlaceholder for a read, "" if there is nothing to repeat, unrecordableText if
-// it must not be repeated, and otherwise the statement itself.
+// on another server: readPlaceholder for a read, "" if there is nothing to repeat, and otherwise
+// the statement itself.
 func statementTextToRecord(class *route.Class, text string) string {
 	switch {
-	case class.Kind == route.Empty || class.Kind == route.Own || class.Kind == route.Commit || class.Kind == route.Rollback || len(text) == 0:
+	case class.Kind == route.Empty || class.Kind == route.Own || class.Kind == route.Commit || class.Kind == route.Rollback || len(text) == 0,
+		onlyDeallocates(class):
 		return ""
-	case class.Prepared != route.PreparedNone: // another connection has other prepared statements
-		return unrecordableText
 	case class.Kind == route.Read && class.Bare: // SHOW takes no snapshot (PlannedStmtRequiresSnapshot in tcop/pquery.c)
 		return ""
 	case class.Kind == route.Read, class.Reason == route.ReasonCursor:
 		return readPlaceholder
 	}
 	return text
+}
+
+// onlyDeallocates reports whether a statement only drops prepared statements. A rollback does not undo that, so
+// a move must not repeat it.
+func onlyDeallocates(class *route.Class) bool {
+	return class.Prepared == route.PreparedEnds || class.Prepared == route.PreparedDeallocate
 }
 
 // parseTakesSnapshot reports whether parsing a statement of this class may take a snapshot that the
