@@ -49,8 +49,8 @@ type Conn struct {
 	Set        map[string]string // settings changed since the connection opened; the map is replaced, never modified
 	Made       map[string]bool   // custom settings created by any session; PostgreSQL cannot remove them
 	Cancels    int               // cancel requests in flight for this connection's server process
-	// the connection must not be reused, because it ran a statement whose effects the proxy does
-	// not know, or may have logged in under an outdated role
+	// the connection must not be reused, because its state is in doubt or cannot be reset, or it
+	// may have logged in under an outdated role
 	Unfit  bool
 	Hunted bool // a cancel request was not confirmed and may still arrive
 

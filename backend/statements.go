@@ -24,6 +24,9 @@ type Statements struct {
 	Own map[string]struct{}
 	// Unchecked holds the names in Own whose result type must be checked before they are used.
 	Unchecked map[string]struct{}
+	// Placeholder is the name of an empty statement that was prepared for a client's DEALLOCATE, and
+	// may still exist. It is "" if there is none.
+	Placeholder string
 
 	byID  map[uint64]*list.Element
 	order list.List // of *preparedStatement, most recently used first
@@ -120,7 +123,7 @@ func (s *Statements) Oldest(limit int) (id uint64, ok bool) {
 // only another Parse or a Query replaces the unnamed statement (DropAllPreparedStatements in
 // commands/prepare.c).
 func (s *Statements) Clear() {
-	s.byID, s.Own, s.Unchecked = nil, nil, nil
+	s.byID, s.Own, s.Unchecked, s.Placeholder = nil, nil, nil, ""
 	s.order.Init()
 }
 

@@ -208,9 +208,11 @@ func (s *session) recordDeallocateOrDiscard(class *route.Class) {
 	case !s.cycle.hasExecute, class.Reset < route.ResetDeallocate:
 	case class.Multi: // nothing to do: the statements are prepared under the client's own names, so the server tracks them
 	case failed: // the command had no effect
-		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || class.Prepared == route.PreparedDeallocate
 	case class.Reset == route.ResetDeallocate:
 		s.forgetStatement(class.Name)
+		if stmts := &s.serverConn.Statements; stmts.Placeholder == class.Name {
+			stmts.Placeholder = ""
+		}
 	default:
 		s.serverConn.Statements.Clear()
 		s.forgetNamedStatements()
@@ -218,7 +220,7 @@ func (s *session) recordDeallocateOrDiscard(class *route.Class) {
 	if class.Reset == route.ResetDiscardAll && s.cycle.hasExecute && !s.cycle.failed {
 		// DISCARD ALL does not unload libraries, close connections that the backend itself has
 		// opened, or change the random seed. Other sessions must not get a connection that has them.
-		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || s.pins&(lastingPins|route.PinSetting) != route.PinNone
+		s.serverConn.Unfit = s.serverConn.Unfit || s.pins&(lastingPins|route.PinSetting) != route.PinNone
 		// In a multi-statement batch, statements that await a catalog reload may follow the DISCARD
 		// ALL, so they are kept.
 		if !class.Multi {

@@ -128,10 +128,20 @@ func (s *session) mergeClassOfExecuteTarget(c *route.Class, st *statement) {
 // Parsing an empty statement cannot fail.
 func (s *session) prepareEmptyStatement(name string) error {
 	s.ensureServerWriteBuffer()
+	s.queueCloseOfPlaceholder()
+	s.serverConn.Statements.Placeholder = name
 	s.serverOut = wire.AppendParse(s.serverOut, name, []byte{0, 0, 0})
 	s.cycle.trackInternalMessage(step{typ: wire.Parse})
 	s.queueSync()
 	return s.awaitInternalResponses()
+}
+
+// queueCloseOfPlaceholder closes the empty statement that a failed DEALLOCATE has left, if any.
+func (s *session) queueCloseOfPlaceholder() {
+	if name := s.serverConn.Statements.Placeholder; name != "" {
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, name)
+		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S'})
+	}
 }
 
 // useClientStatementNames replaces the shared statements on the held connection with all of the
@@ -185,6 +195,9 @@ func (s *session) queueStatementsUnderClientNames(sync func()) {
 		closing.nameChange = namesExposed
 	}
 	s.cycle.trackInternalMessage(closing)
+	if closing.nameChange == namesExposed {
+		s.queueCloseOfPlaceholder()
+	}
 	for _, id := range s.serverConn.Statements.Expose() {
 		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, statementName(id))
 		s.cycle.trackInternalMessage(step{typ: wire.Close, targetType: 'S', stmt: &statement{id: id}})

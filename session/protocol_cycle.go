@@ -88,7 +88,6 @@ type cycleOutcome struct {
 	stmtCompleted       bool        // a client statement ran to completion
 	failed              bool        // an error was forwarded to the client
 	paramReported       bool        // the server sent a ParameterStatus for the client
-	mustDiscardConn     bool        // the connection's state is in doubt, so it must be closed
 	readyStatus         byte        // transaction status in the ReadyForQuery for the client's batch; 0 until it arrives
 	readyForwarded      bool        // the ReadyForQuery for the client's batch has already been forwarded to the client
 	internalStatus      byte        // transaction status after the last internal query

@@ -368,7 +368,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		return &connLostError{cause: errors.New("unexpected ErrorResponse")}
 	}
 	if st.purpose == purposeSetApplicationName { // SET application_name failed, for example because it was cancelled
-		c.mustDiscardConn = true
+		s.serverConn.Unfit = true
 		return nil
 	}
 	if st.syncsSettings() {
@@ -447,7 +447,7 @@ func (s *session) handleErrorResponse(msg []byte, offset int) error {
 		s.db.statements.unregister(stmt)
 	}
 	if stmt != nil && !stmt.unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
-		c.mustDiscardConn = true // a shared statement was deallocated on this connection
+		s.serverConn.Unfit = true // a shared statement was deallocated on this connection
 	}
 	if stmt != nil && !stmt.unnamed && c.serverBytesLeft == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(stmt.name)) {
 		msg = wire.ReplaceField(msg, 'M', func(m string) string { return strings.ReplaceAll(m, stmt.name, st.name) })

@@ -292,9 +292,9 @@ func (s *session) setServerConn(c *backend.Conn, g *pool.Group, leader bool) {
 }
 
 // releaseConn returns the session's server connection to the pool. It discards the connection
-// instead if the connection has unread input or an unconfirmed cancel request, if commands to
+// instead if the connection is unfit, has unread input or an unconfirmed cancel request, if commands to
 // apply the session's settings were never sent, or if it has statements under the client's names,
-// which another client could use for its own.
+// which would conflict with another client's.
 func (s *session) releaseConn() {
 	c, g := s.serverConn, s.group
 	s.serverConn, s.group = nil, nil   // new cancel requests no longer reach the connection
@@ -302,7 +302,7 @@ func (s *session) releaseConn() {
 	s.recordUnqueriedCustomSettings(c)
 	// if the commands that apply the session's settings were never sent, c.Settings does not match
 	// the server
-	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || s.pendingSettings != nil || c.Statements.Own != nil
+	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || c.Unfit || s.pendingSettings != nil || c.Statements.Own != nil || c.Statements.Placeholder != ""
 	s.pendingSettings = nil
 	s.clientOut.detach(c)
 	s.releaseBuffer(c.In.Detach())

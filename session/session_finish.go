@@ -30,7 +30,9 @@ func (s *session) finishBatch(b *batch, err error) error {
 	if c.endsWithProxySync {
 		c.readyStatus = c.internalStatus
 	}
-	c.mustDiscardConn = c.mustDiscardConn || c.inReadOnlyBlock && c.internalStatus != wire.Idle
+	if c.inReadOnlyBlock && c.internalStatus != wire.Idle && s.serverConn != nil {
+		s.serverConn.Unfit = true
+	}
 	if err == nil {
 		err = s.updateTokenAndSettings()
 	}
@@ -270,11 +272,7 @@ func (s *session) releaseIfUnpinned() error {
 			return err
 		}
 	}
-	switch {
-	case s.pins != route.PinNone:
-	case s.cycle.mustDiscardConn:
-		s.discardConn()
-	default:
+	if s.pins == route.PinNone {
 		s.releaseConn()
 	}
 	return nil

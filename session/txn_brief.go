@@ -87,9 +87,6 @@ func (s *session) makeTxnOptimisticAgain() {
 	s.setPinReasons(route.PinNone)
 	s.recheckPins, s.unexecutedBinds = false, nil
 	s.serverConn.ScopedPins, s.serverConn.PinSchemas = 0, ""
-	if s.cycle.mustDiscardConn {
-		s.discardConn()
-	}
 	s.rollBackAndReleaseConn()
 	s.optimistic = true
 }
