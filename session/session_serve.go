@@ -154,7 +154,7 @@ func (s *session) dispatchBatch(b *batch) error {
 	} else if deferred, err := s.deferBegin(b); deferred {
 		return err
 	}
-	if ((b.class.Chain || b.class.Multi) && s.cycle.hasBind || s.startsWithLongMessage(b, wire.Query)) && s.serverConn != nil && !s.onLeader && !s.readOnly && s.txnStatus == wire.Failed && s.pins == route.PinNone {
+	if ((b.class.Chain || b.class.Multi) && s.cycle.hasBind || s.startsWithLongMessage(b, wire.Query)) && s.serverConn != nil && !s.onLeader && !s.readOnly && s.txnStatus == wire.Failed {
 		if err := s.moveFailedTxnToLeader(b); err != nil {
 			return s.finishBatch(b, err)
 		}

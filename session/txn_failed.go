@@ -133,10 +133,10 @@ func (s *session) recoverFailedTxn(text string) (err error) {
 // the leader, because the batch may need the leader after it rolls back. If the transaction must stay,
 // it makes sure that the follower has what the rest of the batch may read.
 func (s *session) moveFailedTxnToLeader(b *batch) error {
-	switch {
-	case s.txnSettings == settingsCommitted && (!b.class.Multi || !s.batchMayReadRows(b)) && b.complete:
+	switch mustStay := s.hasStateBeyondTxn(); {
+	case mustStay && (!b.class.Multi || !s.batchMayReadRows(b)) && b.complete:
 		return nil
-	case s.txnSettings == settingsCommitted, s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
+	case mustStay, s.startsWithLongMessage(b, wire.Query) && s.recordedTxn.mayHaveSavepoints(),
 		b.class.Multi && b.class.MayEndTransaction() && !s.knowsFirstStatement() && s.batchMayReadRows(b):
 		return s.awaitCurrentTxnFollower()
 	case !b.class.Multi:
@@ -170,6 +170,12 @@ func (s *session) moveFailedTxnToLeader(b *batch) error {
 	return nil
 }
 
+// hasStateBeyondTxn reports whether the held connection has session state that a rollback keeps, and that the proxy
+// could not recreate on another one.
+func (s *session) hasStateBeyondTxn() bool {
+	return s.pins != route.PinNone || s.txnSettings == settingsCommitted
+}
+
 // newAbortedTxnError returns the client's error for the ErrorResponse to an internal query in its transaction.
 func newAbortedTxnError(response []byte) *wire.Error {
 	e := wire.DecodeError(response)
@@ -198,7 +204,7 @@ func (s *session) reportAbortedTxn() {
 func (s *session) checkForAbortedTxn(b *batch) error {
 	s.abortedByProxy = s.abortedByProxy && s.txnStatus == wire.Failed
 	if s.abortedByProxy && b.class.Kind == route.Commit && s.serverConn != nil {
-		if s.pins != route.PinNone || s.txnSettings == settingsCommitted {
+		if s.hasStateBeyondTxn() {
 			return errCommitAfterAbort
 		}
 		s.discardConn()

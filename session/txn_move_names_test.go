@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 )
@@ -89,6 +90,32 @@ func TestMoveRepeatsNoStatementThatUsesNames(t *testing.T) {
 			if got := strings.Join(other.sendBatch(bind("", "s"), execute("", 0)), "; "); !strings.Contains(got, "DataRow other") {
 				t.Fatalf("another client after %s: %s", sql, got)
 			}
+		}
+	}
+}
+
+// TestPinnedFailedTxnReadsFreshRows rolls back and reads in one request, after the transaction has used its
+// statements' names on a follower.
+func TestPinnedFailedTxnReadsFreshRows(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table t as select 0 v", nil)
+	const read = "select v from t"
+	writer := p.dialRaw(t, nil)
+	for _, pins := range []turn{query("execute m"), pipelineTurn("deallocate m", "select 1")} {
+		for _, end := range []turn{query("rollback; " + read), query("rollback to a; " + read), pipelineTurn("commit", read), pipelineTurn("rollback to a", read)} {
+			r := p.dialRaw(t, nil)
+			r.sendBatch(parse("m", "select 2"))
+			startTxnOnFollower(t, p, r, query("declare c cursor for select now()"))
+			r.exchange(pins)
+			r.mustRun("savepoint a")
+			r.expectErrorAndStatus(query("select 1/0"), "22012", "E")
+			resume := stopReplayFor(t, c.Followers()[0], time.Second)
+			want := writer.firstRow("update t set v = v + 1 returning v")
+			if got := r.exchange(end); !slices.Contains(got, "DataRow "+want) {
+				t.Errorf("%q after %q: %q, want %s", end.bytes(), pins.bytes(), got, want)
+			}
+			resume()
+			_ = r.conn.Close()
 		}
 	}
 }
