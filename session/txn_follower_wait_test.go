@@ -192,6 +192,41 @@ func TestFollowerTxnDoesNotWaitWithoutReading(t *testing.T) {
 	}
 }
 
+// TestClosedPortalDoesNotKeepTxnOnFollower closes a portal with rows left at the start of the next request, as pgjdbc
+// does. The follower replays nothing, so the transaction must move. In the controls a portal stays open, and it cannot.
+func TestClosedPortalDoesNotKeepTxnOnFollower(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", func(s *settings) {
+		s.watch.Timeout, s.session.LeaderWait = time.Minute, time.Second
+	})
+	type messages = []pgproto3.FrontendMessage
+	closeP, closeQ := &pgproto3.Close{ObjectType: 'P', Name: "p"}, &pgproto3.Close{ObjectType: 'P', Name: "q"}
+	both := messages{&pgproto3.Close{ObjectType: 'S', Name: "s"}, closeP, closeQ}
+	read, writer := extendedMessages("select max(v) from changed"), p.dialRaw(t, nil)
+	for name, e := range map[string]struct {
+		request messages
+		moves   bool
+	}{
+		"read":           {slices.Concat(both, read), true},
+		"lock":           {slices.Concat(both, extendedMessages("select max(v) from changed, pg_advisory_xact_lock(1)")), true},
+		"one stays open": {slices.Concat(messages{closeP}, read), false},
+		"fetched first":  {slices.Concat(messages{closeQ, execute("p", 1), closeP}, read), false},
+	} {
+		r := p.dialRaw(t, nil)
+		startTxnOnFollower(t, p, r, messageTurn(parse("", "table changed"), bind("p", ""), execute("p", 1), bind("q", ""), execute("q", 1), sync))
+		resume := stopReplayFor(t, c.Followers()[0], time.Hour)
+		want := "DataRow " + writer.firstRow("update changed set v = v + 1 returning v") + "; CommandComplete"
+		if !e.moves {
+			want = "ErrorResponse 25001"
+		}
+		if got := strings.Join(r.exchange(messageTurn(append(e.request, sync)...)), "; "); !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", name, got, want)
+		}
+		resume()
+		_ = r.conn.Close()
+	}
+}
+
 // TestFetchDoesNotWaitForFollower fetches rows in steps, as drivers do with a fetch size, while the follower replays
 // nothing. The rows come from the portal's snapshot. Some other requests need no replay either.
 func TestFetchDoesNotWaitForFollower(t *testing.T) {

@@ -128,8 +128,8 @@ func (s *session) isTxnFullyRecorded() bool {
 
 // canMoveTxn reports whether the transaction can be recreated on the leader. It may query the follower.
 func (s *session) canMoveTxn(b *batch) (bool, error) {
-	if !s.isTxnFullyRecorded() {
-		return false, nil
+	if err := s.closeLeadingPortals(); err != nil || !s.isTxnFullyRecorded() {
+		return false, err
 	}
 	if !s.recordedTxn.hasHiddenState {
 		if needed, err := s.txnHoldsSnapshot(); !needed || err != nil {
