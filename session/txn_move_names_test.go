@@ -38,8 +38,10 @@ func TestTxnMovesAfterDeallocate(t *testing.T) {
 	_, p := startWithSchema(t, 1, "create table t (v int)", withOneConnection)
 	other := p.dialRaw(t, nil)
 	other.sendBatch(parse("s", "select 'other' from txid_current()"))
-	for _, request := range []turn{query("deallocate m"), query("deallocate all"), pipelineTurn("deallocate m"), pipelineTurn("deallocate all"),
-		messageTurn(parse("", "deallocate all"), bind("p", ""), execute("p", 0), &pgproto3.Close{ObjectType: 'P', Name: "p"}, sync)} {
+	for _, request := range []turn{
+		query("deallocate m"), query("deallocate all"), pipelineTurn("deallocate m"), pipelineTurn("deallocate all"),
+		messageTurn(parse("", "deallocate all"), bind("p", ""), execute("p", 0), &pgproto3.Close{ObjectType: 'P', Name: "p"}, sync),
+	} {
 		for _, last := range []string{"select pg_advisory_xact_lock(1)", "commit; insert into t values (1)"} {
 			r := p.dialRaw(t, nil)
 			other.sendBatch(bind("", "s"), execute("", 0))
@@ -67,8 +69,11 @@ func TestMoveRepeatsNoStatementThatUsesNames(t *testing.T) {
 		sql  []string
 		kept bool
 	}{
-		{[]string{"deallocate m"}, false}, {[]string{"deallocate all"}, false}, {[]string{"deallocate m", "select 1"}, false},
-		{[]string{"select 1", "deallocate all"}, false}, {[]string{"execute m"}, true},
+		{[]string{"deallocate m"}, false},
+		{[]string{"deallocate all"}, false},
+		{[]string{"deallocate m", "select 1"}, false},
+		{[]string{"select 1", "deallocate all"}, false},
+		{[]string{"execute m"}, true},
 	} {
 		sql := x.sql
 		for _, end := range []string{"commit; select 'ended'", "rollback; select 'ended'"} {
