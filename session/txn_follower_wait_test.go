@@ -227,6 +227,67 @@ func TestClosedPortalDoesNotKeepTxnOnFollower(t *testing.T) {
 	}
 }
 
+// TestClosedPortalCausesNoWaitForLeader calls a function after closing a portal, while a transaction that may belong to the
+// same thread holds the leader's pool. A move must not run a closed portal's set_config for the rows that were left.
+func TestClosedPortalCausesNoWaitForLeader(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `create table t as select generate_series(1, 5) v;
+		create function tenant() returns text language plpgsql as 'begin return (select current_setting(''app.t'') from t limit 1); end'`, withOneConnection)
+	holder := p.dialRaw(t, nil)
+	for sql, held := range map[string]bool{"table t": true, "select set_config('app.t', v::text, true) from t": false} {
+		r := p.dialRaw(t, map[string]string{"options": "-c app.t=1"})
+		startTxnOnFollower(t, p, r, messageTurn(parse("", sql), bind("p", ""), execute("p", 1), sync))
+		if held {
+			holder.mustRun("begin", holdLeaderConn)
+		}
+		if got := r.sendBatch(&pgproto3.Close{ObjectType: 'P', Name: "p"}, parse("", "select tenant()"), bind("", ""), execute("", 0)); !slices.Contains(got, "DataRow 1") {
+			t.Errorf("after %s: %q", sql, got)
+		}
+		holder.mustRun("rollback")
+		r.mustRun("rollback")
+	}
+}
+
+// TestUnusedUnnamedPortalIsGivenUp leaves the unnamed portal unfinished, as asyncpg's fetchrow and pgjdbc's setMaxRows do.
+// A request that does not replace it then needs newer data. In the control the follower has that data, and the portal lasts.
+func TestUnusedUnnamedPortalIsGivenUp(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", func(s *settings) { s.watch.Timeout = time.Minute })
+	const read = "select max(v) from changed"
+	writer, fetch := p.dialRaw(t, nil), messageTurn(execute("", 1), sync)
+	for name, requests := range map[string][]turn{
+		"prepared apart": {messageTurn(parse("s", read), &pgproto3.Describe{ObjectType: 'S', Name: "s"}, sync), messageTurn(bind("p", "s"), execute("p", 0), sync)},
+		"named portal":   {messageTurn(parse("s", read), bind("p", "s"), execute("p", 0), sync)},
+	} {
+		for stopped, ending := range map[bool]string{false: "PortalSuspended", true: "ErrorResponse 34000"} {
+			r := p.dialRaw(t, nil)
+			startTxnOnFollower(t, p, r, messageTurn(parse("", "table changed"), bind("", ""), execute("", 1), sync))
+			resume := stopReplayFor(t, c.Followers()[0], time.Hour)
+			writer.mustRun("create table other (v int)", "drop table other")
+			want := writer.firstRow("update changed set v = v + 1 returning v")
+			if !stopped {
+				resume()
+				writer.expectOnFollower(read, want)
+			}
+			var got []string
+			for _, request := range requests {
+				got = r.exchange(request)
+			}
+			if !slices.Contains(got, "DataRow "+want) {
+				t.Errorf("%s, stopped %v: %q, want %s", name, stopped, got, want)
+			}
+			moved := !p.holdsFollowerConn(t)
+			if got := strings.Join(r.exchange(fetch), "; "); moved != stopped || !strings.Contains(got, ending) {
+				t.Errorf("%s, stopped %v: moved %v, and the fetch gives %s", name, stopped, moved, got)
+			}
+			if stopped {
+				resume()
+			}
+			r.mustRun("rollback")
+		}
+	}
+}
+
 // TestFetchDoesNotWaitForFollower fetches rows in steps, as drivers do with a fetch size, while the follower replays
 // nothing. The rows come from the portal's snapshot. Some other requests need no replay either.
 func TestFetchDoesNotWaitForFollower(t *testing.T) {

@@ -184,6 +184,14 @@ func (s *session) ensureTxnSeesLatestCommits(b *batch) error {
 	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
 		return err
 	}
+	if p := s.unusedUnnamedPortal(); p != nil { // it is closed only if waiting does not help
+		if current, err := s.awaitTxnFollowerFor(maxWaitToMove); current || err != nil {
+			return err
+		}
+		if err := s.closePortals(p); err != nil {
+			return err
+		}
+	}
 	if movable, err := s.canMoveTxn(b); err != nil {
 		return err
 	} else if !movable || s.moveWouldBlockClient(b) {
@@ -252,14 +260,19 @@ func (s *session) isTxnFollowerCurrent() (bool, error) {
 // awaitCurrentTxnFollower waits until isTxnFollowerCurrent holds, for a transaction that cannot move. It
 // returns errSnapshotOnFollower after Options.LeaderWait.
 func (s *session) awaitCurrentTxnFollower() error {
-	savedPolicy, longWait := s.policy, *s.policy
-	longWait.Waits[longWait.Level] = placement.LevelWait{Set: true, Time: s.srv.options().LeaderWait}
-	s.policy = &longWait
-	defer func() { s.policy = savedPolicy }()
-	if current, err := s.isTxnFollowerCurrent(); current || err != nil {
+	if current, err := s.awaitTxnFollowerFor(s.srv.options().LeaderWait); current || err != nil {
 		return err
 	}
 	return errSnapshotOnFollower
+}
+
+// awaitTxnFollowerFor is like isTxnFollowerCurrent, with the given wait in place of the session's.
+func (s *session) awaitTxnFollowerFor(wait time.Duration) (bool, error) {
+	savedPolicy, longWait := s.policy, *s.policy
+	longWait.Waits[longWait.Level] = placement.LevelWait{Set: true, Time: wait}
+	s.policy = &longWait
+	defer func() { s.policy = savedPolicy }()
+	return s.isTxnFollowerCurrent()
 }
 
 // awaitFollowerOrMoveTxnToLeader makes a transaction on a follower see the data that the session's current token

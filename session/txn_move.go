@@ -51,8 +51,9 @@ func (s *session) moveTxnForStatement(b *batch) (entryText string, err error) {
 	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // a syntax error, which any server will report
 		return "", nil
 	}
+	hadOpenPortal := len(s.portalsClosedFirst()) > 0 // beside that portal, the statement would not wait for the leader's pool
 	movable, err := s.canMoveTxn(b)
-	if movable && s.recordedTxn.hasParameters() {
+	if movable && (hadOpenPortal || s.recordedTxn.hasParameters()) {
 		writesAfterEnd := class.Ends && s.batchExecutes(b, failsOnFollower)
 		if movable = writesAfterEnd || s.reserveLeaderConnWithin(maxWaitToMove); !movable && s.cancelled {
 			return "", errCancelled
@@ -128,7 +129,7 @@ func (s *session) isTxnFullyRecorded() bool {
 
 // canMoveTxn reports whether the transaction can be recreated on the leader. It may query the follower.
 func (s *session) canMoveTxn(b *batch) (bool, error) {
-	if err := s.closeLeadingPortals(); err != nil || !s.isTxnFullyRecorded() {
+	if err := s.closePortals(s.portalsClosedFirst()...); err != nil || !s.isTxnFullyRecorded() {
 		return false, err
 	}
 	if !s.recordedTxn.hasHiddenState {

@@ -149,33 +149,6 @@ func (tr *recordedTxn) recordPortals(s *session) {
 	}
 }
 
-// closeLeadingPortals closes the portals that the batch begins by closing, as pgjdbc's batches do. They would keep the
-// transaction from moving, and may block the replay that it then waits for. The client's own Close is still sent.
-func (s *session) closeLeadingPortals() error {
-	var names []string
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
-		if st.typ != wire.Close || st.form != formNormal {
-			break
-		}
-		if name, _, _ := wire.CString(s.stepBody(st)[1:]); st.targetType == 'P' && s.recordedTxn.findPortal(string(name)) != nil {
-			names = append(names, string(name))
-			s.recordedTxn.removePortal(string(name))
-		}
-	}
-	if names == nil {
-		return nil
-	}
-	return s.queryBeforeBatch(func() error {
-		s.ensureServerWriteBuffer()
-		for _, name := range names {
-			s.serverOut = wire.AppendClosePortal(s.serverOut, name)
-			s.cycle.trackInternalMessage(step{typ: wire.Close})
-		}
-		return s.sendSyncAndWait()
-	})
-}
-
 // restorablePortals returns the names of the portals that can be recreated on another server, each
 // quoted and preceded by a comma. The second result is true if a move would lose an unfinished
 // unnamed portal that the next batch may still use. The argument says whether the next batch
@@ -198,22 +171,3 @@ func (p *portal) isRestorable() bool {
 }
 
 const safeNameChars = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-."
-
-// replacesUnnamedPortal reports whether the current batch replaces or drops the unnamed portal
-// before using it.
-func (s *session) replacesUnnamedPortal() bool {
-	for i := range s.cycle.steps {
-		st := &s.cycle.steps[i]
-		body := s.stepBody(st)
-		if st.typ == wire.Describe && len(body) > 0 && st.targetType == 'P' {
-			body = body[1:]
-		}
-		switch portal, _, _ := wire.CString(body); {
-		case st.typ == wire.Query, st.typ == wire.Bind && len(portal) == 0:
-			return true
-		case st.typ == wire.Execute && len(portal) == 0, st.typ == wire.Describe && st.targetType == 'P' && len(portal) == 0:
-			return false
-		}
-	}
-	return false
-}
