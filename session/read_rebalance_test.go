@@ -4,23 +4,21 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/lsnproxy/lsnproxy/pgcluster"
-	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestRebalanceToRecoveredFollower checks that a session that had to leave its follower returns when the follower has
 // caught up, even though it could stay on the other one.
 func TestRebalanceToRecoveredFollower(t *testing.T) {
 	t.Parallel()
-	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
-	p := startProxy(t, c, func(s *settings) {
-		s.watch.MaxLagBytes, s.watch.SlowStart = 64<<10, 0
-		s.session.Return = 10 * time.Millisecond
+	c, p := startWithSchema(t, 2, "create table returned(t text)", func(s *settings) {
+		useLongWait(s)
+		s.watch.SlowStart, s.session.Return = 0, 10*time.Millisecond
 	})
-	p.awaitFollowers(t, 2)
 	writer, conn := p.connectWithVars(t, ""), p.connectWithVars(t, "")
-	mustExec(t, writer, "create table returned(t text)")
+	eventually(t, "both followers are current, so that the weights alone choose one", func() bool {
+		nodes := p.board.View().Nodes
+		return nodes[0].Position == nodes[1].Position && nodes[1].Position == nodes[2].Position
+	})
 	read := func() string {
 		mustExec(t, conn, "select 1 from returned limit 1")
 		return servingNodeAddr(t, conn)
@@ -34,7 +32,7 @@ func TestRebalanceToRecoveredFollower(t *testing.T) {
 		if err := f.PauseReplay(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		mustExec(t, writer, "insert into returned select repeat('x', 1000) from generate_series(1, 200)")
+		mustExec(t, writer, "insert into returned values ('x')")
 		p.awaitFollowers(t, 1)
 		if now := read(); now == own || now == c.Leader().Addr() {
 			t.Errorf("read on %s while %s lags", now, own)
