@@ -288,6 +288,43 @@ func TestUnusedUnnamedPortalIsGivenUp(t *testing.T) {
 	}
 }
 
+// TestUnusedPortalDoesNotFailHint prepares a statement whose hint the follower cannot satisfy, as asyncpg does after fetchrow.
+func TestUnusedPortalDoesNotFailHint(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", func(s *settings) { s.watch.Timeout = time.Minute })
+	writer := p.dialRaw(t, nil)
+	for _, hint := range []string{"token=", "consistency=strong", "consistency=leader"} {
+		r := p.dialRaw(t, nil)
+		startTxnOnFollower(t, p, r, messageTurn(parse("", "table changed"), bind("", ""), execute("", 1), sync))
+		resume := stopReplayFor(t, c.Followers()[0], time.Hour)
+		want := "DataRow " + writer.firstRow("update changed set v = v + 1 returning v")
+		if hint == "token=" {
+			hint += writer.showVariable("token")
+		}
+		got := r.sendBatch(parse("s", "/* lsnproxy: "+hint+" */ select max(v) from changed"), &pgproto3.Describe{ObjectType: 'S', Name: "s"})
+		if got = append(got, r.sendBatch(bind("", "s"), execute("", 0))...); !slices.Contains(got, want) {
+			t.Errorf("%s: %q, want %s", hint, got, want)
+		}
+		resume()
+		r.mustRun("rollback")
+	}
+}
+
+// TestClosedPortalOfGivenSettingMoves closes the portal of a set_config whose only row was fetched, as pgjdbc does at fetch size 1.
+func TestClosedPortalOfGivenSettingMoves(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
+	r := p.dialRaw(t, nil)
+	startTxnOnFollower(t, p, r, messageTurn(parse("", "select set_config('app.t', $1, true)"),
+		&pgproto3.Bind{DestinationPortal: "p", Parameters: [][]byte{[]byte("a")}}, execute("p", 1), sync))
+	defer stopReplayFor(t, c.Followers()[0], time.Hour)()
+	p.dialRaw(t, nil).mustRun("update changed set v = 1")
+	got := r.sendBatch(&pgproto3.Close{ObjectType: 'P', Name: "p"}, parse("", "select current_setting('app.t') || v from changed"), bind("", ""), execute("", 0))
+	if !slices.Contains(got, "DataRow a1") {
+		t.Errorf("%q", got)
+	}
+}
+
 // TestFetchDoesNotWaitForFollower fetches rows in steps, as drivers do with a fetch size, while the follower replays
 // nothing. The rows come from the portal's snapshot. Some other requests need no replay either.
 func TestFetchDoesNotWaitForFollower(t *testing.T) {

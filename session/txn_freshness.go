@@ -309,6 +309,11 @@ func (s *session) awaitFollowerOrMoveTxnToLeader(b *batch) error {
 		s.tracksReads = s.tracksReads || s.needsMonotonicReads(r)
 		return nil
 	}
+	if p := s.unusedUnnamedPortal(); p != nil { // the alternative is an error
+		if err := s.closePortals(p); err != nil {
+			return err
+		}
+	}
 	movable, err := s.canMoveTxn(b)
 	switch {
 	case err != nil:

@@ -9,8 +9,8 @@ import (
 // Drivers leave unfinished portals that the application no longer uses. Such a portal would keep its transaction on
 // the follower, and its snapshot may block the replay that the transaction then waits for.
 
-// portalsClosedFirst returns the unfinished reads whose portals the batch begins by closing, as pgjdbc's batches do.
-// Other statements are left out, because a move would repeat them for the rows that were left.
+// portalsClosedFirst returns the unfinished portals that the batch begins by closing, as pgjdbc's batches do. They are
+// those of reads, and of set_config with given values. A move would repeat other statements for the rows that were left.
 func (s *session) portalsClosedFirst() (closed []*portal) {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
@@ -19,7 +19,7 @@ func (s *session) portalsClosedFirst() (closed []*portal) {
 		}
 		name, _, _ := wire.CString(s.stepBody(st)[1:])
 		p := s.recordedTxn.findPortal(string(name))
-		if st.targetType == 'P' && p != nil && !p.completed && p.entry.text == readPlaceholder && !slices.Contains(closed, p) {
+		if st.targetType == 'P' && p != nil && !p.completed && (p.entry.text == readPlaceholder || p.entry.bound != nil) && !slices.Contains(closed, p) {
 			closed = append(closed, p)
 		}
 	}
