@@ -89,4 +89,5 @@ func (b *viewBuilder) resetForNewCluster(v *topology.View, system uint64) {
 	b.lease, b.lastNudge = soleProxyLease{}, transactionID{}
 	v.System, v.Segment, v.History, v.Reigns, v.Over = system, 0, lsn.History{}, nil, topology.Snapshot{}
 	v.AloneUntil, v.AnnouncedUntil = 0, 0
+	b.rivalTimeline, v.Reuses, v.HighestReused, v.ReusedAt = 0, 0, 0, 0
 }

@@ -21,7 +21,7 @@
 //     is lost.
 //   - No leader is chosen before every node has responded or failed once.
 //   - Without a decree ([Ruling]), a node that claims to lead a timeline older than the highest one
-//     seen is never the leader. With a decree, only the decreed node on the decreed timeline is.
+//     seen is never the leader; a rival's timeline does not count. With a decree, only the decreed node on the decreed timeline is.
 //   - A node's position is cleared when the node is marked Down, because a server can restart with
 //     an older one.
 //   - A sample is dated by the instant before its query was sent.
@@ -52,6 +52,8 @@
 // From samples to the View:
 //
 //   - view_builder.go: the choice of the leader, and the state of each node
+//   - rival.go: keeping a healthy leader although another server has a newer timeline
+//   - reuse.go: two timelines with one number
 //   - lag.go, receiver.go, share.go: lag, its limits, and load-balancing shares
 //   - unobserved_leader.go: lag while the leader cannot be sampled
 //   - promotion.go: the timeline history if the history file cannot be read

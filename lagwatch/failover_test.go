@@ -2,6 +2,7 @@ package lagwatch
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -69,8 +70,16 @@ func TestPromotion(t *testing.T) {
 
 	fromFile := v.History
 	t.Run("seen for the first time", func(t *testing.T) { checkNewWatchersIgnoreFormerLeader(t, nodes) })
+	t.Run("a watcher without a memory does not choose", func(t *testing.T) {
+		w := startWatcher(t, fastOptions, nodes...)
+		w.awaitView("both primaries are in doubt", Need{Node: -1}, func(v *topology.View) bool {
+			return v.Leader == topology.NoLeader && strings.Contains(v.Nodes[0].Detail, "stop the wrong one")
+		})
+	})
+	remembering := fastOptions
+	remembering.Newest = Timeline{v.System, 2}
 	t.Run("history from the file", func(t *testing.T) {
-		o := fastOptions
+		o := remembering
 		o.User = "reader"
 		w := startWatcher(t, o, nodes...)
 		if v := w.awaitStates("leader 1: superseded usable diverged"); !v.History.Contains(kept) {
@@ -78,7 +87,7 @@ func TestPromotion(t *testing.T) {
 		}
 	})
 	t.Run("history that cannot be read", func(t *testing.T) {
-		o := fastOptions
+		o := remembering
 		o.User = "nobody"
 		w := startWatcher(t, o, nodes...)
 		v := w.awaitStates("leader 1: superseded usable diverged")

@@ -11,10 +11,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// timelineHistoryCache fetches a leader's timeline history once for each timeline.
+// timelineHistoryCache fetches a node's timeline history once for each timeline.
 type timelineHistoryCache struct {
 	n    *nodeMonitor
-	conn *monitorConn // the leader's monitor connection
+	conn *monitorConn // the node's monitor connection
 
 	cached   lsn.History
 	failedAt topology.Instant // time of the last failed fetch; 0 if none has failed
@@ -24,16 +24,12 @@ type timelineHistoryCache struct {
 	promotionQueried bool
 }
 
-// addHistoryToSample adds the timeline history to a health check result of a leader. If the history is not
+// addHistoryToSample adds the timeline history to a health check result. If a leader's history is not
 // known, it adds the LSN of the leader's promotion instead. It returns an error only if the monitor
 // connection fails.
 func (p *timelineHistoryCache) addHistoryToSample(ctx context.Context, s *sample) (err error) {
-	s.history = lsn.History{}
-	if !s.leader {
-		return nil
-	}
-	s.history = p.loadHistory(ctx, s.position.Timeline)
-	if !s.history.Known() && !p.promotionQueried {
+	s.history = p.loadHistory(ctx, s.position.Timeline, s.leader)
+	if s.leader && !s.history.Known() && !p.promotionQueried {
 		p.promotionQueried = true
 		s.promotedAt, err = p.conn.queryPromotionLSN()
 	}
@@ -45,15 +41,15 @@ const historyRetryDelay = time.Second
 
 // loadHistory returns the history of timeline. If the fetch fails, it returns a history without
 // ancestors (Known reports false), which contains no position of an older timeline. A later call
-// retries the fetch.
-func (p *timelineHistoryCache) loadHistory(ctx context.Context, timeline uint32) lsn.History {
+// retries the fetch, but only on a leader.
+func (p *timelineHistoryCache) loadHistory(ctx context.Context, timeline uint32, leader bool) lsn.History {
 	if p.cached.Timeline == timeline && p.cached.Known() {
 		return p.cached
 	}
 	if p.cached.Timeline != timeline {
 		p.cached, p.failedAt = lsn.History{Timeline: timeline}, 0
 	}
-	if timeline == 1 || p.failedAt != 0 && topology.Now().Since(p.failedAt) < historyRetryDelay {
+	if timeline == 1 || p.failedAt != 0 && (!leader || topology.Now().Since(p.failedAt) < historyRetryDelay) {
 		return p.cached
 	}
 	h, err := p.fetchHistoryFile(ctx, timeline)
@@ -61,7 +57,7 @@ func (p *timelineHistoryCache) loadHistory(ctx context.Context, timeline uint32)
 		p.cached = h
 		return h
 	}
-	if p.failedAt == 0 {
+	if p.failedAt == 0 && leader {
 		p.n.w.currentOptions().Log.Warn("could not read timeline history; positions on older timelines are treated as lost "+
 			"unless this proxy observed the promotion; the monitoring role needs REPLICATION or EXECUTE on pg_read_file(text)",
 			"node", p.n.address, "timeline", timeline, "why", err.Error())

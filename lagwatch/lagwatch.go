@@ -236,7 +236,7 @@ func (w *Watcher) logViewChanges(before, after *topology.View) {
 	switch was, is := before.Leader, after.Leader; {
 	case was == is && before.Epoch == after.Epoch:
 	case is != topology.NoLeader:
-		w.currentOptions().Log.Info("leader found", "node", after.Nodes[is].Address, "timeline", after.History.Timeline,
+		w.currentOptions().Log.Info("leader found", "node", after.Nodes[is].Address, "timeline", after.TimelineNumber(after.History.Timeline),
 			"position", after.Nodes[is].Position.String(), "epoch", after.Epoch)
 	case was != topology.NoLeader:
 		w.currentOptions().Log.Warn("no leader", "was", before.Nodes[was].Address, "why", after.Nodes[was].Detail, "epoch", after.Epoch)

@@ -82,12 +82,22 @@ func (s historySource) isSameServer(other historySource) bool {
 func (b *viewBuilder) updateTimelineHistory(v *topology.View) {
 	leader := &b.nodes[v.Leader]
 	source := historySource{v.Leader, leader.run, leader.promotedAt}
+	previous := v.NumberedHistory()
+	next := previous
 	switch timeline := leader.history.Timeline; {
 	case leader.history.Known():
-		v.History, b.historySource = leader.history, historySource{}
-	case timeline != v.History.Timeline, b.historySource.isInferred() && !b.historySource.isSameServer(source):
-		v.History, b.historySource = inferTimelineHistory(timeline, leader.promotedAt, leader.followedTimeline, v.History), source
+		next, b.historySource = leader.history, historySource{}
+	case timeline != previous.Timeline, b.historySource.isInferred() && !b.historySource.isSameServer(source):
+		next, b.historySource = inferTimelineHistory(timeline, leader.promotedAt, leader.followedTimeline, previous), source
 	}
+	reused := uint32(0)
+	// One run of a server has one history, however it was learned. Inferred ancestors prove no conflict.
+	if (leader.ledTimeline != next.Timeline || leader.run != b.historyRun) && (leader.history.Known() || next.Timeline == previous.Timeline) {
+		reused = findReusedTimeline(previous, next, leader)
+	}
+	b.historyRun = leader.run
+	v.SetHistory(next, reused, leader.begun)
+	b.recordLeadership(v, reused)
 }
 
 // recordFollowedTimeline tracks the highest timeline on which the server has been a follower since
@@ -97,6 +107,6 @@ func (r *nodeRecord) recordFollowedTimeline(s *sample) {
 		r.followedTimeline = 0
 	}
 	if !s.leader {
-		r.followedTimeline = max(r.followedTimeline, s.position.Timeline)
+		r.followedTimeline, r.wasFollower = max(r.followedTimeline, s.position.Timeline), true
 	}
 }

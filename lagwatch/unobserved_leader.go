@@ -141,7 +141,7 @@ func (b *viewBuilder) recordRelayedLSN(report upstreamReport) {
 // sampled as the leader, and nothing shows that this node has been replaced. Messages from any other
 // sender say nothing about the leader.
 func (b *viewBuilder) streamsFromLastLeader(v *topology.View, r *nodeRecord) bool {
-	id, timeline := b.unobserved.node, v.History.Timeline
+	id, timeline := b.unobserved.node, v.TimelineNumber(v.History.Timeline)
 	if leader := &b.nodes[id]; !r.up || r.upstream.host == "" || !leader.leader || leader.removed {
 		return false
 	}

@@ -30,7 +30,7 @@ type sample struct {
 	leader   bool
 	position lsn.Position
 	received lsn.LSN     // receive LSN of a follower, flush LSN of a leader
-	history  lsn.History // set only for a leader
+	history  lsn.History // without ancestors if it could not be read
 	commits  lsn.LSN     // for a leader, an LSN that covers all its commits; computed when the View is built
 	snapshot topology.Snapshot
 	peers    peerCount
@@ -60,6 +60,10 @@ type nodeRecord struct {
 	sample
 	highestTimeline  uint32 // highest timeline that the node has reported for its current system identifier
 	followedTimeline uint32 // highest timeline on which the server has been seen as a follower since it started
+	ledTimeline      uint32 // the latest timeline on which the node was accepted as the leader
+	wasFollower      bool   // the node has been seen as a follower
+	outlived         bool   // the leader was sampled while the node was its rival
+	doubt            doubt
 	receiverState
 	lagStatus
 	reason string // why the follower's lag keeps it from serving reads; "" if it does not
@@ -95,6 +99,7 @@ type viewBuilder struct {
 	unobserved    unobservedLeader
 	leaderHistory leaderLSNHistory
 	historySource historySource
+	historyRun    int64 // start time of the leader that the View's history belongs to
 	shares        readShares
 	drained       map[topology.DrainCause][]string // addresses that are out of read rotation
 	dead          []string                         // addresses of the servers that are declared dead
@@ -106,7 +111,11 @@ type viewBuilder struct {
 	// reported. A node that claims to lead an older timeline is a former leader regardless of its
 	// LSN, since it may have written more WAL than the new leader.
 	highestTimeline uint32
+	rivalTimeline   uint32   // the highest timeline that is ignored because the leader is kept; see rival.go
 	initialTimeline Timeline // the newest timeline seen before this Watcher was created
+	// contested is set while nothing shows whether a rival has replaced the leader, because this proxy has
+	// never followed either of them.
+	contested bool
 	// disputed is set while more than one node claims to lead the highest timeline. Their histories
 	// differ, so the dispute continues even if one of them becomes unreachable.
 	disputed      bool
@@ -162,7 +171,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		return
 	}
 	if r.system != s.system {
-		r.highestTimeline = 0
+		r.highestTimeline, r.ledTimeline, r.wasFollower, r.doubt = 0, 0, false, doubt{}
 	}
 	r.highestTimeline = max(r.highestTimeline, s.position.Timeline)
 	if s.connOpenedAt != r.connOpenedAt {
@@ -183,12 +192,19 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	}
 	b.updateLeader(v)
 
+	if v.Leader != topology.NoLeader {
+		r.doubt.update(&s, b.nodes[v.Leader].received)
+	}
+
 	n := &v.Nodes[id]
 	n.Role, n.Received = topology.RoleFollower, max(s.received, s.position.LSN)
 	if s.leader {
 		n.Role, n.Received = topology.RoleLeader, s.received
 	}
 	n.Run, n.Position, n.Waits, n.Patient = s.run, s.position, s.canWaitForLSN, s.avoidsConflicts && !s.leader
+	if s.leader && r.ledTimeline == s.position.Timeline || r.isOnLeaderTimelineHistory(v) {
+		n.Position.Timeline = v.TimelineID(s.position.Timeline)
+	}
 	n.Port = s.port
 	n.Sampled, n.Watched, n.Silent, n.Commits = s.begun, s.connOpenedAt, 0, s.commits
 	n.Lag, n.LagBytes, n.Fresh, n.LagAssumed, n.Unreachable = 0, 0, 0, false, 0
@@ -300,10 +316,10 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 	leader := &b.nodes[v.Leader]
 	b.systemFixed = true
 	v.Segment = leader.segmentSize
-	if v.History.Timeline != leader.history.Timeline {
-		b.leaderHistory.archiveInView(v, v.History.Timeline)
+	was := v.History.Timeline
+	if b.updateTimelineHistory(v); v.History.Timeline != was {
+		b.leaderHistory.archiveInView(v, was)
 	}
-	b.updateTimelineHistory(v)
 }
 
 // advanceEpoch increments v.Epoch when the leader or its timeline changes, or when several nodes
@@ -356,16 +372,12 @@ func (b *viewBuilder) chooseSystemID(v *topology.View) {
 // record, the leader is the only node that claims to lead the highest timeline ever seen, provided
 // that it is up.
 func (b *viewBuilder) chooseLeader(v *topology.View) int {
-	if b.initialTimeline.System == v.System {
-		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
-	}
-	for i := range b.nodes {
-		if r := &b.nodes[i]; r.system == v.System {
-			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
-		}
-	}
+	b.updateHighestTimeline(v)
 	if b.ruling != nil {
 		return b.findAgreedLeader(v)
+	}
+	if b.contested {
+		return topology.NoLeader
 	}
 	claims, leader := 0, topology.NoLeader
 	for i := range b.nodes {
@@ -375,7 +387,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 			leader = i
 			// A history that differs from that of an earlier leader of this timeline counts as a
 			// second claim, even if that leader is unreachable.
-			if !b.historySource.isInferred() && r.hasConflictingHistory(v.History) {
+			if !b.historySource.isInferred() && r.hasConflictingHistory(v.NumberedHistory()) {
 				claims++
 			}
 		}
@@ -390,7 +402,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 // hasConflictingHistory reports whether the node has the same timeline ID as h but different
 // ancestors. This happens when a server is promoted without knowing of an earlier promotion.
 func (r *nodeRecord) hasConflictingHistory(h lsn.History) bool {
-	return h.Timeline == r.history.Timeline && h.Known() && r.history.Known() && !slices.Equal(h.Ancestors, r.history.Ancestors)
+	return h.Timeline == r.history.Timeline && h.ConflictsWith(r.history)
 }
 
 // findAgreedLeader returns the node that the proxies' leader record names, if that node is up and
@@ -428,7 +440,8 @@ func (r *nodeRecord) belongsToCluster(v *topology.View) bool {
 // replay at any moment.
 func (r *nodeRecord) isOnLeaderTimelineHistory(v *topology.View) bool {
 	end := lsn.Position{Timeline: r.position.Timeline, LSN: max(r.position.LSN, r.received)}
-	return r.up && !r.leader && r.belongsToCluster(v) && v.History.Timeline != 0 && v.History.Contains(end)
+	history := v.NumberedHistory()
+	return r.up && !r.leader && r.belongsToCluster(v) && history.Timeline != 0 && history.Contains(end) && !history.ConflictsWith(r.history) && !r.doubt.active
 }
 
 // updateNodeStates writes the state of every node into v. It also updates the time until which this
@@ -488,15 +501,21 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 		return topology.Unknown, fmt.Sprintf("runs as a primary on timeline %d, but the proxies have not agreed on a leader yet", r.position.Timeline)
 	case r.leader && b.ruling != nil:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but is not the leader that the proxies agreed on", r.position.Timeline)
+	case r.leader && b.contested:
+		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and only the older has a follower: stop the wrong one, and rejoin it", b.highestTimeline, b.rivalTimeline)
+	case r.leader && r.position.Timeline > b.highestTimeline:
+		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but lacks commits of the leader; it replaces the leader if that is stopped", r.position.Timeline)
 	case r.leader && b.disputed:
 		return topology.Superseded, fmt.Sprintf("more than one node runs as a primary on timeline %d", r.position.Timeline)
 	case v.History.Timeline == 0:
 		return topology.Unknown, "no leader has been found yet"
+	case r.doubt.active && !r.leader:
+		return topology.Unknown, "may hold other WAL than the leader under the same timeline number, until it has replayed new WAL"
 	case !r.isOnLeaderTimelineHistory(v) && !r.timelineFromReceiver && !r.leader && r.begun.Since(r.connOpenedAt) < receiverGracePeriod:
 		return topology.Unknown, "timeline is unknown until the WAL receiver connects"
 	case !r.isOnLeaderTimelineHistory(v):
 		return topology.Diverged, fmt.Sprintf("WAL replayed to %v and received to %v is not part of the history of the leader's timeline %d",
-			r.position, r.received, v.History.Timeline)
+			r.position, r.received, v.TimelineNumber(v.History.Timeline))
 	default:
 		return r.state, cmp.Or(r.reason, r.warning)
 	}

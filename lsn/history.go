@@ -64,6 +64,36 @@ func (h History) Known() bool {
 	return h.Timeline == 1 || len(h.Ancestors) > 0
 }
 
+// ConflictsWith reports whether both histories are known to use one timeline number for timelines
+// that began at different points. That happens when a server is promoted without knowing of an
+// earlier promotion.
+func (h History) ConflictsWith(o History) bool { return h.FindConflict(o) != 0 }
+
+// FindConflict returns the lowest such timeline number, or 0 if there is none.
+func (h History) FindConflict(o History) uint32 {
+	for i, j := 0, 0; i < len(h.Ancestors) && j < len(o.Ancestors); {
+		switch ours, theirs := h.timelineAt(i+1), o.timelineAt(j+1); {
+		case ours < theirs:
+			i++
+		case ours > theirs:
+			j++
+		case h.Ancestors[i] != o.Ancestors[j]:
+			return ours
+		default:
+			i, j = i+1, j+1
+		}
+	}
+	return 0
+}
+
+// timelineAt returns the timeline that follows the first n ancestors.
+func (h History) timelineAt(n int) uint32 {
+	if n == len(h.Ancestors) {
+		return h.Timeline
+	}
+	return h.Ancestors[n].Timeline
+}
+
 // Contains reports whether position p lies on this history: on the timeline itself, or on an
 // ancestor at or before its switch point. Any other position refers to WAL that this timeline does
 // not include.

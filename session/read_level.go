@@ -48,16 +48,30 @@ type sharedConsistency struct {
 // Acknowledged returns, for each of the latest timelines, the highest known position of a commit
 // that this proxy has acknowledged.
 func (s *Server) Acknowledged() []lsn.Position {
-	placed, _ := s.acked.ResolvePositions(s.board.View())
-	return placed
+	v := s.board.View()
+	placed, _ := s.acked.ResolvePositions(v)
+	var numbered []lsn.Position
+	for _, p := range placed {
+		if number, ok := v.CurrentNumber(p.Timeline); ok {
+			numbered = append(numbered, lsn.Position{Timeline: number, LSN: p.LSN})
+		}
+	}
+	return numbered
 }
 
 // Unplaced returns the past timelines on which this proxy acknowledged commits without learning
 // their LSNs. Those commits may have been lost in a failover, even if every position from
 // [Server.Acknowledged] survived.
 func (s *Server) Unplaced() []uint32 {
-	_, unplaced := s.acked.ResolvePositions(s.board.View())
-	return unplaced
+	v := s.board.View()
+	_, unplaced := s.acked.ResolvePositions(v)
+	var numbers []uint32
+	for _, id := range unplaced {
+		if number, ok := v.CurrentNumber(id); ok {
+			numbers = append(numbers, number)
+		}
+	}
+	return numbers
 }
 
 // positionRequiredByLevel returns the WAL position that a follower must have replayed to satisfy the

@@ -150,7 +150,11 @@ func (s *session) exportState() (state []byte, ok bool) {
 		if p.IsZero() {
 			return ""
 		}
+		p.Timeline = v.TimelineNumber(p.Timeline)
 		return v.Token(p).String()
+	}
+	if v.Reuses != 0 { // the new process cannot tell two timelines with one number apart, so this one records any loss
+		s.tokenState.ImportToken(v, lsn.Position{})
 	}
 	m, exported := s.tokenState.Export(), newSessionState(s)
 	exported.Token, exported.Told, exported.Lost, exported.Owed = token(m.Token), token(m.Reported), token(m.Lost), m.ReportDue

@@ -252,7 +252,10 @@ func (s *session) importToken(text string) error {
 		if s.srv.isFormerSystemID(t.System) { // token from the cluster before a cutover: the new leader has its writes, so use the leader's position
 			t = s.srv.board.View().Token(leader)
 		}
-		switch v = s.srv.board.View(); {
+		if v = s.srv.board.View(); ok {
+			t.Timeline = v.TimelineOfToken(t.Timeline, topology.Now())
+		}
+		switch {
 		case v.System != 0 && t.System != v.System:
 			return reject("A token is valid only for the database system that issued it. Continue without the token.",
 				"The token belongs to database system %d, but this is database system %d.", t.System, v.System)

@@ -188,7 +188,11 @@ type View struct {
 	System  uint64 // system identifier; 0 until determined
 	Segment uint64 // wal_segment_size in bytes
 	History lsn.History
-	Leader  int // ID of the node that accepts writes, or NoLeader
+	// Reuses counts the leaders that took a timeline number which was in use. ReusedAt is when the latest
+	// did, and HighestReused is the highest such number. See reuse.go.
+	Reuses, HighestReused uint32
+	ReusedAt              Instant
+	Leader                int // ID of the node that accepts writes, or NoLeader
 	// Epoch is the epoch of the proxies' agreed leader record. Without such a record, it is
 	// incremented at each change of leader.
 	Epoch  uint64

@@ -28,8 +28,8 @@ var (
 // replicationConn is a replication connection that is ready for START_REPLICATION.
 type replicationConn struct {
 	*servers.Conn
-	timeline uint32
-	config   wal.Config
+	timeline, number uint32 // as in streamTarget
+	config           wal.Config
 }
 
 func (c *replicationConn) close() {
@@ -58,7 +58,7 @@ func (s *Stream) connect(ctx context.Context, target streamTarget) (*replication
 	if err != nil {
 		return nil, err
 	}
-	c.timeline = target.timeline
+	c.timeline, c.number = target.timeline, target.number
 	stop := context.AfterFunc(ctx, func() { _ = c.Socket.Close() })
 	defer stop()
 	if err = c.verifyServerIdentity(verify); err == nil {

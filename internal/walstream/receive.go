@@ -47,7 +47,7 @@ func (s *Stream) receiveWAL(ctx context.Context, c *replicationConn) error {
 	defer r.stop()
 	stop := context.AfterFunc(ctx, func() { _ = c.Socket.Close() })
 	defer stop()
-	c.Frontend.Send(&pgproto3.Query{String: fmt.Sprintf("START_REPLICATION PHYSICAL %s TIMELINE %d", r.next, c.timeline)})
+	c.Frontend.Send(&pgproto3.Query{String: fmt.Sprintf("START_REPLICATION PHYSICAL %s TIMELINE %d", r.next, c.number)})
 	if err := c.Frontend.Flush(); err != nil {
 		return err
 	}

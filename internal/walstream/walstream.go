@@ -182,7 +182,8 @@ func (s *Stream) awaitDistinctNodes(ctx context.Context) {
 type streamTarget struct {
 	node        int
 	run         int64
-	timeline    uint32
+	timeline    uint32 // its ID in the View
+	number      uint32 // PostgreSQL's number for it
 	hasFollower bool
 }
 
@@ -190,7 +191,7 @@ func currentStreamTarget(v *topology.View) streamTarget {
 	if v.Leader == topology.NoLeader {
 		return streamTarget{node: topology.NoLeader}
 	}
-	return streamTarget{v.Leader, v.Nodes[v.Leader].Run, v.History.Timeline, v.Servers() > 1}
+	return streamTarget{v.Leader, v.Nodes[v.Leader].Run, v.History.Timeline, v.TimelineNumber(v.History.Timeline), v.Servers() > 1}
 }
 
 func (s *Stream) onLeaderChange(current streamTarget, changed func()) *lagwatch.Wait {

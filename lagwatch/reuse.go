@@ -1,0 +1,59 @@
+package lagwatch
+
+import (
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// Two timelines can have one number (see topology/reuse.go). Their histories usually differ. If both
+// began at the same LSN, only this shows that there are two: each timeline has one leader in its life.
+
+// findReusedTimeline returns the lowest timeline number that stands for another timeline in the new
+// leader's history than in the previous one, or 0. Both histories have PostgreSQL's numbers.
+func findReusedTimeline(previous, next lsn.History, leader *nodeRecord) uint32 {
+	if number := previous.FindConflict(next); number != 0 {
+		return number
+	}
+	if next.Timeline == previous.Timeline && next.Timeline > 1 && leader.wasFollower && leader.ledTimeline != next.Timeline {
+		return next.Timeline
+	}
+	return 0
+}
+
+// recordLeadership notes which nodes lead the View's timeline, and which may hold other WAL under the
+// leader's timeline numbers: other primaries, and the nodes that were on a timeline before its number
+// was reused.
+func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
+	leader := &b.nodes[v.Leader]
+	for i := range b.nodes {
+		switch r := &b.nodes[i]; {
+		case r == leader || r.isSameServer(leader):
+			r.ledTimeline, r.doubt, r.outlived = leader.position.Timeline, doubt{}, false
+			if r.up && r.leader && v.Nodes[i].Position.Timeline != 0 {
+				v.Nodes[i].Position.Timeline = v.History.Timeline
+			}
+		case reused != 0 && r.position.Timeline >= reused, r.up && r.leader && r.position.Timeline >= leader.position.Timeline:
+			r.ledTimeline, r.doubt = 0, doubt{active: true}
+		}
+	}
+}
+
+// doubt keeps a follower that may hold other WAL than the leader from serving reads. A follower
+// replays only records that continue its own WAL, so new ones show that it was rewound or rebuilt.
+type doubt struct {
+	active bool
+	// The follower's start time and the end of its WAL, when it was first seen to receive WAL.
+	run int64
+	end lsn.LSN
+}
+
+// update applies a follower's sample, given the leader's flush LSN, or 0 if there is no leader.
+func (d *doubt) update(s *sample, flushed lsn.LSN) {
+	switch {
+	case !d.active || s.leader || !s.hasWALSource:
+	case s.position.LSN == flushed, d.run == s.run && s.position.LSN > d.end:
+		*d = doubt{}
+	case d.run != s.run:
+		d.run, d.end = s.run, max(s.received, s.position.LSN)
+	}
+}

@@ -1,0 +1,97 @@
+package lagwatch
+
+import (
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// A rival is a server that accepts writes on a newer timeline while the leader is healthy, such as a
+// follower that was restored from a backup. Its timeline counts only once it may replace the leader.
+
+// restartGrace is how long a leader that was kept in spite of a rival may be down before the rival
+// replaces it. It allows for a restart.
+const restartGrace = 3 * time.Second
+
+// updateHighestTimeline raises b.highestTimeline to the nodes' timelines, except for a rival's.
+func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
+	if b.initialTimeline.System == v.System {
+		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
+	}
+	leader := b.findIncumbent(v)
+	for i := range b.nodes {
+		r := &b.nodes[i]
+		if leader == nil || !r.up || !r.leader || r.system != v.System || r.position.Timeline <= leader.position.Timeline {
+			continue
+		}
+		if !b.isLeaderKept(v, leader, r) {
+			leader = nil
+			break
+		}
+		b.rivalTimeline = max(b.rivalTimeline, r.position.Timeline)
+		r.outlived = r.outlived || leader.begun > r.begun
+	}
+	if leader == nil {
+		b.rivalTimeline = 0
+	}
+	b.contested = b.rivalTimeline != 0 && v.History.Timeline == 0 && b.initialTimeline != Timeline{v.System, leader.position.Timeline} &&
+		slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.leader && !r.removed && r.position.Timeline == b.rivalTimeline })
+	for i := range b.nodes {
+		r := &b.nodes[i]
+		if leader != nil && r.highestTimeline <= b.rivalTimeline {
+			r.highestTimeline = min(r.highestTimeline, leader.position.Timeline)
+		}
+		if r.system == v.System {
+			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
+		}
+	}
+}
+
+// findIncumbent returns the latest leader, unless it is known to have been replaced. Before there was
+// one, it returns the primary of the oldest timeline that is not known to be outdated and has a follower.
+func (b *viewBuilder) findIncumbent(v *topology.View) (leader *nodeRecord) {
+	if b.disputed {
+		return nil
+	}
+	for i := range b.nodes {
+		r := &b.nodes[i]
+		switch {
+		case !r.leader || r.removed || r.canonicalID != i || !r.belongsToCluster(v) || r.position.Timeline < b.highestTimeline:
+		case v.History.Timeline != 0:
+			if r.ledTimeline == r.position.Timeline && (leader == nil || r.up) {
+				leader = r
+			}
+		case r.up && b.hasStreamingFollowerOn(v, r.position.Timeline) && (leader == nil || r.position.Timeline < leader.position.Timeline):
+			leader = r
+		}
+	}
+	return leader
+}
+
+// isLeaderKept reports whether the leader stays although the rival has a newer timeline: it is healthy,
+// and has commits that the rival lacks. A leader whose followers have all left it for the rival has
+// been replaced, and only missed its fence. With a leader record, the coordinator decides.
+func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) bool {
+	timeline := leader.position.Timeline
+	switch {
+	case b.ruling != nil:
+		return leader.up && b.ruling.Timeline <= timeline
+	case !leader.up && (!rival.outlived || rival.begun.Since(leader.begun) > restartGrace):
+		return false
+	case b.hasStreamingFollowerOn(v, rival.position.Timeline) && !b.hasStreamingFollowerOn(v, timeline):
+		return false
+	}
+	history := rival.history
+	if !history.Known() {
+		history = inferTimelineHistory(rival.position.Timeline, rival.promotedAt, rival.followedTimeline, lsn.History{})
+	}
+	return !history.Contains(lsn.Position{Timeline: timeline, LSN: leader.commits}) || history.ConflictsWith(leader.history)
+}
+
+func (b *viewBuilder) hasStreamingFollowerOn(v *topology.View, timeline uint32) bool {
+	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
+		return r.up && !r.leader && r.belongsToCluster(v) && r.hasWALSource && r.position.Timeline == timeline
+	})
+}

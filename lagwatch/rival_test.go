@@ -1,0 +1,66 @@
+package lagwatch
+
+import (
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+func newHealthyFakeCluster(t *testing.T) *fakeCluster {
+	c := newFakeCluster(t, 3, lagLimits{})
+	for range 2 {
+		c.sampleLeader(0, 1, 500)
+		c.sampleFollower(1, 1, 500)
+		c.sampleFollower(2, 1, 500)
+	}
+	c.expectView("leader 0: usable usable usable")
+	return c
+}
+
+func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
+	c := newHealthyFakeCluster(t)
+	c.sampleLeader(2, 2, 9000, 300)
+	c.sampleLeader(0, 1, 500)
+	c.expectView("leader 0: usable usable superseded")
+	c.failNode(0) // a restart
+	c.sampleLeader(2, 2, 9000, 300)
+	c.sampleLeader(0, 1, 500)
+	c.expectView("leader 0: usable usable superseded")
+	c.failNode(0)
+	c.now += topology.Instant(restartGrace)
+	c.sampleLeader(2, 2, 9000, 300)
+	c.expectView("leader 2: down diverged usable")
+
+	c = newHealthyFakeCluster(t)
+	c.sampleLeader(2, 2, 9000, 500)
+	c.expectView("leader 2: superseded usable usable")
+}
+
+func TestReusedTimelineNumber(t *testing.T) {
+	for _, branch := range []lsn.LSN{500, 520} {
+		c := newHealthyFakeCluster(t)
+		c.failNode(0)
+		c.failNode(2)
+		c.sampleLeader(1, 2, 800, 500)
+		first := c.board.View().Nodes[1].Position
+		c.failNode(1)
+		c.sampleFollower(2, 1, branch)
+		if branch != 500 { // a proxy accepts the other history only after the first leader has stepped down
+			c.sampleFollower(1, 1, 400)
+		}
+		c.sampleLeader(2, 2, 9000, branch)
+		v := c.board.View()
+		if v.Leader != 2 {
+			t.Logf("branch %v: no leader, which is safe", branch)
+			continue
+		}
+		second := v.Nodes[2].Position
+		if v.History.Contains(first) || !v.History.Contains(second) || !v.History.Contains(lsn.Position{Timeline: 1, LSN: 500}) {
+			t.Errorf("branch %v: the history %v confuses %v and %v", branch, v.History, first, second)
+		}
+		if v.TimelineNumber(second.Timeline) != 2 || v.TimelineOfToken(2, c.now) != 2 || (&topology.View{History: v.NumberedHistory()}).TimelineOfToken(second.Timeline, c.now) != 2 {
+			t.Errorf("branch %v: timeline %d is not mapped to 2", branch, second.Timeline)
+		}
+	}
+}
