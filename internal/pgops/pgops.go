@@ -45,6 +45,36 @@ func ForceFlush(ctx context.Context, conn *pgx.Conn) (end lsn.LSN, err error) {
 	return end, err
 }
 
+// Checkpoint runs a fast checkpoint on a leader and waits for its end. If the role may not run
+// CHECKPOINT, it begins a base backup on the physical replication connection that dial opens. A backup
+// starts with a checkpoint, and is abandoned when its first result arrives.
+func Checkpoint(ctx context.Context, conn *pgx.Conn, dial func() (*pgx.Conn, error)) error {
+	var allowed bool
+	var version int
+	err := conn.QueryRow(ctx, `SELECT current_setting('is_superuser') = 'on' OR COALESCE(pg_has_role(to_regrole('pg_checkpoint'), 'USAGE'), false),
+ current_setting('server_version_num')::int`).Scan(&allowed, &version)
+	if err != nil {
+		return err
+	}
+	if allowed {
+		_, err = conn.Exec(ctx, "CHECKPOINT")
+		return err
+	}
+	command := "BASE_BACKUP (CHECKPOINT 'fast')"
+	if version < 150000 {
+		command = "BASE_BACKUP FAST"
+	}
+	replication, err := dial()
+	if err != nil {
+		return err
+	}
+	defer CloseConn(replication)
+	if results := replication.PgConn().Exec(ctx, command); !results.NextResult() {
+		return results.Close()
+	}
+	return nil
+}
+
 // CloseConn closes conn, waiting at most 100 ms for an unresponsive server.
 func CloseConn(conn *pgx.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,82 +16,190 @@ import (
 // replaceWithBackup replaces the data directory with a base backup of the leader. The error
 // argument is the reason that a rewind was not possible.
 func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
-	j.Log.Warn("cannot rewind the server; taking a base backup instead", "data", j.Data, "error", rewindErr)
+	if rewindErr != errCopyRequested {
+		j.Log.Warn("cannot rewind the server; taking a base backup instead", "data", j.Data, "error", rewindErr)
+	}
 	// Wait for the next second, because an earlier backup may have used the current second in its
 	// directory names.
 	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
 	stamp := time.Now().UTC().Format(timestampLayout)
+	// A mount point cannot be renamed, so its copy is made inside it.
+	newDir, inside := j.data+".new", j.isDataDirMountPoint()
+	if inside {
+		newDir = j.path(copyDirInside)
+	}
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, stamp)
 	if err == nil {
-		err = j.ensureDiskSpace(ctx, spaces)
+		err = os.RemoveAll(newDir)
+	}
+	if err == nil {
+		err = j.makeRoom(ctx, inside, spaces)
 	}
 	if err != nil {
 		return fmt.Errorf("%w; cannot take a base backup either: %w", rewindErr, err)
 	}
-	newDir := j.data + ".new"
-	if j.isDataDirMountPoint() {
-		if newDir, err = j.data, j.emptyDataDir(); err != nil {
-			return err
-		}
-	}
-	created, err := j.takeBaseBackup(ctx, newDir, stamp, spaces)
+	err = j.takeBaseBackup(ctx, newDir, stamp, spaces)
 	if err == nil {
 		err = j.writeStandbyConfig(newDir)
 	}
-	if err == nil && newDir != j.data {
+	if err == nil && inside {
+		err = j.moveCopyIntoPlace(newDir)
+	} else if err == nil {
 		err = j.swapDataDir(newDir, j.data+"."+stamp+oldDataDirMark)
 	}
 	if err != nil {
-		for _, path := range created {
-			err = errors.Join(err, os.RemoveAll(path))
-		}
-		return err
+		return errors.Join(err, j.removeAbandonedCopy())
 	}
 	j.copied, j.inconsistent = true, false
 	j.Log.Info("copied a base backup from the leader", "data", j.Data)
-	return j.discardSavedFiles()
+	return errors.Join(j.discardSavedFiles(), os.Remove(j.copyListFile()))
+}
+
+// copyDirInside is where a data directory that is a mount point receives its base backup.
+const copyDirInside = OwnFilePrefix + "copy"
+
+// isRedundant reports whether the data directory is known to hold nothing that the leader lacks, and
+// may therefore be deleted.
+func (j *job) isRedundant() bool {
+	return !j.mayHaveUniqueData && (!j.KeepAll || j.DeleteRedundant && !j.wasLeader)
+}
+
+// makeRoom fails if a base backup does not fit. If space is short, it removes the old data directories
+// that would be pruned after the backup anyway, and then the server's own data, if that is allowed.
+func (j *job) makeRoom(ctx context.Context, inside bool, spaces []tablespace) error {
+	mayDelete := j.DeleteRedundant && j.isRedundant() || inside && j.Keep <= 0
+	if _, err := os.Stat(j.path("base")); j.interruptedRewind && errors.Is(err, os.ErrNotExist) {
+		mayDelete, j.mayHaveUniqueData, j.wasLeader = true, false, false // an earlier attempt has deleted the data
+	}
+	parent := filepath.Dir(j.data)
+	if inside && !mayDelete {
+		return fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
+	} else if inside {
+		parent = j.data
+	} else {
+		if j.checkDiskSpace(ctx, parent, spaces, nil) == nil {
+			return nil
+		}
+		if err := j.pruneOldDataDirs(max(j.Keep-1, 0)); err != nil {
+			return err
+		}
+		if err := j.checkDiskSpace(ctx, parent, spaces, nil); err == nil || !mayDelete {
+			return err
+		}
+	}
+	if err := j.checkDiskSpace(ctx, parent, spaces, j.listBulkyPaths()); err != nil {
+		return err
+	}
+	return j.deleteData()
+}
+
+// listBulkyPaths returns the files and directories that hold the server's tables and WAL.
+func (j *job) listBulkyPaths() []string {
+	paths := []string{j.path("base")}
+	for _, dir := range append(j.listSymlinkedDirs(j.data), j.path("pg_wal")) {
+		entries, _ := os.ReadDir(dir) // the directory may no longer exist
+		for _, e := range entries {
+			path, err := filepath.EvalSymlinks(filepath.Join(dir, e.Name()))
+			if err == nil && postgresEntry.MatchString(e.Name()) && !j.leader.hasLocalTablespaceIn(dir) && !slices.Contains(paths, path) {
+				paths = append(paths, path)
+			}
+		}
+	}
+	return paths
+}
+
+// deleteData deletes the server's tables and WAL. The control file and the links stay, so that the
+// next attempt can continue after an interruption.
+func (j *job) deleteData() error {
+	j.Log.Warn("deleting the server's data to make room for the base backup", "data", j.Data)
+	if err := j.beginRewind(); err != nil {
+		return err
+	}
+	j.mayHaveUniqueData, j.wasLeader = false, false
+	err := os.RemoveAll(filepath.Join(j.workDir(), "pg_wal"))
+	for _, path := range j.listBulkyPaths() {
+		err = errors.Join(err, os.RemoveAll(path))
+	}
+	return err
 }
 
 // takeBaseBackup runs pg_basebackup into newDir and copies the server's own configuration files and
-// certificates there. It returns the directories that the caller must remove if the rejoin fails.
-func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tablespaces []tablespace) (created []string, err error) {
-	args := []string{"--pgdata=" + newDir, "--checkpoint=fast", "--write-recovery-conf"}
+// certificates there. It first lists the directories that it creates, for removeAbandonedCopy.
+func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tablespaces []tablespace) error {
+	created := []string{newDir}
+	for _, s := range tablespaces {
+		if copyDirName.MatchString(filepath.Base(s.localDir)) {
+			created = append(created, s.localDir)
+		}
+	}
+	walDir, err := os.Readlink(j.path("pg_wal"))
+	if err == nil { // pg_wal is a link to another directory
+		walDir = timestampedBackupDir(walDir, timestamp)
+		created = append(created, walDir)
+	}
+	if err := j.writeFile(j.copyListFile(), []byte(strings.Join(created, "\x00"))); err != nil {
+		return err
+	}
+	if err := j.runBaseBackup(ctx, newDir, walDir, tablespaces); err != nil {
+		return err
+	}
+	own := j.savedFilesDir() // an interrupted rewind may have left the server's own configuration files here
+	if _, err := os.Stat(own); err != nil {
+		own = j.data
+	}
+	return j.copyServerSpecificFiles(own, newDir)
+}
+
+// runBaseBackup runs pg_basebackup. If walDir is not empty, pg_wal becomes a link to it.
+func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces []tablespace) error {
+	args := []string{"--pgdata=" + dir, "--checkpoint=fast", "--write-recovery-conf"}
 	if j.NoSync {
 		args = append(args, "--no-sync")
 	}
-	if newDir != j.data {
-		created = append(created, newDir)
-		if err := os.RemoveAll(newDir); err != nil {
-			return nil, err
-		}
+	if j.Progress != nil {
+		args = append(args, "--progress")
+	}
+	if walDir != "" {
+		args = append(args, "--waldir="+walDir)
 	}
 	escape := strings.NewReplacer("=", `\=`)
 	for _, s := range tablespaces {
 		if s.localDir != s.location {
 			args = append(args, "--tablespace-mapping="+escape.Replace(s.location)+"="+escape.Replace(s.localDir))
 		}
-		if copyDirName.MatchString(filepath.Base(s.localDir)) {
-			created = append(created, s.localDir)
+	}
+	_, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
+	return err
+}
+
+// copyListFile lists the directories of the base backup in progress, separated by zero bytes.
+func (h *localServer) copyListFile() string { return filepath.Join(h.workDir(), "copy") }
+
+// removeAbandonedCopy removes the directories of a base backup that failed or was killed, except for
+// those that the data directory has begun to use.
+func (j *job) removeAbandonedCopy() error {
+	list, err := os.ReadFile(j.copyListFile())
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	inUse := j.listSymlinkedDirs(j.data)
+	for dir := range strings.SplitSeq(string(list), "\x00") {
+		if isOurs := copyDirName.MatchString(filepath.Base(dir)) || dir == j.data+".new" || dir == j.path(copyDirInside); isOurs && !slices.Contains(inUse, dir) {
+			err = errors.Join(err, os.RemoveAll(dir))
 		}
 	}
-	if walDir, err := os.Readlink(j.path("pg_wal")); err == nil { // pg_wal is a link to another directory
-		walDir = timestampedBackupDir(walDir, timestamp)
-		created = append(created, walDir)
-		args = append(args, "--waldir="+walDir)
+	if err != nil {
+		return err
 	}
-	if _, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...); err != nil {
-		return created, err
-	}
-	own := j.savedFilesDir() // an interrupted rewind may have left the server's own configuration files here
-	if _, err := os.Stat(own); err != nil {
-		own = j.data
-	}
-	return created, j.copyServerSpecificFiles(own, newDir)
+	return os.Remove(j.copyListFile())
 }
 
 // swapDataDir moves the current data directory aside, to the given path, and puts newDir in its
 // place. It keeps the replaced directory only if it may hold data that no other server has.
-func (j *job) swapDataDir(newDir, oldDirPath string) error {
+func (j *job) swapDataDir(newDir, oldDirPath string) (err error) {
+	if j.newDirLock, err = lockDir(newDir); err != nil {
+		return err
+	}
 	if err := os.Rename(newDir, oldDirPath); err != nil {
 		return err
 	}
@@ -100,7 +209,7 @@ func (j *job) swapDataDir(newDir, oldDirPath string) error {
 	if err := j.sync(filepath.Dir(j.data)); err != nil {
 		j.Log.Warn("could not sync the parent of the data directory", "error", err)
 	}
-	if !j.mayHaveUniqueData && !j.KeepAll {
+	if j.isRedundant() {
 		return j.removeOldDataDir(oldDirPath)
 	}
 	if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {
@@ -110,6 +219,35 @@ func (j *job) swapDataDir(newDir, oldDirPath string) error {
 		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "folder", oldDirPath)
 	}
 	return nil
+}
+
+// moveCopyIntoPlace replaces the rest of a deleted data directory with the copy inside it. The server
+// cannot start until PG_VERSION is replaced, and the next attempt needs a control file until then.
+func (j *job) moveCopyIntoPlace(newDir string) error {
+	old, err := os.ReadDir(j.data)
+	for _, e := range old {
+		if !slices.Contains([]string{copyDirInside, "PG_VERSION", "global", "lost+found"}, e.Name()) {
+			err = errors.Join(err, os.RemoveAll(j.path(e.Name())))
+		}
+	}
+	entries, readErr := os.ReadDir(newDir)
+	if err = errors.Join(err, readErr, exchangeDirs(j.path("global"), filepath.Join(newDir, "global"))); err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if !slices.Contains([]string{"PG_VERSION", "global", "lost+found", "base"}, e.Name()) {
+			err = errors.Join(err, os.Rename(filepath.Join(newDir, e.Name()), j.path(e.Name())))
+		}
+	}
+	for _, name := range []string{"base", "PG_VERSION"} {
+		if err == nil {
+			err = errors.Join(j.sync(j.data), os.Rename(filepath.Join(newDir, name), j.path(name)))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(j.sync(j.data), os.RemoveAll(newDir))
 }
 
 // exchangeDirs swaps two directories, atomically if the file system can do that.
@@ -132,23 +270,4 @@ func (j *job) isDataDirMountPoint() bool {
 	here, _ := findDeviceOfPath(j.data)
 	above, _ := findDeviceOfPath(filepath.Dir(j.data))
 	return here != above
-}
-
-// emptyDataDir saves the server's own configuration files and certificates, and deletes the
-// contents of the data directory. It fails if the Keep option requires the old data to be kept.
-func (j *job) emptyDataDir() error {
-	if j.Keep > 0 {
-		return fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
-	}
-	if _, err := os.Stat(j.savedFilesDir()); err != nil {
-		if err := j.saveServerSpecificFiles(); err != nil {
-			return err
-		}
-	}
-	j.inconsistent = true
-	entries, err := os.ReadDir(j.data)
-	for _, e := range entries {
-		err = errors.Join(err, os.RemoveAll(j.path(e.Name())))
-	}
-	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -112,15 +113,15 @@ func (r *Rejoin) mapTablespace(location string) string {
 	return location
 }
 
-// ensureDiskSpace fails if a base backup does not fit. If space is short, it first removes the old
-// data directories that would be pruned after the backup anyway.
-func (j *job) ensureDiskSpace(ctx context.Context, tablespaces []tablespace) error {
+// checkDiskSpace fails if a base backup does not fit into dir and the tablespaces' directories, even
+// after the given paths have been deleted.
+func (j *job) checkDiskSpace(ctx context.Context, dir string, tablespaces []tablespace, deleted []string) error {
 	var size uint64
 	err := j.leader.conn.QueryRow(ctx, "SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database WHERE has_database_privilege(oid, 'CONNECT')").Scan(&size)
 	if err != nil {
 		return err
 	}
-	need := make(map[uint64]uint64)
+	need, freed := make(map[uint64]uint64), make(map[uint64]uint64) // by device
 	at := make(map[uint64]string)
 	for _, s := range tablespaces {
 		d, path := findDeviceOfPath(s.localDir)
@@ -128,31 +129,34 @@ func (j *job) ensureDiskSpace(ctx context.Context, tablespaces []tablespace) err
 		at[d] = path
 		size -= min(size, s.size)
 	}
-	d, path := findDeviceOfPath(filepath.Dir(j.data))
-	if j.isDataDirMountPoint() {
-		return nil // the data directory is emptied before the backup
-	}
+	d, path := findDeviceOfPath(dir)
 	need[d] += size
 	at[d] = path
-	checkFree := func() error {
-		for d, path := range at {
-			var st syscall.Statfs_t
-			if err := syscall.Statfs(path, &st); err != nil {
-				return err
-			}
-			if free := st.Bavail * uint64(st.Bsize); free < need[d] {
-				return fmt.Errorf("not enough disk space: %d MB are needed in %s, but only %d MB are free", need[d]>>20, path, free>>20)
-			}
+	for _, path := range deleted {
+		d, _ := findDeviceOfPath(path)
+		freed[d] += findSize(path)
+	}
+	for d, path := range at {
+		free, err := findFreeSpace(path)
+		if err != nil {
+			return err
+		}
+		if free += freed[d]; free < need[d] {
+			return fmt.Errorf("not enough disk space: %d MB are needed in %s, but only %d MB are free", need[d]>>20, path, free>>20)
+		}
+	}
+	return nil
+}
+
+// findSize returns the size of the readable files at and below path.
+func findSize(path string) (size uint64) {
+	_ = filepath.Walk(path, func(_ string, st fs.FileInfo, err error) error { // the function returns no error
+		if err == nil {
+			size += uint64(st.Size())
 		}
 		return nil
-	}
-	if checkFree() == nil {
-		return nil
-	}
-	if err := j.pruneOldDataDirs(max(j.Keep-1, 0)); err != nil {
-		return err
-	}
-	return checkFree()
+	})
+	return size
 }
 
 // findDeviceOfPath returns the device number and the path of the closest existing ancestor of path, which

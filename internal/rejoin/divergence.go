@@ -77,7 +77,10 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 			return d, explainMissingWAL(err, "the branch point")
 		}
 	}
-	return d, j.leader.checkHasRecord(ctx, j.walFormat, shared)
+	if err = j.leader.checkHasRecord(ctx, j.walFormat, shared); needsBackup(err) {
+		d.branch = j.findEndOfSharedWAL(ctx, wal, shared)
+	}
+	return d, err
 }
 
 // explainMissingWAL turns errNoRecord into a reason for a base backup.
@@ -146,22 +149,29 @@ func (j *job) openLocalWAL(h history) (*walReader, func()) {
 // given record. This happens if two servers were promoted at the same LSN and chose the same
 // timeline, which pg_rewind does not detect. WAL that the leader has removed cannot be compared.
 func (s *leaderConn) checkHasRecord(ctx context.Context, f walFormat, ours walRecord) error {
-	var written, removed bool
+	var written bool
 	if err := s.conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn", ours.end.String()).Scan(&written); err != nil {
 		return err
 	}
-	wal := walReader{walFormat: f, readPage: func(address uint64) (page []byte, err error) {
-		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)",
-			"pg_wal/"+s.history.segmentName(address/f.segmentSize, f.segmentSize), address%f.segmentSize, f.pageSize).Scan(&page)
-		removed = page == nil
-		return page, err
-	}}
+	wal, removed := s.openWAL(ctx, f)
 	theirs, err := wal.readRecord(ours.start)
 	switch {
 	case err != nil && !errors.Is(err, errNoRecord):
 		return err
-	case written && (removed || theirs == ours):
+	case written && (*removed || theirs == ours):
 		return nil
 	}
 	return cannotRewind(fmt.Errorf("the server and the leader have different WAL at %s on timeline %d", ours.start, s.history.timelineAt(ours.start)))
+}
+
+// openWAL returns a reader of the leader's WAL, and a flag that tells whether the file of the latest
+// page is missing.
+func (s *leaderConn) openWAL(ctx context.Context, f walFormat) (_ *walReader, removed *bool) {
+	removed = new(bool)
+	return &walReader{walFormat: f, readPage: func(address uint64) (page []byte, err error) {
+		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)",
+			"pg_wal/"+s.history.segmentName(address/f.segmentSize, f.segmentSize), address%f.segmentSize, f.pageSize).Scan(&page)
+		*removed = page == nil
+		return page, err
+	}}, removed
 }

@@ -22,12 +22,19 @@
 // # Files
 //
 //	rejoin.go       options and the sequence of stages
-//	server.go       finding and controlling the local server; running programs
+//	clone.go        a follower from an empty directory
+//	check.go        testing in advance whether a rejoin would work
+//	lock.go         one process at a time; recognizing a rejoin's own files
+//	server.go       finding the local server and its configuration
+//	program.go      running PostgreSQL's programs
 //	process.go      the server's process and its lock files
 //	leader.go       checks and slots on the leader
 //	watch.go        noticing that the leader is lost
 //	divergence.go   comparing the server's WAL with the leader's; choosing what to do
+//	discard.go      asking whether the diverged commits may be discarded
 //	keep.go         keeping the diverged WAL
+//	archive.go      WAL that a former leader has not archived
+//	leftovers.go    a former leader's logical slots
 //	rewind.go       pg_rewind
 //	guard.go        crash recovery; keeping a half-changed server from starting
 //	backup.go       pg_basebackup

@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -24,7 +25,7 @@ func isServerSpecificFile(name string) bool {
 		return true
 	case "base", "global", "PG_VERSION", "lost+found", "postmaster.pid", "current_logfiles",
 		"backup_label", "backup_label.old", "backup_manifest", "tablespace_map", "tablespace_map.old",
-		"standby.signal", "recovery.signal":
+		"standby.signal", "recovery.signal", rejoinedFile, copyDirInside:
 		return false
 	}
 	return !strings.HasPrefix(name, "pg_")
@@ -176,18 +177,24 @@ func (h *localServer) discardSavedFiles() error {
 	return errors.Join(h.sync(h.workDir()), os.RemoveAll(old))
 }
 
-// removeWorkDir removes the temporary work directory, unless it still holds the server's saved
-// configuration files.
+// removeWorkDir removes the temporary work directory, unless the next attempt needs the server's
+// saved configuration files, or the list of an abandoned copy.
 func (h *localServer) removeWorkDir() {
-	if _, err := os.Stat(h.savedFilesDir()); err == nil {
-		return
+	for _, path := range []string{h.savedFilesDir(), h.copyListFile()} {
+		if _, err := os.Stat(path); err == nil {
+			return
+		}
 	}
+	h.discardWorkDir()
+}
+
+func (h *localServer) discardWorkDir() {
 	if err := os.RemoveAll(h.workDir()); err != nil {
 		h.Log.Warn("could not remove the work directory", "folder", h.workDir(), "error", err)
 	}
 }
 
-var settingLine = regexp.MustCompile(`^\s*([A-Za-z_.]+)\s*=\s*'(.*)'\s*$`)
+var settingLine = regexp.MustCompile(`^\s*([A-Za-z_.]+)[\s=]+'?([^'\s#]*)`)
 
 // buildStandbyAutoConf returns the given contents of postgresql.auto.conf with primary_conninfo and
 // primary_slot_name replaced. It removes recovery targets, which would end recovery. It also
@@ -207,8 +214,36 @@ func buildStandbyAutoConf(conf, conninfo, slot string) string {
 		}
 		b.WriteString(strings.TrimRight(line, "\n") + "\n")
 	}
-	quote := strings.NewReplacer(`\`, `\\`, `'`, `''`)
-	b.WriteString("primary_conninfo = '" + quote.Replace(conninfo) + "'\n")
-	b.WriteString("primary_slot_name = '" + quote.Replace(slot) + "'\n")
-	return b.String()
+	return b.String() + formatSetting("primary_conninfo", conninfo) + formatSetting("primary_slot_name", slot)
+}
+
+// overrideRecoveryTargets cancels the recovery targets in the server's other configuration files, which
+// a restore may have left there. The follower would stop at such a target, or promote itself.
+func (h *localServer) overrideRecoveryTargets(ctx context.Context) error {
+	var lines string
+	for _, suffix := range []string{"", "_lsn", "_name", "_time", "_xid", "_timeline"} {
+		name, unset := "recovery_target"+suffix, ""
+		if suffix == "_timeline" {
+			unset = "latest"
+		}
+		if value, err := h.readSetting(ctx, name); err != nil {
+			return err
+		} else if value != unset {
+			lines += formatSetting(name, unset)
+		}
+	}
+	if lines == "" {
+		return nil
+	}
+	h.Log.Warn("overriding a recovery target in "+autoConf+"; remove it from the server's configuration", "settings", lines)
+	conf, err := os.ReadFile(h.path(autoConf))
+	if err != nil {
+		return err
+	}
+	return h.writeFile(h.path(autoConf), append(conf, lines...))
+}
+
+// formatSetting returns a line for a configuration file.
+func formatSetting(name, value string) string {
+	return name + " = '" + strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(value) + "'\n"
 }

@@ -23,7 +23,7 @@ const recoveryGuard = "\nhba_file = '/lsnproxy rejoin was interrupted, run it ag
 const rewindGuard = "0-lsnproxy-rejoin-was-interrupted-"
 
 // restoreStandbySignal writes standby.signal as it was before the rejoin. The agent stores its state
-// in that file.
+// in that file. The result is a regular file, because pg_rewind fails on the agent's link.
 func (h *localServer) restoreStandbySignal(data string) error {
 	return h.writeFile(filepath.Join(data, "standby.signal"), h.standbySignal)
 }
@@ -71,6 +71,9 @@ func (j *job) beginRewind() error {
 	j.inconsistent = true
 	if err := j.writeFile(j.path("PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n")); err != nil {
 		return err
+	}
+	if _, err := os.Stat(j.savedFilesDir()); err == nil {
+		return nil // an interrupted attempt has saved them
 	}
 	return j.saveServerSpecificFiles()
 }

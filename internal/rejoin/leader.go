@@ -52,7 +52,7 @@ func (r *Rejoin) connectLeader(ctx context.Context, h *localServer, info pgops.C
 	if s.slot == "" {
 		s.slot, err = h.readSetting(ctx, "primary_slot_name")
 	}
-	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.reserveWAL, s.readHistory} {
+	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.checkIsOtherServer, s.reserveWAL, s.readHistory} {
 		if err == nil {
 			err = f(ctx, h)
 		}
@@ -77,6 +77,8 @@ func (s *leaderConn) close() {
 	pgops.CloseConn(s.conn)
 }
 
+var errSourceIsFollower = errors.New("the source server is a follower")
+
 // checkCompatible fails unless the leader is a primary with the server's major version and system
 // identifier.
 func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error {
@@ -93,7 +95,7 @@ func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error 
 	case err != nil:
 		return err
 	case follower:
-		return errors.New("the source server is a follower")
+		return errSourceIsFollower
 	case version != h.major:
 		return fmt.Errorf("the source server runs PostgreSQL %d, but %s is from PostgreSQL %d", version, h.data, h.major)
 	case system != control.fields["Database system identifier"]:
@@ -103,10 +105,12 @@ func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error 
 	return nil
 }
 
+// ErrPrivileges means that the role in [Rejoin.Source] may not do what a rejoin needs.
+var ErrPrivileges = errors.New("the role lacks privileges")
+
 // checkPrivileges fails unless the role can read files, as pg_rewind does, and open a replication
-// connection. It also fails if the leader is the local server itself, and records whether the
-// leader runs on this host.
-func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error {
+// connection.
+func (s *leaderConn) checkPrivileges(ctx context.Context, _ *localServer) error {
 	var missing []string
 	err := s.conn.QueryRow(ctx, `SELECT COALESCE(array_agg(f), '{}') FROM unnest(ARRAY['pg_ls_dir(text, boolean, boolean)',
  'pg_stat_file(text, boolean)', 'pg_read_binary_file(text)', 'pg_read_binary_file(text, bigint, bigint, boolean)']) AS f
@@ -115,8 +119,19 @@ func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error 
 		return err
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("the role lacks privileges: run GRANT EXECUTE ON FUNCTION %s TO %s", strings.Join(missing, ", "), s.conn.Config().User)
+		return fmt.Errorf("%w: run GRANT EXECUTE ON FUNCTION %s TO %s", ErrPrivileges, strings.Join(missing, ", "), s.conn.Config().User)
 	}
+	conn, err := connect(ctx, s.info, "true")
+	if err != nil {
+		return fmt.Errorf("could not open a replication connection: %w", err)
+	}
+	pgops.CloseConn(conn)
+	return nil
+}
+
+// checkIsOtherServer fails if the leader is the local server itself, and records whether the leader
+// runs on this host.
+func (s *leaderConn) checkIsOtherServer(ctx context.Context, h *localServer) error {
 	var theirs []byte
 	if err := s.conn.QueryRow(ctx, "SELECT pg_read_binary_file('postmaster.pid')").Scan(&theirs); err != nil {
 		return err
@@ -129,11 +144,6 @@ func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error 
 		ours, _ := os.ReadFile(filepath.Join(lines[1], "postmaster.pid"))
 		s.sameHost = bytes.Equal(ours, theirs)
 	}
-	conn, err := connect(ctx, s.info, "true")
-	if err != nil {
-		return fmt.Errorf("could not open a replication connection: %w", err)
-	}
-	pgops.CloseConn(conn)
 	return nil
 }
 
@@ -194,21 +204,9 @@ func (s *leaderConn) ensureTimelineCheckpoint(ctx context.Context, major int) er
 	if err := s.conn.QueryRow(ctx, timelineIsCurrent, s.history.current()).Scan(&yes); err != nil || yes || major >= 16 {
 		return err
 	}
-	if _, err := s.conn.Exec(ctx, "CHECKPOINT"); err == nil {
-		return nil
-	}
-	// The role may not run CHECKPOINT, but a base backup also starts with one. The backup is
-	// abandoned when its first result arrives.
-	command := "BASE_BACKUP (CHECKPOINT 'fast')"
-	if major < 15 {
-		command = "BASE_BACKUP FAST"
-	}
-	conn, err := connect(ctx, s.info, "true")
-	if err != nil {
+	if err := pgops.Checkpoint(ctx, s.conn, func() (*pgx.Conn, error) { return connect(ctx, s.info, "true") }); err != nil {
 		return err
 	}
-	conn.PgConn().Exec(ctx, command).NextResult()
-	pgops.CloseConn(conn)
 	return pgops.WaitUntil(ctx, s.conn, timelineIsCurrent, s.history.current())
 }
 
@@ -276,7 +274,17 @@ func (s *leaderConn) runClientProgram(ctx context.Context, program, conninfoFlag
 // buildPrimaryConninfo returns the primary_conninfo to write. It prefers the server's existing value,
 // with the address changed to the leader's, if the leader accepts that connection string. Otherwise
 // it uses Rejoin.Source. The server's application_name is kept unless Source sets one.
-func (s *leaderConn) buildPrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
+//
+// From PostgreSQL 17 on, the result names a database, in which the server synchronizes failover slots.
+func (s *leaderConn) buildPrimaryConninfo(ctx context.Context, existingConninfo string, major int) pgops.Conninfo {
+	c := s.choosePrimaryConninfo(ctx, existingConninfo)
+	if name := c.Get("dbname"); major >= 17 && (name == "" || name == "replication") {
+		return append(c.Without("dbname"), pgops.Keyword{Name: "dbname", Value: s.info.Get("dbname")})
+	}
+	return c
+}
+
+func (s *leaderConn) choosePrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
 	next := s.info.Without("dbname")
 	was, err := pgops.ParseConninfo(existingConninfo)
 	if err != nil || len(was) == 0 {

@@ -41,6 +41,20 @@ type Rejoin struct {
 	// its disk space is refused.
 	KeepAll bool
 
+	// DeleteRedundant lets a base backup replace a follower whose WAL is all on the leader without
+	// keeping it, even with KeepAll. If space is short, that follower's data is deleted first.
+	DeleteRedundant bool
+
+	// MayDiscard, if not nil, is asked about each commit that the leader lacks. Unless it allows all of
+	// them, the rejoin ends with ErrRefused before it changes any data.
+	MayDiscard func(DivergedCommit) bool
+
+	// Progress, if not nil, is called about once a second during a copy, with sizes in bytes.
+	Progress func(copied, total uint64)
+
+	// LockWait is how long to wait for another lsnproxy process that works on the data directory.
+	LockWait time.Duration
+
 	// Timeout is how long the starting server may go without progress. Zero means one minute.
 	Timeout time.Duration
 
@@ -93,17 +107,18 @@ var ErrInterrupted = errors.New("an earlier rejoin was interrupted, so the serve
 // gets its own session and log file, so it outlives the caller. Start does not create
 // standby.signal. It returns [ErrInterrupted] if [Rejoin.Interrupted] is true.
 func (r *Rejoin) Start(ctx context.Context, options string) error {
-	r.setDefaults()
-	if interrupted, err := r.Interrupted(ctx); err != nil {
-		return err
-	} else if interrupted {
-		return ErrInterrupted
-	}
-	h, err := r.findServer(ctx)
-	if err != nil {
-		return err
-	}
-	return h.startServer(ctx, options)
+	return r.withLock(func() error {
+		if interrupted, err := r.Interrupted(ctx); err != nil {
+			return err
+		} else if interrupted {
+			return ErrInterrupted
+		}
+		h, err := r.findServer(ctx)
+		if err != nil {
+			return err
+		}
+		return h.startServer(ctx, options)
+	})
 }
 
 // Interrupted reports whether an unfinished rewind or base backup forbids starting the server. It
@@ -135,21 +150,29 @@ type job struct {
 
 	walFormat
 	hasArchive     bool           // the server has a restore_command
+	archiveMode    string         // the server's archive_mode
 	standbyName    string         // the server's application_name, as the leader will see it
 	upstream       pgops.Conninfo // the primary_conninfo to write
 	raisedSettings []string       // configuration lines that raise settings to the leader's values
 
 	copyReason error // if not nil, why a base backup is needed instead of a rewind
 
+	newDirLock *os.File // the lock on the base backup that has replaced the data directory, or nil
+
+	wasLeader         bool // the server has been a leader since it last followed one
 	mayHaveUniqueData bool // the data directory may hold data that no other server has
 	copied            bool // a base backup has replaced the data directory
 	inconsistent      bool // the data directory is partly rewritten, so the server must not start
 }
 
-// withJob prepares a job and calls do with it. The context that do receives is canceled if the leader
-// stops answering.
+// withJob is like runJob, and locks the data directory meanwhile.
 func (r *Rejoin) withJob(ctx context.Context, do func(*job, context.Context) error) error {
-	r.setDefaults()
+	return r.withLock(func() error { return r.runJob(ctx, do) })
+}
+
+// runJob prepares a job and calls do with it. The context that do receives is canceled if the leader
+// stops answering.
+func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) error) error {
 	h, err := r.findServer(ctx)
 	if err != nil {
 		return err
@@ -177,12 +200,15 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if err != nil {
 		return nil, err
 	}
-	j := &job{localServer: h, walFormat: control.walFormat, mayHaveUniqueData: true}
+	j := &job{localServer: h, walFormat: control.walFormat, mayHaveUniqueData: true, wasLeader: !control.isFollower()}
 	command, err := h.readSetting(ctx, "restore_command")
 	if err != nil {
 		return nil, err
 	}
 	j.hasArchive = command != ""
+	if j.archiveMode, err = h.readSetting(ctx, "archive_mode"); err != nil {
+		return nil, err
+	}
 	conninfo, err := h.readSetting(ctx, "primary_conninfo")
 	if err != nil {
 		return nil, err
@@ -208,7 +234,7 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if h.interruptedRewind {
 		j.copyReason, j.inconsistent = errors.New("an earlier rewind was interrupted"), true
 	}
-	j.upstream = j.leader.buildPrimaryConninfo(ctx, conninfo)
+	j.upstream = j.leader.buildPrimaryConninfo(ctx, conninfo, h.major)
 	j.standbyName = j.upstream.Get("application_name")
 	if j.standbyName == "" {
 		j.standbyName, err = h.readSetting(ctx, "cluster_name")
@@ -223,15 +249,20 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 func (j *job) close() {
 	j.removeWorkDir()
 	j.leader.close()
+	_ = j.newDirLock.Close() // a nil file only returns an error
 }
 
 // run stops the server and makes it a follower.
 func (j *job) run(ctx context.Context) error {
-	var err error
-	if j.standbySignal, err = os.ReadFile(j.path("standby.signal")); err != nil {
+	j.standbySignal, _ = os.ReadFile(j.path("standby.signal")) // missing on a leader without an agent
+	j.wasLeader = j.wasLeader || len(j.standbySignal) > 0
+	if st, err := os.Lstat(j.path("standby.signal")); err != nil || !st.Mode().IsRegular() {
 		if err := j.restoreStandbySignal(j.data); err != nil {
 			return err
 		}
+	}
+	if err := j.removeAbandonedCopy(); err != nil {
+		return err
 	}
 	if err := j.saveWAL(); err != nil {
 		return err
@@ -239,12 +270,15 @@ func (j *job) run(ctx context.Context) error {
 	if err := j.stop(ctx); err != nil {
 		return err
 	}
-	err = j.copyReason
+	err := j.copyReason
 	if err == nil {
 		err = j.rewind(ctx)
 	}
 	if (j.copyReason != nil || needsBackup(err)) && ctx.Err() == nil {
 		err = j.replaceWithBackup(ctx, err)
+	}
+	if err == nil {
+		err = j.overrideRecoveryTargets(ctx)
 	}
 	if err != nil {
 		return j.addServerStateToError(err)

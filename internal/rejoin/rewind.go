@@ -29,6 +29,14 @@ func (j *job) rewind(ctx context.Context) error {
 		return err
 	}
 	d, err := j.findDivergence(ctx)
+	if d.last.end != 0 && (err == nil || needsBackup(err)) {
+		if err := j.checkDivergedCommits(ctx, d); err != nil {
+			return err
+		}
+		if err := j.keepUnarchivedWAL(ctx, d); err != nil {
+			return err
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -41,6 +49,9 @@ func (j *job) rewind(ctx context.Context) error {
 		if err == nil {
 			j.mayHaveUniqueData = false
 			err = j.removeDivergedWAL(d)
+		}
+		if err == nil && j.wasLeader {
+			err = j.removeLogicalSlots()
 		}
 		if err == nil {
 			err = j.writeStandbyConfig(j.data)
@@ -105,6 +116,9 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 	if _, err := j.findDivergence(ctx); err != nil { // compares the restored WAL with the leader's
 		return err
 	}
+	if err := j.checkDivergedCommits(ctx, d); err != nil {
+		return err
+	}
 	return j.keepDivergedWAL(ctx, d)
 }
 
@@ -134,6 +148,9 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	}
 	// pg_rewind removes WAL files that the leader no longer has, but replay may start in them.
 	if err := j.restoreWAL(uint64(d.branch) / j.segmentSize); err != nil {
+		return err
+	}
+	if err := j.markRewoundWALArchived(d); err != nil {
 		return err
 	}
 	return j.endRewind(j.writeStandbyConfig)
@@ -205,6 +222,9 @@ func (j *job) writeStandbyConfig(data string) error {
 		text += line + "\n"
 	}
 	if err := j.writeFile(filepath.Join(data, autoConf), []byte(text)); err != nil {
+		return err
+	}
+	if err := errors.Join(j.markRejoined(data), os.RemoveAll(filepath.Join(data, "recovery.signal"))); err != nil {
 		return err
 	}
 	return j.writeFile(filepath.Join(data, "standby.signal"), nil)

@@ -1,15 +1,11 @@
 package rejoin
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -36,18 +32,10 @@ type localServer struct {
 	options []string
 }
 
-// findServer locates the server's data directory and configuration.
+// findServer locates the server's data directory and configuration, and cleans up after a crash of
+// the server or of an earlier rejoin.
 func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
-	version, err := os.ReadFile(filepath.Join(r.Data, "PG_VERSION"))
-	if err != nil {
-		return nil, fmt.Errorf("%s is not a PostgreSQL data directory: %w", r.Data, err)
-	}
-	h := &localServer{Rejoin: r}
-	h.major, err = strconv.Atoi(strings.TrimPrefix(strings.TrimSpace(string(version)), rewindGuard))
-	if err != nil {
-		return nil, fmt.Errorf("%s has an unrecognized PG_VERSION: %w", r.Data, err)
-	}
-	h.data, err = resolveDataDir(r.Data)
+	h, err := r.findDataDir()
 	if err != nil {
 		return nil, err
 	}
@@ -63,6 +51,30 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 		}
 	}
 	return h, h.findConfig(ctx)
+}
+
+// locateServer is like findServer, but changes nothing.
+func (r *Rejoin) locateServer(ctx context.Context) (*localServer, error) {
+	r.setDefaults()
+	h, err := r.findDataDir()
+	if err != nil {
+		return nil, err
+	}
+	return h, h.findConfig(ctx)
+}
+
+func (r *Rejoin) findDataDir() (*localServer, error) {
+	version, err := os.ReadFile(filepath.Join(r.Data, "PG_VERSION"))
+	if err != nil {
+		return nil, fmt.Errorf("%s is not a PostgreSQL data directory: %w", r.Data, err)
+	}
+	h := &localServer{Rejoin: r}
+	h.major, err = strconv.Atoi(strings.TrimPrefix(strings.TrimSpace(string(version)), rewindGuard))
+	if err != nil {
+		return nil, fmt.Errorf("%s has an unrecognized PG_VERSION: %w", r.Data, err)
+	}
+	h.data, err = resolveDataDir(r.Data)
+	return h, err
 }
 
 // resolveDataDir returns the absolute path of a data directory, with symbolic links resolved.
@@ -81,13 +93,12 @@ func (h *localServer) findConfig(ctx context.Context) error {
 	last, _ := os.ReadFile(h.path("postmaster.opts")) // missing if the server never ran here
 	dir, file, options := parsePostmasterOpts(string(last))
 	h.options = options
-	version, cluster := filepath.Base(filepath.Dir(h.data)), filepath.Base(h.data)
 	type try struct{ dir, config string }
 	tries := []try{
 		{dir, file},
 		{dir, filepath.Join(dir, "postgresql.conf")},
 		{h.data, h.path("postgresql.conf")},
-		{h.data, filepath.Join("/etc/postgresql", version, cluster, "postgresql.conf")},
+		{h.data, h.debianConfig()},
 	}
 	if h.Config != "" {
 		file, err := filepath.Abs(h.Config)
@@ -127,6 +138,11 @@ func (h *localServer) findConfig(ctx context.Context) error {
 		}
 	}
 	return lastErr
+}
+
+// debianConfig returns where Debian keeps the configuration of a data directory named VERSION/CLUSTER.
+func (h *localServer) debianConfig() string {
+	return filepath.Join("/etc/postgresql", filepath.Base(filepath.Dir(h.data)), filepath.Base(h.data), "postgresql.conf")
 }
 
 // isDataDir reports whether dir is a PostgreSQL data directory.
@@ -222,82 +238,4 @@ func (h *localServer) chown(path string) error {
 		return nil
 	}
 	return os.Lchown(path, int(owner.Uid), int(owner.Gid))
-}
-
-// shellQuote quotes args as a command line for sh.
-func shellQuote(args []string) string {
-	var b strings.Builder
-	for _, a := range args {
-		b.WriteString(" '" + strings.ReplaceAll(a, "'", `'\''`) + "'")
-	}
-	return strings.TrimSpace(b.String())
-}
-
-// programOutput is the output of a PostgreSQL program.
-type programOutput struct {
-	stdout   string
-	combined string // standard output followed by standard error
-}
-
-// runProgram runs a PostgreSQL program and returns its combined output.
-func (r *Rejoin) runProgram(ctx context.Context, program string, args ...string) (string, error) {
-	out, err := r.runProgramWithEnv(ctx, nil, program, args...)
-	return out.combined, err
-}
-
-// runProgramWithEnv runs a PostgreSQL program with additional environment variables. The program is
-// killed if this process dies, because it could otherwise wait forever for an unresponsive server.
-func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program string, args ...string) (programOutput, error) {
-	path := program
-	if r.Bin != "" {
-		path = filepath.Join(r.Bin, program)
-	}
-	command := r.Command
-	if command == nil {
-		command = exec.Command
-	}
-	cmd := command(path, args...)
-	// A server must not send its own state to the caller's systemd unit.
-	cmd.Env = slices.DeleteFunc(append(cmd.Environ(), env...), func(variable string) bool {
-		return strings.HasPrefix(variable, "NOTIFY_SOCKET=") || strings.HasPrefix(variable, "WATCHDOG_")
-	})
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if cmd.SysProcAttr == nil {
-		cmd.SysProcAttr = &syscall.SysProcAttr{}
-	}
-	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	cmd.SysProcAttr.Setpgid = !cmd.SysProcAttr.Setsid // pg_basebackup has a child that must end with it
-	runtime.LockOSThread()                            // Pdeathsig fires when the parent thread exits
-	defer runtime.UnlockOSThread()
-	if err := cmd.Start(); err != nil {
-		return programOutput{}, err
-	}
-	stop := context.AfterFunc(ctx, func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) })
-	defer stop()
-	err := cmd.Wait()
-	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx)
-	}
-	out := programOutput{stdout.String(), stdout.String() + stderr.String()}
-	if err != nil {
-		err = fmt.Errorf("%s: %w: %s", program, err, failureReason(out.combined))
-	}
-	return out, err
-}
-
-// failureReason returns the first error line of a program's output, or else the last line. The
-// lines after an error only describe the cleanup.
-func failureReason(text string) string {
-	for line := range strings.Lines(text) {
-		if strings.Contains(line, "error: ") || strings.Contains(line, "fatal: ") {
-			return strings.TrimSpace(line)
-		}
-	}
-	return lastLine(text)
-}
-
-func lastLine(text string) string {
-	text = strings.TrimSpace(text)
-	return text[strings.LastIndexByte(text, '\n')+1:]
 }

@@ -17,9 +17,11 @@ import (
 // errWALRemoved means that the leader no longer has WAL that the server needs.
 var errWALRemoved = cannotRewind(errors.New("the leader has removed WAL that this server needs"))
 
+const segmentNameLength = 24
+
 // parseSegmentName returns the segment number that a WAL file name encodes.
 func parseSegmentName(name string, size uint64) (number uint64, ok bool) {
-	if len(name) != 24 {
+	if len(name) != segmentNameLength {
 		return 0, false
 	}
 	high, err := strconv.ParseUint(name[8:16], 16, 32)

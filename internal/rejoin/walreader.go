@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -38,10 +39,10 @@ func (f walFormat) pageHeaderSize(address uint64) uint64 {
 // walRecord describes one WAL record.
 type walRecord struct {
 	start, end, previous lsn.LSN
-	checksum             uint32
+	size, xid, checksum  uint32
 	resourceManager      byte
 	kind                 byte     // the resource manager's bits of xl_info
-	prefix               [10]byte // the first bytes after the header
+	prefix               [40]byte // the first bytes after the header
 }
 
 func (r walRecord) isCheckpoint() bool { return r.resourceManager == 0 && r.kind <= 0x10 }
@@ -52,6 +53,32 @@ func (r walRecord) isCommit() bool {
 	operation := r.kind & 0x70
 	return r.resourceManager == 1 && (operation == 0x00 || operation == 0x10 || operation == 0x30)
 }
+
+// isEmptyMessage reports whether the record is a logical message without content.
+func (r walRecord) isEmptyMessage() bool { return r.resourceManager == 21 && r.size <= 64 }
+
+// commitTime returns the time in a record for which isCommit is true.
+func (r walRecord) commitTime() time.Time {
+	// Such a record refers to no block. Its main data follows the optional replication origin (253) and
+	// top-level transaction (252), and a short (255) or long (254) length.
+	at := 0
+	for _, part := range []struct {
+		id   byte
+		size int
+	}{{253, 3}, {252, 5}, {255, 2}, {254, 5}} {
+		if r.prefix[at] == part.id {
+			if at += part.size; part.id >= 254 {
+				break
+			}
+		}
+	}
+	if r.kind&0x70 == 0x10 { // xl_xact_prepare
+		at += 16
+	}
+	return postgresEpoch.Add(time.Duration(binary.NativeEndian.Uint64(r.prefix[at:])) * time.Microsecond)
+}
+
+var postgresEpoch = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // redo returns the LSN at which replay from a checkpoint record starts.
 func (r walRecord) redo() lsn.LSN { return lsn.LSN(binary.NativeEndian.Uint64(r.prefix[2:])) }
@@ -127,6 +154,7 @@ func (w *walReader) readRecord(at lsn.LSN) (walRecord, error) {
 	if r.checksum != binary.NativeEndian.Uint32(header[20:]) {
 		return r, errNoRecord
 	}
+	r.size, r.xid = uint32(size), binary.NativeEndian.Uint32(header[4:])
 	r.previous = lsn.LSN(binary.NativeEndian.Uint64(header[8:]))
 	r.kind, r.resourceManager = header[16]&0xF0, header[17]
 	r.end = lsn.LSN(w.align(position))

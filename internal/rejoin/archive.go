@@ -1,0 +1,218 @@
+package rejoin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// A follower does not archive, unless archive_mode is always, and it deletes WAL that it had not
+// archived as a leader. Nor does the new leader archive the WAL that it received. Such files are
+// copied to DATA.unarchived, which has the layout of a data directory's pg_wal because some archive
+// tools look at archive_status. ArchiveKeptWAL then runs the server's archive_command on them.
+
+func (h *localServer) unarchivedDir() string { return filepath.Join(h.data+".unarchived", "pg_wal") }
+
+// listReadyFiles returns the files in a WAL directory that wait for the archiver.
+func listReadyFiles(walDir string) (names []string) {
+	entries, _ := os.ReadDir(filepath.Join(walDir, "archive_status")) // missing if nothing was kept
+	for _, e := range entries {
+		if name, ok := strings.CutSuffix(e.Name(), ".ready"); ok {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// keepUnarchivedWAL takes over the stopped server's files that wait for the archiver, as far as the
+// leader shares them. The others must not reach the archive, where their names may stand for the
+// leader's WAL.
+func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
+	if j.archiveMode == "off" {
+		return nil
+	}
+	for _, name := range listReadyFiles(j.path("pg_wal")) {
+		n, isSegment := parseSegmentName(name[:min(len(name), segmentNameLength)], j.segmentSize)
+		if parseTimelineOfFile(name) <= d.commonTimeline && (!isSegment || (n+1)*j.segmentSize <= uint64(d.branch)) {
+			if err := j.keepForArchive(name); err != nil && !errors.Is(err, os.ErrNotExist) {
+				if archiveErr := j.archiveFile(ctx, j.path("pg_wal/"+name)); archiveErr != nil {
+					return fmt.Errorf("could neither keep nor archive %s: %w; %w", name, err, archiveErr)
+				}
+			}
+		}
+		if err := j.markArchived(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// markArchived keeps PostgreSQL from archiving a file of the stopped server. A second attempt would
+// fail for ever with an archive_command that refuses to overwrite.
+func (h *localServer) markArchived(name string) error {
+	status := h.path("pg_wal/archive_status/" + name)
+	return errors.Join(h.writeFile(status+".done", nil), os.RemoveAll(status+".ready"))
+}
+
+// markRewoundWALArchived marks all WAL in a rewound directory as archived. pg_rewind has replaced the
+// server's archive_status with the leader's, and the leader archives its own files.
+func (j *job) markRewoundWALArchived(d divergence) error {
+	if j.archiveMode != "on" {
+		return nil
+	}
+	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
+	names := listReadyFiles(j.path("pg_wal"))
+	for name, n := range segments {
+		if _, statErr := os.Stat(j.path("pg_wal/archive_status/" + name + ".done")); statErr != nil && (n+1)*j.segmentSize <= uint64(d.branch) {
+			names = append(names, name)
+		}
+	}
+	for _, name := range names {
+		err = errors.Join(err, j.markArchived(name))
+	}
+	return err
+}
+
+// keepForArchive copies a file from pg_wal to DATA.unarchived. A link would not do, because the server
+// reuses old segments.
+func (h *localServer) keepForArchive(name string) error {
+	status := filepath.Join(h.unarchivedDir(), "archive_status")
+	to := filepath.Join(h.unarchivedDir(), name)
+	if _, err := os.Stat(filepath.Join(status, name+".ready")); err == nil {
+		return nil
+	}
+	err := errors.Join(h.mkdir(status), os.RemoveAll(to))
+	if err == nil {
+		err = copyFile(h.path("pg_wal/"+name), to)
+	}
+	if err == nil {
+		err = errors.Join(h.chown(to), h.sync(to), h.sync(h.unarchivedDir()))
+	}
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(to))
+	}
+	return h.writeFile(filepath.Join(status, name+".ready"), nil)
+}
+
+// KeepReceivedWAL is for a leader whose predecessor is lost. It keeps the segments that the server
+// received after the named one for [Rejoin.ArchiveKeptWAL]. It fails if some of them are gone.
+func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timeline uint32) error {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return err
+	}
+	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
+		return err
+	}
+	control, err := h.readControlData(ctx)
+	if err != nil {
+		return err
+	}
+	size := control.segmentSize
+	history, err := readHistory(timeline, func(name string) ([]byte, error) { return os.ReadFile(h.path("pg_wal/" + name)) })
+	last, ok := parseSegmentName(lastArchived, size)
+	if err != nil || !ok {
+		return err
+	}
+	var gone []string
+	for n := last + 1; n < uint64(history[len(history)-1].begin)/size; n++ {
+		name := history.segmentName(n, size)
+		if _, err := os.Stat(h.path("pg_wal/archive_status/" + name + ".ready")); err == nil {
+			continue // PostgreSQL archives it
+		}
+		if err := h.keepForArchive(name); errors.Is(err, os.ErrNotExist) {
+			gone = append(gone, name)
+		} else if err != nil {
+			return err
+		}
+	}
+	if len(gone) > 0 {
+		return fmt.Errorf("the archive may lack %s to %s, which this server no longer has: take a new base backup", gone[0], gone[len(gone)-1])
+	}
+	return nil
+}
+
+// ArchiveKeptWAL runs the server's archive_command on each file in DATA.unarchived, and removes those
+// that the archive has afterwards. It runs no program if there is no such file.
+func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
+	data, err := resolveDataDir(r.Data)
+	if err != nil {
+		return err
+	}
+	dir := (&localServer{data: data}).unarchivedDir()
+	names := listReadyFiles(dir)
+	if len(names) == 0 {
+		return nil
+	}
+	lock, err := lockDir(dir)
+	if err != nil {
+		return nil // another process is archiving them
+	}
+	defer lock.Close()
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return err
+	}
+	var failures []error
+	for _, name := range names {
+		if err := h.archiveFile(ctx, filepath.Join(dir, name)); err != nil {
+			if failures = append(failures, err); len(failures) == maxArchiveFailures {
+				break
+			}
+		} else if err := errors.Join(os.RemoveAll(filepath.Join(dir, "archive_status", name+".ready")), os.RemoveAll(filepath.Join(dir, name))); err != nil {
+			return err
+		}
+	}
+	if len(failures) > 0 {
+		return fmt.Errorf("%d WAL files in %s are not archived (delete those that the archive has): %w", len(listReadyFiles(dir)), dir, failures[0])
+	}
+	r.Log.Info("archived the WAL that a former leader had left", "files", len(names))
+	for _, empty := range []string{filepath.Join(dir, "archive_status"), dir, filepath.Dir(dir)} {
+		_ = os.Remove(empty) // fails if files have been added meanwhile
+	}
+	return nil
+}
+
+// maxArchiveFailures is how many files may fail before an attempt ends. Some may fail only because
+// the archive has them already.
+const maxArchiveFailures = 8
+
+// archiveFile runs archive_command on a file. A command may refuse to overwrite, so a failure does not
+// count if restore_command finds the same contents in the archive.
+func (h *localServer) archiveFile(ctx context.Context, path string) error {
+	ours, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil // an operator has deleted it
+	}
+	if err = errors.Join(err, h.runArchiveCommand(ctx, "archive_command", path, filepath.Base(path))); err == nil {
+		return nil
+	}
+	restored := path + ".restored"
+	defer func() { _ = os.Remove(restored) }() // it may not exist
+	if h.runArchiveCommand(ctx, "restore_command", restored, filepath.Base(path)) == nil {
+		if theirs, _ := os.ReadFile(restored); len(ours) > 0 && bytes.Equal(ours, theirs) {
+			return nil
+		}
+	}
+	return err
+}
+
+// runArchiveCommand runs the command in the named setting as PostgreSQL would, in the data directory.
+func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name string) error {
+	command, err := h.readSetting(ctx, setting)
+	if err != nil {
+		return err
+	}
+	if command == "" || command == "(disabled)" {
+		return fmt.Errorf("%s is not set", setting)
+	}
+	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
+	if _, err := h.runProgram(ctx, "/bin/sh", "-c", "cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
+		return fmt.Errorf("%s for %s: %w", setting, name, err)
+	}
+	return nil
+}

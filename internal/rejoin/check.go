@@ -1,0 +1,88 @@
+package rejoin
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"syscall"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
+)
+
+// minFreeSpace is the room that a rejoin needs in any case, for the WAL that it keeps.
+const minFreeSpace = 64 << 20
+
+// CheckHost returns what would keep a rejoin from working on this host, or nil. It leaves the data
+// directory unchanged.
+func (r *Rejoin) CheckHost(ctx context.Context) error {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return err
+	}
+	for _, program := range []string{"pg_ctl", "pg_controldata", "pg_rewind", "pg_basebackup"} {
+		if err := r.checkProgram(ctx, program, h.major); err != nil {
+			return err
+		}
+	}
+	for _, dir := range []string{h.data, filepath.Dir(h.data)} {
+		const writeAndSearch = 3
+		if err := syscall.Access(dir, writeAndSearch); err != nil {
+			return fmt.Errorf("a rejoin creates files in %s, which is not writable: %w", dir, err)
+		}
+		if free, err := findFreeSpace(dir); err != nil {
+			return err
+		} else if free < minFreeSpace {
+			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
+		}
+	}
+	return nil
+}
+
+var programVersion = regexp.MustCompile(`\(PostgreSQL\) (\d+)`)
+
+// checkProgram fails unless one of PostgreSQL's programs runs, and has the given major version.
+func (r *Rejoin) checkProgram(ctx context.Context, program string, major int) error {
+	out, err := r.runProgram(ctx, program, "--version")
+	if err != nil {
+		return err
+	}
+	if m := programVersion.FindStringSubmatch(out); m != nil && m[1] != strconv.Itoa(major) {
+		return fmt.Errorf("%s is from PostgreSQL %s, but the server needs version %d: name the directory of its programs", program, m[1], major)
+	}
+	return nil
+}
+
+// CheckSource returns why the role in Source could not rejoin a server to the server there, or nil.
+// That server may be a follower, since it can become the leader.
+func (r *Rejoin) CheckSource(ctx context.Context) error {
+	info, err := parseLeaderConninfo(r.Source)
+	if err != nil {
+		return err
+	}
+	s := &leaderConn{Rejoin: r, info: info}
+	if s.conn, err = connect(ctx, info, ""); err != nil {
+		return err
+	}
+	defer pgops.CloseConn(s.conn)
+	return s.checkPrivileges(ctx, nil)
+}
+
+// ReadSetting returns the value that a setting has when the server starts. It changes nothing.
+func (r *Rejoin) ReadSetting(ctx context.Context, name string) (string, error) {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return "", err
+	}
+	return h.readSetting(ctx, name)
+}
+
+func findFreeSpace(path string) (uint64, error) {
+	var st syscall.Statfs_t
+	if err := syscall.Statfs(path, &st); err != nil {
+		return 0, &os.PathError{Op: "statfs", Path: path, Err: err}
+	}
+	return st.Bavail * uint64(st.Bsize), nil
+}

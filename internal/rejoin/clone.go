@@ -1,0 +1,172 @@
+package rejoin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// CloneOptions are the options of [Rejoin.Clone].
+type CloneOptions struct {
+	// Name is the new server's cluster_name and, unless Rejoin.Slot is set, names its replication slot.
+	Name string
+	// Settings holds NAME=VALUE pairs in which the new server differs from the leader.
+	Settings []string
+	// Replace allows a directory that has a server already. That server keeps its own configuration,
+	// so Name and Settings must be empty.
+	Replace bool
+
+	NoStart bool
+	Options string // as for Rejoin.Follow
+}
+
+var (
+	serverName  = regexp.MustCompile(`^[ -~]{1,63}$`)
+	settingPair = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_.]*)=(.*)$`)
+	notInSlot   = regexp.MustCompile(`[^a-z0-9_]`)
+)
+
+// Clone makes a follower from a new base backup of the leader, in a data directory that is empty or
+// missing. The follower begins with the leader's configuration files, unless Config names its own.
+func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
+	finish := func(j *job, ctx context.Context) error {
+		if o.NoStart {
+			return j.run(ctx)
+		}
+		return j.follow(ctx, o.Options)
+	}
+	switch {
+	case isDataDir(r.Data) && !o.Replace:
+		return fmt.Errorf("%s holds a server already: use lsnproxy rejoin, or pass --replace to copy all its data anew", r.Data)
+	case isDataDir(r.Data) && (o.Name != "" || len(o.Settings) > 0):
+		return errors.New("a server that is replaced keeps its own configuration: omit --name and --set")
+	case isDataDir(r.Data):
+		return r.withJob(ctx, func(j *job, ctx context.Context) error {
+			j.copyReason = errCopyRequested
+			return finish(j, ctx)
+		})
+	}
+	settings, err := o.formatSettings()
+	if err != nil {
+		return err
+	}
+	r.Slot = cmp.Or(r.Slot, notInSlot.ReplaceAllString(strings.ToLower(o.Name), "_"))
+	if err := os.MkdirAll(r.Data, 0o700); err != nil {
+		return err
+	}
+	return r.withLock(func() error {
+		if err := r.copyIntoEmptyDir(ctx, o.Name, settings); err != nil {
+			return err
+		}
+		if err := r.runJob(ctx, finish); err != nil {
+			return fmt.Errorf("%w; the copy is complete, so correct that and run lsnproxy rejoin", err)
+		}
+		return nil
+	})
+}
+
+var errCopyRequested = errors.New("a new copy was requested")
+
+// formatSettings returns the lines that make the leader's configuration the new server's.
+func (o CloneOptions) formatSettings() (lines string, err error) {
+	if !serverName.MatchString(o.Name) {
+		return "", errors.New("a new server needs --name, with at most 63 ASCII characters")
+	}
+	for _, pair := range append([]string{"cluster_name=" + o.Name}, o.Settings...) {
+		m := settingPair.FindStringSubmatch(pair)
+		if m == nil {
+			return "", fmt.Errorf("invalid setting %q: expected NAME=VALUE", pair)
+		}
+		lines += formatSetting(m[1], m[2])
+	}
+	return lines, nil
+}
+
+// copyIntoEmptyDir takes the base backup of a new server, and appends the settings to its
+// configuration. The server's replication slot retains the WAL from then on.
+func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (err error) {
+	h := &localServer{Rejoin: r}
+	if h.data, err = resolveDataDir(r.Data); err != nil {
+		return err
+	}
+	if entries, err := os.ReadDir(h.data); err != nil || len(entries) > 0 {
+		return errors.Join(err, fmt.Errorf("%s is neither empty nor a data directory", r.Data))
+	}
+	if err := errors.Join(os.Chmod(h.data, 0o700), h.mkdir(h.workDir())); err != nil {
+		return err
+	}
+	h.discardWorkDir() // anything in it belongs to the server that was here before
+	info, err := parseLeaderConninfo(r.Source)
+	if err != nil {
+		return err
+	}
+	ctx, stopWatching, err := watchLeader(ctx, info)
+	if err != nil {
+		return fmt.Errorf("cannot copy the leader: %w", err)
+	}
+	defer stopWatching()
+	j := &job{localServer: h, leader: &leaderConn{Rejoin: r, slot: r.Slot, info: info}}
+	if j.leader.conn, err = connect(ctx, info, ""); err != nil {
+		return fmt.Errorf("cannot copy the leader: %w", err)
+	}
+	defer j.leader.close()
+	if err := j.checkNewServer(ctx, name); err != nil {
+		return fmt.Errorf("cannot copy the leader: %w", err)
+	}
+	if _, err := j.prepareNewTablespaces(ctx); err != nil {
+		return err
+	}
+	spaces, err := j.leader.listTablespaces(ctx, h, "")
+	if err == nil {
+		err = j.checkDiskSpace(ctx, h.data, spaces, nil)
+	}
+	if err == nil {
+		err = j.leader.reserveWAL(ctx, h)
+	}
+	if err == nil {
+		err = j.runBaseBackup(ctx, h.data, "", spaces)
+	}
+	if err != nil {
+		return addCancelCause(ctx, err)
+	}
+	j.leader.slotCreated = false
+	conf, err := os.ReadFile(h.path(autoConf))
+	if err != nil {
+		return err
+	}
+	return h.writeFile(h.path(autoConf), append(conf, settings+formatSetting("primary_slot_name", r.Slot)...))
+}
+
+// checkNewServer runs the checks that should not wait until a long copy has ended.
+func (j *job) checkNewServer(ctx context.Context, name string) error {
+	var follower, hasConfig, nameTaken, slotTaken bool
+	for _, check := range []func(context.Context, *localServer) error{j.leader.checkPrivileges, j.leader.checkIsOtherServer} {
+		if err := check(ctx, j.localServer); err != nil {
+			return err
+		}
+	}
+	err := j.leader.conn.QueryRow(ctx, `SELECT pg_is_in_recovery(), current_setting('server_version_num')::int / 10000,
+ (pg_stat_file('postgresql.conf', true)).size IS NOT NULL,
+ $1 = current_setting('cluster_name') OR EXISTS (SELECT FROM pg_stat_replication WHERE application_name = $1),
+ $2 = current_setting('primary_slot_name') OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2 AND active)`,
+		name, j.Slot).Scan(&follower, &j.major, &hasConfig, &nameTaken, &slotTaken)
+	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }
+	switch {
+	case err != nil:
+		return err
+	case follower:
+		return errSourceIsFollower
+	case nameTaken:
+		return fmt.Errorf("another server has the name %s", name)
+	case slotTaken:
+		return fmt.Errorf("another server uses the replication slot %s", j.Slot)
+	case j.Config != "" && !exists(j.Config), !hasConfig && !slices.ContainsFunc([]string{j.Config, j.debianConfig()}, exists):
+		return errors.New("the new server has no configuration file: write one, and specify it with --config")
+	}
+	return errors.Join(j.checkProgram(ctx, "postgres", j.major), j.checkProgram(ctx, "pg_basebackup", j.major))
+}

@@ -1,0 +1,107 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// DivergedCommit is a commit that the server has and the leader lacks.
+type DivergedCommit struct {
+	Timeline uint32
+	Branch   lsn.LSN   // where the server's WAL parts from the leader's
+	End      lsn.LSN   // the end of the commit record
+	Time     time.Time // by the clock of the server that wrote the commit
+}
+
+// ErrRefused means that [Rejoin.MayDiscard] has not allowed the rejoin.
+var ErrRefused = errors.New("the server has commits that the leader lacks, and that no recorded leader change gave up")
+
+// checkDivergedCommits asks MayDiscard about each commit after the branch point. If the beginning of
+// that WAL is gone, it asks about the rest; a rewind is then impossible, and the old directory is kept.
+//
+// The transactions with which the proxies and agents flush WAL change no data, and are left out.
+func (j *job) checkDivergedCommits(ctx context.Context, d divergence) error {
+	if j.MayDiscard == nil || d.last.end <= d.branch {
+		return nil
+	}
+	wal, closeWAL := j.openLocalWAL(d.history)
+	defer closeWAL()
+	from := d.branch
+	if _, err := wal.readRecord(from); err != nil {
+		from = max(d.control.checkpoint, from)
+	}
+	var refused int
+	var first DivergedCommit
+	onlyFlushes := make(map[uint32]bool) // by transaction ID
+	_, err := wal.readToEnd(ctx, from, func(r walRecord) {
+		only, seen := onlyFlushes[r.xid]
+		if !r.isCommit() {
+			onlyFlushes[r.xid] = r.isEmptyMessage() && (only || !seen)
+			return
+		}
+		delete(onlyFlushes, r.xid)
+		c := DivergedCommit{d.history.timelineAt(r.start), d.branch, r.end, r.commitTime()}
+		if !only && !j.MayDiscard(c) {
+			if refused++; refused == 1 {
+				first = c
+			}
+		}
+	})
+	switch {
+	case refused > 0:
+		return fmt.Errorf("%w: %d after %v on timeline %d, the first at %s", ErrRefused, refused, d.branch, first.Timeline, first.Time.UTC().Format(time.RFC3339))
+	case errors.Is(err, errNoRecord):
+		return nil
+	}
+	return err
+}
+
+// maxComparedRecords limits the search for the last record that two servers share.
+const maxComparedRecords = 100_000
+
+// findEndOfSharedWAL returns where the server's WAL parts from the leader's, given a record that
+// differs although the timeline histories agree. If the search ends early, the result is too high.
+func (j *job) findEndOfSharedWAL(ctx context.Context, ours *walReader, different walRecord) lsn.LSN {
+	theirs, _ := j.leader.openWAL(ctx, j.walFormat)
+	for range maxComparedRecords {
+		r, err := ours.readRecord(different.previous)
+		if err != nil || r.start >= different.start || ctx.Err() != nil {
+			break
+		}
+		if same, err := theirs.readRecord(r.start); err == nil && same == r {
+			return r.end
+		}
+		different = r
+	}
+	return different.start
+}
+
+// HasWALUpTo reports whether the server's newest timeline is the given one, and has all WAL up to
+// end. It changes nothing.
+func (r *Rejoin) HasWALUpTo(ctx context.Context, timeline uint32, end lsn.LSN) (bool, error) {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return false, err
+	}
+	control, err := h.readControlData(ctx)
+	if err != nil {
+		return false, err
+	}
+	j := &job{localServer: h, walFormat: control.walFormat}
+	history, err := j.readLocalHistory(control)
+	if err != nil || history.current() != timeline {
+		return false, err
+	}
+	wal, closeWAL := j.openLocalWAL(history)
+	defer closeWAL()
+	last, err := wal.readToEnd(ctx, control.checkpoint, func(walRecord) {})
+	if err != nil {
+		return false, err
+	}
+	// A server flushes and sends whole pages of a record that it has not finished writing.
+	return last.end >= end || uint64(end)%j.pageSize == 0 && wal.loadPage(uint64(end)-1) == nil, nil
+}

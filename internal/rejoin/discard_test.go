@@ -1,0 +1,93 @@
+package rejoin
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+// The former leader has a commit that the new one lacks, a logical slot, WAL that is not archived,
+// and recovery targets.
+func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{
+		"wal_level": "logical", "archive_mode": "on", "archive_command": "test -d ../archive && cp %p ../archive/%f",
+	})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	query(t, old, "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")
+	shared := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(old, "also shared")
+	u.awaitRows(next, old)
+	u.promote(next)
+	u.insert(old, "alone")
+	diverged := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+
+	for file, line := range map[string]string{"postgresql.conf": "recovery_target_timeline 1", autoConf: "recovery_target = immediate # restored"} {
+		text, err := os.ReadFile(filepath.Join(old.DataDir(), file))
+		must(t, errors.Join(err, old.WriteFile(file, append(text, line+"\n"...))))
+	}
+
+	r := u.newRejoin(old, next)
+	var asked []DivergedCommit
+	r.MayDiscard = func(c DivergedCommit) bool { asked = append(asked, c); return false }
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || len(asked) != 1 || asked[0].Timeline != 1 || time.Since(asked[0].Time).Abs() > time.Hour {
+		t.Fatalf("%v, after asking about %+v", err, asked)
+	}
+	if complete, err := r.HasWALUpTo(soon(t), 1, asked[0].End); err != nil || !complete {
+		t.Fatalf("the refused server lacks its commit: %v", err)
+	}
+	if complete, _ := r.HasWALUpTo(soon(t), 1, asked[0].End+1<<30+8); complete {
+		t.Error("the server claims WAL that it never wrote")
+	}
+
+	r.MayDiscard = func(DivergedCommit) bool { return true }
+	u.rejoin(r, old, next, "rewound")
+	if got := query(t, old, "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'"); got != "0" {
+		t.Errorf("%s logical slots are left", got)
+	}
+	if err := r.ArchiveKeptWAL(soon(t)); err == nil {
+		t.Error("a failing archive_command was not reported")
+	}
+	archive := filepath.Join(old.DataDir(), "../archive")
+	must(t, errors.Join(os.Mkdir(archive, 0o777), os.Chmod(archive, 0o777), r.ArchiveKeptWAL(soon(t))))
+	for name, want := range map[string]bool{shared: true, diverged: false} {
+		if _, err := os.Stat(filepath.Join(archive, name)); (err == nil) != want {
+			t.Errorf("%s in the archive: %v, want %v", name, err, want)
+		}
+	}
+}
+
+func TestClone(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	r := u.newRejoin(n, leader)
+	o := CloneOptions{Name: "New one", Settings: []string{"work_mem=7MB"}, NoStart: true}
+	if err := r.Clone(soon(t), o); err == nil || !strings.Contains(err.Error(), "holds a server already") {
+		t.Fatalf("over a server: %v", err)
+	}
+	must(t, n.Stop(pgcluster.Fast))
+	must(t, os.Remove(filepath.Join(n.DataDir(), "PG_VERSION")))
+	if err := r.Clone(soon(t), o); err == nil || !strings.Contains(err.Error(), "neither empty") {
+		t.Fatalf("over other files: %v", err)
+	}
+	entries, err := os.ReadDir(n.DataDir())
+	must(t, err)
+	for _, e := range entries {
+		must(t, os.RemoveAll(filepath.Join(n.DataDir(), e.Name())))
+	}
+	var copied uint64
+	r.Progress = func(bytes, _ uint64) { copied = bytes }
+	must(t, r.Clone(soon(t), o))
+	must(t, n.Start(soon(t)))
+	u.insert(leader, "later")
+	u.awaitRows(n, leader)
+	if got := query(t, n, "SHOW work_mem") + " " + query(t, leader, "SELECT min(slot_name) FROM pg_replication_slots"); got != "7MB new_one" || copied == 0 {
+		t.Errorf("the server has %q, after %d bytes of progress", got, copied)
+	}
+}
