@@ -24,12 +24,12 @@ type allowedImports struct{ packages, modules string }
 // Any package or module that is not listed here is rejected.
 var importRules = map[string]allowedImports{
 	".":                    {},
-	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/agent internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy", "cobra systemd"},
+	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/agent internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy internal/rejoin", "cobra systemd"},
 	"admin":                {"", "prometheus"},
 	"session":              {"internal/proxyproto internal/login internal/servers internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/querystats internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/agentproto internal/pgops internal/rejoin internal/servers", "pgx"},
 	"internal/agent":       {"internal/agentproto internal/pgops internal/rejoin internal/servers lsn", "pgx"},
-	"internal/agentproto":  {},
+	"internal/agentproto":  {"lsn", ""},
 	"internal/rejoin":      {"internal/pgops lsn", "pgx"},
 	"internal/pgops":       {"lsn internal/servers", "pgx"},
 	"lagwatch":             {"topology reactor lsn internal/servers", "pgx"},

@@ -52,6 +52,9 @@ type Source struct {
 	// SetDead declares a server dead or withdraws the declaration, and returns a description of the
 	// effect. If the function is nil, these commands are not supported.
 	SetDead func(ctx context.Context, change DeadServerChange) (string, error)
+	// Adopt makes a server that someone else has promoted the leader, and returns a description of the
+	// effect. If the function is nil, the command is not supported.
+	Adopt func(ctx context.Context, address string, acceptDataLoss bool) (string, error)
 	// Activity queries pg_stat_activity on the nodes, for SHOW ACTIVITY. The result includes the
 	// text of statements. If it is nil, the table is empty.
 	Activity func() []Activity
@@ -65,6 +68,8 @@ type Source struct {
 	// Switchover promotes the given node, or the best candidate if the address is empty. If the
 	// function is nil, switchover is not supported.
 	Switchover func(ctx context.Context, to string) error
+	// SwitchoverDespiteSlots is like Switchover, but goes ahead if logical replication slots are lost.
+	SwitchoverDespiteSlots func(ctx context.Context, to string) error
 	// Gate runs PAUSE, RESUME, RELOAD and the other control commands. If it is nil, they are
 	// refused.
 	Gate Gate

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -69,10 +70,9 @@ func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) 
 			return t, nil
 		}
 		return Table{}, &Refusal{sqlstate.UndefinedObject, fmt.Sprintf("unrecognized SHOW command %q", words[1]), helpHint}
-	case wordIs(0, "switchover") && len(words) == 1:
-		return s.runSwitchover(ctx, "")
-	case wordIs(0, "switchover") && len(words) == 3 && wordIs(1, "to"):
-		return s.runSwitchover(ctx, strings.Trim(words[2], `'"`))
+	case wordIs(0, "switchover") && switchoverSyntax.MatchString(strings.Join(words, " ")):
+		m := switchoverSyntax.FindStringSubmatch(strings.Join(words, " "))
+		return s.runSwitchover(ctx, strings.Trim(m[1], `'"`), m[2] != "")
 	case wordIs(0, "server"):
 		return s.runServerCommand(ctx, words[1:])
 	case wordIs(0, "maintenance") && len(words) == 2 && wordIs(1, "off"):
@@ -88,11 +88,13 @@ func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) 
 	}
 }
 
-func (s *Source) runSwitchover(ctx context.Context, targetAddress string) (Table, error) {
+var switchoverSyntax = regexp.MustCompile(`(?i)^switchover(?: to (\S+))?( accept slot loss)?$`)
+
+func (s *Source) runSwitchover(ctx context.Context, targetAddress string, acceptSlotLoss bool) (Table, error) {
 	if s.Switchover == nil {
 		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "SWITCHOVER is not available in this session", adminUserHint}
 	}
-	if err := s.Switchover(ctx, targetAddress); err != nil {
+	if err := s.chooseSwitchover(acceptSlotLoss)(ctx, targetAddress); err != nil {
 		return Table{}, &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), "Check SHOW NODES and SHOW FAILOVER for the current state."}
 	}
 	return Table{Tag: "SWITCHOVER"}, nil
@@ -144,7 +146,7 @@ func buildShowHelpRows(s *Source) [][]string {
 		}
 	}
 	if s.Switchover != nil {
-		rows = append(rows, []string{"SWITCHOVER [TO 'HOST:PORT']", "promote a follower to leader in a planned switchover"})
+		rows = append(rows, []string{"SWITCHOVER [TO 'HOST:PORT'] [ACCEPT SLOT LOSS]", "promote a follower to leader in a planned switchover"})
 	}
 	if s.SetDead != nil {
 		rows = append(rows, deadServerCommands...)

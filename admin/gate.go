@@ -136,6 +136,11 @@ func (s *Source) runControlCommand(ctx context.Context, command, argument string
 		}
 		return nil, s.Gate.Suspend(ctx)
 	case "RESUME":
+		if argument == "" && s.Gate.Paused("") && s.Snapshot != nil {
+			if snapshot := s.Snapshot(); snapshot.hasOnlyForeignServers() {
+				return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "the servers now belong to another cluster: run RELOAD to cut over to it, and then RESUME", "The pause continues."}
+			}
+		}
 		if !s.Gate.Resume(argument) {
 			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "not paused", "SHOW CONTROLS lists each pause with the command that ends it."}
 		}

@@ -234,14 +234,23 @@ func ParseMaintenance(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// registerSwitchoverHandler registers POST /switchover?to=HOST:PORT.
+// registerSwitchoverHandler registers POST /switchover?to=HOST:PORT&accept_slot_loss=true.
 func (s *Source) registerSwitchoverHandler(mux *http.ServeMux) {
 	if s.Switchover == nil {
 		return
 	}
 	mux.HandleFunc("POST /switchover", func(w http.ResponseWriter, r *http.Request) {
-		Answer(w, r, s.Switchover(r.Context(), r.URL.Query().Get("to")))
+		if accept, ok := parseBoolParameter(w, r, "accept_slot_loss"); ok {
+			Answer(w, r, s.chooseSwitchover(accept)(r.Context(), r.URL.Query().Get("to")))
+		}
 	})
+}
+
+func (s *Source) chooseSwitchover(acceptSlotLoss bool) func(context.Context, string) error {
+	if acceptSlotLoss && s.SwitchoverDespiteSlots != nil {
+		return s.SwitchoverDespiteSlots
+	}
+	return s.Switchover
 }
 
 // Answer writes the HTTP response for the result of a command. The status is 204 if err is nil. If

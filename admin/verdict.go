@@ -108,7 +108,20 @@ func (f *healthReportInputs) notReadyVerdict() Verdict {
 	if failover := f.failoverStateIfCoordinator(); failover != nil {
 		v.Remedy = toSentence(failover.Remedy)
 	}
+	if f.hasOnlyForeignServers() {
+		v.Remedy = otherClusterAdvice
+	}
 	return v
+}
+
+// otherClusterAdvice is for servers that all have another system identifier than the proxy knows.
+const otherClusterAdvice = "If that is intended, as after pg_upgrade, run RELOAD between PAUSE and RESUME, or restart the proxy."
+
+// hasOnlyForeignServers reports whether some server belongs to another cluster, and none that responds
+// belongs to the proxy's.
+func (s *Snapshot) hasOnlyForeignServers() bool {
+	return slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.State == "foreign" }) &&
+		!slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.State != "foreign" && n.State != "down" && n.State != "rejecting" })
 }
 
 // readOnlyVerdict returns the Verdict for a proxy that serves reads but no writes.
@@ -172,6 +185,10 @@ func (f *healthReportInputs) listWarnings() []Concern {
 	for i := range f.Nodes {
 		n := &f.Nodes[i]
 		if n.isHealthyOrDrained() {
+			// The proxy keeps its connection to such a server, but could not open another.
+			if why := f.nodeStateReason(n.Address); n.State == "usable" && why != "" {
+				add(n.Address, why, "")
+			}
 			continue
 		}
 		why, remedy := "is "+n.State, ""

@@ -6,10 +6,9 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"strings"
 	"sync"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
@@ -34,9 +33,13 @@ type agentRegistry struct {
 
 // receivedLSN is a node's receive LSN and a time by which the node had received it. Node.Still is
 // the start of a health check, which may be earlier than that.
+//
+// A delayed follower need not receive WAL for a proof; it is enough that it is not detached. So its
+// time is also no earlier than when it was first seen detached.
 type receivedLSN struct {
-	lsn lsn.LSN
-	at  topology.Instant
+	lsn                lsn.LSN
+	attachedAndDelayed bool
+	at                 topology.Instant
 }
 
 // updateInput adds what is known about the agents to the plan's input, and keeps the input for
@@ -49,15 +52,21 @@ func (a *agentRegistry) updateInput(in *Input, decree election.Decree) {
 		a.started, a.records, a.received = now, map[string]agentRecord{}, map[string]receivedLSN{}
 	}
 	maps.DeleteFunc(a.received, func(address string, _ receivedLSN) bool { return in.nodeAt(address) == nil })
-	maps.DeleteFunc(a.records, func(address string, r agentRecord) bool { return in.nodeAt(address) == nil && now > r.leaseUntil })
+	maps.DeleteFunc(a.records, func(address string, r agentRecord) bool {
+		return in.nodeAt(address) == nil && now > max(r.leaseUntil, r.serverLeaseUntil)
+	})
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if last, known := a.received[n.Address]; !known || last.lsn != n.Received {
-			a.received[n.Address] = receivedLSN{n.Received, now}
+		current := receivedLSN{n.Received, n.Delayed && !n.Quieted && n.Refused[StopReceiver] == "", now}
+		if last, known := a.received[n.Address]; !known || last.lsn != n.Received || last.attachedAndDelayed || current.attachedAndDelayed {
+			a.received[n.Address] = current
 		}
-		if r := a.records[n.Address]; r.heardAt != 0 && now.Since(r.heardAt) < in.Timeout {
-			n.Agent, n.AgentProblem = true, r.problem
+		r := a.records[n.Address]
+		if n.Led > r.resumedAt && r.resumedAt != 0 {
+			r.resumedAt = 0
+			a.records[n.Address] = r
 		}
+		r.describeAgent(n, now, in.Timeout)
 	}
 	if c := in.Decree.Change; c != nil && c.Phase == Promotion {
 		if r := a.records[c.Old]; !in.Fenced { // another coordinator may have granted a lease since the confirmation
@@ -67,7 +76,7 @@ func (a *agentRegistry) updateInput(in *Input, decree election.Decree) {
 		in.OldLeaderLease = in.oldLeaderLeaseExpiry(a.records[c.Old], a.started, func(address string) topology.Instant { return a.received[address].at })
 		for address, r := range a.records {
 			if address != c.Old && address != c.Target { // an earlier target that was declared dead may have a lease too
-				in.OldLeaderLease = max(in.OldLeaderLease, r.leaseUntil)
+				in.OldLeaderLease = max(in.OldLeaderLease, r.leaseUntil, r.serverLeaseUntil)
 			}
 		}
 	}
@@ -95,27 +104,93 @@ func (r *Runner) AnswerAgent(request agentproto.Request) (agentproto.Response, e
 		return agentproto.Response{}, fmt.Errorf("the data directory has system identifier %d, but the cluster has %d", request.System, system)
 	}
 	record := a.records[n.Address]
-	record.heardAt, record.problem = topology.Now(), request.Problem[:min(len(request.Problem), maxAgentProblem)]
-	record.guarded = request.Guarded
-	if request.FencedEpoch != 0 && request.FencedEpoch != record.fencedEpoch && request.Sequence > record.leaseSequence {
-		record.fencedEpoch = request.FencedEpoch
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
+	if record.recordRequest(request, topology.Now(), in.Timeout) {
+		r.wakeMainLoop()
 	}
-	var response agentproto.Response
-	state := r.decider.State()
-	if confirmed := time.Until(state.ConfirmedUntil); state.Coordinates && confirmed > 0 && state.Decree.Equal(a.decree) {
-		response = in.buildAgentResponse(n, request.Timeline)
-		if response.Promote && response.Fence == "" && request.Timeline != 0 {
-			response.Lease = min(in.Timeout, confirmed)
-			record.leaseUntil = max(record.leaseUntil, topology.Now()+topology.Instant(response.Lease))
-			record.leaseSequence, record.fencedEpoch = max(record.leaseSequence, request.Sequence), 0
-		}
+	response := r.decideAgentResponse(n, request, record.writableSince)
+	if response.Lease > 0 {
+		record.leaseUntil = max(record.leaseUntil, topology.Now()+topology.Instant(response.Lease))
+		record.leaseSequence, record.fencedEpoch = max(record.leaseSequence, request.Sequence), 0
+	}
+	if response.Resume != 0 && record.resumedAt == 0 {
+		record.resumedAt = topology.Now()
+		r.wakeMainLoop()
 	}
 	a.records[n.Address] = record
 	return response, nil
+}
+
+// recordRequest stores a request, and reports whether the plan may be waiting for its content. A
+// request that was delayed or replayed does not replace a newer one.
+func (r *agentRecord) recordRequest(request agentproto.Request, now topology.Instant, timeout time.Duration) (awaited bool) {
+	if request.FencedEpoch != 0 && request.FencedEpoch != r.fencedEpoch && request.Sequence > r.leaseSequence {
+		r.fencedEpoch, awaited = request.FencedEpoch, true
+	}
+	if request.Sequence < r.latest.Sequence && now.Since(r.heardAt) < timeout { // after that, the agent's clock may have been set back
+		return awaited
+	}
+	if request.Timeline != r.latest.Timeline {
+		r.writableSince = now
+	}
+	awaited = awaited || request.ShutDownLSN != r.latest.ShutDownLSN
+	request.Problem = strings.ToValidUTF8(request.Problem[:min(len(request.Problem), maxAgentProblem)], "")
+	r.heardAt, r.latest = now, request
+	return awaited
+}
+
+// decideAgentResponse returns this proxy's response to the agent of n, with a lease if the server may
+// lead. The caller holds r.agents.mu, and records the lease before it releases the lock.
+func (r *Runner) decideAgentResponse(n *Node, request agentproto.Request, writableSince topology.Instant) (response agentproto.Response) {
+	state, in := r.decider.State(), r.agents.input
+	confirmed := time.Until(state.ConfirmedUntil)
+	if !state.Coordinates || confirmed <= 0 || !state.Decree.Equal(r.agents.decree) {
+		return response
+	}
+	response = in.buildAgentResponse(n, request, writableSince)
+	if response.Promote && response.Fence == "" && (request.Timeline != 0 || response.Resume != 0) {
+		response.Lease = min(in.Timeout, confirmed)
+	}
+	return response
+}
+
+// RecordRefusedAgent records that an agent's request for the node came without the right token, so
+// that the status can say so.
+func (r *Runner) RecordRefusedAgent(node string) {
+	a := &r.agents
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.input == nil {
+		return
+	}
+	if n := r.findAgentNode(a.input, node); n != nil {
+		record := a.records[n.Address]
+		record.refusedAt = topology.Now()
+		a.records[n.Address] = record
+	}
+}
+
+// ListLosses returns the WAL that recorded leader changes have given up. It completes the response of
+// a coordinator of an older release.
+func (r *Runner) ListLosses() []agentproto.Loss {
+	if in := r.agents.latestInput(); in != nil {
+		return in.listLossesForAgent()
+	}
+	return nil
+}
+
+// latestInput returns the latest input of the plan, or nil. The caller must not modify it.
+func (a *agentRegistry) latestInput() *Input {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.input
+}
+
+// isResuming reports whether the node's agent has just been told to start it as the leader again.
+func (a *agentRegistry) isResuming(address string, timeout time.Duration) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	at := a.records[address].resumedAt
+	return at != 0 && topology.Now().Since(at) < timeout
 }
 
 // findAgentNode returns the node with the given address, or nil. The plan has one node for a server
@@ -137,28 +212,6 @@ func (r *Runner) findAgentNode(in *Input, address string) *Node {
 		}
 	}
 	return nil
-}
-
-// buildAgentResponse returns the coordinator's response to the agent of n, without a lease.
-func (in *Input) buildAgentResponse(n *Node, timeline uint32) agentproto.Response {
-	if in.Mode != Promote {
-		return agentproto.Response{Coordinator: true, Timeout: in.Timeout}
-	}
-	d := &in.Decree
-	response := agentproto.Response{
-		Coordinator: true, Promote: true, Timeout: in.Timeout, Maintenance: in.Maintenance,
-		Epoch: d.Epoch, Timeline: d.Timeline, Fence: in.explainAgentFence(n, timeline), Dead: n.Dead,
-	}
-	for i := range in.Nodes {
-		if o := &in.Nodes[i]; o != n && !o.Dead {
-			response.Others = append(response.Others, o.Address)
-		}
-	}
-	if d.Leader != "" && !in.isServerAt(n, d.Leader) {
-		response.OtherLeader, response.Rejoin = d.Leader, in.explainAgentRejoin(n)
-		response.Following = n.isReachable() && n.Streaming && n.Timeline == d.Timeline
-	}
-	return response
 }
 
 // AwaitLeaderRestartable waits until the leader's agent, if there is one, has noticed a maintenance
@@ -183,20 +236,5 @@ func (a *agentRegistry) isLeaderGuarded() bool {
 		return false
 	}
 	leader := a.input.nodeAt(a.input.Decree.Leader)
-	return leader != nil && leader.Agent && a.records[leader.Address].guarded
-}
-
-// detectAgentSession records whether an agent has a session on the server. It finds an agent that
-// cannot reach this proxy, and keeps its server writable by proof instead.
-func (a *agentRegistry) detectAgentSession(ctx context.Context, conn *pgx.Conn, address string) error {
-	var found bool
-	err := conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = $1)", agentproto.ApplicationName).Scan(&found)
-	if found {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		record := a.records[address]
-		record.onServer = true
-		a.records[address] = record
-	}
-	return err
+	return leader != nil && leader.Agent && a.records[leader.Address].latest.Guarded
 }

@@ -10,12 +10,14 @@ import (
 )
 
 // An agent lets its server accept writes only under a lease. It gets one from the coordinator, or
-// by proving that all other nodes still receive the server's WAL. A follower is promoted only after
-// the former leader's agent has confirmed the fence, or both kinds of lease have expired.
+// by proving that the nodes that could be promoted still receive the server's WAL. A follower is
+// promoted only after the former leader's agent has confirmed the fence, or both kinds of lease have
+// expired.
 
 // explainAgentFence returns why the server at n must not accept writes, or "" if it may. The
-// timeline is the one on which the server accepts writes, or 0 if it does not.
-func (in *Input) explainAgentFence(n *Node, timeline uint32) string {
+// timeline is the one on which the server accepts writes, or 0 if it does not, and since is when that
+// became known.
+func (in *Input) explainAgentFence(n *Node, timeline uint32, since topology.Instant) string {
 	d, c := &in.Decree, in.Decree.Change
 	switch {
 	case n.Dead:
@@ -23,23 +25,25 @@ func (in *Input) explainAgentFence(n *Node, timeline uint32) string {
 	case d.Leader != "" && in.isServerAt(n, d.Leader):
 		return ""
 	case d.Leader == "" && c != nil && c.Phase == Promotion:
-		if in.isServerAt(n, c.Target) || in.isServerAt(n, c.Old) && in.hasTargetRefusedPromotion() {
+		if in.isServerAt(n, c.Target) || in.hasTargetRefusedPromotion() && (in.isServerAt(n, c.Old) || timeline > d.Timeline) {
 			return ""
 		}
-		if timeline <= d.Timeline {
-			return c.Target + " is about to be promoted"
-		}
-	case timeline != 0 && d.Leader == "" && slices.ContainsFunc(in.Nodes, func(o Node) bool { return in.inCluster(&o) && !o.Dead && o.Timeline > timeline }):
-		return fmt.Sprintf("another server is on a timeline after %d", timeline)
-	case timeline > d.Timeline:
-		// Someone else has promoted the server. The plan adopts it.
-	case d.Leader != "":
+		return c.Target + " is about to be promoted"
+	case d.Leader != "" && (timeline <= d.Timeline || in.hasLeaderAnsweredSince(since)):
 		return fmt.Sprintf("%s is the leader on timeline %d", d.Leader, d.Timeline)
-	case timeline != 0 && timeline < d.Timeline:
-		return fmt.Sprintf("the server is on timeline %d, but the cluster is on timeline %d", timeline, d.Timeline)
+	case timeline == 0 || d.Leader != "":
+		// Someone else has promoted the server, and the leader may have failed. The plan decides.
+	case timeline < max(d.Timeline, in.storedTimeline()):
+		return fmt.Sprintf("the server is on timeline %d, but the cluster is on timeline %d", timeline, max(d.Timeline, in.storedTimeline()))
+	case c == nil && in.storedTimeline() == 0 && !in.hasStreamingFollowerOn(timeline) &&
+		slices.ContainsFunc(in.Nodes, func(o Node) bool { return in.inCluster(&o) && !o.Dead && o.Timeline > timeline }):
+		return fmt.Sprintf("another server is on a timeline after %d", timeline)
 	}
 	return ""
 }
+
+// needsProof reports whether an agent's proof must include the node, because it could be promoted.
+func (n *Node) needsProof() bool { return !n.Dead && n.Priority != NeverPromote }
 
 // isServerAt reports whether n is the server at the given address, perhaps under another one.
 func (in *Input) isServerAt(n *Node, address string) bool {
@@ -61,7 +65,7 @@ const stalledFollowerTimeouts = 5
 // explainAgentRejoin returns why the agent must rejoin the running server at n, or "" if the server
 // follows the leader or can be repointed.
 func (in *Input) explainAgentRejoin(n *Node) string {
-	if in.needsRejoin(n) {
+	if in.needsRejoin(n) || n.isReachable() && n.Timeline > in.Decree.Timeline && in.Now.Since(n.Calm) > in.Timeout && in.hasLeaderAnsweredSince(n.Calm) {
 		return fmt.Sprintf("the server has WAL of timeline %d that the leader lacks", n.Timeline)
 	}
 	if !n.isReachable() || !n.Follower || n.Streaming || n.Held || n.Delayed || n.Upstream != in.Decree.Leader {
@@ -79,15 +83,38 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 
 // agentRecord is what this proxy knows about the agent of one node.
 type agentRecord struct {
-	heardAt topology.Instant // when the agent's latest request arrived; 0 if none has
-	problem string
-	guarded bool // the server is a leader that would restart as a follower
-	// onServer is set once a session of the agent was seen on the server.
-	onServer bool
+	heardAt topology.Instant   // when the agent's latest request arrived; 0 if none has
+	latest  agentproto.Request // that request
+
+	refusedAt     topology.Instant // when a request for the node last came with a wrong token
+	seenOnServer  topology.Instant // when a session of the agent was last seen on the server
+	writableSince topology.Instant // when the agent first reported latest.Timeline
+	resumedAt     topology.Instant // see Node.Resumed
 
 	leaseUntil    topology.Instant // expiry of the latest lease that this proxy granted
 	leaseSequence int64            // the highest request number to which a lease was granted
 	fencedEpoch   uint64           // the epoch in which the agent confirmed the fence after that lease
+	// serverLeaseUntil is the expiry of the latest lease that was granted on the server. No request is
+	// known to be later than that lease, so a confirmed fence does not end it.
+	serverLeaseUntil topology.Instant
+}
+
+// describeAgent sets the fields of n that describe its agent.
+func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.Duration) {
+	recent := func(at topology.Instant) bool { return at != 0 && now.Since(at) < timeout }
+	n.Guarded, n.Resumed = r.latest.Guarded, r.resumedAt
+	switch {
+	case recent(r.heardAt):
+		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
+		n.CanShutDown, n.ShutDownLSN = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN
+		if n.AgentProblem != "" {
+			n.AgentProblem = "its agent reports: " + n.AgentProblem
+		}
+	case recent(r.refusedAt):
+		n.AgentProblem = "its agent does not have this proxy's http_token, so it gets no orders"
+	case recent(r.seenOnServer) && r.serverLeaseUntil > now:
+		n.AgentProblem = "its agent runs but does not reach this proxy, so it gets no orders; check agent.proxies"
+	}
 }
 
 // oldLeaderLeaseExpiry returns until when the former leader's agent may let it accept writes. The
@@ -100,20 +127,20 @@ func (in *Input) oldLeaderLeaseExpiry(agent agentRecord, started topology.Instan
 	case c.Target == c.Old, old != nil && in.isNowFollower(old) && old.Seen >= in.Since:
 		return 0 // an agent never makes a follower writable
 	case agent.fencedEpoch == in.Decree.Epoch:
-		return 0
-	case c.Trigger == Switchover && agent.heardAt == 0 && !agent.onServer:
+		return agent.serverLeaseUntil
+	case c.Trigger == Switchover && agent.heardAt == 0 && agent.seenOnServer == 0:
 		return 0 // there is no agent; in a failover that is unknown, but the wait is over anyway
 	}
-	// A proof needs new WAL on every node, so it is older than the last WAL of any detached one.
+	// A proof needs new WAL on every node that it includes, so it is older than the last WAL of any detached one.
 	lastProof := receivedAt(c.Target)
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.isReachable() && n.Follower && n.Quieted && !n.Receiving && n.Seen >= in.Since && !n.Dead {
+		if n := &in.Nodes[i]; n.isReachable() && n.Follower && n.Quieted && !n.Receiving && n.Seen >= in.Since && n.needsProof() {
 			lastProof = min(lastProof, receivedAt(n.Address))
 		}
 	}
 	// This proxy's previous process may have granted a lease. Leases of other coordinators expire
 	// before Input.Fenced is set.
-	return max(agent.leaseUntil, started+topology.Instant(in.Timeout), lastProof+topology.Instant(agentproto.ProofLease(in.Timeout)))
+	return max(agent.leaseUntil, agent.serverLeaseUntil, started+topology.Instant(in.Timeout), lastProof+topology.Instant(agentproto.ProofLease(in.Timeout)))
 }
 
 // findAgentConcerns returns a warning for each agent that reports a problem, and for each node
@@ -125,8 +152,8 @@ func findAgentConcerns(nodes []Node) (all []Concern) {
 	}
 	for i := range nodes {
 		switch n := &nodes[i]; {
-		case n.Agent && n.AgentProblem != "":
-			all = append(all, Concern{Node: n.Address, Why: "its agent reports: " + n.AgentProblem, Remedy: "read the log of lsnproxy agent on that host"})
+		case n.AgentProblem != "":
+			all = append(all, Concern{Node: n.Address, Why: n.AgentProblem, Remedy: "read the log of lsnproxy agent on that host"})
 		case inUse && !n.Agent && n.isReachable():
 			all = append(all, Concern{
 				Node: n.Address, Why: "no agent reports for this server, so it may not be fenced or rejoined",

@@ -44,18 +44,20 @@ func TestAgentFence(t *testing.T) {
 		{"the leader under another address", func(in *Input) { in.Nodes[1].Identity = in.Nodes[0].Identity }, 1, 2, false},
 		{"a former leader", func(*Input) {}, 1, 1, true},
 		{"a second leader of the timeline", func(*Input) {}, 1, 2, true},
-		{"promoted by hand", func(*Input) {}, 1, 3, false},
+		{"promoted by hand", func(*Input) {}, 1, 3, true},
+		{"promoted by hand after the leader's last answer", func(in *Input) { in.Nodes[0].Seen = secondsAfterStart(89) }, 1, 3, false},
 		{"declared dead", func(in *Input) { in.Nodes[1].Dead = true }, 1, 3, true},
 		{"before a target is chosen", func(in *Input) { in.setChange(Failover, Fence, "") }, 0, 2, false},
 		{"after a target is chosen", chosen, 0, 2, true},
 		{"after a target is chosen, while stopped", chosen, 0, 0, true},
 		{"the target", chosen, 1, 3, false},
 		{"the target has refused", func(in *Input) { chosen(in); in.Nodes[1].Refused = map[Do]string{PromoteNode: "denied"} }, 0, 2, false},
-		{"a restarted proxy finds a newer timeline", func(in *Input) { in.Decree = Decree{}; in.Nodes[1].Timeline = 3 }, 0, 2, true},
+		{"a restarted proxy finds a newer timeline", func(in *Input) { in.Decree = Decree{}; in.Nodes[1].Timeline, in.Nodes[2].Timeline = 3, 3 }, 0, 2, true},
+		{"the same, but a follower has stayed", func(in *Input) { in.Decree = Decree{}; in.Nodes[1].Timeline = 3 }, 0, 2, false},
 	} {
 		in := newAgentInput()
 		c.prepare(in)
-		if why := in.explainAgentFence(&in.Nodes[c.node], c.timeline); (why != "") != c.fenced {
+		if why := in.explainAgentFence(&in.Nodes[c.node], c.timeline, secondsAfterStart(90)); (why != "") != c.fenced {
 			t.Errorf("%s: fence %q, want fenced = %v", c.name, why, c.fenced)
 		}
 	}
@@ -79,7 +81,7 @@ func TestPromotionWaitsForAgent(t *testing.T) {
 		{"a proof may be valid", Failover, agentRecord{}, 1, 99, true},
 		{"the proxy's previous process may have granted a lease", Failover, agentRecord{}, 98, 97, true},
 		{"a switchover without an agent", Switchover, agentRecord{}, 99, 99, false},
-		{"a switchover with an agent that cannot reach the proxy", Switchover, agentRecord{onServer: true}, 1, 99, true},
+		{"a switchover with an agent that cannot reach the proxy", Switchover, agentRecord{seenOnServer: 1}, 1, 99, true},
 	} {
 		in := newAgentInput()
 		in.setChange(c.trigger, Promotion, "n2:5432")

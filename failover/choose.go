@@ -15,8 +15,14 @@ func (in *Input) planFailover() Step {
 		return in.newWaitForFenceStep()
 	}
 	c := in.Decree.Change
+	if n := in.nodeAt(c.Adopt); n != nil && in.isRival(n) {
+		return in.planAdoption(n)
+	}
 	if c.Stall == "" && in.isOldLeaderBack() { // a stalled leader has been reachable all along
 		return in.restoreOldLeader(fmt.Sprintf("%s became reachable again before any follower was promoted", c.Old))
+	}
+	if rival := in.findPromotedRival(); rival != nil {
+		return in.planAdoption(rival)
 	}
 	var missing []string
 	for i := range in.Nodes {
@@ -96,7 +102,7 @@ func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
 	end := max(c.End, in.Mark, in.highestAckedCommitLSN(c.Timeline))
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline {
+		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) {
 			end = max(end, n.Received)
 		}
 	}
@@ -119,7 +125,7 @@ func (in *Input) highestAckedCommitLSN(timeline uint32) (end lsn.LSN) {
 // reuse a timeline number.
 func (in *Input) hasUsableWAL(n *Node) bool {
 	unread := n.Unread && n.Refused[StopReceiver] == ""
-	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline
+	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && !in.hasConflictingHistory(n)
 }
 
 // isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
@@ -155,6 +161,8 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return n.Refused[PromoteNode]
 	case n.Unread:
 		return "has not read all of its own log yet"
+	case in.hasConflictingHistory(n):
+		return fmt.Sprintf("on another timeline %d than the leader's", n.Timeline)
 	}
 	return fmt.Sprintf("on timeline %d", n.Timeline)
 }

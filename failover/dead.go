@@ -93,7 +93,7 @@ func (in *Input) planReplaceDeadServer() (Step, bool) {
 // withoutTarget returns the change as it was before its target was chosen.
 func (c Change) withoutTarget() *Change {
 	c.Trigger, c.Phase, c.Covered = Failover, Fence, c.Position
-	c.Want, c.Target, c.Position, c.Lost = "", "", 0, 0
+	c.Want, c.Target, c.Position, c.Lost, c.ShutDownAt = "", "", 0, 0, 0
 	return &c
 }
 
@@ -174,7 +174,9 @@ func (in *Input) explainWorkingLeader(n Node) string {
 	hasRival := slices.ContainsFunc(in.Nodes, func(o Node) bool { return leads(o) && !o.isSameServer(&n) && o.Timeline >= n.Timeline })
 	recorded := n.Address == in.Decree.Leader
 	switch {
-	case n.Dead, in.isNowFollower(&n):
+	case n.Dead, in.isNowFollower(&n), in.isRival(&n), n.Regressed:
+		return ""
+	case in.Decree.Leader == "" && in.Decree.Change == nil && in.findOlderLeaderInUse(&n) != nil:
 		return ""
 	case leads(n) && (recorded || !hasRival):
 		return "it is the leader and responds; use lsnproxy switchover, or stop the server first"

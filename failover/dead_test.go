@@ -74,7 +74,7 @@ func TestDeadTargetIsReplaced(t *testing.T) {
 	control := w.buildInput()
 	control.Dead = nil
 	control.markDeadNodes()
-	if s := Next(control); s.Do != Decide || s.Decree.Leader != "" {
+	if s := Next(control); s.Do != ReadOnly {
 		t.Errorf("control: without the declaration, two leaders lead to %+v", s)
 	}
 	w.expectCommand(false, "its own timeline 2", revive("n2:5432"))

@@ -35,7 +35,9 @@
 //
 // The plan:
 //
-//	plan.go         types, Next, promotions by other tools
+//	plan.go         types and Next
+//	rival.go        servers that accept writes although no coordinator has promoted them
+//	adopt.go        making such a server the leader
 //	node.go         a node's state; synchronous_standby_names
 //	leader_loss.go  deciding that the leader is lost, or back
 //	leader_stalled.go  replacing a leader that answers but cannot commit
@@ -53,7 +55,9 @@
 //	promote.go      promoting, publishing, repointing and routine upkeep
 //	rejoin_advice.go  advice on servers that must rejoin
 //	aliases.go      one server under several addresses
-//	agent_plan.go   what an agent may and must do, and waiting for its fence
+//	logical_slots.go  the logical replication slots that a leader change would lose
+//	agent_plan.go   when an agent must fence or rejoin its server, and waiting for its fence
+//	agent_orders.go the response to an agent
 //	forecast.go     the predicted outcome of a failover, warnings and advice
 //
 // The Runner:
@@ -63,6 +67,7 @@
 //	switchover_request.go  Runner.Switchover
 //	server_records.go      storing the synchronous set and the dead servers
 //	agent.go               answering the agents, and their leases
+//	agent_server_lease.go  the lease of an agent that cannot reach the coordinator
 //	probe.go, nodes.go     health checks, and the set of nodes
 //	commit_tracker.go      deciding from samples whether a leader can commit
 //	commit_monitor.go      taking those samples, also for a proxy without a Runner

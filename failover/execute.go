@@ -149,7 +149,7 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		case ReadOnly:
 			return setReadOnly(ctx, conn, in.Decree.Leader != "")
 		case FlushWAL:
-			if err := r.agents.detectAgentSession(ctx, conn, s.Node); err != nil {
+			if _, err := r.agents.detectAgentSession(ctx, conn, s.Node); err != nil {
 				return err
 			}
 			end, err := pgops.ForceFlush(ctx, conn)
@@ -168,6 +168,9 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 			return prepareLeaderForWrites(ctx, conn, s.To)
 		case CreateMarkerSlot:
 			return createServerIdentitySlot(ctx, conn, s.To)
+		case WakeFollower:
+			p.recordWake()
+			return reloadConfig(ctx, conn)
 		case SetStandbySlots:
 			return alterSystem(ctx, conn, "synchronized_standby_slots", s.To)
 		default:

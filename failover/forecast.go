@@ -49,6 +49,7 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 	}
 	if in.Mode == Observe {
 		in.Sync, in.RequireAll, in.MaxLost = false, false, ^uint64(0)
+		in.Nodes = slices.DeleteFunc(in.Nodes, func(n Node) bool { return in.isRival(&n) })
 	}
 	s := in.planFailover()
 	switch {
@@ -71,6 +72,9 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 // would not be blocked.
 func (in *Input) adviseOnBlockedForecast() string {
 	c := in.Decree.Change
+	if rival := in.findPromotedRival(); rival != nil {
+		return "stop " + rival.Address + ", or make it a follower"
+	}
 	var advice []string
 	if r, ok := parseSyncStandbyNames(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
 		advice = append(advice, fmt.Sprintf("on %s: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (%s)'; SELECT pg_reload_conf()",
@@ -106,7 +110,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			return fmt.Sprintf("start %s, or promote %s, which has received the most WAL (with Patroni or SELECT pg_promote())", s.Node, f.Leader)
 		}
 		return "start " + s.Node
-	case c == nil || c.Trigger == Observed:
+	case in.Mode == Promote && in.findPromotedRival() != nil && (s.Phase == Choose || s.Phase == Maintained):
+		return in.adviseOnUnadoptedRival(in.findPromotedRival())
+	case c == nil || c.Trigger == Observed && in.Mode == Observe:
 		return in.adviseOnMissingOrDuplicateLeader()
 	case c.Phase == Promotion && s.Phase == Fence:
 		return fmt.Sprintf("repair the fence hook, which is retried; or make sure that %s is stopped, and run SELECT pg_promote() on %s", c.Old, c.Target)
@@ -132,7 +138,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		advice = append(advice, fmt.Sprintf("let %s stream from %s, which needs free disk space and a pg_hba.conf entry", n.Address, alive.findCatchUpSource().Address))
 	}
 	if n != nil {
-		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it", n.Address))
+		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it, and then lsnproxy server adopt %[1]s --accept-data-loss", n.Address))
 	}
 	return strings.Join(advice, "; ")
 }
@@ -140,6 +146,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 // adviseOnMissingOrDuplicateLeader returns advice on how to get exactly one leader, for setups in which the proxy
 // only observes and does not promote.
 func (in *Input) adviseOnMissingOrDuplicateLeader() string {
+	if newest, _ := in.findSoleLeader(); newest != nil && in.Decree.Change == nil && in.findOlderLeaderInUse(newest) != nil {
+		return "run lsnproxy server adopt with the address of the server whose data you want to keep"
+	}
 	leaders, denied := 0, false
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Seen != 0 && !n.Follower && n.Timeline >= in.Decree.Timeline {
@@ -251,6 +260,13 @@ func (in *Input) findWarnings() (all []Concern) {
 		led := n.Seen != 0 && in.inCluster(n) && !n.Follower && n.Timeline < in.Decree.Timeline
 		switch {
 		case n == leader, n.Dead:
+		case in.isRival(n):
+			all = append(all, in.warnOfRival(n))
+		case n.isReachable() && in.inCluster(n) && n.Follower && n.Timeline > in.Decree.Timeline:
+			all = append(all, Concern{
+				n.Address, fmt.Sprintf("follows timeline %d, but the leader is on timeline %d", n.Timeline, in.Decree.Timeline),
+				fmt.Sprintf("remove %08X.history from the WAL archive if it is there; then: %s", n.Timeline, in.adviseOnRejoin(n, leader.Address)),
+			})
 		case led:
 			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), in.adviseOnRejoin(n, leader.Address)})
 		case in.needsRejoin(n):
@@ -266,8 +282,12 @@ func (in *Input) findWarnings() (all []Concern) {
 			})
 		}
 	}
+	all = append(all, in.warnOfLeftoverSlots()...)
 	if grants := in.adviseMissingPrivileges(); len(grants) > 0 {
 		all = append(all, Concern{leader.Address, "failover.user lacks privileges that a failover needs", strings.Join(grants, "; ")})
+	}
+	if c, ok := in.warnOfSlotLoss(leader); ok {
+		all = append(all, c)
 	}
 	if in.isLimitReached() {
 		all = append(all, Concern{leader.Address, in.describeLimit(), limitRemedy})

@@ -156,14 +156,18 @@ func (r *Runner) notifyHooks(s Step, in *Input) {
 }
 
 // needsRejoin reports whether a node must be rewound before it can follow: it is a leader on an
-// older timeline, or has replayed past the start of the current timeline. WAL that was only
-// received does not count, because it may be a harmless partial record.
+// older timeline, follows another timeline of the leader's number, or has replayed past the start
+// of the current timeline. WAL that was only received does not count, because it may be a harmless
+// partial record. A rival does not count either, because no leader change has given up its data.
 func (in *Input) needsRejoin(n *Node) bool {
 	if !n.isReachable() || !in.inCluster(n) || n.Address == in.Decree.Leader || n.Dead {
 		return false
 	}
 	if !n.Follower {
 		return n.Timeline < in.Decree.Timeline
+	}
+	if in.hasConflictingHistory(n) {
+		return true
 	}
 	leader := in.nodeAt(in.Decree.Leader)
 	return n.Timeline < in.Decree.Timeline && leader != nil && leader.Switched != 0 && n.Replayed > leader.Switched

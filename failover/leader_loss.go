@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -15,8 +16,7 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 	if !in.isLeaderUnreachable() && (own.Leader != leader || own.Silent < in.Timeout) {
 		return Step{}, false
 	}
-	// A leader with an agent restarts as a follower after a reboot, and then needs a promotion.
-	if n := in.nodeAt(leader); in.Maintenance && !(n.Agent && in.isNowFollower(n)) {
+	if in.Maintenance && !in.hasRestartedAsFollower(in.nodeAt(leader)) && !in.hasAdoptableRival() {
 		return Step{Phase: Maintained, Node: leader, Why: leader + " is unreachable, but is not replaced during the maintenance window"}, true
 	}
 	silent := in.countVotersUnableToReachLeader(leader)
@@ -28,7 +28,38 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 		return Step{Phase: Agree, Node: leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
 			leader, n.Address, n.Heard)}, true
 	}
+	if n := in.nodeAt(leader); n.Resumed != 0 && in.Now.Since(n.Resumed) < in.Timeout {
+		return Step{Phase: Suspect, Node: leader, Why: "its agent is starting it as the leader again"}, true
+	}
 	return in.beginAutomaticFailover(fmt.Sprintf("%s has not answered %d of %d proxies for %v", leader, silent, in.Voters, in.Timeout)), true
+}
+
+// detectReplacedLeaderData returns a Step if the server at the leader's address accepts writes, but
+// is not the recorded leader any more: someone has promoted it, or restored an older copy of it.
+func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
+	var why string
+	switch {
+	case !leader.isReachable() || !in.inCluster(leader) || leader.Follower:
+		return Step{}, false
+	case leader.Timeline > in.Decree.Timeline:
+		why = in.describeRival(leader)
+		if in.Maintenance && !in.hasAdoptableRival() {
+			return Step{Phase: Maintained, Node: leader.Address, Blocked: !leader.Asked, Why: why}, true
+		}
+	case leader.Timeline == in.Decree.Timeline && leader.Regressed:
+		why = fmt.Sprintf("%s has restarted without WAL that it had written before, as after a restore", leader.Address)
+	default:
+		return Step{}, false
+	}
+	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, in.newLeaderChange(Failover, why), "%s", why), true
+}
+
+// hasRestartedAsFollower reports whether an agent's standby.signal has made the leader a follower
+// that still has all its WAL. It then needs a promotion even in a maintenance window. A server that
+// has less WAL is being restored.
+func (in *Input) hasRestartedAsFollower(leader *Node) bool {
+	usesAgents := leader.Guarded || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent })
+	return usesAgents && in.isNowFollower(leader) && leader.Replayed >= leader.Wrote
 }
 
 // beginAutomaticFailover returns the Step that stops all writes in order to replace the recorded
@@ -72,7 +103,7 @@ func (in *Input) followerInContactWithLeader() *Node {
 		if !n.isReachable() || !n.Follower || !n.Streaming || in.Now.Since(n.Seen) > in.Timeout {
 			continue
 		}
-		if n.streamsFromNonLeader(in.Decree.Leader, in.Nodes) {
+		if n.streamsFromNonLeader(in.Decree.Leader, in.Nodes) || n.Timeline > in.Decree.Timeline {
 			continue
 		}
 		if n.Heard+in.Now.Since(n.Seen) < in.maxMessageGap(n) {
@@ -98,7 +129,7 @@ func (in *Input) maxMessageGap(follower *Node) time.Duration {
 func (in *Input) isOldLeaderBack() bool {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if old == nil || !old.isReachable() || old.Follower || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
+	if old == nil || !old.isReachable() || old.Follower || old.Regressed || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
 		return false
 	}
 	answered := 0

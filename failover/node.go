@@ -25,6 +25,7 @@ type Node struct {
 	Down     topology.Instant // since when the port has been closed; 0 if it may be open
 	Led      topology.Instant // when the node was last seen as a leader
 	Ended    topology.Instant // for a former leader, when it was first seen to have stopped being the leader; 0 until then
+	LedSince topology.Instant // when the node was first seen as the leader of its timeline; 0 on a follower
 	Began    topology.Instant // when the server was first seen since its latest start
 
 	Recovered topology.Instant // the first successful check after the latest failed one; 0 if none has failed
@@ -45,6 +46,14 @@ type Node struct {
 	Calm     topology.Instant // when the replay LSN (for a leader, the insert LSN) last changed
 	Switched lsn.LSN          // leader: the LSN at which its timeline began; 0 if unknown
 	Asked    bool             // for a leader: the LSN at which its timeline began is still being queried
+	History  lsn.History      // the history of Timeline; without ancestors until it has been read
+	Wrote    lsn.LSN          // the highest flush LSN with which the node was seen to lead Timeline
+	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
+	// for other WAL than its followers' do.
+	Regressed bool
+
+	Archived     string        // the last WAL segment that the node archived as a leader; "" if unknown
+	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
 
 	// The following fields apply to followers.
 	Unread    bool             // the follower has not reached the end of its local WAL since it started
@@ -64,7 +73,8 @@ type Node struct {
 	CatchUpFrom string           // the follower from which a failover has made this one stream; "" if there is none
 	Stalled     topology.Instant // since when the follower has had WAL to replay and has replayed none; otherwise 0
 
-	ReceiverTimeout time.Duration // wal_receiver_timeout
+	Woken           topology.Instant // when the step WakeFollower last ran on the node
+	ReceiverTimeout time.Duration    // wal_receiver_timeout
 
 	Name    string   // the application_name that the node uses as a standby
 	Senders []Sender // the node's WAL sender connections
@@ -90,7 +100,12 @@ type Node struct {
 	// Agent is set while "lsnproxy agent" runs on the node's host, and will rejoin the server if
 	// that becomes necessary.
 	Agent        bool
-	AgentProblem string // what the agent reports that it fails to do
+	AgentProblem string // what is wrong with the agent, or what it fails to do
+
+	Guarded     bool             // the agent last reported that the server is a leader that would restart as a follower
+	CanShutDown bool             // the agent can shut the server down for a switchover
+	ShutDownLSN lsn.LSN          // the start of the server's shutdown checkpoint, after such a shutdown
+	Resumed     topology.Instant // when the agent was told to start the server as the leader again; 0 if it was not
 
 	// Dead is set while an operator has declared the server dead. Such a server is never promoted,
 	// adopted as the leader or waited for.
@@ -108,7 +123,7 @@ func (n *Node) isReachable() bool { return n.Failed == "" && n.Seen != 0 }
 func (n Node) After(was *Node) Node {
 	same := was.Seen != 0 && was.System == n.System && (was.Identity.Mark == "" || n.Identity.Mark == "" || was.Identity.isSameServer(n.Identity))
 	if same {
-		if n.Follower {
+		if n.Follower && !n.Streaming {
 			n.Timeline = max(n.Timeline, was.Timeline) // without a WAL receiver, a follower may report an older timeline
 		}
 		if n.Unread && n.Timeline == was.Timeline {
@@ -130,6 +145,7 @@ func (n Node) After(was *Node) Node {
 	}
 	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.firstSeenSinceRestart(was), n.earlierStartTimes(was)
 	n.updateHealthSigns(was)
+	n.updateLeadership(was)
 	if n.Recovered = was.Recovered; was.Failed != "" {
 		n.Recovered = n.Seen
 	}
@@ -140,6 +156,24 @@ func (n Node) After(was *Node) Node {
 	}
 	return n
 }
+
+// updateLeadership carries over what is known about the node as the leader of its timeline.
+func (n *Node) updateLeadership(was *Node) {
+	if was.System == n.System && was.Timeline == n.Timeline {
+		n.Wrote, n.LedSince, n.Regressed = was.Wrote, was.LedSince, was.Regressed
+	}
+	if n.Follower || len(n.Archived) != segmentNameLength { // the archiver also names history files
+		n.Archived = was.Archived
+	}
+	if n.Follower {
+		n.LedSince, n.Regressed = 0, false
+		return
+	}
+	n.Regressed = n.Regressed || n.Received < n.Wrote
+	n.Wrote, n.LedSince = max(n.Wrote, n.Received), cmp.Or(n.LedSince, n.Seen)
+}
+
+const segmentNameLength = 24
 
 // Silence is the way in which a health check failed.
 type Silence uint8

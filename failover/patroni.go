@@ -19,6 +19,7 @@ import (
 // the failover timeout.
 func (p *probe) pollPatroni(ctx context.Context, url string) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
+	transport.Proxy = nil // the answer of a web proxy would count as Patroni's
 	transport.TLSClientConfig = &tls.Config{RootCAs: p.r.o.PatroniCA, MinVersion: tls.VersionTLS12}
 	client := &http.Client{
 		Transport: transport, Timeout: p.r.o.Timeout,
@@ -51,7 +52,7 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 		}
 		p.mu.denial = denied
 		p.mu.Unlock()
-		p.wakeRunner()
+		p.r.wakeMainLoop()
 		if err == nil && time.Since(tagsReadAt) >= patroniTagInterval {
 			err, tagsReadAt = p.refreshPatroniTags(ctx, client, url), time.Now()
 			if err != nil && !tagsWarned && ctx.Err() == nil {

@@ -125,6 +125,11 @@ type Change struct {
 	FenceHookDone bool `json:"fence_hook_done,omitempty"`
 	// EndIsFinal is set if End was read from the former leader after it had become a follower.
 	EndIsFinal bool `json:"end_is_final,omitempty"`
+	// Adopt is the rival that an operator has made the next leader, whatever it lacks.
+	Adopt string `json:"adopt,omitempty"`
+	// ShutDownAt is when a switchover told the former leader's agent to shut that server down, in
+	// Unix milliseconds. Want is then the follower to promote.
+	ShutDownAt int64 `json:"shut_down_at,omitempty"`
 
 	Target   string  `json:"target,omitempty"`
 	Position lsn.LSN `json:"position,omitempty"` // the receive LSN of the node to promote, at the time when it was chosen
@@ -176,6 +181,8 @@ type Sight struct {
 // Wish is an operator's request for a switchover.
 type Wish struct {
 	To string `json:"to"` // the target's address; "" for the best follower
+	// AcceptSlotLoss allows the switchover even if the target lacks logical replication slots.
+	AcceptSlotLoss bool `json:"accept_slot_loss,omitempty"`
 }
 
 // Input holds the settings and the cluster state from which the function Next plans the next
@@ -193,8 +200,10 @@ type Input struct {
 	// proxies that have reported to this coordinator.
 	Acked    []lsn.Position
 	Unplaced []uint32 // timelines on which some proxy acknowledged commits with an unknown LSN
-	Nodes    []Node
-	Wish     *Wish
+	// Committed covers every commit on the leader, also those of direct clients. It is zero if unknown.
+	Committed lsn.Position
+	Nodes     []Node
+	Wish      *Wish
 	// Mark is the former leader's flush LSN after all proxies stopped writing. In a switchover, the
 	// node to promote must reach this LSN. It is 0 until this coordinator has flushed the former
 	// leader's WAL.
@@ -239,10 +248,11 @@ const (
 	SetStandbySlots // set the node's synchronized_standby_slots to the value in Step.To
 	CatchUp         // make the node stream from the follower in Step.To until a target is chosen
 	RunFenceHook    // start the fence hook for the node; Step.To is the target
+	WakeFollower    // reload the follower's configuration, which ends its waits between two attempts
 )
 
 func (d Do) String() string {
-	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist", "catch up", "fence hook"}[d]
+	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist", "catch up", "fence hook", "wake"}[d]
 }
 
 // Step is the next action of the plan, with the reason for it.
@@ -275,7 +285,7 @@ func Next(in Input) Step {
 		return in.adoptExistingLeader()
 	case c == nil || c.Phase == Repoint:
 		return in.planStepWithKnownLeader()
-	case c.Trigger == Observed:
+	case c.Trigger == Observed && in.Mode == Observe:
 		return in.planAdoptExternalLeader()
 	case c.Phase == Promotion:
 		return in.planPromotion()
@@ -290,12 +300,16 @@ func Next(in Input) Step {
 // is recorded and no change is in progress, as at the first start. A node on a timeline older than
 // the recorded one is a former leader and is ignored.
 func (in *Input) adoptExistingLeader() Step {
+	if s, ok := in.planResumeStoredLeader(); ok {
+		return s
+	}
 	leader, why := in.findSoleLeader()
 	if leader == nil {
-		if s, ok := in.planResumeStoredLeader(); ok {
-			return s
-		}
 		return Step{Phase: Choose, Blocked: why != reasonNotChecked, Why: why}
+	}
+	if older := in.findOlderLeaderInUse(leader); older != nil {
+		return in.newBlockedStep("%s leads timeline %d without a follower, %s leads timeline %d with one, and no record says which is the leader",
+			leader.Address, leader.Timeline, older.Address, older.Timeline)
 	}
 	if !in.Fenced && in.Decree.Epoch > 0 {
 		return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
@@ -364,6 +378,9 @@ func (in *Input) planStepWithKnownLeader() Step {
 		}
 		return in.planObserveModeStep()
 	}
+	if s, lost := in.detectReplacedLeaderData(leader); lost {
+		return s
+	}
 	if s, lost := in.detectLeaderLoss(); lost {
 		return s
 	}
@@ -379,57 +396,6 @@ func (in *Input) planStepWithKnownLeader() Step {
 		return s
 	}
 	return routine
-}
-
-// detectExternalPromotion detects a node that was promoted by someone other than the proxies: a
-// leader on a newer timeline than the recorded one, or a second leader on the same timeline. It
-// then returns a Step that stops all writes and replaces any leader change in progress.
-func (in *Input) detectExternalPromotion() (Step, bool) {
-	d := &in.Decree
-	if d.Leader == "" && (d.Change == nil || d.Change.Trigger == Observed) {
-		return Step{}, false
-	}
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if !in.inCluster(n) || !n.isReachable() || n.Follower || n.Timeline < d.Timeline {
-			continue
-		}
-		if n.Timeline == d.Timeline && (d.Leader == "" || n.Address == d.Leader || in.mayBeLeaderAlias(n)) ||
-			n.Timeline > d.Timeline && d.Leader == "" && n.Address == d.Change.Target {
-			continue
-		}
-		var c *Change
-		why := fmt.Sprintf("%s leads timeline %d", n.Address, n.Timeline)
-		if d.Leader != "" {
-			c = in.newLeaderChange(Observed, why)
-		} else {
-			changed := *d.Change
-			changed.Trigger, changed.Phase, changed.Why, changed.Target = Observed, Fence, why, ""
-			c = &changed
-		}
-		return in.newLeaderRecordStep(Fence, "", d.Timeline, c, "%s", why), true
-	}
-	return Step{}, false
-}
-
-// planAdoptExternalLeader records an externally promoted node as the leader, once all proxies have
-// stopped writing to the former leader.
-func (in *Input) planAdoptExternalLeader() Step {
-	if !in.Fenced {
-		return in.newWaitForFenceStep()
-	}
-	leader, why := in.findSoleLeader()
-	if leader == nil {
-		return Step{Phase: Choose, Blocked: true, Why: why}
-	}
-	c := *in.Decree.Change
-	c.Phase, c.Target, c.Position, c.Promoted = Repoint, leader.Address, leader.Replayed, in.Wall
-	if leader.Address == c.Old && leader.Timeline == c.Timeline {
-		c.Trigger = Returned
-	} else if leader.Switched != 0 {
-		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), leader.Switched)
-	}
-	return in.newLeaderRecordStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
 }
 
 func (in *Input) newWaitForFenceStep() Step {

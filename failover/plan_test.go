@@ -119,7 +119,7 @@ func TestFailoverPlan(t *testing.T) {
 		}, "n1:5432", ""},
 		{"promoted externally", func(w *world) {
 			w.servers[0].up = false
-			w.servers[2].leader, w.servers[2].timeline = true, 2
+			w.promoteByHand(w.servers[2])
 		}, "n3:5432", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {

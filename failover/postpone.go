@@ -43,7 +43,7 @@ const limitRemedy = "find the cause of the failovers in the servers' logs; the l
 // so there is nothing to wait for.
 func (in *Input) planPostponement() (Step, bool) {
 	leader := in.nodeAt(in.Decree.Leader)
-	if in.isNowFollower(leader) {
+	if in.isNowFollower(leader) || in.hasAdoptableRival() {
 		return Step{}, false
 	}
 	trial := *in

@@ -50,13 +50,26 @@ type probe struct {
 		answered topology.Instant // when the node last responded as a leader or with an error that shows it is running; 0 if never
 		began    topology.Instant // when the probe started
 		recorded topology.Instant // when the node last became the recorded leader
-		history  uint32           // the timeline whose start LSN has been queried
+		history  timelineOnServer // the timeline whose history has been queried
+		woken    topology.Instant // see Node.Woken
 		sync     Sync             // synchronous replication state when the node was last a leader
 		refused  map[Do]refusal
 		denial   string           // the Patroni agent's response if it says that the node is not the primary; otherwise ""
 		denied   topology.Instant // when the Patroni agent first said that the node is not the primary
 		tags     patroniTags      // the last tags that the Patroni agent reported
 	}
+}
+
+// timelineOnServer is a timeline as one run of a server has it. After a restart, the server may have
+// another timeline with the same number.
+type timelineOnServer struct {
+	timeline uint32
+	run      int64
+	follower bool
+}
+
+func (n *Node) timelineOnServer() timelineOnServer {
+	return timelineOnServer{n.Timeline, n.Identity.Run, n.Follower}
 }
 
 // refusal records why and when an action failed on a node. It expires, because missing privileges
@@ -89,6 +102,7 @@ func (p *probe) snapshot() Node {
 	defer p.mu.Unlock()
 	n := p.mu.Node
 	n.Denial, n.Denied, n.NoFailover = p.mu.denial, p.mu.denied, p.mu.tags.noFailover
+	n.Woken = p.mu.woken
 	n.Patroni = p.patroniURL != "" || p.patroni.Load()
 	n.Refused = make(map[Do]string, len(p.mu.refused))
 	now := topology.Now()
@@ -104,6 +118,13 @@ func (p *probe) recordFailedAction(action Do, why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.refused[action] = refusal{why, topology.Now()}
+}
+
+// recordWake records that the step WakeFollower runs on the node now.
+func (p *probe) recordWake() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.woken = topology.Now()
 }
 
 // clearFailedActions forgets which actions have failed on the node, because they may succeed once the
@@ -132,7 +153,7 @@ func (p *probe) buildLeaderReport(timeline uint32, now, lastStallEnd topology.In
 	defer p.mu.Unlock()
 	s := Sight{Leader: p.address, Timeline: timeline, Sync: p.mu.sync}
 	if p.mu.Timeline == timeline && !p.mu.Follower {
-		s.End = p.mu.Received
+		s.End = p.mu.Wrote
 	}
 	since := max(p.mu.answered, p.mu.began, lastStallEnd)
 	if silent := now.Since(since); p.mu.began != 0 && silent > 2*interval {
@@ -181,7 +202,7 @@ func (p *probe) recordFailure(err error) {
 		p.mu.answered = topology.Now()
 	}
 	p.mu.Unlock()
-	p.wakeRunner()
+	p.r.wakeMainLoop()
 }
 
 // classifyCheckFailure returns the kind of failure that a health check's error indicates.
@@ -214,15 +235,6 @@ func firstLine(err error) string {
 	return line
 }
 
-// wakeRunner wakes the Runner's main goroutine, so that it plans the next action from the latest
-// health checks.
-func (p *probe) wakeRunner() {
-	select {
-	case p.r.wake <- struct{}{}:
-	default:
-	}
-}
-
 // connectAndRunHealthChecks opens a connection and checks the node over it, until a check fails or the
 // connection should be replaced. It returns the number of successful checks.
 func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err error) {
@@ -245,8 +257,8 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 		if err := p.runHealthCheck(ctx, conn); err != nil {
 			return checks, err
 		}
-		p.updateTimelineStartLSN(ctx)
-		p.wakeRunner()
+		p.updateTimelineHistory(ctx)
+		p.r.wakeMainLoop()
 		if !p.sleepUntilNextCheck(ctx) {
 			return checks, ctx.Err()
 		}
@@ -307,48 +319,54 @@ func (p *probe) queryReplayTimeline(ctx context.Context, wantStartTime int64) ui
 	return uint32(timeline)
 }
 
-// updateTimelineStartLSN queries the LSN at which a leader's timeline began, once per timeline. It takes
-// at most half of Timeout, so that the leader does not appear unreachable meanwhile.
-func (p *probe) updateTimelineStartLSN(ctx context.Context) {
+// updateTimelineHistory reads the history of the node's timeline, unless that was done before. It
+// takes at most half of Timeout, so that the leader does not appear unreachable meanwhile.
+func (p *probe) updateTimelineHistory(ctx context.Context) {
 	n := p.snapshot()
 	p.mu.Lock()
-	known := p.mu.history == n.Timeline
+	known := p.mu.history == n.timelineOnServer()
 	p.mu.Unlock()
-	if n.Follower || n.Timeline < 2 || known {
+	if n.Timeline < 2 || known {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout/2)
 	defer cancel()
-	end, err := p.r.queryTimelineStartLSN(ctx, p.address, n.Timeline)
+	h, err := p.r.queryTimelineHistory(ctx, p.address, n.Timeline)
 	if isTimeout(err) || err == errOtherServer {
 		return // retried after the next check
 	}
-	if err != nil {
+	if err != nil && !n.Follower {
 		p.r.o.Log.Warn("could not read the timeline history", "node", p.address, "error", err)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.history, p.mu.Switched, p.mu.Asked = n.Timeline, end, false
+	p.mu.history = n.timelineOnServer()
+	p.mu.setHistory(h, true)
 }
 
-func (r *Runner) queryTimelineStartLSN(ctx context.Context, address string, timeline uint32) (lsn.LSN, error) {
+// setHistory sets the node's timeline history, and what follows from it.
+func (n *Node) setHistory(h lsn.History, queried bool) {
+	n.History, n.Switched = lsn.History{Timeline: n.Timeline, Ancestors: h.Ancestors}, 0
+	n.Asked = !n.Follower && n.Timeline > 1 && !queried
+	if last := len(h.Ancestors) - 1; last >= 0 && !n.Follower {
+		n.Switched = h.Ancestors[last].End
+	}
+}
+
+func (r *Runner) queryTimelineHistory(ctx context.Context, address string, timeline uint32) (lsn.History, error) {
 	conn, err := r.connectVerifyingStartTime(ctx, address, "database", r.lastSeenServerStartTime(address))
 	if err != nil {
-		return 0, err
+		return lsn.History{}, err
 	}
 	defer pgops.CloseConn(conn)
 	results, err := conn.PgConn().Exec(ctx, fmt.Sprintf("TIMELINE_HISTORY %d", timeline)).ReadAll()
 	if err != nil {
-		return 0, err
+		return lsn.History{}, err
 	}
 	if len(results) == 0 || len(results[0].Rows) == 0 {
-		return 0, errors.New("TIMELINE_HISTORY returned no rows")
+		return lsn.History{}, errors.New("TIMELINE_HISTORY returned no rows")
 	}
-	h, err := lsn.ParseHistory(timeline, results[0].Rows[0][1])
-	if err != nil || len(h.Ancestors) == 0 {
-		return 0, err
-	}
-	return h.Ancestors[len(h.Ancestors)-1].End, nil
+	return lsn.ParseHistory(timeline, results[0].Rows[0][1])
 }
 
 // A health check runs these two queries in order. If the first finds no WAL receiver, the LSNs from
@@ -378,7 +396,8 @@ const (
  COALESCE((SELECT json_agg(json_build_object('PID', pid, 'Name', application_name, 'Host', COALESCE(host(client_addr), ''),
   'Flushed', COALESCE(flush_lsn - '0/0', 0),
   'Replayed', COALESCE(replay_lsn - '0/0', 0),  'Sync', COALESCE(sync_state IN ('sync', 'quorum'), false))) FROM pg_stat_replication
-  WHERE state IS DISTINCT FROM 'backup' AND (application_name <> '` + servers.StreamName + `' OR flush_lsn IS NOT NULL)), '[]')::text
+  WHERE state IS DISTINCT FROM 'backup' AND (application_name <> '` + servers.StreamName + `' OR flush_lsn IS NOT NULL)), '[]')::text,
+ COALESCE((SELECT last_archived_wal FROM pg_stat_archiver), ''), (` + LogicalSlotsQuery + `)
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system()`
 )
 
@@ -397,12 +416,12 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	if err != nil {
 		return err
 	}
-	var senders string
-	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders)
+	var senders, slots string
+	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders, &n.Archived, &slots)
 	if err != nil {
 		return err
 	}
-	if err := json.Unmarshal([]byte(senders), &n.Senders); err != nil {
+	if err := errors.Join(json.Unmarshal([]byte(senders), &n.Senders), json.Unmarshal([]byte(slots), &n.LogicalSlots)); err != nil {
 		return err
 	}
 	n.System = uint64(system) // PostgreSQL returns the identifier as a signed bigint
@@ -437,6 +456,9 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	if n.Follower {
 		return nil
 	}
+	if err := p.r.grantLeaseOnServer(ctx, conn, &n); conn.IsClosed() {
+		return err
+	}
 	return p.commits.check(ctx, conn)
 }
 
@@ -464,16 +486,20 @@ func (p *probe) recordHealthCheck(n Node) {
 	if !was.isReachable() || !was.Identity.hasSameStartTime(n.Identity) {
 		delete(p.mu.refused, CreateMarkerSlot) // the attempt may have failed only because the server was lost
 	}
-	if !n.Follower {
+	next := n.After(was)
+	if p.mu.history == next.timelineOnServer() {
+		next.setHistory(was.History, true)
+	} else {
+		p.mu.history = timelineOnServer{}
+		next.setHistory(lsn.History{}, false)
+	}
+	if !n.Follower && !next.Regressed { // a failover needs the standbys of the leader as it was before
 		if was.Follower || was.Timeline != n.Timeline || was.System != n.System {
 			p.mu.sync = Sync{}
-		} else if n.Timeline == p.mu.history {
-			n.Switched = was.Switched
 		}
-		n.Asked = n.Timeline > 1 && n.Timeline != p.mu.history
 		p.mu.sync = p.mu.sync.After(&n, was.Led, others)
 	}
-	p.mu.Node = n.After(was)
+	p.mu.Node = next
 	if !n.Follower {
 		p.mu.answered = topology.Now()
 	}

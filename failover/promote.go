@@ -30,6 +30,8 @@ func (in *Input) planPromotion() Step {
 		}
 	case !n.Follower && n.Timeline > c.Timeline:
 		return in.publishLeader(n)
+	case !n.Follower && c.Target == c.Old && in.isOldLeaderBack():
+		return in.restoreOldLeader(c.Old + " has restarted as the leader of its timeline")
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
 	case n.Refused[PromoteNode] != "" && in.isOldLeaderBack():
@@ -112,16 +114,16 @@ func (in *Input) finishLeaderChange() Step {
 }
 
 // planRoutineMaintenance returns the next routine step while no change is in progress: repointing a follower,
-// making a former leader read-only, or maintaining replication slots.
+// making another primary read-only, or maintaining replication slots.
 func (in *Input) planRoutineMaintenance() Step {
 	if s, ok := in.planRepoint(in.Timeout); ok {
 		return s
 	}
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if n.isReachable() && in.inCluster(n) && !n.Follower && n.Timeline < in.Decree.Timeline && !n.Fenced && n.Refused[ReadOnly] == "" {
-			return Step{Do: ReadOnly, Phase: Steady, Node: n.Address, Why: fmt.Sprintf("former leader on old timeline %d", n.Timeline)}
-		}
+	if s, ok := in.planRivalFence(); ok {
+		return s
+	}
+	if s, ok := in.planWakeAfterRestart(); ok {
+		return s
 	}
 	if s, ok := in.planSlotDrop(); ok {
 		return s
@@ -136,6 +138,23 @@ func (in *Input) planRoutineMaintenance() Step {
 		}
 	}
 	return in.planSyncedSlotsCleanup()
+}
+
+// planWakeAfterRestart wakes a follower that lost its connection when the leader restarted. It would
+// otherwise wait for wal_retrieve_retry_interval, and so would synchronous commits.
+func (in *Input) planWakeAfterRestart() (Step, bool) {
+	leader := in.nodeAt(in.Decree.Leader)
+	if leader.Recovered == 0 && leader.Restarts[0] == 0 || !in.hasLeaderAnsweredSince(0) {
+		return Step{}, false
+	}
+	back := max(leader.LedSince, leader.Recovered, leader.Restarts[0])
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if n.isReachable() && n.Follower && !n.Receiving && n.Upstream == leader.Address && n.Woken < back && in.Now.Since(back) < in.Timeout && n.Refused[WakeFollower] == "" {
+			return Step{Do: WakeFollower, Phase: Steady, Node: n.Address, Why: "the leader is back"}, true
+		}
+	}
+	return Step{}, false
 }
 
 // hasDuplicateIdentitySlot reports whether Nodes[i] has the same marker slot (a replication slot whose name
@@ -180,6 +199,24 @@ func (in *Input) planSlotDrop() (Step, bool) {
 		}
 	}
 	return Step{}, false
+}
+
+// warnOfLeftoverSlots returns a warning for each former leader with unused physical slots that belong
+// to no node, and that planSlotDrop therefore leaves alone.
+func (in *Input) warnOfLeftoverSlots() (all []Concern) {
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		slots := slices.DeleteFunc(slices.Clone(n.Unused), func(name string) bool {
+			return slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Slot == name || o.Seen == 0 })
+		})
+		if in.Mode == Promote && n.Led != 0 && in.isNowFollower(n) && len(slots) > 0 {
+			all = append(all, Concern{
+				n.Address, "retains WAL for unused replication slots from when it led: " + strings.Join(slots, ", "),
+				"drop them there, unless their clients will return to this server",
+			})
+		}
+	}
+	return all
 }
 
 // planRepoint finds a follower that must be repointed: it is not configured to stream from the

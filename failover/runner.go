@@ -73,6 +73,8 @@ type Options struct {
 	// Unplaced returns the past timelines that have acknowledged commits with an unknown LSN. It
 	// may be nil.
 	Unplaced func() []uint32
+	// Committed returns a position that covers every commit on the leader, or zero. It may be nil.
+	Committed func() lsn.Position
 
 	Log *slog.Logger
 }
@@ -217,7 +219,9 @@ func (r *Runner) Start() {
 func (r *Runner) Close() {
 	r.lifecycleMu.Lock()
 	defer r.lifecycleMu.Unlock()
-	r.cancel()
+	if r.cancel != nil { // Start was called
+		r.cancel()
+	}
 	r.goroutines.Wait()
 	r.hooks.wait()
 }
@@ -257,6 +261,15 @@ func (r *Runner) run(ctx context.Context) {
 		timer.Stop()
 	}
 	r.finishSwitchover(errors.New("this proxy is shutting down"))
+}
+
+// wakeMainLoop makes the main goroutine plan the next action from the latest health checks and
+// requests of agents.
+func (r *Runner) wakeMainLoop() {
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
 }
 
 // planAndExecuteStep plans one step and executes it. It returns the longest time to wait before the next call.
@@ -307,7 +320,7 @@ func (r *Runner) planAndExecuteStep(ctx context.Context) time.Duration {
 // action is only an idle wait.
 func (r *Runner) setPollingRate(s Step) {
 	for _, p := range r.allProbes() {
-		on := !s.isIdle()
+		on := !s.isIdle() || r.agents.isResuming(p.address, r.o.Timeout)
 		if p.fastPolling.Swap(on) != on && on {
 			p.requestHealthCheck()
 		}
@@ -360,6 +373,9 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	own.HonorsDead = true
 	if r.o.Acknowledged != nil {
 		own.Acked = r.o.Acknowledged()
+	}
+	if r.o.Committed != nil {
+		in.Committed = r.o.Committed()
 	}
 	if r.o.Unplaced != nil {
 		own.Unplaced = r.o.Unplaced()

@@ -89,14 +89,32 @@ func findOlderProxies(state *election.State, reports []election.Report) (ids []s
 	return ids
 }
 
-// changeDeadServers stores the declarations that plan returns. It runs on the main goroutine, so
-// that no failover step comes between the decision and its storage.
-func (r *Runner) changeDeadServers(ctx context.Context, plan func(*Input, *election.State) ([]Declaration, string, error)) (effect string, err error) {
+// changeDeadServers stores the declarations that plan returns.
+func (r *Runner) changeDeadServers(ctx context.Context, plan func(*Input, *election.State) ([]Declaration, string, error)) (string, error) {
 	store, ok := r.decider.(serverRecordStore)
 	if !ok || r.o.Mode != Promote {
 		return "", errors.New("servers cannot be declared dead: failover.mode is observe")
 	}
-	change := func(ctx context.Context) error {
+	return r.runOperatorCommand(ctx, func(ctx context.Context, in *Input, state *election.State) (string, error) {
+		all, effect, err := plan(in, state)
+		if err != nil {
+			return "", err
+		}
+		dead := make([]election.DeadServer, len(all))
+		for i, d := range all {
+			dead[i].Address = d.Address
+			if dead[i].Detail, err = json.Marshal(d); err != nil {
+				return "", err
+			}
+		}
+		return effect, store.StoreDeadServers(ctx, dead)
+	})
+}
+
+// runOperatorCommand runs a command on the main goroutine, so that no failover step comes between
+// its decision and the storage of that decision. It returns the command's description of its effect.
+func (r *Runner) runOperatorCommand(ctx context.Context, command func(context.Context, *Input, *election.State) (string, error)) (effect string, err error) {
+	run := func(ctx context.Context) error {
 		state := r.decider.State()
 		if !state.Coordinates {
 			return election.ErrNotCoordinator
@@ -105,30 +123,20 @@ func (r *Runner) changeDeadServers(ctx context.Context, plan func(*Input, *elect
 		if err != nil {
 			return err
 		}
-		var all []Declaration
-		if all, effect, err = plan(in, state); err != nil {
-			return err
-		}
-		dead := make([]election.DeadServer, len(all))
-		for i, d := range all {
-			dead[i].Address = d.Address
-			if dead[i].Detail, err = json.Marshal(d); err != nil {
-				return err
-			}
-		}
 		ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
 		defer cancel()
-		return store.StoreDeadServers(ctx, dead)
+		effect, err = command(ctx, in, state)
+		return err
 	}
 	done := make(chan error, 1)
 	select {
-	case r.commands <- func(ctx context.Context) { done <- change(ctx) }:
+	case r.commands <- func(ctx context.Context) { done <- run(ctx) }:
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
 	if err := <-done; err != nil {
 		return "", err
 	}
-	r.o.Log.Warn("failover: an operator changed the list of dead servers", "effect", strings.ReplaceAll(effect, "\n", " "))
+	r.o.Log.Warn("failover: an operator has given a command", "effect", strings.ReplaceAll(effect, "\n", " "))
 	return effect, nil
 }

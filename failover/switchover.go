@@ -3,6 +3,7 @@ package failover
 import (
 	"cmp"
 	"fmt"
+	"time"
 )
 
 // beginSwitchover starts the requested switchover, or refuses it.
@@ -30,10 +31,18 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 		return refuse("%s is not a configured node", in.Wish.To)
 	case in.Wish.To != "" && in.nodeAt(in.Wish.To).Priority == NeverPromote:
 		return refuse("%s has the priority never in failover.priorities", in.Wish.To)
+	case in.findPromotedRival() != nil:
+		return refuse("%s: stop it first", in.describeRival(in.findPromotedRival()))
 	case to == nil:
 		return refuse("no follower streams timeline %d: %s", c.Timeline, trial.explainUnpromotableNodes())
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
 		return refuse("%s is %d bytes behind", to.Address, bytesBehind(leader.Received, to.Replayed))
+	case len(listMissingSlots(leader, to)) > 0 && !in.Wish.AcceptSlotLoss:
+		return refuse("%s lacks %s, which the switchover would lose; to go ahead, run lsnproxy switchover --accept-slot-loss",
+			to.Address, describeSlots(listMissingSlots(leader, to)))
+	}
+	if len(leader.LogicalSlots) > 0 {
+		c.Want = to.Address // the slots were checked for this follower
 	}
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "switchover to %s", to.Address)
 }
@@ -67,19 +76,18 @@ func (in *Input) switchoverTarget() *Node {
 // writing) and the choice of the follower to promote. It makes the former leader read-only, stops
 // the other followers' WAL receivers, and waits until that follower has replayed all WAL. If this
 // takes longer than Settings.Drain, it restores the former leader. If the former leader is lost,
-// the switchover becomes a failover.
+// the switchover becomes a failover. A former leader that has an agent is shut down last.
 func (in *Input) planSwitchover() Step {
 	if !in.Fenced {
 		return in.newWaitForFenceStep()
 	}
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
+	if c.ShutDownAt != 0 {
+		return in.planAfterShutdownOrder(old)
+	}
 	if in.Sights[0].Leader == c.Old && in.Sights[0].Silent >= in.Timeout && 2*in.countVotersUnableToReachLeader(c.Old) > in.Voters || old != nil && in.isNowFollower(old) {
-		d := *c
-		d.Trigger, d.Why = Failover, c.Old+" was lost during a switchover"
-		d.Sync = in.latestSyncReplicationState(c)
-		d.Returned = in.possiblyReconnectedStandbys(c)
-		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
+		return in.continueAsFailover(c.Old + " was lost during a switchover")
 	}
 	if old == nil || !old.isReachable() || old.Seen < in.Since {
 		return Step{Phase: Fence, Node: c.Old, Why: "waiting for a health check of the former leader"}
@@ -96,7 +104,8 @@ func (in *Input) planSwitchover() Step {
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if n != target && n != old && n.isReachable() && in.inCluster(n) && n.Follower && !n.Quieted && n.Refused[StopReceiver] == "" {
+		// After a shutdown no follower can have more WAL than the target.
+		if !old.CanShutDown && n != target && n != old && n.isReachable() && in.inCluster(n) && n.Follower && !n.Quieted && n.Refused[StopReceiver] == "" {
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver so that the node does not get ahead of " + target.Address}
 		}
 	}
@@ -106,10 +115,45 @@ func (in *Input) planSwitchover() Step {
 	case target.Seen < in.Since || target.Replayed < in.Mark:
 		return Step{Phase: Replay, Node: target.Address, Why: in.describeReplayProgress(target)}
 	}
+	if s, ok := in.planSlotSync(old, target); ok {
+		return s
+	}
+	if old.CanShutDown {
+		next := *c
+		next.Want, next.ShutDownAt, next.End = target.Address, in.Wall, in.oldLeaderEndLSN()
+		next.Sync = in.latestSyncReplicationState(c)
+		return in.newLeaderRecordStep(Replay, "", in.Decree.Timeline, &next, "shutting down %s", old.Address)
+	}
 	if other := in.findFollowerAheadOf(target); other != nil {
 		return Step{Phase: Replay, Node: target.Address, Why: fmt.Sprintf("%s has received %v, more than %v", other.Address, other.Received, target.Received)}
 	}
 	return in.planSavePromotionTarget(target, 0)
+}
+
+// planAfterShutdownOrder chooses the switchover's target once it has replayed the former leader's
+// shutdown checkpoint. That server may go on archiving meanwhile. Clients are waiting, so after half
+// of Drain a failover takes over, which does not need the shutdown.
+func (in *Input) planAfterShutdownOrder(old *Node) Step {
+	c := in.Decree.Change
+	target := in.nodeAt(c.Want)
+	// The time may come from another proxy's clock. A wrong result only shortens the wait.
+	switch waited := (time.Duration(in.Wall-c.ShutDownAt) * time.Millisecond).Abs(); {
+	case old != nil && old.ShutDownLSN != 0 && target != nil && in.isPromotable(target) && target.Replayed > old.ShutDownLSN:
+		return in.planSavePromotionTarget(target, 0)
+	case waited > in.Drain/2:
+		return in.continueAsFailover(fmt.Sprintf("%s did not get the shutdown checkpoint of %s within %v", c.Want, c.Old, in.Drain/2))
+	}
+	return Step{Phase: Replay, Node: c.Old, Why: "waiting for the former leader's shutdown checkpoint"}
+}
+
+// continueAsFailover returns the Step that turns a switchover into a failover.
+func (in *Input) continueAsFailover(why string) Step {
+	c := in.Decree.Change
+	d := *c
+	d.Trigger, d.Why, d.ShutDownAt = Failover, why, 0
+	d.Sync = in.latestSyncReplicationState(c)
+	d.Returned = in.possiblyReconnectedStandbys(c)
+	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
 }
 
 // findFollowerAheadOf returns a follower with a higher receive LSN than n, or nil.

@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
 // switchoverRequest is a switchover that an operator has requested and is waiting for.
@@ -22,7 +25,13 @@ type switchoverRequest struct {
 // follower if the address is empty. It waits until the switchover has completed or was aborted. On
 // a proxy that is not the coordinator it returns election.ErrNotCoordinator.
 func (r *Runner) Switchover(ctx context.Context, to string) error {
-	a := &switchoverRequest{wish: Wish{To: to}, reply: make(chan error, 1)}
+	return r.RunSwitchover(ctx, Wish{To: to})
+}
+
+// RunSwitchover is like Switchover, with all the options of a request.
+func (r *Runner) RunSwitchover(ctx context.Context, wish Wish) error {
+	r.checkpointBeforeShutdown(ctx, wish)
+	a := &switchoverRequest{wish: wish, reply: make(chan error, 1)}
 	select {
 	case r.switchovers <- a:
 	case <-ctx.Done():
@@ -33,6 +42,33 @@ func (r *Runner) Switchover(ctx context.Context, to string) error {
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+}
+
+// maxCheckpointWait is how long a switchover waits for its checkpoint. It is less than the time for
+// which "lsnproxy switchover" waits for the result.
+const maxCheckpointWait = 40 * time.Second
+
+// checkpointBeforeShutdown makes the leader write its dirty pages while clients can still work, if
+// the switchover would shut it down. The shutdown checkpoint then has little left to do.
+func (r *Runner) checkpointBeforeShutdown(ctx context.Context, wish Wish) {
+	in := r.agents.latestInput()
+	if in == nil || !r.decider.State().Coordinates {
+		return
+	}
+	trial := *in
+	trial.Wish = &wish
+	leader := in.nodeAt(in.Decree.Leader)
+	if s := Next(trial); leader == nil || !leader.CanShutDown || s.Do == Refuse {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxCheckpointWait)
+	defer cancel()
+	err := r.withConn(ctx, leader.Address, func(conn *pgx.Conn) error {
+		return pgops.Checkpoint(ctx, conn, func() (*pgx.Conn, error) { return r.connect(ctx, leader.Address, "true") })
+	})
+	if err != nil {
+		r.o.Log.Warn("failover: could not run a checkpoint before the switchover; the shutdown may be slow", "node", leader.Address, "error", err)
 	}
 }
 

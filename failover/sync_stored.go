@@ -23,6 +23,8 @@ type StoredSync struct {
 	Leader   string `json:"leader"`
 	Timeline uint32 `json:"timeline"`
 	Sync     Sync   `json:"sync"`
+	// Losses repeats the end of the failover history, which a single proxy forgets when it restarts.
+	Losses []recordedLoss `json:"losses,omitempty"`
 }
 
 // storedSyncOf returns the stored state of the given leader, or the zero Sync if there is none.
@@ -98,10 +100,11 @@ func (in *Input) planStoredSyncUpdate() (*StoredSync, bool) {
 		}
 		sync.Servers = append(sync.Servers, server)
 	}
-	if previous.Seen && sync.hasSameMembers(previous) {
+	losses := in.listRecordedLosses()
+	if previous.Seen && sync.hasSameMembers(previous) && slices.Equal(losses, in.Stored.Losses) {
 		return nil, false
 	}
-	return &StoredSync{System: in.systemID(), Leader: d.Leader, Timeline: d.Timeline, Sync: sync}, true
+	return &StoredSync{System: in.systemID(), Leader: d.Leader, Timeline: d.Timeline, Sync: sync, Losses: losses}, true
 }
 
 // hasSameMembers reports whether two stored states differ only in ways that do not justify a write:
@@ -143,24 +146,30 @@ func (in *Input) serversRequiredByStoredSync(sync Sync) []Standby {
 	return all
 }
 
-// planResumeStoredLeader applies to a single proxy, which starts without a leader record. If the
-// stored leader has not been replaced and does not accept writes, it records that node as the
-// leader again, so that an ordinary failover follows. With asynchronous replication it does so only
-// if that server is now a follower, because nothing shows how much WAL the others lack.
+// planResumeStoredLeader applies to a single proxy, which starts without a leader record. It records
+// the stored leader again, so that the usual rules decide whether a follower or a rival replaces it.
+// With asynchronous replication and no rival, it does so only if that server responds, because
+// nothing shows how much WAL the others lack.
 func (in *Input) planResumeStoredLeader() (Step, bool) {
 	timeline := in.storedTimeline()
 	if in.Mode != Promote || in.Decree.Epoch != 0 || timeline == 0 {
 		return Step{}, false
 	}
 	leader := in.nodeAt(in.Stored.Leader)
-	if leader == nil || !in.Sync && !in.isNowFollower(leader) {
+	if leader == nil || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Seen == 0 && n.Failed == "" }) {
 		return Step{}, false
 	}
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if n.Seen == 0 && n.Failed == "" || in.inCluster(n) && (n.Timeline > timeline || n.Timeline == timeline && !n.Follower && n != leader) {
-			return Step{}, false
-		}
+	some := func(is func(n *Node) bool) bool {
+		return slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.inCluster(&n) && is(&n) })
+	}
+	responds := leader.isReachable() && in.inCluster(leader)
+	switch {
+	case responds && !leader.Follower && leader.Timeline == timeline:
+	case some(func(n *Node) bool { return n.isReachable() && !n.Follower && n.Timeline > timeline }):
+	case !in.Sync && !responds, some(func(n *Node) bool {
+		return n.Timeline > timeline || n.Timeline == timeline && !n.Follower && n.Address != leader.Address
+	}):
+		return Step{}, false
 	}
 	why := fmt.Sprintf("%s was the leader on timeline %d before this proxy restarted", leader.Address, timeline)
 	return in.newLeaderRecordStep(Publish, leader.Address, timeline, nil, "%s", why), true

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -88,6 +89,7 @@ type server struct {
 	starting                  bool // refuses connections (57P03) and does not stream yet
 	up, frozen, leader        bool
 	timeline                  uint32
+	ancestors                 []lsn.Switch
 	received, replayed        lsn.LSN
 	upstream                  string
 	detached, fenced          bool
@@ -170,6 +172,7 @@ func (w *world) checkServers() {
 		streams := w.isStreaming(s)
 		if streams {
 			s.streamingRun, s.upstreamRun, s.timeline = s.run, w.serverAt(s.upstream).run, w.serverAt(s.upstream).timeline
+			s.ancestors = w.serverAt(s.upstream).ancestors
 			if w.serverAt(s.upstream).leader {
 				s.lastHeard = w.now
 			}
@@ -187,6 +190,7 @@ func (w *world) checkServers() {
 			next.Upstream, next.CatchUpFrom = "", s.upstream
 		}
 		*n = next.After(n)
+		n.setHistory(lsn.History{Ancestors: s.ancestors}, true)
 	}
 	// A starting server refuses at least one check before it streams.
 	defer func() {
@@ -321,7 +325,7 @@ func (w *world) rebuild(s, from *server) {
 	w.uncertain = w.uncertain || max(s.started, w.began) >= w.leaderSeenAt && !slices.Contains(w.holders, s.disk)
 	s.disk = &disk{commits: slices.Clip(from.commits)}
 	s.up, s.running, s.frozen, s.starting, s.leader = true, false, false, true, false
-	s.timeline, s.received, s.replayed = from.timeline, from.received, from.received
+	s.timeline, s.ancestors, s.received, s.replayed = from.timeline, from.ancestors, from.received, from.received
 	s.upstream, s.detached, s.detachedIn, s.fenced, s.slow = from.address, false, 0, false, false
 	s.name, s.names, s.catchingUp = from.name, from.names, false
 }
@@ -525,9 +529,22 @@ func (w *world) promote(n *server) {
 		return
 	}
 	w.promoted[c.Timeline+1] = n.address
-	n.leader, n.timeline, n.upstream = true, n.timeline+1, ""
-	n.received += 100
-	n.replayed = n.received
+	n.beginTimeline()
+}
+
+func (s *server) beginTimeline() {
+	s.ancestors = append(slices.Clip(s.ancestors), lsn.Switch{Timeline: s.timeline, End: s.received})
+	s.leader, s.timeline, s.upstream = true, s.timeline+1, ""
+	s.received += 100
+	s.replayed = s.received
+}
+
+// agentRequestOf returns what the server's agent would report.
+func agentRequestOf(s *server) (r agentproto.Request) {
+	if s.leader {
+		r.Timeline = s.timeline
+	}
+	return r
 }
 
 func (w *world) fail(format string, args ...any) {

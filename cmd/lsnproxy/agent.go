@@ -22,8 +22,8 @@ func newAgentCommand() *cobra.Command {
 		Long: `Manage the PostgreSQL server on this host for proxies in failover.mode promote.
 
 The agent stops a leader from accepting writes before another server is promoted,
-starts a stopped server as a follower, and rejoins a former leader. It does
-nothing in observe mode.
+starts a stopped server, and rejoins a former leader. It does nothing in observe
+mode.
 
 Run one agent for each server, as the owner of the data directory. When the agent
 exits, the server keeps running. See docs/agent.md and configs/agent.yaml.`,
@@ -43,6 +43,10 @@ exits, the server keeps running. See docs/agent.md and configs/agent.yaml.`,
 			o := agent.Options{
 				Node: c.Node, Data: c.Data, Bin: c.Bin, ServerConfig: c.ServerConfig, Connection: c.Connection, StartCommand: c.StartCommand,
 				Proxies: c.Proxies, Token: f.HTTPToken, TLS: &tls.Config{MinVersion: tls.VersionTLS12},
+				ReloadToken: func() (string, error) {
+					f, err := config.LoadAgent(s.File)
+					return f.HTTPToken, err
+				},
 				Log: config.NewLogger(config.Log{Format: f.Log.Format}, f.Log.Level, cmd.ErrOrStderr()),
 				// If the notification fails, systemd restarts the agent and logs why.
 				Alive: func() { _, _ = daemon.SdNotify(false, daemon.SdNotifyReady+"\n"+daemon.SdNotifyWatchdog) },

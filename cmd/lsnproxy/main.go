@@ -53,7 +53,7 @@ To try it on a local cluster, run "lsnproxy demo".`,
 	}
 	r.SetVersionTemplate(versionLine())
 	r.AddCommand(newServeCommand(), newAgentCommand(), newDemoCommand(), newCheckCommand(), newStatusCommand(), newShowCommand(), newVoterCommand(), newSwitchoverCommand(),
-		newMaintenanceCommand(), newServerCommand(), newPauseCommand(), newRejoinCommand(), newReloadCommand(), newConvertCommand(), newShareCommand(), newVersionCommand())
+		newMaintenanceCommand(), newServerCommand(), newPauseCommand(), newRejoinCommand(), newCloneCommand(), newReloadCommand(), newConvertCommand(), newShareCommand(), newVersionCommand())
 	r.AddCommand(controlCommands()...)
 	return r
 }

@@ -15,7 +15,13 @@ func newServerCommand() *cobra.Command {
 	var change admin.DeadServerChange
 	run := func(cmd *cobra.Command, args []string) error {
 		change.Address, change.Revive = args[0], cmd.Name() == "revive"
-		effect, err := r.SetDead(change)
+		var effect string
+		var err error
+		if cmd.Name() == "adopt" {
+			effect, err = r.Adopt(change.Address, change.AcceptDataLoss)
+		} else {
+			effect, err = r.SetDead(change)
+		}
 		if err != nil {
 			return err
 		}
@@ -40,15 +46,26 @@ You can send the command to any proxy; it reaches the coordinator from there.`,
 		Long: `Withdraw the declaration that a server is dead. If a failover had chosen the
 server, it may have been promoted: first rebuild it from a new base backup.`,
 	}
+	adopt := &cobra.Command{
+		Use: "adopt HOST:PORT [--accept-data-loss]", Short: "Make a server that someone else has promoted the leader", Args: cobra.ExactArgs(1), RunE: run,
+		Long: `Make a server the leader that was promoted by hand or restored from a backup.
+The proxies do that by themselves only if the leader has failed, and a failover
+could have chosen that server.
+
+If it could not have, the command says what would be lost, and fails unless you
+pass --accept-data-loss. Agents then rewind the other servers to the new leader.`,
+	}
+	adopt.Flags().BoolVar(&change.AcceptDataLoss, "accept-data-loss", false, "give up the commits that this server lacks")
+	addClientFlags(adopt, &r)
 	addClientFlags(dead, &r)
 	addClientFlags(revive, &r)
 	cmd := &cobra.Command{
-		Use: "server (dead | revive) HOST:PORT", Short: "Declare a PostgreSQL server dead, or revive it", Args: cobra.NoArgs,
+		Use: "server (dead | revive | adopt) HOST:PORT", Short: "Declare a PostgreSQL server dead, revive it, or adopt it as the leader", Args: cobra.NoArgs,
 		// A mistyped "serve" must fail, not print the help and exit with status 0.
 		RunE: func(*cobra.Command, []string) error {
-			return errors.New(`"server" needs the subcommand dead or revive; to run the proxy, use "serve"`)
+			return errors.New(`"server" needs the subcommand dead, revive or adopt; to run the proxy, use "serve"`)
 		},
 	}
-	cmd.AddCommand(dead, revive)
+	cmd.AddCommand(dead, revive, adopt)
 	return cmd
 }

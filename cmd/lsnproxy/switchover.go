@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"net/http"
-	"net/url"
 
 	"github.com/spf13/cobra"
 
@@ -13,20 +12,20 @@ import (
 
 func newSwitchoverCommand() *cobra.Command {
 	var r adminclient.Client
-	to := ""
+	to, acceptSlotLoss := "", false
 	cmd := &cobra.Command{
-		Use:   "switchover [--to HOST:PORT] [--http HOST:PORT]",
+		Use:   "switchover [--to HOST:PORT] [--accept-slot-loss] [--http HOST:PORT]",
 		Short: "Switch the leader role to a follower without client errors",
 		Long: `Switch the leader role to a follower. The proxies hold new transactions and let
-running ones finish. The follower then catches up and is promoted. Afterwards,
-make the former leader a follower with "lsnproxy rejoin" on its host, or with
-the rejoin hook.
+running ones finish. The follower then catches up and is promoted. The former
+leader's agent shuts it down and makes it a follower. Without an agent, use
+"lsnproxy rejoin" on its host, or the rejoin hook.
 
 You can send the command to any proxy; it reaches the coordinator from there.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var s admin.Status
-			if err := r.Call(http.MethodPost, "/switchover?to="+url.QueryEscape(to), nil); err != nil {
+			if err := r.Call(http.MethodPost, adminclient.SwitchoverPath(to, acceptSlotLoss), nil); err != nil {
 				return err
 			}
 			if err := r.Call(http.MethodGet, "/status", &s); err != nil {
@@ -37,6 +36,7 @@ You can send the command to any proxy; it reaches the coordinator from there.`,
 		},
 	}
 	cmd.Flags().StringVar(&to, "to", "", "promote the follower at `HOST:PORT`, as listed in nodes (default: the follower with the least lag)")
+	cmd.Flags().BoolVar(&acceptSlotLoss, "accept-slot-loss", false, "go ahead even if the follower lacks logical replication slots of the leader")
 	addClientFlags(cmd, &r)
 	return cmd
 }

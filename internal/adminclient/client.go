@@ -1,6 +1,7 @@
 package adminclient
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -43,10 +44,24 @@ func (r *Client) Status() (*admin.Status, error) {
 	return &s, r.callVerbatim(http.MethodGet, "/status", &s)
 }
 
+// Post sends a value as JSON, and decodes the response into result unchanged.
+func (r *Client) Post(ctx context.Context, path string, value, result any) error {
+	text, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	body, err := r.sendRequest(ctx, http.MethodPost, path, text)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	return json.NewDecoder(body).Decode(result)
+}
+
 func (r *Client) callVerbatim(method, path string, result any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(r.Timeout, time.Minute))
 	defer cancel()
-	body, err := r.sendRequest(ctx, method, path)
+	body, err := r.sendRequest(ctx, method, path, nil)
 	if err != nil {
 		return err
 	}
@@ -59,10 +74,10 @@ func (r *Client) callVerbatim(method, path string, result any) error {
 
 // sendRequest sends a request and returns the response body, which can be read until ctx ends. The
 // caller closes the body.
-func (r *Client) sendRequest(ctx context.Context, method, path string) (io.ReadCloser, error) {
+func (r *Client) sendRequest(ctx context.Context, method, path string, content []byte) (io.ReadCloser, error) {
 	defaultAddress := config.DefaultsFor(r.DefaultHost).HTTP
 	base := baseURL(cmp.Or(r.Address, os.Getenv("LSNPROXY_HTTP"), defaultAddress))
-	request, err := http.NewRequestWithContext(ctx, method, base+path, nil)
+	request, err := http.NewRequestWithContext(ctx, method, base+path, bytes.NewReader(content))
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ type Credentials struct {
 	Token     string // ignored if TokenFile is set; empty means $LSNPROXY_HTTP_TOKEN
 	TokenFile string
 	CAFile    string
+	Direct    bool // ignore http_proxy in the environment
 }
 
 // newHTTPClient adds the token to request and returns a client that also sends the token after a
@@ -31,6 +32,9 @@ func (c *Credentials) newHTTPClient(request *http.Request) (*http.Client, error)
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
+	if c.Direct {
+		transport.Proxy = nil
+	}
 	transport.TLSClientConfig, err = c.loadTLSConfig()
 	if err != nil {
 		return nil, err

@@ -41,7 +41,7 @@ func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 	for _, address := range p.Addresses {
 		r := Client{Address: address, DefaultHost: p.DefaultHost, Credentials: p.Credentials}
 		go func() { // ends with ctx at the latest; the loop below waits for it
-			body, err := r.sendRequest(ctx, http.MethodPost, path)
+			body, err := r.sendRequest(ctx, http.MethodPost, path, nil)
 			all <- paused{body, err}
 		}()
 	}

@@ -26,6 +26,9 @@ type Options struct {
 	Proxies []string    // base URLs of the proxies' HTTP ports
 	Token   string      // the proxies' http_token
 	TLS     *tls.Config // for proxies with HTTPS; nil trusts the system's CAs
+	// ReloadToken, if not nil, returns the token as it is configured now. It is called when a proxy
+	// does not accept the token.
+	ReloadToken func() (string, error)
 
 	Log *slog.Logger
 	// Alive, if not nil, is called repeatedly for as long as the agent can fence the server.
@@ -60,6 +63,12 @@ func Run(ctx context.Context, o Options) error {
 	defer lock.Close()
 	a.Log.Info("agent started", "node", a.Node, "data", a.Data)
 	a.observeServer()
+	// The guard lets a restarted agent fence its server even if no proxy is reachable.
+	if g, ok := readGuard(a.Data, a.Node); ok {
+		s := &a.state
+		s.active, s.timeout, s.others, s.linkGuard = true, g.Timeout, g.Others, g.isLink
+		s.verified = (s.server.pid != 0 || s.server.writable) && a.wasVerifiedBefore()
+	}
 	var all sync.WaitGroup
 	for _, url := range a.Proxies {
 		all.Go(func() { a.pollProxy(ctx, url) })
@@ -67,7 +76,10 @@ func Run(ctx context.Context, o Options) error {
 	all.Go(func() { a.runObserver(ctx) })
 	all.Go(func() { a.runFence(ctx) })
 	all.Go(func() { a.runProver(ctx) })
+	all.Go(func() { a.runServerLeaseReader(ctx) })
 	all.Go(func() { a.runRepairs(ctx) })
+	all.Go(func() { a.runSelfTests(ctx) })
+	all.Go(func() { a.runArchiver(ctx) })
 	all.Wait()
 	return a.prepareForExit()
 }
@@ -94,10 +106,6 @@ func newAgent(o Options) (*agent, error) {
 		return nil, fmt.Errorf("could not open the data directory: %w", err)
 	}
 	a.state.timeout = defaultTimeout
-	// The guard lets a restarted agent fence its server even if no proxy is reachable.
-	if g, ok := readGuard(a.Data, a.Node); ok {
-		a.state.active, a.state.verified, a.state.timeout, a.state.others = true, true, g.Timeout, g.Others
-	}
 	return a, nil
 }
 
@@ -129,10 +137,22 @@ func sleep(ctx context.Context, d time.Duration, changed <-chan struct{}) {
 	}
 }
 
+// lockFileInterval is how often the observer reads a leader's postmaster.pid. pg_ctl restart begins
+// the start 100 ms after the shutdown at the earliest, and the guard must be gone by then.
+const lockFileInterval = 20 * time.Millisecond
+
 func (a *agent) runObserver(ctx context.Context) {
 	for ctx.Err() == nil {
 		s, _ := a.snapshot()
-		sleep(ctx, s.pollInterval()/2, nil)
+		interval := s.pollInterval() / 2
+		if s.active && s.server.pid != 0 && s.server.pid == s.leaderPID {
+			sleep(ctx, min(interval, lockFileInterval), nil)
+			if s.server.ready && time.Since(s.serverReadAt) < interval && isLockFileReady(a.Data) {
+				continue
+			}
+		} else {
+			sleep(ctx, interval, nil)
+		}
 		a.observeServer()
 	}
 }
@@ -145,14 +165,15 @@ func (a *agent) observeServer() {
 }
 
 // prepareForExit leaves the server in a state that is safe without an agent: it is not suspended,
-// and a leader has its start guard even during a maintenance window.
+// and a leader has its start guard, except during a maintenance window.
 func (a *agent) prepareForExit() error {
 	a.observeServer()
 	s, _ := a.snapshot()
 	switch {
 	case s.isSuspended():
 		return a.stopLeader(&s)
-	case s.active && s.verified && (s.server.writable || s.server.isStoppedLeader()):
+	case !s.active || !s.verified || s.hasCurrentOrder(time.Now()) && s.order.Maintenance:
+	case s.server.writable, s.leaderPID != 0 && (s.server.isStoppedLeader() || s.server.pid == s.leaderPID && s.server.stopping):
 		return a.writeGuard(&s)
 	}
 	return nil

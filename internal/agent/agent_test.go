@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -48,6 +49,10 @@ func (a acknowledging) Decide(ctx context.Context, from, to election.Decree) err
 }
 
 func startSite(t *testing.T, mode failover.Mode) *site {
+	return startSiteWithTimeout(t, mode, testTimeout)
+}
+
+func startSiteWithTimeout(t *testing.T, mode failover.Mode, timeout time.Duration) *site {
 	t.Parallel()
 	s := &site{t: t, log: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	s.cluster = pgtest.Start(t, pgcluster.Options{Followers: 1, Faults: true, FaultReplication: true})
@@ -57,7 +62,7 @@ func startSite(t *testing.T, mode failover.Mode) *site {
 	must(t, err)
 	t.Cleanup(func() { s.election.Stop(context.Background()) })
 	s.runner = failover.New(acknowledging{s.election}, failover.Options{
-		Settings: failover.Settings{Mode: mode, Timeout: testTimeout, MaxLost: 1 << 30},
+		Settings: failover.Settings{Mode: mode, Timeout: timeout, MaxLost: 1 << 30},
 		Nodes:    []string{s.nodes[0].Addr(), s.nodes[1].Addr()}, User: "postgres", NoRecord: true, Log: s.log,
 	})
 	s.runner.Start()
@@ -81,7 +86,9 @@ type testAgent struct {
 // startAgent starts an agent that manages node i and claims the address of node claimed.
 func (s *site) startAgent(i, claimed int) *testAgent {
 	a := new(testAgent)
-	handler := agentproto.NewHandler(s.runner.AnswerAgent)
+	handler := agentproto.Handler{Answer: func(_ context.Context, r agentproto.Request) (agentproto.Response, error) {
+		return s.runner.AnswerAgent(r)
+	}}
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if a.cut.Load() {
 			http.Error(w, "cut", http.StatusBadGateway)
@@ -201,10 +208,7 @@ func TestCrashedLeaderRestartsAsFollower(t *testing.T) {
 func TestAgentWithWrongNodeLeavesServerAlone(t *testing.T) {
 	s := startSite(t, failover.Promote)
 	s.startAgent(0, 1) // the coordinator orders a fence, because node 1 is not the leader
-	eventually(t, "the status names the mistake", func() bool {
-		concerns := s.runner.Status().Concerns
-		return len(concerns) > 0 && strings.Contains(concerns[len(concerns)-1].Why, "check agent.node")
-	})
+	s.awaitConcern("check agent.node")
 	if isProcessSuspended(readServerState(s.nodes[0].DataDir()).pid) {
 		t.Error("the leader was suspended")
 	}
@@ -232,10 +236,63 @@ func TestLeaderRestartsAsLeaderInMaintenanceWindow(t *testing.T) {
 	must(t, s.election.Maintain(t.Context(), election.Maintenance{Until: time.Now().Add(time.Hour)}))
 	eventually(t, "the agent confirms the window", func() bool { return s.runner.AwaitLeaderRestartable(t.Context()) == nil })
 	must(t, s.nodes[0].Restart(t.Context()))
-	eventually(t, "the leader accepts a write", func() bool { return s.succeeds(0, write) })
-	if timeline := readServerState(s.nodes[0].DataDir()).timeline; timeline != 1 {
-		t.Errorf("the leader is on timeline %d", timeline)
-	}
+	s.checkTimeline(0, 1)
 	must(t, s.election.Maintain(t.Context(), election.Maintenance{}))
 	s.awaitGuard(0)
+}
+
+func (s *site) checkTimeline(i int, want uint32) {
+	s.t.Helper()
+	eventually(s.t, "the leader accepts a write", func() bool { return s.succeeds(i, write) })
+	if got := readServerState(s.nodes[i].DataDir()).timeline; got != want {
+		s.t.Errorf("the leader is on timeline %d, want %d", got, want)
+	}
+}
+
+func (s *site) awaitConcern(text string) {
+	s.t.Helper()
+	eventually(s.t, "the status says "+text, func() bool {
+		return slices.ContainsFunc(s.runner.Status().Concerns, func(c failover.Concern) bool { return strings.Contains(c.Why, text) })
+	})
+}
+
+func TestFollowerPromotedByHandIsStoppedAndKeepsItsCommits(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	s.startAgent(0, 0)
+	s.awaitGuard(0)
+	s.succeeds(1, "SELECT pg_promote(false)")
+	eventually(t, "the follower accepts a write", func() bool { return s.succeeds(1, write) })
+	s.startAgent(1, 1)
+	s.awaitConcern("no recorded leader change gave up")
+	s.checkTimeline(0, 1)
+	if rival := readServerState(s.nodes[1].DataDir()); rival.pid != 0 || rival.timeline != 2 {
+		t.Errorf("the promoted server is %+v", rival)
+	}
+}
+
+// The timeout is long, so that the result does not depend on how fast the server starts.
+func TestCrashedLeaderResumesItsTimeline(t *testing.T) {
+	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
+	s.startAgent(0, 0)
+	s.awaitGuard(0)
+	must(t, s.nodes[0].Kill())
+	s.checkTimeline(0, 1)
+	s.awaitGuard(0)
+}
+
+func TestSwitchoverShutsTheLeaderDown(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	s.startAgent(0, 0)
+	s.awaitGuard(0)
+	eventually(t, "the agent can shut its server down", func() bool { return s.runner.Status().Nodes[0].CanShutDown })
+	eventually(t, "the follower streams", func() bool { return s.runner.Status().Nodes[1].Streaming })
+	eventually(t, "the leader has a slot", func() bool { return s.succeeds(0, "SELECT pg_create_physical_replication_slot('kept')") })
+	must(t, s.runner.Switchover(t.Context(), ""))
+	eventually(t, "the old leader streams", func() bool { return s.succeeds(0, streaming) })
+	if kept, _ := filepath.Glob(s.nodes[0].DataDir() + ".diverged/*"); len(kept) > 0 {
+		t.Errorf("the old leader had diverged: %v", kept)
+	}
+	if !s.succeeds(0, "SELECT 1 / count(*) FROM pg_replication_slots WHERE slot_name = 'kept'") {
+		t.Error("the old leader was rewound, which removes its slots")
+	}
 }

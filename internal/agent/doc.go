@@ -9,18 +9,15 @@
 //   - One for each proxy sends it a request several times a second.
 //   - The observer reads the server's state from its files.
 //   - The fence suspends and resumes the server. It waits for no disk and no network.
-//   - The prover renews the lease through the other nodes while no coordinator answers.
+//   - The prover renews the lease through the other nodes while no coordinator answers. Another
+//     goroutine then also looks for a lease that the coordinator has published on the server.
 //   - The repairer does the slow work: it writes the start guard, and stops, starts and rejoins the
 //     server.
+//   - One goroutine repeats the self-test, and one archives the WAL that leader changes have left.
 //
 // # Invariants
 //
-//   - The agent never makes a server writable. Only the coordinator promotes.
-//   - A leader runs only under a lease, which counts from before it was requested.
-//   - A leader has standby.signal, the start guard, so it can restart only as a follower.
-//   - A running server is signaled only after it was verified to be the one at Options.Node.
-//   - No data is discarded that may exist nowhere else.
-//   - Until a coordinator has reported mode promote, the agent does nothing.
+// docs/agent.md lists them. TestPlanKeepsInvariants checks those that planRepair is responsible for.
 //
 // # Files
 //
@@ -33,4 +30,7 @@
 //	repair.go   carrying out repairs
 //	guard.go    the start guard
 //	server.go   reading the server's state; connections
+//	verify.go   proving that the data directory is the node's, and that nobody else works on it
+//	selftest.go the self-test
+//	archive.go  archiving the WAL that a former leader has not
 package agent

@@ -5,54 +5,113 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
+
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
 // PostgreSQL looks for standby.signal only when it starts, and ignores the contents. The agent keeps
-// the file in a running leader's data directory. Whoever restarts that server, and whether or not the
-// agent runs then, it comes back as a follower.
+// the file in a running leader's data directory. Whoever starts that server after a crash, and
+// whether or not the agent runs then, it comes back as a follower.
 const guardFile = "standby.signal"
+
+// guardTarget holds the guard's content while guardFile is a symbolic link. pg_basebackup copies
+// neither, so a backup of the leader is restored like any other.
+const guardTarget = rejoiner.OwnFilePrefix + "guard"
 
 // guard is the content of a standby.signal that the agent wrote. It also holds what a restarted agent
 // must know in order to fence the server.
 type guard struct {
 	Comment  string        `json:"comment"`
-	Node     string        `json:"node"`     // a base backup copies the file to other servers
+	Node     string        `json:"node"`     // a backup may copy the file to other servers
 	Timeline uint32        `json:"timeline"` // the timeline on which the server was the leader
 	Timeout  time.Duration `json:"timeout"`
 	Others   []string      `json:"others"`
+	// Rival is set if the server accepted writes while another one was the leader of the same or an
+	// older timeline. As a follower, its WAL could pass for the leader's.
+	Rival bool `json:"rival,omitempty"`
+
+	isLink bool
 }
 
 const guardComment = "Written by lsnproxy agent, so that this leader restarts as a follower."
 
 // readGuard returns the guard in a data directory, if the agent of the given node wrote one.
 func readGuard(data, node string) (g guard, ok bool) {
-	text, err := os.ReadFile(filepath.Join(data, guardFile))
-	return g, err == nil && json.Unmarshal(text, &g) == nil && g.Node == node && g.Timeout > 0
+	path := filepath.Join(data, guardFile)
+	text, err := os.ReadFile(path)
+	if err != nil || json.Unmarshal(text, &g) != nil || g.Node != node || g.Timeout <= 0 {
+		return guard{}, false
+	}
+	_, err = os.Readlink(path)
+	g.isLink = err == nil
+	return g, true
 }
 
-func (a *agent) buildGuard(s *state) guard {
-	return guard{Comment: guardComment, Node: a.Node, Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others}
+// buildGuard returns the guard that the server should have in place of the given one, without its
+// Comment and Node.
+func (s *state) buildGuard(was guard) guard {
+	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Rival: was.Rival, isLink: s.linkGuard}
+	switch {
+	case s.order.OtherLeader != "":
+		g.Rival = g.Rival || g.Timeline >= s.order.Timeline
+	case s.order.Fence == "" && s.order.Timeline == g.Timeline:
+		g.Rival = false
+	}
+	return g
 }
 
-// writeGuard creates or updates the guard. It writes in place, so that the file exists and guards
-// even if the disk is too full for its content.
+func (g guard) isSame(o guard) bool {
+	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Rival == o.Rival && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
+}
+
+// writeGuard creates or updates the guard.
 func (a *agent) writeGuard(s *state) error {
-	text, err := json.Marshal(a.buildGuard(s))
+	was, _ := readGuard(a.Data, a.Node)
+	g := s.buildGuard(was)
+	g.Comment, g.Node = guardComment, a.Node
+	text, err := json.Marshal(g)
 	if err != nil {
 		return err
 	}
-	return writeStandbySignal(a.Data, append(text, '\n'))
+	return writeStandbySignal(a.Data, append(text, '\n'), g.isLink)
 }
 
-func writeStandbySignal(data string, text []byte) error {
-	f, err := os.OpenFile(filepath.Join(data, guardFile), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+// writeStandbySignal replaces standby.signal with a regular file or a link, so that it is never
+// missing meanwhile. The file exists and guards even if the disk is too full for its content.
+func writeStandbySignal(data string, text []byte, asLink bool) error {
+	signal, target := filepath.Join(data, guardFile), filepath.Join(data, guardTarget)
+	writeErr := writeFile(target, text)
+	if !asLink {
+		return errors.Join(writeErr, os.Rename(target, signal), syncDir(data))
+	}
+	err := os.RemoveAll(target + ".link")
+	if err == nil {
+		err = os.Symlink(guardTarget, target+".link")
+	}
+	if err == nil {
+		err = os.Rename(target+".link", signal)
+	}
+	if err != nil {
+		err = errors.Join(err, os.Rename(target, signal))
+	}
+	return errors.Join(writeErr, err, syncDir(data))
+}
+
+func removeStandbySignal(data string) error {
+	return errors.Join(os.RemoveAll(filepath.Join(data, guardFile)), os.RemoveAll(filepath.Join(data, guardTarget)), syncDir(data))
+}
+
+// writeFile writes a file in the data directory in place, and syncs it.
+func writeFile(path string, text []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
 	_, err = f.Write(text)
-	return errors.Join(err, copyOwner(f, data), f.Sync(), f.Close(), syncDir(data))
+	return errors.Join(err, copyOwner(f, filepath.Dir(path)), f.Sync(), f.Close())
 }
 
 // copyOwner gives f to the owner of dir, if this process runs as another user, as the demo may.

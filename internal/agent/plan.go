@@ -1,24 +1,28 @@
 package agent
 
 import (
-	"fmt"
 	"slices"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
 // action is a repair.
 type action string
 
 const (
-	doNothing   action = ""
-	verify      action = "verify the server's address"
-	writeGuard  action = "write standby.signal"
-	removeGuard action = "remove standby.signal"
-	emptyGuard  action = "clear standby.signal" // the server has become an ordinary follower
-	stopLeader  action = "stop the server"
-	startServer action = "start the server as a follower"
-	rejoin      action = "rejoin the server"
-	needPerson  action = "leave the server to an operator"
+	doNothing    action = ""
+	verify       action = "verify the server's address"
+	writeGuard   action = "write standby.signal"
+	removeGuard  action = "remove standby.signal"
+	emptyGuard   action = "clear standby.signal" // the server has become an ordinary follower
+	stopLeader   action = "stop the server"
+	shutDown     action = "shut the server down"
+	startServer  action = "start the server as a follower"
+	resumeLeader action = "start the server as the leader"
+	rejoin       action = "rejoin the server"
+	needPerson   action = "leave the server to an operator"
 )
 
 // situation is the input of planRepair.
@@ -26,43 +30,61 @@ type situation struct {
 	state
 	now time.Time
 
-	guard    guard // valid if hasGuard is set
-	hasGuard bool  // the server is or was a leader, and has not followed another since
+	guard        guard // valid if hasGuard is set
+	hasGuard     bool  // the server is or was a leader, and has not followed another since
+	hasLeftovers bool  // such a server has files that only a rejoin deals with
 
-	interrupted bool      // an unfinished rejoin forbids starting the server
-	startFailed bool      // the latest attempt to start the server failed
-	stoppedByUs bool      // the agent has stopped the server
-	repairedAt  time.Time // when the agent last started or rejoined the server
+	busy        bool // an operator's lsnproxy command is working on the data directory
+	tampered    bool // another program has changed the stopped server's files
+	interrupted bool // an unfinished rejoin forbids starting the server
+
+	startFailed  bool         // the latest attempt to start or rejoin the server failed
+	resumeFailed bool         // the server cannot start as the leader of its timeline again
+	stoppedByUs  bool         // the agent has stopped the server
+	repairedAt   time.Time    // when the agent last started or rejoined the server
+	resumedAt    [2]time.Time // the last two times that it started the server as the leader, the latest first
 }
 
 // suspendedTimeouts is how many times failover.timeout a server stays suspended in the hope that its
 // lease returns. Its clients hang meanwhile.
 const suspendedTimeouts = 3
 
+// crashLoopTimeouts is the time, in multiples of failover.timeout, within which a leader's third crash
+// leads to a failover.
+const crashLoopTimeouts = 20
+
 // planRepair returns the next repair and the reason for it.
 func planRepair(s *situation) (action, string) {
+	current := s.hasCurrentOrder(s.now)
 	switch {
 	case !s.active:
 		if s.order.Coordinator && s.hasGuard && s.server.writable {
 			return removeGuard, "failover.mode is observe"
 		}
 		return doNothing, ""
-	case !s.verified && s.server.ready:
+	case s.busy && !s.server.writable:
+		return doNothing, ""
+	case !s.verified && (s.server.ready || s.server.pid == 0):
 		return verify, ""
-	case !s.verified && (s.server.pid != 0 || s.server.writable):
+	case !s.verified:
 		return doNothing, ""
 	case s.server.writable:
 		return s.planForLeader()
-	case s.hasCurrentOrder(s.now) && s.order.Maintenance:
+	case s.order.Resume != 0 && s.wantsToResume() && s.hasLease(s.now) && s.orderedAt.After(s.serverChanged):
+		return resumeLeader, "no other server has replaced it"
+	case current && (s.order.Maintenance || s.order.ShutDown):
 		return doNothing, ""
 	case s.server.pid == 0:
 		return s.planForStoppedServer()
+	case s.server.stopping && s.server.pid == s.leaderPID && (s.mayRestartAsLeader() || !s.server.hasStandbySignal):
+		return s.planForStoppingLeader()
 	default:
 		return s.planForFollower()
 	}
 }
 
 func (s *situation) planForLeader() (action, string) {
+	current := s.hasCurrentOrder(s.now)
 	switch {
 	case s.server.pid == 0:
 		return stopLeader, "backends have outlived the postmaster"
@@ -70,40 +92,86 @@ func (s *situation) planForLeader() (action, string) {
 		return stopLeader, s.order.Fence
 	case s.isSuspended() && s.now.Sub(s.suspendedAt) >= suspendedTimeouts*s.timeout:
 		return stopLeader, "its lease has not returned"
-	case s.hasCurrentOrder(s.now) && s.order.Maintenance && s.order.Fence == "":
+	case current && s.order.ShutDown && !s.server.stopping:
+		return shutDown, "a switchover replaces it"
+	case s.server.starting: // it may not have looked for standby.signal yet
+	case current && s.order.Maintenance && s.order.Fence == "" && !s.order.ShutDown:
 		if s.server.hasStandbySignal {
 			return removeGuard, "in a maintenance window the leader may restart as the leader"
 		}
-	case !s.hasGuard || s.guard.Timeline != s.server.timeline || s.guard.Timeout != s.timeout || !slices.Equal(s.guard.Others, s.others):
+	case s.server.stopping && s.mayRestartAsLeader():
+		return s.planForStoppingLeader()
+	case !s.hasGuard || !s.guard.isSame(s.buildGuard(s.guard)):
 		return writeGuard, "a leader must restart as a follower"
 	}
 	return doNothing, ""
 }
 
+// planForStoppingLeader lets a leader that someone is restarting come back as the leader, for as long
+// as its lease lasts. A start as a follower would empty its unlogged tables.
+func (s *situation) planForStoppingLeader() (action, string) {
+	switch may := s.mayRestartAsLeader(); {
+	case may && s.server.hasStandbySignal:
+		return removeGuard, "the leader is shutting down, and may restart as the leader while its lease lasts"
+	case !may && !s.server.hasStandbySignal:
+		return writeGuard, "a stopped leader must restart as a follower"
+	}
+	return doNothing, ""
+}
+
+// mayRestartAsLeader reports whether the server's lease leaves the time to put the guard back.
+func (s *situation) mayRestartAsLeader() bool {
+	return s.hasCurrentOrder(s.now) && s.hasLease(s.now.Add(s.timeout/6)) && s.order.OtherLeader == "" && !s.order.ShutDown && !s.stoppedByUs && !s.resumeFailed
+}
+
+// startDelay leaves time for a restart by an operator or a service manager. After a deliberate
+// shutdown, it also lets a failover choose another server.
+func (s *situation) startDelay() time.Duration {
+	switch {
+	case s.stoppedByUs:
+		return 0
+	case s.server.clean:
+		return 2 * s.timeout
+	}
+	return s.timeout / 3
+}
+
+// wantsToResume reports whether the agent would start the server as the leader again, if the
+// coordinator allowed it. It asks a moment before it would start the server as a follower.
+func (s *situation) wantsToResume() bool {
+	switch {
+	case !s.active || !s.verified || !s.hasGuard || s.guard.Rival || s.server.writable || s.server.stopping || s.order.OtherLeader != "" || s.order.ShutDown:
+		return false
+	case s.busy || s.tampered || s.interrupted || s.server.isRestoring || s.resumeFailed || s.now.Sub(s.resumedAt[1]) < crashLoopTimeouts*s.timeout:
+		return false
+	}
+	return s.server.pid != 0 || !s.order.Maintenance && s.now.Sub(s.serverChanged) >= s.startDelay()-3*s.pollInterval()
+}
+
 func (s *situation) planForStoppedServer() (action, string) {
 	current := s.hasCurrentOrder(s.now)
 	hasLeader := current && s.order.OtherLeader != ""
-	// The delay leaves time for a restart by an operator or a service manager. After a deliberate
-	// shutdown, it also lets a failover choose another server.
-	delay := s.timeout / 3
-	if s.server.clean {
-		delay = 2 * s.timeout
-	}
 	switch {
-	case s.server.isStoppedLeader() && !s.interrupted:
-		return writeGuard, "a stopped leader must restart as a follower"
-	case s.order.Dead, s.server.isRestoring && !s.interrupted, !s.stoppedByUs && s.now.Sub(s.serverChanged) < delay:
+	case s.server.isStoppedLeader() && !s.interrupted && !s.tampered:
+		return s.planForStoppingLeader()
+	case s.order.Dead, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
 		return doNothing, ""
+	case s.server.system == 0:
+		return needPerson, "the data directory has no readable control file; lsnproxy clone fills an empty one"
+	case s.tampered:
+		return needPerson, "another program has changed the stopped server's files; when it has finished, start the server yourself"
 	case s.interrupted && hasLeader:
 		return rejoin, "an earlier rejoin was interrupted"
 	case s.interrupted:
 		return doNothing, ""
-	case s.server.system == 0:
-		return needPerson, "the data directory has no readable control file"
+	case s.server.isRestoring:
+		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
 	case hasLeader && s.hasGuard:
-		return s.planForFormerLeader()
+		return rejoin, s.order.OtherLeader + " is the leader"
 	case hasLeader && s.startFailed:
-		return rejoin, "the server does not start"
+		return rejoin, "the server does not start, or could not be rejoined"
+	case s.guard.Rival:
+		return needPerson, "the server has accepted writes beside the leader, so it is started only after it has rejoined one"
 	case current || s.hasGuard:
 		return startServer, "it is stopped"
 	}
@@ -112,21 +180,21 @@ func (s *situation) planForStoppedServer() (action, string) {
 
 func (s *situation) planForFollower() (action, string) {
 	switch {
-	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead:
-	case s.hasGuard && s.order.Following:
+	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead || s.order.Recording || s.server.isRestoring:
+	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival:
 		return emptyGuard, "the server follows " + s.order.OtherLeader
 	case s.hasGuard:
-		return s.planForFormerLeader()
+		return rejoin, s.order.OtherLeader + " is the leader"
 	case s.order.Rejoin != "" && s.orderedAt.Sub(s.repairedAt) > s.timeout: // the coordinator has checked the server since
 		return rejoin, s.order.Rejoin
 	}
 	return doNothing, ""
 }
 
-func (s *situation) planForFormerLeader() (action, string) {
-	if s.guard.Timeline > s.order.Timeline { // the proxies may have adopted an outdated server
-		return needPerson, fmt.Sprintf("the server was the leader of timeline %d, but %s leads the older timeline %d: run lsnproxy rejoin on the server whose writes may be lost",
-			s.guard.Timeline, s.order.OtherLeader, s.order.Timeline)
-	}
-	return rejoin, s.order.OtherLeader + " has replaced it as the leader"
+// mayDiscard is the agent's last check before a rewind or a copy. It reports whether a recorded leader
+// change gave up the commit. One failover.timeout allows for the difference between the hosts' clocks.
+func (s *state) mayDiscard(c rejoiner.DivergedCommit) bool {
+	return slices.ContainsFunc(s.order.Losses, func(l agentproto.Loss) bool {
+		return c.Branch == l.Branch && c.Timeline <= l.Timeline && uint64(c.End-c.Branch) <= l.Bytes && c.Time.Before(s.orderedAt.Add(s.timeout-l.Age))
+	})
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -8,6 +9,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 func TestPlanRepair(t *testing.T) {
@@ -45,7 +48,7 @@ func TestPlanRepair(t *testing.T) {
 		{"a replaced leader", changes{stopped, replaced}, rejoin},
 		{"a replaced leader that runs as a follower", changes{running, replaced}, rejoin},
 		{"a replaced leader that already follows", changes{running, replaced, func(s *situation) { s.order.Following = true }}, emptyGuard},
-		{"replaced by an older timeline", changes{stopped, replaced, func(s *situation) { s.guard.Timeline = 3 }}, needPerson},
+		{"replaced by an older timeline", changes{stopped, replaced, func(s *situation) { s.guard.Timeline = 3 }}, rejoin},
 		{"declared dead", changes{stopped, replaced, func(s *situation) { s.order.Dead = true }}, doNothing},
 		{"a stopped follower", changes{stopped, follower, replaced}, startServer},
 		{"a follower that does not start", changes{stopped, follower, replaced, func(s *situation) { s.startFailed = true }}, rejoin},
@@ -53,7 +56,7 @@ func TestPlanRepair(t *testing.T) {
 		{"advice from before the last rejoin", changes{running, follower, replaced, func(s *situation) { s.order.Rejoin, s.repairedAt = "diverged", now }}, doNothing},
 		{"an interrupted rejoin without a leader", changes{stopped, func(s *situation) { s.interrupted = true }}, doNothing},
 		{"an interrupted rejoin", changes{stopped, replaced, func(s *situation) { s.interrupted = true }}, rejoin},
-		{"a restore from a backup", changes{stopped, unguarded, replaced, func(s *situation) { s.server.isRestoring = true }}, doNothing},
+		{"a restore from a backup", changes{stopped, unguarded, replaced, func(s *situation) { s.server.isRestoring = true }}, needPerson},
 		{"an empty data directory", changes{replaced, unguarded, func(s *situation) { s.server = serverState{} }}, needPerson},
 	} {
 		s := &situation{now: now, hasGuard: true, guard: guard{Timeline: 1, Timeout: 3 * time.Second}, state: state{
@@ -66,6 +69,66 @@ func TestPlanRepair(t *testing.T) {
 		}
 		if got, why := planRepair(s); got != c.want {
 			t.Errorf("%s: %q (%s), want %q", c.name, got, why, c.want)
+		}
+	}
+}
+
+// TestPlanKeepsInvariants checks the invariants of docs/agent.md in arbitrary situations.
+func TestPlanKeepsInvariants(t *testing.T) {
+	seen := map[action]bool{}
+	random := rand.New(rand.NewPCG(1, 2))
+	likely, unlikely, either := func() bool { return random.IntN(6) > 0 }, func() bool { return random.IntN(6) == 0 }, func() bool { return random.IntN(2) == 0 }
+	now := time.Now()
+	ago := func() time.Time { return now.Add(-[]time.Duration{0, time.Second, time.Hour}[random.IntN(3)]) }
+	for range 200_000 {
+		s := &situation{
+			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
+			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(),
+			state: state{
+				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1,
+				server: serverState{
+					pid: random.IntN(2), system: 1, writable: unlikely(), ready: either(), stopping: unlikely(), clean: either(), hasStandbySignal: likely(), isRestoring: unlikely(),
+				},
+				order: agentproto.Response{Coordinator: likely(), Maintenance: unlikely(), Dead: unlikely(), ShutDown: unlikely(), Following: either(), Resume: lsn.LSN(random.IntN(2))},
+			},
+		}
+		if either() {
+			s.order.OtherLeader, s.order.Fence, s.order.Rejoin = "n2:1", "replaced", "diverged"
+		}
+		next, why := planRepair(s)
+		seen[next] = true
+		usesData := next == startServer || next == resumeLeader || next == rejoin
+		for invariant, broken := range map[string]bool{
+			"a rejoin needs a recorded leader":       next == rejoin && (s.order.OtherLeader == "" || !s.hasCurrentOrder(now)),
+			"only the node's directory is changed":   s.active && !s.verified && next != verify && next != doNothing,
+			"someone else's directory is left alone": usesData && (s.busy || s.server.isRestoring || s.tampered && s.server.pid == 0),
+			"only a leader with a lease resumes":     next == resumeLeader && (!s.hasLease(now) || s.order.Resume == 0 || !s.hasGuard || s.guard.Rival),
+			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
+		} {
+			if broken {
+				t.Fatalf("%s, but the plan is %q (%s) in %+v", invariant, next, why, s)
+			}
+		}
+	}
+	if !seen[startServer] || !seen[resumeLeader] || !seen[rejoin] {
+		t.Errorf("some repairs were never planned: %v", seen)
+	}
+}
+
+func TestMayDiscard(t *testing.T) {
+	now := time.Now()
+	s := state{timeout: 3 * time.Second, orderedAt: now}
+	s.order.Losses = []agentproto.Loss{{Timeline: 2, Branch: 1000, Bytes: 500, Age: time.Minute}}
+	before := now.Add(-61 * time.Second)
+	for c, want := range map[rejoiner.DivergedCommit]bool{
+		{Timeline: 2, Branch: 1000, End: 1500, Time: before}: true,
+		{Timeline: 2, Branch: 1000, End: 1501, Time: before}: false,
+		{Timeline: 2, Branch: 999, End: 1100, Time: before}:  false,
+		{Timeline: 3, Branch: 1000, End: 1100, Time: before}: false,
+		{Timeline: 2, Branch: 1000, End: 1100, Time: now}:    false,
+	} {
+		if s.mayDiscard(c) != want {
+			t.Errorf("%+v: want %v", c, want)
 		}
 	}
 }

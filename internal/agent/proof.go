@@ -55,6 +55,41 @@ func (a *agent) runProver(ctx context.Context) {
 	}
 }
 
+// runServerLeaseReader renews the lease from the one that the coordinator publishes on the server.
+func (a *agent) runServerLeaseReader(ctx context.Context) {
+	p := prover{a, map[string]*pgx.Conn{}}
+	defer p.closeConns()
+	for ctx.Err() == nil {
+		begun := time.Now()
+		s, changed := a.snapshot()
+		if !s.needsServerLease(begun) {
+			p.closeConns()
+			sleep(ctx, s.pollInterval(), changed)
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
+		err := p.useConn(limited, a.Node, "", func(conn *pgx.Conn) error {
+			var age, length int64
+			err := conn.QueryRow(limited, agentproto.ServerLeaseQuery).Scan(&age, &length)
+			if err == nil && age >= 0 { // a negative age means that the server's clock was set back
+				a.update(func(s *state) bool {
+					s.recordServerLease(begun.Add(-time.Duration(age)*time.Microsecond), time.Duration(length)*time.Microsecond)
+					return false
+				})
+			}
+			if errors.Is(err, pgx.ErrNoRows) {
+				return nil
+			}
+			return err
+		})
+		cancel()
+		if err != nil { // the prover logs the same errors
+			sleep(ctx, s.pollInterval(), nil)
+		}
+		sleep(ctx, s.pollInterval()/2, nil)
+	}
+}
+
 // proveLeadership returns nil if all other nodes have received a WAL record written during the call.
 func (p *prover) proveLeadership(ctx context.Context, s *state, timeout time.Duration) error {
 	if len(s.others) == 0 {
@@ -99,9 +134,19 @@ func (p *prover) closeConns() {
 	clear(p.conns)
 }
 
-// awaitWAL waits until the node has the leader's WAL up to end. A node that was promoted, or that
-// follows another leader, is on another timeline.
+// delayedStandbyQuery tells whether a node is a delayed follower that no failover has detached. Such a
+// node connects to a new leader only when its delay has passed. The coordinator promotes it no sooner
+// than agentproto.ProofLease after detaching it.
+const delayedStandbyQuery = `SELECT CASE WHEN pg_is_in_recovery() AND current_setting('recovery_min_apply_delay') <> '0' AND pg_has_role('pg_read_all_settings', 'USAGE')
+ THEN strpos(current_setting('primary_conninfo'), '` + pgops.DetachedDir + `') = 0 ELSE false END`
+
+// awaitWAL waits until the node has the leader's WAL up to end, unless it is a delayed follower. A node
+// that was promoted, or that follows another leader, is on another timeline.
 func awaitWAL(ctx context.Context, conn *pgx.Conn, leader serverState, end lsn.LSN) error {
+	results, err := conn.PgConn().Exec(ctx, delayedStandbyQuery).ReadAll()
+	if err != nil || len(results) == 1 && len(results[0].Rows) == 1 && string(results[0].Rows[0][0]) == "t" {
+		return err
+	}
 	for {
 		results, err := conn.PgConn().Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
 		if err != nil {

@@ -1,14 +1,9 @@
 package agent
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
@@ -22,13 +17,20 @@ func (a *agent) pollProxy(ctx context.Context, url string) {
 	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	var failingSince time.Time
 	warned := false
+	token := a.Token // each proxy has its own, because they get a new token one after another
 	for ctx.Err() == nil {
 		// The time is taken first: a lease must not be newer than a fence that the request confirms.
 		sentAt := time.Now()
 		s, changed := a.snapshot()
-		request := s.buildRequest()
+		request := s.buildRequest(sentAt)
 		request.Node, request.Sequence = a.Node, a.started.UnixNano()+int64(sentAt.Sub(a.started))
-		response, err := a.sendRequest(ctx, client, url, request, s.timeout/3)
+		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
+		response, err := agentproto.Send(limited, client, url, token, request)
+		cancel()
+		if errors.Is(err, agentproto.ErrUnproven) {
+			a.update(func(s *state) bool { s.unprovenAt = time.Now(); return false })
+			token = a.reloadToken(token)
+		}
 		switch {
 		case err == nil:
 			a.update(func(s *state) bool { return s.recordResponse(response, sentAt, time.Now()) })
@@ -46,34 +48,15 @@ func (a *agent) pollProxy(ctx context.Context, url string) {
 	}
 }
 
-func (a *agent) sendRequest(ctx context.Context, client *http.Client, url string, r agentproto.Request, timeout time.Duration) (response agentproto.Response, err error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	text, err := json.Marshal(r)
-	if err != nil {
-		return response, err
+// reloadToken returns the token that is configured now. It keeps the given one if there is none,
+// since the file may be in the middle of a change.
+func (a *agent) reloadToken(token string) string {
+	if a.ReloadToken == nil {
+		return token
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url+agentproto.Path, bytes.NewReader(text))
-	if err != nil {
-		return response, err
+	next, err := a.ReloadToken()
+	if err != nil || next == "" {
+		return token
 	}
-	request.Header.Set("Content-Type", "application/json")
-	if a.Token != "" {
-		request.Header.Set("Authorization", "Bearer "+a.Token)
-	}
-	reply, err := client.Do(request)
-	if err != nil {
-		return response, err
-	}
-	defer reply.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(reply.Body, agentproto.MaxMessage))
-	switch {
-	case err != nil:
-		return response, err
-	case reply.StatusCode == http.StatusNotFound || reply.StatusCode == http.StatusMethodNotAllowed:
-		return response, errors.New("the proxy does not support agents: upgrade it")
-	case reply.StatusCode != http.StatusOK:
-		return response, fmt.Errorf("%s: %.300s", reply.Status, strings.TrimSpace(string(body)))
-	}
-	return response, json.Unmarshal(body, &response)
+	return next
 }

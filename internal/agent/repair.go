@@ -5,10 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"sync"
+	"syscall"
 	"time"
 
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
@@ -23,6 +22,10 @@ type repairer struct {
 	situation situation
 	attempts  map[action]attempt
 	epoch     uint64 // the epoch in which the attempts were made
+
+	// quietSince is when a server process or lsnproxy last had a reason to change the server's files.
+	quietSince time.Time
+	processes  bool // the server had processes at the last look
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -33,7 +36,7 @@ type attempt struct {
 }
 
 func (a *agent) runRepairs(ctx context.Context) {
-	r := repairer{agent: a, attempts: map[action]attempt{}}
+	r := repairer{agent: a, attempts: map[action]attempt{}, processes: true}
 	for ctx.Err() == nil {
 		changed := r.updateSituation(ctx)
 		s := &r.situation
@@ -47,64 +50,99 @@ func (a *agent) runRepairs(ctx context.Context) {
 		}
 		err := r.carryOut(ctx, next, why)
 		a.observeServer()
-		if ctx.Err() == nil {
+		if ctx.Err() == nil && !errors.Is(err, errServerChanged) && !errors.Is(err, rejoiner.ErrBusy) {
 			r.recordResult(next, err)
+		} else {
+			sleep(ctx, s.pollInterval()/2, nil)
 		}
 	}
 }
 
 // updateSituation refreshes the input of planRepair.
 func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}) {
-	s := &r.situation
+	s, job := &r.situation, r.newRejoin("")
+	was := s.server
 	s.state, changed = r.snapshot()
 	s.now = time.Now()
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
+	s.hasLeftovers = s.hasGuard && !s.server.writable && job.HasLeftovers()
+	s.busy = s.active && !s.server.writable && job.IsBusy()
 	s.interrupted = false
 	if s.server.pid == 0 && s.active {
-		s.interrupted, _ = r.newRejoin("").Interrupted(ctx) // starting the server checks this again
+		s.interrupted, _ = job.Interrupted(ctx) // starting the server checks this again
 	}
+	s.tampered = r.detectTampering()
 	if s.server.ready && !s.isSuspended() {
 		s.startFailed, s.stoppedByUs = false, false
+		s.resumeFailed = s.resumeFailed && !s.server.writable
+	}
+	if s.server.pid != was.pid {
+		delete(r.attempts, verify)
+		delete(r.attempts, needPerson)
 	}
 	if s.order.Epoch != r.epoch { // a repair may succeed with another leader
 		r.epoch = s.order.Epoch
 		clear(r.attempts)
 	}
+	resume := uint32(0)
+	if s.wantsToResume() {
+		resume = s.guard.Timeline
+	}
+	if resume != s.resume {
+		r.update(func(s *state) bool { s.resume = resume; return true })
+	}
 	return changed
+}
+
+// detectTampering reports whether another program has changed the files of the stopped server, as it
+// does while it fills the directory from a backup.
+func (r *repairer) detectTampering() bool {
+	s := &r.situation
+	if s.server.pid != 0 || s.busy || r.processes {
+		r.processes = s.server.pid != 0 || s.busy || len(findServerProcesses(r.Data)) > 0
+		r.quietSince = time.Now()
+		return false
+	}
+	last, complete := findLastChange(r.Data)
+	return !complete && !s.interrupted || last.After(r.quietSince) && last.After(rejoiner.RejoinedAt(r.Data))
 }
 
 func (r *repairer) carryOut(ctx context.Context, next action, why string) error {
 	s := &r.situation
-	if next != verify && next != needPerson {
-		r.Log.Info("agent: "+string(next), "why", why)
+	switch {
+	case next == verify:
+		return r.verifyNode(ctx)
+	case next == needPerson:
+		return errors.New(why)
+	case s.server.pid == 0 && !s.server.writable:
+		if err := r.checkNodeIsDown(ctx, s.timeout/3); err != nil {
+			return err
+		}
 	}
+	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
-	case verify:
-		ctx, cancel := context.WithTimeout(ctx, s.timeout)
-		defer cancel()
-		err := r.verifyServer(ctx)
-		r.update(func(s *state) bool { s.verified = err == nil; return s.verified })
-		return err
 	case writeGuard:
 		return r.writeGuard(&s.state)
 	case removeGuard:
-		return errors.Join(os.Remove(filepath.Join(r.Data, guardFile)), syncDir(r.Data))
+		return removeStandbySignal(r.Data)
 	case emptyGuard:
-		return writeStandbySignal(r.Data, nil)
+		return writeStandbySignal(r.Data, nil, false)
 	case stopLeader:
 		s.stoppedByUs = true
 		return r.stopLeader(&s.state)
-	case startServer:
-		err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, r.start)
-		s.startFailed, s.repairedAt = err != nil, time.Now()
-		return err
-	case rejoin:
-		err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, r.rejoinLeader)
-		s.startFailed, s.repairedAt = false, time.Now()
-		return err
-	default:
-		return errors.New(why)
+	case shutDown:
+		s.stoppedByUs = true
+		return r.shutDownLeader(ctx, &s.state)
 	}
+	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
+	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
+	s.repairedAt, r.processes = time.Now(), true
+	if next == resumeLeader {
+		s.resumeFailed, s.resumedAt = err != nil, [2]time.Time{s.repairedAt, s.resumedAt[0]}
+	} else {
+		s.startFailed = err != nil
+	}
+	return err
 }
 
 // recordResult reports a failure, and delays the next attempt of the action.
@@ -141,8 +179,42 @@ func (a *agent) stopLeader(s *state) error {
 	return errors.Join(a.writeGuard(s), killServer(a.Data))
 }
 
+// shutDownLeader begins a fast shutdown for a switchover. It returns when the server has noticed.
+func (a *agent) shutDownLeader(ctx context.Context, s *state) error {
+	if err := a.writeGuard(s); err != nil {
+		return err
+	}
+	err := signalProcesses([]int{s.server.pid}, syscall.SIGINT)
+	for begun := time.Now(); err == nil && ctx.Err() == nil && isLockFileReady(a.Data) && time.Since(begun) < s.pollInterval(); {
+		time.Sleep(time.Millisecond)
+	}
+	return err
+}
+
+// resumeLeader starts the server as the leader of its timeline again, under the lease that came with
+// the order. The server may be running as a follower, because of its guard.
+func (r *repairer) resumeLeader(ctx context.Context, _ string) error {
+	s := &r.situation
+	if complete, err := r.newRejoin("").HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume); err != nil {
+		return err
+	} else if !complete {
+		return fmt.Errorf("it no longer has all the WAL that it wrote on timeline %d, up to %v", s.guard.Timeline, s.order.Resume)
+	}
+	r.observeServer()
+	if now, _ := r.snapshot(); now.order.Resume == 0 || now.server.writable || !now.hasLease(time.Now()) {
+		return errors.New("a failover has begun meanwhile")
+	}
+	if err := killServer(r.Data); err != nil {
+		return err
+	}
+	if err := removeStandbySignal(r.Data); err != nil {
+		return err
+	}
+	return r.start(ctx, "")
+}
+
 // runWhileLeaderIs calls f with the leader's address, which may be empty. It cancels f if a different
-// server becomes the leader, since the repair must then be planned again.
+// server becomes the leader, or if the server is suspended, since the repair must then be planned again.
 func (r *repairer) runWhileLeaderIs(ctx context.Context, leader string, f func(ctx context.Context, leader string) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup
@@ -153,6 +225,8 @@ func (r *repairer) runWhileLeaderIs(ctx context.Context, leader string, f func(c
 			s, changed := r.snapshot()
 			if now := s.order.OtherLeader; now != "" && now != leader {
 				cancel(fmt.Errorf("%s has become the leader", now))
+			} else if s.isSuspended() && s.server.writable {
+				cancel(errors.New("the server was fenced"))
 			}
 			sleep(ctx, s.timeout, changed)
 		}
@@ -162,12 +236,12 @@ func (r *repairer) runWhileLeaderIs(ctx context.Context, leader string, f func(c
 
 func (a *agent) newRejoin(source string) *rejoiner.Rejoin {
 	return &rejoiner.Rejoin{
-		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true,
+		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true, DeleteRedundant: true,
 		Log: a.Log, NoSync: a.NoSync, Command: a.Command,
 	}
 }
 
-// start starts the stopped server, which has standby.signal.
+// start starts the stopped server.
 func (r *repairer) start(ctx context.Context, _ string) error {
 	if len(r.StartCommand) == 0 {
 		return r.newRejoin("").Start(ctx, "")
@@ -193,13 +267,14 @@ func (r *repairer) rejoinLeader(ctx context.Context, leader string) error {
 		return err
 	}
 	job := r.newRejoin(source.String())
+	job.MayDiscard = r.situation.mayDiscard
 	if len(r.StartCommand) == 0 {
 		err = job.Follow(ctx, "")
 	} else if err = job.Run(ctx); err == nil {
 		err = r.start(ctx, leader)
 	}
-	if err != nil {
-		return err
+	if errors.Is(err, rejoiner.ErrRefused) {
+		return fmt.Errorf("run lsnproxy rejoin on this host if its commits may be discarded: %w", err)
 	}
-	return writeStandbySignal(r.Data, nil)
+	return err
 }

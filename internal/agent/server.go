@@ -16,7 +16,9 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // serverState is the state of the local server. It comes from files and /proc, so it is available
@@ -24,12 +26,17 @@ import (
 type serverState struct {
 	pid    int    // the postmaster's process ID; 0 if the server is stopped
 	system uint64 // the system identifier; 0 if the control file is unreadable
-	// writable is set if the server is out of recovery, or if backends of such a server have
-	// outlived their postmaster.
+	// writable is set if the server is out of recovery or is starting as a leader, or if backends of
+	// such a server have outlived their postmaster.
 	writable bool
 	ready    bool   // the server accepts connections
+	starting bool   // it does not accept them yet
+	stopping bool   // it is shutting down
 	clean    bool   // the server was shut down cleanly
-	timeline uint32 // the newest timeline that has a history file; set unless the server runs in recovery
+	timeline uint32 // the newest timeline that has WAL; set unless the server runs in recovery
+	// shutDownLSN is the start of the shutdown checkpoint of a leader that has written one. The server
+	// may still be sending and archiving WAL.
+	shutDownLSN lsn.LSN
 
 	hasStandbySignal bool
 	isRestoring      bool // the data directory is a backup that an operator is restoring
@@ -49,26 +56,41 @@ const (
 
 func readServerState(data string) (s serverState) {
 	// The lock file is read first. Once it says "ready", the control file shows the current role.
-	lock, _ := os.ReadFile(filepath.Join(data, "postmaster.pid")) // missing if the server is stopped
+	lock := readLockFile(data)
 	pid, status := parseLockFile(string(lock))
 	if isServerProcess(pid, data) {
-		s.pid, s.ready = pid, status == "ready"
+		s.pid, s.ready, s.starting, s.stopping = pid, status == "ready", status == "starting", status == "stopping"
 	}
-	var control uint32
-	s.system, control = readControlFile(data)
-	s.clean = control == controlShutDown || control == controlShutDownInRecovery
+	signal, err := os.Stat(filepath.Join(data, guardFile))
+	s.hasStandbySignal = err == nil
+	// Beside the empty standby.signal of an ordinary follower, recovery.signal has no effect.
+	_, err = os.Stat(filepath.Join(data, "recovery.signal"))
+	s.isRestoring = err == nil && (!s.hasStandbySignal || signal.Size() > 0) || rejoiner.HasForeignBackupLabel(data)
+
+	control := readControlFile(data)
+	s.system, s.clean = control.system, control.state == controlShutDown || control.state == controlShutDownInRecovery
+	if control.state == controlShutDown && (s.pid == 0 || s.stopping) && control == readControlFile(data) { // a read can overlap with the write
+		s.shutDownLSN = control.checkpoint
+	}
 	if s.pid != 0 {
-		s.writable = control == controlInProduction && (s.ready || status == "stopping")
+		s.writable = control.state == controlInProduction && (s.ready || s.stopping) || s.starting && !s.hasStandbySignal && !s.isRestoring
 	} else {
-		s.writable = control == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(data, lock)
+		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(data, lock)
 	}
-	if s.writable || s.pid == 0 {
+	if s.writable || s.pid == 0 || s.stopping {
 		s.timeline = findNewestTimeline(data)
 	}
-	exists := func(name string) bool { _, err := os.Stat(filepath.Join(data, name)); return err == nil }
-	s.hasStandbySignal = exists(guardFile)
-	s.isRestoring = !s.hasStandbySignal && (exists("recovery.signal") || exists("backup_label"))
 	return s
+}
+
+func readLockFile(data string) []byte {
+	lock, _ := os.ReadFile(filepath.Join(data, "postmaster.pid")) // missing if the server is stopped
+	return lock
+}
+
+func isLockFileReady(data string) bool {
+	_, status := parseLockFile(string(readLockFile(data)))
+	return status == "ready"
 }
 
 // hasOrphanedBackends reports whether processes remain of the dead postmaster that wrote lock. It
@@ -77,8 +99,7 @@ func hasOrphanedBackends(data string, lock []byte) bool {
 	for _, pid := range findServerProcesses(data) {
 		title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if the process has exited
 		if strings.HasPrefix(string(title), "postgres: ") {
-			current, _ := os.ReadFile(filepath.Join(data, "postmaster.pid"))
-			return string(current) == string(lock)
+			return string(readLockFile(data)) == string(lock)
 		}
 	}
 	return false
@@ -95,23 +116,30 @@ func parseLockFile(text string) (pid int, status string) {
 	return pid, status
 }
 
-// readControlFile returns the system identifier and the state from pg_control, or zeros. They are
-// the first and the fourth field in every supported version.
-func readControlFile(data string) (system uint64, state uint32) {
-	f, err := os.Open(filepath.Join(data, "global", "pg_control"))
-	if err != nil {
-		return 0, 0
-	}
-	defer f.Close()
-	var head [20]byte
-	if _, err := io.ReadFull(f, head[:]); err != nil {
-		return 0, 0
-	}
-	return binary.NativeEndian.Uint64(head[:]), binary.NativeEndian.Uint32(head[16:])
+// controlFile holds the first, the fourth and the sixth field of pg_control, which are the same in
+// every supported version.
+type controlFile struct {
+	system     uint64
+	state      uint32
+	checkpoint lsn.LSN
 }
 
-// findNewestTimeline returns the highest timeline that has a history file, or 1. For a leader that
-// is its own timeline.
+// readControlFile returns zeros if it cannot read the file.
+func readControlFile(data string) controlFile {
+	f, err := os.Open(filepath.Join(data, "global", "pg_control"))
+	if err != nil {
+		return controlFile{}
+	}
+	defer f.Close()
+	var head [40]byte
+	if _, err := io.ReadFull(f, head[:]); err != nil {
+		return controlFile{}
+	}
+	return controlFile{binary.NativeEndian.Uint64(head[:]), binary.NativeEndian.Uint32(head[16:]), lsn.LSN(binary.NativeEndian.Uint64(head[32:]))}
+}
+
+// findNewestTimeline returns the highest timeline that has a WAL segment, or 1. For a leader that is
+// its own timeline. A history file proves nothing, because it may come from the archive.
 func findNewestTimeline(data string) uint32 {
 	newest := uint32(1)
 	dir, err := os.Open(filepath.Join(data, "pg_wal"))
@@ -121,8 +149,8 @@ func findNewestTimeline(data string) uint32 {
 	defer dir.Close()
 	names, _ := dir.Readdirnames(0) // a lower timeline can only cause a fence
 	for _, name := range names {
-		if text, ok := strings.CutSuffix(name, ".history"); ok {
-			timeline, _ := strconv.ParseUint(text, 16, 32) // 0 for other files
+		if len(name) == len("000000010000000000000001") {
+			timeline, _ := strconv.ParseUint(name[:8], 16, 32) // 0 for other files
 			newest = max(newest, uint32(timeline))
 		}
 	}
@@ -156,25 +184,4 @@ func (a *agent) connect(ctx context.Context, address, replication string) (*pgx.
 		return nil, err
 	}
 	return pgops.Connect(ctx, c, agentproto.ApplicationName, replication)
-}
-
-// verifyServer checks that Options.Node leads to the server in Options.Data. Otherwise the agent
-// would obey orders that are meant for another server.
-func (a *agent) verifyServer(ctx context.Context) error {
-	conn, err := a.connect(ctx, a.Node, "")
-	if err != nil {
-		return err
-	}
-	defer pgops.CloseConn(conn)
-	// A backend's title names its role. That rules out a local backend that merely has the same
-	// process ID as the one on another host.
-	var pid int
-	if err := conn.QueryRow(ctx, "SELECT pg_backend_pid()").Scan(&pid); err != nil {
-		return err
-	}
-	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if there is no such process
-	if !isServerProcess(pid, a.Data) || !strings.Contains(string(title), " "+conn.Config().User+" ") {
-		return fmt.Errorf("the server at %s is not the one in %s: check agent.node and agent.data", a.Node, a.Data)
-	}
-	return nil
 }

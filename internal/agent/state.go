@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
@@ -15,11 +17,15 @@ type state struct {
 	active   bool          // the proxies are in mode promote
 	verified bool          // the data directory belongs to the server at Options.Node
 	timeout  time.Duration // failover.timeout
-	others   []string      // the addresses of the other nodes
+	others   []string      // the addresses of the other nodes that could be promoted
+
+	cannotFence bool // the verification has failed
+	linkGuard   bool // the guard may be a symbolic link
 
 	server        serverState
 	serverReadAt  time.Time // when the reading of server began
 	serverChanged time.Time // when the server last started, stopped or became writable
+	leaderPID     int       // the postmaster that was last seen to accept writes
 
 	order     agentproto.Response // the coordinator's latest response
 	orderedAt time.Time           // when the request for it was sent
@@ -30,7 +36,14 @@ type state struct {
 	revokedAt   time.Time
 	suspendedAt time.Time // zero unless the server's processes are suspended
 
-	problem string // why the latest repair failed
+	trusted    bool      // a proxy has proved that it knows the token, or has granted a lease on the server
+	unprovenAt time.Time // when something last answered a request without that proof
+
+	resume uint32 // see agentproto.Request.Resume
+
+	problem         string // why the latest repair failed
+	selfTestProblem string
+	archiveProblem  string
 }
 
 // pollInterval is the time between two requests to a proxy.
@@ -41,6 +54,9 @@ func (s *state) pollInterval() time.Duration { return s.timeout / 12 }
 func (s *state) fenceMargin() time.Duration { return s.timeout / 10 }
 
 func (s *state) isSuspended() bool { return !s.suspendedAt.IsZero() }
+
+// hasLease reports whether the server may accept writes at the given time.
+func (s *state) hasLease(at time.Time) bool { return s.order.Fence == "" && at.Before(s.leaseUntil) }
 
 // hasCurrentOrder reports whether the coordinator's latest response is recent enough to act on.
 func (s *state) hasCurrentOrder(now time.Time) bool {
@@ -56,6 +72,9 @@ func (s *state) recordServerState(server serverState, readAt time.Time) bool {
 	if s.serverChanged.IsZero() || server.pid != was.pid || server.writable != was.writable {
 		s.serverChanged = readAt
 	}
+	if server.writable && server.ready {
+		s.leaderPID = server.pid
+	}
 	s.server, s.serverReadAt = server, readAt
 	return server != was
 }
@@ -63,6 +82,7 @@ func (s *state) recordServerState(server serverState, readAt time.Time) bool {
 // recordResponse applies a proxy's response to a request sent at sentAt, and reports whether the
 // order has changed.
 func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) bool {
+	s.trusted = true
 	if !r.Coordinator || sentAt.Before(s.orderedAt) {
 		return false
 	}
@@ -77,7 +97,21 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 		s.grantedAt = sentAt
 	}
 	return r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance ||
-		r.Lease > 0 && s.isSuspended()
+		r.ShutDown != was.ShutDown || r.Recording != was.Recording || (r.Resume == 0) != (was.Resume == 0) || r.Lease > 0 && s.isSuspended()
+}
+
+// recordServerLease applies a lease that the coordinator has published on the server, and that began
+// at from. It replaces what is left of an older order, from when the server was a follower.
+func (s *state) recordServerLease(from time.Time, length time.Duration) {
+	if !from.After(s.revokedAt) {
+		return
+	}
+	if from.After(s.orderedAt) {
+		s.order = agentproto.Response{Timeline: s.server.timeline}
+	}
+	if s.extendLease(from, min(length, s.timeout)) && from.After(s.grantedAt) {
+		s.grantedAt, s.trusted = from, true
+	}
 }
 
 // extendLease adds a lease that was requested at from, and reports whether it counts.
@@ -99,6 +133,9 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 		return "", s.timeout
 	case s.order.Fence != "" && s.orderedAt.After(s.serverChanged):
 		return s.order.Fence, 0
+	case !s.trusted && now.Sub(s.unprovenAt) < s.timeout:
+		// The proxies run, but this agent has never understood them. They do not count on its fence.
+		return "", s.pollInterval()
 	}
 	// A server that has just been promoted needs a moment to get its first lease. It cannot count
 	// as failed that early.
@@ -113,20 +150,37 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 }
 
 // buildRequest returns the next request to a proxy, without its Node and Sequence.
-func (s *state) buildRequest() agentproto.Request {
-	r := agentproto.Request{System: s.server.system, Problem: s.problem}
+func (s *state) buildRequest(now time.Time) agentproto.Request {
+	problems := slices.DeleteFunc([]string{s.problem, s.selfTestProblem, s.archiveProblem}, func(p string) bool { return p == "" })
+	r := agentproto.Request{
+		System: s.server.system, Problem: strings.Join(problems, "; "), Relay: now.Sub(s.unprovenAt) < s.timeout,
+		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume,
+	}
 	if s.server.writable {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal
 	}
-	if s.verified && s.order.Fence != "" && (s.isSuspended() || !s.server.writable) {
+	if s.verified && s.order.Fence != "" && (s.isSuspended() || !s.server.writable && s.server.hasStandbySignal) {
 		r.FencedEpoch = s.order.Epoch
 	}
+	if s.verified && s.order.ShutDown && s.server.hasStandbySignal {
+		r.ShutDownLSN = s.server.shutDownLSN
+	}
 	return r
+}
+
+// isRunningLeader reports whether the server accepts writes and has not been ordered to stop that.
+func (s *state) isRunningLeader() bool {
+	return s.active && s.verified && s.server.writable && s.server.ready && !s.isSuspended() && (s.order.Fence == "" || !s.orderedAt.After(s.serverChanged))
+}
+
+// needsServerLease reports whether the coordinator's lease should be looked for on the server,
+// because none has arrived over HTTP.
+func (s *state) needsServerLease(now time.Time) bool {
+	return s.isRunningLeader() && now.Sub(s.orderedAt) > 2*s.pollInterval()
 }
 
 // needsProof reports whether the lease should be renewed through the other nodes, because the
 // coordinator has missed several renewals.
 func (s *state) needsProof(now time.Time) bool {
-	return s.active && s.verified && s.server.writable && !s.isSuspended() && s.order.Fence == "" &&
-		now.Sub(s.grantedAt) > 3*s.pollInterval() && now.Sub(s.serverChanged) > s.pollInterval()
+	return s.isRunningLeader() && s.order.Fence == "" && now.Sub(s.grantedAt) > 3*s.pollInterval() && now.Sub(s.serverChanged) > s.pollInterval()
 }

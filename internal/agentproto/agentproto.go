@@ -4,9 +4,9 @@
 package agentproto
 
 import (
-	"encoding/json"
-	"net/http"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // Path is the HTTP path to which the agent posts its requests.
@@ -33,6 +33,20 @@ type Request struct {
 	// has discarded every lease that it requested before.
 	FencedEpoch uint64 `json:"fenced_epoch,omitempty"`
 	Problem     string `json:"problem,omitempty"` // what the agent currently fails to do
+
+	// Agents of older releases send none of the following fields.
+
+	Nonce string `json:"nonce,omitempty"` // makes the signature of the response fit this request only
+	// Relay is set if some proxy has answered without a signature, as older releases do. The receiver
+	// then passes the request on if such a release is the coordinator.
+	Relay bool `json:"relay,omitempty"`
+	// CannotFence is set if the agent cannot see or signal its server. It then does not count as one.
+	CannotFence bool `json:"cannot_fence,omitempty"`
+	CanShutDown bool `json:"can_shut_down,omitempty"` // the agent would obey Response.ShutDown
+	// ShutDownLSN answers Response.ShutDown: it is the start of the server's shutdown checkpoint.
+	ShutDownLSN lsn.LSN `json:"shut_down_lsn,omitempty"`
+	// Resume asks whether the server, which led this timeline, may start as its leader again.
+	Resume uint32 `json:"resume,omitempty"`
 }
 
 // Response is a proxy's answer. Only the coordinator sets fields other than Coordinator.
@@ -41,7 +55,7 @@ type Response struct {
 	Promote     bool          `json:"promote,omitempty"` // failover.mode is promote; otherwise the agent does nothing
 	Timeout     time.Duration `json:"timeout,omitempty"` // failover.timeout, from which the agent derives its timing
 	Maintenance bool          `json:"maintenance,omitempty"`
-	Others      []string      `json:"others,omitempty"` // the addresses of the other nodes
+	Others      []string      `json:"others,omitempty"` // the addresses of the other nodes that could be promoted
 
 	Epoch    uint64 `json:"epoch,omitempty"`
 	Timeline uint32 `json:"timeline,omitempty"`
@@ -57,27 +71,32 @@ type Response struct {
 	Dead      bool   `json:"dead,omitempty"`      // an operator has declared the server dead
 	Following bool   `json:"following,omitempty"` // the server streams the leader's timeline
 	Rejoin    string `json:"rejoin,omitempty"`    // why the running server cannot follow the leader as it is
+
+	// Coordinators of older releases send none of the following fields.
+
+	ShutDown bool `json:"shut_down,omitempty"` // a switchover waits until the server has shut down
+	// Resume, if not 0, answers Request.Resume: the server may start as the leader if it still has its
+	// WAL up to this LSN.
+	Resume lsn.LSN `json:"resume,omitempty"`
+	// Losses lists the WAL that recorded leader changes have given up. Recording is set while the
+	// latest change is still missing from it.
+	Losses    []Loss `json:"losses,omitempty"`
+	Recording bool   `json:"recording,omitempty"`
+	// Archived is set for the leader if its predecessor has not returned. It is the last WAL segment
+	// that the predecessor is known to have archived.
+	Archived string `json:"archived,omitempty"`
+}
+
+// Loss is the WAL that one leader change gave up: up to Bytes after Branch, on Timeline or its
+// ancestors, as far as it was written before the change.
+type Loss struct {
+	Timeline uint32        `json:"timeline"`
+	Branch   lsn.LSN       `json:"branch"`
+	Bytes    uint64        `json:"bytes"`
+	Age      time.Duration `json:"age"` // the time since the change; unlike a time of day, it means the same on every host
 }
 
 // ProofLease returns how long a leader may accept writes without the coordinator, counted from when
 // it wrote a WAL record that all other nodes then received. It is shorter than failover.timeout, so
 // it has expired by the time that a leader counts as failed.
 func ProofLease(timeout time.Duration) time.Duration { return timeout * 2 / 3 }
-
-// NewHandler returns the handler for Path. An error from answer is sent with status 409.
-func NewHandler(answer func(Request) (Response, error)) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var request Request
-		if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, MaxMessage)).Decode(&request); err != nil {
-			http.Error(w, "invalid agent request: "+err.Error(), http.StatusBadRequest)
-			return
-		}
-		response, err := answer(request)
-		if err != nil {
-			http.Error(w, err.Error(), http.StatusConflict)
-			return
-		}
-		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(response) // fails only if the agent has disconnected
-	})
-}

@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
@@ -38,7 +39,7 @@ func CheckServers(w io.Writer, c *config.Config) CheckResult {
 		running.Go(checks[i].run)
 	}
 	running.Wait()
-	general := checkCluster(checks)
+	general := append(checkCluster(checks), checkLogicalSlots(checks)...)
 	if resolveErr != nil {
 		general = append(general, finding{problem: "could not resolve all nodes: " + resolveErr.Error()})
 	}
@@ -96,6 +97,7 @@ type serverCheck struct {
 
 	facts       serverProperties
 	health      lagwatch.ServerCheck
+	slots       []failover.LogicalSlot
 	outcome     serverOutcome
 	description string
 	working     []string // names of the tests that passed
@@ -143,6 +145,7 @@ func (s *serverCheck) run() {
 	s.checkPasswordHashLookup()
 	s.checkReplication()
 	s.checkFailover()
+	s.readLogicalSlots(line)
 }
 
 // recordServerUnusable records that the proxy cannot use the server. It reports the given problem, unless

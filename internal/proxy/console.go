@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"net/url"
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/admin"
@@ -23,7 +22,8 @@ func (p *Proxy) newConsole() *session.Console {
 		return nil
 	}
 	full := p.newAdminCallbacks()
-	full.Switchover, full.Maintain = p.runSwitchoverOnCoordinator, p.setMaintenanceOnCoordinator
+	full.Switchover, full.SwitchoverDespiteSlots = p.switchoverOnCoordinator(false), p.switchoverOnCoordinator(true)
+	full.Maintain, full.Adopt = p.setMaintenanceOnCoordinator, p.adoptOnCoordinator
 	full.Activity, full.SetDead = p.queryActivity, p.setDeadOnCoordinator
 	version := "lsnproxy " + p.version
 	if k.Database == config.PgBouncerConsole {
@@ -31,6 +31,7 @@ func (p *Proxy) newConsole() *session.Console {
 	}
 	readOnly := full
 	readOnly.Switchover, readOnly.Maintain, readOnly.Gate, readOnly.Operator, readOnly.SetDead = nil, nil, nil, nil, nil
+	readOnly.SwitchoverDespiteSlots, readOnly.Adopt = nil, nil
 	return &session.Console{
 		Database: k.Database, Version: version,
 		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.IsWatcher(user) },
@@ -61,7 +62,8 @@ func (p *Proxy) newConsole() *session.Console {
 func (p *Proxy) newAdminCallbacks() admin.Source {
 	return admin.Source{
 		Snapshot: p.metricsSnapshot, Counters: p.visitCounters, Ready: p.checkReady, Writes: p.checkWritable, Status: p.Status,
-		Vote: p.addOrRemoveVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance, SetDead: p.setDead,
+		Vote: p.addOrRemoveVoter, VoteAlone: p.becomeOnlyVoter, Maintain: p.setMaintenance, SetDead: p.setDead, Adopt: p.adopt,
+		Switchover: p.switchover(false), SwitchoverDespiteSlots: p.switchover(true),
 		Changes: p.observedLeaderChanges, Queries: p.listQueries, Backends: p.queryActivity,
 		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().ListSettings(p.defaultHost) },
 		Gate: controlCommandRunner{p}, Controls: p.listOperatorRestrictions, Operator: clusterCommandRunner{p}, HasDatabase: p.hasDatabase,
@@ -106,19 +108,35 @@ func (p *Proxy) listServers() []admin.Server {
 	return all
 }
 
-// runSwitchoverOnCoordinator runs a switchover, or forwards the request if another proxy is the
-// coordinator.
-func (p *Proxy) runSwitchoverOnCoordinator(ctx context.Context, to string) error {
-	return p.forwardToCoordinator(p.switchover(ctx, to), http.MethodPost, "/switchover?to="+url.QueryEscape(to))
+// switchoverOnCoordinator is like switchover, but the function forwards the request if another proxy
+// is the coordinator.
+func (p *Proxy) switchoverOnCoordinator(acceptSlotLoss bool) func(ctx context.Context, to string) error {
+	return func(ctx context.Context, to string) error {
+		return p.forwardToCoordinator(p.switchover(acceptSlotLoss)(ctx, to), http.MethodPost, adminclient.SwitchoverPath(to, acceptSlotLoss))
+	}
 }
 
 // forwardToCoordinator forwards a command over HTTP to the elected coordinator, if err says that
 // the command must run there and gives the coordinator's address. Otherwise it returns err.
 func (p *Proxy) forwardToCoordinator(err error, method, path string) error {
-	var elsewhere *admin.Elsewhere
-	if !errors.As(err, &elsewhere) || elsewhere.HTTP == "" {
+	coordinator := p.findCoordinatorIn(err)
+	if coordinator == nil {
 		return err
 	}
-	coordinator := adminclient.Client{Address: elsewhere.HTTP, DefaultHost: p.defaultHost, Credentials: adminclient.Credentials{Token: p.currentConfig().HTTPToken}}
 	return coordinator.Call(method, path, nil)
+}
+
+// findCoordinatorIn returns a client for the coordinator that an *admin.Elsewhere error names, or nil
+// for any other error.
+func (p *Proxy) findCoordinatorIn(err error) *adminclient.Client {
+	elsewhere, ok := errors.AsType[*admin.Elsewhere](err)
+	if !ok || elsewhere.HTTP == "" {
+		return nil
+	}
+	return p.newPeerClient(elsewhere.HTTP)
+}
+
+// newPeerClient returns a client for the HTTP port of another proxy.
+func (p *Proxy) newPeerClient(address string) *adminclient.Client {
+	return &adminclient.Client{Address: address, DefaultHost: p.defaultHost, Credentials: adminclient.Credentials{Token: p.currentConfig().HTTPToken, Direct: true}}
 }

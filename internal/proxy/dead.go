@@ -6,7 +6,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/election"
-	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 )
 
 // setDead declares a server dead or withdraws the declaration, and returns a description of the
@@ -35,12 +34,35 @@ func (p *Proxy) setDead(ctx context.Context, change admin.DeadServerChange) (eff
 // coordinator.
 func (p *Proxy) setDeadOnCoordinator(ctx context.Context, change admin.DeadServerChange) (string, error) {
 	effect, err := p.setDead(ctx, change)
-	elsewhere, ok := errors.AsType[*admin.Elsewhere](err)
-	if !ok || elsewhere.HTTP == "" {
-		return effect, err
+	if coordinator := p.findCoordinatorIn(err); coordinator != nil {
+		return coordinator.SetDead(change)
 	}
-	coordinator := adminclient.Client{Address: elsewhere.HTTP, DefaultHost: p.defaultHost, Credentials: adminclient.Credentials{Token: p.currentConfig().HTTPToken}}
-	return coordinator.SetDead(change)
+	return effect, err
+}
+
+// adopt makes a server that someone else has promoted the leader, and returns a description of the
+// effect. If another proxy is the coordinator, it returns an *admin.Elsewhere error.
+func (p *Proxy) adopt(ctx context.Context, address string, acceptDataLoss bool) (string, error) {
+	switch {
+	case p.stage.Load() == stageStarting:
+		return "", errors.New("the proxy is still starting")
+	case p.failover == nil:
+		return "", errors.New("this proxy keeps no leader record: stop the old leader, and the proxy follows the new one")
+	}
+	effect, err := p.failover.Adopt(ctx, address, acceptDataLoss)
+	if errors.Is(err, election.ErrNotCoordinator) {
+		return "", p.notCoordinatorError()
+	}
+	return effect, err
+}
+
+// adoptOnCoordinator is like adopt, but forwards the request if another proxy is the coordinator.
+func (p *Proxy) adoptOnCoordinator(ctx context.Context, address string, acceptDataLoss bool) (string, error) {
+	effect, err := p.adopt(ctx, address, acceptDataLoss)
+	if coordinator := p.findCoordinatorIn(err); coordinator != nil {
+		return coordinator.Adopt(address, acceptDataLoss)
+	}
+	return effect, err
 }
 
 func listDeadAddresses(s *election.State) (addresses []string) {

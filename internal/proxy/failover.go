@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -39,6 +40,13 @@ func (p *Proxy) startFailover(c config.Config) {
 	o.User, o.Password, o.TLS = login.User, login.Password, login.TLS
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
 	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
+	o.Committed = func() lsn.Position {
+		v := p.board.View()
+		if v.Leader == topology.NoLeader {
+			return lsn.Position{}
+		}
+		return lsn.Position{Timeline: v.TimelineNumber(v.History.Timeline), LSN: v.Nodes[v.Leader].Commits}
+	}
 	o.Patroni = f.PatroniURLs()
 	o.Priority = func(address string) int { return p.currentConfig().NodePriority(address) }
 	o.NoLoadBalance = func(addresses []string) { p.watcher.SetDrained(topology.DrainedByPatroni, addresses) }
@@ -82,16 +90,18 @@ func (p *Proxy) failoverState() *admin.FailoverState {
 	return f
 }
 
-// switchover promotes the node at the given address, or the best follower if the address is empty.
-// If another proxy is the elected coordinator, it returns an *admin.Elsewhere error that names that
-// proxy.
-func (p *Proxy) switchover(ctx context.Context, to string) error {
-	if p.stage.Load() == stageStarting || p.failover == nil {
-		return errors.New("switchover is not available: failover.mode is observe")
+// switchover returns a function that promotes the node at the given address, or the best follower if
+// the address is empty. If another proxy is the elected coordinator, the function returns an
+// *admin.Elsewhere error that names that proxy.
+func (p *Proxy) switchover(acceptSlotLoss bool) func(ctx context.Context, to string) error {
+	return func(ctx context.Context, to string) error {
+		if p.stage.Load() == stageStarting || p.failover == nil {
+			return errors.New("switchover is not available: failover.mode is observe")
+		}
+		err := p.failover.RunSwitchover(ctx, failover.Wish{To: to, AcceptSlotLoss: acceptSlotLoss})
+		if errors.Is(err, election.ErrNotCoordinator) {
+			return p.notCoordinatorError()
+		}
+		return err
 	}
-	err := p.failover.Switchover(ctx, to)
-	if errors.Is(err, election.ErrNotCoordinator) {
-		return p.notCoordinatorError()
-	}
-	return err
 }

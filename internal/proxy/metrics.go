@@ -73,6 +73,7 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	for i, n := range watch.Nodes {
 		s.Nodes = append(s.Nodes, toAdminNode(&n.Node, leader, now))
 		a := &s.Nodes[i]
+		a.Timeline = v.TimelineNumber(a.Timeline)
 		if i < len(sessions.Writes) { // a node that was just added has no count yet
 			a.Writes = sessions.Writes[i]
 		}

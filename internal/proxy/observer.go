@@ -82,9 +82,9 @@ func leaderChanges(v *topology.View, wallTime func(topology.Instant) time.Time) 
 		f.PromotedAt = f.Began
 		if i+1 < len(v.Reigns) {
 			next := &v.Reigns[i+1]
-			f.New, f.Timeline, f.PromotedAt = v.Nodes[next.Node].Address, next.Timeline, wallTime(next.Marks[0].At)
+			f.New, f.Timeline, f.PromotedAt = v.Nodes[next.Node].Address, v.TimelineNumber(next.Timeline), wallTime(next.Marks[0].At)
 		} else if v.Leader != topology.NoLeader {
-			f.New, f.Timeline = v.Nodes[v.Leader].Address, v.History.Timeline
+			f.New, f.Timeline = v.Nodes[v.Leader].Address, v.TimelineNumber(v.History.Timeline)
 		}
 		all = append(all, f)
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/http"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -216,21 +215,13 @@ func (p *Proxy) listenHTTP(c config.Config) (net.Listener, error) {
 // serveHTTP serves the admin API on ln until the proxy closes. It does nothing if ln is nil.
 func (p *Proxy) serveHTTP(c config.Config, ln net.Listener) {
 	if ln != nil {
-		handler := p.addAgentRoute(admin.Handler(p.newAdminCallbacks(), p.version, p.log))
-		guarded := func(w http.ResponseWriter, r *http.Request) {
-			active, guard := p.currentConfig(), admin.Guard
-			if active.HTTPTokenRequired {
-				guard = admin.RequireToken
-			}
-			guard(handler, active.HTTPToken).ServeHTTP(w, r)
-		}
 		tlsConfig := c.HTTPTLSConfig()
 		if tlsConfig != nil { // use the current certificate, which a reload can change
 			tlsConfig.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 				return p.currentConfig().TLS.KeyPairs()[0].Load()
 			}
 		}
-		p.http = admin.Serve(ln, tlsConfig, http.HandlerFunc(guarded), p.log)
+		p.http = admin.Serve(ln, tlsConfig, p.newHTTPHandler(), p.log)
 	}
 }
 

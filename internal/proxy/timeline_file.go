@@ -74,7 +74,7 @@ func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 				continue
 			}
 			v := board.View()
-			if err := m.writeTimeline(lagwatch.Timeline{System: v.System, Number: v.History.Timeline}); err != nil {
+			if err := m.writeTimeline(lagwatch.Timeline{System: v.System, Number: v.TimelineNumber(v.History.Timeline)}); err != nil {
 				log.Warn("could not write the timeline to the monitor.memory file", "error", err)
 			}
 		}

@@ -1,0 +1,167 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// In mode Promote, a rival becomes the leader only if a failover could have chosen it, or if an
+// operator says so.
+
+// planAdoption takes the place of choosing a follower if a failover finds a promoted rival. It makes
+// the rival the leader, or blocks: another promotion would begin a timeline with the same number.
+func (in *Input) planAdoption(rival *Node) Step {
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; n.isReachable() && (n.Seen < in.Since || n == rival && n.Asked) {
+			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}
+		}
+	}
+	c := *in.Decree.Change
+	if why := in.explainUnadoptable(rival); why != "" && c.Adopt != rival.Address {
+		s := in.newBlockedStep("%s, and it is not adopted: %s", in.describeRival(rival), why)
+		s.Node = rival.Address
+		return s
+	}
+	c.Trigger, c.Target, c.Position, c.End, c.CatchUps = Observed, rival.Address, rival.Switched, in.oldLeaderEndLSN(), nil
+	c.Sync = in.latestSyncReplicationState(in.Decree.Change)
+	adopted := *in
+	adopted.Decree.Change = &c
+	return adopted.publishLeader(rival)
+}
+
+// explainUnadoptable returns why the failover in progress could not have promoted the rival, or "".
+func (in *Input) explainUnadoptable(rival *Node) string {
+	c := in.Decree.Change
+	if !slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Address != rival.Address && !isOnTimelineOf(&n, rival) }) && len(in.Nodes) > 1 {
+		return "" // every other server follows it already, so none has anything left to lose
+	}
+	branch, known := in.findBranch(rival)
+	lost := bytesBehind(in.oldLeaderEndLSN(), branch)
+	old := in.nodeAt(c.Old)
+	switch {
+	case rival.Priority == NeverPromote:
+		return "it has the priority never"
+	case !rival.History.Known():
+		return "its timeline history cannot be read, which needs the attribute REPLICATION"
+	case !known:
+		return fmt.Sprintf("it lacks all WAL of timeline %d, which %s led", c.Timeline, c.Old)
+	case lost > in.MaxLost:
+		return fmt.Sprintf("it lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", lost, c.Old, in.MaxLost)
+	case lost > 0 && old != nil && old != rival && old.Led > rival.LedSince+topology.Instant(in.Timeout):
+		return fmt.Sprintf("%s was still the leader then, and has written %d bytes that it lacks", c.Old, lost)
+	}
+	// The remaining checks are those of a failover, on the cluster as it was just before the promotion.
+	before := *in
+	before.Nodes = slices.Clone(in.Nodes)
+	for i := range before.Nodes {
+		n := &before.Nodes[i]
+		if in.RequireAll && !n.isReachable() && n.Address != c.Old {
+			return n.Address + " cannot be measured, and failover.require_all_followers is set"
+		}
+		if n.Address == rival.Address || isOnTimelineOf(n, rival) {
+			n.Follower, n.Unread, n.Timeline, n.History, n.Received = true, false, c.Timeline, lsn.History{}, branch
+		}
+	}
+	if !in.Sync {
+		return ""
+	}
+	source := before.findCatchUpSource()
+	if source.Received > branch {
+		return fmt.Sprintf("durability is sync, and %s has received up to %v", source.Address, source.Received)
+	}
+	if why := before.explainSyncCommitRisk(source); why != "" {
+		return "durability is sync: " + why
+	}
+	return ""
+}
+
+// isOnTimelineOf reports whether n was last seen as a follower on the leader's timeline.
+func isOnTimelineOf(n, leader *Node) bool {
+	return n.Follower && n.System == leader.System && n.Timeline == leader.Timeline && !leader.History.ConflictsWith(n.History)
+}
+
+// hasAdoptableRival reports whether a failover that began now would only adopt a rival.
+func (in *Input) hasAdoptableRival() bool {
+	rival := in.findPromotedRival()
+	if rival == nil {
+		return false
+	}
+	trial := *in
+	trial.Decree.Change = in.newLeaderChange(Failover, "")
+	return trial.explainUnadoptable(rival) == ""
+}
+
+// adviseOnUnadoptedRival returns the commands that end a failover which a rival blocks.
+func (in *Input) adviseOnUnadoptedRival(rival *Node) string {
+	return fmt.Sprintf("to continue without %s, stop it or run lsnproxy server dead %[1]s; "+
+		"to make it the leader and lose what it lacks, run lsnproxy server adopt %[1]s --accept-data-loss", rival.Address)
+}
+
+// planAdoptCommand returns the Step with which an operator makes the server at address the leader,
+// and a description of the effect.
+func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string, error) {
+	node, _, err := in.newDeclaration(address)
+	if err != nil {
+		return Step{}, "", err
+	}
+	in.hideDeadNodes()
+	n := in.nodeAt(node.Address)
+	if n == nil || !n.isReachable() || !in.inCluster(n) || n.Follower {
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it is not a running primary of this cluster, or it is declared dead", address)
+	}
+	effect := n.Address + " becomes the leader."
+	if d := &in.Decree; d.Leader == "" && d.Change == nil {
+		newest, _ := in.findSoleLeader()
+		var older *Node
+		if newest != nil {
+			older = in.findOlderLeaderInUse(newest)
+		}
+		if older == nil {
+			return Step{}, "", errors.New("cannot adopt " + address + ": the proxies are not waiting for a choice; see lsnproxy status")
+		}
+		if n == older {
+			return in.newLeaderRecordStep(Publish, n.Address, n.Timeline, nil, "chosen by an operator"), effect, nil
+		}
+		d.Leader, d.Timeline, d.System = older.Address, older.Timeline, in.systemID()
+	}
+	if !in.isRival(n) || n.Timeline == in.Decree.Timeline {
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it is the leader already, or has no timeline after %d; a server gets one when it is promoted", address, in.Decree.Timeline)
+	}
+	c := in.newObservedChange("an operator adopted " + n.Address)
+	c.Adopt = n.Address
+	if old := in.nodeAt(c.Old); old != nil && old.Timeline == c.Timeline {
+		c.End = max(c.End, old.Wrote)
+	}
+	step := in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why)
+	why := c.Old + " is the leader and responds, and its latest commits would be lost"
+	if !in.hasLeaderAnsweredSince(0) {
+		in.Decree = step.Decree
+		why = in.explainUnadoptable(n)
+	}
+	switch {
+	case why == "":
+		return step, effect, nil
+	case !acceptLoss:
+		return Step{}, "", fmt.Errorf("%s. It is not adopted: %s. To accept that, run lsnproxy server adopt %s --accept-data-loss", in.describeRival(n), why, address)
+	}
+	return step, effect + "\nDATA LOSS ACCEPTED: the commits that it lacks are lost, and agents remove them from the other servers.", nil
+}
+
+// Adopt makes the server at address the leader, after someone else has promoted it, and returns a
+// description of the effect. Unless acceptLoss is set, it fails if a failover could not have chosen
+// that server. It works only on the coordinator.
+func (r *Runner) Adopt(ctx context.Context, address string, acceptLoss bool) (string, error) {
+	return r.runOperatorCommand(ctx, func(ctx context.Context, in *Input, state *election.State) (string, error) {
+		step, effect, err := in.planAdoptCommand(address, acceptLoss)
+		if err != nil {
+			return "", err
+		}
+		return effect, r.commitLeaderRecord(ctx, state, in, step)
+	})
+}

@@ -1,0 +1,123 @@
+package failover
+
+import (
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// buildAgentResponse returns the coordinator's response to the agent of n, without a lease.
+// writableSince is when the agent first reported that its server leads request.Timeline.
+func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writableSince topology.Instant) agentproto.Response {
+	if in.Mode != Promote {
+		return agentproto.Response{Coordinator: true, Timeout: in.Timeout}
+	}
+	d, c := &in.Decree, in.Decree.Change
+	response := agentproto.Response{
+		Coordinator: true, Promote: true, Timeout: in.Timeout, Maintenance: in.Maintenance,
+		Epoch: d.Epoch, Timeline: d.Timeline, Fence: in.explainAgentFence(n, request.Timeline, writableSince), Dead: n.Dead,
+		ShutDown: c != nil && c.Phase == Fence && c.ShutDownAt != 0 && in.isServerAt(n, c.Old),
+	}
+	for i := range in.Nodes {
+		if o := &in.Nodes[i]; o != n && o.needsProof() {
+			response.Others = append(response.Others, o.Address)
+		}
+	}
+	switch {
+	case d.Leader == "":
+	case in.isServerAt(n, d.Leader):
+		response.Archived = in.findLastArchivedByLostLeader()
+		if request.Resume == d.Timeline && response.Fence == "" {
+			response.Resume = in.findRequiredWAL(n)
+		}
+	default:
+		response.OtherLeader, response.Rejoin, response.Recording = d.Leader, in.explainAgentRejoin(n), c != nil
+		response.Following = n.isReachable() && n.Streaming && n.Timeline == d.Timeline && !in.needsRejoin(n)
+		response.Losses = in.listLossesForAgent()
+	}
+	return response
+}
+
+// findRequiredWAL returns how much WAL the recorded leader must still have in order to start as the
+// leader again. With less, it would write other WAL at LSNs that its followers or clients know. The
+// result is 0 if that amount is unknown.
+func (in *Input) findRequiredWAL(leader *Node) (end lsn.LSN) {
+	trial := *in
+	trial.Decree.Change = in.newLeaderChange(Failover, "")
+	if end = trial.Decree.Change.End; leader.Timeline == in.Decree.Timeline {
+		end = max(end, leader.Wrote)
+	}
+	watched := end != 0
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		switch {
+		case n == leader || n.Dead:
+		case !watched && (!n.isReachable() || n.Unread):
+			return 0
+		case in.inCluster(n) && n.Follower && n.Timeline == in.Decree.Timeline && !in.hasConflictingHistory(n):
+			end = max(end, n.Received)
+		}
+	}
+	return end
+}
+
+// lostLeaderTimeouts is how many times Timeout a former leader has to return and archive its own WAL.
+const lostLeaderTimeouts = 5
+
+// findLastArchivedByLostLeader returns the last segment that the former leader is known to have
+// archived, if that server and its agent have stayed away since the latest leader change.
+func (in *Input) findLastArchivedByLostLeader() string {
+	if len(in.History) == 0 {
+		return ""
+	}
+	f := in.History[len(in.History)-1]
+	old := in.nodeAt(f.Old)
+	if old == nil || f.New != in.Decree.Leader || f.Timeline == f.From || old.Timeline != f.From || !old.Dead && (old.isReachable() || old.Agent) ||
+		time.UnixMilli(in.Wall).Sub(f.PromotedAt) < lostLeaderTimeouts*in.Timeout {
+		return ""
+	}
+	return old.Archived
+}
+
+// recordedLoss is the part of a history entry that says which WAL the leader change gave up.
+type recordedLoss struct {
+	From       uint32  `json:"from"`
+	Branch     lsn.LSN `json:"branch"`
+	Bytes      uint64  `json:"bytes"`
+	PromotedAt int64   `json:"promoted_at"` // in Unix milliseconds
+}
+
+// maxRecordedLosses is how many leader changes a server can miss and still be rewound by its agent.
+const maxRecordedLosses = 32
+
+// listRecordedLosses returns the latest leader changes that began a timeline, oldest first.
+func (in *Input) listRecordedLosses() (all []recordedLoss) {
+	if in.storedTimeline() != 0 {
+		all = slices.Clone(in.Stored.Losses)
+	}
+	for _, f := range in.History {
+		if f.Timeline == f.From {
+			continue
+		}
+		loss := recordedLoss{f.From, f.Branch, f.LostAtMost, f.PromotedAt.UnixMilli()}
+		all = append(slices.DeleteFunc(all, func(o recordedLoss) bool { return o.From == loss.From && o.Branch == loss.Branch }), loss)
+	}
+	return all[max(0, len(all)-maxRecordedLosses):]
+}
+
+// listLossesForAgent returns the WAL that an agent may discard. A failover cannot see the end of the
+// former leader's WAL, so it gives up as much beyond the known end as it may lose at all. With
+// synchronous replication no commit after the branch point was confirmed, however much WAL it took.
+func (in *Input) listLossesForAgent() (all []agentproto.Loss) {
+	for _, l := range in.listRecordedLosses() {
+		loss := agentproto.Loss{Timeline: l.From, Branch: l.Branch, Bytes: l.Bytes + min(in.MaxLost, ^l.Bytes), Age: time.Duration(in.Wall-l.PromotedAt) * time.Millisecond}
+		if in.Sync {
+			loss.Bytes = ^uint64(0)
+		}
+		all = append(all, loss)
+	}
+	return all
+}

@@ -1,0 +1,75 @@
+package failover
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// An agent with a wrong token or a wrong list of proxies gets no lease over HTTP. So that it does not
+// fence a healthy leader, the coordinator then publishes the lease on that server.
+
+// grantLeaseOnServer publishes a lease on the leader n, which has just been checked over conn, if
+// its agent has a session there but sends no requests.
+func (r *Runner) grantLeaseOnServer(ctx context.Context, conn *pgx.Conn, n *Node) error {
+	if r.o.Mode != Promote || !r.agents.isSilent(n.Address, r.checkInterval()) || !r.decider.State().Coordinates {
+		return nil
+	}
+	if found, err := r.agents.detectAgentSession(ctx, conn, n.Address); !found {
+		return err
+	}
+	length := r.decideLeaseOnServer(n)
+	if length == 0 {
+		return nil
+	}
+	// The server's clock was read before the decision, so the lease counts from before it was granted.
+	_, err := conn.Exec(ctx, "SELECT set_config('application_name', $1, false)", agentproto.FormatServerLease(n.Clock, length))
+	return err
+}
+
+// decideLeaseOnServer records and returns the lease that the agent of the leader n would get if it
+// asked, or 0.
+func (r *Runner) decideLeaseOnServer(n *Node) time.Duration {
+	a := &r.agents
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	known := a.input.nodeAt(n.Address)
+	if known == nil {
+		return 0
+	}
+	length := r.decideAgentResponse(known, agentproto.Request{Timeline: n.Timeline}, known.LedSince).Lease
+	if length > 0 {
+		record := a.records[n.Address]
+		record.serverLeaseUntil = max(record.serverLeaseUntil, topology.Now()+topology.Instant(length))
+		a.records[n.Address] = record
+	}
+	return length
+}
+
+// isSilent reports whether the node's agent has sent no request for the given time.
+func (a *agentRegistry) isSilent(address string, limit time.Duration) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	heardAt := a.records[address].heardAt
+	return a.input != nil && (heardAt == 0 || topology.Now().Since(heardAt) > limit)
+}
+
+// detectAgentSession records and returns whether an agent has a session on the server. It finds an
+// agent that cannot reach this proxy. Any role can choose its application_name, so only those count
+// that could be an agent's.
+func (a *agentRegistry) detectAgentSession(ctx context.Context, conn *pgx.Conn, address string) (found bool, err error) {
+	err = conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
+ WHERE application_name = $1 AND (r.rolreplication OR r.rolsuper))`, agentproto.ApplicationName).Scan(&found)
+	if found {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		record := a.records[address]
+		record.seenOnServer = topology.Now()
+		a.records[address] = record
+	}
+	return found, err
+}

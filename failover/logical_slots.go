@@ -1,0 +1,89 @@
+package failover
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// Replication slots are not part of the WAL. A logical slot survives a leader change only if the new
+// leader has a copy: a failover slot of PostgreSQL 17 or later, or one that an extension keeps.
+
+// LogicalSlot is a logical replication slot: a row of pg_replication_slots.
+type LogicalSlot struct {
+	Name      string
+	Failover  bool    // on a leader: followers synchronize the slot
+	Synced    bool    // on a follower: the slot is the synchronized copy of the leader's
+	Confirmed lsn.LSN // the consumer has confirmed the changes up to this LSN
+}
+
+// LogicalSlotsQuery returns a server's valid, permanent logical slots as one JSON array of
+// LogicalSlot. It reads the columns that older versions lack through JSON.
+const LogicalSlotsQuery = `SELECT COALESCE(json_agg(json_build_object('Name', slot_name, 'Failover', to_json(s)->'failover', 'Synced', to_json(s)->'synced',
+  'Confirmed', COALESCE(confirmed_flush_lsn - '0/0', 0)) ORDER BY slot_name), '[]')::text FROM pg_replication_slots AS s
+ WHERE slot_type = 'logical' AND NOT temporary AND wal_status IS DISTINCT FROM 'lost' AND to_json(s)->>'invalidation_reason' IS NULL`
+
+// findCopy returns the follower's copy of the leader's slot, or nil. A failover slot of the same name
+// that is not synchronized is left from when the follower led.
+func (s *LogicalSlot) findCopy(onFollower []LogicalSlot) *LogicalSlot {
+	i := slices.IndexFunc(onFollower, func(o LogicalSlot) bool { return o.Name == s.Name && (o.Synced || !o.Failover && !s.Failover) })
+	if i < 0 {
+		return nil
+	}
+	return &onFollower[i]
+}
+
+// MissingSlots returns the names of the leader's logical slots that a promotion of the follower
+// would lose.
+func MissingSlots(onLeader, onFollower []LogicalSlot) (names []string) {
+	for i := range onLeader {
+		if onLeader[i].findCopy(onFollower) == nil {
+			names = append(names, onLeader[i].Name)
+		}
+	}
+	return names
+}
+
+func listMissingSlots(leader, follower *Node) []string {
+	return MissingSlots(leader.LogicalSlots, follower.LogicalSlots)
+}
+
+func describeSlots(names []string) string {
+	if len(names) == 1 {
+		return "the logical replication slot " + names[0]
+	}
+	return "the logical replication slots " + strings.Join(names, ", ")
+}
+
+// SlotLossAdvice says how logical slots can survive a leader change.
+const SlotLossAdvice = "on PostgreSQL 17 and later, use failover slots (docs/switchover.md); otherwise the consumer needs a new slot after a leader change"
+
+// warnOfSlotLoss returns a warning if a follower that may be promoted lacks some of the leader's slots.
+func (in *Input) warnOfSlotLoss(leader *Node) (Concern, bool) {
+	var followers, slots []string
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if missing := listMissingSlots(leader, n); len(missing) > 0 && n.isReachable() && in.inCluster(n) && n.Follower && !n.Dead && n.Priority != NeverPromote {
+			followers, slots = append(followers, n.Address), append(slots, missing...)
+		}
+	}
+	slices.Sort(slots)
+	why := "a leader change to " + strings.Join(followers, " or ") + " would lose " + describeSlots(slices.Compact(slots))
+	return Concern{leader.Address, why, SlotLossAdvice}, in.Mode == Promote && len(slots) > 0
+}
+
+// planSlotSync waits, for up to half of Timeout, until the target's copies of the failover slots are
+// current. A consumer would otherwise get changes again that it has confirmed. The target's worker
+// sleeps for up to 30 seconds between two rounds, so it is woken.
+func (in *Input) planSlotSync(leader, target *Node) (Step, bool) {
+	behind := slices.ContainsFunc(leader.LogicalSlots, func(s LogicalSlot) bool {
+		c := s.findCopy(target.LogicalSlots)
+		return c != nil && c.Synced && c.Confirmed < s.Confirmed
+	})
+	s := Step{Phase: Replay, Node: target.Address, Why: "waiting until its failover slots are synchronized"}
+	if in.Now.Since(target.Woken) > in.Timeout/checksPerTimeout && target.Refused[WakeFollower] == "" {
+		s.Do = WakeFollower
+	}
+	return s, behind && in.Now.Since(in.Since) < in.Timeout/2
+}

@@ -1,0 +1,182 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// A rival is a server that accepts writes although no coordinator has promoted it: an operator or
+// another tool did, it was restored from a backup, or it was started without standby.signal. Its
+// timeline number says nothing about its data, so it never replaces the leader for that alone.
+
+// isRival reports whether n is a reachable rival of the recorded or former leader.
+func (in *Input) isRival(n *Node) bool {
+	d := &in.Decree
+	switch {
+	case !in.inCluster(n) || !n.isReachable() || n.Follower || n.Dead || n.Timeline < d.Timeline:
+		return false
+	case d.Leader == "":
+		return d.Change != nil && n.Timeline > d.Timeline && n.Address != d.Change.Target
+	}
+	return n.Timeline > d.Timeline || n.Address != d.Leader && !in.mayBeLeaderAlias(n)
+}
+
+// findPromotedRival returns a rival that has a newer timeline than the recorded one, or nil.
+func (in *Input) findPromotedRival() *Node {
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; in.isRival(n) && n.Timeline > in.Decree.Timeline {
+			return n
+		}
+	}
+	return nil
+}
+
+// hasLeaderAnsweredSince reports whether the recorded leader has passed a health check, as the
+// leader, that began at or after the given time.
+func (in *Input) hasLeaderAnsweredSince(since topology.Instant) bool {
+	n := in.nodeAt(in.Decree.Leader)
+	return n != nil && n.isReachable() && !n.Follower && !n.Regressed && n.Timeline == in.Decree.Timeline && n.Seen >= since
+}
+
+// findBranch returns the LSN at which the rival's history leaves the recorded timeline. It returns
+// false if that history is unknown, or does not include the recorded timeline.
+func (in *Input) findBranch(rival *Node) (lsn.LSN, bool) {
+	i := slices.IndexFunc(rival.History.Ancestors, func(s lsn.Switch) bool { return s.Timeline == in.Decree.Timeline })
+	if i < 0 || in.hasConflictingHistory(rival) {
+		return 0, false
+	}
+	return rival.History.Ancestors[i].End, true
+}
+
+// hasConflictingHistory reports whether n is known to have a timeline with the recorded number that
+// is not the recorded or former leader's.
+func (in *Input) hasConflictingHistory(n *Node) bool {
+	leader := in.nodeAt(in.Decree.Leader)
+	if c := in.Decree.Change; leader == nil && c != nil {
+		leader = in.nodeAt(c.Old)
+	}
+	return leader != nil && leader.Timeline == in.Decree.Timeline && n.Timeline >= leader.Timeline && leader.History.ConflictsWith(n.History)
+}
+
+// describeRival says what is known about a rival.
+func (in *Input) describeRival(n *Node) string {
+	text := fmt.Sprintf("%s accepts writes on timeline %d, although the proxies did not promote it", n.Address, n.Timeline)
+	if a := n.History.Ancestors; len(a) > 0 && n.Timeline > in.Decree.Timeline {
+		text += fmt.Sprintf("; it left timeline %d at %v", a[len(a)-1].Timeline, a[len(a)-1].End)
+	}
+	return text
+}
+
+// hasStreamingFollowerOn reports whether some follower streams the given timeline.
+func (in *Input) hasStreamingFollowerOn(timeline uint32) bool {
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.isReachable() && in.inCluster(&n) && n.Streaming && n.Timeline == timeline })
+}
+
+// findOlderLeaderInUse returns a leader on an older timeline than n's that has a follower while n
+// has none, or nil. Without a leader record, nothing then shows which of the two is right.
+func (in *Input) findOlderLeaderInUse(n *Node) *Node {
+	for i := range in.Nodes {
+		o := &in.Nodes[i]
+		if o.isReachable() && in.inCluster(o) && !o.Follower && !o.Dead && o.Timeline < n.Timeline && o.Timeline >= max(in.Decree.Timeline, in.storedTimeline()) &&
+			in.hasStreamingFollowerOn(o.Timeline) && !in.hasStreamingFollowerOn(n.Timeline) {
+			return o
+		}
+	}
+	return nil
+}
+
+// detectExternalPromotion applies in mode Observe. If a rival may be the next leader, it returns a
+// Step that stops all writes and replaces any leader change in progress.
+func (in *Input) detectExternalPromotion() (Step, bool) {
+	d := &in.Decree
+	if in.Mode != Observe || d.Leader == "" && (d.Change == nil || d.Change.Trigger == Observed) {
+		return Step{}, false
+	}
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if !in.isRival(n) || in.isLeaderKeptDespite(n) {
+			continue
+		}
+		why := fmt.Sprintf("%s leads timeline %d", n.Address, n.Timeline)
+		return in.newLeaderRecordStep(Fence, "", d.Timeline, in.newObservedChange(why), "%s", why), true
+	}
+	return Step{}, false
+}
+
+// newObservedChange returns the leader change that follows another tool's promotion. It continues a
+// change that has already stopped the writes.
+func (in *Input) newObservedChange(why string) *Change {
+	if in.Decree.Leader != "" || in.Decree.Change == nil {
+		return in.newLeaderChange(Observed, why)
+	}
+	c := *in.Decree.Change
+	c.Trigger, c.Phase, c.Why, c.Target, c.ShutDownAt = Observed, Fence, why, "", 0
+	return &c
+}
+
+// isLeaderKeptDespite reports whether, in mode Observe, the recorded leader stays because it is
+// healthy and has commits that the rival lacks. A leader whose followers have all left it for the
+// rival has been replaced by the other tool, and only missed its fence.
+func (in *Input) isLeaderKeptDespite(rival *Node) bool {
+	d, leader := &in.Decree, in.nodeAt(in.Decree.Leader)
+	switch {
+	case leader == nil || leader.Follower || leader.Timeline != d.Timeline || rival.Timeline == d.Timeline || in.isLeaderUnreachable():
+		return false
+	case in.hasStreamingFollowerOn(rival.Timeline) && !in.hasStreamingFollowerOn(d.Timeline):
+		return false
+	}
+	branch, known := in.findBranch(rival)
+	committed := in.highestAckedCommitLSN(d.Timeline)
+	if in.Committed.Timeline == d.Timeline {
+		committed = max(committed, in.Committed.LSN)
+	}
+	return !known || branch < committed
+}
+
+// planAdoptExternalLeader records an externally promoted node as the leader in mode Observe, once
+// all proxies have stopped writing to the former leader.
+func (in *Input) planAdoptExternalLeader() Step {
+	if !in.Fenced {
+		return in.newWaitForFenceStep()
+	}
+	leader, why := in.findSoleLeader()
+	if leader == nil {
+		return Step{Phase: Choose, Blocked: true, Why: why}
+	}
+	c := *in.Decree.Change
+	c.Phase, c.Target, c.Position, c.Promoted = Repoint, leader.Address, leader.Replayed, in.Wall
+	if leader.Address == c.Old && leader.Timeline == c.Timeline {
+		c.Trigger = Returned
+	} else if leader.Switched != 0 {
+		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), leader.Switched)
+	}
+	return in.newLeaderRecordStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
+}
+
+// planRivalFence returns the Step that makes a rival of a healthy leader read-only, or a former
+// leader. That is all the proxies can do without the server's agent.
+func (in *Input) planRivalFence() (Step, bool) {
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		switch {
+		case !n.isReachable() || !in.inCluster(n) || n.Follower || n.Fenced || n.Refused[ReadOnly] != "":
+		case n.Timeline < in.Decree.Timeline:
+			return Step{Do: ReadOnly, Phase: Steady, Node: n.Address, Why: fmt.Sprintf("former leader on old timeline %d", n.Timeline)}, true
+		case in.isRival(n) && in.hasLeaderAnsweredSince(n.LedSince):
+			return Step{Do: ReadOnly, Phase: Steady, Node: n.Address, Why: in.describeRival(n)}, true
+		}
+	}
+	return Step{}, false
+}
+
+// warnOfRival returns the warning about a rival of the recorded leader.
+func (in *Input) warnOfRival(n *Node) Concern {
+	remedy := "make it a follower: " + in.adviseOnRejoin(n, in.Decree.Leader)
+	if n.Timeline > in.Decree.Timeline {
+		remedy += "; or, to make it the leader instead, run lsnproxy server adopt " + n.Address
+	}
+	return Concern{n.Address, in.describeRival(n) + "; " + in.Decree.Leader + " remains the leader", remedy}
+}

@@ -1,0 +1,133 @@
+package failover
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// promoteByHand simulates pg_promote by an operator, or the end of a restore.
+func (w *world) promoteByHand(s *server) {
+	s.beginTimeline()
+	w.checkServers()
+}
+
+// newWorldWithStaleFollower returns a cluster whose third server lacks the last 5000 bytes.
+func newWorldWithStaleFollower(t failureReporter) *world {
+	w := newWorld(t, 3, 3)
+	w.servers[0].names = `ANY 1 ("n2", "n3")`
+	w.checkServers()
+	w.write(5000)
+	w.receive(w.servers[1], w.servers[0].received)
+	w.checkServers()
+	return w
+}
+
+func TestRival(t *testing.T) {
+	down := func(w *world) { w.servers[0].up = false }
+	for _, c := range []struct {
+		name    string
+		prepare func(w *world)
+		leader  string
+		blocked string
+	}{
+		{"the leader is healthy", func(*world) {}, "n1:5432", ""},
+		{"the leader is healthy, in a maintenance window", func(w *world) { w.injectBug = func(in *Input) { in.Maintenance = true } }, "n1:5432", ""},
+		{"the leader has failed", down, "n3:5432", ""},
+		{"it lacks too much", func(w *world) { down(w); w.settings.MaxLost = 4999 }, "", "lacks 5000 bytes"},
+		{"it has the priority never", func(w *world) { down(w); w.servers[2].priority = NeverPromote }, "", "priority never"},
+		{"it lacks a synchronous commit", func(w *world) { down(w); w.settings.Sync = true }, "", "n2:5432 has received"},
+		{"the only other copy of a synchronous commit is down", func(w *world) { down(w); w.settings.Sync, w.servers[1].up = true, false }, "", "durability is sync"},
+		{"observing a healthy leader", func(w *world) {
+			w.settings.Mode, w.acked = Observe, []lsn.Position{{Timeline: 1, LSN: w.servers[0].received}}
+		}, "n1:5432", ""},
+		{"observing a failed leader", func(w *world) { down(w); w.settings.Mode, w.settings.MaxLost = Observe, 0 }, "n3:5432", ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newWorldWithStaleFollower(t)
+			c.prepare(w)
+			w.promoteByHand(w.servers[2])
+			w.advance(time.Second)
+			last := w.runUntilStable()
+			if w.decree.Leader != c.leader || !strings.Contains(last.Why, c.blocked) || last.Blocked != (c.blocked != "") {
+				t.Errorf("leader %q, want %q, blocked %q; last %+v\n%s", w.decree.Leader, c.leader, c.blocked, last, strings.Join(w.log, "\n"))
+			}
+			if c.leader == "n1:5432" && w.settings.Mode == Promote && !w.servers[2].fenced {
+				t.Error("the rival was not made read-only")
+			}
+		})
+	}
+}
+
+func TestAdoptCommand(t *testing.T) {
+	w := newWorldWithStaleFollower(t)
+	w.promoteByHand(w.servers[2])
+	w.runUntilStable()
+	for address, want := range map[string]string{"n1:5432": "leader already", "n2:5432": "not a running primary", "n3:5432": "--accept-data-loss"} {
+		if _, _, err := w.buildInput().planAdoptCommand(address, false); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", address, err, want)
+		}
+	}
+	step, effect, err := w.buildInput().planAdoptCommand("n3:5432", true)
+	must(t, err)
+	w.apply(step)
+	w.runUntilStable()
+	if w.decree.Leader != "n3:5432" || !strings.Contains(effect, "DATA LOSS") || len(w.records) != 1 || w.records[0].Lost != 5000 {
+		t.Errorf("leader %q, effect %q, records %+v", w.decree.Leader, effect, w.records)
+	}
+}
+
+func TestRestoredLeaderIsReplaced(t *testing.T) {
+	w := newWorldWithStaleFollower(t)
+	leader := w.servers[0]
+	leader.received, leader.replayed, leader.commits, leader.running = 1000, 1000, nil, false
+	w.checkServers()
+	if w.runUntilStable(); w.decree.Leader != "n2:5432" {
+		t.Errorf("leader %q\n%s", w.decree.Leader, strings.Join(w.log, "\n"))
+	}
+}
+
+// runHistoryWithRival promotes a follower by hand amid random faults. The world checks that no server
+// becomes the leader without an acknowledged commit. No agent may be told to give one up either.
+func runHistoryWithRival(rt *rapid.T, j failureReporter, injectBug func(*Input)) {
+	w := newWorldWithStaleFollower(j)
+	w.settings.Sync, w.injectBug = true, injectBug
+	w.before = func(Step) bool {
+		in := w.buildInput()
+		for i, s := range w.servers {
+			leader := w.serverAt(in.buildAgentResponse(&in.Nodes[i], agentRequestOf(s), w.now).OtherLeader)
+			if leader != nil && !slices.Contains(leader.commits, w.lastAcked) {
+				w.fail("the agent of %s must follow %s, which lacks an acknowledged commit", s.address, leader.address)
+			}
+		}
+		return true
+	}
+	w.applyRandomEvents(rt, 11)
+	if s := w.servers[rapid.IntRange(0, 2).Draw(rt, "rival")]; !s.leader && s.isResponsive() && w.decree.Change == nil {
+		w.promoteByHand(s)
+	}
+	w.applyRandomEvents(rt, 11)
+	w.runUntilStable()
+}
+
+func TestRivalNeverLosesACommit(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) { runHistoryWithRival(rt, rt, nil) })
+
+	trustsRivals := func(in *Input) {
+		if rival, c := in.findPromotedRival(), in.Decree.Change; rival != nil && c != nil {
+			c.Adopt = rival.Address
+		}
+	}
+	found := &failureRecorder{filter: "acknowledged"}
+	for seed := 0; seed < 3000 && found.first == ""; seed++ {
+		rapid.Custom(func(rt *rapid.T) int { runHistoryWithRival(rt, found, trustsRivals); return 0 }).Example(seed)
+	}
+	if found.first == "" {
+		t.Error("control: adopting every rival lost nothing")
+	}
+}

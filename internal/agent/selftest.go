@@ -1,0 +1,80 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
+)
+
+// selfTestTimeouts is how many times failover.timeout pass between two self-tests. After a failure,
+// the next one follows after one timeout.
+const selfTestTimeouts = 10
+
+// runSelfTests finds out in advance what would keep the agent from fencing or rejoining its server.
+func (a *agent) runSelfTests(ctx context.Context) {
+	var due time.Time
+	var tested serverState
+	for ctx.Err() == nil {
+		s, changed := a.snapshot()
+		if !s.active || time.Now().Before(due) && s.server.ready == tested.ready || a.newRejoin("").IsBusy() {
+			sleep(ctx, s.timeout/3, changed)
+			continue
+		}
+		problem := ""
+		if err := a.testSelf(ctx, &s); err != nil && ctx.Err() == nil {
+			problem = "the self-test fails: " + err.Error()
+		}
+		if problem != "" && a.newRejoin("").IsBusy() {
+			continue // a rejoin has moved the files that the test reads
+		}
+		if problem != s.selfTestProblem && problem != "" {
+			a.Log.Error(problem)
+		} else if problem != s.selfTestProblem {
+			a.Log.Info("the self-test passes again")
+		}
+		a.update(func(s *state) bool { s.selfTestProblem = problem; return false })
+		if due, tested = time.Now().Add(s.timeout), s.server; problem == "" {
+			due = time.Now().Add(selfTestTimeouts * s.timeout)
+		}
+	}
+}
+
+// testSelf returns the first problem that it finds.
+func (a *agent) testSelf(ctx context.Context, s *state) error {
+	if err := a.verifyNode(ctx); err != nil && (s.server.pid == 0 || isConfigurationError(err)) {
+		return err
+	}
+	if err := a.newRejoin("").CheckHost(ctx); err != nil {
+		return err
+	}
+	for _, address := range s.others { // each of them can become the leader
+		source, err := a.conninfoFor(address)
+		if err != nil {
+			return err
+		}
+		limited, cancel := context.WithTimeout(ctx, s.timeout)
+		err = a.newRejoin(source.String()).CheckSource(limited)
+		cancel()
+		if isConfigurationError(err) {
+			return fmt.Errorf("agent.connection does not work on %s: %w", address, err)
+		}
+	}
+	return nil
+}
+
+// isConfigurationError reports whether an error will last until someone corrects it. The proxies
+// report servers that are down or busy.
+func isConfigurationError(err error) bool {
+	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return !strings.HasPrefix(refusal.Code, "57") && !strings.HasPrefix(refusal.Code, "53")
+	}
+	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)
+	return isSyntax || errors.Is(err, rejoiner.ErrPrivileges) || errors.As(err, new(mismatchError)) ||
+		err != nil && (strings.Contains(err.Error(), "tls error") || strings.Contains(err.Error(), "tls: "))
+}

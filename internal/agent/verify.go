@@ -1,0 +1,209 @@
+package agent
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+)
+
+// The agent must prove that Options.Data is the directory of the server at Options.Node, and that it
+// sees that server's processes. Otherwise it would obey orders that are meant for another server, or
+// take a running server for a stopped one.
+
+// nodeFile records that the agent has verified the running server.
+const nodeFile = rejoiner.OwnFilePrefix + "node"
+
+// nodeRecord is the content of nodeFile. A copy of the directory has another node or another path.
+type nodeRecord struct {
+	Node string `json:"node"`
+	Data string `json:"data"`
+}
+
+func (a *agent) readNodeRecord() (r nodeRecord) {
+	text, _ := os.ReadFile(filepath.Join(a.Data, nodeFile)) // missing until the first verification
+	_ = json.Unmarshal(text, &r)                            // a damaged file proves nothing
+	return r
+}
+
+// wasVerifiedBefore reports whether an earlier agent has left proof that the directory is the node's.
+// Older releases left only the guard.
+func (a *agent) wasVerifiedBefore() bool {
+	if r := a.readNodeRecord(); r.Node == a.Node {
+		return r.Data == a.Data
+	}
+	_, hasGuard := readGuard(a.Data, a.Node)
+	return hasGuard
+}
+
+// mismatchError means that the agent is known to look at another server than the node, or at none.
+type mismatchError struct{ error }
+
+// verifyNode checks the server, whether it runs or not, and records the result. A failure that proves
+// nothing, such as a refused login, does not undo an earlier success.
+func (a *agent) verifyNode(ctx context.Context) error {
+	s, _ := a.snapshot()
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	var err error
+	switch {
+	case s.server.pid == 0:
+		err = a.verifyStoppedServer(ctx, &s)
+	case s.server.ready && !s.isSuspended():
+		err = a.verifyRunningServer(ctx)
+	default:
+		return nil
+	}
+	if a.observeServer(); errors.Is(err, errServerChanged) || !a.hasSameServerProcess(&s) {
+		return nil
+	}
+	a.update(func(s *state) bool {
+		was := s.verified
+		s.verified = err == nil || (was || s.server.pid != 0 && a.wasVerifiedBefore()) && !errors.As(err, new(mismatchError))
+		s.cannotFence = !s.verified
+		return s.verified != was
+	})
+	return err
+}
+
+func (a *agent) hasSameServerProcess(before *state) bool {
+	now, _ := a.snapshot()
+	return now.server.pid == before.server.pid
+}
+
+// verifyRunningServer checks that Options.Node leads to a process in Options.Data that the agent may
+// signal.
+func (a *agent) verifyRunningServer(ctx context.Context) error {
+	conn, err := a.connect(ctx, a.Node, "")
+	if err != nil {
+		return err
+	}
+	defer pgops.CloseConn(conn)
+	var pid int
+	var archiveCommand string
+	if err := conn.QueryRow(ctx, "SELECT pg_backend_pid(), current_setting('archive_command')").Scan(&pid, &archiveCommand); err != nil {
+		return err
+	}
+	// A backend's title names its role. That rules out a local backend that merely has the same
+	// process ID as the one on another host.
+	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if there is no such process
+	if !isServerProcess(pid, a.Data) || !strings.Contains(string(title), " "+conn.Config().User+" ") {
+		if err := conn.Ping(ctx); err != nil {
+			return err // the backend has ended
+		}
+		return mismatchError{fmt.Errorf("the server at %s is not the one in %s: check agent.node and agent.data", a.Node, a.Data)}
+	}
+	if err := syscall.Kill(pid, 0); errors.Is(err, syscall.EPERM) {
+		return mismatchError{errors.New("the agent may not signal the server's processes: run it as the server's user")}
+	}
+	// pgBackRest omits a regular standby.signal from its backups, and fails on a link.
+	a.update(func(s *state) bool { s.linkGuard = !strings.Contains(archiveCommand, "pgbackrest"); return false })
+	if record := (nodeRecord{a.Node, a.Data}); a.readNodeRecord() != record {
+		text, _ := json.Marshal(record) // it has only strings
+		if err := writeFile(filepath.Join(a.Data, nodeFile), text); err != nil {
+			a.Log.Warn("could not record that the data directory is this node's", "error", err)
+		}
+	}
+	return nil
+}
+
+// verifyStoppedServer checks that the server is really stopped, and that the directory is the node's:
+// an agent has verified that before, or the server would listen at the node's address.
+func (a *agent) verifyStoppedServer(ctx context.Context, s *state) error {
+	if err := a.checkNodeIsDown(ctx, s.timeout/3); err != nil {
+		return err
+	}
+	if r := a.readNodeRecord(); r.Node == a.Node && r.Data != a.Data {
+		return mismatchError{fmt.Errorf("%s is a copy of %s: check agent.data, or start this server yourself once", a.Data, r.Data)}
+	}
+	if s.verified || a.wasVerifiedBefore() {
+		return nil
+	}
+	_, host, port, err := servers.SplitAddress(a.Node)
+	if err != nil {
+		return err
+	}
+	configured, err := a.newRejoin("").ReadSetting(ctx, "port")
+	if err == nil && (configured != port || !isLocalHost(ctx, host)) {
+		err = fmt.Errorf("nothing shows that %s, with port %s, is the server at %s: check agent.node and agent.data, or start the server yourself once", a.Data, configured, a.Node)
+	}
+	return err
+}
+
+// isLocalHost reports whether a host name or IP address belongs to this host.
+func isLocalHost(ctx context.Context, host string) bool {
+	ips, _ := net.DefaultResolver.LookupIP(ctx, "ip", host) // an unknown host is not this one
+	local, _ := net.InterfaceAddrs()
+	return slices.ContainsFunc(ips, func(ip net.IP) bool {
+		return ip.IsLoopback() || slices.ContainsFunc(local, func(l net.Addr) bool {
+			n, ok := l.(*net.IPNet)
+			return ok && n.IP.Equal(ip)
+		})
+	})
+}
+
+// errServerChanged means that the server was started while the agent took it for stopped.
+var errServerChanged = errors.New("someone else has started the server")
+
+// sslRequest is a message that every PostgreSQL server answers, even while it starts or stops.
+var sslRequest = []byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}
+
+// checkNodeIsDown fails if a server may be running at the node's address. A port that accepts a
+// connection and closes it belongs to a forwarder without a server. One that stays silent may belong
+// to a frozen server.
+func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) error {
+	_, host, port, err := servers.SplitAddress(a.Node)
+	if err != nil {
+		return err
+	}
+	network, address := "tcp", net.JoinHostPort(host, port)
+	if strings.HasPrefix(host, "/") {
+		network, address = "unix", filepath.Join(host, ".s.PGSQL."+port)
+	}
+	conn, err := (&net.Dialer{Timeout: timeout}).DialContext(ctx, network, address)
+	if err != nil {
+		return ctx.Err()
+	}
+	defer conn.Close()
+	if err = conn.SetDeadline(time.Now().Add(timeout)); err == nil {
+		_, err = conn.Write(sslRequest)
+	}
+	if err == nil {
+		_, err = conn.Read(make([]byte, 1))
+	}
+	switch {
+	case err != nil && !errors.Is(err, os.ErrDeadlineExceeded):
+		return nil
+	case readServerState(a.Data).pid != 0:
+		return errServerChanged
+	}
+	return mismatchError{fmt.Errorf("a server runs at %s, but the agent sees no process of it in %s: check agent.data, and run the agent as the server's user in its PID namespace", a.Node, a.Data)}
+}
+
+// findLastChange returns when a file was last created, renamed or deleted among the server's tables
+// and WAL. It returns false if their directories are missing.
+func findLastChange(data string) (last time.Time, complete bool) {
+	databases, _ := filepath.Glob(filepath.Join(data, "base", "*")) // a pattern character in data only hides them
+	for _, dir := range append(databases, filepath.Join(data, "base"), filepath.Join(data, "global"), filepath.Join(data, "pg_wal")) {
+		var st syscall.Stat_t
+		if syscall.Stat(dir, &st) != nil {
+			return last, false
+		}
+		if at := time.Unix(st.Ctim.Unix()); at.After(last) {
+			last = at
+		}
+	}
+	return last, true
+}
