@@ -17,7 +17,9 @@
 //   - expect.go: the conditions that scenes wait for
 //   - workload.go: the clients, which record a history
 //   - check.go: checks a history; pure functions
-//   - scenes.go, scenes_clients.go: the scenes
+//   - scenes*.go: the scenes
 //   - random.go: random faults
+//   - mistakes.go: an operator's mistakes among them, and their correction
+//   - archive.go: the WAL archive, and a restore from it
 //   - report.go: Markdown tables
 package main

@@ -30,6 +30,7 @@ type host struct {
 
 	clientsCut atomic.Bool // clients do not reach the proxy
 	oldRelease atomic.Bool // the proxy is the binary of -old
+	isRival    atomic.Bool // a mistake may have made the server writable; it does not count as a leader
 	server     atomic.Pointer[serverState]
 	status     atomic.Pointer[proxyState]
 }
@@ -57,7 +58,7 @@ func (h *host) command(ctx context.Context, user *syscall.Credential, args ...st
 	cmd.Dir = "/"
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + h.lab.Dir, "TMPDIR=" + h.path(), "LC_ALL=C", "TZ=UTC"}
 	if user == nil {
-		cmd.Env = append(cmd.Env, "LSNPROXY_HTTP_TOKEN="+h.lab.token)
+		cmd.Env = append(cmd.Env, "LSNPROXY_HTTP_TOKEN="+*h.lab.token.Load())
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: user, Setsid: true}
 	cmd.WaitDelay = time.Second

@@ -47,7 +47,8 @@ type result struct {
 	Streaming    time.Duration // from the heal until both followers stream from the leader; 0 if they never do
 	Whole        time.Duration // from the heal until every proxy also writes again; 0 if that never happens
 	Faults       int
-	HumanActions int
+	HumanActions int // times that the cluster did not become whole by itself
+	Corrections  int // mistakes that a person corrected, as a warning asked
 }
 
 // failsSuite reports whether the result makes the suite fail. Patroni's problems are only reported.
@@ -72,12 +73,13 @@ type lab struct {
 	scene      scene
 	network    *pgcluster.Network
 	hosts      []*host
-	h1, h2, h3 *host               // the hosts; h1 has the first leader
-	owner      *syscall.Credential // the operating system user of the servers
-	token      string              // the proxies' http_token
+	h1, h2, h3 *host                  // the hosts; h1 has the first leader
+	owner      *syscall.Credential    // the operating system user of the servers
+	token      atomic.Pointer[string] // the proxies' http_token
 	history    history
 	workload   *workload
 	faultAt    time.Time
+	pending    *correction             // what the latest mistake needs; nil if nothing
 	crashed    atomic.Pointer[service] // the last service that exited by itself
 
 	mu     sync.Mutex // guards result.Problems and result.LabError
@@ -86,7 +88,9 @@ type lab struct {
 
 // runScene builds a lab and runs a scene in it. It cleans nothing up: see sandbox.go.
 func runScene(j job) result {
-	l := &lab{job: j, scene: findScene(j.Scene), token: rand.Text() + rand.Text()}
+	l := &lab{job: j, scene: findScene(j.Scene)}
+	token := rand.Text() + rand.Text()
+	l.token.Store(&token)
 	l.runStep(func() {
 		l.setUp()
 		l.runStep(func() { l.scene.run(l) })
@@ -124,6 +128,9 @@ func (l *lab) setUp() {
 		l.startHAProxy()
 	} else {
 		l.startProxies()
+	}
+	if l.scene.archives {
+		l.takeBackup()
 	}
 	l.startWorkload()
 	if _, why := l.awaitWhole(time.Now()); why != "" {
@@ -227,6 +234,9 @@ func (l *lab) finish() {
 	for _, problem := range f.problems(l.Durability == "sync") {
 		l.failf("%s", problem)
 	}
+	if l.scene.archives && l.Agents {
+		l.checkArchive()
+	}
 }
 
 // checkHistory checks the history so far against the rows on the leader.
@@ -235,15 +245,23 @@ func (l *lab) checkHistory() findings {
 	var rows map[string]int
 	if leader := l.leader(); leader == nil {
 		l.failf("lost writes cannot be counted without a leader")
-	} else if found, err := leader.query("SELECT who || '/' || n FROM writes"); err != nil {
+	} else if found, err := leader.query(allRowsSQL); err != nil {
 		l.failf("lost writes cannot be counted: %v", err)
 	} else {
-		rows = make(map[string]int)
-		for _, row := range found {
-			rows[row[0]]++
-		}
+		rows = countRows(found)
 	}
 	return check(ops, rows)
+}
+
+const allRowsSQL = "SELECT who || '/' || n FROM writes"
+
+// countRows counts the copies of each row in the result of allRowsSQL.
+func countRows(found [][]string) map[string]int {
+	rows := make(map[string]int)
+	for _, row := range found {
+		rows[row[0]]++
+	}
+	return rows
 }
 
 // printDiagnosis prints each proxy's status and the end of each log.

@@ -32,7 +32,7 @@ func (l *lab) startProxies() {
 	l.placeCoordinator()
 	if !l.scene.upgrade {
 		l.mustReach("a failover is predicted to succeed", func() bool { return l.h2.status.Load().failoverPossible() })
-		l.startAgents()
+		l.startAgents(l.path("lsnproxy"))
 		if l.Agents && l.System == systemLsnproxy {
 			l.mustReach("the leader's agent has created standby.signal", l.h1.hasStandbySignal)
 		}
@@ -61,7 +61,7 @@ cluster:
 failover:
   durability: %s
   mode: %s
-`, l.joinAddresses(serverPort), h.address(clientPort), h.address(httpPort), l.token, password,
+`, l.joinAddresses(serverPort), h.address(clientPort), h.address(httpPort), *l.token.Load(), password,
 		h.proxyID(), h.address(gossipPort), l.joinAddresses(gossipPort), l.joinHosts((*host).proxyID), l.path("key"), h.path("proxy"),
 		l.Durability, mode)
 	if l.scene.config != nil {
@@ -89,22 +89,27 @@ func (l *lab) placeCoordinator() {
 }
 
 // startAgents starts an agent on each host, unless -agents is false.
-func (l *lab) startAgents() {
+func (l *lab) startAgents(binary string) {
 	if !l.Agents {
 		return
 	}
 	for _, h := range l.hosts {
-		l.writeFile(h.path("agent.yaml"), fmt.Sprintf(`http_token: %s
+		h.writeAgentConfig(h.path("data"))
+		h.agent = h.addService("agent", l.owner, binary, "agent", "--config", h.path("agent.yaml"))
+		h.agent.start()
+	}
+}
+
+func (h *host) writeAgentConfig(data string) {
+	l := h.lab
+	l.writeFile(h.path("agent.yaml"), fmt.Sprintf(`http_token: %s
 agent:
   node: %s
   data: %s
   pg_bin: %s
   proxies: [%s]
   connection: user=rewind dbname=postgres
-`, l.token, h.address(serverPort), h.path("data"), l.PGBin, l.joinAddresses(httpPort)), 0o600)
-		h.agent = h.addService("agent", l.owner, l.path("lsnproxy"), "agent", "--config", h.path("agent.yaml"))
-		h.agent.start()
-	}
+`, *l.token.Load(), h.address(serverPort), data, l.PGBin, l.joinAddresses(httpPort)), 0o600)
 }
 
 func (h *host) hasStandbySignal() bool {
@@ -134,14 +139,20 @@ func (l *lab) repairManually() {
 			for _, pid := range h.findProcesses("postgres") {
 				_ = syscall.Kill(pid, syscall.SIGCONT) // the agent may have suspended it
 			}
-			_, err := h.run(l.owner, l.path("lsnproxy"), "rejoin", "--data", h.path("data"), "--pg-bin", l.PGBin,
-				"--source", fmt.Sprintf("host=%s port=%d user=rewind dbname=postgres", leader.Address, serverPort))
-			if err != nil {
-				l.logf("%v", err)
-			}
+			h.rejoin(leader)
 		}
 	}
 	for _, h := range l.hosts {
 		h.boot()
+	}
+}
+
+// rejoin runs lsnproxy rejoin on the host.
+func (h *host) rejoin(leader *host) {
+	l := h.lab
+	_, err := h.run(l.owner, l.path("lsnproxy"), "rejoin", "--data", h.path("data"), "--pg-bin", l.PGBin,
+		"--source", fmt.Sprintf("host=%s port=%d user=rewind dbname=postgres", leader.Address, serverPort))
+	if err != nil {
+		l.logf("%v", err)
 	}
 }

@@ -40,6 +40,7 @@ type proxyState struct {
 	Cluster  struct{ Coordinator string }
 	Nodes    []struct{ Address, State string }
 	Failover struct {
+		Concerns []struct{ Node, Why string }
 		Forecast struct {
 			Leader  string
 			Blocked bool
@@ -90,7 +91,7 @@ func pollServer(s *session) *serverState {
 
 func (h *host) pollProxy() {
 	state := &proxyState{at: time.Now()}
-	err := callHTTP(http.MethodGet, h.address(httpPort)+"/readyz?write", h.lab.token, "", nil)
+	err := callHTTP(http.MethodGet, h.address(httpPort)+"/readyz?write", *h.lab.token.Load(), "", nil)
 	state.ready = err == nil
 	probe := op{kind: readinessProbe, host: h.id, began: state.at, outcome: succeeded}
 	switch {
@@ -104,7 +105,7 @@ func (h *host) pollProxy() {
 	h.lab.history.add(probe)
 
 	var body json.RawMessage
-	if callHTTP(http.MethodGet, h.address(httpPort)+"/status", h.lab.token, "", &body) != nil || json.Unmarshal(body, state) != nil {
+	if callHTTP(http.MethodGet, h.address(httpPort)+"/status", *h.lab.token.Load(), "", &body) != nil || json.Unmarshal(body, state) != nil {
 		state = new(proxyState)
 	}
 	state.text = string(body)
@@ -144,7 +145,7 @@ func callHTTP(method, url, token, body string, response any) error {
 func (l *lab) leader() (leader *host) {
 	newest := 0
 	for _, h := range l.hosts {
-		if timeline := h.server.Load().timeline; timeline > newest {
+		if timeline := h.server.Load().timeline; timeline > newest && !h.isRival.Load() {
 			leader, newest = h, timeline
 		}
 	}

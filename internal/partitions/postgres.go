@@ -56,6 +56,10 @@ func (l *lab) createServers() {
 		"--wal-segsize=1", "--auth-local=trust", "--auth-host=scram-sha-256",
 	}, first.walDirOption()...)...)
 	first.appendToFile("postgresql.conf", serverSettings)
+	if l.scene.archives {
+		l.makeDir(l.path("archive"))
+		first.appendToFile("postgresql.conf", l.archiveSettings())
+	}
 	first.appendToFile("pg_hba.conf", "host all all samenet scram-sha-256\nhost replication replicator,rewind,lsnproxy samenet scram-sha-256\n")
 	first.configureAndStartServer()
 	first.mustQuery("CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret';" + schema)

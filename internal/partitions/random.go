@@ -2,44 +2,48 @@ package main
 
 import (
 	"math/rand/v2"
+	"slices"
 	"syscall"
 	"time"
 )
 
-var randomScene = scene{name: "random", run: runRandomFaults}
+var randomScene = scene{name: "random", run: runRandomFaults, archives: true}
 
 // fault is a fault that the random mode can cause on host h. peer is another host. lab.heal undoes
 // it.
 type fault struct {
 	name  string
 	cause func(l *lab, h, peer *host)
+
+	onFollower  bool // h is always a follower
+	keepsLeader bool // the fault must not cause a leader change
 }
 
 var faults = []fault{
-	{"host cut off from hosts and clients", func(l *lab, h, _ *host) { l.disconnect(h) }},
-	{"host cut off with its clients", func(l *lab, h, _ *host) { l.isolate(h) }},
-	{"host cut off from its peer", func(l *lab, h, peer *host) { l.cut(h, peer, allPackets) }},
-	{"packets to the peer dropped", func(l *lab, h, peer *host) { l.drop(h, peer, allPackets) }},
-	{"packets from both other hosts dropped", func(l *lab, h, _ *host) {
+	{name: "host cut off from hosts and clients", cause: func(l *lab, h, _ *host) { l.disconnect(h) }},
+	{name: "host cut off with its clients", cause: func(l *lab, h, _ *host) { l.isolate(h) }},
+	{name: "host cut off from its peer", cause: func(l *lab, h, peer *host) { l.cut(h, peer, allPackets) }},
+	{name: "packets to the peer dropped", cause: func(l *lab, h, peer *host) { l.drop(h, peer, allPackets) }},
+	{name: "packets from both other hosts dropped", cause: func(l *lab, h, _ *host) {
 		for _, o := range h.others() {
 			l.drop(o, h, allPackets)
 		}
 	}},
-	{"packets to both other hosts dropped", func(l *lab, h, _ *host) {
+	{name: "packets to both other hosts dropped", cause: func(l *lab, h, _ *host) {
 		for _, o := range h.others() {
 			l.drop(h, o, allPackets)
 		}
 	}},
-	{"replication cut", func(l *lab, h, _ *host) { l.cutReplication(h) }},
-	{"server cut off from the proxies", func(l *lab, h, _ *host) { l.cutFromProxies(h) }},
-	{"UDP between all proxies dropped", func(l *lab, _, _ *host) { l.cutAll(udpPackets) }},
-	{"TCP between all proxies dropped", func(l *lab, _, _ *host) { l.cutAll(gossipTCPPackets) }},
-	{"20% of all packets lost", func(l *lab, _, _ *host) { l.cutAll(randomPackets(20)) }},
-	{"PostgreSQL killed", func(_ *lab, h, _ *host) { h.killServer() }},
-	{"proxy killed", func(_ *lab, h, _ *host) { h.proxy.kill() }},
-	{"proxy frozen", func(_ *lab, h, _ *host) { h.proxy.signal(syscall.SIGSTOP) }},
-	{"host crashed", func(l *lab, h, _ *host) { l.crash(h) }},
-	{"power cut on all hosts", func(l *lab, _, _ *host) { l.crash(l.hosts...) }},
+	{name: "replication cut", cause: func(l *lab, h, _ *host) { l.cutReplication(h) }},
+	{name: "server cut off from the proxies", cause: func(l *lab, h, _ *host) { l.cutFromProxies(h) }},
+	{name: "UDP between all proxies dropped", cause: func(l *lab, _, _ *host) { l.cutAll(udpPackets) }},
+	{name: "TCP between all proxies dropped", cause: func(l *lab, _, _ *host) { l.cutAll(gossipTCPPackets) }},
+	{name: "20% of all packets lost", cause: func(l *lab, _, _ *host) { l.cutAll(randomPackets(20)) }},
+	{name: "PostgreSQL killed", cause: func(_ *lab, h, _ *host) { h.killServer() }},
+	{name: "proxy killed", cause: func(_ *lab, h, _ *host) { h.proxy.kill() }},
+	{name: "proxy frozen", cause: func(_ *lab, h, _ *host) { h.proxy.signal(syscall.SIGSTOP) }},
+	{name: "host crashed", cause: func(l *lab, h, _ *host) { l.crash(h) }},
+	{name: "power cut on all hosts", cause: func(l *lab, _, _ *host) { l.crash(l.hosts...) }},
 }
 
 // runRandomFaults causes one fault after another, each when the cluster is whole again. The seed
@@ -48,15 +52,20 @@ func runRandomFaults(l *lab) {
 	random := rand.New(rand.NewPCG(l.Seed, 0))
 	l.logf("%d faults with -seed %d", l.Faults, l.Seed)
 	var slowest time.Duration
+	all := faults
+	if l.Agents {
+		all = slices.Concat(faults, mistakes)
+	}
 	for i := 1; i <= l.Faults; i++ {
-		f := faults[random.IntN(len(faults))]
+		f := all[random.IntN(len(all))]
 		duration := time.Second + time.Duration(random.Int64N(int64(9*time.Second)))
 		var h *host
 		if !l.becomesTrue(waitLimit, func() bool { h = l.leader(); return h != nil }) {
 			l.fatalf("the leader disappeared without a fault")
 		}
+		leader, timeline := h, h.server.Load().timeline
 		role, follower := "leader", h.others()[random.IntN(2)]
-		if random.IntN(3) == 0 {
+		if random.IntN(3) == 0 || f.onFollower {
 			role, h = "follower", follower
 		}
 		peer := h.others()[random.IntN(2)]
@@ -64,8 +73,12 @@ func runRandomFaults(l *lab) {
 		f.cause(l, h, peer)
 		l.result.Faults = i
 		l.holdFault(duration)
+		l.correctMistake(f.name)
 		if !l.recoverCluster() {
 			l.fatalf("stopped after fault %d, because the human action did not repair the cluster", i)
+		}
+		if h.isRival.Store(false); f.keepsLeader && leader.server.Load().timeline != timeline {
+			l.failf("%q caused a leader change", f.name)
 		}
 		slowest = max(slowest, l.result.Whole)
 		l.result.Whole = slowest

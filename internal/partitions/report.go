@@ -39,10 +39,10 @@ func writeSceneTable(w io.Writer, results []result) {
 }
 
 func writeRandomTable(w io.Writer, results []result) {
-	writeHeader(w, "seed", "faults", "result", "human actions", "writes lost", "stale reads", "direct writes to a replaced leader", "ready while blocked", "longest heal until whole")
+	writeHeader(w, "seed", "faults", "result", "mistakes corrected as told", "other human actions", "writes lost", "stale reads", "direct writes to a replaced leader", "ready while blocked", "longest heal until whole")
 	for _, r := range results {
 		f := r.Findings
-		writeRow(w, r.Job.Seed, r.Faults, r.verdict(), r.HumanActions,
+		writeRow(w, r.Job.Seed, r.Faults, r.verdict(), r.Corrections, r.HumanActions,
 			outOf(f.Lost, f.Acknowledged), outOf(f.Stale, f.Reads), outOf(f.DirectToOld, f.DirectWrites), seconds(f.GreenWhileBlocked), secondsIfMeasured(r.Whole))
 	}
 }

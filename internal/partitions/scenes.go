@@ -22,6 +22,7 @@ type scene struct {
 	healsItself     bool // the fault is over before the heal, so the time from the heal is not compared
 	observe         bool // runs lsnproxy in observe mode under Patroni
 	upgrade         bool // starts with the proxies of -old, and without agents
+	archives        bool // the servers archive their WAL, and the lab checks that archive
 	needsAgents     bool
 	needsSync       bool
 	noDirectClients bool // no agent can fence the old leader in this scene
@@ -108,7 +109,7 @@ var scenes = []scene{
 		},
 	},
 
-	{name: "switchover", about: "An operator requests a switchover.", run: switchover},
+	{name: "switchover", about: "An operator requests a switchover.", run: switchover, archives: true},
 	{name: "fence-hook", about: "The fence hook takes 5 s, and must end before the promotion.", run: fenceHook, coordinator: withFollower, config: fenceHookConfig},
 	{name: "cancelled-commit", about: "A client cancels a commit that waits for a standby. Then the leader's host crashes.", run: cancelledCommit, coordinator: withFollower, needsSync: true},
 	{name: "old-leader-returns", about: "The old leader returns while clients have transactions on the new one.", run: oldLeaderReturns, coordinator: withFollower},
@@ -126,6 +127,10 @@ var scenes = []scene{
 	{
 		name: "upgrade-new-coordinator", about: "The same, but an upgraded proxy runs the failover.",
 		run: upgradeWithNewCoordinator, upgrade: true, noDirectClients: true, config: upgradeConfig,
+	},
+	{
+		name: "upgrade-with-agents", about: "Proxies and agents are upgraded one by one, through two failovers. An old proxy runs the first.",
+		run: upgradeWithAgents, coordinator: withFollower, upgrade: true, needsAgents: true, config: upgradeConfig,
 	},
 }
 
@@ -406,11 +411,12 @@ func proxyDisksFull(l *lab) {
 }
 
 func switchover(l *lab) {
+	old := l.leader()
 	l.beginFault("switchover")
 	if err := l.switchOver(); err != nil {
 		l.fatalf("%v", err)
 	}
-	l.requireNewLeader(l.h1)
+	l.requireNewLeader(old)
 	l.requireWrites(10*time.Second, l.hosts...)
 	for _, o := range l.history.snapshot() {
 		if o.isProxiedWrite() && o.began.After(l.faultAt) && o.outcome != succeeded {
@@ -440,60 +446,4 @@ func observeUnderPatroni(l *lab) {
 	l.beginFault("host 1 is cut off with its clients")
 	l.isolate(l.h1)
 	l.requireFailover(l.h1, 30*time.Second)
-}
-
-// upgradeConfig lists the user with its password, which both releases support.
-func upgradeConfig(*lab) string { return "users: [{name: app, password: " + password + "}]" }
-
-func (l *lab) upgradeProxy(h *host) {
-	if !h.oldRelease.Load() {
-		return
-	}
-	h.proxy.stop(syscall.SIGTERM)
-	h.proxy.args[0] = l.path("lsnproxy")
-	h.oldRelease.Store(false)
-	h.proxy.start()
-	since := time.Now()
-	l.require(20*time.Second, fmt.Sprintf("the upgraded proxy on %s writes", h), func() bool {
-		return l.history.succeededSince(since, h.id, newSessionWrite) && h.status.Load().at.After(since) && l.coordinator() != nil
-	})
-}
-
-func upgradeWithOldCoordinator(l *lab) {
-	l.upgradeProxy(l.otherFollower())
-	l.failOverAndFinishUpgrade(true)
-}
-
-func upgradeWithNewCoordinator(l *lab) {
-	l.upgradeProxy(l.h2)
-	for tries := 0; l.coordinator() != l.h2; tries++ {
-		if tries == 20 {
-			l.abortf("the upgraded proxy is never elected")
-		}
-		if c := l.coordinator(); c != nil {
-			c.proxy.stop(syscall.SIGTERM)
-		}
-		l.recoverCluster()
-	}
-	l.failOverAndFinishUpgrade(false)
-}
-
-// failOverAndFinishUpgrade starts the agents last, because they need upgraded proxies. They must
-// then rejoin the old leader.
-func (l *lab) failOverAndFinishUpgrade(oldCoordinator bool) {
-	if c := l.coordinator(); c == nil || c.oldRelease.Load() != oldCoordinator {
-		l.abortf("the coordinator has moved to %v", c)
-	}
-	l.beginFault("host 1 is cut off with its clients")
-	l.isolate(l.h1)
-	leader := l.requireFailover(l.h1, 18*time.Second)
-	l.healNetwork()
-	for _, h := range l.hosts {
-		l.upgradeProxy(h)
-	}
-	l.startAgents()
-	l.require(waitLimit, "the failover is in the history table", func() bool {
-		rows, err := leader.query("SELECT 1 FROM lsnproxy.failover_log")
-		return err == nil && len(rows) > 0
-	})
 }

@@ -245,8 +245,13 @@ func (w *workload) startTokenReader(h *host) {
 // connection outwaits any suspension of the server, to see a commit that completes after it.
 func (w *workload) startDirectWriters(h *host) {
 	const sql = "BEGIN READ WRITE; SET synchronous_commit = local; INSERT INTO scratch VALUES ('direct') RETURNING " + timelineSQL + "; COMMIT"
+	decode := func(o *op, values []string) {
+		if !h.isRival.Load() { // its timeline replaces no other
+			decodeTimeline(o, values)
+		}
+	}
 	write := func(s *session) {
-		if w.perform(op{kind: directWrite, host: h.id}, s, sql, decodeTimeline).outcome != succeeded && s.connected() && s.conn.TxStatus() != 'I' {
+		if w.perform(op{kind: directWrite, host: h.id}, s, sql, decode).outcome != succeeded && s.connected() && s.conn.TxStatus() != 'I' {
 			_, _ = s.query(w.ctx, "ROLLBACK") // if this fails, the next write does too
 		}
 	}
