@@ -474,7 +474,8 @@ cluster:
 # Failover and switchover. See docs/failover.md.
 failover:
   # observe: another tool (Patroni, CloudNativePG, repmgr) or an operator promotes. The proxy
-  # follows the node that accepts writes on the newest timeline. If two do, writes stop.
+  # follows the node that accepts writes on the newest timeline. If two do, writes stop. It does
+  # not leave a healthy leader for a node that lacks its commits.
   # promote: the coordinator promotes a follower when the leader fails or on `lsnproxy
   # switchover`. A proxy without a cluster section is its own coordinator.
   #mode: observe
