@@ -57,7 +57,7 @@ func TestConsole(t *testing.T) {
 
 	leader := cluster.Nodes()[0].Addr()
 	for command, want := range map[string][]string{
-		"SHOW HELP":                    {"SHOW NODES|", "SHOW FAILOVERS|", "SWITCHOVER [TO 'HOST:PORT']|"},
+		"SHOW HELP":                    {"SHOW NODES|", "SHOW FAILOVERS|", "SWITCHOVER [TO 'HOST:PORT'] [ACCEPT SLOT LOSS]|"},
 		"show nodes":                   {leader + "|leader|usable|yes|1|", cluster.Nodes()[1].Addr() + "|follower|usable|no|1|"},
 		"SHOW POOLS;":                  {leader + "|postgres|postgres|"},
 		"SHOW CLIENTS":                 {"|postgres|postgres|in transaction|", "|postgres|lsnproxy|console|"},
