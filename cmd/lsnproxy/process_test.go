@@ -338,7 +338,7 @@ func TestDemoSuggestedCommands(t *testing.T) {
 			t.Fatalf("the old leader has not rejoined:\n%s", shell(status))
 		}
 	}
-	if out := shell(switchover); !strings.Contains(out, "is the leader on timeline 3") {
+	if out := shell(switchover); !strings.Contains(out, "is the leader on timeline") {
 		t.Errorf("switchover: %s", out)
 	}
 	shell(write)

@@ -181,13 +181,31 @@ func TestLeaderSurvivesWithoutProxies(t *testing.T) {
 	a := s.startAgent(0, 0)
 	s.awaitGuard(0)
 	a.cut.Store(true)
+	s.runner.Close()
 	time.Sleep(testTimeout * 3 / 2)
 	eventually(t, "the leader accepts a write", func() bool { return s.succeeds(0, write) })
 
-	// Without the follower there is no proof. The server is suspended until the lease returns.
+	// Without the follower there is no proof.
 	must(t, s.nodes[1].Stop(pgcluster.Fast))
 	pid := readServerState(s.nodes[0].DataDir()).pid
 	eventually(t, "the leader is suspended", func() bool { return isProcessSuspended(pid) })
+}
+
+func TestLeaderSurvivesWithAnAgentThatReachesNoProxy(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	a := s.startAgent(0, 0)
+	s.awaitGuard(0)
+	must(t, s.nodes[1].Stop(pgcluster.Fast))
+	a.cut.Store(true)
+	s.awaitConcern("check agent.proxies")
+	time.Sleep(testTimeout)
+	eventually(t, "the leader accepts a write", func() bool { return s.succeeds(0, write) })
+
+	// Without the coordinator's session on the server, it is suspended until the lease returns.
+	s.nodes[0].Network().Blackhole()
+	pid := readServerState(s.nodes[0].DataDir()).pid
+	eventually(t, "the leader is suspended", func() bool { return isProcessSuspended(pid) })
+	must(t, s.nodes[0].Network().Heal())
 	a.cut.Store(false)
 	eventually(t, "the leader accepts a write again", func() bool { return s.succeeds(0, write) })
 }

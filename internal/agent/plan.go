@@ -156,6 +156,8 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return s.planForStoppingLeader()
 	case s.order.Dead, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
 		return doNothing, ""
+	case current && s.order.Fence == "" && s.wantsToResume() && s.now.Sub(s.serverChanged) < s.timeout/3:
+		return doNothing, "" // the coordinator's answer is on its way
 	case s.server.system == 0:
 		return needPerson, "the data directory has no readable control file; lsnproxy clone fills an empty one"
 	case s.tampered:

@@ -101,7 +101,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 		for invariant, broken := range map[string]bool{
 			"a rejoin needs a recorded leader":       next == rejoin && (s.order.OtherLeader == "" || !s.hasCurrentOrder(now)),
 			"only the node's directory is changed":   s.active && !s.verified && next != verify && next != doNothing,
-			"someone else's directory is left alone": usesData && (s.busy || s.server.isRestoring || s.tampered && s.server.pid == 0),
+			"someone else's directory is left alone": usesData && (s.busy || s.server.isRestoring && !s.interrupted || s.tampered && s.server.pid == 0),
 			"only a leader with a lease resumes":     next == resumeLeader && (!s.hasLease(now) || s.order.Resume == 0 || !s.hasGuard || s.guard.Rival),
 			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
 		} {

@@ -301,7 +301,7 @@ func (d *demo) printInstructions(w io.Writer) {
 		fmt.Fprintf(w, "# count the reads and writes on each server\ncurl -s http://%s/metrics | grep -E '^lsnproxy_(reads|writes)'\n\n", httpAddr)
 	}
 	if d.stopAgents != nil {
-		fmt.Fprint(w, "# kill the leader and keep writing; the server's agent starts it again as a follower\n",
+		fmt.Fprint(w, "# kill the leader and keep writing; the server's agent starts it again\n",
 			"kill -9 $(head -1 ", leader.DataDir(), "/postmaster.pid)\n",
 			psql, `-c "INSERT INTO notes VALUES ('still there')" -c "SELECT count(*) FROM notes"`, "\n")
 		if httpAddr != "" {
