@@ -20,7 +20,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	if b.initialTimeline.System == v.System {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
 	}
-	leader := b.findIncumbent(v)
+	leader, hasRival := b.findIncumbent(v), false
 	for i := range b.nodes {
 		r := &b.nodes[i]
 		if leader == nil || !r.up || !r.leader || r.system != v.System || r.position.Timeline <= leader.position.Timeline {
@@ -30,14 +30,13 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 			leader = nil
 			break
 		}
-		b.rivalTimeline = max(b.rivalTimeline, r.position.Timeline)
+		b.rivalTimeline, hasRival = max(b.rivalTimeline, r.position.Timeline), true
 		r.outlived = r.outlived || leader.begun > r.begun
 	}
 	if leader == nil {
 		b.rivalTimeline = 0
 	}
-	b.contested = b.rivalTimeline != 0 && v.History.Timeline == 0 && b.initialTimeline != Timeline{v.System, leader.position.Timeline} &&
-		slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.leader && !r.removed && r.position.Timeline == b.rivalTimeline })
+	b.contested = hasRival && leader != nil && v.History.Timeline == 0 && !(b.wasFollowedBefore(v, leader) && b.hasStreamingFollowerOn(v, leader.position.Timeline))
 	for i := range b.nodes {
 		r := &b.nodes[i]
 		if leader != nil && r.highestTimeline <= b.rivalTimeline {
@@ -50,7 +49,8 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 }
 
 // findIncumbent returns the latest leader, unless it is known to have been replaced. Before there was
-// one, it returns the primary of the oldest timeline that is not known to be outdated and has a follower.
+// one, it returns the primary of the oldest timeline that is not known to be outdated, if it has a follower or
+// was the leader before this proxy restarted.
 func (b *viewBuilder) findIncumbent(v *topology.View) (leader *nodeRecord) {
 	if b.disputed {
 		return nil
@@ -63,11 +63,15 @@ func (b *viewBuilder) findIncumbent(v *topology.View) (leader *nodeRecord) {
 			if r.ledTimeline == r.position.Timeline && (leader == nil || r.up) {
 				leader = r
 			}
-		case r.up && b.hasStreamingFollowerOn(v, r.position.Timeline) && (leader == nil || r.position.Timeline < leader.position.Timeline):
+		case r.up && (b.hasStreamingFollowerOn(v, r.position.Timeline) || b.wasFollowedBefore(v, r)) && (leader == nil || r.position.Timeline < leader.position.Timeline):
 			leader = r
 		}
 	}
 	return leader
+}
+
+func (b *viewBuilder) wasFollowedBefore(v *topology.View, r *nodeRecord) bool {
+	return b.initialTimeline == Timeline{v.System, r.position.Timeline}
 }
 
 // isLeaderKept reports whether the leader stays although the rival has a newer timeline: it is healthy,

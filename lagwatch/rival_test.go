@@ -64,3 +64,13 @@ func TestReusedTimelineNumber(t *testing.T) {
 		}
 	}
 }
+
+func TestRestartedProxyDoesNotMoveToARival(t *testing.T) {
+	c := newFakeCluster(t, 2, lagLimits{})
+	c.builder.initialTimeline = Timeline{ourSystem, 1}
+	c.sampleLeader(1, 2, 9000, 300)
+	c.sampleLeader(0, 1, 500)
+	c.expectView("no leader: superseded superseded")
+	c.failNode(1)
+	c.expectView("leader 0: usable down")
+}

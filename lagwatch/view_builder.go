@@ -114,7 +114,7 @@ type viewBuilder struct {
 	rivalTimeline   uint32   // the highest timeline that is ignored because the leader is kept; see rival.go
 	initialTimeline Timeline // the newest timeline seen before this Watcher was created
 	// contested is set while nothing shows whether a rival has replaced the leader, because this proxy has
-	// never followed either of them.
+	// started since.
 	contested bool
 	// disputed is set while more than one node claims to lead the highest timeline. Their histories
 	// differ, so the dispute continues even if one of them becomes unreachable.
@@ -502,7 +502,7 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 	case r.leader && b.ruling != nil:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but is not the leader that the proxies agreed on", r.position.Timeline)
 	case r.leader && b.contested:
-		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and only the older has a follower: stop the wrong one, and rejoin it", b.highestTimeline, b.rivalTimeline)
+		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and nothing shows which is the leader: stop the wrong one", b.highestTimeline, b.rivalTimeline)
 	case r.leader && r.position.Timeline > b.highestTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but lacks commits of the leader; it replaces the leader if that is stopped", r.position.Timeline)
 	case r.leader && b.disputed:
