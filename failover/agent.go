@@ -29,6 +29,7 @@ type agentRegistry struct {
 	received map[string]receivedLSN // by node address
 	input    *Input                 // the latest input of the plan; nil before the first
 	decree   election.Decree        // the decree in input
+	archived string                 // see agentproto.Response.Archived
 }
 
 // receivedLSN is a node's receive LSN and a time by which the node had received it. Node.Still is
@@ -68,6 +69,7 @@ func (a *agentRegistry) updateInput(in *Input, decree election.Decree) {
 		}
 		r.describeAgent(n, now, in.Timeout)
 	}
+	a.updateArchived(in, now)
 	if c := in.Decree.Change; c != nil && c.Phase == Promotion {
 		if r := a.records[c.Old]; !in.Fenced { // another coordinator may have granted a lease since the confirmation
 			r.fencedEpoch = 0
@@ -150,6 +152,7 @@ func (r *Runner) decideAgentResponse(n *Node, request agentproto.Request, writab
 	if response.Promote && response.Fence == "" && (request.Timeline != 0 || response.Resume != 0) {
 		response.Lease = min(in.Timeout, confirmed)
 	}
+	r.agents.describeArchiving(&response, in.Timeout)
 	return response
 }
 

@@ -29,7 +29,6 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	switch {
 	case d.Leader == "":
 	case in.isServerAt(n, d.Leader):
-		response.Archived = in.findLastArchivedByLostLeader()
 		if request.Resume == d.Timeline && response.Fence == "" {
 			response.Resume = in.findRequiredWAL(n)
 		}
@@ -62,24 +61,6 @@ func (in *Input) findRequiredWAL(leader *Node) (end lsn.LSN) {
 		}
 	}
 	return end
-}
-
-// lostLeaderTimeouts is how many times Timeout a former leader has to return and archive its own WAL.
-const lostLeaderTimeouts = 5
-
-// findLastArchivedByLostLeader returns the last segment that the former leader is known to have
-// archived, if that server and its agent have stayed away since the latest leader change.
-func (in *Input) findLastArchivedByLostLeader() string {
-	if len(in.History) == 0 {
-		return ""
-	}
-	f := in.History[len(in.History)-1]
-	old := in.nodeAt(f.Old)
-	if old == nil || f.New != in.Decree.Leader || f.Timeline == f.From || old.Timeline != f.From || !old.Dead && (old.isReachable() || old.Agent) ||
-		time.UnixMilli(in.Wall).Sub(f.PromotedAt) < lostLeaderTimeouts*in.Timeout {
-		return ""
-	}
-	return old.Archived
 }
 
 // recordedLoss is the part of a history entry that says which WAL the leader change gave up.

@@ -67,6 +67,7 @@
 //	switchover_request.go  Runner.Switchover
 //	server_records.go      storing the synchronous set and the dead servers
 //	agent.go               answering the agents, and their leases
+//	agent_archive.go       telling the agents how far the WAL archive is complete
 //	agent_server_lease.go  the lease of an agent that cannot reach the coordinator
 //	probe.go, nodes.go     health checks, and the set of nodes
 //	commit_tracker.go      deciding from samples whether a leader can commit

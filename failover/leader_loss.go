@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // detectLeaderLoss returns false while both this proxy and a majority of the voters can reach the
@@ -52,6 +54,33 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 		return Step{}, false
 	}
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, in.newLeaderChange(Failover, why), "%s", why), true
+}
+
+// markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it.
+func (in *Input) markRegressedLeaders() {
+	for i := range in.Nodes {
+		if in.isBehindItsFollowers(&in.Nodes[i], true) {
+			in.Nodes = slices.Clone(in.Nodes)
+			in.Nodes[i].Regressed = true
+		}
+	}
+}
+
+// isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
+// than it has. A single one proves nothing: it may have written that WAL itself. If certain is set,
+// they must have been seen with that WAL before the leader's latest health check began.
+func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
+	ahead := 0
+	for i := range in.Nodes {
+		switch n := &in.Nodes[i]; {
+		case !n.isReachable() || !n.Follower || n.System != leader.System || n.Timeline != leader.Timeline || n.History.ConflictsWith(leader.History):
+		case n.Replayed <= leader.Received:
+			return false
+		case !certain && !n.Streaming, certain && n.Calm != 0 && leader.Seen > n.Calm+topology.Instant(in.Timeout/3):
+			ahead++
+		}
+	}
+	return leader.isReachable() && !leader.Follower && ahead >= 2
 }
 
 // hasRestartedAsFollower reports whether an agent's standby.signal has made the leader a follower
@@ -163,8 +192,9 @@ func (in *Input) isReceiveLSNFinal(n *Node) bool {
 		return false
 	}
 	// While replay is paused or delayed, a follower ignores the new primary_conninfo and keeps
-	// receiving.
-	if n.Refused[StopReceiver] == "" && !(n.Held || n.Delayed) {
+	// receiving. The WAL receiver of one that has diverged may wait for ever, without streaming.
+	diverged := n.Receiving && !n.Streaming && n.Timeline < in.Decree.Timeline
+	if n.Refused[StopReceiver] == "" && !(n.Held || n.Delayed) && !diverged {
 		return !n.Receiving
 	}
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4

@@ -52,7 +52,7 @@ type Node struct {
 	// for other WAL than its followers' do.
 	Regressed bool
 
-	Archived     string        // the last WAL segment that the node archived as a leader; "" if unknown
+	Archived     string        // the last file that the node has archived; "" if unknown
 	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
 
 	// The following fields apply to followers.
@@ -162,9 +162,6 @@ func (n *Node) updateLeadership(was *Node) {
 	if was.System == n.System && was.Timeline == n.Timeline {
 		n.Wrote, n.LedSince, n.Regressed = was.Wrote, was.LedSince, was.Regressed
 	}
-	if n.Follower || len(n.Archived) != segmentNameLength { // the archiver also names history files
-		n.Archived = was.Archived
-	}
 	if n.Follower {
 		n.LedSince, n.Regressed = 0, false
 		return
@@ -172,8 +169,6 @@ func (n *Node) updateLeadership(was *Node) {
 	n.Regressed = n.Regressed || n.Received < n.Wrote
 	n.Wrote, n.LedSince = max(n.Wrote, n.Received), cmp.Or(n.LedSince, n.Seen)
 }
-
-const segmentNameLength = 24
 
 // Silence is the way in which a health check failed.
 type Silence uint8

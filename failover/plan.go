@@ -271,6 +271,7 @@ type Step struct {
 func Next(in Input) Step {
 	c := in.Decree.Change
 	in.hideDeadNodes()
+	in.markRegressedLeaders()
 	if s, ok := in.planReplaceDeadServer(); ok {
 		return s
 	}
@@ -300,6 +301,11 @@ func Next(in Input) Step {
 // is recorded and no change is in progress, as at the first start. A node on a timeline older than
 // the recorded one is a former leader and is ignored.
 func (in *Input) adoptExistingLeader() Step {
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; in.Mode == Promote && !n.Regressed && in.isBehindItsFollowers(n, false) {
+			return Step{Phase: Choose, Node: n.Address, Why: "checking again, because its followers seem to have more WAL"}
+		}
+	}
 	if s, ok := in.planResumeStoredLeader(); ok {
 		return s
 	}

@@ -83,12 +83,31 @@ func TestAdoptCommand(t *testing.T) {
 }
 
 func TestRestoredLeaderIsReplaced(t *testing.T) {
-	w := newWorldWithStaleFollower(t)
-	leader := w.servers[0]
-	leader.received, leader.replayed, leader.commits, leader.running = 1000, 1000, nil, false
-	w.checkServers()
-	if w.runUntilStable(); w.decree.Leader != "n2:5432" {
-		t.Errorf("leader %q\n%s", w.decree.Leader, strings.Join(w.log, "\n"))
+	for _, watched := range []bool{true, false} {
+		w := newWorldWithStaleFollower(t)
+		w.advance(time.Second)
+		leader := w.servers[0]
+		leader.received, leader.replayed, leader.commits, leader.running = 1000, 1000, nil, false
+		if !watched {
+			w.replaceCoordinator()
+			w.checkServers()
+		}
+		w.advance(2 * time.Second)
+		if w.runUntilStable(); w.decree.Leader != "n2:5432" {
+			t.Errorf("watched %v: leader %q\n%s", watched, w.decree.Leader, strings.Join(w.log, "\n"))
+		}
+	}
+}
+
+func TestFailoverDoesNotWaitForADivergedFollower(t *testing.T) {
+	in := newAgentInput()
+	in.setChange(Failover, Fence, "")
+	n := &in.Nodes[2]
+	n.Streaming, n.Receiving, n.Quieted = false, true, true
+	for timeline, want := range map[uint32]bool{1: true, 2: false} {
+		if n.Timeline = timeline; in.isReceiveLSNFinal(n) != want {
+			t.Errorf("on timeline %d: want final = %v", timeline, want)
+		}
 	}
 }
 

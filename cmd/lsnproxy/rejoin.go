@@ -90,6 +90,11 @@ func runOnServer(cmd *cobra.Command, r *failover.Rejoin, run func(context.Contex
 	r.LockWait = 10 * time.Second // the agent may be repeating an attempt that fails
 	r.Progress = newProgressDisplay(cmd.ErrOrStderr())
 	ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
+	if !signal.Ignored(syscall.SIGHUP) { // nohup keeps the command running
+		var stopHangup context.CancelFunc
+		ctx, stopHangup = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stopHangup()
+	}
 	defer stop()
 	if err := run(ctx); err != nil {
 		return err

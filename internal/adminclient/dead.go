@@ -3,6 +3,7 @@ package adminclient
 import (
 	"net/http"
 	"net/url"
+	"strings"
 
 	"github.com/lsnproxy/lsnproxy/admin"
 )
@@ -16,9 +17,7 @@ func (r *Client) SetDead(change admin.DeadServerChange) (string, error) {
 	} else if change.AcceptDataLoss {
 		path += "?accept_data_loss=true"
 	}
-	var result admin.DeadServerResult
-	err := r.Call(method, path, &result)
-	return result.Effect, err
+	return r.callForEffect(method, path)
 }
 
 // Adopt makes a server that someone else has promoted the leader, and returns the proxy's description
@@ -28,9 +27,14 @@ func (r *Client) Adopt(address string, acceptDataLoss bool) (string, error) {
 	if acceptDataLoss {
 		path += "?accept_data_loss=true"
 	}
+	return r.callForEffect(http.MethodPut, path)
+}
+
+// callForEffect returns the description of a command's effect, as one line.
+func (r *Client) callForEffect(method, path string) (string, error) {
 	var result admin.DeadServerResult
-	err := r.Call(http.MethodPut, path, &result)
-	return result.Effect, err
+	err := r.callVerbatim(method, path, &result)
+	return escapeControls(strings.ReplaceAll(result.Effect, "\n", " ")), err
 }
 
 // SwitchoverPath returns the path of a switchover request. An empty target means the best follower.

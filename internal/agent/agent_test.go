@@ -281,7 +281,7 @@ func TestFollowerPromotedByHandIsStoppedAndKeepsItsCommits(t *testing.T) {
 	s.succeeds(1, "SELECT pg_promote(false)")
 	eventually(t, "the follower accepts a write", func() bool { return s.succeeds(1, write) })
 	s.startAgent(1, 1)
-	s.awaitConcern("no recorded leader change gave up")
+	s.awaitConcern("someone has promoted or restored the server")
 	s.checkTimeline(0, 1)
 	if rival := readServerState(s.nodes[1].DataDir()); rival.pid != 0 || rival.timeline != 2 {
 		t.Errorf("the promoted server is %+v", rival)

@@ -2,21 +2,40 @@ package agent
 
 import (
 	"context"
-	"os"
+	"encoding/json"
+	"errors"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
-// receivedFile names the timeline for which the leader has taken over its predecessor's archiving.
-const receivedFile = rejoiner.OwnFilePrefix + "archived"
+// A new leader archives the WAL that it received as a follower, unless the former leader's agent does.
+// Only one of them may, because an archive_command may refuse a file that the archive has.
 
-// runArchiver archives the WAL that a leader change would otherwise leave out of the archive.
+// archiveFile holds an archiveRecord.
+const archiveFile = rejoiner.OwnFilePrefix + "archive"
+
+type archiveRecord struct {
+	Complete string `json:"complete"` // the archive has all WAL up to this segment
+	// TakenOver is the latest timeline as whose leader the server has kept the earlier WAL for archiving.
+	TakenOver uint32 `json:"taken_over"`
+}
+
+// predecessorTimeouts is how many times failover.timeout a former leader has to return.
+const predecessorTimeouts = 5
+
+// archiver is the state of the goroutine that closes gaps in the WAL archive.
+type archiver struct {
+	*agent
+	gap string // what the archive lacks for good
+}
+
 func (a *agent) runArchiver(ctx context.Context) {
+	r := archiver{agent: a}
 	var delay time.Duration // after failures
-	gap := ""
 	for ctx.Err() == nil {
 		s, _ := a.snapshot()
 		sleep(ctx, max(s.timeout/3, delay), nil)
@@ -25,12 +44,12 @@ func (a *agent) runArchiver(ctx context.Context) {
 		if !s.active || !s.verified || job.IsBusy() {
 			continue
 		}
-		if err := a.takeOverArchiving(ctx, &s); err != nil && ctx.Err() == nil {
-			a.Log.Error("could not take over the former leader's archiving", "error", err)
-			gap = err.Error() + "; then restart the agent"
-		}
-		problem := gap
-		if err := job.ArchiveKeptWAL(ctx); err == nil || ctx.Err() != nil {
+		takenOver, err := r.updateRecord(ctx, &s)
+		r.report(takenOver)
+		err = errors.Join(err, job.ArchiveKeptWAL(ctx))
+		r.report(takenOver)
+		problem := r.gap
+		if err == nil || ctx.Err() != nil {
 			delay = 0
 		} else if delay = min(max(2*delay, s.timeout/3), maxRetryDelay); delay > s.timeout/3 {
 			problem = err.Error()
@@ -40,21 +59,56 @@ func (a *agent) runArchiver(ctx context.Context) {
 	}
 }
 
-// takeOverArchiving keeps, once for each timeline, the segments that a lost leader had not archived.
-func (a *agent) takeOverArchiving(ctx context.Context, s *state) error {
-	path, timeline := filepath.Join(a.Data, receivedFile), strconv.FormatUint(uint64(s.server.timeline), 10)
-	if s.order.Archived == "" || !s.server.writable || s.order.Timeline != s.server.timeline {
-		return nil
+// report updates what the requests say about the archive.
+func (r *archiver) report(takenOver uint32) {
+	timelines, kept := r.newRejoin("").FinishedTimelines()
+	r.update(func(s *state) bool {
+		if s.archiving, s.archivedBefore = (agentproto.Archiving{Done: timelines}), takenOver; kept {
+			s.archiving, s.archivedBefore = agentproto.Archiving{Running: timelines}, 0
+		}
+		return false
+	})
+}
+
+// updateRecord stores how far the archive is complete, and returns archiveRecord.TakenOver.
+func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32, err error) {
+	var was archiveRecord
+	_ = json.Unmarshal(rejoiner.ReadOwnFile(r.Data, archiveFile), &was) // missing at first
+	if !s.server.ready {
+		return was.TakenOver, nil
 	}
-	if done, _ := os.ReadFile(path); string(done) == timeline {
-		return nil
+	record := archiveRecord{max(was.Complete, s.order.Archived), was.TakenOver}
+	if timeline := s.server.timeline; s.isRunningLeader() && s.hasCurrentOrder(time.Now()) && s.order.Timeline == timeline && was.TakenOver != timeline {
+		var done bool
+		if done, err = r.takeOver(ctx, s, record.Complete); done {
+			record.TakenOver = timeline
+		}
 	}
-	err := a.newRejoin("").KeepReceivedWAL(ctx, s.order.Archived, s.server.timeline)
-	if ctx.Err() != nil {
-		return err
+	if record != was {
+		text, _ := json.Marshal(record) // it has only a string and a number
+		err = errors.Join(err, writeFile(filepath.Join(r.Data, archiveFile), text))
 	}
-	if writeErr := writeFile(path, []byte(timeline)); err == nil {
-		err = writeErr
+	return record.TakenOver, err
+}
+
+// takeOver keeps the WAL after the given segment that no former leader archives. It returns false
+// while one of them is at work, or may yet return.
+func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (done bool, err error) {
+	if complete == "" {
+		return true, nil // the servers have never archived
 	}
-	return err
+	p, waiting := s.order.Predecessors, false
+	err = r.newRejoin("").KeepReceivedWAL(ctx, complete, s.server.timeline, func(timeline uint32) bool {
+		if slices.Contains(p.Done, timeline) {
+			return false
+		}
+		wait := slices.Contains(p.Running, timeline) || time.Since(s.serverChanged) < predecessorTimeouts*s.timeout
+		waiting = waiting || wait
+		return !wait
+	})
+	if errors.Is(err, rejoiner.ErrArchiveGap) {
+		r.Log.Error(err.Error())
+		r.gap, err = err.Error()+"; restart the agent to clear this warning", nil
+	}
+	return err == nil && !waiting, err
 }

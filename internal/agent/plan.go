@@ -169,7 +169,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case s.server.isRestoring:
 		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
 	case hasLeader && s.hasGuard:
-		return rejoin, s.order.OtherLeader + " is the leader"
+		return s.planForReplacedLeader()
 	case hasLeader && s.startFailed:
 		return rejoin, "the server does not start, or could not be rejoined"
 	case s.guard.Rival:
@@ -180,13 +180,22 @@ func (s *situation) planForStoppedServer() (action, string) {
 	return doNothing, ""
 }
 
+// planForReplacedLeader does not undo a promotion or a point-in-time recovery, even one without commits.
+func (s *situation) planForReplacedLeader() (action, string) {
+	if s.guard.Timeline > s.order.Timeline {
+		return needPerson, "someone has promoted or restored the server: run lsnproxy rejoin on this host to make it a follower, " +
+			"or see docs/disaster-recovery.md to make it the leader"
+	}
+	return rejoin, s.order.OtherLeader + " is the leader"
+}
+
 func (s *situation) planForFollower() (action, string) {
 	switch {
 	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead || s.order.Recording || s.server.isRestoring:
 	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival:
 		return emptyGuard, "the server follows " + s.order.OtherLeader
 	case s.hasGuard:
-		return rejoin, s.order.OtherLeader + " is the leader"
+		return s.planForReplacedLeader()
 	case s.order.Rejoin != "" && s.orderedAt.Sub(s.repairedAt) > s.timeout: // the coordinator has checked the server since
 		return rejoin, s.order.Rejoin
 	}

@@ -48,7 +48,7 @@ func TestPlanRepair(t *testing.T) {
 		{"a replaced leader", changes{stopped, replaced}, rejoin},
 		{"a replaced leader that runs as a follower", changes{running, replaced}, rejoin},
 		{"a replaced leader that already follows", changes{running, replaced, func(s *situation) { s.order.Following = true }}, emptyGuard},
-		{"replaced by an older timeline", changes{stopped, replaced, func(s *situation) { s.guard.Timeline = 3 }}, rejoin},
+		{"replaced by an older timeline", changes{stopped, replaced, func(s *situation) { s.guard.Timeline = 3 }}, needPerson},
 		{"declared dead", changes{stopped, replaced, func(s *situation) { s.order.Dead = true }}, doNothing},
 		{"a stopped follower", changes{stopped, follower, replaced}, startServer},
 		{"a follower that does not start", changes{stopped, follower, replaced, func(s *situation) { s.startFailed = true }}, rejoin},

@@ -119,6 +119,11 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 			return err
 		}
 	}
+	if next == startServer && s.hasGuard { // as a follower, a leader would give up its WAL for that timeline
+		if err := r.newRejoin("").CheckArchive(ctx, s.guard.Timeline); err != nil {
+			return err
+		}
+	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
 	case writeGuard:
@@ -126,7 +131,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case removeGuard:
 		return removeStandbySignal(r.Data)
 	case emptyGuard:
-		return writeStandbySignal(r.Data, nil, false)
+		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Timeline), writeStandbySignal(r.Data, nil, false))
 	case stopLeader:
 		s.stoppedByUs = true
 		return r.stopLeader(&s.state)

@@ -50,8 +50,18 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 	if err := a.verifyNode(ctx); err != nil && (s.server.pid == 0 || isConfigurationError(err)) {
 		return err
 	}
-	if err := a.newRejoin("").CheckHost(ctx); err != nil {
+	job := a.newRejoin("")
+	if interrupted, _ := job.Interrupted(ctx); interrupted {
+		return nil // the server's configuration is elsewhere, and the next rejoin reports any problem
+	}
+	if err := job.CheckHost(ctx); err != nil {
 		return err
+	}
+	if err := job.CheckArchive(ctx, s.order.Timeline); err != nil {
+		// During a leader change, the next timeline is the new leader's.
+		if now, _ := a.snapshot(); now.hasCurrentOrder(time.Now()) && now.order.Timeline == s.order.Timeline && (now.order.OtherLeader != "" || now.isRunningLeader()) {
+			return err
+		}
 	}
 	for _, address := range s.others { // each of them can become the leader
 		source, err := a.conninfoFor(address)

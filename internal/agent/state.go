@@ -41,6 +41,9 @@ type state struct {
 
 	resume uint32 // see agentproto.Request.Resume
 
+	archiving      agentproto.Archiving // see agentproto.Request
+	archivedBefore uint32
+
 	problem         string // why the latest repair failed
 	selfTestProblem string
 	archiveProblem  string
@@ -155,6 +158,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	r := agentproto.Request{
 		System: s.server.system, Problem: strings.Join(problems, "; "), Relay: now.Sub(s.unprovenAt) < s.timeout,
 		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume,
+		Archiving: s.archiving, ArchivedBefore: s.archivedBefore,
 	}
 	if s.server.writable {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal

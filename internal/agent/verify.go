@@ -33,8 +33,7 @@ type nodeRecord struct {
 }
 
 func (a *agent) readNodeRecord() (r nodeRecord) {
-	text, _ := os.ReadFile(filepath.Join(a.Data, nodeFile)) // missing until the first verification
-	_ = json.Unmarshal(text, &r)                            // a damaged file proves nothing
+	_ = json.Unmarshal(rejoiner.ReadOwnFile(a.Data, nodeFile), &r) // a missing or damaged file proves nothing
 	return r
 }
 

@@ -44,7 +44,10 @@ type Request struct {
 	CannotFence bool `json:"cannot_fence,omitempty"`
 	CanShutDown bool `json:"can_shut_down,omitempty"` // the agent would obey Response.ShutDown
 	// ShutDownLSN answers Response.ShutDown: it is the start of the server's shutdown checkpoint.
-	ShutDownLSN lsn.LSN `json:"shut_down_lsn,omitempty"`
+	ShutDownLSN lsn.LSN   `json:"shut_down_lsn,omitempty"`
+	Archiving   Archiving `json:"archiving,omitzero"` // of the timelines that this server has led
+	// ArchivedBefore is a timeline that the server leads, once all earlier WAL is in the archive.
+	ArchivedBefore uint32 `json:"archived_before,omitempty"`
 	// Resume asks whether the server, which led this timeline, may start as its leader again.
 	Resume uint32 `json:"resume,omitempty"`
 }
@@ -82,9 +85,16 @@ type Response struct {
 	// latest change is still missing from it.
 	Losses    []Loss `json:"losses,omitempty"`
 	Recording bool   `json:"recording,omitempty"`
-	// Archived is set for the leader if its predecessor has not returned. It is the last WAL segment
-	// that the predecessor is known to have archived.
+	// Archived is a WAL segment up to which the archive is known to be complete.
 	Archived string `json:"archived,omitempty"`
+	// Predecessors combines the other agents' Request.Archiving, for the leader.
+	Predecessors Archiving `json:"predecessors,omitzero"`
+}
+
+// Archiving says which timelines' former leaders take care of the rest of their WAL.
+type Archiving struct {
+	Done    []uint32 `json:"done,omitempty"`
+	Running []uint32 `json:"running,omitempty"`
 }
 
 // Loss is the WAL that one leader change gave up: up to Bytes after Branch, on Timeline or its

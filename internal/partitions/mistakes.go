@@ -38,9 +38,7 @@ var mistakes = []fault{
 type correction struct {
 	warning string // a part of the warning
 	node    *host  // the node that the warning must name
-	// optional is set if the cluster may also become whole without the correction.
-	optional bool
-	correct  func()
+	correct func()
 }
 
 // correctMistake waits for the warning about the pending mistake, if there is one, and obeys it.
@@ -49,20 +47,13 @@ func (l *lab) correctMistake(name string) {
 	if l.pending = nil; c == nil {
 		return
 	}
-	since, warning := time.Now(), ""
-	found := l.becomesTrue(waitLimit, func() bool {
-		warning = l.findWarning(c.node, c.warning)
-		return warning != "" || c.optional && l.whyNotStreaming(since) == ""
-	})
-	switch {
-	case !found:
-		l.failf("after %q no warning about %s says %q", name, c.node, c.warning)
-		l.printDiagnosis()
-	case warning == "":
-		return
-	default:
+	warning := ""
+	if l.becomesTrue(waitLimit, func() bool { warning = l.findWarning(c.node, c.warning); return warning != "" }) {
 		l.logf("PERSON NEEDED after %q: %s", name, warning)
 		l.result.Corrections++
+	} else {
+		l.failf("after %q no warning about %s says %q", name, c.node, c.warning)
+		l.printDiagnosis()
 	}
 	c.correct()
 }
@@ -79,12 +70,15 @@ func (l *lab) findWarning(node *host, text string) string {
 	return ""
 }
 
-// expectRival prepares for the host's server to accept writes beside the leader. Its agent must not
-// discard what the direct clients then commit on it, so a person has to.
+// expectRival prepares for the host's server to accept writes beside the leader. Its agent stops it,
+// and leaves the rest to a person.
 func (l *lab) expectRival(h *host) {
 	leader := l.leader()
 	h.isRival.Store(true)
-	l.pending = &correction{warning: "run lsnproxy rejoin", node: h, optional: true, correct: func() { h.rejoin(leader) }}
+	l.pending = &correction{warning: "run lsnproxy rejoin", node: h, correct: func() {
+		h.mustRun(l.owner, "find", l.path("archive"), "-name", fmt.Sprintf("%08X*", leader.server.Load().timeline+1), "-delete")
+		h.rejoin(leader)
+	}}
 }
 
 // restoreOldBackup replaces the server's data with the backup from the start of the lab, while its

@@ -3,11 +3,15 @@ package rejoin
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"time"
 )
 
 // A follower does not archive, unless archive_mode is always, and it deletes WAL that it had not
@@ -48,7 +52,33 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 			return err
 		}
 	}
+	// A restored copy of the leader lacks the end of the timeline.
+	timeline := d.history.current()
+	if j.wasLeader && slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == timeline && s.end <= min(d.last.end, d.branch) }) {
+		return j.RecordFinishedTimeline(timeline)
+	}
 	return nil
+}
+
+// finishedFile lists the latest timelines that the server has led, and whose WAL it has archived or
+// kept in DATA.unarchived.
+const finishedFile = OwnFilePrefix + "finished"
+
+const maxFinishedTimelines = 32
+
+// FinishedTimelines returns the timelines whose WAL the server has archived as their leader. If kept
+// is set, some of that WAL still waits for [Rejoin.ArchiveKeptWAL]. Data must be a resolved path.
+func (r *Rejoin) FinishedTimelines() (timelines []uint32, kept bool) {
+	_ = json.Unmarshal(ReadOwnFile(r.Data, finishedFile), &timelines) // without the list, the leader archives that WAL
+	return timelines, len(listReadyFiles((&localServer{data: r.Data}).unarchivedDir())) > 0
+}
+
+// RecordFinishedTimeline adds a timeline to [Rejoin.FinishedTimelines].
+func (r *Rejoin) RecordFinishedTimeline(timeline uint32) error {
+	all, _ := r.FinishedTimelines()
+	text, _ := json.Marshal(append(all[max(0, len(all)+1-maxFinishedTimelines):], timeline)) // numbers always encode
+	h := &localServer{Rejoin: r, data: r.Data}
+	return h.writeFile(h.path(finishedFile), text)
 }
 
 // markArchived keeps PostgreSQL from archiving a file of the stopped server. A second attempt would
@@ -98,9 +128,12 @@ func (h *localServer) keepForArchive(name string) error {
 	return h.writeFile(filepath.Join(status, name+".ready"), nil)
 }
 
-// KeepReceivedWAL is for a leader whose predecessor is lost. It keeps the segments that the server
-// received after the named one for [Rejoin.ArchiveKeptWAL]. It fails if some of them are gone.
-func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timeline uint32) error {
+// ErrArchiveGap means that WAL which the archive may lack is no longer on this server.
+var ErrArchiveGap = errors.New("the WAL archive may have a gap: take a new base backup")
+
+// KeepReceivedWAL is for the leader of the given timeline. It keeps the files of earlier timelines that
+// follow lastArchived for [Rejoin.ArchiveKeptWAL], if takeOver allows that for their timeline.
+func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timeline uint32, takeOver func(timeline uint32) bool) error {
 	h, err := r.locateServer(ctx)
 	if err != nil {
 		return err
@@ -118,11 +151,18 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	if err != nil || !ok {
 		return err
 	}
-	var gone []string
+	var names, gone []string
+	for _, s := range history[:len(history)-1] {
+		if s.id > parseTimelineOfFile(lastArchived) {
+			names = append(names, historyFileName(s.id))
+		}
+	}
 	for n := last + 1; n < uint64(history[len(history)-1].begin)/size; n++ {
-		name := history.segmentName(n, size)
-		if _, err := os.Stat(h.path("pg_wal/archive_status/" + name + ".ready")); err == nil {
-			continue // PostgreSQL archives it
+		names = append(names, history.segmentName(n, size))
+	}
+	for _, name := range names {
+		if _, err := os.Stat(h.path("pg_wal/archive_status/" + name + ".ready")); err == nil || !takeOver(parseTimelineOfFile(name)) {
+			continue // PostgreSQL or a former leader archives it
 		}
 		if err := h.keepForArchive(name); errors.Is(err, os.ErrNotExist) {
 			gone = append(gone, name)
@@ -131,10 +171,41 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 		}
 	}
 	if len(gone) > 0 {
-		return fmt.Errorf("the archive may lack %s to %s, which this server no longer has: take a new base backup", gone[0], gone[len(gone)-1])
+		return fmt.Errorf("%w; this server no longer has %s to %s", ErrArchiveGap, gone[0], gone[len(gone)-1])
 	}
 	return nil
 }
+
+// CheckArchive fails if the server's restore_command finds a timeline after the given one. A server in
+// recovery would follow that timeline instead of the leader's.
+func (r *Rejoin) CheckArchive(ctx context.Context, timeline uint32) error {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return nil // a start reports that
+	}
+	return h.checkArchive(ctx, timeline)
+}
+
+// ErrForeignTimeline means that the archive has a newer timeline than the leader's.
+var ErrForeignTimeline = errors.New("a server in recovery would follow another timeline than the leader's")
+
+func (h *localServer) checkArchive(ctx context.Context, timeline uint32) error {
+	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
+	defer cancel()
+	name := historyFileName(timeline + 1)
+	path := h.path(fmt.Sprint(OwnFilePrefix, "history-", rand.Uint32()))
+	defer func() { _ = os.Remove(path) }() // it usually does not exist
+	if h.runArchiveCommand(ctx, "restore_command", path, name) != nil {
+		return nil
+	}
+	if text, _ := os.ReadFile(path); len(text) == 0 { // some commands succeed for a missing file
+		return nil
+	}
+	return fmt.Errorf("%w: if a restored or promoted server has left timeline %d, remove the files %08X* from the WAL archive", ErrForeignTimeline, timeline+1, timeline+1)
+}
+
+// archiveCheckTimeout keeps an unreachable archive from delaying a start.
+const archiveCheckTimeout = 2 * time.Second
 
 // ArchiveKeptWAL runs the server's archive_command on each file in DATA.unarchived, and removes those
 // that the archive has afterwards. It runs no program if there is no such file.

@@ -269,5 +269,6 @@ func exchangeDirs(a, b string) error {
 func (j *job) isDataDirMountPoint() bool {
 	here, _ := findDeviceOfPath(j.data)
 	above, _ := findDeviceOfPath(filepath.Dir(j.data))
-	return here != above
+	var st unix.Statx_t // a bind mount can be on the same device
+	return here != above || unix.Statx(unix.AT_FDCWD, j.data, 0, 0, &st) == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 }

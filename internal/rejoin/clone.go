@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -94,11 +95,17 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 	if h.data, err = resolveDataDir(r.Data); err != nil {
 		return err
 	}
-	if entries, err := os.ReadDir(h.data); err != nil || len(entries) > 0 {
+	entries, err := os.ReadDir(h.data)
+	if err != nil || slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != copyDirInside && e.Name() != "lost+found" }) {
 		return errors.Join(err, fmt.Errorf("%s is neither empty nor a data directory", r.Data))
 	}
-	if err := errors.Join(os.Chmod(h.data, 0o700), h.mkdir(h.workDir())); err != nil {
+	// The copy is made in a subdirectory, so that the next attempt can recognize an unfinished one.
+	newDir := h.path(copyDirInside)
+	if err := os.RemoveAll(newDir); err != nil {
 		return err
+	}
+	if err := errors.Join(os.Chmod(h.data, 0o700), h.mkdir(h.workDir())); err != nil {
+		return fmt.Errorf("the data directory and its parent must belong to this user: %w", err)
 	}
 	h.discardWorkDir() // anything in it belongs to the server that was here before
 	info, err := parseLeaderConninfo(r.Source)
@@ -129,17 +136,19 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		err = j.leader.reserveWAL(ctx, h)
 	}
 	if err == nil {
-		err = j.runBaseBackup(ctx, h.data, "", spaces)
+		err = j.runBaseBackup(ctx, newDir, "", spaces)
+	}
+	if err == nil {
+		err = h.appendToFile(filepath.Join(newDir, autoConf), settings+formatSetting("primary_slot_name", r.Slot))
 	}
 	if err != nil {
-		return addCancelCause(ctx, err)
+		return errors.Join(addCancelCause(ctx, err), os.RemoveAll(newDir))
 	}
 	j.leader.slotCreated = false
-	conf, err := os.ReadFile(h.path(autoConf))
-	if err != nil {
+	if err := h.mkdir(h.path("global")); err != nil {
 		return err
 	}
-	return h.writeFile(h.path(autoConf), append(conf, settings+formatSetting("primary_slot_name", r.Slot)...))
+	return j.moveCopyIntoPlace(newDir)
 }
 
 // checkNewServer runs the checks that should not wait until a long copy has ended.

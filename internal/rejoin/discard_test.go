@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -53,6 +54,9 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	if err := r.ArchiveKeptWAL(soon(t)); err == nil {
 		t.Error("a failing archive_command was not reported")
 	}
+	if timelines, kept := r.FinishedTimelines(); !slices.Equal(timelines, []uint32{1}) || !kept {
+		t.Errorf("finished timelines %v, with kept WAL: %v", timelines, kept)
+	}
 	archive := filepath.Join(old.DataDir(), "../archive")
 	must(t, errors.Join(os.Mkdir(archive, 0o777), os.Chmod(archive, 0o777), r.ArchiveKeptWAL(soon(t))))
 	for name, want := range map[string]bool{shared: true, diverged: false} {
@@ -89,5 +93,34 @@ func TestClone(t *testing.T) {
 	u.awaitRows(n, leader)
 	if got := query(t, n, "SHOW work_mem") + " " + query(t, leader, "SELECT min(slot_name) FROM pg_replication_slots"); got != "7MB new_one" || copied == 0 {
 		t.Errorf("the server has %q, after %d bytes of progress", got, copied)
+	}
+}
+
+// The leader is lost while its archive is behind. The new leader's restore_command is faked to find
+// a history file for timeline 4.
+func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{
+		"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "test -d ../archive && cp %p ../archive/%f",
+		"restore_command": "test %f = 00000004.history && echo 1 0/0 > %p",
+	})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	var segments [3]string
+	for i := range segments {
+		segments[i] = query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+		u.insert(old, "more")
+	}
+	u.awaitRows(next, old)
+	u.promote(next)
+	r := u.newRejoin(next, old)
+	for takeOver, want := range []int{0, 2} {
+		must(t, r.KeepReceivedWAL(soon(t), segments[0], 2, func(timeline uint32) bool { return timeline == uint32(takeOver) }))
+		if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Equal(kept, segments[1:1+want]) {
+			t.Errorf("kept %v, want %v", kept, segments[1:1+want])
+		}
+	}
+	must(t, r.CheckArchive(soon(t), 2))
+	if err := r.CheckArchive(soon(t), 3); !errors.Is(err, ErrForeignTimeline) {
+		t.Errorf("with a newer timeline in the archive: %v", err)
 	}
 }

@@ -236,11 +236,15 @@ func (h *localServer) overrideRecoveryTargets(ctx context.Context) error {
 		return nil
 	}
 	h.Log.Warn("overriding a recovery target in "+autoConf+"; remove it from the server's configuration", "settings", lines)
-	conf, err := os.ReadFile(h.path(autoConf))
+	return h.appendToFile(h.path(autoConf), lines)
+}
+
+func (h *localServer) appendToFile(path, lines string) error {
+	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
 	}
-	return h.writeFile(h.path(autoConf), append(conf, lines...))
+	return h.writeFile(path, append(text, lines...))
 }
 
 // formatSetting returns a line for a configuration file.

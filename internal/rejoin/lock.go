@@ -59,6 +59,15 @@ func (r *Rejoin) IsBusy() bool {
 // whose names begin with pgsql_tmp, and the server removes them only from its temporary directories.
 const OwnFilePrefix = "pgsql_tmp.lsnproxy-"
 
+// ReadOwnFile returns the contents of such a file, or nil. During a rewind the file is elsewhere.
+func ReadOwnFile(data, name string) []byte {
+	text, err := os.ReadFile(filepath.Join(data, name))
+	if err != nil {
+		text, _ = os.ReadFile(filepath.Join((&localServer{data: data}).savedFilesDir(), name)) // missing if it was never written
+	}
+	return text
+}
+
 // rejoinedFile is written when a rejoin has made the directory ready to start. It repeats
 // backup_label, to tell that label from the one of a backup that someone else is restoring.
 const rejoinedFile = OwnFilePrefix + "rejoined"

@@ -222,6 +222,9 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 		return nil, fmt.Errorf("cannot follow the leader: %w", err)
 	}
 	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
+	if err == nil && j.hasArchive {
+		err = h.checkArchive(ctx, j.leader.history.current())
+	}
 	if err != nil {
 		j.close()
 		return nil, err

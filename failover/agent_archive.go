@@ -1,0 +1,40 @@
+package failover
+
+import (
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// Each agent stores how far the WAL archive is complete, in case its server becomes the leader. It
+// then archives the rest, except what a former leader's agent takes care of.
+
+// updateArchived advances a.archived to the leader's last archived segment, unless the leader's agent
+// has yet to close a gap before it. The caller holds a.mu.
+func (a *agentRegistry) updateArchived(in *Input, now topology.Instant) {
+	leader := in.nodeAt(in.Decree.Leader)
+	if leader == nil || !in.hasLeaderAnsweredSince(0) || len(leader.Archived) != segmentNameLength { // the archiver also names other files
+		return
+	}
+	if r := a.records[leader.Address]; r.latest.ArchivedBefore == leader.Timeline || !r.latest.CanShutDown && now.Since(a.started) > in.Timeout {
+		a.archived = leader.Archived
+	}
+}
+
+const segmentNameLength = 24
+
+// describeArchiving adds the state of the archive to a response. The caller holds a.mu.
+func (a *agentRegistry) describeArchiving(response *agentproto.Response, timeout time.Duration) {
+	response.Archived = a.archived
+	if response.Lease == 0 {
+		return
+	}
+	p := &response.Predecessors
+	for _, r := range a.records {
+		p.Done = append(p.Done, r.latest.Archiving.Done...)
+		if topology.Now().Since(r.heardAt) < timeout {
+			p.Running = append(p.Running, r.latest.Archiving.Running...)
+		}
+	}
+}
