@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -56,6 +57,36 @@ func TestDeadServerCommands(t *testing.T) {
 		_, err := new(Source).Console(t.Context(), command)
 		if refusal, ok := errors.AsType[*Refusal](err); !ok || refusal.SQLSTATE != want {
 			t.Errorf("%s: %v, want %s", command, err, want)
+		}
+	}
+}
+
+func TestCommandsThatAcceptALoss(t *testing.T) {
+	var got string
+	switchover := func(name string) func(context.Context, string) error {
+		return func(_ context.Context, to string) error { got = name + " " + to; return nil }
+	}
+	source := Source{
+		Switchover: switchover("switch"), SwitchoverDespiteSlots: switchover("force"), Status: func() Status { return Status{} },
+		Adopt: func(_ context.Context, address string, accept bool) (string, error) {
+			got = fmt.Sprint("adopt ", address, " ", accept)
+			return "done", nil
+		},
+	}
+	handler := Handler(source, "test", slog.New(slog.DiscardHandler))
+	for want, forms := range map[string][2]string{
+		"adopt db:1 false": {"SERVER ADOPT 'db:1'", "PUT /leader/db:1"},
+		"adopt db:1 true":  {"SERVER ADOPT 'db:1' ACCEPT DATA LOSS", "PUT /leader/db:1?accept_data_loss=true"},
+		"switch db:1":      {"SWITCHOVER TO 'db:1'", "POST /switchover?to=db:1"},
+		"force ":           {"switchover accept slot loss", "POST /switchover?accept_slot_loss=true"},
+	} {
+		if _, err := source.Console(t.Context(), forms[0]); err != nil || got != want {
+			t.Errorf("%s: %q, %v", forms[0], got, err)
+		}
+		got = ""
+		method, path, _ := strings.Cut(forms[1], " ")
+		if handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(method, path, nil)); got != want {
+			t.Errorf("%s: %q", forms[1], got)
 		}
 	}
 }

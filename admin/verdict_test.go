@@ -31,6 +31,14 @@ func TestVerdict(t *testing.T) {
 			nodes: []Node{leader, follower("n2:5432", "lagging")}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"is lagging: 31 MB behind"},
 			status: Status{Nodes: []NodeStatus{{Address: "n2:5432", Detail: "31 MB behind"}}},
 		},
+		"the monitor's password is refused": {
+			nodes: []Node{leader}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"password authentication failed"},
+			status: Status{Nodes: []NodeStatus{{Address: "n1:5432", Detail: "password authentication failed"}}},
+		},
+		"after pg_upgrade": {
+			nodes: []Node{{Address: "n1:5432", Role: "leader", State: "foreign"}}, ready: noLeader, writes: noLeader,
+			state: verdictBad, title: "This proxy cannot serve reads or writes", remedy: "RELOAD", concerns: []string{"claims to be the leader"},
+		},
 		"the old leader is back": {
 			nodes: []Node{{Address: "n2:5432", Role: "leader", State: "superseded"}, leader}, state: verdictWarning, title: "Reads and writes work",
 			status:   Status{Failover: &FailoverState{Concerns: []Concern{{"n2:5432", "it has left", "lsnproxy rejoin"}}}},

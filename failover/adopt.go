@@ -65,7 +65,7 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 			return n.Address + " cannot be measured, and failover.require_all_followers is set"
 		}
 		if n.Address == rival.Address || isOnTimelineOf(n, rival) {
-			n.Follower, n.Unread, n.Timeline, n.History, n.Received = true, false, c.Timeline, lsn.History{}, branch
+			n.Follower, n.Unread, n.Timeline, n.History, n.Received, n.Wrote = true, false, c.Timeline, lsn.History{}, branch, 0
 		}
 	}
 	if !in.Sync {
@@ -130,8 +130,12 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 		}
 		d.Leader, d.Timeline, d.System = older.Address, older.Timeline, in.systemID()
 	}
-	if !in.isRival(n) || n.Timeline == in.Decree.Timeline {
-		return Step{}, "", fmt.Errorf("cannot adopt %s: it is the leader already, or has no timeline after %d; a server gets one when it is promoted", address, in.Decree.Timeline)
+	switch {
+	case n.Timeline <= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader):
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it is on timeline %d, and needs one after %d. Each promotion gives it the next: "+
+			"create standby.signal, restart it, run SELECT pg_promote(), and try again", address, n.Timeline, in.Decree.Timeline)
+	case !in.isRival(n):
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it is the leader already, or a failover is promoting it", address)
 	}
 	c := in.newObservedChange("an operator adopted " + n.Address)
 	c.Adopt = n.Address
@@ -150,7 +154,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 	case !acceptLoss:
 		return Step{}, "", fmt.Errorf("%s. It is not adopted: %s. To accept that, run lsnproxy server adopt %s --accept-data-loss", in.describeRival(n), why, address)
 	}
-	return step, effect + "\nDATA LOSS ACCEPTED: the commits that it lacks are lost, and agents remove them from the other servers.", nil
+	return step, effect + "\nDATA LOSS ACCEPTED: the commits that it lacks are lost. Agents rewind the other servers, or ask for lsnproxy rejoin.", nil
 }
 
 // Adopt makes the server at address the leader, after someone else has promoted it, and returns a

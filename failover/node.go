@@ -164,6 +164,9 @@ func (n *Node) updateLeadership(was *Node) {
 	}
 	if n.Follower {
 		n.LedSince, n.Regressed = 0, false
+		if n.Streaming && was.Streaming && n.Replayed > was.Replayed { // it has been rewound or rebuilt
+			n.Wrote = 0
+		}
 		return
 	}
 	n.Regressed = n.Regressed || n.Received < n.Wrote

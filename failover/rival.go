@@ -58,7 +58,12 @@ func (in *Input) hasConflictingHistory(n *Node) bool {
 	if c := in.Decree.Change; leader == nil && c != nil {
 		leader = in.nodeAt(c.Old)
 	}
-	return leader != nil && leader.Timeline == in.Decree.Timeline && n.Timeline >= leader.Timeline && leader.History.ConflictsWith(n.History)
+	if leader == nil {
+		return false
+	}
+	// Two timelines that began at the same LSN have equal histories, but each has only one leader.
+	ledAnother := n.Follower && !n.Streaming && n.Wrote != 0 && n.Timeline == in.Decree.Timeline && !in.isServerAt(n, leader.Address)
+	return ledAnother || leader.Timeline == in.Decree.Timeline && n.Timeline >= leader.Timeline && leader.History.ConflictsWith(n.History)
 }
 
 // describeRival says what is known about a rival.

@@ -21,8 +21,8 @@ func findReusedTimeline(previous, next lsn.History, leader *nodeRecord) uint32 {
 }
 
 // recordLeadership notes which nodes lead the View's timeline, and which may hold other WAL under the
-// leader's timeline numbers: other primaries, and the nodes that were on a timeline before its number
-// was reused.
+// leader's timeline numbers: those that have been primaries or are ahead of it, and those that were on
+// a timeline before its number was reused.
 func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
 	leader := &b.nodes[v.Leader]
 	for i := range b.nodes {
@@ -32,10 +32,16 @@ func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
 			if r.up && r.leader && v.Nodes[i].Position.Timeline != 0 {
 				v.Nodes[i].Position.Timeline = v.History.Timeline
 			}
-		case reused != 0 && r.position.Timeline >= reused, r.up && r.leader && r.position.Timeline >= leader.position.Timeline:
-			r.ledTimeline, r.doubt = 0, doubt{active: true}
+		case reused != 0 && r.position.Timeline >= reused, r.primaryTimeline >= leader.position.Timeline, r.isAheadOf(leader):
+			r.ledTimeline, r.primaryTimeline, r.doubt = 0, 0, doubt{active: true}
 		}
 	}
+}
+
+// isAheadOf reports whether a follower had replayed more of the leader's timeline than the leader had
+// flushed afterwards.
+func (r *nodeRecord) isAheadOf(leader *nodeRecord) bool {
+	return r.up && !r.leader && leader.begun > r.begun && r.earlier.Timeline == leader.position.Timeline && min(r.earlier.LSN, r.position.LSN) > leader.received
 }
 
 // doubt keeps a follower that may hold other WAL than the leader from serving reads. A follower

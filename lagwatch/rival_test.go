@@ -74,3 +74,25 @@ func TestRestartedProxyDoesNotMoveToARival(t *testing.T) {
 	c.failNode(1)
 	c.expectView("leader 0: usable down")
 }
+
+func TestFollowerWithATimelineOfItsOwnServesNoReads(t *testing.T) {
+	for _, seenAsPrimary := range []bool{true, false} {
+		c := newHealthyFakeCluster(t)
+		c.board.Update(func(v *topology.View) { c.builder.applyLeaderDecision(v, Ruling{Epoch: 2, Timeline: 1}) })
+		c.failNode(0)
+		at := lsn.LSN(9000)
+		if seenAsPrimary {
+			at = 550
+			c.sampleLeader(2, 2, at, 500)
+		}
+		c.failNode(2)
+		c.board.Update(func(v *topology.View) {
+			c.builder.applyLeaderDecision(v, Ruling{Epoch: 3, Leader: "n1:5432", Timeline: 2})
+		})
+		for range 3 {
+			c.sampleLeader(1, 2, 600, 500)
+			c.sampleFollower(2, 2, at)
+		}
+		c.expectView("leader 1: down usable unknown")
+	}
+}

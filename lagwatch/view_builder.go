@@ -58,11 +58,13 @@ type nodeRecord struct {
 	mayHaveRestarted bool   // the server may have restarted since its last sample
 	warning          string // why the server, although up, refuses new monitor connections; "" if it accepts them
 	sample
-	highestTimeline  uint32 // highest timeline that the node has reported for its current system identifier
-	followedTimeline uint32 // highest timeline on which the server has been seen as a follower since it started
-	ledTimeline      uint32 // the latest timeline on which the node was accepted as the leader
-	wasFollower      bool   // the node has been seen as a follower
-	outlived         bool   // the leader was sampled while the node was its rival
+	highestTimeline  uint32       // highest timeline that the node has reported for its current system identifier
+	followedTimeline uint32       // highest timeline on which the server has been seen as a follower since it started
+	ledTimeline      uint32       // the latest timeline on which the node was accepted as the leader
+	primaryTimeline  uint32       // the latest timeline on which it has accepted writes
+	earlier          lsn.Position // its position in the sample before the latest
+	wasFollower      bool         // the node has been seen as a follower
+	outlived         bool         // the leader was sampled while the node was its rival
 	doubt            doubt
 	receiverState
 	lagStatus
@@ -171,7 +173,10 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		return
 	}
 	if r.system != s.system {
-		r.highestTimeline, r.ledTimeline, r.wasFollower, r.doubt = 0, 0, false, doubt{}
+		r.highestTimeline, r.ledTimeline, r.primaryTimeline, r.wasFollower, r.doubt = 0, 0, 0, false, doubt{}
+	}
+	if r.earlier = r.position; s.leader {
+		r.primaryTimeline = s.position.Timeline
 	}
 	r.highestTimeline = max(r.highestTimeline, s.position.Timeline)
 	if s.connOpenedAt != r.connOpenedAt {

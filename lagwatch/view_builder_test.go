@@ -258,7 +258,7 @@ func TestTwoLeadersOnOneTimeline(t *testing.T) {
 	c.expectView("no leader: superseded superseded usable")
 	// The dispute ends when one claimant becomes a follower.
 	c.sampleFollower(1, 1, 510)
-	c.expectView("leader 0: usable usable usable")
+	c.expectView("leader 0: usable unknown usable") // it has written WAL of its own
 	// A dispute also ends when a node leads a newer timeline.
 	c.sampleLeader(1, 1, 510)
 	c.expectView("no leader: superseded superseded usable")
@@ -515,7 +515,9 @@ func TestSameTimelineTwice(t *testing.T) {
 	c.expectView("no leader: superseded down usable")
 	c.sampleLeader(1, 2, 1150, 1000)
 	c.expectView("no leader: superseded superseded usable")
-	c.sampleFollower(0, 2, 1150) // node 0 was rewound and follows
+	rewound := sample{position: lsn.Position{Timeline: 2, LSN: 1150}, received: 1150, timelineFromReceiver: true}
+	rewound.hasWALSource = true
+	c.applySample(0, rewound)
 	c.expectView("leader 1: usable usable usable")
 }
 

@@ -1,0 +1,34 @@
+package failover
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestSwitchoverNeedsConsentToLoseASlot(t *testing.T) {
+	plain, failover := []LogicalSlot{{Name: "cdc"}}, []LogicalSlot{{Name: "cdc", Failover: true}}
+	for name, c := range map[string]struct {
+		onLeader, onTarget []LogicalSlot
+		lost               bool
+	}{
+		"an ordinary slot":             {plain, nil, true},
+		"a copy by an extension":       {plain, plain, false},
+		"a synchronized failover slot": {failover, []LogicalSlot{{Name: "cdc", Failover: true, Synced: true}}, false},
+		"left from when it led":        {failover, failover, true},
+	} {
+		in := newAgentInput()
+		in.Sights, in.Voters = []Sight{{}}, 1
+		in.Nodes = in.Nodes[:2]
+		in.Nodes[0].LogicalSlots, in.Nodes[1].LogicalSlots = c.onLeader, c.onTarget
+		if warned := slices.ContainsFunc(in.findWarnings(), func(w Concern) bool { return strings.Contains(w.Why, "slot cdc") }); warned != c.lost {
+			t.Errorf("%s: warned = %v", name, warned)
+		}
+		for _, accept := range []bool{false, true} {
+			in.Wish = &Wish{AcceptSlotLoss: accept}
+			if s := Next(*in); (s.Do == Refuse) != (c.lost && !accept) {
+				t.Errorf("%s, accepting = %v: %v (%s)", name, accept, s.Do, s.Why)
+			}
+		}
+	}
+}
