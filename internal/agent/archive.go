@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"slices"
 	"time"
@@ -41,7 +42,11 @@ func (a *agent) runArchiver(ctx context.Context) {
 		sleep(ctx, max(s.timeout/3, delay), nil)
 		s, _ = a.snapshot()
 		job := a.newRejoin("")
-		if !s.active || !s.verified || job.IsBusy() {
+		if !s.active || !s.verified {
+			continue
+		}
+		if job.IsBusy() {
+			r.report(0) // a rejoin may have finished a timeline, and the host may be shut down soon
 			continue
 		}
 		takenOver, err := r.updateRecord(ctx, &s)
@@ -77,7 +82,11 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 	if !s.server.ready {
 		return was.TakenOver, nil
 	}
-	record := archiveRecord{max(was.Complete, s.order.Archived), was.TakenOver}
+	record := was
+	// A coordinator that has not heard from this agent yet takes the leader's own progress for complete.
+	if own := fmt.Sprintf("%08X", s.server.timeline); !s.server.writable || was.TakenOver == s.server.timeline || s.order.Archived < own {
+		record.Complete = max(was.Complete, s.order.Archived)
+	}
 	if timeline := s.server.timeline; s.isRunningLeader() && s.hasCurrentOrder(time.Now()) && s.order.Timeline == timeline && was.TakenOver != timeline {
 		var done bool
 		if done, err = r.takeOver(ctx, s, record.Complete); done {

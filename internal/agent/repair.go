@@ -119,10 +119,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 			return err
 		}
 	}
-	if next == startServer && s.hasGuard { // as a follower, a leader would give up its WAL for that timeline
-		if err := r.newRejoin("").CheckArchive(ctx, s.guard.Timeline); err != nil {
-			return err
-		}
+	// As a follower, a leader would give up its WAL for a newer timeline in the archive.
+	if next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline && r.newRejoin("").CheckArchive(ctx, s.guard.Timeline) != nil {
+		return fmt.Errorf("the WAL archive has timeline %d, so the server waits until the proxies know the leader", s.guard.Timeline+1)
 	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {

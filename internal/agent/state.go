@@ -155,8 +155,9 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 // buildRequest returns the next request to a proxy, without its Node and Sequence.
 func (s *state) buildRequest(now time.Time) agentproto.Request {
 	problems := slices.DeleteFunc([]string{s.problem, s.selfTestProblem, s.archiveProblem}, func(p string) bool { return p == "" })
+	problem := strings.Join(strings.Fields(strings.Join(problems, "; ")), " ") // the status has one line for it
 	r := agentproto.Request{
-		System: s.server.system, Problem: strings.Join(problems, "; "), Relay: now.Sub(s.unprovenAt) < s.timeout,
+		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout,
 		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume,
 		Archiving: s.archiving, ArchivedBefore: s.archivedBefore,
 	}

@@ -201,7 +201,7 @@ func (h *localServer) checkArchive(ctx context.Context, timeline uint32) error {
 	if text, _ := os.ReadFile(path); len(text) == 0 { // some commands succeed for a missing file
 		return nil
 	}
-	return fmt.Errorf("%w: if a restored or promoted server has left timeline %d, remove the files %08X* from the WAL archive", ErrForeignTimeline, timeline+1, timeline+1)
+	return fmt.Errorf("%w: the WAL archive has timeline %d; see \"A server was promoted by hand or restored\" in docs/disaster-recovery.md", ErrForeignTimeline, timeline+1)
 }
 
 // archiveCheckTimeout keeps an unreachable archive from delaying a start.
@@ -282,7 +282,8 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 		return fmt.Errorf("%s is not set", setting)
 	}
 	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
-	if _, err := h.runProgram(ctx, "/bin/sh", "-c", "cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
+	// In asynchronous mode, pgBackRest accepts only files in the data directory.
+	if _, err := h.runProgramWithEnv(ctx, []string{"PGBACKREST_ARCHIVE_ASYNC=n"}, "/bin/sh", "-c", "cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
 		return fmt.Errorf("%s for %s: %w", setting, name, err)
 	}
 	return nil

@@ -84,7 +84,7 @@ func (r *Rejoin) runProgramWithEnv(ctx context.Context, env []string, program st
 // lines after an error only describe the cleanup.
 func failureReason(text string) string {
 	for line := range strings.Lines(text) {
-		if strings.Contains(line, "error: ") || strings.Contains(line, "fatal: ") {
+		if lower := strings.ToLower(line); strings.Contains(lower, "error: ") || strings.Contains(line, "fatal: ") {
 			return strings.TrimSpace(line)
 		}
 	}
