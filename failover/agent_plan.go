@@ -65,7 +65,9 @@ const stalledFollowerTimeouts = 5
 // explainAgentRejoin returns why the agent must rejoin the running server at n, or "" if the server
 // follows the leader or can be repointed.
 func (in *Input) explainAgentRejoin(n *Node) string {
-	if in.needsRejoin(n) || n.isReachable() && n.Timeline > in.Decree.Timeline && in.Now.Since(n.Calm) > in.Timeout && in.hasLeaderAnsweredSince(n.Calm) {
+	// A check reads the timeline before the replay LSN, so they may not belong together while that moves.
+	settled := !n.Follower || n.Seen > n.Calm || n.Streaming && n.Sender != in.Decree.Leader
+	if settled && in.needsRejoin(n) || n.isReachable() && n.Timeline > in.Decree.Timeline && in.Now.Since(n.Calm) > in.Timeout && in.hasLeaderAnsweredSince(n.Calm) {
 		return fmt.Sprintf("the server has WAL of timeline %d that the leader lacks", n.Timeline)
 	}
 	if !n.isReachable() || !n.Follower || n.Streaming || n.Held || n.Delayed || n.Upstream != in.Decree.Leader {

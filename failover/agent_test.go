@@ -105,10 +105,13 @@ func TestAgentRejoinAdvice(t *testing.T) {
 		{"stalled briefly", func(n *Node) { n.Alone = secondsAfterStart(90) }, false},
 		{"stalled briefly on an older timeline", func(n *Node) { n.Alone, n.Timeline = secondsAfterStart(90), 1 }, true},
 		{"replaying from the archive", func(n *Node) { n.Calm = secondsAfterStart(99) }, false},
+		{"past the switch point", func(n *Node) { n.Alone, n.Timeline, n.Replayed = n.Seen, 1, 2000 }, true},
+		{"just past the switch point", func(n *Node) { n.Alone, n.Timeline, n.Replayed, n.Calm = n.Seen, 1, 2000, n.Seen }, false},
 		{"replay is paused", func(n *Node) { n.Held = true }, false},
 		{"not repointed yet", func(n *Node) { n.Upstream = "n3:5432" }, false},
 	} {
 		in := newAgentInput()
+		in.Nodes[0].Switched = 1000
 		n := &in.Nodes[1]
 		n.Streaming, n.Alone = false, secondsAfterStart(60)
 		c.prepare(n)

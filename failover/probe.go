@@ -292,11 +292,11 @@ func (p *probe) sleepUntilNextCheck(ctx context.Context) bool {
 // at most 100 ms old. A server can start and catch up in about that time.
 const checksPerTimeout = 30
 
-// cachedReplayTimeline returns the timeline that a follower without a WAL receiver is replaying. It
-// may be newer than any check has shown, if the leader was lost right after a timeline switch. The
-// timeline is queried again whenever the replay LSN has changed.
+// cachedReplayTimeline returns the timeline that a follower is replaying while it does not stream. It
+// may be newer than any check has shown, if the leader was lost right after a timeline switch, or if
+// the WAL comes from the archive. The timeline is queried again whenever the replay LSN has changed.
 func (p *probe) cachedReplayTimeline(ctx context.Context, n *Node) uint32 {
-	if !n.Receiving && p.timelineQueriedAt != n.Replayed {
+	if !n.Streaming && p.timelineQueriedAt != n.Replayed {
 		p.timelineQueriedAt, p.replayTimeline = n.Replayed, p.queryReplayTimeline(ctx, n.Identity.Run)
 	}
 	return p.replayTimeline
