@@ -71,6 +71,9 @@ func (r *archiver) report(takenOver uint32) {
 		if s.archiving, s.archivedBefore = (agentproto.Archiving{Done: timelines}), takenOver; kept {
 			s.archiving, s.archivedBefore = agentproto.Archiving{Running: timelines}, 0
 		}
+		if s.server.stopping && s.server.shutDownLSN != 0 { // the server is archiving the rest itself
+			s.archiving.Running = append(s.archiving.Running, s.server.timeline)
+		}
 		return false
 	})
 }

@@ -32,6 +32,8 @@ type guard struct {
 	// Rival is set if the server accepted writes while another one was the leader of the same or an
 	// older timeline. As a follower, its WAL could pass for the leader's.
 	Rival bool `json:"rival,omitempty"`
+	// Promoted is set if such a server had a timeline after the leader's.
+	Promoted bool `json:"promoted,omitempty"`
 
 	isLink bool
 }
@@ -53,18 +55,18 @@ func readGuard(data, node string) (g guard, ok bool) {
 // buildGuard returns the guard that the server should have in place of the given one, without its
 // Comment and Node.
 func (s *state) buildGuard(was guard) guard {
-	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Rival: was.Rival, isLink: s.linkGuard}
+	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Rival: was.Rival, Promoted: was.Promoted, isLink: s.linkGuard}
 	switch {
 	case s.order.OtherLeader != "":
-		g.Rival = g.Rival || g.Timeline >= s.order.Timeline
+		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline
 	case s.order.Fence == "" && s.order.Timeline == g.Timeline:
-		g.Rival = false
+		g.Rival, g.Promoted = false, false
 	}
 	return g
 }
 
 func (g guard) isSame(o guard) bool {
-	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Rival == o.Rival && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
+	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Rival == o.Rival && g.Promoted == o.Promoted && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
 }
 
 // writeGuard creates or updates the guard.

@@ -156,8 +156,8 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return s.planForStoppingLeader()
 	case s.order.Dead, s.now.Sub(s.serverChanged) < s.startDelay(), hasLeader && s.order.Recording:
 		return doNothing, ""
-	case current && s.order.Fence == "" && s.wantsToResume() && s.now.Sub(s.serverChanged) < s.timeout/3:
-		return doNothing, "" // the coordinator's answer is on its way
+	case current && s.hasGuard && !hasLeader && s.now.Sub(s.serverChanged) < s.timeout/3:
+		return doNothing, "" // the coordinator is about to let it resume, or to name its successor
 	case s.server.system == 0:
 		return needPerson, "the data directory has no readable control file; lsnproxy clone fills an empty one"
 	case s.tampered:
@@ -168,6 +168,8 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return doNothing, ""
 	case s.server.isRestoring:
 		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
+	case !s.server.hasStandbySignal:
+		return needPerson, "the follower has no standby.signal; create that file, or start the server yourself"
 	case hasLeader && s.hasGuard:
 		return s.planForReplacedLeader()
 	case hasLeader && s.startFailed:
@@ -182,7 +184,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 
 // planForReplacedLeader does not undo a promotion or a point-in-time recovery, even one without commits.
 func (s *situation) planForReplacedLeader() (action, string) {
-	if s.guard.Timeline > s.order.Timeline {
+	if s.guard.Promoted || s.guard.Timeline > s.order.Timeline {
 		return needPerson, "someone has promoted or restored the server: run lsnproxy rejoin on this host to make it a follower, " +
 			"or see docs/disaster-recovery.md to make it the leader"
 	}

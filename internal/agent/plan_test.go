@@ -49,6 +49,8 @@ func TestPlanRepair(t *testing.T) {
 		{"a replaced leader that runs as a follower", changes{running, replaced}, rejoin},
 		{"a replaced leader that already follows", changes{running, replaced, func(s *situation) { s.order.Following = true }}, emptyGuard},
 		{"replaced by an older timeline", changes{stopped, replaced, func(s *situation) { s.guard.Timeline = 3 }}, needPerson},
+		{"promoted by hand before a leader change", changes{stopped, replaced, func(s *situation) { s.guard.Promoted = true }}, needPerson},
+		{"a follower whose files are being deleted", changes{stopped, unguarded, replaced, func(s *situation) { s.server.wasFollower = true }}, needPerson},
 		{"declared dead", changes{stopped, replaced, func(s *situation) { s.order.Dead = true }}, doNothing},
 		{"a stopped follower", changes{stopped, follower, replaced}, startServer},
 		{"a follower that does not start", changes{stopped, follower, replaced, func(s *situation) { s.startFailed = true }}, rejoin},
@@ -88,6 +90,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1,
 				server: serverState{
 					pid: random.IntN(2), system: 1, writable: unlikely(), ready: either(), stopping: unlikely(), clean: either(), hasStandbySignal: likely(), isRestoring: unlikely(),
+					wasFollower: either(),
 				},
 				order: agentproto.Response{Coordinator: likely(), Maintenance: unlikely(), Dead: unlikely(), ShutDown: unlikely(), Following: either(), Resume: lsn.LSN(random.IntN(2))},
 			},

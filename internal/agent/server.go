@@ -38,19 +38,21 @@ type serverState struct {
 	// may still be sending and archiving WAL.
 	shutDownLSN lsn.LSN
 
+	wasFollower      bool // the server last ran in recovery
 	hasStandbySignal bool
 	isRestoring      bool // the data directory is a backup that an operator is restoring
 }
 
-// isStoppedLeader reports whether the server is stopped and would accept writes if it were started.
+// isStoppedLeader reports whether the server is a stopped leader without its guard.
 func (s serverState) isStoppedLeader() bool {
-	return s.pid == 0 && s.system != 0 && !s.hasStandbySignal && !s.isRestoring
+	return s.pid == 0 && s.system != 0 && !s.wasFollower && !s.hasStandbySignal && !s.isRestoring
 }
 
 // Values of DBState in PostgreSQL's pg_control.h.
 const (
 	controlShutDown           = 1
 	controlShutDownInRecovery = 2
+	controlInArchiveRecovery  = 5
 	controlInProduction       = 6
 )
 
@@ -69,6 +71,7 @@ func readServerState(data string) (s serverState) {
 
 	control := readControlFile(data)
 	s.system, s.clean = control.system, control.state == controlShutDown || control.state == controlShutDownInRecovery
+	s.wasFollower = s.pid == 0 && (control.state == controlShutDownInRecovery || control.state == controlInArchiveRecovery)
 	if control.state == controlShutDown && (s.pid == 0 || s.stopping) && control == readControlFile(data) { // a read can overlap with the write
 		s.shutDownLSN = control.checkpoint
 	}

@@ -229,17 +229,23 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 		return err
 	}
 	var failures []error
-	for _, name := range names {
+	for i := 0; i < len(names) && ctx.Err() == nil; i++ {
+		name, rest := names[i], names[i+1:]
 		if err := h.archiveFile(ctx, filepath.Join(dir, name)); err != nil {
 			if failures = append(failures, err); len(failures) == maxArchiveFailures {
 				break
 			}
+			rand.Shuffle(len(rest), func(a, b int) { rest[a], rest[b] = rest[b], rest[a] }) // so that each attempt reaches other files
 		} else if err := errors.Join(os.RemoveAll(filepath.Join(dir, "archive_status", name+".ready")), os.RemoveAll(filepath.Join(dir, name))); err != nil {
 			return err
 		}
 	}
 	if len(failures) > 0 {
-		return fmt.Errorf("%d WAL files in %s are not archived (delete those that the archive has): %w", len(listReadyFiles(dir)), dir, failures[0])
+		return fmt.Errorf("%d WAL files in %s are not archived (if the archive has one, compare the two, and replace a shorter copy there before you delete it here): %w",
+			len(listReadyFiles(dir)), dir, failures[0])
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
 	}
 	r.Log.Info("archived the WAL that a former leader had left", "files", len(names))
 	for _, empty := range []string{filepath.Join(dir, "archive_status"), dir, filepath.Dir(dir)} {
@@ -252,6 +258,9 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 // the archive has them already.
 const maxArchiveFailures = 8
 
+// archiveCommandGrace is how long archive_command may go on after this process was told to stop.
+const archiveCommandGrace = 20 * time.Second
+
 // archiveFile runs archive_command on a file. A command may refuse to overwrite, so a failure does not
 // count if restore_command finds the same contents in the archive.
 func (h *localServer) archiveFile(ctx context.Context, path string) error {
@@ -259,7 +268,11 @@ func (h *localServer) archiveFile(ctx context.Context, path string) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil // an operator has deleted it
 	}
-	if err = errors.Join(err, h.runArchiveCommand(ctx, "archive_command", path, filepath.Base(path))); err == nil {
+	// A command that is killed may leave a partial file in the archive.
+	finishing, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(archiveCommandGrace, cancel) })()
+	if err = errors.Join(err, h.runArchiveCommand(finishing, "archive_command", path, filepath.Base(path))); err == nil {
 		return nil
 	}
 	restored := path + ".restored"

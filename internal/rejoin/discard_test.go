@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -118,6 +119,15 @@ func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
 		if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Equal(kept, segments[1:1+want]) {
 			t.Errorf("kept %v, want %v", kept, segments[1:1+want])
 		}
+	}
+	stopped, stop := context.WithCancel(t.Context())
+	stop()
+	h, err := r.locateServer(soon(t))
+	must(t, err)
+	archive := filepath.Join(next.DataDir(), "../archive")
+	must(t, errors.Join(os.Mkdir(archive, 0o777), os.Chmod(archive, 0o777)))
+	if err := h.archiveFile(stopped, filepath.Join(h.unarchivedDir(), segments[1])); err != nil {
+		t.Errorf("archive_command was not allowed to finish: %v", err)
 	}
 	must(t, r.CheckArchive(soon(t), 2))
 	if err := r.CheckArchive(soon(t), 3); !errors.Is(err, ErrForeignTimeline) {

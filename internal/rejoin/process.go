@@ -62,7 +62,13 @@ func (h *localServer) stop(ctx context.Context) error {
 			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("could not stop the server: %w", err)
 			}
-			waitFor(ctx, func() bool { return !isServerProcess(pid, h.data) })
+			// Ending the archiver could leave a partial file in the archive, so it may go on while it makes progress.
+			for backlog := len(listReadyFiles(h.path("pg_wal"))); !waitFor(ctx, func() bool { return !isServerProcess(pid, h.data) }); {
+				before := backlog
+				if backlog = len(listReadyFiles(h.path("pg_wal"))); backlog >= before {
+					break
+				}
+			}
 		}
 	}
 	return h.killOrphans(ctx)
