@@ -32,6 +32,9 @@ func (a *agentRegistry) describeArchiving(response *agentproto.Response, timeout
 	}
 	p := &response.Predecessors
 	for _, r := range a.records {
+		if r.latest.Archiving == nil {
+			continue
+		}
 		p.Done = append(p.Done, r.latest.Archiving.Done...)
 		if topology.Now().Since(r.heardAt) < timeout {
 			p.Running = append(p.Running, r.latest.Archiving.Running...)

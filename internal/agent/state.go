@@ -159,7 +159,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	r := agentproto.Request{
 		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout,
 		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume,
-		Archiving: s.archiving, ArchivedBefore: s.archivedBefore,
+		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore,
 	}
 	if s.server.writable {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal

@@ -44,8 +44,8 @@ type Request struct {
 	CannotFence bool `json:"cannot_fence,omitempty"`
 	CanShutDown bool `json:"can_shut_down,omitempty"` // the agent would obey Response.ShutDown
 	// ShutDownLSN answers Response.ShutDown: it is the start of the server's shutdown checkpoint.
-	ShutDownLSN lsn.LSN   `json:"shut_down_lsn,omitempty"`
-	Archiving   Archiving `json:"archiving,omitzero"` // of the timelines that this server has led
+	ShutDownLSN lsn.LSN    `json:"shut_down_lsn,omitempty"`
+	Archiving   *Archiving `json:"archiving,omitempty"` // of the timelines that this server has led
 	// ArchivedBefore is a timeline that the server leads, once all earlier WAL is in the archive.
 	ArchivedBefore uint32 `json:"archived_before,omitempty"`
 	// Resume asks whether the server, which led this timeline, may start as its leader again.
