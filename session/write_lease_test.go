@@ -311,6 +311,7 @@ func TestFormerLeaderConnsAreClosed(t *testing.T) {
 	if got := exec(listening, "listen left_behind"); got != "" {
 		t.Fatal(got)
 	}
+	pgtest.Must(t, c.WaitStreaming(t.Context())) // a running leader is kept if the promoted server lacks its commits
 	if err := c.Nodes()[1].Promote(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -32,9 +32,11 @@ func TestOldLeaderAfterRestart(t *testing.T) {
 		proxytest.WaitReady(t, p.http.Addr().String(), status, text)
 	}
 	starts(file, 200, "leader "+old.Addr())
+	pgtest.Must(t, old.Stop(pgcluster.Fast))
 	pgtest.Must(t, next.Promote(pgtest.Soon(t)))
 	starts(file, 200, "leader "+next.Addr())
 	pgtest.Must(t, next.Kill())
+	pgtest.Must(t, old.Start(pgtest.Soon(t)))
 	starts(file, 503, "timeline 2 exists")
 	starts("", 200, "leader "+old.Addr()) // control: without the file the proxy cannot know
 

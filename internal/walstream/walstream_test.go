@@ -142,6 +142,7 @@ func TestFollowsTheLeader(t *testing.T) {
 	h.start(Streaming)
 	h.commit()
 	follower := h.cluster.Followers()[0]
+	pgtest.Must(t, h.cluster.WaitStreaming(pgtest.Soon(t)))
 	pgtest.Must(t, follower.Promote(pgtest.Soon(t))) // the old leader keeps running
 	pgtest.Eventually(t, "timeline 2 is streamed", func() bool { return h.Decoded().Timeline == 2 })
 	before := h.Decoded()
