@@ -44,11 +44,11 @@ func TestStateFromNameInOtherEncoding(t *testing.T) {
 		{"LATIN1", "SELECT " + strings.Repeat("\xe9", 32) + "_cut()", "setting, process id"}, // truncated, so it may be any function
 		{"SJIS", "SELECT length('\x8e\xed') AS \x8e\xed", ""},
 	} {
-		// While the catalog is reloaded, as after the first relation map, the pin "definitions" is added.
-		p.awaitRelationMap(t, "postgres")
-		p.awaitCatalog(t)
 		r := p.dialRaw(t, map[string]string{"client_encoding": c.encoding})
-		if r.mustRun(c.sql); r.showVariable("pinned") != c.pinned {
+		r.mustRun(c.sql)
+		// A call that may be any function may also run DDL, so it is pinned until the catalog is reloaded.
+		eventually(t, "the reload", func() bool { return !strings.Contains(r.showVariable("pinned"), "definitions") })
+		if r.showVariable("pinned") != c.pinned {
 			t.Errorf("%s %q: pinned by %q, want %q", c.encoding, c.sql, r.showVariable("pinned"), c.pinned)
 		}
 	}
