@@ -43,7 +43,7 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 	}
 	switch {
 	case isDataDir(r.Data) && !o.Replace:
-		return fmt.Errorf("%s holds a server already: use lsnproxy rejoin, or pass --replace to copy all its data anew", r.Data)
+		return fmt.Errorf("%s holds a server already: use lsnproxy rejoin, or pass --replace to replace it with a new base backup", r.Data)
 	case isDataDir(r.Data) && (o.Name != "" || len(o.Settings) > 0):
 		return errors.New("a server that is replaced keeps its own configuration: omit --name and --set")
 	case isDataDir(r.Data):
