@@ -157,7 +157,7 @@ func TestLastingStateDoesNotReachTheNextClient(t *testing.T) {
 // TestRepeatedSeedDoesNotReachTheNextClient sets the seed on a follower, in a transaction that then moves to the leader.
 func TestRepeatedSeedDoesNotReachTheNextClient(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { withOneConnection(s); s.watch.Timeout = time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", withOneConnection)
 	direct, first, next := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
 	direct.mustRun("select setseed(0.5)")
 	seeded := "/* lsnproxy: consistency=leader */ select random() = " + direct.firstRow("select random()")

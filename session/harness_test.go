@@ -107,7 +107,7 @@ func defaultSettings(log *slog.Logger) settings {
 }
 
 // startProxy starts a proxy in front of the cluster's nodes, and stops it when the test ends. It has
-// the shipped defaults. change, if not nil, adjusts the settings.
+// the shipped defaults, except for monitor.timeout. change, if not nil, adjusts the settings.
 func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *proxy {
 	t.Helper()
 	pgtest.Deadline(t)
@@ -115,6 +115,11 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 	o := defaultSettings(log)
 	if change != nil {
 		change(&o)
+	}
+	// Without links, only a busy machine can delay a health check. Its timeout would take the followers
+	// out of use in the middle of the test.
+	if !o.links {
+		o.watch.Timeout = time.Minute
 	}
 	p := &proxy{options: o.session}
 	addresses := o.addresses

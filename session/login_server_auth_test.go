@@ -298,7 +298,6 @@ func TestConcurrentLoginsShareLookups(t *testing.T) {
 	p := startProxy(t, c, func(s *settings) {
 		s.session.LoginTimeout = time.Minute
 		s.session.Auth.Strangers = 2 * clients
-		s.watch.Timeout = time.Minute // the clients run in this process, and can keep a health check waiting
 	})
 	if outcome := tryLogin(t, p.addr, "app", "pencil", "sslmode=disable"); outcome != "in" {
 		t.Fatal(outcome)

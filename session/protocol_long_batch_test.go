@@ -39,7 +39,7 @@ func TestLongBatchIsOneTransaction(t *testing.T) {
 func TestLongRequestInFollowerTxn(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v; create table unchanged()",
-		func(s *settings) { s.session.LeaderWait, s.watch.Timeout = 500*time.Millisecond, time.Minute })
+		func(s *settings) { s.session.LeaderWait = 500 * time.Millisecond })
 	leader, follower := connectDirect(t, c.Leader()), c.Followers()[0]
 	padding, end := strings.Repeat(" ", 5<<20), wireBytes(sync)
 	manyReads := slices.Concat(wireBytes(parse("k", "table unchanged")), slices.Repeat(wireBytes(bind("", "k"), execute("", 0)), 2100))
@@ -187,7 +187,7 @@ func TestRequestThatEndsFailedFollowerTxn(t *testing.T) {
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v; create table unchanged ()",
 		func(s *settings) {
 			useLongWait(s)
-			s.session.LeaderWait, s.watch.Timeout = 500*time.Millisecond, time.Minute
+			s.session.LeaderWait = 500 * time.Millisecond
 		})
 	follower, writer := c.Followers()[0], p.connect(t, "")
 	end, flush, padding := wireBytes(sync), wireBytes(&pgproto3.Flush{}), strings.Repeat(" ", 5<<20)

@@ -29,7 +29,6 @@ func newLoadFixture(t *testing.T, change func(*settings)) *loadFixture {
 	p := startProxy(t, c, func(s *settings) {
 		useLongWait(s)
 		s.pool.Size, s.pool.FallbackShare, s.watch.Weights, s.loops = 2, 75, []uint{1, 1, 0}, 2
-		s.watch.Timeout = time.Minute // a late health check would send reads to another node
 		if change != nil {
 			change(s)
 		}

@@ -60,7 +60,7 @@ func TestStartupDefaults(t *testing.T) {
 // leader, or on its own connection if the leader's pool is full. The same RESET gives the server's default on both.
 func TestResetInFollowerTxn(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 1 })
 	r, writer := p.dialRaw(t, map[string]string{"options": "-c search_path=$User,public"}), p.dialRaw(t, nil)
 	for _, reset := range []turn{
 		query("reset search_path"), query("set local search_path to default"), messageTurn(append(extendedMessages("reset all"), sync)...),
@@ -239,7 +239,7 @@ func TestResetInFunction(t *testing.T) {
 // transaction must see what was committed before that command.
 func TestProxyQueryTakesFreshSnapshot(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create extension pg_trgm; create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
+	c, p := startWithSchema(t, 1, "create extension pg_trgm; create table changed as select 0 v", nil)
 	writer := p.dialRaw(t, nil)
 	for _, command := range []string{"show pg_trgm.similarity_threshold", "reset all", "reset work_mem; reset app.name"} {
 		r := p.dialRaw(t, map[string]string{"options": "-c app.name=José"})

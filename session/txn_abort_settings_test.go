@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 // TestProxyErrorUndoesSettings fails a transaction in the proxy. As after an error in the server, the client must be
@@ -50,7 +49,7 @@ func TestProxyErrorUndoesSettings(t *testing.T) {
 // client must not find it defined there.
 func TestMovedTxnLeavesNoCustomSetting(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, "create table t as select 1", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	_, p := startWithSchema(t, 1, "create table t as select 1", func(s *settings) { s.pool.Size = 1 })
 	other := p.dialRaw(t, nil)
 	other.expectRow("select current_setting('app.t', true) is null", "t")
 	for _, first := range []turn{query("set local app.t = 'a'"), query("set app.t = 'a'"), setsTenant("")} {

@@ -77,7 +77,7 @@ func TestFollowerTxnMatchesLeader(t *testing.T) {
 		create function sets() returns void language plpgsql as 'begin set local work_mem = 777; end';
 		create view setting as select set_config('app.t', 'b', true);
 		create view calling as select calls(); select lo_from_bytea(4242, 'a')`,
-		func(s *settings) { s.watch.Timeout = time.Minute })
+		nil)
 	follower, writer := c.Followers()[0], p.connect(t, "")
 	queries := func(sql ...string) (turns []turn) {
 		for _, text := range sql {
@@ -261,7 +261,7 @@ func TestLockOrSequenceBehindAnotherConstruct(t *testing.T) {
 // another value if it were repeated on the leader.
 func TestComputedSettingKeepsItsValue(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", nil)
 	writer, r := p.connect(t, ""), p.dialRaw(t, nil)
 	for _, value := range []string{"$1 || now()", "$1::timestamptz::text"} {
 		startTxnOnFollower(t, p, r, messageTurn(parse("", "select set_config('app.t', "+value+", true)"), bind("", "", "now"), execute("", 0), sync))
@@ -288,7 +288,6 @@ func startTxnOnFollower(t *testing.T, p *proxy, r *rawClient, first turn) {
 func TestReadOnlySessionRefusesStaleRead(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) {
-		s.watch.Timeout = time.Minute
 		s.session.Policy.Spent = placement.FallbackError
 		s.session.PolicyOf = func(database, _ string) session.Policy {
 			return session.Policy{ReadOnly: database == "replica", DBName: "postgres"}

@@ -17,7 +17,7 @@ import (
 // may belong to the same thread hold their whole share of the leader's pool.
 func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 2 })
 	writer := p.connect(t, "")
 	for _, hint := range []string{"", "/* lsnproxy: consistency=strong */"} {
 		r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
@@ -43,7 +43,7 @@ func TestParseInFollowerTxnDoesNotWaitForLeader(t *testing.T) {
 // reads that may belong to the same thread hold their whole share of the leader's pool.
 func TestTxnDoesNotWaitForReplayThatItBlocks(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 2 })
 	pgtest.Must(t, c.Followers()[0].Set(t.Context(), "hot_standby_feedback", "off"))
 	writer, follower := p.connect(t, ""), dialRaw(t, c.Followers()[0].Addr(), nil)
 	r, holder := p.dialRaw(t, nil), p.dialRaw(t, nil)
@@ -70,7 +70,7 @@ func TestTxnWithParameterStaysIfLeaderIsFull(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `create table changed as select 0 v;
 		create function sets() returns text language plpgsql as 'begin return set_config(''app.t'', ''b'', true); end'`,
-		func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+		func(s *settings) { s.pool.Size = 2 })
 	r, holder, writer := p.dialRaw(t, nil), p.dialRaw(t, nil), p.dialRaw(t, nil)
 	const call = "select sets() || pg_is_in_recovery()"
 	startTxnOnFollower(t, p, holder, setsTenant(""))
@@ -124,7 +124,7 @@ func TestTxnCanMoveAfterCancelledWait(t *testing.T) {
 // time, when the leader has a connection for only one of them.
 func TestParseLosesLastLeaderConn(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 2, time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 2 })
 	writer := p.connect(t, "")
 	for range 12 {
 		reading, parsing := p.dialRaw(t, nil), p.dialRaw(t, nil)
@@ -150,7 +150,7 @@ func TestParseLosesLastLeaderConn(t *testing.T) {
 // open than a Parse waits for other clients.
 func TestParseWaitsForSlowLeaderLogin(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 1 })
 	p.server.SetSpareConnTimeout(time.Millisecond)
 	r, leader := p.dialRaw(t, nil), connectDirect(t, c.Leader())
 	eventually(t, "a transaction on the follower", func() bool { r.mustRun("rollback", beginRepeatable); return p.holdsFollowerConn(t) })
@@ -167,7 +167,7 @@ func TestParseWaitsForSlowLeaderLogin(t *testing.T) {
 // and a writer, perhaps of the same thread, holds the leader's pool.
 func TestFollowerTxnDoesNotWaitWithoutReading(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size, s.watch.Timeout = 1, time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.pool.Size = 1 })
 	writer := p.dialRaw(t, nil)
 	for _, e := range []struct {
 		before  []string
@@ -197,7 +197,7 @@ func TestFollowerTxnDoesNotWaitWithoutReading(t *testing.T) {
 func TestClosedPortalDoesNotKeepTxnOnFollower(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", func(s *settings) {
-		s.watch.Timeout, s.session.LeaderWait = time.Minute, time.Second
+		s.session.LeaderWait = time.Second
 	})
 	type messages = []pgproto3.FrontendMessage
 	closeP, closeQ := &pgproto3.Close{ObjectType: 'P', Name: "p"}, &pgproto3.Close{ObjectType: 'P', Name: "q"}
@@ -252,7 +252,7 @@ func TestClosedPortalCausesNoWaitForLeader(t *testing.T) {
 // A request that does not replace it then needs newer data. In the control the follower has that data, and the portal lasts.
 func TestUnusedUnnamedPortalIsGivenUp(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", func(s *settings) { s.watch.Timeout = time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", nil)
 	const read = "select max(v) from changed"
 	writer, fetch := p.dialRaw(t, nil), messageTurn(execute("", 1), sync)
 	for name, requests := range map[string][]turn{
@@ -291,7 +291,7 @@ func TestUnusedUnnamedPortalIsGivenUp(t *testing.T) {
 // TestUnusedPortalDoesNotFailHint prepares a statement whose hint the follower cannot satisfy, as asyncpg does after fetchrow.
 func TestUnusedPortalDoesNotFailHint(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", func(s *settings) { s.watch.Timeout = time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", nil)
 	writer := p.dialRaw(t, nil)
 	for _, hint := range []string{"token=", "consistency=strong", "consistency=leader"} {
 		r := p.dialRaw(t, nil)
@@ -313,7 +313,7 @@ func TestUnusedPortalDoesNotFailHint(t *testing.T) {
 // TestClosedPortalOfGivenSettingMoves closes the portal of a set_config whose only row was fetched, as pgjdbc does at fetch size 1.
 func TestClosedPortalOfGivenSettingMoves(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", nil)
 	r := p.dialRaw(t, nil)
 	startTxnOnFollower(t, p, r, messageTurn(parse("", "select set_config('app.t', $1, true)"),
 		&pgproto3.Bind{DestinationPortal: "p", Parameters: [][]byte{[]byte("a")}}, execute("p", 1), sync))
@@ -333,7 +333,7 @@ func TestFetchDoesNotWaitForFollower(t *testing.T) {
 		create function same(int) returns int stable language plpgsql as 'begin return $1; end';
 		create function counts() returns int stable language plpgsql as 'begin return (select count(*) from changed); end';
 		create function tenant() returns text language plpgsql as 'begin return current_setting(''app.t'', true); end';
-		create view of_tenant as select v, tenant() from changed; select lo_from_bytea(4242, 'a')`, func(s *settings) { s.watch.Timeout = time.Minute })
+		create view of_tenant as select v, tenant() from changed; select lo_from_bytea(4242, 'a')`, nil)
 	writer := p.connect(t, "")
 	opens := func(sql string) []byte { return wireBytes(parse("", sql), bind("p", ""), execute("p", 1), sync) }
 	const plain, calling = "table changed", "select same(v) from changed"

@@ -19,7 +19,7 @@ func TestEverySnapshotOnFollowerIsFresh(t *testing.T) {
 		create function changed() returns int language plpgsql as 'begin return (table changed); end'`,
 		func(s *settings) {
 			s.setWait(50 * time.Millisecond)
-			s.session.LeaderWait, s.watch.Timeout = 500*time.Millisecond, time.Minute
+			s.session.LeaderWait = 500 * time.Millisecond
 		})
 	follower, writer, version := c.Followers()[0], p.connect(t, ""), 0
 	onLeader, onFollower := connectDirect(t, c.Leader()), connectDirect(t, follower)
@@ -79,7 +79,7 @@ func TestEverySnapshotOnFollowerIsFresh(t *testing.T) {
 // only before its COMMIT needs no new snapshot.
 func TestRepeatableReadEndsWithoutWaiting(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "create table changed as select 0 v", func(s *settings) { s.watch.Timeout = time.Minute })
+	c, p := startWithSchema(t, 1, "create table changed as select 0 v", nil)
 	r := p.dialRaw(t, nil)
 	eventually(t, "a transaction on the follower", func() bool {
 		r.mustRun("rollback", "begin isolation level repeatable read read only", "table changed")
