@@ -122,23 +122,21 @@ func (in *Input) newObservedChange(why string) *Change {
 	return &c
 }
 
-// isLeaderKeptDespite reports whether, in mode Observe, the recorded leader stays because it is
-// healthy and has commits that the rival lacks. A leader whose followers have all left it for the
-// rival has been replaced by the other tool, and only missed its fence.
+// isLeaderKeptDespite reports whether, in mode Observe, the recorded leader stays in spite of a rival.
 func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	d, leader := &in.Decree, in.nodeAt(in.Decree.Leader)
-	switch {
-	case leader == nil || leader.Follower || leader.Timeline != d.Timeline || rival.Timeline == d.Timeline || in.isLeaderUnreachable():
-		return false
-	case in.hasStreamingFollowerOn(rival.Timeline) && !in.hasStreamingFollowerOn(d.Timeline):
+	if leader == nil || leader.Follower || leader.Timeline != d.Timeline || rival.Timeline == d.Timeline || in.isLeaderUnreachable() {
 		return false
 	}
-	branch, known := in.findBranch(rival)
 	committed := in.highestAckedCommitLSN(d.Timeline)
 	if in.Committed.Timeline == d.Timeline {
 		committed = max(committed, in.Committed.LSN)
 	}
-	return !known || branch < committed
+	return topology.KeepsLeader(in.describePrimary(leader), in.describePrimary(rival), committed)
+}
+
+func (in *Input) describePrimary(n *Node) topology.Primary {
+	return topology.Primary{History: lsn.History{Timeline: n.Timeline, Ancestors: n.History.Ancestors}, Followed: in.hasStreamingFollowerOn(n.Timeline)}
 }
 
 // planAdoptExternalLeader records an externally promoted node as the leader in mode Observe, once

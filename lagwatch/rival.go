@@ -74,24 +74,24 @@ func (b *viewBuilder) wasFollowedBefore(v *topology.View, r *nodeRecord) bool {
 	return b.initialTimeline == Timeline{v.System, r.position.Timeline}
 }
 
-// isLeaderKept reports whether the leader stays although the rival has a newer timeline: it is healthy,
-// and has commits that the rival lacks. A leader whose followers have all left it for the rival has
-// been replaced, and only missed its fence. With a leader record, the coordinator decides.
+// isLeaderKept reports whether the leader stays although the rival has a newer timeline. With a leader
+// record, the coordinator decides.
 func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) bool {
-	timeline := leader.position.Timeline
 	switch {
 	case b.ruling != nil:
-		return leader.up && b.ruling.Timeline <= timeline
+		return leader.up && b.ruling.Timeline <= leader.position.Timeline
 	case !leader.up && (!rival.outlived || rival.begun.Since(leader.begun) > restartGrace):
 		return false
-	case b.hasStreamingFollowerOn(v, rival.position.Timeline) && !b.hasStreamingFollowerOn(v, timeline):
-		return false
 	}
-	history := rival.history
+	return topology.KeepsLeader(b.describePrimary(v, leader), b.describePrimary(v, rival), leader.commits)
+}
+
+func (b *viewBuilder) describePrimary(v *topology.View, r *nodeRecord) topology.Primary {
+	history := r.history
 	if !history.Known() {
-		history = inferTimelineHistory(rival.position.Timeline, rival.promotedAt, rival.followedTimeline, lsn.History{})
+		history = inferTimelineHistory(r.position.Timeline, r.promotedAt, r.followedTimeline, lsn.History{})
 	}
-	return !history.Contains(lsn.Position{Timeline: timeline, LSN: leader.commits}) || history.ConflictsWith(leader.history)
+	return topology.Primary{History: history, Followed: b.hasStreamingFollowerOn(v, r.position.Timeline)}
 }
 
 func (b *viewBuilder) hasStreamingFollowerOn(v *topology.View, timeline uint32) bool {
