@@ -187,3 +187,20 @@ func TestMinimalConfig(t *testing.T) {
 	wantText(t, psql("postgres", "-c", "INSERT INTO notes VALUES ('hello')", "-c", "TABLE notes"), "hello")
 	wantText(t, psql("lsnproxy", "-c", "SHOW NODES"), c.Nodes()[1].Addr())
 }
+
+func TestCheckNamesSlotsThatALeaderChangeWouldLose(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"wal_level": "logical"}})
+	conn, err := pgx.Connect(pgtest.Soon(t), c.Leader().URL("postgres"))
+	pgtest.Must(t, err)
+	defer conn.Close(t.Context())
+	proxytest.Exec(t, conn, "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput'), pg_create_logical_replication_slot('brief', 'pgoutput', true)")
+	check := func(mode string) string {
+		return runToExit(t, true, "check", "--node", c.Nodes()[0].Addr(), "--node", c.Nodes()[1].Addr(), "--set", "monitor.timeout=20s",
+			"--set", "failover.mode="+mode, "--set", "cluster.data="+t.TempDir())
+	}
+	wantText(t, check("promote"), "a leader change to "+c.Nodes()[1].Addr()+" would lose these logical replication slots: cdc\n")
+	if out := check("observe"); strings.Contains(out, "cdc") {
+		t.Errorf("a proxy that changes no leader warns:\n%s", out)
+	}
+}

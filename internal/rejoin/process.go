@@ -62,16 +62,21 @@ func (h *localServer) stop(ctx context.Context) error {
 			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("could not stop the server: %w", err)
 			}
-			// Ending the archiver could leave a partial file in the archive, so it may go on while it makes progress.
-			for backlog := len(listReadyFiles(h.path("pg_wal"))); !waitFor(ctx, func() bool { return !isServerProcess(pid, h.data) }); {
-				before := backlog
-				if backlog = len(listReadyFiles(h.path("pg_wal"))); backlog >= before {
-					break
-				}
-			}
+			waitWhileArchiving(ctx, h.path("pg_wal"), func() bool { return !isServerProcess(pid, h.data) })
 		}
 	}
 	return h.killOrphans(ctx)
+}
+
+// waitWhileArchiving repeats waitFor for as long as the archiver makes progress. Ending the archiver
+// could leave a partial file in the archive.
+func waitWhileArchiving(ctx context.Context, walDir string, done func() bool) {
+	for {
+		backlog := len(listReadyFiles(walDir))
+		if waitFor(ctx, done) || len(listReadyFiles(walDir)) >= backlog {
+			return
+		}
+	}
 }
 
 // killOrphans ends the processes that outlived a killed postmaster. They could still write WAL, and

@@ -1,0 +1,35 @@
+package rejoin
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestShutdownWaitsWhileTheArchiverMakesProgress(t *testing.T) {
+	// The archiver needs 20 s for each of five files, and gets stuck after some of them.
+	for archived, want := range map[int]time.Duration{0: 30 * time.Second, 2: 90 * time.Second, 5: 100 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			status := func(n int) string { return filepath.Join(dir, "archive_status", fmt.Sprint(n, ".ready")) }
+			must(t, os.Mkdir(filepath.Dir(status(0)), 0o700))
+			for n := range 5 {
+				must(t, os.WriteFile(status(n), nil, 0o600))
+			}
+			begun, next := time.Now(), 0
+			waitWhileArchiving(t.Context(), dir, func() bool {
+				if next < archived && time.Since(begun) >= time.Duration(next+1)*20*time.Second {
+					must(t, os.Remove(status(next)))
+					next++
+				}
+				return next == 5
+			})
+			if got := time.Since(begun).Round(time.Second); got != want {
+				t.Errorf("with %d files archived: waited for %v, want %v", archived, got, want)
+			}
+		})
+	}
+}
