@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -14,15 +15,13 @@ import (
 // has yet to close a gap before it. The caller holds a.mu.
 func (a *agentRegistry) updateArchived(in *Input, now topology.Instant) {
 	leader := in.nodeAt(in.Decree.Leader)
-	if leader == nil || !in.hasLeaderAnsweredSince(0) || len(leader.Archived) != segmentNameLength { // the archiver also names other files
+	if leader == nil || !in.hasLeaderAnsweredSince(0) || len(leader.Archived) != pgops.SegmentNameLength { // the archiver also names other files
 		return
 	}
 	if r := a.records[leader.Address]; r.latest.ArchivedBefore == leader.Timeline || !r.latest.CanShutDown && now.Since(a.started) > in.Timeout {
 		a.archived = leader.Archived
 	}
 }
-
-const segmentNameLength = 24
 
 // describeArchiving adds the state of the archive to a response. The caller holds a.mu.
 func (a *agentRegistry) describeArchiving(response *agentproto.Response, timeout time.Duration) {

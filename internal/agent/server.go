@@ -152,7 +152,7 @@ func findNewestTimeline(data string) uint32 {
 	defer dir.Close()
 	names, _ := dir.Readdirnames(0) // a lower timeline can only cause a fence
 	for _, name := range names {
-		if len(name) == len("000000010000000000000001") {
+		if len(name) == pgops.SegmentNameLength {
 			timeline, _ := strconv.ParseUint(name[:8], 16, 32) // 0 for other files
 			newest = max(newest, uint32(timeline))
 		}

@@ -11,6 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
+// SegmentNameLength is the length of the file name of a WAL segment.
+const SegmentNameLength = 24
+
 // WaitUntil runs a boolean query every few milliseconds until it returns true, it fails, or ctx
 // ends.
 func WaitUntil(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {

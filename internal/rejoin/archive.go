@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
 // A follower does not archive, unless archive_mode is always, and it deletes WAL that it had not
@@ -40,7 +42,7 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 		return nil
 	}
 	for _, name := range listReadyFiles(j.path("pg_wal")) {
-		n, isSegment := parseSegmentName(name[:min(len(name), segmentNameLength)], j.segmentSize)
+		n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], j.segmentSize)
 		if parseTimelineOfFile(name) <= d.commonTimeline && (!isSegment || (n+1)*j.segmentSize <= uint64(d.branch)) {
 			if err := j.keepForArchive(name); err != nil && !errors.Is(err, os.ErrNotExist) {
 				if archiveErr := j.archiveFile(ctx, j.path("pg_wal/"+name)); archiveErr != nil {

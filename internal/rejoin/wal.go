@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"syscall"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
 // WAL is stored in numbered segment files of equal size. A file's name encodes its timeline and its
@@ -17,11 +19,9 @@ import (
 // errWALRemoved means that the leader no longer has WAL that the server needs.
 var errWALRemoved = cannotRewind(errors.New("the leader has removed WAL that this server needs"))
 
-const segmentNameLength = 24
-
 // parseSegmentName returns the segment number that a WAL file name encodes.
 func parseSegmentName(name string, size uint64) (number uint64, ok bool) {
-	if len(name) != segmentNameLength {
+	if len(name) != pgops.SegmentNameLength {
 		return 0, false
 	}
 	high, err := strconv.ParseUint(name[8:16], 16, 32)
