@@ -37,6 +37,7 @@ func TestClientsOutliveFormerLeader(t *testing.T) {
 	early, idle, busy, stopped, target := p.connect(t, ""), p.connect(t, ""), p.connect(t, ""), p.connect(t, ""), p.connect(t, "")
 	direct := connectDirect(t, former)
 
+	pgtest.Must(t, c.WaitStreaming(t.Context())) // a running leader is kept if the promoted server lacks its commits
 	if err := promoted.Promote(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +90,8 @@ func TestTerminationWithoutWriteLease(t *testing.T) {
 // message arrives only after the server has started again.
 func TestClientOutlivesRestartReportedLate(t *testing.T) {
 	t.Parallel()
-	c := pgtest.Start(t, pgcluster.Options{})
+	// The shutdown waits for a connection that is cut off before its startup packet, until that times out.
+	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"authentication_timeout": "5s"}})
 	p := startProxy(t, c, func(s *settings) { useLinks(s); withoutWALStream(s) }) // a shutdown would wait for a stream that is cut off while it logs in
 	p.awaitFollowers(t, 0)
 	client := p.connect(t, "")
