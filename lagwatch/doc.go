@@ -21,7 +21,8 @@
 //     is lost.
 //   - No leader is chosen before every node has responded or failed once.
 //   - Without a decree ([Ruling]), a node that claims to lead a timeline older than the highest one
-//     seen is never the leader; a rival's timeline does not count. With a decree, only the decreed node on the decreed timeline is.
+//     seen is never the leader; a rival's timeline does not count. With a decree, only the decreed
+//     node on the decreed timeline is.
 //   - A node's position is cleared when the node is marked Down, because a server can restart with
 //     an older one.
 //   - A sample is dated by the instant before its query was sent.

@@ -46,15 +46,13 @@ func TestReusedTimelineNumber(t *testing.T) {
 		first := c.board.View().Nodes[1].Position
 		c.failNode(1)
 		c.sampleFollower(2, 1, branch)
-		if branch != 500 { // a proxy accepts the other history only after the first leader has stepped down
-			c.sampleFollower(1, 1, 400)
-		}
 		c.sampleLeader(2, 2, 9000, branch)
 		v := c.board.View()
-		if v.Leader != 2 {
-			t.Logf("branch %v: no leader, which is safe", branch)
+		if branch != 500 { // another history under the same number counts as a second claim
+			c.expectView("no leader: down down superseded")
 			continue
 		}
+		c.expectView("leader 2: down down usable")
 		second := v.Nodes[2].Position
 		if v.History.Contains(first) || !v.History.Contains(second) || !v.History.Contains(lsn.Position{Timeline: 1, LSN: 500}) {
 			t.Errorf("branch %v: the history %v confuses %v and %v", branch, v.History, first, second)
