@@ -56,6 +56,11 @@ func describeSlots(names []string) string {
 	return "the logical replication slots " + strings.Join(names, ", ")
 }
 
+func describeSlotLoss(leader, target *Node) string {
+	return target.Address + " lacks " + describeSlots(listMissingSlots(leader, target)) +
+		", which the switchover would lose; to go ahead, run lsnproxy switchover --accept-slot-loss"
+}
+
 // SlotLossAdvice says how logical slots can survive a leader change.
 const SlotLossAdvice = "on PostgreSQL 17 and later, use failover slots (docs/switchover.md); otherwise the consumer needs a new slot after a leader change"
 

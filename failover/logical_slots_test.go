@@ -32,3 +32,14 @@ func TestSwitchoverNeedsConsentToLoseASlot(t *testing.T) {
 		}
 	}
 }
+
+func TestSwitchoverIsAbortedForANewSlot(t *testing.T) {
+	for _, accept := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		in := w.buildInput()
+		in.Wish = &Wish{To: "n2:5432", AcceptSlotLoss: accept}
+		w.apply(Next(in))
+		w.injectBug = func(in *Input) { in.Nodes[0].LogicalSlots = []LogicalSlot{{Name: "cdc"}} }
+		w.runAndExpectLeader(map[bool]string{false: "n1:5432", true: "n2:5432"}[accept])
+	}
+}

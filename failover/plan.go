@@ -127,6 +127,8 @@ type Change struct {
 	EndIsFinal bool `json:"end_is_final,omitempty"`
 	// Adopt is the rival that an operator has made the next leader, whatever it lacks.
 	Adopt string `json:"adopt,omitempty"`
+	// AcceptSlotLoss repeats the field of a switchover's Wish.
+	AcceptSlotLoss bool `json:"accept_slot_loss,omitempty"`
 	// ShutDownAt is when a switchover told the former leader's agent to shut that server down, in
 	// Unix milliseconds. Want is then the follower to promote.
 	ShutDownAt int64 `json:"shut_down_at,omitempty"`

@@ -38,9 +38,9 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
 		return refuse("%s is %d bytes behind", to.Address, bytesBehind(leader.Received, to.Replayed))
 	case len(listMissingSlots(leader, to)) > 0 && !in.Wish.AcceptSlotLoss:
-		return refuse("%s lacks %s, which the switchover would lose; to go ahead, run lsnproxy switchover --accept-slot-loss",
-			to.Address, describeSlots(listMissingSlots(leader, to)))
+		return refuse("%s", describeSlotLoss(leader, to))
 	}
+	c.AcceptSlotLoss = in.Wish.AcceptSlotLoss
 	if len(leader.LogicalSlots) > 0 {
 		c.Want = to.Address // the slots were checked for this follower
 	}
@@ -98,6 +98,9 @@ func (in *Input) planSwitchover() Step {
 	}
 	if why := old.Refused[RunFenceHook]; why != "" && in.RequireFence && !old.Fenced {
 		return in.restoreOldLeader("the switchover was aborted, because failover.hooks.fence_required is set: " + why)
+	}
+	if len(listMissingSlots(old, target)) > 0 && !c.AcceptSlotLoss { // a slot may be newer than the check before the switchover
+		return in.restoreOldLeader("the switchover was aborted: " + describeSlotLoss(old, target))
 	}
 	if !old.Fenced && old.Refused[ReadOnly] == "" {
 		return Step{Do: ReadOnly, Phase: Fence, Node: old.Address, Why: "blocking writes that bypass the proxies"}
