@@ -62,6 +62,8 @@ type Failover struct {
 	// OldLeaderUnseen means that the loss may exceed LostAtMost, because the end of the former leader's
 	// WAL has not been read since the change.
 	OldLeaderUnseen bool `json:"old_leader_unseen,omitempty"`
+	// Unforeseen is the part of LostAtMost that no proxy knew of, until the former leader returned.
+	Unforeseen uint64 `json:"unforeseen,omitempty"`
 }
 
 // Maintenance is a maintenance window for the servers. Each proxy compares the window's end with

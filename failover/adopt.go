@@ -51,6 +51,8 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 		return "its timeline history cannot be read, which needs the attribute REPLICATION"
 	case !known:
 		return fmt.Sprintf("it lacks all WAL of timeline %d, which %s led", c.Timeline, c.Old)
+	case !in.Sync && c.End == 0 && (old == nil || !in.hasUsableWAL(old)):
+		return fmt.Sprintf("no running proxy has seen how much %s had written", c.Old)
 	case lost > in.MaxLost:
 		return fmt.Sprintf("it lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", lost, c.Old, in.MaxLost)
 	case lost > 0 && old != nil && old != rival && old.Led > rival.LedSince+topology.Instant(in.Timeout):
@@ -116,7 +118,9 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is not a running primary of this cluster, or it is declared dead", address)
 	}
 	effect := n.Address + " becomes the leader."
-	if d := &in.Decree; d.Leader == "" && d.Change == nil {
+	if d := &in.Decree; d.Leader == "" && d.Change == nil && in.findRivalOfStoredLeader() == n {
+		d.Leader, d.Timeline = in.Stored.Leader, in.Stored.Timeline
+	} else if d.Leader == "" && d.Change == nil {
 		newest, _ := in.findSoleLeader()
 		var older *Node
 		if newest != nil {

@@ -239,5 +239,10 @@ func (a *agentRegistry) isLeaderGuarded() bool {
 		return false
 	}
 	leader := a.input.nodeAt(a.input.Decree.Leader)
-	return leader != nil && leader.Agent && a.records[leader.Address].latest.Guarded
+	if leader == nil {
+		return false
+	}
+	record := a.records[leader.Address]
+	getsNoOrders := leader.AgentProblem != "" && record.heardAt < max(record.refusedAt, record.seenOnServer)
+	return leader.Agent && record.latest.Guarded || getsNoOrders
 }

@@ -83,7 +83,7 @@ func (in *Input) listRecordedLosses() (all []recordedLoss) {
 		if f.Timeline == f.From {
 			continue
 		}
-		loss := recordedLoss{f.From, f.Branch, f.LostAtMost, f.PromotedAt.UnixMilli()}
+		loss := recordedLoss{f.From, f.Branch, f.LostAtMost - f.Unforeseen, f.PromotedAt.UnixMilli()}
 		all = append(slices.DeleteFunc(all, func(o recordedLoss) bool { return o.From == loss.From && o.Branch == loss.Branch }), loss)
 	}
 	return all[max(0, len(all)-maxRecordedLosses):]

@@ -112,6 +112,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return "start " + s.Node
 	case in.Mode == Promote && in.findPromotedRival() != nil && (s.Phase == Choose || s.Phase == Maintained):
 		return in.adviseOnUnadoptedRival(in.findPromotedRival())
+	case c == nil && in.Mode == Promote && in.findRivalOfStoredLeader() != nil:
+		return fmt.Sprintf("start %s; if it is lost, run SELECT pg_promote() on the follower that has received the most WAL, "+
+			"and then lsnproxy server adopt with its address", in.Stored.Leader)
 	case c == nil || c.Trigger == Observed && in.Mode == Observe:
 		return in.adviseOnMissingOrDuplicateLeader()
 	case c.Phase == Promotion && s.Phase == Fence:

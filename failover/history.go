@@ -79,7 +79,9 @@ func (in *Input) reviseLostWAL(f election.Failover) election.Failover {
 	if f.Timeline == f.From {
 		return f
 	}
-	f.LostAtMost = max(f.LostAtMost, bytesBehind(in.highestAckedCommitLSN(f.From), f.Branch))
+	known := max(f.LostAtMost-f.Unforeseen, bytesBehind(in.highestAckedCommitLSN(f.From), f.Branch))
+	f.LostAtMost = max(f.LostAtMost, known)
+	f.Unforeseen = f.LostAtMost - known
 	f.Unplaced = f.Unplaced || slices.Contains(in.Unplaced, f.From)
 	// The former leader is read only once, because it keeps writing WAL, such as checkpoints, while it
 	// runs. Once it has left its old timeline, the end of that timeline cannot be read any more.
@@ -93,6 +95,7 @@ func (in *Input) reviseLostWAL(f election.Failover) election.Failover {
 	}
 	if end >= f.Branch {
 		f.LostAtMost, f.OldLeaderUnseen = max(f.LostAtMost, bytesBehind(end, f.Branch)), false
+		f.Unforeseen = f.LostAtMost - known
 	}
 	return f
 }

@@ -87,7 +87,7 @@ func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 // that still has all its WAL. It then needs a promotion even in a maintenance window. A server that
 // has less WAL is being restored.
 func (in *Input) hasRestartedAsFollower(leader *Node) bool {
-	usesAgents := leader.Guarded || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent })
+	usesAgents := leader.Guarded || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Agent || n.AgentProblem != "" })
 	return usesAgents && in.isNowFollower(leader) && leader.Replayed >= leader.Wrote
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -160,4 +161,55 @@ func TestFormerRivalIsNoCandidate(t *testing.T) {
 	w.servers[2].startAsFollower()
 	w.servers[2].upstream, w.servers[1].up = "", false
 	w.runAndExpectLeader("")
+}
+
+// The proxy restarts while the leader is down, so it cannot know how much the rival lacks.
+func TestRivalAfterARestartOfTheProxy(t *testing.T) {
+	for name, c := range map[string]struct {
+		sync, promoted bool
+		leader, why    string
+	}{
+		"promoted":                      {false, true, "", "no running proxy has seen"},
+		"on the leader's timeline":      {false, false, "", "n1:5432 was its leader"},
+		"on that timeline, synchronous": {true, false, "", "n3:5432: not a follower"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newSyncWorld(t, 3, "ANY 1 (n2, n3)")
+			w.writeTo(1)
+			w.cutPower(2)
+			w.decree, w.mayWrite, w.settings.Sync = Decree{}, make([]bool, w.voters), c.sync
+			if rival := w.servers[2]; c.promoted {
+				rival.beginTimeline()
+			} else {
+				rival.leader = true
+			}
+			if last := w.runAndExpectLeader(c.leader); !strings.Contains(last.Why, c.why) {
+				t.Errorf("blocked because %s, want %q", last.Why, c.why)
+			}
+		})
+	}
+}
+
+func TestAgentsMayNotDiscardWhatOnlyTheFormerLeaderKnew(t *testing.T) {
+	in := newAgentInput()
+	in.Nodes[1].Timeline, in.Nodes[1].Replayed = 1, 9000
+	f := election.Failover{Old: "n2:5432", From: 1, Timeline: 2, Branch: 1000, LostAtMost: 100, OldLeaderUnseen: true}
+	for _, step := range []struct{ acked, want uint64 }{{0, 100}, {1500, 500}, {0, 500}} {
+		in.Acked = []lsn.Position{{Timeline: 1, LSN: lsn.LSN(step.acked)}}
+		f = in.reviseLostWAL(f)
+		in.History = []election.Failover{f}
+		if got := in.listLossesForAgent()[0].Bytes; got != step.want || f.LostAtMost != 8000 {
+			t.Errorf("%+v: agents may discard %d of %d bytes", step, got, f.LostAtMost)
+		}
+	}
+}
+
+func TestLeaderWithARefusedAgentIsPromotedInAWindow(t *testing.T) {
+	in := newAgentInput()
+	in.Nodes[0].Follower = true
+	for problem, want := range map[string]bool{"": false, "its agent does not have this proxy's http_token": true} {
+		if in.Nodes[0].AgentProblem = problem; in.hasRestartedAsFollower(&in.Nodes[0]) != want {
+			t.Errorf("with the problem %q: want %v", problem, want)
+		}
+	}
 }

@@ -166,11 +166,33 @@ func (in *Input) planResumeStoredLeader() (Step, bool) {
 	switch {
 	case responds && !leader.Follower && leader.Timeline == timeline:
 	case some(func(n *Node) bool { return n.isReachable() && !n.Follower && n.Timeline > timeline }):
-	case !in.Sync && !responds, some(func(n *Node) bool {
-		return n.Timeline > timeline || n.Timeline == timeline && !n.Follower && n.Address != leader.Address
-	}):
+	case some(func(n *Node) bool { return n.Timeline > timeline || in.isStoredLeaderElsewhere(n) }):
+		return Step{}, false
+	case !in.Sync && !responds:
+		if rival := in.findRivalOfStoredLeader(); rival != nil {
+			return in.newBlockedStep("%s accepts writes on timeline %d, but %s was its leader before this proxy restarted", rival.Address, timeline, leader.Address), true
+		}
 		return Step{}, false
 	}
 	why := fmt.Sprintf("%s was the leader on timeline %d before this proxy restarted", leader.Address, timeline)
 	return in.newLeaderRecordStep(Publish, leader.Address, timeline, nil, "%s", why), true
+}
+
+// isStoredLeaderElsewhere reports whether n is the stored leader under another address. It is if it has
+// that server's identity, or if a follower streams from it.
+func (in *Input) isStoredLeaderElsewhere(n *Node) bool {
+	return !n.Follower && n.Timeline == in.Stored.Timeline && n.Address != in.Stored.Leader && (n.Identity.isSameServer(in.Stored.Sync.Identity) ||
+		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.isReachable() && o.Streaming && o.Sender == n.Address }))
+}
+
+// findRivalOfStoredLeader returns another server that accepts writes on the stored leader's timeline,
+// or nil.
+func (in *Input) findRivalOfStoredLeader() *Node {
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if in.inCluster(n) && n.isReachable() && !n.Follower && n.Timeline == in.storedTimeline() && n.Address != in.Stored.Leader && !in.isStoredLeaderElsewhere(n) {
+			return n
+		}
+	}
+	return nil
 }
