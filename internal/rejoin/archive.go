@@ -34,6 +34,17 @@ func listReadyFiles(walDir string) (names []string) {
 	return names
 }
 
+// holdsUnarchivedWALAsFollower reports whether the server runs as a follower, and has WAL from its time
+// as the leader that it will not archive.
+func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
+	if !h.isRunning() || len(listReadyFiles(h.path("pg_wal"))) == 0 {
+		return false
+	}
+	mode, _ := h.readSetting(ctx, "archive_mode") // the caller has read both before
+	control, err := h.readControlData(ctx)
+	return mode == "on" && err == nil && control.isFollower()
+}
+
 // keepUnarchivedWAL takes over the stopped server's files that wait for the archiver, as far as the
 // leader shares them. The others must not reach the archive, where their names may stand for the
 // leader's WAL.

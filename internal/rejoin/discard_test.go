@@ -67,6 +67,30 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	}
 }
 
+// The former leader has restarted as a follower and replayed a checkpoint. Its next restartpoint would
+// delete the WAL that it has not archived.
+func TestRejoinKeepsUnarchivedWALOfARunningFollower(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false", "wal_keep_size": "0"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	segment := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(old, "later")
+	u.awaitRows(next, old)
+	must(t, old.Stop(pgcluster.Fast))
+	u.promote(next)
+	conf, err := os.ReadFile(filepath.Join(old.DataDir(), autoConf))
+	conf = append(conf, formatSetting("primary_conninfo", next.URL("postgres"))...)
+	must(t, errors.Join(err, old.WriteFile(autoConf, conf), old.WriteFile("standby.signal", nil), old.Start(soon(t))))
+	query(t, next, "CHECKPOINT")
+	u.insert(next, "after the checkpoint")
+	u.awaitRows(old, next)
+
+	must(t, u.newRejoin(old, next).Run(soon(t)))
+	if kept := listReadyFiles(old.DataDir() + ".unarchived/pg_wal"); !slices.Contains(kept, segment) {
+		t.Errorf("kept %v, want %s", kept, segment)
+	}
+}
+
 func TestClone(t *testing.T) {
 	t.Parallel()
 	u := newUnattended(t, 1, nil)

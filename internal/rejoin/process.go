@@ -57,7 +57,11 @@ func checkServerProcess(pid int, data string) (bool, error) {
 // stop shuts the server down in fast mode, and in immediate mode if that times out. It returns when
 // all of the server's processes have ended.
 func (h *localServer) stop(ctx context.Context) error {
-	for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGQUIT} {
+	signals := []syscall.Signal{syscall.SIGINT, syscall.SIGQUIT}
+	if h.holdsUnarchivedWALAsFollower(ctx) {
+		signals = signals[1:] // the restartpoint of a fast shutdown would delete that WAL
+	}
+	for _, signal := range signals {
 		if pid := h.postmasterPID(); pid != 0 && ctx.Err() == nil {
 			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("could not stop the server: %w", err)
