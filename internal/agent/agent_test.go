@@ -314,3 +314,36 @@ func TestSwitchoverShutsTheLeaderDown(t *testing.T) {
 		t.Error("the old leader was rewound, which removes its slots")
 	}
 }
+
+func TestServerThatIsOverwrittenIsNotStarted(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	s.startAgent(1, 1)
+	data := s.nodes[1].DataDir()
+	eventually(t, "the agent has verified its server", func() bool { return s.runner.Status().Nodes[1].CanShutDown })
+	must(t, s.nodes[1].Stop(pgcluster.Fast))
+	path := filepath.Join(data, "pg_xact", "0000")
+	text, err := os.ReadFile(path)
+	must(t, err)
+	eventually(t, "the agent notices the copy", func() bool {
+		must(t, os.WriteFile(path, text, 0o600))
+		if readServerState(data).pid != 0 {
+			t.Fatal("the server was started")
+		}
+		return strings.Contains(s.runner.Status().Nodes[1].AgentProblem, "another program has changed")
+	})
+}
+
+// The fence finds the leader just as it writes its shutdown checkpoint.
+func TestServerThatHasStoppedLeadingIsResumed(t *testing.T) {
+	t.Parallel()
+	n := pgtest.Start(t, pgcluster.Options{}).Leader()
+	a, err := newAgent(Options{Data: n.DataDir()})
+	must(t, err)
+	a.observeServer()
+	must(t, suspendServer(a.Data))
+	eventually(t, "the server is suspended", func() bool { return isProcessSuspended(a.state.server.pid) })
+	a.state.active, a.state.verified, a.state.suspendedAt = true, true, time.Now()
+	a.state.server.writable, a.state.server.stopping = false, true
+	a.applyFence()
+	eventually(t, "the server runs", func() bool { return !isProcessSuspended(a.state.server.pid) })
+}

@@ -28,6 +28,9 @@ type archiveRecord struct {
 // predecessorTimeouts is how many times failover.timeout a former leader has to return.
 const predecessorTimeouts = 5
 
+// slowArchiveTimeouts is how many times failover.timeout the archiving may take without a warning.
+const slowArchiveTimeouts = 10
+
 // archiver is the state of the goroutine that closes gaps in the WAL archive.
 type archiver struct {
 	*agent
@@ -41,17 +44,16 @@ func (a *agent) runArchiver(ctx context.Context) {
 		s, _ := a.snapshot()
 		sleep(ctx, max(s.timeout/3, delay), nil)
 		s, _ = a.snapshot()
-		job := a.newRejoin("")
 		if !s.active || !s.verified {
 			continue
 		}
-		if job.IsBusy() {
+		if a.newRejoin("").IsBusy() {
 			r.report(0) // a rejoin may have finished a timeline, and the host may be shut down soon
 			continue
 		}
 		takenOver, err := r.updateRecord(ctx, &s)
 		r.report(takenOver)
-		err = errors.Join(err, job.ArchiveKeptWAL(ctx))
+		err = errors.Join(err, r.archiveKeptWAL(ctx, slowArchiveTimeouts*s.timeout))
 		r.report(takenOver)
 		problem := r.gap
 		if err == nil || ctx.Err() != nil {
@@ -62,6 +64,22 @@ func (a *agent) runArchiver(ctx context.Context) {
 		}
 		a.update(func(s *state) bool { s.archiveProblem = problem; return false })
 	}
+}
+
+// archiveKeptWAL warns while the archiving takes longer than the limit. Like PostgreSQL, it does not end
+// an archive_command that hangs.
+func (r *archiver) archiveKeptWAL(ctx context.Context, limit time.Duration) error {
+	done := make(chan error, 1)
+	go func() { done <- r.newRejoin("").ArchiveKeptWAL(ctx) }()
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(limit):
+	}
+	problem := fmt.Sprintf("the WAL in %s.unarchived is not archived after %v; if archive_command hangs, end it, and it is run again", r.Data, limit)
+	r.Log.Warn(problem)
+	r.update(func(s *state) bool { s.archiveProblem = problem; return false })
+	return <-done
 }
 
 // report updates what the requests say about the archive.

@@ -1,10 +1,16 @@
 package agent
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestNewLeaderKeepsItsRecordOfTheArchive(t *testing.T) {
@@ -21,4 +27,18 @@ func TestNewLeaderKeepsItsRecordOfTheArchive(t *testing.T) {
 			t.Errorf("%+v: %s, %v", step, got, err)
 		}
 	}
+}
+
+func TestArchiveCommandThatHangsIsReported(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"archive_mode": "on", "archive_command": "until test -e ../go; do sleep 0.1; done"}})
+	n := c.Leader()
+	a, err := newAgent(Options{Data: n.DataDir(), Bin: filepath.Dir(c.Program("postgres")), Command: n.Command})
+	must(t, err)
+	kept := a.Data + ".unarchived/pg_wal/"
+	must(t, errors.Join(os.MkdirAll(kept+"archive_status", 0o755), os.WriteFile(kept+"a", nil, 0o644), os.WriteFile(kept+"archive_status/a.ready", nil, 0o644)))
+	done := make(chan error)
+	go func() { done <- (&archiver{agent: a}).archiveKeptWAL(t.Context(), time.Millisecond) }()
+	eventually(t, "the warning", func() bool { s, _ := a.snapshot(); return strings.Contains(s.archiveProblem, "is not archived") })
+	must(t, errors.Join(os.WriteFile(filepath.Join(a.Data, "../go"), nil, 0o644), <-done))
 }

@@ -19,7 +19,7 @@ import (
 // runFence suspends the server when it must not accept writes, and resumes it when it may again.
 func (a *agent) runFence(ctx context.Context) {
 	// The previous agent may have died while the server was suspended.
-	if s, _ := a.snapshot(); s.server.writable && isProcessSuspended(s.server.pid) && s.active {
+	if s, _ := a.snapshot(); (s.server.writable || s.server.stopping) && isProcessSuspended(s.server.pid) && s.active {
 		a.update(func(s *state) bool { s.suspendedAt = time.Now(); return true })
 	}
 	for ctx.Err() == nil {
@@ -56,8 +56,10 @@ func (a *agent) applyFence() (wait time.Duration, log func()) {
 			return true
 		case !s.isSuspended():
 			return false
-		case s.server.writable:
-			log = func() { a.Log.Info("resumed the server, which is still the leader") }
+		case s.server.writable || s.server.pid != 0 && s.server.system != 0:
+			// A server can reach its shutdown checkpoint in the moment in which it is suspended.
+			stillLeads := s.server.writable
+			log = func() { a.Log.Info("resumed the server", "leader", stillLeads) }
 			if err := signalProcesses(findServerProcesses(a.Data), syscall.SIGCONT); err != nil {
 				log = func() { a.Log.Error("could not resume the server", "error", err) }
 			}

@@ -136,6 +136,22 @@ func TestMayDiscard(t *testing.T) {
 	}
 }
 
+func TestAgentThatCanGetNoLeaseDoesNotFence(t *testing.T) {
+	now := time.Now()
+	for _, c := range []struct{ wrongToken, loginRefused, fences bool }{{false, false, true}, {true, false, true}, {false, true, true}, {true, true, false}} {
+		s := state{active: true, verified: true, trusted: true, timeout: 3 * time.Second, server: serverState{pid: 9, writable: true}, serverChanged: now.Add(-time.Hour)}
+		if c.wrongToken {
+			s.unprovenAt = now
+		}
+		if c.loginRefused {
+			s.refusedAt = now
+		}
+		if why, _ := s.explainFence(now); (why != "") != c.fences {
+			t.Errorf("%+v: %q", c, why)
+		}
+	}
+}
+
 // TestLeaseHolds delays, reorders and drops responses and proofs. The server may run only while a
 // lease counts that was requested after the latest fence.
 func TestLeaseHolds(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -83,6 +84,9 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 			return err
 		})
 		cancel()
+		if _, refused := errors.AsType[*pgconn.PgError](err); refused || isConfigurationError(err) {
+			a.update(func(s *state) bool { s.refusedAt = time.Now(); return false })
+		}
 		if err != nil { // the prover logs the same errors
 			sleep(ctx, s.pollInterval(), nil)
 		}

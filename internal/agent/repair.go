@@ -25,7 +25,8 @@ type repairer struct {
 
 	// quietSince is when a server process or lsnproxy last had a reason to change the server's files.
 	quietSince time.Time
-	processes  bool // the server had processes at the last look
+	processes  bool      // the server had processes at the last look
+	lastWrite  time.Time // the result of findLastWrite before the latest attempt to use the stopped server's files
 }
 
 // attempt delays the next run of an action. A start or a rejoin that succeeded counts too, because
@@ -104,7 +105,11 @@ func (r *repairer) detectTampering() bool {
 		return false
 	}
 	last, complete := findLastChange(r.Data)
-	return !complete && !s.interrupted || last.After(r.quietSince) && last.After(rejoiner.RejoinedAt(r.Data))
+	return !complete && !s.interrupted || r.isForeignChange(last) || r.isForeignChange(r.lastWrite)
+}
+
+func (r *repairer) isForeignChange(at time.Time) bool {
+	return at.After(r.quietSince) && at.After(rejoiner.RejoinedAt(r.Data))
 }
 
 func (r *repairer) carryOut(ctx context.Context, next action, why string) error {
@@ -117,6 +122,11 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case s.server.pid == 0 && !s.server.writable:
 		if err := r.checkNodeIsDown(ctx, s.timeout/3); err != nil {
 			return err
+		}
+		if next == startServer || next == resumeLeader || next == rejoin { // a copy over existing files changes no directory
+			if r.lastWrite = findLastWrite(r.Data); r.isForeignChange(r.lastWrite) {
+				return errServerChanged
+			}
 		}
 	}
 	// As a follower, a leader would give up its WAL for a newer timeline in the archive.

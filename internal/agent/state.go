@@ -38,6 +38,7 @@ type state struct {
 
 	trusted    bool      // a proxy has proved that it knows the token, or has granted a lease on the server
 	unprovenAt time.Time // when something last answered a request without that proof
+	refusedAt  time.Time // when the server last refused the login for reading a lease
 
 	resume uint32 // see agentproto.Request.Resume
 
@@ -136,8 +137,8 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 		return "", s.timeout
 	case s.order.Fence != "" && s.orderedAt.After(s.serverChanged):
 		return s.order.Fence, 0
-	case !s.trusted && now.Sub(s.unprovenAt) < s.timeout:
-		// The proxies run, but this agent has never understood them. They do not count on its fence.
+	case now.Sub(s.unprovenAt) < s.timeout && (!s.trusted || now.Sub(s.refusedAt) < s.timeout && !s.isSuspended()):
+		// The proxies run, but this agent can get no lease from them. They do not count on its fence.
 		return "", s.pollInterval()
 	}
 	// A server that has just been promoted needs a moment to get its first lease. It cannot count

@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -108,7 +110,11 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 		return mismatchError{errors.New("the agent may not signal the server's processes: run it as the server's user")}
 	}
 	// pgBackRest omits a regular standby.signal from its backups, and fails on a link.
-	a.update(func(s *state) bool { s.linkGuard = !strings.Contains(archiveCommand, "pgbackrest"); return false })
+	_, notInstalled := exec.LookPath("pgbackrest")
+	a.update(func(s *state) bool {
+		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
+		return false
+	})
 	if record := (nodeRecord{a.Node, a.Data}); a.readNodeRecord() != record {
 		text, _ := json.Marshal(record) // it has only strings
 		if err := writeFile(filepath.Join(a.Data, nodeFile), text); err != nil {
@@ -153,8 +159,8 @@ func isLocalHost(ctx context.Context, host string) bool {
 	})
 }
 
-// errServerChanged means that the server was started while the agent took it for stopped.
-var errServerChanged = errors.New("someone else has started the server")
+// errServerChanged means that the server was started or changed while the agent took it for stopped.
+var errServerChanged = errors.New("someone else has started or changed the server")
 
 // sslRequest is a message that every PostgreSQL server answers, even while it starts or stops.
 var sslRequest = []byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}
@@ -189,6 +195,21 @@ func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) erro
 		return errServerChanged
 	}
 	return mismatchError{fmt.Errorf("a server runs at %s, but the agent sees no process of it in %s: check agent.data, and run the agent as the server's user in its PID namespace", a.Node, a.Data)}
+}
+
+// findLastWrite returns when a file of the server's tables, WAL or transaction status was last changed.
+// It looks at each file, so it is much slower than findLastChange.
+func findLastWrite(data string) (last time.Time) {
+	for _, pattern := range []string{"base/*/*", "global/*", "pg_wal/*", "pg_xact/*", "pg_tblspc/*/*/*/*"} {
+		names, _ := fs.Glob(os.DirFS(data), pattern) // the pattern is valid
+		for _, name := range names {
+			var st syscall.Stat_t
+			if syscall.Stat(filepath.Join(data, name), &st) == nil && st.Mode&syscall.S_IFMT == syscall.S_IFREG && time.Unix(st.Ctim.Unix()).After(last) {
+				last = time.Unix(st.Ctim.Unix())
+			}
+		}
+	}
+	return last
 }
 
 // findLastChange returns when a file was last created, renamed or deleted among the server's tables
