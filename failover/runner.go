@@ -73,6 +73,9 @@ type Options struct {
 	// Unplaced returns the past timelines that have acknowledged commits with an unknown LSN. It
 	// may be nil.
 	Unplaced func() []uint32
+	// Regressed reports whether package lagwatch has seen the node as in Node.Regressed. It checks a
+	// restarted server sooner than the Runner may. It may be nil.
+	Regressed func(address string) bool
 	// Committed returns a position that covers every commit on the leader, or zero. It may be nil.
 	Committed func() lsn.Position
 
@@ -373,6 +376,11 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	own.HonorsDead = true
 	if r.o.Acknowledged != nil {
 		own.Acked = r.o.Acknowledged()
+	}
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; r.o.Regressed != nil && !n.Follower && r.o.Regressed(n.Address) {
+			n.Regressed = true
+		}
 	}
 	if r.o.Committed != nil {
 		in.Committed = r.o.Committed()

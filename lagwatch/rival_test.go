@@ -94,3 +94,23 @@ func TestFollowerWithATimelineOfItsOwnServesNoReads(t *testing.T) {
 		c.expectView("leader 1: down usable unknown")
 	}
 }
+
+func TestRestoredLeaderIsNotUsedIfAFailoverCanReplaceIt(t *testing.T) {
+	for _, s := range []struct {
+		promotes  bool
+		restartAt lsn.LSN
+		leader    int
+	}{{true, 300, topology.NoLeader}, {true, 500, 0}, {false, 300, 0}} {
+		c := newHealthyFakeCluster(t)
+		c.board.Update(func(v *topology.View) {
+			c.builder.applyLeaderDecision(v, Ruling{Epoch: 2, Leader: "n0:5432", Timeline: 1, Promotes: s.promotes})
+		})
+		c.failNode(0)
+		c.builder.nodes[0].run-- // the next sample is from another run
+		c.sampleLeader(0, 1, s.restartAt)
+		c.sampleLeader(0, 1, 9000) // direct clients have written since
+		if v := c.board.View(); v.Leader != s.leader || v.Nodes[0].Regressed != (s.leader != 0) {
+			t.Errorf("%+v: leader %d, %s", s, v.Leader, v.Nodes[0].Detail)
+		}
+	}
+}

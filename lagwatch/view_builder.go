@@ -66,6 +66,7 @@ type nodeRecord struct {
 	wasFollower      bool         // the node has been seen as a follower
 	outlived         bool         // the leader was sampled while the node was its rival
 	doubt            doubt
+	leadership       leadership
 	receiverState
 	lagStatus
 	reason string // why the follower's lag keeps it from serving reads; "" if it does not
@@ -142,6 +143,7 @@ type Ruling struct {
 	Epoch    uint64 // epoch of the leader record
 	Leader   string // the leader's address; "" if there is no leader
 	Timeline uint32 // the leader's timeline
+	Promotes bool   // the proxies replace a leader that has failed
 }
 
 // applyLeaderDecision stores r, the leader record that the proxies have agreed on, and updates the
@@ -174,7 +176,9 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	}
 	if r.system != s.system {
 		r.highestTimeline, r.ledTimeline, r.primaryTimeline, r.wasFollower, r.doubt = 0, 0, 0, false, doubt{}
+		r.leadership = leadership{}
 	}
+	r.leadership.update(&s, r.run)
 	if r.earlier = r.position; s.leader {
 		r.primaryTimeline = s.position.Timeline
 	}
@@ -210,11 +214,12 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	if s.leader && r.ledTimeline == s.position.Timeline || r.isOnLeaderTimelineHistory(v) {
 		n.Position.Timeline = v.TimelineID(s.position.Timeline)
 	}
-	n.Port = s.port
+	n.Port, n.Regressed = s.port, b.isRegressedLeader(r)
 	n.Sampled, n.Watched, n.Silent, n.Commits = s.begun, s.connOpenedAt, 0, s.commits
 	n.Lag, n.LagBytes, n.Fresh, n.LagAssumed, n.Unreachable = 0, 0, 0, false, 0
 	was := r.state
 	if v.Leader == id {
+		r.leadership.flushed = lsn.Position{Timeline: s.position.Timeline, LSN: s.received}
 		b.flushHistory.recordFlushLSN(s.begun, s.received)
 		b.unobserved = unobservedLeader{node: id}
 		b.leaderHistory.recordInsertLSN(id, s.begun, s.position.LSN)
@@ -423,7 +428,8 @@ func (b *viewBuilder) findAgreedLeader(v *topology.View) int {
 			continue
 		}
 		i = b.nodes[i].canonicalID
-		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isUnpromotedCopyOfLeader(r) || r.position.Timeline != b.ruling.Timeline || b.isDeclaredDead(v, i) {
+		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isUnpromotedCopyOfLeader(r) || b.isRegressedLeader(r) ||
+			r.position.Timeline != b.ruling.Timeline || b.isDeclaredDead(v, i) {
 			continue
 		}
 		if leader != topology.NoLeader {
@@ -502,6 +508,8 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but the newer timeline %d exists", r.position.Timeline, b.highestTimeline)
 	case b.isUnpromotedCopyOfLeader(r):
 		return topology.Superseded, describeUnpromotedLeaderCopy(r.position.Timeline)
+	case b.isRegressedLeader(r):
+		return topology.Superseded, "has restarted without WAL that it had written before, as after a restore"
 	case r.leader && b.ruling != nil && b.ruling.Leader == "":
 		return topology.Unknown, fmt.Sprintf("runs as a primary on timeline %d, but the proxies have not agreed on a leader yet", r.position.Timeline)
 	case r.leader && b.ruling != nil:

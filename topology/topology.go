@@ -113,6 +113,8 @@ type Node struct {
 	// Watched is when the watcher's current connection to the node was opened. While that
 	// connection lives the server has not restarted, so its position has not moved backward.
 	Watched Instant
+	// Regressed is set on a leader that has restarted with less WAL, and that a failover must replace.
+	Regressed bool
 
 	// Silent is set for a Down node that neither responds nor refuses connections, and is the
 	// instant at which this began. Existing connections to such a node may hang indefinitely. It is

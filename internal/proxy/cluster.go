@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
@@ -62,6 +63,7 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 // proxies agree on. It runs until p.lease.stop is closed.
 func (p *Proxy) forwardAgreedLeaderToWatcher() {
 	var dead []string
+	promotes := p.currentConfig().Failover.Mode == failover.Promote
 	for {
 		changed := p.election.Changed()
 		s := p.election.State()
@@ -71,7 +73,7 @@ func (p *Proxy) forwardAgreedLeaderToWatcher() {
 			p.watcher.SetDead(dead)
 		}
 		d := s.Decree
-		p.watcher.Rule(lagwatch.Ruling{Epoch: d.Epoch, Leader: d.Leader, Timeline: d.Timeline})
+		p.watcher.Rule(lagwatch.Ruling{Epoch: d.Epoch, Leader: d.Leader, Timeline: d.Timeline, Promotes: promotes})
 		select {
 		case <-changed:
 		case <-p.lease.stop:

@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/election"
@@ -40,6 +41,9 @@ func (p *Proxy) startFailover(c config.Config) {
 	o.User, o.Password, o.TLS = login.User, login.Password, login.TLS
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
 	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
+	o.Regressed = func(address string) bool {
+		return slices.ContainsFunc(p.board.View().Nodes, func(n topology.Node) bool { return n.Address == address && n.Regressed })
+	}
 	o.Committed = func() lsn.Position {
 		v := p.board.View()
 		if v.Leader == topology.NoLeader {

@@ -1,0 +1,27 @@
+package lagwatch
+
+import "github.com/lsnproxy/lsnproxy/lsn"
+
+// A leader that restarts without WAL that it had flushed, as after a restore, would write other WAL at
+// LSNs that its followers know. If a failover can replace it, no client may use it meanwhile: their
+// writes would be lost, and would hide that it is behind.
+
+// leadership is what is known about a node as the accepted leader of its current timeline.
+type leadership struct {
+	flushed   lsn.Position // the highest flush LSN
+	regressed bool         // the server's current run began with less
+}
+
+// update applies the node's sample, given the start time in the previous one.
+func (l *leadership) update(s *sample, previousRun int64) {
+	switch {
+	case !s.leader || s.position.Timeline != l.flushed.Timeline:
+		*l = leadership{}
+	case s.run != previousRun:
+		l.regressed = s.received < l.flushed.LSN
+	}
+}
+
+func (b *viewBuilder) isRegressedLeader(r *nodeRecord) bool {
+	return r.leadership.regressed && b.ruling != nil && b.ruling.Promotes
+}
