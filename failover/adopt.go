@@ -53,6 +53,8 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 		return fmt.Sprintf("it lacks all WAL of timeline %d, which %s led", c.Timeline, c.Old)
 	case !in.Sync && c.End == 0 && (old == nil || !in.hasUsableWAL(old)):
 		return fmt.Sprintf("no running proxy has seen how much %s had written", c.Old)
+	case c.End == 0 && lost > 0:
+		return fmt.Sprintf("it lacks %d bytes of what %s had written, and no running proxy has seen that server fail", lost, c.Old)
 	case lost > in.MaxLost:
 		return fmt.Sprintf("it lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", lost, c.Old, in.MaxLost)
 	case lost > 0 && old != nil && old != rival && old.Led > rival.LedSince+topology.Instant(in.Timeout):

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
@@ -15,11 +16,16 @@ import (
 // has yet to close a gap before it. The caller holds a.mu.
 func (a *agentRegistry) updateArchived(in *Input, now topology.Instant) {
 	leader := in.nodeAt(in.Decree.Leader)
-	if leader == nil || !in.hasLeaderAnsweredSince(0) || len(leader.Archived) != pgops.SegmentNameLength { // the archiver also names other files
+	if leader == nil || !in.hasLeaderAnsweredSince(0) {
+		return
+	}
+	// The archiver also names other files. That of a backup begins with a segment that was archived before it.
+	segment, suffix, _ := strings.Cut(leader.Archived, ".")
+	if len(segment) != pgops.SegmentNameLength || suffix == "partial" {
 		return
 	}
 	if r := a.records[leader.Address]; r.latest.ArchivedBefore == leader.Timeline || !r.latest.CanShutDown && now.Since(a.started) > in.Timeout {
-		a.archived = leader.Archived
+		a.archived = segment
 	}
 }
 

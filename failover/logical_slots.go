@@ -45,8 +45,14 @@ func MissingSlots(onLeader, onFollower []LogicalSlot) (names []string) {
 	return names
 }
 
+// listMissingSlots is like MissingSlots. It does not count a slot that the follower has kept from when it
+// led: that one ends before the leader's timeline, on which the consumer has gone on.
 func listMissingSlots(leader, follower *Node) []string {
-	return MissingSlots(leader.LogicalSlots, follower.LogicalSlots)
+	copies := slices.DeleteFunc(slices.Clone(follower.LogicalSlots), func(c LogicalSlot) bool {
+		return !c.Synced && c.Confirmed <= leader.Switched &&
+			slices.ContainsFunc(leader.LogicalSlots, func(s LogicalSlot) bool { return s.Name == c.Name && s.Confirmed > leader.Switched })
+	})
+	return MissingSlots(leader.LogicalSlots, copies)
 }
 
 func describeSlots(names []string) string {

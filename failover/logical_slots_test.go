@@ -12,14 +12,15 @@ func TestSwitchoverNeedsConsentToLoseASlot(t *testing.T) {
 		onLeader, onTarget []LogicalSlot
 		lost               bool
 	}{
-		"an ordinary slot":             {plain, nil, true},
-		"a copy by an extension":       {plain, plain, false},
-		"a synchronized failover slot": {failover, []LogicalSlot{{Name: "cdc", Failover: true, Synced: true}}, false},
-		"left from when it led":        {failover, failover, true},
+		"an ordinary slot":                  {plain, nil, true},
+		"a copy by an extension":            {plain, plain, false},
+		"a synchronized failover slot":      {failover, []LogicalSlot{{Name: "cdc", Failover: true, Synced: true}}, false},
+		"an ordinary slot from when it led": {[]LogicalSlot{{Name: "cdc", Confirmed: 900}}, []LogicalSlot{{Name: "cdc", Confirmed: 400}}, true},
+		"left from when it led":             {failover, failover, true},
 	} {
 		in := newAgentInput()
 		in.Sights, in.Voters = []Sight{{}}, 1
-		in.Nodes = in.Nodes[:2]
+		in.Nodes, in.Nodes[0].Switched = in.Nodes[:2], 500
 		in.Nodes[0].LogicalSlots, in.Nodes[1].LogicalSlots = c.onLeader, c.onTarget
 		if warned := slices.ContainsFunc(in.findWarnings(), func(w Concern) bool { return strings.Contains(w.Why, "slot cdc") }); warned != c.lost {
 			t.Errorf("%s: warned = %v", name, warned)

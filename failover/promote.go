@@ -211,7 +211,7 @@ func (in *Input) warnOfLeftoverSlots() (all []Concern) {
 		})
 		if in.Mode == Promote && n.Led != 0 && in.isNowFollower(n) && len(slots) > 0 {
 			all = append(all, Concern{
-				n.Address, "retains WAL for unused replication slots from when it led: " + strings.Join(slots, ", "),
+				n.Address, "has unused replication slots from when it led, which retain WAL and can hold back vacuum: " + strings.Join(slots, ", "),
 				"drop them there, unless their clients will return to this server",
 			})
 		}

@@ -177,7 +177,9 @@ func (in *Input) planRivalFence() (Step, bool) {
 
 // warnOfRival returns the warning about a rival of the recorded leader.
 func (in *Input) warnOfRival(n *Node) Concern {
-	remedy := "make it a follower: " + in.adviseOnRejoin(n, in.Decree.Leader)
+	unattended := *n
+	unattended.Agent = false // an agent may leave a rival to the operator
+	remedy := "make it a follower: " + in.adviseOnRejoin(&unattended, in.Decree.Leader)
 	if n.Timeline > in.Decree.Timeline {
 		remedy += "; or, to make it the leader instead, run lsnproxy server adopt " + n.Address
 	}

@@ -166,12 +166,13 @@ func TestFormerRivalIsNoCandidate(t *testing.T) {
 // The proxy restarts while the leader is down, so it cannot know how much the rival lacks.
 func TestRivalAfterARestartOfTheProxy(t *testing.T) {
 	for name, c := range map[string]struct {
-		sync, promoted bool
-		leader, why    string
+		sync, promoted, leaderFollows bool
+		why                           string
 	}{
-		"promoted":                      {false, true, "", "no running proxy has seen"},
-		"on the leader's timeline":      {false, false, "", "n1:5432 was its leader"},
-		"on that timeline, synchronous": {true, false, "", "n3:5432: not a follower"},
+		"promoted":                         {false, true, false, "no running proxy has seen how much"},
+		"the leader is back as a follower": {false, true, true, "no running proxy has seen that server fail"},
+		"on the leader's timeline":         {false, false, false, "n1:5432 was its leader"},
+		"on that timeline, synchronous":    {true, false, false, "n3:5432: not a follower"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newSyncWorld(t, 3, "ANY 1 (n2, n3)")
@@ -183,7 +184,12 @@ func TestRivalAfterARestartOfTheProxy(t *testing.T) {
 			} else {
 				rival.leader = true
 			}
-			if last := w.runAndExpectLeader(c.leader); !strings.Contains(last.Why, c.why) {
+			if c.leaderFollows {
+				w.servers[0].startAsFollower()
+				w.runUntilStable()
+				w.advance(w.settings.Timeout)
+			}
+			if last := w.runAndExpectLeader(""); !strings.Contains(last.Why, c.why) {
 				t.Errorf("blocked because %s, want %q", last.Why, c.why)
 			}
 		})
