@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -34,6 +35,21 @@ func listReadyFiles(walDir string) (names []string) {
 	return names
 }
 
+// listUnmarkedSegments returns the segments that are marked neither as ready nor as archived. PostgreSQL
+// does not flush the first mark, so a power cut can lose it.
+func (j *job) listUnmarkedSegments() map[string]uint64 {
+	segments, _ := listSegments(j.path("pg_wal"), j.segmentSize) // the rejoin fails on that later
+	maps.DeleteFunc(segments, func(name string, _ uint64) bool {
+		return j.hasArchiveStatus(name, ".ready") || j.hasArchiveStatus(name, ".done")
+	})
+	return segments
+}
+
+func (h *localServer) hasArchiveStatus(name, suffix string) bool {
+	_, err := os.Stat(h.path("pg_wal/archive_status/" + name + suffix))
+	return err == nil
+}
+
 // holdsUnarchivedWALAsFollower reports whether the server runs as a follower, and has WAL from its time
 // as the leader that it will not archive.
 func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
@@ -52,7 +68,14 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	if j.archiveMode == "off" {
 		return nil
 	}
-	for _, name := range listReadyFiles(j.path("pg_wal")) {
+	names := listReadyFiles(j.path("pg_wal"))
+	for name, n := range j.unmarked {
+		complete := (n+1)*j.segmentSize <= uint64(min(d.last.end, d.branch))
+		if j.wasLeader && complete && name == d.history.segmentName(n, j.segmentSize) && !j.hasArchiveStatus(name, ".done") && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	for _, name := range names {
 		n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], j.segmentSize)
 		if parseTimelineOfFile(name) <= d.commonTimeline && (!isSegment || (n+1)*j.segmentSize <= uint64(d.branch)) {
 			if err := j.keepForArchive(name); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -110,7 +133,7 @@ func (j *job) markRewoundWALArchived(d divergence) error {
 	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	names := listReadyFiles(j.path("pg_wal"))
 	for name, n := range segments {
-		if _, statErr := os.Stat(j.path("pg_wal/archive_status/" + name + ".done")); statErr != nil && (n+1)*j.segmentSize <= uint64(d.branch) {
+		if !j.hasArchiveStatus(name, ".done") && (n+1)*j.segmentSize <= uint64(d.branch) {
 			names = append(names, name)
 		}
 	}
@@ -144,6 +167,9 @@ func (h *localServer) keepForArchive(name string) error {
 // ErrArchiveGap means that WAL which the archive may lack is no longer on this server.
 var ErrArchiveGap = errors.New("the WAL archive may have a gap: take a new base backup")
 
+// NothingArchived stands for the last archived segment if none is known. It sorts before all names.
+const NothingArchived = "0"
+
 // KeepReceivedWAL is for the leader of the given timeline. It keeps the files of earlier timelines that
 // follow lastArchived for [Rejoin.ArchiveKeptWAL], if takeOver allows that for their timeline.
 func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timeline uint32, takeOver func(timeline uint32) bool) error {
@@ -160,21 +186,31 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	}
 	size := control.segmentSize
 	history, err := readHistory(timeline, func(name string) ([]byte, error) { return os.ReadFile(h.path("pg_wal/" + name)) })
-	last, ok := parseSegmentName(lastArchived, size)
-	if err != nil || !ok {
+	if err != nil {
 		return err
+	}
+	last, known := parseSegmentName(lastArchived, size)
+	first, archivedTimeline := last+1, uint32(1)
+	if known {
+		archivedTimeline = parseTimelineOfFile(lastArchived)
+	} else { // begin with the oldest segment that is here
+		segments, err := listSegments(h.path("pg_wal"), size)
+		if err != nil || len(segments) == 0 {
+			return err
+		}
+		first = slices.Min(slices.Collect(maps.Values(segments)))
 	}
 	var names, gone []string
 	for _, s := range history[:len(history)-1] {
-		if s.id > parseTimelineOfFile(lastArchived) {
+		if s.id > archivedTimeline {
 			names = append(names, historyFileName(s.id))
 		}
 	}
-	for n := last + 1; n < uint64(history[len(history)-1].begin)/size; n++ {
+	for n := first; n < uint64(history[len(history)-1].begin)/size; n++ {
 		names = append(names, history.segmentName(n, size))
 	}
 	for _, name := range names {
-		if _, err := os.Stat(h.path("pg_wal/archive_status/" + name + ".ready")); err == nil || !takeOver(parseTimelineOfFile(name)) {
+		if h.hasArchiveStatus(name, ".ready") || !takeOver(parseTimelineOfFile(name)) {
 			continue // PostgreSQL or a former leader archives it
 		}
 		if err := h.keepForArchive(name); errors.Is(err, os.ErrNotExist) {
@@ -306,6 +342,9 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 	}
 	if command == "" || command == "(disabled)" {
 		return fmt.Errorf("%s is not set", setting)
+	}
+	if path, err = filepath.Rel(h.data, path); err != nil { // commands may put a directory before %p
+		return err
 	}
 	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
 	// In asynchronous mode, pgBackRest accepts only files in the data directory.

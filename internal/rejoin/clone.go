@@ -133,7 +133,7 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 		err = j.checkDiskSpace(ctx, h.data, spaces, nil)
 	}
 	if err == nil {
-		err = j.leader.reserveWAL(ctx, h)
+		err = j.leader.reserveWAL(ctx)
 	}
 	if err == nil {
 		err = j.runBaseBackup(ctx, newDir, "", spaces)

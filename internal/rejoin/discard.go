@@ -53,11 +53,27 @@ func (j *job) checkDivergedCommits(ctx context.Context, d divergence) error {
 	})
 	switch {
 	case refused > 0:
-		return fmt.Errorf("%w: %d after %v on timeline %d, the first at %s", ErrRefused, refused, d.branch, first.Timeline, first.Time.UTC().Format(time.RFC3339))
+		err := fmt.Errorf("%w: %d after %v on timeline %d, the first at %s", ErrRefused, refused, d.branch, first.Timeline, first.Time.UTC().Format(time.RFC3339))
+		return errors.Join(err, j.writeFile(j.path(refusedFile), []byte(err.Error()+"\n")))
 	case errors.Is(err, errNoRecord):
 		return nil
 	}
 	return err
+}
+
+// refusedFile records ErrRefused until the server has rejoined.
+const refusedFile = OwnFilePrefix + "refused"
+
+// recallRefusal applies when the leader has removed the WAL that the server's would be compared with.
+// The server then looks like a follower that has only fallen behind, unless an earlier attempt found more.
+func (j *job) recallRefusal() error {
+	switch {
+	case len(ReadOwnFile(j.data, refusedFile)) == 0:
+		return nil
+	case j.MayDiscard != nil:
+		return fmt.Errorf("%w, as an earlier attempt has found", ErrRefused)
+	}
+	return cannotRewind(errors.New("an earlier attempt has found commits that the leader lacks"))
 }
 
 // maxComparedRecords limits the search for the last record that two servers share.

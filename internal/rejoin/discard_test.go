@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,7 +19,7 @@ import (
 func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{
-		"wal_level": "logical", "archive_mode": "on", "archive_command": "test -d ../archive && cp %p ../archive/%f",
+		"wal_level": "logical", "archive_mode": "on", "archive_command": "test -d ../archive && cp ./%p ../archive/%f",
 	})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 	query(t, old, "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")
@@ -91,6 +92,70 @@ func TestRejoinKeepsUnarchivedWALOfARunningFollower(t *testing.T) {
 	}
 }
 
+// The leader is put back to an older copy of itself, and the follower has the only copy of a commit.
+func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "0"})
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	data, run := leader.DataDir(), func(args ...string) { must(t, exec.Command(args[0], args[1:]...).Run()) }
+	must(t, leader.Stop(pgcluster.Fast))
+	run("cp", "-a", data, data+".copy")
+	must(t, leader.Start(soon(t)))
+	u.insert(leader, "only on the follower")
+	u.awaitRows(n, leader)
+	must(t, errors.Join(n.Stop(pgcluster.Fast), leader.Stop(pgcluster.Immediate), os.RemoveAll(data), os.Rename(data+".copy", data), leader.Start(soon(t))))
+
+	r := u.newRejoin(n, leader)
+	r.MayDiscard, r.KeepAll, r.DeleteRedundant = func(DivergedCommit) bool { return false }, true, true
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) {
+		t.Fatalf("at first: %v", err)
+	}
+	query(t, leader, "SELECT count(pg_drop_replication_slot(slot_name)) FROM pg_replication_slots")
+	for range 3 {
+		query(t, leader, "SELECT pg_switch_wal()")
+		query(t, leader, "CHECKPOINT")
+	}
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "earlier attempt") {
+		t.Fatalf("after the leader has removed that WAL: %v", err)
+	}
+
+	must(t, n.WriteFile(autoConf, []byte("recovery_target_name = 'before the mistake'\n")))
+	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "recovery_target_name") {
+		t.Errorf("with a recovery target: %v", err)
+	}
+}
+
+// A power cut has lost the mark of a segment that is not archived, and the server is then replaced by a copy.
+func TestCopyKeepsASegmentWithoutItsMark(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	segment := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(old, "later")
+	u.awaitRows(next, old)
+	must(t, errors.Join(old.Stop(pgcluster.Immediate), os.Remove(filepath.Join(old.DataDir(), "pg_wal/archive_status", segment+".ready"))))
+	u.promote(next)
+	must(t, u.newRejoin(old, next).Clone(soon(t), CloneOptions{Replace: true, NoStart: true}))
+	if kept := listReadyFiles(old.DataDir() + ".unarchived/pg_wal"); !slices.Contains(kept, segment) {
+		t.Errorf("kept %v, want %s", kept, segment)
+	}
+}
+
+func TestStopDoesNotWaitForAFrozenStandby(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_sender_timeout": "0"})
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	h, err := u.newRejoin(leader, n).locateServer(soon(t))
+	must(t, errors.Join(err, n.Freeze()))
+	defer func() { must(t, n.Thaw()) }()
+	ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second) // less than waitFor's limit
+	defer cancel()
+	must(t, h.stop(ctx))
+	if control, err := h.readControlData(soon(t)); err != nil || control.state != "shut down" {
+		t.Errorf("the server is %q: %v", control.state, err)
+	}
+}
+
 func TestClone(t *testing.T) {
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
@@ -143,6 +208,10 @@ func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
 		if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Equal(kept, segments[1:1+want]) {
 			t.Errorf("kept %v, want %v", kept, segments[1:1+want])
 		}
+	}
+	must(t, r.KeepReceivedWAL(soon(t), NothingArchived, 2, func(uint32) bool { return true }))
+	if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Contains(kept, segments[0]) {
+		t.Errorf("with nothing known of the archive: kept %v", kept)
 	}
 	stopped, stop := context.WithCancel(t.Context())
 	stop()

@@ -77,8 +77,11 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 			return d, explainMissingWAL(err, "the branch point")
 		}
 	}
-	if err = j.leader.checkHasRecord(ctx, j.walFormat, shared); needsBackup(err) {
+	compared, err := j.leader.checkHasRecord(ctx, j.walFormat, shared)
+	if needsBackup(err) {
 		d.branch = j.findEndOfSharedWAL(ctx, wal, shared)
+	} else if err == nil && !compared && d.last.end <= d.branch {
+		err = j.recallRefusal()
 	}
 	return d, err
 }
@@ -148,20 +151,20 @@ func (j *job) openLocalWAL(h history) (*walReader, func()) {
 // checkHasRecord fails if the leader has other WAL where the timeline histories say that it has the
 // given record. This happens if two servers were promoted at the same LSN and chose the same
 // timeline, which pg_rewind does not detect. WAL that the leader has removed cannot be compared.
-func (s *leaderConn) checkHasRecord(ctx context.Context, f walFormat, ours walRecord) error {
+func (s *leaderConn) checkHasRecord(ctx context.Context, f walFormat, ours walRecord) (compared bool, err error) {
 	var written bool
 	if err := s.conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn", ours.end.String()).Scan(&written); err != nil {
-		return err
+		return false, err
 	}
 	wal, removed := s.openWAL(ctx, f)
 	theirs, err := wal.readRecord(ours.start)
 	switch {
 	case err != nil && !errors.Is(err, errNoRecord):
-		return err
+		return false, err
 	case written && (*removed || theirs == ours):
-		return nil
+		return !*removed, nil
 	}
-	return cannotRewind(fmt.Errorf("the server and the leader have different WAL at %s on timeline %d", ours.start, s.history.timelineAt(ours.start)))
+	return true, cannotRewind(fmt.Errorf("the server and the leader have different WAL at %s on timeline %d", ours.start, s.history.timelineAt(ours.start)))
 }
 
 // openWAL returns a reader of the leader's WAL, and a flag that tells whether the file of the latest

@@ -217,23 +217,38 @@ func buildStandbyAutoConf(conf, conninfo, slot string) string {
 	return b.String() + formatSetting("primary_conninfo", conninfo) + formatSetting("primary_slot_name", slot)
 }
 
+const targetTimeline = "recovery_target_timeline"
+
+// unsetRecoveryTarget returns the value with which a setting for a recovery target has no effect.
+func unsetRecoveryTarget(name string) string {
+	if name == targetTimeline {
+		return "latest"
+	}
+	return ""
+}
+
+// listRecoveryTargets returns the names of the recovery targets that are set. targetTimeline is last.
+func (h *localServer) listRecoveryTargets(ctx context.Context) (names []string, err error) {
+	for _, name := range []string{"recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time", "recovery_target_xid", targetTimeline} {
+		if value, err := h.readSetting(ctx, name); err != nil {
+			return nil, err
+		} else if value != unsetRecoveryTarget(name) {
+			names = append(names, name)
+		}
+	}
+	return names, nil
+}
+
 // overrideRecoveryTargets cancels the recovery targets in the server's other configuration files, which
 // a restore may have left there. The follower would stop at such a target, or promote itself.
 func (h *localServer) overrideRecoveryTargets(ctx context.Context) error {
-	var lines string
-	for _, suffix := range []string{"", "_lsn", "_name", "_time", "_xid", "_timeline"} {
-		name, unset := "recovery_target"+suffix, ""
-		if suffix == "_timeline" {
-			unset = "latest"
-		}
-		if value, err := h.readSetting(ctx, name); err != nil {
-			return err
-		} else if value != unset {
-			lines += formatSetting(name, unset)
-		}
+	names, err := h.listRecoveryTargets(ctx)
+	if len(names) == 0 {
+		return err
 	}
-	if lines == "" {
-		return nil
+	var lines string
+	for _, name := range names {
+		lines += formatSetting(name, unsetRecoveryTarget(name))
 	}
 	h.Log.Warn("overriding a recovery target in "+autoConf+"; remove it from the server's configuration", "settings", lines)
 	return h.appendToFile(h.path(autoConf), lines)

@@ -40,8 +40,7 @@ type leaderConn struct {
 	slotCreated    bool           // this rejoin created the slot, and no server uses it yet
 }
 
-// connectLeader connects to the leader, checks that the server can follow it, and makes it retain
-// WAL from now on.
+// connectLeader connects to the leader, and checks that the server can follow it.
 func (r *Rejoin) connectLeader(ctx context.Context, h *localServer, info pgops.Conninfo) (*leaderConn, error) {
 	s := &leaderConn{Rejoin: r, slot: r.Slot, info: info, limits: make(map[string]int)}
 	var err error
@@ -52,7 +51,7 @@ func (r *Rejoin) connectLeader(ctx context.Context, h *localServer, info pgops.C
 	if s.slot == "" {
 		s.slot, err = h.readSetting(ctx, "primary_slot_name")
 	}
-	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.checkIsOtherServer, s.reserveWAL, s.readHistory} {
+	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.checkIsOtherServer, s.readHistory} {
 		if err == nil {
 			err = f(ctx, h)
 		}
@@ -149,7 +148,7 @@ func (s *leaderConn) checkIsOtherServer(ctx context.Context, h *localServer) err
 
 // reserveWAL makes the leader retain WAL from its last checkpoint onward, using the server's slot
 // or else a temporary one. A slot that retains no WAL is recreated.
-func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
+func (s *leaderConn) reserveWAL(ctx context.Context) error {
 	if s.slot == "" {
 		_, err := s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot('lsnproxy_rejoin_' || pg_backend_pid(), true, true)")
 		if err != nil {

@@ -74,7 +74,7 @@ const rejoinedFile = OwnFilePrefix + "rejoined"
 
 func (h *localServer) markRejoined(data string) error {
 	label, _ := os.ReadFile(filepath.Join(data, "backup_label")) // missing if nothing was rewound or copied
-	return h.writeFile(filepath.Join(data, rejoinedFile), label)
+	return errors.Join(h.writeFile(filepath.Join(data, rejoinedFile), label), os.RemoveAll(filepath.Join(data, refusedFile)))
 }
 
 // RejoinedAt returns when a rejoin last made the data directory ready to start, or the zero time.

@@ -66,10 +66,25 @@ func (h *localServer) stop(ctx context.Context) error {
 			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("could not stop the server: %w", err)
 			}
-			waitWhileArchiving(ctx, h.path("pg_wal"), func() bool { return !isServerProcess(pid, h.data) })
+			lookedAt := time.Now()
+			waitWhileArchiving(ctx, h.path("pg_wal"), func() bool {
+				if signal == syscall.SIGINT && time.Since(lookedAt) > 500*time.Millisecond {
+					if lookedAt = time.Now(); h.waitsOnlyForStandbys(ctx) {
+						return true
+					}
+				}
+				return !isServerProcess(pid, h.data)
+			})
 		}
 	}
 	return h.killOrphans(ctx)
+}
+
+// waitsOnlyForStandbys reports whether a leader has written its shutdown checkpoint and archived its
+// WAL. A standby that does not respond would keep it running for wal_sender_timeout.
+func (h *localServer) waitsOnlyForStandbys(ctx context.Context) bool {
+	control, err := h.readControlData(ctx)
+	return err == nil && control.state == "shut down" && len(listReadyFiles(h.path("pg_wal"))) == 0
 }
 
 // waitWhileArchiving repeats waitFor for as long as the archiver makes progress. Ending the archiver

@@ -46,7 +46,8 @@ type Rejoin struct {
 	DeleteRedundant bool
 
 	// MayDiscard, if not nil, is asked about each commit that the leader lacks. Unless it allows all of
-	// them, the rejoin ends with ErrRefused before it changes any data.
+	// them, the rejoin ends with ErrRefused before it changes any data. Such a rejoin also refuses a
+	// follower with a recovery target.
 	MayDiscard func(DivergedCommit) bool
 
 	// Progress, if not nil, is called about once a second during a copy, with sizes in bytes.
@@ -157,8 +158,11 @@ type job struct {
 
 	copyReason error // if not nil, why a base backup is needed instead of a rewind
 
+	unmarked map[string]uint64 // listUnmarkedSegments, before the server was stopped
+
 	newDirLock *os.File // the lock on the base backup that has replaced the data directory, or nil
 
+	reserveAfterStop  bool // the leader does not retain WAL for the server yet
 	wasLeader         bool // the server has been a leader since it last followed one
 	mayHaveUniqueData bool // the data directory may hold data that no other server has
 	copied            bool // a base backup has replaced the data directory
@@ -221,6 +225,13 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 		j.removeWorkDir()
 		return nil, fmt.Errorf("cannot follow the leader: %w", err)
 	}
+	// With a new slot, a running follower would overwrite its last WAL segment before that is compared.
+	if j.reserveAfterStop = control.isFollower() && h.isRunning(); !j.reserveAfterStop {
+		if err := j.leader.reserveWAL(ctx); err != nil {
+			j.close()
+			return nil, fmt.Errorf("cannot follow the leader: %w", err)
+		}
+	}
 	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
 	if err == nil && j.hasArchive {
 		err = h.checkArchive(ctx, j.leader.history.current())
@@ -259,6 +270,12 @@ func (j *job) close() {
 func (j *job) run(ctx context.Context) error {
 	j.standbySignal, _ = os.ReadFile(j.path("standby.signal")) // missing on a leader without an agent
 	j.wasLeader = j.wasLeader || len(j.standbySignal) > 0
+	targets, err := j.listRecoveryTargets(ctx)
+	if err != nil {
+		return err
+	} else if len(targets) > 0 && targets[0] != targetTimeline && j.MayDiscard != nil && !j.wasLeader && !j.interruptedRewind {
+		return fmt.Errorf("someone has set %s on the follower: remove it, or run lsnproxy rejoin on this host", targets[0])
+	}
 	if st, err := os.Lstat(j.path("standby.signal")); err != nil || !st.Mode().IsRegular() {
 		if err := j.restoreStandbySignal(j.data); err != nil {
 			return err
@@ -267,20 +284,33 @@ func (j *job) run(ctx context.Context) error {
 	if err := j.removeAbandonedCopy(); err != nil {
 		return err
 	}
+	j.unmarked = j.listUnmarkedSegments()
 	if err := j.saveWAL(); err != nil {
 		return err
 	}
 	if err := j.stop(ctx); err != nil {
 		return err
 	}
-	err := j.copyReason
+	if j.reserveAfterStop {
+		if err := j.leader.reserveWAL(ctx); err != nil {
+			return j.addServerStateToError(err)
+		}
+	}
+	err = j.copyReason
 	if err == nil {
 		err = j.rewind(ctx)
+	} else if !j.interruptedRewind {
+		// Damaged WAL does not prevent a copy.
+		if _, err := j.examineWAL(ctx); errors.Is(err, ErrRefused) {
+			return j.addServerStateToError(err)
+		} else if err != nil && !needsBackup(err) {
+			j.Log.Warn("could not look for WAL that is not archived", "error", err)
+		}
 	}
 	if (j.copyReason != nil || needsBackup(err)) && ctx.Err() == nil {
 		err = j.replaceWithBackup(ctx, err)
 	}
-	if err == nil {
+	if err == nil && len(targets) > 0 {
 		err = j.overrideRecoveryTargets(ctx)
 	}
 	if err != nil {

@@ -23,20 +23,26 @@ func cannotRewind(reason error) error { return needsBackupError{reason} }
 
 func needsBackup(err error) bool { return errors.As(err, new(needsBackupError)) }
 
-// rewind turns the stopped server into a follower by reusing its data directory.
-func (j *job) rewind(ctx context.Context) error {
+// examineWAL compares the stopped server's WAL with the leader's, checks that the difference may be
+// discarded, and keeps what the archive lacks.
+func (j *job) examineWAL(ctx context.Context) (d divergence, err error) {
 	if err := j.restoreWAL(math.MaxUint64); err != nil {
-		return err
+		return d, err
 	}
-	d, err := j.findDivergence(ctx)
-	if d.last.end != 0 && (err == nil || needsBackup(err)) {
+	if d, err = j.findDivergence(ctx); d.last.end != 0 && (err == nil || needsBackup(err)) {
 		if err := j.checkDivergedCommits(ctx, d); err != nil {
-			return err
+			return d, err
 		}
 		if err := j.keepUnarchivedWAL(ctx, d); err != nil {
-			return err
+			return d, err
 		}
 	}
+	return d, err
+}
+
+// rewind turns the stopped server into a follower by reusing its data directory.
+func (j *job) rewind(ctx context.Context) error {
+	d, err := j.examineWAL(ctx)
 	if err != nil {
 		return err
 	}
