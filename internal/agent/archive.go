@@ -108,6 +108,9 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 	if own := fmt.Sprintf("%08X", s.server.timeline); !s.server.writable || was.TakenOver == s.server.timeline || s.order.Archived < own {
 		record.Complete = max(was.Complete, s.order.Archived)
 	}
+	if !s.server.writable && s.order.OtherLeader != "" {
+		record.Complete = max(record.Complete, rejoiner.NothingArchived)
+	}
 	if timeline := s.server.timeline; s.isRunningLeader() && s.hasCurrentOrder(time.Now()) && s.order.Timeline == timeline && was.TakenOver != timeline {
 		var done bool
 		if done, err = r.takeOver(ctx, s, record.Complete); done {
@@ -125,7 +128,7 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 // while one of them is at work, or may yet return.
 func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (done bool, err error) {
 	if complete == "" {
-		return true, nil // the servers have never archived
+		return true, nil // the server led before it had this agent
 	}
 	p, waiting := s.order.Predecessors, false
 	err = r.newRejoin("").KeepReceivedWAL(ctx, complete, s.server.timeline, func(timeline uint32) bool {

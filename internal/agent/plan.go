@@ -32,7 +32,7 @@ type situation struct {
 
 	guard        guard // valid if hasGuard is set
 	hasGuard     bool  // the server is or was a leader, and has not followed another since
-	hasLeftovers bool  // such a server has files that only a rejoin deals with
+	hasLeftovers bool  // such a server may have files that only a rejoin deals with
 
 	busy        bool // an operator's lsnproxy command is working on the data directory
 	tampered    bool // another program has changed the stopped server's files

@@ -66,7 +66,7 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 	s.state, changed = r.snapshot()
 	s.now = time.Now()
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
-	s.hasLeftovers = s.hasGuard && !s.server.writable && job.HasLeftovers()
+	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
 	s.busy = s.active && !s.server.writable && job.IsBusy()
 	s.interrupted = false
 	if s.server.pid == 0 && s.active {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/exec"
 	"strings"
 	"time"
 
@@ -56,6 +57,11 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 	}
 	if err := job.CheckHost(ctx); err != nil {
 		return err
+	}
+	if len(a.StartCommand) > 0 {
+		if _, err := exec.LookPath(a.StartCommand[0]); err != nil {
+			return fmt.Errorf("agent.start_command: %w", err)
+		}
 	}
 	if err := job.CheckArchive(ctx, s.order.Timeline); err != nil {
 		// During a leader change, the next timeline is the new leader's.

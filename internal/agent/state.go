@@ -20,6 +20,7 @@ type state struct {
 	others   []string      // the addresses of the other nodes that could be promoted
 
 	cannotFence bool // the verification has failed
+	archives    bool // the server has archive_mode set
 	linkGuard   bool // the guard may be a symbolic link
 
 	server        serverState

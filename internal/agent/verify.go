@@ -112,6 +112,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	// pgBackRest omits a regular standby.signal from its backups, and fails on a link.
 	_, notInstalled := exec.LookPath("pgbackrest")
 	a.update(func(s *state) bool {
+		s.archives = archiveCommand != "(disabled)"
 		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
 		return false
 	})
