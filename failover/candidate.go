@@ -103,9 +103,9 @@ func (in *Input) comparePreference(a, b *Node) int {
 	return cmp.Or(cmp.Compare(healthA, healthB), cmp.Compare(b.Priority, a.Priority))
 }
 
-// rankCandidates returns the promotable nodes, the best one first. After health and priority, the
-// criteria are: the highest receive LSN, being the requested node, being the former leader, being a
-// synchronous standby, having no apply delay, and the highest replay LSN.
+// rankCandidates returns the promotable nodes, the best one first. That is the target of an unfinished
+// switchover, whose slots were checked. Then come health, priority, the highest receive LSN, being the
+// former leader, being a synchronous standby, having no apply delay, and the highest replay LSN.
 func (in *Input) rankCandidates() []*Node {
 	c := in.Decree.Change
 	var synchronous []string
@@ -118,11 +118,15 @@ func (in *Input) rankCandidates() []*Node {
 			all = append(all, n)
 		}
 	}
+	isWanted := func(n *Node) bool {
+		grade, _ := in.assessCandidate(n)
+		return n.Address == c.Want && grade != outOfSpace && !n.isReplayStalled(in.Timeout)
+	}
 	slices.SortStableFunc(all, func(a, b *Node) int {
 		return cmp.Or(
+			trueFirst(isWanted(a), isWanted(b)),
 			in.comparePreference(a, b),
 			cmp.Compare(b.Received, a.Received),
-			trueFirst(a.Address == c.Want, b.Address == c.Want),
 			trueFirst(a.Address == c.Old, b.Address == c.Old),
 			trueFirst(containsFold(synchronous, a.Name), containsFold(synchronous, b.Name)),
 			trueFirst(!a.Delayed, !b.Delayed),

@@ -44,3 +44,14 @@ func TestSwitchoverIsAbortedForANewSlot(t *testing.T) {
 		w.runAndExpectLeader(map[bool]string{false: "n1:5432", true: "n2:5432"}[accept])
 	}
 }
+
+func TestFailoverThatCompletesASwitchoverKeepsItsTarget(t *testing.T) {
+	for want, first := range map[string]string{"": "n2:5432", "n3:5432": "n3:5432"} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Decree.Change.Want, in.Nodes[1].Priority = want, 10
+		if got := in.rankCandidates()[0].Address; got != first {
+			t.Errorf("with the target %q: %s is first", want, got)
+		}
+	}
+}
