@@ -113,7 +113,7 @@ func writeFile(path string, text []byte) error {
 		return err
 	}
 	_, err = f.Write(text)
-	return errors.Join(err, copyOwner(f, filepath.Dir(path)), f.Sync(), f.Close())
+	return errors.Join(err, f.Chmod(rejoiner.FileMode(filepath.Dir(path))), copyOwner(f, filepath.Dir(path)), f.Sync(), f.Close())
 }
 
 // copyOwner gives f to the owner of dir, if this process runs as another user, as the demo may.

@@ -249,9 +249,10 @@ func (r *repairer) runWhileLeaderIs(ctx context.Context, leader string, f func(c
 }
 
 func (a *agent) newRejoin(source string) *rejoiner.Rejoin {
+	s, _ := a.snapshot()
 	return &rejoiner.Rejoin{
 		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true, DeleteRedundant: true,
-		Log: a.Log, NoSync: a.NoSync, Command: a.Command,
+		Env: s.serverEnv, Log: a.Log, NoSync: a.NoSync, Command: a.Command,
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -94,6 +95,12 @@ func readLockFile(data string) []byte {
 func isLockFileReady(data string) bool {
 	_, status := parseLockFile(string(readLockFile(data)))
 	return status == "ready"
+}
+
+// readEnvironment returns the environment variables with which a process was started, or nil.
+func readEnvironment(pid int) []string {
+	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ") // empty if the process has exited
+	return slices.DeleteFunc(strings.Split(string(text), "\x00"), func(v string) bool { return !strings.Contains(v, "=") })
 }
 
 // hasOrphanedBackends reports whether processes remain of the dead postmaster that wrote lock. It

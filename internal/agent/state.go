@@ -23,6 +23,9 @@ type state struct {
 	archives    bool // the server has archive_mode set
 	linkGuard   bool // the guard may be a symbolic link
 
+	// serverEnv is the environment that the server was last seen with. Its archive_command may need it.
+	serverEnv []string
+
 	server        serverState
 	serverReadAt  time.Time // when the reading of server began
 	serverChanged time.Time // when the server last started, stopped or became writable

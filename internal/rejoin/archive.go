@@ -75,9 +75,17 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 			names = append(names, name)
 		}
 	}
+	command, err := j.readSetting(ctx, "archive_command")
+	if err != nil {
+		return err
+	}
 	for _, name := range names {
 		n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], j.segmentSize)
 		if parseTimelineOfFile(name) <= d.commonTimeline && (!isSegment || (n+1)*j.segmentSize <= uint64(d.branch)) {
+			if j.archiveMode == "always" && command == "" { // only the server can use its archive_library
+				j.leftToServer = append(j.leftToServer, name)
+				continue
+			}
 			if err := j.keepForArchive(name); err != nil && !errors.Is(err, os.ErrNotExist) {
 				if archiveErr := j.archiveFile(ctx, j.path("pg_wal/"+name)); archiveErr != nil {
 					return fmt.Errorf("could neither keep nor archive %s: %w; %w", name, err, archiveErr)
@@ -124,11 +132,15 @@ func (h *localServer) markArchived(name string) error {
 	return errors.Join(h.writeFile(status+".done", nil), os.RemoveAll(status+".ready"))
 }
 
-// markRewoundWALArchived marks all WAL in a rewound directory as archived. pg_rewind has replaced the
-// server's archive_status with the leader's, and the leader archives its own files.
-func (j *job) markRewoundWALArchived(d divergence) error {
+// markRewoundWAL corrects the archive_status that pg_rewind has copied from the leader. With
+// archive_mode on, all WAL counts as archived, because the leader archives its own files.
+func (j *job) markRewoundWAL(d divergence) (err error) {
+	for _, name := range j.leftToServer {
+		status := j.path("pg_wal/archive_status/" + name)
+		err = errors.Join(err, j.writeFile(status+".ready", nil), os.RemoveAll(status+".done"))
+	}
 	if j.archiveMode != "on" {
-		return nil
+		return err
 	}
 	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	names := listReadyFiles(j.path("pg_wal"))
@@ -348,7 +360,8 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 	}
 	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
 	// In asynchronous mode, pgBackRest accepts only files in the data directory.
-	if _, err := h.runProgramWithEnv(ctx, []string{"PGBACKREST_ARCHIVE_ASYNC=n"}, "/bin/sh", "-c", "cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
+	env := slices.Concat([]string{"PGDATA=" + h.data}, h.Env, []string{"PGBACKREST_ARCHIVE_ASYNC=n"})
+	if _, err := h.runProgramWithEnv(ctx, env, "/bin/sh", "-c", "cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
 		return fmt.Errorf("%s for %s: %w", setting, name, err)
 	}
 	return nil

@@ -138,6 +138,9 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 	if err == nil {
 		err = j.runBaseBackup(ctx, newDir, "", spaces)
 	}
+	if err == nil && FileMode(newDir) != FileMode(h.data) { // the leader allows group access
+		err = os.Chmod(h.data, 0o750)
+	}
 	if err == nil {
 		err = h.appendToFile(filepath.Join(newDir, autoConf), settings+formatSetting("primary_slot_name", r.Slot))
 	}

@@ -19,7 +19,7 @@ import (
 func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{
-		"wal_level": "logical", "archive_mode": "on", "archive_command": "test -d ../archive && cp ./%p ../archive/%f",
+		"wal_level": "logical", "archive_mode": "on", "archive_command": "test -d ../archive && cp $PGDATA/%p $ARCHIVE/%f",
 	})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 	query(t, old, "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")
@@ -36,6 +36,7 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	}
 
 	r := u.newRejoin(old, next)
+	r.Env = []string{"ARCHIVE=../archive"}
 	var asked []DivergedCommit
 	r.MayDiscard = func(c DivergedCommit) bool { asked = append(asked, c); return false }
 	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || len(asked) != 1 || asked[0].Timeline != 1 || time.Since(asked[0].Time).Abs() > time.Hour {
@@ -138,6 +139,23 @@ func TestCopyKeepsASegmentWithoutItsMark(t *testing.T) {
 	must(t, u.newRejoin(old, next).Clone(soon(t), CloneOptions{Replace: true, NoStart: true}))
 	if kept := listReadyFiles(old.DataDir() + ".unarchived/pg_wal"); !slices.Contains(kept, segment) {
 		t.Errorf("kept %v, want %s", kept, segment)
+	}
+}
+
+func TestFollowerThatAlwaysArchivesKeepsItsBacklog(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"archive_mode": "always"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	segment := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(old, "later")
+	u.awaitRows(next, old)
+	status := "pg_wal/archive_status/" + segment
+	must(t, os.Rename(filepath.Join(next.DataDir(), status+".ready"), filepath.Join(next.DataDir(), status+".done")))
+	u.promote(next)
+	u.insert(old, "alone")
+	must(t, u.newRejoin(old, next).Run(soon(t)))
+	if ready := listReadyFiles(filepath.Join(old.DataDir(), "pg_wal")); !slices.Contains(ready, segment) {
+		t.Errorf("the server would archive %v, want %s", ready, segment)
 	}
 }
 

@@ -53,6 +53,9 @@ type Rejoin struct {
 	// Progress, if not nil, is called about once a second during a copy, with sizes in bytes.
 	Progress func(copied, total uint64)
 
+	// Env holds environment variables for the server and for its archive_command and restore_command.
+	Env []string
+
 	// LockWait is how long to wait for another lsnproxy process that works on the data directory.
 	LockWait time.Duration
 
@@ -158,7 +161,8 @@ type job struct {
 
 	copyReason error // if not nil, why a base backup is needed instead of a rewind
 
-	unmarked map[string]uint64 // listUnmarkedSegments, before the server was stopped
+	unmarked     map[string]uint64 // listUnmarkedSegments, before the server was stopped
+	leftToServer []string          // the files that the server will archive itself as a follower
 
 	newDirLock *os.File // the lock on the base backup that has replaced the data directory, or nil
 

@@ -156,7 +156,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	if err := j.restoreWAL(uint64(d.branch) / j.segmentSize); err != nil {
 		return err
 	}
-	if err := j.markRewoundWALArchived(d); err != nil {
+	if err := j.markRewoundWAL(d); err != nil {
 		return err
 	}
 	return j.endRewind(j.writeStandbyConfig)

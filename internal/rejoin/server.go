@@ -205,13 +205,21 @@ func (h *localServer) writeFile(path string, text []byte) error {
 	if err := os.WriteFile(next, text, 0o600); err != nil {
 		return err
 	}
-	if err := errors.Join(h.chown(next), h.sync(next)); err != nil {
+	if err := errors.Join(os.Chmod(next, FileMode(h.data)), h.chown(next), h.sync(next)); err != nil {
 		return err
 	}
 	if err := os.Rename(next, path); err != nil {
 		return err
 	}
 	return h.sync(filepath.Dir(path))
+}
+
+// FileMode returns the permissions for a file in a data directory, which may allow its group to read.
+func FileMode(data string) os.FileMode {
+	if st, err := os.Stat(data); err == nil {
+		return 0o600 | st.Mode()&0o040
+	}
+	return 0o600
 }
 
 // sync writes a file or a directory to disk, unless the NoSync option is set.

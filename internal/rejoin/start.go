@@ -28,6 +28,10 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 		return err
 	}
 	if err = j.startServer(ctx, options); err == nil {
+		if delay, err := j.readSetting(ctx, "recovery_min_apply_delay"); err == nil && delay != "0" {
+			j.Log.Info("the server runs, and streams from the leader once its recovery_min_apply_delay has passed", "data", j.Data)
+			return nil
+		}
 		err = j.waitWhileProgressing(ctx, func() (bool, string, error) {
 			at, err := j.receivedLSN(ctx, since)
 			return at >= end, at.String(), err
@@ -64,7 +68,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	go func() {
 		defer close(ended)
 		dropServicePriority()
-		_, err = h.runProgram(ctx, "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
+		_, err = h.runProgramWithEnv(ctx, h.Env, "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
 	}()
 	return h.waitWhileProgressing(ctx, func() (bool, string, error) {
 		select {
