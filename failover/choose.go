@@ -129,9 +129,9 @@ func (in *Input) hasUsableWAL(n *Node) bool {
 }
 
 // isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
-// promotion, and must not be excluded by its priority or by the Patroni tag nofailover.
+// promotion, and must not be excluded by its priority, a recovery target or the Patroni tag nofailover.
 func (in *Input) isPromotable(n *Node) bool {
-	return in.hasUsableWAL(n) && n.Priority != NeverPromote && !n.NoFailover && n.Refused[PromoteNode] == ""
+	return in.hasUsableWAL(n) && n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
 }
 
 // explainUnpromotableNodes lists the nodes, each with the reason that it cannot be promoted.
@@ -155,6 +155,8 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return "not a follower"
 	case n.Priority == NeverPromote:
 		return "has the priority never"
+	case n.HasTarget:
+		return "has a recovery target, after which it would replay nothing"
 	case n.NoFailover:
 		return "has the Patroni tag nofailover"
 	case n.Refused[PromoteNode] != "":

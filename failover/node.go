@@ -73,6 +73,7 @@ type Node struct {
 	CatchUpFrom string           // the follower from which a failover has made this one stream; "" if there is none
 	Stalled     topology.Instant // since when the follower has had WAL to replay and has replayed none; otherwise 0
 
+	HasTarget       bool             // a recovery target is set, at which a promotion would end the replay
 	Woken           topology.Instant // when the step WakeFollower last ran on the node
 	ReceiverTimeout time.Duration    // wal_receiver_timeout
 

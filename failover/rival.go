@@ -125,7 +125,11 @@ func (in *Input) newObservedChange(why string) *Change {
 // isLeaderKeptDespite reports whether, in mode Observe, the recorded leader stays in spite of a rival.
 func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	d, leader := &in.Decree, in.nodeAt(in.Decree.Leader)
-	if leader == nil || leader.Follower || leader.Timeline != d.Timeline || rival.Timeline == d.Timeline || in.isLeaderUnreachable() {
+	if leader == nil || leader.Follower || leader.Timeline != d.Timeline || rival.Timeline == d.Timeline {
+		return false
+	}
+	// A leader that has outlived the promotion, and has a follower, may be cut off only from the proxies.
+	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && in.hasStreamingFollowerOn(d.Timeline)) {
 		return false
 	}
 	committed := in.highestAckedCommitLSN(d.Timeline)

@@ -219,3 +219,27 @@ func TestLeaderWithARefusedAgentIsPromotedInAWindow(t *testing.T) {
 		}
 	}
 }
+
+func TestFollowerWithARecoveryTargetIsNotPromoted(t *testing.T) {
+	for _, hasTarget := range []bool{false, true} {
+		w := newWorldWithStaleFollower(t)
+		w.injectBug = func(in *Input) { in.Nodes[1].HasTarget = hasTarget }
+		w.servers[0].up = false
+		w.advance(w.settings.Timeout)
+		w.runAndExpectLeader(map[bool]string{false: "n2:5432", true: "n3:5432"}[hasTarget])
+	}
+}
+
+func TestObservedLeaderWithAFollowerIsKeptWhileUnreachable(t *testing.T) {
+	for _, streaming := range []bool{true, false} {
+		in := newAgentInput()
+		in.Mode, in.Committed = Observe, lsn.Position{Timeline: 2, LSN: 500}
+		leader, rival := &in.Nodes[0], &in.Nodes[2]
+		leader.Failed, leader.Led, in.Nodes[1].Streaming = "no answer", secondsAfterStart(60), streaming
+		rival.Follower, rival.Streaming, rival.Timeline, rival.LedSince = false, false, 3, secondsAfterStart(55)
+		in.Voters, in.Sights = 1, []Sight{{Leader: leader.Address, Timeline: 2, Silent: time.Minute}}
+		if in.isLeaderKeptDespite(rival) != streaming {
+			t.Errorf("with a streaming follower: %v; want the leader kept only then", streaming)
+		}
+	}
+}

@@ -80,8 +80,10 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	switch {
 	case b.ruling != nil:
 		return leader.up && b.ruling.Timeline <= leader.position.Timeline
-	case !leader.up && (!rival.outlived || rival.begun.Since(leader.begun) > restartGrace):
+	case !leader.up && !rival.outlived:
 		return false
+	case !leader.up && rival.begun.Since(leader.begun) > restartGrace && !b.hasStreamingFollowerOn(v, leader.position.Timeline):
+		return false // with a follower, it may be cut off only from this proxy
 	}
 	return topology.KeepsLeader(b.describePrimary(v, leader), b.describePrimary(v, rival), leader.commits)
 }
