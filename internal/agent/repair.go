@@ -133,6 +133,11 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	if next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline && r.newRejoin("").CheckArchive(ctx, s.guard.Timeline) != nil {
 		return fmt.Errorf("the WAL archive has timeline %d, so the server waits until the proxies know the leader", s.guard.Timeline+1)
 	}
+	if next == startServer && s.hasGuard {
+		if err := r.newRejoin("").CancelRecoveryTargets(ctx); err != nil {
+			return err
+		}
+	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
 	case writeGuard:

@@ -209,7 +209,7 @@ func (j *job) swapDataDir(newDir, oldDirPath string) (err error) {
 	if err := j.sync(filepath.Dir(j.data)); err != nil {
 		j.Log.Warn("could not sync the parent of the data directory", "error", err)
 	}
-	if j.isRedundant() {
+	if j.isRedundant() && !(j.uncompared && j.KeepAll) { // the leader may have been restored, or had its WAL reset
 		return j.removeOldDataDir(oldDirPath)
 	}
 	if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {

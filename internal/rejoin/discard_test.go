@@ -124,6 +124,12 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "recovery_target_name") {
 		t.Errorf("with a recovery target: %v", err)
 	}
+
+	// Without the earlier attempt, it looks like a follower that has fallen behind. Its data is still kept.
+	must(t, errors.Join(r.CancelRecoveryTargets(soon(t)), os.Remove(filepath.Join(n.DataDir(), refusedFile)), r.Run(soon(t))))
+	if kept, _ := filepath.Glob(n.DataDir() + ".*" + oldDataDirMark); len(kept) != 1 {
+		t.Errorf("old directories: %v", kept)
+	}
 }
 
 // A power cut has lost the mark of a segment that is not archived, and the server is then replaced by a copy.

@@ -81,7 +81,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	if needsBackup(err) {
 		d.branch = j.findEndOfSharedWAL(ctx, wal, shared)
 	} else if err == nil && !compared && d.last.end <= d.branch {
-		err = j.recallRefusal()
+		j.uncompared, err = true, j.recallRefusal()
 	}
 	return d, err
 }

@@ -239,6 +239,18 @@ func (h *localServer) listRecoveryTargets(ctx context.Context) (names []string, 
 	return names, nil
 }
 
+// CancelRecoveryTargets is for a stopped former leader. A leader ignores the recovery targets that a
+// restore has left, but cannot start as a follower with them.
+func (r *Rejoin) CancelRecoveryTargets(ctx context.Context) error {
+	return r.withLock(func() error {
+		h, err := r.locateServer(ctx)
+		if err != nil {
+			return err
+		}
+		return h.overrideRecoveryTargets(ctx)
+	})
+}
+
 // overrideRecoveryTargets cancels the recovery targets in the server's other configuration files, which
 // a restore may have left there. The follower would stop at such a target, or promote itself.
 func (h *localServer) overrideRecoveryTargets(ctx context.Context) error {

@@ -41,8 +41,8 @@ type Rejoin struct {
 	// its disk space is refused.
 	KeepAll bool
 
-	// DeleteRedundant lets a base backup replace a follower whose WAL is all on the leader without
-	// keeping it, even with KeepAll. If space is short, that follower's data is deleted first.
+	// DeleteRedundant lets a base backup delete a follower that has only fallen behind if space is short,
+	// even with KeepAll.
 	DeleteRedundant bool
 
 	// MayDiscard, if not nil, is asked about each commit that the leader lacks. Unless it allows all of
@@ -169,6 +169,7 @@ type job struct {
 	reserveAfterStop  bool // the leader does not retain WAL for the server yet
 	wasLeader         bool // the server has been a leader since it last followed one
 	mayHaveUniqueData bool // the data directory may hold data that no other server has
+	uncompared        bool // only the timeline histories show that the leader has the server's WAL
 	copied            bool // a base backup has replaced the data directory
 	inconsistent      bool // the data directory is partly rewritten, so the server must not start
 }
