@@ -104,7 +104,7 @@ type agentRecord struct {
 // describeAgent sets the fields of n that describe its agent.
 func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.Duration) {
 	recent := func(at topology.Instant) bool { return at != 0 && now.Since(at) < timeout }
-	n.Guarded, n.Resumed = r.latest.Guarded, r.resumedAt
+	n.Guarded, n.WasRival, n.Resumed = r.latest.Guarded, r.latest.WasRival, r.resumedAt
 	switch {
 	case recent(r.heardAt):
 		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem

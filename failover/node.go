@@ -104,6 +104,7 @@ type Node struct {
 	AgentProblem string // what is wrong with the agent, or what it fails to do
 
 	Guarded     bool             // the agent last reported that the server is a leader that would restart as a follower
+	WasRival    bool             // the agent last reported that the server has accepted writes beside the leader
 	CanShutDown bool             // the agent can shut the server down for a switchover
 	ShutDownLSN lsn.LSN          // the start of the server's shutdown checkpoint, after such a shutdown
 	Resumed     topology.Instant // when the agent was told to start the server as the leader again; 0 if it was not

@@ -129,7 +129,10 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 		return false
 	}
 	// A leader that has outlived the promotion, and has a follower, may be cut off only from the proxies.
-	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && in.hasStreamingFollowerOn(d.Timeline)) {
+	followed := slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		return n.isReachable() && n.Streaming && n.Timeline == d.Timeline && !n.streamsFromNonLeader(d.Leader, in.Nodes)
+	})
+	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && followed) {
 		return false
 	}
 	committed := in.highestAckedCommitLSN(d.Timeline)

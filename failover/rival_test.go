@@ -231,15 +231,16 @@ func TestFollowerWithARecoveryTargetIsNotPromoted(t *testing.T) {
 }
 
 func TestObservedLeaderWithAFollowerIsKeptWhileUnreachable(t *testing.T) {
-	for _, streaming := range []bool{true, false} {
+	for sender, kept := range map[string]bool{"n1:5432": true, "n3:5432": false, "": false} {
 		in := newAgentInput()
 		in.Mode, in.Committed = Observe, lsn.Position{Timeline: 2, LSN: 500}
 		leader, rival := &in.Nodes[0], &in.Nodes[2]
-		leader.Failed, leader.Led, in.Nodes[1].Streaming = "no answer", secondsAfterStart(60), streaming
+		leader.Failed, leader.Led, in.Nodes[1].Streaming = "no answer", secondsAfterStart(60), sender != ""
 		rival.Follower, rival.Streaming, rival.Timeline, rival.LedSince = false, false, 3, secondsAfterStart(55)
+		in.Nodes[1].Sender = sender
 		in.Voters, in.Sights = 1, []Sight{{Leader: leader.Address, Timeline: 2, Silent: time.Minute}}
-		if in.isLeaderKeptDespite(rival) != streaming {
-			t.Errorf("with a streaming follower: %v; want the leader kept only then", streaming)
+		if in.isLeaderKeptDespite(rival) != kept {
+			t.Errorf("with a follower that streams from %q: want kept = %v", sender, kept)
 		}
 	}
 }

@@ -166,7 +166,7 @@ func (in *Input) planResumeStoredLeader() (Step, bool) {
 	switch {
 	case responds && !leader.Follower && leader.Timeline == timeline:
 	case some(func(n *Node) bool { return n.isReachable() && !n.Follower && n.Timeline > timeline }):
-	case some(func(n *Node) bool { return n.Timeline > timeline || in.isStoredLeaderElsewhere(n) }):
+	case some(func(n *Node) bool { return n.Timeline > timeline && !n.WasRival || in.isStoredLeaderElsewhere(n) }):
 		return Step{}, false
 	case !in.Sync && !responds:
 		if rival := in.findRivalOfStoredLeader(); rival != nil {

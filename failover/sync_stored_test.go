@@ -195,6 +195,10 @@ func TestSingleProxyResumesStoredLeader(t *testing.T) {
 			w.servers[0].startAsFollower()
 		}, "n1:5432"},
 		{"a follower has seen a later timeline", func(w *world) { w.servers[1].timeline = 2 }, ""},
+		{"the server on a later timeline was fenced as a rival", func(w *world) {
+			w.servers[0].startAsFollower()
+			w.servers[1].timeline, w.injectBug = 2, func(in *Input) { in.Nodes[1].WasRival = true }
+		}, "n1:5432"},
 		{"only an earlier leader responds", func(w *world) {
 			w.stored.Leader, w.stored.Timeline, w.servers[0].up = "n2:5432", 2, true
 			w.servers[1].up, w.servers[2].up, w.lastAcked = false, false, commit{}

@@ -82,8 +82,8 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 		return leader.up && b.ruling.Timeline <= leader.position.Timeline
 	case !leader.up && !rival.outlived:
 		return false
-	case !leader.up && rival.begun.Since(leader.begun) > restartGrace && !b.hasStreamingFollowerOn(v, leader.position.Timeline):
-		return false // with a follower, it may be cut off only from this proxy
+	case !leader.up && rival.begun.Since(leader.begun) > restartGrace && !b.isLastLeaderFollowed(v):
+		return false
 	}
 	return topology.KeepsLeader(b.describePrimary(v, leader), b.describePrimary(v, rival), leader.commits)
 }
@@ -100,4 +100,10 @@ func (b *viewBuilder) hasStreamingFollowerOn(v *topology.View, timeline uint32) 
 	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
 		return r.up && !r.leader && r.belongsToCluster(v) && r.hasWALSource && r.position.Timeline == timeline
 	})
+}
+
+// isLastLeaderFollowed reports whether a follower streams from the leader itself, which may then be cut
+// off only from this proxy.
+func (b *viewBuilder) isLastLeaderFollowed(v *topology.View) bool {
+	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.leader && r.hasWALSource && b.streamsFromLastLeader(v, &r) })
 }

@@ -29,14 +29,14 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c.expectView("leader 0: usable usable superseded")
 	c.failNode(0)
 	c.now += topology.Instant(restartGrace)
-	c.builder.nodes[1].hasWALSource = true
+	c.builder.nodes[1].hasWALSource, c.builder.nodes[1].upstream = true, upstreamReport{host: "n0", port: "5432"}
 	c.sampleLeader(2, 2, 9000, 300)
 	if c.board.View().Leader != topology.NoLeader {
 		t.Fatal("the rival leads, although a follower still streams from the leader")
 	}
-	c.failNode(1)
+	c.builder.nodes[1].upstream.host = "another follower"
 	c.sampleLeader(2, 2, 9000, 300)
-	c.expectView("leader 2: down down usable")
+	c.expectView("leader 2: down diverged usable")
 
 	c = newHealthyFakeCluster(t)
 	c.sampleLeader(2, 2, 9000, 500)

@@ -48,6 +48,8 @@ type Request struct {
 	Archiving   *Archiving `json:"archiving,omitempty"` // of the timelines that this server has led
 	// ArchivedBefore is a timeline that the server leads, once all earlier WAL is in the archive.
 	ArchivedBefore uint32 `json:"archived_before,omitempty"`
+	// WasRival is set if the server has accepted writes beside the leader, and has not rejoined since.
+	WasRival bool `json:"was_rival,omitempty"`
 	// Resume asks whether the server, which led this timeline, may start as its leader again.
 	Resume uint32 `json:"resume,omitempty"`
 }
