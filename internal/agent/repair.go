@@ -89,8 +89,8 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 	if s.wantsToResume() {
 		resume = s.guard.Timeline
 	}
-	if resume != s.resume {
-		r.update(func(s *state) bool { s.resume = resume; return true })
+	if wasRival := s.guard.Rival; resume != s.resume || wasRival != s.wasRival {
+		r.update(func(s *state) bool { s.resume, s.wasRival = resume, wasRival; return true })
 	}
 	return changed
 }
@@ -132,11 +132,6 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	// As a follower, a leader would give up its WAL for a newer timeline in the archive.
 	if next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline && r.newRejoin("").CheckArchive(ctx, s.guard.Timeline) != nil {
 		return fmt.Errorf("the WAL archive has timeline %d, so the server waits until the proxies know the leader", s.guard.Timeline+1)
-	}
-	if next == startServer && s.hasGuard {
-		if err := r.newRejoin("").CancelRecoveryTargets(ctx); err != nil {
-			return err
-		}
 	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {

@@ -21,6 +21,7 @@ const selfTestTimeouts = 10
 func (a *agent) runSelfTests(ctx context.Context) {
 	var due time.Time
 	var tested serverState
+	var cleanedPID int
 	for ctx.Err() == nil {
 		s, changed := a.snapshot()
 		if !s.active || time.Now().Before(due) && s.server.ready == tested.ready || a.newRejoin("").IsBusy() {
@@ -30,6 +31,10 @@ func (a *agent) runSelfTests(ctx context.Context) {
 		problem := ""
 		if err := a.testSelf(ctx, &s); err != nil && ctx.Err() == nil {
 			problem = "the self-test fails: " + err.Error()
+		}
+		// This is done once for each start of a leader, because a target that is set later is meant for a restore.
+		if now, _ := a.snapshot(); now.isRunningLeader() && now.order.OtherLeader == "" && now.server.pid != cleanedPID && a.newRejoin("").CancelRecoveryTargets(ctx) == nil {
+			cleanedPID = now.server.pid
 		}
 		if problem != "" && a.newRejoin("").IsBusy() {
 			continue // a rejoin has moved the files that the test reads

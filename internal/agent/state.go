@@ -44,7 +44,8 @@ type state struct {
 	unprovenAt time.Time // when something last answered a request without that proof
 	refusedAt  time.Time // when the server last refused the login for reading a lease
 
-	resume uint32 // see agentproto.Request.Resume
+	resume   uint32 // see agentproto.Request.Resume
+	wasRival bool
 
 	archiving      agentproto.Archiving // see agentproto.Request
 	archivedBefore uint32
@@ -163,7 +164,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	problem := strings.Join(strings.Fields(strings.Join(problems, "; ")), " ") // the status has one line for it
 	r := agentproto.Request{
 		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout,
-		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume,
+		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume, WasRival: s.wasRival,
 		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore,
 	}
 	if s.server.writable {

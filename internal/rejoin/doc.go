@@ -40,6 +40,7 @@
 //	backup.go       pg_basebackup
 //	directories.go  tablespaces, disk space and old data directories
 //	files.go        local files and postgresql.auto.conf
+//	targets.go      recovery targets that a restore has left
 //	wal.go          WAL segment files
 //	walreader.go    WAL records
 //	timeline.go     timeline histories
