@@ -3,6 +3,7 @@ package session_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -185,6 +186,8 @@ func TestLossReportedToReaders(t *testing.T) {
 	})
 	reader, late := p.connectWithVars(t, "consistency=leader"), p.connectWithVars(t, "consistency=leader")
 	mustExec(t, p.connectWithVars(t, ""), "insert into lossy values (1)")
+	inTransaction := p.connectWithVars(t, "consistency=leader")
+	mustExec(t, inTransaction, "begin read only", "table lossy")
 	if n := queryInt(t, reader, "select count(*) from lossy"); n != 1 {
 		t.Fatalf("%d rows", n)
 	}
@@ -193,6 +196,13 @@ func TestLossReportedToReaders(t *testing.T) {
 	}
 	p.awaitLeaderSample(t)
 	failOverAndRepoint(t, c, p)
+	var told []string
+	for _, sql := range []string{"table lossy", "rollback", "table lossy"} {
+		told = append(told, errorCode(t, inTransaction, sql))
+	}
+	if !slices.Contains(told, "LS001") {
+		t.Errorf("session that read what is lost in an open transaction: %q", told)
+	}
 	for _, x := range []struct {
 		name string
 		conn *pgx.Conn

@@ -355,6 +355,9 @@ func (s *session) handleIdleServerInput() error {
 // request.
 func (s *session) handleIdleConnLoss(lost *connLostError) error {
 	clientErr := newConnLossClientError(lost.cause, s.cycle.fatalErr)
+	if s.onLeader && s.txnStatus != wire.Idle {
+		s.recordRead(s.serverConn.Node) // a transaction's reads on the leader are otherwise recorded when it ends
+	}
 	hadState := s.discardLostConn()
 	if err := s.flushToClient(); err != nil {
 		return err
