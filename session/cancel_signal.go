@@ -33,15 +33,15 @@ import (
 // because the server would log a cancellation.
 const standInSleepSeconds = "1"
 
-// homeQueryTimeout is how long a statement waits for the queries that the proxy runs on other
-// sessions' home connections (the connections whose process IDs their clients received at login).
-const homeQueryTimeout = time.Second
+// standInStartTimeout is how long a statement waits for those pg_sleep queries to begin. After a
+// longer wait, the first of them would have ended.
+const standInStartTimeout = time.Second
 
 // startSleepQueriesToDetectCancel lets pg_cancel_backend reach clients whose statement is not running in the
 // process whose ID they received at login. For each such client, it starts a sleeping query in that
 // process, to be cancelled in place of the statement.
 func (s *session) startSleepQueriesToDetectCancel() {
-	s.queryIdleBackendsOfSessions(func(x *session) (sql string, ok bool) {
+	s.queryIdleBackendsOfSessions(standInStartTimeout, func(x *session) (sql string, ok bool) {
 		if !x.isBusy() || x == s {
 			return "", false
 		}
@@ -53,14 +53,13 @@ func (s *session) startSleepQueriesToDetectCancel() {
 // every other session (the connection whose process ID the client received at login), if that
 // connection is idle, and waits for the responses.
 func (s *session) detectTerminatedBackends() {
-	s.queryIdleBackendsOfSessions(func(x *session) (sql string, ok bool) { return "", x != s })
+	s.queryIdleBackendsOfSessions(terminationTimeout, func(x *session) (sql string, ok bool) { return "", x != s })
 }
 
 // queryIdleBackendsOfSessions calls the function sql for each session, and runs the returned query, if any, on
 // that session's idle home connection (the connection whose process ID the client received at
-// login). It returns when the server has begun to respond to every query, or after
-// homeQueryTimeout.
-func (s *session) queryIdleBackendsOfSessions(sql func(*session) (string, bool)) {
+// login). It returns when the server has begun to respond to every query, or after the timeout.
+func (s *session) queryIdleBackendsOfSessions(timeout time.Duration, sql func(*session) (string, bool)) {
 	waker, remaining := s.waker(), new(atomic.Int64)
 	done := func() {
 		if remaining.Add(-1) == 0 {
@@ -86,7 +85,7 @@ func (s *session) queryIdleBackendsOfSessions(sql func(*session) (string, bool))
 			done()
 		}
 	}
-	for deadline := time.Now().Add(homeQueryTimeout); remaining.Load() > 0; {
+	for deadline := time.Now().Add(timeout); remaining.Load() > 0; {
 		if s.task.Wait(deadline)&(reactor.Deadline|reactor.Closed) != 0 {
 			return
 		}

@@ -3,6 +3,7 @@ package session
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
@@ -18,6 +19,11 @@ import (
 //   - The server shuts down. It then refuses connections, or has started again since.
 //   - The server is a former leader, whose sessions are terminated to stop direct clients. The
 //     proxy may not know yet that it has been replaced, for example just after a network partition.
+
+// terminationTimeout limits each wait for the server while the proxy detects a termination. A client
+// whose termination is not proved by then continues. Administrators terminate sessions when the
+// server is overloaded, so this must allow for slow responses.
+const terminationTimeout = 5 * time.Second
 
 // homeBackend identifies the server process of a home connection.
 type homeBackend struct {
@@ -56,8 +62,8 @@ func (s *session) startBackendTerminationCheck(home homeBackend) {
 	}
 	address, login := s.homeGroup.Address(), s.connSpec.login
 	s.checkingTermination = true
-	s.srv.background.Go(func() { // ends within homeConnTimeout; Server.Close waits for it
-		ctx, cancel := context.WithTimeout(s.srv.ctx, homeConnTimeout)
+	s.srv.background.Go(func() { // ends within terminationTimeout; Server.Close waits for it
+		ctx, cancel := context.WithTimeout(s.srv.ctx, terminationTimeout)
 		defer cancel()
 		targeted := s.srv.wasClientTerminated(ctx, home, address, login)
 		s.postToLoop(func() { s.finishBackendTerminationCheck(targeted) })

@@ -106,3 +106,19 @@ func TestClientOutlivesRestartReportedLate(t *testing.T) {
 	mustExec(t, client, "select 1")
 	mustExec(t, client, "select 1")
 }
+
+// TestTerminationOnSlowServer checks that a termination ends the client although the server is too
+// busy to accept the proxy's next login promptly.
+func TestTerminationOnSlowServer(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{})
+	p := startProxy(t, c, nil)
+	p.awaitFollowers(t, 0)
+	caller, target := p.connect(t, ""), p.connect(t, "")
+	terminate := fmt.Sprintf("select pg_terminate_backend(%d)", target.PgConn().PID())
+	pgtest.Must(t, c.Leader().Set(t.Context(), "pre_auth_delay", "2"))
+	mustExec(t, caller, terminate)
+	if _, err := target.Exec(t.Context(), "select 1"); err == nil {
+		t.Error("the client was not terminated")
+	}
+}
