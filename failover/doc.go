@@ -45,6 +45,7 @@
 //	choose.go       choosing the target of a failover
 //	candidate.go    ranking the candidates by health and priority
 //	catch_up.go     giving the preferred candidate the WAL that it lacks
+//	conflict.go     ending the recovery conflicts that writes are waiting for
 //	withdraw.go     choosing again when the target is provably not promoted
 //	fence_hook.go   running the fence hook before a promotion
 //	switchover.go   choosing the target of a switchover

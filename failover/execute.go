@@ -171,6 +171,8 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		case WakeFollower:
 			p.recordWake()
 			return reloadConfig(ctx, conn)
+		case EndConflict:
+			return r.endConflict(ctx, conn, s.Node)
 		case SetStandbySlots:
 			return alterSystem(ctx, conn, "synchronized_standby_slots", s.To)
 		default:
@@ -279,20 +281,22 @@ func createServerIdentitySlot(ctx context.Context, conn *pgx.Conn, oldSlotName s
 	return err
 }
 
+// terminateClients terminates the other client sessions; callers append conditions. Superuser sessions
+// are skipped unless the role is a superuser, because the attempt would fail the whole statement.
+const terminateClients = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
+ WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()
+ AND (NOT r.rolsuper OR (SELECT rolsuper FROM pg_roles WHERE rolname = current_user))`
+
 // setReadOnly turns on default_transaction_read_only on a former leader. This is only a safeguard,
 // since a client can still request READ WRITE.
 //
 // If terminate is set, it also terminates client sessions. The caller sets it only once another
 // node leads: during a switchover the sessions belong to the proxies, which have stopped writing.
-// Superuser sessions are skipped unless the role is a superuser, because the attempt would fail the
-// whole statement.
 func setReadOnly(ctx context.Context, conn *pgx.Conn, terminate bool) error {
 	if err := alterSystem(ctx, conn, "default_transaction_read_only", "on"); err != nil || !terminate {
 		return err
 	}
-	_, err := conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
- WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND application_name NOT LIKE 'lsnproxy-%'
- AND (NOT r.rolsuper OR (SELECT rolsuper FROM pg_roles WHERE rolname = current_user))`)
+	_, err := conn.Exec(ctx, terminateClients+" AND application_name NOT LIKE 'lsnproxy-%'")
 	return err
 }
 

@@ -251,10 +251,11 @@ const (
 	CatchUp         // make the node stream from the follower in Step.To until a target is chosen
 	RunFenceHook    // start the fence hook for the node; Step.To is the target
 	WakeFollower    // reload the follower's configuration, which ends its waits between two attempts
+	EndConflict     // terminate the transactions that block the follower's replay
 )
 
 func (d Do) String() string {
-	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist", "catch up", "fence hook", "wake"}[d]
+	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist", "catch up", "fence hook", "wake", "end conflict"}[d]
 }
 
 // Step is the next action of the plan, with the reason for it.
@@ -291,11 +292,11 @@ func Next(in Input) Step {
 	case c.Trigger == Observed && in.Mode == Observe:
 		return in.planAdoptExternalLeader()
 	case c.Phase == Promotion:
-		return in.planPromotion()
+		return in.endConflictFirst(in.planPromotion())
 	case c.Trigger == Switchover:
 		return in.planSwitchover()
 	default:
-		return in.restoreStalledLeaderIfStuck(in.planFailover())
+		return in.endConflictFirst(in.restoreStalledLeaderIfStuck(in.planFailover()))
 	}
 }
 

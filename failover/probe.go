@@ -386,7 +386,7 @@ const (
  current_setting('port')::int, COALESCE(host(inet_server_addr()), ''), COALESCE(current_setting('synchronized_standby_slots', true), ''),
  EXTRACT(EPOCH FROM current_setting('wal_receiver_timeout')::interval)::float8,
  concat(current_setting('recovery_target'), current_setting('recovery_target_lsn'), current_setting('recovery_target_name'),
-  current_setting('recovery_target_time'), current_setting('recovery_target_xid')) <> ''
+  current_setting('recovery_target_time'), current_setting('recovery_target_xid')) <> '', pg_is_in_recovery() AND ` + conflictCondition + `
  FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true`
 
 	positionQuery = `SELECT follower, system_identifier,
@@ -414,7 +414,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	var info, cluster string
 	err := conn.QueryRow(ctx, receiverQuery).Scan(&n.Receiving, &n.Streaming, &n.Sender, &senderPort, &receiverTimeline,
 		&messageAge, &info, &cluster, &n.Names, &n.Held, &n.Delayed, &n.Fenced, &n.Slot, &n.Unused,
-		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget)
+		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget, &n.Conflicted)
 	if err != nil {
 		return err
 	}

@@ -137,6 +137,9 @@ func (in *Input) planRoutineMaintenance() Step {
 			}
 		}
 	}
+	if s, ok := in.planStandbyConflict(); ok {
+		return s
+	}
 	return in.planSyncedSlotsCleanup()
 }
 

@@ -1,0 +1,56 @@
+package failover
+
+import (
+	"context"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+// openTransaction runs a query on node i in a transaction that stays open, as that of a lost client does.
+func (w *testCluster) openTransaction(i int, query string) *pgx.Conn {
+	w.t.Helper()
+	conn, err := pgx.Connect(soon(w.t), w.nodes[i].URL("postgres"))
+	must(w.t, err)
+	w.t.Cleanup(func() { _ = conn.Close(context.Background()) })
+	_, err = conn.Exec(soon(w.t), "BEGIN ISOLATION LEVEL REPEATABLE READ; "+query)
+	must(w.t, err)
+	return conn
+}
+
+// Transactions that block the followers' replay hold up neither a failover nor the new leader's
+// synchronous commits. They are left alone while the leader is healthy.
+func TestFailoverWithRecoveryConflicts(t *testing.T) {
+	for name, conflict := range map[string][]string{
+		"snapshot": {"DELETE FROM kept WHERE k > 50", "VACUUM (TRUNCATE off) kept"},
+		"lock":     {"ALTER TABLE kept ADD other int", "DELETE FROM kept WHERE k > 50"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := fastOptions()
+			o.Sync = true
+			w := startCluster(t, o, pgcluster.Options{Followers: 2, Settings: map[string]string{"max_standby_streaming_delay": "-1"}})
+			must(t, w.nodes[0].Set(soon(t), "synchronous_standby_names", "ANY 1 (node2, node3)"))
+			w.awaitSyncStandbys(0, 2)
+			w.insertRows(0, 100)
+			var readers []*pgx.Conn
+			for i := 1; i <= 2; i++ {
+				w.awaitValue(i, "SELECT count(*) FROM kept", "100")
+				readers = append(readers, w.openTransaction(i, "SELECT count(*) FROM kept"))
+			}
+			w.exec(0, conflict...)
+			w.exec(0, "CREATE TABLE last ()")
+			for i, reader := range readers {
+				w.awaitReceived(i + 1)
+				w.awaitValue(i+1, "SELECT wait_event IN ('RecoveryConflictSnapshot', 'relation') FROM pg_stat_activity WHERE backend_type = 'startup'", "true")
+				must(t, reader.Ping(soon(t)))
+			}
+			must(t, w.nodes[0].Kill())
+			leader := w.awaitAnyLeader(2)
+			w.insertRows(leader, 1)
+			w.awaitValue(3-leader, "SELECT count(*) FROM kept", "51")
+		})
+	}
+}
