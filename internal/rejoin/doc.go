@@ -34,6 +34,8 @@
 //	discard.go      asking whether the diverged commits may be discarded
 //	keep.go         keeping the diverged WAL
 //	archive.go      WAL that a former leader has not archived
+//	archive_status.go   PostgreSQL's marks on archived and waiting files
+//	archive_command.go  running archive_command and restore_command
 //	leftovers.go    a former leader's logical slots
 //	rewind.go       pg_rewind
 //	guard.go        crash recovery; keeping a half-changed server from starting

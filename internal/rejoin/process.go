@@ -57,27 +57,36 @@ func checkServerProcess(pid int, data string) (bool, error) {
 // stop shuts the server down in fast mode, and in immediate mode if that times out. It returns when
 // all of the server's processes have ended.
 func (h *localServer) stop(ctx context.Context) error {
-	signals := []syscall.Signal{syscall.SIGINT, syscall.SIGQUIT}
-	if h.holdsUnarchivedWALAsFollower(ctx) {
-		signals = signals[1:] // the restartpoint of a fast shutdown would delete that WAL
-	}
-	for _, signal := range signals {
-		if pid := h.postmasterPID(); pid != 0 && ctx.Err() == nil {
-			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
-				return fmt.Errorf("could not stop the server: %w", err)
-			}
-			lookedAt := time.Now()
-			waitWhileArchiving(ctx, h.path("pg_wal"), func() bool {
-				if signal == syscall.SIGINT && time.Since(lookedAt) > 500*time.Millisecond {
-					if lookedAt = time.Now(); h.waitsOnlyForStandbys(ctx) {
-						return true
-					}
-				}
-				return !isServerProcess(pid, h.data)
-			})
+	if !h.holdsUnarchivedWALAsFollower(ctx) { // the restartpoint of a fast shutdown would delete that WAL
+		if err := h.signalAndWait(ctx, syscall.SIGINT); err != nil {
+			return err
 		}
 	}
+	if err := h.signalAndWait(ctx, syscall.SIGQUIT); err != nil {
+		return err
+	}
 	return h.killOrphans(ctx)
+}
+
+// signalAndWait signals the postmaster, if there is one. It waits until that has ended, or until further
+// waiting is useless.
+func (h *localServer) signalAndWait(ctx context.Context, signal syscall.Signal) error {
+	pid := h.postmasterPID()
+	if pid == 0 || ctx.Err() != nil {
+		return nil
+	}
+	if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
+		return fmt.Errorf("could not stop the server: %w", err)
+	}
+	lookedAt := time.Now()
+	waitWhileArchiving(ctx, h.path("pg_wal"), func() bool {
+		if signal != syscall.SIGINT || time.Since(lookedAt) < 500*time.Millisecond {
+			return !isServerProcess(pid, h.data)
+		}
+		lookedAt = time.Now()
+		return h.waitsOnlyForStandbys(ctx)
+	})
+	return nil
 }
 
 // waitsOnlyForStandbys reports whether a leader has written its shutdown checkpoint and archived its

@@ -1,0 +1,144 @@
+package rejoin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+// CheckArchive fails if the server's restore_command finds a timeline after the given one. A server in
+// recovery would follow that timeline instead of the leader's.
+func (r *Rejoin) CheckArchive(ctx context.Context, timeline uint32) error {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return nil // a start reports that
+	}
+	return h.checkArchive(ctx, timeline)
+}
+
+// ErrForeignTimeline means that the archive has a newer timeline than the leader's.
+var ErrForeignTimeline = errors.New("a server in recovery would follow another timeline than the leader's")
+
+func (h *localServer) checkArchive(ctx context.Context, timeline uint32) error {
+	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
+	defer cancel()
+	name := historyFileName(timeline + 1)
+	path := h.path(fmt.Sprint(OwnFilePrefix, "history-", rand.Uint32()))
+	defer func() { _ = os.Remove(path) }() // it usually does not exist
+	if h.runArchiveCommand(ctx, "restore_command", path, name) != nil {
+		return nil
+	}
+	if text, _ := os.ReadFile(path); len(text) == 0 { // some commands succeed for a missing file
+		return nil
+	}
+	return fmt.Errorf("%w: the WAL archive has timeline %d; see \"A server was promoted by hand or restored\" in docs/disaster-recovery.md", ErrForeignTimeline, timeline+1)
+}
+
+// archiveCheckTimeout keeps an unreachable archive from delaying a start.
+const archiveCheckTimeout = 2 * time.Second
+
+// ArchiveKeptWAL runs the server's archive_command on each file in DATA.unarchived, and removes those
+// that the archive has afterwards. It runs no program if there is no such file.
+func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
+	data, err := resolveDataDir(r.Data)
+	if err != nil {
+		return err
+	}
+	dir := (&localServer{data: data}).unarchivedDir()
+	names := listReadyFiles(dir)
+	if len(names) == 0 {
+		return nil
+	}
+	lock, err := lockDir(dir)
+	if err != nil {
+		return nil // another process is archiving them
+	}
+	defer lock.Close()
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return err
+	}
+	var failures []error
+	for i := 0; i < len(names) && ctx.Err() == nil; i++ {
+		name, rest := names[i], names[i+1:]
+		if err := h.archiveFile(ctx, filepath.Join(dir, name)); err != nil {
+			if failures = append(failures, err); len(failures) == maxArchiveFailures {
+				break
+			}
+			rand.Shuffle(len(rest), func(a, b int) { rest[a], rest[b] = rest[b], rest[a] }) // so that each attempt reaches other files
+		} else if err := errors.Join(os.RemoveAll(filepath.Join(dir, "archive_status", name+".ready")), os.RemoveAll(filepath.Join(dir, name))); err != nil {
+			return err
+		}
+	}
+	if len(failures) > 0 {
+		return fmt.Errorf("%d WAL files in %s are not archived (if the archive has one, compare the two, and replace a shorter copy there before you delete it here): %w",
+			len(listReadyFiles(dir)), dir, failures[0])
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	r.Log.Info("archived the WAL that a former leader had left", "files", len(names))
+	for _, empty := range []string{filepath.Join(dir, "archive_status"), dir, filepath.Dir(dir)} {
+		_ = os.Remove(empty) // fails if files have been added meanwhile
+	}
+	return nil
+}
+
+// maxArchiveFailures is how many files may fail before an attempt ends. Some may fail only because
+// the archive has them already.
+const maxArchiveFailures = 8
+
+// archiveCommandGrace is how long archive_command may go on after this process was told to stop.
+const archiveCommandGrace = 20 * time.Second
+
+// archiveFile runs archive_command on a file. A command may refuse to overwrite, so a failure does not
+// count if restore_command finds the same contents in the archive.
+func (h *localServer) archiveFile(ctx context.Context, path string) error {
+	ours, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil // an operator has deleted it
+	}
+	// A command that is killed may leave a partial file in the archive.
+	finishing, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(archiveCommandGrace, cancel) })()
+	if err = errors.Join(err, h.runArchiveCommand(finishing, "archive_command", path, filepath.Base(path))); err == nil {
+		return nil
+	}
+	restored := path + ".restored"
+	defer func() { _ = os.Remove(restored) }() // it may not exist
+	if h.runArchiveCommand(ctx, "restore_command", restored, filepath.Base(path)) == nil {
+		if theirs, _ := os.ReadFile(restored); len(ours) > 0 && bytes.Equal(ours, theirs) {
+			return nil
+		}
+	}
+	return err
+}
+
+// runArchiveCommand runs the command in the named setting as PostgreSQL would, in the data directory.
+func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name string) error {
+	command, err := h.readSetting(ctx, setting)
+	if err != nil {
+		return err
+	}
+	if command == "" || command == "(disabled)" {
+		return fmt.Errorf("%s is not set", setting)
+	}
+	if path, err = filepath.Rel(h.data, path); err != nil { // commands may put a directory before %p
+		return err
+	}
+	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
+	// In asynchronous mode, pgBackRest accepts only files in the data directory.
+	env := slices.Concat([]string{"PGDATA=" + h.data}, h.Env, []string{"PGBACKREST_ARCHIVE_ASYNC=n"})
+	if _, err := h.runProgramWithEnv(ctx, env, "/bin/sh", "-c", "cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
+		return fmt.Errorf("%s for %s: %w", setting, name, err)
+	}
+	return nil
+}

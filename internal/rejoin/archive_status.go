@@ -1,0 +1,65 @@
+package rejoin
+
+import (
+	"errors"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// listReadyFiles returns the files in a WAL directory that wait for the archiver.
+func listReadyFiles(walDir string) (names []string) {
+	entries, _ := os.ReadDir(filepath.Join(walDir, "archive_status")) // missing if nothing was kept
+	for _, e := range entries {
+		if name, ok := strings.CutSuffix(e.Name(), ".ready"); ok {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// listUnmarkedSegments returns the segments that are marked neither as ready nor as archived. PostgreSQL
+// does not flush the first mark, so a power cut can lose it.
+func (j *job) listUnmarkedSegments() map[string]uint64 {
+	segments, _ := listSegments(j.path("pg_wal"), j.segmentSize) // the rejoin fails on that later
+	maps.DeleteFunc(segments, func(name string, _ uint64) bool {
+		return j.hasArchiveStatus(name, ".ready") || j.hasArchiveStatus(name, ".done")
+	})
+	return segments
+}
+
+func (h *localServer) hasArchiveStatus(name, suffix string) bool {
+	_, err := os.Stat(h.path("pg_wal/archive_status/" + name + suffix))
+	return err == nil
+}
+
+// markArchived keeps PostgreSQL from archiving a file of the stopped server. A second attempt would
+// fail for ever with an archive_command that refuses to overwrite.
+func (h *localServer) markArchived(name string) error {
+	status := h.path("pg_wal/archive_status/" + name)
+	return errors.Join(h.writeFile(status+".done", nil), os.RemoveAll(status+".ready"))
+}
+
+// markRewoundWAL corrects the archive_status that pg_rewind has copied from the leader. With
+// archive_mode on, all WAL counts as archived, because the leader archives its own files.
+func (j *job) markRewoundWAL(d divergence) (err error) {
+	for _, name := range j.leftToServer {
+		status := j.path("pg_wal/archive_status/" + name)
+		err = errors.Join(err, j.writeFile(status+".ready", nil), os.RemoveAll(status+".done"))
+	}
+	if j.archiveMode != "on" {
+		return err
+	}
+	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
+	names := listReadyFiles(j.path("pg_wal"))
+	for name, n := range segments {
+		if !j.hasArchiveStatus(name, ".done") && (n+1)*j.segmentSize <= uint64(d.branch) {
+			names = append(names, name)
+		}
+	}
+	for _, name := range names {
+		err = errors.Join(err, j.markArchived(name))
+	}
+	return err
+}
