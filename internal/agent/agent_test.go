@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -296,6 +297,24 @@ func TestCrashedLeaderResumesItsTimeline(t *testing.T) {
 	must(t, s.nodes[0].Kill())
 	s.checkTimeline(0, 1)
 	s.awaitGuard(0)
+}
+
+// An archive_command may need variables that only the server's service sets.
+func TestRestartedServerKeepsItsEnvironment(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	n, variable := s.nodes[1], "ARCHIVE_BUCKET=backups"
+	must(t, n.Stop(pgcluster.Fast))
+	start := n.Command(s.cluster.Program("pg_ctl"), "restart", "-w", "-D", n.DataDir(), "-l", n.DataDir()+".log")
+	start.Env = append(start.Environ(), variable)
+	must(t, start.Run())
+	s.startAgent(1, 1)
+	eventually(t, "the agent has verified its server", func() bool { return s.runner.Status().Nodes[1].CanShutDown })
+	first := readServerState(n.DataDir()).pid
+	must(t, syscall.Kill(first, syscall.SIGQUIT))
+	eventually(t, "the server streams again", func() bool { return !isServerProcess(first, n.DataDir()) && s.succeeds(1, streaming) })
+	if env := readEnvironment(readServerState(n.DataDir()).pid); !slices.Contains(env, variable) {
+		t.Errorf("the server has %q", env)
+	}
 }
 
 func TestSwitchoverShutsTheLeaderDown(t *testing.T) {

@@ -93,18 +93,44 @@ func TestRejoinKeepsUnarchivedWALOfARunningFollower(t *testing.T) {
 	}
 }
 
+// backUp copies a server, and returns the function that puts the server back to that copy.
+func (u *unattended) backUp(n *pgcluster.Node) (restore func()) {
+	t, data := u.t, n.DataDir()
+	must(t, errors.Join(n.Stop(pgcluster.Fast), exec.Command("cp", "-a", data, data+".copy").Run(), n.Start(soon(t))))
+	return func() {
+		must(t, errors.Join(n.Stop(pgcluster.Immediate), os.RemoveAll(data), os.Rename(data+".copy", data), n.Start(soon(t))))
+	}
+}
+
+// Only its missing slot keeps the running follower from overwriting its WAL with the restored leader's.
+func TestRunningFollowerOfARestoredLeaderKeepsItsWAL(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	restore := u.backUp(leader)
+	must(t, os.RemoveAll(leader.DataDir()+".copy/pg_replslot/"+n.Name())) // a base backup has no slots
+	u.insert(leader, "only on the follower")
+	u.awaitRows(n, leader)
+	restore()
+	query(t, leader, "INSERT INTO orders SELECT 'other' FROM generate_series(1, 200)")
+
+	r := u.newRejoin(n, leader)
+	r.MayDiscard = func(DivergedCommit) bool { return false }
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) {
+		t.Errorf("got %v, and the log:\n%s", err, &u.log)
+	}
+}
+
 // The leader is put back to an older copy of itself, and the follower has the only copy of a commit.
 func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "0"})
 	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
-	data, run := leader.DataDir(), func(args ...string) { must(t, exec.Command(args[0], args[1:]...).Run()) }
-	must(t, leader.Stop(pgcluster.Fast))
-	run("cp", "-a", data, data+".copy")
-	must(t, leader.Start(soon(t)))
+	restore := u.backUp(leader)
 	u.insert(leader, "only on the follower")
 	u.awaitRows(n, leader)
-	must(t, errors.Join(n.Stop(pgcluster.Fast), leader.Stop(pgcluster.Immediate), os.RemoveAll(data), os.Rename(data+".copy", data), leader.Start(soon(t))))
+	must(t, n.Stop(pgcluster.Fast))
+	restore()
 
 	r := u.newRejoin(n, leader)
 	r.MayDiscard, r.KeepAll, r.DeleteRedundant = func(DivergedCommit) bool { return false }, true, true
@@ -207,6 +233,40 @@ func TestClone(t *testing.T) {
 	u.awaitRows(n, leader)
 	if got := query(t, n, "SHOW work_mem") + " " + query(t, leader, "SELECT min(slot_name) FROM pg_replication_slots"); got != "7MB new_one" || copied == 0 {
 		t.Errorf("the server has %q, after %d bytes of progress", got, copied)
+	}
+}
+
+// The new follower's replay waits for an hour, and a backup tool reads its files through their group.
+func TestCloneDelayedFollowerWithGroupAccess(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, errors.Join(n.Stop(pgcluster.Fast), os.Chmod(leader.DataDir(), 0o750), leader.Restart(soon(t))))
+	for _, e := range mustValue(os.ReadDir(n.DataDir())) {
+		must(t, os.RemoveAll(filepath.Join(n.DataDir(), e.Name())))
+	}
+	r := u.newRejoin(n, leader)
+	_, port, _ := strings.Cut(n.ServerAddr(), ":")
+	o := CloneOptions{Name: "late", Settings: []string{"recovery_min_apply_delay=1h", "listen_addresses=127.0.0.1", "unix_socket_directories=", "port=" + port}, NoStart: true}
+	must(t, r.Clone(soon(t), o))
+	for _, name := range []string{".", "standby.signal", autoConf} {
+		if mode := mustValue(os.Stat(filepath.Join(n.DataDir(), name))).Mode(); mode&0o040 == 0 {
+			t.Errorf("%s has the mode %v", name, mode)
+		}
+	}
+
+	// With a commit in its own WAL, the server does not even connect to the leader before the delay has passed.
+	h, err := r.locateServer(soon(t))
+	must(t, err)
+	defer func() { must(t, h.stop(soon(t))) }()
+	must(t, r.Follow(soon(t), ""))
+	u.insert(leader, "delayed")
+	end := query(t, leader, "SELECT pg_current_wal_flush_lsn()")
+	eventually(t, "the commit has arrived", func() bool { return tryQuery(n, "SELECT (pg_last_wal_receive_lsn() >= '"+end+"')::int") == "1" })
+	r.Timeout = 20 * time.Second
+	must(t, r.Follow(soon(t), ""))
+	if got := query(t, n, listOrders); got != "shared" {
+		t.Errorf("the follower has %q", got)
 	}
 }
 
