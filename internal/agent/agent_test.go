@@ -371,7 +371,7 @@ func TestLeftoverRecoveryTargetOfALeaderIsCancelled(t *testing.T) {
 	s := startSite(t, failover.Promote)
 	eventually(t, "the leader has a target", func() bool { return s.succeeds(0, "ALTER SYSTEM SET recovery_target_name = 'old'") })
 	s.startAgent(0, 0)
-	eventually(t, "the target is overridden", func() bool {
-		return s.succeeds(0, "SELECT 1 / count(*) FROM pg_file_settings WHERE name = 'recovery_target_name' AND setting = ''")
+	eventually(t, "the target is gone", func() bool {
+		return s.succeeds(0, "SELECT 1 / (count(*) = 0)::int FROM pg_file_settings WHERE name = 'recovery_target_name'")
 	})
 }

@@ -28,13 +28,18 @@ func (a *agent) runSelfTests(ctx context.Context) {
 			sleep(ctx, s.timeout/3, changed)
 			continue
 		}
-		problem := ""
-		if err := a.testSelf(ctx, &s); err != nil && ctx.Err() == nil {
-			problem = "the self-test fails: " + err.Error()
-		}
+		err := a.testSelf(ctx, &s)
 		// This is done once for each start of a leader, because a target that is set later is meant for a restore.
-		if now, _ := a.snapshot(); now.isRunningLeader() && now.order.OtherLeader == "" && now.server.pid != cleanedPID && a.newRejoin("").CancelRecoveryTargets(ctx) == nil {
-			cleanedPID = now.server.pid
+		if now, _ := a.snapshot(); now.isRunningLeader() && now.order.OtherLeader == "" && now.server.pid != cleanedPID {
+			if targetErr := a.newRejoin("").CancelRecoveryTargets(ctx); targetErr == nil {
+				cleanedPID = now.server.pid
+			} else if err == nil {
+				err = targetErr
+			}
+		}
+		problem := ""
+		if err != nil && ctx.Err() == nil {
+			problem = "the self-test fails: " + err.Error()
 		}
 		if problem != "" && a.newRejoin("").IsBusy() {
 			continue // a rejoin has moved the files that the test reads

@@ -316,7 +316,7 @@ func (j *job) run(ctx context.Context) error {
 		err = j.replaceWithBackup(ctx, err)
 	}
 	if err == nil && len(targets) > 0 {
-		err = j.overrideRecoveryTargets(ctx)
+		err = j.disableRecoveryTargets(ctx)
 	}
 	if err != nil {
 		return j.addServerStateToError(err)

@@ -3,25 +3,22 @@ package rejoin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
 )
 
 const targetTimeline = "recovery_target_timeline"
-
-// unsetRecoveryTarget returns the value with which a setting for a recovery target has no effect.
-func unsetRecoveryTarget(name string) string {
-	if name == targetTimeline {
-		return "latest"
-	}
-	return ""
-}
 
 // listRecoveryTargets returns the names of the recovery targets that are set. targetTimeline is last.
 func (h *localServer) listRecoveryTargets(ctx context.Context) (names []string, err error) {
 	for _, name := range []string{"recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time", "recovery_target_xid", targetTimeline} {
 		if value, err := h.readSetting(ctx, name); err != nil {
 			return nil, err
-		} else if value != unsetRecoveryTarget(name) {
+		} else if value != "" && (name != targetTimeline || value != "latest") {
 			names = append(names, name)
 		}
 	}
@@ -35,30 +32,74 @@ func (r *Rejoin) CancelRecoveryTargets(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return h.overrideRecoveryTargets(ctx)
+	return h.disableRecoveryTargets(ctx)
 }
 
-// overrideRecoveryTargets cancels the recovery targets in the server's other configuration files, which
-// a restore may have left there. The follower would stop at such a target, or promote itself.
-func (h *localServer) overrideRecoveryTargets(ctx context.Context) error {
+// disableRecoveryTargets comments out the recovery targets that a restore has left in the server's
+// configuration. A follower would stop at such a target, or promote itself. An override in
+// postgresql.auto.conf would not do: backups would copy it, and it would cancel their restores' targets.
+func (h *localServer) disableRecoveryTargets(ctx context.Context) error {
 	names, err := h.listRecoveryTargets(ctx)
 	if len(names) == 0 {
 		return err
 	}
-	var lines string
-	for _, name := range names {
-		lines += formatSetting(name, unsetRecoveryTarget(name))
+	h.Log.Warn("commenting out a recovery target in the server's configuration", "settings", strings.Join(names, ", "))
+	editErr := errors.Join(commentOut(h.config, names, 0), commentOut(h.path(autoConf), names, 0))
+	if names, err = h.listRecoveryTargets(ctx); len(names) > 0 {
+		return errors.Join(fmt.Errorf("remove %s from the server's configuration, or a start as a follower would obey it", names[0]), editErr)
 	}
-	h.Log.Warn("overriding a recovery target in "+autoConf+"; remove it from the server's configuration", "settings", lines)
-	return h.appendToFile(h.path(autoConf), lines)
+	return err
 }
 
-// appendToFile does not replace the file, so that it cannot undo a concurrent ALTER SYSTEM.
-func (h *localServer) appendToFile(path, lines string) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
+// maxIncludeDepth is PostgreSQL's limit for nested configuration files.
+const maxIncludeDepth = 10
+
+var includeLine = regexp.MustCompile(`(?i)^\s*include(_if_exists|_dir)?[\s=]+(?:'([^']*)'|([^\s#']+))`)
+
+// commentOut disables the lines with the named settings in a configuration file, and in those that it includes.
+func commentOut(path string, names []string, depth int) (err error) {
+	text, _ := os.ReadFile(path) // the caller notices if a setting remains
+	offset := 0
+	for line := range strings.Lines(string(text)) {
+		if m := settingLine.FindStringSubmatch(line); m != nil && slices.Contains(names, strings.ToLower(m[1])) {
+			err = errors.Join(err, writeCommentSign(path, int64(offset), line))
+		} else if m := includeLine.FindStringSubmatch(line); m != nil && depth < maxIncludeDepth {
+			for _, file := range listIncludedFiles(path, m[2]+m[3]) {
+				err = errors.Join(err, commentOut(file, names, depth+1))
+			}
+		}
+		offset += len(line)
+	}
+	return err
+}
+
+// listIncludedFiles returns the files that a configuration file includes with the given file or directory name.
+func listIncludedFiles(from, name string) (files []string) {
+	if !filepath.IsAbs(name) {
+		name = filepath.Join(filepath.Dir(from), name)
+	}
+	entries, err := os.ReadDir(name)
+	if err != nil {
+		return []string{name}
+	}
+	for _, e := range entries {
+		if strings.HasSuffix(e.Name(), ".conf") && !strings.HasPrefix(e.Name(), ".") {
+			files = append(files, filepath.Join(name, e.Name()))
+		}
+	}
+	return files
+}
+
+// writeCommentSign overwrites the first character of a line with #. Replacing the file instead could undo
+// a concurrent ALTER SYSTEM.
+func writeCommentSign(path string, offset int64, line string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString("\n" + lines)
-	return errors.Join(err, f.Close(), h.sync(path))
+	found := make([]byte, len(line))
+	if _, err = f.ReadAt(found, offset); err == nil && string(found) == line {
+		_, err = f.WriteAt([]byte("#"), offset)
+	}
+	return errors.Join(err, f.Sync(), f.Close())
 }
