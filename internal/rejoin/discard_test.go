@@ -30,7 +30,7 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	u.insert(old, "alone")
 	diverged := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
 
-	for file, line := range map[string]string{"postgresql.conf": "recovery_target_timeline 1", autoConf: "recovery_target = immediate # restored"} {
+	for file, line := range map[string]string{"postgresql.conf": "recovery_target_timeline 1", autoConf: "recovery_target_timeline = latest\nrecovery_target = immediate # restored"} {
 		text, err := os.ReadFile(filepath.Join(old.DataDir(), file))
 		must(t, errors.Join(err, old.WriteFile(file, append(text, line+"\n"...))))
 	}

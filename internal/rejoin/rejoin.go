@@ -275,11 +275,12 @@ func (j *job) close() {
 func (j *job) run(ctx context.Context) error {
 	j.standbySignal, _ = os.ReadFile(j.path("standby.signal")) // missing on a leader without an agent
 	j.wasLeader = j.wasLeader || len(j.standbySignal) > 0
-	targets, err := j.listRecoveryTargets(ctx)
-	if err != nil {
-		return err
-	} else if len(targets) > 0 && targets[0] != targetTimeline && j.MayDiscard != nil && !j.wasLeader && !j.interruptedRewind {
-		return fmt.Errorf("someone has set %s on the follower: remove it, or run lsnproxy rejoin on this host", targets[0])
+	if j.MayDiscard != nil && !j.wasLeader && !j.interruptedRewind {
+		if targets, err := j.listRecoveryTargets(ctx); err != nil {
+			return err
+		} else if len(targets) > 0 && targets[0] != targetTimeline {
+			return fmt.Errorf("someone has set %s on the follower: remove it, or run lsnproxy rejoin on this host", targets[0])
+		}
 	}
 	if st, err := os.Lstat(j.path("standby.signal")); err != nil || !st.Mode().IsRegular() {
 		if err := j.restoreStandbySignal(j.data); err != nil {
@@ -301,7 +302,7 @@ func (j *job) run(ctx context.Context) error {
 			return j.addServerStateToError(err)
 		}
 	}
-	err = j.copyReason
+	err := j.copyReason
 	if err == nil {
 		err = j.rewind(ctx)
 	} else if !j.interruptedRewind {
@@ -315,7 +316,7 @@ func (j *job) run(ctx context.Context) error {
 	if (j.copyReason != nil || needsBackup(err)) && ctx.Err() == nil {
 		err = j.replaceWithBackup(ctx, err)
 	}
-	if err == nil && len(targets) > 0 {
+	if err == nil { // only now, because a line that the rejoin has removed may have hidden a target
 		err = j.disableRecoveryTargets(ctx)
 	}
 	if err != nil {
