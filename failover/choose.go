@@ -37,7 +37,7 @@ func (in *Input) planFailover() Step {
 			// Its WAL receiver is stopped again before a target is chosen.
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver to get a final LSN"}
-		case n.Unread && (n.Held || n.Delayed) && in.hasTimeoutPassedSinceFence():
+		case n.Unread && n.isReplayHeld() && in.hasTimeoutPassedSinceFence():
 			missing = append(missing, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
 		case n.Follower && !in.isReceiveLSNFinal(n):
 			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}

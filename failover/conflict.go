@@ -51,13 +51,14 @@ func (n *Node) hasEndableConflict() bool {
 }
 
 func newEndConflictStep(phase Phase, n *Node) Step {
-	return Step{Do: EndConflict, Phase: phase, Node: n.Address, Why: "terminating the transactions that block replay on " + n.Address}
+	return Step{Do: EndConflict, Phase: phase, Node: n.Address, Why: "a query blocks replay on " + n.Address + "; terminating the active sessions there, as far as the role may"}
 }
 
 // endConflict terminates the sessions that may be blocking replay. PostgreSQL does not show which
-// ones do, so it spares only the transactions that began within the last second.
+// ones do, and a series of short queries blocks it too. So only idle sessions and health checks are spared.
 func (r *Runner) endConflict(ctx context.Context, conn *pgx.Conn, address string) error {
-	tag, err := conn.Exec(ctx, terminateClients+" AND xact_start < clock_timestamp() - interval '1 second' AND "+conflictCondition)
+	tag, err := conn.Exec(ctx, terminateClients+` AND state <> 'idle'
+ AND (application_name NOT LIKE 'lsnproxy-%' OR xact_start < clock_timestamp() - interval '1 second') AND `+conflictCondition)
 	if n := tag.RowsAffected(); n > 0 {
 		r.o.Log.Warn("terminated sessions because replay is blocked and writes are waiting", "node", address, "sessions", n)
 	}

@@ -3,10 +3,12 @@ package failover
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // openTransaction runs a query on node i in a transaction that stays open, as that of a lost client does.
@@ -52,5 +54,20 @@ func TestFailoverWithRecoveryConflicts(t *testing.T) {
 			w.insertRows(leader, 1)
 			w.awaitValue(3-leader, "SELECT count(*) FROM kept", "51")
 		})
+	}
+}
+
+// A query that the coordinator may not terminate blocks the replay of a follower that is not needed.
+func TestConflictOnAnotherFollower(t *testing.T) {
+	now := topology.Instant(time.Hour)
+	in := Input{Settings: fastOptions().Settings, Now: now, Since: 1, Decree: Decree{System: 1, Leader: "a", Timeline: 1}}
+	n := Node{Address: "b", Seen: now, Calm: 1, System: 1, Timeline: 1, Follower: true, Upstream: "a", Quieted: true, Receiving: true}
+	for _, n.Conflicted = range []bool{false, true} {
+		if final := in.isReceiveLSNFinal(&n); final != n.Conflicted {
+			t.Errorf("conflict %v: the receive LSN is final: %v", n.Conflicted, final)
+		}
+		if why := in.explainAgentRejoin(&n); (why == "") != n.Conflicted {
+			t.Errorf("conflict %v: the reason for a rejoin is %q", n.Conflicted, why)
+		}
 	}
 }

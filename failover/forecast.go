@@ -88,6 +88,9 @@ func (in *Input) adviseOnBlockedForecast() string {
 	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Follower && n.Priority == NeverPromote }) && len(in.rankCandidates()) == 0 {
 		advice = append(advice, "give a follower a priority other than never in failover.priorities")
 	}
+	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Follower && n.HasTarget }) && len(in.rankCandidates()) == 0 {
+		advice = append(advice, "remove a follower's recovery target, and restart it")
+	}
 	if advice = append(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges()...); len(advice) == 0 {
 		return "check the followers' logs to see why they do not stream from " + c.Old
 	}

@@ -121,6 +121,10 @@ type Node struct {
 // isReachable reports whether the latest health check succeeded.
 func (n *Node) isReachable() bool { return n.Failed == "" && n.Seen != 0 }
 
+// isReplayHeld reports whether replay stands still for a reason that is no fault of the follower. It then
+// ignores a new primary_conninfo, and does not reconnect its WAL receiver.
+func (n *Node) isReplayHeld() bool { return n.Held || n.Delayed || n.Conflicted }
+
 // After merges n, the result of a successful health check, with the node's previous state, and
 // returns the new state.
 func (n Node) After(was *Node) Node {
