@@ -141,8 +141,8 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	if err != nil {
 		return err
 	}
-	last, known := parseSegmentName(lastArchived, size)
-	first, archivedTimeline := last+1, uint32(1)
+	first, known := history.findSegmentAfter(lastArchived, size)
+	archivedTimeline := uint32(1)
 	if known {
 		archivedTimeline = parseTimelineOfFile(lastArchived)
 	} else { // begin with the oldest segment that is here

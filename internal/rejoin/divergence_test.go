@@ -41,6 +41,19 @@ func TestChooseMethod(t *testing.T) {
 	}
 }
 
+func TestFindSegmentAfter(t *testing.T) {
+	h := mustValue(parseHistory(4, "1 0/5000100\n3 0/9000000\n"))
+	for name, want := range map[string]uint64{
+		"000000010000000000000003": 4, "000000010000000000000004": 5, "000000010000000000000005": 5, "000000010000000000000020": 5,
+		"000000030000000000000008": 9, "000000030000000000000009": 9, "00000004000000000000000A": 11,
+		"000000020000000000000007": 0, NothingArchived: 0,
+	} {
+		if got, ok := h.findSegmentAfter(name, 16<<20); got != want || ok != (want != 0) {
+			t.Errorf("after %s: %d, %v; want %d", name, got, ok, want)
+		}
+	}
+}
+
 func FuzzHistory(f *testing.F) {
 	f.Add("1\t0/3000060\tno recovery target specified\n\n2\t0/4000000\treason\n")
 	f.Fuzz(func(t *testing.T, text string) {

@@ -3,6 +3,7 @@ package rejoin
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -76,6 +77,18 @@ func (h history) timelineAt(at lsn.LSN) uint32 {
 func (h history) segmentName(number, size uint64) string {
 	perID := 1 << 32 / size
 	return fmt.Sprintf("%08X%08X%08X", h.timelineAt(lsn.LSN((number+1)*size-1)), number/perID, number%perID)
+}
+
+// findSegmentAfter returns the first segment of the history that the named segment and its predecessors
+// do not cover. The named one may lie beyond the point where the history left its timeline. The result is
+// false if the history does not include that timeline.
+func (h history) findSegmentAfter(name string, size uint64) (number uint64, ok bool) {
+	last, isSegment := parseSegmentName(name, size)
+	i := slices.IndexFunc(h, func(s timelineSpan) bool { return s.id == parseTimelineOfFile(name) })
+	if !isSegment || i < 0 {
+		return 0, false
+	}
+	return min(last+1, uint64(h[i].end)/size), true
 }
 
 // findBranch returns the last timeline that two histories share, and the LSN at which the first of
