@@ -78,10 +78,11 @@ func (h *localServer) hardLinkTree(from, to string) error {
 	})
 }
 
-// linkFile creates a hard link, or copies the file if the target is on another file system.
+// linkFile creates a hard link, or copies the file if the target is on another file system or the file
+// belongs to another user.
 func linkFile(from, to string) error {
 	err := os.Link(from, to)
-	if errors.Is(err, syscall.EXDEV) {
+	if errors.Is(err, syscall.EXDEV) || errors.Is(err, syscall.EPERM) {
 		return copyFile(from, to)
 	}
 	return err

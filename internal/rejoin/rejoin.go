@@ -282,6 +282,9 @@ func (j *job) run(ctx context.Context) error {
 			return fmt.Errorf("someone has set %s on the follower: remove it, or run lsnproxy rejoin on this host", targets[0])
 		}
 	}
+	if err := j.disableRecoveryTargets(ctx); err != nil {
+		return err
+	}
 	if st, err := os.Lstat(j.path("standby.signal")); err != nil || !st.Mode().IsRegular() {
 		if err := j.restoreStandbySignal(j.data); err != nil {
 			return err
@@ -315,9 +318,6 @@ func (j *job) run(ctx context.Context) error {
 	}
 	if (j.copyReason != nil || needsBackup(err)) && ctx.Err() == nil {
 		err = j.replaceWithBackup(ctx, err)
-	}
-	if err == nil { // only now, because a line that the rejoin has removed may have hidden a target
-		err = j.disableRecoveryTargets(ctx)
 	}
 	if err != nil {
 		return j.addServerStateToError(err)

@@ -13,12 +13,19 @@ import (
 
 const targetTimeline = "recovery_target_timeline"
 
+var targetSettings = []string{"recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time", "recovery_target_xid", targetTimeline}
+
+// isRecoveryTarget reports whether a setting's value can keep a follower from following the leader.
+func isRecoveryTarget(name, value string) bool {
+	return slices.Contains(targetSettings, name) && value != "" && (name != targetTimeline || value != "latest")
+}
+
 // listRecoveryTargets returns the names of the recovery targets that are set. targetTimeline is last.
 func (h *localServer) listRecoveryTargets(ctx context.Context) (names []string, err error) {
-	for _, name := range []string{"recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time", "recovery_target_xid", targetTimeline} {
+	for _, name := range targetSettings {
 		if value, err := h.readSetting(ctx, name); err != nil {
 			return nil, err
-		} else if value != "" && (name != targetTimeline || value != "latest") {
+		} else if isRecoveryTarget(name, value) {
 			names = append(names, name)
 		}
 	}
@@ -39,13 +46,9 @@ func (r *Rejoin) CancelRecoveryTargets(ctx context.Context) error {
 // configuration. A follower would stop at such a target, or promote itself. An override in
 // postgresql.auto.conf would not do: backups would copy it, and it would cancel their restores' targets.
 func (h *localServer) disableRecoveryTargets(ctx context.Context) error {
+	editErr := errors.Join(h.commentOutTargets(h.config, 0), h.commentOutTargets(h.path(autoConf), 0))
 	names, err := h.listRecoveryTargets(ctx)
-	if len(names) == 0 {
-		return err
-	}
-	h.Log.Warn("commenting out a recovery target in the server's configuration", "settings", strings.Join(names, ", "))
-	editErr := errors.Join(commentOut(h.config, names, 0), commentOut(h.path(autoConf), names, 0))
-	if names, err = h.listRecoveryTargets(ctx); len(names) > 0 {
+	if len(names) > 0 {
 		return errors.Join(fmt.Errorf("remove %s from the server's configuration, or a start as a follower would obey it", names[0]), editErr)
 	}
 	return err
@@ -56,16 +59,17 @@ const maxIncludeDepth = 10
 
 var includeLine = regexp.MustCompile(`(?i)^\s*include(_if_exists|_dir)?[\s=]+(?:'([^']*)'|([^\s#']+))`)
 
-// commentOut disables the lines with the named settings in a configuration file, and in those that it includes.
-func commentOut(path string, names []string, depth int) (err error) {
+// commentOutTargets edits a configuration file, and those that it includes.
+func (h *localServer) commentOutTargets(path string, depth int) (err error) {
 	text, _ := os.ReadFile(path) // the caller notices if a setting remains
 	offset := 0
 	for line := range strings.Lines(string(text)) {
-		if m := settingLine.FindStringSubmatch(line); m != nil && slices.Contains(names, strings.ToLower(m[1])) {
+		if m := settingLine.FindStringSubmatch(line); m != nil && isRecoveryTarget(strings.ToLower(m[1]), m[2]) {
+			h.Log.Warn("commenting out a recovery target", "file", path, "line", strings.TrimSpace(line))
 			err = errors.Join(err, writeCommentSign(path, int64(offset), line))
 		} else if m := includeLine.FindStringSubmatch(line); m != nil && depth < maxIncludeDepth {
 			for _, file := range listIncludedFiles(path, m[2]+m[3]) {
-				err = errors.Join(err, commentOut(file, names, depth+1))
+				err = errors.Join(err, h.commentOutTargets(file, depth+1))
 			}
 		}
 		offset += len(line)
