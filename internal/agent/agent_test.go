@@ -299,6 +299,21 @@ func TestCrashedLeaderResumesItsTimeline(t *testing.T) {
 	s.awaitGuard(0)
 }
 
+// With the guard, the recovery after a backend's crash begins with restore_command, which hangs here.
+func TestLeaderResumesWhileRestoreCommandHangs(t *testing.T) {
+	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
+	must(t, s.nodes[0].Set(t.Context(), "restore_command", "sleep 100"))
+	s.startAgent(0, 0)
+	s.awaitGuard(0)
+	session, err := s.connectDirectly(t.Context(), 0)
+	must(t, err)
+	defer session.Close(context.Background())
+	first := readServerState(s.nodes[0].DataDir()).pid
+	must(t, syscall.Kill(int(session.PgConn().PID()), syscall.SIGKILL))
+	eventually(t, "the agent restarts the server", func() bool { return !isServerProcess(first, s.nodes[0].DataDir()) })
+	s.checkTimeline(0, 1)
+}
+
 // An archive_command may need variables that only the server's service sets.
 func TestRestartedServerKeepsItsEnvironment(t *testing.T) {
 	s := startSite(t, failover.Promote)

@@ -102,5 +102,5 @@ func isConfigurationError(err error) bool {
 	}
 	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)
 	return isSyntax || errors.Is(err, rejoiner.ErrPrivileges) || errors.As(err, new(mismatchError)) ||
-		err != nil && (strings.Contains(err.Error(), "tls error") || strings.Contains(err.Error(), "tls: "))
+		err != nil && !pgconn.Timeout(err) && !errors.Is(err, context.DeadlineExceeded) && (strings.Contains(err.Error(), "tls error") || strings.Contains(err.Error(), "tls: "))
 }

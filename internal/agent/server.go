@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -77,7 +78,10 @@ func readServerState(data string) (s serverState) {
 		s.shutDownLSN = control.checkpoint
 	}
 	if s.pid != 0 {
-		s.writable = control.state == controlInProduction && (s.ready || s.stopping) || s.starting && !s.hasStandbySignal && !s.isRestoring
+		// After a backend's crash, both files still show a leader until recovery has read its first WAL, which
+		// may take restore_command a long time.
+		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.hasStandbySignal && hasStartupProcess(s.pid))
+		s.writable = leads || s.starting && !s.hasStandbySignal && !s.isRestoring
 	} else {
 		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(data, lock)
 	}
@@ -96,6 +100,21 @@ func isLockFileReady(data string) bool {
 	_, status := parseLockFile(string(readLockFile(data)))
 	return status == "ready"
 }
+
+// hasStartupProcess reports whether the postmaster is running recovery. Its children are listed oldest
+// first, so the search ends at the WAL writer, which starts after recovery and before any client.
+func hasStartupProcess(postmaster int) bool {
+	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", postmaster)) // empty if the process has exited
+	for pid := range strings.FieldsSeq(string(children)) {
+		title, _ := os.ReadFile("/proc/" + pid + "/cmdline")
+		if m := auxiliaryTitle.FindSubmatch(title); m != nil {
+			return string(m[1]) == "startup"
+		}
+	}
+	return false
+}
+
+var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|walwriter)(?:[ \x00]|$)`)
 
 // readEnvironment returns the environment variables with which a process was started, or nil.
 func readEnvironment(pid int) []string {
