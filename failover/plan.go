@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/election"
@@ -328,16 +329,19 @@ func (in *Input) adoptExistingLeader() Step {
 
 const reasonNotChecked = "waiting for the first health check of every node"
 
+func (in *Input) hasUncheckedNode() bool {
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Seen == 0 && n.Failed == "" })
+}
+
 // findSoleLeader returns the only node that is a leader on the newest timeline, or else nil and the
 // reason.
 func (in *Input) findSoleLeader() (*Node, string) {
+	if in.hasUncheckedNode() {
+		return nil, reasonNotChecked
+	}
 	newest := max(in.Decree.Timeline, in.storedTimeline())
 	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		if n.Seen == 0 && n.Failed == "" {
-			return nil, reasonNotChecked
-		}
-		if in.inCluster(n) {
+		if n := &in.Nodes[i]; in.inCluster(n) {
 			newest = max(newest, n.Timeline)
 		}
 	}

@@ -125,7 +125,12 @@ func (in *Input) newObservedChange(why string) *Change {
 // isLeaderKeptDespite reports whether, in mode Observe, the recorded leader stays in spite of a rival.
 func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	d, leader := &in.Decree, in.nodeAt(in.Decree.Leader)
-	if leader == nil || leader.Follower || leader.Timeline != d.Timeline || rival.Timeline == d.Timeline {
+	switch {
+	case leader == nil || rival.Timeline == d.Timeline:
+		return false
+	case in.hasUncheckedNode(), leader.Seen == 0 && !in.isLeaderUnreachable(): // this proxy has just started
+		return true
+	case leader.Follower || leader.Timeline != d.Timeline:
 		return false
 	}
 	// A leader that has outlived the promotion, and has a follower, may be cut off only from the proxies.
@@ -135,11 +140,11 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && followed) {
 		return false
 	}
-	committed := in.highestAckedCommitLSN(d.Timeline)
-	if in.Committed.Timeline == d.Timeline {
-		committed = max(committed, in.Committed.LSN)
+	committed := leader.Wrote // if the end of the commits is unknown, any WAL may hold one
+	if in.Committed.Timeline == d.Timeline && in.Committed.LSN != 0 {
+		committed = in.Committed.LSN
 	}
-	return topology.KeepsLeader(in.describePrimary(leader), in.describePrimary(rival), committed)
+	return topology.KeepsLeader(in.describePrimary(leader), in.describePrimary(rival), max(committed, in.highestAckedCommitLSN(d.Timeline)))
 }
 
 func (in *Input) describePrimary(n *Node) topology.Primary {

@@ -230,6 +230,32 @@ func TestFollowerWithARecoveryTargetIsNotPromoted(t *testing.T) {
 	}
 }
 
+// A proxy that has just started knows little about the leader, which is no reason to leave it.
+func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(in *Input, leader *Node)
+		kept   bool
+	}{
+		"the rival has every commit": {func(in *Input, _ *Node) { in.Committed = lsn.Position{Timeline: 2, LSN: 300} }, false},
+		"the rival has all WAL":      {func(_ *Input, leader *Node) { leader.Wrote = 300 }, false},
+		"the commits are unknown":    {func(*Input, *Node) {}, true},
+		"it was not checked":         {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address} }, true},
+		"its first check failed":     {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address, Failed: "refused"} }, true},
+		"it never answered": {func(in *Input, leader *Node) {
+			*leader, in.Sights[0].Silent = Node{Address: leader.Address, Failed: "refused"}, time.Minute
+		}, false},
+	} {
+		in := newAgentInput()
+		leader, rival := &in.Nodes[0], &in.Nodes[2]
+		in.Mode, in.Voters, in.Sights, leader.Wrote = Observe, 1, []Sight{{Leader: leader.Address, Timeline: 2}}, 500
+		rival.Follower, rival.Streaming, rival.Timeline = false, false, 3
+		rival.History = lsn.History{Timeline: 3, Ancestors: []lsn.Switch{{Timeline: 1, End: 100}, {Timeline: 2, End: 400}}}
+		if c.change(in, leader); in.isLeaderKeptDespite(rival) != c.kept {
+			t.Errorf("%s: want kept = %v", name, c.kept)
+		}
+	}
+}
+
 func TestObservedLeaderWithAFollowerIsKeptWhileUnreachable(t *testing.T) {
 	for sender, kept := range map[string]bool{"n1:5432": true, "n3:5432": false, "": false} {
 		in := newAgentInput()

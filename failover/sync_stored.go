@@ -156,7 +156,7 @@ func (in *Input) planResumeStoredLeader() (Step, bool) {
 		return Step{}, false
 	}
 	leader := in.nodeAt(in.Stored.Leader)
-	if leader == nil || slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Seen == 0 && n.Failed == "" }) {
+	if leader == nil || in.hasUncheckedNode() {
 		return Step{}, false
 	}
 	some := func(is func(n *Node) bool) bool {
