@@ -28,7 +28,21 @@ func (in *Input) endConflictFirst(s Step) Step {
 // planStandbyConflict ends a recovery conflict that keeps a synchronous standby from connecting to a
 // leader whose commits need it.
 func (in *Input) planStandbyConflict() (Step, bool) {
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; n.hasEndableConflict() && in.areCommitsWaitingFor(n) {
+			return newEndConflictStep(Steady, n), true
+		}
+	}
+	return Step{}, false
+}
+
+// areCommitsWaitingFor reports whether the leader has too few synchronous standbys, and n would be one
+// if it connected.
+func (in *Input) areCommitsWaitingFor(n *Node) bool {
 	leader := in.nodeAt(in.Decree.Leader)
+	if leader == nil || !leader.isReachable() || n.Upstream != leader.Address || n.Streaming && n.Timeline == leader.Timeline {
+		return false
+	}
 	config, _ := parseSyncStandbyNames(leader.Names)
 	missing := config.count
 	for _, s := range leader.Senders {
@@ -36,14 +50,7 @@ func (in *Input) planStandbyConflict() (Step, bool) {
 			missing--
 		}
 	}
-	for i := range in.Nodes {
-		n := &in.Nodes[i]
-		connected := n.Streaming && n.Timeline == leader.Timeline
-		if missing > 0 && leader.isReachable() && !connected && n.Upstream == leader.Address && config.matchesStandbyName(n.Name) && n.hasEndableConflict() {
-			return newEndConflictStep(Steady, n), true
-		}
-	}
-	return Step{}, false
+	return missing > 0 && config.matchesStandbyName(n.Name)
 }
 
 func (n *Node) hasEndableConflict() bool {

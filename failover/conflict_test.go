@@ -57,17 +57,29 @@ func TestFailoverWithRecoveryConflicts(t *testing.T) {
 	}
 }
 
-// A query that the coordinator may not terminate blocks the replay of a follower that is not needed.
-func TestConflictOnAnotherFollower(t *testing.T) {
+// A query that the coordinator may not terminate keeps a follower from streaming. Its agent restarts it
+// only if commits are waiting, and the leader is not blamed for that.
+func TestConflictThatCannotBeEnded(t *testing.T) {
 	now := topology.Instant(time.Hour)
-	in := Input{Settings: fastOptions().Settings, Now: now, Since: 1, Decree: Decree{System: 1, Leader: "a", Timeline: 1}}
-	n := Node{Address: "b", Seen: now, Calm: 1, System: 1, Timeline: 1, Follower: true, Upstream: "a", Quieted: true, Receiving: true}
-	for _, n.Conflicted = range []bool{false, true} {
-		if final := in.isReceiveLSNFinal(&n); final != n.Conflicted {
-			t.Errorf("conflict %v: the receive LSN is final: %v", n.Conflicted, final)
+	in := Input{Settings: fastOptions().Settings, Now: now, Since: 1, Decree: Decree{System: 1, Leader: "a", Timeline: 1}, Nodes: []Node{
+		{Address: "a", Seen: now, System: 1, Timeline: 1},
+		{Address: "b", Name: "b", Seen: now, Calm: 1, System: 1, Timeline: 1, Follower: true, Upstream: "a", Conflicted: true},
+	}}
+	leader, n := &in.Nodes[0], &in.Nodes[1]
+	for _, c := range []struct {
+		names   string
+		senders []Sender
+		rejoin  bool
+	}{{"", nil, false}, {"c", nil, false}, {"ANY 1 (b, c)", []Sender{{Sync: true}}, false}, {"ANY 1 (b, c)", nil, true}} {
+		leader.Names, leader.Senders = c.names, c.senders
+		if why := in.explainAgentRejoin(n); (why != "") != c.rejoin {
+			t.Errorf("%+v: the reason for a rejoin is %q", c, why)
 		}
-		if why := in.explainAgentRejoin(&n); (why == "") != n.Conflicted {
-			t.Errorf("conflict %v: the reason for a rejoin is %q", n.Conflicted, why)
+	}
+	in.Decree.Change = &Change{Old: "a", Timeline: 1, Sync: Sync{Names: "b"}}
+	for _, n.Conflicted = range []bool{true, false} {
+		if why := in.explainWhyStandbysAreAtFault(); (why != "") != n.Conflicted {
+			t.Errorf("conflict %v: the reason to keep the leader is %q", n.Conflicted, why)
 		}
 	}
 }

@@ -191,10 +191,11 @@ func (in *Input) isReceiveLSNFinal(n *Node) bool {
 	if n.Refused[StopReceiver] == "" && (n.Unread || !n.Quieted) {
 		return false
 	}
-	// While replay is held, a follower keeps receiving. The WAL receiver of one that has diverged may
-	// wait for ever, without streaming.
+	// While replay is paused or delayed, a follower ignores the new primary_conninfo and keeps
+	// receiving. The WAL receiver of one that has diverged may wait for ever, without streaming.
+	// A recovery conflict is waited for, so that the follower cannot confirm the old leader's commits later.
 	diverged := n.Receiving && !n.Streaming && n.Timeline < in.Decree.Timeline
-	if n.Refused[StopReceiver] == "" && !n.isReplayHeld() && !diverged {
+	if n.Refused[StopReceiver] == "" && !(n.Held || n.Delayed) && !diverged {
 		return !n.Receiving
 	}
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4

@@ -100,13 +100,13 @@ func (in *Input) explainWhyStandbysAreAtFault() string {
 }
 
 // listPossibleStandbys returns the followers, other than except, that the rule lists and that could
-// stream from a leader now. A follower whose replay is paused or delayed does not reconnect.
+// stream from a leader now. A follower whose replay is held does not reconnect.
 func (in *Input) listPossibleStandbys(rule syncStandbyConfig, except *Node) (all []*Node) {
 	c := in.Decree.Change
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		follows := n.isReachable() && in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !n.Dead
-		canConnect := !n.Held && !n.Delayed && !(n.Streaming && n.streamsFromNonLeader(c.Old, in.Nodes))
+		canConnect := !n.isReplayHeld() && !(n.Streaming && n.streamsFromNonLeader(c.Old, in.Nodes))
 		if n != except && n.Address != c.Old && follows && canConnect && rule.matchesStandbyName(n.Name) {
 			all = append(all, n)
 		}
