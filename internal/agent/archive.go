@@ -35,6 +35,9 @@ const slowArchiveTimeouts = 10
 type archiver struct {
 	*agent
 	gap string // what the archive lacks for good
+
+	kept   map[string]bool // the files that takeOver has copied as the leader of keptOn
+	keptOn uint32
 }
 
 func (a *agent) runArchiver(ctx context.Context) {
@@ -125,13 +128,16 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 }
 
 // takeOver keeps the WAL after the given segment that no former leader archives. It returns false
-// while one of them is at work, or may yet return.
+// while one of them is at work or may yet return, and while there is no room for the rest.
 func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (done bool, err error) {
 	if complete == "" {
 		return true, nil // the server led before it had this agent
 	}
+	if r.keptOn != s.server.timeline {
+		r.kept, r.keptOn = map[string]bool{}, s.server.timeline
+	}
 	p, waiting := s.order.Predecessors, false
-	err = r.newRejoin("").KeepReceivedWAL(ctx, complete, s.server.timeline, func(timeline uint32) bool {
+	err = r.newRejoin("").KeepReceivedWAL(ctx, complete, s.server.timeline, r.kept, func(timeline uint32) bool {
 		if slices.Contains(p.Done, timeline) {
 			return false
 		}
@@ -139,6 +145,9 @@ func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (don
 		waiting = waiting || wait
 		return !wait
 	})
+	if errors.Is(err, rejoiner.ErrNoRoom) {
+		return false, nil
+	}
 	if errors.Is(err, rejoiner.ErrArchiveGap) {
 		r.Log.Error(err.Error())
 		r.gap, err = err.Error()+"; restart the agent to clear this warning", nil

@@ -122,9 +122,19 @@ var ErrArchiveGap = errors.New("the WAL archive may have a gap: take a new base 
 // NothingArchived stands for the last archived segment if none is known. It sorts before all names.
 const NothingArchived = "0"
 
+// ErrNoRoom means that more WAL can be kept only after some has been archived.
+var ErrNoRoom = errors.New("there is no room for more copies of WAL")
+
+// hasRoomForCopy reports whether a running leader can afford another copy beside those that are waiting.
+// They may take half of its spare space. One is always allowed, so that the archiving advances.
+func hasRoomForCopy(waiting int, free, segmentSize uint64) bool {
+	return waiting == 0 || free >= minFreeSpace+uint64(waiting+2)*segmentSize
+}
+
 // KeepReceivedWAL is for the leader of the given timeline. It keeps the files of earlier timelines that
-// follow lastArchived for [Rejoin.ArchiveKeptWAL], if takeOver allows that for their timeline.
-func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timeline uint32, takeOver func(timeline uint32) bool) error {
+// follow lastArchived for [Rejoin.ArchiveKeptWAL], if takeOver allows that for their timeline. It skips
+// the files in kept, and adds to it.
+func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timeline uint32, kept map[string]bool, takeOver func(timeline uint32) bool) error {
 	h, err := r.locateServer(ctx)
 	if err != nil {
 		return err
@@ -161,14 +171,22 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 	for n := first; n < uint64(history[len(history)-1].begin)/size; n++ {
 		names = append(names, history.segmentName(n, size))
 	}
+	waiting := len(listReadyFiles(h.unarchivedDir()))
 	for _, name := range names {
-		if h.hasArchiveStatus(name, ".ready") || !takeOver(parseTimelineOfFile(name)) {
-			continue // PostgreSQL or a former leader archives it
+		if kept[name] || h.hasArchiveStatus(name, ".ready") || !takeOver(parseTimelineOfFile(name)) {
+			continue // this agent, PostgreSQL or a former leader archives it
 		}
-		if err := h.keepForArchive(name); errors.Is(err, os.ErrNotExist) {
+		if free, _ := findFreeSpace(filepath.Dir(h.data)); !hasRoomForCopy(waiting, free, size) { // 0 if unknown
+			return ErrNoRoom
+		}
+		switch err := h.keepForArchive(name); {
+		case errors.Is(err, os.ErrNotExist):
 			gone = append(gone, name)
-		} else if err != nil {
+		case err != nil:
 			return err
+		default:
+			kept[name] = true
+			waiting++
 		}
 	}
 	if len(gone) > 0 {

@@ -270,6 +270,19 @@ func TestCloneDelayedFollowerWithGroupAccess(t *testing.T) {
 	}
 }
 
+func TestCopiesLeaveHalfOfTheSpareSpace(t *testing.T) {
+	const size = 16 << 20
+	for spare, want := range map[uint64]int{0: 1, 3: 1, 10: 5, 1001: 500} {
+		copies := 0
+		for hasRoomForCopy(copies, minFreeSpace+spare*size-uint64(copies)*size, size) {
+			copies++
+		}
+		if copies != want {
+			t.Errorf("with room for %d segments: %d copies, want %d", spare, copies, want)
+		}
+	}
+}
+
 // The leader is lost while its archive is behind. The new leader's restore_command is faked to find
 // a history file for timeline 4.
 func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
@@ -288,12 +301,16 @@ func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
 	u.promote(next)
 	r := u.newRejoin(next, old)
 	for takeOver, want := range []int{0, 2} {
-		must(t, r.KeepReceivedWAL(soon(t), segments[0], 2, func(timeline uint32) bool { return timeline == uint32(takeOver) }))
+		must(t, r.KeepReceivedWAL(soon(t), segments[0], 2, map[string]bool{}, func(timeline uint32) bool { return timeline == uint32(takeOver) }))
 		if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Equal(kept, segments[1:1+want]) {
 			t.Errorf("kept %v, want %v", kept, segments[1:1+want])
 		}
 	}
-	must(t, r.KeepReceivedWAL(soon(t), NothingArchived, 2, func(uint32) bool { return true }))
+	must(t, r.KeepReceivedWAL(soon(t), NothingArchived, 2, map[string]bool{segments[0]: true}, func(uint32) bool { return true }))
+	if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); slices.Contains(kept, segments[0]) {
+		t.Errorf("%s was kept again", segments[0])
+	}
+	must(t, r.KeepReceivedWAL(soon(t), NothingArchived, 2, map[string]bool{}, func(uint32) bool { return true }))
 	if kept := listReadyFiles(next.DataDir() + ".unarchived/pg_wal"); !slices.Contains(kept, segments[0]) {
 		t.Errorf("with nothing known of the archive: kept %v", kept)
 	}

@@ -49,7 +49,7 @@ func (h *localServer) disableRecoveryTargets(ctx context.Context) error {
 	editErr := errors.Join(h.commentOutTargets(h.config, 0), h.commentOutTargets(h.path(autoConf), 0))
 	names, err := h.listRecoveryTargets(ctx)
 	if len(names) > 0 {
-		return errors.Join(fmt.Errorf("remove %s from the server's configuration, or a start as a follower would obey it", names[0]), editErr)
+		return errors.Join(fmt.Errorf("remove %s from the server's configuration or its options (postmaster.opts): a follower would obey it", names[0]), editErr)
 	}
 	return err
 }
