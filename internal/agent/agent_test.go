@@ -299,19 +299,67 @@ func TestCrashedLeaderResumesItsTimeline(t *testing.T) {
 	s.awaitGuard(0)
 }
 
+// crashBackend kills a backend of the leader, waits until that leads its timeline again, and reports
+// whether it has the same postmaster.
+func (s *site) crashBackend() (samePostmaster bool) {
+	t, data := s.t, s.nodes[0].DataDir()
+	session, err := s.connectDirectly(t.Context(), 0)
+	must(t, err)
+	defer session.Close(context.Background())
+	postmaster := readServerState(data).pid
+	writer := findAuxiliaryProcess(postmaster, "background writer")
+	must(t, syscall.Kill(int(session.PgConn().PID()), syscall.SIGKILL))
+	eventually(t, "the crash ends the other processes", func() bool { return !isServerProcess(writer, data) })
+	s.checkTimeline(0, 1)
+	return isServerProcess(postmaster, data)
+}
+
 // With the guard, the recovery after a backend's crash begins with restore_command, which hangs here.
 func TestLeaderResumesWhileRestoreCommandHangs(t *testing.T) {
 	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
 	must(t, s.nodes[0].Set(t.Context(), "restore_command", "sleep 100"))
 	s.startAgent(0, 0)
 	s.awaitGuard(0)
-	session, err := s.connectDirectly(t.Context(), 0)
-	must(t, err)
-	defer session.Close(context.Background())
-	first := readServerState(s.nodes[0].DataDir()).pid
-	must(t, syscall.Kill(int(session.PgConn().PID()), syscall.SIGKILL))
-	eventually(t, "the agent restarts the server", func() bool { return !isServerProcess(first, s.nodes[0].DataDir()) })
-	s.checkTimeline(0, 1)
+	if s.crashBackend() {
+		t.Error("the server has recovered without restore_command")
+	}
+}
+
+// A running postmaster ignores an invalid pg_hba.conf, but a new one would not start.
+func TestLeaderResumesUnderItsPostmaster(t *testing.T) {
+	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
+	s.startAgent(0, 0)
+	s.awaitGuard(0)
+	must(t, s.nodes[0].WriteFile("pg_hba.conf", []byte("mistake\n")))
+	if !s.crashBackend() {
+		t.Error("the postmaster was replaced")
+	}
+	s.awaitGuard(0)
+}
+
+func TestGuardReturnsIfTheLeaderDoesNotStart(t *testing.T) {
+	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
+	s.startAgent(0, 0)
+	s.awaitGuard(0)
+	must(t, s.nodes[0].WriteFile("pg_hba.conf", []byte("mistake\n")))
+	must(t, s.nodes[0].Kill())
+	s.awaitConcern("could not start the server")
+	if g, ok := readGuard(s.nodes[0].DataDir(), s.nodes[0].Addr()); !ok || g.Timeline != 1 {
+		t.Errorf("the guard is %+v", g)
+	}
+}
+
+func TestParseAuxiliaryTitle(t *testing.T) {
+	for title, want := range map[string]string{
+		"postgres: startup \x00\x00": "startup", "postgres: 15/main: startup recovering 000000010000000000000003 waiting": "startup",
+		"postgres: startup: walwriter \x00": "walwriter", "postgres: a: b: background writer": "background writer",
+		"postgres: db1: startup shop 10.0.0.1(5000) idle": "", "postgres: startup shop [local] idle": "", "postgres: startup shop ::1(5000) idle": "",
+		"postgres: startup: checkpointer ": "", "postgres: autovacuum worker startup": "",
+	} {
+		if got := parseAuxiliaryTitle([]byte(title)); got != want {
+			t.Errorf("%q: %q, want %q", title, got, want)
+		}
+	}
 }
 
 // An archive_command may need variables that only the server's service sets.

@@ -28,6 +28,7 @@
 //	proof.go    renewing the lease without a coordinator
 //	plan.go     choosing the next repair
 //	repair.go   carrying out repairs
+//	resume.go   making a restarted or crashed leader the leader again
 //	guard.go    the start guard
 //	server.go   reading the server's state; connections
 //	verify.go   proving that the data directory is the node's, and that nobody else works on it

@@ -205,28 +205,6 @@ func (a *agent) shutDownLeader(ctx context.Context, s *state) error {
 	return err
 }
 
-// resumeLeader starts the server as the leader of its timeline again, under the lease that came with
-// the order. The server may be running as a follower, because of its guard.
-func (r *repairer) resumeLeader(ctx context.Context, _ string) error {
-	s := &r.situation
-	if complete, err := r.newRejoin("").HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume); err != nil {
-		return err
-	} else if !complete {
-		return fmt.Errorf("it no longer has all the WAL that it wrote on timeline %d, up to %v", s.guard.Timeline, s.order.Resume)
-	}
-	r.observeServer()
-	if now, _ := r.snapshot(); now.order.Resume == 0 || now.server.writable || !now.hasLease(time.Now()) {
-		return errors.New("a failover has begun meanwhile")
-	}
-	if err := killServer(r.Data); err != nil {
-		return err
-	}
-	if err := removeStandbySignal(r.Data); err != nil {
-		return err
-	}
-	return r.start(ctx, "")
-}
-
 // runWhileLeaderIs calls f with the leader's address, which may be empty. It cancels f if a different
 // server becomes the leader, or if the server is suspended, since the repair must then be planned again.
 func (r *repairer) runWhileLeaderIs(ctx context.Context, leader string, f func(ctx context.Context, leader string) error) error {

@@ -54,6 +54,7 @@ func (s serverState) isStoppedLeader() bool {
 const (
 	controlShutDown           = 1
 	controlShutDownInRecovery = 2
+	controlInCrashRecovery    = 4
 	controlInArchiveRecovery  = 5
 	controlInProduction       = 6
 )
@@ -80,8 +81,9 @@ func readServerState(data string) (s serverState) {
 	if s.pid != 0 {
 		// After a backend's crash, both files still show a leader until recovery has read its first WAL, which
 		// may take restore_command a long time.
-		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.hasStandbySignal && hasStartupProcess(s.pid))
-		s.writable = leads || s.starting && !s.hasStandbySignal && !s.isRestoring
+		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.hasStandbySignal && findAuxiliaryProcess(s.pid, "startup") != 0)
+		recovers := s.starting || s.ready && control.state == controlInCrashRecovery
+		s.writable = leads || recovers && !s.hasStandbySignal && !s.isRestoring
 	} else {
 		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(data, lock)
 	}
@@ -101,20 +103,37 @@ func isLockFileReady(data string) bool {
 	return status == "ready"
 }
 
-// hasStartupProcess reports whether the postmaster is running recovery. Its children are listed oldest
-// first, so the search ends at the WAL writer, which starts after recovery and before any client.
-func hasStartupProcess(postmaster int) bool {
-	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", postmaster)) // empty if the process has exited
-	for pid := range strings.FieldsSeq(string(children)) {
-		title, _ := os.ReadFile("/proc/" + pid + "/cmdline")
-		if m := auxiliaryTitle.FindSubmatch(title); m != nil {
-			return string(m[1]) == "startup"
-		}
-	}
-	return false
+// listChildren returns the child processes of a process, oldest first.
+func listChildren(pid int) []string {
+	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid)) // empty if the process has exited
+	return strings.Fields(string(children))
 }
 
-var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|walwriter)(?:[ \x00]|$)`)
+// findAuxiliaryProcess returns the ID of the postmaster's "startup" or "background writer" process, or 0.
+// The search ends at the WAL writer, which starts after both, so that it skips most clients.
+func findAuxiliaryProcess(postmaster int, kind string) int {
+	for _, child := range listChildren(postmaster) {
+		title, _ := os.ReadFile("/proc/" + child + "/cmdline") // empty if the process has exited
+		switch parseAuxiliaryTitle(title) {
+		case kind:
+			pid, _ := strconv.Atoi(child)
+			return pid
+		case "walwriter":
+			return 0
+		}
+	}
+	return 0
+}
+
+// A client's title begins with its role, which can have any name. It also has "host(port)" or "[local]".
+var auxiliaryTitle = regexp.MustCompile(`^postgres: (?:.*: )?(startup|background writer|walwriter)(?:[ \x00][^(\[:]*)?$`)
+
+func parseAuxiliaryTitle(title []byte) (kind string) {
+	if m := auxiliaryTitle.FindSubmatch(title); m != nil {
+		return string(m[1])
+	}
+	return ""
+}
 
 // readEnvironment returns the environment variables with which a process was started, or nil.
 func readEnvironment(pid int) []string {

@@ -1,0 +1,69 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"syscall"
+	"time"
+)
+
+// resumeLeader starts the server as the leader of its timeline again, under the lease that came with
+// the order. The server may be running as a follower, because of its guard.
+func (r *repairer) resumeLeader(ctx context.Context, _ string) error {
+	s := &r.situation
+	if complete, err := r.newRejoin("").HasWALUpTo(ctx, s.guard.Timeline, s.order.Resume); err != nil {
+		return err
+	} else if !complete {
+		return fmt.Errorf("it no longer has all the WAL that it wrote on timeline %d, up to %v", s.guard.Timeline, s.order.Resume)
+	}
+	r.observeServer()
+	if now, _ := r.snapshot(); now.order.Resume == 0 || now.server.writable || !now.hasLease(time.Now()) {
+		return errors.New("a failover has begun meanwhile")
+	}
+	err := r.restartAsLeader(ctx)
+	if err != nil && !readServerState(r.Data).writable { // the fence deals with a writable one
+		was := s.state
+		was.server.timeline = s.guard.Timeline
+		err = errors.Join(err, killServer(r.Data), r.writeGuard(&was))
+	}
+	return err
+}
+
+// restartAsLeader removes the guard, and makes the server recover without it.
+func (r *repairer) restartAsLeader(ctx context.Context) error {
+	if err := removeStandbySignal(r.Data); err != nil {
+		return err
+	}
+	if r.recoverInPlace(ctx) {
+		return nil
+	}
+	if err := errors.Join(context.Cause(ctx), killServer(r.Data)); err != nil {
+		return err
+	}
+	return r.start(ctx, "")
+}
+
+// recoverInPlace makes a postmaster that runs recovery begin that again, as it does when one of its
+// processes crashes. It reports whether the server has become the leader. A new postmaster is only the
+// second choice, because an error in the configuration files would keep it from starting.
+func (r *repairer) recoverInPlace(ctx context.Context) bool {
+	postmaster := readServerState(r.Data).pid
+	guarded := findAuxiliaryProcess(postmaster, "startup") // only this one can have seen the guard
+	for begun := time.Now(); guarded != 0 && ctx.Err() == nil && isServerProcess(postmaster, r.Data); {
+		startup, inProduction := findAuxiliaryProcess(postmaster, "startup"), readControlFile(r.Data).state == controlInProduction
+		switch {
+		case startup == 0 && inProduction:
+			return true
+		case startup != guarded:
+		case len(listChildren(startup)) > 0 && time.Since(begun) > r.situation.timeout/3:
+			return false // restore_command hangs
+		case !inProduction: // until its recovery has begun, the postmaster ignores another crash
+			if pid := findAuxiliaryProcess(postmaster, "background writer"); pid != 0 {
+				_ = syscall.Kill(pid, syscall.SIGQUIT) // it may have ended meanwhile
+			}
+		}
+		sleep(ctx, 20*time.Millisecond, nil)
+	}
+	return false
+}
