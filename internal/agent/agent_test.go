@@ -314,14 +314,19 @@ func (s *site) crashBackend() (samePostmaster bool) {
 	return isServerProcess(postmaster, data)
 }
 
-// With the guard, the recovery after a backend's crash begins with restore_command, which hangs here.
-func TestLeaderResumesWhileRestoreCommandHangs(t *testing.T) {
-	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
-	must(t, s.nodes[0].Set(t.Context(), "restore_command", "sleep 100"))
-	s.startAgent(0, 0)
-	s.awaitGuard(0)
-	if s.crashBackend() {
-		t.Error("the server has recovered without restore_command")
+// With the guard, the recovery after a backend's crash begins with restore_command.
+func TestLeaderResumesWithBrokenRestoreCommand(t *testing.T) {
+	t.Parallel()
+	for _, command := range []string{"sleep 100", "missing-program"} {
+		t.Run(command, func(t *testing.T) {
+			s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
+			must(t, s.nodes[0].Set(t.Context(), "restore_command", command))
+			s.startAgent(0, 0)
+			s.awaitGuard(0)
+			if s.crashBackend() {
+				t.Error("the server has recovered without restore_command")
+			}
+		})
 	}
 }
 

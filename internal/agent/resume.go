@@ -50,20 +50,20 @@ func (r *repairer) restartAsLeader(ctx context.Context) error {
 func (r *repairer) recoverInPlace(ctx context.Context) bool {
 	postmaster := readServerState(r.Data).pid
 	guarded := findAuxiliaryProcess(postmaster, "startup") // only this one can have seen the guard
-	for begun := time.Now(); guarded != 0 && ctx.Err() == nil && isServerProcess(postmaster, r.Data); {
-		startup, inProduction := findAuxiliaryProcess(postmaster, "startup"), readControlFile(r.Data).state == controlInProduction
-		switch {
-		case startup == 0 && inProduction:
+	for active := time.Now(); guarded != 0 && ctx.Err() == nil && isServerProcess(postmaster, r.Data); sleep(ctx, 20*time.Millisecond, nil) {
+		if findAuxiliaryProcess(postmaster, "walwriter") != 0 {
 			return true
-		case startup != guarded:
-		case len(listChildren(startup)) > 0 && time.Since(begun) > r.situation.timeout/3:
-			return false // restore_command hangs
-		case !inProduction: // until its recovery has begun, the postmaster ignores another crash
-			if pid := findAuxiliaryProcess(postmaster, "background writer"); pid != 0 {
-				_ = syscall.Kill(pid, syscall.SIGQUIT) // it may have ended meanwhile
-			}
 		}
-		sleep(ctx, 20*time.Millisecond, nil)
+		startup := findAuxiliaryProcess(postmaster, "startup")
+		// Until it has updated the control file, the postmaster would ignore another crash.
+		if pid := findAuxiliaryProcess(postmaster, "background writer"); pid != 0 && startup == guarded && readControlFile(r.Data).state != controlInProduction {
+			_ = syscall.Kill(pid, syscall.SIGQUIT) // it may have ended meanwhile
+		}
+		if startup != 0 && len(listChildren(startup)) == 0 {
+			active = time.Now()
+		} else if time.Since(active) > r.situation.timeout/3 {
+			return false // restore_command hangs, or has made the recovery fail
+		}
 	}
 	return false
 }

@@ -79,9 +79,7 @@ func readServerState(data string) (s serverState) {
 		s.shutDownLSN = control.checkpoint
 	}
 	if s.pid != 0 {
-		// After a backend's crash, both files still show a leader until recovery has read its first WAL, which
-		// may take restore_command a long time.
-		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.hasStandbySignal && findAuxiliaryProcess(s.pid, "startup") != 0)
+		leads := control.state == controlInProduction && (s.ready || s.stopping) && !(s.ready && s.hasStandbySignal && isRecoveringFromCrash(s.pid))
 		recovers := s.starting || s.ready && control.state == controlInCrashRecovery
 		s.writable = leads || recovers && !s.hasStandbySignal && !s.isRestoring
 	} else {
@@ -103,14 +101,21 @@ func isLockFileReady(data string) bool {
 	return status == "ready"
 }
 
+// isRecoveringFromCrash reports whether the postmaster has begun recovery, or has failed at that. After a
+// backend's crash, its files show a leader until recovery has read some WAL, which restore_command may prevent.
+func isRecoveringFromCrash(postmaster int) bool {
+	has := func(kind string) bool { return findAuxiliaryProcess(postmaster, kind) != 0 }
+	return !has("walwriter") && (has("startup") || has("background writer"))
+}
+
 // listChildren returns the child processes of a process, oldest first.
 func listChildren(pid int) []string {
 	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid)) // empty if the process has exited
 	return strings.Fields(string(children))
 }
 
-// findAuxiliaryProcess returns the ID of the postmaster's "startup" or "background writer" process, or 0.
-// The search ends at the WAL writer, which starts after both, so that it skips most clients.
+// findAuxiliaryProcess returns the ID of the postmaster's process of the given kind, or 0. The search
+// ends at the WAL writer, which starts last, so that it skips most clients.
 func findAuxiliaryProcess(postmaster int, kind string) int {
 	for _, child := range listChildren(postmaster) {
 		title, _ := os.ReadFile("/proc/" + child + "/cmdline") // empty if the process has exited
