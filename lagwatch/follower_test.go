@@ -1,6 +1,7 @@
 package lagwatch
 
 import (
+	"errors"
 	"net"
 	"strings"
 	"testing"
@@ -34,6 +35,30 @@ func TestFollowers(t *testing.T) {
 	t.Run("sample under way", f.testSampleInFlight)
 	t.Run("leader does not answer", f.testUnresponsiveLeader)
 	t.Run("leader restarts", f.testLeaderRestart)
+}
+
+// The follower finds a timeline in the archive that a trial restore has left there, and replays beyond
+// the leader's LSN.
+func TestFollowerOnATimelineFromTheArchive(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 3, Settings: quietSettings})
+	n, trial := c.Nodes()[2], c.Nodes()[3]
+	must(t, c.WaitStreaming(soon(t)))
+	must(t, n.Set(soon(t), "restore_command", "cp "+trial.DataDir()+"/pg_wal/%f %p"))
+	must(t, errors.Join(n.Stop(pgcluster.Fast), trial.Promote(soon(t))))
+	exec(t, dialNode(t, trial), "CREATE TABLE other ()")
+	end := queryLSN(t, dialNode(t, trial), "pg_current_wal_flush_lsn")
+	must(t, n.Start(soon(t)))
+	follower := dialNode(t, n)
+	pgtest.Eventually(t, "the follower replays that timeline", func() bool { return queryLSN(t, follower, "pg_last_wal_replay_lsn") >= end })
+	must(t, n.Set(soon(t), "primary_conninfo", "")) // each attempt to connect would show the timeline briefly
+	if got := queryValue[int](t, follower, "SELECT timeline_id FROM pg_control_checkpoint()"); got != 1 {
+		t.Fatalf("control: the checkpoint shows timeline %d", got)
+	}
+	w := startWatcher(t, Options{Interval: 20 * time.Millisecond}, c.Nodes()[:3]...)
+	if v := w.awaitStates("leader 0: usable usable unknown"); v.Nodes[2].Position.Timeline != 2 {
+		t.Errorf("the follower is at %v", v.Nodes[2].Position)
+	}
 }
 
 type followerSuite struct {

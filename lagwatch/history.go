@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
@@ -22,12 +23,37 @@ type timelineHistoryCache struct {
 	// whether the leader's promotion LSN has been queried; once is enough, because the timeline
 	// cannot change while the connection is open
 	promotionQueried bool
+
+	replayQueriedAt lsn.LSN          // a follower's replay LSN when its replay timeline was last queried
+	replayFailedAt  topology.Instant // time of the last failed query of that; 0 if none has failed
+}
+
+// replayTimelineRetryDelay is long, because the usual cause of a failure is a missing privilege, which the
+// server logs.
+const replayTimelineRetryDelay = time.Minute
+
+// addReplayTimelineToSample corrects the timeline of a follower that has replayed WAL without a WAL
+// receiver. The WAL archive can lead it onto a timeline that the leader does not have, and only
+// IDENTIFY_SYSTEM shows that before the next restartpoint.
+func (p *timelineHistoryCache) addReplayTimelineToSample(ctx context.Context, s *sample) {
+	streams := s.hasWALSource && s.received != 0
+	if s.leader || streams || s.position.LSN == p.replayQueriedAt || p.replayFailedAt != 0 && s.begun.Since(p.replayFailedAt) < replayTimelineRetryDelay {
+		return
+	}
+	text, err := p.queryOverReplicationConn(ctx, "IDENTIFY_SYSTEM")
+	timeline, parseErr := strconv.ParseUint(text, 10, 32)
+	if err != nil || parseErr != nil {
+		p.replayFailedAt = s.begun
+		return
+	}
+	p.replayQueriedAt, s.position.Timeline = s.position.LSN, max(s.position.Timeline, uint32(timeline))
 }
 
 // addHistoryToSample adds the timeline history to a health check result. If a leader's history is not
 // known, it adds the LSN of the leader's promotion instead. It returns an error only if the monitor
 // connection fails.
 func (p *timelineHistoryCache) addHistoryToSample(ctx context.Context, s *sample) (err error) {
+	p.addReplayTimelineToSample(ctx, s)
 	s.history = p.loadHistory(ctx, s.position.Timeline, s.leader)
 	if s.leader && !s.history.Known() && !p.promotionQueried {
 		p.promotionQueried = true
@@ -69,9 +95,7 @@ func (p *timelineHistoryCache) loadHistory(ctx context.Context, timeline uint32,
 // fetchHistoryFile reads the timeline history file with the TIMELINE_HISTORY replication command or, if that
 // fails, with pg_read_file.
 func (p *timelineHistoryCache) fetchHistoryFile(ctx context.Context, timeline uint32) (lsn.History, error) {
-	var text string
-	var err error
-	p.n.task.Offload(func() { text, err = p.fetchOverReplicationConn(ctx, timeline) })
+	text, err := p.queryOverReplicationConn(ctx, fmt.Sprintf("TIMELINE_HISTORY %d", timeline))
 	if err != nil {
 		row, err2 := p.conn.queryRow(fmt.Sprintf("SELECT pg_read_file('pg_wal/%08X.history')", timeline))
 		if err2 != nil {
@@ -85,9 +109,15 @@ func (p *timelineHistoryCache) fetchHistoryFile(ctx context.Context, timeline ui
 	return lsn.ParseHistory(timeline, []byte(text))
 }
 
-// fetchOverReplicationConn runs TIMELINE_HISTORY on a new connection with replication=database. That kind
-// of replication connection matches the same pg_hba.conf entry as the monitor connection.
-func (p *timelineHistoryCache) fetchOverReplicationConn(ctx context.Context, timeline uint32) (string, error) {
+// queryOverReplicationConn runs a command on a new connection with replication=database. That kind of
+// replication connection matches the same pg_hba.conf entry as the monitor connection. It returns the
+// second column, which is the content for TIMELINE_HISTORY and the timeline for IDENTIFY_SYSTEM.
+func (p *timelineHistoryCache) queryOverReplicationConn(ctx context.Context, command string) (text string, err error) {
+	p.n.task.Offload(func() { text, err = p.dialAndQuery(ctx, command) })
+	return text, err
+}
+
+func (p *timelineHistoryCache) dialAndQuery(ctx context.Context, command string) (string, error) {
 	l, err := dialAndQueryIdentity(ctx, p.n.address, p.n.w.currentOptions(), map[string]string{"replication": "database"})
 	if err != nil {
 		return "", err
@@ -98,12 +128,12 @@ func (p *timelineHistoryCache) fetchOverReplicationConn(ctx context.Context, tim
 		return "", servers.ErrWrongServer
 	}
 	defer l.closeOnCancel(ctx)()
-	row, err := l.queryRow(fmt.Sprintf("TIMELINE_HISTORY %d", timeline))
+	row, err := l.queryRow(command)
 	if err != nil {
 		return "", err
 	}
-	if len(row) != 2 {
-		return "", fmt.Errorf("TIMELINE_HISTORY returned %d columns, expected 2", len(row))
+	if len(row) < 2 {
+		return "", fmt.Errorf("%s returned %d columns, expected at least 2", command, len(row))
 	}
-	return row[1], nil // the columns are the file name and the content
+	return row[1], nil
 }

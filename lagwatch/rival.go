@@ -39,6 +39,9 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	b.contested = hasRival && leader != nil && v.History.Timeline == 0 && !(b.wasFollowedBefore(v, leader) && b.hasStreamingFollowerOn(v, leader.position.Timeline))
 	for i := range b.nodes {
 		r := &b.nodes[i]
+		if r.stray = b.isStrayFollower(v, leader, r); r.stray {
+			r.highestTimeline = 0
+		}
 		if leader != nil && r.highestTimeline <= b.rivalTimeline {
 			r.highestTimeline = min(r.highestTimeline, leader.position.Timeline)
 		}
@@ -46,6 +49,19 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
 		}
 	}
+}
+
+// isStrayFollower reports whether a follower's newer timeline is no sign of a new leader, because it appeared
+// while the leader was healthy and had a follower. Such a timeline comes from the WAL archive, where a trial
+// restore has left it. It counts after all if the follower streams it, once the leader is no longer like that.
+func (b *viewBuilder) isStrayFollower(v *topology.View, leader, r *nodeRecord) bool {
+	switch {
+	case r.leader || r.position.Timeline <= b.highestTimeline:
+		return false
+	case leader != nil && leader.up && r.position.Timeline > leader.position.Timeline && b.hasStreamingFollowerOn(v, leader.position.Timeline):
+		return true
+	}
+	return r.stray && !(r.timelineFromReceiver && r.position.Timeline == r.earlier.Timeline && r.position.LSN > r.earlier.LSN)
 }
 
 // findIncumbent returns the latest leader, unless it is known to have been replaced. Before there was

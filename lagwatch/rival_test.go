@@ -43,6 +43,20 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c.expectView("leader 2: superseded usable usable")
 }
 
+func TestFollowerOnATimelineFromTheArchiveDoesNotSupersedeTheLeader(t *testing.T) {
+	c := newHealthyFakeCluster(t)
+	c.builder.nodes[1].hasWALSource = true
+	c.sampleFollower(2, 2, 9000)
+	c.expectView("leader 0: usable usable diverged")
+	c.failNode(0) // a restart
+	c.failNode(1)
+	c.sampleFollower(2, 2, 9000)
+	c.sampleLeader(0, 1, 500)
+	c.expectView("leader 0: usable down diverged")
+	c.sampleFollower(2, 2, 9100) // some primary sends it WAL
+	c.expectView("no leader: superseded down diverged")
+}
+
 func TestReusedTimelineNumber(t *testing.T) {
 	for _, branch := range []lsn.LSN{500, 520} {
 		c := newHealthyFakeCluster(t)

@@ -65,6 +65,7 @@ type nodeRecord struct {
 	earlier          lsn.Position // its position in the sample before the latest
 	wasFollower      bool         // the node has been seen as a follower
 	outlived         bool         // the leader was sampled while the node was its rival
+	stray            bool         // see isStrayFollower
 	doubt            doubt
 	leadership       leadership
 	receiverState
