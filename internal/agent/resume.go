@@ -44,25 +44,26 @@ func (r *repairer) restartAsLeader(ctx context.Context) error {
 	return r.start(ctx, "")
 }
 
-// recoverInPlace makes a postmaster that runs recovery begin that again, as it does when one of its
-// processes crashes. It reports whether the server has become the leader. A new postmaster is only the
-// second choice, because an error in the configuration files would keep it from starting.
+// recoverInPlace waits for a postmaster that runs recovery, and reports whether it has become the leader.
+// If that recovery has seen the guard, it makes it begin again, as after the crash of any process. A new
+// postmaster is only the second choice, because an error in the configuration would keep it from starting.
 func (r *repairer) recoverInPlace(ctx context.Context) bool {
 	postmaster := readServerState(r.Data).pid
-	guarded := findAuxiliaryProcess(postmaster, "startup") // only this one can have seen the guard
-	for active := time.Now(); guarded != 0 && ctx.Err() == nil && isServerProcess(postmaster, r.Data); sleep(ctx, 20*time.Millisecond, nil) {
+	first, crashed := findAuxiliaryProcess(postmaster, "startup"), false // only this one can have seen the guard
+	for active := time.Now(); first != 0 && ctx.Err() == nil && isServerProcess(postmaster, r.Data); sleep(ctx, 20*time.Millisecond, nil) {
 		if findAuxiliaryProcess(postmaster, "walwriter") != 0 {
 			return true
 		}
-		startup := findAuxiliaryProcess(postmaster, "startup")
-		// Until it has updated the control file, the postmaster would ignore another crash.
-		if pid := findAuxiliaryProcess(postmaster, "background writer"); pid != 0 && startup == guarded && readControlFile(r.Data).state != controlInProduction {
-			_ = syscall.Kill(pid, syscall.SIGQUIT) // it may have ended meanwhile
+		startup, writer := findAuxiliaryProcess(postmaster, "startup"), findAuxiliaryProcess(postmaster, "background writer")
+		// This state shows that the guard was seen, and that redo has begun. Before that, the postmaster
+		// would ignore the crash, and keep the dead process's entries in shared memory.
+		if !crashed && startup == first && writer != 0 && readControlFile(r.Data).state == controlInArchiveRecovery {
+			crashed = syscall.Kill(writer, syscall.SIGQUIT) == nil
 		}
-		if startup != 0 && len(listChildren(startup)) == 0 {
+		if startup != 0 && len(listChildren(startup)) == 0 && !(crashed && startup == first) {
 			active = time.Now()
 		} else if time.Since(active) > r.situation.timeout/3 {
-			return false // restore_command hangs, or has made the recovery fail
+			return false // restore_command hangs, has made the recovery fail, or has hidden the crash from it
 		}
 	}
 	return false
