@@ -37,10 +37,13 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		b.rivalTimeline = 0
 	}
 	b.contested = hasRival && leader != nil && v.History.Timeline == 0 && !(b.wasFollowedBefore(v, leader) && b.hasStreamingFollowerOn(v, leader.position.Timeline))
+	b.unexplainedTimeline = 0
 	for i := range b.nodes {
 		r := &b.nodes[i]
 		if r.stray = b.isStrayFollower(v, leader, r); r.stray {
 			r.highestTimeline = 0
+		} else if leader != nil && r.hasUnexplainedTimeline(v, leader) {
+			r.highestTimeline, b.unexplainedTimeline = 0, max(b.unexplainedTimeline, r.position.Timeline)
 		}
 		if leader != nil && r.highestTimeline <= b.rivalTimeline {
 			r.highestTimeline = min(r.highestTimeline, leader.position.Timeline)
@@ -62,6 +65,13 @@ func (b *viewBuilder) isStrayFollower(v *topology.View, leader, r *nodeRecord) b
 		return true
 	}
 	return r.stray && !(r.timelineFromReceiver && r.position.Timeline == r.earlier.Timeline && r.position.LSN > r.earlier.LSN)
+}
+
+// hasUnexplainedTimeline reports whether a follower has a newer timeline than the leader, and does not stream
+// it. The leader may have been replaced, or the follower may be finishing a restore or reading the archive.
+// So the leader is not used meanwhile, but is not given up either.
+func (r *nodeRecord) hasUnexplainedTimeline(v *topology.View, leader *nodeRecord) bool {
+	return !r.leader && !r.timelineFromReceiver && !r.removed && r.system == v.System && r.position.Timeline > leader.position.Timeline
 }
 
 // findIncumbent returns the latest leader, unless it is known to have been replaced. Before there was

@@ -57,6 +57,28 @@ func TestFollowerOnATimelineFromTheArchiveDoesNotSupersedeTheLeader(t *testing.T
 	c.expectView("no leader: superseded down diverged")
 }
 
+// Such a follower may belong to a new leader that is down, until something else explains its timeline.
+func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
+	for want, explain := range map[string]func(c *fakeCluster){
+		"no leader: superseded down down":  func(c *fakeCluster) { c.failNode(2) },
+		"leader 0: usable down superseded": func(c *fakeCluster) { c.sampleLeader(2, 2, 9000, 300) },
+		"leader 2: superseded down usable": func(c *fakeCluster) { c.sampleLeader(2, 2, 9000, 500) },
+		"leader 0: usable usable unknown": func(c *fakeCluster) {
+			for range 3 {
+				c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, hasWALSource: true})
+				c.sampleLeader(0, 1, 500)
+			}
+		},
+	} {
+		c := newHealthyFakeCluster(t)
+		c.failNode(1)
+		c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 9000}})
+		c.expectView("no leader: superseded down unknown")
+		explain(c)
+		c.expectView(want)
+	}
+}
+
 func TestReusedTimelineNumber(t *testing.T) {
 	for _, branch := range []lsn.LSN{500, 520} {
 		c := newHealthyFakeCluster(t)

@@ -114,9 +114,10 @@ type viewBuilder struct {
 	// highestTimeline is the highest timeline that any node of the system, leader or follower, has
 	// reported. A node that claims to lead an older timeline is a former leader regardless of its
 	// LSN, since it may have written more WAL than the new leader.
-	highestTimeline uint32
-	rivalTimeline   uint32   // the highest timeline that is ignored because the leader is kept; see rival.go
-	initialTimeline Timeline // the newest timeline seen before this Watcher was created
+	highestTimeline     uint32
+	rivalTimeline       uint32   // the highest timeline that is ignored because the leader is kept; see rival.go
+	unexplainedTimeline uint32   // a follower's timeline that keeps the leader from being used; see rival.go
+	initialTimeline     Timeline // the newest timeline seen before this Watcher was created
 	// contested is set while nothing shows whether a rival has replaced the leader, because this proxy has
 	// started since.
 	contested bool
@@ -387,7 +388,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	if b.ruling != nil {
 		return b.findAgreedLeader(v)
 	}
-	if b.contested {
+	if b.contested || b.unexplainedTimeline != 0 {
 		return topology.NoLeader
 	}
 	claims, leader := 0, topology.NoLeader
@@ -517,6 +518,8 @@ func (b *viewBuilder) computeNodeState(v *topology.View, id int) (topology.State
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but is not the leader that the proxies agreed on", r.position.Timeline)
 	case r.leader && b.contested:
 		return topology.Superseded, fmt.Sprintf("the primaries of timelines %d and %d have different commits, and nothing shows which is the leader: stop the wrong one", b.highestTimeline, b.rivalTimeline)
+	case r.leader && r.position.Timeline < b.unexplainedTimeline:
+		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d without a follower, but a follower has timeline %d", r.position.Timeline, b.unexplainedTimeline)
 	case r.leader && r.position.Timeline > b.highestTimeline:
 		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but lacks commits of the leader; it replaces the leader if that is stopped", r.position.Timeline)
 	case r.leader && b.disputed:
