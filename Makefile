@@ -96,7 +96,7 @@ test:
 # With the race detector everywhere, two cores are so busy that tests with timeouts fail. So make test
 # leaves it out for the PLAIN packages and session, except for the tests in which event loops and
 # goroutines interact most.
-PLAIN := ./cmd/lsnproxy . ./bench/... ./internal/auth ./internal/config ./internal/pgbouncer/... ./internal/rejoin ./internal/wal ./route/...
+PLAIN := ./cmd/lsnproxy . ./bench/... ./internal/auth ./internal/config ./internal/pgbouncer/... ./internal/rejoin ./internal/testkit/oracle ./internal/wal ./pgcluster/... ./route/...
 RACED = $(filter-out $(shell go list ./session $(PLAIN)),$(shell go list ./...))
 CONCURRENCY := ^Test(Guarantees|RandomSessionsAcross|HandOver|Cancel|Shortcut|Drain|Pause|Configure|Catalog|ContinuousDDL|Signals|Terminat|HomeConn|Panic|Queries|Lookup|Replication|Leader|Follower|Smart)
 
