@@ -43,10 +43,13 @@ func TestFailoverWithRecoveryConflicts(t *testing.T) {
 				readers = append(readers, w.openTransaction(i, "SELECT count(*) FROM kept"))
 			}
 			w.exec(0, conflict...)
-			w.exec(0, "CREATE TABLE last ()")
 			for i, reader := range readers {
-				w.awaitReceived(i + 1)
-				w.awaitValue(i+1, "SELECT wait_event IN ('RecoveryConflictSnapshot', 'relation') FROM pg_stat_activity WHERE backend_type = 'startup'", "true")
+				eventually(t, "replay is blocked", func() bool {
+					// A health check's snapshot can keep one VACUUM from removing rows. The commit flushes its WAL.
+					w.exec(0, conflict[1], "DROP TABLE IF EXISTS last; CREATE TABLE last ()")
+					w.awaitReceived(i + 1)
+					return w.mustQuery(i+1, "SELECT wait_event IN ('RecoveryConflictSnapshot', 'relation') FROM pg_stat_activity WHERE backend_type = 'startup'") == "true"
+				})
 				must(t, reader.Ping(soon(t)))
 			}
 			must(t, w.nodes[0].Kill())
