@@ -15,7 +15,8 @@ import (
 // replaces it. It allows for a restart.
 const restartGrace = 3 * time.Second
 
-// updateHighestTimeline raises b.highestTimeline to the nodes' timelines, except for a rival's.
+// updateHighestTimeline raises b.highestTimeline to the nodes' timelines, except for a rival's, and
+// for a follower's that proves no leader change (isStrayFollower, hasUnexplainedTimeline).
 func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 	if b.initialTimeline.System == v.System {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)

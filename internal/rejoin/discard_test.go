@@ -255,7 +255,6 @@ func TestCloneDelayedFollowerWithGroupAccess(t *testing.T) {
 		}
 	}
 
-	// With a commit in its own WAL, the server does not even connect to the leader before the delay has passed.
 	h, err := r.locateServer(soon(t))
 	must(t, err)
 	defer func() { must(t, h.stop(soon(t))) }()
@@ -263,6 +262,7 @@ func TestCloneDelayedFollowerWithGroupAccess(t *testing.T) {
 	u.insert(leader, "delayed")
 	end := query(t, leader, "SELECT pg_current_wal_flush_lsn()")
 	eventually(t, "the commit has arrived", func() bool { return tryQuery(n, "SELECT (pg_last_wal_receive_lsn() >= '"+end+"')::int") == "1" })
+	// With a commit in its own WAL, the server does not even connect to the leader before the delay has passed.
 	r.Timeout = 20 * time.Second
 	must(t, r.Follow(soon(t), ""))
 	if got := query(t, n, listOrders); got != "shared" {
