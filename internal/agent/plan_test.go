@@ -152,6 +152,18 @@ func TestAgentThatCanGetNoLeaseDoesNotFence(t *testing.T) {
 	}
 }
 
+func TestOnlyPromotedServerWaitsForItsFirstLease(t *testing.T) {
+	now := time.Now()
+	s := state{active: true, verified: true, timeout: 3 * time.Second, server: serverState{pid: 9, writable: true}, serverChanged: now}
+	if why, _ := s.explainFence(now); why != "" {
+		t.Errorf("a promoted server is fenced: %s", why)
+	}
+	s.order.Resume, s.leaseUntil = 1000, now
+	if why, _ := s.explainFence(now); why == "" {
+		t.Error("a resumed leader outlasts its lease")
+	}
+}
+
 // TestLeaseHolds delays, reorders and drops responses and proofs. The server may run only while a
 // lease counts that was requested after the latest fence.
 func TestLeaseHolds(t *testing.T) {

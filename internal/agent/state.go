@@ -147,9 +147,9 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 		return "", s.pollInterval()
 	}
 	// A server that has just been promoted needs a moment to get its first lease. It cannot count
-	// as failed that early.
+	// as failed that early. A leader that resumes can, and has had its lease.
 	deadline := s.serverChanged.Add(s.timeout / 3)
-	if s.leaseUntil.After(deadline) || s.isSuspended() {
+	if s.leaseUntil.After(deadline) || s.isSuspended() || s.order.Resume != 0 {
 		deadline = s.leaseUntil
 	}
 	if now.Before(deadline) {
