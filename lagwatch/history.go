@@ -26,27 +26,27 @@ type timelineHistoryCache struct {
 
 	replayQueriedAt lsn.LSN          // a follower's replay LSN when its replay timeline was last queried
 	replayFailedAt  topology.Instant // time of the last failed query of that; 0 if none has failed
+	replayRetry     time.Duration    // the time to wait after that failure
 }
 
-// replayTimelineRetryDelay is long, because the usual cause of a failure is a missing privilege, which the
-// server logs.
-const replayTimelineRetryDelay = time.Minute
+// maxReplayRetryDelay is long, because a lasting failure is usually a missing privilege, which the server logs.
+const maxReplayRetryDelay = time.Minute
 
 // addReplayTimelineToSample corrects the timeline of a follower that has replayed WAL without a WAL
 // receiver. The WAL archive can lead it onto a timeline that the leader does not have, and only
 // IDENTIFY_SYSTEM shows that before the next restartpoint.
 func (p *timelineHistoryCache) addReplayTimelineToSample(ctx context.Context, s *sample) {
 	streams := s.hasWALSource && s.received != 0
-	if s.leader || streams || s.position.LSN == p.replayQueriedAt || p.replayFailedAt != 0 && s.begun.Since(p.replayFailedAt) < replayTimelineRetryDelay {
+	if s.leader || streams || s.position.LSN == p.replayQueriedAt || p.replayFailedAt != 0 && s.begun.Since(p.replayFailedAt) < p.replayRetry {
 		return
 	}
 	text, err := p.queryOverReplicationConn(ctx, "IDENTIFY_SYSTEM")
 	timeline, parseErr := strconv.ParseUint(text, 10, 32)
 	if err != nil || parseErr != nil {
-		p.replayFailedAt = s.begun
+		p.replayFailedAt, p.replayRetry = s.begun, min(4*p.replayRetry+50*time.Millisecond, maxReplayRetryDelay)
 		return
 	}
-	p.replayQueriedAt, s.position.Timeline = s.position.LSN, max(s.position.Timeline, uint32(timeline))
+	p.replayQueriedAt, p.replayRetry, s.position.Timeline = s.position.LSN, 0, max(s.position.Timeline, uint32(timeline))
 }
 
 // addHistoryToSample adds the timeline history to a health check result. If a leader's history is not
