@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -339,6 +340,29 @@ func TestLeaderResumesUnderItsPostmaster(t *testing.T) {
 	if !s.crashBackend() {
 		t.Error("the postmaster was replaced")
 	}
+	s.awaitGuard(0)
+}
+
+// The archive has the leader's current segment, as it was before the last commit.
+func TestLeaderKeepsItsWALBesideAForeignSegment(t *testing.T) {
+	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
+	n := s.nodes[0]
+	conn, err := s.connectDirectly(t.Context(), 0)
+	must(t, err)
+	defer conn.Close(context.Background())
+	var segment string
+	must(t, conn.QueryRow(t.Context(), "SELECT pg_walfile_name(pg_current_wal_lsn())").Scan(&segment))
+	contents, err := os.ReadFile(filepath.Join(n.DataDir(), "pg_wal", segment))
+	must(t, err)
+	must(t, errors.Join(n.WriteFile("../"+segment, contents), n.Set(t.Context(), "restore_command", "cp ../%f %p")))
+	_, err = conn.Exec(t.Context(), "CREATE TABLE kept ()")
+	must(t, err)
+	s.startAgent(0, 0)
+	s.awaitConcern("restore_command finds other contents for " + segment)
+	eventually(t, "the guard is gone", func() bool { return !readServerState(n.DataDir()).hasStandbySignal })
+	s.crashBackend()
+	eventually(t, "the table exists", func() bool { return s.succeeds(0, "TABLE kept") })
+	must(t, os.Remove(filepath.Join(n.DataDir(), "..", segment)))
 	s.awaitGuard(0)
 }
 

@@ -99,6 +99,10 @@ func (s *situation) planForLeader() (action, string) {
 		if s.server.hasStandbySignal {
 			return removeGuard, "in a maintenance window the leader may restart as the leader"
 		}
+	case current && s.hasForeignWAL && s.order.Fence == "" && !s.order.ShutDown && !s.server.stopping:
+		if s.server.hasStandbySignal {
+			return removeGuard, "as a follower, the leader would replace its WAL with that in the archive"
+		}
 	case s.server.stopping && s.mayRestartAsLeader():
 		return s.planForStoppingLeader()
 	case !s.hasGuard || !s.guard.isSame(s.buildGuard(s.guard)):

@@ -23,6 +23,7 @@ func TestPlanRepair(t *testing.T) {
 	suspended := func(s *situation) { s.suspendedAt = now.Add(-time.Second) }
 	isolated := func(s *situation) { s.orderedAt = now.Add(-time.Minute) }
 	maintenance := func(s *situation) { s.order.Maintenance = true }
+	foreignWAL := func(s *situation) { s.hasForeignWAL = true }
 	observe := func(s *situation) { s.active, s.order.Promote = false, false }
 	type changes []func(*situation)
 	for _, c := range []struct {
@@ -39,6 +40,9 @@ func TestPlanRepair(t *testing.T) {
 		{"a leader in a maintenance window", changes{maintenance}, removeGuard},
 		{"a maintenance window without a coordinator", changes{maintenance, unguarded, isolated}, writeGuard},
 		{"stopped in a maintenance window", changes{maintenance, stopped, unguarded}, doNothing},
+		{"foreign WAL in the archive", changes{foreignWAL}, removeGuard},
+		{"foreign WAL without a coordinator", changes{foreignWAL, unguarded, isolated}, writeGuard},
+		{"foreign WAL and a fence", changes{foreignWAL, unguarded, func(s *situation) { s.order.Fence = "failover" }}, writeGuard},
 		{"suspended briefly", changes{suspended, isolated}, doNothing},
 		{"suspended for long", changes{isolated, func(s *situation) { s.suspendedAt = now.Add(-10 * time.Second) }}, stopLeader},
 		{"suspended and replaced", changes{suspended, replaced}, stopLeader},

@@ -16,6 +16,8 @@ import (
 // maxRetryDelay limits the growing delay between attempts of a repair that keeps failing.
 const maxRetryDelay = time.Minute
 
+const startByHandAdvice = `if it should lead, see "Start the leader yourself" in docs/agent.md`
+
 // repairer is the state of the goroutine that carries out repairs.
 type repairer struct {
 	*agent
@@ -129,9 +131,11 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 			}
 		}
 	}
-	// As a follower, a leader would give up its WAL for a newer timeline in the archive.
-	if next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline && r.newRejoin("").CheckArchive(ctx, s.guard.Timeline) != nil {
-		return fmt.Errorf("the WAL archive has timeline %d, so the server waits until the proxies know the leader", s.guard.Timeline+1)
+	mayStillLead := next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline
+	if mayStillLead {
+		if err := r.newRejoin("").CheckArchive(ctx, s.guard.Timeline, true); err != nil {
+			return fmt.Errorf("%w; %s", err, startByHandAdvice)
+		}
 	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
@@ -155,6 +159,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.resumeFailed, s.resumedAt = err != nil, [2]time.Time{s.repairedAt, s.resumedAt[0]}
 	} else {
 		s.startFailed = err != nil
+	}
+	if err != nil && mayStillLead {
+		return fmt.Errorf("%w; %s", err, startByHandAdvice)
 	}
 	return err
 }

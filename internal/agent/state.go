@@ -53,6 +53,7 @@ type state struct {
 	problem         string // why the latest repair failed
 	selfTestProblem string
 	archiveProblem  string
+	hasForeignWAL   bool // the self-test has found WAL in the archive that the leader did not write
 }
 
 // pollInterval is the time between two requests to a proxy.

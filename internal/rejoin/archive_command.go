@@ -13,37 +13,6 @@ import (
 	"time"
 )
 
-// CheckArchive fails if the server's restore_command finds a timeline after the given one. A server in
-// recovery would follow that timeline instead of the leader's.
-func (r *Rejoin) CheckArchive(ctx context.Context, timeline uint32) error {
-	h, err := r.locateServer(ctx)
-	if err != nil {
-		return nil // a start reports that
-	}
-	return h.checkArchive(ctx, timeline)
-}
-
-// ErrForeignTimeline means that the archive has a newer timeline than the leader's.
-var ErrForeignTimeline = errors.New("a server in recovery would follow another timeline than the leader's")
-
-func (h *localServer) checkArchive(ctx context.Context, timeline uint32) error {
-	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
-	defer cancel()
-	name := historyFileName(timeline + 1)
-	path := h.path(fmt.Sprint(OwnFilePrefix, "history-", rand.Uint32()))
-	defer func() { _ = os.Remove(path) }() // it usually does not exist
-	if h.runArchiveCommand(ctx, "restore_command", path, name) != nil {
-		return nil
-	}
-	if text, _ := os.ReadFile(path); len(text) == 0 { // some commands succeed for a missing file
-		return nil
-	}
-	return fmt.Errorf("%w: the WAL archive has timeline %d; see \"A server was promoted by hand or restored\" in docs/disaster-recovery.md", ErrForeignTimeline, timeline+1)
-}
-
-// archiveCheckTimeout keeps an unreachable archive from delaying a start.
-const archiveCheckTimeout = 2 * time.Second
-
 // ArchiveKeptWAL runs the server's archive_command on each file in DATA.unarchived, and removes those
 // that the archive has afterwards. It runs no program if there is no such file.
 func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
@@ -112,14 +81,21 @@ func (h *localServer) archiveFile(ctx context.Context, path string) error {
 	if err = errors.Join(err, h.runArchiveCommand(finishing, "archive_command", path, filepath.Base(path))); err == nil {
 		return nil
 	}
-	restored := path + ".restored"
-	defer func() { _ = os.Remove(restored) }() // it may not exist
-	if h.runArchiveCommand(ctx, "restore_command", restored, filepath.Base(path)) == nil {
-		if theirs, _ := os.ReadFile(restored); len(ours) > 0 && bytes.Equal(ours, theirs) {
-			return nil
-		}
+	if len(ours) > 0 && bytes.Equal(ours, h.readFromArchive(ctx, filepath.Base(path), path+".restored")) {
+		return nil
 	}
 	return err
+}
+
+// readFromArchive returns the file that restore_command finds under a name, by way of a temporary path.
+// The result is empty if it finds none, since some commands succeed for a missing file.
+func (h *localServer) readFromArchive(ctx context.Context, name, temporary string) []byte {
+	defer func() { _ = os.Remove(temporary) }() // it usually does not exist
+	if h.runArchiveCommand(ctx, "restore_command", temporary, name) != nil {
+		return nil
+	}
+	contents, _ := os.ReadFile(temporary)
+	return contents
 }
 
 // runArchiveCommand runs the command in the named setting as PostgreSQL would, in the data directory.

@@ -323,8 +323,8 @@ func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
 	if err := h.archiveFile(stopped, filepath.Join(h.unarchivedDir(), segments[1])); err != nil {
 		t.Errorf("archive_command was not allowed to finish: %v", err)
 	}
-	must(t, r.CheckArchive(soon(t), 2))
-	if err := r.CheckArchive(soon(t), 3); !errors.Is(err, ErrForeignTimeline) {
+	must(t, r.CheckArchive(soon(t), 2, true))
+	if err := r.CheckArchive(soon(t), 3, false); !errors.Is(err, ErrForeignWAL) {
 		t.Errorf("with a newer timeline in the archive: %v", err)
 	}
 }

@@ -36,3 +36,12 @@ func TestProgramsDieWithTheirCaller(t *testing.T) {
 		return err != nil || strings.Contains(string(stat), ") Z ") // the new parent may not have reaped the zombie yet
 	})
 }
+
+func TestFindLastError(t *testing.T) {
+	const cause, refusal, last = "FATAL:  recovery aborted", "FATAL:  the database system is starting up", "LOG:  shut down"
+	for log, want := range map[string]string{cause + "\n" + refusal + "\n" + last: cause, refusal + "\n" + last: last} {
+		if got := findLastError(log); got != want {
+			t.Errorf("%q: %q, want %q", log, got, want)
+		}
+	}
+}

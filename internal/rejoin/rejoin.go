@@ -239,7 +239,7 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	}
 	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
 	if err == nil && j.hasArchive {
-		err = h.checkArchive(ctx, j.leader.history.current())
+		err = h.checkArchivedTimeline(ctx, j.leader.history.current())
 	}
 	if err != nil {
 		j.close()

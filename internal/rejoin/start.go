@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -164,11 +165,17 @@ func (h *localServer) lastLoggedError() string {
 	if err != nil {
 		return err.Error()
 	}
-	text = text[min(int(from), len(text)):]
-	if all := errorLine.FindAll(text, -1); len(all) > 0 {
-		return string(all[len(all)-1])
+	return findLastError(string(text[min(int(from), len(text)):]))
+}
+
+// findLastError skips the refusals of connections during a start, which would hide the cause of its failure.
+func findLastError(log string) string {
+	for _, line := range slices.Backward(errorLine.FindAllString(log, -1)) {
+		if !strings.Contains(line, "FATAL:  the database system is ") {
+			return line
+		}
 	}
-	return lastLine(string(text))
+	return lastLine(log)
 }
 
 var walReceiverTitle = regexp.MustCompile(`walreceiver streaming ([0-9A-F]+/[0-9A-F]+)`)

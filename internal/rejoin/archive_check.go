@@ -1,0 +1,75 @@
+package rejoin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"time"
+)
+
+// ErrForeignWAL means that restore_command finds WAL that the leader did not write. PostgreSQL prefers
+// that to the files in pg_wal, and overwrites them.
+var ErrForeignWAL = errors.New("a server in recovery would replay other WAL than the leader's")
+
+const foreignWALSection = `"The WAL archive has another server's WAL" in docs/disaster-recovery.md`
+
+// archiveCheckTimeout keeps an unreachable archive from delaying a start.
+const archiveCheckTimeout = 2 * time.Second
+
+// CheckArchive fails if the server's restore_command finds a timeline after the given one. If the server
+// is or was the leader of that timeline, it also fails if the archive has other contents for its newest WAL.
+func (r *Rejoin) CheckArchive(ctx context.Context, timeline uint32, isLeader bool) error {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return nil // a start reports that
+	}
+	if err = h.checkArchivedTimeline(ctx, timeline); err == nil && isLeader {
+		return h.checkArchivedSegments(ctx, timeline)
+	}
+	return err
+}
+
+func (h *localServer) checkArchivedTimeline(ctx context.Context, timeline uint32) error {
+	if len(h.sampleArchive(ctx, historyFileName(timeline+1))) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: the WAL archive has timeline %d; see %s", ErrForeignWAL, timeline+1, foreignWALSection)
+}
+
+// checkArchivedSegments compares the segment that the server is writing, and the next one that it will
+// archive. A copy of the server that shares its timeline and its archive can get there first.
+func (h *localServer) checkArchivedSegments(ctx context.Context, timeline uint32) error {
+	control, err := h.readControlData(ctx)
+	if err != nil {
+		return nil // a start reports that
+	}
+	segments, _ := listSegments(h.path("pg_wal"), control.segmentSize) // likewise
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(segments)), func(name string) bool {
+		return !strings.HasPrefix(name, fmt.Sprintf("%08X", timeline)) || h.hasArchiveStatus(name, ".done")
+	})
+	waiting := slices.IndexFunc(names, func(name string) bool { return h.hasArchiveStatus(name, ".ready") })
+	for i, name := range names {
+		if i != waiting && i != len(names)-1 {
+			continue
+		}
+		// Recovery ignores a shorter file, which the archiver may still be writing.
+		if theirs := h.sampleArchive(ctx, name); uint64(len(theirs)) == control.segmentSize {
+			if ours, err := os.ReadFile(h.path("pg_wal/" + name)); err == nil && !bytes.Equal(ours, theirs) {
+				return fmt.Errorf("%w: restore_command finds other contents for %s; see %s", ErrForeignWAL, name, foreignWALSection)
+			}
+		}
+	}
+	return nil
+}
+
+func (h *localServer) sampleArchive(ctx context.Context, name string) []byte {
+	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
+	defer cancel()
+	return h.readFromArchive(ctx, name, h.path(fmt.Sprint(OwnFilePrefix, "archived-", rand.Uint32())))
+}
