@@ -77,7 +77,11 @@ func (in *Input) describeRival(n *Node) string {
 
 // hasStreamingFollowerOn reports whether some follower streams the given timeline.
 func (in *Input) hasStreamingFollowerOn(timeline uint32) bool {
-	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.isReachable() && in.inCluster(&n) && n.Streaming && n.Timeline == timeline })
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.streamsTimeline(&n, timeline) })
+}
+
+func (in *Input) streamsTimeline(n *Node, timeline uint32) bool {
+	return n.isReachable() && in.inCluster(n) && n.Streaming && n.Timeline == timeline
 }
 
 // findOlderLeaderInUse returns a leader on an older timeline than n's that has a follower while n
@@ -137,14 +141,17 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	followed := slices.ContainsFunc(in.Nodes, func(n Node) bool {
 		return n.isReachable() && n.Streaming && n.Timeline == d.Timeline && !n.streamsFromNonLeader(d.Leader, in.Nodes)
 	})
-	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && followed) {
+	if in.isLeaderUnreachable() && !(leader.Led > rival.LedSince && followed) && in.followerInContactWithLeader() == nil {
 		return false
 	}
 	committed := leader.Wrote // if the end of the commits is unknown, any WAL may hold one
 	if in.Committed.Timeline == d.Timeline && in.Committed.LSN != 0 {
 		committed = in.Committed.LSN
 	}
-	return topology.KeepsLeader(in.describePrimary(leader), in.describePrimary(rival), max(committed, in.highestAckedCommitLSN(d.Timeline)))
+	// A receiver that the leader refuses for its timeline appears to stream for a moment.
+	other := in.describePrimary(rival)
+	other.Followed = slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.streamsTimeline(&n, rival.Timeline) && n.Sender != d.Leader })
+	return topology.KeepsLeader(in.describePrimary(leader), other, max(committed, in.highestAckedCommitLSN(d.Timeline)))
 }
 
 func (in *Input) describePrimary(n *Node) topology.Primary {

@@ -239,8 +239,16 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		"the rival has every commit": {func(in *Input, _ *Node) { in.Committed = lsn.Position{Timeline: 2, LSN: 300} }, false},
 		"the rival has all WAL":      {func(_ *Input, leader *Node) { leader.Wrote = 300 }, false},
 		"the commits are unknown":    {func(*Input, *Node) {}, true},
-		"it was not checked":         {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address} }, true},
-		"its first check failed":     {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address, Failed: "refused"} }, true},
+		"its follower has left":      {func(in *Input, _ *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, "n3:5432" }, false},
+		"it refuses its follower":    {func(in *Input, leader *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, leader.Address }, true},
+		"it is cut off, but sends WAL": {func(in *Input, leader *Node) {
+			leader.Failed, in.Sights[0].Silent, in.Nodes[1].Seen, in.Nodes[1].Heard = "no answer", time.Minute, in.Now, 0
+		}, true},
+		"it has gone silent": {func(in *Input, leader *Node) {
+			leader.Failed, in.Sights[0].Silent, in.Nodes[1].Seen, in.Nodes[1].Heard = "no answer", time.Minute, in.Now, time.Minute
+		}, false},
+		"it was not checked":     {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address} }, true},
+		"its first check failed": {func(_ *Input, leader *Node) { *leader = Node{Address: leader.Address, Failed: "refused"} }, true},
 		"it never answered": {func(in *Input, leader *Node) {
 			*leader, in.Sights[0].Silent = Node{Address: leader.Address, Failed: "refused"}, time.Minute
 		}, false},

@@ -36,8 +36,7 @@ const maxReplayRetryDelay = time.Minute
 // receiver. The WAL archive can lead it onto a timeline that the leader does not have, and only
 // IDENTIFY_SYSTEM shows that before the next restartpoint.
 func (p *timelineHistoryCache) addReplayTimelineToSample(ctx context.Context, s *sample) {
-	streams := s.hasWALSource && s.received != 0
-	if s.leader || streams || s.position.LSN == p.replayQueriedAt || p.replayFailedAt != 0 && s.begun.Since(p.replayFailedAt) < p.replayRetry {
+	if s.leader || s.isStreaming() || s.position.LSN == p.replayQueriedAt || p.replayFailedAt != 0 && s.begun.Since(p.replayFailedAt) < p.replayRetry {
 		return
 	}
 	text, err := p.queryOverReplicationConn(ctx, "IDENTIFY_SYSTEM")

@@ -43,7 +43,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		r := &b.nodes[i]
 		if r.stray = b.isStrayFollower(v, leader, r); r.stray {
 			r.highestTimeline = 0
-		} else if leader != nil && r.hasUnexplainedTimeline(v, leader) {
+		} else if leader != nil && r.position.Timeline > b.rivalTimeline && r.hasUnexplainedTimeline(v, leader) {
 			r.highestTimeline, b.unexplainedTimeline = 0, max(b.unexplainedTimeline, r.position.Timeline)
 		}
 		if leader != nil && r.highestTimeline <= b.rivalTimeline {
@@ -107,12 +107,16 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	switch {
 	case b.ruling != nil:
 		return leader.up && b.ruling.Timeline <= leader.position.Timeline
+	case b.unobserved.relayed != nil && rival.begun.Since(b.unobserved.relayed.latest.at) < restartGrace: // a follower still receives its WAL
 	case !leader.up && !rival.outlived:
 		return false
 	case !leader.up && rival.begun.Since(leader.begun) > restartGrace && !b.isLastLeaderFollowed(v):
 		return false
 	}
-	return topology.KeepsLeader(b.describePrimary(v, leader), b.describePrimary(v, rival), leader.commits)
+	// A receiver that the leader refuses for its timeline appears connected in a single sample.
+	other := b.describePrimary(v, rival)
+	other.Followed = slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.streamedEarlier && r.streamsTimeline(v, rival.position.Timeline) })
+	return topology.KeepsLeader(b.describePrimary(v, leader), other, leader.commits)
 }
 
 func (b *viewBuilder) describePrimary(v *topology.View, r *nodeRecord) topology.Primary {
@@ -123,10 +127,15 @@ func (b *viewBuilder) describePrimary(v *topology.View, r *nodeRecord) topology.
 	return topology.Primary{History: history, Followed: b.hasStreamingFollowerOn(v, r.position.Timeline)}
 }
 
+// isStreaming reports whether a follower's WAL comes from another server, and not only from the archive.
+func (s *sample) isStreaming() bool { return s.hasWALSource && s.received != 0 }
+
+func (r *nodeRecord) streamsTimeline(v *topology.View, timeline uint32) bool {
+	return r.up && !r.leader && r.belongsToCluster(v) && r.isStreaming() && r.position.Timeline == timeline
+}
+
 func (b *viewBuilder) hasStreamingFollowerOn(v *topology.View, timeline uint32) bool {
-	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
-		return r.up && !r.leader && r.belongsToCluster(v) && r.hasWALSource && r.position.Timeline == timeline
-	})
+	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.streamsTimeline(v, timeline) })
 }
 
 // isLastLeaderFollowed reports whether a follower streams from the leader itself, which may then be cut

@@ -43,6 +43,32 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c.expectView("leader 2: superseded usable usable")
 }
 
+func TestLeaderIsKeptWhileAFollowerReceivesItsWAL(t *testing.T) {
+	c := newHealthyFakeCluster(t)
+	c.failNode(0)
+	report := upstreamReport{host: "n0", port: "5432", end: 600, at: c.now}
+	c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 600}, received: 600, hasWALSource: true, timelineFromReceiver: true, upstream: report})
+	c.sampleLeader(2, 2, 9000, 300)
+	c.expectView("no leader: down usable superseded")
+	c.now += topology.Instant(restartGrace)
+	c.sampleLeader(2, 2, 9000, 300)
+	c.expectView("leader 2: down diverged usable")
+}
+
+func TestFollowerThatReadsTheArchiveDoesNotFollowARival(t *testing.T) {
+	for received, leader := range map[lsn.LSN]int{0: 0, 9000: 2} {
+		c := newHealthyFakeCluster(t)
+		c.failNode(1)
+		c.sampleLeader(2, 2, 9000, 300)
+		for _, want := range []int{0, leader} { // the first sample may show a refused connection
+			c.applySample(1, sample{position: lsn.Position{Timeline: 2, LSN: 9000}, received: received, hasWALSource: true})
+			if got := c.board.View().Leader; got != want {
+				t.Errorf("received %v: leader %d, want %d", received, got, want)
+			}
+		}
+	}
+}
+
 func TestFollowerOnATimelineFromTheArchiveDoesNotSupersedeTheLeader(t *testing.T) {
 	c := newHealthyFakeCluster(t)
 	c.builder.nodes[1].hasWALSource = true

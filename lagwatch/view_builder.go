@@ -63,6 +63,7 @@ type nodeRecord struct {
 	ledTimeline      uint32       // the latest timeline on which the node was accepted as the leader
 	primaryTimeline  uint32       // the latest timeline on which it has accepted writes
 	earlier          lsn.Position // its position in the sample before the latest
+	streamedEarlier  bool         // it was streaming in that sample
 	wasFollower      bool         // the node has been seen as a follower
 	outlived         bool         // the leader was sampled while the node was its rival
 	stray            bool         // see isStrayFollower
@@ -181,7 +182,8 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		r.leadership = leadership{}
 	}
 	r.leadership.update(&s, r.run)
-	if r.earlier = r.position; s.leader {
+	r.earlier, r.streamedEarlier = r.position, r.up && r.isStreaming()
+	if s.leader {
 		r.primaryTimeline = s.position.Timeline
 	}
 	r.highestTimeline = max(r.highestTimeline, s.position.Timeline)
