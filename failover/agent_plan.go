@@ -107,7 +107,7 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 	n.Guarded, n.WasRival, n.Resumed = r.latest.Guarded, r.latest.WasRival, r.resumedAt
 	switch {
 	case recent(r.heardAt):
-		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
+		n.Agent, n.AgentProblem, n.ForeignWAL = !r.latest.CannotFence, r.latest.Problem, r.latest.ForeignWAL
 		n.CanShutDown, n.ShutDownLSN = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem

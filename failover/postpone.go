@@ -38,6 +38,8 @@ func (in *Input) describeLimit() string {
 
 const limitRemedy = "find the cause of the failovers in the servers' logs; the limit ends by itself, and does not delay a switchover"
 
+const foreignWALDanger = "the WAL archive has another server's WAL, which a follower may replay in place of the leader's"
+
 // planPostponement returns a Step that waits instead of beginning an automatic failover, or false if
 // the failover may begin. A leader that responds as a follower will never accept writes by itself,
 // so there is nothing to wait for.
@@ -45,6 +47,10 @@ func (in *Input) planPostponement() (Step, bool) {
 	leader := in.nodeAt(in.Decree.Leader)
 	if in.isNowFollower(leader) || in.hasAdoptableRival() {
 		return Step{}, false
+	}
+	if leader.ForeignWAL {
+		why := leader.Address + " has failed, but is not replaced while its agent runs: " + foreignWALDanger
+		return Step{Phase: Postponed, Node: leader.Address, Blocked: true, Why: why}, true
 	}
 	trial := *in
 	trial.Decree.Change = in.newLeaderChange(Failover, "")

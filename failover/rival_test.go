@@ -278,3 +278,13 @@ func TestObservedLeaderWithAFollowerIsKeptWhileUnreachable(t *testing.T) {
 		}
 	}
 }
+
+func TestFailoverWaitsWhileTheArchiveHasForeignWAL(t *testing.T) {
+	for _, foreign := range []bool{false, true} {
+		in := newAgentInput()
+		in.Nodes[0].Failed, in.Nodes[0].ForeignWAL = "refused", foreign
+		if s := in.beginAutomaticFailover("down"); (s.Phase == Postponed) != foreign {
+			t.Errorf("foreign WAL %v: %+v", foreign, s)
+		}
+	}
+}

@@ -33,6 +33,8 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 		return refuse("%s has the priority never in failover.priorities", in.Wish.To)
 	case in.findPromotedRival() != nil:
 		return refuse("%s: stop it first", in.describeRival(in.findPromotedRival()))
+	case leader.ForeignWAL:
+		return refuse("%s: repair the archive first", foreignWALDanger)
 	case to == nil:
 		return refuse("no follower streams timeline %d: %s", c.Timeline, trial.explainUnpromotableNodes())
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:

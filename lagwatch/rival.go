@@ -107,10 +107,12 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	switch {
 	case b.ruling != nil:
 		return leader.up && b.ruling.Timeline <= leader.position.Timeline
-	case b.unobserved.relayed != nil && rival.begun.Since(b.unobserved.relayed.latest.at) < restartGrace: // a follower still receives its WAL
+	case slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { // a follower still receives its WAL
+		return r.streamsTimeline(v, leader.position.Timeline) && r.received > leader.received && rival.begun.Since(r.receivedAt) < restartGrace
+	}):
 	case !leader.up && !rival.outlived:
 		return false
-	case !leader.up && rival.begun.Since(leader.begun) > restartGrace && !b.isLastLeaderFollowed(v):
+	case !leader.up && rival.begun.Since(leader.begun) > restartGrace && !b.isLeaderFollowed(v, leader):
 		return false
 	}
 	// A receiver that the leader refuses for its timeline appears connected in a single sample.
@@ -138,8 +140,15 @@ func (b *viewBuilder) hasStreamingFollowerOn(v *topology.View, timeline uint32) 
 	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.streamsTimeline(v, timeline) })
 }
 
-// isLastLeaderFollowed reports whether a follower streams from the leader itself, which may then be cut
-// off only from this proxy.
-func (b *viewBuilder) isLastLeaderFollowed(v *topology.View) bool {
-	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.leader && r.hasWALSource && b.streamsFromLastLeader(v, &r) })
+// isLeaderFollowed reports whether a follower streams the leader's timeline, and not from another node. The
+// leader may then be cut off only from this proxy. The follower may know it under another name.
+func (b *viewBuilder) isLeaderFollowed(v *topology.View, leader *nodeRecord) bool {
+	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
+		for id := range b.nodes {
+			if b.nodes[id].canonicalID != leader.canonicalID && r.upstream.isFrom(&v.Nodes[id]) {
+				return false
+			}
+		}
+		return r.upstream.host != "" && r.streamsTimeline(v, leader.position.Timeline)
+	})
 }

@@ -29,12 +29,12 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c.expectView("leader 0: usable usable superseded")
 	c.failNode(0)
 	c.now += topology.Instant(restartGrace)
-	c.builder.nodes[1].hasWALSource, c.builder.nodes[1].upstream = true, upstreamReport{host: "n0", port: "5432"}
+	c.builder.nodes[1].hasWALSource, c.builder.nodes[1].upstream = true, upstreamReport{host: "alias-of-n0", port: "5432"}
 	c.sampleLeader(2, 2, 9000, 300)
 	if c.board.View().Leader != topology.NoLeader {
 		t.Fatal("the rival leads, although a follower still streams from the leader")
 	}
-	c.builder.nodes[1].upstream.host = "another follower"
+	c.builder.nodes[1].upstream.host = "n2"
 	c.sampleLeader(2, 2, 9000, 300)
 	c.expectView("leader 2: down diverged usable")
 
@@ -46,8 +46,7 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 func TestLeaderIsKeptWhileAFollowerReceivesItsWAL(t *testing.T) {
 	c := newHealthyFakeCluster(t)
 	c.failNode(0)
-	report := upstreamReport{host: "n0", port: "5432", end: 600, at: c.now}
-	c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 600}, received: 600, hasWALSource: true, timelineFromReceiver: true, upstream: report})
+	c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 600}, received: 600, hasWALSource: true, timelineFromReceiver: true})
 	c.sampleLeader(2, 2, 9000, 300)
 	c.expectView("no leader: down usable superseded")
 	c.now += topology.Instant(restartGrace)

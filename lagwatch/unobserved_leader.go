@@ -148,9 +148,13 @@ func (b *viewBuilder) streamsFromLastLeader(v *topology.View, r *nodeRecord) boo
 	if r.position.Timeline != timeline || b.highestTimeline > timeline || b.ruling != nil && b.ruling.Timeline > timeline {
 		return false
 	}
-	name, host, port, err := servers.SplitAddress(v.Nodes[id].Address)
-	return err == nil && (r.upstream.host == name || r.upstream.host == host) &&
-		(r.upstream.port == port || r.upstream.port == strconv.Itoa(v.Nodes[id].Port))
+	return r.upstream.isFrom(&v.Nodes[id])
+}
+
+// isFrom reports whether the sender's address is that of the node.
+func (r *upstreamReport) isFrom(n *topology.Node) bool {
+	name, host, port, err := servers.SplitAddress(n.Address)
+	return err == nil && (r.host == name || r.host == host) && (r.port == port || r.port == strconv.Itoa(n.Port))
 }
 
 // mayAnyNodeCommit reports whether some node may be committing transactions as the leader. It is

@@ -58,15 +58,16 @@ type nodeRecord struct {
 	mayHaveRestarted bool   // the server may have restarted since its last sample
 	warning          string // why the server, although up, refuses new monitor connections; "" if it accepts them
 	sample
-	highestTimeline  uint32       // highest timeline that the node has reported for its current system identifier
-	followedTimeline uint32       // highest timeline on which the server has been seen as a follower since it started
-	ledTimeline      uint32       // the latest timeline on which the node was accepted as the leader
-	primaryTimeline  uint32       // the latest timeline on which it has accepted writes
-	earlier          lsn.Position // its position in the sample before the latest
-	streamedEarlier  bool         // it was streaming in that sample
-	wasFollower      bool         // the node has been seen as a follower
-	outlived         bool         // the leader was sampled while the node was its rival
-	stray            bool         // see isStrayFollower
+	highestTimeline  uint32           // highest timeline that the node has reported for its current system identifier
+	followedTimeline uint32           // highest timeline on which the server has been seen as a follower since it started
+	ledTimeline      uint32           // the latest timeline on which the node was accepted as the leader
+	primaryTimeline  uint32           // the latest timeline on which it has accepted writes
+	earlier          lsn.Position     // its position in the sample before the latest
+	streamedEarlier  bool             // it was streaming in that sample
+	receivedAt       topology.Instant // when a sample last found more WAL there
+	wasFollower      bool             // the node has been seen as a follower
+	outlived         bool             // the leader was sampled while the node was its rival
+	stray            bool             // see isStrayFollower
 	doubt            doubt
 	leadership       leadership
 	receiverState
@@ -183,6 +184,9 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	}
 	r.leadership.update(&s, r.run)
 	r.earlier, r.streamedEarlier = r.position, r.up && r.isStreaming()
+	if s.received > r.received {
+		r.receivedAt = s.begun
+	}
 	if s.leader {
 		r.primaryTimeline = s.position.Timeline
 	}

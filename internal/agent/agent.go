@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
 // Options configure an agent. configs/agent.yaml explains the corresponding keys.
@@ -67,6 +68,9 @@ func Run(ctx context.Context, o Options) error {
 	if g, ok := readGuard(a.Data, a.Node); ok {
 		s := &a.state
 		s.active, s.timeout, s.others, s.linkGuard = true, g.Timeout, g.Others, g.isLink
+		if g.Dormant {
+			s.foreignWALOn, s.foreignWALProblem = g.Timeline, "the last self-test has failed: "+rejoiner.ErrForeignWAL.Error()
+		}
 		s.verified = (s.server.pid != 0 || s.server.writable) && a.wasVerifiedBefore()
 	}
 	var all sync.WaitGroup
@@ -79,6 +83,7 @@ func Run(ctx context.Context, o Options) error {
 	all.Go(func() { a.runServerLeaseReader(ctx) })
 	all.Go(func() { a.runRepairs(ctx) })
 	all.Go(func() { a.runSelfTests(ctx) })
+	all.Go(func() { a.runArchiveChecks(ctx) })
 	all.Go(func() { a.runArchiver(ctx) })
 	all.Wait()
 	return a.prepareForExit()

@@ -343,7 +343,7 @@ func TestLeaderResumesUnderItsPostmaster(t *testing.T) {
 	s.awaitGuard(0)
 }
 
-// The archive has the leader's current segment, as it was before the last commit.
+// The archive has the leader's current segment, with other WAL in place of the last commit.
 func TestLeaderKeepsItsWALBesideAForeignSegment(t *testing.T) {
 	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
 	n := s.nodes[0]
@@ -354,16 +354,22 @@ func TestLeaderKeepsItsWALBesideAForeignSegment(t *testing.T) {
 	must(t, conn.QueryRow(t.Context(), "SELECT pg_walfile_name(pg_current_wal_lsn())").Scan(&segment))
 	contents, err := os.ReadFile(filepath.Join(n.DataDir(), "pg_wal", segment))
 	must(t, err)
+	contents[len(contents)-1]++
 	must(t, errors.Join(n.WriteFile("../"+segment, contents), n.Set(t.Context(), "restore_command", "cp ../%f %p")))
 	_, err = conn.Exec(t.Context(), "CREATE TABLE kept ()")
 	must(t, err)
-	s.startAgent(0, 0)
+	a := s.startAgent(0, 0)
 	s.awaitConcern("restore_command finds other contents for " + segment)
-	eventually(t, "the guard is gone", func() bool { return !readServerState(n.DataDir()).hasStandbySignal })
+	eventually(t, "the guard is dormant", func() bool { g, _ := readGuard(n.DataDir(), n.Addr()); return g.Dormant })
+	if err := s.runner.Switchover(t.Context(), ""); err == nil || !strings.Contains(err.Error(), "repair the archive") {
+		t.Errorf("a switchover: %v", err)
+	}
+	a.stop()
+	s.startAgent(0, 0)
 	s.crashBackend()
 	eventually(t, "the table exists", func() bool { return s.succeeds(0, "TABLE kept") })
 	must(t, os.Remove(filepath.Join(n.DataDir(), "..", segment)))
-	s.awaitGuard(0)
+	eventually(t, "the guard is back", func() bool { return readServerState(n.DataDir()).hasStandbySignal })
 }
 
 func TestGuardReturnsIfTheLeaderDoesNotStart(t *testing.T) {

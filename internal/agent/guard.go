@@ -34,6 +34,9 @@ type guard struct {
 	Rival bool `json:"rival,omitempty"`
 	// Promoted is set if such a server had a timeline after the leader's.
 	Promoted bool `json:"promoted,omitempty"`
+	// Dormant is set if only guardTarget exists, so that the server recovers as the leader. As a follower,
+	// it would replace its WAL with another server's from the archive.
+	Dormant bool `json:"dormant,omitempty"`
 
 	isLink bool
 }
@@ -44,7 +47,11 @@ const guardComment = "Written by lsnproxy agent, so that this leader restarts as
 func readGuard(data, node string) (g guard, ok bool) {
 	path := filepath.Join(data, guardFile)
 	text, err := os.ReadFile(path)
-	if err != nil || json.Unmarshal(text, &g) != nil || g.Node != node || g.Timeout <= 0 {
+	isMissing := errors.Is(err, os.ErrNotExist)
+	if isMissing {
+		text, err = os.ReadFile(filepath.Join(data, guardTarget))
+	}
+	if err != nil || json.Unmarshal(text, &g) != nil || g.Node != node || g.Timeout <= 0 || g.Dormant != isMissing {
 		return guard{}, false
 	}
 	_, err = os.Readlink(path)
@@ -55,7 +62,9 @@ func readGuard(data, node string) (g guard, ok bool) {
 // buildGuard returns the guard that the server should have in place of the given one, without its
 // Comment and Node.
 func (s *state) buildGuard(was guard) guard {
-	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Rival: was.Rival, Promoted: was.Promoted, isLink: s.linkGuard}
+	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Rival: was.Rival, Promoted: was.Promoted}
+	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
+	g.isLink = s.linkGuard && !g.Dormant
 	switch {
 	case s.order.OtherLeader != "":
 		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline
@@ -66,7 +75,8 @@ func (s *state) buildGuard(was guard) guard {
 }
 
 func (g guard) isSame(o guard) bool {
-	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Rival == o.Rival && g.Promoted == o.Promoted && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
+	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Rival == o.Rival && g.Promoted == o.Promoted &&
+		g.Dormant == o.Dormant && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
 }
 
 // writeGuard creates or updates the guard.
@@ -78,7 +88,10 @@ func (a *agent) writeGuard(s *state) error {
 	if err != nil {
 		return err
 	}
-	return writeStandbySignal(a.Data, append(text, '\n'), g.isLink)
+	if text = append(text, '\n'); g.Dormant {
+		return errors.Join(writeFile(filepath.Join(a.Data, guardTarget), text), os.RemoveAll(filepath.Join(a.Data, guardFile)), syncDir(a.Data))
+	}
+	return writeStandbySignal(a.Data, text, g.isLink)
 }
 
 // writeStandbySignal replaces standby.signal with a regular file or a link, so that it is never

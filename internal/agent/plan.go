@@ -14,7 +14,7 @@ type action string
 const (
 	doNothing    action = ""
 	verify       action = "verify the server's address"
-	writeGuard   action = "write standby.signal"
+	writeGuard   action = "update standby.signal"
 	removeGuard  action = "remove standby.signal"
 	emptyGuard   action = "clear standby.signal" // the server has become an ordinary follower
 	stopLeader   action = "stop the server"
@@ -99,16 +99,22 @@ func (s *situation) planForLeader() (action, string) {
 		if s.server.hasStandbySignal {
 			return removeGuard, "in a maintenance window the leader may restart as the leader"
 		}
-	case current && s.hasForeignWAL && s.order.Fence == "" && !s.order.ShutDown && !s.server.stopping:
-		if s.server.hasStandbySignal {
-			return removeGuard, "as a follower, the leader would replace its WAL with that in the archive"
-		}
 	case s.server.stopping && s.mayRestartAsLeader():
 		return s.planForStoppingLeader()
-	case !s.hasGuard || !s.guard.isSame(s.buildGuard(s.guard)):
-		return writeGuard, "a leader must restart as a follower"
+	default:
+		return s.planGuard()
 	}
 	return doNothing, ""
+}
+
+func (s *situation) planGuard() (action, string) {
+	switch want := s.buildGuard(s.guard); {
+	case s.hasGuard && s.guard.isSame(want):
+		return doNothing, ""
+	case want.Dormant:
+		return writeGuard, "as a follower, the leader would replace its WAL with that in the archive"
+	}
+	return writeGuard, "a leader must restart as a follower"
 }
 
 // planForStoppingLeader lets a leader that someone is restarting come back as the leader, for as long
@@ -118,7 +124,7 @@ func (s *situation) planForStoppingLeader() (action, string) {
 	case may && s.server.hasStandbySignal:
 		return removeGuard, "the leader is shutting down, and may restart as the leader while its lease lasts"
 	case !may && !s.server.hasStandbySignal:
-		return writeGuard, "a stopped leader must restart as a follower"
+		return s.planGuard()
 	}
 	return doNothing, ""
 }

@@ -23,7 +23,8 @@ func TestPlanRepair(t *testing.T) {
 	suspended := func(s *situation) { s.suspendedAt = now.Add(-time.Second) }
 	isolated := func(s *situation) { s.orderedAt = now.Add(-time.Minute) }
 	maintenance := func(s *situation) { s.order.Maintenance = true }
-	foreignWAL := func(s *situation) { s.hasForeignWAL = true }
+	foreignWAL := func(s *situation) { s.foreignWALOn = 1 }
+	dormant := func(s *situation) { s.guard.Dormant, s.server.hasStandbySignal = true, false }
 	observe := func(s *situation) { s.active, s.order.Promote = false, false }
 	type changes []func(*situation)
 	for _, c := range []struct {
@@ -40,9 +41,11 @@ func TestPlanRepair(t *testing.T) {
 		{"a leader in a maintenance window", changes{maintenance}, removeGuard},
 		{"a maintenance window without a coordinator", changes{maintenance, unguarded, isolated}, writeGuard},
 		{"stopped in a maintenance window", changes{maintenance, stopped, unguarded}, doNothing},
-		{"foreign WAL in the archive", changes{foreignWAL}, removeGuard},
-		{"foreign WAL without a coordinator", changes{foreignWAL, unguarded, isolated}, writeGuard},
-		{"foreign WAL and a fence", changes{foreignWAL, unguarded, func(s *situation) { s.order.Fence = "failover" }}, writeGuard},
+		{"foreign WAL in the archive", changes{foreignWAL}, writeGuard},
+		{"foreign WAL without a coordinator", changes{foreignWAL, dormant, isolated}, doNothing},
+		{"foreign WAL and a stopped leader", changes{foreignWAL, stopped, dormant}, doNothing},
+		{"foreign WAL and a replaced leader", changes{foreignWAL, stopped, dormant, replaced}, writeGuard},
+		{"foreign WAL is gone", changes{dormant}, writeGuard},
 		{"suspended briefly", changes{suspended, isolated}, doNothing},
 		{"suspended for long", changes{isolated, func(s *situation) { s.suspendedAt = now.Add(-10 * time.Second) }}, stopLeader},
 		{"suspended and replaced", changes{suspended, replaced}, stopLeader},

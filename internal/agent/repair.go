@@ -132,10 +132,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		}
 	}
 	mayStillLead := next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline
-	if mayStillLead {
-		if err := r.newRejoin("").CheckArchive(ctx, s.guard.Timeline, true); err != nil {
-			return fmt.Errorf("%w; %s", err, startByHandAdvice)
-		}
+	// As a follower, it would replace its WAL with that in the archive, which may or may not be a new leader's.
+	if mayStillLead && r.newRejoin("").CheckArchive(ctx, s.guard.Timeline, true) != nil {
+		return errors.New("the archive has WAL that the server did not write, so it waits until the proxies know the leader; " + startByHandAdvice)
 	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {

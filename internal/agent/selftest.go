@@ -49,10 +49,7 @@ func (a *agent) runSelfTests(ctx context.Context) {
 		} else if problem != s.selfTestProblem {
 			a.Log.Info("the self-test passes again")
 		}
-		a.update(func(s *state) bool {
-			s.selfTestProblem, s.hasForeignWAL = problem, errors.Is(err, rejoiner.ErrForeignWAL)
-			return false
-		})
+		a.update(func(s *state) bool { s.selfTestProblem = problem; return false })
 		if due, tested = time.Now().Add(s.timeout), s.server; problem == "" {
 			due = time.Now().Add(selfTestTimeouts * s.timeout)
 		}
@@ -74,12 +71,6 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 	if len(a.StartCommand) > 0 {
 		if _, err := exec.LookPath(a.StartCommand[0]); err != nil {
 			return fmt.Errorf("agent.start_command: %w", err)
-		}
-	}
-	if err := job.CheckArchive(ctx, s.order.Timeline, s.server.writable); err != nil {
-		// During a leader change, the next timeline is the new leader's.
-		if now, _ := a.snapshot(); now.hasCurrentOrder(time.Now()) && now.order.Timeline == s.order.Timeline && (now.order.OtherLeader != "" || now.isRunningLeader()) {
-			return err
 		}
 	}
 	for _, address := range s.others { // each of them can become the leader

@@ -53,7 +53,9 @@ type state struct {
 	problem         string // why the latest repair failed
 	selfTestProblem string
 	archiveProblem  string
-	hasForeignWAL   bool // the self-test has found WAL in the archive that the leader did not write
+
+	foreignWALOn      uint32 // the leader's timeline, if the archive has WAL that it did not write
+	foreignWALProblem string
 }
 
 // pollInterval is the time between two requests to a proxy.
@@ -161,12 +163,12 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 
 // buildRequest returns the next request to a proxy, without its Node and Sequence.
 func (s *state) buildRequest(now time.Time) agentproto.Request {
-	problems := slices.DeleteFunc([]string{s.problem, s.selfTestProblem, s.archiveProblem}, func(p string) bool { return p == "" })
+	problems := slices.DeleteFunc([]string{s.problem, s.foreignWALProblem, s.selfTestProblem, s.archiveProblem}, func(p string) bool { return p == "" })
 	problem := strings.Join(strings.Fields(strings.Join(problems, "; ")), " ") // the status has one line for it
 	r := agentproto.Request{
 		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout,
 		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume, WasRival: s.wasRival,
-		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore,
+		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore, ForeignWAL: s.foreignWALOn != 0 && s.foreignWALOn == s.order.Timeline,
 	}
 	if s.server.writable {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal

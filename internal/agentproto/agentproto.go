@@ -50,6 +50,8 @@ type Request struct {
 	ArchivedBefore uint32 `json:"archived_before,omitempty"`
 	// WasRival is set if the server has accepted writes beside the leader, and has not rejoined since.
 	WasRival bool `json:"was_rival,omitempty"`
+	// ForeignWAL is set if the archive has WAL that the leader did not write.
+	ForeignWAL bool `json:"foreign_wal,omitempty"`
 	// Resume asks whether the server, which led this timeline, may start as its leader again.
 	Resume uint32 `json:"resume,omitempty"`
 }

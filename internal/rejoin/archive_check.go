@@ -58,9 +58,9 @@ func (h *localServer) checkArchivedSegments(ctx context.Context, timeline uint32
 		if i != waiting && i != len(names)-1 {
 			continue
 		}
-		// Recovery ignores a shorter file, which the archiver may still be writing.
-		if theirs := h.sampleArchive(ctx, name); uint64(len(theirs)) == control.segmentSize {
-			if ours, err := os.ReadFile(h.path("pg_wal/" + name)); err == nil && !bytes.Equal(ours, theirs) {
+		// The archive may have the beginning of the server's own segment: from the archiver, or from pg_receivewal.
+		if theirs := bytes.TrimRight(h.sampleArchive(ctx, name), "\x00"); len(theirs) > 0 {
+			if ours, err := os.ReadFile(h.path("pg_wal/" + name)); err == nil && !bytes.HasPrefix(ours, theirs) {
 				return fmt.Errorf("%w: restore_command finds other contents for %s; see %s", ErrForeignWAL, name, foreignWALSection)
 			}
 		}
