@@ -67,8 +67,9 @@ func (in *Input) markRegressedLeaders() {
 }
 
 // isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
-// than it has. A single one proves nothing: it may have written that WAL itself. If certain is set,
-// they must have been seen with that WAL before the leader's latest health check began.
+// than it has. A single one proves nothing: it may have written that WAL itself. Nor does another
+// server's WAL in the archive. If certain is set, they must have been seen with that WAL before the
+// leader's latest health check began.
 func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 	ahead := 0
 	for i := range in.Nodes {
@@ -80,7 +81,7 @@ func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 			ahead++
 		}
 	}
-	return leader.isReachable() && !leader.Follower && ahead >= 2
+	return leader.isReachable() && !leader.Follower && !leader.ForeignWAL && ahead >= 2
 }
 
 // hasRestartedAsFollower reports whether an agent's standby.signal has made the leader a follower

@@ -134,6 +134,9 @@ func (in *Input) adviseOnPostponement(s Step) string {
 	if !s.Blocked {
 		return limitRemedy
 	}
+	if in.nodeAt(s.Node).ForeignWAL {
+		return "start " + s.Node + ", which then remains the leader; or repair the archive and stop that server's agent"
+	}
 	return fmt.Sprintf("bring back %s, which then remains the leader; or bring back another server as a follower, or start its agent; "+
 		"or, if it is permanently lost, run lsnproxy server dead %[1]s, and rejoin the other servers to the new leader", s.Node)
 }

@@ -168,7 +168,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	r := agentproto.Request{
 		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout,
 		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume, WasRival: s.wasRival,
-		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore, ForeignWAL: s.foreignWALOn != 0 && s.foreignWALOn == s.order.Timeline,
+		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore, ForeignWAL: s.foreignWALOn != 0 && s.foreignWALOn >= s.order.Timeline,
 	}
 	if s.server.writable {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal
