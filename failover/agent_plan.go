@@ -105,9 +105,10 @@ type agentRecord struct {
 func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.Duration) {
 	recent := func(at topology.Instant) bool { return at != 0 && now.Since(at) < timeout }
 	n.Guarded, n.WasRival, n.Resumed = r.latest.Guarded, r.latest.WasRival, r.resumedAt
+	n.ForeignWAL = r.latest.ForeignWAL && (recent(r.heardAt) || recent(r.refusedAt))
 	switch {
 	case recent(r.heardAt):
-		n.Agent, n.AgentProblem, n.ForeignWAL = !r.latest.CannotFence, r.latest.Problem, r.latest.ForeignWAL
+		n.Agent, n.AgentProblem = !r.latest.CannotFence, r.latest.Problem
 		n.CanShutDown, n.ShutDownLSN = n.Agent && r.latest.CanShutDown, r.latest.ShutDownLSN
 		if n.AgentProblem != "" {
 			n.AgentProblem = "its agent reports: " + n.AgentProblem

@@ -31,6 +31,9 @@ func (f *Forecast) Known() bool { return f.Leader != "" || f.Blocked }
 // lag.
 func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 	in.hideDeadNodes()
+	if leader := in.nodeAt(in.Decree.Leader); leader != nil && leader.ForeignWAL {
+		return Forecast{Blocked: true, Why: foreignWALDanger, Remedy: "see docs/disaster-recovery.md"}
+	}
 	c := in.newLeaderChange(Failover, "")
 	c.End, c.Sync = leaderFlushLSN, c.Sync.withLSNsCappedAt(leaderFlushLSN)
 	in.Decree.Leader, in.Decree.Change = "", c

@@ -56,20 +56,20 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, in.newLeaderChange(Failover, why), "%s", why), true
 }
 
-// markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it.
+// markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it. If it
+// has had a follower since, it is the followers that have taken other WAL.
 func (in *Input) markRegressedLeaders() {
 	for i := range in.Nodes {
-		if in.isBehindItsFollowers(&in.Nodes[i], true) {
+		if n := &in.Nodes[i]; !n.Regressed && !n.Followed && in.isBehindItsFollowers(n, true) {
 			in.Nodes = slices.Clone(in.Nodes)
-			in.Nodes[i].Regressed = true
+			in.Nodes[i].Regressed, in.Nodes[i].Disputed = true, n.ForeignWAL
 		}
 	}
 }
 
 // isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
-// than it has. A single one proves nothing: it may have written that WAL itself. Nor does another
-// server's WAL in the archive. If certain is set, they must have been seen with that WAL before the
-// leader's latest health check began.
+// than it has. A single one proves nothing: it may have written that WAL itself. If certain is set,
+// they must have been seen with that WAL before the leader's latest health check began.
 func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 	ahead := 0
 	for i := range in.Nodes {
@@ -81,7 +81,7 @@ func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 			ahead++
 		}
 	}
-	return leader.isReachable() && !leader.Follower && !leader.ForeignWAL && ahead >= 2
+	return leader.isReachable() && !leader.Follower && ahead >= 2
 }
 
 // hasRestartedAsFollower reports whether an agent's standby.signal has made the leader a follower

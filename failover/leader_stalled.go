@@ -56,6 +56,8 @@ func (in *Input) explainWhyStalledLeaderStays(leader *Node, cause CommitCause) s
 		return "an operator may have chosen that setting"
 	case cause != CauseStandbys && cause != CauseWALFlush && cause != CauseCrashes:
 		return "the leader is not at fault"
+	case in.isBehindItsFollowers(leader, false):
+		return "its followers have WAL that it did not write"
 	}
 	trial := *in
 	c := in.newLeaderChange(Failover, "")

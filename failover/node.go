@@ -51,6 +51,9 @@ type Node struct {
 	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
 	// for other WAL than its followers' do.
 	Regressed bool
+	// Disputed is set if Regressed rests only on the followers' WAL, which may be another server's from the archive.
+	Disputed bool
+	Followed bool // a follower has replayed WAL from this node as the leader of Timeline
 
 	Archived     string        // the last file that the node has archived; "" if unknown
 	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
@@ -168,16 +171,17 @@ func (n Node) After(was *Node) Node {
 // updateLeadership carries over what is known about the node as the leader of its timeline.
 func (n *Node) updateLeadership(was *Node) {
 	if was.System == n.System && was.Timeline == n.Timeline {
-		n.Wrote, n.LedSince, n.Regressed = was.Wrote, was.LedSince, was.Regressed
+		n.Wrote, n.LedSince, n.Regressed, n.Followed = was.Wrote, was.LedSince, was.Regressed, was.Followed
 	}
 	if n.Follower {
-		n.LedSince, n.Regressed = 0, false
+		n.LedSince, n.Regressed, n.Followed = 0, false, false
 		if n.Streaming && was.Streaming && n.Replayed > was.Replayed { // it has been rewound or rebuilt
 			n.Wrote = 0
 		}
 		return
 	}
 	n.Regressed = n.Regressed || n.Received < n.Wrote
+	n.Followed = n.Followed || slices.ContainsFunc(n.Senders, func(s Sender) bool { return s.Replayed != 0 && s.Replayed <= n.Received })
 	n.Wrote, n.LedSince = max(n.Wrote, n.Received), cmp.Or(n.LedSince, n.Seen)
 }
 

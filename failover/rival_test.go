@@ -288,3 +288,28 @@ func TestFailoverWaitsWhileTheArchiveHasForeignWAL(t *testing.T) {
 		}
 	}
 }
+
+func TestLeaderBehindItsFollowers(t *testing.T) {
+	for name, c := range map[string]struct{ followed, foreignWAL, replaced, blocked bool }{
+		"it was restored":                 {false, false, true, false},
+		"its followers have left its WAL": {true, false, false, false},
+		"the archive explains both":       {false, true, true, true},
+	} {
+		in := newAgentInput()
+		leader := Node{Seen: in.Now, Received: 500, Senders: []Sender{{Replayed: 900}}}
+		if c.followed {
+			leader.Senders[0].Replayed = 400
+		}
+		leader.updateLeadership(&Node{})
+		in.Nodes[0].Received, in.Nodes[0].Followed, in.Nodes[0].ForeignWAL = 500, leader.Followed, c.foreignWAL
+		for i := 1; i < 3; i++ {
+			in.Nodes[i].Received, in.Nodes[i].Replayed, in.Nodes[i].Calm = 900, 900, in.Since
+		}
+		in.markRegressedLeaders()
+		_, replaced := in.detectReplacedLeaderData(&in.Nodes[0])
+		in.setChange(Failover, Choose, "")
+		if s := in.selectPromotionTarget(); replaced != c.replaced || s.Blocked != c.blocked {
+			t.Errorf("%s: replaced %v, %+v", name, replaced, s)
+		}
+	}
+}

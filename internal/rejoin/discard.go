@@ -76,24 +76,23 @@ func (j *job) recallRefusal() error {
 	return cannotRewind(errors.New("an earlier attempt has found commits that the leader lacks"))
 }
 
-// maxComparedRecords limits the search for the last record that two servers share.
-const maxComparedRecords = 100_000
-
 // findEndOfSharedWAL returns where the server's WAL parts from the leader's, given a record that
-// differs although the timeline histories agree. If the search ends early, the result is too high.
+// differs although the timeline histories agree. Without a shared record, that is where its WAL begins.
 func (j *job) findEndOfSharedWAL(ctx context.Context, ours *walReader, different walRecord) lsn.LSN {
 	theirs, _ := j.leader.openWAL(ctx, j.walFormat)
-	for range maxComparedRecords {
+	missing := ^uint64(0) // a page that the leader lacks; asking again for each record would be slow
+	for {
 		r, err := ours.readRecord(different.previous)
 		if err != nil || r.start >= different.start || ctx.Err() != nil {
-			break
+			return different.start
 		}
-		if same, err := theirs.readRecord(r.start); err == nil && same == r {
+		if page := uint64(r.start) / j.pageSize; page == missing || theirs.loadPage(uint64(r.start)) != nil {
+			missing = page
+		} else if same, err := theirs.readRecord(r.start); err == nil && same == r {
 			return r.end
 		}
 		different = r
 	}
-	return different.start
 }
 
 // HasWALUpTo reports whether the server's newest timeline is the given one, and has all WAL up to
