@@ -57,9 +57,8 @@ func (in *Input) planFailover() Step {
 // the highest receive LSN by then, so the checks apply to the follower that has it now.
 func (in *Input) selectPromotionTarget() Step {
 	c := in.Decree.Change
-	if old := in.nodeAt(c.Old); old != nil && old.Disputed {
-		return in.newBlockedStep("the followers and the WAL archive have WAL that %s lacks: if it was restored, stop it and its agent; "+
-			"if another server has written to the archive, stop the followers and their agents", c.Old)
+	if in.isOldLeaderDisputed() {
+		return in.newBlockedStep("the followers and the WAL archive have WAL that %s lacks, and nothing shows which is right", c.Old)
 	}
 	candidates := in.rankCandidates()
 	if len(candidates) == 0 {

@@ -108,6 +108,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return in.adviseOnPostponement(s)
 	case !s.Blocked:
 		return ""
+	case in.isOldLeaderDisputed():
+		return "if " + c.Old + " was restored from a backup, stop it and its agent; if another server has written to the archive, stop the followers and their agents"
 	case s.Phase == Unled:
 		if advice := in.nodeAt(s.Node).adviseOnFailedHealthCheck(); advice != "" {
 			return advice

@@ -60,11 +60,21 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 // has had a follower since, it is the followers that have taken other WAL.
 func (in *Input) markRegressedLeaders() {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; !n.Regressed && !n.Followed && in.isBehindItsFollowers(n, true) {
+		if n := &in.Nodes[i]; !n.Followed && in.isBehindItsFollowers(n, true) {
 			in.Nodes = slices.Clone(in.Nodes)
-			in.Nodes[i].Regressed, in.Nodes[i].Disputed = true, n.ForeignWAL
+			in.Nodes[i].Regressed = true
 		}
 	}
+}
+
+// isOldLeaderDisputed reports whether only the followers' WAL shows that the former leader was restored,
+// and that WAL may be another server's from the archive.
+func (in *Input) isOldLeaderDisputed() bool {
+	if in.Decree.Change == nil {
+		return false
+	}
+	old := in.nodeAt(in.Decree.Change.Old)
+	return old != nil && old.ForeignWAL && !old.Followed && in.isBehindItsFollowers(old, true)
 }
 
 // isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline

@@ -51,9 +51,7 @@ type Node struct {
 	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
 	// for other WAL than its followers' do.
 	Regressed bool
-	// Disputed is set if Regressed rests only on the followers' WAL, which may be another server's from the archive.
-	Disputed bool
-	Followed bool // a follower has replayed WAL from this node as the leader of Timeline
+	Followed  bool // a follower has replayed WAL from this node as the leader of Timeline
 
 	Archived     string        // the last file that the node has archived; "" if unknown
 	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
