@@ -38,7 +38,7 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
 		}
 	}
-	return nil
+	return checkForMounts(h.data)
 }
 
 var programVersion = regexp.MustCompile(`\(PostgreSQL\) (\d+)`)

@@ -201,8 +201,11 @@ func (j *job) pruneOldDataDirs(keep int) error {
 // removeOldDataDir removes a replaced data directory, and the tablespace and WAL directories that
 // only it uses.
 func (j *job) removeOldDataDir(old string) error {
+	err := checkForMounts(old)
+	if err != nil {
+		return err
+	}
 	present := j.listSymlinkedDirs(j.data)
-	var err error
 	for _, dir := range j.listSymlinkedDirs(old) {
 		switch {
 		case slices.Contains(present, dir) || j.leader.hasLocalTablespaceIn(dir):

@@ -20,14 +20,15 @@ import (
 // configuration, and not database content.
 func isServerSpecificFile(name string) bool {
 	switch name {
-	case "pg_hba.conf", "pg_ident.conf", "pg_log", "postmaster.opts":
-		return true
 	case "base", "global", "PG_VERSION", "lost+found", "postmaster.pid", "current_logfiles",
 		"backup_label", "backup_label.old", "backup_manifest", "tablespace_map", "tablespace_map.old",
-		"standby.signal", "recovery.signal", rejoinedFile, copyDirInside:
+		"standby.signal", "recovery.signal", rejoinedFile, copyDirInside,
+		"pg_commit_ts", "pg_dynshmem", "pg_logical", "pg_multixact", "pg_notify", "pg_replslot", "pg_serial", "pg_snapshots",
+		"pg_stat", "pg_stat_tmp", "pg_subtrans", "pg_tblspc", "pg_twophase", "pg_wal", "pg_xact",
+		"pg_tde": // that extension's keys belong to the tables
 		return false
 	}
-	return !strings.HasPrefix(name, "pg_")
+	return true
 }
 
 // copyServerSpecificFiles copies the server-specific files, such as configuration and certificates, from one
@@ -64,6 +65,9 @@ func (h *localServer) hardLinkTree(from, to string) error {
 			return err
 		}
 		next := filepath.Join(to, strings.TrimPrefix(path, from))
+		if target, err := os.Readlink(path); err == nil { // a copy would follow the link
+			return os.Symlink(target, next)
+		}
 		if !e.IsDir() {
 			return linkFile(path, next)
 		}
