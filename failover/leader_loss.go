@@ -53,7 +53,9 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 	default:
 		return Step{}, false
 	}
-	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, in.newLeaderChange(Failover, why), "%s", why), true
+	c := in.newLeaderChange(Failover, why)
+	c.Behind = leader.Timeline == c.Timeline && !leader.Followed && in.isBehindItsFollowers(leader, true)
+	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", why), true
 }
 
 // markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it. If it
@@ -70,11 +72,8 @@ func (in *Input) markRegressedLeaders() {
 // isOldLeaderDisputed reports whether only the followers' WAL shows that the former leader was restored,
 // and that WAL may be another server's from the archive.
 func (in *Input) isOldLeaderDisputed() bool {
-	if in.Decree.Change == nil {
-		return false
-	}
-	old := in.nodeAt(in.Decree.Change.Old)
-	return old != nil && old.ForeignWAL && !old.Followed && in.isBehindItsFollowers(old, true)
+	c := in.Decree.Change
+	return c != nil && c.Behind && in.nodeAt(c.Old) != nil && in.nodeAt(c.Old).ForeignWAL
 }
 
 // isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
@@ -170,6 +169,9 @@ func (in *Input) isOldLeaderBack() bool {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
 	if old == nil || !old.isReachable() || old.Follower || old.Regressed || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
+		return false
+	}
+	if c.Behind && slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.isReachable() && n.Follower && in.inCluster(&n) }) {
 		return false
 	}
 	answered := 0

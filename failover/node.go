@@ -51,7 +51,7 @@ type Node struct {
 	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
 	// for other WAL than its followers' do.
 	Regressed bool
-	Followed  bool // a follower has replayed WAL from this node as the leader of Timeline
+	Followed  bool // hasFollowerAmong has held for this node as the leader of Timeline
 
 	Archived     string        // the last file that the node has archived; "" if unknown
 	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
@@ -179,8 +179,14 @@ func (n *Node) updateLeadership(was *Node) {
 		return
 	}
 	n.Regressed = n.Regressed || n.Received < n.Wrote
-	n.Followed = n.Followed || slices.ContainsFunc(n.Senders, func(s Sender) bool { return s.Replayed != 0 && s.Replayed <= n.Received })
 	n.Wrote, n.LedSince = max(n.Wrote, n.Received), cmp.Or(n.LedSince, n.Seen)
+}
+
+// hasFollowerAmong reports whether one of the nodes streams this leader's timeline without being ahead of it.
+func (n *Node) hasFollowerAmong(nodes []Node) bool {
+	return !n.Follower && slices.ContainsFunc(nodes, func(o Node) bool {
+		return o.isReachable() && o.Streaming && o.System == n.System && o.Timeline == n.Timeline && o.Received <= n.Received
+	})
 }
 
 // Silence is the way in which a health check failed.

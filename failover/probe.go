@@ -489,6 +489,7 @@ func (p *probe) recordHealthCheck(n Node) {
 		delete(p.mu.refused, CreateMarkerSlot) // the attempt may have failed only because the server was lost
 	}
 	next := n.After(was)
+	next.Followed = next.Followed || next.hasFollowerAmong(others)
 	if p.mu.history == next.timelineOnServer() {
 		next.setHistory(was.History, true)
 	} else {

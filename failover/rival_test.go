@@ -296,20 +296,32 @@ func TestLeaderBehindItsFollowers(t *testing.T) {
 		"the archive explains both":       {false, true, true, true},
 	} {
 		in := newAgentInput()
-		leader := Node{Seen: in.Now, Received: 500, Senders: []Sender{{Replayed: 900}}}
-		if c.followed {
-			leader.Senders[0].Replayed = 400
+		leader := &in.Nodes[0]
+		leader.Received, leader.ForeignWAL = 500, c.foreignWAL
+		if leader.Followed = c.followed; !leader.hasFollowerAmong(in.Nodes) {
+			t.Fatal("the followers do not count")
 		}
-		leader.updateLeadership(&Node{})
-		in.Nodes[0].Received, in.Nodes[0].Followed, in.Nodes[0].ForeignWAL = 500, leader.Followed, c.foreignWAL
 		for i := 1; i < 3; i++ {
 			in.Nodes[i].Received, in.Nodes[i].Replayed, in.Nodes[i].Calm = 900, 900, in.Since
 		}
-		in.markRegressedLeaders()
-		_, replaced := in.detectReplacedLeaderData(&in.Nodes[0])
-		in.setChange(Failover, Choose, "")
-		if s := in.selectPromotionTarget(); replaced != c.replaced || s.Blocked != c.blocked {
-			t.Errorf("%s: replaced %v, %+v", name, replaced, s)
+		marked := *in
+		marked.markRegressedLeaders()
+		s, replaced := marked.detectReplacedLeaderData(&marked.Nodes[0])
+		if replaced != c.replaced || leader.hasFollowerAmong(in.Nodes) {
+			t.Errorf("%s: %+v", name, s)
+		}
+		if !replaced {
+			continue
+		}
+		in.Decree, in.Voters, in.Sights = s.Decree, 1, []Sight{{Leader: leader.Address}}
+		for i, back := range []bool{false, true} {
+			if in.Nodes[1+i].Failed = "stopped"; in.isOldLeaderBack() != back {
+				t.Errorf("%s: with %d followers stopped, want back = %v", name, i+1, back)
+			}
+		}
+		in.Nodes[1].Failed, leader.Failed = "", "restarting"
+		if s := in.selectPromotionTarget(); s.Blocked != c.blocked {
+			t.Errorf("%s: %+v", name, s)
 		}
 	}
 }
