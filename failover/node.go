@@ -51,7 +51,7 @@ type Node struct {
 	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
 	// for other WAL than its followers' do.
 	Regressed bool
-	Followed  bool // hasFollowerAmong has held for this node as the leader of Timeline
+	Followed  bool // a configured node has followed it as the leader of Timeline
 
 	Archived     string        // the last file that the node has archived; "" if unknown
 	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
