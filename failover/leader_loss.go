@@ -55,6 +55,7 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 	}
 	c := in.newLeaderChange(Failover, why)
 	c.Behind = leader.Timeline == c.Timeline && !leader.Followed && in.isBehindItsFollowers(leader, true)
+	c.Disputed = c.Behind && leader.ForeignWAL
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", why), true
 }
 
@@ -70,10 +71,14 @@ func (in *Input) markRegressedLeaders() {
 }
 
 // isOldLeaderDisputed reports whether only the followers' WAL shows that the former leader was restored,
-// and that WAL may be another server's from the archive.
+// and that WAL may be another server's from the archive. Repairing the archive does not settle that.
 func (in *Input) isOldLeaderDisputed() bool {
 	c := in.Decree.Change
-	return c != nil && c.Behind && in.nodeAt(c.Old) != nil && in.nodeAt(c.Old).ForeignWAL
+	if c == nil || !c.Behind {
+		return false
+	}
+	old := in.nodeAt(c.Old)
+	return old != nil && (old.ForeignWAL || c.Disputed && (old.isReachable() || old.Agent))
 }
 
 // isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
@@ -86,7 +91,7 @@ func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 		case !n.isReachable() || !n.Follower || n.System != leader.System || n.Timeline != leader.Timeline || n.History.ConflictsWith(leader.History):
 		case n.Replayed <= leader.Received:
 			return false
-		case !certain && !n.Streaming, certain && n.Calm != 0 && leader.Seen > n.Calm+topology.Instant(in.Timeout/3):
+		case !certain, n.Calm != 0 && leader.Seen > n.Calm+topology.Instant(in.Timeout/3):
 			ahead++
 		}
 	}

@@ -122,6 +122,8 @@ type Change struct {
 	Stall CommitCause `json:"stall,omitempty"`
 	// Behind is set if only its followers' WAL shows that the former leader was restored.
 	Behind bool `json:"behind,omitempty"`
+	// Disputed is set if the archive had another server's WAL then, which the followers may have replayed.
+	Disputed bool `json:"disputed,omitempty"`
 	// CatchUps holds, by address, when each candidate began to catch up, in Unix milliseconds.
 	CatchUps map[string]int64 `json:"catch_ups,omitempty"`
 	// FenceHookDone is set when the fence hook no longer delays the promotion of Target.

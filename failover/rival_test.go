@@ -304,6 +304,9 @@ func TestLeaderBehindItsFollowers(t *testing.T) {
 		for i := 1; i < 3; i++ {
 			in.Nodes[i].Received, in.Nodes[i].Replayed, in.Nodes[i].Calm = 900, 900, in.Since
 		}
+		if s := in.adoptExistingLeader(); strings.Contains(s.Why, "checking again") == c.followed {
+			t.Errorf("%s: without a record: %+v", name, s)
+		}
 		marked := *in
 		marked.markRegressedLeaders()
 		s, replaced := marked.detectReplacedLeaderData(&marked.Nodes[0])
@@ -319,7 +322,7 @@ func TestLeaderBehindItsFollowers(t *testing.T) {
 				t.Errorf("%s: with %d followers stopped, want back = %v", name, i+1, back)
 			}
 		}
-		in.Nodes[1].Failed, leader.Failed = "", "restarting"
+		in.Nodes[1].Failed, leader.Failed, leader.Agent, leader.ForeignWAL = "", "restarting", true, false
 		if s := in.selectPromotionTarget(); s.Blocked != c.blocked {
 			t.Errorf("%s: %+v", name, s)
 		}

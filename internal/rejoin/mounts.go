@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// checkForMounts fails if a volume is mounted among the server-specific files of a data directory. A rewind
+// checkForMounts fails if a volume in a data directory is not one of PostgreSQL's own directories. A rewind
 // would empty it, and a base backup would move it away with the old directory. It may be a shared archive.
 func checkForMounts(data string) error {
 	table, err := os.ReadFile("/proc/self/mountinfo")
@@ -29,7 +29,9 @@ func findMountAmongOwnFiles(table, data string) string {
 			continue
 		}
 		path := mountPathUnescaper.Replace(fields[4])
-		if below, ok := strings.CutPrefix(path, data+"/"); ok && isServerSpecificFile(strings.Split(below, "/")[0]) {
+		below, ok := strings.CutPrefix(path, data+"/")
+		entry, deeper, _ := strings.Cut(below, "/")
+		if ok && (isServerSpecificFile(entry) || deeper != "" && entry != "base" && entry != "pg_tblspc") {
 			return path
 		}
 	}
