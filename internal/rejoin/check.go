@@ -38,7 +38,7 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
 		}
 	}
-	return checkForMounts(h.data)
+	return checkForMounts(h.data, isEmptiedByRewind)
 }
 
 var programVersion = regexp.MustCompile(`\(PostgreSQL\) (\d+)`)

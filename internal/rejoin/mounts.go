@@ -6,32 +6,39 @@ import (
 	"strings"
 )
 
-// checkForMounts fails if a volume in a data directory is not one of PostgreSQL's own directories. A rewind
-// would empty it, and a base backup would move it away with the old directory. It may be a shared archive.
-func checkForMounts(data string) error {
+// checkForMounts fails if harms is true for a volume inside a data directory. Such a volume may hold the
+// server's WAL, or a shared archive.
+func checkForMounts(data string, harms func(below string) bool) error {
 	table, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return err
 	}
-	if path := findMountAmongOwnFiles(string(table), data); path != "" {
-		return fmt.Errorf("a rejoin would empty or move the volume at %s: mount it outside the data directory, and link to it if necessary", path)
+	if path := findMount(string(table), data, harms); path != "" {
+		return fmt.Errorf("a rejoin would empty or move the volume at %s: mount it outside the data directory", path)
 	}
 	return nil
 }
 
+// isEmptiedByRewind reports whether a path in a data directory is other than one of PostgreSQL's directories.
+func isEmptiedByRewind(below string) bool {
+	entry, deeper, _ := strings.Cut(below, "/")
+	return isServerSpecificFile(entry) || deeper != "" && entry != "base" && entry != "pg_tblspc"
+}
+
+// isMovedByBackup is always true, because every volume moves with the old data directory.
+func isMovedByBackup(string) bool { return true }
+
 var mountPathUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 
-// findMountAmongOwnFiles searches a table in the format of proc_pid_mountinfo(5).
-func findMountAmongOwnFiles(table, data string) string {
+// findMount searches a table in the format of proc_pid_mountinfo(5).
+func findMount(table, data string, harms func(below string) bool) string {
 	for line := range strings.Lines(table) {
 		fields := strings.Split(line, " ")
 		if len(fields) < 5 {
 			continue
 		}
 		path := mountPathUnescaper.Replace(fields[4])
-		below, ok := strings.CutPrefix(path, data+"/")
-		entry, deeper, _ := strings.Cut(below, "/")
-		if ok && (isServerSpecificFile(entry) || deeper != "" && entry != "base" && entry != "pg_tblspc") {
+		if below, ok := strings.CutPrefix(path, data+"/"); ok && harms(below) {
 			return path
 		}
 	}

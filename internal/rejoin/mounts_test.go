@@ -6,13 +6,13 @@ import (
 	"testing"
 )
 
-func TestFindMountAmongOwnFiles(t *testing.T) {
+func TestFindMountThatARewindEmpties(t *testing.T) {
 	for mount, want := range map[string]string{
 		`/a\040b/db/archive`: "/a b/db/archive", `/a\040b/db/pg_archive/x`: "/a b/db/pg_archive/x",
 		`/a\040b/db/pg_wal/x`: "/a b/db/pg_wal/x", `/a\040b/db/base/5`: "",
 		`/a\040b/db`: "", `/a\040b/db/pg_wal`: "", `/a\040b/db2/archive`: "",
 	} {
-		if got := findMountAmongOwnFiles("1 0 0:1 / / rw\n2 1 0:2 / "+mount+" rw - tmpfs none rw\n", "/a b/db"); got != want {
+		if got := findMount("1 0 0:1 / / rw\n2 1 0:2 / "+mount+" rw - tmpfs none rw\n", "/a b/db", isEmptiedByRewind); got != want {
 			t.Errorf("%s: %q, want %q", mount, got, want)
 		}
 	}

@@ -205,9 +205,6 @@ func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) erro
 
 // newJob connects to the leader and runs every check that does not need the server to be stopped.
 func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Conninfo) (*job, error) {
-	if err := checkForMounts(h.data); err != nil {
-		return nil, err
-	}
 	control, err := h.readControlData(ctx)
 	if err != nil {
 		return nil, err
