@@ -54,20 +54,25 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 		return Step{}, false
 	}
 	c := in.newLeaderChange(Failover, why)
-	c.Behind = leader.Timeline == c.Timeline && !leader.Followed && in.isBehindItsFollowers(leader, true)
+	c.Behind = leader.Timeline == c.Timeline && in.seemsRestored(leader, true)
 	c.Disputed = c.Behind && leader.ForeignWAL
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", why), true
 }
 
-// markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it. If it
-// has had a follower since, it is the followers that have taken other WAL.
+// markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it.
 func (in *Input) markRegressedLeaders() {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; !n.Followed && in.isBehindItsFollowers(n, true) {
+		if in.seemsRestored(&in.Nodes[i], true) {
 			in.Nodes = slices.Clone(in.Nodes)
 			in.Nodes[i].Regressed = true
 		}
 	}
+}
+
+// seemsRestored is like isBehindItsFollowers, except for a leader that has had a follower. It is then the
+// followers that have replayed other WAL.
+func (in *Input) seemsRestored(leader *Node, certain bool) bool {
+	return !leader.Followed && in.isBehindItsFollowers(leader, certain)
 }
 
 // isOldLeaderDisputed reports whether only the followers' WAL shows that the former leader was restored,

@@ -310,7 +310,7 @@ func Next(in Input) Step {
 // the recorded one is a former leader and is ignored.
 func (in *Input) adoptExistingLeader() Step {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.Mode == Promote && !n.Regressed && !n.Followed && in.isBehindItsFollowers(n, false) {
+		if n := &in.Nodes[i]; in.Mode == Promote && !n.Regressed && in.seemsRestored(n, false) {
 			return Step{Phase: Choose, Node: n.Address, Why: "checking again, because its followers seem to have more WAL"}
 		}
 	}
