@@ -64,7 +64,7 @@ type nodeRecord struct {
 	primaryTimeline  uint32           // the latest timeline on which it has accepted writes
 	earlier          lsn.Position     // its position in the sample before the latest
 	streamedEarlier  bool             // it was streaming in that sample
-	receivedAt       topology.Instant // when a sample last found more WAL there
+	receivedAt       topology.Instant // when a sample last found a higher receive LSN
 	wasFollower      bool             // the node has been seen as a follower
 	outlived         bool             // the leader was sampled while the node was its rival
 	stray            bool             // see isStrayFollower

@@ -343,7 +343,7 @@ func TestLeaderResumesUnderItsPostmaster(t *testing.T) {
 	s.awaitGuard(0)
 }
 
-// The archive has the leader's current segment, with other WAL in place of the last commit.
+// The archive's copy of the leader's current segment lacks the last commit, and differs in its last byte.
 func TestLeaderKeepsItsWALBesideAForeignSegment(t *testing.T) {
 	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
 	n := s.nodes[0]
