@@ -2,7 +2,10 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"time"
+
+	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
 // runArchiveChecks looks for WAL in the archive that the leader did not write. A finding stands until a
@@ -12,7 +15,7 @@ func (a *agent) runArchiveChecks(ctx context.Context) {
 		s, _ := a.snapshot()
 		wait := s.pollInterval()
 		if timeline := s.knownTimeline(time.Now()); timeline != 0 && !a.newRejoin("").IsBusy() {
-			err := a.newRejoin("").CheckArchive(ctx, timeline, s.server.writable)
+			err := a.newRejoin("").CheckArchive(ctx, timeline, s.server.writable, selfTestTimeouts*s.timeout)
 			if now, _ := a.snapshot(); ctx.Err() == nil && now.knownTimeline(time.Now()) == timeline {
 				wait = a.recordArchiveCheck(&s, err)
 			}
@@ -33,8 +36,13 @@ func (s *state) knownTimeline(now time.Time) uint32 {
 // the next one.
 func (a *agent) recordArchiveCheck(was *state, err error) time.Duration {
 	problem, timeline, wait := "", uint32(0), selfTestTimeouts*was.timeout
-	if err != nil {
+	switch {
+	case errors.Is(err, rejoiner.ErrForeignWAL):
 		problem, timeline = "the self-test fails: "+err.Error(), was.order.Timeline
+	case err != nil && was.foreignWALOn != 0:
+		return was.timeout
+	case err != nil:
+		problem = "the self-test fails: " + err.Error()
 	}
 	if err != nil || was.foreignWALOn != 0 { // a pass may only mean that the archive was unreachable
 		wait = was.timeout

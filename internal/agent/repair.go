@@ -133,7 +133,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	}
 	mayStillLead := next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline
 	// As a follower, it would replace its WAL with that in the archive, which may or may not be a new leader's.
-	if mayStillLead && r.newRejoin("").CheckArchive(ctx, s.guard.Timeline, true) != nil {
+	if mayStillLead && errors.Is(r.newRejoin("").CheckArchive(ctx, s.guard.Timeline, true, rejoiner.BriefArchiveCheck), rejoiner.ErrForeignWAL) {
 		return errors.New("the archive has WAL that the server did not write, so it waits until the proxies know the leader; " + startByHandAdvice)
 	}
 	r.Log.Info("agent: "+string(next), "why", why)

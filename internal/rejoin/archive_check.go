@@ -2,6 +2,7 @@ package rejoin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,32 +20,33 @@ var ErrForeignWAL = errors.New("a server in recovery would replay other WAL than
 
 const foreignWALSection = `"The WAL archive has another server's WAL" in docs/disaster-recovery.md`
 
-// archiveCheckTimeout keeps an unreachable archive from delaying a start.
-const archiveCheckTimeout = 2 * time.Second
+// BriefArchiveCheck is a limit for CheckArchive that keeps an unreachable archive from delaying a start.
+const BriefArchiveCheck = 2 * time.Second
 
-// CheckArchive fails if the server's restore_command finds a timeline after the given one. If the server
-// is or was the leader of that timeline, it also fails if the archive has other contents for its newest WAL.
-func (r *Rejoin) CheckArchive(ctx context.Context, timeline uint32, isLeader bool) error {
+// CheckArchive returns ErrForeignWAL if the server's restore_command finds a timeline after the given one.
+// If the server is or was the leader of that timeline, it also does so if the archive has other contents
+// for its newest WAL. Any other error means that a file did not arrive within the limit, so nothing is known.
+func (r *Rejoin) CheckArchive(ctx context.Context, timeline uint32, isLeader bool, limit time.Duration) error {
 	h, err := r.locateServer(ctx)
 	if err != nil {
 		return nil // a start reports that
 	}
-	if err = h.checkArchivedTimeline(ctx, timeline); err == nil && isLeader {
-		return h.checkArchivedSegments(ctx, timeline)
+	if err = h.checkArchivedTimeline(ctx, timeline, limit); isLeader && !errors.Is(err, ErrForeignWAL) {
+		return cmp.Or(h.checkArchivedSegments(ctx, timeline, limit), err)
 	}
 	return err
 }
 
-func (h *localServer) checkArchivedTimeline(ctx context.Context, timeline uint32) error {
-	if len(h.sampleArchive(ctx, historyFileName(timeline+1))) == 0 {
-		return nil
+func (h *localServer) checkArchivedTimeline(ctx context.Context, timeline uint32, limit time.Duration) error {
+	if history, err := h.sampleArchive(ctx, historyFileName(timeline+1), limit); len(history) == 0 {
+		return err
 	}
 	return fmt.Errorf("%w: the WAL archive has timeline %d; see %s", ErrForeignWAL, timeline+1, foreignWALSection)
 }
 
 // checkArchivedSegments compares the segment that the server is writing, and the next one that it will
 // archive. A copy of the server that shares its timeline and its archive can get there first.
-func (h *localServer) checkArchivedSegments(ctx context.Context, timeline uint32) error {
+func (h *localServer) checkArchivedSegments(ctx context.Context, timeline uint32, limit time.Duration) (unknown error) {
 	control, err := h.readControlData(ctx)
 	if err != nil {
 		return nil // a start reports that
@@ -58,18 +60,24 @@ func (h *localServer) checkArchivedSegments(ctx context.Context, timeline uint32
 		if i != waiting && i != len(names)-1 {
 			continue
 		}
+		theirs, err := h.sampleArchive(ctx, name, limit)
+		unknown = cmp.Or(unknown, err)
 		// The archive may have the beginning of the server's own segment: from the archiver, or from pg_receivewal.
-		if theirs := bytes.TrimRight(h.sampleArchive(ctx, name), "\x00"); len(theirs) > 0 {
+		if theirs = bytes.TrimRight(theirs, "\x00"); len(theirs) > 0 {
 			if ours, err := os.ReadFile(h.path("pg_wal/" + name)); err == nil && !bytes.HasPrefix(ours, theirs) {
 				return fmt.Errorf("%w: restore_command finds other contents for %s; see %s", ErrForeignWAL, name, foreignWALSection)
 			}
 		}
 	}
-	return nil
+	return unknown
 }
 
-func (h *localServer) sampleArchive(ctx context.Context, name string) []byte {
-	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
+func (h *localServer) sampleArchive(ctx context.Context, name string, limit time.Duration) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	return h.readFromArchive(ctx, name, h.path(fmt.Sprint(OwnFilePrefix, "archived-", rand.Uint32())))
+	contents := h.readFromArchive(ctx, name, h.path(fmt.Sprint(OwnFilePrefix, "archived-", rand.Uint32())))
+	if len(contents) == 0 && ctx.Err() != nil {
+		return nil, fmt.Errorf("restore_command did not finish within %v for %s", limit, name)
+	}
+	return contents, nil
 }

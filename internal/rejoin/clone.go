@@ -48,7 +48,7 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 		return errors.New("a server that is replaced keeps its own configuration: omit --name and --set")
 	case isDataDir(r.Data):
 		return r.withJob(ctx, func(j *job, ctx context.Context) error {
-			if err := checkForMounts(j.data, isMovedByBackup); err != nil { // before the server is stopped
+			if err := checkForMounts(j.data, isAnyPath); err != nil { // before the server is stopped
 				return err
 			}
 			j.copyReason = errCopyRequested

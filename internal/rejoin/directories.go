@@ -201,7 +201,7 @@ func (j *job) pruneOldDataDirs(keep int) error {
 // removeOldDataDir removes a replaced data directory, and the tablespace and WAL directories that
 // only it uses.
 func (j *job) removeOldDataDir(old string) error {
-	err := checkForMounts(old, isEmptiedByRewind)
+	err := checkForMounts(old, isAnyPath)
 	if err != nil {
 		return err
 	}

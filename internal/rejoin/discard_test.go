@@ -323,8 +323,11 @@ func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
 	if err := h.archiveFile(stopped, filepath.Join(h.unarchivedDir(), segments[1])); err != nil {
 		t.Errorf("archive_command was not allowed to finish: %v", err)
 	}
-	must(t, r.CheckArchive(soon(t), 2, true))
-	if err := r.CheckArchive(soon(t), 3, false); !errors.Is(err, ErrForeignWAL) {
+	must(t, r.CheckArchive(soon(t), 2, true, time.Minute))
+	if err := r.CheckArchive(soon(t), 3, false, time.Minute); !errors.Is(err, ErrForeignWAL) {
 		t.Errorf("with a newer timeline in the archive: %v", err)
+	}
+	if err := r.CheckArchive(soon(t), 3, true, time.Nanosecond); err == nil || errors.Is(err, ErrForeignWAL) {
+		t.Errorf("after a timeout: %v", err)
 	}
 }

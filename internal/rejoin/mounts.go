@@ -25,8 +25,8 @@ func isEmptiedByRewind(below string) bool {
 	return isServerSpecificFile(entry) || deeper != "" && entry != "base" && entry != "pg_tblspc"
 }
 
-// isMovedByBackup is always true, because every volume moves with the old data directory.
-func isMovedByBackup(string) bool { return true }
+// isAnyPath is the rule for a base backup, where every volume moves and is removed with the old data directory.
+func isAnyPath(string) bool { return true }
 
 var mountPathUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 

@@ -239,7 +239,9 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	}
 	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
 	if err == nil && j.hasArchive {
-		err = h.checkArchivedTimeline(ctx, j.leader.history.current())
+		if found := h.checkArchivedTimeline(ctx, j.leader.history.current(), BriefArchiveCheck); errors.Is(found, ErrForeignWAL) {
+			err = found
+		}
 	}
 	if err != nil {
 		j.close()
