@@ -45,6 +45,9 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	if err == nil && inside {
 		err = j.moveCopyIntoPlace(newDir)
 	} else if err == nil {
+		if err := j.unlinkServerSpecificFiles(); err != nil {
+			j.Log.Warn("the old data directory shares configuration files with the new one", "error", err)
+		}
 		err = j.swapDataDir(newDir, j.data+"."+stamp+oldDataDirMark)
 	}
 	if err != nil {
@@ -132,7 +135,7 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 			created = append(created, s.localDir)
 		}
 	}
-	walDir, err := os.Readlink(j.path("pg_wal"))
+	walDir, err := readLink(j.path("pg_wal"))
 	if err == nil { // pg_wal is a link to another directory
 		walDir = timestampedBackupDir(walDir, timestamp)
 		created = append(created, walDir)

@@ -22,7 +22,7 @@ func TestRejoinCopies(t *testing.T) {
 	query(t, s.leader, "CREATE TABLESPACE space LOCATION '"+theirs+"'")
 	query(t, s.leader, "CREATE TABLE spacious TABLESPACE space AS SELECT generate_series(1, 1000) AS k")
 	must(t, os.RemoveAll(s.path("pg_wal")))
-	must(t, os.Symlink(log, s.path("pg_wal")))
+	must(t, os.Symlink("../wal", s.path("pg_wal")))
 	s.loseSlot()
 	s.appendLines("postgresql.auto.conf", "recovery_min_apply_delay = '1ms'")
 	r := s.newRejoin()
@@ -33,6 +33,11 @@ func TestRejoinCopies(t *testing.T) {
 	kept, _ := filepath.Glob(s.path("../data.*"))
 	if len(kept) != 1 {
 		t.Fatalf("kept: %q", kept)
+	}
+	for _, name := range []string{"postgresql.conf", "pg_hba.conf"} {
+		if old, err := os.Stat(filepath.Join(kept[0], name)); err != nil || os.SameFile(old, mustValue(os.Stat(s.path(name)))) {
+			t.Errorf("the old data directory has no %s of its own: %v", name, err)
+		}
 	}
 	must(t, os.RemoveAll(kept[0]))
 

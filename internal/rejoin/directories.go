@@ -65,7 +65,7 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 	_, err = pgx.ForEachRow(rows, []any{&oid, &t.location, &t.size}, func() error {
 		s.tablespaceDirs = append(s.tablespaceDirs, t.location)
 		t.localDir, t.missing = s.mapTablespace(t.location), true
-		if here, err := os.Readlink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.hasLocalTablespaceIn(here) {
+		if here, err := readLink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.hasLocalTablespaceIn(here) {
 			t.localDir, t.missing = timestampedBackupDir(here, stamp), false
 		}
 		all = append(all, t)
@@ -230,9 +230,18 @@ var postgresEntry = regexp.MustCompile(`^(PG_\d+_\d+|[0-9A-F]{24}(\..*)?|[0-9A-F
 func (j *job) listSymlinkedDirs(data string) (all []string) {
 	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed
 	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
-		if dir, err := os.Readlink(link); err == nil {
+		if dir, err := readLink(link); err == nil {
 			all = append(all, dir)
 		}
 	}
 	return all
+}
+
+// readLink is like os.Readlink, but resolves a relative target.
+func readLink(link string) (string, error) {
+	target, err := os.Readlink(link)
+	if err != nil || filepath.IsAbs(target) {
+		return target, err
+	}
+	return filepath.Join(filepath.Dir(link), target), nil
 }

@@ -82,6 +82,31 @@ func (h *localServer) hardLinkTree(from, to string) error {
 	})
 }
 
+// maxUnlinkedSize separates configuration files from logs, which are not worth a second copy.
+const maxUnlinkedSize = 1 << 20
+
+// unlinkServerSpecificFiles replaces the hard links that copyServerSpecificFiles has left in the data
+// directory with copies. Otherwise starting or editing the old directory would change the new one.
+func (h *localServer) unlinkServerSpecificFiles() error {
+	return filepath.WalkDir(h.data, func(path string, e fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if e.IsDir() && filepath.Dir(path) == h.data && !isServerSpecificFile(e.Name()) {
+			return fs.SkipDir
+		}
+		st, err := e.Info()
+		if err != nil || !st.Mode().IsRegular() || st.Sys().(*syscall.Stat_t).Nlink < 2 || st.Size() > maxUnlinkedSize {
+			return err
+		}
+		next := h.path(OwnFilePrefix + "unlinked")
+		if err := errors.Join(os.RemoveAll(next), copyFile(path, next), h.chown(next), h.sync(next)); err != nil {
+			return err
+		}
+		return os.Rename(next, path)
+	})
+}
+
 // linkFile creates a hard link, or copies the file if the target is on another file system or the file
 // belongs to another user.
 func linkFile(from, to string) error {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -152,7 +153,8 @@ func isDataDir(dir string) bool {
 }
 
 // parsePostmasterOpts parses postmaster.opts, which holds the program and then each argument in double
-// quotes. It returns the -D directory, the config_file value and the remaining arguments.
+// quotes. It returns the -D directory, the config_file value and the remaining arguments. It omits the
+// arguments of a start by pg_upgrade, with which no client could connect.
 func parsePostmasterOpts(text string) (dir, file string, rest []string) {
 	_, text, _ = strings.Cut(strings.TrimSpace(text), ` "`)
 	all := strings.Split(strings.TrimSuffix(text, `"`), `" "`)
@@ -174,6 +176,9 @@ func parsePostmasterOpts(text string) (dir, file string, rest []string) {
 		default:
 			rest = append(rest, option...)
 		}
+	}
+	if slices.Contains(rest, "-b") {
+		rest = nil
 	}
 	return dir, file, rest
 }
