@@ -57,8 +57,8 @@ func (in *Input) planFailover() Step {
 // the highest receive LSN by then, so the checks apply to the follower that has it now.
 func (in *Input) selectPromotionTarget() Step {
 	c := in.Decree.Change
-	if in.isOldLeaderDisputed() {
-		return in.newBlockedStep("the followers and the WAL archive have WAL that %s lacks, and nothing shows which is right", c.Old)
+	if s, disputed := in.planDispute(); disputed {
+		return s
 	}
 	candidates := in.rankCandidates()
 	if len(candidates) == 0 {

@@ -109,7 +109,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	case !s.Blocked:
 		return ""
 	case in.isOldLeaderDisputed():
-		return "if " + c.Old + " was restored from a backup, stop it and its agent; if another server has written to the archive, stop the followers and their agents"
+		return fmt.Sprintf("if %s was restored from a backup, stop it and run lsnproxy server dead %[1]s; "+
+			"if another server has written to the archive, run lsnproxy server dead for every follower", c.Old)
 	case s.Phase == Unled:
 		if advice := in.nodeAt(s.Node).adviseOnFailedHealthCheck(); advice != "" {
 			return advice
@@ -134,7 +135,9 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be; if it is permanently lost, run lsnproxy server dead %[1]s", c.Target)
 	}
 	var advice []string
-	if old := in.nodeAt(c.Old); old == nil || !old.Dead {
+	if c.Restored != "" {
+		advice = append(advice, c.Old+` has lost WAL; to keep it anyway, see "The servers were restored from a backup" in docs/disaster-recovery.md`)
+	} else if old := in.nodeAt(c.Old); old == nil || !old.Dead {
 		advice = append(advice, fmt.Sprintf("start %s, which then remains the leader", c.Old))
 	}
 	advice = append(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges()...)

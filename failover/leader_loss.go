@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // detectLeaderLoss returns false while both this proxy and a majority of the voters can reach the
@@ -40,6 +38,7 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 // is not the recorded leader any more: someone has promoted it, or restored an older copy of it.
 func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 	var why string
+	var restored RestoreEvidence
 	switch {
 	case !leader.isReachable() || !in.inCluster(leader) || leader.Follower:
 		return Step{}, false
@@ -50,57 +49,13 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 		}
 	case leader.Timeline == in.Decree.Timeline && leader.Regressed:
 		why = fmt.Sprintf("%s has restarted without WAL that it had written before, as after a restore", leader.Address)
+		restored = in.classifyRestore(leader)
 	default:
 		return Step{}, false
 	}
 	c := in.newLeaderChange(Failover, why)
-	c.Behind = leader.Timeline == c.Timeline && in.seemsRestored(leader, true)
-	c.Disputed = c.Behind && leader.ForeignWAL
+	c.Restored = restored
 	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, c, "%s", why), true
-}
-
-// markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it.
-func (in *Input) markRegressedLeaders() {
-	for i := range in.Nodes {
-		if in.seemsRestored(&in.Nodes[i], true) {
-			in.Nodes = slices.Clone(in.Nodes)
-			in.Nodes[i].Regressed = true
-		}
-	}
-}
-
-// seemsRestored is like isBehindItsFollowers, except for a leader that has had a follower. It is then the
-// followers that have replayed other WAL.
-func (in *Input) seemsRestored(leader *Node, certain bool) bool {
-	return !leader.Followed && in.isBehindItsFollowers(leader, certain)
-}
-
-// isOldLeaderDisputed reports whether only the followers' WAL shows that the former leader was restored,
-// and that WAL may be another server's from the archive. Repairing the archive does not settle that.
-func (in *Input) isOldLeaderDisputed() bool {
-	c := in.Decree.Change
-	if c == nil || !c.Behind {
-		return false
-	}
-	old := in.nodeAt(c.Old)
-	return old != nil && (old.ForeignWAL || c.Disputed && (old.isReachable() || old.Agent))
-}
-
-// isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
-// than it has. A single one proves nothing: it may have written that WAL itself. If certain is set,
-// they must have been seen with that WAL before the leader's latest health check began.
-func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
-	ahead := 0
-	for i := range in.Nodes {
-		switch n := &in.Nodes[i]; {
-		case !n.isReachable() || !n.Follower || n.System != leader.System || n.Timeline != leader.Timeline || n.History.ConflictsWith(leader.History):
-		case n.Replayed <= leader.Received:
-			return false
-		case !certain, n.Calm != 0 && leader.Seen > n.Calm+topology.Instant(in.Timeout/3):
-			ahead++
-		}
-	}
-	return leader.isReachable() && !leader.Follower && ahead >= 2
 }
 
 // hasRestartedAsFollower reports whether an agent's standby.signal has made the leader a follower
@@ -181,7 +136,7 @@ func (in *Input) isOldLeaderBack() bool {
 	if old == nil || !old.isReachable() || old.Follower || old.Regressed || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
 		return false
 	}
-	if c.Behind && slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.isReachable() && n.Follower && in.inCluster(&n) }) {
+	if c.Restored != "" && in.hasNodeBesides(old) {
 		return false
 	}
 	answered := 0

@@ -120,10 +120,8 @@ type Change struct {
 	Covered lsn.LSN `json:"covered,omitempty"`
 	// Stall is set if the former leader is replaced because it answered but could not commit.
 	Stall CommitCause `json:"stall,omitempty"`
-	// Behind is set if only its followers' WAL shows that the former leader was restored.
-	Behind bool `json:"behind,omitempty"`
-	// Disputed is set if the archive had another server's WAL then, which the followers may have replayed.
-	Disputed bool `json:"disputed,omitempty"`
+	// Restored is set if the former leader is replaced because it has lost WAL.
+	Restored RestoreEvidence `json:"restored,omitempty"`
 	// CatchUps holds, by address, when each candidate began to catch up, in Unix milliseconds.
 	CatchUps map[string]int64 `json:"catch_ups,omitempty"`
 	// FenceHookDone is set when the fence hook no longer delays the promotion of Target.

@@ -317,14 +317,29 @@ func TestLeaderBehindItsFollowers(t *testing.T) {
 			continue
 		}
 		in.Decree, in.Voters, in.Sights = s.Decree, 1, []Sight{{Leader: leader.Address}}
+		leader.ForeignWAL = false // the archive is repaired
+		for i := 1; i < 3; i++ {
+			in.Nodes[i].Failed = "cut off"
+		}
+		if in.isOldLeaderBack() {
+			t.Errorf("%s: it returns while its followers are unreachable", name)
+		}
 		for i, back := range []bool{false, true} {
-			if in.Nodes[1+i].Failed = "stopped"; in.isOldLeaderBack() != back {
-				t.Errorf("%s: with %d followers stopped, want back = %v", name, i+1, back)
+			if in.Nodes[1+i].Dead = true; in.isOldLeaderBack() != back || in.isOldLeaderDisputed() != (c.blocked && !back) {
+				t.Errorf("%s: with %d followers dead, want back = %v", name, i+1, back)
 			}
 		}
-		in.Nodes[1].Failed, leader.Failed, leader.Agent, leader.ForeignWAL = "", "restarting", true, false
-		if s := in.selectPromotionTarget(); s.Blocked != c.blocked {
+		in.Nodes[1].Dead, in.Nodes[1].Failed, leader.Seen, leader.Agent = false, "", 0, false // as after a restart of the proxy
+		in.Since = in.Now
+		if s := in.selectPromotionTarget(); s.Blocked != c.blocked || s.Do != Wait {
 			t.Errorf("%s: %+v", name, s)
+		}
+		leader.ForeignWAL = true
+		if s := in.selectPromotionTarget(); !c.blocked && (s.Do != Decide || s.Decree.Change.Restored != restoreDisputed) {
+			t.Errorf("%s: a late report is not stored: %+v", name, s)
+		}
+		if leader.Dead = true; in.isOldLeaderDisputed() {
+			t.Errorf("%s: the dispute outlasts the declaration", name)
 		}
 	}
 }

@@ -1,0 +1,96 @@
+package failover
+
+import (
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// A leader that was restored from a backup reuses LSNs, so its own WAL soon hides the restore. The
+// evidence is therefore stored with the leader change, and only an operator's command overrules it.
+// A server that stops answering proves nothing.
+
+// RestoreEvidence says how the proxies know that a former leader was restored.
+type RestoreEvidence string
+
+const (
+	restoreSeen     RestoreEvidence = "seen"     // a proxy has seen it with more WAL
+	restoreInferred RestoreEvidence = "inferred" // its followers have more WAL
+	restoreDisputed RestoreEvidence = "disputed" // they have more, but it may be another server's from the archive
+)
+
+// classifyRestore returns the evidence against a leader with Node.Regressed.
+func (in *Input) classifyRestore(leader *Node) RestoreEvidence {
+	switch {
+	case !in.seemsRestored(leader, true):
+		return restoreSeen
+	case leader.ForeignWAL:
+		return restoreDisputed
+	}
+	return restoreInferred
+}
+
+// markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it.
+func (in *Input) markRegressedLeaders() {
+	for i := range in.Nodes {
+		if in.seemsRestored(&in.Nodes[i], true) {
+			in.Nodes = slices.Clone(in.Nodes)
+			in.Nodes[i].Regressed = true
+		}
+	}
+}
+
+// seemsRestored is like isBehindItsFollowers, except for a leader that has had a follower. It is then the
+// followers that have replayed other WAL.
+func (in *Input) seemsRestored(leader *Node, certain bool) bool {
+	return !leader.Followed && in.isBehindItsFollowers(leader, certain)
+}
+
+// isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
+// than it has. A single one proves nothing: it may have written that WAL itself. If certain is set,
+// they must have been seen with that WAL before the leader's latest health check began.
+func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
+	ahead := 0
+	for i := range in.Nodes {
+		switch n := &in.Nodes[i]; {
+		case !n.isReachable() || !n.Follower || n.System != leader.System || n.Timeline != leader.Timeline || n.History.ConflictsWith(leader.History):
+		case n.Replayed <= leader.Received:
+			return false
+		case !certain, n.Calm != 0 && leader.Seen > n.Calm+topology.Instant(in.Timeout/3):
+			ahead++
+		}
+	}
+	return leader.isReachable() && !leader.Follower && ahead >= 2
+}
+
+// planDispute blocks a failover while nothing shows whether the former leader or its followers are right.
+func (in *Input) planDispute() (Step, bool) {
+	const why = "the followers and the WAL archive have WAL that %s lacks, and nothing shows which is right"
+	c := *in.Decree.Change
+	switch old := in.nodeAt(c.Old); {
+	case c.Restored != restoreInferred || old == nil:
+	case old.ForeignWAL:
+		c.Restored = restoreDisputed
+		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &c, why, c.Old), true
+	case !old.Agent && !in.hasTimeoutPassedSinceFence(): // this proxy may have just started
+		return Step{Phase: Measure, Node: c.Old, Why: "waiting for its agent's report on the WAL archive"}, true
+	}
+	return in.newBlockedStep(why, c.Old), in.isOldLeaderDisputed()
+}
+
+// isOldLeaderDisputed reports whether the proxies wait for an operator to declare one side of a dispute dead.
+func (in *Input) isOldLeaderDisputed() bool {
+	c := in.Decree.Change
+	if c == nil || c.Restored != restoreDisputed {
+		return false
+	}
+	old := in.nodeAt(c.Old)
+	return old != nil && !old.Dead && in.hasNodeBesides(old)
+}
+
+// hasNodeBesides reports whether another server may belong to the cluster, and is not declared dead.
+func (in *Input) hasNodeBesides(server *Node) bool {
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		return !n.Dead && n.Address != server.Address && (n.Seen == 0 || in.inCluster(&n))
+	})
+}
