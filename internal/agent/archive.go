@@ -16,9 +16,7 @@ import (
 // A new leader archives the WAL that it received as a follower, unless the former leader's agent does.
 // Only one of them may, because an archive_command may refuse a file that the archive has.
 
-// archiveFile holds an archiveRecord.
-const archiveFile = rejoiner.OwnFilePrefix + "archive"
-
+// archiveRecord is the contents of rejoiner.ArchiveRecordFile.
 type archiveRecord struct {
 	Complete string `json:"complete"` // the archive has all WAL up to this segment
 	// TakenOver is the latest timeline as whose leader the server has kept the earlier WAL for archiving.
@@ -102,7 +100,7 @@ func (r *archiver) report(takenOver uint32) {
 // updateRecord stores how far the archive is complete, and returns archiveRecord.TakenOver.
 func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32, err error) {
 	var was archiveRecord
-	_ = json.Unmarshal(rejoiner.ReadOwnFile(r.Data, archiveFile), &was) // missing at first
+	_ = json.Unmarshal(rejoiner.ReadOwnFile(r.Data, rejoiner.ArchiveRecordFile), &was) // missing at first
 	if !s.server.ready {
 		return was.TakenOver, nil
 	}
@@ -122,7 +120,7 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 	}
 	if record != was {
 		text, _ := json.Marshal(record) // it has only a string and a number
-		err = errors.Join(err, writeFile(filepath.Join(r.Data, archiveFile), text))
+		err = errors.Join(err, writeFile(filepath.Join(r.Data, rejoiner.ArchiveRecordFile), text))
 	}
 	return record.TakenOver, err
 }

@@ -23,7 +23,7 @@ func TestNewLeaderKeepsItsRecordOfTheArchive(t *testing.T) {
 		s := state{server: serverState{ready: true, writable: step.leads, timeline: 2}}
 		s.order.Archived = step.told
 		_, err := r.updateRecord(t.Context(), &s)
-		if got := string(rejoiner.ReadOwnFile(r.Data, archiveFile)); err != nil || !strings.Contains(got, step.want) {
+		if got := string(rejoiner.ReadOwnFile(r.Data, rejoiner.ArchiveRecordFile)); err != nil || !strings.Contains(got, step.want) {
 			t.Errorf("%+v: %s, %v", step, got, err)
 		}
 	}

@@ -95,6 +95,17 @@ func (r *Rejoin) RecordFinishedTimeline(timeline uint32) error {
 	return h.writeFile(h.path(finishedFile), text)
 }
 
+// ArchiveRecordFile is where the agent records how far the archive is complete.
+const ArchiveRecordFile = OwnFilePrefix + "archive"
+
+// resetArchiveRecords removes from a new base backup what the old directory knew of WAL that the leader
+// may yet write. A leader that was restored uses those segment names and timelines again.
+func (j *job) resetArchiveRecords(newDir string) error {
+	timelines, _ := (&Rejoin{Data: newDir}).FinishedTimelines()
+	text, _ := json.Marshal(slices.DeleteFunc(timelines, func(t uint32) bool { return t >= j.leader.history.current() })) // numbers always encode
+	return errors.Join(os.RemoveAll(filepath.Join(newDir, ArchiveRecordFile)), j.writeFile(filepath.Join(newDir, finishedFile), text))
+}
+
 // keepForArchive copies a file from pg_wal to DATA.unarchived. A link would not do, because the server
 // reuses old segments.
 func (h *localServer) keepForArchive(name string) error {

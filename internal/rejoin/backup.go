@@ -150,7 +150,10 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 	if _, err := os.Stat(own); err != nil {
 		own = j.data
 	}
-	return j.copyServerSpecificFiles(own, newDir)
+	if err := j.copyServerSpecificFiles(own, newDir); err != nil {
+		return err
+	}
+	return j.resetArchiveRecords(newDir)
 }
 
 // runBaseBackup runs pg_basebackup. If walDir is not empty, pg_wal becomes a link to it.

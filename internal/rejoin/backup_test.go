@@ -27,8 +27,13 @@ func TestRejoinCopies(t *testing.T) {
 	s.appendLines("postgresql.auto.conf", "recovery_min_apply_delay = '1ms'")
 	r := s.newRejoin()
 	r.TablespaceMapping = []string{theirs + "=" + ours}
+	must(t, r.RecordFinishedTimeline(1)) // as if the leader had been restored since
+	must(t, s.node.WriteFile(ArchiveRecordFile, []byte("{}")))
 	must(t, r.Follow(soon(t), ""))
 	s.checkFollows()
+	if finished, _ := r.FinishedTimelines(); len(finished) > 0 || len(ReadOwnFile(r.Data, ArchiveRecordFile)) > 0 {
+		t.Errorf("the old directory's archive records remain: timelines %v", finished)
+	}
 	// No rewind checked the old data directory for unique data, so it is kept.
 	kept, _ := filepath.Glob(s.path("../data.*"))
 	if len(kept) != 1 {

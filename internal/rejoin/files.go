@@ -100,7 +100,7 @@ func (h *localServer) unlinkServerSpecificFiles() error {
 			return err
 		}
 		next := h.path(OwnFilePrefix + "unlinked")
-		if err := errors.Join(os.RemoveAll(next), copyFile(path, next), h.chown(next), h.sync(next)); err != nil {
+		if err := errors.Join(os.RemoveAll(next), copyFileWithOwner(path, next), h.sync(next)); err != nil {
 			return err
 		}
 		return os.Rename(next, path)
@@ -112,9 +112,22 @@ func (h *localServer) unlinkServerSpecificFiles() error {
 func linkFile(from, to string) error {
 	err := os.Link(from, to)
 	if errors.Is(err, syscall.EXDEV) || errors.Is(err, syscall.EPERM) {
-		return copyFile(from, to)
+		return copyFileWithOwner(from, to)
 	}
 	return err
+}
+
+// copyFileWithOwner makes the copy private if it cannot keep the owner, because PostgreSQL allows group
+// access to a TLS key only if root owns it.
+func copyFileWithOwner(from, to string) error {
+	var st syscall.Stat_t
+	if err := errors.Join(syscall.Stat(from, &st), copyFile(from, to)); err != nil {
+		return err
+	}
+	if os.Chown(to, int(st.Uid), int(st.Gid)) == nil {
+		return nil
+	}
+	return os.Chmod(to, fs.FileMode(st.Mode)&0o700)
 }
 
 func copyFile(from, to string) error {
