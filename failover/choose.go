@@ -166,6 +166,8 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return n.Refused[PromoteNode]
 	case n.Unread:
 		return "has not read all of its own log yet"
+	case in.isRestoredFollower(n):
+		return "was restored from a backup"
 	case in.hasConflictingHistory(n):
 		return fmt.Sprintf("on another timeline %d than the leader's", n.Timeline)
 	}

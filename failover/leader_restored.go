@@ -88,6 +88,13 @@ func (in *Input) isOldLeaderDisputed() bool {
 	return old != nil && !old.Dead && in.hasNodeBesides(old)
 }
 
+// isRestoredFollower reports whether n is a restored leader that has since restarted as a follower.
+func (in *Input) isRestoredFollower(n *Node) bool {
+	c := in.Decree.Change
+	recorded := c != nil && c.Restored != "" && n.Address == c.Old && n.Timeline == c.Timeline
+	return n.Follower && (n.Regressed || recorded) && in.hasNodeBesides(n)
+}
+
 // hasNodeBesides reports whether another server may belong to the cluster, and is not declared dead.
 func (in *Input) hasNodeBesides(server *Node) bool {
 	return slices.ContainsFunc(in.Nodes, func(n Node) bool {

@@ -48,8 +48,10 @@ type Node struct {
 	Asked    bool             // for a leader: the LSN at which its timeline began is still being queried
 	History  lsn.History      // the history of Timeline; without ancestors until it has been read
 	Wrote    lsn.LSN          // the highest flush LSN with which the node was seen to lead Timeline
+	// Checkpoint is the result of servers.CheckpointQuery when the connection was opened; 0 if unknown.
+	Checkpoint lsn.LSN
 	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
-	// for other WAL than its followers' do.
+	// for other WAL than its followers' do, even after it has restarted as a follower.
 	Regressed bool
 	Followed  bool // a configured node has followed it as the leader of Timeline
 
@@ -172,13 +174,17 @@ func (n *Node) updateLeadership(was *Node) {
 		n.Wrote, n.LedSince, n.Regressed, n.Followed = was.Wrote, was.LedSince, was.Regressed, was.Followed
 	}
 	if n.Follower {
-		n.LedSince, n.Regressed, n.Followed = 0, false, false
+		n.LedSince, n.Followed = 0, false
 		if n.Streaming && was.Streaming && n.Replayed > was.Replayed { // it has been rewound or rebuilt
-			n.Wrote = 0
+			n.Wrote, n.Regressed = 0, false
 		}
 		return
 	}
-	n.Regressed = n.Regressed || n.Received < n.Wrote
+	began := n.Received
+	if n.Identity.Run != was.Identity.Run {
+		began = cmp.Or(n.Checkpoint, began)
+	}
+	n.Regressed = n.Regressed || began < n.Wrote
 	n.Wrote, n.LedSince = max(n.Wrote, n.Received), cmp.Or(n.LedSince, n.Seen)
 }
 

@@ -40,7 +40,9 @@ type probe struct {
 	timelineQueriedAt lsn.LSN
 	replayTimeline    uint32
 
-	initialized int64 // Node.Initialized for the current connection; used only by the probe's goroutine
+	// Node.Initialized and Node.Checkpoint for the current connection; used only by the probe's goroutine
+	initialized int64
+	checkpoint  lsn.LSN
 
 	commits commitChecker // whether the node can commit while it is a leader
 
@@ -253,6 +255,11 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 	if p.initialized, err = queryInitializationTime(dialing, conn); conn.IsClosed() {
 		return 0, err
 	}
+	var checkpoint int64 // stays 0 if the server refuses the query
+	if err := conn.QueryRow(dialing, servers.CheckpointQuery).Scan(&checkpoint); conn.IsClosed() {
+		return 0, err
+	}
+	p.checkpoint = lsn.LSN(checkpoint)
 	for opened := time.Now(); !isReplicationConnExpired(conn, opened) && (checks < 2 || !p.lagMonitorSeesOtherServer()); checks++ {
 		if err := p.runHealthCheck(ctx, conn); err != nil {
 			return checks, err
@@ -407,7 +414,7 @@ const (
 func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
 	defer cancel()
-	n := Node{Address: p.address, Seen: topology.Now(), Initialized: p.initialized}
+	n := Node{Address: p.address, Seen: topology.Now(), Initialized: p.initialized, Checkpoint: p.checkpoint}
 	var senderPort int
 	var receiverTimeline, timeline, received, replayed, system int64
 	var messageAge, receiverTimeout float64

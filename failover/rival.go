@@ -54,6 +54,9 @@ func (in *Input) findBranch(rival *Node) (lsn.LSN, bool) {
 // hasConflictingHistory reports whether n is known to have a timeline with the recorded number that
 // is not the recorded or former leader's.
 func (in *Input) hasConflictingHistory(n *Node) bool {
+	if in.isRestoredFollower(n) {
+		return true
+	}
 	leader := in.nodeAt(in.Decree.Leader)
 	if c := in.Decree.Change; leader == nil && c != nil {
 		leader = in.nodeAt(c.Old)

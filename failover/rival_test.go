@@ -343,3 +343,29 @@ func TestLeaderBehindItsFollowers(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoredLeaderIsNoCandidateAsAFollower(t *testing.T) {
+	for checkpoint, restored := range map[lsn.LSN]bool{400: true, 500: false} {
+		in := newAgentInput()
+		was := in.Nodes[0]
+		was.Received, was.Wrote = 500, 500
+		n := was
+		n.Identity.Run, n.Checkpoint, n.Received = was.Identity.Run+1, checkpoint, 1<<30
+		was = n.After(&was)
+		in.Nodes[0] = was
+		s, replaced := in.detectReplacedLeaderData(&in.Nodes[0])
+		if replaced != restored {
+			t.Fatalf("checkpoint at %v: %+v", checkpoint, s)
+		}
+		n.Follower = true
+		in.Decree.Leader, in.Decree.Change = "", in.newLeaderChange(Failover, "")
+		if in.Nodes[0] = n.After(&was); in.hasUsableWAL(&in.Nodes[0]) == restored || (in.oldLeaderEndLSN() == n.Received) == restored {
+			t.Errorf("checkpoint at %v: the follower's WAL is usable: %v", checkpoint, restored)
+		}
+		if restored { // a coordinator that has only the leader record
+			if in.Decree, in.Nodes[0].Regressed = s.Decree, false; in.hasUsableWAL(&in.Nodes[0]) {
+				t.Error("the follower's WAL is usable after a restart of the proxy")
+			}
+		}
+	}
+}

@@ -70,7 +70,11 @@ func (in *Input) explainSyncCommitRisk(best *Node) string {
 	if len(missing) < rule.count {
 		return ""
 	}
-	return fmt.Sprintf("%s; a commit that was acknowledged may be only with %s: start what is down, or %s", basis, strings.Join(missing, " and "), c.Old)
+	why := fmt.Sprintf("%s; a commit that was acknowledged may be only with %s: start what is down", basis, strings.Join(missing, " and "))
+	if c.Restored == "" {
+		why += ", or " + c.Old
+	}
+	return why
 }
 
 // isCoveredBy reports whether the standby is still the same server, and has no more WAL than the
@@ -84,7 +88,7 @@ func (in *Input) isCoveredBy(candidate *Node, s Standby) bool {
 			continue
 		}
 		if !in.inCluster(n) || !n.isReachable() || !n.Follower || n.Unread || n.Timeline > candidate.Timeline ||
-			n.Received < s.Replayed || n.Received > candidate.Received {
+			n.Received < s.Replayed || n.Received > candidate.Received || in.isRestoredFollower(n) {
 			return false
 		}
 		found = true

@@ -243,6 +243,9 @@ func (l *monitorConn) prepareHealthCheck() (sample, error) {
 	}
 	l.lacksMonitorRole = row[3] != "t"
 	s.canWaitForLSN = row[4] == "t"
+	if s.checkpoint, err = l.queryCheckpoint(); err != nil {
+		return sample{}, err
+	}
 	if l.fallbackCause != nil {
 		s.loginWarning = l.fallbackCause.Error()
 		l.requests = simpleRequests

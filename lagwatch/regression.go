@@ -1,6 +1,15 @@
 package lagwatch
 
-import "github.com/lsnproxy/lsnproxy/lsn"
+import (
+	"cmp"
+	"errors"
+	"strconv"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
 
 // A leader that restarts without WAL that it had flushed, as after a restore, would write other WAL at
 // LSNs that its followers know. If a failover can replace it, no client may use it meanwhile: their
@@ -18,10 +27,23 @@ func (l *leadership) update(s *sample, previousRun int64) {
 	case !s.leader || s.position.Timeline != l.flushed.Timeline:
 		*l = leadership{}
 	case s.run != previousRun:
-		l.regressed = s.received < l.flushed.LSN
+		l.regressed = cmp.Or(s.checkpoint, s.received) < l.flushed.LSN
 	}
 }
 
 func (b *viewBuilder) isRegressedLeader(r *nodeRecord) bool {
 	return r.leadership.regressed && b.ruling != nil && b.ruling.Promotes
+}
+
+// queryCheckpoint returns 0 if the server refuses the query, as a managed service may.
+func (l *monitorConn) queryCheckpoint() (lsn.LSN, error) {
+	row, err := l.queryRow(servers.CheckpointQuery)
+	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
+		return 0, nil
+	}
+	if err != nil || len(row) != 1 {
+		return 0, err
+	}
+	checkpoint, err := strconv.ParseUint(row[0], 10, 64)
+	return lsn.LSN(checkpoint), err
 }

@@ -181,3 +181,22 @@ func TestRestoredLeaderIsNotUsedIfAFailoverCanReplaceIt(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoredLeaderThatHasPassedItsOldEnd(t *testing.T) {
+	for checkpoint, restored := range map[lsn.LSN]bool{300: true, 500: false} {
+		c := newHealthyFakeCluster(t)
+		c.board.Update(func(v *topology.View) {
+			c.builder.applyLeaderDecision(v, Ruling{Epoch: 2, Leader: "n0:5432", Timeline: 1, Promotes: true})
+		})
+		c.failNode(0)
+		c.builder.nodes[0].run--
+		c.applySample(0, sample{leader: true, position: lsn.Position{Timeline: 1, LSN: 9000}, received: 9000, checkpoint: checkpoint})
+		if got := c.board.View().Nodes[0].Regressed; got != restored {
+			t.Errorf("checkpoint at %v: regressed is %v", checkpoint, got)
+		}
+		c.sampleFollower(0, 1, 9000)
+		if got := c.builder.nodes[0].doubt.active; got != restored {
+			t.Errorf("checkpoint at %v: as a follower, doubt is %v", checkpoint, got)
+		}
+	}
+}

@@ -27,6 +27,8 @@ type sample struct {
 	canWaitForLSN bool   // the server supports WAIT FOR LSN
 	loginWarning  string // why the server refused an ordinary connection; "" if it did not
 
+	checkpoint lsn.LSN // the result of servers.CheckpointQuery when the connection was opened; 0 if unknown
+
 	leader   bool
 	position lsn.Position
 	received lsn.LSN     // receive LSN of a follower, flush LSN of a leader
@@ -182,7 +184,9 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		r.highestTimeline, r.ledTimeline, r.primaryTimeline, r.wasFollower, r.doubt = 0, 0, 0, false, doubt{}
 		r.leadership = leadership{}
 	}
-	r.leadership.update(&s, r.run)
+	if r.leadership.update(&s, r.run); b.isRegressedLeader(r) {
+		r.doubt = doubt{active: true} // it may restart as a follower
+	}
 	r.earlier, r.streamedEarlier = r.position, r.up && r.isStreaming()
 	if s.received > r.received {
 		r.receivedAt = s.begun

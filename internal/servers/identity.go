@@ -52,6 +52,11 @@ const IdentityQuery = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL
 // IdentityColumns is the select list of IdentityQuery.
 const IdentityColumns = "pg_catalog.encode(pg_catalog.timestamptz_send(pg_catalog.pg_postmaster_start_time()), 'hex'), pg_catalog.current_setting('port')"
 
+// CheckpointQuery returns the LSN of the latest checkpoint as a number. A leader writes a checkpoint at
+// the end of its WAL when it shuts down or recovers from a crash. So after a restart, this LSN shows how
+// much WAL the server began with, whatever its clients have written since.
+const CheckpointQuery = "SELECT (checkpoint_lsn - '0/0')::bigint FROM pg_control_checkpoint()"
+
 // postgresEpoch is 2000-01-01, from which PostgreSQL counts, in microseconds since the Unix epoch.
 const postgresEpoch = 946_684_800_000_000
 
