@@ -48,6 +48,7 @@ type Node struct {
 	Asked    bool             // for a leader: the LSN at which its timeline began is still being queried
 	History  lsn.History      // the history of Timeline; without ancestors until it has been read
 	Wrote    lsn.LSN          // the highest flush LSN with which the node was seen to lead Timeline
+	WroteIn  int64            // the Identity.Run in which it was last seen to lead Timeline
 	// Checkpoint is the result of servers.CheckpointQuery when the connection was opened; 0 if unknown.
 	Checkpoint lsn.LSN
 	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
@@ -171,7 +172,7 @@ func (n Node) After(was *Node) Node {
 // updateLeadership carries over what is known about the node as the leader of its timeline.
 func (n *Node) updateLeadership(was *Node) {
 	if was.System == n.System && was.Timeline == n.Timeline {
-		n.Wrote, n.LedSince, n.Regressed, n.Followed = was.Wrote, was.LedSince, was.Regressed, was.Followed
+		n.Wrote, n.WroteIn, n.LedSince, n.Regressed, n.Followed = was.Wrote, was.WroteIn, was.LedSince, was.Regressed, was.Followed
 	}
 	if n.Follower {
 		n.LedSince, n.Followed = 0, false
@@ -181,11 +182,11 @@ func (n *Node) updateLeadership(was *Node) {
 		return
 	}
 	began := n.Received
-	if n.Identity.Run != was.Identity.Run {
+	if n.Identity.Run != n.WroteIn {
 		began = cmp.Or(n.Checkpoint, began)
 	}
 	n.Regressed = n.Regressed || began < n.Wrote
-	n.Wrote, n.LedSince = max(n.Wrote, n.Received), cmp.Or(n.LedSince, n.Seen)
+	n.Wrote, n.WroteIn, n.LedSince = max(n.Wrote, n.Received), n.Identity.Run, cmp.Or(n.LedSince, n.Seen)
 }
 
 // hasFollowerAmong reports whether one of the nodes streams this leader's timeline without being ahead of it.

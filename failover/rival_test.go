@@ -348,8 +348,12 @@ func TestRestoredLeaderIsNoCandidateAsAFollower(t *testing.T) {
 	for checkpoint, restored := range map[lsn.LSN]bool{400: true, 500: false} {
 		in := newAgentInput()
 		was := in.Nodes[0]
-		was.Received, was.Wrote = 500, 500
+		was.Received, was.Wrote, was.WroteIn = 500, 500, was.Identity.Run
 		n := was
+		other := Node{Seen: was.Seen, System: was.System, Timeline: was.Timeline, Follower: true, Identity: Identity{Run: -1}}.After(&was)
+		if n.Checkpoint = checkpoint; n.After(&other).Regressed {
+			t.Error("a leader counts as restored after its address has led to another server")
+		}
 		n.Identity.Run, n.Checkpoint, n.Received = was.Identity.Run+1, checkpoint, 1<<30
 		was = n.After(&was)
 		in.Nodes[0] = was

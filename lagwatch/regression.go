@@ -18,17 +18,20 @@ import (
 // leadership is what is known about a node as the accepted leader of its current timeline.
 type leadership struct {
 	flushed   lsn.Position // the highest flush LSN
-	regressed bool         // the server's current run began with less
+	flushedIn int64        // the run of the server that reported it
+	lastRun   int64        // the run in the previous sample
+	regressed bool         // that run began with less
 }
 
-// update applies the node's sample, given the start time in the previous one.
-func (l *leadership) update(s *sample, previousRun int64) {
+// update applies the node's sample.
+func (l *leadership) update(s *sample) {
 	switch {
 	case !s.leader || s.position.Timeline != l.flushed.Timeline:
 		*l = leadership{}
-	case s.run != previousRun:
-		l.regressed = cmp.Or(s.checkpoint, s.received) < l.flushed.LSN
+	case s.run != l.lastRun: // the address may also have led to another server for a while
+		l.regressed = s.run != l.flushedIn && cmp.Or(s.checkpoint, s.received) < l.flushed.LSN
 	}
+	l.lastRun = s.run
 }
 
 func (b *viewBuilder) isRegressedLeader(r *nodeRecord) bool {

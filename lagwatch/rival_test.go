@@ -173,30 +173,39 @@ func TestRestoredLeaderIsNotUsedIfAFailoverCanReplaceIt(t *testing.T) {
 			c.builder.applyLeaderDecision(v, Ruling{Epoch: 2, Leader: "n0:5432", Timeline: 1, Promotes: s.promotes})
 		})
 		c.failNode(0)
-		c.builder.nodes[0].run-- // the next sample is from another run
-		c.sampleLeader(0, 1, s.restartAt)
-		c.sampleLeader(0, 1, 9000) // direct clients have written since
+		c.sampleLeaderRun(1, s.restartAt, 0)
+		c.sampleLeaderRun(1, 9000, 0) // direct clients have written since
 		if v := c.board.View(); v.Leader != s.leader || v.Nodes[0].Regressed != (s.leader != 0) {
 			t.Errorf("%+v: leader %d, %s", s, v.Leader, v.Nodes[0].Detail)
 		}
 	}
 }
 
-func TestRestoredLeaderThatHasPassedItsOldEnd(t *testing.T) {
-	for checkpoint, restored := range map[lsn.LSN]bool{300: true, 500: false} {
+func (c *fakeCluster) sampleLeaderRun(run int64, flushed, checkpoint lsn.LSN) {
+	c.applySample(0, sample{
+		leader: true, run: run, position: lsn.Position{Timeline: 1, LSN: flushed}, received: flushed, checkpoint: checkpoint, history: lsn.History{Timeline: 1},
+	})
+}
+
+func TestCheckpointShowsARestore(t *testing.T) {
+	for name, s := range map[string]struct {
+		run        int64
+		checkpoint lsn.LSN
+		restored   bool
+	}{"restored": {1, 300, true}, "restarted": {1, 500, false}, "only its address was ambiguous": {0, 300, false}} {
 		c := newHealthyFakeCluster(t)
 		c.board.Update(func(v *topology.View) {
 			c.builder.applyLeaderDecision(v, Ruling{Epoch: 2, Leader: "n0:5432", Timeline: 1, Promotes: true})
 		})
 		c.failNode(0)
-		c.builder.nodes[0].run--
-		c.applySample(0, sample{leader: true, position: lsn.Position{Timeline: 1, LSN: 9000}, received: 9000, checkpoint: checkpoint})
-		if got := c.board.View().Nodes[0].Regressed; got != restored {
-			t.Errorf("checkpoint at %v: regressed is %v", checkpoint, got)
+		c.builder.nodes[0].run = -1
+		c.sampleLeaderRun(s.run, 9000, s.checkpoint)
+		if got := c.board.View().Nodes[0].Regressed; got != s.restored {
+			t.Errorf("%s: regressed is %v", name, got)
 		}
 		c.sampleFollower(0, 1, 9000)
-		if got := c.builder.nodes[0].doubt.active; got != restored {
-			t.Errorf("checkpoint at %v: as a follower, doubt is %v", checkpoint, got)
+		if got := c.builder.nodes[0].doubt.active; got != s.restored {
+			t.Errorf("%s: as a follower, doubt is %v", name, got)
 		}
 	}
 }

@@ -273,7 +273,7 @@ func (r *repairer) rejoinLeader(ctx context.Context, leader string) error {
 		err = r.start(ctx, leader)
 	}
 	if errors.Is(err, rejoiner.ErrRefused) {
-		return fmt.Errorf("run lsnproxy rejoin on this host if its commits may be discarded: %w", err)
+		return fmt.Errorf("run lsnproxy rejoin on this host if its commits may be discarded, but not if the leader was restored by mistake: %w", err)
 	}
 	return err
 }
