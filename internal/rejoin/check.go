@@ -3,6 +3,7 @@ package rejoin
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -14,6 +15,9 @@ import (
 
 // minFreeSpace is the room that a rejoin needs in any case, for the WAL that it keeps.
 const minFreeSpace = 64 << 20
+
+// writeAndSearch is a mode of access(2).
+const writeAndSearch = 3
 
 // CheckHost returns what would keep a rejoin from working on this host, or nil. It leaves the data
 // directory unchanged.
@@ -28,7 +32,6 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 		}
 	}
 	for _, dir := range []string{h.data, filepath.Dir(h.data)} {
-		const writeAndSearch = 3
 		if err := syscall.Access(dir, writeAndSearch); err != nil {
 			return fmt.Errorf("a rejoin creates files in %s, which is not writable: %w", dir, err)
 		}
@@ -38,7 +41,20 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
 		}
 	}
-	return checkForMounts(h.data, isEmptiedByRewind)
+	return h.checkRewindable()
+}
+
+// checkRewindable fails if a rewind could not move the server's own files aside, or would harm a volume.
+func (h *localServer) checkRewindable() error {
+	if err := checkForMounts(h.data, isEmptiedByRewind); err != nil {
+		return err
+	}
+	return h.walkServerSpecificFiles(func(path string, _ fs.DirEntry) error {
+		if dir := filepath.Dir(path); syscall.Access(dir, writeAndSearch) == syscall.EACCES {
+			return fmt.Errorf("a rewind moves the files in %s, which is not writable", dir)
+		}
+		return nil
+	})
 }
 
 var programVersion = regexp.MustCompile(`\(PostgreSQL\) (\d+)`)

@@ -82,19 +82,32 @@ func (h *localServer) hardLinkTree(from, to string) error {
 	})
 }
 
+// walkServerSpecificFiles visits the server-specific files and directories, and everything below them.
+func (h *localServer) walkServerSpecificFiles(visit func(path string, e fs.DirEntry) error) error {
+	return filepath.WalkDir(h.data, func(path string, e fs.DirEntry, err error) error {
+		switch {
+		case path == h.data:
+			return err
+		case errors.Is(err, fs.ErrNotExist): // a running server rotates its logs
+			return nil
+		case err != nil:
+			return err
+		case filepath.Dir(path) != h.data || isServerSpecificFile(e.Name()):
+			return visit(path, e)
+		case e.IsDir():
+			return fs.SkipDir
+		}
+		return nil
+	})
+}
+
 // maxUnlinkedSize separates configuration files from logs, which are not worth a second copy.
 const maxUnlinkedSize = 1 << 20
 
 // unlinkServerSpecificFiles replaces the hard links that copyServerSpecificFiles has left in the data
 // directory with copies. Otherwise starting or editing the old directory would change the new one.
 func (h *localServer) unlinkServerSpecificFiles() error {
-	return filepath.WalkDir(h.data, func(path string, e fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		if e.IsDir() && filepath.Dir(path) == h.data && !isServerSpecificFile(e.Name()) {
-			return fs.SkipDir
-		}
+	return h.walkServerSpecificFiles(func(path string, e fs.DirEntry) error {
 		st, err := e.Info()
 		if err != nil || !st.Mode().IsRegular() || st.Sys().(*syscall.Stat_t).Nlink < 2 || st.Size() > maxUnlinkedSize {
 			return err

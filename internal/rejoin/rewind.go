@@ -131,7 +131,7 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before
 // the segment in which the servers diverged.
 func (j *job) runPgRewind(ctx context.Context, d divergence) error {
-	if err := errors.Join(ctx.Err(), checkForMounts(j.data, isEmptiedByRewind), j.saveWAL()); err != nil { // also saves the files restored from the archive
+	if err := errors.Join(ctx.Err(), j.checkRewindable(), j.saveWAL()); err != nil { // also saves the files restored from the archive
 		return err
 	}
 	if err := j.beginRewind(); err != nil {
