@@ -39,9 +39,12 @@ func (in *Input) planFailover() Step {
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver to get a final LSN"}
 		case n.Unread && n.isReplayHeld() && in.hasTimeoutPassedSinceFence():
 			missing = append(missing, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
-		case n.Follower && !in.isReceiveLSNFinal(n):
+		case n.Follower && !in.isReceiveLSNFinal(n) && !in.isOldLeaderDisputed():
 			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}
 		}
+	}
+	if in.isOldLeaderDisputed() {
+		return in.newBlockedStep("the followers have WAL that %s lacks, and nothing shows which is right", c.Old)
 	}
 	if len(missing) > 0 && !in.hasTimeoutPassedSinceFence() {
 		return Step{Phase: Measure, Why: "waiting for " + strings.Join(missing, ", ")}
@@ -57,9 +60,6 @@ func (in *Input) planFailover() Step {
 // the highest receive LSN by then, so the checks apply to the follower that has it now.
 func (in *Input) selectPromotionTarget() Step {
 	c := in.Decree.Change
-	if s, disputed := in.planDispute(); disputed {
-		return s
-	}
 	candidates := in.rankCandidates()
 	if len(candidates) == 0 {
 		return in.newBlockedStep("no follower on timeline %d can be promoted: %s", c.Timeline, in.explainUnpromotableNodes())
@@ -105,7 +105,7 @@ func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
 	end := max(c.End, in.Mark, in.highestAckedCommitLSN(c.Timeline))
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) {
+		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !in.mayHaveOtherWAL(n) {
 			end = max(end, n.Received)
 		}
 	}
@@ -128,7 +128,7 @@ func (in *Input) highestAckedCommitLSN(timeline uint32) (end lsn.LSN) {
 // reuse a timeline number.
 func (in *Input) hasUsableWAL(n *Node) bool {
 	unread := n.Unread && n.Refused[StopReceiver] == ""
-	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && !in.hasConflictingHistory(n)
+	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && !in.mayHaveOtherWAL(n)
 }
 
 // isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
@@ -170,6 +170,8 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return "was restored from a backup"
 	case in.hasConflictingHistory(n):
 		return fmt.Sprintf("on another timeline %d than the leader's", n.Timeline)
+	case in.mayHaveOtherWAL(n):
+		return "may hold other WAL than the leader under the same timeline number"
 	}
 	return fmt.Sprintf("on timeline %d", n.Timeline)
 }

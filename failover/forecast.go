@@ -109,8 +109,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	case !s.Blocked:
 		return ""
 	case in.isOldLeaderDisputed():
-		return fmt.Sprintf("if %s was restored from a backup, stop it and run lsnproxy server dead %[1]s; "+
-			"if another server has written to the archive, run lsnproxy server dead for every follower", c.Old)
+		return fmt.Sprintf("if %s was restored by mistake, stop it and run lsnproxy server dead %[1]s; "+
+			"if it was restored on purpose, or another server has written to the WAL archive, run lsnproxy server dead for every follower", c.Old)
 	case s.Phase == Unled:
 		if advice := in.nodeAt(s.Node).adviseOnFailedHealthCheck(); advice != "" {
 			return advice

@@ -49,7 +49,9 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 		}
 	case leader.Timeline == in.Decree.Timeline && leader.Regressed:
 		why = fmt.Sprintf("%s has restarted without WAL that it had written before, as after a restore", leader.Address)
-		restored = in.classifyRestore(leader)
+		restored = restoreSeen
+	case leader.Timeline == in.Decree.Timeline && in.seemsRestored(leader, true):
+		why, restored = leader.Address+" has less WAL than its followers, as after a restore", restoreDisputed
 	default:
 		return Step{}, false
 	}
@@ -136,7 +138,7 @@ func (in *Input) isOldLeaderBack() bool {
 	if old == nil || !old.isReachable() || old.Follower || old.Regressed || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
 		return false
 	}
-	if c.Restored != "" && in.hasNodeBesides(old) {
+	if c.Restored != "" && in.hasNodeBesides(old) || in.seemsRestored(old, true) {
 		return false
 	}
 	answered := 0

@@ -14,31 +14,10 @@ import (
 type RestoreEvidence string
 
 const (
-	restoreSeen     RestoreEvidence = "seen"     // a proxy has seen it with more WAL
-	restoreInferred RestoreEvidence = "inferred" // its followers have more WAL
-	restoreDisputed RestoreEvidence = "disputed" // they have more, but it may be another server's from the archive
+	restoreSeen RestoreEvidence = "seen" // a proxy has seen it with more WAL
+	// Its followers have more WAL. That WAL may be another server's, or have been given up on purpose.
+	restoreDisputed RestoreEvidence = "disputed"
 )
-
-// classifyRestore returns the evidence against a leader with Node.Regressed.
-func (in *Input) classifyRestore(leader *Node) RestoreEvidence {
-	switch {
-	case !in.seemsRestored(leader, true):
-		return restoreSeen
-	case leader.ForeignWAL:
-		return restoreDisputed
-	}
-	return restoreInferred
-}
-
-// markRegressedLeaders sets Node.Regressed on a leader that was restored while no proxy watched it.
-func (in *Input) markRegressedLeaders() {
-	for i := range in.Nodes {
-		if in.seemsRestored(&in.Nodes[i], true) {
-			in.Nodes = slices.Clone(in.Nodes)
-			in.Nodes[i].Regressed = true
-		}
-	}
-}
 
 // seemsRestored is like isBehindItsFollowers, except for a leader that has had a follower. It is then the
 // followers that have replayed other WAL.
@@ -63,21 +42,6 @@ func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 	return leader.isReachable() && !leader.Follower && ahead >= 2
 }
 
-// planDispute blocks a failover while nothing shows whether the former leader or its followers are right.
-func (in *Input) planDispute() (Step, bool) {
-	const why = "the followers and the WAL archive have WAL that %s lacks, and nothing shows which is right"
-	c := *in.Decree.Change
-	switch old := in.nodeAt(c.Old); {
-	case c.Restored != restoreInferred || old == nil:
-	case old.ForeignWAL:
-		c.Restored = restoreDisputed
-		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &c, why, c.Old), true
-	case !old.Agent && !in.hasTimeoutPassedSinceFence(): // this proxy may have just started
-		return Step{Phase: Measure, Node: c.Old, Why: "waiting for its agent's report on the WAL archive"}, true
-	}
-	return in.newBlockedStep(why, c.Old), in.isOldLeaderDisputed()
-}
-
 // isOldLeaderDisputed reports whether the proxies wait for an operator to declare one side of a dispute dead.
 func (in *Input) isOldLeaderDisputed() bool {
 	c := in.Decree.Change
@@ -93,6 +57,12 @@ func (in *Input) isRestoredFollower(n *Node) bool {
 	c := in.Decree.Change
 	recorded := c != nil && c.Restored != "" && n.Address == c.Old && n.Timeline == c.Timeline
 	return n.Follower && (n.Regressed || recorded) && in.hasNodeBesides(n)
+}
+
+// mayHaveOtherWAL reports whether a follower's LSNs may stand for other WAL than the former leader's. A
+// restored leader is no reason to doubt its followers.
+func (in *Input) mayHaveOtherWAL(n *Node) bool {
+	return in.hasConflictingHistory(n) || n.Doubted && in.Decree.Change.Restored == ""
 }
 
 // hasNodeBesides reports whether another server may belong to the cluster, and is not declared dead.

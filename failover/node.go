@@ -54,6 +54,7 @@ type Node struct {
 	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
 	// for other WAL than its followers' do, even after it has restarted as a follower.
 	Regressed bool
+	Doubted   bool // see topology.Node.Doubted
 	Followed  bool // a configured node has followed it as the leader of Timeline
 
 	Archived     string        // the last file that the node has archived; "" if unknown

@@ -277,7 +277,6 @@ type Step struct {
 func Next(in Input) Step {
 	c := in.Decree.Change
 	in.hideDeadNodes()
-	in.markRegressedLeaders()
 	if s, ok := in.planReplaceDeadServer(); ok {
 		return s
 	}
@@ -308,7 +307,7 @@ func Next(in Input) Step {
 // the recorded one is a former leader and is ignored.
 func (in *Input) adoptExistingLeader() Step {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.Mode == Promote && !n.Regressed && in.seemsRestored(n, false) {
+		if n := &in.Nodes[i]; in.Mode == Promote && in.seemsRestored(n, false) && !in.seemsRestored(n, true) {
 			return Step{Phase: Choose, Node: n.Address, Why: "checking again, because its followers seem to have more WAL"}
 		}
 	}

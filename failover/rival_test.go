@@ -83,8 +83,8 @@ func TestAdoptCommand(t *testing.T) {
 	}
 }
 
-func TestRestoredLeaderIsReplaced(t *testing.T) {
-	for _, watched := range []bool{true, false} {
+func TestRestoredLeaderIsReplacedIfItWasWatched(t *testing.T) {
+	for watched, want := range map[bool]string{true: "n2:5432", false: ""} {
 		w := newWorldWithStaleFollower(t)
 		w.advance(time.Second)
 		leader := w.servers[0]
@@ -94,7 +94,7 @@ func TestRestoredLeaderIsReplaced(t *testing.T) {
 			w.checkServers()
 		}
 		w.advance(2 * time.Second)
-		if w.runUntilStable(); w.decree.Leader != "n2:5432" {
+		if w.runUntilStable(); w.decree.Leader != want {
 			t.Errorf("watched %v: leader %q\n%s", watched, w.decree.Leader, strings.Join(w.log, "\n"))
 		}
 	}
@@ -290,56 +290,64 @@ func TestFailoverWaitsWhileTheArchiveHasForeignWAL(t *testing.T) {
 }
 
 func TestLeaderBehindItsFollowers(t *testing.T) {
-	for name, c := range map[string]struct{ followed, foreignWAL, replaced, blocked bool }{
-		"it was restored":                 {false, false, true, false},
-		"its followers have left its WAL": {true, false, false, false},
-		"the archive explains both":       {false, true, true, true},
+	for name, c := range map[string]struct {
+		followed, regressed bool
+		want                RestoreEvidence
+	}{
+		"it was seen with more WAL":       {false, true, restoreSeen},
+		"its followers have left its WAL": {true, false, ""},
+		"nothing shows which is right":    {false, false, restoreDisputed},
 	} {
 		in := newAgentInput()
 		leader := &in.Nodes[0]
-		leader.Received, leader.ForeignWAL = 500, c.foreignWAL
+		leader.Received, leader.Regressed = 500, c.regressed
 		if leader.Followed = c.followed; !leader.hasFollowerAmong(in.Nodes) {
 			t.Fatal("the followers do not count")
 		}
 		for i := 1; i < 3; i++ {
-			in.Nodes[i].Received, in.Nodes[i].Replayed, in.Nodes[i].Calm = 900, 900, in.Since
+			in.Nodes[i].Received, in.Nodes[i].Replayed, in.Nodes[i].Calm = 900, 900, leader.Seen
 		}
 		if s := in.adoptExistingLeader(); strings.Contains(s.Why, "checking again") == c.followed {
 			t.Errorf("%s: without a record: %+v", name, s)
 		}
-		marked := *in
-		marked.markRegressedLeaders()
-		s, replaced := marked.detectReplacedLeaderData(&marked.Nodes[0])
-		if replaced != c.replaced || leader.hasFollowerAmong(in.Nodes) {
-			t.Errorf("%s: %+v", name, s)
+		in.Nodes[1].Calm, in.Nodes[2].Calm = in.Since, in.Since
+		s, replaced := in.detectReplacedLeaderData(leader)
+		if replaced != (c.want != "") || replaced && s.Decree.Change.Restored != c.want {
+			t.Fatalf("%s: %+v", name, s)
 		}
 		if !replaced {
 			continue
 		}
-		in.Decree, in.Voters, in.Sights = s.Decree, 1, []Sight{{Leader: leader.Address}}
-		leader.ForeignWAL = false // the archive is repaired
-		for i := 1; i < 3; i++ {
-			in.Nodes[i].Failed = "cut off"
-		}
+		disputed := c.want == restoreDisputed
+		in.Decree, in.Voters, in.Sights, leader.Regressed = s.Decree, 1, []Sight{{Leader: leader.Address}}, false
+		in.Nodes[1].Failed, in.Nodes[2].Failed = "cut off", "cut off"
 		if in.isOldLeaderBack() {
 			t.Errorf("%s: it returns while its followers are unreachable", name)
 		}
 		for i, back := range []bool{false, true} {
-			if in.Nodes[1+i].Dead = true; in.isOldLeaderBack() != back || in.isOldLeaderDisputed() != (c.blocked && !back) {
+			if in.Nodes[1+i].Dead = true; in.isOldLeaderBack() != back || in.isOldLeaderDisputed() != (disputed && !back) {
 				t.Errorf("%s: with %d followers dead, want back = %v", name, i+1, back)
 			}
 		}
-		in.Nodes[1].Dead, in.Nodes[1].Failed, leader.Seen, leader.Agent = false, "", 0, false // as after a restart of the proxy
-		in.Since = in.Now
-		if s := in.selectPromotionTarget(); s.Blocked != c.blocked || s.Do != Wait {
+		follower := &in.Nodes[1]
+		follower.Dead, follower.Failed, follower.Quieted, follower.Receiving = false, "", true, false
+		leader.Seen, in.Fenced = 0, true // as after a restart of the proxy
+		if s := in.planFailover(); s.Blocked != disputed {
 			t.Errorf("%s: %+v", name, s)
-		}
-		leader.ForeignWAL = true
-		if s := in.selectPromotionTarget(); !c.blocked && (s.Do != Decide || s.Decree.Change.Restored != restoreDisputed) {
-			t.Errorf("%s: a late report is not stored: %+v", name, s)
 		}
 		if leader.Dead = true; in.isOldLeaderDisputed() {
 			t.Errorf("%s: the dispute outlasts the declaration", name)
+		}
+	}
+}
+
+func TestDoubtedFollowerIsNoCandidate(t *testing.T) {
+	for restored, usable := range map[RestoreEvidence]bool{"": false, restoreDisputed: true} {
+		in := newAgentInput()
+		in.Decree.Leader, in.Decree.Change = "", in.newLeaderChange(Failover, "")
+		in.Decree.Change.Restored, in.Nodes[1].Doubted = restored, true
+		if in.isPromotable(&in.Nodes[1]) != usable || !in.isPromotable(&in.Nodes[2]) {
+			t.Errorf("restored %q: want promotable = %v", restored, usable)
 		}
 	}
 }

@@ -73,9 +73,9 @@ type Options struct {
 	// Unplaced returns the past timelines that have acknowledged commits with an unknown LSN. It
 	// may be nil.
 	Unplaced func() []uint32
-	// Regressed reports whether package lagwatch has seen the node as in Node.Regressed. It checks a
-	// restarted server sooner than the Runner may. It may be nil.
-	Regressed func(address string) bool
+	// Observed returns the node in the View of package lagwatch, or zero. That package checks a restarted
+	// server sooner than the Runner may. Observed may be nil.
+	Observed func(address string) topology.Node
 	// Committed returns a position that covers every commit on the leader, or zero. It may be nil.
 	Committed func() lsn.Position
 
@@ -378,8 +378,9 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 		own.Acked = r.o.Acknowledged()
 	}
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; r.o.Regressed != nil && !n.Follower && r.o.Regressed(n.Address) {
-			n.Regressed = true
+		if n := &in.Nodes[i]; r.o.Observed != nil {
+			seen := r.o.Observed(n.Address)
+			n.Regressed, n.Doubted = n.Regressed || seen.Regressed && !n.Follower, seen.Doubted
 		}
 	}
 	if r.o.Committed != nil {

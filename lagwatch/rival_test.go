@@ -204,7 +204,7 @@ func TestCheckpointShowsARestore(t *testing.T) {
 			t.Errorf("%s: regressed is %v", name, got)
 		}
 		c.sampleFollower(0, 1, 9000)
-		if got := c.builder.nodes[0].doubt.active; got != s.restored {
+		if got := c.board.View().Nodes[0].Doubted; got != s.restored {
 			t.Errorf("%s: as a follower, doubt is %v", name, got)
 		}
 	}

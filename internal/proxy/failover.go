@@ -41,8 +41,12 @@ func (p *Proxy) startFailover(c config.Config) {
 	o.User, o.Password, o.TLS = login.User, login.Password, login.TLS
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
 	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
-	o.Regressed = func(address string) bool {
-		return slices.ContainsFunc(p.board.View().Nodes, func(n topology.Node) bool { return n.Address == address && n.Regressed })
+	o.Observed = func(address string) topology.Node {
+		nodes := p.board.View().Nodes
+		if i := slices.IndexFunc(nodes, func(n topology.Node) bool { return n.Address == address && n.State != topology.Removed }); i >= 0 {
+			return nodes[i]
+		}
+		return topology.Node{}
 	}
 	o.Committed = func() lsn.Position {
 		v := p.board.View()
