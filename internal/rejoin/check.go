@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -10,14 +11,13 @@ import (
 	"strconv"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
 // minFreeSpace is the room that a rejoin needs in any case, for the WAL that it keeps.
 const minFreeSpace = 64 << 20
-
-// writeAndSearch is a mode of access(2).
-const writeAndSearch = 3
 
 // CheckHost returns what would keep a rejoin from working on this host, or nil. It leaves the data
 // directory unchanged.
@@ -32,7 +32,7 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 		}
 	}
 	for _, dir := range []string{h.data, filepath.Dir(h.data)} {
-		if err := syscall.Access(dir, writeAndSearch); err != nil {
+		if err := syscall.Access(dir, unix.W_OK|unix.X_OK); err != nil {
 			return fmt.Errorf("a rejoin creates files in %s, which is not writable: %w", dir, err)
 		}
 		if free, err := findFreeSpace(dir); err != nil {
@@ -46,12 +46,22 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 
 // checkRewindable fails if a rewind could not move the server's own files aside, or would harm a volume.
 func (h *localServer) checkRewindable() error {
-	if err := checkForMounts(h.data, isEmptiedByRewind); err != nil {
+	if err := cmp.Or(checkForMounts(h.data, isEmptiedByRewind), h.checkFilesAreReadable()); err != nil {
 		return err
 	}
 	return h.walkServerSpecificFiles(func(path string, _ fs.DirEntry) error {
-		if dir := filepath.Dir(path); syscall.Access(dir, writeAndSearch) == syscall.EACCES {
+		if dir := filepath.Dir(path); syscall.Access(dir, unix.W_OK|unix.X_OK) == syscall.EACCES {
 			return fmt.Errorf("a rewind moves the files in %s, which is not writable", dir)
+		}
+		return nil
+	})
+}
+
+// checkFilesAreReadable fails if a rejoin could not keep one of the server's own files.
+func (h *localServer) checkFilesAreReadable() error {
+	return h.walkServerSpecificFiles(func(path string, e fs.DirEntry) error {
+		if e.Type().IsRegular() && syscall.Access(path, unix.R_OK) == syscall.EACCES {
+			return fmt.Errorf("a rejoin keeps %s, which is not readable", path)
 		}
 		return nil
 	})

@@ -158,6 +158,29 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 	}
 }
 
+// The branch point of the restored leader's new timeline lies inside one of the follower's records.
+func TestCommitsBeforeAForeignBranchPointAreChecked(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB"})
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	restore := u.backUp(leader)
+	u.insert(leader, "only on the follower")
+	query(t, leader, "SELECT pg_logical_emit_message(false, '', repeat('x', 1000000)), pg_switch_wal()")
+	query(t, leader, "CHECKPOINT")
+	u.awaitRows(n, leader)
+	must(t, n.Stop(pgcluster.Fast))
+	restore()
+	query(t, leader, "SELECT pg_logical_emit_message(true, '', repeat('y', 100000))")
+	must(t, errors.Join(leader.Stop(pgcluster.Fast), leader.WriteFile("standby.signal", nil), leader.Start(soon(t))))
+	query(t, leader, "SELECT pg_promote()")
+
+	r := u.newRejoin(n, leader)
+	r.MayDiscard = func(DivergedCommit) bool { return false }
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) {
+		t.Error(err)
+	}
+}
+
 // A power cut has lost the mark of a segment that is not archived, and the server is then replaced by a copy.
 func TestCopyKeepsASegmentWithoutItsMark(t *testing.T) {
 	t.Parallel()

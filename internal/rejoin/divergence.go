@@ -70,6 +70,9 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	if d.last.end > d.branch {
 		if shared, err = wal.readRecord(d.branch); err == nil {
 			shared, err = wal.readRecord(shared.previous)
+		} else if errors.Is(err, errNoRecord) && wal.loadPage(uint64(d.branch)) == nil { // it has other WAL there
+			d.branch = min(d.branch, j.findEndOfSharedWAL(ctx, wal, d.last))
+			return d, explainMissingWAL(err, "the branch point")
 		}
 		if errors.Is(err, errNoRecord) && j.hasArchive {
 			return d, nil // pg_rewind will restore this WAL

@@ -35,13 +35,16 @@ func isServerSpecificFile(name string) bool {
 // directory to another. They replace the files that came from the leader.
 func (h *localServer) copyServerSpecificFiles(from, to string) error {
 	// Remove the leader's configuration files, even if this server keeps its own elsewhere.
-	for _, name := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"} {
-		if err := os.RemoveAll(filepath.Join(to, name)); err != nil {
-			return err
+	entries, err := os.ReadDir(to)
+	for _, e := range entries {
+		if filepath.Ext(e.Name()) == ".conf" && e.Name() != autoConf {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(to, e.Name())))
 		}
 	}
-	entries, err := os.ReadDir(from)
 	if err != nil {
+		return err
+	}
+	if entries, err = os.ReadDir(from); err != nil {
 		return err
 	}
 	for _, e := range entries {

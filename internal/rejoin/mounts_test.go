@@ -23,6 +23,7 @@ func TestOperatorsFilesAreServerSpecific(t *testing.T) {
 	for _, name := range []string{"pg_local.conf", "pg_xact"} {
 		must(t, os.WriteFile(filepath.Join(from, name), nil, 0o600))
 	}
+	must(t, os.WriteFile(filepath.Join(to, "leader.conf"), nil, 0o600))
 	must(t, os.Symlink("/missing", filepath.Join(from, "log")))
 	must(t, (&localServer{Rejoin: &Rejoin{}}).copyServerSpecificFiles(from, to))
 	if entries, _ := os.ReadDir(to); len(entries) != 2 || entries[0].Type() != os.ModeSymlink || entries[1].Name() != "pg_local.conf" {
