@@ -76,6 +76,9 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 		return ""
 	}
 	source := before.findCatchUpSource()
+	if source == nil {
+		return "durability is sync, and no follower shows that it has every commit"
+	}
 	if source.Received > branch {
 		return fmt.Sprintf("durability is sync, and %s has received up to %v", source.Address, source.Received)
 	}

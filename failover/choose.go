@@ -65,6 +65,9 @@ func (in *Input) selectPromotionTarget() Step {
 		return in.newBlockedStep("no follower on timeline %d can be promoted: %s", c.Timeline, in.explainUnpromotableNodes())
 	}
 	source := in.findCatchUpSource()
+	if in.wasAheadOfLeader(source) {
+		return in.newBlockedStep("%s had WAL that %s lacked, and nothing shows which is right", source.Address, c.Old)
+	}
 	if in.Sync {
 		if why := in.explainSyncCommitRisk(source); why != "" {
 			return in.newBlockedStep("durability is sync: %s", why)
@@ -105,7 +108,7 @@ func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
 	end := max(c.End, in.Mark, in.highestAckedCommitLSN(c.Timeline))
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !in.mayHaveOtherWAL(n) {
+		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) {
 			end = max(end, n.Received)
 		}
 	}
@@ -128,13 +131,13 @@ func (in *Input) highestAckedCommitLSN(timeline uint32) (end lsn.LSN) {
 // reuse a timeline number.
 func (in *Input) hasUsableWAL(n *Node) bool {
 	unread := n.Unread && n.Refused[StopReceiver] == ""
-	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && !in.mayHaveOtherWAL(n)
+	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && !in.hasConflictingHistory(n)
 }
 
 // isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
 // promotion, and must not be excluded by its priority, a recovery target or the Patroni tag nofailover.
 func (in *Input) isPromotable(n *Node) bool {
-	return in.hasUsableWAL(n) && n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
+	return in.hasUsableWAL(n) && !in.wasAheadOfLeader(n) && n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
 }
 
 // explainUnpromotableNodes lists the nodes, each with the reason that it cannot be promoted.
@@ -170,8 +173,8 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return "was restored from a backup"
 	case in.hasConflictingHistory(n):
 		return fmt.Sprintf("on another timeline %d than the leader's", n.Timeline)
-	case in.mayHaveOtherWAL(n):
-		return "may hold other WAL than the leader under the same timeline number"
+	case in.wasAheadOfLeader(n):
+		return "had WAL that the leader lacked"
 	}
 	return fmt.Sprintf("on timeline %d", n.Timeline)
 }

@@ -78,6 +78,9 @@ func (in *Input) adviseOnBlockedForecast() string {
 	if rival := in.findPromotedRival(); rival != nil {
 		return "stop " + rival.Address + ", or make it a follower"
 	}
+	if source := in.findCatchUpSource(); source != nil && in.wasAheadOfLeader(source) {
+		return "rebuild " + source.Address + " with lsnproxy clone --replace, unless " + c.Old + " was restored by mistake"
+	}
 	var advice []string
 	if r, ok := parseSyncStandbyNames(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
 		advice = append(advice, fmt.Sprintf("on %s: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (%s)'; SELECT pg_reload_conf()",
@@ -150,6 +153,10 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	if candidates := alive.rankCandidates(); len(c.CatchUps) > 0 && len(candidates) > 0 {
 		n = candidates[0]
 		advice = append(advice, fmt.Sprintf("let %s stream from %s, which needs free disk space and a pg_hba.conf entry", n.Address, alive.findCatchUpSource().Address))
+	}
+	if source := alive.findCatchUpSource(); source != nil && in.wasAheadOfLeader(source) {
+		n = source
+		advice = append(advice, fmt.Sprintf("if %s has replayed another server's WAL, run lsnproxy server dead %[1]s", n.Address))
 	}
 	if n != nil {
 		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it, and then lsnproxy server adopt %[1]s --accept-data-loss", n.Address))

@@ -24,7 +24,7 @@ func (in *Input) detectLeaderLoss() (Step, bool) {
 		return Step{Phase: Suspect, Node: leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
 			leader, own.Silent.Round(time.Millisecond), silent, in.Voters)}, true
 	}
-	if n := in.followerInContactWithLeader(); n != nil && !in.isNowFollower(in.nodeAt(leader)) {
+	if n := in.followerInContactWithLeader(); n != nil && !in.isNowFollower(in.nodeAt(leader)) && !in.nodeAt(leader).InRecovery {
 		return Step{Phase: Agree, Node: leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
 			leader, n.Address, n.Heard)}, true
 	}

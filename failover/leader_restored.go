@@ -59,11 +59,9 @@ func (in *Input) isRestoredFollower(n *Node) bool {
 	return n.Follower && (n.Regressed || recorded) && in.hasNodeBesides(n)
 }
 
-// mayHaveOtherWAL reports whether a follower's LSNs may stand for other WAL than the former leader's. A
-// restored leader is no reason to doubt its followers.
-func (in *Input) mayHaveOtherWAL(n *Node) bool {
-	return in.hasConflictingHistory(n) || n.Doubted && in.Decree.Change.Restored == ""
-}
+// wasAheadOfLeader reports whether a follower and the former leader had different WAL, and nothing shows
+// which of them is right. Such a follower is neither promoted nor passed over for one that has less.
+func (in *Input) wasAheadOfLeader(n *Node) bool { return n.WasAhead && in.Decree.Change.Restored == "" }
 
 // hasNodeBesides reports whether another server may belong to the cluster, and is not declared dead.
 func (in *Input) hasNodeBesides(server *Node) bool {

@@ -54,7 +54,7 @@ type Node struct {
 	// Regressed is set on a leader that has been seen with less WAL than Wrote. Its LSNs then stand
 	// for other WAL than its followers' do, even after it has restarted as a follower.
 	Regressed bool
-	Doubted   bool // see topology.Node.Doubted
+	WasAhead  bool // see topology.Node.WasAhead
 	Followed  bool // a configured node has followed it as the leader of Timeline
 
 	Archived     string        // the last file that the node has archived; "" if unknown
@@ -111,6 +111,7 @@ type Node struct {
 
 	Guarded     bool             // the agent last reported that the server is a leader that would restart as a follower
 	WasRival    bool             // the agent last reported that the server has accepted writes beside the leader
+	InRecovery  bool             // the agent reports that the server runs as a follower
 	CanShutDown bool             // the agent can shut the server down for a switchover
 	ForeignWAL  bool             // the agent reports that the archive has WAL that the leader did not write
 	ShutDownLSN lsn.LSN          // the start of the server's shutdown checkpoint, after such a shutdown

@@ -222,10 +222,10 @@ func classifyCheckFailure(err error) Silence {
 
 // isServerAlive reports whether err came from a running server, such as "too many connections".
 // Such a server is not lost. The errors of a server that is starting or stopping (57P01 to 57P03)
-// do not count.
+// do not count, nor do a full disk (53100), system errors (58) and internal errors (XX).
 func isServerAlive(err error) bool {
-	var refused *pgconn.PgError
-	return err == errAmbiguous || errors.As(err, &refused) && !strings.HasPrefix(refused.Code, "57P")
+	refused, ok := errors.AsType[*pgconn.PgError](err)
+	return err == errAmbiguous || ok && !slices.ContainsFunc([]string{"57P", "53100", "58", "XX"}, func(code string) bool { return strings.HasPrefix(refused.Code, code) })
 }
 
 func firstLine(err error) string {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"pgregory.net/rapid"
 
 	"github.com/lsnproxy/lsnproxy/election"
@@ -341,14 +342,32 @@ func TestLeaderBehindItsFollowers(t *testing.T) {
 	}
 }
 
-func TestDoubtedFollowerIsNoCandidate(t *testing.T) {
-	for restored, usable := range map[RestoreEvidence]bool{"": false, restoreDisputed: true} {
+func TestFollowerThatWasAheadOfTheLeader(t *testing.T) {
+	for name, c := range map[string]struct {
+		restored RestoreEvidence
+		received lsn.LSN
+		target   int // 0 if the failover is blocked
+	}{"it has the most": {"", 2000, 0}, "another has more": {"", 900, 2}, "the leader was restored": {restoreSeen, 2000, 1}} {
 		in := newAgentInput()
 		in.Decree.Leader, in.Decree.Change = "", in.newLeaderChange(Failover, "")
-		in.Decree.Change.Restored, in.Nodes[1].Doubted = restored, true
-		if in.isPromotable(&in.Nodes[1]) != usable || !in.isPromotable(&in.Nodes[2]) {
-			t.Errorf("restored %q: want promotable = %v", restored, usable)
+		in.Decree.Change.Restored, in.Nodes[1].WasAhead, in.Nodes[1].Priority = c.restored, true, in.Nodes[2].Priority+1
+		in.Nodes[1].Received, in.Nodes[2].Received, in.MaxLost = c.received, 1000, 1<<20
+		s := in.selectPromotionTarget()
+		if s.Blocked != (c.target == 0) || !s.Blocked && (s.Do != Decide || s.Decree.Change.Target != in.Nodes[c.target].Address) {
+			t.Errorf("%s: %+v", name, s)
 		}
+	}
+}
+
+func TestRestoredLeaderThatWasPromotedByHandIsNotAdopted(t *testing.T) {
+	in := newAgentInput()
+	in.Decree.Leader, in.Decree.Change, in.Sync, in.MaxLost = "", in.newLeaderChange(Failover, ""), true, 1<<20
+	in.Decree.Change.Restored, in.Decree.Change.End, in.Nodes[1].Failed, in.Nodes[2].Failed = restoreSeen, 1000, "down", "down"
+	rival := &in.Nodes[0]
+	rival.History = lsn.History{Timeline: rival.Timeline + 1, Ancestors: []lsn.Switch{{Timeline: rival.Timeline, End: 900}}}
+	rival.Timeline++
+	if why := in.explainUnadoptable(rival); !strings.Contains(why, "no follower shows") {
+		t.Error(why)
 	}
 }
 
@@ -378,6 +397,22 @@ func TestRestoredLeaderIsNoCandidateAsAFollower(t *testing.T) {
 			if in.Decree, in.Nodes[0].Regressed = s.Decree, false; in.hasUsableWAL(&in.Nodes[0]) {
 				t.Error("the follower's WAL is usable after a restart of the proxy")
 			}
+		}
+	}
+}
+
+func TestLeaderThatRefusesLoginsAsAFollowerIsReplaced(t *testing.T) {
+	for code, alive := range map[string]bool{"53300": true, "28P01": true, "57P03": false, "53100": false, "58030": false, "XX000": false} {
+		if isServerAlive(&pgconn.PgError{Code: code}) != alive {
+			t.Errorf("%s: want alive = %v", code, alive)
+		}
+	}
+	for _, inRecovery := range []bool{false, true} {
+		in := newAgentInput()
+		in.Voters, in.Sights = 1, []Sight{{Leader: in.Decree.Leader, Timeline: in.Decree.Timeline, Silent: in.Timeout}}
+		in.Nodes[0].Failed, in.Nodes[0].InRecovery = "could not write init file", inRecovery
+		if s, _ := in.detectLeaderLoss(); (s.Do == Decide) != inRecovery {
+			t.Errorf("in recovery %v, while its followers hear from it: %+v", inRecovery, s)
 		}
 	}
 }

@@ -380,7 +380,7 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; r.o.Observed != nil {
 			seen := r.o.Observed(n.Address)
-			n.Regressed, n.Doubted = n.Regressed || seen.Regressed && !n.Follower, seen.Doubted
+			n.Regressed, n.WasAhead = n.Regressed || seen.Regressed && !n.Follower, seen.WasAhead
 		}
 	}
 	if r.o.Committed != nil {

@@ -88,7 +88,7 @@ func (in *Input) isCoveredBy(candidate *Node, s Standby) bool {
 			continue
 		}
 		if !in.inCluster(n) || !n.isReachable() || !n.Follower || n.Unread || n.Timeline > candidate.Timeline ||
-			n.Received < s.Replayed || n.Received > candidate.Received || in.mayHaveOtherWAL(n) {
+			n.Received < s.Replayed || n.Received > candidate.Received || in.isRestoredFollower(n) {
 			return false
 		}
 		found = true

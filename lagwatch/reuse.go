@@ -33,7 +33,7 @@ func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
 				v.Nodes[i].Position.Timeline = v.History.Timeline
 			}
 		case reused != 0 && r.position.Timeline >= reused, r.primaryTimeline >= leader.position.Timeline, r.isAheadOf(leader):
-			r.ledTimeline, r.primaryTimeline, r.doubt = 0, 0, doubt{active: true}
+			r.ledTimeline, r.primaryTimeline, r.doubt = 0, 0, doubt{active: true, wasAhead: r.doubt.wasAhead || r.isAheadOf(leader)}
 		}
 	}
 }
@@ -47,7 +47,8 @@ func (r *nodeRecord) isAheadOf(leader *nodeRecord) bool {
 // doubt keeps a follower that may hold other WAL than the leader from serving reads. A follower
 // replays only records that continue its own WAL, so new ones show that it was rewound or rebuilt.
 type doubt struct {
-	active bool
+	active   bool
+	wasAhead bool // see topology.Node.WasAhead
 	// The follower's start time and the end of its WAL, when it was first seen to receive WAL.
 	run int64
 	end lsn.LSN
@@ -55,9 +56,10 @@ type doubt struct {
 
 // update applies a follower's sample, given the leader's flush LSN, or 0 if there is no leader.
 func (d *doubt) update(s *sample, flushed lsn.LSN) {
+	atBoundary := s.segmentSize != 0 && uint64(flushed)%s.segmentSize == 0 // where a switch takes any WAL
 	switch {
 	case !d.active || s.leader || !s.hasWALSource:
-	case s.position.LSN == flushed, d.run == s.run && s.position.LSN > d.end:
+	case s.position.LSN == flushed && !atBoundary, d.run == s.run && s.position.LSN > d.end:
 		*d = doubt{}
 	case d.run != s.run:
 		d.run, d.end = s.run, max(s.received, s.position.LSN)

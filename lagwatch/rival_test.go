@@ -204,8 +204,17 @@ func TestCheckpointShowsARestore(t *testing.T) {
 			t.Errorf("%s: regressed is %v", name, got)
 		}
 		c.sampleFollower(0, 1, 9000)
-		if got := c.board.View().Nodes[0].Doubted; got != s.restored {
+		if got := c.builder.nodes[0].doubt.active; got != s.restored {
 			t.Errorf("%s: as a follower, doubt is %v", name, got)
+		}
+	}
+}
+
+func TestDoubtOutlastsEqualLSNsAtASegmentBoundary(t *testing.T) {
+	for at, remains := range map[lsn.LSN]bool{1 << 24: true, 1<<24 + 160: false} {
+		d := doubt{active: true}
+		if d.update(&sample{run: 1, hasWALSource: true, segmentSize: 1 << 24, position: lsn.Position{LSN: at}}, at); d.active != remains {
+			t.Errorf("at %v: %+v", at, d)
 		}
 	}
 }

@@ -474,7 +474,7 @@ func (b *viewBuilder) updateNodeStates(v *topology.View) {
 	for i := range b.nodes {
 		n := &v.Nodes[i]
 		n.State, n.Detail = b.computeNodeState(v, i)
-		n.Doubted = b.nodes[i].doubt.active && !b.nodes[i].leader
+		n.WasAhead = b.nodes[i].doubt.wasAhead && !b.nodes[i].leader
 		if b.nodes[i].moved && (n.State == topology.Foreign || n.State == topology.Superseded || n.State == topology.Diverged) {
 			n.Detail = "the address has moved to another server: " + n.Detail
 		}

@@ -115,8 +115,8 @@ type Node struct {
 	Watched Instant
 	// Regressed is set on a leader that has restarted with less WAL, and that a failover must replace.
 	Regressed bool
-	// Doubted is set on a follower that may hold other WAL than the leader under the same timeline number.
-	Doubted bool
+	// WasAhead is set on a follower that had more of the leader's timeline than the leader, until it is rebuilt.
+	WasAhead bool
 
 	// Silent is set for a Down node that neither responds nor refuses connections, and is the
 	// instant at which this began. Existing connections to such a node may hang indefinitely. It is

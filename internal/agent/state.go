@@ -172,6 +172,8 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	}
 	if s.server.writable {
 		r.Timeline, r.Guarded = s.server.timeline, s.server.hasStandbySignal
+	} else {
+		r.InRecovery = s.verified && s.server.ready
 	}
 	if s.verified && s.order.Fence != "" && (s.isSuspended() || !s.server.writable && s.server.hasStandbySignal) {
 		r.FencedEpoch = s.order.Epoch

@@ -52,6 +52,8 @@ type Request struct {
 	WasRival bool `json:"was_rival,omitempty"`
 	// ForeignWAL is set if the archive has WAL that the leader did not write.
 	ForeignWAL bool `json:"foreign_wal,omitempty"`
+	// InRecovery is set if the server runs as a follower. It may refuse every login even so.
+	InRecovery bool `json:"in_recovery,omitempty"`
 	// Resume asks whether the server, which led this timeline, may start as its leader again.
 	Resume uint32 `json:"resume,omitempty"`
 }
