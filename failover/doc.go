@@ -39,7 +39,8 @@
 //	rival.go        servers that accept writes although no coordinator has promoted them
 //	adopt.go        making such a server the leader
 //	node.go         a node's state; synchronous_standby_names
-//	leader_loss.go  deciding that the leader is lost, or back; leader_restored.go, that it has lost WAL
+//	leader_loss.go  deciding that the leader is lost, or back
+//	leader_restored.go  a leader that has lost WAL, or has less than its followers
 //	leader_stalled.go  replacing a leader that answers but cannot commit
 //	postpone.go     not beginning a failover that would not help, or that follows too many others
 //	choose.go       choosing the target of a failover
