@@ -33,7 +33,7 @@ func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 	for i := range in.Nodes {
 		switch n := &in.Nodes[i]; {
 		case !n.isReachable() || !n.Follower || n.System != leader.System || n.Timeline != leader.Timeline || n.History.ConflictsWith(leader.History):
-		case n.Replayed <= leader.Received:
+		case n.Replayed <= max(leader.Received, leader.Replayed): // a segment switch is replayed before its padding is flushed
 			return false
 		case !certain, n.Calm != 0 && leader.Seen > n.Calm+topology.Instant(in.Timeout/3):
 			ahead++

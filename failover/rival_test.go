@@ -293,22 +293,24 @@ func TestFailoverWaitsWhileTheArchiveHasForeignWAL(t *testing.T) {
 func TestLeaderBehindItsFollowers(t *testing.T) {
 	for name, c := range map[string]struct {
 		followed, regressed bool
+		inserted            lsn.LSN
 		want                RestoreEvidence
 	}{
-		"it was seen with more WAL":       {false, true, restoreSeen},
-		"its followers have left its WAL": {true, false, ""},
-		"nothing shows which is right":    {false, false, restoreDisputed},
+		"it was seen with more WAL":       {false, true, 500, restoreSeen},
+		"its followers have left its WAL": {true, false, 500, ""},
+		"it is flushing a segment switch": {false, false, 900, ""},
+		"nothing shows which is right":    {false, false, 500, restoreDisputed},
 	} {
 		in := newAgentInput()
 		leader := &in.Nodes[0]
-		leader.Received, leader.Regressed = 500, c.regressed
+		leader.Received, leader.Replayed, leader.Regressed = 500, c.inserted, c.regressed
 		if leader.Followed = c.followed; !leader.hasFollowerAmong(in.Nodes) {
 			t.Fatal("the followers do not count")
 		}
 		for i := 1; i < 3; i++ {
 			in.Nodes[i].Received, in.Nodes[i].Replayed, in.Nodes[i].Calm = 900, 900, leader.Seen
 		}
-		if s := in.adoptExistingLeader(); strings.Contains(s.Why, "checking again") == c.followed {
+		if s := in.adoptExistingLeader(); strings.Contains(s.Why, "checking again") == (c.want == "") {
 			t.Errorf("%s: without a record: %+v", name, s)
 		}
 		in.Nodes[1].Calm, in.Nodes[2].Calm = in.Since, in.Since

@@ -39,9 +39,9 @@ func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
 }
 
 // isAheadOf reports whether a follower had replayed more of the leader's timeline than the leader had
-// flushed afterwards.
+// inserted afterwards. The flush LSN would not do: a segment switch is replayed before its padding is flushed.
 func (r *nodeRecord) isAheadOf(leader *nodeRecord) bool {
-	return r.up && !r.leader && leader.begun > r.begun && r.earlier.Timeline == leader.position.Timeline && min(r.earlier.LSN, r.position.LSN) > leader.received
+	return r.up && !r.leader && leader.begun > r.begun && r.earlier.Timeline == leader.position.Timeline && min(r.earlier.LSN, r.position.LSN) > max(leader.received, leader.position.LSN)
 }
 
 // doubt keeps a follower that may hold other WAL than the leader from serving reads. A follower

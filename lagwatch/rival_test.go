@@ -218,3 +218,14 @@ func TestDoubtOutlastsEqualLSNsAtASegmentBoundary(t *testing.T) {
 		}
 	}
 }
+
+func TestFollowerIsNotAheadOfALeaderThatFlushesASwitch(t *testing.T) {
+	for inserted, ahead := range map[lsn.LSN]bool{500: true, 1 << 24: false} {
+		at := lsn.Position{Timeline: 1, LSN: 1 << 24}
+		follower := nodeRecord{up: true, earlier: at, sample: sample{begun: 1, position: at}}
+		leader := nodeRecord{sample: sample{begun: 2, leader: true, position: lsn.Position{Timeline: 1, LSN: inserted}, received: 500}}
+		if follower.isAheadOf(&leader) != ahead {
+			t.Errorf("insert LSN %v: want ahead = %v", inserted, ahead)
+		}
+	}
+}

@@ -76,6 +76,7 @@ func (l *lab) expectRival(h *host) {
 	leader := l.leader()
 	h.isRival.Store(true)
 	l.pending = &correction{warning: "run lsnproxy rejoin", node: h, correct: func() {
+		h.tryPgCtl("stop", "-m", "immediate") // the warning can come before it has archived its timeline
 		h.mustRun(l.owner, "find", l.path("archive"), "-name", fmt.Sprintf("%08X*", leader.server.Load().timeline+1), "-delete")
 		h.rejoin(leader)
 	}}

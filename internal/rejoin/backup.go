@@ -29,7 +29,7 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 		newDir = j.path(copyDirInside)
 	}
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, stamp)
-	if err = errors.Join(err, checkForMounts(j.data, isAnyPath), j.checkFilesAreReadable()); err == nil {
+	if err = errors.Join(err, j.checkReplaceable()); err == nil {
 		err = os.RemoveAll(newDir)
 	}
 	if err == nil {

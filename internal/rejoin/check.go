@@ -57,6 +57,11 @@ func (h *localServer) checkRewindable() error {
 	})
 }
 
+// checkReplaceable is like checkRewindable for a base backup.
+func (h *localServer) checkReplaceable() error {
+	return cmp.Or(checkForMounts(h.data, isAnyPath), h.checkFilesAreReadable())
+}
+
 // checkFilesAreReadable fails if a rejoin could not keep one of the server's own files.
 func (h *localServer) checkFilesAreReadable() error {
 	return h.walkServerSpecificFiles(func(path string, e fs.DirEntry) error {

@@ -48,7 +48,7 @@ func (r *Rejoin) Clone(ctx context.Context, o CloneOptions) error {
 		return errors.New("a server that is replaced keeps its own configuration: omit --name and --set")
 	case isDataDir(r.Data):
 		return r.withJob(ctx, func(j *job, ctx context.Context) error {
-			if err := checkForMounts(j.data, isAnyPath); err != nil { // before the server is stopped
+			if err := j.checkReplaceable(); err != nil { // before the server is stopped
 				return err
 			}
 			j.copyReason = errCopyRequested
@@ -85,6 +85,9 @@ func (o CloneOptions) formatSettings() (lines string, err error) {
 		m := settingPair.FindStringSubmatch(pair)
 		if m == nil {
 			return "", fmt.Errorf("invalid setting %q: expected NAME=VALUE", pair)
+		}
+		if strings.EqualFold(m[1], "recovery_min_apply_delay") && m[2] == "0" {
+			m[2] = "0s" // a rejoin takes a plain 0 for a failover's leftover, and removes it
 		}
 		lines += formatSetting(m[1], m[2])
 	}
