@@ -222,10 +222,15 @@ func classifyCheckFailure(err error) Silence {
 
 // isServerAlive reports whether err came from a running server, such as "too many connections".
 // Such a server is not lost. The errors of a server that is starting or stopping (57P01 to 57P03)
-// do not count, nor do a full disk (53100), system errors (58) and internal errors (XX).
+// do not count, nor do those of a full disk. Other errors may concern only the monitor's role or database.
 func isServerAlive(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
-	return err == errAmbiguous || ok && !slices.ContainsFunc([]string{"57P", "53100", "58", "XX"}, func(code string) bool { return strings.HasPrefix(refused.Code, code) })
+	if !ok {
+		return err == errAmbiguous
+	}
+	// Older servers have no SQLSTATE for this error, and do not translate it.
+	diskIsFull := refused.Code == "53100" || refused.Code == "XX000" && strings.HasPrefix(refused.Message, "could not write init file")
+	return !diskIsFull && !strings.HasPrefix(refused.Code, "57P")
 }
 
 func firstLine(err error) string {

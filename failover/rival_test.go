@@ -404,8 +404,10 @@ func TestRestoredLeaderIsNoCandidateAsAFollower(t *testing.T) {
 }
 
 func TestLeaderThatRefusesLoginsAsAFollowerIsReplaced(t *testing.T) {
-	for code, alive := range map[string]bool{"53300": true, "28P01": true, "57P03": false, "53100": false, "58030": false, "XX000": false} {
-		if isServerAlive(&pgconn.PgError{Code: code}) != alive {
+	for code, alive := range map[string]bool{
+		"53300": true, "58P01": true, "XX000 cache lookup failed": true, "57P03": false, "53100": false, "XX000 could not write init file": false,
+	} {
+		if sqlstate, message, _ := strings.Cut(code, " "); isServerAlive(&pgconn.PgError{Code: sqlstate, Message: message}) != alive {
 			t.Errorf("%s: want alive = %v", code, alive)
 		}
 	}

@@ -75,12 +75,21 @@ func planRepair(s *situation) (action, string) {
 	case current && (s.order.Maintenance || s.order.ShutDown):
 		return doNothing, ""
 	case s.server.pid == 0:
-		return s.planForStoppedServer()
+		return s.holdIfAhead(s.planForStoppedServer())
 	case s.server.stopping && s.server.pid == s.leaderPID && (s.mayRestartAsLeader() || !s.server.hasStandbySignal):
 		return s.planForStoppingLeader()
 	default:
-		return s.planForFollower()
+		return s.holdIfAhead(s.planForFollower())
 	}
+}
+
+// holdIfAhead leaves a follower that was ahead of the leader to an operator. Streaming may have replaced
+// its last WAL segment with the leader's, so neither a rejoin nor a restart would notice its other data.
+func (s *situation) holdIfAhead(next action, why string) (action, string) {
+	if s.order.WasAhead && (next == rejoin || next == startServer) {
+		return needPerson, "the server had WAL that the leader lacked: save any rows that you need before it restarts, and run lsnproxy clone --replace"
+	}
+	return next, why
 }
 
 func (s *situation) planForLeader() (action, string) {

@@ -60,6 +60,8 @@ func TestPlanRepair(t *testing.T) {
 		{"a follower whose files are being deleted", changes{stopped, unguarded, replaced, func(s *situation) { s.server.wasFollower = true }}, needPerson},
 		{"declared dead", changes{stopped, replaced, func(s *situation) { s.order.Dead = true }}, doNothing},
 		{"a stopped follower", changes{stopped, follower, replaced}, startServer},
+		{"a stopped follower that was ahead", changes{stopped, follower, replaced, func(s *situation) { s.order.WasAhead = true }}, needPerson},
+		{"a follower that was ahead", changes{running, follower, replaced, func(s *situation) { s.order.WasAhead, s.order.Rejoin = true, "stuck" }}, needPerson},
 		{"a follower that does not start", changes{stopped, follower, replaced, func(s *situation) { s.startFailed = true }}, rejoin},
 		{"a diverged follower", changes{running, follower, replaced, func(s *situation) { s.order.Rejoin = "diverged" }}, rejoin},
 		{"advice from before the last rejoin", changes{running, follower, replaced, func(s *situation) { s.order.Rejoin, s.repairedAt = "diverged", now }}, doNothing},

@@ -84,6 +84,7 @@ type Response struct {
 	// Coordinators of older releases send none of the following fields.
 
 	ShutDown bool `json:"shut_down,omitempty"` // a switchover waits until the server has shut down
+	WasAhead bool `json:"was_ahead,omitempty"` // the follower had more of the leader's timeline than the leader
 	// Resume, if not 0, answers Request.Resume: the server may start as the leader if it still has its
 	// WAL up to this LSN.
 	Resume lsn.LSN `json:"resume,omitempty"`
