@@ -61,6 +61,16 @@ func (j *job) checkDivergedCommits(ctx context.Context, d divergence) error {
 	return err
 }
 
+// refuseOverwrittenWAL applies to a follower that has streamed other WAL over what it had replayed, as from
+// a restored leader. Its tables have changes that no WAL shows, so only a copy repairs it.
+func (j *job) refuseOverwrittenWAL(replayed lsn.LSN) error {
+	err := fmt.Errorf("the WAL that the server has replayed up to %v has been overwritten", replayed)
+	if j.MayDiscard != nil {
+		return fmt.Errorf("%w: %w", ErrRefused, err)
+	}
+	return cannotRewind(err)
+}
+
 // refusedFile records ErrRefused until the server has rejoined.
 const refusedFile = OwnFilePrefix + "refused"
 

@@ -181,6 +181,27 @@ func TestCommitsBeforeAForeignBranchPointAreChecked(t *testing.T) {
 	}
 }
 
+// The follower streams its current segment again from a restored leader, so the WAL files are equal.
+func TestFollowerWithOverwrittenWALIsRefused(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB"})
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	restore := u.backUp(leader)
+	u.insert(leader, "only on the follower")
+	u.awaitRows(n, leader)
+	must(t, n.Stop(pgcluster.Fast))
+	restore()
+	segment := query(t, leader, "SELECT pg_walfile_name(pg_logical_emit_message(true, '', repeat('x', 100000)))")
+	query(t, leader, "CHECKPOINT")
+	must(t, n.WriteFile("pg_wal/"+segment, mustValue(os.ReadFile(filepath.Join(leader.DataDir(), "pg_wal", segment)))))
+
+	r := u.newRejoin(n, leader)
+	r.MayDiscard = func(DivergedCommit) bool { return true }
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "overwritten") {
+		t.Error(err)
+	}
+}
+
 // A power cut has lost the mark of a segment that is not archived, and the server is then replaced by a copy.
 func TestCopyKeepsASegmentWithoutItsMark(t *testing.T) {
 	t.Parallel()

@@ -62,10 +62,17 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	}
 	wal, closeWAL := j.openLocalWAL(d.history)
 	defer closeWAL()
-	if d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(walRecord) {}); err != nil {
+	overwritten := false // replay always stops between two records
+	d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(r walRecord) {
+		overwritten = overwritten || d.control.isFollower() && r.start < d.control.minRecovery && d.control.minRecovery < r.end
+	})
+	if err != nil {
 		return d, explainMissingWAL(err, "its last checkpoint")
 	}
 	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
+	if overwritten {
+		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
+	}
 	shared := d.last
 	if d.last.end > d.branch {
 		if shared, err = wal.readRecord(d.branch); err == nil {
