@@ -313,6 +313,9 @@ func TestLeaderBehindItsFollowers(t *testing.T) {
 		if s := in.adoptExistingLeader(); strings.Contains(s.Why, "checking again") == (c.want == "") {
 			t.Errorf("%s: without a record: %+v", name, s)
 		}
+		if leader.hasFollowerAmong(in.Nodes) {
+			t.Errorf("%s: followers that are ahead count", name)
+		}
 		in.Nodes[1].Calm, in.Nodes[2].Calm = in.Since, in.Since
 		s, replaced := in.detectReplacedLeaderData(leader)
 		if replaced != (c.want != "") || replaced && s.Decree.Change.Restored != c.want {

@@ -84,7 +84,7 @@ func planRepair(s *situation) (action, string) {
 }
 
 // holdIfAhead leaves a follower that was ahead of the leader to an operator. Streaming may have replaced
-// its last WAL segment with the leader's, so neither a rejoin nor a restart would notice its other data.
+// its last WAL segment with the leader's, which a restart never notices, and a rejoin not always.
 func (s *situation) holdIfAhead(next action, why string) (action, string) {
 	if s.order.WasAhead && (next == rejoin || next == startServer) {
 		return needPerson, "the server had WAL that the leader lacked: save any rows that you need before it restarts, and run lsnproxy clone --replace"
