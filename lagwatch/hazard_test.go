@@ -339,7 +339,9 @@ func (h *hazardSuite) testCloseEndsConnections(t *testing.T) {
 	const count = "SELECT count(*) FROM pg_stat_activity WHERE application_name IN ('lsnproxy-watch', 'lsnproxy-probe')"
 	on := []*pgx.Conn{h.leader, h.follower}
 	var with [2]int
-	for end := time.Now().Add(10 * time.Second); with[0] < 3 && time.Now().Before(end); { // the nudger connects asynchronously
+	want := [2]int{3, 2} // two watchers on each node, and one nudger on the leader
+	// The nudger connects asynchronously, and the backends of closed connections take a moment to exit.
+	for end := time.Now().Add(10 * time.Second); with != want && time.Now().Before(end); {
 		w.awaitViewFor(100*time.Millisecond, Need{Node: -1, Position: lsn.Position{Timeline: 1, LSN: 1 << 60}}, func(*topology.View) bool { return false })
 		for i, conn := range on {
 			with[i] = queryValue[int](t, conn, count)
@@ -354,7 +356,7 @@ func (h *hazardSuite) testCloseEndsConnections(t *testing.T) {
 			}
 		}
 	}
-	if with[0] != 3 || with[1] != 2 { // two watchers on each node, and one nudger on the leader
+	if with != want {
 		t.Errorf("there were %v connections before", with)
 	}
 	if s := strings.TrimSpace(w.log.String()); w.log.countLines("could not force a WAL flush") != 0 {

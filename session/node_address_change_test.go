@@ -27,7 +27,11 @@ type addressChangeFixture struct {
 	written                  int
 }
 
-func startAddressChangeFixture(t *testing.T) *addressChangeFixture {
+// expectNoLeader is for tests whose statements must fail for lack of a leader. The others keep the default,
+// because following a moved address takes about ten logins, which can take seconds on a busy machine.
+func expectNoLeader(s *settings) { s.session.LeaderWait = time.Second }
+
+func startAddressChangeFixture(t *testing.T, changes ...func(*settings)) *addressChangeFixture {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	m := &addressChangeFixture{t: t, leader: c.Nodes()[0], follower: c.Nodes()[1], spare: c.Nodes()[2]}
@@ -43,7 +47,9 @@ func startAddressChangeFixture(t *testing.T) *addressChangeFixture {
 	m.leaderLink, m.followerLink = link(m.leader), link(m.follower)
 	m.proxy = startProxy(t, nil, func(s *settings) {
 		s.addresses = []string{m.leaderLink.Addr(), m.followerLink.Addr()}
-		s.session.LeaderWait = time.Second
+		for _, change := range changes {
+			change(s)
+		}
 	})
 	m.awaitFollowers(t, 1)
 	m.awaitCatalog(t)
@@ -140,7 +146,7 @@ func TestBalancerInFrontOfFollowers(t *testing.T) {
 
 func TestLeaderAddressMoves(t *testing.T) {
 	t.Parallel()
-	m := startAddressChangeFixture(t)
+	m := startAddressChangeFixture(t, expectNoLeader)
 	other := pgtest.Start(t, pgcluster.Options{}).Leader()
 	m.queryDirect(other, "CREATE TABLE moved (i int)")
 	// A copy of the leader's files that starts without a promotion stays on the leader's timeline.
@@ -203,7 +209,7 @@ func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
 // replication connections.
 func TestIdentityOfEveryKindOfConnection(t *testing.T) {
 	t.Parallel()
-	m := startAddressChangeFixture(t)
+	m := startAddressChangeFixture(t, expectNoLeader)
 	m.queryDirect(m.leader, `CREATE SCHEMA fake; CREATE FUNCTION fake.pg_postmaster_start_time() RETURNS timestamptz LANGUAGE sql AS 'SELECT now()';
 		CREATE ROLE odd LOGIN; GRANT USAGE ON SCHEMA fake TO odd;
 		ALTER ROLE odd SET search_path = fake, pg_catalog; ALTER ROLE odd SET TimeZone = 'Asia/Kathmandu'; ALTER ROLE odd SET DateStyle = 'German';
