@@ -35,7 +35,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	default:
 		response.OtherLeader, response.Rejoin, response.Recording = d.Leader, in.explainAgentRejoin(n), c != nil
 		response.Following = n.isReachable() && n.Streaming && n.Timeline == d.Timeline && !in.needsRejoin(n)
-		response.Losses, response.WasAhead = in.listLossesForAgent(), n.WasAhead && n.Timeline == d.Timeline
+		response.Losses, response.WasAhead = in.listLossesForAgent(), n.WasAhead
 	}
 	return response
 }

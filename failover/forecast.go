@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -283,6 +284,8 @@ func (in *Input) findWarnings() (all []Concern) {
 		case n == leader, n.Dead:
 		case in.isRival(n):
 			all = append(all, in.warnOfRival(n))
+		case n.WasAhead && !in.isManagedByPatroni():
+			all = append(all, Concern{n.Address, "had WAL that the leader lacked", agentproto.AheadAdvice})
 		case n.isReachable() && in.inCluster(n) && n.Follower && n.Timeline > in.Decree.Timeline:
 			all = append(all, Concern{
 				n.Address, fmt.Sprintf("follows timeline %d, but the leader is on timeline %d", n.Timeline, in.Decree.Timeline),

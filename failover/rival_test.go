@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
@@ -360,6 +361,23 @@ func TestFollowerThatWasAheadOfTheLeader(t *testing.T) {
 		s := in.selectPromotionTarget()
 		if s.Blocked != (c.target == 0) || !s.Blocked && (s.Do != Decide || s.Decree.Change.Target != in.Nodes[c.target].Address) {
 			t.Errorf("%s: %+v", name, s)
+		}
+	}
+}
+
+// A leader change does not give up what such a follower has, because the leader never had it.
+func TestFollowerThatWasAheadIsLeftToAnOperatorOnAnyTimeline(t *testing.T) {
+	for _, changes := range []uint32{0, 1} {
+		in := newAgentInput()
+		in.Decree.Timeline += changes
+		in.Nodes[0].Timeline, in.Nodes[2].Timeline, in.Nodes[1].WasAhead = in.Decree.Timeline, in.Decree.Timeline, true
+		for i, want := range []bool{false, true, false} {
+			if got := in.buildAgentResponse(&in.Nodes[i], agentproto.Request{}, 0).WasAhead; got != want {
+				t.Errorf("after %d leader changes, node %d is held: %v", changes, i, got)
+			}
+		}
+		if got := in.findWarnings(); len(got) != 1 || got[0].Remedy != agentproto.AheadAdvice {
+			t.Errorf("after %d leader changes: %+v", changes, got)
 		}
 	}
 }

@@ -87,7 +87,7 @@ func planRepair(s *situation) (action, string) {
 // its last WAL segment with the leader's, which a restart never notices, and a rejoin not always.
 func (s *situation) holdIfAhead(next action, why string) (action, string) {
 	if s.order.WasAhead && (next == rejoin || next == startServer) {
-		return needPerson, "the server had WAL that the leader lacked: save any rows that you need before it restarts, and run lsnproxy clone --replace"
+		return needPerson, "the server had WAL that the leader lacked: " + agentproto.AheadAdvice
 	}
 	return next, why
 }

@@ -18,6 +18,9 @@ const MaxMessage = 64 << 10
 // ApplicationName is the application_name of the agent's connections to the servers.
 const ApplicationName = "lsnproxy-agent"
 
+// AheadAdvice tells an operator what to do with a follower whose [Response] has WasAhead.
+const AheadAdvice = "save any rows that you need before it restarts, and run lsnproxy clone --replace"
+
 // Request describes the agent's server.
 type Request struct {
 	Node   string `json:"node"`   // the server's address in the proxies' configuration
