@@ -40,7 +40,7 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	}
 	err = j.takeBaseBackup(ctx, newDir, stamp, spaces)
 	if err == nil {
-		err = j.writeStandbyConfig(newDir)
+		err = errors.Join(j.writeStandbyConfig(newDir), j.checkStillStopped())
 	}
 	if err == nil && inside {
 		err = j.moveCopyIntoPlace(newDir)

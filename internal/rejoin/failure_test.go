@@ -109,6 +109,40 @@ func TestRejoinAfterInterruptedRewind(t *testing.T) {
 	}
 }
 
+func TestRejoinLeavesServerThatSomeoneStarts(t *testing.T) {
+	// The server starts when the rejoin has stopped it, and runs this program.
+	for _, program := range []string{"pg_controldata", "pg_basebackup"} {
+		t.Run(program, func(t *testing.T) {
+			t.Parallel()
+			s := newTestServer(t, pgcluster.Options{})
+			s.start()
+			s.diverge()
+			r, started := s.newRejoin(), false
+			r.Command = func(path string, args ...string) *exec.Cmd {
+				if _, err := os.Stat(s.path("postmaster.pid")); err != nil && !started && filepath.Base(path) == program {
+					started = true
+					s.start()
+				}
+				return s.node.Command(path, args...)
+			}
+			var err error
+			if program == "pg_basebackup" {
+				err = r.Clone(soon(t), CloneOptions{Replace: true})
+			} else {
+				err = r.Follow(soon(t), "")
+			}
+			if !errors.Is(err, errStarted) {
+				t.Fatal(err)
+			}
+			if got := tryQuery(s.node, "SELECT count(*) FROM alone"); got != "1000" {
+				t.Errorf("the server that was started has %s rows", got)
+			}
+			must(t, s.newRejoin().Follow(soon(t), ""))
+			s.checkFollows()
+		})
+	}
+}
+
 // A follower must not replay WAL that it received from the former leader and that the new leader
 // never had.
 func TestRejoinRemovesDivergedWAL(t *testing.T) {

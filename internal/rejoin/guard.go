@@ -68,6 +68,9 @@ func (h *localServer) removeRecoveryGuard() error {
 // beginRewind marks the data directory as inconsistent, and moves the server's own files out of
 // pg_rewind's reach.
 func (j *job) beginRewind() error {
+	if err := j.checkStillStopped(); err != nil {
+		return err
+	}
 	j.inconsistent = true
 	if err := j.writeFile(j.path("PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n")); err != nil {
 		return err

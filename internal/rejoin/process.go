@@ -27,6 +27,17 @@ func (h *localServer) postmasterPID() int {
 	return pid
 }
 
+var errStarted = errors.New("someone has started the server during the rejoin: try again")
+
+// checkStillStopped precedes each change of the server's files. Until the first one, nothing keeps an
+// operator or a service manager from starting the server.
+func (h *localServer) checkStillStopped() error {
+	if h.postmasterPID() != 0 {
+		return errStarted
+	}
+	return nil
+}
+
 // isServerProcess reports whether a process may be a PostgreSQL server of the given data directory.
 func isServerProcess(pid int, data string) bool {
 	yes, err := checkServerProcess(pid, data)

@@ -331,6 +331,9 @@ func (j *job) run(ctx context.Context) error {
 
 // addServerStateToError adds to err the state in which the server was left.
 func (j *job) addServerStateToError(err error) error {
+	if errors.Is(err, errStarted) {
+		return errStarted
+	}
 	if j.inconsistent {
 		return fmt.Errorf("%w; the server is stopped and must not be started until it has rejoined: run the command again", err)
 	}

@@ -53,6 +53,9 @@ func (j *job) rewind(ctx context.Context) error {
 			err = j.keepDivergedWAL(ctx, d)
 		}
 		if err == nil {
+			err = j.checkStillStopped()
+		}
+		if err == nil {
 			j.mayHaveUniqueData = false
 			err = j.removeDivergedWAL(d)
 		}
@@ -101,6 +104,9 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 		return err
 	}
 	if err := j.leader.ensureTimelineCheckpoint(ctx, j.major); err != nil {
+		return err
+	}
+	if err := j.checkStillStopped(); err != nil {
 		return err
 	}
 	if method == recoverAndRewind {
