@@ -35,7 +35,7 @@ var importRules = map[string]allowedImports{
 	"lagwatch":             {"topology reactor lsn internal/servers", "pgx"},
 	"pool":                 {"backend reactor topology", ""},
 	"backend":              {"topology reactor wire lsn internal/auth internal/servers", "pgx"},
-	"internal/servers":     {"reactor internal/auth", "pgx"},
+	"internal/servers":     {"lsn reactor internal/auth", "pgx"},
 	"internal/login":       {"internal/clienterr internal/auth internal/placement pool lagwatch backend topology reactor wire", ""},
 	"internal/clienterr":   {"internal/auth pool backend wire", ""},
 	"internal/memory":      {"topology lsn", ""},

@@ -35,10 +35,7 @@ type probe struct {
 	patroni     atomic.Bool   // Patroni appears to have started the server
 	wake        chan struct{} // requests an immediate check; has capacity 1
 
-	// These fields cache the timeline that the follower is replaying, with the replay LSN at which
-	// it was queried. Only the probe's goroutine uses them.
-	timelineQueriedAt lsn.LSN
-	replayTimeline    uint32
+	replay servers.ReplayTimeline // for the current connection; used only by the probe's goroutine
 
 	// Node.Initialized and Node.Checkpoint for the current connection; used only by the probe's goroutine
 	initialized int64
@@ -256,7 +253,7 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 	}
 	defer pgops.CloseConn(conn)
 	p.patroni.Store(p.r.o.Mode == Observe && isStartedByPatroni(dialing, conn))
-	p.timelineQueriedAt, p.replayTimeline = 0, 0 // the address may lead to a different server now
+	p.replay = servers.ReplayTimeline{} // the address may lead to a different server now
 	if p.initialized, err = queryInitializationTime(dialing, conn); conn.IsClosed() {
 		return 0, err
 	}
@@ -304,31 +301,16 @@ func (p *probe) sleepUntilNextCheck(ctx context.Context) bool {
 // at most 100 ms old. A server can start and catch up in about that time.
 const checksPerTimeout = 30
 
-// cachedReplayTimeline returns the timeline that a follower is replaying while it does not stream. It
-// may be newer than any check has shown, if the leader was lost right after a timeline switch, or if
-// the WAL comes from the archive. The timeline is queried again whenever the replay LSN has changed.
-func (p *probe) cachedReplayTimeline(ctx context.Context, n *Node) uint32 {
-	if !n.Streaming && p.timelineQueriedAt != n.Replayed {
-		p.timelineQueriedAt, p.replayTimeline = n.Replayed, p.queryReplayTimeline(ctx, n.Identity.Run)
+// correctTimeline sets a follower's timeline to that of its replay LSN. The WAL of a newer one is of no
+// use to a follower that has diverged from it.
+func (p *probe) correctTimeline(ctx context.Context, n *Node) {
+	timeline := p.replay.Correct(lsn.Position{Timeline: n.Timeline, LSN: n.Replayed}, n.Streaming, func(command string) (string, error) {
+		return p.r.queryOverReplicationConn(ctx, p.address, n.Identity.Run, command)
+	})
+	if timeline < n.Timeline {
+		n.Streaming, n.Received = false, n.Replayed
 	}
-	return p.replayTimeline
-}
-
-// queryReplayTimeline returns a follower's replay timeline. Without a WAL receiver, only
-// IDENTIFY_SYSTEM reports it ("Streaming Replication Protocol" in the manual). The result is 0 on
-// any error, for example if the role lacks REPLICATION.
-func (p *probe) queryReplayTimeline(ctx context.Context, wantStartTime int64) uint32 {
-	conn, err := p.r.connectVerifyingStartTime(ctx, p.address, "database", wantStartTime)
-	if err != nil {
-		return 0
-	}
-	defer pgops.CloseConn(conn)
-	results, err := conn.PgConn().Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
-	if err != nil || len(results) == 0 || len(results[0].Rows) == 0 {
-		return 0
-	}
-	timeline, _ := strconv.ParseUint(string(results[0].Rows[0][1]), 10, 32)
-	return uint32(timeline)
+	n.Timeline = timeline
 }
 
 // updateTimelineHistory reads the history of the node's timeline, unless that was done before. It
@@ -366,19 +348,28 @@ func (n *Node) setHistory(h lsn.History, queried bool) {
 }
 
 func (r *Runner) queryTimelineHistory(ctx context.Context, address string, timeline uint32) (lsn.History, error) {
-	conn, err := r.connectVerifyingStartTime(ctx, address, "database", r.lastSeenServerStartTime(address))
+	text, err := r.queryOverReplicationConn(ctx, address, r.lastSeenServerStartTime(address), fmt.Sprintf("TIMELINE_HISTORY %d", timeline))
 	if err != nil {
 		return lsn.History{}, err
+	}
+	return lsn.ParseHistory(timeline, []byte(text))
+}
+
+// queryOverReplicationConn is a servers.ReplicationQuery for the server with the given start time.
+func (r *Runner) queryOverReplicationConn(ctx context.Context, address string, wantStartTime int64, command string) (string, error) {
+	conn, err := r.connectVerifyingStartTime(ctx, address, "database", wantStartTime)
+	if err != nil {
+		return "", err
 	}
 	defer pgops.CloseConn(conn)
-	results, err := conn.PgConn().Exec(ctx, fmt.Sprintf("TIMELINE_HISTORY %d", timeline)).ReadAll()
+	results, err := conn.PgConn().Exec(ctx, command).ReadAll()
 	if err != nil {
-		return lsn.History{}, err
+		return "", err
 	}
-	if len(results) == 0 || len(results[0].Rows) == 0 {
-		return lsn.History{}, errors.New("TIMELINE_HISTORY returned no rows")
+	if len(results) == 0 || len(results[0].Rows) == 0 || len(results[0].Rows[0]) < 2 {
+		return "", fmt.Errorf("%s returned no result", command)
 	}
-	return lsn.ParseHistory(timeline, results[0].Rows[0][1])
+	return string(results[0].Rows[0][1]), nil
 }
 
 // A health check runs these two queries in order. If the first finds no WAL receiver, the LSNs from
@@ -464,7 +455,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	}
 	if n.Follower {
 		n.Received = max(n.Received, n.Replayed)
-		n.Timeline = max(n.Timeline, p.cachedReplayTimeline(ctx, &n))
+		p.correctTimeline(ctx, &n)
 	}
 	p.recordHealthCheck(n)
 	if n.Follower {

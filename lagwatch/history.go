@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
@@ -24,35 +23,18 @@ type timelineHistoryCache struct {
 	// cannot change while the connection is open
 	promotionQueried bool
 
-	replayQueriedAt lsn.LSN          // a follower's replay LSN when its replay timeline was last queried
-	replayFailedAt  topology.Instant // time of the last failed query of that; 0 if none has failed
-	replayRetry     time.Duration    // the time to wait after that failure
+	replay servers.ReplayTimeline
 }
 
-// maxReplayRetryDelay is long, because a lasting failure is usually a missing privilege, which the server logs.
-const maxReplayRetryDelay = time.Minute
-
-// addReplayTimelineToSample corrects the timeline of a follower that has replayed WAL without a WAL
-// receiver. The WAL archive can lead it onto a timeline that the leader does not have, and only
-// IDENTIFY_SYSTEM shows that before the next restartpoint.
-func (p *timelineHistoryCache) addReplayTimelineToSample(ctx context.Context, s *sample) {
-	if s.leader || s.isStreaming() || s.position.LSN == p.replayQueriedAt || p.replayFailedAt != 0 && s.begun.Since(p.replayFailedAt) < p.replayRetry {
-		return
-	}
-	text, err := p.queryOverReplicationConn(ctx, "IDENTIFY_SYSTEM")
-	timeline, parseErr := strconv.ParseUint(text, 10, 32)
-	if err != nil || parseErr != nil {
-		p.replayFailedAt, p.replayRetry = s.begun, min(4*p.replayRetry+50*time.Millisecond, maxReplayRetryDelay)
-		return
-	}
-	p.replayQueriedAt, p.replayRetry, s.position.Timeline = s.position.LSN, 0, max(s.position.Timeline, uint32(timeline))
-}
-
-// addHistoryToSample adds the timeline history to a health check result. If a leader's history is not
-// known, it adds the LSN of the leader's promotion instead. It returns an error only if the monitor
-// connection fails.
+// addHistoryToSample corrects a follower's timeline, and adds the timeline history to a health check result.
+// If a leader's history is not known, it adds the LSN of the leader's promotion instead. It returns an
+// error only if the monitor connection fails.
 func (p *timelineHistoryCache) addHistoryToSample(ctx context.Context, s *sample) (err error) {
-	p.addReplayTimelineToSample(ctx, s)
+	if !s.leader {
+		query := func(command string) (string, error) { return p.queryOverReplicationConn(ctx, command) }
+		timeline := p.replay.Correct(s.position, s.isStreaming(), query)
+		s.position.Timeline, s.hasWALSource = timeline, s.hasWALSource && timeline >= s.position.Timeline
+	}
 	s.history = p.loadHistory(ctx, s.position.Timeline, s.leader)
 	if s.leader && !s.history.Known() && !p.promotionQueried {
 		p.promotionQueried = true
