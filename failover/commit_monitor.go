@@ -162,7 +162,7 @@ func (m *CommitMonitor) IsLeaderStartedByPatroni() bool { return m.patroni.Load(
 
 func (m *CommitMonitor) run(ctx context.Context) {
 	defer close(m.done)
-	ticker := time.NewTicker(min(m.dialer.checkInterval(), DefaultTimeout/6))
+	ticker := time.NewTicker(m.dialer.checkInterval())
 	defer ticker.Stop()
 	for waitForTick(ctx, ticker) {
 		if address := m.leader(); address != "" {

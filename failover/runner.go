@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -241,8 +242,8 @@ func (r *Runner) Stat() Stat {
 }
 
 // checkInterval returns the time between health checks in the steady state. During a leader change
-// fastInterval applies.
-func (r *Runner) checkInterval() time.Duration { return r.o.Timeout / 6 }
+// fastInterval applies. Each check of the leader can renew its agent's lease.
+func (r *Runner) checkInterval() time.Duration { return agentproto.LeasePace(r.o.Timeout) / 6 }
 
 const fastInterval = 20 * time.Millisecond
 

@@ -140,7 +140,7 @@ func (s *situation) planForStoppingLeader() (action, string) {
 
 // mayRestartAsLeader reports whether the server's lease leaves the time to put the guard back.
 func (s *situation) mayRestartAsLeader() bool {
-	return s.hasCurrentOrder(s.now) && s.hasLease(s.now.Add(s.timeout/6)) && s.order.OtherLeader == "" && !s.order.ShutDown && !s.stoppedByUs && !s.resumeFailed
+	return s.hasCurrentOrder(s.now) && s.hasLease(s.now.Add(2*s.pollInterval())) && s.order.OtherLeader == "" && !s.order.ShutDown && !s.stoppedByUs && !s.resumeFailed
 }
 
 // startDelay leaves time for a restart by an operator or a service manager. After a deliberate

@@ -173,6 +173,21 @@ func TestOnlyPromotedServerWaitsForItsFirstLease(t *testing.T) {
 	}
 }
 
+// With several proxies, a lease can be as short as two thirds of cluster.lease, whatever failover.timeout is.
+func TestShortLeaseIsRenewedInTime(t *testing.T) {
+	for _, timeout := range []time.Duration{time.Second, 3 * time.Second, 15 * time.Second, time.Minute} {
+		now := time.Now()
+		s := state{verified: true, server: serverState{pid: 9, writable: true, ready: true}, serverChanged: now.Add(-time.Hour)}
+		s.recordResponse(agentproto.Response{Coordinator: true, Promote: true, Timeout: timeout, Lease: min(timeout, 2*time.Second)}, now, now)
+		for !s.needsProof(now) || !s.needsServerLease(now) {
+			now = now.Add(s.pollInterval())
+		}
+		if why, _ := s.explainFence(now.Add(s.pollInterval())); why != "" {
+			t.Errorf("failover.timeout %v: fenced before a renewal by other means: %s", timeout, why)
+		}
+	}
+}
+
 // TestLeaseHolds delays, reorders and drops responses and proofs. The server may run only while a
 // lease counts that was requested after the latest fence.
 func TestLeaseHolds(t *testing.T) {

@@ -59,11 +59,11 @@ type state struct {
 }
 
 // pollInterval is the time between two requests to a proxy.
-func (s *state) pollInterval() time.Duration { return s.timeout / 12 }
+func (s *state) pollInterval() time.Duration { return agentproto.LeasePace(s.timeout) / 12 }
 
 // fenceMargin is how long before the end of the lease the server is suspended. It covers clock
 // drift and a late wake-up of the agent.
-func (s *state) fenceMargin() time.Duration { return s.timeout / 10 }
+func (s *state) fenceMargin() time.Duration { return agentproto.LeasePace(s.timeout) / 10 }
 
 func (s *state) isSuspended() bool { return !s.suspendedAt.IsZero() }
 

@@ -120,3 +120,7 @@ type Loss struct {
 // it wrote a WAL record that all other nodes then received. It is shorter than failover.timeout, so
 // it has expired by the time that a leader counts as failed.
 func ProofLease(timeout time.Duration) time.Duration { return timeout * 2 / 3 }
+
+// LeasePace returns the time from which the intervals and margins of lease renewals derive. It does not
+// grow with failover.timeout, because cluster.lease limits a lease too.
+func LeasePace(timeout time.Duration) time.Duration { return min(timeout, 3*time.Second) }
