@@ -46,7 +46,9 @@ func (in Input) forecastFailover(leaderFlushLSN lsn.LSN) Forecast {
 			n.Failed, n.Agent = "lost", false
 			continue
 		}
-		n.Received, n.Replayed = min(n.Received, leaderFlushLSN), min(n.Replayed, leaderFlushLSN)
+		if !n.WasAhead {
+			n.Received, n.Replayed = min(n.Received, leaderFlushLSN), min(n.Replayed, leaderFlushLSN)
+		}
 		n.Refused = maps.Clone(n.Refused)
 		delete(n.Refused, StopReceiver)
 		n.Seen, n.Quieted, n.Receiving, n.Streaming, n.CatchUpFrom = min(n.Seen, 1)*in.Now, true, false, false, ""

@@ -55,6 +55,7 @@ type Node struct {
 	// for other WAL than its followers' do, even after it has restarted as a follower.
 	Regressed bool
 	WasAhead  bool // see topology.Node.WasAhead
+	diverged  bool // the follower receives a newer timeline than Timeline, but cannot replay it
 	Followed  bool // a configured node has followed it as the leader of Timeline
 
 	Archived     string        // the last file that the node has archived; "" if unknown
@@ -137,7 +138,7 @@ func (n *Node) isReplayHeld() bool { return n.Held || n.Delayed || n.Conflicted 
 func (n Node) After(was *Node) Node {
 	same := was.Seen != 0 && was.System == n.System && (was.Identity.Mark == "" || n.Identity.Mark == "" || was.Identity.isSameServer(n.Identity))
 	if same {
-		if n.Follower && !n.Streaming {
+		if n.Follower && !n.Streaming && !n.diverged {
 			n.Timeline = max(n.Timeline, was.Timeline) // without a WAL receiver, a follower may report an older timeline
 		}
 		if n.Unread && n.Timeline == was.Timeline {

@@ -307,7 +307,7 @@ func (p *probe) correctTimeline(ctx context.Context, n *Node) {
 	timeline := p.replay.Correct(lsn.Position{Timeline: n.Timeline, LSN: n.Replayed}, n.Streaming, func(command string) (string, error) {
 		return p.r.queryOverReplicationConn(ctx, p.address, n.Identity.Run, command)
 	})
-	if timeline < n.Timeline {
+	if n.diverged = timeline < n.Timeline; n.diverged {
 		n.Streaming, n.Received = false, n.Replayed
 	}
 	n.Timeline = timeline

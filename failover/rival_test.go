@@ -382,6 +382,16 @@ func TestFollowerThatWasAheadIsLeftToAnOperatorOnAnyTimeline(t *testing.T) {
 	}
 }
 
+func TestForecastIsBlockedByFollowerThatIsAhead(t *testing.T) {
+	for _, ahead := range []bool{false, true} {
+		in := newAgentInput()
+		in.Nodes[1].Received, in.Nodes[1].WasAhead, in.Nodes[2].Received = 2000, ahead, 1000
+		if f := in.forecastFailover(1000); f.Blocked != ahead || !f.Known() {
+			t.Errorf("ahead: %v: %+v", ahead, f)
+		}
+	}
+}
+
 func TestRestoredLeaderThatWasPromotedByHandIsNotAdopted(t *testing.T) {
 	in := newAgentInput()
 	in.Decree.Leader, in.Decree.Change, in.Sync, in.MaxLost = "", in.newLeaderChange(Failover, ""), true, 1<<20

@@ -29,12 +29,12 @@ const maxReplayRetryDelay = time.Minute
 // only if the follower has diverged. If the follower refuses the commands, it is the reported one.
 func (r *ReplayTimeline) Correct(reported lsn.Position, streaming bool, query ReplicationQuery) uint32 {
 	r.diverged = r.diverged && !(streaming && reported.Timeline <= r.known.Timeline)
+	due := reported.LSN != r.known.LSN
+	if streaming && !r.diverged { // the usual case, so a follower that keeps refusing is not asked forever
+		due = reported.Timeline > max(r.known.Timeline, 1) && r.retry < maxReplayRetryDelay
+	}
 	switch {
-	case streaming && !r.diverged && reported.Timeline > max(r.known.Timeline, 1):
-		if !r.update(reported, query) {
-			r.known = reported // a follower that streams is the usual case, so it is not asked again
-		}
-	case streaming && !r.diverged, reported.LSN == r.known.LSN, time.Since(r.failedAt) < r.retry:
+	case !due || time.Since(r.failedAt) < r.retry:
 	case r.update(reported, query):
 		r.retry = 0
 	default:
