@@ -16,6 +16,9 @@ import (
 // replaceWithBackup replaces the data directory with a base backup of the leader. The error
 // argument is the reason that a rewind was not possible.
 func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
+	if err := j.checkStillStopped(); err != nil { // that may be why the rewind failed
+		return err
+	}
 	if rewindErr != errCopyRequested {
 		j.Log.Warn("cannot rewind the server; taking a base backup instead", "data", j.Data, "error", rewindErr)
 	}
