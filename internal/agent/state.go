@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -100,15 +101,17 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 	}
 	was := s.order
 	s.order, s.orderedAt, s.active, s.others = r, sentAt, r.Promote, r.Others
-	if r.Timeout > 0 {
-		s.timeout = r.Timeout
+	lowered := r.Timeout > 0 && r.Timeout < s.timeout
+	s.timeout = cmp.Or(max(r.Timeout, 0), s.timeout)
+	if limit := sentAt.Add(s.timeout - s.fenceMargin()); lowered && s.leaseUntil.After(limit) {
+		s.leaseUntil = limit // this coordinator would not wait for the longer lease
 	}
 	if r.Fence != "" {
 		s.leaseUntil, s.revokedAt = time.Time{}, now
 	} else if r.Lease > 0 && s.extendLease(sentAt, r.Lease) {
 		s.grantedAt = sentAt
 	}
-	return r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance ||
+	return lowered || r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance ||
 		r.ShutDown != was.ShutDown || r.Recording != was.Recording || (r.Resume == 0) != (was.Resume == 0) || r.Lease > 0 && s.isSuspended()
 }
 
@@ -121,7 +124,7 @@ func (s *state) recordServerLease(from time.Time, length time.Duration) {
 	if from.After(s.orderedAt) {
 		s.order = agentproto.Response{Timeline: s.server.timeline}
 	}
-	if s.extendLease(from, min(length, s.timeout)) && from.After(s.grantedAt) {
+	if s.extendLease(from, length) && from.After(s.grantedAt) {
 		s.grantedAt, s.trusted = from, true
 	}
 }
@@ -131,7 +134,7 @@ func (s *state) extendLease(from time.Time, length time.Duration) bool {
 	if s.order.Fence != "" || !from.After(s.revokedAt) {
 		return false
 	}
-	if until := from.Add(length - s.fenceMargin()); until.After(s.leaseUntil) {
+	if until := from.Add(min(length, s.timeout) - s.fenceMargin()); until.After(s.leaseUntil) {
 		s.leaseUntil = until
 	}
 	return true
