@@ -46,8 +46,12 @@ func MissingSlots(onLeader, onFollower []LogicalSlot) (names []string) {
 }
 
 // listMissingSlots is like MissingSlots. It does not count a slot that the follower has kept from when it
-// led: that one ends before the leader's timeline, on which the consumer has gone on.
-func listMissingSlots(leader, follower *Node) []string {
+// led: that one ends before the leader's timeline, on which the consumer has gone on. Nor does it count those
+// of a cascading follower, which PostgreSQL does not synchronize.
+func (in *Input) listMissingSlots(leader, follower *Node) []string {
+	if upstream := in.nodeAt(follower.Upstream); upstream != nil && upstream.Follower {
+		return MissingSlots(leader.LogicalSlots, nil)
+	}
 	copies := slices.DeleteFunc(slices.Clone(follower.LogicalSlots), func(c LogicalSlot) bool {
 		return !c.Synced && c.Confirmed <= leader.Switched &&
 			slices.ContainsFunc(leader.LogicalSlots, func(s LogicalSlot) bool { return s.Name == c.Name && s.Confirmed > leader.Switched })
@@ -62,8 +66,8 @@ func describeSlots(names []string) string {
 	return "the logical replication slots " + strings.Join(names, ", ")
 }
 
-func describeSlotLoss(leader, target *Node) string {
-	return target.Address + " lacks " + describeSlots(listMissingSlots(leader, target)) +
+func (in *Input) describeSlotLoss(leader, target *Node) string {
+	return target.Address + " lacks " + describeSlots(in.listMissingSlots(leader, target)) +
 		", which the switchover would lose; to go ahead, run lsnproxy switchover --accept-slot-loss"
 }
 
@@ -75,7 +79,7 @@ func (in *Input) warnOfSlotLoss(leader *Node) (Concern, bool) {
 	var followers, slots []string
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if missing := listMissingSlots(leader, n); len(missing) > 0 && n.isReachable() && in.inCluster(n) && n.Follower && !n.Dead && n.Priority != NeverPromote {
+		if missing := in.listMissingSlots(leader, n); len(missing) > 0 && n.isReachable() && in.inCluster(n) && n.Follower && !n.Dead && n.Priority != NeverPromote {
 			followers, slots = append(followers, n.Address), append(slots, missing...)
 		}
 	}

@@ -55,3 +55,14 @@ func TestFailoverThatCompletesASwitchoverKeepsItsTarget(t *testing.T) {
 		}
 	}
 }
+
+func TestCascadingFollowerLacksFailoverSlots(t *testing.T) {
+	for upstream, missing := range map[string]int{"n1:5432": 0, "alias-of-n1:5432": 0, "n2:5432": 1} {
+		in := newAgentInput()
+		leader, n := &in.Nodes[0], &in.Nodes[2]
+		leader.LogicalSlots, n.LogicalSlots = []LogicalSlot{{Name: "cdc", Failover: true}}, []LogicalSlot{{Name: "cdc", Failover: true, Synced: true}}
+		if n.Upstream = upstream; len(in.listMissingSlots(leader, n)) != missing {
+			t.Errorf("streams from %s: %v", upstream, in.listMissingSlots(leader, n))
+		}
+	}
+}

@@ -62,20 +62,21 @@ type Node struct {
 	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
 
 	// The following fields apply to followers.
-	Unread     bool             // the follower has not reached the end of its local WAL since it started
-	Quieted    bool             // a proxy has stopped the follower's WAL receiver by changing primary_conninfo
-	QuietedIn  uint64           // the epoch in which the follower's WAL receiver was stopped
-	Alone      topology.Instant // when the follower stopped streaming; 0 while it streams
-	Streaming  bool             // the follower's WAL receiver is streaming
-	Receiving  bool             // the follower's WAL receiver is connected, whether or not it streams
-	Heard      time.Duration    // age of the WAL receiver's last message; valid only while the receiver is connected
-	Sender     string           // host:port that the WAL receiver is connected to
-	Held       bool             // replay is paused
-	Conflicted bool             // replay waits for a transaction on the follower
-	Delayed    bool             // recovery_min_apply_delay is set
-	Upstream   string           // host:port in primary_conninfo; "" if unknown
-	Slot       string           // primary_slot_name
-	Unused     []string         // inactive physical slots on the node that retain WAL
+	Unread        bool             // the follower has not reached the end of its local WAL since it started
+	Quieted       bool             // a proxy has stopped the follower's WAL receiver by changing primary_conninfo
+	QuietedIn     uint64           // the epoch in which the follower's WAL receiver was stopped
+	Alone         topology.Instant // when the follower stopped streaming; 0 while it streams
+	Streaming     bool             // the follower's WAL receiver is streaming
+	Receiving     bool             // the follower's WAL receiver is connected, whether or not it streams
+	Heard         time.Duration    // age of the WAL receiver's last message; valid only while the receiver is connected
+	Sender        string           // host:port that the WAL receiver is connected to
+	Held          bool             // replay is paused
+	Conflicted    bool             // replay waits for a transaction on the follower
+	Delayed       bool             // recovery_min_apply_delay is set
+	Upstream      string           // host:port in primary_conninfo; "" if unknown
+	upstreamSince uint32           // the node's timeline when it was first seen with that Upstream
+	Slot          string           // primary_slot_name
+	Unused        []string         // inactive physical slots on the node that retain WAL
 
 	CatchUpFrom string           // the follower from which a failover has made this one stream; "" if there is none
 	Stalled     topology.Instant // since when the follower has had WAL to replay and has replayed none; otherwise 0
@@ -145,6 +146,9 @@ func (n Node) After(was *Node) Node {
 			n.Received = max(n.Received, was.Received) // the WAL received before the restart is still on disk
 		}
 		n.Still, n.Calm, n.Alone = was.Still, was.Calm, was.Alone
+	}
+	if n.upstreamSince = n.Timeline; same && n.Upstream == was.Upstream {
+		n.upstreamSince = was.upstreamSince
 	}
 	if n.Still == 0 || n.Received != was.Received {
 		n.Still = n.Seen

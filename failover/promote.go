@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/election"
 )
 
 // planPromotion promotes the chosen follower, and publishes it as the leader once it is on a new
@@ -235,7 +237,7 @@ func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 		if n.Address == leader || !n.isReachable() || !in.inCluster(n) || !n.Follower || n.Refused[RepointNode] != "" || n.Upstream == leader || in.needsRejoin(n) {
 			continue
 		}
-		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() && n.CatchUpFrom == "" {
+		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() && n.CatchUpFrom == "" && !in.hasMissedLeaderChange(n) {
 			continue // it streams from another follower, or from the leader under another address
 		}
 		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {
@@ -244,6 +246,12 @@ func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 		return Step{Do: RepointNode, Phase: Repoint, Node: n.Address, To: leader, Why: "repointing a follower that is not streaming timeline " + fmt.Sprint(in.Decree.Timeline)}, true
 	}
 	return Step{}, false
+}
+
+// hasMissedLeaderChange reports whether a follower's upstream is a leader that was replaced after the
+// follower had been pointed at it. Nobody has chosen that cascade.
+func (in *Input) hasMissedLeaderChange(n *Node) bool {
+	return slices.ContainsFunc(in.History, func(f election.Failover) bool { return f.Old == n.Upstream && f.From >= n.upstreamSince })
 }
 
 func (in *Input) formerLeader() string {

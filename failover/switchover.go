@@ -39,8 +39,8 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 		return refuse("no follower streams timeline %d: %s", c.Timeline, trial.explainUnpromotableNodes())
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
 		return refuse("%s is %d bytes behind", to.Address, bytesBehind(leader.Received, to.Replayed))
-	case len(listMissingSlots(leader, to)) > 0 && !in.Wish.AcceptSlotLoss:
-		return refuse("%s", describeSlotLoss(leader, to))
+	case len(in.listMissingSlots(leader, to)) > 0 && !in.Wish.AcceptSlotLoss:
+		return refuse("%s", in.describeSlotLoss(leader, to))
 	}
 	c.AcceptSlotLoss = in.Wish.AcceptSlotLoss
 	if len(leader.LogicalSlots) > 0 {
@@ -101,8 +101,8 @@ func (in *Input) planSwitchover() Step {
 	if why := old.Refused[RunFenceHook]; why != "" && in.RequireFence && !old.Fenced {
 		return in.restoreOldLeader("the switchover was aborted, because failover.hooks.fence_required is set: " + why)
 	}
-	if len(listMissingSlots(old, target)) > 0 && !c.AcceptSlotLoss { // a slot may be newer than the check before the switchover
-		return in.restoreOldLeader("the switchover was aborted: " + describeSlotLoss(old, target))
+	if len(in.listMissingSlots(old, target)) > 0 && !c.AcceptSlotLoss { // a slot may be newer than the check before the switchover
+		return in.restoreOldLeader("the switchover was aborted: " + in.describeSlotLoss(old, target))
 	}
 	if !old.Fenced && old.Refused[ReadOnly] == "" {
 		return Step{Do: ReadOnly, Phase: Fence, Node: old.Address, Why: "blocking writes that bypass the proxies"}
