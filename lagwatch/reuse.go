@@ -38,6 +38,16 @@ func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
 	}
 }
 
+// recordRole notes the timeline on which a node accepts writes. One that has done so without being the leader is
+// in doubt once it is a follower again, even while there is no leader. The argument is the latest leader's timeline.
+func (r *nodeRecord) recordRole(s *sample, timeline uint32) {
+	if s.leader {
+		r.primaryTimeline = s.position.Timeline
+	} else if timeline != 0 && r.primaryTimeline >= timeline && r.ledTimeline != r.primaryTimeline {
+		r.primaryTimeline, r.doubt = 0, doubt{active: true, wasAhead: r.doubt.wasAhead}
+	}
+}
+
 // isAheadOf reports whether a follower had replayed more of the leader's timeline than the leader had
 // inserted afterwards. The flush LSN would not do: a segment switch is replayed before its padding is flushed.
 func (r *nodeRecord) isAheadOf(leader *nodeRecord) bool {

@@ -43,6 +43,16 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c.expectView("leader 2: superseded usable usable")
 }
 
+func TestServerThatAcceptedWritesWithoutALeaderServesNoReads(t *testing.T) {
+	c := newHealthyFakeCluster(t)
+	c.builder.ruling = &Ruling{Epoch: 1, Timeline: 1, Promotes: true} // a failover is under way
+	c.failNode(0)
+	c.sampleLeader(2, 1, 9000)
+	c.sampleFollower(1, 1, 500)
+	c.sampleFollower(2, 1, 9000)
+	c.expectView("no leader: down usable unknown")
+}
+
 func TestLeaderIsKeptWhileAFollowerReceivesItsWAL(t *testing.T) {
 	c := newHealthyFakeCluster(t)
 	c.failNode(0)
