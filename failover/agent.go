@@ -29,7 +29,9 @@ type agentRegistry struct {
 	received map[string]receivedLSN // by node address
 	input    *Input                 // the latest input of the plan; nil before the first
 	decree   election.Decree        // the decree in input
-	archived string                 // see agentproto.Response.Archived
+
+	archived          string // see agentproto.Response.Archived
+	archivedUnchecked bool
 }
 
 // receivedLSN is a node's receive LSN and a time by which the node had received it. Node.Still is
@@ -77,7 +79,8 @@ func (a *agentRegistry) updateInput(in *Input, decree election.Decree) {
 		}
 		in.OldLeaderLease = in.oldLeaderLeaseExpiry(a.records[c.Old], a.started, func(address string) topology.Instant { return a.received[address].at })
 		for address, r := range a.records {
-			if address != c.Old && address != c.Target { // an earlier target that was declared dead may have a lease too
+			// An earlier target that was declared dead may have a lease too.
+			if address != c.Old && address != c.Target && !in.isFollowerSinceChange(in.nodeAt(address)) {
 				in.OldLeaderLease = max(in.OldLeaderLease, r.leaseUntil, r.serverLeaseUntil)
 			}
 		}

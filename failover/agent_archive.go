@@ -25,13 +25,13 @@ func (a *agentRegistry) updateArchived(in *Input, now topology.Instant) {
 		return
 	}
 	if r := a.records[leader.Address]; r.latest.ArchivedBefore == leader.Timeline || !r.latest.CanShutDown && now.Since(a.started) > in.Timeout {
-		a.archived = segment
+		a.archived, a.archivedUnchecked = segment, r.latest.ArchivedBefore != leader.Timeline
 	}
 }
 
 // describeArchiving adds the state of the archive to a response. The caller holds a.mu.
 func (a *agentRegistry) describeArchiving(response *agentproto.Response, timeout time.Duration) {
-	response.Archived = a.archived
+	response.Archived, response.ArchivedUnchecked = a.archived, a.archivedUnchecked
 	if response.Lease == 0 {
 		return
 	}

@@ -28,6 +28,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	}
 	switch {
 	case d.Leader == "":
+		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target)
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" {
 			response.Resume = in.findRequiredWAL(n)

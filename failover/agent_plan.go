@@ -126,10 +126,9 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 // first saw its current receive LSN.
 func (in *Input) oldLeaderLeaseExpiry(agent agentRecord, started topology.Instant, receivedAt func(address string) topology.Instant) topology.Instant {
 	c := in.Decree.Change
-	old := in.nodeAt(c.Old)
 	switch {
-	case c.Target == c.Old, old != nil && in.isNowFollower(old) && old.Seen >= in.Since:
-		return 0 // an agent never makes a follower writable
+	case c.Target == c.Old, in.isFollowerSinceChange(in.nodeAt(c.Old)):
+		return 0
 	case agent.fencedEpoch == in.Decree.Epoch:
 		return agent.serverLeaseUntil
 	case c.Trigger == Switchover && agent.heardAt == 0 && agent.seenOnServer == 0:
@@ -145,6 +144,12 @@ func (in *Input) oldLeaderLeaseExpiry(agent agentRecord, started topology.Instan
 	// This proxy's previous process may have granted a lease. Leases of other coordinators expire
 	// before Input.Fenced is set.
 	return max(agent.leaseUntil, agent.serverLeaseUntil, started+topology.Instant(in.Timeout), lastProof+topology.Instant(agentproto.ProofLease(in.Timeout)))
+}
+
+// isFollowerSinceChange reports whether n, which may be nil, has answered as a follower during the current
+// leader change. Its lease is then void, because an agent never makes a follower writable.
+func (in *Input) isFollowerSinceChange(n *Node) bool {
+	return n != nil && in.isNowFollower(n) && n.Seen >= in.Since
 }
 
 // findAgentConcerns returns a warning for each agent that reports a problem, and for each node

@@ -137,9 +137,11 @@ func TestAnswerAgent(t *testing.T) {
 		must(t, err)
 		return response
 	}
+	thirdFailed := ""
 	leaseAfterChoice := func() topology.Instant {
 		in := newAgentInput()
 		in.setChange(Failover, Promotion, "n2:5432")
+		in.Nodes[2].Failed = thirdFailed
 		r.agents.updateInput(in, d.state.Decree)
 		return in.OldLeaderLease
 	}
@@ -163,7 +165,10 @@ func TestAnswerAgent(t *testing.T) {
 		t.Error("the confirmation was ignored")
 	}
 	r.agents.records["n3:5432"] = agentRecord{leaseUntil: secondsAfterStart(1e6)}
-	if leaseAfterChoice() != secondsAfterStart(1e6) {
+	if leaseAfterChoice() != 0 {
+		t.Error("the promotion waits for the lease of a server that is a follower now")
+	}
+	if thirdFailed = "down"; leaseAfterChoice() != secondsAfterStart(1e6) {
 		t.Error("the lease of an earlier target was ignored")
 	}
 	for want, request := range map[string]agentproto.Request{"not one of": {Node: "n4:5432"}, "system identifier": {Node: "n1:5432", System: 2}} {
@@ -183,6 +188,40 @@ func TestReportsFromBeforeAPromotionAreIgnored(t *testing.T) {
 		in.Voters, in.Sights = 3, []Sight{{Leader: "n1:5432", Timeline: 2}, silent, silent}
 		if s := Next(*in); (s.Do == Decide && s.Phase == Fence) != wantFailover {
 			t.Errorf("reports on timeline %d: %v (%s), want a failover = %v", timeline, s.Do, s.Why, wantFailover)
+		}
+	}
+}
+
+func TestFollowerThatMissedALeaderChangeIsRepointed(t *testing.T) {
+	// n2 led timeline 1. n3 streams from it, and was first seen so on the given timeline.
+	for timeline, want := range map[uint32]bool{1: true, 2: false} {
+		in := newAgentInput()
+		in.History = []election.Failover{{Old: "n2:5432", New: "n1:5432", From: 1, Timeline: 2}}
+		n := &in.Nodes[2]
+		n.Upstream, n.Sender = "n2:5432", "n2:5432"
+		first := *n
+		first.Timeline = timeline
+		first = first.After(&Node{})
+		*n = n.After(&first)
+		if s, ok := in.planRepoint(in.Timeout); ok != want || ok && s.Node != n.Address {
+			t.Errorf("first seen on timeline %d: %v (%s)", timeline, s.Do, s.Why)
+		}
+	}
+}
+
+func TestServerThatAcceptsWritesDuringAFailoverIsNoCandidate(t *testing.T) {
+	in := newAgentInput()
+	in.setChange(Failover, Promotion, "n2:5432")
+	for i, want := range []bool{false, false, true} {
+		if got := in.buildAgentResponse(&in.Nodes[i], agentproto.Request{}, 0).Bystander; got != want {
+			t.Errorf("node %d is a bystander: %v", i, got)
+		}
+	}
+	n := &in.Nodes[2]
+	n.Agent, n.Streaming = true, false
+	for _, n.WasRival = range []bool{false, true} {
+		if in.isPromotable(n) == n.WasRival {
+			t.Errorf("was a rival: %v, is promotable: %v", n.WasRival, in.isPromotable(n))
 		}
 	}
 }

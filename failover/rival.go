@@ -65,7 +65,8 @@ func (in *Input) hasConflictingHistory(n *Node) bool {
 		return false
 	}
 	// Two timelines that began at the same LSN have equal histories, but each has only one leader.
-	ledAnother := n.Follower && !n.Streaming && n.Wrote != 0 && n.Timeline == in.Decree.Timeline && !in.isServerAt(n, leader.Address)
+	led := n.Wrote != 0 || n.Agent && n.WasRival
+	ledAnother := n.Follower && !n.Streaming && led && n.Timeline == in.Decree.Timeline && !in.isServerAt(n, leader.Address)
 	return ledAnother || leader.Timeline == in.Decree.Timeline && n.Timeline >= leader.Timeline && leader.History.ConflictsWith(n.History)
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
@@ -105,8 +106,7 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 		return was.TakenOver, nil
 	}
 	record := was
-	// A coordinator that has not heard from this agent yet takes the leader's own progress for complete.
-	if own := fmt.Sprintf("%08X", s.server.timeline); !s.server.writable || was.TakenOver == s.server.timeline || s.order.Archived < own {
+	if s.isArchiveCompleteAsOrdered(was) {
 		record.Complete = max(was.Complete, s.order.Archived)
 	}
 	if !s.server.writable && s.order.OtherLeader != "" {
@@ -123,6 +123,17 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 		err = errors.Join(err, writeFile(filepath.Join(r.Data, rejoiner.ArchiveRecordFile), text))
 	}
 	return record.TakenOver, err
+}
+
+// isArchiveCompleteAsOrdered reports whether the record may advance to the order's segment. The progress of
+// a leader does not show that its predecessor has left no gap.
+func (s *state) isArchiveCompleteAsOrdered(was archiveRecord) bool {
+	const timelineDigits = 8
+	if s.order.ArchivedUnchecked && len(was.Complete) > timelineDigits {
+		return strings.HasPrefix(s.order.Archived, was.Complete[:timelineDigits])
+	}
+	// The coordinator may not have heard from this agent yet.
+	return !s.server.writable || was.TakenOver == s.server.timeline || s.order.Archived < fmt.Sprintf("%08X", s.server.timeline)
 }
 
 // takeOver keeps the WAL after the given segment that no former leader archives. It returns false

@@ -14,14 +14,21 @@ import (
 )
 
 func TestNewLeaderKeepsItsRecordOfTheArchive(t *testing.T) {
-	const before, after = "000000010000000000000005", "000000020000000000000009"
+	const first, before, after = "000000010000000000000003", "000000010000000000000005", "000000020000000000000009"
 	r := archiver{agent: &agent{Options: Options{Data: t.TempDir()}}}
 	for _, step := range []struct {
-		leads      bool
-		told, want string
-	}{{false, before, before}, {false, "", before}, {true, after, before}, {false, after, after}} {
+		leads, unchecked bool
+		told, want       string
+	}{
+		{false, true, first, first},
+		{false, true, before, before},
+		{false, false, "", before},
+		{true, false, after, before},
+		{false, true, after, before},
+		{false, false, after, after},
+	} {
 		s := state{server: serverState{ready: true, writable: step.leads, timeline: 2}}
-		s.order.Archived = step.told
+		s.order.Archived, s.order.ArchivedUnchecked = step.told, step.unchecked
 		_, err := r.updateRecord(t.Context(), &s)
 		if got := string(rejoiner.ReadOwnFile(r.Data, rejoiner.ArchiveRecordFile)); err != nil || !strings.Contains(got, step.want) {
 			t.Errorf("%+v: %s, %v", step, got, err)

@@ -29,8 +29,8 @@ type guard struct {
 	Timeline uint32        `json:"timeline"` // the timeline on which the server was the leader
 	Timeout  time.Duration `json:"timeout"`
 	Others   []string      `json:"others"`
-	// Rival is set if the server accepted writes while another one was the leader of the same or an
-	// older timeline. As a follower, its WAL could pass for the leader's.
+	// Rival is set if the server accepted writes while another one was, or had last been, the leader of the
+	// same or an older timeline. As a follower, its WAL could pass for the leader's.
 	Rival bool `json:"rival,omitempty"`
 	// Promoted is set if such a server had a timeline after the leader's.
 	Promoted bool `json:"promoted,omitempty"`
@@ -66,9 +66,9 @@ func (s *state) buildGuard(was guard) guard {
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
 	switch {
-	case s.order.OtherLeader != "":
+	case s.order.OtherLeader != "", s.order.Bystander && s.orderedAt.After(s.serverChanged): // an earlier order may precede its promotion
 		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline
-	case s.order.Fence == "" && s.order.Timeline == g.Timeline:
+	case s.order.Fence == "" && !s.order.Bystander && s.order.Timeline == g.Timeline:
 		g.Rival, g.Promoted = false, false
 	}
 	return g

@@ -104,7 +104,7 @@ func (s *situation) planForLeader() (action, string) {
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"
 	case s.server.starting: // it may not have looked for standby.signal yet
-	case current && s.order.Maintenance && s.order.Fence == "" && !s.order.ShutDown:
+	case current && s.order.Maintenance && s.order.Fence == "" && !s.order.ShutDown && !s.guard.Rival && !s.order.Bystander:
 		if s.server.hasStandbySignal {
 			return removeGuard, "in a maintenance window the leader may restart as the leader"
 		}
@@ -140,7 +140,8 @@ func (s *situation) planForStoppingLeader() (action, string) {
 
 // mayRestartAsLeader reports whether the server's lease leaves the time to put the guard back.
 func (s *situation) mayRestartAsLeader() bool {
-	return s.hasCurrentOrder(s.now) && s.hasLease(s.now.Add(2*s.pollInterval())) && s.order.OtherLeader == "" && !s.order.ShutDown && !s.stoppedByUs && !s.resumeFailed
+	return s.hasCurrentOrder(s.now) && s.hasLease(s.now.Add(2*s.pollInterval())) && s.order.OtherLeader == "" && !s.order.Bystander &&
+		!s.order.ShutDown && !s.stoppedByUs && !s.resumeFailed
 }
 
 // startDelay leaves time for a restart by an operator or a service manager. After a deliberate

@@ -22,6 +22,7 @@ func TestPlanRepair(t *testing.T) {
 	follower := func(s *situation) { s.hasGuard = false }
 	suspended := func(s *situation) { s.suspendedAt = now.Add(-time.Second) }
 	isolated := func(s *situation) { s.orderedAt = now.Add(-time.Minute) }
+	bystander := func(s *situation) { s.order.Bystander, s.order.Timeline = true, 1 }
 	maintenance := func(s *situation) { s.order.Maintenance = true }
 	foreignWAL := func(s *situation) { s.foreignWALOn = 1 }
 	dormant := func(s *situation) { s.guard.Dormant, s.server.hasStandbySignal = true, false }
@@ -50,6 +51,10 @@ func TestPlanRepair(t *testing.T) {
 		{"suspended for long", changes{isolated, func(s *situation) { s.suspendedAt = now.Add(-10 * time.Second) }}, stopLeader},
 		{"suspended and replaced", changes{suspended, replaced}, stopLeader},
 		{"a crashed leader without its guard", changes{stopped, unguarded}, writeGuard},
+		{"accepts writes during a failover", changes{bystander}, writeGuard},
+		{"the same in a maintenance window", changes{bystander, maintenance}, writeGuard},
+		{"promoted since the order", changes{bystander, func(s *situation) { s.serverChanged = now.Add(time.Second) }}, doNothing},
+		{"stopped after it accepted writes during a failover", changes{bystander, stopped, func(s *situation) { s.guard.Rival = true }}, needPerson},
 		{"a crashed leader", changes{stopped}, startServer},
 		{"just crashed", changes{stopped, func(s *situation) { s.serverChanged = now }}, doNothing},
 		{"a replaced leader", changes{stopped, replaced}, rejoin},
@@ -184,6 +189,20 @@ func TestShortLeaseIsRenewedInTime(t *testing.T) {
 		}
 		if why, _ := s.explainFence(now.Add(s.pollInterval())); why != "" {
 			t.Errorf("failover.timeout %v: fenced before a renewal by other means: %s", timeout, why)
+		}
+	}
+}
+
+func TestLoweredTimeoutShortensTheLease(t *testing.T) {
+	for timeout, fenced := range map[time.Duration]bool{time.Minute: false, 3 * time.Second: true} {
+		now := time.Now()
+		s := state{verified: true, server: serverState{pid: 9, writable: true}, serverChanged: now.Add(-time.Hour)}
+		var wakes bool // the fence may be asleep until the longer lease ends
+		for _, timeout := range []time.Duration{time.Minute, timeout} {
+			wakes = s.recordResponse(agentproto.Response{Coordinator: true, Promote: true, Timeout: timeout, Lease: timeout}, now, now)
+		}
+		if why, _ := s.explainFence(now.Add(3 * time.Second)); (why != "") != fenced || wakes != fenced {
+			t.Errorf("failover.timeout %v: %q, wakes the fence: %v", timeout, why, wakes)
 		}
 	}
 }

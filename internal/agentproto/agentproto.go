@@ -88,6 +88,8 @@ type Response struct {
 
 	ShutDown bool `json:"shut_down,omitempty"` // a switchover waits until the server has shut down
 	WasAhead bool `json:"was_ahead,omitempty"` // the follower had more of the leader's timeline than the leader
+	// Bystander is set during a leader change, unless the server is its former leader or its target.
+	Bystander bool `json:"bystander,omitempty"`
 	// Resume, if not 0, answers Request.Resume: the server may start as the leader if it still has its
 	// WAL up to this LSN.
 	Resume lsn.LSN `json:"resume,omitempty"`
@@ -97,6 +99,8 @@ type Response struct {
 	Recording bool   `json:"recording,omitempty"`
 	// Archived is a WAL segment up to which the archive is known to be complete.
 	Archived string `json:"archived,omitempty"`
+	// ArchivedUnchecked limits that to the segment's own timeline, because the leader has no agent to close a gap.
+	ArchivedUnchecked bool `json:"archived_unchecked,omitempty"`
 	// Predecessors combines the other agents' Request.Archiving, for the leader.
 	Predecessors Archiving `json:"predecessors,omitzero"`
 }
