@@ -88,7 +88,7 @@ func (in *Input) newBlockedStep(why string, args ...any) Step {
 // may be promoted.
 func (in *Input) planSavePromotionTarget(n *Node, lostBytes uint64) Step {
 	c := *in.Decree.Change
-	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lostBytes
+	c.Phase, c.Target, c.Position, c.Replayed, c.Lost = Promotion, n.Address, n.Received, n.Replayed, lostBytes
 	c.End, c.CatchUps, c.FenceHookDone = in.oldLeaderEndLSN(), nil, false
 	c.Sync = in.latestSyncReplicationState(in.Decree.Change)
 	if old := in.nodeAt(c.Old); old != nil && in.hasUsableWAL(old) && old.Received >= in.Decree.Change.End {

@@ -26,13 +26,15 @@ func (in *Input) seemsRestored(leader *Node, certain bool) bool {
 }
 
 // isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
-// than it has. A single one proves nothing: it may have written that WAL itself. If certain is set,
+// than it has, or another timeline with its number. A single one proves nothing: it may have written that WAL itself. If certain is set,
 // they must have been seen with that WAL before the leader's latest health check began.
 func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 	ahead := 0
 	for i := range in.Nodes {
 		switch n := &in.Nodes[i]; {
-		case !n.isReachable() || !n.Follower || n.System != leader.System || n.Timeline != leader.Timeline || n.History.ConflictsWith(leader.History):
+		case !n.isReachable() || !n.Follower || n.System != leader.System || n.Timeline != leader.Timeline:
+		case n.History.ConflictsWith(leader.History):
+			ahead++
 		case n.Replayed <= max(leader.Received, leader.Replayed): // a segment switch is replayed before its padding is flushed
 			return false
 		case !certain, n.Calm != 0 && leader.Seen > n.Calm+topology.Instant(in.Timeout/3):

@@ -49,7 +49,7 @@ func MissingSlots(onLeader, onFollower []LogicalSlot) (names []string) {
 // led: that one ends before the leader's timeline, on which the consumer has gone on. Nor does it count those
 // of a cascading follower, which PostgreSQL does not synchronize.
 func (in *Input) listMissingSlots(leader, follower *Node) []string {
-	if upstream := in.nodeAt(follower.Upstream); upstream != nil && upstream.Follower {
+	if in.findUpstreamFollower(follower) != nil {
 		return MissingSlots(leader.LogicalSlots, nil)
 	}
 	copies := slices.DeleteFunc(slices.Clone(follower.LogicalSlots), func(c LogicalSlot) bool {
@@ -88,17 +88,38 @@ func (in *Input) warnOfSlotLoss(leader *Node) (Concern, bool) {
 	return Concern{leader.Address, why, SlotLossAdvice}, in.Mode == Promote && len(slots) > 0
 }
 
-// planSlotSync waits, for up to half of Timeout, until the target's copies of the failover slots are
-// current. A consumer would otherwise get changes again that it has confirmed. The target's worker
-// sleeps for up to 30 seconds between two rounds, so it is woken.
+// listOutdatedSlots returns the failover slots whose copies on the follower are behind. A consumer would get
+// changes again that it has confirmed.
+func listOutdatedSlots(leader, follower *Node) (names []string) {
+	for _, s := range leader.LogicalSlots {
+		if c := s.findCopy(follower.LogicalSlots); c != nil && c.Synced && c.Confirmed < s.Confirmed {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+// explainSlotAbort returns why a switchover must be aborted for the leader's slots, or "". Clients are waiting, so
+// the target has only half of Drain to synchronize them.
+func (in *Input) explainSlotAbort(leader, target *Node) string {
+	switch outdated := listOutdatedSlots(leader, target); {
+	case in.Decree.Change.AcceptSlotLoss:
+	case len(in.listMissingSlots(leader, target)) > 0: // a slot may be newer than the check before the switchover
+		return in.describeSlotLoss(leader, target)
+	case len(outdated) > 0 && in.Now.Since(in.Since) >= in.Drain/2:
+		return target.Address + " has not synchronized " + describeSlots(outdated) +
+			", so changes would be sent again; check its log and retry, or run lsnproxy switchover --accept-slot-loss"
+	}
+	return ""
+}
+
+// planSlotSync waits until the target's copies of the failover slots are current. The target's worker sleeps for
+// up to 30 seconds between two rounds, so it is woken.
 func (in *Input) planSlotSync(leader, target *Node) (Step, bool) {
-	behind := slices.ContainsFunc(leader.LogicalSlots, func(s LogicalSlot) bool {
-		c := s.findCopy(target.LogicalSlots)
-		return c != nil && c.Synced && c.Confirmed < s.Confirmed
-	})
 	s := Step{Phase: Replay, Node: target.Address, Why: "waiting until its failover slots are synchronized"}
 	if in.Now.Since(target.Woken) > in.Timeout/checksPerTimeout && target.Refused[WakeFollower] == "" {
 		s.Do = WakeFollower
 	}
-	return s, behind && in.Now.Since(in.Since) < in.Timeout/2
+	givesUp := in.Decree.Change.AcceptSlotLoss && in.Now.Since(in.Since) >= in.Timeout/2
+	return s, len(listOutdatedSlots(leader, target)) > 0 && !givesUp
 }

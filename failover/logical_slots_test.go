@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 func TestSwitchoverNeedsConsentToLoseASlot(t *testing.T) {
@@ -31,6 +33,10 @@ func TestSwitchoverNeedsConsentToLoseASlot(t *testing.T) {
 				t.Errorf("%s, accepting = %v: %v (%s)", name, accept, s.Do, s.Why)
 			}
 		}
+		in.Wish, in.wishedAt = &Wish{}, in.Now+1
+		if s := Next(*in); s.Do == Refuse || (s.Do == Decide) == c.lost {
+			t.Errorf("%s, not checked since the request: %v (%s)", name, s.Do, s.Why)
+		}
 	}
 }
 
@@ -57,12 +63,32 @@ func TestFailoverThatCompletesASwitchoverKeepsItsTarget(t *testing.T) {
 }
 
 func TestCascadingFollowerLacksFailoverSlots(t *testing.T) {
-	for upstream, missing := range map[string]int{"n1:5432": 0, "alias-of-n1:5432": 0, "n2:5432": 1} {
+	for upstream, missing := range map[string]int{"n1:5432": 0, "alias-of-n1:5432": 0, "n2:5432": 1, "alias-of-n2:5432": 1} {
 		in := newAgentInput()
+		in.Nodes[2].Name, in.Nodes[missing].Senders = "db3", []Sender{{Name: "db3"}}
 		leader, n := &in.Nodes[0], &in.Nodes[2]
 		leader.LogicalSlots, n.LogicalSlots = []LogicalSlot{{Name: "cdc", Failover: true}}, []LogicalSlot{{Name: "cdc", Failover: true, Synced: true}}
 		if n.Upstream = upstream; len(in.listMissingSlots(leader, n)) != missing {
 			t.Errorf("streams from %s: %v", upstream, in.listMissingSlots(leader, n))
 		}
+	}
+}
+
+func TestSwitchoverIsAbortedForAnOutdatedSlot(t *testing.T) {
+	for _, c := range []struct {
+		confirmed lsn.LSN
+		accept    bool
+		leader    string
+	}{{900, false, "n2:5432"}, {400, false, "n1:5432"}, {400, true, "n2:5432"}} {
+		w := newWorld(t, 3, 3)
+		in := w.buildInput()
+		in.Wish = &Wish{To: "n2:5432", AcceptSlotLoss: c.accept}
+		w.apply(Next(in))
+		w.injectBug = func(in *Input) {
+			in.Nodes[0].LogicalSlots = []LogicalSlot{{Name: "cdc", Failover: true, Confirmed: 900}}
+			in.Nodes[1].LogicalSlots = []LogicalSlot{{Name: "cdc", Failover: true, Synced: true, Confirmed: c.confirmed}}
+			in.Nodes[1].Refused = map[Do]string{WakeFollower: "not simulated"}
+		}
+		w.runAndExpectLeader(c.leader)
 	}
 }

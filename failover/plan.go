@@ -138,6 +138,7 @@ type Change struct {
 
 	Target   string  `json:"target,omitempty"`
 	Position lsn.LSN `json:"position,omitempty"` // the receive LSN of the node to promote, at the time when it was chosen
+	Replayed lsn.LSN `json:"replayed,omitempty"` // its replay LSN then; unlike Position, that is never inside a record
 	Lost     uint64  `json:"lost,omitempty"`     // bytes of the former leader's WAL that the promoted node lacks
 	Promoted int64   `json:"promoted,omitempty"` // when the promoted node was published as the leader, in Unix milliseconds
 }
@@ -209,6 +210,7 @@ type Input struct {
 	Committed lsn.Position
 	Nodes     []Node
 	Wish      *Wish
+	wishedAt  topology.Instant // when Wish arrived
 	// Mark is the former leader's flush LSN after all proxies stopped writing. In a switchover, the
 	// node to promote must reach this LSN. It is 0 until this coordinator has flushed the former
 	// leader's WAL.

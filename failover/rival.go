@@ -67,6 +67,9 @@ func (in *Input) hasConflictingHistory(n *Node) bool {
 	// Two timelines that began at the same LSN have equal histories, but each has only one leader.
 	led := n.Wrote != 0 || n.Agent && n.WasRival
 	ledAnother := n.Follower && !n.Streaming && led && n.Timeline == in.Decree.Timeline && !in.isServerAt(n, leader.Address)
+	if c := in.Decree.Change; c != nil && c.Restored != "" && in.Decree.Leader == "" {
+		return ledAnother // the former leader's history is now that of the restored copy
+	}
 	return ledAnother || leader.Timeline == in.Decree.Timeline && n.Timeline >= leader.Timeline && leader.History.ConflictsWith(n.History)
 }
 

@@ -451,3 +451,37 @@ func TestLeaderThatRefusesLoginsAsAFollowerIsReplaced(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoredTargetDoesNotBecomeTheLeader(t *testing.T) {
+	for _, promoted := range []bool{false, true} {
+		for _, has := range []lsn.LSN{400, 900} {
+			in := newAgentInput()
+			in.setChange(Failover, Promotion, "n2:5432")
+			in.Decree.Change.Position, in.Decree.Change.Replayed = 1000, 900
+			n := &in.Nodes[1]
+			n.QuietedIn, n.Received, n.Replayed = in.Decree.Epoch, has, has
+			if promoted {
+				n.Follower, n.Timeline, n.Switched, n.Received = false, 3, has, 5000
+			}
+			if s := in.planPromotion(); s.Blocked != (has == 400) || s.Blocked == (s.Do == Decide || s.Do == PromoteNode) {
+				t.Errorf("promoted: %v, with WAL up to %d: %v (%s)", promoted, has, s.Do, s.Why)
+			}
+		}
+	}
+}
+
+func TestRestoredLeaderThatReusesItsTimelineNumber(t *testing.T) {
+	in := newAgentInput()
+	for i, branch := range []lsn.LSN{100, 500, 500} {
+		in.Nodes[i].History = lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: branch}}}
+	}
+	if !in.seemsRestored(&in.Nodes[0], true) {
+		t.Error("the leader is kept, although both followers are on another timeline")
+	}
+	in.setChange(Failover, Fence, "")
+	for _, in.Decree.Change.Restored = range []RestoreEvidence{"", restoreSeen} {
+		if got := in.isPromotable(&in.Nodes[1]); got != (in.Decree.Change.Restored != "") {
+			t.Errorf("evidence %q: the follower is promotable: %v", in.Decree.Change.Restored, got)
+		}
+	}
+}

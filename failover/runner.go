@@ -393,7 +393,7 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	in.Sights, in.Acked, in.Unplaced = append(in.Sights, own), slices.Clone(own.Acked), slices.Clone(own.Unplaced)
 	r.addPeerReports(in, state.Self.ID)
 	if r.switchover != nil && r.switchover.epoch == d.Epoch {
-		in.Wish = &r.switchover.wish
+		in.Wish, in.wishedAt = &r.switchover.wish, r.switchover.startedAt
 	}
 	r.agents.updateInput(in, state.Decree)
 	return in, nil

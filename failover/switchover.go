@@ -40,6 +40,9 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
 		return refuse("%s is %d bytes behind", to.Address, bytesBehind(leader.Received, to.Replayed))
 	case len(in.listMissingSlots(leader, to)) > 0 && !in.Wish.AcceptSlotLoss:
+		if min(leader.Seen, to.Seen) < in.wishedAt { // the operator may just have seen the slot synchronized, or dropped it
+			return Step{Phase: Steady, Node: to.Address, Why: "waiting for a health check of the slots"}
+		}
 		return refuse("%s", in.describeSlotLoss(leader, to))
 	}
 	c.AcceptSlotLoss = in.Wish.AcceptSlotLoss
@@ -101,8 +104,8 @@ func (in *Input) planSwitchover() Step {
 	if why := old.Refused[RunFenceHook]; why != "" && in.RequireFence && !old.Fenced {
 		return in.restoreOldLeader("the switchover was aborted, because failover.hooks.fence_required is set: " + why)
 	}
-	if len(in.listMissingSlots(old, target)) > 0 && !c.AcceptSlotLoss { // a slot may be newer than the check before the switchover
-		return in.restoreOldLeader("the switchover was aborted: " + in.describeSlotLoss(old, target))
+	if why := in.explainSlotAbort(old, target); why != "" {
+		return in.restoreOldLeader("the switchover was aborted: " + why)
 	}
 	if !old.Fenced && old.Refused[ReadOnly] == "" {
 		return Step{Do: ReadOnly, Phase: Fence, Node: old.Address, Why: "blocking writes that bypass the proxies"}

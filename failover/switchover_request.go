@@ -10,6 +10,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // switchoverRequest is a switchover that an operator has requested and is waiting for.
@@ -17,7 +18,7 @@ type switchoverRequest struct {
 	wish      Wish
 	epoch     uint64 // the leader epoch at the time of the request
 	leader    string
-	startedAt time.Time
+	startedAt topology.Instant
 	reply     chan error // has capacity 1
 }
 
@@ -86,7 +87,7 @@ func (r *Runner) startSwitchover(a *switchoverRequest) {
 	case d.Leader == "" || len(d.Plan) > 0:
 		a.reply <- errors.New("a leader change is already in progress")
 	default:
-		a.epoch, a.leader, a.startedAt = d.Epoch, d.Leader, time.Now()
+		a.epoch, a.leader, a.startedAt = d.Epoch, d.Leader, topology.Now()
 		r.switchover = a
 	}
 }
@@ -107,7 +108,7 @@ func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
 	case a == nil:
 	case !state.Coordinates:
 		r.finishSwitchover(errors.New("this proxy is no longer the coordinator; the next coordinator continues any change in progress"))
-	case d.Epoch == a.epoch && time.Since(a.startedAt) > r.o.Drain:
+	case d.Epoch == a.epoch && topology.Now().Since(a.startedAt) > r.o.Drain:
 		r.finishSwitchover(fmt.Errorf("the switchover did not start within %v: %s", r.o.Drain, r.why))
 	case d.Epoch == a.epoch || d.Leader == "" || d.Change != nil:
 		// The switchover has not begun or is still in progress.
