@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -66,7 +65,10 @@ func (in *Input) planPromotion() Step {
 // isTargetBehind reports whether the target lacks WAL that it had replayed when it was chosen. If it became the
 // leader, the recorded loss would allow the agents to discard that WAL on the other servers.
 func (c *Change) isTargetBehind(target *Node) bool {
-	return cmp.Or(target.Switched, target.Replayed) < c.Replayed
+	if !target.Follower && target.Switched != 0 {
+		return target.Switched < c.Replayed // its own WAL may have passed that LSN
+	}
+	return target.Replayed < c.Replayed
 }
 
 func (in *Input) newRestoredTargetStep(blocked bool) Step {
