@@ -26,8 +26,9 @@ func (in *Input) seemsRestored(leader *Node, certain bool) bool {
 }
 
 // isBehindItsFollowers reports whether all followers of a leader have replayed more of its timeline
-// than it has, or another timeline with its number. A single one proves nothing: it may have written that WAL itself. If certain is set,
-// they must have been seen with that WAL before the leader's latest health check began.
+// than it has, or another timeline with its number. A single one proves nothing: it may have written
+// that WAL itself. If certain is set, they must have been seen with that WAL before the leader's latest
+// health check began.
 func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 	ahead := 0
 	for i := range in.Nodes {
