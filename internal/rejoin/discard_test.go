@@ -121,16 +121,23 @@ func TestRunningFollowerOfARestoredLeaderKeepsItsWAL(t *testing.T) {
 	}
 }
 
-// The leader is put back to an older copy of itself, and the follower has the only copy of a commit.
-func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
-	t.Parallel()
-	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "0"})
-	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+// startWithRestoredLeader puts the leader back to an older copy of itself. The stopped follower has the only
+// copy of a commit.
+func startWithRestoredLeader(t *testing.T, walKeepSize string) (u *unattended, leader, follower *pgcluster.Node) {
+	t.Helper()
+	u = newUnattended(t, 1, map[string]string{"wal_keep_size": walKeepSize})
+	leader, follower = u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 	restore := u.backUp(leader)
 	u.insert(leader, "only on the follower")
-	u.awaitRows(n, leader)
-	must(t, n.Stop(pgcluster.Fast))
+	u.awaitRows(follower, leader)
+	must(t, follower.Stop(pgcluster.Fast))
 	restore()
+	return u, leader, follower
+}
+
+func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
+	t.Parallel()
+	u, leader, n := startWithRestoredLeader(t, "0")
 
 	r := u.newRejoin(n, leader)
 	r.MayDiscard, r.KeepAll, r.DeleteRedundant = func(DivergedCommit) bool { return false }, true, true
@@ -184,13 +191,7 @@ func TestCommitsBeforeAForeignBranchPointAreChecked(t *testing.T) {
 // The follower streams its current segment again from a restored leader, so the WAL files are equal.
 func TestFollowerWithOverwrittenWALIsRefused(t *testing.T) {
 	t.Parallel()
-	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB"})
-	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
-	restore := u.backUp(leader)
-	u.insert(leader, "only on the follower")
-	u.awaitRows(n, leader)
-	must(t, n.Stop(pgcluster.Fast))
-	restore()
+	u, leader, n := startWithRestoredLeader(t, "1GB")
 	segment := query(t, leader, "SELECT pg_walfile_name(pg_logical_emit_message(true, '', repeat('x', 100000)))")
 	query(t, leader, "CHECKPOINT")
 	must(t, n.WriteFile("pg_wal/"+segment, mustValue(os.ReadFile(filepath.Join(leader.DataDir(), "pg_wal", segment)))))
