@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -102,7 +101,9 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 	was := s.order
 	s.order, s.orderedAt, s.active, s.others = r, sentAt, r.Promote, r.Others
 	lowered := r.Timeout > 0 && r.Timeout < s.timeout
-	s.timeout = cmp.Or(max(r.Timeout, 0), s.timeout)
+	if r.Timeout > 0 {
+		s.timeout = r.Timeout
+	}
 	if limit := sentAt.Add(s.timeout - s.fenceMargin()); lowered && s.leaseUntil.After(limit) {
 		s.leaseUntil = limit // this coordinator would not wait for the longer lease
 	}
