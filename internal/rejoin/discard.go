@@ -98,7 +98,7 @@ func (j *job) findEndOfSharedWAL(ctx context.Context, ours *walReader, different
 		}
 		if page := uint64(r.start) / j.pageSize; page == missing || theirs.loadPage(uint64(r.start)) != nil {
 			missing = page
-		} else if same, err := theirs.readRecord(r.start); err == nil && same == r {
+		} else if theirs.hasRecord(r) {
 			return r.end
 		}
 		different = r

@@ -164,6 +164,16 @@ func (w *walReader) readRecord(at lsn.LSN) (walRecord, error) {
 	return r, nil
 }
 
+// hasRecord reports whether the WAL has the given record, which begins on the current page. In other WAL,
+// its place holds arbitrary bytes, whose length could take many pages to refute.
+func (w *walReader) hasRecord(r walRecord) bool {
+	if binary.NativeEndian.Uint32(w.page[uint64(r.start)-w.address:]) != r.size {
+		return false
+	}
+	found, err := w.readRecord(r.start)
+	return err == nil && found == r
+}
+
 // readToEnd calls visit for each record from the given LSN to the end of the WAL, and returns the
 // last one. It fails if there is no record at that LSN.
 func (w *walReader) readToEnd(ctx context.Context, from lsn.LSN, visit func(walRecord)) (walRecord, error) {
