@@ -209,6 +209,20 @@ func TestFollowerThatMissedALeaderChangeIsRepointed(t *testing.T) {
 	}
 }
 
+func TestUpstreamUnderAnotherAddressIsFoundAmongEqualNames(t *testing.T) {
+	for host, want := range map[string]bool{"10.0.0.3": true, "10.0.0.9": false} {
+		in := newAgentInput()
+		for i := range in.Nodes {
+			in.Nodes[i].Name = "walreceiver"
+		}
+		in.Nodes[2].Upstream, in.Nodes[2].Host = "alias:5432", "10.0.0.3"
+		in.Nodes[1].Senders = []Sender{{Name: "walreceiver", Host: host}}
+		if got := in.findUpstreamFollower(&in.Nodes[2]) != nil; got != want {
+			t.Errorf("a WAL sender to %s: found = %v", host, got)
+		}
+	}
+}
+
 func TestServerThatAcceptsWritesDuringAFailoverIsNoCandidate(t *testing.T) {
 	in := newAgentInput()
 	in.setChange(Failover, Promotion, "n2:5432")

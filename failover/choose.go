@@ -24,6 +24,9 @@ func (in *Input) planFailover() Step {
 	if rival := in.findPromotedRival(); rival != nil {
 		return in.planAdoption(rival)
 	}
+	if s, ok := in.planDisputeOfReturnedLeader(); ok {
+		return s
+	}
 	var missing []string
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -88,7 +91,8 @@ func (in *Input) newBlockedStep(why string, args ...any) Step {
 // may be promoted.
 func (in *Input) planSavePromotionTarget(n *Node, lostBytes uint64) Step {
 	c := *in.Decree.Change
-	c.Phase, c.Target, c.Position, c.Replayed, c.Lost = Promotion, n.Address, n.Received, n.Replayed, lostBytes
+	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lostBytes
+	c.Complete, c.Run = in.findCompleteWAL(n), n.Identity.Run
 	c.End, c.CatchUps, c.FenceHookDone = in.oldLeaderEndLSN(), nil, false
 	c.Sync = in.latestSyncReplicationState(in.Decree.Change)
 	if old := in.nodeAt(c.Old); old != nil && in.hasUsableWAL(old) && old.Received >= in.Decree.Change.End {

@@ -92,8 +92,8 @@ func (in *Input) planReplaceDeadServer() (Step, bool) {
 
 // withoutTarget returns the change as it was before its target was chosen.
 func (c Change) withoutTarget() *Change {
-	c.Trigger, c.Phase, c.Covered = Failover, Fence, c.Position
-	c.Want, c.Target, c.Position, c.Replayed, c.Lost, c.ShutDownAt = "", "", 0, 0, 0, 0
+	c.Trigger, c.Phase, c.Covered, c.TargetRestored = Failover, Fence, c.Position, false
+	c.Want, c.Target, c.Position, c.Complete, c.Lost, c.ShutDownAt = "", "", 0, 0, 0, 0
 	return &c
 }
 

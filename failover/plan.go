@@ -122,6 +122,8 @@ type Change struct {
 	Stall CommitCause `json:"stall,omitempty"`
 	// Restored is set if the former leader is replaced because it has lost WAL.
 	Restored RestoreEvidence `json:"restored,omitempty"`
+	// TargetRestored is set once Target has accepted writes without the WAL up to Complete.
+	TargetRestored bool `json:"target_restored,omitempty"`
 	// CatchUps holds, by address, when each candidate began to catch up, in Unix milliseconds.
 	CatchUps map[string]int64 `json:"catch_ups,omitempty"`
 	// FenceHookDone is set when the fence hook no longer delays the promotion of Target.
@@ -138,7 +140,8 @@ type Change struct {
 
 	Target   string  `json:"target,omitempty"`
 	Position lsn.LSN `json:"position,omitempty"` // the receive LSN of the node to promote, at the time when it was chosen
-	Replayed lsn.LSN `json:"replayed,omitempty"` // its replay LSN then; unlike Position, that is never inside a record
+	Complete lsn.LSN `json:"complete,omitempty"` // the end of the last record that it is known to have had then
+	Run      int64   `json:"run,omitempty"`      // its Identity.Run then
 	Lost     uint64  `json:"lost,omitempty"`     // bytes of the former leader's WAL that the promoted node lacks
 	Promoted int64   `json:"promoted,omitempty"` // when the promoted node was published as the leader, in Unix milliseconds
 }

@@ -35,6 +35,8 @@ type probe struct {
 	patroni     atomic.Bool   // Patroni appears to have started the server
 	wake        chan struct{} // requests an immediate check; has capacity 1
 
+	readsHistory atomic.Bool // readTimelineHistory is running
+
 	replay servers.ReplayTimeline // for the current connection; used only by the probe's goroutine
 
 	// Node.Initialized and Node.Checkpoint for the current connection; used only by the probe's goroutine
@@ -313,20 +315,32 @@ func (p *probe) correctTimeline(ctx context.Context, n *Node) {
 	n.Timeline = timeline
 }
 
-// updateTimelineHistory reads the history of the node's timeline, unless that was done before. It
-// takes at most half of Timeout, so that the leader does not appear unreachable meanwhile.
+// updateTimelineHistory reads the history of the node's timeline, unless that was done before. It waits
+// for at most half of Timeout, so that the leader does not appear unreachable; a slower query goes on.
 func (p *probe) updateTimelineHistory(ctx context.Context) {
 	n := p.snapshot()
 	p.mu.Lock()
 	known := p.mu.history == n.timelineOnServer()
 	p.mu.Unlock()
-	if n.Timeline < 2 || known {
+	if n.Timeline < 2 || known || p.readsHistory.Swap(true) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout/2)
+	waiting, stopWaiting := context.WithTimeout(ctx, p.r.o.Timeout/2)
+	defer stopWaiting()
+	p.r.goroutines.Go(func() {
+		defer stopWaiting()
+		defer p.readsHistory.Store(false)
+		p.readTimelineHistory(ctx, &n)
+	})
+	<-waiting.Done()
+}
+
+// readTimelineHistory allows as long as a health check does for its login and its queries.
+func (p *probe) readTimelineHistory(ctx context.Context, n *Node) {
+	limited, cancel := context.WithTimeout(ctx, 2*p.r.o.Timeout)
 	defer cancel()
-	h, err := p.r.queryTimelineHistory(ctx, p.address, n.Timeline)
-	if isTimeout(err) || err == errOtherServer {
+	h, err := p.r.queryTimelineHistory(limited, p.address, n.Timeline)
+	if isTimeout(err) || err == errOtherServer || ctx.Err() != nil {
 		return // retried after the next check
 	}
 	if err != nil && !n.Follower {
@@ -334,8 +348,10 @@ func (p *probe) updateTimelineHistory(ctx context.Context) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.history = n.timelineOnServer()
-	p.mu.setHistory(h, true)
+	if p.mu.timelineOnServer() == n.timelineOnServer() {
+		p.mu.history = n.timelineOnServer()
+		p.mu.setHistory(h, true)
+	}
 }
 
 // setHistory sets the node's timeline history, and what follows from it.

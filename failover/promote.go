@@ -30,10 +30,10 @@ func (in *Input) planPromotion() Step {
 			Phase: Promotion, Node: n.Address, Blocked: in.hasTimeoutPassedSinceFence(),
 			Why: fmt.Sprintf("%s, which may have been promoted, does not answer: %s", n.Address, n.Failed),
 		}
-	case n.Asked && n.Timeline > c.Timeline:
+	case n.Asked && n.Timeline > c.Timeline && n.Identity.Run != c.Run:
 		return Step{Phase: Promotion, Node: n.Address, Why: "reading its timeline history"}
-	case !n.Follower && n.Timeline > c.Timeline && c.isTargetBehind(n):
-		return in.newRestoredTargetStep(true)
+	case !n.Follower && c.isTargetBehind(n):
+		return in.planForRestoredTarget(n)
 	case !n.Follower && n.Timeline > c.Timeline:
 		return in.publishLeader(n)
 	case !n.Follower && c.Target == c.Old && in.isOldLeaderBack():
@@ -50,8 +50,8 @@ func (in *Input) planPromotion() Step {
 		return Step{Do: ResumeReplay, Phase: Replay, Node: n.Address, Why: "resuming paused replay"}
 	case n.Replayed < n.Received && !n.Delayed && !in.hasReplayStopped(n): // a promotion ignores the apply delay
 		return Step{Phase: Replay, Node: n.Address, Why: fmt.Sprintf("replayed %v of %v", n.Replayed, n.Received)}
-	case c.isTargetBehind(n): // after a crash, it gets there again
-		return in.newRestoredTargetStep(in.Now.Since(n.Calm) >= in.Timeout)
+	case c.isTargetBehind(n):
+		return in.planForRestoredTarget(n)
 	}
 	if s, ok := in.planFenceHook(n); ok {
 		return s
@@ -60,21 +60,6 @@ func (in *Input) planPromotion() Step {
 		return Step{Phase: Promotion, Node: c.Old, Why: "waiting until the former leader is fenced by its agent, or its lease has expired"}
 	}
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
-}
-
-// isTargetBehind reports whether the target lacks WAL that it had replayed when it was chosen. If it became the
-// leader, the recorded loss would allow the agents to discard that WAL on the other servers.
-func (c *Change) isTargetBehind(target *Node) bool {
-	if !target.Follower && target.Switched != 0 {
-		return target.Switched < c.Replayed // its own WAL may have passed that LSN
-	}
-	return target.Replayed < c.Replayed
-}
-
-func (in *Input) newRestoredTargetStep(blocked bool) Step {
-	c := in.Decree.Change
-	why := fmt.Sprintf("%s lacks WAL up to %v that it had when it was chosen, as after a restore", c.Target, c.Replayed)
-	return Step{Phase: Promotion, Node: c.Target, Blocked: blocked, Why: why}
 }
 
 // hasReplayStopped reports whether a follower's receive and replay LSNs have been unchanged for a
@@ -279,12 +264,13 @@ func (in *Input) hasMissedLeaderChange(n *Node) bool {
 }
 
 // findUpstreamFollower returns the follower from which n streams, or nil. If n knows it under another address,
-// the name of its WAL sender shows that, provided that no other node has the name.
+// a WAL sender with n's name shows that. If other nodes have the name too, it must also have n's host.
 func (in *Input) findUpstreamFollower(n *Node) *Node {
-	byName := in.nodeAt(n.Upstream) == nil && !slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Address != n.Address && o.Name == n.Name })
+	sharesName := slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Address != n.Address && o.Name == n.Name })
+	isSenderToNode := func(s Sender) bool { return s.Name == n.Name && (!sharesName || s.Host == n.Host) }
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
-		sends := byName && o.isReachable() && slices.ContainsFunc(o.Senders, func(s Sender) bool { return s.Name == n.Name })
+		sends := in.nodeAt(n.Upstream) == nil && o != n && o.isReachable() && slices.ContainsFunc(o.Senders, isSenderToNode)
 		if o.Follower && (o.Address == n.Upstream || sends) {
 			return o
 		}

@@ -457,15 +457,66 @@ func TestRestoredTargetDoesNotBecomeTheLeader(t *testing.T) {
 		for _, has := range []lsn.LSN{400, 900} {
 			in := newAgentInput()
 			in.setChange(Failover, Promotion, "n2:5432")
-			in.Decree.Change.Position, in.Decree.Change.Replayed = 1000, 900
+			in.Decree.Change.Position, in.Decree.Change.Complete, in.Decree.Change.Run = 1000, 900, -1
 			n := &in.Nodes[1]
 			n.QuietedIn, n.Received, n.Replayed = in.Decree.Epoch, has, has
 			if promoted {
-				n.Follower, n.Timeline, n.Switched, n.Received = false, 3, has, 5000
+				n.Follower, n.Timeline, n.Received, n.Replayed = false, 3, 5000, 5000
+				n.setHistory(lsn.History{Ancestors: []lsn.Switch{{Timeline: 2, End: has}}}, true)
+			}
+			if promoted && has == 400 { // the finding outlasts a restart as a follower without a known history
+				in.Decree = in.planPromotion().Decree
+				n.Follower, n.History = true, lsn.History{}
 			}
 			if s := in.planPromotion(); s.Blocked != (has == 400) || s.Blocked == (s.Do == Decide || s.Do == PromoteNode) {
 				t.Errorf("promoted: %v, with WAL up to %d: %v (%s)", promoted, has, s.Do, s.Why)
 			}
+		}
+	}
+}
+
+func TestTargetMustKeepTheRecordsThatItHadNotReplayed(t *testing.T) {
+	for _, c := range []struct{ received, otherReplayed, want lsn.LSN }{
+		{9000, 100, 9000},
+		{8192, 8000, 8000}, // the last record may be incomplete
+		{8192, 100, 500},
+		{8192, 9000, 500},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		target := &in.Nodes[1]
+		target.Received, target.Replayed, in.Nodes[2].Replayed = c.received, 500, c.otherReplayed
+		change := in.planSavePromotionTarget(target, 0).Decree.Change
+		if change.Complete != c.want || change.isTargetBehind(target) {
+			t.Errorf("%+v: complete up to %d, behind without a restart: %v", c, change.Complete, change.isTargetBehind(target))
+		}
+		if target.Identity.Run++; change.isTargetBehind(target) != (c.want > 500) {
+			t.Errorf("%+v: behind after a restart: %v", c, change.isTargetBehind(target))
+		}
+	}
+}
+
+func TestRestoredLeaderThatReturnsAsAFollower(t *testing.T) {
+	for _, c := range []struct {
+		branches []lsn.LSN
+		led      bool
+		disputed bool
+	}{
+		{[]lsn.LSN{100, 500, 500}, false, true},
+		{[]lsn.LSN{100, 500, 500}, true, false},
+		{[]lsn.LSN{100, 100, 500}, false, false},
+		{[]lsn.LSN{100, 100, 100}, false, false},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		for i, branch := range c.branches {
+			in.Nodes[i].History = lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: branch}}}
+		}
+		if in.Nodes[0].Follower, in.Nodes[0].Led = true, 0; c.led {
+			in.Nodes[0].Led = in.Now
+		}
+		if s := in.planFailover(); (s.Do == Decide && s.Decree.Change.Restored == restoreDisputed) != c.disputed {
+			t.Errorf("%+v: %v (%s)", c, s.Do, s.Why)
 		}
 	}
 }

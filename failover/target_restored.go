@@ -1,0 +1,53 @@
+package failover
+
+import (
+	"fmt"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// An operator may restore the target from a backup after it was chosen. If it became the leader, the
+// recorded loss would allow the agents to discard the WAL that it lacks on the other servers.
+
+// minWALPageSize divides every wal_block_size.
+const minWALPageSize = 1024
+
+// findCompleteWAL returns the end of the last record that a follower is known to have received. A WAL
+// sender splits a record only at a page boundary, and a replay LSN is never inside one.
+func (in *Input) findCompleteWAL(follower *Node) lsn.LSN {
+	if follower.Received%minWALPageSize != 0 {
+		return follower.Received
+	}
+	end := follower.Replayed
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; in.hasUsableWAL(n) && n.Replayed <= follower.Received {
+			end = max(end, n.Replayed)
+		}
+	}
+	return end
+}
+
+// isTargetBehind reports whether the target has restarted, and lacks WAL that it had when it was chosen.
+func (c *Change) isTargetBehind(target *Node) bool {
+	switch {
+	case c.TargetRestored:
+		return true
+	case target.Identity.Run == c.Run || c.Complete == 0:
+		return false
+	case target.Timeline > c.Timeline && target.History.Known():
+		return !target.History.Contains(lsn.Position{Timeline: c.Timeline, LSN: c.Complete})
+	}
+	return target.Replayed < c.Complete
+}
+
+// planForRestoredTarget waits for a target that is behind. After a mere crash, its replay gets there again.
+// If it accepts writes, its own WAL would soon hide that, so the finding is stored.
+func (in *Input) planForRestoredTarget(target *Node) Step {
+	c := *in.Decree.Change
+	why := fmt.Sprintf("%s lacks WAL up to %v that it had when it was chosen, as after a restore", target.Address, c.Complete)
+	if !target.Follower && !c.TargetRestored {
+		c.TargetRestored = true
+		return in.newLeaderRecordStep(Promotion, "", in.Decree.Timeline, &c, "%s", why)
+	}
+	return Step{Phase: Promotion, Node: target.Address, Blocked: c.TargetRestored || in.Now.Since(target.Calm) >= in.Timeout, Why: why}
+}
