@@ -210,15 +210,20 @@ func TestFollowerThatMissedALeaderChangeIsRepointed(t *testing.T) {
 }
 
 func TestUpstreamUnderAnotherAddressIsFoundAmongEqualNames(t *testing.T) {
-	for host, want := range map[string]bool{"10.0.0.3": true, "10.0.0.9": false} {
+	for _, c := range []struct {
+		host     string
+		onLeader int
+		want     bool
+	}{{"10.0.0.3", 2, true}, {"10.0.0.9", 2, false}, {"10.0.0.9", 1, true}} {
 		in := newAgentInput()
 		for i := range in.Nodes {
 			in.Nodes[i].Name = "walreceiver"
 		}
 		in.Nodes[2].Upstream, in.Nodes[2].Host = "alias:5432", "10.0.0.3"
-		in.Nodes[1].Senders = []Sender{{Name: "walreceiver", Host: host}}
-		if got := in.findUpstreamFollower(&in.Nodes[2]) != nil; got != want {
-			t.Errorf("a WAL sender to %s: found = %v", host, got)
+		in.Nodes[0].Senders = []Sender{{Name: "walreceiver"}, {Name: "walreceiver"}}[:c.onLeader]
+		in.Nodes[1].Senders = []Sender{{Name: "walreceiver", Host: c.host}}
+		if got := in.findUpstreamFollower(&in.Nodes[2]) != nil; got != c.want {
+			t.Errorf("%+v: found = %v", c, got)
 		}
 	}
 }

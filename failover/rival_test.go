@@ -493,6 +493,9 @@ func TestTargetMustKeepTheRecordsThatItHadNotReplayed(t *testing.T) {
 		if target.Identity.Run++; change.isTargetBehind(target) != (c.want > 500) {
 			t.Errorf("%+v: behind after a restart: %v", c, change.isTargetBehind(target))
 		}
+		if target.Delayed = true; change.isTargetBehind(target) {
+			t.Errorf("%+v: the promotion waits for the apply delay", c)
+		}
 	}
 }
 

@@ -36,6 +36,8 @@ func (c *Change) isTargetBehind(target *Node) bool {
 		return false
 	case target.Timeline > c.Timeline && target.History.Known():
 		return !target.History.Contains(lsn.Position{Timeline: c.Timeline, LSN: c.Complete})
+	case target.Follower && target.Delayed: // only its promotion shows how much WAL it has
+		return false
 	}
 	return target.Replayed < c.Complete
 }

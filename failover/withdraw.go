@@ -33,7 +33,7 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 	restarted := in.hasRestartedSinceRequest(target)
 	var why string
 	switch {
-	case restarted && target.isReachable() && target.Unread && in.Decree.Change.isTargetBehind(target) && !target.Delayed:
+	case restarted && target.isReachable() && target.Unread && in.Decree.Change.isTargetBehind(target):
 		return in.planForRestoredTarget(target), true
 	case restarted && target.isReachable() && target.Unread && !target.Delayed:
 		return Step{Phase: Promotion, Node: target.Address, Why: "waiting until the restarted target has read its WAL"}, true

@@ -1,0 +1,83 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/election"
+)
+
+// planRepoint finds a follower that must be repointed: it is not configured to stream from the
+// leader, and is not receiving the current timeline from elsewhere. A follower that stopped
+// streaming within the grace period is skipped, unless the proxy stopped its WAL receiver.
+func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
+	if in.Mode == Observe {
+		return Step{}, false
+	}
+	leader := in.Decree.Leader
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		if n.Address == leader || !n.isReachable() || !in.inCluster(n) || !n.Follower || n.Refused[RepointNode] != "" || n.Upstream == leader || in.needsRejoin(n) {
+			continue
+		}
+		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() && n.CatchUpFrom == "" && !in.hasMissedLeaderChange(n) {
+			continue // it streams from another follower, or from the leader under another address
+		}
+		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {
+			continue
+		}
+		return Step{Do: RepointNode, Phase: Repoint, Node: n.Address, To: leader, Why: "repointing a follower that is not streaming timeline " + fmt.Sprint(in.Decree.Timeline)}, true
+	}
+	return Step{}, false
+}
+
+// hasMissedLeaderChange reports whether a follower's upstream is a leader that was replaced after the
+// follower had been pointed at it. Nobody has chosen that cascade.
+func (in *Input) hasMissedLeaderChange(n *Node) bool {
+	upstream := in.findUpstreamFollower(n)
+	return upstream != nil && slices.ContainsFunc(in.History, func(f election.Failover) bool {
+		return in.isServerAt(upstream, f.Old) && f.From >= n.upstreamSince
+	})
+}
+
+// findUpstreamFollower returns the follower from which n streams, or nil. If n knows it under another address,
+// a WAL sender with n's name shows that. If the leader may be sending to n too, it must also have n's host.
+func (in *Input) findUpstreamFollower(n *Node) *Node {
+	isAmbiguous := in.hasUnattributedSender(n.Name)
+	isSenderToNode := func(s Sender) bool { return s.Name == n.Name && (!isAmbiguous || s.Host == n.Host) }
+	for i := range in.Nodes {
+		o := &in.Nodes[i]
+		sends := in.nodeAt(n.Upstream) == nil && o != n && o.isReachable() && slices.ContainsFunc(o.Senders, isSenderToNode)
+		if o.Follower && (o.Address == n.Upstream || sends) {
+			return o
+		}
+	}
+	return nil
+}
+
+// hasUnattributedSender reports whether a leader has more WAL senders with the given name than followers with
+// that name that stream from its address.
+func (in *Input) hasUnattributedSender(name string) bool {
+	return slices.ContainsFunc(in.Nodes, func(leader Node) bool {
+		count := 0
+		for _, s := range leader.Senders {
+			if s.Name == name {
+				count++
+			}
+		}
+		for i := range in.Nodes {
+			if n := &in.Nodes[i]; n.Streaming && n.Name == name && n.Upstream == leader.Address {
+				count--
+			}
+		}
+		return leader.isReachable() && !leader.Follower && count > 0
+	})
+}
+
+func (in *Input) formerLeader() string {
+	if c := in.Decree.Change; c != nil && c.Old != in.Decree.Leader {
+		return c.Old
+	}
+	return ""
+}
