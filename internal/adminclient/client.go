@@ -118,7 +118,7 @@ func explainRequestError(host, defaultAddress string, err error) error {
 		err = detail.Err
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-		return fmt.Errorf("%s does not speak HTTP: if that is the port for clients, use the address of the key http instead (%s by default)", host, defaultAddress)
+		return fmt.Errorf("%s has stopped, or does not speak HTTP: if that is the port for clients, use the address of the key http instead (%s by default)", host, defaultAddress)
 	}
 	return fmt.Errorf("no response from a proxy at %s: %w", host, err)
 }
