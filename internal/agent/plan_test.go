@@ -255,3 +255,23 @@ func FuzzLockFile(f *testing.F) {
 		}
 	})
 }
+
+func TestOrderFromBeforeAPromotionMarksNoRivalAtOnce(t *testing.T) {
+	promoted := time.Now()
+	for _, c := range []struct {
+		ordered, read time.Duration
+		rival         bool
+	}{
+		{-time.Millisecond, 0, false},
+		{time.Millisecond, 0, true},
+		{-time.Millisecond, defaultTimeout, true},
+	} {
+		s := state{
+			timeout: defaultTimeout, server: serverState{timeline: 2}, serverChanged: promoted, serverReadAt: promoted.Add(c.read),
+			order: agentproto.Response{OtherLeader: "n1:5432", Timeline: 1}, orderedAt: promoted.Add(c.ordered),
+		}
+		if g := s.buildGuard(guard{}); g.Rival != c.rival || g.Promoted != c.rival {
+			t.Errorf("%+v: %+v", c, g)
+		}
+	}
+}
