@@ -45,22 +45,24 @@ func (in *Input) isBehindItsFollowers(leader *Node, certain bool) bool {
 	return leader.isReachable() && !leader.Follower && ahead >= 2
 }
 
-// planDisputeOfReturnedLeader applies to a former leader that this proxy has seen only as a follower. If the
-// other followers have another timeline with its number, either side may have been restored.
-func (in *Input) planDisputeOfReturnedLeader() (Step, bool) {
-	c := *in.Decree.Change
+// findLateRestoreEvidence applies to a former leader that returns during its failover. If this proxy has never
+// seen it lead, and the followers have another timeline with its number, either side may have been restored.
+func (in *Input) findLateRestoreEvidence() RestoreEvidence {
+	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if c.Restored != "" || old == nil || !in.isNowFollower(old) || old.Led != 0 || old.Timeline != c.Timeline {
-		return Step{}, false
-	}
 	hasFollower := func(conflicting bool) bool {
 		return slices.ContainsFunc(in.Nodes, func(n Node) bool {
 			return n.Address != old.Address && in.isNowFollower(&n) && n.Timeline == old.Timeline && n.History.ConflictsWith(old.History) == conflicting
 		})
 	}
-	c.Restored = restoreDisputed
-	return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &c, "%s has another timeline %d than its followers, as after a restore", c.Old, c.Timeline),
-		hasFollower(true) && !hasFollower(false)
+	switch {
+	case old == nil || !old.isReachable() || !in.inCluster(old) || old.Timeline != c.Timeline:
+	case old.Regressed, old.History.ConflictsWith(old.ledHistory):
+		return restoreSeen
+	case old.Follower && old.Led == 0 && hasFollower(true) && !hasFollower(false):
+		return restoreDisputed
+	}
+	return ""
 }
 
 // isOldLeaderDisputed reports whether the proxies wait for an operator to declare one side of a dispute dead.

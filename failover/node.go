@@ -58,6 +58,8 @@ type Node struct {
 	diverged  bool // the follower receives a newer timeline than Timeline, but cannot replay it
 	Followed  bool // a configured node has followed it as the leader of Timeline
 
+	ledHistory lsn.History // History when the node last led Timeline
+
 	Archived     string        // the last file that the node has archived; "" if unknown
 	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
 
@@ -180,6 +182,9 @@ func (n Node) After(was *Node) Node {
 func (n *Node) updateLeadership(was *Node) {
 	if was.System == n.System && was.Timeline == n.Timeline {
 		n.Wrote, n.WroteIn, n.LedSince, n.Regressed, n.Followed = was.Wrote, was.WroteIn, was.LedSince, was.Regressed, was.Followed
+		if n.ledHistory = was.ledHistory; !was.Follower && was.History.Known() {
+			n.ledHistory = was.History
+		}
 	}
 	if n.Follower {
 		n.LedSince, n.Followed = 0, false

@@ -502,23 +502,30 @@ func TestTargetMustKeepTheRecordsThatItHadNotReplayed(t *testing.T) {
 func TestRestoredLeaderThatReturnsAsAFollower(t *testing.T) {
 	for _, c := range []struct {
 		branches []lsn.LSN
-		led      bool
-		disputed bool
+		ledFrom  lsn.LSN // 0 if the proxy has not seen it lead
+		want     RestoreEvidence
 	}{
-		{[]lsn.LSN{100, 500, 500}, false, true},
-		{[]lsn.LSN{100, 500, 500}, true, false},
-		{[]lsn.LSN{100, 100, 500}, false, false},
-		{[]lsn.LSN{100, 100, 100}, false, false},
+		{[]lsn.LSN{100, 500, 500}, 0, restoreDisputed},
+		{[]lsn.LSN{100, 500, 500}, 500, restoreSeen},
+		{[]lsn.LSN{100, 500, 500}, 100, ""},
+		{[]lsn.LSN{100, 100, 500}, 0, ""},
+		{[]lsn.LSN{100, 100, 100}, 0, ""},
 	} {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
 		for i, branch := range c.branches {
 			in.Nodes[i].History = lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: branch}}}
 		}
-		if in.Nodes[0].Follower, in.Nodes[0].Led = true, 0; c.led {
-			in.Nodes[0].Led = in.Now
+		old, was := &in.Nodes[0], in.Nodes[0]
+		if old.Follower, old.Led = true, 0; c.ledFrom != 0 {
+			was.Led, was.History.Ancestors = in.Now, []lsn.Switch{{Timeline: 1, End: c.ledFrom}}
+			*old = old.After(&was)
 		}
-		if s := in.planFailover(); (s.Do == Decide && s.Decree.Change.Restored == restoreDisputed) != c.disputed {
+		s, got := in.planFailover(), RestoreEvidence("")
+		if s.Do == Decide {
+			got = s.Decree.Change.Restored
+		}
+		if got != c.want {
 			t.Errorf("%+v: %v (%s)", c, s.Do, s.Why)
 		}
 	}
