@@ -65,11 +65,12 @@ func (s *state) buildGuard(was guard) guard {
 	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Rival: was.Rival, Promoted: was.Promoted}
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
-	// An earlier order may precede the server's promotion. It counts only if no other comes.
-	isLater := s.orderedAt.After(s.serverChanged)
+	// The coordinator may have promoted the server since its last order. Then another one comes before the fence.
+	mayBePromoted := g.Timeline > s.order.Timeline && !s.orderedAt.After(s.serverChanged)
+	awaitsOrder := !s.isSuspended() && s.serverReadAt.Sub(s.serverChanged) < s.timeout/3
 	switch {
-	case s.order.OtherLeader != "" && !isLater && s.serverReadAt.Sub(s.serverChanged) < s.timeout/3:
-	case s.order.OtherLeader != "", s.order.Bystander && isLater:
+	case s.order.OtherLeader != "" && mayBePromoted && awaitsOrder:
+	case s.order.OtherLeader != "", s.order.Bystander && !mayBePromoted:
 		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline
 	case s.order.Fence == "" && !s.order.Bystander && s.order.Timeline == g.Timeline:
 		g.Rival, g.Promoted = false, false

@@ -53,7 +53,7 @@ func TestPlanRepair(t *testing.T) {
 		{"a crashed leader without its guard", changes{stopped, unguarded}, writeGuard},
 		{"accepts writes during a failover", changes{bystander}, writeGuard},
 		{"the same in a maintenance window", changes{bystander, maintenance}, writeGuard},
-		{"promoted since the order", changes{bystander, func(s *situation) { s.serverChanged = now.Add(time.Second) }}, doNothing},
+		{"promoted since the order", changes{bystander, func(s *situation) { s.serverChanged, s.server.timeline, s.guard.Timeline = now.Add(1), 2, 2 }}, doNothing},
 		{"stopped after it accepted writes during a failover", changes{bystander, stopped, func(s *situation) { s.guard.Rival = true }}, needPerson},
 		{"a crashed leader", changes{stopped}, startServer},
 		{"just crashed", changes{stopped, func(s *situation) { s.serverChanged = now }}, doNothing},
@@ -256,22 +256,27 @@ func FuzzLockFile(f *testing.F) {
 	})
 }
 
-func TestOrderFromBeforeAPromotionMarksNoRivalAtOnce(t *testing.T) {
-	promoted := time.Now()
-	for _, c := range []struct {
-		ordered, read time.Duration
-		rival         bool
+func TestOrderFromBeforeTheServerAcceptedWrites(t *testing.T) {
+	changed := time.Now()
+	for name, c := range map[string]struct {
+		change func(s *state)
+		rival  bool
 	}{
-		{-time.Millisecond, 0, false},
-		{time.Millisecond, 0, true},
-		{-time.Millisecond, defaultTimeout, true},
+		"just promoted":        {func(*state) {}, false},
+		"a later order":        {func(s *state) { s.orderedAt = changed.Add(1) }, true},
+		"no order for long":    {func(s *state) { s.serverReadAt = changed.Add(defaultTimeout) }, true},
+		"fenced":               {func(s *state) { s.suspendedAt = changed }, true},
+		"no new timeline":      {func(s *state) { s.server.timeline = 1 }, true},
+		"promoted bystander":   {func(s *state) { s.order.OtherLeader, s.order.Bystander, s.suspendedAt = "", true, changed }, false},
+		"unpromoted bystander": {func(s *state) { s.order.OtherLeader, s.order.Bystander, s.server.timeline = "", true, 1 }, true},
 	} {
 		s := state{
-			timeout: defaultTimeout, server: serverState{timeline: 2}, serverChanged: promoted, serverReadAt: promoted.Add(c.read),
-			order: agentproto.Response{OtherLeader: "n1:5432", Timeline: 1}, orderedAt: promoted.Add(c.ordered),
+			timeout: defaultTimeout, server: serverState{timeline: 2}, serverChanged: changed, serverReadAt: changed,
+			order: agentproto.Response{OtherLeader: "n1:5432", Timeline: 1}, orderedAt: changed.Add(-1),
 		}
-		if g := s.buildGuard(guard{}); g.Rival != c.rival || g.Promoted != c.rival {
-			t.Errorf("%+v: %+v", c, g)
+		c.change(&s)
+		if g := s.buildGuard(guard{}); g.Rival != c.rival {
+			t.Errorf("%s: %+v", name, g)
 		}
 	}
 }
