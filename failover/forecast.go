@@ -139,7 +139,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			return strings.Join(grants, "; ")
 		}
 		if n := in.nodeAt(c.Target); n != nil && n.isReachable() && c.isTargetBehind(n) {
-			return fmt.Sprintf("stop %s and run lsnproxy server dead %[1]s; rebuild it before you revive it", c.Target)
+			return c.adviseOnRestoredTarget(n)
 		}
 		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be; if it is permanently lost, run lsnproxy server dead %[1]s", c.Target)
 	}

@@ -493,8 +493,8 @@ func TestTargetMustKeepTheRecordsThatItHadNotReplayed(t *testing.T) {
 		if target.Identity.Run++; change.isTargetBehind(target) != (c.want > 500) {
 			t.Errorf("%+v: behind after a restart: %v", c, change.isTargetBehind(target))
 		}
-		if target.Delayed = true; change.isTargetBehind(target) {
-			t.Errorf("%+v: the promotion waits for the apply delay", c)
+		if target.Delayed = true; change.isTargetBehind(target) != (c.want > 500) || !strings.Contains(change.adviseOnRestoredTarget(target), "apply_delay") {
+			t.Errorf("%+v: with an apply delay: %s", c, change.adviseOnRestoredTarget(target))
 		}
 	}
 }

@@ -36,8 +36,6 @@ func (c *Change) isTargetBehind(target *Node) bool {
 		return false
 	case target.Timeline > c.Timeline && target.History.Known():
 		return !target.History.Contains(lsn.Position{Timeline: c.Timeline, LSN: c.Complete})
-	case target.Follower && target.Delayed: // only its promotion shows how much WAL it has
-		return false
 	}
 	return target.Replayed < c.Complete
 }
@@ -47,9 +45,26 @@ func (c *Change) isTargetBehind(target *Node) bool {
 func (in *Input) planForRestoredTarget(target *Node) Step {
 	c := *in.Decree.Change
 	why := fmt.Sprintf("%s lacks WAL up to %v that it had when it was chosen, as after a restore", target.Address, c.Complete)
+	if c.mayDelayHideWAL(target) {
+		why = fmt.Sprintf("%s has restarted, and its apply delay hides whether it still has the WAL up to %v", target.Address, c.Complete)
+	}
 	if !target.Follower && !c.TargetRestored {
 		c.TargetRestored = true
 		return in.newLeaderRecordStep(Promotion, "", in.Decree.Timeline, &c, "%s", why)
 	}
 	return Step{Phase: Promotion, Node: target.Address, Blocked: c.TargetRestored || in.Now.Since(target.Calm) >= in.Timeout, Why: why}
+}
+
+// mayDelayHideWAL reports whether a target that is behind may merely have crashed. Promoting it to find out
+// could put a wrong timeline into the archive, which the other followers would take.
+func (c *Change) mayDelayHideWAL(target *Node) bool {
+	return target.Follower && target.Delayed && target.Timeline == c.Timeline && !c.TargetRestored
+}
+
+func (c *Change) adviseOnRestoredTarget(target *Node) string {
+	advice := fmt.Sprintf("stop %s and run lsnproxy server dead %[1]s; rebuild it before you revive it", target.Address)
+	if c.mayDelayHideWAL(target) {
+		return "set recovery_min_apply_delay to 0 on " + target.Address + " and reload it; if it was restored from a backup, " + advice
+	}
+	return advice
 }
