@@ -65,17 +65,20 @@ func (s *state) buildGuard(was guard) guard {
 	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Rival: was.Rival, Promoted: was.Promoted}
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
-	// The coordinator may have promoted the server since its last order. Then another one comes before the fence.
-	mayBePromoted := g.Timeline > s.order.Timeline && !s.orderedAt.After(s.serverChanged)
-	awaitsOrder := !s.isSuspended() && s.serverReadAt.Sub(s.serverChanged) < s.timeout/3
 	switch {
-	case s.order.OtherLeader != "" && mayBePromoted && awaitsOrder:
-	case s.order.OtherLeader != "", s.order.Bystander && !mayBePromoted:
+	case s.mayBePromotedSinceOrder():
+	case s.order.OtherLeader != "", s.order.Bystander:
 		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline
-	case s.order.Fence == "" && !s.order.Bystander && s.order.Timeline == g.Timeline:
+	case s.order.Fence == "" && s.order.Timeline == g.Timeline:
 		g.Rival, g.Promoted = false, false
 	}
 	return g
+}
+
+// mayBePromotedSinceOrder reports whether a coordinator may have promoted the server after the latest order. It
+// would have detached the running follower first. A restore needs a restart, and a promotion by hand detaches nothing.
+func (s *state) mayBePromotedSinceOrder() bool {
+	return s.server.detached && s.server.timeline > s.order.Timeline && !s.orderedAt.After(s.serverChanged) && s.leaderPID == s.followerPID
 }
 
 func (g guard) isSame(o guard) bool {

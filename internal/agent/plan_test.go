@@ -53,7 +53,9 @@ func TestPlanRepair(t *testing.T) {
 		{"a crashed leader without its guard", changes{stopped, unguarded}, writeGuard},
 		{"accepts writes during a failover", changes{bystander}, writeGuard},
 		{"the same in a maintenance window", changes{bystander, maintenance}, writeGuard},
-		{"promoted since the order", changes{bystander, func(s *situation) { s.serverChanged, s.server.timeline, s.guard.Timeline = now.Add(1), 2, 2 }}, doNothing},
+		{"promoted since the order", changes{bystander, func(s *situation) {
+			s.serverChanged, s.server.timeline, s.server.detached, s.guard.Timeline = now.Add(1), 2, true, 2
+		}}, doNothing},
 		{"stopped after it accepted writes during a failover", changes{bystander, stopped, func(s *situation) { s.guard.Rival = true }}, needPerson},
 		{"a crashed leader", changes{stopped}, startServer},
 		{"just crashed", changes{stopped, func(s *situation) { s.serverChanged = now }}, doNothing},
@@ -262,21 +264,22 @@ func TestOrderFromBeforeTheServerAcceptedWrites(t *testing.T) {
 		change func(s *state)
 		rival  bool
 	}{
-		"just promoted":        {func(*state) {}, false},
-		"a later order":        {func(s *state) { s.orderedAt = changed.Add(1) }, true},
-		"no order for long":    {func(s *state) { s.serverReadAt = changed.Add(defaultTimeout) }, true},
-		"fenced":               {func(s *state) { s.suspendedAt = changed }, true},
-		"no new timeline":      {func(s *state) { s.server.timeline = 1 }, true},
-		"promoted bystander":   {func(s *state) { s.order.OtherLeader, s.order.Bystander, s.suspendedAt = "", true, changed }, false},
-		"unpromoted bystander": {func(s *state) { s.order.OtherLeader, s.order.Bystander, s.server.timeline = "", true, 1 }, true},
+		"promoted by a coordinator": {func(*state) {}, false},
+		"and fenced":                {func(s *state) { s.suspendedAt = changed }, false},
+		"a later order":             {func(s *state) { s.orderedAt = changed.Add(1) }, true},
+		"promoted by hand":          {func(s *state) { s.server.detached = false }, true},
+		"restored":                  {func(s *state) { s.leaderPID++ }, true},
+		"no new timeline":           {func(s *state) { s.server.timeline = 1 }, true},
 	} {
-		s := state{
-			timeout: defaultTimeout, server: serverState{timeline: 2}, serverChanged: changed, serverReadAt: changed,
-			order: agentproto.Response{OtherLeader: "n1:5432", Timeline: 1}, orderedAt: changed.Add(-1),
-		}
-		c.change(&s)
-		if g := s.buildGuard(guard{}); g.Rival != c.rival {
-			t.Errorf("%s: %+v", name, g)
+		for _, order := range []agentproto.Response{{OtherLeader: "n1:5432", Timeline: 1}, {Bystander: true, Timeline: 1}} {
+			s := state{
+				server: serverState{timeline: 2, detached: true}, serverChanged: changed, leaderPID: 9,
+				order: order, orderedAt: changed.Add(-1), followerPID: 9,
+			}
+			c.change(&s)
+			if g := s.buildGuard(guard{}); g.Rival != c.rival {
+				t.Errorf("%s, after %+v: %+v", name, order, g)
+			}
 		}
 	}
 }

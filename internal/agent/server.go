@@ -40,6 +40,7 @@ type serverState struct {
 	// may still be sending and archiving WAL.
 	shutDownLSN lsn.LSN
 
+	detached         bool // a coordinator has stopped its WAL receiver; set only if writable is
 	wasFollower      bool // the server last ran in recovery
 	hasStandbySignal bool
 	isRestoring      bool // the data directory is a backup that an operator is restoring
@@ -84,6 +85,10 @@ func readServerState(data string) (s serverState) {
 		s.writable = leads || recovers && !s.hasStandbySignal && !s.isRestoring
 	} else {
 		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(data, lock)
+	}
+	if s.writable {
+		settings, _ := os.ReadFile(filepath.Join(data, "postgresql.auto.conf")) // it may be missing
+		s.detached = strings.Contains(string(settings), pgops.DetachedDir)
 	}
 	if s.writable || s.pid == 0 || s.stopping {
 		s.timeline = findNewestTimeline(data)
