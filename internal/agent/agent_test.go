@@ -473,3 +473,14 @@ func TestLeftoverRecoveryTargetOfALeaderIsCancelled(t *testing.T) {
 		return s.succeeds(0, "SELECT 1 / (count(*) = 0)::int FROM pg_file_settings WHERE name = 'recovery_target_name'")
 	})
 }
+
+func TestLeftoverRecoverySignalOfALeaderIsRemoved(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	data := s.nodes[0].DataDir()
+	must(t, os.WriteFile(filepath.Join(data, recoverySignalFile), nil, 0o600))
+	s.startAgent(0, 0)
+	s.awaitGuard(0)
+	if readServerState(data).isRestoring {
+		t.Error("the leader would count as being restored")
+	}
+}

@@ -17,6 +17,8 @@ import (
 // whether or not the agent runs then, it comes back as a follower.
 const guardFile = "standby.signal"
 
+const recoverySignalFile = "recovery.signal"
+
 // guardTarget holds the guard's content while guardFile is a symbolic link. pg_basebackup copies
 // neither, so a backup of the leader is restored like any other.
 const guardTarget = rejoiner.OwnFilePrefix + "guard"

@@ -283,3 +283,12 @@ func TestOrderFromBeforeTheServerAcceptedWrites(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheLastConninfoShowsADetachedServer(t *testing.T) {
+	const detached, following = "primary_conninfo = 'host=/nobody-chosen-by-lsnproxy/3'\n", "primary_conninfo = 'host=db1'\n"
+	for settings, want := range map[string]bool{"": false, detached: true, following + detached: true, detached + following: false, "#" + detached: false} {
+		if isDetached(settings) != want {
+			t.Errorf("%q: want %v", settings, want)
+		}
+	}
+}

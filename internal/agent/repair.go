@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"sync"
 	"syscall"
 	"time"
@@ -139,6 +141,10 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
 	case writeGuard:
+		if s.server.writable && s.server.ready {
+			// A promotion leaves this file if there was a standby.signal too. Beside the guard, it would mean a restore.
+			return errors.Join(os.RemoveAll(filepath.Join(r.Data, recoverySignalFile)), r.writeGuard(&s.state))
+		}
 		return r.writeGuard(&s.state)
 	case removeGuard:
 		return removeStandbySignal(r.Data)

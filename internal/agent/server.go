@@ -70,7 +70,7 @@ func readServerState(data string) (s serverState) {
 	signal, err := os.Stat(filepath.Join(data, guardFile))
 	s.hasStandbySignal = err == nil
 	// Beside the empty standby.signal of an ordinary follower, recovery.signal has no effect.
-	_, err = os.Stat(filepath.Join(data, "recovery.signal"))
+	_, err = os.Stat(filepath.Join(data, recoverySignalFile))
 	s.isRestoring = err == nil && (!s.hasStandbySignal || signal.Size() > 0) || rejoiner.HasForeignBackupLabel(data)
 
 	control := readControlFile(data)
@@ -88,12 +88,23 @@ func readServerState(data string) (s serverState) {
 	}
 	if s.writable {
 		settings, _ := os.ReadFile(filepath.Join(data, "postgresql.auto.conf")) // it may be missing
-		s.detached = strings.Contains(string(settings), pgops.DetachedDir)
+		s.detached = isDetached(string(settings))
 	}
 	if s.writable || s.pid == 0 || s.stopping {
 		s.timeline = findNewestTimeline(data)
 	}
 	return s
+}
+
+// isDetached reports whether the last primary_conninfo in postgresql.auto.conf is that of a stopped WAL receiver.
+// A copy of a promoted server inherits such a line, and pg_basebackup -R only adds another.
+func isDetached(settings string) (detached bool) {
+	for line := range strings.Lines(settings) {
+		if strings.HasPrefix(strings.TrimSpace(line), "primary_conninfo") {
+			detached = strings.Contains(line, pgops.DetachedDir)
+		}
+	}
+	return detached
 }
 
 func readLockFile(data string) []byte {
