@@ -54,7 +54,9 @@
 //	sync_proof.go   proving that the target has every synchronous commit
 //	sync_stored.go  the synchronous set that outlives a restart of all proxies
 //	dead.go         servers that an operator has declared dead
-//	promote.go      promoting, publishing, repointing and routine upkeep
+//	promote.go      promoting, publishing and routine upkeep
+//	target_restored.go  a target that has lost WAL since it was chosen
+//	repoint.go      finding the followers that must be repointed
 //	rejoin_advice.go  advice on servers that must rejoin
 //	aliases.go      one server under several addresses
 //	logical_slots.go  the logical replication slots that a leader change would lose

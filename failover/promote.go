@@ -27,7 +27,7 @@ func (in *Input) planPromotion() Step {
 			Phase: Promotion, Node: n.Address, Blocked: in.hasTimeoutPassedSinceFence(),
 			Why: fmt.Sprintf("%s, which may have been promoted, does not answer: %s", n.Address, n.Failed),
 		}
-	case n.Asked && n.Timeline > c.Timeline && n.Identity.Run != c.Run:
+	case n.Asked && n.Timeline > c.Timeline && n.Identity.Run != c.Run: // it may have been restored
 		return Step{Phase: Promotion, Node: n.Address, Why: "reading its timeline history"}
 	case !n.Follower && c.isTargetBehind(n):
 		return in.planForRestoredTarget(n)
