@@ -53,6 +53,7 @@ func TestPlanRepair(t *testing.T) {
 		{"a crashed leader without its guard", changes{stopped, unguarded}, writeGuard},
 		{"accepts writes during a failover", changes{bystander}, writeGuard},
 		{"the same in a maintenance window", changes{bystander, maintenance}, writeGuard},
+		{"a leftover recovery.signal in a window", changes{maintenance, func(s *situation) { s.server.hasRecoverySignal = true }}, removeSignal},
 		{"promoted since the order", changes{bystander, func(s *situation) {
 			s.serverChanged, s.server.timeline, s.server.detached, s.guard.Timeline = now.Add(1), 2, true, 2
 		}}, doNothing},

@@ -141,11 +141,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {
 	case writeGuard:
-		if s.server.writable && s.server.ready {
-			// A promotion leaves this file if there was a standby.signal too. Beside the guard, it would mean a restore.
-			return errors.Join(os.RemoveAll(filepath.Join(r.Data, recoverySignalFile)), r.writeGuard(&s.state))
-		}
 		return r.writeGuard(&s.state)
+	case removeSignal:
+		return os.RemoveAll(filepath.Join(r.Data, recoverySignalFile))
 	case removeGuard:
 		return removeStandbySignal(r.Data)
 	case emptyGuard:

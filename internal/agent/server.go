@@ -40,10 +40,11 @@ type serverState struct {
 	// may still be sending and archiving WAL.
 	shutDownLSN lsn.LSN
 
-	detached         bool // a coordinator has stopped its WAL receiver; set only if writable is
-	wasFollower      bool // the server last ran in recovery
-	hasStandbySignal bool
-	isRestoring      bool // the data directory is a backup that an operator is restoring
+	detached          bool // a coordinator has stopped its WAL receiver; set only if writable is
+	wasFollower       bool // the server last ran in recovery
+	hasStandbySignal  bool
+	hasRecoverySignal bool
+	isRestoring       bool // the data directory is a backup that an operator is restoring
 }
 
 // isStoppedLeader reports whether the server is a stopped leader without its guard.
@@ -71,7 +72,8 @@ func readServerState(data string) (s serverState) {
 	s.hasStandbySignal = err == nil
 	// Beside the empty standby.signal of an ordinary follower, recovery.signal has no effect.
 	_, err = os.Stat(filepath.Join(data, recoverySignalFile))
-	s.isRestoring = err == nil && (!s.hasStandbySignal || signal.Size() > 0) || rejoiner.HasForeignBackupLabel(data)
+	s.hasRecoverySignal = err == nil
+	s.isRestoring = s.hasRecoverySignal && (!s.hasStandbySignal || signal.Size() > 0) || rejoiner.HasForeignBackupLabel(data)
 
 	control := readControlFile(data)
 	s.system, s.clean = control.system, control.state == controlShutDown || control.state == controlShutDownInRecovery
