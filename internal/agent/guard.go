@@ -78,9 +78,9 @@ func (s *state) buildGuard(was guard) guard {
 }
 
 // mayBePromotedSinceOrder reports whether a coordinator may have promoted the server after the latest order. It
-// would have detached the running follower first. A restore needs a restart, and a promotion by hand detaches nothing.
+// would have detached the running follower first, which neither a restore nor a promotion by hand does.
 func (s *state) mayBePromotedSinceOrder() bool {
-	return s.server.detached && s.server.timeline > s.order.Timeline && !s.orderedAt.After(s.serverChanged) && s.leaderPID == s.followerPID
+	return s.server.detached && s.server.timeline > s.order.Timeline && !s.orderedAt.After(s.serverChanged)
 }
 
 func (g guard) isSame(o guard) bool {

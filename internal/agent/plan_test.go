@@ -2,6 +2,8 @@ package agent
 
 import (
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -269,13 +271,12 @@ func TestOrderFromBeforeTheServerAcceptedWrites(t *testing.T) {
 		"and fenced":                {func(s *state) { s.suspendedAt = changed }, false},
 		"a later order":             {func(s *state) { s.orderedAt = changed.Add(1) }, true},
 		"promoted by hand":          {func(s *state) { s.server.detached = false }, true},
-		"restored":                  {func(s *state) { s.leaderPID++ }, true},
 		"no new timeline":           {func(s *state) { s.server.timeline = 1 }, true},
 	} {
 		for _, order := range []agentproto.Response{{OtherLeader: "n1:5432", Timeline: 1}, {Bystander: true, Timeline: 1}} {
 			s := state{
-				server: serverState{timeline: 2, detached: true}, serverChanged: changed, leaderPID: 9,
-				order: order, orderedAt: changed.Add(-1), followerPID: 9,
+				server: serverState{timeline: 2, detached: true}, serverChanged: changed,
+				order: order, orderedAt: changed.Add(-1),
 			}
 			c.change(&s)
 			if g := s.buildGuard(guard{}); g.Rival != c.rival {
@@ -285,11 +286,20 @@ func TestOrderFromBeforeTheServerAcceptedWrites(t *testing.T) {
 	}
 }
 
-func TestOnlyTheLastConninfoShowsADetachedServer(t *testing.T) {
+func TestInheritedConninfoShowsNoDetachedServer(t *testing.T) {
 	const detached, following = "primary_conninfo = 'host=/nobody-chosen-by-lsnproxy/3'\n", "primary_conninfo = 'host=db1'\n"
 	for settings, want := range map[string]bool{"": false, detached: true, following + detached: true, detached + following: false, "#" + detached: false} {
-		if isDetached(settings) != want {
-			t.Errorf("%q: want %v", settings, want)
+		for _, startedLater := range []bool{false, true} {
+			data := t.TempDir()
+			options := filepath.Join(data, "postmaster.opts")
+			must(t, os.WriteFile(filepath.Join(data, "postgresql.auto.conf"), []byte(settings), 0o600))
+			must(t, os.WriteFile(options, nil, 0o600))
+			if !startedLater {
+				must(t, os.Chtimes(options, time.Time{}, time.Now().Add(-time.Minute)))
+			}
+			if got := wasDetachedSinceStart(data); got != (want && !startedLater) {
+				t.Errorf("%q, started later: %v: got %v", settings, startedLater, got)
+			}
 		}
 	}
 }

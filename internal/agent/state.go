@@ -30,7 +30,6 @@ type state struct {
 	serverReadAt  time.Time // when the reading of server began
 	serverChanged time.Time // when the server last started, stopped or became writable
 	leaderPID     int       // the postmaster that was last seen to accept writes
-	followerPID   int       // the one that was last seen to run as a follower
 
 	order     agentproto.Response // the coordinator's latest response
 	orderedAt time.Time           // when the request for it was sent
@@ -87,8 +86,6 @@ func (s *state) recordServerState(server serverState, readAt time.Time) bool {
 	}
 	if server.writable && server.ready {
 		s.leaderPID = server.pid
-	} else if server.pid != 0 && !server.writable && server.hasStandbySignal && !server.isRestoring {
-		s.followerPID = server.pid
 	}
 	s.server, s.serverReadAt = server, readAt
 	return server != was
