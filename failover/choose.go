@@ -24,10 +24,10 @@ func (in *Input) planFailover() Step {
 	if rival := in.findPromotedRival(); rival != nil {
 		return in.planAdoption(rival)
 	}
-	if next := *c; c.Restored == "" {
-		if next.Restored = in.findLateRestoreEvidence(); next.Restored != "" {
-			return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &next, "%s has returned without WAL of timeline %d, as after a restore", c.Old, c.Timeline)
-		}
+	if evidence := in.findLateRestoreEvidence(); evidence != "" {
+		next := *c
+		next.Restored = evidence
+		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, &next, "%s has returned without WAL of timeline %d, as after a restore", c.Old, c.Timeline)
 	}
 	var missing []string
 	for i := range in.Nodes {

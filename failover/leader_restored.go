@@ -56,6 +56,7 @@ func (in *Input) findLateRestoreEvidence() RestoreEvidence {
 		})
 	}
 	switch {
+	case c.Restored != "": // the change has its evidence already
 	case old == nil || !old.isReachable() || !in.inCluster(old) || old.Timeline != c.Timeline:
 	case old.Regressed, old.History.ConflictsWith(old.ledHistory):
 		return restoreSeen

@@ -44,12 +44,16 @@ func (in *Input) hasMissedLeaderChange(n *Node) bool {
 // findUpstreamFollower returns the follower from which n streams, or nil. If n knows it under another address,
 // a WAL sender with n's name shows that. If the leader may be sending to n too, it must also have n's host.
 func (in *Input) findUpstreamFollower(n *Node) *Node {
+	if upstream := in.nodeAt(n.Upstream); upstream != nil {
+		if upstream.Follower {
+			return upstream
+		}
+		return nil
+	}
 	isAmbiguous := in.hasUnattributedSender(n.Name)
 	isSenderToNode := func(s Sender) bool { return s.Name == n.Name && (!isAmbiguous || s.Host == n.Host) }
 	for i := range in.Nodes {
-		o := &in.Nodes[i]
-		sends := in.nodeAt(n.Upstream) == nil && o != n && o.isReachable() && slices.ContainsFunc(o.Senders, isSenderToNode)
-		if o.Follower && (o.Address == n.Upstream || sends) {
+		if o := &in.Nodes[i]; o != n && o.Follower && o.isReachable() && slices.ContainsFunc(o.Senders, isSenderToNode) {
 			return o
 		}
 	}
