@@ -393,9 +393,11 @@ func followerDiskFull(l *lab) {
 	l.holdFault(2 * time.Second)
 	l.beginFault("the server on host 1 is killed")
 	l.h1.killServerAndAgent()
-	l.require(waitLimit, "the healthy follower is promoted", func() bool { return l.leader() == l.h3 })
+	// The leader may have sent its last WAL to one follower only. A full disk has no room for the other's slot.
+	isBlocked := func() bool { return strings.Contains(l.h3.status.Load().text, "has the most WAL but has a full disk") }
+	l.require(waitLimit, "the healthy follower is promoted, or lacks WAL", func() bool { return l.leader() == l.h3 || isBlocked() })
 	// With sync, the new leader can commit only if the follower with the full disk receives WAL.
-	if l.Durability == "sync" {
+	if l.Durability == "sync" || l.leader() != l.h3 {
 		l.requireWritesOrNotReady(l.hosts...)
 		l.h2.freeDisks()
 	}
