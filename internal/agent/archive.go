@@ -54,6 +54,9 @@ func (a *agent) runArchiver(ctx context.Context) {
 			continue
 		}
 		takenOver, err := r.updateRecord(ctx, &s)
+		if _, hasLed := readGuard(a.Data, a.Node); hasLed && s.followsInWindow(time.Now()) {
+			err = errors.Join(err, a.newRejoin("").KeepLedWAL(ctx))
+		}
 		r.report(takenOver)
 		err = errors.Join(err, r.archiveKeptWAL(ctx, slowArchiveTimeouts*s.timeout))
 		r.report(takenOver)
@@ -66,6 +69,12 @@ func (a *agent) runArchiver(ctx context.Context) {
 		}
 		a.update(func(s *state) bool { s.archiveProblem = problem; return false })
 	}
+}
+
+// followsInWindow reports whether the server streams from the leader during a maintenance window. A former
+// leader is rejoined only afterwards, and its restartpoints delete WAL that it has not archived.
+func (s *state) followsInWindow(now time.Time) bool {
+	return s.hasCurrentOrder(now) && s.order.Maintenance && s.order.Following && s.orderedAt.After(s.serverChanged)
 }
 
 // archiveKeptWAL warns while the archiving takes longer than the limit. Like PostgreSQL, it does not end

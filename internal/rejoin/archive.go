@@ -26,9 +26,40 @@ func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
 	if !h.isRunning() || len(listReadyFiles(h.path("pg_wal"))) == 0 {
 		return false
 	}
-	mode, _ := h.readSetting(ctx, "archive_mode") // the caller has read both before
+	mode, _ := h.readSetting(ctx, "archive_mode") // without either, it does not count as one
 	control, err := h.readControlData(ctx)
 	return mode == "on" && err == nil && control.isFollower()
+}
+
+// KeepLedWAL is for a former leader that streams from its successor, which therefore shares all its WAL.
+// It keeps the files that wait for the archiver for [Rejoin.ArchiveKeptWAL], as far as there is room.
+func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
+	if len(listReadyFiles(filepath.Join(r.Data, "pg_wal"))) == 0 {
+		return nil
+	}
+	h, err := r.locateServer(ctx)
+	if err != nil || !h.holdsUnarchivedWALAsFollower(ctx) {
+		return err
+	}
+	return r.withLock(func() error {
+		waiting := len(listReadyFiles(h.unarchivedDir()))
+		for i, name := range listReadyFiles(h.path("pg_wal")) {
+			file, err := os.Stat(h.path("pg_wal/" + name))
+			if err != nil {
+				continue // the server has deleted it
+			}
+			if free, _ := findFreeSpace(filepath.Dir(h.data)); ctx.Err() != nil || !hasRoomForCopy(waiting+i, free, uint64(file.Size())) { // 0 if unknown
+				return nil
+			}
+			if err := h.keepForArchive(name); err != nil {
+				return err
+			}
+			if err := h.markArchived(name); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // keepUnarchivedWAL takes over the stopped server's files that wait for the archiver, as far as the

@@ -34,7 +34,7 @@ func (h *localServer) hasArchiveStatus(name, suffix string) bool {
 	return err == nil
 }
 
-// markArchived keeps PostgreSQL from archiving a file of the stopped server. A second attempt would
+// markArchived keeps PostgreSQL from archiving a file. A second attempt would
 // fail for ever with an archive_command that refuses to overwrite.
 func (h *localServer) markArchived(name string) error {
 	status := h.path("pg_wal/archive_status/" + name)

@@ -71,7 +71,14 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 
 // The former leader has restarted as a follower and replayed a checkpoint. Its next restartpoint would
 // delete the WAL that it has not archived.
-func TestRejoinKeepsUnarchivedWALOfARunningFollower(t *testing.T) {
+func TestUnarchivedWALOfARunningFollowerIsKept(t *testing.T) {
+	t.Parallel()
+	for name, keep := range map[string]func(*Rejoin, context.Context) error{"rejoin": (*Rejoin).Run, "no restart": (*Rejoin).KeepLedWAL} {
+		t.Run(name, func(t *testing.T) { testUnarchivedWALOfARunningFollower(t, keep) })
+	}
+}
+
+func testUnarchivedWALOfARunningFollower(t *testing.T, keep func(*Rejoin, context.Context) error) {
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false", "wal_keep_size": "0"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
@@ -87,9 +94,10 @@ func TestRejoinKeepsUnarchivedWALOfARunningFollower(t *testing.T) {
 	u.insert(next, "after the checkpoint")
 	u.awaitRows(old, next)
 
-	must(t, u.newRejoin(old, next).Run(soon(t)))
-	if kept := listReadyFiles(old.DataDir() + ".unarchived/pg_wal"); !slices.Contains(kept, segment) {
-		t.Errorf("kept %v, want %s", kept, segment)
+	must(t, keep(u.newRejoin(old, next), soon(t)))
+	kept, left := listReadyFiles(old.DataDir()+".unarchived/pg_wal"), listReadyFiles(old.DataDir()+"/pg_wal")
+	if !slices.Contains(kept, segment) || len(left) > 0 {
+		t.Errorf("kept %v and left %v, want %s kept", kept, left, segment)
 	}
 }
 
