@@ -29,6 +29,7 @@ type agentRegistry struct {
 	received map[string]receivedLSN // by node address
 	input    *Input                 // the latest input of the plan; nil before the first
 	decree   election.Decree        // the decree in input
+	chosenAt topology.Instant       // when this proxy learned of the current target
 
 	archived          string // see agentproto.Response.Archived
 	archivedUnchecked bool
@@ -84,6 +85,11 @@ func (a *agentRegistry) updateInput(in *Input, decree election.Decree) {
 				in.OldLeaderLease = max(in.OldLeaderLease, r.leaseUntil, r.serverLeaseUntil)
 			}
 		}
+		if a.input == nil || a.input.Decree.Change == nil || a.input.Decree.Change.Target != c.Target {
+			a.chosenAt = now
+		}
+		r := a.records[c.Target]
+		in.TargetUninformed = r.latest.Unchosen && now.Since(min(r.heardAt, a.chosenAt)) < agentproto.LeasePace(in.Timeout)/3
 	}
 	a.input, a.decree = in, decree
 }
@@ -137,7 +143,7 @@ func (r *agentRecord) recordRequest(request agentproto.Request, now topology.Ins
 	if request.Timeline != r.latest.Timeline {
 		r.writableSince = now
 	}
-	awaited = awaited || request.ShutDownLSN != r.latest.ShutDownLSN
+	awaited = awaited || request.ShutDownLSN != r.latest.ShutDownLSN || request.Unchosen != r.latest.Unchosen
 	request.Problem = strings.ToValidUTF8(request.Problem[:min(len(request.Problem), maxAgentProblem)], "")
 	r.heardAt, r.latest = now, request
 	return awaited

@@ -28,7 +28,8 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	}
 	switch {
 	case d.Leader == "":
-		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target)
+		// The promotion waits for the target's agent, so a switchover tells it during the shutdown.
+		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target) && !(c.Phase == Fence && c.ShutDownAt != 0 && in.isServerAt(n, c.Want))
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" {
 			response.Resume = in.findRequiredWAL(n)

@@ -244,3 +244,23 @@ func TestServerThatAcceptsWritesDuringAFailoverIsNoCandidate(t *testing.T) {
 		}
 	}
 }
+
+func TestPromotionWaitsBrieflyForTheTargetsAgent(t *testing.T) {
+	r := New(&fixedDecider{}, Options{Nodes: []string{"n1:5432", "n2:5432", "n3:5432"}})
+	r.agents.updateInput(newAgentInput(), election.Decree{})
+	waits := func(unchosen bool) bool {
+		_, err := r.AnswerAgent(agentproto.Request{Node: "n2:5432", Unchosen: unchosen})
+		must(t, err)
+		in := newAgentInput()
+		in.setChange(Failover, Promotion, "n2:5432")
+		r.agents.updateInput(in, election.Decree{})
+		in.Fenced, in.OldLeaderLease, in.Nodes[1].QuietedIn = true, 0, in.Decree.Epoch
+		return in.planPromotion().Do != PromoteNode
+	}
+	if before, after := waits(true), waits(false); !before || after {
+		t.Errorf("waits before the agent has its order: %v; afterwards: %v", before, after)
+	}
+	if r.agents.chosenAt -= topology.Instant(time.Second); waits(true) {
+		t.Error("an agent that gets no answer blocks the promotion")
+	}
+}

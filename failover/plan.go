@@ -226,6 +226,9 @@ type Input struct {
 	// OldLeaderLease is, once a target is chosen, the time until which the former leader's agent
 	// may let that server accept writes. It is 0 if the agent has confirmed the fence.
 	OldLeaderLease topology.Instant
+	// TargetUninformed is set, for a second at most, while the target's agent has yet to learn of the choice.
+	// If the coordinator failed during the promotion, that agent would keep the server stopped as a rival.
+	TargetUninformed bool
 
 	History   []election.Failover // the completed leader changes
 	FenceHook FenceHook

@@ -56,6 +56,9 @@ func (in *Input) planPromotion() Step {
 	if in.Now < in.OldLeaderLease {
 		return Step{Phase: Promotion, Node: c.Old, Why: "waiting until the former leader is fenced by its agent, or its lease has expired"}
 	}
+	if in.TargetUninformed {
+		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until its agent expects the promotion"}
+	}
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
 }
 

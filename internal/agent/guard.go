@@ -68,19 +68,12 @@ func (s *state) buildGuard(was guard) guard {
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
 	switch {
-	case s.mayBePromotedSinceOrder():
-	case s.order.OtherLeader != "", s.order.Bystander:
+	case s.order.RulesOutLeading():
 		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline
 	case s.order.Fence == "" && s.order.Timeline == g.Timeline:
 		g.Rival, g.Promoted = false, false
 	}
 	return g
-}
-
-// mayBePromotedSinceOrder reports whether a coordinator may have promoted the server after the latest order. It
-// would have detached the running follower first, which neither a restore nor a promotion by hand does.
-func (s *state) mayBePromotedSinceOrder() bool {
-	return s.server.detached && s.server.timeline > s.order.Timeline && !s.orderedAt.After(s.serverChanged)
 }
 
 func (g guard) isSame(o guard) bool {

@@ -103,7 +103,7 @@ func (s *situation) planForLeader() (action, string) {
 	case s.isSuspended() && s.now.Sub(s.suspendedAt) >= suspendedTimeouts*s.timeout:
 		return stopLeader, "its lease has not returned"
 	case s.server.ready && s.server.hasRecoverySignal: // beside the guard, it would mean a restore
-		return removeSignal, "a promotion has left it behind"
+		return removeSignal, "a promotion can leave it behind"
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"
 	case s.server.starting: // it may not have looked for standby.signal yet
@@ -143,7 +143,7 @@ func (s *situation) planForStoppingLeader() (action, string) {
 
 // mayRestartAsLeader reports whether the server's lease leaves the time to put the guard back.
 func (s *situation) mayRestartAsLeader() bool {
-	return s.hasCurrentOrder(s.now) && s.hasLease(s.now.Add(2*s.pollInterval())) && s.order.OtherLeader == "" && !s.order.Bystander &&
+	return s.hasCurrentOrder(s.now) && s.hasLease(s.now.Add(2*s.pollInterval())) && !s.order.RulesOutLeading() &&
 		!s.order.ShutDown && !s.stoppedByUs && !s.resumeFailed
 }
 

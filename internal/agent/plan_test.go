@@ -2,8 +2,6 @@ package agent
 
 import (
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -56,9 +54,6 @@ func TestPlanRepair(t *testing.T) {
 		{"accepts writes during a failover", changes{bystander}, writeGuard},
 		{"the same in a maintenance window", changes{bystander, maintenance}, writeGuard},
 		{"a leftover recovery.signal in a window", changes{maintenance, func(s *situation) { s.server.hasRecoverySignal = true }}, removeSignal},
-		{"promoted since the order", changes{bystander, func(s *situation) {
-			s.serverChanged, s.server.timeline, s.server.detached, s.guard.Timeline = now.Add(1), 2, true, 2
-		}}, doNothing},
 		{"stopped after it accepted writes during a failover", changes{bystander, stopped, func(s *situation) { s.guard.Rival = true }}, needPerson},
 		{"a crashed leader", changes{stopped}, startServer},
 		{"just crashed", changes{stopped, func(s *situation) { s.serverChanged = now }}, doNothing},
@@ -261,45 +256,21 @@ func FuzzLockFile(f *testing.F) {
 	})
 }
 
-func TestOrderFromBeforeTheServerAcceptedWrites(t *testing.T) {
-	changed := time.Now()
-	for name, c := range map[string]struct {
-		change func(s *state)
-		rival  bool
+func TestPromotionIsTheCoordinatorsOnlyAfterItsOrder(t *testing.T) {
+	now := time.Now()
+	s := state{server: serverState{timeline: 2}}
+	for i, c := range []struct {
+		order agentproto.Response
+		rival bool
 	}{
-		"promoted by a coordinator": {func(*state) {}, false},
-		"and fenced":                {func(s *state) { s.suspendedAt = changed }, false},
-		"a later order":             {func(s *state) { s.orderedAt = changed.Add(1) }, true},
-		"promoted by hand":          {func(s *state) { s.server.detached = false }, true},
-		"no new timeline":           {func(s *state) { s.server.timeline = 1 }, true},
+		{agentproto.Response{Epoch: 1, OtherLeader: "n1:5432"}, true},
+		{agentproto.Response{Epoch: 2, Bystander: true}, true},
+		{agentproto.Response{Epoch: 2}, false},
 	} {
-		for _, order := range []agentproto.Response{{OtherLeader: "n1:5432", Timeline: 1}, {Bystander: true, Timeline: 1}} {
-			s := state{
-				server: serverState{timeline: 2, detached: true}, serverChanged: changed,
-				order: order, orderedAt: changed.Add(-1),
-			}
-			c.change(&s)
-			if g := s.buildGuard(guard{}); g.Rival != c.rival {
-				t.Errorf("%s, after %+v: %+v", name, order, g)
-			}
-		}
-	}
-}
-
-func TestInheritedConninfoShowsNoDetachedServer(t *testing.T) {
-	const detached, following = "primary_conninfo = 'host=/nobody-chosen-by-lsnproxy/3'\n", "primary_conninfo = 'host=db1'\n"
-	for settings, want := range map[string]bool{"": false, detached: true, following + detached: true, detached + following: false, "#" + detached: false} {
-		for _, startedLater := range []bool{false, true} {
-			data := t.TempDir()
-			options := filepath.Join(data, "postmaster.opts")
-			must(t, os.WriteFile(filepath.Join(data, "postgresql.auto.conf"), []byte(settings), 0o600))
-			must(t, os.WriteFile(options, nil, 0o600))
-			if !startedLater {
-				must(t, os.Chtimes(options, time.Time{}, time.Now().Add(-time.Minute)))
-			}
-			if got := wasDetachedSinceStart(data); got != (want && !startedLater) {
-				t.Errorf("%q, started later: %v: got %v", settings, startedLater, got)
-			}
+		c.order.Coordinator, c.order.Timeline = true, 1
+		reportsAtOnce := s.recordResponse(c.order, now, now)
+		if g, r := s.buildGuard(guard{}), s.buildRequest(now); g.Rival != c.rival || r.Unchosen != c.rival || !reportsAtOnce {
+			t.Errorf("order %d: %+v, %+v, %v", i, g, r, reportsAtOnce)
 		}
 	}
 }

@@ -40,7 +40,6 @@ type serverState struct {
 	// may still be sending and archiving WAL.
 	shutDownLSN lsn.LSN
 
-	detached          bool // see wasDetachedSinceStart; set only if writable is
 	wasFollower       bool // the server last ran in recovery
 	hasStandbySignal  bool
 	hasRecoverySignal bool
@@ -88,29 +87,10 @@ func readServerState(data string) (s serverState) {
 	} else {
 		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(data, lock)
 	}
-	s.detached = s.writable && wasDetachedSinceStart(data)
 	if s.writable || s.pid == 0 || s.stopping {
 		s.timeline = findNewestTimeline(data)
 	}
 	return s
-}
-
-// wasDetachedSinceStart reports whether a coordinator has stopped the WAL receiver since the server started.
-// Every copy of a promoted server inherits that primary_conninfo, and pg_basebackup -R only adds another.
-func wasDetachedSinceStart(data string) (detached bool) {
-	path := filepath.Join(data, "postgresql.auto.conf")
-	changed, err := os.Stat(path)
-	started, startErr := os.Stat(filepath.Join(data, "postmaster.opts"))
-	if err != nil || startErr != nil || !changed.ModTime().After(started.ModTime()) {
-		return false
-	}
-	settings, _ := os.ReadFile(path) // an unreadable file shows nothing
-	for line := range strings.Lines(string(settings)) {
-		if strings.HasPrefix(strings.TrimSpace(line), "primary_conninfo") {
-			detached = strings.Contains(line, pgops.DetachedDir)
-		}
-	}
-	return detached
 }
 
 func readLockFile(data string) []byte {

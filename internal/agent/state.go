@@ -112,7 +112,7 @@ func (s *state) recordResponse(r agentproto.Response, sentAt, now time.Time) boo
 	} else if r.Lease > 0 && s.extendLease(sentAt, r.Lease) {
 		s.grantedAt = sentAt
 	}
-	return lowered || r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance ||
+	return lowered || r.Epoch != was.Epoch || r.Fence != was.Fence || r.Promote != was.Promote || r.Maintenance != was.Maintenance || r.Bystander != was.Bystander ||
 		r.ShutDown != was.ShutDown || r.Recording != was.Recording || (r.Resume == 0) != (was.Resume == 0) || r.Lease > 0 && s.isSuspended()
 }
 
@@ -171,7 +171,7 @@ func (s *state) buildRequest(now time.Time) agentproto.Request {
 	problem := strings.Join(strings.Fields(strings.Join(problems, "; ")), " ") // the status has one line for it
 	r := agentproto.Request{
 		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout,
-		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume, WasRival: s.wasRival,
+		CannotFence: s.cannotFence, CanShutDown: s.verified && !s.isSuspended(), Resume: s.resume, WasRival: s.wasRival, Unchosen: s.order.RulesOutLeading(),
 		Archiving: new(s.archiving), ArchivedBefore: s.archivedBefore, ForeignWAL: s.foreignWALOn != 0 && s.foreignWALOn >= s.order.Timeline,
 	}
 	if s.server.writable {

@@ -53,6 +53,9 @@ type Request struct {
 	ArchivedBefore uint32 `json:"archived_before,omitempty"`
 	// WasRival is set if the server has accepted writes beside the leader, and has not rejoined since.
 	WasRival bool `json:"was_rival,omitempty"`
+	// Unchosen is [Response.RulesOutLeading] of the agent's latest order. The agent would take a promotion for
+	// someone else's.
+	Unchosen bool `json:"unchosen,omitempty"`
 	// ForeignWAL is set if the archive has WAL that the leader did not write.
 	ForeignWAL bool `json:"foreign_wal,omitempty"`
 	// InRecovery is set if the server runs as a follower. It may refuse every login even so.
@@ -104,6 +107,9 @@ type Response struct {
 	// Predecessors combines the other agents' Request.Archiving, for the leader.
 	Predecessors Archiving `json:"predecessors,omitzero"`
 }
+
+// RulesOutLeading reports whether the coordinator has no intention of letting the server accept writes.
+func (r *Response) RulesOutLeading() bool { return r.OtherLeader != "" || r.Bystander }
 
 // Archiving says which timelines' former leaders take care of the rest of their WAL.
 type Archiving struct {
