@@ -54,9 +54,7 @@ func (a *agent) runArchiver(ctx context.Context) {
 			continue
 		}
 		takenOver, err := r.updateRecord(ctx, &s)
-		if _, hasLed := readGuard(a.Data, a.Node); hasLed && s.followsInWindow(time.Now()) {
-			err = errors.Join(err, a.newRejoin("").KeepLedWAL(ctx))
-		}
+		err = errors.Join(err, r.keepWALInWindow(ctx, &s))
 		r.report(takenOver)
 		err = errors.Join(err, r.archiveKeptWAL(ctx, slowArchiveTimeouts*s.timeout))
 		r.report(takenOver)
@@ -71,10 +69,36 @@ func (a *agent) runArchiver(ctx context.Context) {
 	}
 }
 
-// followsInWindow reports whether the server streams from the leader during a maintenance window. A former
-// leader is rejoined only afterwards, and its restartpoints delete WAL that it has not archived.
-func (s *state) followsInWindow(now time.Time) bool {
-	return s.hasCurrentOrder(now) && s.order.Maintenance && s.order.Following && s.orderedAt.After(s.serverChanged)
+// keepWALInWindow does for the archive what a former leader's rejoin would, which a maintenance window
+// postpones. If that server is started meanwhile, its restartpoints delete the WAL that it has not archived.
+func (r *archiver) keepWALInWindow(ctx context.Context, s *state) error {
+	if !s.hasCurrentOrder(time.Now()) || !s.order.Maintenance || !s.orderedAt.After(s.serverChanged) {
+		return nil
+	}
+	handedOver := s.hasHandedOver()
+	if _, hasLed := readGuard(r.Data, r.Node); !hasLed || !handedOver && !s.order.Following {
+		return nil
+	}
+	job := r.newRejoin("")
+	switch err := job.KeepLedWAL(ctx); {
+	case errors.Is(err, rejoiner.ErrNoRoom), errors.Is(err, rejoiner.ErrBusy):
+		return nil
+	case err != nil || !handedOver:
+		return err
+	}
+	return job.RecordFinishedTimeline(s.server.timeline)
+}
+
+// maxCheckpointBytes exceeds the length of a checkpoint record, including a page header within it.
+const maxCheckpointBytes = 256
+
+// hasHandedOver reports whether the server is stopped, and the next timeline begins right after its
+// shutdown checkpoint. The leader then has all its WAL, and it has all of its timeline.
+func (s *state) hasHandedOver() bool {
+	end := s.server.shutDownLSN
+	return s.server.pid == 0 && end != 0 && slices.ContainsFunc(s.order.Losses, func(l agentproto.Loss) bool {
+		return l.Timeline == s.server.timeline && l.Branch > end && l.Branch-end <= maxCheckpointBytes
+	})
 }
 
 // archiveKeptWAL warns while the archiving takes longer than the limit. Like PostgreSQL, it does not end

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -48,4 +49,25 @@ func TestArchiveCommandThatHangsIsReported(t *testing.T) {
 	go func() { done <- (&archiver{agent: a}).archiveKeptWAL(t.Context(), time.Millisecond) }()
 	eventually(t, "the warning", func() bool { s, _ := a.snapshot(); return strings.Contains(s.archiveProblem, "is not archived") })
 	must(t, errors.Join(os.WriteFile(filepath.Join(a.Data, "../go"), nil, 0o644), <-done))
+}
+
+func TestHasHandedOver(t *testing.T) {
+	const checkpoint = 0x3000028
+	for _, c := range []struct {
+		name   string
+		server serverState
+		want   bool
+	}{
+		{"a switchover", serverState{timeline: 1, shutDownLSN: checkpoint}, true},
+		{"still archiving", serverState{pid: 1, timeline: 1, shutDownLSN: checkpoint}, false},
+		{"a crash", serverState{timeline: 1}, false},
+		{"an older copy", serverState{timeline: 1, shutDownLSN: checkpoint - 0x1000000}, false},
+		{"the leader lacks the checkpoint", serverState{timeline: 1, shutDownLSN: checkpoint + 120}, false},
+		{"another timeline", serverState{timeline: 2, shutDownLSN: checkpoint}, false},
+	} {
+		s := state{server: c.server, order: agentproto.Response{Losses: []agentproto.Loss{{Timeline: 1, Branch: checkpoint + 120}}}}
+		if got := s.hasHandedOver(); got != c.want {
+			t.Errorf("%s: %v", c.name, got)
+		}
+	}
 }

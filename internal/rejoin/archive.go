@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -26,19 +27,22 @@ func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
 	if !h.isRunning() || len(listReadyFiles(h.path("pg_wal"))) == 0 {
 		return false
 	}
-	mode, _ := h.readSetting(ctx, "archive_mode") // without either, it does not count as one
+	mode, _ := h.readSetting(ctx, "archive_mode") // the caller has read both before
 	control, err := h.readControlData(ctx)
 	return mode == "on" && err == nil && control.isFollower()
 }
 
-// KeepLedWAL is for a former leader that streams from its successor, which therefore shares all its WAL.
-// It keeps the files that wait for the archiver for [Rejoin.ArchiveKeptWAL], as far as there is room.
+// KeepLedWAL is for a former leader whose successor has all its WAL. It keeps the files that wait for the
+// archiver for [Rejoin.ArchiveKeptWAL], or returns ErrNoRoom.
 func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
 	if len(listReadyFiles(filepath.Join(r.Data, "pg_wal"))) == 0 {
 		return nil
 	}
 	h, err := r.locateServer(ctx)
-	if err != nil || !h.holdsUnarchivedWALAsFollower(ctx) {
+	if err != nil {
+		return err
+	}
+	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
 		return err
 	}
 	return r.withLock(func() error {
@@ -49,7 +53,7 @@ func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
 				continue // the server has deleted it
 			}
 			if free, _ := findFreeSpace(filepath.Dir(h.data)); ctx.Err() != nil || !hasRoomForCopy(waiting+i, free, uint64(file.Size())) { // 0 if unknown
-				return nil
+				return cmp.Or(ctx.Err(), ErrNoRoom)
 			}
 			if err := h.keepForArchive(name); err != nil {
 				return err
@@ -99,10 +103,18 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	}
 	// A restored copy of the leader lacks the end of the timeline.
 	timeline := d.history.current()
-	if j.wasLeader && slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == timeline && s.end <= min(d.last.end, d.branch) }) {
+	if j.hasLed(d) && slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == timeline && s.end <= min(d.last.end, d.branch) }) {
 		return j.RecordFinishedTimeline(timeline)
 	}
 	return nil
+}
+
+// hasLed reports whether the server was the leader of its newest timeline. A former leader may have
+// followed a later one, and still have the agent's standby.signal.
+func (j *job) hasLed(d divergence) bool {
+	var guard struct{ Timeline uint32 }
+	_ = json.Unmarshal(j.standbySignal, &guard) // empty unless an agent wrote it
+	return !d.control.isFollower() || guard.Timeline == d.history.current()
 }
 
 // finishedFile lists the latest timelines that the server has led, and whose WAL it has archived or
@@ -121,6 +133,9 @@ func (r *Rejoin) FinishedTimelines() (timelines []uint32, kept bool) {
 // RecordFinishedTimeline adds a timeline to [Rejoin.FinishedTimelines].
 func (r *Rejoin) RecordFinishedTimeline(timeline uint32) error {
 	all, _ := r.FinishedTimelines()
+	if slices.Contains(all, timeline) {
+		return nil
+	}
 	text, _ := json.Marshal(append(all[max(0, len(all)+1-maxFinishedTimelines):], timeline)) // numbers always encode
 	h := &localServer{Rejoin: r, data: r.Data}
 	return h.writeFile(h.path(finishedFile), text)

@@ -101,6 +101,25 @@ func testUnarchivedWALOfARunningFollower(t *testing.T, keep func(*Rejoin, contex
 	}
 }
 
+func TestFormerLeaderFinishesOnlyTheTimelineThatItLed(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "true"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, old.Stop(pgcluster.Fast))
+	u.promote(next)
+	r := u.newRejoin(old, next)
+	must(t, errors.Join(r.Run(soon(t)), old.WriteFile("standby.signal", []byte(`{"timeline":1}`)), old.Start(soon(t))))
+	u.insert(next, "on timeline 2")
+	u.awaitRows(old, next)
+	must(t, errors.Join(next.Stop(pgcluster.Fast), old.Stop(pgcluster.Fast), next.WriteFile("standby.signal", nil), next.Start(soon(t))))
+	u.promote(next)
+
+	must(t, r.Run(soon(t)))
+	if got, _ := r.FinishedTimelines(); !slices.Equal(got, []uint32{1}) {
+		t.Errorf("finished timelines: %v", got)
+	}
+}
+
 // backUp copies a server, and returns the function that puts the server back to that copy.
 func (u *unattended) backUp(n *pgcluster.Node) (restore func()) {
 	t, data := u.t, n.DataDir()
