@@ -205,7 +205,7 @@ func TestSync(t *testing.T) {
 func (w *testCluster) awaitSyncStandbys(leader, n int) {
 	w.t.Helper()
 	eventually(w.t, "the proxy has seen the synchronous standbys", func() bool {
-		return len(w.probeFor(w.nodes[leader].Addr()).buildLeaderReport(1, 0, 0, time.Hour).Sync.Now) == n
+		return len(w.reportedSync(w.nodes[leader].Addr()).Now) == n
 	})
 }
 
@@ -411,7 +411,7 @@ func TestStallIsNotLeaderSilence(t *testing.T) {
 		{70 * second, 70 * second, 0},
 		{72 * second, 70 * second, 2 * time.Second},
 	} {
-		if got := p.buildLeaderReport(1, c.now, c.awake, 100*time.Millisecond).Silent; got != c.silent {
+		if got := p.buildLeaderReport(clusterTimeline{}, c.now, c.awake, 100*time.Millisecond).Silent; got != c.silent {
 			t.Errorf("at %v, awake since %v: silent for %v, want %v", c.now, c.awake, got, c.silent)
 		}
 	}

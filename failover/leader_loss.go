@@ -47,7 +47,8 @@ func (in *Input) detectReplacedLeaderData(leader *Node) (Step, bool) {
 		if in.Maintenance && !in.hasAdoptableRival() {
 			return Step{Phase: Maintained, Node: leader.Address, Blocked: !leader.Asked, Why: why}, true
 		}
-	case leader.Timeline == in.Decree.Timeline && leader.Regressed:
+	case leader.Timeline == in.Decree.Timeline && leader.Regressed,
+		leader.Timeline < in.Decree.Timeline && in.Fenced && leader.Seen >= in.Since: // an earlier check may precede its promotion
 		why = fmt.Sprintf("%s has restarted without WAL that it had written before, as after a restore", leader.Address)
 		restored = restoreSeen
 	case leader.Timeline == in.Decree.Timeline && in.seemsRestored(leader, true):

@@ -53,12 +53,21 @@ type probe struct {
 		recorded topology.Instant // when the node last became the recorded leader
 		history  timelineOnServer // the timeline whose history has been queried
 		woken    topology.Instant // see Node.Woken
-		sync     Sync             // synchronous replication state when the node was last a leader
+		// syncs holds the synchronous replication state with which the node last led its latest timeline, and the
+		// reported one. A failover needs that one even if a restored copy has led another timeline since.
+		syncs    map[clusterTimeline]Sync
+		reported clusterTimeline
 		refused  map[Do]refusal
 		denial   string           // the Patroni agent's response if it says that the node is not the primary; otherwise ""
 		denied   topology.Instant // when the Patroni agent first said that the node is not the primary
 		tags     patroniTags      // the last tags that the Patroni agent reported
 	}
+}
+
+// clusterTimeline is a timeline of the cluster with the given system identifier.
+type clusterTimeline struct {
+	system   uint64
+	timeline uint32
 }
 
 // timelineOnServer is a timeline as one run of a server has it. After a restart, the server may have
@@ -149,11 +158,12 @@ func (p *probe) resetUnreachableTimer() {
 // buildLeaderReport returns this proxy's report on the leader: how long it has not responded, its
 // flush LSN and its synchronous standbys. Time during or before this process's latest stall does
 // not count as unresponsive; the caller passes the time at which that stall ended.
-func (p *probe) buildLeaderReport(timeline uint32, now, lastStallEnd topology.Instant, interval time.Duration) Sight {
+func (p *probe) buildLeaderReport(on clusterTimeline, now, lastStallEnd topology.Instant, interval time.Duration) Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := Sight{Leader: p.address, Timeline: timeline, Sync: p.mu.sync}
-	if p.mu.Timeline == timeline && !p.mu.Follower {
+	p.mu.reported = on
+	s := Sight{Leader: p.address, Timeline: on.timeline, Sync: p.mu.syncs[on]}
+	if p.mu.System == on.system && p.mu.Timeline == on.timeline && !p.mu.Follower {
 		s.End = p.mu.Wrote
 	}
 	since := max(p.mu.answered, p.mu.began, lastStallEnd)
@@ -516,10 +526,13 @@ func (p *probe) recordHealthCheck(n Node) {
 		next.setHistory(lsn.History{}, false)
 	}
 	if !n.Follower && !next.Regressed { // a failover needs the standbys of the leader as it was before
+		on := clusterTimeline{n.System, n.Timeline}
+		last := p.mu.syncs[on]
 		if was.Follower || was.Timeline != n.Timeline || was.System != n.System {
-			p.mu.sync = Sync{}
+			last = Sync{}
 		}
-		p.mu.sync = p.mu.sync.After(&n, was.Led, others)
+		p.mu.syncs = map[clusterTimeline]Sync{p.mu.reported: p.mu.syncs[p.mu.reported]}
+		p.mu.syncs[on] = last.After(&n, was.Led, others)
 	}
 	p.mu.Node = next
 	if !n.Follower {

@@ -546,3 +546,31 @@ func TestRestoredLeaderThatReusesItsTimelineNumber(t *testing.T) {
 		}
 	}
 }
+
+func TestLeaderOnAnOlderTimelineIsReplaced(t *testing.T) {
+	for _, checkIsCurrent := range []bool{false, true} {
+		in := newAgentInput()
+		leader := &in.Nodes[0]
+		leader.Timeline--
+		if in.Fenced, in.Since = true, leader.Seen+1; checkIsCurrent {
+			in.Since = leader.Seen
+		}
+		if s, replaced := in.detectReplacedLeaderData(leader); replaced != checkIsCurrent || replaced && s.Decree.Change.Restored != restoreSeen {
+			t.Errorf("with a current check: %v: %+v", checkIsCurrent, s)
+		}
+	}
+}
+
+func TestRestoredLeaderDoesNotReplaceTheSynchronousState(t *testing.T) {
+	for _, restored := range []clusterTimeline{{1, 1}, {1, 3}, {9, 2}} {
+		p, recorded := &probe{r: New(&fixedDecider{}, Options{})}, clusterTimeline{1, 2}
+		p.recordHealthCheck(Node{Seen: 1, System: 1, Timeline: 2, Received: 500, Names: "ANY 1 (a)", Senders: []Sender{{Name: "a"}}})
+		p.buildLeaderReport(recorded, 0, 0, 0)
+		for range 2 {
+			p.recordHealthCheck(Node{Seen: 2, System: restored.system, Timeline: restored.timeline, Received: 900, Names: "ANY 1 (a)"})
+		}
+		if s := p.buildLeaderReport(recorded, 0, 0, 0); len(s.Sync.Standbys) != 1 || s.Sync.At != 500 || s.End > 500 {
+			t.Errorf("after %+v: %+v", restored, s)
+		}
+	}
+}

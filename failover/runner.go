@@ -408,7 +408,7 @@ func (r *Runner) buildLeaderReport(d *Decree, now topology.Instant) Sight {
 	}
 	for _, p := range r.allProbes() {
 		if p.address == leader {
-			return p.buildLeaderReport(d.Timeline, now, r.stalls.recordTick(now), r.checkInterval())
+			return p.buildLeaderReport(clusterTimeline{d.System, d.Timeline}, now, r.stalls.recordTick(now), r.checkInterval())
 		}
 	}
 	return Sight{Leader: leader}

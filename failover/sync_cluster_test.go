@@ -30,7 +30,7 @@ func startSyncCluster(t *testing.T, followers int, rule string) *testCluster {
 func (w *testCluster) awaitStandbysIdentified() {
 	w.t.Helper()
 	eventually(w.t, "every standby is known", func() bool {
-		sync := w.probeFor(w.decider.Node.State().Decree.Leader).buildLeaderReport(1, 0, 0, 0).Sync
+		sync := w.reportedSync(w.decider.Node.State().Decree.Leader)
 		marked := 0
 		for _, s := range sync.Standbys {
 			if s.Identity.Mark != "" {
@@ -107,7 +107,7 @@ func TestSyncDuplicateName(t *testing.T) {
 	must(t, w.nodes[3].Set(soon(t), "primary_conninfo", "host=127.0.0.1 port="+portOf(w.nodes[0])+" user=postgres application_name=node3"))
 	w.awaitValue(0, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'node3' AND state = 'streaming'", "2")
 	eventually(t, "the proxy has seen both", func() bool {
-		seen := w.probeFor(w.nodes[0].Addr()).buildLeaderReport(1, 0, 0, 0).Sync.Standbys
+		seen := w.reportedSync(w.nodes[0].Addr()).Standbys
 		return len(seen) == 3 && !slices.ContainsFunc(seen, func(s Standby) bool { return s.Identity == (Identity{}) })
 	})
 	w.killWithOnlyCopy(2, 1, 3)
@@ -133,11 +133,16 @@ func TestSyncComplete(t *testing.T) {
 		w.awaitValue(0, "SELECT count(*) FROM pg_stat_replication", "1")
 		w.insertRows(0, 50)
 		eventually(t, "the proxy has seen that it is away", func() bool {
-			s := w.probeFor(w.nodes[0].Addr()).buildLeaderReport(1, 0, 0, 0).Sync
+			s := w.reportedSync(w.nodes[0].Addr())
 			return len(s.Now) == 1 && len(s.Standbys) == 1 && s.At.String() == w.mustQuery(0, "SELECT pg_current_wal_flush_lsn()")
 		})
 		must(t, w.nodes[0].Kill())
 		w.awaitLeader(1, 2)
 		w.awaitValue(1, "SELECT count(*) FROM kept", "51")
 	})
+}
+
+func (w *testCluster) reportedSync(leader string) Sync {
+	d := w.agents.latestInput().Decree
+	return w.probeFor(leader).buildLeaderReport(clusterTimeline{d.System, d.Timeline}, 0, 0, 0).Sync
 }
