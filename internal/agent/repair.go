@@ -270,7 +270,7 @@ func (r *repairer) rejoinLeader(ctx context.Context, leader string) error {
 		return err
 	}
 	job := r.newRejoin(source.String())
-	job.MayDiscard = r.situation.mayDiscard
+	job.MayDiscard, job.LeaderTimeline = r.situation.mayDiscard, r.situation.order.Timeline
 	if len(r.StartCommand) == 0 {
 		err = job.Follow(ctx, "")
 	} else if err = job.Run(ctx); err == nil {

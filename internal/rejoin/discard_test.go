@@ -114,6 +114,11 @@ func TestFormerLeaderFinishesOnlyTheTimelineThatItLed(t *testing.T) {
 	must(t, errors.Join(next.Stop(pgcluster.Fast), old.Stop(pgcluster.Fast), next.WriteFile("standby.signal", nil), next.Start(soon(t))))
 	u.promote(next)
 
+	r.LeaderTimeline = 2
+	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "it is on timeline 3") {
+		t.Errorf("with another timeline than the recorded one: %v", err)
+	}
+	r.LeaderTimeline = 3
 	must(t, r.Run(soon(t)))
 	if got, _ := r.FinishedTimelines(); !slices.Equal(got, []uint32{1}) {
 		t.Errorf("finished timelines: %v", got)

@@ -50,6 +50,9 @@ type Rejoin struct {
 	// follower with a recovery target.
 	MayDiscard func(DivergedCommit) bool
 
+	// LeaderTimeline, if not 0, is the timeline that the leader must be on. A server on another is not followed.
+	LeaderTimeline uint32
+
 	// Progress, if not nil, is called about once a second during a copy, with sizes in bytes.
 	Progress func(copied, total uint64)
 
@@ -229,6 +232,10 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 	if err != nil {
 		j.removeWorkDir()
 		return nil, fmt.Errorf("cannot follow the leader: %w", err)
+	}
+	if found := j.leader.history.current(); r.LeaderTimeline != 0 && found != r.LeaderTimeline {
+		j.close()
+		return nil, fmt.Errorf("cannot follow the leader: it is on timeline %d, but the proxies have recorded timeline %d", found, r.LeaderTimeline)
 	}
 	// With a new slot, a running follower would overwrite its last WAL segment before that is compared.
 	if j.reserveAfterStop = control.isFollower() && h.isRunning(); !j.reserveAfterStop {
