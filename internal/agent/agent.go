@@ -85,6 +85,7 @@ func Run(ctx context.Context, o Options) error {
 	all.Go(func() { a.runSelfTests(ctx) })
 	all.Go(func() { a.runArchiveChecks(ctx) })
 	all.Go(func() { a.runArchiver(ctx) })
+	all.Go(func() { a.runArchiveCommands(ctx) })
 	all.Wait()
 	return a.prepareForExit()
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -39,33 +40,48 @@ type archiver struct {
 	keptOn uint32
 }
 
+// runArchiver decides which WAL this agent archives, and copies it to DATA.unarchived. That must go on
+// while archive_command fails or hangs, so runArchiveCommands has its own goroutine.
 func (a *agent) runArchiver(ctx context.Context) {
 	r := archiver{agent: a}
-	var delay time.Duration // after failures
+	a.repeatArchiveStep(ctx, func(s *state) error {
+		if a.newRejoin("").IsBusy() {
+			r.report(0) // a rejoin may have finished a timeline, and the host may be shut down soon
+			return nil
+		}
+		takenOver, err := r.updateRecord(ctx, s)
+		err = errors.Join(err, r.keepWALInWindow(ctx, s))
+		r.report(takenOver)
+		return err
+	}, func(s *state, problem string) { s.keepWALProblem = cmp.Or(problem, r.gap) })
+}
+
+func (a *agent) runArchiveCommands(ctx context.Context) {
+	a.repeatArchiveStep(ctx, func(s *state) error {
+		if a.newRejoin("").IsBusy() { // a rejoin may be replacing the server's configuration
+			return nil
+		}
+		return a.archiveKeptWAL(ctx, slowArchiveTimeouts*s.timeout)
+	}, func(s *state, problem string) { s.archiveProblem = problem })
+}
+
+// repeatArchiveStep calls step until ctx ends, less often while it fails. A repeated failure is a problem.
+func (a *agent) repeatArchiveStep(ctx context.Context, step func(*state) error, setProblem func(*state, string)) {
+	var delay time.Duration
 	for ctx.Err() == nil {
 		s, _ := a.snapshot()
 		sleep(ctx, max(s.timeout/3, delay), nil)
-		s, _ = a.snapshot()
-		if !s.active || !s.verified {
+		if s, _ = a.snapshot(); !s.active || !s.verified {
 			continue
 		}
-		if a.newRejoin("").IsBusy() {
-			r.report(0) // a rejoin may have finished a timeline, and the host may be shut down soon
-			continue
-		}
-		takenOver, err := r.updateRecord(ctx, &s)
-		err = errors.Join(err, r.keepWALInWindow(ctx, &s))
-		r.report(takenOver)
-		err = errors.Join(err, r.archiveKeptWAL(ctx, slowArchiveTimeouts*s.timeout))
-		r.report(takenOver)
-		problem := r.gap
-		if err == nil || ctx.Err() != nil {
+		problem := ""
+		if err := step(&s); err == nil || ctx.Err() != nil {
 			delay = 0
 		} else if delay = min(max(2*delay, s.timeout/3), maxRetryDelay); delay > s.timeout/3 {
 			problem = err.Error()
 			a.Log.Error("could not archive WAL", "error", err, "retry_in", delay)
 		}
-		a.update(func(s *state) bool { s.archiveProblem = problem; return false })
+		a.update(func(s *state) bool { setProblem(s, problem); return false })
 	}
 }
 
@@ -76,17 +92,18 @@ func (r *archiver) keepWALInWindow(ctx context.Context, s *state) error {
 		return nil
 	}
 	handedOver := s.hasHandedOver()
-	if _, hasLed := readGuard(r.Data, r.Node); !hasLed || !handedOver && !s.order.Following {
+	g, hasGuard := readGuard(r.Data, r.Node)
+	if !hasGuard || !handedOver && !s.order.Following {
 		return nil
 	}
 	job := r.newRejoin("")
 	switch err := job.KeepLedWAL(ctx); {
 	case errors.Is(err, rejoiner.ErrNoRoom), errors.Is(err, rejoiner.ErrBusy):
 		return nil
-	case err != nil || !handedOver:
+	case err != nil || !handedOver || g.Led != s.server.timeline || job.HasUnarchivedWAL():
 		return err
 	}
-	return job.RecordFinishedTimeline(s.server.timeline)
+	return job.RecordFinishedTimeline(g.Led)
 }
 
 // maxCheckpointBytes exceeds the length of a checkpoint record, including a page header within it.
@@ -103,17 +120,17 @@ func (s *state) hasHandedOver() bool {
 
 // archiveKeptWAL warns while the archiving takes longer than the limit. Like PostgreSQL, it does not end
 // an archive_command that hangs.
-func (r *archiver) archiveKeptWAL(ctx context.Context, limit time.Duration) error {
+func (a *agent) archiveKeptWAL(ctx context.Context, limit time.Duration) error {
 	done := make(chan error, 1)
-	go func() { done <- r.newRejoin("").ArchiveKeptWAL(ctx) }()
+	go func() { done <- a.newRejoin("").ArchiveKeptWAL(ctx) }()
 	select {
 	case err := <-done:
 		return err
 	case <-time.After(limit):
 	}
-	problem := fmt.Sprintf("the WAL in %s.unarchived is not archived after %v; if archive_command hangs, end it, and it is run again", r.Data, limit)
-	r.Log.Warn(problem)
-	r.update(func(s *state) bool { s.archiveProblem = problem; return false })
+	problem := fmt.Sprintf("the WAL in %s.unarchived is not archived after %v; if archive_command hangs, end it, and it is run again", a.Data, limit)
+	a.Log.Warn(problem)
+	a.update(func(s *state) bool { s.archiveProblem = problem; return false })
 	return <-done
 }
 

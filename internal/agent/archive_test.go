@@ -46,7 +46,7 @@ func TestArchiveCommandThatHangsIsReported(t *testing.T) {
 	kept := a.Data + ".unarchived/pg_wal/"
 	must(t, errors.Join(os.MkdirAll(kept+"archive_status", 0o755), os.WriteFile(kept+"a", nil, 0o644), os.WriteFile(kept+"archive_status/a.ready", nil, 0o644)))
 	done := make(chan error)
-	go func() { done <- (&archiver{agent: a}).archiveKeptWAL(t.Context(), time.Millisecond) }()
+	go func() { done <- a.archiveKeptWAL(t.Context(), time.Millisecond) }()
 	eventually(t, "the warning", func() bool { s, _ := a.snapshot(); return strings.Contains(s.archiveProblem, "is not archived") })
 	must(t, errors.Join(os.WriteFile(filepath.Join(a.Data, "../go"), nil, 0o644), <-done))
 }

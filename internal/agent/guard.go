@@ -31,6 +31,8 @@ type guard struct {
 	Timeline uint32        `json:"timeline"` // the timeline on which the server was the leader
 	Timeout  time.Duration `json:"timeout"`
 	Others   []string      `json:"others"`
+	// Led is the latest timeline on which the server accepted writes with a coordinator's consent, or 0.
+	Led uint32 `json:"led,omitempty"`
 	// Rival is set if the server accepted writes while another one was, or had last been, the leader of the
 	// same or an older timeline. As a follower, its WAL could pass for the leader's.
 	Rival bool `json:"rival,omitempty"`
@@ -64,20 +66,20 @@ func readGuard(data, node string) (g guard, ok bool) {
 // buildGuard returns the guard that the server should have in place of the given one, without its
 // Comment and Node.
 func (s *state) buildGuard(was guard) guard {
-	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Rival: was.Rival, Promoted: was.Promoted}
+	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Led: was.Led, Rival: was.Rival, Promoted: was.Promoted}
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
 	switch {
 	case s.order.RulesOutLeading():
 		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline
 	case s.order.Fence == "" && s.order.Timeline == g.Timeline:
-		g.Rival, g.Promoted = false, false
+		g.Led, g.Rival, g.Promoted = g.Timeline, false, false
 	}
 	return g
 }
 
 func (g guard) isSame(o guard) bool {
-	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Rival == o.Rival && g.Promoted == o.Promoted &&
+	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Led == o.Led && g.Rival == o.Rival && g.Promoted == o.Promoted &&
 		g.Dormant == o.Dormant && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
 }
 

@@ -75,7 +75,7 @@ func TestPlanRepair(t *testing.T) {
 		{"a restore from a backup", changes{stopped, unguarded, replaced, func(s *situation) { s.server.isRestoring = true }}, needPerson},
 		{"an empty data directory", changes{replaced, unguarded, func(s *situation) { s.server = serverState{} }}, needPerson},
 	} {
-		s := &situation{now: now, hasGuard: true, guard: guard{Timeline: 1, Timeout: 3 * time.Second}, state: state{
+		s := &situation{now: now, hasGuard: true, guard: guard{Timeline: 1, Led: 1, Timeout: 3 * time.Second}, state: state{
 			active: true, verified: true, timeout: 3 * time.Second, orderedAt: now, serverChanged: now.Add(-time.Hour),
 			server: serverState{pid: 9, system: 1, timeline: 1, writable: true, ready: true, hasStandbySignal: true},
 			order:  agentproto.Response{Coordinator: true, Promote: true, Timeline: 1},
@@ -271,6 +271,23 @@ func TestPromotionIsTheCoordinatorsOnlyAfterItsOrder(t *testing.T) {
 		reportsAtOnce := s.recordResponse(c.order, now, now)
 		if g, r := s.buildGuard(guard{}), s.buildRequest(now); g.Rival != c.rival || r.Unchosen != c.rival || !reportsAtOnce {
 			t.Errorf("order %d: %+v, %+v, %v", i, g, r, reportsAtOnce)
+		}
+	}
+}
+
+func TestOnlyTheRecordedLeaderHasLed(t *testing.T) {
+	for _, c := range []struct {
+		order     agentproto.Response
+		was, want uint32
+	}{
+		{agentproto.Response{Timeline: 1}, 0, 1},
+		{agentproto.Response{Timeline: 1, Bystander: true}, 0, 0},
+		{agentproto.Response{Timeline: 2, OtherLeader: "n2:1", Fence: "replaced"}, 0, 0},
+		{agentproto.Response{Timeline: 2, OtherLeader: "n2:1", Fence: "replaced"}, 1, 1},
+	} {
+		s := state{server: serverState{timeline: 1}, order: c.order}
+		if g := s.buildGuard(guard{Led: c.was}); g.Led != c.want {
+			t.Errorf("%+v: %+v", c, g)
 		}
 	}
 }

@@ -147,7 +147,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case removeGuard:
 		return removeStandbySignal(r.Data)
 	case emptyGuard:
-		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Timeline), writeStandbySignal(r.Data, nil, false))
+		return errors.Join(r.newRejoin("").RecordFinishedTimeline(s.guard.Led), writeStandbySignal(r.Data, nil, false))
 	case stopLeader:
 		s.stoppedByUs = true
 		return r.stopLeader(&s.state)
@@ -270,7 +270,8 @@ func (r *repairer) rejoinLeader(ctx context.Context, leader string) error {
 		return err
 	}
 	job := r.newRejoin(source.String())
-	job.MayDiscard, job.LeaderTimeline = r.situation.mayDiscard, r.situation.order.Timeline
+	s := &r.situation
+	job.MayDiscard, job.LeaderTimeline, job.LedTimeline = s.mayDiscard, s.order.Timeline, s.guard.Led
 	if len(r.StartCommand) == 0 {
 		err = job.Follow(ctx, "")
 	} else if err = job.Run(ctx); err == nil {

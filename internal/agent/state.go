@@ -52,6 +52,7 @@ type state struct {
 
 	problem         string // why the latest repair failed
 	selfTestProblem string
+	keepWALProblem  string
 	archiveProblem  string
 
 	foreignWALOn      uint32 // the leader's timeline, if the archive has WAL that it did not write
@@ -167,7 +168,7 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 
 // buildRequest returns the next request to a proxy, without its Node and Sequence.
 func (s *state) buildRequest(now time.Time) agentproto.Request {
-	problems := slices.DeleteFunc([]string{s.problem, s.foreignWALProblem, s.selfTestProblem, s.archiveProblem}, func(p string) bool { return p == "" })
+	problems := slices.DeleteFunc([]string{s.problem, s.foreignWALProblem, s.selfTestProblem, s.keepWALProblem, s.archiveProblem}, func(p string) bool { return p == "" })
 	problem := strings.Join(strings.Fields(strings.Join(problems, "; ")), " ") // the status has one line for it
 	r := agentproto.Request{
 		System: s.server.system, Problem: problem, Relay: now.Sub(s.unprovenAt) < s.timeout,

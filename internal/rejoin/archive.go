@@ -33,9 +33,9 @@ func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
 }
 
 // KeepLedWAL is for a former leader whose successor has all its WAL. It keeps the files that wait for the
-// archiver for [Rejoin.ArchiveKeptWAL], or returns ErrNoRoom.
+// archiver for [Rejoin.ArchiveKeptWAL], or returns ErrNoRoom. With archive_mode always, it leaves them to the server.
 func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
-	if len(listReadyFiles(filepath.Join(r.Data, "pg_wal"))) == 0 {
+	if !r.HasUnarchivedWAL() {
 		return nil
 	}
 	h, err := r.locateServer(ctx)
@@ -103,18 +103,10 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	}
 	// A restored copy of the leader lacks the end of the timeline.
 	timeline := d.history.current()
-	if j.hasLed(d) && slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == timeline && s.end <= min(d.last.end, d.branch) }) {
+	if timeline == j.LedTimeline && slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == timeline && s.end <= min(d.last.end, d.branch) }) {
 		return j.RecordFinishedTimeline(timeline)
 	}
 	return nil
-}
-
-// hasLed reports whether the server was the leader of its newest timeline. A former leader may have
-// followed a later one, and still have the agent's standby.signal.
-func (j *job) hasLed(d divergence) bool {
-	var guard struct{ Timeline uint32 }
-	_ = json.Unmarshal(j.standbySignal, &guard) // empty unless an agent wrote it
-	return !d.control.isFollower() || guard.Timeline == d.history.current()
 }
 
 // finishedFile lists the latest timelines that the server has led, and whose WAL it has archived or
@@ -130,10 +122,10 @@ func (r *Rejoin) FinishedTimelines() (timelines []uint32, kept bool) {
 	return timelines, len(listReadyFiles((&localServer{data: r.Data}).unarchivedDir())) > 0
 }
 
-// RecordFinishedTimeline adds a timeline to [Rejoin.FinishedTimelines].
+// RecordFinishedTimeline adds a timeline to [Rejoin.FinishedTimelines], unless it is 0.
 func (r *Rejoin) RecordFinishedTimeline(timeline uint32) error {
 	all, _ := r.FinishedTimelines()
-	if slices.Contains(all, timeline) {
+	if timeline == 0 || slices.Contains(all, timeline) {
 		return nil
 	}
 	text, _ := json.Marshal(append(all[max(0, len(all)+1-maxFinishedTimelines):], timeline)) // numbers always encode
@@ -155,6 +147,13 @@ func (j *job) resetArchiveRecords(newDir string) error {
 // keepForArchive copies a file from pg_wal to DATA.unarchived. A link would not do, because the server
 // reuses old segments.
 func (h *localServer) keepForArchive(name string) error {
+	if err := h.tryToKeepForArchive(name); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return h.tryToKeepForArchive(name) // ArchiveKeptWAL may have removed the empty directories meanwhile
+}
+
+func (h *localServer) tryToKeepForArchive(name string) error {
 	status := filepath.Join(h.unarchivedDir(), "archive_status")
 	to := filepath.Join(h.unarchivedDir(), name)
 	if _, err := os.Stat(filepath.Join(status, name+".ready")); err == nil {

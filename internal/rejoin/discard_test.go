@@ -49,7 +49,7 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 		t.Error("the server claims WAL that it never wrote")
 	}
 
-	r.MayDiscard = func(DivergedCommit) bool { return true }
+	r.MayDiscard, r.LedTimeline = func(DivergedCommit) bool { return true }, 1
 	u.rejoin(r, old, next, "rewound")
 	if got := query(t, old, "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'"); got != "0" {
 		t.Errorf("%s logical slots are left", got)
@@ -108,6 +108,7 @@ func TestFormerLeaderFinishesOnlyTheTimelineThatItLed(t *testing.T) {
 	must(t, old.Stop(pgcluster.Fast))
 	u.promote(next)
 	r := u.newRejoin(old, next)
+	r.LedTimeline = 1
 	must(t, errors.Join(r.Run(soon(t)), old.WriteFile("standby.signal", []byte(`{"timeline":1}`)), old.Start(soon(t))))
 	u.insert(next, "on timeline 2")
 	u.awaitRows(old, next)

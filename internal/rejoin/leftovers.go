@@ -10,7 +10,12 @@ import (
 // HasLeftovers reports whether a former leader holds something that only a rejoin deals with: WAL
 // that waits for the archiver, or logical replication slots. It runs no program.
 func (r *Rejoin) HasLeftovers() bool {
-	return len(listReadyFiles(filepath.Join(r.Data, "pg_wal"))) > 0 || len(listLogicalSlots(r.Data)) > 0
+	return r.HasUnarchivedWAL() || len(listLogicalSlots(r.Data)) > 0
+}
+
+// HasUnarchivedWAL reports whether files in pg_wal wait for the server's archiver.
+func (r *Rejoin) HasUnarchivedWAL() bool {
+	return len(listReadyFiles(filepath.Join(r.Data, "pg_wal"))) > 0
 }
 
 // slotDatabaseOffset is where the file "state" of a replication slot holds the OID of its database,

@@ -53,6 +53,10 @@ type Rejoin struct {
 	// LeaderTimeline, if not 0, is the timeline that the leader must be on. A server on another is not followed.
 	LeaderTimeline uint32
 
+	// LedTimeline is the timeline on which the proxies had recorded the server as their leader, or 0. Only that
+	// one can join FinishedTimelines: a follower marks the WAL that it receives as archived.
+	LedTimeline uint32
+
 	// Progress, if not nil, is called about once a second during a copy, with sizes in bytes.
 	Progress func(copied, total uint64)
 
