@@ -435,7 +435,9 @@ func (in *Input) newLeaderChange(trigger Trigger, why string) *Change {
 			c.End = s.End
 		}
 	}
-	c.Sync = in.latestSyncReplicationState(c)
+	if c.Sync = in.latestSyncReplicationState(c); c.Sync.StoredAt == 0 {
+		c.End = max(c.End, c.Sync.Complete) // a report has no End once the server has stopped leading the timeline
+	}
 	c.Returned = in.possiblyReconnectedStandbys(c)
 	return c
 }

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -525,10 +526,13 @@ func (p *probe) recordHealthCheck(n Node) {
 		p.mu.history = timelineOnServer{}
 		next.setHistory(lsn.History{}, false)
 	}
+	on := clusterTimeline{n.System, n.Timeline}
+	last, moved := p.mu.syncs[on], on != clusterTimeline{was.System, was.Timeline}
+	if !n.Follower && moved && on == p.mu.reported { // Node.Wrote did not outlast the other timeline
+		next.Regressed = cmp.Or(n.Checkpoint, n.Received) < last.Complete
+	}
 	if !n.Follower && !next.Regressed { // a failover needs the standbys of the leader as it was before
-		on := clusterTimeline{n.System, n.Timeline}
-		last := p.mu.syncs[on]
-		if was.Follower || was.Timeline != n.Timeline || was.System != n.System {
+		if was.Follower || moved {
 			last = Sync{}
 		}
 		p.mu.syncs = map[clusterTimeline]Sync{p.mu.reported: p.mu.syncs[p.mu.reported]}

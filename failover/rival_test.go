@@ -572,5 +572,33 @@ func TestRestoredLeaderDoesNotReplaceTheSynchronousState(t *testing.T) {
 		if s := p.buildLeaderReport(recorded, 0, 0, 0); len(s.Sync.Standbys) != 1 || s.Sync.At != 500 || s.End > 500 {
 			t.Errorf("after %+v: %+v", restored, s)
 		}
+		in := &Input{Decree: Decree{Timeline: 2}, Sights: []Sight{p.buildLeaderReport(recorded, 0, 0, 0)}}
+		if end := in.newLeaderChange(Failover, "").End; end != 500 {
+			t.Errorf("after %+v, the leader's WAL ends at %v", restored, end)
+		}
+		if p.recordHealthCheck(Node{Seen: 3, System: 1, Timeline: 2, Checkpoint: 400, Received: 600}); !p.snapshot().Regressed {
+			t.Errorf("after %+v, an older copy passes for the leader", restored)
+		}
+	}
+}
+
+func TestSnapshotOfTheLeaderDoesNotStandForItsStandby(t *testing.T) {
+	for _, c := range []struct {
+		replayed lsn.LSN
+		safe     bool
+	}{{300, false}, {5000, true}} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		old := &in.Nodes[0]
+		old.Identity, old.Names, old.Senders = Identity{Mark: "m", Run: 1}, "ANY 1 (*)", []Sender{{Name: "lost"}}
+		var sync Sync
+		for _, old.Received = range []lsn.LSN{100, 5000, 8192} { // the last one is inside a record
+			sync = sync.After(old, 0, nil)
+		}
+		in.Decree.Change.Old, in.Decree.Change.Sync, in.Sights = old.Address, sync, nil
+		old.Follower, old.Identity.Run, old.Received = true, 2, c.replayed
+		if why := in.explainSyncCommitRisk(old); (why == "") != c.safe {
+			t.Errorf("%+v: %q", c, why)
+		}
 	}
 }

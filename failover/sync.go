@@ -60,6 +60,9 @@ type Sync struct {
 	// Least is the lowest receive LSN that a follower must have to be promoted. Commits up to this
 	// LSN may have been confirmed by standbys that are no longer tracked individually.
 	Least lsn.LSN `json:"least,omitempty"`
+	// Complete is the latest At that is known to be the end of a record. The leader replays at least that far
+	// if it restarts as a follower, unless it was restored.
+	Complete lsn.LSN `json:"complete,omitempty"`
 
 	// The following fields are set only in a state that the coordinator has stored; see StoredSync.
 
@@ -100,7 +103,10 @@ const maxStandbys = 32
 func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	next := Sync{
 		Seen: true, Names: leader.Names, At: max(leader.Received, 1), Clock: leader.Clock,
-		Own: leader.Name, Identity: leader.Identity, Least: s.Least,
+		Own: leader.Name, Identity: leader.Identity, Least: s.Least, Complete: s.Complete,
+	}
+	if isRecordEnd(leader.Received) {
+		next.Complete = leader.Received
 	}
 	if s.At == 0 || s.Names != leader.Names || !s.Identity.isSameServer(leader.Identity) {
 		// Earlier commits may have waited for other standbys, or for none.

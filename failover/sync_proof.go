@@ -22,12 +22,13 @@ func (in *Input) explainSyncCommitRisk(best *Node) string {
 	sync := in.latestSyncReplicationState(c)
 	rule, ok := parseSyncStandbyNames(sync.Names)
 	leaderGivenUp := in.isLossAccepted(Standby{Address: c.Old})
+	written := max(sync.Least, sync.Complete) // a disk snapshot has the marker slot too
 	switch {
 	case !sync.Seen:
 		return c.Old + " was never asked for its synchronous standbys"
 	case c.Covered != 0 && best.Received >= c.Covered:
 		return "" // the candidate has as much WAL as an earlier target, which had every commit
-	case in.hasReceivedAtLeast(sync.Identity, sync.Least) || in.isCoveredBy(best, Standby{Identity: sync.Identity, Replayed: sync.Least}):
+	case in.hasReceivedAtLeast(sync.Identity, written) || in.isCoveredBy(best, Standby{Identity: sync.Identity, Replayed: written}):
 		return "" // the former leader is now a follower and still has its WAL
 	case !ok:
 		return c.Old + " had no synchronous standby (synchronous_standby_names was empty)"

@@ -162,7 +162,8 @@ func (in *Input) planResumeStoredLeader() (Step, bool) {
 	some := func(is func(n *Node) bool) bool {
 		return slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.inCluster(&n) && is(&n) })
 	}
-	responds := leader.isReachable() && in.inCluster(leader)
+	// A copy that leads an older timeline shows nothing about the stored one.
+	responds := leader.isReachable() && in.inCluster(leader) && (leader.Follower || leader.Timeline >= timeline)
 	switch {
 	case responds && !leader.Follower && leader.Timeline == timeline:
 	case some(func(n *Node) bool { return n.isReachable() && !n.Follower && n.Timeline > timeline }):

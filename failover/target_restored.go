@@ -12,10 +12,14 @@ import (
 // minWALPageSize divides every wal_block_size.
 const minWALPageSize = 1024
 
-// findCompleteWAL returns the end of the last record that a follower is known to have received. A WAL
-// sender splits a record only at a page boundary, and a replay LSN is never inside one.
+// isRecordEnd reports whether a flush or receive LSN is known not to be inside a record. PostgreSQL splits a
+// record only at a page boundary.
+func isRecordEnd(flushed lsn.LSN) bool { return flushed%minWALPageSize != 0 }
+
+// findCompleteWAL returns the end of the last record that a follower is known to have received. A replay LSN
+// is never inside one.
 func (in *Input) findCompleteWAL(follower *Node) lsn.LSN {
-	if follower.Received%minWALPageSize != 0 {
+	if isRecordEnd(follower.Received) {
 		return follower.Received
 	}
 	end := follower.Replayed
