@@ -2,6 +2,8 @@ package agent
 
 import (
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -289,5 +291,21 @@ func TestOnlyTheRecordedLeaderHasLed(t *testing.T) {
 		if g := s.buildGuard(guard{Led: c.was}); g.Led != c.want {
 			t.Errorf("%+v: %+v", c, g)
 		}
+	}
+}
+
+func TestForeignChangeOutlastsAFailedCommand(t *testing.T) {
+	r := repairer{agent: &agent{Options: Options{Data: t.TempDir()}}, quietSince: time.Now().Add(-time.Minute)}
+	for _, dir := range []string{"base", "global", "pg_wal"} {
+		must(t, os.Mkdir(filepath.Join(r.Data, dir), 0o700))
+	}
+	s := &r.situation
+	for _, s.busy = range []bool{false, true, false, false} {
+		if s.tampered = r.detectTampering(); !s.tampered {
+			t.Fatalf("forgotten with busy = %v", s.busy)
+		}
+	}
+	if s.server.pid = 1; r.detectTampering() {
+		t.Error("remembered after a start")
 	}
 }

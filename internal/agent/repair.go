@@ -103,6 +103,9 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 // does while it fills the directory from a backup.
 func (r *repairer) detectTampering() bool {
 	s := &r.situation
+	if s.tampered && s.busy && s.server.pid == 0 {
+		return true // the command may fail, and leave the files as they are
+	}
 	if s.server.pid != 0 || s.busy || r.processes {
 		r.processes = s.server.pid != 0 || s.busy || len(findServerProcesses(r.Data)) > 0
 		r.quietSince = time.Now()

@@ -245,7 +245,7 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 			waiting++
 		}
 	}
-	if len(gone) > 0 {
+	if known && len(gone) > 0 { // otherwise they are history files from before the server was copied
 		return fmt.Errorf("%w; this server no longer has %s to %s", ErrArchiveGap, gone[0], gone[len(gone)-1])
 	}
 	return nil

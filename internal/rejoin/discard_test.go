@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -407,5 +408,16 @@ func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
 	}
 	if err := r.CheckArchive(soon(t), 3, true, time.Nanosecond); err == nil || errors.Is(err, ErrForeignWAL) {
 		t.Errorf("after a timeout: %v", err)
+	}
+}
+
+func TestTwoTestsOfTheLockDoNotSeeEachOther(t *testing.T) {
+	r := &Rejoin{Data: t.TempDir()}
+	for how, want := range map[int]bool{syscall.LOCK_SH: false, syscall.LOCK_EX: true} {
+		lock := mustValue(flockDir(r.Data, how))
+		if r.IsBusy() != want {
+			t.Errorf("beside lock mode %d, want busy = %v", how, want)
+		}
+		must(t, lock.Close())
 	}
 }

@@ -17,12 +17,14 @@ var ErrBusy = errors.New("another lsnproxy process is working on the data direct
 
 // lockDir locks a directory until the result is closed. On a file system without such locks it
 // protects nothing.
-func lockDir(path string) (*os.File, error) {
+func lockDir(path string) (*os.File, error) { return flockDir(path, syscall.LOCK_EX) }
+
+func flockDir(path string, how int) (*os.File, error) {
 	dir, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
+	if err := syscall.Flock(int(dir.Fd()), how|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return nil, errors.Join(fmt.Errorf("%w %s", ErrBusy, path), dir.Close())
 	}
 	return dir, nil
@@ -48,7 +50,7 @@ func (r *Rejoin) withLock(f func() error) error {
 
 // IsBusy reports whether another process is working on the data directory.
 func (r *Rejoin) IsBusy() bool {
-	lock, err := lockDir(r.Data)
+	lock, err := flockDir(r.Data, syscall.LOCK_SH) // two such tests must not see each other
 	if err == nil {
 		_ = lock.Close() // it was only read
 	}
