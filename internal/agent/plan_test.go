@@ -305,7 +305,11 @@ func TestForeignChangeOutlastsAFailedCommand(t *testing.T) {
 			t.Fatalf("forgotten with busy = %v", s.busy)
 		}
 	}
-	if s.server.pid = 1; r.detectTampering() {
-		t.Error("remembered after a start")
+	s.busy = true
+	r.detectTampering()
+	must(t, os.WriteFile(filepath.Join(r.Data, rejoiner.OwnFilePrefix+"rejoined"), nil, 0o600))
+	must(t, os.Chtimes(filepath.Join(r.Data, rejoiner.OwnFilePrefix+"rejoined"), time.Time{}, time.Now().Add(-time.Second)))
+	if s.busy = false; r.detectTampering() {
+		t.Error("remembered after a rejoin")
 	}
 }

@@ -30,6 +30,7 @@ type repairer struct {
 	// quietSince is when a server process or lsnproxy last had a reason to change the server's files.
 	quietSince time.Time
 	processes  bool      // the server had processes at the last look
+	rebuilding bool      // at the last look, an lsnproxy command was working on files that another program had changed
 	lastWrite  time.Time // the result of findLastWrite before the latest attempt to use the stopped server's files
 }
 
@@ -103,10 +104,11 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 // does while it fills the directory from a backup.
 func (r *repairer) detectTampering() bool {
 	s := &r.situation
-	if s.tampered && s.busy && s.server.pid == 0 {
+	rebuilt := r.rebuilding && rejoiner.RejoinedAt(r.Data).After(r.quietSince)
+	if r.rebuilding = s.tampered && s.busy && s.server.pid == 0; r.rebuilding {
 		return true // the command may fail, and leave the files as they are
 	}
-	if s.server.pid != 0 || s.busy || r.processes {
+	if s.server.pid != 0 || s.busy || r.processes || rebuilt {
 		r.processes = s.server.pid != 0 || s.busy || len(findServerProcesses(r.Data)) > 0
 		r.quietSince = time.Now()
 		return false
