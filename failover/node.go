@@ -193,12 +193,17 @@ func (n *Node) updateLeadership(was *Node) {
 		}
 		return
 	}
-	began := n.Received
-	if n.Identity.Run != n.WroteIn {
-		began = cmp.Or(n.Checkpoint, began)
-	}
-	n.Regressed = n.Regressed || began < n.Wrote
+	n.Regressed = n.Regressed || n.hasLostWAL(n.Wrote, n.WroteIn)
 	n.Wrote, n.WroteIn, n.LedSince = max(n.Wrote, n.Received), n.Identity.Run, cmp.Or(n.LedSince, n.Seen)
+}
+
+// hasLostWAL reports whether a leader lacks WAL that it had flushed in the given Identity.Run. After a
+// restart, only the checkpoint with which it began shows that, because it may have written more since.
+func (n *Node) hasLostWAL(flushed lsn.LSN, run int64) bool {
+	if n.Identity.Run == run {
+		return n.Received < flushed
+	}
+	return cmp.Or(n.Checkpoint, n.Received) < flushed
 }
 
 // hasFollowerAmong reports whether one of the nodes streams this leader's timeline without being ahead of it.

@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -529,7 +528,7 @@ func (p *probe) recordHealthCheck(n Node) {
 	on := clusterTimeline{n.System, n.Timeline}
 	last, moved := p.mu.syncs[on], on != clusterTimeline{was.System, was.Timeline}
 	if !n.Follower && moved && on == p.mu.reported { // Node.Wrote did not outlast the other timeline
-		next.Regressed = cmp.Or(n.Checkpoint, n.Received) < last.Complete
+		next.Regressed = n.hasLostWAL(last.Complete, last.Identity.Run)
 	}
 	if !n.Follower && !next.Regressed { // a failover needs the standbys of the leader as it was before
 		if was.Follower || moved {

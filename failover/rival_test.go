@@ -576,8 +576,12 @@ func TestRestoredLeaderDoesNotReplaceTheSynchronousState(t *testing.T) {
 		if end := in.newLeaderChange(Failover, "").End; end != 500 {
 			t.Errorf("after %+v, the leader's WAL ends at %v", restored, end)
 		}
-		if p.recordHealthCheck(Node{Seen: 3, System: 1, Timeline: 2, Checkpoint: 400, Received: 600}); !p.snapshot().Regressed {
-			t.Errorf("after %+v, an older copy passes for the leader", restored)
+		for run, restarted := range []bool{false, true} { // without a restart, the address has led to another server for a while
+			p.recordHealthCheck(Node{Seen: 2, System: restored.system, Timeline: restored.timeline, Received: 900})
+			p.recordHealthCheck(Node{Seen: 3, Identity: Identity{Run: int64(run)}, System: 1, Timeline: 2, Checkpoint: 400, Received: 600})
+			if p.snapshot().Regressed != restarted {
+				t.Errorf("after %+v, want regressed = %v", restored, restarted)
+			}
 		}
 	}
 }
@@ -599,6 +603,16 @@ func TestSnapshotOfTheLeaderDoesNotStandForItsStandby(t *testing.T) {
 		old.Follower, old.Identity.Run, old.Received = true, 2, c.replayed
 		if why := in.explainSyncCommitRisk(old); (why == "") != c.safe {
 			t.Errorf("%+v: %q", c, why)
+		}
+	}
+}
+
+func TestStandbyMustKeepWhatItHasFlushed(t *testing.T) {
+	var sync Sync
+	for _, c := range []struct{ flushed, want lsn.LSN }{{4096, 100}, {5000, 5000}, {8192, 5000}} {
+		leader := Node{Identity: Identity{Run: 1}, Received: 9000, Names: "a", Senders: []Sender{{PID: 1, Name: "a", Flushed: c.flushed, Replayed: 100}}}
+		if sync = sync.After(&leader, 0, nil); sync.Standbys[0].Replayed != c.want {
+			t.Errorf("%+v: %+v", c, sync.Standbys)
 		}
 	}
 }

@@ -82,8 +82,8 @@ type Standby struct {
 	// Shared is set if several standbys use this application name. The Identity field may then
 	// describe one of the other standbys.
 	Shared bool `json:"shared,omitempty"`
-	// Replayed is the standby's replay LSN. A server that later shows a lower LSN was restored from
-	// an older copy of its disk.
+	// Replayed is the end of the last record that the standby is known to have flushed, and would replay after
+	// a restart. A server that later shows a lower LSN was restored from an older copy of its disk.
 	Replayed lsn.LSN `json:"replayed,omitempty"`
 	// Left is the leader's flush LSN when the standby was found disconnected, so the standby has no
 	// later commit. It is 0 while the standby streams.
@@ -125,6 +125,10 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		standby := Standby{Name: sender.Name, PID: sender.PID, Replayed: sender.Replayed}
 		if i := slices.IndexFunc(s.Standbys, func(o Standby) bool { return sameRun && o.PID == sender.PID && o.Left == 0 }); i >= 0 {
 			standby.Identity, standby.Shared = s.Standbys[i].Identity, s.Standbys[i].Shared
+			standby.Replayed = max(standby.Replayed, s.Standbys[i].Replayed)
+		}
+		if isRecordEnd(sender.Flushed) {
+			standby.Replayed = max(standby.Replayed, sender.Flushed)
 		}
 		if all := findNodesByApplicationName(leader, sender.Name, nodes); len(all) > 0 {
 			same := func(o Standby) bool { return strings.EqualFold(o.Name, sender.Name) }
