@@ -163,6 +163,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
 	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
 	s.repairedAt, r.processes = time.Now(), true
+	if now, _ := r.snapshot(); now.serverChanged.After(s.serverChanged) {
+		s.stoppedByUs = false // it has run since, and an operator may have stopped it
+	}
 	if next == resumeLeader {
 		s.resumeFailed, s.resumedAt = err != nil, [2]time.Time{s.repairedAt, s.resumedAt[0]}
 	} else {

@@ -34,6 +34,9 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 			return nil
 		}
 		err = j.waitWhileProgressing(ctx, func() (bool, string, error) {
+			if !j.isRunning() {
+				return false, "", errors.New("it has stopped")
+			}
 			at, err := j.receivedLSN(ctx, since)
 			return at >= end, at.String(), err
 		})
