@@ -17,6 +17,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
+var errStopped = errors.New("the server stopped before it streamed from the leader")
+
 // startAndAwaitStreaming starts the server and waits until it has received the leader's current
 // WAL.
 func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error {
@@ -35,7 +37,7 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 		}
 		err = j.waitWhileProgressing(ctx, func() (bool, string, error) {
 			if !j.isRunning() {
-				return false, "", errors.New("it has stopped")
+				return false, "", errStopped
 			}
 			at, err := j.receivedLSN(ctx, since)
 			return at >= end, at.String(), err
@@ -44,6 +46,9 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 	if err == nil {
 		j.Log.Info("the server is streaming from the leader", "data", j.Data, "leader", j.leader.info.Get("host"), "slot", j.leader.slot)
 		return nil
+	}
+	if errors.Is(err, errStopped) { // an operator may be working on its files, so no copy may replace them
+		return err
 	}
 	if next, segmentErr := j.firstNeededSegment(ctx); segmentErr == nil && errors.Is(j.leader.checkHasSegment(ctx, next, j.segmentSize), errWALRemoved) {
 		return errWALRemoved
