@@ -615,4 +615,16 @@ func TestStandbyMustKeepWhatItHasFlushed(t *testing.T) {
 			t.Errorf("%+v: %+v", c, sync.Standbys)
 		}
 	}
+	sync.Standbys[0].Identity = Identity{Mark: "m"}
+	leader := Node{Address: "n1", Identity: Identity{Run: 1}, Received: 9000, Names: "a"}
+	stopping := Node{Address: "n2", Name: "a", Identity: Identity{Mark: "m"}, Answered: 2}
+	back := Node{Address: "n2", Name: "a", Identity: Identity{Mark: "m"}, Seen: 3, Streaming: true, Sender: "n1"}
+	for i, n := range []Node{stopping, stopping, back} {
+		if n.Streaming {
+			leader.Senders = []Sender{{PID: 2, Name: "a", Flushed: 100, Replayed: 100}}
+		}
+		if sync = sync.After(&leader, 1, []Node{n}); slices.ContainsFunc(sync.Standbys, func(s Standby) bool { return s.Replayed != 5000 }) || len(sync.Standbys) == 0 {
+			t.Errorf("check %d: %+v", i, sync.Standbys)
+		}
+	}
 }

@@ -172,7 +172,20 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		}
 		next.Standbys = append(next.Standbys, former)
 	}
+	next.keepReplayed(s.Standbys)
 	return next
+}
+
+// keepReplayed carries Standby.Replayed over to a server that has disconnected or reconnected. It may
+// have been restored meanwhile.
+func (s *Sync) keepReplayed(earlier []Standby) {
+	for i := range s.Standbys {
+		for _, was := range earlier {
+			if now := &s.Standbys[i]; !now.Shared && !was.Shared && now.Identity.isSameServer(was.Identity) {
+				now.Replayed = max(now.Replayed, was.Replayed)
+			}
+		}
+	}
 }
 
 // findNodesByApplicationName returns the nodes that stream from the leader under the given application name.
