@@ -482,6 +482,8 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	if n.Follower {
 		n.Received = max(n.Received, n.Replayed)
 		p.correctTimeline(ctx, &n)
+	} else if mayBeCopy := p.r.o.MayBeLeaderCopy; mayBeCopy != nil && mayBeCopy(p.address, n.Identity.Run, n.Timeline) {
+		return errAmbiguous // its LSNs would make the leader look restored
 	}
 	p.recordHealthCheck(n)
 	if n.Follower {

@@ -61,6 +61,9 @@ type Options struct {
 	// The function is nil if no monitor runs.
 	Watched func(address string) (run int64, ambiguous bool)
 
+	// MayBeLeaderCopy is the method of that name on the monitor's latest View. It may be nil.
+	MayBeLeaderCopy func(address string, run int64, timeline uint32) bool
+
 	// Priority returns the promotion priority of the node at an address, or NeverPromote. It is called
 	// for each decision, so the result may change. If it is nil, all nodes have the same priority.
 	Priority func(address string) int

@@ -299,6 +299,7 @@ func (b *viewBuilder) forgetServerOfNode(v *topology.View, id int, others []serv
 			}
 		}
 		b.copies.runs = b.copies.runs[max(0, len(b.copies.runs)-maxCopies):]
+		v.Copies, v.CopiesOf = slices.Clone(b.copies.runs), b.copies.timeline
 	}
 	r.run, v.Nodes[id].Run, v.Nodes[id].Role = 0, 0, topology.RoleUnknown
 	r.lagStatus, r.reason = lagStatus{}, lagNotMeasured

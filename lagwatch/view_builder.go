@@ -224,7 +224,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	if s.leader && r.ledTimeline == s.position.Timeline || r.isOnLeaderTimelineHistory(v) {
 		n.Position.Timeline = v.TimelineID(s.position.Timeline)
 	}
-	n.Port, n.Regressed = s.port, b.isRegressedLeader(r)
+	n.Port, n.Regressed = s.port, b.isRegressedLeader(r) && !b.isUnpromotedCopyOfLeader(r)
 	n.Sampled, n.Watched, n.Silent, n.Commits = s.begun, s.connOpenedAt, 0, s.commits
 	n.Lag, n.LagBytes, n.Fresh, n.LagAssumed, n.Unreachable = 0, 0, 0, false, 0
 	was := r.state

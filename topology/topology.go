@@ -8,6 +8,7 @@ package topology
 
 import (
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -203,6 +204,10 @@ type View struct {
 	Nodes  []Node
 	Over   Snapshot // the leader's transaction snapshot at its last sample
 	Reigns []Reign  // LSN histories of former leaders, oldest first
+	// Copies holds the start times of servers that were found at the leader's address while the leader of
+	// timeline number CopiesOf was running.
+	Copies   []int64
+	CopiesOf uint32
 
 	// AloneUntil is the time until which this proxy may assume that no other proxy is running, or 0
 	// if it may not (see Lease). Until then, the leader's commit LSN in this View (Node.Commits)
@@ -318,6 +323,19 @@ func (v *View) ServerAt(address string) (run int64, ambiguous bool) {
 		}
 	}
 	return 0, false
+}
+
+// MayBeLeaderCopy reports whether a primary that answers at an address, with the given start time and timeline
+// number, has run beside the leader of that timeline, or may be doing so.
+func (v *View) MayBeLeaderCopy(address string, run int64, timeline uint32) bool {
+	if timeline == v.CopiesOf && slices.Contains(v.Copies, run) {
+		return true
+	}
+	if v.Leader == NoLeader {
+		return false
+	}
+	leader := &v.Nodes[v.Leader]
+	return leader.Address == address && leader.State == Usable && leader.Run != run && v.TimelineNumber(leader.Position.Timeline) == timeline
 }
 
 // Token returns the session token for position p in this cluster.

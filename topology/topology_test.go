@@ -172,3 +172,24 @@ func TestKept(t *testing.T) {
 		t.Errorf("of a history that was not read, without a leader: %v", got)
 	}
 }
+
+func TestMayBeLeaderCopy(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		state    topology.State
+		run      int64
+		timeline uint32
+		want     bool
+	}{
+		{"the leader", topology.Usable, 1, 2, false},
+		{"another server while the leader answers", topology.Usable, 2, 2, true},
+		{"a restarted leader", topology.Down, 2, 2, false},
+		{"a known copy", topology.Down, 7, 2, true},
+		{"a promoted copy", topology.Usable, 7, 3, false},
+	} {
+		v := topology.View{Copies: []int64{7}, CopiesOf: 2, Nodes: []topology.Node{{Address: "n1", State: c.state, Run: 1, Position: lsn.Position{Timeline: 2}}}}
+		if got := v.MayBeLeaderCopy("n1", c.run, c.timeline); got != c.want {
+			t.Errorf("%s: %v", c.name, got)
+		}
+	}
+}

@@ -41,6 +41,9 @@ func (p *Proxy) startFailover(c config.Config) {
 	o.User, o.Password, o.TLS = login.User, login.Password, login.TLS
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
 	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
+	o.MayBeLeaderCopy = func(address string, run int64, timeline uint32) bool {
+		return p.board.View().MayBeLeaderCopy(address, run, timeline)
+	}
 	o.Observed = func(address string) topology.Node {
 		nodes := p.board.View().Nodes
 		if i := slices.IndexFunc(nodes, func(n topology.Node) bool { return n.Address == address && n.State != topology.Removed }); i >= 0 {
