@@ -88,6 +88,6 @@ func (b *viewBuilder) resetForNewCluster(v *topology.View, system uint64) {
 	b.lastLeader, b.lastLeaderRun, b.copies = leaderTerm{}, 0, leaderCopies{}
 	b.lease, b.lastNudge = soleProxyLease{}, transactionID{}
 	v.System, v.Segment, v.History, v.Reigns, v.Over = system, 0, lsn.History{}, nil, topology.Snapshot{}
-	v.AloneUntil, v.AnnouncedUntil = 0, 0
+	v.AloneUntil, v.AnnouncedUntil, v.Copies = 0, 0, nil
 	b.rivalTimeline, v.Reuses, v.HighestReused, v.ReusedAt = 0, 0, 0, 0
 }
