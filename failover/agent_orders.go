@@ -16,10 +16,11 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		return agentproto.Response{Coordinator: true, Timeout: in.Timeout}
 	}
 	d, c := &in.Decree, in.Decree.Change
+	shuttingDown := c != nil && c.Phase == Fence && c.ShutDownAt != 0
 	response := agentproto.Response{
 		Coordinator: true, Promote: true, Timeout: in.Timeout, Maintenance: in.Maintenance,
 		Epoch: d.Epoch, Timeline: d.Timeline, Fence: in.explainAgentFence(n, request.Timeline, writableSince), Dead: n.Dead,
-		ShutDown: c != nil && c.Phase == Fence && c.ShutDownAt != 0 && in.isServerAt(n, c.Old),
+		ShutDown: shuttingDown && in.isServerAt(n, c.Old),
 	}
 	for i := range in.Nodes {
 		if o := &in.Nodes[i]; o != n && o.needsProof() {
@@ -29,7 +30,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	switch {
 	case d.Leader == "":
 		// The promotion waits for the target's agent, so a switchover tells it during the shutdown.
-		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target) && !(c.Phase == Fence && c.ShutDownAt != 0 && in.isServerAt(n, c.Want))
+		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target) && !(shuttingDown && in.isServerAt(n, c.Want))
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" {
 			response.Resume = in.findRequiredWAL(n)
