@@ -97,7 +97,7 @@ func (s *session) handleConnLossDuringBatch(l *connLostError) error {
 	answered := c.nextPending
 	if c.responseHeld && !l.endsSession { // otherwise the part of the response that has arrived is forwarded
 		s.clientOut.discard(s.serverConn)
-		s.forgetStatementsPreparedInBatch()
+		c.markResponsesDiscarded()
 		answered = 0
 	}
 	s.releaseServerWriteBuffer()

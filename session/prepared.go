@@ -38,6 +38,7 @@ type step struct {
 	result     resultKind // where the result of an internal query is stored
 
 	applied             bool // the effect of this Parse or Close is already recorded in the session's statement list
+	responseDiscarded   bool // the client has not received the response of the attempt that set applied, nor of a later one
 	rejectedAsMalformed bool // the server may have rejected the message as unreadable, without any effect
 	followsSet          bool // the Parse may run under settings that the proxy does not know, and must ask for
 	suspended           bool // the Execute ended with PortalSuspended

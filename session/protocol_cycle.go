@@ -178,6 +178,7 @@ func (c *cycle) releaseBuffers(ls *loopState) {
 // resetForRetry prepares to run the same batch on another connection. It keeps the client's
 // messages and drops those that the proxy added.
 func (c *cycle) resetForRetry() {
+	c.markResponsesDiscarded()
 	kept := c.steps[:0]
 	for _, st := range c.steps {
 		if st.action != actionConsume && st.size > 0 {
@@ -502,28 +503,29 @@ func (s *session) cleanUpAfterBatch() {
 	s.cycle.reset()
 }
 
-// finishSteps adds the batch's messages to the statistics, and releases the statements whose Parse
-// did not succeed.
+// finishSteps adds the batch's messages to the statistics, and releases the named statements for
+// which the client has not received ParseComplete.
 func (s *session) finishSteps() {
 	s.recordQueryStats()
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		s.traffic.countParseOrBind(st)
-		if st.typ == wire.Parse && st.form != formMalformed && st.action != actionConsume && !st.stmt.unnamed && st.form != formDuplicateName && !st.applied {
+		switch {
+		case st.typ != wire.Parse || st.form == formMalformed || st.action == actionConsume || st.stmt.unnamed || st.form == formDuplicateName:
+		case !st.applied:
 			s.db.statements.release(st.stmt)
+		case st.responseDiscarded:
+			s.forgetStatement(st.name)
 		}
 	}
 	s.updateExcessBytes(0)
 }
 
-// forgetStatementsPreparedInBatch removes from the session the named statements that this batch prepared. It
-// is called when the batch's buffered response is discarded, because the client then never receives
-// their ParseComplete.
-func (s *session) forgetStatementsPreparedInBatch() {
-	for i := range s.cycle.steps {
-		if st := &s.cycle.steps[i]; st.typ == wire.Parse && st.applied && st.name != "" {
-			s.forgetStatement(st.name)
-		}
+// markResponsesDiscarded is called when the batch's buffered response is discarded. The statements
+// that the batch has prepared then stay in the session only if a retry completes their Parse.
+func (c *cycle) markResponsesDiscarded() {
+	for i := range c.steps {
+		c.steps[i].responseDiscarded = c.steps[i].applied
 	}
 }
 

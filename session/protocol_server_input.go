@@ -243,6 +243,7 @@ func (s *session) completePendingMessage() {
 
 // completeParse records the statement of a successful Parse in the session.
 func (s *session) completeParse(st *step) {
+	st.responseDiscarded = false
 	if st.applied { // an earlier attempt to run the batch has already recorded this Parse
 		return
 	}
