@@ -394,8 +394,12 @@ func followerDiskFull(l *lab) {
 	l.beginFault("the server on host 1 is killed")
 	l.h1.killServerAndAgent()
 	// The leader may have sent its last WAL to one follower only. A full disk has no room for the other's slot.
-	isBlocked := func() bool { return strings.Contains(l.h3.status.Load().text, "has the most WAL but has a full disk") }
-	l.require(waitLimit, "the healthy follower is promoted, or lacks WAL", func() bool { return l.leader() == l.h3 || isBlocked() })
+	reportsBlock := func(h *host) bool { // only the coordinator does
+		return strings.Contains(h.status.Load().text, "has the most WAL but has a full disk")
+	}
+	l.require(waitLimit, "the healthy follower is promoted, or lacks WAL", func() bool {
+		return l.leader() == l.h3 || slices.ContainsFunc(l.hosts, reportsBlock)
+	})
 	// With sync, the new leader can commit only if the follower with the full disk receives WAL.
 	if l.Durability == "sync" || l.leader() != l.h3 {
 		l.requireWritesOrNotReady(l.hosts...)
