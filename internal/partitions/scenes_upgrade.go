@@ -48,9 +48,14 @@ func (l *lab) failOverAndFinishUpgrade(oldCoordinator bool) {
 	if c := l.coordinator(); c == nil || c.oldRelease.Load() != oldCoordinator {
 		l.abortf("the coordinator has moved to %v", c)
 	}
+	// No agent fences the old leader, so its rejoin would need an operator after any late commit:
+	// an ANALYZE, or an update of the history tables that TCP delivers when the network heals.
+	l.h1.mustQuery("ALTER SYSTEM SET autovacuum = off")
+	l.h1.mustQuery("SELECT pg_reload_conf()")
 	l.beginFault("host 1 is cut off with its clients")
 	l.isolate(l.h1)
 	leader := l.requireFailover(l.h1, 18*time.Second)
+	l.h1.mustQuery("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'lsnproxy'")
 	l.healNetwork()
 	for _, h := range l.hosts {
 		l.upgradeProxy(h)
