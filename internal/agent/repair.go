@@ -162,7 +162,8 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	}
 	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
 	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
-	s.repairedAt, r.processes = time.Now(), true
+	s.repairedAt = time.Now()
+	r.processes = !errors.Is(err, errServerChanged) // otherwise detectTampering must see that change
 	if now, _ := r.snapshot(); now.serverChanged.After(s.serverChanged) {
 		s.stoppedByUs = false // it has run since, and an operator may have stopped it
 	}
@@ -280,13 +281,30 @@ func (r *repairer) rejoinLeader(ctx context.Context, leader string) error {
 	job := r.newRejoin(source.String())
 	s := &r.situation
 	job.MayDiscard, job.LeaderTimeline, job.LedTimeline = s.mayDiscard, s.order.Timeline, s.guard.Led
+	job.MayGoOn = r.checkNoOperatorAtWork
 	if len(r.StartCommand) == 0 {
 		err = job.Follow(ctx, "")
 	} else if err = job.Run(ctx); err == nil {
-		err = r.start(ctx, leader)
+		if err = r.checkNoOperatorAtWork(time.Time{}); err == nil {
+			err = r.start(ctx, leader)
+		}
 	}
 	if errors.Is(err, rejoiner.ErrRefused) {
 		return fmt.Errorf("run lsnproxy rejoin on this host if its commits may be discarded, but not if the leader was restored by mistake: %w", err)
 	}
 	return err
+}
+
+// checkNoOperatorAtWork ends a rejoin at a point where that is safe. Canceling it at once could leave a
+// partly rewound server, which the operator could not start.
+func (r *repairer) checkNoOperatorAtWork(quietSince time.Time) error {
+	if !quietSince.IsZero() {
+		if r.quietSince, r.lastWrite = quietSince, findLastWrite(r.Data); r.isForeignChange(r.lastWrite) {
+			return errServerChanged
+		}
+	}
+	if s, _ := r.snapshot(); s.hasCurrentOrder(time.Now()) && s.order.Maintenance {
+		return errors.New("a maintenance window has opened")
+	}
+	return nil
 }

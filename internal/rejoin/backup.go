@@ -41,9 +41,10 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	if err != nil {
 		return fmt.Errorf("%w; cannot take a base backup either: %w", rewindErr, err)
 	}
+	began := time.Now()
 	err = j.takeBaseBackup(ctx, newDir, stamp, spaces)
 	if err == nil {
-		err = errors.Join(j.writeStandbyConfig(newDir), j.checkStillStopped())
+		err = errors.Join(j.writeStandbyConfig(newDir), j.MayGoOn(began), j.checkStillStopped())
 	}
 	if err == nil && inside {
 		err = j.moveCopyIntoPlace(newDir)

@@ -143,6 +143,33 @@ func TestRejoinLeavesServerThatSomeoneStarts(t *testing.T) {
 	}
 }
 
+func TestRejoinEndsWhereItMayNotGoOn(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	s.start()
+	s.diverge()
+	refusal := errors.New("an operator is at work")
+	r := s.newRejoin()
+	r.MayGoOn = func(time.Time) error { return refusal }
+
+	if err := r.Clone(soon(t), CloneOptions{Replace: true}); !errors.Is(err, refusal) {
+		t.Fatal("before a copy replaces the directory:", err)
+	}
+	s.start()
+	if got := tryQuery(s.node, "SELECT count(*) FROM alone"); got != "1000" {
+		t.Errorf("the directory that was to be replaced has %s rows", got)
+	}
+
+	if err := r.Follow(soon(t), ""); !errors.Is(err, refusal) {
+		t.Fatal("before the start:", err)
+	}
+	if _, err := os.Stat(s.path("postmaster.pid")); err == nil {
+		t.Error("the server was started")
+	}
+	must(t, s.newRejoin().Follow(soon(t), ""))
+	s.checkFollows()
+}
+
 // A follower must not replay WAL that it received from the former leader and that the new leader
 // never had.
 func TestRejoinRemovesDivergedWAL(t *testing.T) {

@@ -50,6 +50,11 @@ type Rejoin struct {
 	// follower with a recovery target.
 	MayDiscard func(DivergedCommit) bool
 
+	// MayGoOn, if not nil, is asked before a base backup replaces the data directory, and before Follow
+	// starts the server. Its error ends the rejoin. In the first case, quietSince is when the backup began;
+	// the rejoin has not changed the server's files since. In the second case it is zero.
+	MayGoOn func(quietSince time.Time) error
+
 	// LeaderTimeline, if not 0, is the timeline that the leader must be on. A server on another is not followed.
 	LeaderTimeline uint32
 
@@ -145,6 +150,9 @@ func (r *Rejoin) Interrupted(context.Context) (bool, error) {
 func (r *Rejoin) setDefaults() {
 	if r.Log == nil {
 		r.Log = slog.New(slog.DiscardHandler)
+	}
+	if r.MayGoOn == nil {
+		r.MayGoOn = func(time.Time) error { return nil }
 	}
 	if r.Timeout <= 0 {
 		r.Timeout = time.Minute

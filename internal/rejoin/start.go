@@ -17,8 +17,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-var errStopped = errors.New("the server stopped before it streamed from the leader")
-
 // startAndAwaitStreaming starts the server and waits until it has received the leader's current
 // WAL.
 func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error {
@@ -30,28 +28,31 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 	if err := j.leader.conn.QueryRow(ctx, "SELECT clock_timestamp()").Scan(&since); err != nil {
 		return err
 	}
+	if err := j.MayGoOn(time.Time{}); err != nil {
+		return err
+	}
 	if err = j.startServer(ctx, options); err == nil {
 		if delay, err := j.readSetting(ctx, "recovery_min_apply_delay"); err == nil && delay != "0" {
 			j.Log.Info("the server runs, and streams from the leader once its recovery_min_apply_delay has passed", "data", j.Data)
 			return nil
 		}
+		replayed := j.watchReplay()
 		err = j.waitWhileProgressing(ctx, func() (bool, string, error) {
 			if !j.isRunning() {
-				return false, "", errStopped
+				return false, "", errors.New("it has stopped")
 			}
 			at, err := j.receivedLSN(ctx, since)
-			return at >= end, at.String(), err
+			return at >= end, at.String() + " " + replayed(), err
 		})
 	}
 	if err == nil {
 		j.Log.Info("the server is streaming from the leader", "data", j.Data, "leader", j.leader.info.Get("host"), "slot", j.leader.slot)
 		return nil
 	}
-	if errors.Is(err, errStopped) { // an operator may be working on its files, so no copy may replace them
-		return err
-	}
-	if next, segmentErr := j.firstNeededSegment(ctx); segmentErr == nil && errors.Is(j.leader.checkHasSegment(ctx, next, j.segmentSize), errWALRemoved) {
-		return errWALRemoved
+	if j.isRunning() { // otherwise an operator may be working on its files, so no copy may replace them
+		if next, segmentErr := j.firstNeededSegment(ctx); segmentErr == nil && errors.Is(j.leader.checkHasSegment(ctx, next, j.segmentSize), errWALRemoved) {
+			return errWALRemoved
+		}
 	}
 	return fmt.Errorf("the server is not streaming from the leader: %w", err)
 }
@@ -87,6 +88,20 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 			return false, h.processTitle("startup"), nil // the process title names the WAL file being replayed
 		}
 	})
+}
+
+var segmentInTitle = regexp.MustCompile(`\b[0-9A-F]{8}([0-9A-F]{16})\b`)
+
+// watchReplay returns a function that names the furthest WAL segment that the server has asked for so far.
+// The title itself also changes while the server tries one segment again and again.
+func (h *localServer) watchReplay() func() string {
+	furthest := ""
+	return func() string {
+		if m := segmentInTitle.FindStringSubmatch(h.processTitle("startup")); m != nil {
+			furthest = max(furthest, m[1])
+		}
+		return furthest
+	}
 }
 
 // dropServicePriority gives the calling goroutine a thread of normal priority if systemd has raised
