@@ -205,6 +205,16 @@ func (a *agentRegistry) isResuming(address string, timeout time.Duration) bool {
 	return at != 0 && topology.Now().Since(at) < timeout
 }
 
+// seesLeaderRunning reports whether address is the recorded leader's, and its agent has just reported that
+// the server runs as a primary.
+func (a *agentRegistry) seesLeaderRunning(address string, now topology.Instant) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	r := a.records[address]
+	return a.input != nil && a.input.Decree.Leader == address && r.latest.Timeline != 0 && !r.latest.CannotFence &&
+		now.Since(r.heardAt) < a.input.Timeout/3
+}
+
 // findAgentNode returns the node with the given address, or nil. The plan has one node for a server
 // with several addresses, and that may not be the address which the agent uses.
 func (r *Runner) findAgentNode(in *Input, address string) *Node {

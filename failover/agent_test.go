@@ -264,3 +264,28 @@ func TestPromotionWaitsBrieflyForTheTargetsAgent(t *testing.T) {
 		t.Error("an agent that gets no answer blocks the promotion")
 	}
 }
+
+func TestAgentSeesLeaderRunning(t *testing.T) {
+	now := topology.Now() + topology.Instant(time.Hour)
+	for name, c := range map[string]struct {
+		address string
+		request agentproto.Request
+		age     time.Duration
+		want    bool
+	}{
+		"a primary":                {"n1:5432", agentproto.Request{Timeline: 1}, 0, true},
+		"restarted as a follower":  {"n1:5432", agentproto.Request{InRecovery: true}, 0, false},
+		"an old report":            {"n1:5432", agentproto.Request{Timeline: 1}, time.Second, false},
+		"another directory":        {"n1:5432", agentproto.Request{Timeline: 1, CannotFence: true}, 0, false},
+		"a follower just promoted": {"n2:5432", agentproto.Request{Timeline: 2}, 0, false},
+	} {
+		a := agentRegistry{
+			input:   &Input{Decree: Decree{Leader: "n1:5432"}},
+			records: map[string]agentRecord{c.address: {latest: c.request, heardAt: now - topology.Instant(c.age)}},
+		}
+		a.input.Timeout = 3 * time.Second
+		if got := a.seesLeaderRunning(c.address, now); got != c.want {
+			t.Errorf("%s: %t", name, got)
+		}
+	}
+}

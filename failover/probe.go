@@ -479,6 +479,9 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	if n.Name == "" {
 		n.Name = "walreceiver"
 	}
+	if n.Follower && p.r.agents.seesLeaderRunning(p.address, n.Seen) {
+		return errAmbiguous // a failover would take this server for the restarted leader, and promote it
+	}
 	if n.Follower {
 		n.Received = max(n.Received, n.Replayed)
 		p.correctTimeline(ctx, &n)
