@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -162,10 +163,24 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	if err := j.restoreWAL(uint64(d.branch) / j.segmentSize); err != nil {
 		return err
 	}
-	if err := j.markRewoundWAL(d); err != nil {
+	if err := errors.Join(j.truncateBranchSegment(d), j.markRewoundWAL(d)); err != nil {
 		return err
 	}
 	return j.endRewind(j.writeStandbyConfig)
+}
+
+// truncateBranchSegment removes the discarded WAL that pg_rewind leaves in the old timeline's last segment.
+// The server would replay it if it could not get the leader's version of that segment at once.
+func (j *job) truncateBranchSegment(d divergence) error {
+	if !slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == d.commonTimeline && s.end == d.branch }) {
+		return nil // the leader has gone on with that timeline, so the segment is its own
+	}
+	name := d.history.segmentName(uint64(d.branch)/j.segmentSize, j.segmentSize)
+	err := j.zeroFileFrom(j.path(fmt.Sprintf("pg_wal/%08X%s", d.commonTimeline, name[8:])), uint64(d.branch)%j.segmentSize)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // rewindChangedNothing reports whether the output of pg_rewind --progress shows that it ended before

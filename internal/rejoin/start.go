@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -80,27 +81,28 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 		dropServicePriority()
 		_, err = h.runProgramWithEnv(ctx, h.Env, "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
 	}()
+	replayed := h.watchReplay()
 	return h.waitWhileProgressing(ctx, func() (bool, string, error) {
 		select {
 		case <-ended:
 			return true, "", err
 		default:
-			return false, h.processTitle("startup"), nil // the process title names the WAL file being replayed
+			return false, replayed(), nil
 		}
 	})
 }
 
 var segmentInTitle = regexp.MustCompile(`\b[0-9A-F]{8}([0-9A-F]{16})\b`)
 
-// watchReplay returns a function that names the furthest WAL segment that the server has asked for so far.
-// The title itself also changes while the server tries one segment again and again.
+// watchReplay returns a function that says how many WAL segments the server has been seen to ask for.
+// The process title itself also changes while the server tries one segment again and again.
 func (h *localServer) watchReplay() func() string {
-	furthest := ""
+	seen := make(map[string]bool)
 	return func() string {
 		if m := segmentInTitle.FindStringSubmatch(h.processTitle("startup")); m != nil {
-			furthest = max(furthest, m[1])
+			seen[m[1]] = true
 		}
-		return furthest
+		return strconv.Itoa(len(seen))
 	}
 }
 

@@ -139,6 +139,35 @@ func TestRejoinFormerLeader(t *testing.T) {
 	}
 }
 
+// The server would replay such WAL if the leader's segment were unavailable for a moment.
+func TestRewindLeavesNoDiscardedWAL(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	const lost = "written after the promotion"
+	u.insert(old, lost)
+	hasLostWAL := func() bool {
+		files, _ := filepath.Glob(filepath.Join(old.DataDir(), "pg_wal", "0*"))
+		return slices.ContainsFunc(files, func(path string) bool {
+			wal, _ := os.ReadFile(path)
+			return strings.Contains(string(wal), lost)
+		})
+	}
+	if !hasLostWAL() {
+		t.Fatal("the row is not in the WAL")
+	}
+	// As after a checkpoint. Otherwise pg_rewind replaces the segment with the leader's.
+	for _, path := range mustValue(filepath.Glob(filepath.Join(leader.DataDir(), "pg_wal", "00000001*"))) {
+		must(t, os.Remove(path))
+	}
+	must(t, u.newRejoin(old, leader).Run(soon(t)))
+	if !strings.Contains(u.log.String(), `how="pg_rewind`) || hasLostWAL() {
+		t.Errorf("the server is not rewound, or still has the row's WAL:\n%s", &u.log)
+	}
+}
+
 // A rewind that cannot keep the WAL, or that loses its connection, changes nothing and can be
 // repeated. The manual's commands then recover the lost row.
 func TestRecoverLostRow(t *testing.T) {
