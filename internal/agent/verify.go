@@ -205,7 +205,7 @@ func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) erro
 // findLastWrite returns when a file of the server's tables, WAL or transaction status was last changed.
 // It looks at each file, so it is much slower than findLastChange.
 func findLastWrite(data string) (last time.Time) {
-	for _, pattern := range []string{"base/*/*", "global/*", "pg_wal/*", "pg_xact/*", "pg_tblspc/*/*/*/*"} {
+	for _, pattern := range []string{"base/*/*", "global/*", "pg_wal/*", "pg_xact/*", "pg_tblspc/*/PG_*/*/*"} {
 		names, _ := fs.Glob(os.DirFS(data), pattern) // the pattern is valid
 		for _, name := range names {
 			var st syscall.Stat_t

@@ -51,8 +51,8 @@ type Rejoin struct {
 	MayDiscard func(DivergedCommit) bool
 
 	// MayGoOn, if not nil, is asked before a base backup replaces the data directory, and before Follow
-	// starts the server. Its error ends the rejoin. In the first case, quietSince is when the backup began;
-	// the rejoin has not changed the server's files since. In the second case it is zero.
+	// starts the server or stops it again. Its error ends the rejoin. In the first case, quietSince is when the
+	// backup began; the rejoin has not changed the server's files since. Otherwise it is zero.
 	MayGoOn func(quietSince time.Time) error
 
 	// LeaderTimeline, if not 0, is the timeline that the leader must be on. A server on another is not followed.
@@ -105,6 +105,9 @@ func (j *job) follow(ctx context.Context, options string) error {
 	}
 	// The leader removed the needed WAL after the rewind checked for it. Fall back to a base
 	// backup.
+	if err := j.MayGoOn(time.Time{}); err != nil {
+		return err
+	}
 	if err := j.stop(ctx); err != nil {
 		return err
 	}
