@@ -58,9 +58,6 @@ func (a *agent) runArchiver(ctx context.Context) {
 
 func (a *agent) runArchiveCommands(ctx context.Context) {
 	a.repeatArchiveStep(ctx, func(s *state) error {
-		if a.newRejoin("").IsBusy() { // a rejoin may be replacing the server's configuration
-			return nil
-		}
 		return a.archiveKeptWAL(ctx, slowArchiveTimeouts*s.timeout)
 	}, func(s *state, problem string) { s.archiveProblem = problem })
 }
@@ -136,7 +133,11 @@ func (a *agent) archiveKeptWAL(ctx context.Context, limit time.Duration) error {
 
 // report updates what the requests say about the archive.
 func (r *archiver) report(takenOver uint32) {
-	timelines, kept := r.newRejoin("").FinishedTimelines()
+	job := r.newRejoin("")
+	timelines, kept := job.FinishedTimelines()
+	if kept && job.IsRewinding() {
+		timelines = nil // a rewind can take long, so the leader must not wait for this agent
+	}
 	r.update(func(s *state) bool {
 		if s.archiving, s.archivedBefore = (agentproto.Archiving{Done: timelines}), takenOver; kept {
 			s.archiving, s.archivedBefore = agentproto.Archiving{Running: timelines}, 0

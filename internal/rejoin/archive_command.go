@@ -22,7 +22,7 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 	}
 	dir := (&localServer{data: data}).unarchivedDir()
 	names := listReadyFiles(dir)
-	if len(names) == 0 {
+	if len(names) == 0 || r.IsRewinding() {
 		return nil
 	}
 	lock, err := lockDir(dir)
@@ -36,6 +36,9 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 	}
 	var failures []error
 	for i := 0; i < len(names) && ctx.Err() == nil; i++ {
+		if r.IsRewinding() {
+			return nil
+		}
 		name, rest := names[i], names[i+1:]
 		if err := h.archiveFile(ctx, filepath.Join(dir, name)); err != nil {
 			if failures = append(failures, err); len(failures) == maxArchiveFailures {
