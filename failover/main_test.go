@@ -268,10 +268,16 @@ func (w *testCluster) restoreStreaming(leader int) {
 // write at any time. It suspends node 2's WAL sender until node 0 is killed or thawed.
 func (w *testCluster) keepFirstFollowerAhead() {
 	w.t.Helper()
-	pid, err := strconv.Atoi(w.mustQuery(0, "SELECT pid FROM pg_stat_replication WHERE application_name = '"+w.nodes[2].Name()+"'"))
+	w.suspendSender(2)
+	w.awaitReceived(1)
+}
+
+// suspendSender suspends the WAL sender of follower i on node 0.
+func (w *testCluster) suspendSender(i int) {
+	w.t.Helper()
+	pid, err := strconv.Atoi(w.mustQuery(0, "SELECT pid FROM pg_stat_replication WHERE application_name = '"+w.nodes[i].Name()+"'"))
 	must(w.t, err)
 	must(w.t, syscall.Kill(pid, syscall.SIGSTOP))
-	w.awaitReceived(1)
 }
 
 // awaitReceived waits until follower i has received all WAL that node 0 has flushed.

@@ -121,8 +121,13 @@ func TestSyncDuplicateName(t *testing.T) {
 func TestSyncComplete(t *testing.T) {
 	t.Run("the second of the nodes", func(t *testing.T) {
 		w := startSyncCluster(t, 2, "FIRST 1 (node3, node2)")
+		// Each WAL sender reloads the setting by itself, so node2 can be synchronous for a moment.
+		eventually(t, "the proxy has seen that node3 is synchronous", func() bool {
+			return slices.Equal(w.reportedSync(w.nodes[0].Addr()).Now, []string{"node3"})
+		})
 		w.insertRows(0, 50)
 		w.awaitReceived(1)
+		w.suspendSender(1) // a later record must not reach only node2
 		w.awaitReceived(2)
 		must(t, w.nodes[0].Kill())
 		w.awaitLeader(2, 2)
