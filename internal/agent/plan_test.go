@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -311,5 +312,34 @@ func TestForeignChangeOutlastsAFailedCommand(t *testing.T) {
 	must(t, os.Chtimes(filepath.Join(r.Data, rejoiner.OwnFilePrefix+"rejoined"), time.Time{}, time.Now().Add(-time.Second)))
 	if s.busy = false; r.detectTampering() {
 		t.Error("remembered after a rejoin")
+	}
+}
+
+func TestRejoinNoticesAWriteDuringItsBaseBackup(t *testing.T) {
+	r := repairer{agent: &agent{Options: Options{Data: t.TempDir()}}}
+	for _, dir := range []string{"base", "global", "pg_wal"} {
+		must(t, os.Mkdir(filepath.Join(r.Data, dir), 0o700))
+	}
+	control := filepath.Join(r.Data, "global", "pg_control")
+	must(t, os.WriteFile(control, nil, 0o600))
+	began := time.Now()
+	must(t, r.checkUnchanged(began))
+	if r.detectTampering() {
+		t.Fatal("nothing has changed")
+	}
+
+	for !findLastWrite(r.Data).After(began) { // file times come from a coarse clock
+		must(t, os.WriteFile(control, []byte("restored"), 0o600))
+	}
+	if err := r.checkUnchanged(began); !errors.Is(err, errServerChanged) || !r.detectTampering() {
+		t.Errorf("after a write: %v, tampered: %v", err, r.detectTampering())
+	}
+}
+
+func TestRejoinEndsInAWindow(t *testing.T) {
+	r := repairer{agent: &agent{state: state{timeout: time.Hour, orderedAt: time.Now(), order: agentproto.Response{Coordinator: true}}}}
+	must(t, r.checkNoWindow())
+	if r.state.order.Maintenance = true; r.checkNoWindow() == nil {
+		t.Error("it goes on")
 	}
 }

@@ -281,11 +281,11 @@ func (r *repairer) rejoinLeader(ctx context.Context, leader string) error {
 	job := r.newRejoin(source.String())
 	s := &r.situation
 	job.MayDiscard, job.LeaderTimeline, job.LedTimeline = s.mayDiscard, s.order.Timeline, s.guard.Led
-	job.MayGoOn = r.checkNoOperatorAtWork
+	job.MayGoOn, job.CheckUnchanged = r.checkNoWindow, r.checkUnchanged
 	if len(r.StartCommand) == 0 {
 		err = job.Follow(ctx, "")
 	} else if err = job.Run(ctx); err == nil {
-		if err = r.checkNoOperatorAtWork(time.Time{}); err == nil {
+		if err = r.checkNoWindow(); err == nil {
 			err = r.start(ctx, leader)
 		}
 	}
@@ -295,14 +295,18 @@ func (r *repairer) rejoinLeader(ctx context.Context, leader string) error {
 	return err
 }
 
-// checkNoOperatorAtWork ends a rejoin at a point where that is safe. Canceling it at once could leave a
-// partly rewound server, which the operator could not start.
-func (r *repairer) checkNoOperatorAtWork(quietSince time.Time) error {
-	if !quietSince.IsZero() {
-		if r.quietSince, r.lastWrite = quietSince, findLastWrite(r.Data); r.isForeignChange(r.lastWrite) {
-			return errServerChanged
-		}
+// checkUnchanged fails if another program has written to the server's files since the given time. It records
+// both times, so that detectTampering finds the same change after the rejoin has ended.
+func (r *repairer) checkUnchanged(since time.Time) error {
+	if r.quietSince, r.lastWrite = since, findLastWrite(r.Data); r.isForeignChange(r.lastWrite) {
+		return errServerChanged
 	}
+	return nil
+}
+
+// checkNoWindow ends a rejoin at a point where that is safe. Canceling it at once could leave a partly
+// rewound server, which the operator could not start.
+func (r *repairer) checkNoWindow() error {
 	if s, _ := r.snapshot(); s.hasCurrentOrder(time.Now()) && s.order.Maintenance {
 		return errors.New("a maintenance window has opened")
 	}

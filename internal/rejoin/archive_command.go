@@ -22,7 +22,7 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 	}
 	dir := (&localServer{data: data}).unarchivedDir()
 	names := listReadyFiles(dir)
-	if len(names) == 0 || r.IsRewinding() {
+	if len(names) == 0 || r.IsRewinding() { // locateServer would fail on a partly rewritten directory
 		return nil
 	}
 	lock, err := lockDir(dir)

@@ -44,7 +44,7 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	began := time.Now()
 	err = j.takeBaseBackup(ctx, newDir, stamp, spaces)
 	if err == nil {
-		err = errors.Join(j.writeStandbyConfig(newDir), j.MayGoOn(began), j.checkStillStopped())
+		err = errors.Join(j.writeStandbyConfig(newDir), j.CheckUnchanged(began), j.MayGoOn(), j.checkStillStopped())
 	}
 	if err == nil && inside {
 		err = j.moveCopyIntoPlace(newDir)

@@ -62,7 +62,17 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 		t.Errorf("finished timelines %v, with kept WAL: %v", timelines, kept)
 	}
 	archive := filepath.Join(old.DataDir(), "../archive")
-	must(t, errors.Join(os.Mkdir(archive, 0o777), os.Chmod(archive, 0o777), r.ArchiveKeptWAL(soon(t))))
+	must(t, errors.Join(os.Mkdir(archive, 0o777), os.Chmod(archive, 0o777)))
+
+	// A rewind postpones the archiving, but the rest of a rejoin does not.
+	saved := (&localServer{data: old.DataDir()}).savedFilesDir()
+	must(t, r.withLock(func() error {
+		must(t, errors.Join(os.MkdirAll(saved, 0o777), r.ArchiveKeptWAL(soon(t))))
+		if files, _ := os.ReadDir(archive); len(files) > 0 {
+			t.Errorf("archived during a rewind: %v", files)
+		}
+		return errors.Join(os.Remove(saved), r.ArchiveKeptWAL(soon(t)))
+	}))
 	for name, want := range map[string]bool{shared: true, diverged: false} {
 		if _, err := os.Stat(filepath.Join(archive, name)); (err == nil) != want {
 			t.Errorf("%s in the archive: %v, want %v", name, err, want)

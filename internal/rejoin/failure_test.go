@@ -150,9 +150,11 @@ func TestRejoinEndsWhereItMayNotGoOn(t *testing.T) {
 	s.diverge()
 	refusal := errors.New("an operator is at work")
 	r := s.newRejoin()
-	r.MayGoOn = func(time.Time) error { return refusal }
+	r.MayGoOn = func() error { return refusal }
+	changed := errors.New("the files have changed")
+	r.CheckUnchanged = func(time.Time) error { return changed }
 
-	if err := r.Clone(soon(t), CloneOptions{Replace: true}); !errors.Is(err, refusal) {
+	if err := r.Clone(soon(t), CloneOptions{Replace: true}); !errors.Is(err, refusal) || !errors.Is(err, changed) {
 		t.Fatal("before a copy replaces the directory:", err)
 	}
 	s.start()

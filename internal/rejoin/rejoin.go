@@ -51,9 +51,12 @@ type Rejoin struct {
 	MayDiscard func(DivergedCommit) bool
 
 	// MayGoOn, if not nil, is asked before a base backup replaces the data directory, and before Follow
-	// starts the server or stops it again. Its error ends the rejoin. In the first case, quietSince is when the
-	// backup began; the rejoin has not changed the server's files since. Otherwise it is zero.
-	MayGoOn func(quietSince time.Time) error
+	// starts the server or stops it again. Its error ends the rejoin.
+	MayGoOn func() error
+
+	// CheckUnchanged, if not nil, is called before a base backup replaces the data directory, with the time at
+	// which the backup began. The rejoin has not changed the server's files since. Its error ends the rejoin.
+	CheckUnchanged func(since time.Time) error
 
 	// LeaderTimeline, if not 0, is the timeline that the leader must be on. A server on another is not followed.
 	LeaderTimeline uint32
@@ -105,7 +108,7 @@ func (j *job) follow(ctx context.Context, options string) error {
 	}
 	// The leader removed the needed WAL after the rewind checked for it. Fall back to a base
 	// backup.
-	if err := j.MayGoOn(time.Time{}); err != nil {
+	if err := j.MayGoOn(); err != nil {
 		return err
 	}
 	if err := j.stop(ctx); err != nil {
@@ -155,7 +158,10 @@ func (r *Rejoin) setDefaults() {
 		r.Log = slog.New(slog.DiscardHandler)
 	}
 	if r.MayGoOn == nil {
-		r.MayGoOn = func(time.Time) error { return nil }
+		r.MayGoOn = func() error { return nil }
+	}
+	if r.CheckUnchanged == nil {
+		r.CheckUnchanged = func(time.Time) error { return nil }
 	}
 	if r.Timeout <= 0 {
 		r.Timeout = time.Minute

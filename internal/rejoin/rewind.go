@@ -175,8 +175,8 @@ func (j *job) truncateBranchSegment(d divergence) error {
 	if !slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == d.commonTimeline && s.end == d.branch }) {
 		return nil // the leader has gone on with that timeline, so the segment is its own
 	}
-	name := d.history.segmentName(uint64(d.branch)/j.segmentSize, j.segmentSize)
-	err := j.zeroFileFrom(j.path(fmt.Sprintf("pg_wal/%08X%s", d.commonTimeline, name[8:])), uint64(d.branch)%j.segmentSize)
+	name := formatSegmentName(d.commonTimeline, uint64(d.branch)/j.segmentSize, j.segmentSize)
+	err := j.zeroFileFrom(j.path("pg_wal/"+name), uint64(d.branch)%j.segmentSize)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}

@@ -29,7 +29,7 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 	if err := j.leader.conn.QueryRow(ctx, "SELECT clock_timestamp()").Scan(&since); err != nil {
 		return err
 	}
-	if err := j.MayGoOn(time.Time{}); err != nil {
+	if err := j.MayGoOn(); err != nil {
 		return err
 	}
 	if err = j.startServer(ctx, options); err == nil {

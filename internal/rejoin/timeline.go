@@ -75,8 +75,12 @@ func (h history) timelineAt(at lsn.LSN) uint32 {
 // segmentName returns the name of the file that holds a segment. A segment in which a timeline
 // begins is complete only in that timeline's file.
 func (h history) segmentName(number, size uint64) string {
+	return formatSegmentName(h.timelineAt(lsn.LSN((number+1)*size-1)), number, size)
+}
+
+func formatSegmentName(timeline uint32, number, size uint64) string {
 	perID := 1 << 32 / size
-	return fmt.Sprintf("%08X%08X%08X", h.timelineAt(lsn.LSN((number+1)*size-1)), number/perID, number%perID)
+	return fmt.Sprintf("%08X%08X%08X", timeline, number/perID, number%perID)
 }
 
 // findSegmentAfter returns the first segment of the history that the named segment and its predecessors
