@@ -13,6 +13,13 @@ import (
 	"time"
 )
 
+// IsArchivingPostponed reports whether a rewind has begun and not finished. The configuration files in the data
+// directory may then be missing or the leader's, so [Rejoin.ArchiveKeptWAL] leaves its work for later.
+func (r *Rejoin) IsArchivingPostponed() bool {
+	interrupted, _ := r.Interrupted(context.Background()) // an unreadable directory fails elsewhere
+	return interrupted
+}
+
 // ArchiveKeptWAL runs the server's archive_command on each file in DATA.unarchived, and removes those
 // that the archive has afterwards. It runs no program if there is no such file.
 func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
@@ -22,7 +29,7 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 	}
 	dir := (&localServer{data: data}).unarchivedDir()
 	names := listReadyFiles(dir)
-	if len(names) == 0 || r.IsRewinding() { // locateServer would fail on a partly rewritten directory
+	if len(names) == 0 || r.IsArchivingPostponed() { // locateServer would fail on a partly rewritten directory
 		return nil
 	}
 	lock, err := lockDir(dir)
@@ -36,7 +43,7 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 	}
 	var failures []error
 	for i := 0; i < len(names) && ctx.Err() == nil; i++ {
-		if r.IsRewinding() {
+		if r.IsArchivingPostponed() {
 			return nil
 		}
 		name, rest := names[i], names[i+1:]
@@ -106,6 +113,9 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 	command, err := h.readSetting(ctx, setting)
 	if err != nil {
 		return err
+	}
+	if !h.interruptedRewind && h.IsArchivingPostponed() { // findServer has restored the files of an earlier one
+		return fmt.Errorf("a rewind began while %s was read", setting)
 	}
 	if command == "" || command == "(disabled)" {
 		return fmt.Errorf("%s is not set", setting)

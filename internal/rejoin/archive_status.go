@@ -41,6 +41,15 @@ func (h *localServer) markArchived(name string) error {
 	return errors.Join(h.writeFile(status+".done", nil), os.RemoveAll(status+".ready"))
 }
 
+// markBranchSegment keeps PostgreSQL from archiving the old timeline's last segment, whose end a rejoin removes.
+// The archive may have the whole segment, and the next timeline's first segment has the part that is still valid.
+func (j *job) markBranchSegment(d divergence) error {
+	if name, ok := j.findBranchSegment(d); ok {
+		return j.markArchived(name)
+	}
+	return nil
+}
+
 // markRewoundWAL corrects the archive_status that pg_rewind has copied from the leader. With
 // archive_mode on, all WAL counts as archived, because the leader archives its own files.
 func (j *job) markRewoundWAL(d divergence) (err error) {

@@ -55,6 +55,9 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	if got := query(t, old, "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'"); got != "0" {
 		t.Errorf("%s logical slots are left", got)
 	}
+	if h := (localServer{data: old.DataDir()}); !h.hasArchiveStatus(diverged, ".done") {
+		t.Errorf("the server could archive its shortened copy of %s", diverged)
+	}
 	if err := r.ArchiveKeptWAL(soon(t)); err == nil {
 		t.Error("a failing archive_command was not reported")
 	}
@@ -64,15 +67,21 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	archive := filepath.Join(old.DataDir(), "../archive")
 	must(t, errors.Join(os.Mkdir(archive, 0o777), os.Chmod(archive, 0o777)))
 
-	// A rewind postpones the archiving, but the rest of a rejoin does not.
+	// A rewind postpones the archiving, also if it begins while the command is read. The rest of a rejoin does not.
 	saved := (&localServer{data: old.DataDir()}).savedFilesDir()
-	must(t, r.withLock(func() error {
-		must(t, errors.Join(os.MkdirAll(saved, 0o777), r.ArchiveKeptWAL(soon(t))))
-		if files, _ := os.ReadDir(archive); len(files) > 0 {
-			t.Errorf("archived during a rewind: %v", files)
+	racing := *r
+	racing.Command = func(program string, args ...string) *exec.Cmd {
+		if slices.Contains(args, "archive_command") {
+			must(t, os.MkdirAll(saved, 0o777))
 		}
-		return errors.Join(os.Remove(saved), r.ArchiveKeptWAL(soon(t)))
-	}))
+		return r.Command(program, args...)
+	}
+	_ = racing.ArchiveKeptWAL(soon(t))
+	must(t, r.ArchiveKeptWAL(soon(t)))
+	if files, _ := os.ReadDir(archive); len(files) > 0 {
+		t.Errorf("archived during a rewind: %v", files)
+	}
+	must(t, errors.Join(os.Remove(saved), r.withLock(func() error { return r.ArchiveKeptWAL(soon(t)) })))
 	for name, want := range map[string]bool{shared: true, diverged: false} {
 		if _, err := os.Stat(filepath.Join(archive, name)); (err == nil) != want {
 			t.Errorf("%s in the archive: %v, want %v", name, err, want)

@@ -2,7 +2,6 @@ package rejoin
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -56,13 +55,6 @@ func (r *Rejoin) IsBusy() bool {
 		_ = lock.Close() // it was only read
 	}
 	return errors.Is(err, ErrBusy)
-}
-
-// IsRewinding reports whether a running rejoin has begun to rewrite the data directory. The configuration
-// files there may then be the leader's, so [Rejoin.ArchiveKeptWAL] leaves its work for later.
-func (r *Rejoin) IsRewinding() bool {
-	rewritten, _ := r.Interrupted(context.Background()) // an unreadable directory fails elsewhere
-	return rewritten && r.IsBusy()
 }
 
 // OwnFilePrefix begins the names of lsnproxy's files in a data directory. Base backups omit files

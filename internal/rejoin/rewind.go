@@ -58,7 +58,7 @@ func (j *job) rewind(ctx context.Context) error {
 		}
 		if err == nil {
 			j.mayHaveUniqueData = false
-			err = j.removeDivergedWAL(d)
+			err = errors.Join(j.markBranchSegment(d), j.removeDivergedWAL(d))
 		}
 		if err == nil && j.wasLeader {
 			err = j.removeLogicalSlots()
@@ -163,7 +163,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	if err := j.restoreWAL(uint64(d.branch) / j.segmentSize); err != nil {
 		return err
 	}
-	if err := errors.Join(j.truncateBranchSegment(d), j.markRewoundWAL(d)); err != nil {
+	if err := errors.Join(j.truncateBranchSegment(d), j.markRewoundWAL(d), j.markBranchSegment(d)); err != nil {
 		return err
 	}
 	return j.endRewind(j.writeStandbyConfig)
@@ -172,15 +172,21 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 // truncateBranchSegment removes the discarded WAL that pg_rewind leaves in the old timeline's last segment.
 // The server would replay it if it could not get the leader's version of that segment at once.
 func (j *job) truncateBranchSegment(d divergence) error {
-	if !slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == d.commonTimeline && s.end == d.branch }) {
-		return nil // the leader has gone on with that timeline, so the segment is its own
-	}
-	name := formatSegmentName(d.commonTimeline, uint64(d.branch)/j.segmentSize, j.segmentSize)
-	err := j.zeroFileFrom(j.path("pg_wal/"+name), uint64(d.branch)%j.segmentSize)
-	if errors.Is(err, os.ErrNotExist) {
+	name, ok := j.findBranchSegment(d)
+	if !ok {
 		return nil
 	}
-	return err
+	return j.zeroFileFrom(j.path("pg_wal/"+name), uint64(d.branch)%j.segmentSize)
+}
+
+// findBranchSegment returns the server's segment in which the leader left the common timeline, if there is one.
+func (j *job) findBranchSegment(d divergence) (name string, ok bool) {
+	if !slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == d.commonTimeline && s.end == d.branch }) {
+		return "", false // the leader has gone on with that timeline, so the segment is its own
+	}
+	name = formatSegmentName(d.commonTimeline, uint64(d.branch)/j.segmentSize, j.segmentSize)
+	_, err := os.Stat(j.path("pg_wal/" + name))
+	return name, !errors.Is(err, os.ErrNotExist)
 }
 
 // rewindChangedNothing reports whether the output of pg_rewind --progress shows that it ended before
