@@ -59,11 +59,10 @@ func (a *agentRegistry) isSilent(address string, limit time.Duration) bool {
 }
 
 // detectAgentSession records and returns whether an agent has a session on the server. It finds an
-// agent that cannot reach this proxy. Any role can choose its application_name, so only those count
-// that could be an agent's.
+// agent that cannot reach this proxy.
 func (a *agentRegistry) detectAgentSession(ctx context.Context, conn *pgx.Conn, address string) (found bool, err error) {
 	err = conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
- WHERE application_name = $1 AND (r.rolreplication OR r.rolsuper))`, agentproto.ApplicationName).Scan(&found)
+ WHERE application_name = $1 AND `+agentproto.AgentRoleCondition+`)`, agentproto.ApplicationName).Scan(&found)
 	if found {
 		a.mu.Lock()
 		defer a.mu.Unlock()

@@ -69,6 +69,7 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
+		isAgentRole := true
 		err := p.useConn(limited, a.Node, "", func(conn *pgx.Conn) error {
 			var age, length int64
 			err := conn.QueryRow(limited, agentproto.ServerLeaseQuery).Scan(&age, &length)
@@ -79,12 +80,12 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 				})
 			}
 			if errors.Is(err, pgx.ErrNoRows) {
-				return nil
+				return conn.QueryRow(limited, "SELECT "+agentproto.AgentRoleCondition+" FROM pg_roles WHERE rolname = session_user").Scan(&isAgentRole)
 			}
 			return err
 		})
 		cancel()
-		if _, refused := errors.AsType[*pgconn.PgError](err); refused || isConfigurationError(err) {
+		if _, refused := errors.AsType[*pgconn.PgError](err); refused || isConfigurationError(err) || !isAgentRole {
 			a.update(func(s *state) bool { s.refusedAt = time.Now(); return false })
 		}
 		if err != nil { // the prover logs the same errors

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os/exec"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -93,6 +95,9 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 func isConfigurationError(err error) bool {
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return !strings.HasPrefix(refusal.Code, "57") && !strings.HasPrefix(refusal.Code, "53")
+	}
+	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return false // with sslmode=prefer, the error also says that the server has refused TLS
 	}
 	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)
 	return isSyntax || errors.Is(err, rejoiner.ErrPrivileges) || errors.As(err, new(mismatchError)) ||

@@ -42,7 +42,7 @@ type state struct {
 
 	trusted    bool      // a proxy has proved that it knows the token, or has granted a lease on the server
 	unprovenAt time.Time // when something last answered a request without that proof
-	refusedAt  time.Time // when the server last refused the login for reading a lease
+	refusedAt  time.Time // when the login for reading a lease was last refused, or had a role that gets none
 
 	resume   uint32 // see agentproto.Request.Resume
 	wasRival bool
