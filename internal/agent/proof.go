@@ -79,7 +79,7 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 					return false
 				})
 			}
-			if errors.Is(err, pgx.ErrNoRows) {
+			if errors.Is(err, pgx.ErrNoRows) || err == nil && age > length/2 { // the coordinator does not renew it
 				return conn.QueryRow(limited, "SELECT "+agentproto.AgentRoleCondition+" FROM pg_roles WHERE rolname = session_user").Scan(&isAgentRole)
 			}
 			return err

@@ -49,4 +49,7 @@ func TestResetConnectionIsNoConfigurationError(t *testing.T) {
 	if !isConfigurationError(refused) || isConfigurationError(errors.Join(refused, fmt.Errorf("read: %w", syscall.ECONNRESET))) {
 		t.Error("only the refusal of TLS is one")
 	}
+	if !isConfigurationError(errors.Join(syscall.ECONNREFUSED, refused)) {
+		t.Error("another address of the server, on which it does not listen, hides the refusal")
+	}
 }

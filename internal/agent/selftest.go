@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os/exec"
 	"strings"
 	"syscall"
@@ -96,7 +95,7 @@ func isConfigurationError(err error) bool {
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return !strings.HasPrefix(refusal.Code, "57") && !strings.HasPrefix(refusal.Code, "53")
 	}
-	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+	if errors.Is(err, syscall.ECONNRESET) {
 		return false // with sslmode=prefer, the error also says that the server has refused TLS
 	}
 	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)

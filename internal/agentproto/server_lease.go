@@ -16,13 +16,13 @@ func FormatServerLease(clock int64, length time.Duration) string {
 
 // ServerLeaseQuery returns the age and the length of the newest such lease, in microseconds, or no
 // row. Any role can choose its application_name, so only those count that could run a failover.
-// pg_shdepend shows a grant on pg_promote in another database than the agent's.
+// pg_shdepend shows a grant on pg_promote in that session's database, which need not be the agent's.
 const ServerLeaseQuery = `SELECT (EXTRACT(EPOCH FROM clock_timestamp()) * 1000000)::bigint - lease[1]::bigint, lease[2]::bigint
  FROM (SELECT regexp_match(application_name, '^lsnproxy-failover lease (\d{1,18}) (\d{1,12})$') AS lease
   FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
   WHERE r.rolreplication OR has_function_privilege(r.oid, 'pg_promote(boolean, integer)', 'EXECUTE')
-   OR EXISTS (SELECT FROM pg_shdepend WHERE classid = 'pg_proc'::regclass AND objid = 'pg_promote(boolean, integer)'::regprocedure
-    AND deptype = 'a' AND pg_has_role(r.oid, refobjid, 'USAGE'))) AS sessions
+   OR EXISTS (SELECT FROM pg_shdepend WHERE dbid = datid AND classid = 'pg_proc'::regclass
+    AND objid = 'pg_promote(boolean, integer)'::regprocedure AND deptype = 'a' AND pg_has_role(r.oid, refobjid, 'USAGE'))) AS sessions
  WHERE lease IS NOT NULL ORDER BY 1 LIMIT 1`
 
 // AgentRoleCondition is true for a row of pg_roles that could be an agent's. Any role can choose its
