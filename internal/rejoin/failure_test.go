@@ -109,6 +109,39 @@ func TestRejoinAfterInterruptedRewind(t *testing.T) {
 	}
 }
 
+func TestFilesSavedFromAnEarlierServerAreIgnored(t *testing.T) {
+	t.Parallel()
+	s := newTestServer(t, pgcluster.Options{})
+	r := s.newRejoin()
+	h, err := r.findServer(soon(t))
+	must(t, err)
+	version, err := os.ReadFile(s.path("PG_VERSION"))
+	must(t, errors.Join(err, h.mkdir(h.workDir()), h.writeFile(s.path(finishedFile), []byte("[1]")), (&job{localServer: h}).beginRewind()))
+	if interrupted, _ := r.Interrupted(soon(t)); !interrupted || ReadOwnFile(r.Data, finishedFile) == nil {
+		t.Fatal("the rewind has not begun")
+	}
+
+	// The directory is rebuilt by hand.
+	must(t, errors.Join(h.restoreServerSpecificFiles(), os.Remove(s.path(finishedFile)), h.writeFile(s.path("PG_VERSION"), version)))
+	must(t, h.writeFile(s.path("new.conf"), nil))
+	if interrupted, _ := r.Interrupted(soon(t)); interrupted || ReadOwnFile(r.Data, finishedFile) != nil {
+		t.Error("the saved files still count")
+	}
+	must(t, os.Rename(h.guardedFile(), h.guardedFile()+".aside"))
+	if interrupted, _ := r.Interrupted(soon(t)); !interrupted {
+		t.Error("the files that an older release has saved do not count")
+	}
+	must(t, os.Rename(h.guardedFile()+".aside", h.guardedFile()))
+	_, err = r.findServer(soon(t))
+	must(t, err)
+	if _, err := os.Stat(s.path("new.conf")); err != nil {
+		t.Error("the saved files have replaced the new configuration:", err)
+	}
+	if kept, _ := filepath.Glob(h.data + ".config-*/" + autoConf); len(kept) != 1 {
+		t.Errorf("the saved files are kept in %v", kept)
+	}
+}
+
 func TestRejoinLeavesServerThatSomeoneStarts(t *testing.T) {
 	// The server starts when the rejoin has stopped it, and runs this program.
 	for _, program := range []string{"pg_controldata", "pg_basebackup"} {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // A rejoin can be killed at any moment, and anything may then try to start the server. The server
@@ -75,6 +76,9 @@ func (j *job) beginRewind() error {
 	if err := j.writeFile(j.path("PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n")); err != nil {
 		return err
 	}
+	if err := j.writeFile(j.guardedFile(), nil); err != nil {
+		return err
+	}
 	if _, err := os.Stat(j.savedFilesDir()); err == nil {
 		return nil // an interrupted attempt has saved them
 	}
@@ -109,5 +113,24 @@ func (h *localServer) isInterrupted() (bool, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
 	}
-	return err == nil, err
+	_, unguarded := os.Stat(h.guardedFile())
+	return err == nil && unguarded != nil, err
+}
+
+// guardedFile says that the rewind which has saved the server's files has also written rewindGuard; an older
+// release did not. If that guard is gone, the data directory has been rebuilt, and those files are not its own.
+func (h *localServer) guardedFile() string { return filepath.Join(h.workDir(), "guarded") }
+
+// setAsideFilesOfEarlierServer deals with what an interrupted rewind has saved from a data directory that has
+// been rebuilt since. The configuration files are kept, because they may be the only copy.
+func (h *localServer) setAsideFilesOfEarlierServer() error {
+	if _, err := os.Stat(h.savedFilesDir()); err != nil || h.interruptedRewind {
+		return nil
+	}
+	if err := os.RemoveAll(filepath.Join(h.workDir(), "pg_wal")); err != nil {
+		return err
+	}
+	aside := h.data + ".config-" + time.Now().UTC().Format(timestampLayout)
+	h.Log.Warn("keeping the configuration files that an interrupted rewind has left", "folder", aside)
+	return os.Rename(h.savedFilesDir(), aside)
 }

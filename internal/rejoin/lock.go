@@ -64,8 +64,12 @@ const OwnFilePrefix = "pgsql_tmp.lsnproxy-"
 // ReadOwnFile returns the contents of such a file, or nil. During a rewind the file is elsewhere.
 func ReadOwnFile(data, name string) []byte {
 	text, err := os.ReadFile(filepath.Join(data, name))
-	if err != nil {
-		text, _ = os.ReadFile(filepath.Join((&localServer{data: data}).savedFilesDir(), name)) // missing if it was never written
+	if err == nil {
+		return text
+	}
+	h := &localServer{data: data}
+	if interrupted, _ := h.isInterrupted(); interrupted {
+		text, _ = os.ReadFile(filepath.Join(h.savedFilesDir(), name)) // missing if it was never written
 	}
 	return text
 }
