@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"syscall"
 	"testing"
 	"time"
@@ -48,6 +49,9 @@ func TestResetConnectionIsNoConfigurationError(t *testing.T) {
 	refused := errors.New("tls error: server refused TLS connection")
 	if !isConfigurationError(refused) || isConfigurationError(errors.Join(refused, fmt.Errorf("read: %w", syscall.ECONNRESET))) {
 		t.Error("only the refusal of TLS is one")
+	}
+	if isConfigurationError(fmt.Errorf("tls error: %w", io.EOF)) {
+		t.Error("a forwarder in front of a stopped server is one")
 	}
 	if !isConfigurationError(errors.Join(syscall.ECONNREFUSED, refused)) {
 		t.Error("another address of the server, on which it does not listen, hides the refusal")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os/exec"
 	"strings"
 	"syscall"
@@ -95,8 +96,8 @@ func isConfigurationError(err error) bool {
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return !strings.HasPrefix(refusal.Code, "57") && !strings.HasPrefix(refusal.Code, "53")
 	}
-	if errors.Is(err, syscall.ECONNRESET) {
-		return false // with sslmode=prefer, the error also says that the server has refused TLS
+	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return false // the text may mention TLS, but the server has only gone away
 	}
 	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)
 	return isSyntax || errors.Is(err, rejoiner.ErrPrivileges) || errors.As(err, new(mismatchError)) ||
