@@ -123,7 +123,7 @@ func (j *job) deleteData() error {
 		return err
 	}
 	j.mayHaveUniqueData, j.wasLeader = false, false
-	err := os.RemoveAll(filepath.Join(j.workDir(), "pg_wal"))
+	err := os.RemoveAll(j.savedWALDir())
 	for _, path := range j.listBulkyPaths() {
 		err = errors.Join(err, os.RemoveAll(path))
 	}

@@ -36,6 +36,8 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 		must(t, errors.Join(err, old.WriteFile(file, append(text, line+"\n"...))))
 	}
 
+	must(t, next.WriteFile(ArchiveRecordFile, []byte("{}")))
+
 	r := u.newRejoin(old, next)
 	r.Env = []string{"ARCHIVE=../archive"}
 	var asked []DivergedCommit
@@ -54,6 +56,9 @@ func TestRejoinOfALeaderWithLeftovers(t *testing.T) {
 	u.rejoin(r, old, next, "rewound")
 	if got := query(t, old, "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'"); got != "0" {
 		t.Errorf("%s logical slots are left", got)
+	}
+	if ReadOwnFile(old.DataDir(), ArchiveRecordFile) != nil {
+		t.Error("the server has a record of the leader's agent")
 	}
 	if h := (localServer{data: old.DataDir()}); !h.hasArchiveStatus(diverged, ".done") {
 		t.Errorf("the server could archive its shortened copy of %s", diverged)
@@ -118,6 +123,23 @@ func testUnarchivedWALOfARunningFollower(t *testing.T, keep func(*Rejoin, contex
 	kept, left := listReadyFiles(old.DataDir()+".unarchived/pg_wal"), listReadyFiles(old.DataDir()+"/pg_wal")
 	if !slices.Contains(kept, segment) || len(left) > 0 {
 		t.Errorf("kept %v and left %v, want %s kept", kept, left, segment)
+	}
+}
+
+// The shutdown removes old WAL with its archive status, and the rejoin puts that WAL back.
+func TestRestoredWALIsNotArchivedAgain(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "true", "wal_keep_size": "0"})
+	leader, follower := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	segment := query(t, leader, "SELECT pg_walfile_name(pg_switch_wal())")
+	query(t, leader, "CHECKPOINT")
+	u.insert(leader, "after the checkpoint")
+	u.awaitRows(follower, leader)
+
+	must(t, u.newRejoin(follower, leader).Run(soon(t)))
+	h := localServer{data: follower.DataDir()}
+	if _, err := os.Stat(h.path("pg_wal/" + segment)); err != nil || !h.hasArchiveStatus(segment, ".done") {
+		t.Errorf("%s is missing or unmarked: %v", segment, err)
 	}
 }
 

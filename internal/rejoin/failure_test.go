@@ -121,17 +121,23 @@ func TestFilesSavedFromAnEarlierServerAreIgnored(t *testing.T) {
 		t.Fatal("the rewind has not begun")
 	}
 
+	must(t, h.writeFile(s.path("PG_VERSION"), version))
+	if interrupted, _ := r.Interrupted(soon(t)); !interrupted {
+		t.Error("editing PG_VERSION counts as a rebuild")
+	}
+
 	// The directory is rebuilt by hand.
-	must(t, errors.Join(h.restoreServerSpecificFiles(), os.Remove(s.path(finishedFile)), h.writeFile(s.path("PG_VERSION"), version)))
+	control, err := os.ReadFile(s.path(controlFile))
+	must(t, errors.Join(err, h.restoreServerSpecificFiles(), os.Remove(s.path(finishedFile)), h.writeFile(s.path(controlFile), control)))
 	must(t, h.writeFile(s.path("new.conf"), nil))
 	if interrupted, _ := r.Interrupted(soon(t)); interrupted || ReadOwnFile(r.Data, finishedFile) != nil {
 		t.Error("the saved files still count")
 	}
-	must(t, os.Rename(h.guardedFile(), h.guardedFile()+".aside"))
+	must(t, os.Rename(h.controlFileLink(), h.controlFileLink()+".aside"))
 	if interrupted, _ := r.Interrupted(soon(t)); !interrupted {
 		t.Error("the files that an older release has saved do not count")
 	}
-	must(t, os.Rename(h.guardedFile()+".aside", h.guardedFile()))
+	must(t, os.Rename(h.controlFileLink()+".aside", h.controlFileLink()))
 	_, err = r.findServer(soon(t))
 	must(t, err)
 	if _, err := os.Stat(s.path("new.conf")); err != nil {

@@ -34,10 +34,11 @@ func isServerSpecificFile(name string) bool {
 // copyServerSpecificFiles copies the server-specific files, such as configuration and certificates, from one
 // directory to another. They replace the files that came from the leader.
 func (h *localServer) copyServerSpecificFiles(from, to string) error {
-	// Remove the leader's configuration files, even if this server keeps its own elsewhere.
+	// Remove the leader's configuration files and its agent's records, even if this server has no such file here.
 	entries, err := os.ReadDir(to)
 	for _, e := range entries {
-		if filepath.Ext(e.Name()) == ".conf" && e.Name() != autoConf {
+		isRecord := strings.HasPrefix(e.Name(), OwnFilePrefix) && isServerSpecificFile(e.Name())
+		if isRecord || filepath.Ext(e.Name()) == ".conf" && e.Name() != autoConf {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(to, e.Name())))
 		}
 	}

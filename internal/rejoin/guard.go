@@ -76,7 +76,7 @@ func (j *job) beginRewind() error {
 	if err := j.writeFile(j.path("PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n")); err != nil {
 		return err
 	}
-	if err := j.writeFile(j.guardedFile(), nil); err != nil {
+	if err := errors.Join(os.RemoveAll(j.controlFileLink()), linkFile(j.path(controlFile), j.controlFileLink())); err != nil {
 		return err
 	}
 	if _, err := os.Stat(j.savedFilesDir()); err == nil {
@@ -113,13 +113,22 @@ func (h *localServer) isInterrupted() (bool, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
 	}
-	_, unguarded := os.Stat(h.guardedFile())
-	return err == nil && unguarded != nil, err
+	return err == nil && !h.wasRebuilt(), err
 }
 
-// guardedFile says that the rewind which has saved the server's files has also written rewindGuard; an older
-// release did not. If that guard is gone, the data directory has been rebuilt, and those files are not its own.
-func (h *localServer) guardedFile() string { return filepath.Join(h.workDir(), "guarded") }
+const controlFile = "global/pg_control"
+
+// controlFileLink is a hard link to the control file of the directory that is being rewound. pg_rewind
+// writes that file in place. Across file systems it is a copy, so that only rewindGuard counts.
+func (h *localServer) controlFileLink() string { return filepath.Join(h.workDir(), "pg_control") }
+
+// wasRebuilt reports whether the data directory is another than the one whose files a rewind has saved.
+// An older release left no link, so its rewind counts as unfinished.
+func (h *localServer) wasRebuilt() bool {
+	was, err := os.Stat(h.controlFileLink())
+	now, nowErr := os.Stat(h.path(controlFile))
+	return err == nil && (nowErr != nil || !os.SameFile(was, now))
+}
 
 // setAsideFilesOfEarlierServer deals with what an interrupted rewind has saved from a data directory that has
 // been rebuilt since. The configuration files are kept, because they may be the only copy.
@@ -127,7 +136,7 @@ func (h *localServer) setAsideFilesOfEarlierServer() error {
 	if _, err := os.Stat(h.savedFilesDir()); err != nil || h.interruptedRewind {
 		return nil
 	}
-	if err := os.RemoveAll(filepath.Join(h.workDir(), "pg_wal")); err != nil {
+	if err := os.RemoveAll(h.savedWALDir()); err != nil {
 		return err
 	}
 	aside := h.data + ".config-" + time.Now().UTC().Format(timestampLayout)

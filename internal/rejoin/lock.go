@@ -61,16 +61,15 @@ func (r *Rejoin) IsBusy() bool {
 // whose names begin with pgsql_tmp, and the server removes them only from its temporary directories.
 const OwnFilePrefix = "pgsql_tmp.lsnproxy-"
 
-// ReadOwnFile returns the contents of such a file, or nil. During a rewind the file is elsewhere.
+// ReadOwnFile returns the contents of such a file, or nil. During a rewind the file is elsewhere, and the data
+// directory may have the leader's.
 func ReadOwnFile(data, name string) []byte {
-	text, err := os.ReadFile(filepath.Join(data, name))
-	if err == nil {
-		return text
+	h, dir := &localServer{data: data}, data
+	_, err := os.Stat(h.savedFilesDir())
+	if interrupted, _ := h.isInterrupted(); interrupted && err == nil {
+		dir = h.savedFilesDir()
 	}
-	h := &localServer{data: data}
-	if interrupted, _ := h.isInterrupted(); interrupted {
-		text, _ = os.ReadFile(filepath.Join(h.savedFilesDir(), name)) // missing if it was never written
-	}
+	text, _ := os.ReadFile(filepath.Join(dir, name)) // missing if it was never written
 	return text
 }
 

@@ -354,7 +354,7 @@ func (j *job) run(ctx context.Context) error {
 	}
 	j.leader.slotCreated = false // the server uses the slot now, so do not drop it
 	j.leader.warnIfStandbyNameInUse(ctx, j.standbyName)
-	return nil
+	return os.RemoveAll(j.savedWALDir()) // if the start is interrupted, a later rejoin must not put that WAL back
 }
 
 // addServerStateToError adds to err the state in which the server was left.

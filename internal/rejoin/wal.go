@@ -58,10 +58,12 @@ func listSegments(dir string, size uint64) (map[string]uint64, error) {
 	return all, err
 }
 
+func (h *localServer) savedWALDir() string { return filepath.Join(h.workDir(), "pg_wal") }
+
 // saveWAL links the current WAL files into the work directory. A shutdown ends with a checkpoint
 // that removes older WAL, which pg_rewind may need to read.
 func (j *job) saveWAL() error {
-	kept := filepath.Join(j.workDir(), "pg_wal")
+	kept := j.savedWALDir()
 	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	if err != nil {
 		return err
@@ -80,7 +82,7 @@ func (j *job) saveWAL() error {
 // restoreWAL puts the saved WAL segments that precede the given segment number back into pg_wal, if
 // they are missing there.
 func (j *job) restoreWAL(endSegment uint64) error {
-	kept := filepath.Join(j.workDir(), "pg_wal")
+	kept := j.savedWALDir()
 	all, err := listSegments(kept, j.segmentSize)
 	if err != nil {
 		return err
@@ -89,6 +91,12 @@ func (j *job) restoreWAL(endSegment uint64) error {
 		from, to := filepath.Join(kept, name), j.path("pg_wal/"+name)
 		if _, err := os.Lstat(to); err == nil || n >= endSegment {
 			continue
+		}
+		// Its archive status was removed with it. keepUnarchivedWAL decides about those that had none.
+		if _, unmarked := j.unmarked[name]; j.archiveMode != "off" && !(unmarked && j.wasLeader) {
+			if err := j.markArchived(name); err != nil {
+				return err
+			}
 		}
 		// If the file has other hard links, copy it, because the server may have recycled it as a
 		// later segment.
