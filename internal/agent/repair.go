@@ -129,7 +129,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case next == needPerson:
 		return errors.New(why)
 	case s.server.pid == 0 && !s.server.writable:
-		if err := r.checkNodeIsDown(ctx, s.timeout/3); err != nil {
+		if err := r.checkNoOtherServer(ctx, s.timeout/3); err != nil {
 			return err
 		}
 		if next == startServer || next == resumeLeader || next == rejoin { // a copy over existing files changes no directory

@@ -32,6 +32,8 @@ const nodeFile = rejoiner.OwnFilePrefix + "node"
 type nodeRecord struct {
 	Node string `json:"node"`
 	Data string `json:"data"`
+	// Replaced is set if another server has since answered at the node's address, as after a move to another disk.
+	Replaced bool `json:"replaced,omitempty"`
 }
 
 func (a *agent) readNodeRecord() (r nodeRecord) {
@@ -39,11 +41,18 @@ func (a *agent) readNodeRecord() (r nodeRecord) {
 	return r
 }
 
+func (a *agent) writeNodeRecord(r nodeRecord) {
+	text, _ := json.Marshal(r) // it has only strings and a Boolean
+	if err := writeFile(filepath.Join(a.Data, nodeFile), text); err != nil {
+		a.Log.Warn("could not record whether the data directory is this node's", "error", err)
+	}
+}
+
 // wasVerifiedBefore reports whether an earlier agent has left proof that the directory is the node's.
 // Older releases left only the guard.
 func (a *agent) wasVerifiedBefore() bool {
 	if r := a.readNodeRecord(); r.Node == a.Node {
-		return r.Data == a.Data
+		return r.Data == a.Data && !r.Replaced
 	}
 	_, hasGuard := readGuard(a.Data, a.Node)
 	return hasGuard
@@ -120,11 +129,8 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
 		return false
 	})
-	if record := (nodeRecord{a.Node, a.Data}); a.readNodeRecord() != record {
-		text, _ := json.Marshal(record) // it has only strings
-		if err := writeFile(filepath.Join(a.Data, nodeFile), text); err != nil {
-			a.Log.Warn("could not record that the data directory is this node's", "error", err)
-		}
+	if record := (nodeRecord{Node: a.Node, Data: a.Data}); a.readNodeRecord() != record {
+		a.writeNodeRecord(record)
 	}
 	return nil
 }
@@ -132,7 +138,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 // verifyStoppedServer checks that the server is really stopped, and that the directory is the node's:
 // an agent has verified that before, or the server would listen at the node's address.
 func (a *agent) verifyStoppedServer(ctx context.Context, s *state) error {
-	if err := a.checkNodeIsDown(ctx, s.timeout/3); err != nil {
+	if err := a.checkNoOtherServer(ctx, s.timeout/3); err != nil {
 		return err
 	}
 	if r := a.readNodeRecord(); r.Node == a.Node && r.Data != a.Data {
@@ -170,13 +176,28 @@ var errServerChanged = errors.New("someone else has started or changed the serve
 // sslRequest is a message that every PostgreSQL server answers, even while it starts or stops.
 var sslRequest = []byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}
 
+// checkNoOtherServer fails if a server may be running at the node's address, or if one has run there since the
+// data directory was last seen in use. That directory would lack the other's commits.
+func (a *agent) checkNoOtherServer(ctx context.Context, timeout time.Duration) error {
+	answered, err := a.checkNodeIsDown(ctx, timeout)
+	switch r := a.readNodeRecord(); {
+	case r.Node != a.Node || r.Data != a.Data:
+	case answered && !r.Replaced:
+		r.Replaced = true
+		a.writeNodeRecord(r)
+	case err == nil && r.Replaced:
+		return mismatchError{fmt.Errorf("a server has run at %s without being seen in %s: check agent.data and restart the agent, or start this server yourself once", a.Node, a.Data)}
+	}
+	return err
+}
+
 // checkNodeIsDown fails if a server may be running at the node's address. A port that accepts a
 // connection and closes it belongs to a forwarder without a server. One that stays silent may belong
-// to a frozen server.
-func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) error {
+// to a frozen server. The first result is set if a server other than the local one has answered.
+func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) (answered bool, err error) {
 	_, host, port, err := servers.SplitAddress(a.Node)
 	if err != nil {
-		return err
+		return false, err
 	}
 	network, address := "tcp", net.JoinHostPort(host, port)
 	if strings.HasPrefix(host, "/") {
@@ -184,7 +205,7 @@ func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) erro
 	}
 	conn, err := (&net.Dialer{Timeout: timeout}).DialContext(ctx, network, address)
 	if err != nil {
-		return ctx.Err()
+		return false, ctx.Err()
 	}
 	defer conn.Close()
 	if err = conn.SetDeadline(time.Now().Add(timeout)); err == nil {
@@ -195,11 +216,11 @@ func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) erro
 	}
 	switch {
 	case err != nil && !errors.Is(err, os.ErrDeadlineExceeded):
-		return nil
+		return false, nil
 	case readServerState(a.Data).pid != 0:
-		return errServerChanged
+		return false, errServerChanged
 	}
-	return mismatchError{fmt.Errorf("a server runs at %s, but the agent sees no process of it in %s: check agent.data, and run the agent as the server's user in its PID namespace", a.Node, a.Data)}
+	return err == nil, mismatchError{fmt.Errorf("a server runs at %s, but the agent sees no process of it in %s: check agent.data, and run the agent as the server's user in its PID namespace", a.Node, a.Data)}
 }
 
 // findLastWrite returns when a file of the server's tables, WAL or transaction status was last changed.

@@ -126,18 +126,19 @@ func TestFilesSavedFromAnEarlierServerAreIgnored(t *testing.T) {
 		t.Error("editing PG_VERSION counts as a rebuild")
 	}
 
-	// The directory is rebuilt by hand.
-	control, err := os.ReadFile(s.path(controlFile))
-	must(t, errors.Join(err, h.restoreServerSpecificFiles(), os.Remove(s.path(finishedFile)), h.writeFile(s.path(controlFile), control)))
+	// The directory is rebuilt by hand, and started.
+	must(t, errors.Join(h.restoreServerSpecificFiles(), os.Remove(s.path(finishedFile))))
+	s.start()
+	must(t, s.stop("fast"))
 	must(t, h.writeFile(s.path("new.conf"), nil))
 	if interrupted, _ := r.Interrupted(soon(t)); interrupted || ReadOwnFile(r.Data, finishedFile) != nil {
 		t.Error("the saved files still count")
 	}
-	must(t, os.Rename(h.controlFileLink(), h.controlFileLink()+".aside"))
+	must(t, os.Rename(h.rewindBeganFile(), h.rewindBeganFile()+".aside"))
 	if interrupted, _ := r.Interrupted(soon(t)); !interrupted {
 		t.Error("the files that an older release has saved do not count")
 	}
-	must(t, os.Rename(h.controlFileLink()+".aside", h.controlFileLink()))
+	must(t, os.Rename(h.rewindBeganFile()+".aside", h.rewindBeganFile()))
 	_, err = r.findServer(soon(t))
 	must(t, err)
 	if _, err := os.Stat(s.path("new.conf")); err != nil {

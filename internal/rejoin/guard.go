@@ -76,7 +76,7 @@ func (j *job) beginRewind() error {
 	if err := j.writeFile(j.path("PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n")); err != nil {
 		return err
 	}
-	if err := errors.Join(os.RemoveAll(j.controlFileLink()), linkFile(j.path(controlFile), j.controlFileLink())); err != nil {
+	if err := j.writeFile(j.rewindBeganFile(), nil); err != nil {
 		return err
 	}
 	if _, err := os.Stat(j.savedFilesDir()); err == nil {
@@ -113,21 +113,18 @@ func (h *localServer) isInterrupted() (bool, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
 	}
-	return err == nil && !h.wasRebuilt(), err
+	return err == nil && !h.hasStartedSinceRewind(), err
 }
 
-const controlFile = "global/pg_control"
+// rewindBeganFile is an empty file that has the time at which rewindGuard was written.
+func (h *localServer) rewindBeganFile() string { return filepath.Join(h.workDir(), "began") }
 
-// controlFileLink is a hard link to the control file of the directory that is being rewound. pg_rewind
-// writes that file in place. Across file systems it is a copy, so that only rewindGuard counts.
-func (h *localServer) controlFileLink() string { return filepath.Join(h.workDir(), "pg_control") }
-
-// wasRebuilt reports whether the data directory is another than the one whose files a rewind has saved.
-// An older release left no link, so its rewind counts as unfinished.
-func (h *localServer) wasRebuilt() bool {
-	was, err := os.Stat(h.controlFileLink())
-	now, nowErr := os.Stat(h.path(controlFile))
-	return err == nil && (nowErr != nil || !os.SameFile(was, now))
+// hasStartedSinceRewind reports whether a server has started in the data directory in spite of rewindGuard, which
+// shows that someone has rebuilt it. An older release left no time, so its rewind counts as unfinished.
+func (h *localServer) hasStartedSinceRewind() bool {
+	began, err := os.Stat(h.rewindBeganFile())
+	started, neverErr := os.Stat(h.path("postmaster.opts"))
+	return err == nil && neverErr == nil && started.ModTime().After(began.ModTime())
 }
 
 // setAsideFilesOfEarlierServer deals with what an interrupted rewind has saved from a data directory that has
