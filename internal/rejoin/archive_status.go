@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
 // listReadyFiles returns the files in a WAL directory that wait for the archiver.
@@ -39,6 +41,17 @@ func (h *localServer) hasArchiveStatus(name, suffix string) bool {
 func (h *localServer) markArchived(name string) error {
 	status := h.path("pg_wal/archive_status/" + name)
 	return errors.Join(h.writeFile(status+".done", nil), os.RemoveAll(status+".ready"))
+}
+
+// markCopiedWAL marks the segments of a new base backup, which the leader archives. pg_basebackup may omit the last one.
+func (h *localServer) markCopiedWAL() error {
+	files, err := os.ReadDir(h.path("pg_wal"))
+	for _, f := range files {
+		if len(f.Name()) == pgops.SegmentNameLength && !h.hasArchiveStatus(f.Name(), ".done") {
+			err = errors.Join(err, h.markArchived(f.Name()))
+		}
+	}
+	return err
 }
 
 // markBranchSegment keeps PostgreSQL from archiving the old timeline's last segment, whose end a rejoin removes.

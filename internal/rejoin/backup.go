@@ -178,8 +178,10 @@ func (j *job) runBaseBackup(ctx context.Context, dir, walDir string, tablespaces
 			args = append(args, "--tablespace-mapping="+escape.Replace(s.location)+"="+escape.Replace(s.localDir))
 		}
 	}
-	_, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...)
-	return err
+	if _, err := j.leader.runClientProgram(ctx, "pg_basebackup", "--dbname", args...); err != nil {
+		return err
+	}
+	return (&localServer{Rejoin: j.Rejoin, data: dir}).markCopiedWAL()
 }
 
 // copyListFile lists the directories of the base backup in progress, separated by zero bytes.

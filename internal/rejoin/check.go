@@ -41,7 +41,28 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
 		}
 	}
-	return h.checkRewindable()
+	return cmp.Or(h.checkRoomToSaveWAL(), h.checkRewindable())
+}
+
+// checkRoomToSaveWAL fails if saveWAL would have to copy the WAL, and the copy would not fit.
+func (h *localServer) checkRoomToSaveWAL() error {
+	parent := filepath.Dir(h.data)
+	here, _ := findDeviceOfPath(parent)
+	if there, _ := findDeviceOfPath(h.path("pg_wal")); here == there {
+		return nil
+	}
+	var size uint64
+	files, _ := os.ReadDir(h.path("pg_wal")) // the rejoin reports that error
+	for _, f := range files {
+		if info, err := f.Info(); err == nil {
+			size += uint64(info.Size())
+		}
+	}
+	free, err := findFreeSpace(parent)
+	if err == nil && free < size+minFreeSpace {
+		err = fmt.Errorf("a rejoin copies the %d MB of pg_wal to %s, where only %d MB are free", size>>20, parent, free>>20)
+	}
+	return err
 }
 
 // checkRewindable fails if a rewind could not move the server's own files aside, or would harm a volume.

@@ -134,11 +134,6 @@ func TestFilesSavedFromAnEarlierServerAreIgnored(t *testing.T) {
 	if interrupted, _ := r.Interrupted(soon(t)); interrupted || ReadOwnFile(r.Data, finishedFile) != nil {
 		t.Error("the saved files still count")
 	}
-	must(t, os.Rename(h.rewindBeganFile(), h.rewindBeganFile()+".aside"))
-	if interrupted, _ := r.Interrupted(soon(t)); !interrupted {
-		t.Error("the files that an older release has saved do not count")
-	}
-	must(t, os.Rename(h.rewindBeganFile()+".aside", h.rewindBeganFile()))
 	_, err = r.findServer(soon(t))
 	must(t, err)
 	if _, err := os.Stat(s.path("new.conf")); err != nil {

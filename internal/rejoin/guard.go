@@ -76,9 +76,6 @@ func (j *job) beginRewind() error {
 	if err := j.writeFile(j.path("PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n")); err != nil {
 		return err
 	}
-	if err := j.writeFile(j.rewindBeganFile(), nil); err != nil {
-		return err
-	}
 	if _, err := os.Stat(j.savedFilesDir()); err == nil {
 		return nil // an interrupted attempt has saved them
 	}
@@ -109,22 +106,15 @@ func (h *localServer) isInterrupted() (bool, error) {
 	if version, _ := os.ReadFile(h.path("PG_VERSION")); strings.HasPrefix(string(version), rewindGuard) {
 		return true, nil
 	}
-	_, err := os.Stat(h.savedFilesDir())
+	saved, err := os.Stat(h.savedFilesDir())
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
+	} else if err != nil {
+		return false, err
 	}
-	return err == nil && !h.hasStartedSinceRewind(), err
-}
-
-// rewindBeganFile is an empty file that has the time at which rewindGuard was written.
-func (h *localServer) rewindBeganFile() string { return filepath.Join(h.workDir(), "began") }
-
-// hasStartedSinceRewind reports whether a server has started in the data directory in spite of rewindGuard, which
-// shows that someone has rebuilt it. An older release left no time, so its rewind counts as unfinished.
-func (h *localServer) hasStartedSinceRewind() bool {
-	began, err := os.Stat(h.rewindBeganFile())
-	started, neverErr := os.Stat(h.path("postmaster.opts"))
-	return err == nil && neverErr == nil && started.ModTime().After(began.ModTime())
+	// If a server has started since the files were saved, someone has rebuilt the data directory.
+	started, err := os.Stat(h.path("postmaster.opts"))
+	return err != nil || !started.ModTime().After(saved.ModTime()), nil
 }
 
 // setAsideFilesOfEarlierServer deals with what an interrupted rewind has saved from a data directory that has
