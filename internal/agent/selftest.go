@@ -26,6 +26,9 @@ func (a *agent) runSelfTests(ctx context.Context) {
 	var cleanedPID int
 	for ctx.Err() == nil {
 		s, changed := a.snapshot()
+		if s.active && s.verified && s.server.pid == 0 {
+			_ = a.checkNoOtherServer(ctx, s.timeout/3) // it notes even one that runs briefly; the next test reports that
+		}
 		if !s.active || time.Now().Before(due) && s.server.ready == tested.ready || a.newRejoin("").IsBusy() {
 			sleep(ctx, s.timeout/3, changed)
 			continue
@@ -64,6 +67,11 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 		return err
 	}
 	job := a.newRejoin("")
+	if now, _ := a.snapshot(); now.verified && now.server.ready {
+		if err := job.ForgetInterruptedRewind(); err != nil {
+			return err
+		}
+	}
 	if interrupted, _ := job.Interrupted(ctx); interrupted {
 		return nil // the server's configuration is elsewhere, and the next rejoin reports any problem
 	}

@@ -220,7 +220,8 @@ func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) (ans
 	case readServerState(a.Data).pid != 0:
 		return false, errServerChanged
 	}
-	return err == nil, mismatchError{fmt.Errorf("a server runs at %s, but the agent sees no process of it in %s: check agent.data, and run the agent as the server's user in its PID namespace", a.Node, a.Data)}
+	answered = err == nil && len(findServerProcesses(a.Data)) == 0 // postmaster.pid may have been deleted
+	return answered, mismatchError{fmt.Errorf("a server runs at %s, but the agent sees no process of it in %s: check agent.data, and run the agent as the server's user in its PID namespace", a.Node, a.Data)}
 }
 
 // findLastWrite returns when a file of the server's tables, WAL or transaction status was last changed.

@@ -113,7 +113,7 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 	if err := errors.Join(os.Chmod(h.data, 0o700), h.mkdir(h.workDir())); err != nil {
 		return fmt.Errorf("the data directory and its parent must belong to this user: %w", err)
 	}
-	if err := h.setAsideFilesOfEarlierServer(); err != nil {
+	if err := h.setAsideSavedFiles(); err != nil {
 		return err
 	}
 	h.discardWorkDir() // anything in it belongs to the server that was here before

@@ -121,7 +121,7 @@ func TestFilesSavedFromAnEarlierServerAreIgnored(t *testing.T) {
 		t.Fatal("the rewind has not begun")
 	}
 
-	must(t, h.writeFile(s.path("PG_VERSION"), version))
+	must(t, errors.Join(h.writeFile(s.path("PG_VERSION"), version), r.ForgetInterruptedRewind()))
 	if interrupted, _ := r.Interrupted(soon(t)); !interrupted {
 		t.Error("editing PG_VERSION counts as a rebuild")
 	}
@@ -129,7 +129,7 @@ func TestFilesSavedFromAnEarlierServerAreIgnored(t *testing.T) {
 	// The directory is rebuilt by hand, and started.
 	must(t, errors.Join(h.restoreServerSpecificFiles(), os.Remove(s.path(finishedFile))))
 	s.start()
-	must(t, s.stop("fast"))
+	must(t, errors.Join(r.ForgetInterruptedRewind(), s.stop("fast")))
 	must(t, h.writeFile(s.path("new.conf"), nil))
 	if interrupted, _ := r.Interrupted(soon(t)); interrupted || ReadOwnFile(r.Data, finishedFile) != nil {
 		t.Error("the saved files still count")

@@ -197,7 +197,7 @@ func (h *localServer) saveServerSpecificFiles() error {
 		err = h.copyServerSpecificFiles(h.data, next)
 	}
 	if err == nil {
-		err = os.Rename(next, own)
+		err = os.Rename(next, own) // from now on, this directory marks a rewind as unfinished
 	}
 	if err == nil {
 		err = errors.Join(h.sync(own), h.sync(h.workDir()), h.sync(filepath.Dir(h.data)))

@@ -106,21 +106,35 @@ func (h *localServer) isInterrupted() (bool, error) {
 	if version, _ := os.ReadFile(h.path("PG_VERSION")); strings.HasPrefix(string(version), rewindGuard) {
 		return true, nil
 	}
-	saved, err := os.Stat(h.savedFilesDir())
+	_, err := os.Stat(h.savedFilesDir())
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
-	} else if err != nil {
-		return false, err
 	}
-	// If a server has started since the files were saved, someone has rebuilt the data directory.
-	started, err := os.Stat(h.path("postmaster.opts"))
-	return err != nil || !started.ModTime().After(saved.ModTime()), nil
+	return err == nil, err
 }
 
-// setAsideFilesOfEarlierServer deals with what an interrupted rewind has saved from a data directory that has
-// been rebuilt since. The configuration files are kept, because they may be the only copy.
-func (h *localServer) setAsideFilesOfEarlierServer() error {
-	if _, err := os.Stat(h.savedFilesDir()); err != nil || h.interruptedRewind {
+// ForgetInterruptedRewind is for a server that accepts connections. No such server has rewindGuard, so files
+// that a rewind has saved are from a data directory that has been rebuilt since.
+func (r *Rejoin) ForgetInterruptedRewind() error {
+	h, err := r.findDataDir()
+	if err != nil {
+		return err
+	}
+	if interrupted, err := h.isInterrupted(); !interrupted {
+		return err
+	}
+	return r.withLock(func() error {
+		if !h.isRunning() {
+			return nil
+		}
+		return h.setAsideSavedFiles()
+	})
+}
+
+// setAsideSavedFiles clears the work directory of what an interrupted rewind has saved. The configuration
+// files are kept, because they may be the only copy.
+func (h *localServer) setAsideSavedFiles() error {
+	if _, err := os.Stat(h.savedFilesDir()); err != nil {
 		return nil
 	}
 	if err := os.RemoveAll(h.savedWALDir()); err != nil {

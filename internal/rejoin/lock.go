@@ -64,10 +64,9 @@ const OwnFilePrefix = "pgsql_tmp.lsnproxy-"
 // ReadOwnFile returns the contents of such a file, or nil. During a rewind the file is elsewhere, and the data
 // directory may have the leader's.
 func ReadOwnFile(data, name string) []byte {
-	h, dir := &localServer{data: data}, data
-	_, err := os.Stat(h.savedFilesDir())
-	if interrupted, _ := h.isInterrupted(); interrupted && err == nil {
-		dir = h.savedFilesDir()
+	dir := (&localServer{data: data}).savedFilesDir()
+	if _, err := os.Stat(dir); err != nil {
+		dir = data
 	}
 	text, _ := os.ReadFile(filepath.Join(dir, name)) // missing if it was never written
 	return text

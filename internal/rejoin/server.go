@@ -46,9 +46,6 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	if h.interruptedRewind, err = h.isInterrupted(); err != nil {
 		return nil, err
 	}
-	if err := h.setAsideFilesOfEarlierServer(); err != nil {
-		return nil, err
-	}
 	if !h.isRunning() {
 		if err := errors.Join(h.restoreServerSpecificFiles(), h.removeRecoveryGuard()); err != nil {
 			return nil, err
