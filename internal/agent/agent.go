@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -45,6 +46,7 @@ type agent struct {
 	Options
 	conninfo pgops.Conninfo
 	started  time.Time
+	replaced atomic.Bool // like nodeRecord.Replaced, which cannot always be written
 
 	mu      sync.Mutex
 	state   state

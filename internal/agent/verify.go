@@ -129,6 +129,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 		s.linkGuard = notInstalled != nil && !strings.Contains(archiveCommand, "pgbackrest")
 		return false
 	})
+	a.replaced.Store(false)
 	if record := (nodeRecord{Node: a.Node, Data: a.Data}); a.readNodeRecord() != record {
 		a.writeNodeRecord(record)
 	}
@@ -180,12 +181,14 @@ var sslRequest = []byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}
 // data directory was last seen in use. That directory would lack the other's commits.
 func (a *agent) checkNoOtherServer(ctx context.Context, timeout time.Duration) error {
 	answered, err := a.checkNodeIsDown(ctx, timeout)
-	switch r := a.readNodeRecord(); {
-	case r.Node != a.Node || r.Data != a.Data:
-	case answered && !r.Replaced:
-		r.Replaced = true
-		a.writeNodeRecord(r)
-	case err == nil && r.Replaced:
+	r := a.readNodeRecord()
+	if answered && r == (nodeRecord{Node: a.Node, Data: a.Data}) { // without that proof, the directory must not be changed
+		a.writeNodeRecord(nodeRecord{Node: a.Node, Data: a.Data, Replaced: true})
+	}
+	if answered {
+		a.replaced.Store(true)
+	}
+	if err == nil && (a.replaced.Load() || r.Replaced && r.Node == a.Node) {
 		return mismatchError{fmt.Errorf("a server has run at %s without being seen in %s: check agent.data and restart the agent, or start this server yourself once", a.Node, a.Data)}
 	}
 	return err

@@ -28,6 +28,14 @@ func TestDirectoryIsNotTheNodesAfterAnotherServerHasRun(t *testing.T) {
 	if err := a.checkNoOtherServer(t.Context(), time.Minute); err == nil || !strings.Contains(err.Error(), "has run") || a.wasVerifiedBefore() {
 		t.Errorf("after the other server has stopped: %v", err)
 	}
+	restarted := &agent{Options: a.Options}
+	if restarted.checkNoOtherServer(t.Context(), time.Minute) == nil {
+		t.Error("forgotten in a restart")
+	}
+	a.writeNodeRecord(nodeRecord{})
+	if a.checkNoOtherServer(t.Context(), time.Minute) == nil {
+		t.Error("forgotten without a record")
+	}
 	a.writeNodeRecord(verified)
-	must(t, a.checkNoOtherServer(t.Context(), time.Minute))
+	must(t, restarted.checkNoOtherServer(t.Context(), time.Minute))
 }

@@ -3,6 +3,7 @@ package rejoin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -48,7 +49,9 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 func (h *localServer) checkRoomToSaveWAL() error {
 	parent := filepath.Dir(h.data)
 	here, _ := findDeviceOfPath(parent)
-	if there, _ := findDeviceOfPath(h.path("pg_wal")); here == there {
+	there, _ := findDeviceOfPath(h.path("pg_wal"))
+	// No link to a directory can be made, but the error shows whether these are two mounts of one file system.
+	if here == there && !errors.Is(os.Link(h.path("pg_wal")+"/.", h.data+".link"), syscall.EXDEV) {
 		return nil
 	}
 	var size uint64
