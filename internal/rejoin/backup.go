@@ -228,7 +228,7 @@ func (j *job) swapDataDir(newDir, oldDirPath string) (err error) {
 		return err
 	}
 	if j.Keep > 0 {
-		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "folder", oldDirPath)
+		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "directory", oldDirPath)
 	}
 	return nil
 }

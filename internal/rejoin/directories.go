@@ -192,7 +192,7 @@ func (j *job) pruneOldDataDirs(keep int) error {
 	}
 	slices.Sort(all)
 	for _, old := range all[:max(len(all)-keep, 0)] {
-		j.Log.Warn("removing an old data directory", "folder", old)
+		j.Log.Warn("removing an old data directory", "directory", old)
 		err = errors.Join(err, j.removeOldDataDir(old))
 	}
 	return err

@@ -249,7 +249,7 @@ func (h *localServer) removeWorkDir() {
 
 func (h *localServer) discardWorkDir() {
 	if err := os.RemoveAll(h.workDir()); err != nil {
-		h.Log.Warn("could not remove the work directory", "folder", h.workDir(), "error", err)
+		h.Log.Warn("could not remove the work directory", "directory", h.workDir(), "error", err)
 	}
 }
 

@@ -141,6 +141,6 @@ func (h *localServer) setAsideSavedFiles() error {
 		return err
 	}
 	aside := h.data + ".config-" + time.Now().UTC().Format(timestampLayout)
-	h.Log.Warn("keeping the configuration files that an interrupted rewind has left", "folder", aside)
+	h.Log.Warn("keeping the configuration files that an interrupted rewind has left", "directory", aside)
 	return os.Rename(h.savedFilesDir(), aside)
 }
