@@ -310,9 +310,9 @@ func (s *site) crashBackend() (samePostmaster bool) {
 	postmaster := readServerState(data).pid
 	writer := findAuxiliaryProcess(postmaster, "background writer")
 	must(t, syscall.Kill(int(session.PgConn().PID()), syscall.SIGKILL))
-	eventually(t, "the crash ends the other processes", func() bool { return !isServerProcess(writer, data) })
+	eventually(t, "the crash ends the other processes", func() bool { return !identifyDirectory(data).isServerProcess(writer) })
 	s.checkTimeline(0, 1)
-	return isServerProcess(postmaster, data)
+	return identifyDirectory(data).isServerProcess(postmaster)
 }
 
 // With the guard, the recovery after a backend's crash begins with restore_command.
@@ -409,7 +409,7 @@ func TestRestartedServerKeepsItsEnvironment(t *testing.T) {
 	eventually(t, "the agent has verified its server", func() bool { return s.runner.Status().Nodes[1].CanShutDown })
 	first := readServerState(n.DataDir()).pid
 	must(t, syscall.Kill(first, syscall.SIGQUIT))
-	eventually(t, "the server streams again", func() bool { return !isServerProcess(first, n.DataDir()) && s.succeeds(1, streaming) })
+	eventually(t, "the server streams again", func() bool { return !identifyDirectory(n.DataDir()).isServerProcess(first) && s.succeeds(1, streaming) })
 	if env := readEnvironment(readServerState(n.DataDir()).pid); !slices.Contains(env, variable) {
 		t.Errorf("the server has %q", env)
 	}
@@ -457,7 +457,7 @@ func TestServerThatHasStoppedLeadingIsResumed(t *testing.T) {
 	a, err := newAgent(Options{Data: n.DataDir()})
 	must(t, err)
 	a.observeServer()
-	must(t, suspendServer(a.Data))
+	must(t, suspendServer(a.state.server.dir))
 	eventually(t, "the server is suspended", func() bool { return isProcessSuspended(a.state.server.pid) })
 	a.state.active, a.state.verified, a.state.suspendedAt = true, true, time.Now()
 	a.state.server.writable, a.state.server.stopping = false, true

@@ -26,6 +26,7 @@
 //	state.go    the shared state, and the decisions about the fence
 //	proxies.go  requests to the proxies
 //	fence.go    the fence goroutine, and signaling the server's processes
+//	process.go  finding the server's processes
 //	proof.go    renewing the lease without a coordinator
 //	plan.go     choosing the next repair
 //	repair.go   carrying out repairs

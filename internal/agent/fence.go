@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 )
@@ -46,7 +43,7 @@ func (a *agent) applyFence() (wait time.Duration, log func()) {
 			wait = s.timeout / 3
 			return false
 		case why != "":
-			if err := suspendServer(a.Data); err != nil {
+			if err := suspendServer(s.server.dir); err != nil {
 				wait, s.problem = s.pollInterval(), "could not suspend the server: "+err.Error()
 				log = func() { a.Log.Error("could not suspend the server", "error", err) }
 				return false
@@ -60,7 +57,7 @@ func (a *agent) applyFence() (wait time.Duration, log func()) {
 			// A server can reach its shutdown checkpoint in the moment in which it is suspended.
 			stillLeads := s.server.writable
 			log = func() { a.Log.Info("resumed the server", "leader", stillLeads) }
-			if err := signalProcesses(findServerProcesses(a.Data), syscall.SIGCONT); err != nil {
+			if err := signalProcesses(s.server.dir.findServerProcesses(), syscall.SIGCONT); err != nil {
 				log = func() { a.Log.Error("could not resume the server", "error", err) }
 			}
 		}
@@ -72,10 +69,10 @@ func (a *agent) applyFence() (wait time.Duration, log func()) {
 
 // suspendServer suspends all processes of the server. It repeats the search until it finds no new
 // process, because the postmaster may fork one before the signal reaches it.
-func suspendServer(data string) error {
+func suspendServer(dir directory) error {
 	var suspended []int
 	for {
-		fresh := slices.DeleteFunc(findServerProcesses(data), func(pid int) bool { return slices.Contains(suspended, pid) })
+		fresh := slices.DeleteFunc(dir.findServerProcesses(), func(pid int) bool { return slices.Contains(suspended, pid) })
 		if len(fresh) == 0 {
 			return nil
 		}
@@ -90,8 +87,9 @@ func suspendServer(data string) error {
 // handles SIGQUIT before it does anything else, so it acknowledges no commit.
 func killServer(data string) error {
 	const quitTime, killTime = 2 * time.Second, 10 * time.Second
+	dir := identifyDirectory(data)
 	for begun := time.Now(); ; time.Sleep(10 * time.Millisecond) {
-		pids := findServerProcesses(data)
+		pids := dir.findServerProcesses()
 		if len(pids) == 0 {
 			return nil
 		}
@@ -117,31 +115,4 @@ func signalProcesses(pids []int, signal syscall.Signal) (err error) {
 		}
 	}
 	return err
-}
-
-// findServerProcesses returns the processes of the server with the given data directory, including
-// backends that have outlived their postmaster. It reads only /proc, so a hung disk cannot block it.
-func findServerProcesses(data string) (pids []int) {
-	entries, _ := os.ReadDir("/proc") // a partial list is still useful
-	for _, e := range entries {
-		if pid, err := strconv.Atoi(e.Name()); err == nil && isServerProcess(pid, data) {
-			pids = append(pids, pid)
-		}
-	}
-	return pids
-}
-
-// isServerProcess reports whether a process is a PostgreSQL process whose working directory is data.
-func isServerProcess(pid int, data string) bool {
-	proc := "/proc/" + strconv.Itoa(pid)
-	if dir, err := os.Readlink(proc + "/cwd"); err != nil || dir != data {
-		return false
-	}
-	name, _ := os.ReadFile(proc + "/comm") // empty if the process has exited
-	return string(name) == "postgres\n" || string(name) == "postmaster\n"
-}
-
-func isProcessSuspended(pid int) bool {
-	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status") // empty if the process has exited
-	return strings.Contains(string(status), "\nState:\tT")
 }

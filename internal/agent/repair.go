@@ -109,7 +109,7 @@ func (r *repairer) detectTampering() bool {
 		return true // the command may fail, and leave the files as they are
 	}
 	if s.server.pid != 0 || s.busy || r.processes || rebuilt {
-		r.processes = s.server.pid != 0 || s.busy || len(findServerProcesses(r.Data)) > 0
+		r.processes = s.server.pid != 0 || s.busy || len(identifyDirectory(r.Data).findServerProcesses()) > 0
 		r.quietSince = time.Now()
 		return false
 	}

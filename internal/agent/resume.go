@@ -48,9 +48,10 @@ func (r *repairer) restartAsLeader(ctx context.Context) error {
 // If that recovery has seen the guard, it makes it begin again, as after the crash of any process. A new
 // postmaster is only the second choice, because an error in the configuration would keep it from starting.
 func (r *repairer) recoverInPlace(ctx context.Context) bool {
-	postmaster := readServerState(r.Data).pid
+	server := readServerState(r.Data)
+	postmaster := server.pid
 	first, crashed := findAuxiliaryProcess(postmaster, "startup"), false // only this one can have seen the guard
-	for active := time.Now(); first != 0 && ctx.Err() == nil && isServerProcess(postmaster, r.Data); sleep(ctx, 20*time.Millisecond, nil) {
+	for active := time.Now(); first != 0 && ctx.Err() == nil && server.dir.isServerProcess(postmaster); sleep(ctx, 20*time.Millisecond, nil) {
 		if findAuxiliaryProcess(postmaster, "walwriter") != 0 {
 			return true
 		}

@@ -26,6 +26,7 @@ import (
 // serverState is the state of the local server. It comes from files and /proc, so it is available
 // even if the server is suspended or has no free connection.
 type serverState struct {
+	dir    directory
 	pid    int    // the postmaster's process ID; 0 if the server is stopped
 	system uint64 // the system identifier; 0 if the control file is unreadable
 	// writable is set if the server is out of recovery or is starting as a leader, or if backends of
@@ -64,7 +65,7 @@ func readServerState(data string) (s serverState) {
 	// The lock file is read first. Once it says "ready", the control file shows the current role.
 	lock := readLockFile(data)
 	pid, status := parseLockFile(string(lock))
-	if isServerProcess(pid, data) {
+	if s.dir = identifyDirectory(data); s.dir.isServerProcess(pid) {
 		s.pid, s.ready, s.starting, s.stopping = pid, status == "ready", status == "starting", status == "stopping"
 	}
 	signal, err := os.Stat(filepath.Join(data, guardFile))
@@ -85,7 +86,7 @@ func readServerState(data string) (s serverState) {
 		recovers := s.starting || s.ready && control.state == controlInCrashRecovery
 		s.writable = leads || recovers && !s.hasStandbySignal && !s.isRestoring
 	} else {
-		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(data, lock)
+		s.writable = control.state == controlInProduction && status != "" && status != "starting" && hasOrphanedBackends(s.dir, lock)
 	}
 	if s.writable || s.pid == 0 || s.stopping {
 		s.timeline = findNewestTimeline(data)
@@ -150,11 +151,11 @@ func readEnvironment(pid int) []string {
 
 // hasOrphanedBackends reports whether processes remain of the dead postmaster that wrote lock. It
 // reads the lock file again, because they might belong to a new postmaster.
-func hasOrphanedBackends(data string, lock []byte) bool {
-	for _, pid := range findServerProcesses(data) {
+func hasOrphanedBackends(dir directory, lock []byte) bool {
+	for _, pid := range dir.findServerProcesses() {
 		title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if the process has exited
 		if strings.HasPrefix(string(title), "postgres: ") {
-			return string(readLockFile(data)) == string(lock)
+			return string(readLockFile(dir.path)) == string(lock)
 		}
 	}
 	return false

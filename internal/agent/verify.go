@@ -109,7 +109,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	// A backend's title names its role. That rules out a local backend that merely has the same
 	// process ID as the one on another host.
 	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if there is no such process
-	if !isServerProcess(pid, a.Data) || !strings.Contains(string(title), " "+conn.Config().User+" ") {
+	if !identifyDirectory(a.Data).isServerProcess(pid) || !strings.Contains(string(title), " "+conn.Config().User+" ") {
 		if err := conn.Ping(ctx); err != nil {
 			return err // the backend has ended
 		}
@@ -223,7 +223,7 @@ func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) (ans
 	case readServerState(a.Data).pid != 0:
 		return false, errServerChanged
 	}
-	answered = err == nil && len(findServerProcesses(a.Data)) == 0 // postmaster.pid may have been deleted
+	answered = err == nil && len(identifyDirectory(a.Data).findServerProcesses()) == 0 // postmaster.pid may have been deleted
 	return answered, mismatchError{fmt.Errorf("a server runs at %s, but the agent sees no process of it in %s: check agent.data, and run the agent as the server's user in its PID namespace", a.Node, a.Data)}
 }
 

@@ -1,0 +1,62 @@
+package agent
+
+import (
+	"errors"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// directory identifies a data directory. The path is not enough, because a container can have another
+// directory at the same path. Its methods read only /proc and cached attributes, so a hung disk cannot block them.
+type directory struct {
+	path string
+	id   fileID // zero if the file system has failed; the server must still be fenced then
+}
+
+type fileID struct{ device, inode uint64 }
+
+func identifyDirectory(path string) directory {
+	id, _ := readFileID(path) // zero after an error
+	return directory{path, id}
+}
+
+func readFileID(path string) (fileID, error) {
+	var st unix.Statx_t
+	if err := unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &st); err != nil {
+		return fileID{}, err
+	}
+	return fileID{unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino}, nil
+}
+
+// findServerProcesses returns the processes of the directory's server, including backends that have
+// outlived their postmaster.
+func (d directory) findServerProcesses() (pids []int) {
+	entries, _ := os.ReadDir("/proc") // a partial list is still useful
+	for _, e := range entries {
+		if pid, err := strconv.Atoi(e.Name()); err == nil && d.isServerProcess(pid) {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// isServerProcess reports whether a process is a PostgreSQL process that works in the directory.
+func (d directory) isServerProcess(pid int) bool {
+	proc := "/proc/" + strconv.Itoa(pid)
+	if dir, err := os.Readlink(proc + "/cwd"); err != nil || dir != d.path {
+		return false
+	}
+	if id, err := readFileID(proc + "/cwd"); errors.Is(err, os.ErrNotExist) || err == nil && d.id != (fileID{}) && id != d.id {
+		return false
+	}
+	name, _ := os.ReadFile(proc + "/comm") // empty if the process has exited
+	return string(name) == "postgres\n" || string(name) == "postmaster\n"
+}
+
+func isProcessSuspended(pid int) bool {
+	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status") // empty if the process has exited
+	return strings.Contains(string(status), "\nState:\tT")
+}
