@@ -85,6 +85,7 @@ func Run(ctx context.Context, o Options) error {
 	all.Go(func() { a.runServerLeaseReader(ctx) })
 	all.Go(func() { a.runRepairs(ctx) })
 	all.Go(func() { a.runSelfTests(ctx) })
+	all.Go(func() { a.runOtherServerChecks(ctx) })
 	all.Go(func() { a.runArchiveChecks(ctx) })
 	all.Go(func() { a.runArchiver(ctx) })
 	all.Go(func() { a.runArchiveCommands(ctx) })

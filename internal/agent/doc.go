@@ -13,8 +13,8 @@
 //     goroutine then also looks for a lease that the coordinator has published on the server.
 //   - The repairer does the slow work: it writes the start guard, and stops, starts and rejoins the
 //     server.
-//   - One goroutine repeats the self-test. One copies the WAL that leader changes have left, and
-//     one archives it.
+//   - One goroutine repeats the self-test, and one looks for another server at the node's address.
+//   - One copies the WAL that leader changes have left, and one archives it.
 //
 // # Invariants
 //

@@ -26,9 +26,6 @@ func (a *agent) runSelfTests(ctx context.Context) {
 	var cleanedPID int
 	for ctx.Err() == nil {
 		s, changed := a.snapshot()
-		if s.active && s.verified && s.server.pid == 0 {
-			_ = a.checkNoOtherServer(ctx, s.timeout/3) // it notes even one that runs briefly; the next test reports that
-		}
 		if !s.active || time.Now().Before(due) && s.server.ready == tested.ready || a.newRejoin("").IsBusy() {
 			sleep(ctx, s.timeout/3, changed)
 			continue
@@ -72,8 +69,8 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 			return err
 		}
 	}
-	if interrupted, _ := job.Interrupted(ctx); interrupted {
-		return nil // the server's configuration is elsewhere, and the next rejoin reports any problem
+	if interrupted, err := job.Interrupted(ctx); interrupted {
+		return err // the server's configuration is elsewhere, and the next rejoin reports any problem
 	}
 	if err := job.CheckHost(ctx); err != nil {
 		return err

@@ -177,6 +177,18 @@ var errServerChanged = errors.New("someone else has started or changed the serve
 // sslRequest is a message that every PostgreSQL server answers, even while it starts or stops.
 var sslRequest = []byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}
 
+// runOtherServerChecks notes even a server that runs only briefly at the stopped node's address. The self-test
+// reports that, but can wait for other hosts for too long to do this itself.
+func (a *agent) runOtherServerChecks(ctx context.Context) {
+	for ctx.Err() == nil {
+		s, _ := a.snapshot()
+		if s.active && s.verified && s.server.pid == 0 {
+			_ = a.checkNoOtherServer(ctx, s.timeout/3)
+		}
+		sleep(ctx, s.timeout/3, nil)
+	}
+}
+
 // checkNoOtherServer fails if a server may be running at the node's address, or if one has run there since the
 // data directory was last seen in use. That directory would lack the other's commits.
 func (a *agent) checkNoOtherServer(ctx context.Context, timeout time.Duration) error {

@@ -43,6 +43,9 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	}
 	began := time.Now()
 	err = j.takeBaseBackup(ctx, newDir, stamp, spaces)
+	if err == nil && j.inconsistent {
+		err = j.writeRewindGuard(newDir)
+	}
 	if err == nil {
 		err = errors.Join(j.writeStandbyConfig(newDir), j.CheckUnchanged(began), j.MayGoOn(), j.checkStillStopped())
 	}
@@ -57,9 +60,12 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	if err != nil {
 		return errors.Join(err, j.removeAbandonedCopy())
 	}
-	j.copied, j.inconsistent = true, false
+	j.copied = true
 	j.Log.Info("copied a base backup from the leader", "data", j.Data)
-	return errors.Join(j.discardSavedFiles(), os.Remove(j.copyListFile()))
+	if j.inconsistent {
+		err = j.removeRewindGuard()
+	}
+	return errors.Join(err, os.Remove(j.copyListFile()))
 }
 
 // copyDirInside is where a data directory that is a mount point receives its base backup.

@@ -125,6 +125,11 @@ func TestFilesSavedFromAnEarlierServerAreIgnored(t *testing.T) {
 	if interrupted, _ := r.Interrupted(soon(t)); !interrupted {
 		t.Error("editing PG_VERSION counts as a rebuild")
 	}
+	must(t, h.writeFile(s.path("new.conf"), nil))
+	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "has been rebuilt") {
+		t.Errorf("a rejoin of a directory that may have been rebuilt: %v", err)
+	}
+	must(t, os.Remove(s.path("new.conf")))
 
 	// The directory is rebuilt by hand, and started.
 	must(t, errors.Join(h.restoreServerSpecificFiles(), os.Remove(s.path(finishedFile))))

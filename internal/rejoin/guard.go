@@ -73,7 +73,7 @@ func (j *job) beginRewind() error {
 		return err
 	}
 	j.inconsistent = true
-	if err := j.writeFile(j.path("PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n")); err != nil {
+	if err := j.writeRewindGuard(j.data); err != nil {
 		return err
 	}
 	if _, err := os.Stat(j.savedFilesDir()); err == nil {
@@ -91,26 +91,40 @@ func (j *job) endRewind(configure func(data string) error) error {
 	if err := configure(j.data); err != nil {
 		return err
 	}
-	if err := j.writeFile(j.path("PG_VERSION"), []byte(strconv.Itoa(j.major)+"\n")); err != nil {
+	return j.removeRewindGuard()
+}
+
+func (j *job) writeRewindGuard(data string) error {
+	return j.writeFile(filepath.Join(data, "PG_VERSION"), []byte(rewindGuard+strconv.Itoa(j.major)+"\n"))
+}
+
+// removeRewindGuard first discards the saved files, so that a rejoin never leaves them without the guard.
+func (j *job) removeRewindGuard() error {
+	if err := j.discardSavedFiles(); err != nil {
 		return err
 	}
-	if err := j.discardSavedFiles(); err != nil {
+	if err := j.writeFile(j.path("PG_VERSION"), []byte(strconv.Itoa(j.major)+"\n")); err != nil {
 		return err
 	}
 	j.inconsistent = false
 	return nil
 }
 
-// isInterrupted reports whether a rewind or a base backup left the data directory inconsistent.
+// isInterrupted reports whether a rewind or a base backup may have left the data directory inconsistent. If someone
+// has replaced rewindGuard since, it also returns an error: only that person knows whether the directory was rebuilt.
 func (h *localServer) isInterrupted() (bool, error) {
 	if version, _ := os.ReadFile(h.path("PG_VERSION")); strings.HasPrefix(string(version), rewindGuard) {
 		return true, nil
 	}
 	_, err := os.Stat(h.savedFilesDir())
-	if errors.Is(err, os.ErrNotExist) {
+	switch {
+	case errors.Is(err, os.ErrNotExist):
 		return false, nil
+	case err != nil:
+		return false, err
 	}
-	return err == nil, err
+	return true, fmt.Errorf("%[1]s is left from an interrupted rewind: if %[2]s has been rebuilt since, move %[1]s away; otherwise put %[3]s before the number in PG_VERSION",
+		h.workDir(), h.data, rewindGuard)
 }
 
 // ForgetInterruptedRewind is for a server that accepts connections. No such server has rewindGuard, so files

@@ -144,7 +144,7 @@ func (r *Rejoin) Start(ctx context.Context, options string) error {
 }
 
 // Interrupted reports whether an unfinished rewind or base backup forbids starting the server. It
-// needs only the Data option, runs no program and changes nothing.
+// needs only the Data option, runs no program and changes nothing. An error beside true means that a rejoin is refused too.
 func (r *Rejoin) Interrupted(context.Context) (bool, error) {
 	data, err := resolveDataDir(r.Data)
 	if err != nil {
