@@ -56,7 +56,20 @@ func (d directory) isServerProcess(pid int) bool {
 	return string(name) == "postgres\n" || string(name) == "postmaster\n"
 }
 
-func isProcessSuspended(pid int) bool {
-	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status") // empty if the process has exited
-	return strings.Contains(string(status), "\nState:\tT")
+// isOrphan reports whether a server process has outlived its postmaster. postmaster.pid cannot show that,
+// because it has another number for a postmaster in its own PID namespace.
+func (d directory) isOrphan(pid int) bool {
+	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if the process has exited
+	parent, err := strconv.Atoi(readProcessStatus(pid, "PPid"))
+	return strings.HasPrefix(string(title), "postgres: ") && err == nil && !d.isServerProcess(parent)
+}
+
+func isProcessSuspended(pid int) bool { return strings.HasPrefix(readProcessStatus(pid, "State"), "T") }
+
+// readProcessStatus returns a field of /proc/PID/status other than the first, or "" if the process has exited.
+func readProcessStatus(pid int, field string) string {
+	status, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
+	_, rest, _ := strings.Cut(string(status), "\n"+field+":\t")
+	value, _, _ := strings.Cut(rest, "\n")
+	return value
 }

@@ -1,6 +1,11 @@
 package agent
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
@@ -22,4 +27,21 @@ func TestServerInAnotherDirectoryWithTheSamePathIsNotFound(t *testing.T) {
 			t.Errorf("%s: found %v", name, pids)
 		}
 	}
+}
+
+func TestBackendsOfARunningPostmasterAreNoOrphans(t *testing.T) {
+	t.Parallel()
+	data := pgtest.Start(t, pgcluster.Options{}).Leader().DataDir()
+	postmaster, lock := readServerState(data).pid, readLockFile(data)
+	_, rest, _ := strings.Cut(string(lock), "\n")
+	path := filepath.Join(data, "postmaster.pid")
+	// The postmaster is suspended, because it would end on finding this number, which it has in its own PID namespace.
+	must(t, suspendServer(identifyDirectory(data)))
+	defer func() { must(t, errors.Join(os.WriteFile(path, lock, 0), killServer(data))) }()
+	must(t, os.WriteFile(path, []byte("1\n"+rest), 0))
+	if s := readServerState(data); s.pid != 0 || s.writable {
+		t.Errorf("beside the postmaster: %+v", s)
+	}
+	must(t, syscall.Kill(postmaster, syscall.SIGKILL))
+	eventually(t, "the backends are orphans", func() bool { return readServerState(data).writable })
 }

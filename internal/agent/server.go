@@ -152,13 +152,7 @@ func readEnvironment(pid int) []string {
 // hasOrphanedBackends reports whether processes remain of the dead postmaster that wrote lock. It
 // reads the lock file again, because they might belong to a new postmaster.
 func hasOrphanedBackends(dir directory, lock []byte) bool {
-	for _, pid := range dir.findServerProcesses() {
-		title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if the process has exited
-		if strings.HasPrefix(string(title), "postgres: ") {
-			return string(readLockFile(dir.path)) == string(lock)
-		}
-	}
-	return false
+	return slices.ContainsFunc(dir.findServerProcesses(), dir.isOrphan) && string(readLockFile(dir.path)) == string(lock)
 }
 
 // parseLockFile returns the process ID and the status line of postmaster.pid (pidfile.h). The status

@@ -182,8 +182,8 @@ var sslRequest = []byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}
 func (a *agent) runOtherServerChecks(ctx context.Context) {
 	for ctx.Err() == nil {
 		s, _ := a.snapshot()
-		if s.active && s.verified && s.server.pid == 0 {
-			_ = a.checkNoOtherServer(ctx, s.timeout/3)
+		if s.active && s.server.pid == 0 && a.checkNoOtherServer(ctx, s.timeout/3) != nil && s.verified {
+			_ = a.verifyNode(ctx) // so that the agent confirms no fence
 		}
 		sleep(ctx, s.timeout/3, nil)
 	}
