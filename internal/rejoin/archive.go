@@ -159,12 +159,12 @@ func (h *localServer) tryToKeepForArchive(name string) error {
 	if _, err := os.Stat(filepath.Join(status, name+".ready")); err == nil {
 		return nil
 	}
-	err := errors.Join(h.mkdir(status), os.RemoveAll(to))
+	err := h.mkdir(status)
 	if err == nil {
-		err = copyFile(h.path("pg_wal/"+name), to)
+		err = h.copyFile(h.path("pg_wal/"+name), to)
 	}
-	if err == nil {
-		err = errors.Join(h.chown(to), h.sync(to), h.sync(h.unarchivedDir()))
+	if err == nil { // the directories may be new
+		err = errors.Join(h.sync(filepath.Dir(h.unarchivedDir())), h.sync(filepath.Dir(h.data)))
 	}
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(to))

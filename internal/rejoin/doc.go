@@ -42,6 +42,7 @@
 //	backup.go       pg_basebackup
 //	directories.go  tablespaces, disk space and old data directories
 //	files.go        local files and postgresql.auto.conf
+//	copy.go         copying a file so that it survives a power cut
 //	targets.go      recovery targets that a restore has left
 //	wal.go          WAL segment files
 //	walreader.go    WAL records

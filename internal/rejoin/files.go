@@ -2,7 +2,6 @@ package rejoin
 
 import (
 	"errors"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -59,12 +58,13 @@ func (h *localServer) copyServerSpecificFiles(from, to string) error {
 			return err
 		}
 	}
-	return nil
+	return h.sync(to)
 }
 
-// hardLinkTree copies a file or a directory tree, using hard links where possible.
+// hardLinkTree copies a file or a directory tree, using hard links where possible. The caller must sync the parent of to.
 func (h *localServer) hardLinkTree(from, to string) error {
-	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
+	var created []string
+	err := filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -73,7 +73,7 @@ func (h *localServer) hardLinkTree(from, to string) error {
 			return os.Symlink(target, next)
 		}
 		if !e.IsDir() {
-			return linkFile(path, next)
+			return h.linkFile(path, next)
 		}
 		st, err := e.Info()
 		if err != nil {
@@ -82,8 +82,13 @@ func (h *localServer) hardLinkTree(from, to string) error {
 		if err := os.Mkdir(next, st.Mode().Perm()); err != nil {
 			return err
 		}
+		created = append(created, next)
 		return h.chown(next)
 	})
+	for _, dir := range created {
+		err = errors.Join(err, h.sync(dir))
+	}
+	return err
 }
 
 // walkServerSpecificFiles visits the server-specific files and directories, and everything below them.
@@ -116,53 +121,8 @@ func (h *localServer) unlinkServerSpecificFiles() error {
 		if err != nil || !st.Mode().IsRegular() || st.Sys().(*syscall.Stat_t).Nlink < 2 || st.Size() > maxUnlinkedSize {
 			return err
 		}
-		next := h.path(OwnFilePrefix + "unlinked")
-		if err := errors.Join(os.RemoveAll(next), copyFileWithOwner(path, next), h.sync(next)); err != nil {
-			return err
-		}
-		return os.Rename(next, path)
+		return h.copyFile(path, path)
 	})
-}
-
-// linkFile creates a hard link, or copies the file if the target is on another file system or the file
-// belongs to another user.
-func linkFile(from, to string) error {
-	err := os.Link(from, to)
-	if errors.Is(err, syscall.EXDEV) || errors.Is(err, syscall.EPERM) {
-		return copyFileWithOwner(from, to)
-	}
-	return err
-}
-
-// copyFileWithOwner makes the copy private if it cannot keep the owner, because PostgreSQL allows group
-// access to a TLS key only if root owns it.
-func copyFileWithOwner(from, to string) error {
-	var st syscall.Stat_t
-	if err := errors.Join(syscall.Stat(from, &st), copyFile(from, to)); err != nil {
-		return err
-	}
-	if os.Chown(to, int(st.Uid), int(st.Gid)) == nil {
-		return nil
-	}
-	return os.Chmod(to, fs.FileMode(st.Mode)&0o700)
-}
-
-func copyFile(from, to string) error {
-	in, err := os.Open(from)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	st, err := in.Stat()
-	if err != nil {
-		return err
-	}
-	out, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, st.Mode().Perm())
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(out, in)
-	return errors.Join(err, out.Close())
 }
 
 // mkdir creates a directory next to or below the data directory, owned by the server's user.
@@ -200,7 +160,7 @@ func (h *localServer) saveServerSpecificFiles() error {
 		err = os.Rename(next, own) // from now on, this directory marks a rewind as unfinished
 	}
 	if err == nil {
-		err = errors.Join(h.sync(own), h.sync(h.workDir()), h.sync(filepath.Dir(h.data)))
+		err = errors.Join(h.sync(h.workDir()), h.sync(filepath.Dir(h.data)))
 	}
 	if err != nil {
 		return err

@@ -74,11 +74,7 @@ func (j *job) writeKeptWAL(ctx context.Context, dir string, k keptWAL) error {
 		}
 	}
 	for _, name := range names {
-		to := filepath.Join(next, name)
-		if err := errors.Join(ctx.Err(), copyFile(j.path("pg_wal/"+name), to)); err != nil {
-			return err
-		}
-		if err := errors.Join(j.chown(to), j.sync(to)); err != nil {
+		if err := errors.Join(ctx.Err(), j.copyFile(j.path("pg_wal/"+name), filepath.Join(next, name))); err != nil {
 			return err
 		}
 	}

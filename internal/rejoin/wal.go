@@ -72,7 +72,7 @@ func (j *job) saveWAL() error {
 		return err
 	}
 	for name := range all {
-		if err := linkFile(j.path("pg_wal/"+name), filepath.Join(kept, name)); err != nil && !errors.Is(err, os.ErrExist) && !errors.Is(err, os.ErrNotExist) {
+		if err := j.linkFile(j.path("pg_wal/"+name), filepath.Join(kept, name)); err != nil && !errors.Is(err, os.ErrExist) && !errors.Is(err, os.ErrNotExist) {
 			return err // a file that was removed meanwhile is not an error
 		}
 	}
@@ -102,12 +102,12 @@ func (j *job) restoreWAL(endSegment uint64) error {
 		// later segment.
 		st, err := os.Stat(from)
 		if err == nil && st.Sys().(*syscall.Stat_t).Nlink > 1 {
-			err = copyFile(from, to)
+			err = j.copyFile(from, to)
 		} else if err == nil {
-			err = linkFile(from, to)
+			err = j.linkFile(from, to)
 		}
 		if err == nil {
-			err = errors.Join(j.chown(to), j.sync(to), j.sync(filepath.Dir(to)))
+			err = errors.Join(j.sync(to), j.sync(filepath.Dir(to)))
 		}
 		if err != nil {
 			return err
