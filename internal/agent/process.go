@@ -59,9 +59,16 @@ func (d directory) isServerProcess(pid int) bool {
 // isOrphan reports whether a server process has outlived its postmaster. postmaster.pid cannot show that,
 // because it has another number for a postmaster in its own PID namespace.
 func (d directory) isOrphan(pid int) bool {
+	if d.hasPostmaster(pid) {
+		return false
+	}
 	title, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if the process has exited
-	parent, err := strconv.Atoi(readProcessStatus(pid, "PPid"))
-	return strings.HasPrefix(string(title), "postgres: ") && err == nil && !d.isServerProcess(parent)
+	return strings.HasPrefix(string(title), "postgres: ")
+}
+
+func (d directory) hasPostmaster(pid int) bool {
+	parent, _ := strconv.Atoi(readProcessStatus(pid, "PPid")) // 0 if the process has exited
+	return d.isServerProcess(parent)
 }
 
 func isProcessSuspended(pid int) bool { return strings.HasPrefix(readProcessStatus(pid, "State"), "T") }

@@ -42,6 +42,11 @@ func TestBackendsOfARunningPostmasterAreNoOrphans(t *testing.T) {
 	if s := readServerState(data); s.pid != 0 || s.writable {
 		t.Errorf("beside the postmaster: %+v", s)
 	}
+	a := &agent{Options: Options{Data: data}}
+	if a.checkNoHiddenServer(nil) == nil {
+		t.Error("the server counts as stopped")
+	}
 	must(t, syscall.Kill(postmaster, syscall.SIGKILL))
 	eventually(t, "the backends are orphans", func() bool { return readServerState(data).writable })
+	must(t, a.checkNoHiddenServer(nil))
 }

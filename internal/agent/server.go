@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -102,6 +104,12 @@ func readLockFile(data string) []byte {
 func isLockFileReady(data string) bool {
 	_, status := parseLockFile(string(readLockFile(data)))
 	return status == "ready"
+}
+
+func isLockFileFromThisBoot(data string) bool {
+	var system syscall.Sysinfo_t
+	st, err := os.Stat(filepath.Join(data, "postmaster.pid"))
+	return err == nil && (syscall.Sysinfo(&system) != nil || time.Since(st.ModTime()) < time.Duration(system.Uptime)*time.Second)
 }
 
 // isRecoveringFromCrash reports whether the postmaster has begun recovery, or has failed at that. After a

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -29,6 +30,7 @@ type state struct {
 	server        serverState
 	serverReadAt  time.Time // when the reading of server began
 	serverChanged time.Time // when the server last started, stopped or became writable
+	lastPID       int       // the postmaster that was last seen
 	leaderPID     int       // the postmaster that was last seen to accept writes
 
 	order     agentproto.Response // the coordinator's latest response
@@ -85,6 +87,7 @@ func (s *state) recordServerState(server serverState, readAt time.Time) bool {
 	if s.serverChanged.IsZero() || server.pid != was.pid || server.writable != was.writable {
 		s.serverChanged = readAt
 	}
+	s.lastPID = cmp.Or(server.pid, s.lastPID)
 	if server.writable && server.ready {
 		s.leaderPID = server.pid
 	}

@@ -219,8 +219,13 @@ func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) (ans
 		network, address = "unix", filepath.Join(host, ".s.PGSQL."+port)
 	}
 	conn, err := (&net.Dialer{Timeout: timeout}).DialContext(ctx, network, address)
-	if err != nil {
+	switch {
+	case ctx.Err() != nil && err != nil:
 		return false, ctx.Err()
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return false, a.checkNoHiddenServer(nil)
+	case err != nil:
+		return false, a.checkNoHiddenServer(err)
 	}
 	defer conn.Close()
 	if err = conn.SetDeadline(time.Now().Add(timeout)); err == nil {
@@ -231,12 +236,31 @@ func (a *agent) checkNodeIsDown(ctx context.Context, timeout time.Duration) (ans
 	}
 	switch {
 	case err != nil && !errors.Is(err, os.ErrDeadlineExceeded):
-		return false, nil
+		return false, a.checkNoHiddenServer(nil)
 	case readServerState(a.Data).pid != 0:
 		return false, errServerChanged
 	}
 	answered = err == nil && len(identifyDirectory(a.Data).findServerProcesses()) == 0 // postmaster.pid may have been deleted
 	return answered, mismatchError{fmt.Errorf("a server runs at %s, but the agent sees no process of it in %s: check agent.data, and run the agent as the server's user in its PID namespace", a.Node, a.Data)}
+}
+
+// checkNoHiddenServer fails if a postmaster in other namespaces may be using the data directory, where PostgreSQL's
+// lock file would not keep a second one out. unreachable is nil if the node's port is known to be closed.
+func (a *agent) checkNoHiddenServer(unreachable error) (err error) {
+	s, _ := a.snapshot()
+	dir := identifyDirectory(a.Data)
+	switch pid, _ := parseLockFile(string(readLockFile(a.Data))); {
+	case slices.ContainsFunc(dir.findServerProcesses(), dir.hasPostmaster):
+		err = fmt.Errorf("a server runs in %s, but postmaster.pid does not name it: run the agent in its PID namespace", a.Data)
+	case unreachable != nil && pid != s.lastPID && isLockFileFromThisBoot(a.Data):
+		err = fmt.Errorf("a server that the agent cannot see may be running in %s: run the agent in its PID namespace, or delete postmaster.pid if it has ended: %w", a.Data, unreachable)
+	default:
+		return nil
+	}
+	if readServerState(a.Data).pid != 0 {
+		return errServerChanged
+	}
+	return mismatchError{err}
 }
 
 // findLastWrite returns when a file of the server's tables, WAL or transaction status was last changed.

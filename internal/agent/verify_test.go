@@ -3,6 +3,8 @@ package agent
 import (
 	"log/slog"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -38,4 +40,24 @@ func TestDirectoryIsNotTheNodesAfterAnotherServerHasRun(t *testing.T) {
 	}
 	a.writeNodeRecord(verified)
 	must(t, restarted.checkNoOtherServer(t.Context(), time.Minute))
+}
+
+func TestLockFileOfAnUnreachableNodeMayBeARunningServers(t *testing.T) {
+	a := &agent{Options: Options{Node: t.TempDir() + ":5432", Data: t.TempDir()}} // a directory without a socket
+	check := func(when string, stopped bool) {
+		t.Helper()
+		if _, err := a.checkNodeIsDown(t.Context(), time.Minute); (err == nil) != stopped {
+			t.Errorf("%s: %v", when, err)
+		}
+	}
+	check("without a lock file", true)
+	lock := filepath.Join(a.Data, "postmaster.pid")
+	must(t, os.WriteFile(lock, []byte("1\n"), 0o600))
+	check("with a postmaster that the agent has never seen", false)
+	must(t, a.checkNoHiddenServer(nil))
+	a.state.lastPID = 1
+	check("with one that it has seen", true)
+	a.state.lastPID = 0
+	must(t, os.Chtimes(lock, time.Time{}, time.Unix(1, 0)))
+	check("after a reboot", true)
 }

@@ -32,13 +32,15 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 			return err
 		}
 	}
-	for _, dir := range []string{h.data, filepath.Dir(h.data)} {
-		if err := syscall.Access(dir, unix.W_OK|unix.X_OK); err != nil {
+	for _, dir := range []string{h.data, filepath.Dir(h.data), h.data + ".diverged", h.data + ".unarchived", h.workDir()} {
+		if err := syscall.Access(dir, unix.W_OK|unix.X_OK); errors.Is(err, os.ErrNotExist) {
+			continue
+		} else if err != nil {
 			return fmt.Errorf("a rejoin creates files in %s, which is not writable: %w", dir, err)
 		}
-		if free, err := findFreeSpace(dir); err != nil {
+		if free, err := findFreeSpace(dir); err != nil && !errors.Is(err, os.ErrNotExist) { // the archiver removes its directory
 			return err
-		} else if free < minFreeSpace {
+		} else if err == nil && free < minFreeSpace {
 			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
 		}
 	}
