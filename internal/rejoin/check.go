@@ -44,30 +44,40 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
 		}
 	}
-	return cmp.Or(h.checkRoomToSaveWAL(), h.checkRewindable())
+	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable())
 }
 
-// checkRoomToSaveWAL fails if saveWAL would have to copy the WAL, and the copy would not fit.
-func (h *localServer) checkRoomToSaveWAL() error {
-	parent := filepath.Dir(h.data)
-	here, _ := findDeviceOfPath(parent)
-	there, _ := findDeviceOfPath(h.path("pg_wal"))
-	// No link to a directory can be made, but the error shows whether these are two mounts of one file system.
-	if here == there && !errors.Is(os.Link(h.path("pg_wal")+"/.", h.data+".link"), syscall.EXDEV) {
-		return nil
-	}
+// checkRoomInWorkDir fails if a rewind would have to copy the WAL or the server's own files, and they would not fit.
+func (h *localServer) checkRoomInWorkDir() error {
 	var size uint64
-	files, _ := os.ReadDir(h.path("pg_wal")) // the rejoin reports that error
-	for _, f := range files {
-		if info, err := f.Info(); err == nil {
+	count := func(_ string, e fs.DirEntry) error {
+		if info, err := e.Info(); err == nil {
 			size += uint64(info.Size())
 		}
+		return nil
 	}
+	if !h.canLinkToWorkDir(h.path("pg_wal")) {
+		files, _ := os.ReadDir(h.path("pg_wal")) // the rejoin reports that error
+		for _, f := range files {
+			_ = count("", f)
+		}
+	}
+	if !h.canLinkToWorkDir(h.data) {
+		_ = h.walkServerSpecificFiles(count) // checkRewindable reports that error
+	}
+	parent := filepath.Dir(h.data)
 	free, err := findFreeSpace(parent)
 	if err == nil && free < size+minFreeSpace {
-		err = fmt.Errorf("a rejoin copies the %d MB of pg_wal to %s, where only %d MB are free", size>>20, parent, free>>20)
+		err = fmt.Errorf("a rejoin copies %d MB of WAL, logs and other files to %s, where only %d MB are free", size>>20, parent, free>>20)
 	}
 	return err
+}
+
+func (h *localServer) canLinkToWorkDir(dir string) bool {
+	here, _ := findDeviceOfPath(filepath.Dir(h.data))
+	there, _ := findDeviceOfPath(dir)
+	// No link to a directory can be made, but the error shows whether these are two mounts of one file system.
+	return here == there && !errors.Is(os.Link(dir+"/.", h.data+".link"), syscall.EXDEV)
 }
 
 // checkRewindable fails if a rewind could not move the server's own files aside, or would harm a volume.

@@ -12,10 +12,14 @@ import (
 // belongs to another user.
 func (h *localServer) linkFile(from, to string) error {
 	err := os.Link(from, to)
-	if errors.Is(err, syscall.EXDEV) || errors.Is(err, syscall.EPERM) {
-		return h.copyFile(from, to)
+	if !errors.Is(err, syscall.EXDEV) && !errors.Is(err, syscall.EPERM) {
+		return err
 	}
-	return err
+	var st syscall.Stat_t
+	if syscall.Stat(from, &st) == nil && st.Mode&syscall.S_IFMT != syscall.S_IFREG { // opening a named pipe would block
+		return errors.Join(syscall.Mknod(to, st.Mode, int(st.Rdev)), h.chown(to))
+	}
+	return h.copyFile(from, to)
 }
 
 // copyFile creates or replaces a file, which appears only when it is complete and on disk. If the copy cannot

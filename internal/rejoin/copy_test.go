@@ -19,3 +19,11 @@ func TestCopyAppearsOnlyWhenComplete(t *testing.T) {
 		t.Errorf("the copy holds %q, in %v", text, files)
 	}
 }
+
+func TestFailureToSaveFilesLeavesTheDirectoryUnchanged(t *testing.T) {
+	h := &localServer{Rejoin: &Rejoin{}, data: t.TempDir()}
+	must(t, os.WriteFile(h.workDir(), nil, 0o600)) // nothing can be saved there
+	if j := (&job{localServer: h}); j.beginRewind() == nil || j.inconsistent || len(mustValue(os.ReadDir(h.data))) != 0 {
+		t.Error("the rewind has begun")
+	}
+}

@@ -146,8 +146,9 @@ func (h *localServer) workDir() string { return h.data + ".rejoin" }
 func (h *localServer) savedFilesDir() string { return filepath.Join(h.workDir(), "own") }
 
 // saveServerSpecificFiles moves the server-specific files, such as configuration and certificates, out of
-// the data directory, because pg_rewind would overwrite them.
-func (h *localServer) saveServerSpecificFiles() error {
+// the data directory, because pg_rewind would overwrite them. It calls beforeChange once they are copied,
+// so that a lack of space leaves the data directory as it was.
+func (h *localServer) saveServerSpecificFiles(beforeChange func() error) error {
 	own, next := h.savedFilesDir(), h.savedFilesDir()+".new"
 	err := os.RemoveAll(next)
 	if err == nil {
@@ -155,6 +156,9 @@ func (h *localServer) saveServerSpecificFiles() error {
 	}
 	if err == nil {
 		err = h.copyServerSpecificFiles(h.data, next)
+	}
+	if err == nil {
+		err = beforeChange()
 	}
 	if err == nil {
 		err = os.Rename(next, own) // from now on, this directory marks a rewind as unfinished

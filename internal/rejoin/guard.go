@@ -69,17 +69,17 @@ func (h *localServer) removeRecoveryGuard() error {
 // beginRewind marks the data directory as inconsistent, and moves the server's own files out of
 // pg_rewind's reach.
 func (j *job) beginRewind() error {
-	if err := j.checkStillStopped(); err != nil {
-		return err
-	}
-	j.inconsistent = true
-	if err := j.writeRewindGuard(j.data); err != nil {
-		return err
+	mark := func() error {
+		if err := j.checkStillStopped(); err != nil {
+			return err
+		}
+		j.inconsistent = true
+		return j.writeRewindGuard(j.data)
 	}
 	if _, err := os.Stat(j.savedFilesDir()); err == nil {
-		return nil // an interrupted attempt has saved them
+		return mark() // an interrupted attempt has saved them
 	}
-	return j.saveServerSpecificFiles()
+	return j.saveServerSpecificFiles(mark)
 }
 
 // endRewind undoes beginRewind. The data files must be consistent again. The given function
