@@ -41,13 +41,12 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 	if err != nil {
 		return fmt.Errorf("%w; cannot take a base backup either: %w", rewindErr, err)
 	}
-	began := time.Now()
 	err = j.takeBaseBackup(ctx, newDir, stamp, spaces)
 	if err == nil && j.inconsistent {
 		err = j.writeRewindGuard(newDir)
 	}
 	if err == nil {
-		err = errors.Join(j.writeStandbyConfig(newDir), j.CheckUnchanged(began), j.MayGoOn(), j.checkStillStopped())
+		err = errors.Join(j.writeStandbyConfig(newDir), j.MayGoOn(), j.checkStillStopped())
 	}
 	if err == nil && inside {
 		err = j.moveCopyIntoPlace(newDir)
@@ -113,7 +112,7 @@ func (j *job) listBulkyPaths() []string {
 		entries, _ := os.ReadDir(dir) // the directory may no longer exist
 		for _, e := range entries {
 			path, err := filepath.EvalSymlinks(filepath.Join(dir, e.Name()))
-			if err == nil && postgresEntry.MatchString(e.Name()) && !j.leader.hasLocalTablespaceIn(dir) && !slices.Contains(paths, path) {
+			if err == nil && isServersEntry(e.Name(), j.major) && !j.leader.hasLocalTablespaceIn(dir) && !slices.Contains(paths, path) {
 				paths = append(paths, path)
 			}
 		}
@@ -128,7 +127,7 @@ func (j *job) deleteData() error {
 	if err := j.beginRewind(); err != nil {
 		return err
 	}
-	j.mayHaveUniqueData, j.wasLeader = false, false
+	j.mayHaveUniqueData, j.wasLeader, j.uncompared = false, false, false
 	err := os.RemoveAll(j.savedWALDir())
 	for _, path := range j.listBulkyPaths() {
 		err = errors.Join(err, os.RemoveAll(path))
@@ -153,7 +152,11 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 	if err := j.writeFile(j.copyListFile(), []byte(strings.Join(created, "\x00"))); err != nil {
 		return err
 	}
+	began := time.Now()
 	if err := j.runBaseBackup(ctx, newDir, walDir, tablespaces); err != nil {
+		return err
+	}
+	if err := j.CheckUnchanged(began); err != nil { // the links below would count as changes
 		return err
 	}
 	own := j.savedFilesDir() // an interrupted rewind may have left the server's own configuration files here

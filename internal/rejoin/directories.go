@@ -205,16 +205,26 @@ func (j *job) removeOldDataDir(old string) error {
 	if err != nil {
 		return err
 	}
-	present := j.listSymlinkedDirs(j.data)
+	siblings, err := os.ReadDir(filepath.Dir(j.data))
+	if err != nil {
+		return err
+	}
+	var inUse []string // by the current data directory, or by one that is kept
+	for _, e := range siblings {
+		if path := filepath.Join(filepath.Dir(j.data), e.Name()); e.IsDir() && path != old {
+			inUse = append(inUse, j.listSymlinkedDirs(path)...)
+		}
+	}
+	major, _ := readMajorVersion(old) // 0 matches no tablespace
 	for _, dir := range j.listSymlinkedDirs(old) {
 		switch {
-		case slices.Contains(present, dir) || j.leader.hasLocalTablespaceIn(dir):
+		case slices.Contains(inUse, dir) || j.leader.hasLocalTablespaceIn(dir):
 		case copyDirName.MatchString(filepath.Base(dir)):
 			err = errors.Join(err, os.RemoveAll(dir))
 		default: // remove only PostgreSQL's files: the directory also holds newer base backups, and possibly unrelated files
 			entries, _ := os.ReadDir(dir) // the directory may no longer exist
 			for _, e := range entries {
-				if postgresEntry.MatchString(e.Name()) {
+				if isServersEntry(e.Name(), major) {
 					err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
 				}
 			}
@@ -223,8 +233,30 @@ func (j *job) removeOldDataDir(old string) error {
 	return errors.Join(err, os.RemoveAll(old))
 }
 
-// postgresEntry matches the entries that PostgreSQL creates in a tablespace or WAL directory.
-var postgresEntry = regexp.MustCompile(`^(PG_\d+_\d+|[0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
+var (
+	walEntry        = regexp.MustCompile(`^([0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
+	tablespaceEntry = regexp.MustCompile(`^PG_(\d+)(\.\d+)?_\d+$`)
+)
+
+// isServersEntry reports whether a server of the given version creates an entry of a tablespace or WAL
+// directory. Servers of different versions can share a tablespace directory.
+func isServersEntry(name string, major int) bool {
+	m := tablespaceEntry.FindStringSubmatch(name)
+	return walEntry.MatchString(name) || m != nil && m[1] == strconv.Itoa(major)
+}
+
+// checkLinkedDirsAreOwn fails if a tablespace or WAL directory also has another server's data, which pg_rewind would delete.
+func (j *job) checkLinkedDirsAreOwn() error {
+	for _, dir := range j.listSymlinkedDirs(j.data) {
+		entries, _ := os.ReadDir(dir) // pg_rewind reports that error
+		for _, e := range entries {
+			if copyDirName.MatchString(e.Name()) || tablespaceEntry.MatchString(e.Name()) && !isServersEntry(e.Name(), j.major) {
+				return cannotRewind(fmt.Errorf("pg_rewind would delete %s", filepath.Join(dir, e.Name())))
+			}
+		}
+	}
+	return nil
+}
 
 // listSymlinkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
 func (j *job) listSymlinkedDirs(data string) (all []string) {

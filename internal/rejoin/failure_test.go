@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -192,10 +193,12 @@ func TestRejoinEndsWhereItMayNotGoOn(t *testing.T) {
 	r := s.newRejoin()
 	r.MayGoOn = func() error { return refusal }
 	changed := errors.New("the files have changed")
-	r.CheckUnchanged = func(time.Time) error { return changed }
 
-	if err := r.Clone(soon(t), CloneOptions{Replace: true}); !errors.Is(err, refusal) || !errors.Is(err, changed) {
-		t.Fatal("before a copy replaces the directory:", err)
+	for _, change := range []error{changed, nil} {
+		r.CheckUnchanged = func(time.Time) error { return change }
+		if err := r.Clone(soon(t), CloneOptions{Replace: true}); !errors.Is(err, cmp.Or(change, refusal)) {
+			t.Fatal("before a copy replaces the directory:", err)
+		}
 	}
 	s.start()
 	if got := tryQuery(s.node, "SELECT count(*) FROM alone"); got != "1000" {

@@ -101,6 +101,9 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 	if d.control.timeline() == j.leader.history.current() {
 		return cannotRewind(fmt.Errorf("the server and the leader each started a timeline %d", d.control.timeline()))
 	}
+	if err := j.checkLinkedDirsAreOwn(); err != nil {
+		return err
+	}
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
 		return err
 	}
@@ -198,9 +201,12 @@ func rewindChangedNothing(output string, major int) bool {
 // sourceFailure matches the errors of pg_rewind that concern its connection to the leader.
 var sourceFailure = regexp.MustCompile(`(?m)(error|fatal): .*(connect|query|could not (fetch|clear|prepare)|(from|to) server)`)
 
+// unreadableOnSource matches the error for a directory such as root's lost+found on the leader.
+var unreadableOnSource = regexp.MustCompile(`could not fetch file list: .*Permission denied`)
+
 // classifyRewindFailure decides whether a pg_rewind that changed nothing is worth repeating.
 func classifyRewindFailure(output string, err error) error {
-	if sourceFailure.MatchString(output) {
+	if sourceFailure.MatchString(output) && !unreadableOnSource.MatchString(output) {
 		return err
 	}
 	return cannotRewind(err)

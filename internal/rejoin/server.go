@@ -65,17 +65,25 @@ func (r *Rejoin) locateServer(ctx context.Context) (*localServer, error) {
 }
 
 func (r *Rejoin) findDataDir() (*localServer, error) {
-	version, err := os.ReadFile(filepath.Join(r.Data, "PG_VERSION"))
+	major, err := readMajorVersion(r.Data)
 	if err != nil {
-		return nil, fmt.Errorf("%s is not a PostgreSQL data directory: %w", r.Data, err)
+		return nil, err
 	}
-	h := &localServer{Rejoin: r}
-	h.major, err = strconv.Atoi(strings.TrimPrefix(strings.TrimSpace(string(version)), rewindGuard))
-	if err != nil {
-		return nil, fmt.Errorf("%s has an unrecognized PG_VERSION: %w", r.Data, err)
-	}
+	h := &localServer{Rejoin: r, major: major}
 	h.data, err = resolveDataDir(r.Data)
 	return h, err
+}
+
+func readMajorVersion(data string) (int, error) {
+	version, err := os.ReadFile(filepath.Join(data, "PG_VERSION"))
+	if err != nil {
+		return 0, fmt.Errorf("%s is not a PostgreSQL data directory: %w", data, err)
+	}
+	major, err := strconv.Atoi(strings.TrimPrefix(strings.TrimSpace(string(version)), rewindGuard))
+	if err != nil {
+		return 0, fmt.Errorf("%s has an unrecognized PG_VERSION: %w", data, err)
+	}
+	return major, nil
 }
 
 // resolveDataDir returns the absolute path of a data directory, with symbolic links resolved.

@@ -1,0 +1,47 @@
+package rejoin
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestSharedTablespaceDirectoryIsKept(t *testing.T) {
+	root := t.TempDir()
+	space := filepath.Join(root, "space")
+	own, other := filepath.Join(space, "PG_15_202209061"), filepath.Join(space, "PG_18_202506291")
+	dataDir := func(name string) string {
+		dir := filepath.Join(root, name)
+		must(t, errors.Join(os.MkdirAll(dir+"/pg_tblspc", 0o700), os.Symlink(space, dir+"/pg_tblspc/1"), os.WriteFile(dir+"/PG_VERSION", []byte("15\n"), 0o600)))
+		return dir
+	}
+	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }
+	j := &job{localServer: &localServer{data: dataDir("data"), major: 15}, leader: &leaderConn{}}
+	must(t, errors.Join(os.MkdirAll(own, 0o700), j.checkLinkedDirsAreOwn(), os.Mkdir(other, 0o700)))
+	if err := j.checkLinkedDirsAreOwn(); !needsBackup(err) {
+		t.Errorf("a rewind beside another version: %v", err)
+	}
+	if paths := j.listBulkyPaths(); len(paths) != 2 || paths[1] != own {
+		t.Errorf("room would be made in %v", paths)
+	}
+	must(t, os.RemoveAll(j.path("pg_tblspc")))
+	older, newer := dataDir("data.1"), dataDir("data.2")
+	if must(t, j.removeOldDataDir(older)); !exists(own) {
+		t.Error("the kept directory has lost its tablespace")
+	}
+	if must(t, j.removeOldDataDir(newer)); exists(own) || !exists(other) {
+		t.Errorf("the tablespace has %v", mustValue(os.ReadDir(space)))
+	}
+}
+
+func TestUnreadableDirectoryOnTheLeaderNeedsABaseBackup(t *testing.T) {
+	for reason, want := range map[string]bool{
+		`ERROR:  could not open directory "pg_wal/lost+found/": Permission denied`: true,
+		"server closed the connection unexpectedly":                                false,
+	} {
+		if got := needsBackup(classifyRewindFailure("pg_rewind: error: could not fetch file list: "+reason, errors.New(reason))); got != want {
+			t.Errorf("%s: %v", reason, got)
+		}
+	}
+}
