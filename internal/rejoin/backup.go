@@ -205,7 +205,7 @@ func (j *job) removeAbandonedCopy() error {
 	}
 	inUse := j.listSymlinkedDirs(j.data)
 	for dir := range strings.SplitSeq(string(list), "\x00") {
-		if isOurs := copyDirName.MatchString(filepath.Base(dir)) || dir == j.data+".new" || dir == j.path(copyDirInside); isOurs && !slices.Contains(inUse, dir) {
+		if isOurs := copyDirName.MatchString(filepath.Base(dir)) || dir == j.data+".new" || dir == j.path(copyDirInside); isOurs && !containsDir(inUse, dir) {
 			err = errors.Join(err, os.RemoveAll(dir))
 		}
 	}

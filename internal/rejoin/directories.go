@@ -217,20 +217,30 @@ func (j *job) removeOldDataDir(old string) error {
 	}
 	major, _ := readMajorVersion(old) // 0 matches no tablespace
 	for _, dir := range j.listSymlinkedDirs(old) {
-		switch {
-		case slices.Contains(inUse, dir) || j.leader.hasLocalTablespaceIn(dir):
-		case copyDirName.MatchString(filepath.Base(dir)):
-			err = errors.Join(err, os.RemoveAll(dir))
-		default: // remove only PostgreSQL's files: the directory also holds newer base backups, and possibly unrelated files
-			entries, _ := os.ReadDir(dir) // the directory may no longer exist
-			for _, e := range entries {
-				if isServersEntry(e.Name(), major) {
-					err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
-				}
+		if containsDir(inUse, dir) || j.leader.hasLocalTablespaceIn(dir) {
+			continue
+		}
+		// The directory may also hold newer base backups, and other servers' files.
+		entries, _ := os.ReadDir(dir) // it may no longer exist
+		for _, e := range entries {
+			if isServersEntry(e.Name(), major) {
+				err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
 			}
+		}
+		if copyDirName.MatchString(filepath.Base(dir)) {
+			_ = syscall.Rmdir(dir) // fails unless it is empty
 		}
 	}
 	return errors.Join(err, os.RemoveAll(old))
+}
+
+// containsDir reports whether one of the paths leads to dir, perhaps through links.
+func containsDir(paths []string, dir string) bool {
+	want, err := os.Stat(dir)
+	return err == nil && slices.ContainsFunc(paths, func(path string) bool {
+		st, err := os.Stat(path)
+		return err == nil && os.SameFile(st, want)
+	})
 }
 
 var (
@@ -269,11 +279,14 @@ func (j *job) listSymlinkedDirs(data string) (all []string) {
 	return all
 }
 
-// readLink is like os.Readlink, but resolves a relative target.
+// readLink is like os.Readlink, but resolves a relative target, and removes a trailing slash.
 func readLink(link string) (string, error) {
 	target, err := os.Readlink(link)
-	if err != nil || filepath.IsAbs(target) {
-		return target, err
+	if err != nil {
+		return "", err
+	}
+	if filepath.IsAbs(target) {
+		return filepath.Clean(target), nil
 	}
 	return filepath.Join(filepath.Dir(link), target), nil
 }

@@ -9,11 +9,11 @@ import (
 
 func TestSharedTablespaceDirectoryIsKept(t *testing.T) {
 	root := t.TempDir()
-	space := filepath.Join(root, "space")
+	space := filepath.Join(root, "rejoined-20260102T030405")
 	own, other := filepath.Join(space, "PG_15_202209061"), filepath.Join(space, "PG_18_202506291")
 	dataDir := func(name string) string {
 		dir := filepath.Join(root, name)
-		must(t, errors.Join(os.MkdirAll(dir+"/pg_tblspc", 0o700), os.Symlink(space, dir+"/pg_tblspc/1"), os.WriteFile(dir+"/PG_VERSION", []byte("15\n"), 0o600)))
+		must(t, errors.Join(os.MkdirAll(dir+"/pg_tblspc", 0o700), os.Symlink(space+"/", dir+"/pg_tblspc/1"), os.WriteFile(dir+"/PG_VERSION", []byte("15\n"), 0o600)))
 		return dir
 	}
 	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }
@@ -24,6 +24,9 @@ func TestSharedTablespaceDirectoryIsKept(t *testing.T) {
 	}
 	if paths := j.listBulkyPaths(); len(paths) != 2 || paths[1] != own {
 		t.Errorf("room would be made in %v", paths)
+	}
+	if next := timestampedBackupDir(j.listSymlinkedDirs(j.data)[0], "1"); filepath.Dir(next) != root {
+		t.Errorf("the next copy would be made in %s", next)
 	}
 	must(t, os.RemoveAll(j.path("pg_tblspc")))
 	older, newer := dataDir("data.1"), dataDir("data.2")
@@ -37,8 +40,10 @@ func TestSharedTablespaceDirectoryIsKept(t *testing.T) {
 
 func TestUnreadableDirectoryOnTheLeaderNeedsABaseBackup(t *testing.T) {
 	for reason, want := range map[string]bool{
-		`ERROR:  could not open directory "pg_wal/lost+found/": Permission denied`: true,
-		"server closed the connection unexpectedly":                                false,
+		`ERROR:  could not open directory "pg_wal/lost+found/": Permission denied`:          true,
+		`FEHLER:  konnte Verzeichnis »pg_wal/lost+found/« nicht öffnen: Keine Berechtigung`: true,
+		"FATAL:  terminating connection\nserver closed the connection unexpectedly":         false,
+		"server closed the connection unexpectedly":                                         false,
 	} {
 		if got := needsBackup(classifyRewindFailure("pg_rewind: error: could not fetch file list: "+reason, errors.New(reason))); got != want {
 			t.Errorf("%s: %v", reason, got)

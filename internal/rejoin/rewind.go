@@ -201,12 +201,12 @@ func rewindChangedNothing(output string, major int) bool {
 // sourceFailure matches the errors of pg_rewind that concern its connection to the leader.
 var sourceFailure = regexp.MustCompile(`(?m)(error|fatal): .*(connect|query|could not (fetch|clear|prepare)|(from|to) server)`)
 
-// unreadableOnSource matches the error for a directory such as root's lost+found on the leader.
-var unreadableOnSource = regexp.MustCompile(`could not fetch file list: .*Permission denied`)
+// unreadableOnSource matches the leader's error, in any language, for a directory such as root's lost+found.
+var unreadableOnSource = regexp.MustCompile(`could not fetch file list: \S+:  `)
 
 // classifyRewindFailure decides whether a pg_rewind that changed nothing is worth repeating.
 func classifyRewindFailure(output string, err error) error {
-	if sourceFailure.MatchString(output) && !unreadableOnSource.MatchString(output) {
+	if sourceFailure.MatchString(output) && (!unreadableOnSource.MatchString(output) || strings.Contains(output, "server closed the connection")) {
 		return err
 	}
 	return cannotRewind(err)
