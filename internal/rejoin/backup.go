@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -138,18 +139,19 @@ func (j *job) deleteData() error {
 // takeBaseBackup runs pg_basebackup into newDir and copies the server's own configuration files and
 // certificates there. It first lists the directories that it creates, for removeAbandonedCopy.
 func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tablespaces []tablespace) error {
-	created := []string{newDir}
+	var dirs []string
 	for _, s := range tablespaces {
-		if copyDirName.MatchString(filepath.Base(s.localDir)) {
-			created = append(created, s.localDir)
+		if s.localDir == timestampedBackupDir(s.localDir, timestamp) {
+			dirs = append(dirs, s.localDir)
 		}
 	}
 	walDir, err := readLink(j.path("pg_wal"))
 	if err == nil { // pg_wal is a link to another directory
 		walDir = timestampedBackupDir(walDir, timestamp)
-		created = append(created, walDir)
+		dirs = append(dirs, walDir)
 	}
-	if err := j.writeFile(j.copyListFile(), []byte(strings.Join(created, "\x00"))); err != nil {
+	created, err := j.createNewDirs(dirs)
+	if err := errors.Join(err, j.writeFile(j.copyListFile(), []byte(strings.Join(append(created, newDir), "\x00")))); err != nil {
 		return err
 	}
 	began := time.Now()
@@ -167,6 +169,20 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 		return err
 	}
 	return j.resetArchiveRecords(newDir)
+}
+
+// createNewDirs fails if a directory exists: another server's rejoin may have chosen its name in the same second.
+func (j *job) createNewDirs(dirs []string) (created []string, err error) {
+	for _, dir := range dirs {
+		if err := cmp.Or(os.MkdirAll(filepath.Dir(dir), 0o700), os.Mkdir(dir, 0o700)); err != nil {
+			return created, err
+		}
+		created = append(created, dir)
+		if err := j.chown(dir); err != nil {
+			return created, err
+		}
+	}
+	return created, nil
 }
 
 // runBaseBackup runs pg_basebackup. If walDir is not empty, pg_wal becomes a link to it.

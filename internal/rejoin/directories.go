@@ -67,6 +67,8 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 		t.localDir, t.missing = s.mapTablespace(t.location), true
 		if here, err := readLink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.hasLocalTablespaceIn(here) {
 			t.localDir, t.missing = timestampedBackupDir(here, stamp), false
+		} else if entries, _ := os.ReadDir(t.localDir); stamp != "" && len(entries) > 0 { // pg_basebackup needs an empty one
+			t.localDir = timestampedBackupDir(t.localDir, stamp)
 		}
 		all = append(all, t)
 		return nil

@@ -50,3 +50,11 @@ func TestUnreadableDirectoryOnTheLeaderNeedsABaseBackup(t *testing.T) {
 		}
 	}
 }
+
+func TestAnotherRejoinsDirectoryIsNotUsed(t *testing.T) {
+	j := &job{localServer: &localServer{data: t.TempDir()}}
+	fresh, taken := j.path("new/rejoined"), t.TempDir()
+	if created, err := j.createNewDirs([]string{fresh, taken}); !errors.Is(err, os.ErrExist) || len(created) != 1 || created[0] != fresh {
+		t.Errorf("created %v: %v", created, err)
+	}
+}
