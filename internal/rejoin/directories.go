@@ -270,6 +270,18 @@ func (j *job) checkLinkedDirsAreOwn() error {
 	return nil
 }
 
+// checkNewTablespacesAreFree fails if pg_rewind would link the server to data that is already there.
+func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
+	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
+	for _, t := range all {
+		entries, _ := os.ReadDir(t.localDir) // prepareNewTablespaces has created it
+		if t.missing && slices.ContainsFunc(entries, func(e os.DirEntry) bool { return isServersEntry(e.Name(), j.major) }) {
+			return cannotRewind(fmt.Errorf("the leader's tablespace %s holds other data on this host", t.location))
+		}
+	}
+	return err
+}
+
 // listSymlinkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
 func (j *job) listSymlinkedDirs(data string) (all []string) {
 	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed

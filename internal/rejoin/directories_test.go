@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -54,7 +55,11 @@ func TestUnreadableDirectoryOnTheLeaderNeedsABaseBackup(t *testing.T) {
 func TestAnotherRejoinsDirectoryIsNotUsed(t *testing.T) {
 	j := &job{localServer: &localServer{data: t.TempDir()}}
 	fresh, taken := j.path("new/rejoined"), t.TempDir()
-	if created, err := j.createNewDirs([]string{fresh, taken}); !errors.Is(err, os.ErrExist) || len(created) != 1 || created[0] != fresh {
+	must(t, os.Chmod(j.data, 0o750))
+	if created, err := j.createNewDirs([]string{fresh, fresh, taken}); !errors.Is(err, os.ErrExist) || !strings.Contains(err.Error(), taken) || len(created) != 1 || created[0] != fresh {
 		t.Errorf("created %v: %v", created, err)
+	}
+	if mode := mustValue(os.Stat(fresh)).Mode().Perm(); mode != 0o750 {
+		t.Errorf("with group access, the new directory has mode %o", mode)
 	}
 }

@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,7 +102,7 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 	if d.control.timeline() == j.leader.history.current() {
 		return cannotRewind(fmt.Errorf("the server and the leader each started a timeline %d", d.control.timeline()))
 	}
-	if err := j.checkLinkedDirsAreOwn(); err != nil {
+	if err := cmp.Or(j.checkLinkedDirsAreOwn(), j.checkNewTablespacesAreFree(ctx)); err != nil {
 		return err
 	}
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
