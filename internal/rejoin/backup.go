@@ -174,7 +174,7 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 // createNewDirs fails if a directory exists: another server's rejoin may have chosen its name in the same second.
 func (j *job) createNewDirs(dirs []string) (created []string, err error) {
 	for _, dir := range dirs {
-		if containsDir(created, dir) { // the WAL and tablespaces can share one
+		if containsDir(created, dir) { // the WAL and a tablespace can share one
 			continue
 		}
 		if err := cmp.Or(os.MkdirAll(filepath.Dir(dir), 0o700), os.Mkdir(dir, 0o700)); err != nil {

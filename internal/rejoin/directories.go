@@ -70,6 +70,10 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 		} else if entries, _ := os.ReadDir(t.localDir); stamp != "" && len(entries) > 0 { // pg_basebackup needs an empty one
 			t.localDir = timestampedBackupDir(t.localDir, stamp)
 		}
+		// One tablespace may be in an earlier copy's directory, and another in its parent.
+		if stamp != "" && slices.ContainsFunc(all, func(o tablespace) bool { return o.localDir == t.localDir }) {
+			t.localDir = timestampedBackupDir(filepath.Join(filepath.Dir(t.localDir), fmt.Sprint(oid)), stamp)
+		}
 		all = append(all, t)
 		return nil
 	})
