@@ -173,21 +173,20 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 
 // createNewDirs fails if a directory exists: another server's rejoin may have chosen its name in the same second.
 func (j *job) createNewDirs(dirs []string) (created []string, err error) {
+	mode := os.FileMode(0o700)
+	if FileMode(j.data) != 0o600 { // the cluster allows group access
+		mode = 0o750
+	}
 	for _, dir := range dirs {
 		if containsDir(created, dir) { // the WAL and a tablespace can share one
 			continue
 		}
-		if err := cmp.Or(os.MkdirAll(filepath.Dir(dir), 0o700), os.Mkdir(dir, 0o700)); err != nil {
+		if err := cmp.Or(os.MkdirAll(filepath.Dir(dir), mode), os.Mkdir(dir, mode)); err != nil {
 			return created, err
 		}
 		created = append(created, dir)
-		if err := j.chown(dir); err != nil {
+		if err := errors.Join(os.Chmod(dir, mode), j.chown(dir)); err != nil {
 			return created, err
-		}
-		if FileMode(j.data) != 0o600 { // the cluster allows group access
-			if err := os.Chmod(dir, 0o750); err != nil {
-				return created, err
-			}
 		}
 	}
 	return created, nil

@@ -249,6 +249,16 @@ func containsDir(paths []string, dir string) bool {
 	})
 }
 
+// isInDir reports whether path is dir or lies below it.
+func isInDir(path, dir string) bool {
+	path, err := filepath.EvalSymlinks(path)
+	var ancestors []string
+	for ; err == nil && !slices.Contains(ancestors, path); path = filepath.Dir(path) {
+		ancestors = append(ancestors, path)
+	}
+	return containsDir(ancestors, dir)
+}
+
 var (
 	walEntry        = regexp.MustCompile(`^([0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
 	tablespaceEntry = regexp.MustCompile(`^PG_(\d+)(\.\d+)?_\d+$`)
@@ -261,9 +271,15 @@ func isServersEntry(name string, major int) bool {
 	return walEntry.MatchString(name) || m != nil && m[1] == strconv.Itoa(major)
 }
 
-// checkLinkedDirsAreOwn fails if a tablespace or WAL directory also has another server's data, which pg_rewind would delete.
+// checkLinkedDirsAreOwn fails if a tablespace or WAL directory also has other data, which pg_rewind would delete.
 func (j *job) checkLinkedDirsAreOwn() error {
-	for _, dir := range j.listSymlinkedDirs(j.data) {
+	dirs := j.listSymlinkedDirs(j.data)
+	for i, dir := range dirs {
+		for k, other := range append(slices.Clone(dirs), j.data) {
+			if k != i && isInDir(other, dir) {
+				return cannotRewind(fmt.Errorf("pg_rewind would delete the files in %s as part of %s", other, dir))
+			}
+		}
 		entries, _ := os.ReadDir(dir) // pg_rewind reports that error
 		for _, e := range entries {
 			if copyDirName.MatchString(e.Name()) || tablespaceEntry.MatchString(e.Name()) && !isServersEntry(e.Name(), j.major) {

@@ -63,3 +63,15 @@ func TestAnotherRejoinsDirectoryIsNotUsed(t *testing.T) {
 		t.Errorf("with group access, the new directory has mode %o", mode)
 	}
 }
+
+func TestOverlappingDirectoriesAreNotRewound(t *testing.T) {
+	for second, overlaps := range map[string]bool{"first": true, "alias": true, "first/inner": true, ".": true, "parent": true, "first2": false} {
+		root := t.TempDir()
+		j := &job{localServer: &localServer{data: root + "/parent/data"}}
+		must(t, errors.Join(os.MkdirAll(j.path("pg_tblspc"), 0o700), os.Mkdir(root+"/first", 0o700), os.Symlink("first", root+"/alias")))
+		must(t, errors.Join(os.MkdirAll(root+"/"+second, 0o700), os.Symlink(root+"/first", j.path("pg_wal")), os.Symlink(root+"/"+second, j.path("pg_tblspc/1"))))
+		if err := j.checkLinkedDirsAreOwn(); needsBackup(err) != overlaps {
+			t.Errorf("%s: %v", second, err)
+		}
+	}
+}
