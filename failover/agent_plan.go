@@ -42,8 +42,9 @@ func (in *Input) explainAgentFence(n *Node, timeline uint32, since topology.Inst
 	return ""
 }
 
-// needsProof reports whether an agent's proof must include the node, because it could be promoted.
-func (n *Node) needsProof() bool { return !n.Dead && n.Priority != NeverPromote }
+// needsProof reports whether an agent's proof must include the node. Its priority does not matter, because
+// an agent that is cut off would not learn of a new one.
+func (n *Node) needsProof() bool { return !n.Dead }
 
 // isServerAt reports whether n is the server at the given address, perhaps under another one.
 func (in *Input) isServerAt(n *Node, address string) bool {

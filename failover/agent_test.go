@@ -145,7 +145,9 @@ func TestAnswerAgent(t *testing.T) {
 		r.agents.updateInput(in, d.state.Decree)
 		return in.OldLeaderLease
 	}
-	r.agents.updateInput(newAgentInput(), d.state.Decree)
+	first := newAgentInput()
+	first.Nodes[2].Priority = NeverPromote // an operator can still promote it
+	r.agents.updateInput(first, d.state.Decree)
 	if got := ask(10, 0); got.Lease != 3*time.Second || len(got.Others) != 2 {
 		t.Errorf("the leader's agent got %+v", got)
 	}
