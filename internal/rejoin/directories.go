@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -119,67 +118,6 @@ func (r *Rejoin) mapTablespace(location string) string {
 	return location
 }
 
-// checkDiskSpace fails if a base backup does not fit into dir and the tablespaces' directories, even
-// after the given paths have been deleted.
-func (j *job) checkDiskSpace(ctx context.Context, dir string, tablespaces []tablespace, deleted []string) error {
-	var size uint64
-	err := j.leader.conn.QueryRow(ctx, "SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database WHERE has_database_privilege(oid, 'CONNECT')").Scan(&size)
-	if err != nil {
-		return err
-	}
-	need, freed := make(map[uint64]uint64), make(map[uint64]uint64) // by device
-	at := make(map[uint64]string)
-	for _, s := range tablespaces {
-		d, path := findDeviceOfPath(s.localDir)
-		need[d] += s.size
-		at[d] = path
-		size -= min(size, s.size)
-	}
-	d, path := findDeviceOfPath(dir)
-	need[d] += size
-	at[d] = path
-	for _, path := range deleted {
-		d, _ := findDeviceOfPath(path)
-		freed[d] += findSize(path)
-	}
-	for d, path := range at {
-		free, err := findFreeSpace(path)
-		if err != nil {
-			return err
-		}
-		if free += freed[d]; free < need[d] {
-			return fmt.Errorf("not enough disk space: %d MB are needed in %s, but only %d MB are free", need[d]>>20, path, free>>20)
-		}
-	}
-	return nil
-}
-
-// findSize returns the size of the readable files at and below path.
-func findSize(path string) (size uint64) {
-	_ = filepath.Walk(path, func(_ string, st fs.FileInfo, err error) error { // the function returns no error
-		if err == nil {
-			size += uint64(st.Size())
-		}
-		return nil
-	})
-	return size
-}
-
-// findDeviceOfPath returns the device number and the path of the closest existing ancestor of path, which
-// may be path itself.
-func findDeviceOfPath(path string) (uint64, string) {
-	for {
-		st, err := os.Stat(path)
-		if err == nil {
-			return st.Sys().(*syscall.Stat_t).Dev, path
-		}
-		if path == filepath.Dir(path) {
-			return 0, path
-		}
-		path = filepath.Dir(path)
-	}
-}
-
 // pruneOldDataDirs removes the replaced data directories, except for the given number of newest
 // ones. With the KeepAll option it removes nothing.
 func (j *job) pruneOldDataDirs(keep int) error {
@@ -238,89 +176,4 @@ func (j *job) removeOldDataDir(old string) error {
 		}
 	}
 	return errors.Join(err, os.RemoveAll(old))
-}
-
-// containsDir reports whether one of the paths leads to dir, perhaps through links.
-func containsDir(paths []string, dir string) bool {
-	want, err := os.Stat(dir)
-	return err == nil && slices.ContainsFunc(paths, func(path string) bool {
-		st, err := os.Stat(path)
-		return err == nil && os.SameFile(st, want)
-	})
-}
-
-// isInDir reports whether path is dir or lies below it.
-func isInDir(path, dir string) bool {
-	path, err := filepath.EvalSymlinks(path)
-	var ancestors []string
-	for ; err == nil && !slices.Contains(ancestors, path); path = filepath.Dir(path) {
-		ancestors = append(ancestors, path)
-	}
-	return containsDir(ancestors, dir)
-}
-
-var (
-	walEntry        = regexp.MustCompile(`^([0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
-	tablespaceEntry = regexp.MustCompile(`^PG_(\d+)(\.\d+)?_\d+$`)
-)
-
-// isServersEntry reports whether a server of the given version creates an entry of a tablespace or WAL
-// directory. Servers of different versions can share a tablespace directory.
-func isServersEntry(name string, major int) bool {
-	m := tablespaceEntry.FindStringSubmatch(name)
-	return walEntry.MatchString(name) || m != nil && m[1] == strconv.Itoa(major)
-}
-
-// checkLinkedDirsAreOwn fails if a tablespace or WAL directory also has other data, which pg_rewind would delete.
-func (j *job) checkLinkedDirsAreOwn() error {
-	dirs := j.listSymlinkedDirs(j.data)
-	for i, dir := range dirs {
-		for k, other := range append(slices.Clone(dirs), j.data) {
-			if k != i && isInDir(other, dir) {
-				return cannotRewind(fmt.Errorf("pg_rewind would delete the files in %s as part of %s", other, dir))
-			}
-		}
-		entries, _ := os.ReadDir(dir) // pg_rewind reports that error
-		for _, e := range entries {
-			if copyDirName.MatchString(e.Name()) || tablespaceEntry.MatchString(e.Name()) && !isServersEntry(e.Name(), j.major) {
-				return cannotRewind(fmt.Errorf("pg_rewind would delete %s", filepath.Join(dir, e.Name())))
-			}
-		}
-	}
-	return nil
-}
-
-// checkNewTablespacesAreFree fails if pg_rewind would link the server to data that is already there.
-func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
-	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
-	for _, t := range all {
-		entries, _ := os.ReadDir(t.localDir) // prepareNewTablespaces has created it
-		if t.missing && slices.ContainsFunc(entries, func(e os.DirEntry) bool { return isServersEntry(e.Name(), j.major) }) {
-			return cannotRewind(fmt.Errorf("the leader's tablespace %s holds other data on this host", t.location))
-		}
-	}
-	return err
-}
-
-// listSymlinkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
-func (j *job) listSymlinkedDirs(data string) (all []string) {
-	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed
-	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
-		if dir, err := readLink(link); err == nil {
-			all = append(all, dir)
-		}
-	}
-	return all
-}
-
-// readLink is like os.Readlink, but resolves a relative target, and removes a trailing slash.
-func readLink(link string) (string, error) {
-	target, err := os.Readlink(link)
-	if err != nil {
-		return "", err
-	}
-	if filepath.IsAbs(target) {
-		return filepath.Clean(target), nil
-	}
-	return filepath.Join(filepath.Dir(link), target), nil
 }

@@ -34,13 +34,17 @@
 //	discard.go      asking whether the diverged commits may be discarded
 //	keep.go         keeping the diverged WAL
 //	archive.go      WAL that a former leader has not archived
+//	archive_check.go    another server's WAL in the archive
 //	archive_status.go   PostgreSQL's marks on archived and waiting files
 //	archive_command.go  running archive_command and restore_command
 //	leftovers.go    a former leader's logical slots
 //	rewind.go       pg_rewind
 //	guard.go        crash recovery; keeping a half-changed server from starting
 //	backup.go       pg_basebackup
-//	directories.go  tablespaces, disk space and old data directories
+//	directories.go  where a copy goes; removing old data directories
+//	links.go        tablespace and WAL directories, and whose data they hold
+//	mounts.go       volumes inside the data directory
+//	space.go        disk space for a base backup
 //	files.go        local files and postgresql.auto.conf
 //	copy.go         copying a file so that it survives a power cut
 //	targets.go      recovery targets that a restore has left

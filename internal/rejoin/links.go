@@ -1,0 +1,96 @@
+package rejoin
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+)
+
+// containsDir reports whether one of the paths leads to dir, perhaps through links.
+func containsDir(paths []string, dir string) bool {
+	want, err := os.Stat(dir)
+	return err == nil && slices.ContainsFunc(paths, func(path string) bool {
+		st, err := os.Stat(path)
+		return err == nil && os.SameFile(st, want)
+	})
+}
+
+// isInDir reports whether path is dir or lies below it.
+func isInDir(path, dir string) bool {
+	path, err := filepath.EvalSymlinks(path)
+	var ancestors []string
+	for ; err == nil && !slices.Contains(ancestors, path); path = filepath.Dir(path) {
+		ancestors = append(ancestors, path)
+	}
+	return containsDir(ancestors, dir)
+}
+
+var (
+	walEntry        = regexp.MustCompile(`^([0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
+	tablespaceEntry = regexp.MustCompile(`^PG_(\d+)(\.\d+)?_\d+$`)
+)
+
+// isServersEntry reports whether a server of the given version creates an entry of a tablespace or WAL
+// directory. Servers of different versions can share a tablespace directory.
+func isServersEntry(name string, major int) bool {
+	m := tablespaceEntry.FindStringSubmatch(name)
+	return walEntry.MatchString(name) || m != nil && m[1] == strconv.Itoa(major)
+}
+
+// checkLinkedDirsAreOwn fails if a tablespace or WAL directory also has other data, which pg_rewind would delete.
+func (j *job) checkLinkedDirsAreOwn() error {
+	dirs := j.listSymlinkedDirs(j.data)
+	for i, dir := range dirs {
+		for k, other := range append(slices.Clone(dirs), j.data) {
+			if k != i && isInDir(other, dir) {
+				return cannotRewind(fmt.Errorf("pg_rewind would delete the files in %s as part of %s", other, dir))
+			}
+		}
+		entries, _ := os.ReadDir(dir) // pg_rewind reports that error
+		for _, e := range entries {
+			if copyDirName.MatchString(e.Name()) || tablespaceEntry.MatchString(e.Name()) && !isServersEntry(e.Name(), j.major) {
+				return cannotRewind(fmt.Errorf("pg_rewind would delete %s", filepath.Join(dir, e.Name())))
+			}
+		}
+	}
+	return nil
+}
+
+// checkNewTablespacesAreFree fails if pg_rewind would link the server to data that is already there.
+func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
+	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
+	for _, t := range all {
+		entries, _ := os.ReadDir(t.localDir) // prepareNewTablespaces has created it
+		if t.missing && slices.ContainsFunc(entries, func(e os.DirEntry) bool { return isServersEntry(e.Name(), j.major) }) {
+			return cannotRewind(fmt.Errorf("the leader's tablespace %s holds other data on this host", t.location))
+		}
+	}
+	return err
+}
+
+// listSymlinkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
+func (j *job) listSymlinkedDirs(data string) (all []string) {
+	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed
+	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
+		if dir, err := readLink(link); err == nil {
+			all = append(all, dir)
+		}
+	}
+	return all
+}
+
+// readLink is like os.Readlink, but resolves a relative target, and removes a trailing slash.
+func readLink(link string) (string, error) {
+	target, err := os.Readlink(link)
+	if err != nil {
+		return "", err
+	}
+	if filepath.IsAbs(target) {
+		return filepath.Clean(target), nil
+	}
+	return filepath.Join(filepath.Dir(link), target), nil
+}
