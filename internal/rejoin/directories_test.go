@@ -1,11 +1,14 @@
 package rejoin
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 func TestSharedTablespaceDirectoryIsKept(t *testing.T) {
@@ -74,4 +77,22 @@ func TestOverlappingDirectoriesAreNotRewound(t *testing.T) {
 			t.Errorf("%s: %v", second, err)
 		}
 	}
+}
+
+func TestNewTablespaceIsNotLinkedToOtherData(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	theirs, ours := filepath.Join(s.leader.DataDir(), "../space"), s.path("../space")
+	s.chown(os.Mkdir(theirs, 0o700), mustValue(filepath.Rel(s.node.DataDir(), theirs)))
+	query(t, s.leader, "CREATE TABLESPACE space LOCATION '"+theirs+"'")
+	r := s.newRejoin()
+	r.TablespaceMapping = []string{theirs + "=" + ours}
+	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
+		for entry, taken := range map[string]bool{"notes": false, "PG_9.6_201608131": false, mustValue(os.ReadDir(theirs))[0].Name(): true} {
+			must(t, errors.Join(os.RemoveAll(ours), os.MkdirAll(filepath.Join(ours, entry), 0o700)))
+			if err := j.checkNewTablespacesAreFree(ctx); needsBackup(err) != taken || (err != nil) != taken {
+				t.Errorf("beside %s: %v", entry, err)
+			}
+		}
+		return nil
+	}))
 }
