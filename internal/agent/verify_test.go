@@ -1,11 +1,13 @@
 package agent
 
 import (
+	"context"
 	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -40,6 +42,34 @@ func TestDirectoryIsNotTheNodesAfterAnotherServerHasRun(t *testing.T) {
 	}
 	a.writeNodeRecord(verified)
 	must(t, restarted.checkNoOtherServer(t.Context(), time.Minute))
+}
+
+func TestAnotherServerIsNoticedBetweenSelfTests(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	a, err := newAgent(Options{Node: listener.Addr().String(), Data: t.TempDir()})
+	must(t, err)
+	a.state.active, a.state.verified = true, true
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	var all sync.WaitGroup
+	all.Go(func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			_, _ = conn.Read(make([]byte, len(sslRequest)))
+			_, _ = conn.Write([]byte("N"))
+			_ = conn.Close()
+		}
+	})
+	all.Go(func() { a.runOtherServerChecks(ctx) })
+	s, changed := a.snapshot()
+	for ; s.verified && ctx.Err() == nil; s, changed = a.snapshot() {
+		sleep(ctx, time.Minute, changed)
+	}
+	cancel()
+	must(t, listener.Close())
+	all.Wait()
+	if s.verified || !s.cannotFence || !a.replaced.Load() {
+		t.Error("the agent would confirm a fence, or start its directory")
+	}
 }
 
 func TestLockFileOfAnUnreachableNodeMayBeARunningServers(t *testing.T) {
