@@ -139,6 +139,10 @@ func (j *job) deleteData() error {
 // takeBaseBackup runs pg_basebackup into newDir and copies the server's own configuration files and
 // certificates there. It first lists the directories that it creates, for removeAbandonedCopy.
 func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tablespaces []tablespace) error {
+	// A rewind may have moved the server's own files aside. A tablespace's copy may have to go among them.
+	if err := j.restoreServerSpecificFiles(); err != nil {
+		return err
+	}
 	var dirs []string
 	for _, s := range tablespaces {
 		if s.localDir == timestampedBackupDir(s.localDir, timestamp) {
@@ -161,11 +165,7 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 	if err := j.CheckUnchanged(began); err != nil { // the links below would count as changes
 		return err
 	}
-	own := j.savedFilesDir() // an interrupted rewind may have left the server's own configuration files here
-	if _, err := os.Stat(own); err != nil {
-		own = j.data
-	}
-	if err := j.copyServerSpecificFiles(own, newDir); err != nil {
+	if err := j.copyServerSpecificFiles(j.data, newDir); err != nil {
 		return err
 	}
 	return j.resetArchiveRecords(newDir)
@@ -310,9 +310,9 @@ func exchangeDirs(a, b string) error {
 }
 
 // isDataDirMountPoint reports whether the data directory is a mount point, which cannot be renamed.
-func (j *job) isDataDirMountPoint() bool {
-	here, _ := findDeviceOfPath(j.data)
-	above, _ := findDeviceOfPath(filepath.Dir(j.data))
+func (h *localServer) isDataDirMountPoint() bool {
+	here, _ := findDeviceOfPath(h.data)
+	above, _ := findDeviceOfPath(filepath.Dir(h.data))
 	var st unix.Statx_t // a bind mount can be on the same device
-	return here != above || unix.Statx(unix.AT_FDCWD, j.data, 0, 0, &st) == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+	return here != above || unix.Statx(unix.AT_FDCWD, h.data, 0, 0, &st) == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 }

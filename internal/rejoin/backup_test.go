@@ -83,6 +83,22 @@ func TestRejoinCopies(t *testing.T) {
 	}
 }
 
+func TestCopyKeepsATablespaceInsideTheDataDir(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	theirs := filepath.Join(s.leader.DataDir(), "../space")
+	s.chown(os.Mkdir(theirs, 0o700), mustValue(filepath.Rel(s.node.DataDir(), theirs)))
+	query(t, s.leader, "CREATE TABLESPACE space LOCATION '"+theirs+"'")
+	query(t, s.leader, "CREATE TABLE spacious TABLESPACE space AS SELECT generate_series(1, 1000) AS k")
+	r := s.newRejoin()
+	must(t, (&job{localServer: mustValue(r.findDataDir())}).beginRewind()) // saves the server's own files, without the tablespace
+	r.TablespaceMapping = []string{theirs + "=" + s.path("space")}
+	must(t, r.Follow(soon(t), ""))
+	s.checkFollows()
+	if got := query(t, s.node, "SELECT count(*) FROM spacious"); got != "1000" {
+		t.Errorf("the table has %s rows", got)
+	}
+}
+
 // loseSlot advances the leader's WAL until the stopped server's slot is invalidated.
 func (s *testServer) loseSlot() {
 	s.t.Helper()

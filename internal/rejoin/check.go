@@ -44,6 +44,9 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
 		}
 	}
+	if err := h.checkLinkedDirsAreOwn(); err != nil && h.isDataDirMountPoint() {
+		return fmt.Errorf("%w, and a data directory that is a mount point has no room for a base backup", err)
+	}
 	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable())
 }
 

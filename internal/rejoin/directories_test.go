@@ -68,10 +68,14 @@ func TestAnotherRejoinsDirectoryIsNotUsed(t *testing.T) {
 }
 
 func TestOverlappingDirectoriesAreNotRewound(t *testing.T) {
-	for second, overlaps := range map[string]bool{"first": true, "alias": true, "first/inner": true, ".": true, "parent": true, "first2": false} {
+	for second, overlaps := range map[string]bool{
+		"first": true, "alias": true, "first/inner": true, ".": true, "parent": true, "first2": false,
+		"first/moved": true, "alias/moved/below": true, "chain": true, "parent/data/inner": true, "disk": false,
+	} {
 		root := t.TempDir()
 		j := &job{localServer: &localServer{data: root + "/parent/data"}}
 		must(t, errors.Join(os.MkdirAll(j.path("pg_tblspc"), 0o700), os.Mkdir(root+"/first", 0o700), os.Symlink("first", root+"/alias")))
+		must(t, errors.Join(os.Mkdir(root+"/disk", 0o700), os.Symlink("../disk", root+"/first/moved"), os.Symlink("alias/moved", root+"/chain")))
 		must(t, errors.Join(os.MkdirAll(root+"/"+second, 0o700), os.Symlink(root+"/first", j.path("pg_wal")), os.Symlink(root+"/"+second, j.path("pg_tblspc/1"))))
 		if err := j.checkLinkedDirsAreOwn(); needsBackup(err) != overlaps {
 			t.Errorf("%s: %v", second, err)

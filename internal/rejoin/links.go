@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -19,14 +20,23 @@ func containsDir(paths []string, dir string) bool {
 	})
 }
 
-// isInDir reports whether path is dir or lies below it.
-func isInDir(path, dir string) bool {
-	path, err := filepath.EvalSymlinks(path)
-	var ancestors []string
-	for ; err == nil && !slices.Contains(ancestors, path); path = filepath.Dir(path) {
-		ancestors = append(ancestors, path)
+// maxPathSteps ends the search through a cycle of links.
+const maxPathSteps = 1000
+
+// leadsThrough reports whether path is dir, or needs an entry of dir to reach its target.
+func leadsThrough(path, dir string) bool {
+	steps := []string{path}
+	for i := 0; i < min(len(steps), maxPathSteps); i++ {
+		parent := filepath.Dir(steps[i])
+		realParent, _ := filepath.EvalSymlinks(parent) // empty if it does not exist
+		target, _ := readLink(filepath.Join(cmp.Or(realParent, parent), filepath.Base(steps[i])))
+		for _, next := range []string{parent, target} {
+			if next != "" && !slices.Contains(steps, next) {
+				steps = append(steps, next)
+			}
+		}
 	}
-	return containsDir(ancestors, dir)
+	return containsDir(steps, dir)
 }
 
 var (
@@ -42,20 +52,31 @@ func isServersEntry(name string, major int) bool {
 }
 
 // checkLinkedDirsAreOwn fails if a tablespace or WAL directory also has other data, which pg_rewind would delete.
-func (j *job) checkLinkedDirsAreOwn() error {
-	dirs := j.listSymlinkedDirs(j.data)
+func (h *localServer) checkLinkedDirsAreOwn() error {
+	dirs := h.listSymlinkedDirs(h.data)
 	for i, dir := range dirs {
-		for k, other := range append(slices.Clone(dirs), j.data) {
-			if k != i && isInDir(other, dir) {
+		if err := h.checkOutsideDataDir(dir); err != nil {
+			return err
+		}
+		for k, other := range append(slices.Clone(dirs), h.data) {
+			if k != i && leadsThrough(other, dir) {
 				return cannotRewind(fmt.Errorf("pg_rewind would delete the files in %s as part of %s", other, dir))
 			}
 		}
 		entries, _ := os.ReadDir(dir) // pg_rewind reports that error
 		for _, e := range entries {
-			if copyDirName.MatchString(e.Name()) || tablespaceEntry.MatchString(e.Name()) && !isServersEntry(e.Name(), j.major) {
+			if copyDirName.MatchString(e.Name()) || tablespaceEntry.MatchString(e.Name()) && !isServersEntry(e.Name(), h.major) {
 				return cannotRewind(fmt.Errorf("pg_rewind would delete %s", filepath.Join(dir, e.Name())))
 			}
 		}
+	}
+	return nil
+}
+
+// checkOutsideDataDir fails for a tablespace or WAL directory that a rewind would move aside with the server's own files.
+func (h *localServer) checkOutsideDataDir(dir string) error {
+	if leadsThrough(dir, h.data) {
+		return cannotRewind(fmt.Errorf("%s is inside the data directory", dir))
 	}
 	return nil
 }
@@ -64,6 +85,9 @@ func (j *job) checkLinkedDirsAreOwn() error {
 func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
 	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
 	for _, t := range all {
+		if err := j.checkOutsideDataDir(t.localDir); t.missing && err != nil {
+			return err
+		}
 		entries, _ := os.ReadDir(t.localDir) // prepareNewTablespaces has created it
 		if t.missing && slices.ContainsFunc(entries, func(e os.DirEntry) bool { return isServersEntry(e.Name(), j.major) }) {
 			return cannotRewind(fmt.Errorf("the leader's tablespace %s holds other data on this host", t.location))
@@ -73,7 +97,7 @@ func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
 }
 
 // listSymlinkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
-func (j *job) listSymlinkedDirs(data string) (all []string) {
+func (h *localServer) listSymlinkedDirs(data string) (all []string) {
 	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed
 	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
 		if dir, err := readLink(link); err == nil {
