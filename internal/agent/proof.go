@@ -98,7 +98,7 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 // proveLeadership returns nil if all other nodes have received a WAL record written during the call.
 func (p *prover) proveLeadership(ctx context.Context, s *state, timeout time.Duration) error {
 	if len(s.others) == 0 {
-		return nil // no other node can be promoted
+		return nil // there is no node to promote
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

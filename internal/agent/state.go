@@ -18,7 +18,7 @@ type state struct {
 	active   bool          // the proxies are in mode promote
 	verified bool          // the data directory belongs to the server at Options.Node
 	timeout  time.Duration // failover.timeout
-	others   []string      // the addresses of the other nodes that could be promoted
+	others   []string      // the addresses of the other nodes, except dead ones
 
 	cannotFence bool // the verification has failed
 	archives    bool // the server has archive_mode set

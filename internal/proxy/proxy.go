@@ -109,6 +109,9 @@ func startOrTakeOver(old *oldProcessConn, c config.Config, options Options) (*Pr
 		return nil, err
 	}
 	p.board = topology.NewBoard(servers)
+	if p.timelineFile.path == "" && keepsStandaloneRecord(&c) {
+		log.Warn("monitor.memory is not set: if this proxy starts while no server accepts writes, it promotes none")
+	}
 	newest, err := p.timelineFile.read()
 	if err != nil {
 		return nil, err
