@@ -33,7 +33,7 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 		newDir = j.path(copyDirInside)
 	}
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, stamp)
-	if err = errors.Join(err, j.checkReplaceable()); err == nil {
+	if err = errors.Join(err, j.checkReplaceable(), j.checkDestinations(spaces, !inside && !j.inconsistent)); err == nil {
 		err = os.RemoveAll(newDir)
 	}
 	if err == nil {
@@ -96,7 +96,7 @@ func (j *job) makeRoom(ctx context.Context, inside bool, spaces []tablespace) er
 		if err := j.pruneOldDataDirs(max(j.Keep-1, 0)); err != nil {
 			return err
 		}
-		if err := j.checkDiskSpace(ctx, parent, spaces, nil); err == nil || !mayDelete {
+		if err := j.checkDiskSpace(ctx, parent, spaces, nil); err == nil || !mayDelete || j.checkDestinations(spaces, false) != nil {
 			return err
 		}
 	}
@@ -139,10 +139,6 @@ func (j *job) deleteData() error {
 // takeBaseBackup runs pg_basebackup into newDir and copies the server's own configuration files and
 // certificates there. It first lists the directories that it creates, for removeAbandonedCopy.
 func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tablespaces []tablespace) error {
-	// A rewind may have moved the server's own files aside. A tablespace's copy may have to go among them.
-	if err := j.restoreServerSpecificFiles(); err != nil {
-		return err
-	}
 	var dirs []string
 	for _, s := range tablespaces {
 		if s.localDir == timestampedBackupDir(s.localDir, timestamp) {
@@ -165,7 +161,11 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, timestamp string, tabl
 	if err := j.CheckUnchanged(began); err != nil { // the links below would count as changes
 		return err
 	}
-	if err := j.copyServerSpecificFiles(j.data, newDir); err != nil {
+	own := j.savedFilesDir() // an interrupted rewind may have left the server's own configuration files here
+	if _, err := os.Stat(own); err != nil {
+		own = j.data
+	}
+	if err := j.copyServerSpecificFiles(own, newDir); err != nil {
 		return err
 	}
 	return j.resetArchiveRecords(newDir)

@@ -90,7 +90,18 @@ func TestCopyKeepsATablespaceInsideTheDataDir(t *testing.T) {
 	query(t, s.leader, "CREATE TABLESPACE space LOCATION '"+theirs+"'")
 	query(t, s.leader, "CREATE TABLE spacious TABLESPACE space AS SELECT generate_series(1, 1000) AS k")
 	r := s.newRejoin()
-	must(t, (&job{localServer: mustValue(r.findDataDir())}).beginRewind()) // saves the server's own files, without the tablespace
+	refuses := func(dir string, run func() error) {
+		t.Helper()
+		r.TablespaceMapping = []string{theirs + "=" + dir}
+		if err := run(); err == nil || !strings.Contains(err.Error(), "is inside the data directory") {
+			t.Fatalf("%s: %v", dir, err)
+		}
+	}
+	refuses(s.path("base/space"), func() error { return r.Run(soon(t)) })
+	r.Data = s.path("../empty")
+	s.chown(os.Mkdir(r.Data, 0o700), "../empty")
+	refuses(r.Data+"/space", func() error { return r.Clone(soon(t), CloneOptions{Name: "new"}) })
+	r = s.newRejoin()
 	r.TablespaceMapping = []string{theirs + "=" + s.path("space")}
 	must(t, r.Follow(soon(t), ""))
 	s.checkFollows()

@@ -44,8 +44,10 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 			return fmt.Errorf("only %d MB are free in %s", free>>20, dir)
 		}
 	}
-	if err := h.checkLinkedDirsAreOwn(); err != nil && h.isDataDirMountPoint() {
-		return fmt.Errorf("%w, and a data directory that is a mount point has no room for a base backup", err)
+	if reason := h.checkLinkedDirsAreOwn(); reason != nil && h.isDataDirMountPoint() {
+		return fmt.Errorf("%w, and a data directory that is a mount point has no room for a base backup", reason)
+	} else if err := h.checkDestinations(nil, true); err != nil {
+		return err
 	}
 	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable())
 }

@@ -134,10 +134,10 @@ func (r *Rejoin) copyIntoEmptyDir(ctx context.Context, name, settings string) (e
 	if err := j.checkNewServer(ctx, name); err != nil {
 		return fmt.Errorf("cannot copy the leader: %w", err)
 	}
-	if _, err := j.prepareNewTablespaces(ctx); err != nil {
-		return err
-	}
 	spaces, err := j.leader.listTablespaces(ctx, h, "")
+	if err = cmp.Or(err, j.checkDestinations(spaces, false)); err == nil {
+		_, err = j.prepareNewTablespaces(ctx)
+	}
 	if err == nil {
 		err = j.checkDiskSpace(ctx, h.data, spaces, nil)
 	}

@@ -100,3 +100,16 @@ func TestNewTablespaceIsNotLinkedToOtherData(t *testing.T) {
 		return nil
 	}))
 }
+
+func TestCopyIntoTheDataDirNeedsItsOwnFiles(t *testing.T) {
+	h := &localServer{data: t.TempDir(), major: 15}
+	must(t, errors.Join(os.Mkdir(h.path("wal"), 0o700), os.Symlink("wal", h.path("pg_wal"))))
+	must(t, h.checkDestinations(nil, true))
+	if h.checkDestinations(nil, false) == nil {
+		t.Error("the WAL would be copied into a directory that is then replaced")
+	}
+	if err := h.checkLinkedDirsSurvived(); !needsBackup(err) {
+		t.Errorf("with an empty WAL directory: %v", err)
+	}
+	must(t, errors.Join(os.Mkdir(h.path("wal/archive_status"), 0o700), h.checkLinkedDirsSurvived()))
+}

@@ -81,6 +81,42 @@ func (h *localServer) checkOutsideDataDir(dir string) error {
 	return nil
 }
 
+// checkDestinations fails if a base backup would write a tablespace or the WAL into the data directory that it
+// replaces. If ownFilesInPlace is set, the server's own files go from there to the copy, and take that data along.
+func (h *localServer) checkDestinations(tablespaces []tablespace, ownFilesInPlace bool) error {
+	dirs := h.listSymlinkedDirs(h.data)
+	for _, t := range tablespaces {
+		dirs = append(dirs, t.localDir)
+	}
+	entries, err := os.ReadDir(h.data)
+	for _, dir := range dirs {
+		isKept := ownFilesInPlace && !slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+			return e.IsDir() && !isServerSpecificFile(e.Name()) && leadsThrough(dir, h.path(e.Name()))
+		})
+		if !isKept && leadsThrough(dir, h.data) {
+			return fmt.Errorf("%s is inside the data directory: move it, or use --tablespace-mapping for a new tablespace", dir)
+		}
+	}
+	return err
+}
+
+// checkLinkedDirsSurvived fails if pg_rewind has emptied a tablespace or WAL directory. checkLinkedDirsAreOwn
+// cannot see every way in which one lies inside another, such as a bind mount.
+func (h *localServer) checkLinkedDirsSurvived() error {
+	for _, dir := range h.listSymlinkedDirs(h.data) {
+		if !h.holdsServerData(dir) {
+			return cannotRewind(fmt.Errorf("pg_rewind has deleted the contents of %s", dir))
+		}
+	}
+	return nil
+}
+
+// holdsServerData reports whether dir has a tablespace of the server's version, or WAL.
+func (h *localServer) holdsServerData(dir string) bool {
+	entries, _ := os.ReadDir(dir) // it may not exist
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return isServersEntry(e.Name(), h.major) })
+}
+
 // checkNewTablespacesAreFree fails if pg_rewind would link the server to data that is already there.
 func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
 	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
@@ -88,8 +124,7 @@ func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
 		if err := j.checkOutsideDataDir(t.localDir); t.missing && err != nil {
 			return err
 		}
-		entries, _ := os.ReadDir(t.localDir) // prepareNewTablespaces has created it
-		if t.missing && slices.ContainsFunc(entries, func(e os.DirEntry) bool { return isServersEntry(e.Name(), j.major) }) {
+		if t.missing && j.holdsServerData(t.localDir) {
 			return cannotRewind(fmt.Errorf("the leader's tablespace %s holds other data on this host", t.location))
 		}
 	}

@@ -163,6 +163,9 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	default:
 		return cannotRewind(err)
 	}
+	if err := j.checkLinkedDirsSurvived(); err != nil {
+		return err
+	}
 	// pg_rewind removes WAL files that the leader no longer has, but replay may start in them.
 	if err := j.restoreWAL(uint64(d.branch) / j.segmentSize); err != nil {
 		return err
