@@ -33,7 +33,8 @@
 //	resume.go   making a restarted or crashed leader the leader again
 //	guard.go    the start guard
 //	server.go   reading the server's state; connections
-//	verify.go   proving that the data directory is the node's, and that nobody else works on it
+//	verify.go   proving that the data directory is the node's
+//	changes.go  noticing that another program works on it
 //	selftest.go the self-test
 //	archive.go  archiving the WAL that a former leader has not
 package agent

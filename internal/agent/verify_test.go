@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -90,4 +91,14 @@ func TestLockFileOfAnUnreachableNodeMayBeARunningServers(t *testing.T) {
 	a.state.lastPID = 0
 	must(t, os.Chtimes(lock, time.Time{}, time.Unix(1, 0)))
 	check("after a reboot", true)
+}
+
+func TestChangeTimeInTheFutureIsIgnored(t *testing.T) {
+	last := time.Now().Add(-time.Hour)
+	for offset, counts := range map[time.Duration]bool{-2 * time.Hour: false, -time.Minute: true, time.Hour: false} {
+		st := syscall.Stat_t{Ctim: syscall.NsecToTimespec(time.Now().Add(offset).UnixNano())}
+		if got := laterChange(last, &st); got.After(last) != counts {
+			t.Errorf("a change at %v gives %v", offset, got)
+		}
+	}
 }
