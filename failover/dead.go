@@ -144,7 +144,7 @@ func (in *Input) newDeclaration(address string) (Node, Declaration, error) {
 		node = *n
 	case len(named) == 1 && address == servers.ConfiguredAddress(address):
 		node = named[0]
-	case address != "" && (c != nil && (address == c.Target || address == c.Old) || in.storedIdentity(address) != Identity{}):
+	case address != "" && (address == in.Decree.Leader || c != nil && (address == c.Target || address == c.Old) || in.storedIdentity(address) != Identity{}):
 	default:
 		var all []string
 		for i := range in.Nodes {

@@ -58,6 +58,7 @@
 //	target_restored.go  a target that has lost WAL since it was chosen
 //	repoint.go      finding the followers that must be repointed
 //	rejoin_advice.go  advice on servers that must rejoin
+//	leader_unlisted.go  a leader that is no longer among the nodes
 //	aliases.go      one server under several addresses
 //	logical_slots.go  the logical replication slots that a leader change would lose
 //	agent_plan.go   when an agent must fence or rejoin its server, and waiting for its fence

@@ -114,6 +114,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return in.adviseOnPostponement(s)
 	case !s.Blocked:
 		return ""
+	case in.Decree.Leader != "" && in.nodeAt(in.Decree.Leader) == nil:
+		return in.adviseOnUnlistedLeader()
 	case in.isOldLeaderDisputed():
 		return fmt.Sprintf("if %s was restored by mistake, stop it and run lsnproxy server dead %[1]s; "+
 			"if it was restored on purpose, or another server has written to the WAL archive, run lsnproxy server dead for every follower", c.Old)

@@ -20,8 +20,8 @@ func (r *Runner) startProbe(p *probe) {
 }
 
 // SetNodes replaces the managed nodes and their Patroni URLs (see Options.Patroni). The state of
-// removed nodes is discarded. If the leader is removed, there is no leader until one of the
-// remaining nodes accepts writes.
+// removed nodes is discarded. While the leader is not among the nodes, writes fail and no failover
+// begins by itself.
 func (r *Runner) SetNodes(addresses []string, patroni map[string]string) {
 	r.lifecycleMu.Lock()
 	defer r.lifecycleMu.Unlock()

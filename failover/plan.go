@@ -388,7 +388,7 @@ func (in *Input) findSoleLeader() (*Node, string) {
 func (in *Input) planStepWithKnownLeader() Step {
 	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil {
-		return in.newLeaderRecordStep(Fence, "", in.Decree.Timeline, nil, "%s is no longer a configured node", in.Decree.Leader)
+		return in.planUnlistedLeader()
 	}
 	if in.Mode == Observe {
 		if in.isLeadershipDeniedByPatroni(leader) {

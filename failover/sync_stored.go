@@ -155,10 +155,10 @@ func (in *Input) planResumeStoredLeader() (Step, bool) {
 	if in.Mode != Promote || in.Decree.Epoch != 0 || timeline == 0 {
 		return Step{}, false
 	}
-	leader := in.nodeAt(in.Stored.Leader)
-	if leader == nil || in.hasUncheckedNode() {
+	if in.hasUncheckedNode() {
 		return Step{}, false
 	}
+	leader := cmp.Or(in.nodeAt(in.Stored.Leader), &Node{Address: in.Stored.Leader}) // it may have left the nodes
 	some := func(is func(n *Node) bool) bool {
 		return slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.inCluster(&n) && is(&n) })
 	}
@@ -183,6 +183,7 @@ func (in *Input) planResumeStoredLeader() (Step, bool) {
 // that server's identity, or if a follower streams from it.
 func (in *Input) isStoredLeaderElsewhere(n *Node) bool {
 	return !n.Follower && n.Timeline == in.Stored.Timeline && n.Address != in.Stored.Leader && (n.Identity.isSameServer(in.Stored.Sync.Identity) ||
+		n.Followed && in.nodeAt(in.Stored.Leader) == nil ||
 		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.isReachable() && o.Streaming && o.Sender == n.Address }))
 }
 

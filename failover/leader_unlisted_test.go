@@ -1,0 +1,63 @@
+package failover
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestUnlistedLeader(t *testing.T) {
+	const unlisted = "the leader n1:5432 is no longer a configured node"
+	down := func(w *world) { w.servers[0].up = false }
+	for _, c := range []struct {
+		name    string
+		prepare func(w *world)
+		leader  string
+		blocked string
+	}{
+		{"it is healthy", func(*world) {}, "n1:5432", unlisted},
+		{"it is healthy beside a restored server", func(w *world) { w.promoteByHand(w.servers[2]) }, "n1:5432", unlisted},
+		{"it has failed", down, "n1:5432", unlisted},
+		{"it has failed beside a restored server", func(w *world) { down(w); w.promoteByHand(w.servers[2]) }, "n1:5432", unlisted},
+		{"a single proxy has restarted beside a restored server", func(w *world) {
+			down(w)
+			w.promoteByHand(w.servers[2])
+			w.restartProxies()
+			w.decree, w.mayWrite = Decree{}, make([]bool, w.voters)
+		}, "n1:5432", unlisted},
+		{"it is declared dead", func(w *world) { down(w); w.dead = []Declaration{{Address: "n1:5432"}} }, "n2:5432", ""},
+		{"another tool has replaced it", func(w *world) { down(w); w.settings.Mode = Observe; w.promoteByHand(w.servers[1]) }, "n2:5432", ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newWorldWithStaleFollower(t)
+			w.runUntilStable()
+			w.settings.MaxLost = 4999
+			w.write(5000)
+			w.receive(w.servers[1], w.servers[0].received)
+			c.prepare(w)
+			w.injectBug = func(in *Input) { in.Nodes = slices.Delete(in.Nodes, 0, 1) }
+			w.advance(time.Second)
+			last := w.runUntilStable()
+			if w.decree.Leader != c.leader || !strings.Contains(last.Why, c.blocked) || last.Blocked != (c.blocked != "") {
+				t.Errorf("leader %q, want %q, blocked %q; last %+v\n%s", w.decree.Leader, c.leader, c.blocked, last, strings.Join(w.log, "\n"))
+			}
+			if in := w.buildInput(); last.Blocked && !strings.Contains(in.adviseOnBlockedStep(last), "lsnproxy server dead n1:5432") {
+				t.Errorf("the advice is %q", in.adviseOnBlockedStep(last))
+			}
+		})
+	}
+}
+
+func TestLeaderKeepsLeadingUnderANewAddress(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.runUntilStable()
+	in := w.buildInput()
+	in.Nodes[0].Address = "renamed:5432"
+	for range 2 {
+		in.Decree = Next(in).Decree
+	}
+	if in.Decree.Leader != "renamed:5432" || in.Decree.Timeline != w.decree.Timeline {
+		t.Errorf("the record is %+v", in.Decree)
+	}
+}
