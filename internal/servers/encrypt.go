@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -32,20 +33,16 @@ func negotiateTLS(ctx context.Context, c net.Conn, config *tls.Config, required 
 	if config == nil {
 		return c, nil
 	}
-	if _, err := c.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}); err != nil { // SSLRequest
-		return c, err
-	}
-	var answer [1]byte
-	if _, err := io.ReadFull(c, answer[:]); err != nil {
-		return c, err
-	}
+	answer, err := requestTLS(ctx, c)
 	switch {
-	case answer[0] == 'N' && !required:
+	case err != nil:
+		return c, err
+	case answer == 'N' && !required:
 		return c, nil
-	case answer[0] == 'N':
+	case answer == 'N':
 		return c, errors.New("server does not support SSL, but SSL was required")
-	case answer[0] != 'S': // probably an error message; its text is unauthenticated, so it is not shown
-		return c, fmt.Errorf("%w: invalid response %q to the SSL request", errHandshake, answer[0])
+	case answer != 'S': // probably an error message; its text is unauthenticated, so it is not shown
+		return c, fmt.Errorf("%w: invalid response %q to the SSL request", errHandshake, answer)
 	}
 	if getCertificate := config.GetClientCertificate; getCertificate != nil {
 		config.GetClientCertificate = func(r *tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -59,6 +56,21 @@ func negotiateTLS(ctx context.Context, c net.Conn, config *tls.Config, required 
 		return c, fmt.Errorf("%w: %w", errHandshake, err)
 	}
 	return t, nil
+}
+
+// requestTLS sends an SSLRequest and returns the response. It gives up when ctx ends, because the port of
+// a frozen server still accepts connections.
+func requestTLS(ctx context.Context, c net.Conn) (byte, error) {
+	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) }) // fails only if c is closed
+	var answer [1]byte
+	_, err := c.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47})
+	if err == nil {
+		_, err = io.ReadFull(c, answer[:])
+	}
+	if !stop() {
+		err = ctx.Err()
+	}
+	return answer[0], err
 }
 
 // Dialer wraps a pgconn dial function so that connections to the host use TLS according to the
