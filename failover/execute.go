@@ -46,6 +46,10 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		p.requestHealthCheck()
 		return err
 	}
+	// A follower whose postmaster hangs still answers on open connections. It must count as unreachable, or the step would repeat for ever.
+	if isTimeout(err) && p.snapshot().Follower {
+		p.reconnect.Store(true)
+	}
 	if err != nil && ctx.Err() == nil && r.hooks.hasFallbackHook(s.Do) {
 		if s.Do == PromoteNode {
 			r.requests.Known = false // a hook can take effect at any later time, even if it fails

@@ -1,6 +1,8 @@
 package failover
 
 import (
+	"strconv"
+	"syscall"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -25,4 +27,22 @@ func TestSetNodes(t *testing.T) {
 	if got := w.mustQuery(1, "SELECT pg_is_in_recovery() AND strpos(current_setting('primary_conninfo'), 'lsnproxy') = 0"); got != "true" {
 		t.Errorf("the removed one was not left alone: %s", w.mustQuery(1, "current_setting('primary_conninfo')"))
 	}
+}
+
+func TestFailoverGoesOnWithoutAFollowerWhosePostmasterHangs(t *testing.T) {
+	t.Parallel()
+	w := &testCluster{t: t, cluster: pgtest.Start(t, twoFollowers), options: fastOptions()}
+	w.nodes = w.cluster.Nodes()
+	w.startProxy()
+	w.awaitLeader(0, 1)
+	eventually(t, "both followers are known to stream", func() bool {
+		n := w.Status().Nodes
+		return len(n) == 3 && n[1].Streaming && n[2].Streaming
+	})
+	pid, err := strconv.Atoi(w.mustQuery(1, `split_part(pg_read_file('postmaster.pid'), E'\n', 1)`))
+	must(t, err)
+	must(t, syscall.Kill(pid, syscall.SIGSTOP))
+	defer func() { must(t, syscall.Kill(pid, syscall.SIGCONT)) }()
+	must(t, w.nodes[0].Kill())
+	w.awaitLeader(2, 2)
 }

@@ -36,6 +36,7 @@ type probe struct {
 	wake        chan struct{} // requests an immediate check; has capacity 1
 
 	readsHistory atomic.Bool // readTimelineHistory is running
+	reconnect    atomic.Bool // the connection is to be replaced, to find out whether the server accepts new ones
 
 	replay servers.ReplayTimeline // for the current connection; used only by the probe's goroutine
 
@@ -274,7 +275,7 @@ func (p *probe) connectAndRunHealthChecks(ctx context.Context) (checks int, err 
 		return 0, err
 	}
 	p.checkpoint = lsn.LSN(checkpoint)
-	for opened := time.Now(); !isReplicationConnExpired(conn, opened) && (checks < 2 || !p.lagMonitorSeesOtherServer()); checks++ {
+	for opened := time.Now(); !isReplicationConnExpired(conn, opened) && (checks < 2 || !p.reconnect.Swap(false) && !p.lagMonitorSeesOtherServer()); checks++ {
 		if err := p.runHealthCheck(ctx, conn); err != nil {
 			return checks, err
 		}
