@@ -180,6 +180,10 @@ func (in *Input) explainWorkingLeader(n Node) string {
 		return ""
 	case leads(n) && (recorded || !hasRival):
 		return "it is the leader and responds; use lsnproxy switchover, or stop the server first"
+	case recorded && in.isLeaderUnlisted():
+		if follower := in.findFollowerOfUnlistedLeader(); follower != nil {
+			return "it is the leader, and " + follower.Address + " still streams from it"
+		}
 	case recorded && !in.isLeaderUnreachable():
 		return "it is the leader, and a majority of the proxies has not lost contact with it"
 	case recorded && in.followerInContactWithLeader() != nil:

@@ -114,7 +114,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return in.adviseOnPostponement(s)
 	case !s.Blocked:
 		return ""
-	case in.Decree.Leader != "" && in.nodeAt(in.Decree.Leader) == nil:
+	case in.isLeaderUnlisted():
 		return in.adviseOnUnlistedLeader()
 	case in.isOldLeaderDisputed():
 		return fmt.Sprintf("if %s was restored by mistake, stop it and run lsnproxy server dead %[1]s; "+

@@ -11,24 +11,56 @@ import (
 func (in *Input) planUnlistedLeader() Step {
 	d := &in.Decree
 	why := d.Leader + " is no longer a configured node"
-	forget := in.newLeaderRecordStep(Fence, "", d.Timeline, nil, "%s", why)
-	isReaddressed := func(n Node) bool {
-		return in.inCluster(&n) && !n.Follower && n.Timeline == d.Timeline && (n.Followed || n.Identity.isSameServer(in.storedIdentity(d.Leader)))
-	}
-	isNewer := func(n Node) bool { return in.inCluster(&n) && n.Timeline > d.Timeline }
+	hasNewer := slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.inCluster(&n) && n.Timeline > d.Timeline })
 	switch {
-	case in.Mode != Promote:
-		return forget
+	case in.Mode != Promote, in.hasLeaderNewAddress() && !hasNewer:
+		return in.newLeaderRecordStep(Fence, "", d.Timeline, nil, "%s", why)
 	case in.hasUncheckedNode():
 		return Step{Phase: Choose, Why: reasonNotChecked}
-	case slices.ContainsFunc(in.Nodes, isReaddressed) && !slices.ContainsFunc(in.Nodes, isNewer):
-		return forget
-	case in.hasAdoptableRival() && !in.hasStreamingFollowerOn(d.Timeline):
+	case in.hasAdoptableRival() && in.findFollowerOfUnlistedLeader() == nil:
 		return in.newLeaderRecordStep(Fence, "", d.Timeline, in.newLeaderChange(Failover, why), "%s", why)
 	case in.Wish != nil:
 		return Step{Do: Refuse, Phase: Choose, Why: "the leader " + why}
 	}
 	return in.newBlockedStep("the leader %s", why)
+}
+
+func (in *Input) isLeaderUnlisted() bool {
+	return in.Decree.Leader != "" && in.nodeAt(in.Decree.Leader) == nil
+}
+
+func (in *Input) hasLeaderNewAddress() bool {
+	return slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		return in.inCluster(&n) && in.isLeaderElsewhere(&n, in.Decree.Leader, in.Decree.Timeline)
+	})
+}
+
+// mayHaveLeaderNewAddress reports whether an order to follow the recorded leader could reach that server itself.
+func (in *Input) mayHaveLeaderNewAddress() bool {
+	return in.isLeaderUnlisted() && (in.hasUncheckedNode() || in.hasLeaderNewAddress())
+}
+
+// isLeaderElsewhere reports whether n is the given leader under another address. It is if it has that server's
+// identity, if a follower streams from it, or if it has taken the leader's place among the nodes.
+func (in *Input) isLeaderElsewhere(n *Node, leader string, timeline uint32) bool {
+	if n.Follower || n.Timeline != timeline || n.Address == leader {
+		return false
+	}
+	wasOtherNode := in.Stored != nil && slices.ContainsFunc(in.Stored.Sync.Servers, func(s Standby) bool {
+		return s.Address == n.Address || s.Identity.isSameServer(n.Identity)
+	})
+	return n.Identity.isSameServer(in.storedIdentity(leader)) || in.nodeAt(leader) == nil && !wasOtherNode ||
+		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.isReachable() && o.Streaming && o.Sender == n.Address })
+}
+
+// findFollowerOfUnlistedLeader returns a follower that streams the recorded timeline from outside the nodes, or nil.
+func (in *Input) findFollowerOfUnlistedLeader() *Node {
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; in.streamsTimeline(n, in.Decree.Timeline) && !n.streamsFromNonLeader(in.Decree.Leader, in.Nodes) {
+			return n
+		}
+	}
+	return nil
 }
 
 // adviseOnUnlistedLeader returns the ways in which an operator can end the wait of planUnlistedLeader.

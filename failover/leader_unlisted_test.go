@@ -18,6 +18,10 @@ func TestUnlistedLeader(t *testing.T) {
 	}{
 		{"it is healthy", func(*world) {}, "n1:5432", unlisted},
 		{"it is healthy beside a restored server", func(w *world) { w.promoteByHand(w.servers[2]) }, "n1:5432", unlisted},
+		{"it is healthy beside a follower without standby.signal", func(w *world) {
+			w.servers[2].leader = true
+			w.restart(w.servers[2])
+		}, "n1:5432", unlisted},
 		{"it has failed", down, "n1:5432", unlisted},
 		{"it has failed beside a restored server", func(w *world) { down(w); w.promoteByHand(w.servers[2]) }, "n1:5432", unlisted},
 		{"a single proxy has restarted beside a restored server", func(w *world) {
@@ -53,11 +57,27 @@ func TestLeaderKeepsLeadingUnderANewAddress(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	w.runUntilStable()
 	in := w.buildInput()
-	in.Nodes[0].Address = "renamed:5432"
+	in.Nodes[0].Address, in.Nodes[0].Identity = "renamed:5432", Identity{Run: 4242} // it has restarted too
+	if !in.mayHaveLeaderNewAddress() {
+		t.Error("its agent would be told to stop it")
+	}
 	for range 2 {
 		in.Decree = Next(in).Decree
 	}
 	if in.Decree.Leader != "renamed:5432" || in.Decree.Timeline != w.decree.Timeline {
 		t.Errorf("the record is %+v", in.Decree)
+	}
+}
+
+func TestUnlistedLeaderCanBeDeclaredDeadOnceNoFollowerStreams(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.runUntilStable()
+	for _, streaming := range []bool{true, false} {
+		in := w.buildInput()
+		in.Nodes = in.Nodes[1:]
+		in.Nodes[0].Streaming, in.Nodes[1].Streaming = streaming, false
+		if _, _, err := in.planDeclareDead("n1:5432", false); (err != nil) != streaming {
+			t.Errorf("streaming %v: %v", streaming, err)
+		}
 	}
 }

@@ -179,12 +179,8 @@ func (in *Input) planResumeStoredLeader() (Step, bool) {
 	return in.newLeaderRecordStep(Publish, leader.Address, timeline, nil, "%s", why), true
 }
 
-// isStoredLeaderElsewhere reports whether n is the stored leader under another address. It is if it has
-// that server's identity, or if a follower streams from it.
 func (in *Input) isStoredLeaderElsewhere(n *Node) bool {
-	return !n.Follower && n.Timeline == in.Stored.Timeline && n.Address != in.Stored.Leader && (n.Identity.isSameServer(in.Stored.Sync.Identity) ||
-		n.Followed && in.nodeAt(in.Stored.Leader) == nil ||
-		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.isReachable() && o.Streaming && o.Sender == n.Address }))
+	return in.isLeaderElsewhere(n, in.Stored.Leader, in.Stored.Timeline)
 }
 
 // findRivalOfStoredLeader returns another server that accepts writes on the stored leader's timeline,
