@@ -33,6 +33,7 @@ func (j *job) replaceWithBackup(ctx context.Context, rewindErr error) error {
 		newDir = j.path(copyDirInside)
 	}
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, stamp)
+	j.mayHaveUniqueData = j.mayHaveUniqueData || checkLeaderHasTablespaces(spaces) != nil
 	if err = errors.Join(err, j.checkReplaceable(), j.checkDestinations(spaces, !inside && !j.inconsistent)); err == nil {
 		err = os.RemoveAll(newDir)
 	}

@@ -47,13 +47,16 @@ type tablespace struct {
 	localDir string
 	missing  bool   // the local server does not have this tablespace yet
 	size     uint64 // in bytes; 0 if the role may not read the size
+	link     string // the local server's entry in pg_tblspc
+	wiped    bool   // the leader's directory is empty or missing, as on a volume that is not mounted
 }
 
 // listTablespaces returns the leader's tablespaces outside its data directory, each with the local
 // directory for its copy.
 func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp string) (all []tablespace, err error) {
 	rows, err := s.conn.Query(ctx, `SELECT oid, pg_tablespace_location(oid),
- CASE WHEN pg_has_role('pg_read_all_stats', 'USAGE') THEN COALESCE(pg_tablespace_size(oid), 0) ELSE 0 END
+ CASE WHEN pg_has_role('pg_read_all_stats', 'USAGE') THEN COALESCE(pg_tablespace_size(oid), 0) ELSE 0 END,
+ NOT EXISTS (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false) AS entry WHERE entry LIKE 'PG\_%')
  FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'`)
 	if err != nil {
 		return nil, err
@@ -61,10 +64,11 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 	var oid uint32
 	var t tablespace
 	s.tablespaceDirs = nil
-	_, err = pgx.ForEachRow(rows, []any{&oid, &t.location, &t.size}, func() error {
+	_, err = pgx.ForEachRow(rows, []any{&oid, &t.location, &t.size, &t.wiped}, func() error {
 		s.tablespaceDirs = append(s.tablespaceDirs, t.location)
 		t.localDir, t.missing = s.mapTablespace(t.location), true
-		if here, err := readLink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.hasLocalTablespaceIn(here) {
+		t.link = h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))
+		if here, err := readLink(t.link); err == nil && !s.hasLocalTablespaceIn(here) {
 			t.localDir, t.missing = timestampedBackupDir(here, stamp), false
 		} else if entries, _ := os.ReadDir(t.localDir); stamp != "" && len(entries) > 0 { // pg_basebackup needs an empty one
 			t.localDir = timestampedBackupDir(t.localDir, stamp)

@@ -93,7 +93,7 @@ func TestNewTablespaceIsNotLinkedToOtherData(t *testing.T) {
 	must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
 		for entry, taken := range map[string]bool{"notes": false, "PG_9.6_201608131": false, mustValue(os.ReadDir(theirs))[0].Name(): true} {
 			must(t, errors.Join(os.RemoveAll(ours), os.MkdirAll(filepath.Join(ours, entry), 0o700)))
-			if err := j.checkNewTablespacesAreFree(ctx); needsBackup(err) != taken || (err != nil) != taken {
+			if err := j.checkNewTablespacesAreFree(mustValue(j.leader.listTablespaces(ctx, j.localServer, ""))); needsBackup(err) != taken || (err != nil) != taken {
 				t.Errorf("beside %s: %v", entry, err)
 			}
 		}
@@ -108,8 +108,33 @@ func TestCopyIntoTheDataDirNeedsItsOwnFiles(t *testing.T) {
 	if h.checkDestinations(nil, false) == nil {
 		t.Error("the WAL would be copied into a directory that is then replaced")
 	}
-	if err := h.checkLinkedDirsSurvived(); !needsBackup(err) {
+	if h.checkDestinations([]tablespace{{localDir: h.path("pg_wal/space")}}, true) == nil {
+		t.Error("the tablespace would be reached through a link that is then replaced")
+	}
+	if err := h.checkLinkedDirsSurvived(nil); !needsBackup(err) {
 		t.Errorf("with an empty WAL directory: %v", err)
 	}
-	must(t, errors.Join(os.Mkdir(h.path("wal/archive_status"), 0o700), h.checkLinkedDirsSurvived()))
+	must(t, errors.Join(os.Mkdir(h.path("wal/archive_status"), 0o700), h.checkLinkedDirsSurvived(nil)))
+}
+
+func TestTablespaceThatTheLeaderHasLostIsKept(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
+	theirs, ours := filepath.Join(s.leader.DataDir(), "../space"), t.TempDir()
+	s.chown(os.Mkdir(theirs, 0o700), mustValue(filepath.Rel(s.node.DataDir(), theirs)))
+	query(t, s.leader, "CREATE TABLESPACE space LOCATION '"+theirs+"'")
+	must(t, os.Symlink(ours, s.path("pg_tblspc/"+query(t, s.leader, "SELECT oid::text FROM pg_tablespace WHERE spcname = 'space'"))))
+	version := mustValue(os.ReadDir(theirs))[0].Name()
+	must(t, s.newRejoin().withJob(soon(t), func(j *job, ctx context.Context) error {
+		list := func() []tablespace { return mustValue(j.leader.listTablespaces(ctx, j.localServer, "")) }
+		if j.checkLinkedDirsSurvived(list()) == nil {
+			t.Error("a rewind may empty a tablespace that the leader has")
+		}
+		must(t, os.Remove(filepath.Join(theirs, version)))
+		must(t, errors.Join(j.checkLinkedDirsSurvived(list()), checkLeaderHasTablespaces(list()))) // as for temp_tablespaces on a scratch disk
+		must(t, errors.Join(os.MkdirAll(ours+"/"+version+"/5", 0o700), os.WriteFile(ours+"/"+version+"/5/16400", nil, 0o600)))
+		if err := checkLeaderHasTablespaces(list()); !needsBackup(err) {
+			t.Errorf("with the only copy of a table: %v", err)
+		}
+		return nil
+	}))
 }

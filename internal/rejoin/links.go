@@ -2,8 +2,8 @@ package rejoin
 
 import (
 	"cmp"
-	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -91,7 +91,8 @@ func (h *localServer) checkDestinations(tablespaces []tablespace, ownFilesInPlac
 	entries, err := os.ReadDir(h.data)
 	for _, dir := range dirs {
 		isKept := ownFilesInPlace && !slices.ContainsFunc(entries, func(e os.DirEntry) bool {
-			return e.IsDir() && !isServerSpecificFile(e.Name()) && leadsThrough(dir, h.path(e.Name()))
+			entry := h.path(e.Name()) // pg_wal may be the link to dir itself
+			return !isServerSpecificFile(e.Name()) && (e.IsDir() && leadsThrough(dir, entry) || leadsThrough(filepath.Dir(dir), entry))
 		})
 		if !isKept && leadsThrough(dir, h.data) {
 			return fmt.Errorf("%s is inside the data directory: move it, or use --tablespace-mapping for a new tablespace", dir)
@@ -102,10 +103,25 @@ func (h *localServer) checkDestinations(tablespaces []tablespace, ownFilesInPlac
 
 // checkLinkedDirsSurvived fails if pg_rewind has emptied a tablespace or WAL directory. checkLinkedDirsAreOwn
 // cannot see every way in which one lies inside another, such as a bind mount.
-func (h *localServer) checkLinkedDirsSurvived() error {
+func (h *localServer) checkLinkedDirsSurvived(tablespaces []tablespace) error {
 	for _, dir := range h.listSymlinkedDirs(h.data) {
-		if !h.holdsServerData(dir) {
+		isWiped := slices.ContainsFunc(tablespaces, func(t tablespace) bool { target, _ := readLink(t.link); return t.wiped && target == dir })
+		if !isWiped && !h.holdsServerData(dir) {
 			return cannotRewind(fmt.Errorf("pg_rewind has deleted the contents of %s", dir))
+		}
+	}
+	return nil
+}
+
+// checkLeaderHasTablespaces fails if the server has tables in a tablespace whose files the leader has lost.
+// They may be the only copy.
+func checkLeaderHasTablespaces(tablespaces []tablespace) error {
+	for _, t := range tablespaces {
+		if !t.wiped {
+			continue
+		}
+		if files, _ := fs.Glob(os.DirFS(t.link), "PG_*/[0-9]*/[0-9]*"); len(files) > 0 { // the pattern is valid
+			return cannotRewind(fmt.Errorf("the leader has lost the files of tablespace %s, which this server has", t.location))
 		}
 	}
 	return nil
@@ -118,9 +134,8 @@ func (h *localServer) holdsServerData(dir string) bool {
 }
 
 // checkNewTablespacesAreFree fails if pg_rewind would link the server to data that is already there.
-func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
-	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
-	for _, t := range all {
+func (j *job) checkNewTablespacesAreFree(tablespaces []tablespace) error {
+	for _, t := range tablespaces {
 		if err := j.checkOutsideDataDir(t.localDir); t.missing && err != nil {
 			return err
 		}
@@ -128,7 +143,7 @@ func (j *job) checkNewTablespacesAreFree(ctx context.Context) error {
 			return cannotRewind(fmt.Errorf("the leader's tablespace %s holds other data on this host", t.location))
 		}
 	}
-	return err
+	return nil
 }
 
 // listSymlinkedDirs returns the targets of a data directory's tablespace links and pg_wal link.

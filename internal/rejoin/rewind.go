@@ -102,7 +102,8 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 	if d.control.timeline() == j.leader.history.current() {
 		return cannotRewind(fmt.Errorf("the server and the leader each started a timeline %d", d.control.timeline()))
 	}
-	if err := cmp.Or(j.checkLinkedDirsAreOwn(), j.checkNewTablespacesAreFree(ctx)); err != nil {
+	spaces, err := j.leader.listTablespaces(ctx, j.localServer, "")
+	if err := cmp.Or(err, j.checkLinkedDirsAreOwn(), j.checkNewTablespacesAreFree(spaces), checkLeaderHasTablespaces(spaces)); err != nil {
 		return err
 	}
 	if err := j.checkSegmentAvailable(ctx, uint64(d.branch)/j.segmentSize); err != nil {
@@ -142,7 +143,8 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before
 // the segment in which the servers diverged.
 func (j *job) runPgRewind(ctx context.Context, d divergence) error {
-	if err := errors.Join(ctx.Err(), j.checkRewindable(), j.saveWAL()); err != nil { // also saves the files restored from the archive
+	spaces, err := j.leader.listTablespaces(ctx, j.localServer, "")
+	if err := errors.Join(err, ctx.Err(), j.checkRewindable(), j.saveWAL()); err != nil { // also saves the files restored from the archive
 		return err
 	}
 	if err := j.beginRewind(); err != nil {
@@ -163,7 +165,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	default:
 		return cannotRewind(err)
 	}
-	if err := j.checkLinkedDirsSurvived(); err != nil {
+	if err := j.checkLinkedDirsSurvived(spaces); err != nil {
 		return err
 	}
 	// pg_rewind removes WAL files that the leader no longer has, but replay may start in them.
