@@ -110,6 +110,23 @@ func TestCopyKeepsATablespaceInsideTheDataDir(t *testing.T) {
 	}
 }
 
+func TestServerWithoutChecksumsIsNotRewoundToALeaderWithThem(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_log_hints": "on"}})
+	must(t, s.run("pg_checksums", "--disable", "--no-sync", s.node.DataDir()))
+	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own', true)")
+	query(t, s.leader, "CREATE TABLE shared AS SELECT 1 AS k")
+	s.start()
+	want := query(t, s.leader, "SELECT pg_current_wal_lsn()::text")
+	eventually(t, "the table is replayed", func() bool {
+		return query(t, s.node, "SELECT (pg_last_wal_replay_lsn() >= '"+want+"')::text") == "true"
+	})
+	s.diverge()
+	must(t, s.newRejoin().Follow(soon(t), ""))
+	if got := query(t, s.node, "SELECT count(*) FROM shared"); got != "1" || !strings.Contains(s.log.String(), "only the leader has data checksums") {
+		t.Errorf("the table has %s rows:\n%s", got, &s.log)
+	}
+}
+
 // loseSlot advances the leader's WAL until the stopped server's slot is invalidated.
 func (s *testServer) loseSlot() {
 	s.t.Helper()

@@ -56,8 +56,8 @@ type tablespace struct {
 func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp string) (all []tablespace, err error) {
 	rows, err := s.conn.Query(ctx, `SELECT oid, pg_tablespace_location(oid),
  CASE WHEN pg_has_role('pg_read_all_stats', 'USAGE') THEN COALESCE(pg_tablespace_size(oid), 0) ELSE 0 END,
- NOT EXISTS (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false) AS entry WHERE entry LIKE 'PG\_%')
- FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'`)
+ NOT EXISTS (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false) AS entry WHERE starts_with(entry, $1))
+ FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'`, fmt.Sprintf("PG_%d_", h.major))
 	if err != nil {
 		return nil, err
 	}

@@ -129,7 +129,7 @@ func TestTablespaceThatTheLeaderHasLostIsKept(t *testing.T) {
 		if j.checkLinkedDirsSurvived(list()) == nil {
 			t.Error("a rewind may empty a tablespace that the leader has")
 		}
-		must(t, os.Remove(filepath.Join(theirs, version)))
+		must(t, os.Rename(filepath.Join(theirs, version), filepath.Join(theirs, "PG_10_201707211")))
 		must(t, errors.Join(j.checkLinkedDirsSurvived(list()), checkLeaderHasTablespaces(list()))) // as for temp_tablespaces on a scratch disk
 		must(t, errors.Join(os.MkdirAll(ours+"/"+version+"/5", 0o700), os.WriteFile(ours+"/"+version+"/5/16400", nil, 0o600)))
 		if err := checkLeaderHasTablespaces(list()); !needsBackup(err) {

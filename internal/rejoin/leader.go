@@ -35,6 +35,7 @@ type leaderConn struct {
 	history        history        // the leader's timeline and its ancestors
 	limits         map[string]int // the leader's values of standbyLimits
 	tablespaceDirs []string       // the leader's tablespace directories
+	checksums      bool           // the leader has data checksums
 	sameHost       bool           // the leader runs on this host
 	slot           string         // the replication slot that retains the needed WAL
 	slotCreated    bool           // this rejoin created the slot, and no server uses it yet
@@ -85,7 +86,7 @@ func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error 
 	var version int
 	var system string
 	err := s.conn.QueryRow(ctx, `SELECT pg_is_in_recovery(), current_setting('server_version_num')::int / 10000,
- (SELECT system_identifier::text FROM pg_control_system())`).Scan(&follower, &version, &system)
+ (SELECT system_identifier::text FROM pg_control_system()), current_setting('data_checksums') <> 'off'`).Scan(&follower, &version, &system, &s.checksums)
 	if err != nil {
 		return err
 	}
