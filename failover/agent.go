@@ -154,7 +154,7 @@ func (r *agentRecord) recordRequest(request agentproto.Request, now topology.Ins
 func (r *Runner) decideAgentResponse(n *Node, request agentproto.Request, writableSince topology.Instant) (response agentproto.Response) {
 	state, in := r.decider.State(), r.agents.input
 	confirmed := time.Until(state.ConfirmedUntil)
-	if !state.Coordinates || confirmed <= 0 || !state.Decree.Equal(r.agents.decree) || in.mayHaveLeaderNewAddress() {
+	if !state.Coordinates || confirmed <= 0 || !state.Decree.Equal(r.agents.decree) {
 		return response
 	}
 	response = in.buildAgentResponse(n, request, writableSince)

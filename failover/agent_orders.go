@@ -15,6 +15,11 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	if in.Mode != Promote {
 		return agentproto.Response{Coordinator: true, Timeout: in.Timeout}
 	}
+	if in.mayBeUnlistedLeader(n) { // it must not be told to follow itself
+		undecided := *in
+		undecided.Decree.Leader, undecided.Decree.Change = "", nil
+		in = &undecided
+	}
 	d, c := &in.Decree, in.Decree.Change
 	shuttingDown := c != nil && c.Phase == Fence && c.ShutDownAt != 0
 	response := agentproto.Response{

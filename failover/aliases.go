@@ -92,14 +92,19 @@ func (in *Input) detectLeaderAddressChange() (Step, bool) {
 		if n == leader || !n.isReachable() || n.Follower || n.Timeline != d.Timeline || !n.isSameServer(leader) || in.Now.Since(n.Began) < in.Timeout {
 			continue
 		}
-		c := d.Change
-		if c != nil {
-			changed := *c
-			changed.Target, c = n.Address, &changed
-		}
-		return in.newLeaderRecordStep(Steady, n.Address, n.Timeline, c, "the leader %s is now reachable as %s", leader.Address, n.Address), true
+		return in.newLeaderAddressStep(n), true
 	}
 	return Step{}, false
+}
+
+// newLeaderAddressStep records the address of n, which is the same server as the recorded leader.
+func (in *Input) newLeaderAddressStep(n *Node) Step {
+	c := in.Decree.Change
+	if c != nil {
+		changed := *c
+		changed.Target, c = n.Address, &changed
+	}
+	return in.newLeaderRecordStep(Steady, n.Address, n.Timeline, c, "the leader %s is now reachable as %s", in.Decree.Leader, n.Address)
 }
 
 // firstSeenSinceRestart returns when the server was first seen since its latest start.

@@ -11,9 +11,20 @@ import (
 func (in *Input) planUnlistedLeader() Step {
 	d := &in.Decree
 	why := d.Leader + " is no longer a configured node"
-	hasNewer := slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.inCluster(&n) && n.Timeline > d.Timeline })
+	if in.Mode != Promote {
+		return in.newLeaderRecordStep(Fence, "", d.Timeline, nil, "%s", why)
+	}
+	primaries := slices.DeleteFunc(slices.Clone(in.Nodes), func(n Node) bool {
+		return !in.inCluster(&n) || n.Timeline < d.Timeline || n.Follower && n.Timeline == d.Timeline
+	})
+	for _, n := range primaries {
+		if n.Timeline == d.Timeline && n.Identity.hasSameStartTime(in.storedIdentity(d.Leader)) {
+			return in.newLeaderAddressStep(&n)
+		}
+	}
 	switch {
-	case in.Mode != Promote, in.hasLeaderNewAddress() && !hasNewer:
+	case len(primaries) == 1 && in.isLeaderElsewhere(&primaries[0], d.Leader, d.Timeline):
+		// It may be another server, so all proxies stop writing before it is recorded.
 		return in.newLeaderRecordStep(Fence, "", d.Timeline, nil, "%s", why)
 	case in.hasUncheckedNode():
 		return Step{Phase: Choose, Why: reasonNotChecked}
@@ -29,28 +40,28 @@ func (in *Input) isLeaderUnlisted() bool {
 	return in.Decree.Leader != "" && in.nodeAt(in.Decree.Leader) == nil
 }
 
-func (in *Input) hasLeaderNewAddress() bool {
-	return slices.ContainsFunc(in.Nodes, func(n Node) bool {
-		return in.inCluster(&n) && in.isLeaderElsewhere(&n, in.Decree.Leader, in.Decree.Timeline)
+// mayBeUnlistedLeader reports whether n may turn out to be the recorded leader at a new address.
+func (in *Input) mayBeUnlistedLeader(n *Node) bool {
+	return in.isLeaderUnlisted() && (!in.wasOtherNode(n) || in.isLeaderElsewhere(n, in.Decree.Leader, in.Decree.Timeline))
+}
+
+// wasOtherNode reports whether n was a node beside the stored leader.
+func (in *Input) wasOtherNode(n *Node) bool {
+	return in.Stored != nil && slices.ContainsFunc(in.Stored.Sync.Servers, func(s Standby) bool {
+		return s.Address == n.Address || s.Identity.isSameServer(n.Identity)
 	})
 }
 
-// mayHaveLeaderNewAddress reports whether an order to follow the recorded leader could reach that server itself.
-func (in *Input) mayHaveLeaderNewAddress() bool {
-	return in.isLeaderUnlisted() && (in.hasUncheckedNode() || in.hasLeaderNewAddress())
-}
-
 // isLeaderElsewhere reports whether n is the given leader under another address. It is if it has that server's
-// identity, if a follower streams from it, or if it has taken the leader's place among the nodes.
+// identity, or if a follower streams from it. So is a new node in the leader's place, unless the followers
+// stream from another server.
 func (in *Input) isLeaderElsewhere(n *Node, leader string, timeline uint32) bool {
 	if n.Follower || n.Timeline != timeline || n.Address == leader {
 		return false
 	}
-	wasOtherNode := in.Stored != nil && slices.ContainsFunc(in.Stored.Sync.Servers, func(s Standby) bool {
-		return s.Address == n.Address || s.Identity.isSameServer(n.Identity)
-	})
-	return n.Identity.isSameServer(in.storedIdentity(leader)) || in.nodeAt(leader) == nil && !wasOtherNode ||
-		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.isReachable() && o.Streaming && o.Sender == n.Address })
+	return n.Identity.isSameServer(in.storedIdentity(leader)) ||
+		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.isReachable() && o.Streaming && o.Sender == n.Address }) ||
+		in.nodeAt(leader) == nil && !in.wasOtherNode(n) && (len(n.Senders) > 0 || !in.hasStreamingFollowerOn(timeline))
 }
 
 // findFollowerOfUnlistedLeader returns a follower that streams the recorded timeline from outside the nodes, or nil.
@@ -67,7 +78,7 @@ func (in *Input) findFollowerOfUnlistedLeader() *Node {
 func (in *Input) adviseOnUnlistedLeader() string {
 	advice := fmt.Sprintf("add %s to nodes again; if it is permanently lost, run lsnproxy server dead %[1]s, which begins a failover", in.Decree.Leader)
 	if rival := in.findPromotedRival(); rival != nil {
-		advice += "; " + in.adviseOnUnadoptedRival(rival)
+		return advice + "; " + in.adviseOnUnadoptedRival(rival)
 	}
-	return advice
+	return advice + "; if it has a new address, declare any other primary dead"
 }

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 )
 
 func TestUnlistedLeader(t *testing.T) {
@@ -58,9 +60,15 @@ func TestLeaderKeepsLeadingUnderANewAddress(t *testing.T) {
 	w.runUntilStable()
 	in := w.buildInput()
 	in.Nodes[0].Address, in.Nodes[0].Identity = "renamed:5432", Identity{Run: 4242} // it has restarted too
-	if !in.mayHaveLeaderNewAddress() {
-		t.Error("its agent would be told to stop it")
+	for _, n := range []*Node{&in.Nodes[0], {Address: "renamed:5432", Failed: "connection refused"}} {
+		if got := in.buildAgentResponse(n, agentproto.Request{Timeline: 1}, 0); got.Fence != "" || got.OtherLeader != "" {
+			t.Errorf("its agent is told %+v", got)
+		}
 	}
+	if s := Next(in); !s.Blocked {
+		t.Errorf("the followers stream from another server: %+v", s)
+	}
+	in.Nodes[0].Senders = w.senders(w.servers[0])
 	for range 2 {
 		in.Decree = Next(in).Decree
 	}
@@ -78,6 +86,22 @@ func TestUnlistedLeaderCanBeDeclaredDeadOnceNoFollowerStreams(t *testing.T) {
 		in.Nodes[0].Streaming, in.Nodes[1].Streaming = streaming, false
 		if _, _, err := in.planDeclareDead("n1:5432", false); (err != nil) != streaming {
 			t.Errorf("streaming %v: %v", streaming, err)
+		}
+	}
+}
+
+func TestNewAddressDoesNotMakeARivalTheLeader(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.runUntilStable()
+	w.servers[2].leader = true
+	w.restart(w.servers[2])
+	for restarted, want := range map[bool]string{false: "renamed:5432", true: ""} {
+		in := w.buildInput()
+		if in.Nodes[0].Address = "renamed:5432"; restarted {
+			in.Nodes[0].Identity = Identity{Run: 4242}
+		}
+		if s := Next(in); s.Decree.Leader != want || s.Blocked != restarted {
+			t.Errorf("restarted %v: %+v", restarted, s)
 		}
 	}
 }
