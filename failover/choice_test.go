@@ -519,3 +519,27 @@ func TestRebuiltStandbyPlan(t *testing.T) {
 	n1.up = false
 	w.expectBlocked(w.runFor(10*time.Second), "may be elsewhere", "")
 }
+
+func TestHungFollowerCountsAsUnreachable(t *testing.T) {
+	for name, hang := range map[string]func(in *Input, n *Node){
+		"its disk":         func(in *Input, n *Node) { n.Quieted, n.TimedOut = false, in.Now },
+		"its WAL receiver": func(_ *Input, n *Node) { n.Receiving, n.Streaming, n.Heard = true, true, time.Hour },
+	} {
+		for _, needed := range []bool{false, true} {
+			w := newWorld(t, 3, 3)
+			w.runUntilStable()
+			w.servers[0].up, w.servers[2].up = false, !needed
+			w.injectBug = func(in *Input) { hang(in, &in.Nodes[1]) }
+			w.before = func(s Step) bool {
+				if s.Do == StopReceiver && s.Node == "n2:5432" {
+					w.advance(w.settings.Timeout)
+				}
+				return true
+			}
+			last := w.runFor(20 * w.settings.Timeout)
+			if needed && (w.decree.Leader != "" || last.Node != "n2:5432") || !needed && w.decree.Leader != "n3:5432" {
+				t.Errorf("%s, needed %v: leader %q after %+v", name, needed, w.decree.Leader, last)
+			}
+		}
+	}
+}

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -41,11 +42,11 @@ func (in *Input) planFailover() Step {
 		case in.isCatchingUp(n):
 			// Its WAL receiver is stopped again before a target is chosen.
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
-			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver to get a final LSN"}
+			return in.skipIfHung(i, Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver of " + n.Address + " to get a final LSN"})
 		case n.Unread && n.isReplayHeld() && in.hasTimeoutPassedSinceFence():
 			missing = append(missing, n.Address) // do not wait for this follower: replaying its local WAL to the end may take hours
 		case n.Follower && !in.isReceiveLSNFinal(n) && !in.isOldLeaderDisputed():
-			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}
+			return in.skipIfHung(i, Step{Phase: Measure, Node: n.Address, Why: "waiting for the final position of " + n.Address})
 		}
 	}
 	if in.isOldLeaderDisputed() {
@@ -58,6 +59,29 @@ func (in *Input) planFailover() Step {
 		return in.newBlockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
 	}
 	return in.selectPromotionTarget()
+}
+
+// hungReceiverTimeouts is how many times Timeout a WAL receiver may neither stop nor receive anything.
+const hungReceiverTimeouts = 3
+
+// skipIfHung returns the given step for the follower with index i, unless that follower hangs. It then counts as
+// unreachable, provided that the failover can go on without it.
+func (in *Input) skipIfHung(i int, step Step) Step {
+	n := &in.Nodes[i]
+	hung := n.TimedOut > max(in.Since, n.Recovered, n.Began)
+	if n.Quieted {
+		hung = n.Receiving && !n.Unread && !n.Conflicted && in.Now.Since(max(in.Since, n.Recovered, n.Began, n.Still)) >= hungReceiverTimeouts*in.Timeout
+	}
+	if !hung {
+		return step
+	}
+	without := *in
+	without.Nodes = slices.Clone(in.Nodes)
+	without.Nodes[i].Failed = "its WAL receiver does not stop"
+	if next := without.planFailover(); !next.Blocked {
+		return next
+	}
+	return step
 }
 
 // selectPromotionTarget returns a Step toward recording the best follower as the one to promote. It

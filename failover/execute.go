@@ -46,9 +46,8 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		p.requestHealthCheck()
 		return err
 	}
-	// A follower whose postmaster hangs still answers on open connections. It must count as unreachable, or the step would repeat for ever.
 	if isTimeout(err) && p.snapshot().Follower {
-		p.reconnect.Store(true)
+		p.recordTimeout()
 	}
 	if err != nil && ctx.Err() == nil && r.hooks.hasFallbackHook(s.Do) {
 		if s.Do == PromoteNode {
@@ -59,9 +58,9 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 			p.recordFailedAction(RunFenceHook, firstLine(err))
 		}
 	}
-	// A former leader with a hung disk accepts connections but never finishes ALTER SYSTEM. Retrying at
+	// A server with a hung disk accepts connections but never finishes ALTER SYSTEM. Retrying at
 	// once would keep the coordinator from all other steps.
-	if err != nil && (!isTimeout(err) || s.Do == ReadOnly && in.Decree.Leader != "") {
+	if err != nil && (!isTimeout(err) || (s.Do == ReadOnly || s.Do == RepointNode) && in.Decree.Leader != "") {
 		p.recordFailedAction(s.Do, firstLine(err))
 	}
 	// The server's processes reload settings one after another, so the backend that serves the

@@ -85,6 +85,7 @@ type Node struct {
 
 	HasTarget       bool             // a recovery target is set, at which a promotion would end the replay
 	Woken           topology.Instant // when the step WakeFollower last ran on the node
+	TimedOut        topology.Instant // when a step last timed out on the follower
 	ReceiverTimeout time.Duration    // wal_receiver_timeout
 
 	Name    string   // the application_name that the node uses as a standby

@@ -54,6 +54,7 @@ type probe struct {
 		recorded topology.Instant // when the node last became the recorded leader
 		history  timelineOnServer // the timeline whose history has been queried
 		woken    topology.Instant // see Node.Woken
+		timedOut topology.Instant // see Node.TimedOut
 		// syncs holds the synchronous replication state with which the node last led its latest timeline, and the
 		// reported one. A failover needs that one even if a restored copy has led another timeline since.
 		syncs    map[clusterTimeline]Sync
@@ -113,7 +114,7 @@ func (p *probe) snapshot() Node {
 	defer p.mu.Unlock()
 	n := p.mu.Node
 	n.Denial, n.Denied, n.NoFailover = p.mu.denial, p.mu.denied, p.mu.tags.noFailover
-	n.Woken = p.mu.woken
+	n.Woken, n.TimedOut = p.mu.woken, p.mu.timedOut
 	n.Patroni = p.patroniURL != "" || p.patroni.Load()
 	n.Refused = make(map[Do]string, len(p.mu.refused))
 	now := topology.Now()
@@ -136,6 +137,15 @@ func (p *probe) recordWake() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.woken = topology.Now()
+}
+
+// recordTimeout records that a step has timed out on a follower. If its postmaster hangs, it still answers on
+// open connections, so the health checks open a new one.
+func (p *probe) recordTimeout() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.timedOut = topology.Now()
+	p.reconnect.Store(true)
 }
 
 // clearFailedActions forgets which actions have failed on the node, because they may succeed once the
