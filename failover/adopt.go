@@ -38,12 +38,15 @@ func (in *Input) planAdoption(rival *Node) Step {
 // explainUnadoptable returns why the failover in progress could not have promoted the rival, or "".
 func (in *Input) explainUnadoptable(rival *Node) string {
 	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	if old == nil && !in.wasOtherNode(rival) {
+		return fmt.Sprintf("it was not seen while %s was among the nodes, so it may belong to a copy of the cluster", c.Old)
+	}
 	if !slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Address != rival.Address && !isOnTimelineOf(&n, rival) }) && len(in.Nodes) > 1 {
 		return "" // every other server follows it already, so none has anything left to lose
 	}
 	branch, known := in.findBranch(rival)
 	lost := bytesBehind(in.oldLeaderEndLSN(), branch)
-	old := in.nodeAt(c.Old)
 	switch {
 	case rival.Priority == NeverPromote:
 		return "it has the priority never"
@@ -140,6 +143,8 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 		d.Leader, d.Timeline, d.System = older.Address, older.Timeline, in.systemID()
 	}
 	switch {
+	case in.mayBeMovedLeader(n):
+		return in.newLeaderAddressStep(n), fmt.Sprintf("%s is now the address of the leader %s.", n.Address, in.Decree.Leader), nil
 	case n.Timeline <= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader):
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is on timeline %d, and needs one after %d. Each promotion gives it the next: "+
 			"create standby.signal, restart it, run SELECT pg_promote(), and try again", address, n.Timeline, in.Decree.Timeline)

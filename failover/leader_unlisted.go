@@ -3,6 +3,8 @@ package failover
 import (
 	"fmt"
 	"slices"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // planUnlistedLeader plans the next action while the recorded leader is not among the nodes. In mode Promote
@@ -23,11 +25,11 @@ func (in *Input) planUnlistedLeader() Step {
 		}
 	}
 	switch {
+	case in.hasUncheckedNode():
+		return Step{Phase: Choose, Why: reasonNotChecked}
 	case len(primaries) == 1 && in.isLeaderElsewhere(&primaries[0], d.Leader, d.Timeline):
 		// It may be another server, so all proxies stop writing before it is recorded.
 		return in.newLeaderRecordStep(Fence, "", d.Timeline, nil, "%s", why)
-	case in.hasUncheckedNode():
-		return Step{Phase: Choose, Why: reasonNotChecked}
 	case in.hasAdoptableRival() && in.findFollowerOfUnlistedLeader() == nil:
 		return in.newLeaderRecordStep(Fence, "", d.Timeline, in.newLeaderChange(Failover, why), "%s", why)
 	case in.Wish != nil:
@@ -45,23 +47,45 @@ func (in *Input) mayBeUnlistedLeader(n *Node) bool {
 	return in.isLeaderUnlisted() && (!in.wasOtherNode(n) || in.isLeaderElsewhere(n, in.Decree.Leader, in.Decree.Timeline))
 }
 
-// wasOtherNode reports whether n was a node beside the stored leader.
+// wasOtherNode reports whether n was seen as a node beside the stored leader.
 func (in *Input) wasOtherNode(n *Node) bool {
 	return in.Stored != nil && slices.ContainsFunc(in.Stored.Sync.Servers, func(s Standby) bool {
-		return s.Address == n.Address || s.Identity.isSameServer(n.Identity)
+		return s.Address == n.Address && s.Identity != Identity{} || s.Identity.isSameServer(n.Identity)
 	})
 }
 
 // isLeaderElsewhere reports whether n is the given leader under another address. It is if it has that server's
-// identity, or if a follower streams from it. So is a new node in the leader's place, unless the followers
-// stream from another server.
+// identity, or if a follower streams from it. So is a new node in the leader's place that goes on
+// where the leader shut down.
 func (in *Input) isLeaderElsewhere(n *Node, leader string, timeline uint32) bool {
 	if n.Follower || n.Timeline != timeline || n.Address == leader {
 		return false
 	}
 	return n.Identity.isSameServer(in.storedIdentity(leader)) ||
 		slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.isReachable() && o.Streaming && o.Sender == n.Address }) ||
-		in.nodeAt(leader) == nil && !in.wasOtherNode(n) && (len(n.Senders) > 0 || !in.hasStreamingFollowerOn(timeline))
+		in.nodeAt(leader) == nil && !in.wasOtherNode(n) && in.continuesFromShutdown(n)
+}
+
+// maxCheckpointRecord is more than the bytes of a checkpoint record, with a page header inside it.
+const maxCheckpointRecord = 176
+
+// continuesFromShutdown reports whether the followers' WAL ends with the latest checkpoint of n. A leader sends
+// its shutdown checkpoint to its followers before it exits.
+func (in *Input) continuesFromShutdown(n *Node) bool {
+	var end lsn.LSN
+	for i := range in.Nodes {
+		if o := &in.Nodes[i]; in.inCluster(o) && o.Follower && o.Timeline == n.Timeline {
+			end = max(end, o.Received)
+		}
+	}
+	return n.Checkpoint != 0 && n.Checkpoint < end && end <= n.Checkpoint+maxCheckpointRecord
+}
+
+// mayBeMovedLeader reports whether an operator may say that n is the recorded leader, which has left the nodes.
+// A server that lacks WAL of its timeline is not.
+func (in *Input) mayBeMovedLeader(n *Node) bool {
+	return in.isLeaderUnlisted() && in.isRival(n) && n.Timeline == in.Decree.Timeline && !in.wasOtherNode(n) &&
+		n.Received >= in.highestAckedCommitLSN(n.Timeline)
 }
 
 // findFollowerOfUnlistedLeader returns a follower that streams the recorded timeline from outside the nodes, or nil.
@@ -80,5 +104,14 @@ func (in *Input) adviseOnUnlistedLeader() string {
 	if rival := in.findPromotedRival(); rival != nil {
 		return advice + "; " + in.adviseOnUnadoptedRival(rival)
 	}
-	return advice + "; if it has a new address, declare any other primary dead"
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; in.mayBeMovedLeader(n) {
+			advice += adviseOnMovedLeader(n)
+		}
+	}
+	return advice
+}
+
+func adviseOnMovedLeader(n *Node) string {
+	return fmt.Sprintf("; if %s is the same server and not a copy, run lsnproxy server adopt %[1]s", n.Address)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 func TestUnlistedLeader(t *testing.T) {
@@ -65,10 +66,25 @@ func TestLeaderKeepsLeadingUnderANewAddress(t *testing.T) {
 			t.Errorf("its agent is told %+v", got)
 		}
 	}
-	if s := Next(in); !s.Blocked {
-		t.Errorf("the followers stream from another server: %+v", s)
-	}
+	end := in.Nodes[1].Received
 	in.Nodes[0].Senders = w.senders(w.servers[0])
+	for _, checkpoint := range []lsn.LSN{0, end - 500, end, end + 500} {
+		if in.Nodes[0].Checkpoint = checkpoint; !Next(in).Blocked {
+			t.Errorf("a copy with a checkpoint at %v is taken for the leader", checkpoint)
+		}
+	}
+	if advice := in.adviseOnBlockedStep(Next(in)); !strings.Contains(advice, "lsnproxy server adopt renamed:5432") {
+		t.Errorf("the advice is %q", advice)
+	}
+	if s, _, err := in.planAdoptCommand("renamed:5432", false); err != nil || s.Decree.Leader != "renamed:5432" {
+		t.Errorf("adopt: %+v, %v", s, err)
+	}
+	behind := in
+	behind.Acked = []lsn.Position{{Timeline: 1, LSN: in.Nodes[0].Received + 1}}
+	if _, _, err := behind.planAdoptCommand("renamed:5432", true); err == nil {
+		t.Error("a server without an acknowledged commit is adopted on the same timeline")
+	}
+	in.Nodes[0].Checkpoint = end - 120
 	for range 2 {
 		in.Decree = Next(in).Decree
 	}
@@ -102,6 +118,24 @@ func TestNewAddressDoesNotMakeARivalTheLeader(t *testing.T) {
 		}
 		if s := Next(in); s.Decree.Leader != want || s.Blocked != restarted {
 			t.Errorf("restarted %v: %+v", restarted, s)
+		}
+	}
+}
+
+func TestCopyOfTheClusterDoesNotReplaceAnUnlistedLeader(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.runUntilStable()
+	w.servers[0].up = false
+	w.promoteByHand(w.servers[1])
+	for _, isCopy := range []bool{false, true} {
+		in := w.buildInput()
+		in.Nodes = in.Nodes[1:]
+		in.Nodes[1].Timeline, in.Nodes[1].History = in.Nodes[0].Timeline, in.Nodes[0].History
+		if isCopy {
+			in.Nodes[0].Address, in.Nodes[0].Identity = "staging:5432", Identity{Run: 4242}
+		}
+		if s := Next(in); s.Blocked != isCopy {
+			t.Errorf("copy %v: %+v", isCopy, s)
 		}
 	}
 }
