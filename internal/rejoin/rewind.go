@@ -175,10 +175,23 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	if err := j.restoreWAL(uint64(d.branch) / j.segmentSize); err != nil {
 		return err
 	}
-	if err := errors.Join(j.truncateBranchSegment(d), j.markRewoundWAL(d), j.markBranchSegment(d)); err != nil {
+	if err := errors.Join(j.removeDiscardedTimelines(), j.truncateBranchSegment(d), j.markRewoundWAL(d), j.markBranchSegment(d)); err != nil {
 		return err
 	}
 	return j.endRewind(j.writeStandbyConfig)
+}
+
+// removeDiscardedTimelines removes the segments that pg_rewind leaves of timelines outside the leader's history.
+// A later promotion can reuse such a number, and the server would then replay its own segment.
+func (j *job) removeDiscardedTimelines() error {
+	files, err := os.ReadDir(j.path("pg_wal"))
+	for _, f := range files {
+		isLeaders := func(s timelineSpan) bool { return s.id == parseTimelineOfFile(f.Name()) }
+		if _, isSegment := parseSegmentName(f.Name(), j.segmentSize); isSegment && !slices.ContainsFunc(j.leader.history, isLeaders) {
+			err = errors.Join(err, os.Remove(j.path("pg_wal/"+f.Name())))
+		}
+	}
+	return errors.Join(err, j.sync(j.path("pg_wal")))
 }
 
 // truncateBranchSegment removes the discarded WAL that pg_rewind leaves in the old timeline's last segment.

@@ -168,6 +168,22 @@ func TestRewindLeavesNoDiscardedWAL(t *testing.T) {
 	}
 }
 
+// The leader's next timeline gets the same number, and the server would take its own segment for that timeline's.
+func TestRewindLeavesNoSegmentOfADiscardedTimeline(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, promoted := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	query(t, leader, "CHECKPOINT") // pg_rewind keeps the segments that it reads to find this
+	u.insert(leader, "after the checkpoint")
+	u.awaitRows(promoted, leader)
+	u.promote(promoted)
+	u.insert(promoted, "lost")
+	u.rejoin(u.newRejoin(promoted, leader), promoted, leader, `how="pg_rewind`)
+	if left := mustValue(filepath.Glob(filepath.Join(promoted.DataDir(), "pg_wal", "00000002*"))); len(left) > 0 {
+		t.Errorf("left: %q", left)
+	}
+}
+
 // A rewind that cannot keep the WAL, or that loses its connection, changes nothing and can be
 // repeated. The manual's commands then recover the lost row.
 func TestRecoverLostRow(t *testing.T) {
