@@ -42,9 +42,6 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 	if old == nil && !in.wasOtherNode(rival) {
 		return fmt.Sprintf("it was not seen while %s was among the nodes, so it may belong to a copy of the cluster", c.Old)
 	}
-	if !slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Address != rival.Address && !isOnTimelineOf(&n, rival) }) && len(in.Nodes) > 1 {
-		return "" // every other server follows it already, so none has anything left to lose
-	}
 	branch, known := in.findBranch(rival)
 	lost := bytesBehind(in.oldLeaderEndLSN(), branch)
 	switch {

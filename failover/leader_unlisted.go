@@ -70,7 +70,7 @@ func (in *Input) isLeaderElsewhere(n *Node, leader string, timeline uint32) bool
 const maxCheckpointRecord = 176
 
 // continuesFromShutdown reports whether the followers' WAL ends with the latest checkpoint of n. A leader sends
-// its shutdown checkpoint to its followers before it exits.
+// its shutdown checkpoint to its followers before it exits. In an idle cluster, a copy's checkpoint can lie there too.
 func (in *Input) continuesFromShutdown(n *Node) bool {
 	var end lsn.LSN
 	for i := range in.Nodes {
@@ -78,7 +78,8 @@ func (in *Input) continuesFromShutdown(n *Node) bool {
 			end = max(end, o.Received)
 		}
 	}
-	return n.Checkpoint != 0 && n.Checkpoint < end && end <= n.Checkpoint+maxCheckpointRecord
+	return n.Checkpoint != 0 && n.Checkpoint < end && end <= n.Checkpoint+maxCheckpointRecord &&
+		in.highestAckedCommitLSN(n.Timeline) <= n.Checkpoint && !in.hasStreamingFollowerOn(n.Timeline)
 }
 
 // mayBeMovedLeader reports whether an operator may say that n is the recorded leader, which has left the nodes.

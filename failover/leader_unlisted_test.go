@@ -67,7 +67,15 @@ func TestLeaderKeepsLeadingUnderANewAddress(t *testing.T) {
 		}
 	}
 	end := in.Nodes[1].Received
-	in.Nodes[0].Senders = w.senders(w.servers[0])
+	in.Nodes[0].Senders, in.Nodes[0].Checkpoint = w.senders(w.servers[0]), end-120
+	if !Next(in).Blocked {
+		t.Error("it is taken for the leader while the followers stream from another server")
+	}
+	in.Nodes[1].Streaming, in.Nodes[2].Streaming = false, false
+	if in.Acked = []lsn.Position{{Timeline: 1, LSN: end}}; !Next(in).Blocked {
+		t.Error("it is taken for the leader although a commit follows its checkpoint")
+	}
+	in.Acked = nil
 	for _, checkpoint := range []lsn.LSN{0, end - 500, end, end + 500} {
 		if in.Nodes[0].Checkpoint = checkpoint; !Next(in).Blocked {
 			t.Errorf("a copy with a checkpoint at %v is taken for the leader", checkpoint)

@@ -288,3 +288,23 @@ func TestFailoverWaitsWhileTheArchiveHasForeignWAL(t *testing.T) {
 		}
 	}
 }
+
+// The nodes' names can lead to a restored copy of the whole cluster.
+func TestRivalIsNotAdoptedJustBecauseAllNodesFollowIt(t *testing.T) {
+	for _, lacks := range []lsn.LSN{0, 5000} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		w.settings.MaxLost = 4999
+		w.write(lacks)
+		w.runUntilStable()
+		in := w.buildInput()
+		in.Decree.Change = in.newLeaderChange(Failover, "")
+		history := lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: w.servers[0].received - lacks}}}
+		for i := range in.Nodes {
+			in.Nodes[i].Timeline, in.Nodes[i].History, in.Nodes[i].Follower, in.Nodes[i].Led = 2, history, i != 1, 0
+		}
+		if why := in.explainUnadoptable(&in.Nodes[1]); strings.Contains(why, "lacks 5000 bytes") != (lacks > 0) || lacks == 0 && why != "" {
+			t.Errorf("it lacks %d bytes: %q", lacks, why)
+		}
+	}
+}
