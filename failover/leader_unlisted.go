@@ -72,21 +72,25 @@ const maxCheckpointRecord = 176
 // continuesFromShutdown reports whether the followers' WAL ends with the latest checkpoint of n. A leader sends
 // its shutdown checkpoint to its followers before it exits. In an idle cluster, a copy's checkpoint can lie there too.
 func (in *Input) continuesFromShutdown(n *Node) bool {
-	var end lsn.LSN
-	for i := range in.Nodes {
-		if o := &in.Nodes[i]; in.inCluster(o) && o.Follower && o.Timeline == n.Timeline {
-			end = max(end, o.Received)
-		}
-	}
+	end := in.findEndOfFollowersWAL(n.Timeline)
 	return n.Checkpoint != 0 && n.Checkpoint < end && end <= n.Checkpoint+maxCheckpointRecord &&
 		in.highestAckedCommitLSN(n.Timeline) <= n.Checkpoint && !in.hasStreamingFollowerOn(n.Timeline)
+}
+
+func (in *Input) findEndOfFollowersWAL(timeline uint32) (end lsn.LSN) {
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == timeline {
+			end = max(end, n.Received)
+		}
+	}
+	return end
 }
 
 // mayBeMovedLeader reports whether an operator may say that n is the recorded leader, which has left the nodes.
 // A server that lacks WAL of its timeline is not.
 func (in *Input) mayBeMovedLeader(n *Node) bool {
 	return in.isLeaderUnlisted() && in.isRival(n) && n.Timeline == in.Decree.Timeline && !in.wasOtherNode(n) &&
-		n.Received >= in.highestAckedCommitLSN(n.Timeline)
+		n.Received >= max(in.highestAckedCommitLSN(n.Timeline), in.findEndOfFollowersWAL(n.Timeline))
 }
 
 // findFollowerOfUnlistedLeader returns a follower that streams the recorded timeline from outside the nodes, or nil.
