@@ -474,7 +474,7 @@ func TestLeftoverRecoveryTargetOfALeaderIsCancelled(t *testing.T) {
 	})
 }
 
-func TestLeftoverRecoverySignalOfALeaderIsRemoved(t *testing.T) {
+func TestLeftoverSignalFilesOfALeaderAreRemoved(t *testing.T) {
 	s := startSite(t, failover.Promote)
 	data := s.nodes[0].DataDir()
 	must(t, os.WriteFile(filepath.Join(data, recoverySignalFile), nil, 0o600))
@@ -483,4 +483,10 @@ func TestLeftoverRecoverySignalOfALeaderIsRemoved(t *testing.T) {
 	if readServerState(data).isRestoring {
 		t.Error("the leader would count as being restored")
 	}
+	promote := filepath.Join(data, promoteSignalFile)
+	must(t, os.WriteFile(promote, nil, 0o600))
+	eventually(t, "a crash would not promote the server", func() bool {
+		_, err := os.Stat(promote)
+		return os.IsNotExist(err)
+	})
 }

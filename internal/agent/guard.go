@@ -17,7 +17,12 @@ import (
 // whether or not the agent runs then, it comes back as a follower.
 const guardFile = "standby.signal"
 
-const recoverySignalFile = "recovery.signal"
+// A promotion can leave these files behind. Beside the guard, the first would mean a restore. The second remains
+// if pg_promote is called again during a promotion, and would promote the server after a backend's crash.
+const (
+	recoverySignalFile = "recovery.signal"
+	promoteSignalFile  = "promote"
+)
 
 // guardTarget holds the guard's content while guardFile is a symbolic link. pg_basebackup copies
 // neither, so a backup of the leader is restored like any other.

@@ -17,7 +17,7 @@ const (
 	writeGuard   action = "update standby.signal"
 	removeGuard  action = "remove standby.signal"
 	emptyGuard   action = "clear standby.signal" // the server has become an ordinary follower
-	removeSignal action = "remove recovery.signal"
+	removeSignal action = "remove a signal file"
 	stopLeader   action = "stop the server"
 	shutDown     action = "shut the server down"
 	startServer  action = "start the server as a follower"
@@ -102,7 +102,7 @@ func (s *situation) planForLeader() (action, string) {
 		return stopLeader, s.order.Fence
 	case s.isSuspended() && s.now.Sub(s.suspendedAt) >= suspendedTimeouts*s.timeout:
 		return stopLeader, "its lease has not returned"
-	case s.server.ready && s.server.hasRecoverySignal: // beside the guard, it would mean a restore
+	case s.server.ready && (s.server.hasRecoverySignal || s.server.hasPromoteSignal):
 		return removeSignal, "a promotion can leave it behind"
 	case current && s.order.ShutDown && !s.server.stopping:
 		return shutDown, "a switchover replaces it"

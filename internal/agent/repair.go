@@ -148,7 +148,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case writeGuard:
 		return r.writeGuard(&s.state)
 	case removeSignal:
-		return os.RemoveAll(filepath.Join(r.Data, recoverySignalFile))
+		return errors.Join(os.RemoveAll(filepath.Join(r.Data, recoverySignalFile)), os.RemoveAll(filepath.Join(r.Data, promoteSignalFile)))
 	case removeGuard:
 		return removeStandbySignal(r.Data)
 	case emptyGuard:

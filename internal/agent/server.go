@@ -46,6 +46,7 @@ type serverState struct {
 	wasFollower       bool // the server last ran in recovery
 	hasStandbySignal  bool
 	hasRecoverySignal bool
+	hasPromoteSignal  bool
 	isRestoring       bool // the data directory is a backup that an operator is restoring
 }
 
@@ -72,6 +73,8 @@ func readServerState(data string) (s serverState) {
 	}
 	signal, err := os.Stat(filepath.Join(data, guardFile))
 	s.hasStandbySignal = err == nil
+	_, err = os.Stat(filepath.Join(data, promoteSignalFile))
+	s.hasPromoteSignal = err == nil
 	// Beside the empty standby.signal of an ordinary follower, recovery.signal has no effect.
 	_, err = os.Stat(filepath.Join(data, recoverySignalFile))
 	s.hasRecoverySignal = err == nil
