@@ -49,7 +49,29 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 	} else if err := h.checkDestinations(nil, true); err != nil {
 		return err
 	}
-	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable())
+	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx))
+}
+
+// checkFollowerSettings fails for a setting that a leader ignores, but that keeps it from being a follower.
+func (h *localServer) checkFollowerSettings(ctx context.Context) error {
+	hotStandby, err := h.readSetting(ctx, "hot_standby")
+	if hotStandby == "off" {
+		return errors.New("set hot_standby = on and restart: as a follower, the server would refuse all connections")
+	}
+	if err != nil || h.major >= 16 {
+		return err
+	}
+	trigger, err := h.readSetting(ctx, "promote_trigger_file")
+	if trigger == "" {
+		return err
+	}
+	if !filepath.IsAbs(trigger) {
+		trigger = h.path(trigger)
+	}
+	if _, err := os.Stat(trigger); err == nil {
+		return fmt.Errorf("remove %s, the promote_trigger_file: as a follower, the server would promote itself", trigger)
+	}
+	return nil
 }
 
 // checkRoomInWorkDir fails if a rewind would have to copy the WAL or the server's own files, and they would not fit.
