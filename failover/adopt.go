@@ -39,11 +39,9 @@ func (in *Input) planAdoption(rival *Node) Step {
 func (in *Input) explainUnadoptable(rival *Node) string {
 	c := in.Decree.Change
 	old := in.nodeAt(c.Old)
-	if old == nil && !in.wasOtherNode(rival) {
-		return fmt.Sprintf("it was not seen while %s was among the nodes, so it may belong to a copy of the cluster", c.Old)
-	}
 	branch, known := in.findBranch(rival)
 	lost := bytesBehind(in.oldLeaderEndLSN(), branch)
+	outlived := old != nil && old != rival && old.Led > rival.LedSince+topology.Instant(in.Timeout)
 	switch {
 	case rival.Priority == NeverPromote:
 		return "it has the priority never"
@@ -57,8 +55,10 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 		return fmt.Sprintf("it lacks %d bytes of what %s had written, and no running proxy has seen that server fail", lost, c.Old)
 	case lost > in.MaxLost:
 		return fmt.Sprintf("it lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", lost, c.Old, in.MaxLost)
-	case lost > 0 && old != nil && old != rival && old.Led > rival.LedSince+topology.Instant(in.Timeout):
+	case outlived && lost > 0:
 		return fmt.Sprintf("%s was still the leader then, and has written %d bytes that it lacks", c.Old, lost)
+	case outlived && branch > max(in.oldLeaderEndLSN(), old.Wrote, old.Replayed):
+		return fmt.Sprintf("it has more of timeline %d than %s has written, so it descends from a copy", c.Timeline, c.Old)
 	}
 	// The remaining checks are those of a failover, on the cluster as it was just before the promotion.
 	before := *in
@@ -72,20 +72,35 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 			n.Follower, n.Unread, n.Timeline, n.History, n.Received, n.Wrote = true, false, c.Timeline, lsn.History{}, branch, 0
 		}
 	}
+	if why := before.explainSyncRiskOfBranch(branch); why != "" || in.isKnownServer(rival) {
+		return why
+	}
+	return fmt.Sprintf("it was not seen running while %s was the leader, so it may be a copy", c.Old)
+}
+
+// explainSyncRiskOfBranch returns why a timeline that begins at the given LSN may lack a synchronous commit, or "".
+func (in *Input) explainSyncRiskOfBranch(branch lsn.LSN) string {
 	if !in.Sync {
 		return ""
 	}
-	source := before.findCatchUpSource()
+	source := in.findCatchUpSource()
 	if source == nil {
 		return "durability is sync, and no follower shows that it has every commit"
 	}
 	if source.Received > branch {
 		return fmt.Sprintf("durability is sync, and %s has received up to %v", source.Address, source.Received)
 	}
-	if why := before.explainSyncCommitRisk(source); why != "" {
+	if why := in.explainSyncCommitRisk(source); why != "" {
 		return "durability is sync: " + why
 	}
 	return ""
+}
+
+// isKnownServer reports whether n is the stored leader or ran beside it, or has since been seen to restart
+// without losing WAL. An address can lead to a copy, and a disk snapshot has the marker slot too.
+func (in *Input) isKnownServer(n *Node) bool {
+	is := func(i Identity) bool { return i.hasSameStartTime(n.Identity) || slices.Contains(n.Runs, i.Run) }
+	return in.Stored != nil && (is(in.Stored.Sync.Identity) || slices.ContainsFunc(in.Stored.Sync.Servers, func(s Standby) bool { return is(s.Identity) }))
 }
 
 // isOnTimelineOf reports whether n was last seen as a follower on the leader's timeline.

@@ -97,6 +97,7 @@ func TestDeadTargetIsReplaced(t *testing.T) {
 // A dead target is not adopted even if it is the only server that accepts writes.
 func TestDeadTargetIsNotAdopted(t *testing.T) {
 	w := newWorld(t, 2, 3)
+	w.storeSync(new(w.buildInput()))
 	w.loseTargetAfterPromotion()
 	w.expectCommand(true, "declared dead", declareDead("n2:5432", false))
 	w.runAndExpectLeader("")

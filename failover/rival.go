@@ -158,7 +158,11 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	// A receiver that the leader refuses for its timeline appears to stream for a moment.
 	other := in.describePrimary(rival)
 	other.Followed = slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.streamsTimeline(&n, rival.Timeline) && n.Sender != d.Leader })
-	return topology.KeepsLeader(in.describePrimary(leader), other, max(committed, in.highestAckedCommitLSN(d.Timeline)))
+	own := in.describePrimary(leader)
+	if leader.isReachable() || leader.Led > rival.LedSince {
+		own.End = max(leader.Wrote, leader.Replayed)
+	}
+	return topology.KeepsLeader(own, other, max(committed, in.highestAckedCommitLSN(d.Timeline)))
 }
 
 func (in *Input) describePrimary(n *Node) topology.Primary {

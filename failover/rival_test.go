@@ -40,6 +40,10 @@ func TestRival(t *testing.T) {
 		{"the leader is healthy", func(*world) {}, "n1:5432", ""},
 		{"the leader is healthy, in a maintenance window", func(w *world) { w.injectBug = func(in *Input) { in.Maintenance = true } }, "n1:5432", ""},
 		{"the leader has failed", down, "n3:5432", ""},
+		{"a copy answers at its address", func(w *world) {
+			down(w)
+			w.injectBug = func(in *Input) { in.Nodes[2].Identity.Run = 4242 }
+		}, "", "may be a copy"},
 		{"it lacks too much", func(w *world) { down(w); w.settings.MaxLost = 4999 }, "", "lacks 5000 bytes"},
 		{"it has the priority never", func(w *world) { down(w); w.servers[2].priority = NeverPromote }, "", "priority never"},
 		{"it lacks a synchronous commit", func(w *world) { down(w); w.settings.Sync = true }, "", "n2:5432 has received"},
@@ -51,6 +55,7 @@ func TestRival(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := newWorldWithStaleFollower(t)
+			w.storeSync(new(w.buildInput()))
 			c.prepare(w)
 			w.promoteByHand(w.servers[2])
 			w.advance(time.Second)
@@ -237,7 +242,8 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		kept   bool
 	}{
 		"the rival has every commit": {func(in *Input, _ *Node) { in.Committed = lsn.Position{Timeline: 2, LSN: 300} }, false},
-		"the rival has all WAL":      {func(_ *Input, leader *Node) { leader.Wrote = 300 }, false},
+		"the rival has all WAL":      {func(_ *Input, leader *Node) { leader.Wrote = 400 }, false},
+		"the rival has more WAL":     {func(_ *Input, leader *Node) { leader.Wrote, leader.Replayed = 300, 300 }, true},
 		"the commits are unknown":    {func(*Input, *Node) {}, true},
 		"its follower has left":      {func(in *Input, _ *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, "n3:5432" }, false},
 		"it refuses its follower":    {func(in *Input, leader *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, leader.Address }, true},
@@ -305,6 +311,22 @@ func TestRivalIsNotAdoptedJustBecauseAllNodesFollowIt(t *testing.T) {
 		}
 		if why := in.explainUnadoptable(&in.Nodes[1]); strings.Contains(why, "lacks 5000 bytes") != (lacks > 0) || lacks == 0 && why != "" {
 			t.Errorf("it lacks %d bytes: %q", lacks, why)
+		}
+	}
+}
+
+func TestRivalThatBranchedBeyondTheLeadersWALIsNotAdopted(t *testing.T) {
+	for _, beyond := range []lsn.LSN{0, 5000} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		w.servers[2].received += beyond
+		w.servers[2].replayed += beyond
+		w.promoteByHand(w.servers[2])
+		w.runFor(3 * w.settings.Timeout)
+		in := w.buildInput()
+		in.Decree.Change = in.newLeaderChange(Failover, "")
+		if why := in.explainUnadoptable(&in.Nodes[2]); strings.Contains(why, "descends from a copy") != (beyond > 0) || beyond == 0 && why != "" {
+			t.Errorf("%d bytes beyond: %q", beyond, why)
 		}
 	}
 }

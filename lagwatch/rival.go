@@ -118,7 +118,11 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	// A receiver that the leader refuses for its timeline appears connected in a single sample.
 	other := b.describePrimary(v, rival)
 	other.Followed = slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.streamedEarlier && r.streamsTimeline(v, rival.position.Timeline) })
-	return topology.KeepsLeader(b.describePrimary(v, leader), other, leader.commits)
+	own := b.describePrimary(v, leader)
+	if leader.up || rival.outlived {
+		own.End = max(leader.position.LSN, leader.received)
+	}
+	return topology.KeepsLeader(own, other, leader.commits)
 }
 
 func (b *viewBuilder) describePrimary(v *topology.View, r *nodeRecord) topology.Primary {

@@ -1,11 +1,16 @@
 package topology
 
-import "github.com/lsnproxy/lsnproxy/lsn"
+import (
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
 
 // Primary describes a server that accepts writes, for [KeepsLeader].
 type Primary struct {
 	History  lsn.History // without ancestors if they are unknown
 	Followed bool        // some follower streams its timeline
+	End      lsn.LSN     // the end of its WAL; 0 if that is unknown, or may be older than a rival's promotion
 }
 
 // KeepsLeader reports whether proxies that only observe stay with a healthy leader, although a rival
@@ -16,5 +21,9 @@ func KeepsLeader(leader, rival Primary, committed lsn.LSN) bool {
 	if rival.Followed && !leader.Followed {
 		return false
 	}
-	return !rival.History.Contains(lsn.Position{Timeline: leader.History.Timeline, LSN: committed}) || rival.History.ConflictsWith(leader.History)
+	// A rival that has more of the timeline than its leader descends from a copy, which wrote other WAL.
+	isCopy := leader.End != 0 && slices.ContainsFunc(rival.History.Ancestors, func(s lsn.Switch) bool {
+		return s.Timeline == leader.History.Timeline && s.End > leader.End
+	})
+	return isCopy || !rival.History.Contains(lsn.Position{Timeline: leader.History.Timeline, LSN: committed}) || rival.History.ConflictsWith(leader.History)
 }
