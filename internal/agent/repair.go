@@ -148,7 +148,10 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case writeGuard:
 		return r.writeGuard(&s.state)
 	case removeSignal:
-		return errors.Join(os.RemoveAll(filepath.Join(r.Data, recoverySignalFile)), os.RemoveAll(filepath.Join(r.Data, promoteSignalFile)))
+		if s.server.hasPromoteSignal {
+			return os.RemoveAll(filepath.Join(r.Data, promoteSignalFile))
+		}
+		return os.RemoveAll(filepath.Join(r.Data, recoverySignalFile))
 	case removeGuard:
 		return removeStandbySignal(r.Data)
 	case emptyGuard:

@@ -73,8 +73,8 @@ func readServerState(data string) (s serverState) {
 	}
 	signal, err := os.Stat(filepath.Join(data, guardFile))
 	s.hasStandbySignal = err == nil
-	_, err = os.Stat(filepath.Join(data, promoteSignalFile))
-	s.hasPromoteSignal = err == nil
+	promote, err := os.Stat(filepath.Join(data, promoteSignalFile))
+	s.hasPromoteSignal = err == nil && !promote.IsDir()
 	// Beside the empty standby.signal of an ordinary follower, recovery.signal has no effect.
 	_, err = os.Stat(filepath.Join(data, recoverySignalFile))
 	s.hasRecoverySignal = err == nil
