@@ -72,10 +72,11 @@ func (in *Input) explainUnadoptable(rival *Node) string {
 			n.Follower, n.Unread, n.Timeline, n.History, n.Received, n.Wrote = true, false, c.Timeline, lsn.History{}, branch, 0
 		}
 	}
-	if why := before.explainSyncRiskOfBranch(branch); why != "" || in.isKnownServer(rival) {
+	wasTarget := branch == c.Covered // this failover promoted it, before it was declared dead and revived
+	if why := before.explainSyncRiskOfBranch(branch); why != "" || wasTarget || in.isKnownServer(rival) {
 		return why
 	}
-	return fmt.Sprintf("it was not seen running while %s was the leader, so it may be a copy", c.Old)
+	return fmt.Sprintf("it was not seen as a follower of %s, or has restarted since, so it may be a copy", c.Old)
 }
 
 // explainSyncRiskOfBranch returns why a timeline that begins at the given LSN may lack a synchronous commit, or "".
@@ -96,11 +97,11 @@ func (in *Input) explainSyncRiskOfBranch(branch lsn.LSN) string {
 	return ""
 }
 
-// isKnownServer reports whether n is the stored leader or ran beside it, or has since been seen to restart
-// without losing WAL. An address can lead to a copy, and a disk snapshot has the marker slot too.
+// isKnownServer reports whether n is the stored leader or one of its followers, and has not restarted since.
+// A copy can have the same address and the same marker slot, but not the same start time.
 func (in *Input) isKnownServer(n *Node) bool {
-	is := func(i Identity) bool { return i.hasSameStartTime(n.Identity) || slices.Contains(n.Runs, i.Run) }
-	return in.Stored != nil && (is(in.Stored.Sync.Identity) || slices.ContainsFunc(in.Stored.Sync.Servers, func(s Standby) bool { return is(s.Identity) }))
+	is := func(s Standby) bool { return s.Identity.hasSameStartTime(n.Identity) }
+	return in.Stored != nil && (in.Stored.Sync.Identity.hasSameStartTime(n.Identity) || slices.ContainsFunc(in.Stored.Sync.Servers, is))
 }
 
 // isOnTimelineOf reports whether n was last seen as a follower on the leader's timeline.

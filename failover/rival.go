@@ -159,7 +159,7 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	other := in.describePrimary(rival)
 	other.Followed = slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.streamsTimeline(&n, rival.Timeline) && n.Sender != d.Leader })
 	own := in.describePrimary(leader)
-	if leader.isReachable() || leader.Led > rival.LedSince {
+	if !leader.Regressed && (leader.isReachable() || leader.Led > rival.LedSince) {
 		own.End = max(leader.Wrote, leader.Replayed)
 	}
 	return topology.KeepsLeader(own, other, max(committed, in.highestAckedCommitLSN(d.Timeline)))

@@ -244,9 +244,12 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		"the rival has every commit": {func(in *Input, _ *Node) { in.Committed = lsn.Position{Timeline: 2, LSN: 300} }, false},
 		"the rival has all WAL":      {func(_ *Input, leader *Node) { leader.Wrote = 400 }, false},
 		"the rival has more WAL":     {func(_ *Input, leader *Node) { leader.Wrote, leader.Replayed = 300, 300 }, true},
-		"the commits are unknown":    {func(*Input, *Node) {}, true},
-		"its follower has left":      {func(in *Input, _ *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, "n3:5432" }, false},
-		"it refuses its follower":    {func(in *Input, leader *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, leader.Address }, true},
+		"the leader was restored": {func(in *Input, leader *Node) {
+			leader.Wrote, leader.Replayed, in.Nodes[1].Streaming = 300, 300, false
+		}, false},
+		"the commits are unknown": {func(*Input, *Node) {}, true},
+		"its follower has left":   {func(in *Input, _ *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, "n3:5432" }, false},
+		"it refuses its follower": {func(in *Input, leader *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, leader.Address }, true},
 		"it is cut off, but sends WAL": {func(in *Input, leader *Node) {
 			leader.Failed, in.Sights[0].Silent, in.Nodes[1].Seen, in.Nodes[1].Heard = "no answer", time.Minute, in.Now, 0
 		}, true},
@@ -327,6 +330,22 @@ func TestRivalThatBranchedBeyondTheLeadersWALIsNotAdopted(t *testing.T) {
 		in.Decree.Change = in.newLeaderChange(Failover, "")
 		if why := in.explainUnadoptable(&in.Nodes[2]); strings.Contains(why, "descends from a copy") != (beyond > 0) || beyond == 0 && why != "" {
 			t.Errorf("%d bytes beyond: %q", beyond, why)
+		}
+	}
+}
+
+func TestRivalThatNeverFollowedIsNotStored(t *testing.T) {
+	for _, followed := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		if !followed {
+			w.stored = nil
+		}
+		w.promoteByHand(w.servers[2])
+		w.advance(time.Second)
+		w.storeSync(new(w.buildInput()))
+		if in := w.buildInput(); in.Stored == nil || in.isKnownServer(&in.Nodes[2]) != followed {
+			t.Errorf("followed %v: stored %+v", followed, in.Stored)
 		}
 	}
 }

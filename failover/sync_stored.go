@@ -95,7 +95,8 @@ func (in *Input) planStoredSyncUpdate() (*StoredSync, bool) {
 			continue
 		}
 		server := Standby{Name: n.Address, Address: n.Address, Identity: in.storedIdentity(n.Address)}
-		if n.Seen != 0 && n.Began <= leader.Led { // the leader was still there after this server started
+		mayFollow := n.Timeline < d.Timeline || n.Timeline == d.Timeline && n.Follower
+		if n.Seen != 0 && mayFollow && n.Began <= leader.Led { // the leader was still there after this server started
 			server.Identity = n.Identity
 		}
 		sync.Servers = append(sync.Servers, server)

@@ -119,7 +119,7 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	other := b.describePrimary(v, rival)
 	other.Followed = slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.streamedEarlier && r.streamsTimeline(v, rival.position.Timeline) })
 	own := b.describePrimary(v, leader)
-	if leader.up || rival.outlived {
+	if !leader.leadership.regressed && (leader.up || rival.outlived) {
 		own.End = max(leader.position.LSN, leader.received)
 	}
 	return topology.KeepsLeader(own, other, leader.commits)

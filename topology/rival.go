@@ -22,7 +22,8 @@ func KeepsLeader(leader, rival Primary, committed lsn.LSN) bool {
 		return false
 	}
 	// A rival that has more of the timeline than its leader descends from a copy, which wrote other WAL.
-	isCopy := leader.End != 0 && slices.ContainsFunc(rival.History.Ancestors, func(s lsn.Switch) bool {
+	// Or else the leader was restored, and its followers cannot stream from it.
+	isCopy := leader.Followed && leader.End != 0 && slices.ContainsFunc(rival.History.Ancestors, func(s lsn.Switch) bool {
 		return s.Timeline == leader.History.Timeline && s.End > leader.End
 	})
 	return isCopy || !rival.History.Contains(lsn.Position{Timeline: leader.History.Timeline, LSN: committed}) || rival.History.ConflictsWith(leader.History)
