@@ -126,7 +126,11 @@ func (h *localServer) runArchiveCommand(ctx context.Context, setting, path, name
 	command = strings.NewReplacer("%%", "%", "%p", path, "%f", name).Replace(command)
 	// In asynchronous mode, pgBackRest accepts only files in the data directory.
 	env := slices.Concat([]string{"PGDATA=" + h.data}, h.Env, []string{"PGBACKREST_ARCHIVE_ASYNC=n"})
-	if _, err := h.runProgramWithEnv(ctx, env, "/bin/sh", "-c", "cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
+	umask := "077" // as in the server
+	if FileMode(h.data)&0o040 != 0 {
+		umask = "027"
+	}
+	if _, err := h.runProgramWithEnv(ctx, env, "/bin/sh", "-c", "umask "+umask+"; cd "+shellQuote([]string{h.data})+" || exit\n"+command); err != nil {
 		return fmt.Errorf("%s for %s: %w", setting, name, err)
 	}
 	return nil
