@@ -159,8 +159,12 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	other := in.describePrimary(rival)
 	other.Followed = slices.ContainsFunc(in.Nodes, func(n Node) bool { return in.streamsTimeline(&n, rival.Timeline) && n.Sender != d.Leader })
 	own := in.describePrimary(leader)
-	if !leader.Regressed && (leader.isReachable() || leader.Led > rival.LedSince) {
-		own.End = max(leader.Wrote, leader.Replayed)
+	end := max(leader.Wrote, leader.Replayed)
+	isBehind := func(n Node) bool {
+		return n.isReachable() && n.Follower && in.inCluster(&n) && n.Timeline == d.Timeline && n.Replayed <= end
+	}
+	if !leader.Regressed && (leader.isReachable() || leader.Led > rival.LedSince) && (own.Followed || slices.ContainsFunc(in.Nodes, isBehind)) {
+		own.End = end
 	}
 	return topology.KeepsLeader(own, other, max(committed, in.highestAckedCommitLSN(d.Timeline)))
 }

@@ -245,8 +245,11 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		"the rival has all WAL":      {func(_ *Input, leader *Node) { leader.Wrote = 400 }, false},
 		"the rival has more WAL":     {func(_ *Input, leader *Node) { leader.Wrote, leader.Replayed = 300, 300 }, true},
 		"the leader was restored": {func(in *Input, leader *Node) {
-			leader.Wrote, leader.Replayed, in.Nodes[1].Streaming = 300, 300, false
+			leader.Wrote, leader.Replayed, in.Nodes[1].Streaming, in.Nodes[1].Replayed = 300, 300, false, 400
 		}, false},
+		"the leader has restarted beside a copy": {func(in *Input, leader *Node) {
+			leader.Wrote, leader.Replayed, in.Nodes[1].Streaming, in.Nodes[1].Replayed = 300, 300, false, 300
+		}, true},
 		"the commits are unknown": {func(*Input, *Node) {}, true},
 		"its follower has left":   {func(in *Input, _ *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, "n3:5432" }, false},
 		"it refuses its follower": {func(in *Input, leader *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, leader.Address }, true},

@@ -119,8 +119,12 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	other := b.describePrimary(v, rival)
 	other.Followed = slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.streamedEarlier && r.streamsTimeline(v, rival.position.Timeline) })
 	own := b.describePrimary(v, leader)
-	if !leader.leadership.regressed && (leader.up || rival.outlived) {
-		own.End = max(leader.position.LSN, leader.received)
+	end := max(leader.position.LSN, leader.received, leader.leadership.flushed.LSN)
+	isBehind := func(r nodeRecord) bool {
+		return r.up && !r.leader && r.belongsToCluster(v) && r.position.Timeline == leader.position.Timeline && r.position.LSN <= end
+	}
+	if !leader.leadership.regressed && (leader.up || rival.outlived) && (own.Followed || slices.ContainsFunc(b.nodes, isBehind)) {
+		own.End = end
 	}
 	return topology.KeepsLeader(own, other, leader.commits)
 }

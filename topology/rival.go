@@ -10,7 +10,9 @@ import (
 type Primary struct {
 	History  lsn.History // without ancestors if they are unknown
 	Followed bool        // some follower streams its timeline
-	End      lsn.LSN     // the end of its WAL; 0 if that is unknown, or may be older than a rival's promotion
+	// End is the end of its WAL. It is 0 if that is unknown or may be older than a rival's promotion, and if
+	// the server may have been restored: some follower must stream from it, or have no more WAL.
+	End lsn.LSN
 }
 
 // KeepsLeader reports whether proxies that only observe stay with a healthy leader, although a rival
@@ -22,8 +24,7 @@ func KeepsLeader(leader, rival Primary, committed lsn.LSN) bool {
 		return false
 	}
 	// A rival that has more of the timeline than its leader descends from a copy, which wrote other WAL.
-	// Or else the leader was restored, and its followers cannot stream from it.
-	isCopy := leader.Followed && leader.End != 0 && slices.ContainsFunc(rival.History.Ancestors, func(s lsn.Switch) bool {
+	isCopy := leader.End != 0 && slices.ContainsFunc(rival.History.Ancestors, func(s lsn.Switch) bool {
 		return s.Timeline == leader.History.Timeline && s.End > leader.End
 	})
 	return isCopy || !rival.History.Contains(lsn.Position{Timeline: leader.History.Timeline, LSN: committed}) || rival.History.ConflictsWith(leader.History)
