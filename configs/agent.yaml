@@ -12,6 +12,8 @@ agent:
   proxies: [proxy1:9432, proxy2:9432, proxy3:9432]
   # A libpq connection string, without host and port, that works on every server. The role needs
   # the privileges for rejoining (docs/privileges.md). Put its password in ~/.pgpass.
+  # An application_name becomes the server's name as a standby, which synchronous_standby_names
+  # must list. So leave it out, or give each server its own.
   connection: user=rewind dbname=postgres
 
   # The server's configuration file. By default it is taken from the server's last start, or found

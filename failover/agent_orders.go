@@ -61,7 +61,7 @@ func (in *Input) findRequiredWAL(leader *Node) (end lsn.LSN) {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		switch {
-		case n == leader || n.Dead:
+		case n == leader || n.Dead || n.WasAhead && watched:
 		case !watched && (!n.isReachable() || n.Unread):
 			return 0
 		case in.inCluster(n) && n.Follower && n.Timeline == in.Decree.Timeline && !in.hasConflictingHistory(n):

@@ -291,3 +291,15 @@ func TestAgentSeesLeaderRunning(t *testing.T) {
 		}
 	}
 }
+
+func TestLeaderWithAnAgentLosesItsUpstream(t *testing.T) {
+	for _, hasAgent := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		in := w.buildInput()
+		in.Nodes[0].Agent, in.Nodes[0].Upstream = hasAgent, "origin:5432"
+		if s := Next(in); (s.Do == StopReceiver && s.Node == "n1:5432") != hasAgent {
+			t.Errorf("agent %v: %+v", hasAgent, s)
+		}
+	}
+}

@@ -85,7 +85,22 @@ func (in *Input) isRestoredFollower(n *Node) bool {
 
 // wasAheadOfLeader reports whether a follower and the former leader had different WAL, and nothing shows
 // which of them is right. Such a follower is neither promoted nor passed over for one that has less.
-func (in *Input) wasAheadOfLeader(n *Node) bool { return n.WasAhead && in.Decree.Change.Restored == "" }
+func (in *Input) wasAheadOfLeader(n *Node) bool {
+	return in.Decree.Change.Restored == "" && (n.WasAhead || in.isAloneAheadOfOldLeader(n))
+}
+
+// isAloneAheadOfOldLeader finds what a proxy that has restarted cannot remember. The former leader has come back as a
+// follower and has read all its WAL, and n has replayed more of it, while another follower has not.
+func (in *Input) isAloneAheadOfOldLeader(n *Node) bool {
+	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	follows := func(o *Node) bool { return in.isNowFollower(o) && !o.Unread && o.Timeline == c.Timeline }
+	if old == nil || c.End != 0 || old.Identity.Mark != c.Sync.Identity.Mark { // a proxy has watched it, or it was rebuilt
+		return false
+	}
+	return follows(old) && n.Timeline == c.Timeline && n.Replayed > old.Received &&
+		slices.ContainsFunc(in.Nodes, func(o Node) bool { return !in.isServerAt(&o, c.Old) && follows(&o) && o.Received <= old.Received })
+}
 
 // hasNodeBesides reports whether another server may belong to the cluster, and is not declared dead.
 func (in *Input) hasNodeBesides(server *Node) bool {

@@ -118,6 +118,7 @@ func TestFailoverPlan(t *testing.T) {
 			w.servers[0].up = true
 		}, "n1:5432", ""},
 		{"promoted externally", func(w *world) {
+			w.storeSync(new(w.buildInput()))
 			w.servers[0].up = false
 			w.promoteByHand(w.servers[2])
 		}, "n3:5432", ""},

@@ -136,6 +136,10 @@ func (in *Input) planRoutineMaintenance() Step {
 	if s, ok := in.planSlotDrop(); ok {
 		return s
 	}
+	// With an agent, the leader recovers as a follower, and could then receive another server's WAL in place of its own.
+	if n := in.nodeAt(in.Decree.Leader); n.Agent && n.Upstream != "" && n.Refused[StopReceiver] == "" && in.hasLeaderAnsweredSince(0) {
+		return Step{Do: StopReceiver, Phase: Steady, Node: n.Address, Why: "the leader's primary_conninfo still names " + n.Upstream}
+	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if in.Sync && n.isReachable() && in.inCluster(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.hasDuplicateIdentitySlot(i)) {

@@ -348,3 +348,31 @@ func TestStandbyMustKeepWhatItHasFlushed(t *testing.T) {
 		}
 	}
 }
+
+func TestFollowerAheadOfTheRestartedLeaderIsNotPromoted(t *testing.T) {
+	for _, c := range []struct {
+		other, ahead lsn.LSN
+		want         bool
+	}{{1000, 1000, false}, {1000, 2000, true}, {2000, 2000, false}} { // if both are ahead, the leader was restored
+		w := newWorld(t, 3, 3)
+		in := w.buildInput()
+		in.Decree.Leader, in.Decree.Change = "", in.newLeaderChange(Failover, "")
+		in.Decree.Change.End = 0
+		for i, end := range []lsn.LSN{1000, c.other, c.ahead} {
+			in.Nodes[i].Follower, in.Nodes[i].Received, in.Nodes[i].Replayed = true, end, end
+		}
+		if in.wasAheadOfLeader(&in.Nodes[2]) != c.want {
+			t.Errorf("%+v", c)
+		}
+	}
+}
+
+func TestLeaderMayResumeBesideAFollowerThatWasAhead(t *testing.T) {
+	for wasAhead, want := range map[bool]lsn.LSN{false: 9000, true: 1000} {
+		in := newWorld(t, 3, 3).buildInput()
+		in.Nodes[2].Received, in.Nodes[2].WasAhead = 9000, wasAhead
+		if got := in.findRequiredWAL(&in.Nodes[0]); got != want {
+			t.Errorf("was ahead %v: %v is required", wasAhead, got)
+		}
+	}
+}
