@@ -29,7 +29,6 @@ type Node struct {
 	Began    topology.Instant // when the server was first seen since its latest start
 
 	Recovered topology.Instant // the first successful check after the latest failed one; 0 if none has failed
-	whileDown *Node            // the node's state just before Recovered
 
 	Initialized int64               // when the server last started or recovered from a crash, in Unix microseconds; 0 if unknown
 	Restarts    [2]topology.Instant // when the last two restarts or crashes were seen, the latest first; 0 if there was none
@@ -169,9 +168,8 @@ func (n Node) After(was *Node) Node {
 	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.firstSeenSinceRestart(was), n.earlierStartTimes(was)
 	n.updateHealthSigns(was)
 	n.updateLeadership(was)
-	if n.Recovered, n.whileDown = was.Recovered, was.whileDown; was.Failed != "" {
-		n.Recovered, n.whileDown = n.Seen, new(*was)
-		n.whileDown.whileDown = nil
+	if n.Recovered = was.Recovered; was.Failed != "" {
+		n.Recovered = n.Seen
 	}
 	if !n.Follower {
 		n.Led, n.Ended = n.Seen, 0

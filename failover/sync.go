@@ -278,17 +278,14 @@ func (n *Node) streamsFromNonLeader(leader string, nodes []Node) bool {
 }
 
 // possiblyReconnectedStandbys returns the nodes that were not streaming at the former leader's last
-// check but may have reconnected afterwards. It must be called when the failover begins, because
-// those nodes may later fail or be rebuilt.
+// check but may have reconnected afterwards. It must be called when the leader has just been lost,
+// because those nodes may later fail or be rebuilt.
 func (in *Input) possiblyReconnectedStandbys(c *Change) (all []Standby) {
 	sync, old := in.latestSyncReplicationState(c), in.nodeAt(c.Old)
 	rule, _ := parseSyncStandbyNames(sync.Names)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		id := in.lastKnownIdentity(n.Address)
-		if old != nil && n != old && old.Led != 0 && n.Recovered > old.Led && n.whileDown != nil && n.whileDown.Seen != 0 {
-			n, id = n.whileDown, n.whileDown.Identity // it may have been rebuilt while the failover was postponed
-		}
 		known := slices.ContainsFunc(sync.Standbys, func(s Standby) bool {
 			return s.Left == 0 && (s.Identity.isSameServer(id) || s.Identity == (Identity{}) && strings.EqualFold(s.Name, n.Name))
 		})

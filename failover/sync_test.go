@@ -44,18 +44,6 @@ func TestSyncPlan(t *testing.T) {
 		prepare    func(w *world)
 		leader     string // "" if the failover is blocked
 	}{
-		{"a standby that had just come back is rebuilt while the failover is postponed", "ANY 1 (n1, n2, n3)", func(w *world) {
-			w.settings.RequireStandby, w.servers[2].up = true, false
-			w.advance(time.Second)
-			w.servers[2].up, w.servers[2].starting = true, true
-			w.writeTo(2)
-			w.servers[0].up, w.servers[2].up = false, false
-			w.advance(time.Second)
-			w.runUntilStable()
-			w.rebuild(w.servers[2], w.servers[1])
-			w.advance(time.Second)
-			w.advance(time.Second)
-		}, ""},
 		{"a follower is built where the old leader was", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
 			w.servers[0].up, w.servers[2].up = false, false
