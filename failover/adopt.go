@@ -97,7 +97,7 @@ func (in *Input) explainSyncRiskOfBranch(branch lsn.LSN) string {
 	return ""
 }
 
-// isKnownServer reports whether n is the stored leader or one of its followers, and has not restarted since.
+// isKnownServer reports whether n is the stored leader or has streamed beside it, and has not restarted since.
 // A copy can have the same address and the same marker slot, but not the same start time.
 func (in *Input) isKnownServer(n *Node) bool {
 	is := func(s Standby) bool { return s.Identity.hasSameStartTime(n.Identity) }

@@ -169,7 +169,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	}
 	if source := alive.findCatchUpSource(); source != nil && in.wasAheadOfLeader(source) {
 		n = source
-		advice = append(advice, fmt.Sprintf("if %s has replayed another server's WAL, run lsnproxy server dead %[1]s", n.Address))
+		advice = append(advice, fmt.Sprintf("if %s has replayed another server's WAL, run lsnproxy server dead %[1]s", n.Address),
+			fmt.Sprintf("if %s was restored or rebuilt, declare that server dead instead", c.Old))
 	}
 	if n != nil {
 		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it, and then lsnproxy server adopt %[1]s --accept-data-loss", n.Address))

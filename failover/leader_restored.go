@@ -99,7 +99,7 @@ func (in *Input) isAloneAheadOfOldLeader(n *Node) bool {
 		return false
 	}
 	return follows(old) && n.Timeline == c.Timeline && n.Replayed > old.Received &&
-		slices.ContainsFunc(in.Nodes, func(o Node) bool { return !in.isServerAt(&o, c.Old) && follows(&o) && o.Received <= old.Received })
+		slices.ContainsFunc(in.Nodes, func(o Node) bool { return !in.isServerAt(&o, c.Old) && follows(&o) && o.Replayed <= old.Received })
 }
 
 // hasNodeBesides reports whether another server may belong to the cluster, and is not declared dead.

@@ -361,6 +361,7 @@ func TestFollowerAheadOfTheRestartedLeaderIsNotPromoted(t *testing.T) {
 		for i, end := range []lsn.LSN{1000, c.other, c.ahead} {
 			in.Nodes[i].Follower, in.Nodes[i].Received, in.Nodes[i].Replayed = true, end, end
 		}
+		in.Nodes[1].Received += 50 // part of a record
 		if in.wasAheadOfLeader(&in.Nodes[2]) != c.want {
 			t.Errorf("%+v", c)
 		}

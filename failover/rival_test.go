@@ -337,6 +337,18 @@ func TestRivalThatBranchedBeyondTheLeadersWALIsNotAdopted(t *testing.T) {
 	}
 }
 
+func TestBackupInRecoveryIsNoKnownServer(t *testing.T) {
+	for _, streaming := range []bool{false, true} {
+		w := newWorld(t, 3, 3)
+		w.runUntilStable()
+		in := w.buildInput()
+		in.Nodes[2].Identity, in.Nodes[2].Streaming = Identity{Run: 4242}, streaming
+		if in.Stored, _ = in.planStoredSyncUpdate(); in.Stored == nil || in.isKnownServer(&in.Nodes[2]) != streaming {
+			t.Errorf("streaming %v: stored %+v", streaming, in.Stored)
+		}
+	}
+}
+
 func TestRivalThatNeverFollowedIsNotStored(t *testing.T) {
 	for _, followed := range []bool{false, true} {
 		w := newWorld(t, 3, 3)

@@ -97,7 +97,10 @@ func (in *Input) planStoredSyncUpdate() (*StoredSync, bool) {
 		server := Standby{Name: n.Address, Address: n.Address, Identity: in.storedIdentity(n.Address)}
 		mayFollow := n.Timeline < d.Timeline || n.Timeline == d.Timeline && n.Follower
 		if n.Seen != 0 && mayFollow && n.Began <= leader.Led { // the leader was still there after this server started
-			server.Identity = n.Identity
+			mayBeRestoring := n.Follower && !n.Streaming && !server.Identity.hasSameStartTime(n.Identity)
+			if server.Identity = n.Identity; mayBeRestoring {
+				server.Identity.Run = 0 // see isKnownServer
+			}
 		}
 		sync.Servers = append(sync.Servers, server)
 	}
