@@ -296,9 +296,22 @@ func sleepOnShortcut(t *testing.T, p *proxy, app string, seconds int) (conn *pgc
 		return p.server.Stat().Shortcuts > 0
 	})
 	conn = client.PgConn()
-	answer := conn.Exec(t.Context(), fmt.Sprintf("select pg_sleep(%d)", seconds))
-	eventually(t, "the read is active without a task", func() bool { return findClient(t, p, app).State == "active" && countTasks(p) == 0 })
-	return conn, func() error { _, err := answer.ReadAll(); return err }
+	// Any one read may go to a task and stay there, for example if its follower has no idle connection.
+	eventually(t, "the read is active without a task", func() bool {
+		answer := conn.Exec(t.Context(), fmt.Sprintf("select pg_sleep(%d)", seconds))
+		result = func() error { _, err := answer.ReadAll(); return err }
+		isOnShortcut := func() bool { return findClient(t, p, app).State == "active" && countTasks(p) == 0 }
+		eventually(t, "the read runs", func() bool { return isOnShortcut() || countActiveStatements(t, app) > 0 })
+		if isOnShortcut() {
+			return true
+		}
+		pgtest.Must(t, conn.CancelRequest(t.Context()))
+		if err := result(); err != nil && sqlState(err) != "57014" {
+			t.Fatal(err)
+		}
+		return false
+	})
+	return conn, result
 }
 
 func findClient(t *testing.T, p *proxy, app string) session.Client {
