@@ -63,6 +63,10 @@ func (in *Input) hasTargetRefusedPromotion() bool {
 // progress before its agent rejoins it. A WAL receiver retries every five seconds by default.
 const stalledFollowerTimeouts = 5
 
+// slowRestoreTimeouts is how many times Timeout a follower may also spend in restore_command. It runs that
+// several times before it streams, and after a restart for every segment since its last restartpoint.
+const slowRestoreTimeouts = 100
+
 // explainAgentRejoin returns why the agent must rejoin the running server at n, or "" if the server
 // follows the leader or can be repointed.
 func (in *Input) explainAgentRejoin(n *Node) string {
@@ -78,7 +82,8 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 	if n.Timeline < in.Decree.Timeline {
 		limit = 2 * in.Timeout // it may have diverged from a timeline before the latest
 	}
-	if stalled := in.Now.Since(max(n.Alone, n.Calm, n.Still, in.Since)); stalled >= limit {
+	limit += min(n.restoreTime, slowRestoreTimeouts*in.Timeout)
+	if stalled := in.Now.Since(max(n.lastProgress(), in.Since)); stalled >= limit {
 		return fmt.Sprintf("the server has not streamed from the leader for %v", stalled.Round(time.Second))
 	}
 	return ""

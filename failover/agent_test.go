@@ -94,6 +94,33 @@ func TestPromotionWaitsForAgent(t *testing.T) {
 	}
 }
 
+func TestTimeInRestoreCommandDelaysARejoin(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		restoring func(second int) bool
+		want      int
+	}{
+		{"never", func(int) bool { return false }, 15},
+		{"once", func(second int) bool { return second == 3 }, 16},
+		{"for a minute", func(second int) bool { return second <= 60 }, 75},
+		{"for ever", func(int) bool { return true }, 315},
+	} {
+		in := newAgentInput()
+		check := in.Nodes[1]
+		check.Streaming = false
+		n, second := check.After(&Node{}), 0
+		for in.explainAgentRejoin(&n) == "" && second < 1000 {
+			second++
+			in.Now += secondsAfterStart(1)
+			check.Seen, check.Restoring = in.Now, c.restoring(second)
+			n = check.After(&n)
+		}
+		if second != c.want {
+			t.Errorf("%s: rejoined after %d s, want %d s", c.name, second, c.want)
+		}
+	}
+}
+
 func TestAgentRejoinAdvice(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -107,6 +134,7 @@ func TestAgentRejoinAdvice(t *testing.T) {
 		{"replaying from the archive", func(n *Node) { n.Calm = secondsAfterStart(99) }, false},
 		{"past the switch point", func(n *Node) { n.Alone, n.Timeline, n.Replayed = n.Seen, 1, 2000 }, true},
 		{"just past the switch point", func(n *Node) { n.Alone, n.Timeline, n.Replayed, n.Calm = n.Seen, 1, 2000, n.Seen }, false},
+		{"just restarted", func(n *Node) { n.Began = secondsAfterStart(99) }, false},
 		{"replay is paused", func(n *Node) { n.Held = true }, false},
 		{"not repointed yet", func(n *Node) { n.Upstream = "n3:5432" }, false},
 	} {

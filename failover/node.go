@@ -74,6 +74,8 @@ type Node struct {
 	Sender        string           // host:port that the WAL receiver is connected to
 	Held          bool             // replay is paused
 	Conflicted    bool             // replay waits for a transaction on the follower
+	Restoring     bool             // replay waits for restore_command
+	restoreTime   time.Duration    // how long it has done so since lastProgress
 	Delayed       bool             // recovery_min_apply_delay is set
 	Upstream      string           // host:port in primary_conninfo; "" if unknown
 	upstreamSince uint32           // the node's timeline when it was first seen with that Upstream
@@ -137,6 +139,9 @@ func (n *Node) isReachable() bool { return n.Failed == "" && n.Seen != 0 }
 // ignores a new primary_conninfo, and does not reconnect its WAL receiver.
 func (n *Node) isReplayHeld() bool { return n.Held || n.Delayed || n.Conflicted }
 
+// lastProgress returns when a follower that does not stream last started, streamed, received or replayed.
+func (n *Node) lastProgress() topology.Instant { return max(n.Began, n.Alone, n.Still, n.Calm) }
+
 // After merges n, the result of a successful health check, with the node's previous state, and
 // returns the new state.
 func (n Node) After(was *Node) Node {
@@ -166,6 +171,11 @@ func (n Node) After(was *Node) Node {
 		n.Alone = n.Seen
 	}
 	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.firstSeenSinceRestart(was), n.earlierStartTimes(was)
+	if n.lastProgress() == was.lastProgress() {
+		if n.restoreTime = was.restoreTime; n.Restoring {
+			n.restoreTime += n.Seen.Since(was.Seen)
+		}
+	}
 	n.updateHealthSigns(was)
 	n.updateLeadership(was)
 	if n.Recovered = was.Recovered; was.Failed != "" {

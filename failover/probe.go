@@ -409,6 +409,9 @@ func (r *Runner) queryOverReplicationConn(ctx context.Context, address string, w
 	return string(results[0].Rows[0][1]), nil
 }
 
+// restoreCondition is true while replay waits for restore_command. That has no wait event before PostgreSQL 15.
+const restoreCondition = `EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND COALESCE(wait_event = 'RestoreCommand', true))`
+
 // A health check runs these two queries in order. If the first finds no WAL receiver, the LSNs from
 // the second are final.
 const (
@@ -426,7 +429,8 @@ const (
  current_setting('port')::int, COALESCE(host(inet_server_addr()), ''), COALESCE(current_setting('synchronized_standby_slots', true), ''),
  EXTRACT(EPOCH FROM current_setting('wal_receiver_timeout')::interval)::float8,
  concat(current_setting('recovery_target'), current_setting('recovery_target_lsn'), current_setting('recovery_target_name'),
-  current_setting('recovery_target_time'), current_setting('recovery_target_xid')) <> '', pg_is_in_recovery() AND ` + conflictCondition + `
+  current_setting('recovery_target_time'), current_setting('recovery_target_xid')) <> '', pg_is_in_recovery() AND ` + conflictCondition + `,
+ pg_is_in_recovery() AND ` + restoreCondition + `
  FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true`
 
 	positionQuery = `SELECT follower, system_identifier,
@@ -454,7 +458,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	var info, cluster string
 	err := conn.QueryRow(ctx, receiverQuery).Scan(&n.Receiving, &n.Streaming, &n.Sender, &senderPort, &receiverTimeline,
 		&messageAge, &info, &cluster, &n.Names, &n.Held, &n.Delayed, &n.Fenced, &n.Slot, &n.Unused,
-		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget, &n.Conflicted)
+		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget, &n.Conflicted, &n.Restoring)
 	if err != nil {
 		return err
 	}
