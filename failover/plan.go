@@ -236,6 +236,10 @@ type Input struct {
 
 	Stored *StoredSync   // the stored synchronous replication state; nil if there is none
 	Dead   []Declaration // the servers that an operator has declared dead
+
+	// atLoss is the failover as it would have begun when the leader stopped answering every proxy and
+	// follower, or nil. It can be postponed for long.
+	atLoss *Change
 }
 
 // Do is the action of a Step.

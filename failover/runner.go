@@ -153,6 +153,7 @@ type epochState struct {
 	mark     lsn.LSN // the former leader's flush LSN after all proxies stopped writing; 0 until known
 	recorded bool
 	notified map[string]bool
+	atLoss   *Change // see Input.atLoss
 
 	requests     PromotionRequests
 	requestsTerm uint64 // the Raft term in which requests was last reset
@@ -398,6 +399,8 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	if r.switchover != nil && r.switchover.epoch == d.Epoch {
 		in.Wish, in.wishedAt = &r.switchover.wish, r.switchover.startedAt
 	}
+	r.atLoss = in.trackLoss(r.atLoss)
+	in.atLoss = r.atLoss
 	r.agents.updateInput(in, state.Decree)
 	return in, nil
 }

@@ -277,10 +277,28 @@ func (n *Node) streamsFromNonLeader(leader string, nodes []Node) bool {
 	return n.Sender != leader && slices.ContainsFunc(nodes, func(o Node) bool { return o.Address == n.Sender })
 }
 
+// trackLoss returns Input.atLoss, given its previous value.
+func (in *Input) trackLoss(was *Change) *Change {
+	allSilent := in.isLeaderUnreachable() && in.countVotersUnableToReachLeader(in.Decree.Leader) == len(in.Sights)
+	if in.Decree.Leader == "" || was == nil && !allSilent || in.followerInContactWithLeader() != nil {
+		return nil
+	}
+	switch now := in.newLeaderChange(Failover, ""); {
+	case was == nil:
+		return now
+	case now.Old != was.Old || now.Timeline != was.Timeline || now.Sync.isNewerThan(was.Sync):
+		return nil // the leader has answered since
+	}
+	return was
+}
+
 // possiblyReconnectedStandbys returns the nodes that were not streaming at the former leader's last
-// check but may have reconnected afterwards. It must be called when the leader has just been lost,
+// check but may have reconnected afterwards. That is decided when the leader has just been lost,
 // because those nodes may later fail or be rebuilt.
 func (in *Input) possiblyReconnectedStandbys(c *Change) (all []Standby) {
+	if in.atLoss != nil {
+		return in.atLoss.Returned
+	}
 	sync, old := in.latestSyncReplicationState(c), in.nodeAt(c.Old)
 	rule, _ := parseSyncStandbyNames(sync.Names)
 	for i := range in.Nodes {

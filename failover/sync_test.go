@@ -39,11 +39,33 @@ func (w *world) writeTo(followers ...int) {
 // Whatever names and addresses the servers take, no acknowledged commit is lost, and a standby that
 // has all commits is promoted.
 func TestSyncPlan(t *testing.T) {
+	rebuildWhilePostponed := func(w *world) {
+		w.servers[0].up, w.servers[2].up = false, false
+		w.advance(time.Second)
+		w.runUntilStable()
+		w.rebuild(w.servers[2], w.servers[1])
+		w.advance(time.Second)
+		w.advance(time.Second)
+	}
 	for _, c := range []struct {
 		name, rule string
 		prepare    func(w *world)
 		leader     string // "" if the failover is blocked
 	}{
+		{"a standby that had just come back is rebuilt while the failover is postponed", "ANY 1 (n1, n2, n3)", func(w *world) {
+			w.settings.RequireStandby, w.servers[2].up = true, false
+			w.advance(time.Second)
+			w.servers[2].up, w.servers[2].starting = true, true
+			w.writeTo(2)
+			rebuildWhilePostponed(w)
+		}, ""},
+		{"a standby that was down throughout is rebuilt while the failover is postponed", "ANY 1 (n1, n2, n3)", func(w *world) {
+			w.settings.RequireStandby, w.servers[2].up = true, false
+			w.advance(time.Second)
+			w.advance(time.Second)
+			w.advance(time.Second)
+			rebuildWhilePostponed(w)
+		}, "n2:5432"},
 		{"a follower is built where the old leader was", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
 			w.servers[0].up, w.servers[2].up = false, false

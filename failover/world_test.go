@@ -34,6 +34,7 @@ type world struct {
 	sight               Sight
 	acked               []lsn.Position
 	requests            PromotionRequests
+	atLoss              *Change
 
 	stored *StoredSync
 	stores int // number of times that the synchronous set was stored
@@ -139,7 +140,7 @@ func (s *server) isResponsive() bool { return s.up && !s.frozen && !s.starting }
 // replaceCoordinator simulates a new coordinator, which has no local state.
 func (w *world) replaceCoordinator() {
 	w.since, w.mark, w.recorded = 0, 0, false
-	w.seen, w.began = nil, w.now
+	w.seen, w.began, w.atLoss = nil, w.now, nil
 	w.requests, w.hook.state = PromotionRequests{}, FenceHook{}
 	for _, s := range w.servers {
 		if !s.unconfigured {
@@ -393,6 +394,8 @@ func (w *world) buildInput() Input {
 	if w.injectBug != nil {
 		w.injectBug(&in)
 	}
+	w.atLoss = in.trackLoss(w.atLoss)
+	in.atLoss = w.atLoss
 	return in
 }
 
