@@ -140,7 +140,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 	}
 	effect := n.Address + " becomes the leader."
 	if d := &in.Decree; d.Leader == "" && d.Change == nil && in.findRivalOfStoredLeader() == n {
-		d.Leader, d.Timeline = in.Stored.Leader, in.Stored.Timeline
+		in = *in.withStoredLeader()
 	} else if d.Leader == "" && d.Change == nil {
 		newest, _ := in.findSoleLeader()
 		var older *Node

@@ -130,9 +130,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	case in.Mode == Promote && in.findPromotedRival() != nil && (s.Phase == Choose || s.Phase == Maintained):
 		return in.adviseOnUnadoptedRival(in.findPromotedRival())
 	case c == nil && in.Mode == Promote && in.findRivalOfStoredLeader() != nil:
-		resumed := *in
-		resumed.Decree.Leader, resumed.Decree.Timeline = in.Stored.Leader, in.Stored.Timeline
-		if n := in.findRivalOfStoredLeader(); resumed.mayBeMovedLeader(n) {
+		if n := in.findRivalOfStoredLeader(); in.withStoredLeader().mayBeMovedLeader(n) {
 			return "add " + in.Stored.Leader + " to nodes again" + adviseOnMovedLeader(n)
 		}
 		return fmt.Sprintf("start %s; if it is lost, run SELECT pg_promote() on the follower that has received the most WAL, "+

@@ -16,10 +16,11 @@ func (in *Input) planUnlistedLeader() Step {
 	if in.Mode != Promote {
 		return in.newLeaderRecordStep(Fence, "", d.Timeline, nil, "%s", why)
 	}
-	primaries := slices.DeleteFunc(slices.Clone(in.Nodes), func(n Node) bool {
+	// A follower of a newer timeline counts too, because some server has led that timeline.
+	claimants := slices.DeleteFunc(slices.Clone(in.Nodes), func(n Node) bool {
 		return !in.inCluster(&n) || n.Timeline < d.Timeline || n.Follower && n.Timeline == d.Timeline
 	})
-	for _, n := range primaries {
+	for _, n := range claimants {
 		if n.Timeline == d.Timeline && n.Identity.hasSameStartTime(in.storedIdentity(d.Leader)) {
 			return in.newLeaderAddressStep(&n)
 		}
@@ -27,7 +28,7 @@ func (in *Input) planUnlistedLeader() Step {
 	switch {
 	case in.hasUncheckedNode():
 		return Step{Phase: Choose, Why: reasonNotChecked}
-	case len(primaries) == 1 && in.isLeaderElsewhere(&primaries[0], d.Leader, d.Timeline):
+	case len(claimants) == 1 && in.isLeaderElsewhere(&claimants[0], d.Leader, d.Timeline):
 		// It may be another server, so all proxies stop writing before it is recorded.
 		return in.newLeaderRecordStep(Fence, "", d.Timeline, nil, "%s", why)
 	case in.hasAdoptableRival() && in.findFollowerOfUnlistedLeader() == nil:

@@ -187,6 +187,13 @@ func (in *Input) isStoredLeaderElsewhere(n *Node) bool {
 	return in.isLeaderElsewhere(n, in.Stored.Leader, in.Stored.Timeline)
 }
 
+// withStoredLeader returns a copy of the input whose leader record names the stored leader.
+func (in *Input) withStoredLeader() *Input {
+	resumed := *in
+	resumed.Decree.Leader, resumed.Decree.Timeline = in.Stored.Leader, in.Stored.Timeline
+	return &resumed
+}
+
 // findRivalOfStoredLeader returns another server that accepts writes on the stored leader's timeline,
 // or nil.
 func (in *Input) findRivalOfStoredLeader() *Node {
