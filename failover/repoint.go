@@ -41,44 +41,6 @@ func (in *Input) hasMissedLeaderChange(n *Node) bool {
 	})
 }
 
-// findUpstreamFollower returns the follower from which n streams, or nil. If n knows it under another address,
-// a WAL sender with n's name shows that. If the leader may be sending to n too, it must also have n's host.
-func (in *Input) findUpstreamFollower(n *Node) *Node {
-	if upstream := in.nodeAt(n.Upstream); upstream != nil {
-		if upstream.Follower {
-			return upstream
-		}
-		return nil
-	}
-	isAmbiguous := in.hasUnattributedSender(n.Name)
-	isSenderToNode := func(s Sender) bool { return s.Name == n.Name && (!isAmbiguous || s.Host == n.Host) }
-	for i := range in.Nodes {
-		if o := &in.Nodes[i]; o != n && o.Follower && o.isReachable() && slices.ContainsFunc(o.Senders, isSenderToNode) {
-			return o
-		}
-	}
-	return nil
-}
-
-// hasUnattributedSender reports whether a leader has more WAL senders with the given name than followers with
-// that name that stream from its address.
-func (in *Input) hasUnattributedSender(name string) bool {
-	return slices.ContainsFunc(in.Nodes, func(leader Node) bool {
-		count := 0
-		for _, s := range leader.Senders {
-			if s.Name == name {
-				count++
-			}
-		}
-		for i := range in.Nodes {
-			if n := &in.Nodes[i]; n.Streaming && n.Name == name && n.Upstream == leader.Address {
-				count--
-			}
-		}
-		return leader.isReachable() && !leader.Follower && count > 0
-	})
-}
-
 func (in *Input) formerLeader() string {
 	if c := in.Decree.Change; c != nil && c.Old != in.Decree.Leader {
 		return c.Old

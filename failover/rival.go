@@ -163,7 +163,7 @@ func (in *Input) isLeaderKeptDespite(rival *Node) bool {
 	isBehind := func(n Node) bool {
 		return n.isReachable() && n.Follower && in.inCluster(&n) && n.Timeline == d.Timeline && n.Replayed <= end
 	}
-	if !leader.Regressed && (leader.isReachable() || leader.Led > rival.LedSince) && (own.Followed || slices.ContainsFunc(in.Nodes, isBehind)) {
+	if !leader.Regressed && (leader.isReachable() || leader.Led > rival.LedSince) && (leader.Followed || own.Followed || slices.ContainsFunc(in.Nodes, isBehind)) {
 		own.End = end
 	}
 	return topology.KeepsLeader(own, other, max(committed, in.highestAckedCommitLSN(d.Timeline)))

@@ -250,6 +250,9 @@ func TestObservedLeaderIsKeptWhileLittleIsKnown(t *testing.T) {
 		"the leader has restarted beside a copy": {func(in *Input, leader *Node) {
 			leader.Wrote, leader.Replayed, in.Nodes[1].Streaming, in.Nodes[1].Replayed = 300, 300, false, 300
 		}, true},
+		"its follower restarts beside a copy": {func(in *Input, leader *Node) {
+			leader.Wrote, leader.Replayed, leader.Followed, in.Nodes[1].Failed = 300, 300, true, "refused"
+		}, true},
 		"the commits are unknown": {func(*Input, *Node) {}, true},
 		"its follower has left":   {func(in *Input, _ *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, "n3:5432" }, false},
 		"it refuses its follower": {func(in *Input, leader *Node) { in.Nodes[1].Timeline, in.Nodes[1].Sender = 3, leader.Address }, true},

@@ -64,12 +64,13 @@ type doubt struct {
 	end lsn.LSN
 }
 
-// update applies a follower's sample, given the leader's flush LSN, or 0 if there is no leader.
+// update applies a follower's sample, given the leader's flush LSN. Progress counts only if the leader has
+// reached the LSN where it began, because a standby of a copy makes progress too.
 func (d *doubt) update(s *sample, flushed lsn.LSN) {
 	atBoundary := s.segmentSize != 0 && uint64(flushed)%s.segmentSize == 0 // where a switch takes any WAL
 	switch {
 	case !d.active || s.leader || !s.hasWALSource:
-	case s.position.LSN == flushed && !atBoundary, d.run == s.run && s.position.LSN > d.end:
+	case s.position.LSN == flushed && !atBoundary, d.run == s.run && s.position.LSN > d.end && d.end <= flushed:
 		*d = doubt{}
 	case d.run != s.run:
 		d.run, d.end = s.run, max(s.received, s.position.LSN)

@@ -123,7 +123,7 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	isBehind := func(r nodeRecord) bool {
 		return r.up && !r.leader && r.belongsToCluster(v) && r.position.Timeline == leader.position.Timeline && r.position.LSN <= end
 	}
-	if !leader.leadership.regressed && (leader.up || rival.outlived) && (own.Followed || slices.ContainsFunc(b.nodes, isBehind)) {
+	if !leader.leadership.regressed && (leader.up || rival.outlived) && (leader.leadership.followed || own.Followed || slices.ContainsFunc(b.nodes, isBehind)) {
 		own.End = end
 	}
 	return topology.KeepsLeader(own, other, leader.commits)
@@ -146,6 +146,12 @@ func (r *nodeRecord) streamsTimeline(v *topology.View, timeline uint32) bool {
 
 func (b *viewBuilder) hasStreamingFollowerOn(v *topology.View, timeline uint32) bool {
 	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.streamsTimeline(v, timeline) })
+}
+
+func (b *viewBuilder) hasFollowerBehind(v *topology.View, leader *nodeRecord) bool {
+	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
+		return r.streamsTimeline(v, leader.position.Timeline) && r.received <= leader.received
+	})
 }
 
 // isLeaderFollowed reports whether a follower streams the leader's timeline, and not from another node. The

@@ -43,6 +43,31 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c.expectView("leader 2: superseded usable usable")
 }
 
+func TestLeaderIsKeptBesideACopyWhileItsFollowerIsDown(t *testing.T) {
+	for streamed, leader := range map[bool]int{true: 0, false: 2} {
+		c := newHealthyFakeCluster(t)
+		c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, hasWALSource: streamed})
+		c.sampleLeader(0, 1, 500)
+		c.failNode(1)
+		c.sampleLeader(2, 2, 9000, 8000)
+		if got := c.board.View().Leader; got != leader {
+			t.Errorf("streamed %v: the leader is %d, want %d", streamed, got, leader)
+		}
+	}
+}
+
+func TestDoubtOutlastsProgressAheadOfTheLeader(t *testing.T) {
+	for flushed, want := range map[lsn.LSN]bool{500: true, 950: false} {
+		d := doubt{active: true, wasAhead: true}
+		for _, at := range []lsn.LSN{900, 1000} {
+			d.update(&sample{run: 1, position: lsn.Position{Timeline: 1, LSN: at}, hasWALSource: true}, flushed)
+		}
+		if d.wasAhead != want {
+			t.Errorf("with the leader at %v: %+v", flushed, d)
+		}
+	}
+}
+
 func TestServerThatAcceptedWritesWithoutALeaderServesNoReads(t *testing.T) {
 	c := newHealthyFakeCluster(t)
 	c.builder.ruling = &Ruling{Epoch: 1, Timeline: 1, Promotes: true} // a failover is under way

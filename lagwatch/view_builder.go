@@ -230,6 +230,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	was := r.state
 	if v.Leader == id {
 		r.leadership.flushed, r.leadership.flushedIn = lsn.Position{Timeline: s.position.Timeline, LSN: s.received}, s.run
+		r.leadership.followed = r.leadership.followed || b.hasFollowerBehind(v, r)
 		b.flushHistory.recordFlushLSN(s.begun, s.received)
 		b.unobserved = unobservedLeader{node: id}
 		b.leaderHistory.recordInsertLSN(id, s.begun, s.position.LSN)

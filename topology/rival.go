@@ -11,7 +11,7 @@ type Primary struct {
 	History  lsn.History // without ancestors if they are unknown
 	Followed bool        // some follower streams its timeline
 	// End is the end of its WAL. It is 0 if that is unknown or may be older than a rival's promotion, and if
-	// the server may have been restored: some follower must stream from it, or have no more WAL.
+	// the server may have been restored: some follower must have streamed from it, or have no more WAL.
 	End lsn.LSN
 }
 
