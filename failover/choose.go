@@ -81,6 +81,9 @@ func (in *Input) skipIfHung(i int, step Step) Step {
 	if next := without.planFailover(); !next.Blocked {
 		return next
 	}
+	if !n.Quieted {
+		step.Why += ", which has timed out; " + reloadAdvice
+	}
 	return step
 }
 

@@ -58,9 +58,9 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 			p.recordFailedAction(RunFenceHook, firstLine(err))
 		}
 	}
-	// A server with a hung disk accepts connections but never finishes ALTER SYSTEM. Retrying at
-	// once would keep the coordinator from all other steps.
-	if err != nil && (!isTimeout(err) || (s.Do == ReadOnly || s.Do == RepointNode) && in.Decree.Leader != "") {
+	// A server with a hung disk or an error in its configuration accepts connections, but never applies
+	// ALTER SYSTEM. Retrying at once would keep the coordinator from all other steps.
+	if err != nil && (!isTimeout(err) || (s.Do == ReadOnly || s.Do == RepointNode || s.Do == StopReceiver) && in.Decree.Leader != "") {
 		p.recordFailedAction(s.Do, firstLine(err))
 	}
 	// The server's processes reload settings one after another, so the backend that serves the
@@ -246,8 +246,14 @@ func reloadConfig(ctx context.Context, conn *pgx.Conn) error {
 	if _, err := conn.Exec(ctx, "SELECT pg_reload_conf()"); err != nil {
 		return err
 	}
-	return pgops.WaitUntil(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
+	err := pgops.WaitUntil(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
+	if isTimeout(err) {
+		return fmt.Errorf("%s: %w", reloadAdvice, err)
+	}
+	return err
 }
+
+const reloadAdvice = "a server applies no setting while its configuration has an error, so check its log"
 
 // ensureSlotOnLeader reads primary_slot_name from the follower that conn is connected to, and makes
 // sure that this slot exists on the leader.

@@ -331,12 +331,13 @@ func TestLeaderResumesWithBrokenRestoreCommand(t *testing.T) {
 	}
 }
 
-// A running postmaster ignores an invalid pg_hba.conf, but a new one would not start.
+// A running postmaster ignores invalid configuration files, but a new one would not start.
 func TestLeaderResumesUnderItsPostmaster(t *testing.T) {
 	s := startSiteWithTimeout(t, failover.Promote, 12*time.Second)
 	s.startAgent(0, 0)
 	s.awaitGuard(0)
 	must(t, s.nodes[0].WriteFile("pg_hba.conf", []byte("mistake\n")))
+	must(t, s.nodes[0].WriteFile("postgresql.auto.conf", []byte("work_mem = 64 MB\n")))
 	if !s.crashBackend() {
 		t.Error("the postmaster was replaced")
 	}

@@ -108,7 +108,8 @@ func (j *job) findEndOfSharedWAL(ctx context.Context, ours *walReader, different
 // HasWALUpTo reports whether the server's newest timeline is the given one, and has all WAL up to
 // end. It changes nothing.
 func (r *Rejoin) HasWALUpTo(ctx context.Context, timeline uint32, end lsn.LSN) (bool, error) {
-	h, err := r.locateServer(ctx)
+	r.setDefaults()
+	h, err := r.findDataDir() // a postmaster that still runs can resume in spite of an error in its configuration
 	if err != nil {
 		return false, err
 	}
