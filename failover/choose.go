@@ -141,7 +141,7 @@ func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
 	end := max(c.End, in.Mark, in.highestAckedCommitLSN(c.Timeline))
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) && !c.isOutsider(n) {
+		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) {
 			end = max(end, n.Received)
 		}
 	}
@@ -163,8 +163,8 @@ func (in *Input) highestAckedCommitLSN(timeline uint32) (end lsn.LSN) {
 // former leader's timeline. A follower on an older timeline may have diverged, and promoting it would
 // reuse a timeline number.
 func (in *Input) hasUsableWAL(n *Node) bool {
-	c, unread := in.Decree.Change, n.Unread && n.Refused[StopReceiver] == ""
-	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) && !c.isOutsider(n)
+	unread := n.Unread && n.Refused[StopReceiver] == ""
+	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && !in.hasConflictingHistory(n)
 }
 
 // isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
@@ -206,8 +206,6 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return "was restored from a backup"
 	case in.hasConflictingHistory(n):
 		return fmt.Sprintf("on another timeline %d than the leader's", n.Timeline)
-	case in.Decree.Change.isOutsider(n):
-		return "streamed from a server outside the cluster"
 	case in.wasAheadOfLeader(n):
 		return "had WAL that the leader lacked"
 	}

@@ -315,6 +315,11 @@ func (in *Input) findWarnings() (all []Concern) {
 				n.Address, fmt.Sprintf("not streaming timeline %d", in.Decree.Timeline),
 				"point its primary_conninfo to " + leader.Address + " and check its log",
 			})
+		case in.inCluster(n) && in.seemsToStreamFromOutside(n):
+			all = append(all, Concern{
+				n.Address, "streams from " + n.Sender + ", but no node sends it WAL",
+				"if that server is a copy, stop the follower before it can be promoted, and rebuild it with lsnproxy clone --replace",
+			})
 		}
 	}
 	all = append(all, in.warnOfLeftoverSlots()...)

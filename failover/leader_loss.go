@@ -113,7 +113,7 @@ func (in *Input) followerInContactWithLeader() *Node {
 		if n.streamsFromNonLeader(in.Decree.Leader, in.Nodes) || n.Timeline > in.Decree.Timeline {
 			continue
 		}
-		if n.Sender != in.Decree.Leader && in.findUpstreamFollower(n) != nil || in.streamsFromOutside(n) {
+		if n.Sender != in.Decree.Leader && in.findUpstreamFollower(n) != nil {
 			continue
 		}
 		if n.Heard+in.Now.Since(n.Seen) < in.maxMessageGap(n) {

@@ -72,6 +72,7 @@ type Node struct {
 	Receiving     bool             // the follower's WAL receiver is connected, whether or not it streams
 	Heard         time.Duration    // age of the WAL receiver's last message; valid only while the receiver is connected
 	Sender        string           // host:port that the WAL receiver is connected to
+	senderSince   topology.Instant // when it was first seen to stream over that connection
 	Held          bool             // replay is paused
 	Conflicted    bool             // replay waits for a transaction on the follower
 	Restoring     bool             // replay waits for restore_command
@@ -157,6 +158,9 @@ func (n Node) After(was *Node) Node {
 	}
 	if n.upstreamSince = n.Timeline; same && n.Upstream == was.Upstream {
 		n.upstreamSince = was.upstreamSince
+	}
+	if n.senderSince = n.Seen; was.Streaming && n.Sender == was.Sender {
+		n.senderSince = was.senderSince
 	}
 	if n.Still == 0 || n.Received != was.Received {
 		n.Still = n.Seen

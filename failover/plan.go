@@ -115,9 +115,6 @@ type Change struct {
 	// Returned lists the standbys that may have reconnected to the former leader just before it was
 	// lost.
 	Returned []Standby `json:"returned,omitempty"`
-	// Outsiders lists the followers that streamed from outside the cluster when a failover began. Their WAL
-	// does not count.
-	Outsiders []string `json:"outsiders,omitempty"`
 	// Covered is the receive LSN of an earlier target that was declared dead. A follower that has
 	// reached it has every commit that this target had.
 	Covered lsn.LSN `json:"covered,omitempty"`
@@ -446,9 +443,6 @@ func (in *Input) newLeaderChange(trigger Trigger, why string) *Change {
 		c.End = max(c.End, c.Sync.Complete) // a report has no End once the server has stopped leading the timeline
 	}
 	c.Returned = in.possiblyReconnectedStandbys(c)
-	if trigger == Failover {
-		c.Outsiders = in.listOutsiders()
-	}
 	return c
 }
 

@@ -1,8 +1,6 @@
 package failover
 
-import (
-	"slices"
-)
+import "slices"
 
 // A follower may know its upstream under an address that is not among the nodes. The nodes' WAL senders
 // then show where its WAL can come from.
@@ -45,29 +43,19 @@ func (in *Input) hasUnattributedSender(name string) bool {
 	})
 }
 
-// streamsFromOutside reports whether a follower's WAL comes from neither the recorded leader nor any of its
-// standbys, because every WAL sender that was last seen on the nodes serves another node. It may then be a
-// standby of a copy, which has other WAL under the same timeline number.
-func (in *Input) streamsFromOutside(n *Node) bool {
-	if leader := in.nodeAt(in.Decree.Leader); leader == nil || leader.Led == 0 || !n.Streaming || in.nodeAt(n.Sender) != nil {
+// seemsToStreamFromOutside reports whether every WAL sender on the nodes serves another node than n. It may
+// then be a standby of a copy, which has other WAL under the same timeline number. That is only good for a
+// warning, because a receiver looks the same until it notices that its connection is lost.
+func (in *Input) seemsToStreamFromOutside(n *Node) bool {
+	if !n.Streaming || in.nodeAt(n.Sender) != nil {
 		return false
 	}
-	mayServe := func(s Sender) bool {
-		return !slices.ContainsFunc(in.Nodes, func(o Node) bool {
-			return o.Name == s.Name && (o.Name != n.Name || o.Host == s.Host && o.Host != n.Host)
-		})
-	}
-	return !slices.ContainsFunc(in.Nodes, func(o Node) bool { return o.Address != n.Address && slices.ContainsFunc(o.Senders, mayServe) })
-}
-
-// listOutsiders returns the value of Change.Outsiders.
-func (in *Input) listOutsiders() (addresses []string) {
-	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.streamsFromOutside(n) {
-			addresses = append(addresses, n.Address)
+	return !slices.ContainsFunc(in.Nodes, func(owner Node) bool {
+		mayServe := func(s Sender) bool {
+			return !slices.ContainsFunc(in.Nodes, func(o Node) bool {
+				return o.Address != owner.Address && o.Name == s.Name && (o.Name != n.Name || o.Host == s.Host && o.Host != n.Host)
+			})
 		}
-	}
-	return addresses
+		return owner.Address != n.Address && !owner.Dead && (owner.Seen <= n.senderSince || slices.ContainsFunc(owner.Senders, mayServe))
+	})
 }
-
-func (c *Change) isOutsider(n *Node) bool { return slices.Contains(c.Outsiders, n.Address) }
