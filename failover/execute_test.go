@@ -40,6 +40,27 @@ func TestDocumentedPrivileges(t *testing.T) {
 	}
 }
 
+func TestAlterSystemThatIsOffIsReported(t *testing.T) {
+	t.Parallel()
+	o := fastOptions()
+	o.Sync = true
+	w := startCluster(t, o, pgcluster.Options{})
+	if w.mustQuery(0, "SELECT current_setting('server_version_num')") < "170000" {
+		t.Skip("allow_alter_system came with PostgreSQL 17")
+	}
+	for _, value := range []string{"on", "off"} {
+		must(t, w.nodes[0].WriteFile("postgresql.auto.conf", []byte("allow_alter_system = "+value+"\n")))
+		w.exec(0, "SELECT pg_reload_conf()")
+		w.awaitValue(0, "SELECT current_setting('allow_alter_system')", value)
+		missing, err := w.missingPrivileges(soon(t), w.nodes[0].Addr())
+		must(t, err)
+		in := Input{Nodes: []Node{{Refused: missing}}}
+		if advice := in.adviseMissingPrivileges(); (len(advice) == 1) != (value == "off") {
+			t.Errorf("allow_alter_system = %s: %q", value, advice)
+		}
+	}
+}
+
 // ensureSlot creates a missing slot, recreates an invalidated one, and leaves a usable one alone.
 func TestEnsureSlot(t *testing.T) {
 	t.Parallel()

@@ -231,6 +231,9 @@ func (in *Input) adviseMissingPrivileges() (advice []string) {
 			advice = append(advice, missing.grant+" to the role in failover.user")
 		}
 	}
+	if slices.ContainsFunc(in.Nodes, func(n Node) bool { return strings.Contains(n.Refused[PrepareLeader], alterSystemRefusal) }) {
+		advice = append(advice, "set allow_alter_system = on in postgresql.conf, and reload")
+	}
 	return advice
 }
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 )
 
 // privilegeAudit records which of the privileges needed for a failover the proxy's role lacks, by
@@ -16,6 +18,9 @@ import (
 type privilegeAudit struct {
 	missing atomic.Pointer[map[string]map[Do]string]
 }
+
+// alterSystemRefusal is how PostgreSQL's error for allow_alter_system = off begins.
+const alterSystemRefusal = "ALTER SYSTEM is not allowed"
 
 // auditInterval is the interval between two privilege checks.
 const auditInterval = 30 * time.Second
@@ -49,8 +54,10 @@ func (r *Runner) missingPrivileges(ctx context.Context, address string) (map[Do]
 	err := r.withConn(ctx, address, func(conn *pgx.Conn) error {
 		var canPromote, canAlterSystem bool // before PostgreSQL 15, only a superuser may run ALTER SYSTEM
 		var version int
+		var alterSystemIsOff bool
 		err := conn.QueryRow(ctx, `SELECT has_function_privilege('pg_promote(boolean, integer)', 'EXECUTE'),
- current_setting('is_superuser') = 'on', current_setting('server_version_num')::int`).Scan(&canPromote, &canAlterSystem, &version)
+ current_setting('is_superuser') = 'on', current_setting('server_version_num')::int, `+servers.AlterSystemIsOff).
+			Scan(&canPromote, &canAlterSystem, &version, &alterSystemIsOff)
 		if err == nil && version >= 150000 {
 			err = conn.QueryRow(ctx, "SELECT has_parameter_privilege('synchronous_standby_names', 'ALTER SYSTEM')").Scan(&canAlterSystem)
 		}
@@ -62,6 +69,9 @@ func (r *Runner) missingPrivileges(ctx context.Context, address string) (map[Do]
 		}
 		if !canAlterSystem && r.o.Sync {
 			missing[PrepareLeader] = `permission denied to set parameter "synchronous_standby_names"`
+		}
+		if alterSystemIsOff && r.o.Sync {
+			missing[PrepareLeader] = alterSystemRefusal
 		}
 		return nil
 	})

@@ -234,7 +234,7 @@ func (s *serverCheck) failoverPrivileges(login backend.Login) []privilege {
 			parameter("synchronous_standby_names", isSync))
 		slots := parameter("synchronized_standby_slots", false) // exists from PostgreSQL 17 on
 		slots.test = "COALESCE(current_setting('synchronized_standby_slots', true), '') = '' OR " + slots.test
-		all = append(all, slots)
+		all = append(all, slots, privilege{"NOT " + servers.AlterSystemIsOff, "-- on every server, set allow_alter_system = on in postgresql.conf, and reload", isSync})
 	}
 	if f.Record {
 		all = append(all, privilege{

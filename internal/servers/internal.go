@@ -21,6 +21,9 @@ import (
 // its default. It is for a connection that must read the default.
 const Inherit = "\x00inherit"
 
+// AlterSystemIsOff is an SQL condition that is true if the server refuses ALTER SYSTEM to every role.
+const AlterSystemIsOff = "COALESCE(current_setting('allow_alter_system', true) = 'off', false)"
+
 var internalSettings = map[string]string{
 	"application_name": "lsnproxy",
 
