@@ -34,8 +34,8 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		b.rivalTimeline, hasRival = max(b.rivalTimeline, r.position.Timeline), true
 		r.outlived = r.outlived || leader.begun > r.begun
 	}
-	if leader == nil {
-		b.rivalTimeline = 0
+	if leader == nil || !slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.removed && r.position.Timeline > leader.position.Timeline }) {
+		b.rivalTimeline = 0 // a real failover may use that number again
 	}
 	b.contested = hasRival && leader != nil && v.History.Timeline == 0 && !(b.wasFollowedBefore(v, leader) && b.hasStreamingFollowerOn(v, leader.position.Timeline))
 	b.unexplainedTimeline = 0

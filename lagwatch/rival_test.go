@@ -43,6 +43,26 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 	c.expectView("leader 2: superseded usable usable")
 }
 
+func TestRebuiltRivalIsForgotten(t *testing.T) {
+	for want, failOver := range map[string]func(c *fakeCluster){
+		"no leader: superseded down unknown": func(c *fakeCluster) {
+			c.failNode(1)
+			c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 600}, received: 600, hasWALSource: true, timelineFromReceiver: true})
+		},
+		"leader 2: down diverged usable": func(c *fakeCluster) {
+			c.failNode(0)
+			c.sampleLeader(2, 2, 9000, 400)
+		},
+	} {
+		c := newHealthyFakeCluster(t)
+		c.sampleLeader(2, 2, 9000, 300)
+		c.sampleLeader(0, 1, 500)
+		c.sampleFollower(2, 1, 500)
+		failOver(c)
+		c.expectView(want)
+	}
+}
+
 func TestLeaderIsKeptBesideACopyWhileItsFollowerIsDown(t *testing.T) {
 	for streamed, leader := range map[bool]int{true: 0, false: 2} {
 		c := newHealthyFakeCluster(t)

@@ -191,6 +191,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	if s.received > r.received {
 		r.receivedAt = s.begun
 	}
+	r.outlived = r.outlived && s.leader
 	r.recordRole(&s, v.TimelineNumber(v.History.Timeline))
 	r.highestTimeline = max(r.highestTimeline, s.position.Timeline)
 	if s.connOpenedAt != r.connOpenedAt {
