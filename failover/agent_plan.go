@@ -65,7 +65,7 @@ const stalledFollowerTimeouts = 5
 
 // slowRestoreTimeouts is how many times Timeout a follower may also spend in restore_command. It runs that
 // several times before it streams, and after a restart for every segment since its last restartpoint.
-const slowRestoreTimeouts = 100
+const slowRestoreTimeouts = 30
 
 // explainAgentRejoin returns why the agent must rejoin the running server at n, or "" if the server
 // follows the leader or can be repointed.

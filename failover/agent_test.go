@@ -103,7 +103,7 @@ func TestTimeInRestoreCommandDelaysARejoin(t *testing.T) {
 		{"never", func(int) bool { return false }, 15},
 		{"once", func(second int) bool { return second == 3 }, 16},
 		{"for a minute", func(second int) bool { return second <= 60 }, 75},
-		{"for ever", func(int) bool { return true }, 315},
+		{"for ever", func(int) bool { return true }, 105},
 	} {
 		in := newAgentInput()
 		check := in.Nodes[1]

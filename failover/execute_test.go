@@ -1,6 +1,9 @@
 package failover
 
 import (
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -38,6 +41,24 @@ func TestDocumentedPrivileges(t *testing.T) {
 		must(t, createServerIdentitySlot(soon(t), as(i, "failover"), "")) // a second call changes nothing
 		w.awaitValue(i, "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'lsnproxy_node_%' AND restart_lsn IS NULL", "1")
 	}
+}
+
+func TestSwitchoverIsRefusedWhileAConfigurationHasAnError(t *testing.T) {
+	t.Parallel()
+	w := startCluster(t, fastOptions(), twoFollowers)
+	w.awaitLeader(0, 1)
+	eventually(t, "the target is seen to stream", func() bool { return w.Status().Nodes[1].Streaming })
+	for _, n := range w.nodes[:2] {
+		path := filepath.Join(n.DataDir(), "postgresql.conf")
+		good, err := os.ReadFile(path)
+		must(t, err)
+		must(t, n.WriteFile("postgresql.conf", []byte(string(good)+"work_mem = 64 MB\n")))
+		if err := w.Switchover(soon(t), w.nodes[1].Addr()); err == nil || !strings.Contains(err.Error(), n.Addr()+" did not reload") {
+			t.Errorf("with an error on %s: %v", n.Addr(), err)
+		}
+		must(t, n.WriteFile("postgresql.conf", good))
+	}
+	must(t, w.Switchover(soon(t), w.nodes[1].Addr()))
 }
 
 func TestAlterSystemThatIsOffIsReported(t *testing.T) {

@@ -94,6 +94,10 @@ func TestStalledLeaderPlan(t *testing.T) {
 		{"no standby would be left", 2, "n2", cut, "only 0 of the 1 synchronous standbys"},
 		{"both standbys are required", 3, "ANY 2 (n2, n3)", hang, "only 1 of the 2 synchronous standbys"},
 		{"the standbys are down", 3, quorum, func(w *stallWorld) { w.servers[1].up, w.servers[2].up = false, false }, "too few of the listed standbys"},
+		{"a standby runs restore_command", 3, quorum, func(w *stallWorld) {
+			cut(w)
+			w.changeInput = func(in *Input) { in.Nodes[1].Streaming, in.Nodes[1].Restoring = false, true }
+		}, "waits for its restore_command"},
 		{"the names are wrong", 3, quorum, func(w *stallWorld) { w.servers[0].names = "typo" }, "too few of the listed standbys"},
 		{"too much would be lost", 3, quorum, func(w *stallWorld) { cut(w); w.write(2 << 20) }, "max_lost_bytes"},
 		{"read-only", 3, "", func(w *stallWorld) { w.readOnly = true }, "an operator"},

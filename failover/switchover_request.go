@@ -31,7 +31,9 @@ func (r *Runner) Switchover(ctx context.Context, to string) error {
 
 // RunSwitchover is like Switchover, with all the options of a request.
 func (r *Runner) RunSwitchover(ctx context.Context, wish Wish) error {
-	r.checkpointBeforeShutdown(ctx, wish)
+	if err := r.prepareSwitchover(ctx, wish); err != nil {
+		return err
+	}
 	a := &switchoverRequest{wish: wish, reply: make(chan error, 1)}
 	select {
 	case r.switchovers <- a:
@@ -50,19 +52,49 @@ func (r *Runner) RunSwitchover(ctx context.Context, wish Wish) error {
 // which "lsnproxy switchover" waits for the result.
 const maxCheckpointWait = 40 * time.Second
 
-// checkpointBeforeShutdown makes the leader write its dirty pages while clients can still work, if
-// the switchover would shut it down. The shutdown checkpoint then has little left to do.
-func (r *Runner) checkpointBeforeShutdown(ctx context.Context, wish Wish) {
+// prepareSwitchover does what is possible while clients can still work, unless the plan would refuse the
+// request. It fails if the leader or the target applies no settings: the switchover could then neither be
+// completed nor undone.
+func (r *Runner) prepareSwitchover(ctx context.Context, wish Wish) error {
 	in := r.agents.latestInput()
-	if in == nil || !r.decider.State().Coordinates {
-		return
+	if in == nil || in.Mode != Promote || in.Decree.Change != nil || !r.decider.State().Coordinates {
+		return nil
 	}
 	trial := *in
 	trial.Wish = &wish
 	leader := in.nodeAt(in.Decree.Leader)
-	if s := Next(trial); leader == nil || !leader.CanShutDown || s.Do == Refuse {
-		return
+	if s := Next(trial); leader == nil || s.Do == Refuse {
+		return nil
 	}
+	trial.Decree.Change = in.newLeaderChange(Switchover, "")
+	trial.Decree.Change.Want = wish.To
+	if target := trial.switchoverTarget(); target != nil {
+		if err := errors.Join(r.checkReload(ctx, leader.Address), r.checkReload(ctx, target.Address)); err != nil {
+			return err
+		}
+	}
+	if leader.CanShutDown {
+		r.checkpointBeforeShutdown(ctx, leader)
+	}
+	return nil
+}
+
+// maxReloadWait is how long a server has to reload before a switchover. PostgreSQL does not report that it refuses.
+const maxReloadWait = 5 * time.Second
+
+// checkReload fails if the server ignores a reload. Other errors, such as a missing privilege, are left to the plan.
+func (r *Runner) checkReload(ctx context.Context, address string) error {
+	ctx, cancel := context.WithTimeout(ctx, maxReloadWait)
+	defer cancel()
+	if err := r.withConn(ctx, address, func(conn *pgx.Conn) error { return reloadConfig(ctx, conn) }); isTimeout(err) {
+		return fmt.Errorf("%s did not reload its configuration: %w", address, err)
+	}
+	return nil
+}
+
+// checkpointBeforeShutdown makes the leader write its dirty pages, so that the shutdown checkpoint has little
+// left to do.
+func (r *Runner) checkpointBeforeShutdown(ctx context.Context, leader *Node) {
 	ctx, cancel := context.WithTimeout(ctx, maxCheckpointWait)
 	defer cancel()
 	err := r.withConn(ctx, leader.Address, func(conn *pgx.Conn) error {
