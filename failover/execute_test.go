@@ -53,7 +53,7 @@ func TestSwitchoverIsRefusedWhileAConfigurationHasAnError(t *testing.T) {
 		good, err := os.ReadFile(path)
 		must(t, err)
 		must(t, n.WriteFile("postgresql.conf", []byte(string(good)+"work_mem = 64 MB\n")))
-		if err := w.Switchover(soon(t), w.nodes[1].Addr()); err == nil || !strings.Contains(err.Error(), n.Addr()+" did not reload") {
+		if err := w.Switchover(soon(t), w.nodes[1].Addr()); err == nil || !strings.Contains(err.Error(), n.Addr()+" cannot change its settings") {
 			t.Errorf("with an error on %s: %v", n.Addr(), err)
 		}
 		must(t, n.WriteFile("postgresql.conf", good))

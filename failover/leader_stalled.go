@@ -96,7 +96,7 @@ func (in *Input) explainWhyStandbysAreAtFault() string {
 			return n.Address + " has only just become reachable"
 		case in.Now.Since(n.Still) < period && !containsFold(sync.Now, n.Name):
 			return n.Address + " is catching up"
-		case !n.Streaming && n.Restoring && n.restoreTime < slowRestoreTimeouts*in.Timeout:
+		case !n.Streaming && n.Restoring && in.timeFailedForMajority() < slowRestoreTimeouts*in.Timeout:
 			return n.Address + " waits for its restore_command"
 		}
 	}

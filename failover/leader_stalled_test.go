@@ -94,10 +94,6 @@ func TestStalledLeaderPlan(t *testing.T) {
 		{"no standby would be left", 2, "n2", cut, "only 0 of the 1 synchronous standbys"},
 		{"both standbys are required", 3, "ANY 2 (n2, n3)", hang, "only 1 of the 2 synchronous standbys"},
 		{"the standbys are down", 3, quorum, func(w *stallWorld) { w.servers[1].up, w.servers[2].up = false, false }, "too few of the listed standbys"},
-		{"a standby runs restore_command", 3, quorum, func(w *stallWorld) {
-			cut(w)
-			w.changeInput = func(in *Input) { in.Nodes[1].Streaming, in.Nodes[1].Restoring = false, true }
-		}, "waits for its restore_command"},
 		{"the names are wrong", 3, quorum, func(w *stallWorld) { w.servers[0].names = "typo" }, "too few of the listed standbys"},
 		{"too much would be lost", 3, quorum, func(w *stallWorld) { cut(w); w.write(2 << 20) }, "max_lost_bytes"},
 		{"read-only", 3, "", func(w *stallWorld) { w.readOnly = true }, "an operator"},
@@ -133,6 +129,18 @@ func TestStalledLeaderWaitsForReturningStandbys(t *testing.T) {
 	w.servers[0].cutFromFollowers = false
 	if s := w.runFor(time.Minute); s.Phase != Steady || w.decree.Epoch != 1 {
 		w.fail("%+v, %+v", s, w.decree)
+	}
+}
+
+func TestStalledLeaderWaitsForRestoreCommandForALimitedTime(t *testing.T) {
+	w := newStallWorld(t, 3, "ANY 1 (n2, n3)")
+	w.servers[0].cutFromFollowers = true
+	w.changeInput = func(in *Input) { in.Nodes[1].Restoring = true }
+	if s := w.runFor(80 * time.Second); !strings.Contains(s.Why, "waits for its restore_command") {
+		w.fail("after 80 s: %+v", s)
+	}
+	if s := w.runFor(20 * time.Second); w.decree.Timeline != 2 {
+		w.fail("after 100 s: %+v", s)
 	}
 }
 

@@ -248,9 +248,13 @@ func isServerAlive(err error) bool {
 	if !ok {
 		return err == errAmbiguous
 	}
-	// Older servers have no SQLSTATE for this error, and do not translate it.
-	diskIsFull := refused.Code == "53100" || refused.Code == "XX000" && strings.HasPrefix(refused.Message, "could not write init file")
-	return !diskIsFull && !strings.HasPrefix(refused.Code, "57P")
+	return !isDiskFull(err) && !strings.HasPrefix(refused.Code, "57P")
+}
+
+func isDiskFull(err error) bool {
+	refused, ok := errors.AsType[*pgconn.PgError](err)
+	// Older servers have no SQLSTATE for this error of a login, and do not translate it.
+	return ok && (refused.Code == "53100" || refused.Code == "XX000" && strings.HasPrefix(refused.Message, "could not write init file"))
 }
 
 func firstLine(err error) string {

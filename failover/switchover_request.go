@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,7 +32,7 @@ func (r *Runner) Switchover(ctx context.Context, to string) error {
 
 // RunSwitchover is like Switchover, with all the options of a request.
 func (r *Runner) RunSwitchover(ctx context.Context, wish Wish) error {
-	if err := r.prepareSwitchover(ctx, wish); err != nil {
+	if err := cmp.Or(r.prepareSwitchover(ctx, &wish), ctx.Err()); err != nil {
 		return err
 	}
 	a := &switchoverRequest{wish: wish, reply: make(chan error, 1)}
@@ -54,14 +55,14 @@ const maxCheckpointWait = 40 * time.Second
 
 // prepareSwitchover does what is possible while clients can still work, unless the plan would refuse the
 // request. It fails if the leader or the target applies no settings: the switchover could then neither be
-// completed nor undone.
-func (r *Runner) prepareSwitchover(ctx context.Context, wish Wish) error {
+// completed nor undone. It sets wish.To to the target that it has checked.
+func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 	in := r.agents.latestInput()
 	if in == nil || in.Mode != Promote || in.Decree.Change != nil || !r.decider.State().Coordinates {
 		return nil
 	}
 	trial := *in
-	trial.Wish = &wish
+	trial.Wish = wish
 	leader := in.nodeAt(in.Decree.Leader)
 	if s := Next(trial); leader == nil || s.Do == Refuse {
 		return nil
@@ -69,7 +70,8 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish Wish) error {
 	trial.Decree.Change = in.newLeaderChange(Switchover, "")
 	trial.Decree.Change.Want = wish.To
 	if target := trial.switchoverTarget(); target != nil {
-		if err := errors.Join(r.checkReload(ctx, leader.Address), r.checkReload(ctx, target.Address)); err != nil {
+		wish.To = target.Address
+		if err := errors.Join(r.checkAppliesSettings(ctx, leader), r.checkAppliesSettings(ctx, target)); err != nil {
 			return err
 		}
 	}
@@ -82,12 +84,24 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish Wish) error {
 // maxReloadWait is how long a server has to reload before a switchover. PostgreSQL does not report that it refuses.
 const maxReloadWait = 5 * time.Second
 
-// checkReload fails if the server ignores a reload. Other errors, such as a missing privilege, are left to the plan.
-func (r *Runner) checkReload(ctx context.Context, address string) error {
+// checkAppliesSettings fails if the server ignores a reload, or is a follower with a full disk. Other errors,
+// such as a missing privilege, are left to the plan.
+func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node) error {
 	ctx, cancel := context.WithTimeout(ctx, maxReloadWait)
 	defer cancel()
-	if err := r.withConn(ctx, address, func(conn *pgx.Conn) error { return reloadConfig(ctx, conn) }); isTimeout(err) {
-		return fmt.Errorf("%s did not reload its configuration: %w", address, err)
+	err := r.withConn(ctx, n.Address, func(conn *pgx.Conn) error {
+		if err := reloadConfig(ctx, conn); err != nil || !n.Follower {
+			return err
+		}
+		var isUnset bool // a reset then rewrites the file without changing a setting
+		err := conn.QueryRow(ctx, "SELECT source = 'default' FROM pg_settings WHERE name = 'default_transaction_read_only'").Scan(&isUnset)
+		if isUnset {
+			_, err = conn.Exec(ctx, "ALTER SYSTEM RESET default_transaction_read_only")
+		}
+		return err
+	})
+	if isTimeout(err) || n.Follower && isDiskFull(err) {
+		return fmt.Errorf("%s cannot change its settings: %w", n.Address, err)
 	}
 	return nil
 }

@@ -47,7 +47,7 @@ func (in *Input) hasUnattributedSender(name string) bool {
 // then be a standby of a copy, which has other WAL under the same timeline number. That is only good for a
 // warning, because a receiver looks the same until it notices that its connection is lost.
 func (in *Input) seemsToStreamFromOutside(n *Node) bool {
-	if !n.Streaming || in.nodeAt(n.Sender) != nil {
+	if !n.Streaming || n.Sender == "" || in.nodeAt(n.Sender) != nil {
 		return false
 	}
 	return !slices.ContainsFunc(in.Nodes, func(owner Node) bool {

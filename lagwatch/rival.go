@@ -46,7 +46,8 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 		} else if leader != nil && r.position.Timeline > b.rivalTimeline && r.hasUnexplainedTimeline(v, leader) {
 			r.highestTimeline, b.unexplainedTimeline = 0, max(b.unexplainedTimeline, r.position.Timeline)
 		}
-		if leader != nil && r.highestTimeline <= b.rivalTimeline {
+		// While no rival answers, new WAL may come from a real successor with the same timeline number.
+		if leader != nil && r.highestTimeline <= b.rivalTimeline && (hasRival || !r.isAdvancingByStreaming()) {
 			r.highestTimeline = min(r.highestTimeline, leader.position.Timeline)
 		}
 		if r.system == v.System {
@@ -65,7 +66,11 @@ func (b *viewBuilder) isStrayFollower(v *topology.View, leader, r *nodeRecord) b
 	case leader != nil && leader.up && r.position.Timeline > leader.position.Timeline && b.hasStreamingFollowerOn(v, leader.position.Timeline):
 		return true
 	}
-	return r.stray && !(r.timelineFromReceiver && r.position.Timeline == r.earlier.Timeline && r.position.LSN > r.earlier.LSN)
+	return r.stray && !r.isAdvancingByStreaming()
+}
+
+func (r *nodeRecord) isAdvancingByStreaming() bool {
+	return r.timelineFromReceiver && r.position.Timeline == r.earlier.Timeline && r.position.LSN > r.earlier.LSN
 }
 
 // hasUnexplainedTimeline reports whether a follower has a newer timeline than the leader, and does not stream

@@ -63,6 +63,21 @@ func TestRebuiltRivalIsForgotten(t *testing.T) {
 	}
 }
 
+func TestStoppedRivalHidesNoFailover(t *testing.T) {
+	c := newHealthyFakeCluster(t)
+	c.sampleLeader(2, 2, 9000, 300)
+	c.failNode(2)
+	for _, step := range []struct {
+		at     lsn.LSN
+		leader int
+	}{{600, 0}, {600, 0}, {700, topology.NoLeader}} {
+		c.applySample(1, sample{position: lsn.Position{Timeline: 2, LSN: step.at}, received: step.at, hasWALSource: true, timelineFromReceiver: true})
+		if got := c.board.View().Leader; got != step.leader {
+			t.Errorf("%+v: the leader is %d", step, got)
+		}
+	}
+}
+
 func TestLeaderIsKeptBesideACopyWhileItsFollowerIsDown(t *testing.T) {
 	for streamed, leader := range map[bool]int{true: 0, false: 2} {
 		c := newHealthyFakeCluster(t)
