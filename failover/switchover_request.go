@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -17,6 +18,7 @@ import (
 // switchoverRequest is a switchover that an operator has requested and is waiting for.
 type switchoverRequest struct {
 	wish      Wish
+	requested string // the target that the operator has named; "" for the best follower
 	epoch     uint64 // the leader epoch at the time of the request
 	leader    string
 	startedAt topology.Instant
@@ -32,10 +34,10 @@ func (r *Runner) Switchover(ctx context.Context, to string) error {
 
 // RunSwitchover is like Switchover, with all the options of a request.
 func (r *Runner) RunSwitchover(ctx context.Context, wish Wish) error {
-	if err := cmp.Or(r.prepareSwitchover(ctx, &wish), ctx.Err()); err != nil {
+	a := &switchoverRequest{wish: wish, requested: wish.To, reply: make(chan error, 1)}
+	if err := cmp.Or(r.prepareSwitchover(ctx, &a.wish), ctx.Err()); err != nil {
 		return err
 	}
-	a := &switchoverRequest{wish: wish, reply: make(chan error, 1)}
 	select {
 	case r.switchovers <- a:
 	case <-ctx.Done():
@@ -84,8 +86,8 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 // maxReloadWait is how long a server has to reload before a switchover. PostgreSQL does not report that it refuses.
 const maxReloadWait = 5 * time.Second
 
-// checkAppliesSettings fails if the server ignores a reload, or is a follower with a full disk. Other errors,
-// such as a missing privilege, are left to the plan.
+// checkAppliesSettings fails if the server ignores a reload, or is a follower that refuses logins or has a
+// full disk. Other errors, such as a missing privilege, are left to the plan.
 func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node) error {
 	ctx, cancel := context.WithTimeout(ctx, maxReloadWait)
 	defer cancel()
@@ -93,14 +95,15 @@ func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node) error {
 		if err := reloadConfig(ctx, conn); err != nil || !n.Follower {
 			return err
 		}
-		var isUnset bool // a reset then rewrites the file without changing a setting
-		err := conn.QueryRow(ctx, "SELECT source = 'default' FROM pg_settings WHERE name = 'default_transaction_read_only'").Scan(&isUnset)
-		if isUnset {
-			_, err = conn.Exec(ctx, "ALTER SYSTEM RESET default_transaction_read_only")
+		var stored any // writing this back changes nothing, but needs disk space
+		err := conn.QueryRow(ctx, `SELECT CASE WHEN sourcefile LIKE '%/postgresql.auto.conf' THEN setting END
+ FROM pg_settings WHERE name = 'default_transaction_read_only'`).Scan(&stored)
+		if err != nil {
+			return err
 		}
-		return err
+		return alterSystem(ctx, conn, "default_transaction_read_only", stored)
 	})
-	if isTimeout(err) || n.Follower && isDiskFull(err) {
+	if _, refusesLogin := errors.AsType[*pgconn.ConnectError](err); isTimeout(err) || n.Follower && (refusesLogin || isDiskFull(err)) {
 		return fmt.Errorf("%s cannot change its settings: %w", n.Address, err)
 	}
 	return nil
@@ -160,6 +163,8 @@ func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
 		// The switchover has not begun or is still in progress.
 	case d.Leader == a.leader:
 		r.finishSwitchover(fmt.Errorf("%s is still the leader: %s", d.Leader, r.outcome))
+	case a.requested != "" && d.Leader != a.requested:
+		r.finishSwitchover(fmt.Errorf("%s has become the leader instead of %s; the proxy's log says why", d.Leader, a.requested))
 	default:
 		r.finishSwitchover(nil)
 	}

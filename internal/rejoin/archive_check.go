@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"time"
@@ -25,7 +26,7 @@ const BriefArchiveCheck = 2 * time.Second
 
 // CheckArchive returns ErrForeignWAL if the server's restore_command finds a timeline after the given one.
 // If the server is or was the leader of that timeline, it also does so if the archive has other contents
-// for its newest WAL. Any other error means that a file did not arrive within the limit, so nothing is known.
+// for its newest WAL. Any other error means that restore_command timed out or cannot run, so nothing is known.
 func (r *Rejoin) CheckArchive(ctx context.Context, timeline uint32, isLeader bool, limit time.Duration) error {
 	h, err := r.locateServer(ctx)
 	if err != nil {
@@ -72,12 +73,18 @@ func (h *localServer) checkArchivedSegments(ctx context.Context, timeline uint32
 	return unknown
 }
 
+// maxRestoreExitCode is the highest exit code that PostgreSQL takes for a missing file.
+const maxRestoreExitCode = 125
+
 func (h *localServer) sampleArchive(ctx context.Context, name string, limit time.Duration) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	contents := h.readFromArchive(ctx, name, h.path(fmt.Sprint(OwnFilePrefix, "archived-", rand.Uint32())))
+	contents, err := h.readFromArchive(ctx, name, h.path(fmt.Sprint(OwnFilePrefix, "archived-", rand.Uint32())))
 	if len(contents) == 0 && ctx.Err() != nil {
 		return nil, fmt.Errorf("restore_command did not finish within %v for %s", limit, name)
+	}
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() > maxRestoreExitCode {
+		return nil, fmt.Errorf("a follower shuts down when its restore_command exits with a code above %d: %w", maxRestoreExitCode, err)
 	}
 	return contents, nil
 }

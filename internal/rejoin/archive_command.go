@@ -91,21 +91,21 @@ func (h *localServer) archiveFile(ctx context.Context, path string) error {
 	if err = errors.Join(err, h.runArchiveCommand(finishing, "archive_command", path, filepath.Base(path))); err == nil {
 		return nil
 	}
-	if len(ours) > 0 && bytes.Equal(ours, h.readFromArchive(ctx, filepath.Base(path), path+".restored")) {
+	theirs, _ := h.readFromArchive(ctx, filepath.Base(path), path+".restored") // then the archive_command's error stands
+	if len(ours) > 0 && bytes.Equal(ours, theirs) {
 		return nil
 	}
 	return err
 }
 
 // readFromArchive returns the file that restore_command finds under a name, by way of a temporary path.
-// The result is empty if it finds none, since some commands succeed for a missing file.
-func (h *localServer) readFromArchive(ctx context.Context, name, temporary string) []byte {
+// The result is empty if it finds none; some commands succeed for a missing file.
+func (h *localServer) readFromArchive(ctx context.Context, name, temporary string) ([]byte, error) {
 	defer func() { _ = os.Remove(temporary) }() // it usually does not exist
-	if h.runArchiveCommand(ctx, "restore_command", temporary, name) != nil {
-		return nil
+	if err := h.runArchiveCommand(ctx, "restore_command", temporary, name); err != nil {
+		return nil, err
 	}
-	contents, _ := os.ReadFile(temporary)
-	return contents
+	return os.ReadFile(temporary)
 }
 
 // runArchiveCommand runs the command in the named setting as PostgreSQL would, in the data directory.
