@@ -294,6 +294,19 @@ func TestObservedLeaderWithAFollowerIsKeptWhileUnreachable(t *testing.T) {
 	}
 }
 
+func TestFailedTargetIsWithdrawnForAServerThatHasJustStarted(t *testing.T) {
+	for priority, want := range map[int]bool{0: true, NeverPromote: false} {
+		in := newAgentInput()
+		in.setChange(Failover, Promotion, "n2:5432")
+		old, target := &in.Nodes[0], &in.Nodes[1]
+		old.Follower, old.Unread, old.Priority = true, true, priority
+		target.Failed, target.Seen, in.Nodes[2].Failed, in.Requests.Known = "refused", secondsAfterStart(60), "refused", true
+		if _, got := in.planWithdrawal(target); got != want {
+			t.Errorf("with the priority %d: withdrawn = %v", priority, got)
+		}
+	}
+}
+
 func TestFailoverWaitsWhileTheArchiveHasForeignWAL(t *testing.T) {
 	for _, foreign := range []bool{false, true} {
 		in := newAgentInput()

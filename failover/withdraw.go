@@ -49,7 +49,10 @@ func (in *Input) planWithdrawal(target *Node) (Step, bool) {
 		return Step{}, false
 	}
 	c := in.Decree.Change
-	hasAlternative := slices.ContainsFunc(in.rankCandidates(), func(n *Node) bool { return n != target })
+	hasAlternative := slices.ContainsFunc(in.Nodes, func(n Node) bool {
+		n.Unread = false // a server without primary_conninfo stays so until a new choice detaches it
+		return n.Address != target.Address && in.isPromotable(&n)
+	})
 	if in.isOldLeaderBack() && (c.Stall == "" || !hasAlternative) {
 		return in.restoreOldLeader(c.Old + " is reachable again, and the target " + why), true
 	}
