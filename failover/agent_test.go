@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -114,6 +115,11 @@ func TestTimeInRestoreCommandDelaysARejoin(t *testing.T) {
 			in.Now += secondsAfterStart(1)
 			check.Seen, check.Restoring = in.Now, c.restoring(second)
 			n = check.After(&n)
+		}
+		in.Nodes[1] = n
+		warns := slices.ContainsFunc(in.findWarnings(), func(w Concern) bool { return strings.Contains(w.Why, "restore_command") })
+		if warns != (c.want > 60) {
+			t.Errorf("%s: warns = %v", c.name, warns)
 		}
 		if second != c.want {
 			t.Errorf("%s: rejoined after %d s, want %d s", c.name, second, c.want)

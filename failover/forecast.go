@@ -315,7 +315,7 @@ func (in *Input) findWarnings() (all []Concern) {
 			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, in.adviseOnUnreachableNode(n, leader.Address)})
 		case n.Held && !n.Streaming:
 			all = append(all, Concern{n.Address, "cannot reconnect while its replay is paused", "run SELECT pg_wal_replay_resume() on it"})
-		case !n.Streaming && n.restoreTime > in.Timeout:
+		case !n.Streaming && n.restoreTime > max(in.Timeout, in.Now.Since(n.lastProgress())/2):
 			all = append(all, Concern{n.Address, "waits for restore_command, and does not stream meanwhile", "check the WAL archive, and end the command if it hangs"})
 		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:
 			all = append(all, Concern{

@@ -20,8 +20,8 @@ type leadership struct {
 	flushed   lsn.Position // the highest flush LSN
 	flushedIn int64        // the run of the server that reported it
 	lastRun   int64        // the run in the previous sample
-	followed  bool         // a follower has streamed its timeline without being ahead of it
 	regressed bool         // that run began with less
+	followed  bool         // a follower has streamed its timeline without being ahead of it
 }
 
 // update applies the node's sample.

@@ -47,7 +47,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 			r.highestTimeline, b.unexplainedTimeline = 0, max(b.unexplainedTimeline, r.position.Timeline)
 		}
 		// While no rival answers, new WAL may come from a real successor with the same timeline number.
-		if leader != nil && r.highestTimeline <= b.rivalTimeline && (hasRival || !r.isAdvancingByStreaming()) {
+		if leader != nil && r.highestTimeline <= b.rivalTimeline && (hasRival || !r.streamedEarlier || !r.isAdvancingByStreaming()) {
 			r.highestTimeline = min(r.highestTimeline, leader.position.Timeline)
 		}
 		if r.system == v.System {
