@@ -163,8 +163,27 @@ func (in *Input) highestAckedCommitLSN(timeline uint32) (end lsn.LSN) {
 // former leader's timeline. A follower on an older timeline may have diverged, and promoting it would
 // reuse a timeline number.
 func (in *Input) hasUsableWAL(n *Node) bool {
-	unread := n.Unread && n.Refused[StopReceiver] == ""
-	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && !in.hasConflictingHistory(n)
+	return in.inCluster(n) && n.isReachable() && n.Follower && in.hasReadItsWAL(n) && n.Timeline == in.Decree.Change.Timeline &&
+		!in.hasConflictingHistory(n) && !in.endsBeforeTimeline(n)
+}
+
+// hasReadItsWAL reports whether the follower's receive LSN can be trusted. Until it has read its WAL, that LSN
+// is from before its start, and it may have been restored since. One that cannot be detached may never
+// report the end of its WAL, so its replay must reach that LSN, except for a partial record.
+func (in *Input) hasReadItsWAL(n *Node) bool {
+	unreplayed := bytesBehind(n.Received, n.Replayed)
+	return !n.Unread || n.Refused[StopReceiver] != "" && (unreplayed == 0 || !isRecordEnd(n.Received) && unreplayed <= in.MaxLost)
+}
+
+// endsBeforeTimeline reports whether the follower's WAL ends before the former leader's timeline began. Its
+// own Timeline is then remembered from before it was restored.
+func (in *Input) endsBeforeTimeline(n *Node) bool {
+	c := in.Decree.Change
+	old := in.nodeAt(c.Old)
+	if old == nil || old.Timeline != c.Timeline || c.Restored != "" {
+		return false
+	}
+	return slices.ContainsFunc(old.History.Ancestors, func(s lsn.Switch) bool { return n.Received < s.End })
 }
 
 // isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
@@ -200,8 +219,10 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return "has the Patroni tag nofailover"
 	case n.Refused[PromoteNode] != "":
 		return n.Refused[PromoteNode]
-	case n.Unread:
+	case !in.hasReadItsWAL(n):
 		return "has not read all of its own log yet"
+	case in.endsBeforeTimeline(n):
+		return fmt.Sprintf("has no WAL of timeline %d", in.Decree.Change.Timeline)
 	case in.isRestoredFollower(n):
 		return "was restored from a backup"
 	case in.hasConflictingHistory(n):

@@ -182,7 +182,7 @@ func (in *Input) isReceiveLSNFinal(n *Node) bool {
 	if n.Refused[StopReceiver] == "" && !(n.Held || n.Delayed) && !diverged {
 		return !n.Receiving
 	}
-	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4
+	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4 && (!n.Unread || in.hasReplayStopped(n))
 }
 
 // hasTimeoutPassedSinceFence reports whether Timeout has passed since all proxies stopped writing to the former

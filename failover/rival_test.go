@@ -307,6 +307,31 @@ func TestFailedTargetIsWithdrawnForAServerThatHasJustStarted(t *testing.T) {
 	}
 }
 
+// A restored server inherits the timeline and the receive LSN that were seen at its address.
+func TestRememberedPositionOfARestoredServerIsNotTrusted(t *testing.T) {
+	for name, c := range map[string]struct {
+		unread             bool
+		received, replayed lsn.LSN
+		usable             bool
+	}{
+		"it has replayed everything":     {true, 9000, 9000, true},
+		"it lacks a partial record":      {true, 8192, 8000, true},
+		"it lacks a whole record":        {true, 9000, 8900, false},
+		"it lacks much of a segment":     {true, 16 << 20, 8000, false},
+		"it ends where its timeline did": {false, 5000, 5000, true},
+		"it ends before its timeline":    {false, 4000, 4000, false},
+	} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.MaxLost, in.Nodes[0].History = 1<<20, lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: 5000}}}
+		n := &in.Nodes[1]
+		n.Unread, n.Received, n.Replayed, n.Refused = c.unread, c.received, c.replayed, map[Do]string{StopReceiver: "denied"}
+		if in.hasUsableWAL(n) != c.usable {
+			t.Errorf("%s: want usable = %v", name, c.usable)
+		}
+	}
+}
+
 func TestFailoverWaitsWhileTheArchiveHasForeignWAL(t *testing.T) {
 	for _, foreign := range []bool{false, true} {
 		in := newAgentInput()

@@ -83,8 +83,8 @@ func (h *localServer) sampleArchive(ctx context.Context, name string, limit time
 	if len(contents) == 0 && ctx.Err() != nil {
 		return nil, fmt.Errorf("restore_command did not finish within %v for %s", limit, name)
 	}
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() > maxRestoreExitCode {
-		return nil, fmt.Errorf("a follower shuts down when its restore_command exits with a code above %d: %w", maxRestoreExitCode, err)
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && (exit.ExitCode() > maxRestoreExitCode || !exit.Exited()) {
+		return nil, fmt.Errorf("a follower shuts down when its restore_command is killed or exits with a code above %d: %w", maxRestoreExitCode, err)
 	}
 	return contents, nil
 }

@@ -450,10 +450,10 @@ func TestNewLeaderArchivesReceivedWAL(t *testing.T) {
 	if err := r.CheckArchive(soon(t), 3, true, time.Nanosecond); err == nil || errors.Is(err, ErrForeignWAL) {
 		t.Errorf("after a timeout: %v", err)
 	}
-	for code, fails := range map[string]bool{"125": false, "126": true} {
-		query(t, next, "ALTER SYSTEM SET restore_command = 'exit "+code+"'")
+	for code, fails := range map[string]bool{"exit 125": false, "exit 126": true, "kill -9 $$": true} {
+		query(t, next, "ALTER SYSTEM SET restore_command = '"+code+"'")
 		if err := r.CheckArchive(soon(t), 2, false, time.Minute); (err != nil) != fails {
-			t.Errorf("with exit code %s: %v", code, err)
+			t.Errorf("with %q: %v", code, err)
 		}
 	}
 }
