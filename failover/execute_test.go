@@ -61,6 +61,23 @@ func TestSwitchoverIsRefusedWhileAConfigurationHasAnError(t *testing.T) {
 	must(t, w.Switchover(soon(t), w.nodes[1].Addr()))
 }
 
+func TestRewriteSetting(t *testing.T) {
+	t.Parallel()
+	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
+	conn, err := pgx.Connect(soon(t), leader.URL("postgres"))
+	must(t, err)
+	defer pgops.CloseConn(conn)
+	w := &testCluster{t: t, nodes: []*pgcluster.Node{leader}}
+	const name = "synchronous_standby_names"
+	for want, value := range map[string]any{"NULL": nil, "n2": "n2"} {
+		must(t, alterSystem(soon(t), conn, name, value))
+		must(t, rewriteSetting(soon(t), conn, name))
+		if got := w.mustQuery(0, "SELECT setting FROM pg_file_settings WHERE sourcefile LIKE '%auto.conf' AND name = '"+name+"'"); got != want {
+			t.Errorf("the file has %s, want %s", got, want)
+		}
+	}
+}
+
 func TestAlterSystemThatIsOffIsReported(t *testing.T) {
 	t.Parallel()
 	o := fastOptions()

@@ -64,7 +64,7 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 		return nil
 	}
 	trial := *in
-	trial.Wish = wish
+	trial.Wish = &Wish{To: wish.To, AcceptSlotLoss: true} // the plan judges the slots after a new health check
 	leader := in.nodeAt(in.Decree.Leader)
 	if s := Next(trial); leader == nil || s.Do == Refuse {
 		return nil
@@ -73,7 +73,8 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 	trial.Decree.Change.Want = wish.To
 	if target := trial.switchoverTarget(); target != nil {
 		wish.To = target.Address
-		if err := errors.Join(r.checkAppliesSettings(ctx, leader), r.checkAppliesSettings(ctx, target)); err != nil {
+		needsNames := in.Sync && trial.syncStandbyNamesForNewLeader(target) != target.Names
+		if err := errors.Join(r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, needsNames)); err != nil {
 			return err
 		}
 	}
@@ -87,26 +88,40 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 const maxReloadWait = 5 * time.Second
 
 // checkAppliesSettings fails if the server ignores a reload, or is a follower that refuses logins or has a
-// full disk. Other errors, such as a missing privilege, are left to the plan.
-func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node) error {
+// full disk. The plan can do without a setting that is refused otherwise, unless the server needs another
+// synchronous_standby_names in order to lead.
+func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node, needsNames bool) error {
 	ctx, cancel := context.WithTimeout(ctx, maxReloadWait)
 	defer cancel()
 	err := r.withConn(ctx, n.Address, func(conn *pgx.Conn) error {
-		if err := reloadConfig(ctx, conn); err != nil || !n.Follower {
+		switch err := reloadConfig(ctx, conn); {
+		case err != nil || !n.Follower:
 			return err
+		case needsNames:
+			return rewriteSetting(ctx, conn, "synchronous_standby_names")
 		}
-		var stored any // writing this back changes nothing, but needs disk space
-		err := conn.QueryRow(ctx, `SELECT CASE WHEN sourcefile LIKE '%/postgresql.auto.conf' THEN setting END
- FROM pg_settings WHERE name = 'default_transaction_read_only'`).Scan(&stored)
-		if err != nil {
-			return err
-		}
-		return alterSystem(ctx, conn, "default_transaction_read_only", stored)
+		return rewriteSetting(ctx, conn, "default_transaction_read_only")
 	})
-	if _, refusesLogin := errors.AsType[*pgconn.ConnectError](err); isTimeout(err) || n.Follower && (refusesLogin || isDiskFull(err)) {
+	_, refusesLogin := errors.AsType[*pgconn.ConnectError](err)
+	if isTimeout(err) || n.Follower && (refusesLogin || isDiskFull(err)) || needsNames && err != nil {
 		return fmt.Errorf("%s cannot change its settings: %w", n.Address, err)
 	}
 	return nil
+}
+
+// rewriteSetting shows that ALTER SYSTEM works for a parameter, without changing its value.
+func rewriteSetting(ctx context.Context, conn *pgx.Conn, name string) error {
+	var stored any
+	var isOverridden bool
+	err := conn.QueryRow(ctx, `SELECT CASE WHEN sourcefile LIKE '%/postgresql.auto.conf' THEN setting END, source = 'command line'
+ FROM pg_settings WHERE name = $1`, name).Scan(&stored, &isOverridden)
+	if err != nil {
+		return err
+	}
+	if isOverridden {
+		return fmt.Errorf("%s is set on its command line", name)
+	}
+	return alterSystem(ctx, conn, name, stored)
 }
 
 // checkpointBeforeShutdown makes the leader write its dirty pages, so that the shutdown checkpoint has little
