@@ -129,6 +129,7 @@ func TestSyncComplete(t *testing.T) {
 		w.awaitReceived(1)
 		w.suspendSender(1) // a later record must not reach only node2
 		w.awaitReceived(2)
+		must(t, w.nodes[0].Freeze()) // or a health check can see node2 as synchronous after node3's sender has ended
 		must(t, w.nodes[0].Kill())
 		w.awaitLeader(2, 2)
 	})
