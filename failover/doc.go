@@ -57,6 +57,7 @@
 //	promote.go      promoting, publishing and routine upkeep
 //	target_restored.go  a target that has lost WAL since it was chosen
 //	repoint.go      finding the followers that must be repointed
+//	upstream.go     finding where a follower gets its WAL
 //	rejoin_advice.go  advice on servers that must rejoin
 //	leader_unlisted.go  a leader that is no longer among the nodes
 //	aliases.go      one server under several addresses
@@ -70,11 +71,13 @@
 //	runner.go              options, status and the main loop
 //	execute.go, hook.go    the SQL and the hooks for each step
 //	switchover_request.go  Runner.Switchover
+//	switchover_prepare.go  checking the servers before a switchover, and its checkpoint
 //	server_records.go      storing the synchronous set and the dead servers
 //	agent.go               answering the agents, and their leases
 //	agent_archive.go       telling the agents how far the WAL archive is complete
 //	agent_server_lease.go  the lease of an agent that cannot reach the coordinator
 //	probe.go, nodes.go     health checks, and the set of nodes
+//	probe_timeline.go      reading the timeline and timeline history of a node
 //	commit_tracker.go      deciding from samples whether a leader can commit
 //	commit_monitor.go      taking those samples, also for a proxy without a Runner
 //	coordinator_transfer.go  passing the coordinator's role to a proxy that reaches more nodes

@@ -5,13 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
-
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/election"
-	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -48,92 +43,6 @@ func (r *Runner) RunSwitchover(ctx context.Context, wish Wish) error {
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
-	}
-}
-
-// maxCheckpointWait is how long a switchover waits for its checkpoint. It is less than the time for
-// which "lsnproxy switchover" waits for the result.
-const maxCheckpointWait = 40 * time.Second
-
-// prepareSwitchover does what is possible while clients can still work, unless the plan would refuse the
-// request. It fails if the leader or the target applies no settings: the switchover could then neither be
-// completed nor undone. It sets wish.To to the target that it has checked.
-func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
-	in := r.agents.latestInput()
-	if in == nil || in.Mode != Promote || in.Decree.Change != nil || !r.decider.State().Coordinates {
-		return nil
-	}
-	trial := *in
-	trial.Wish = &Wish{To: wish.To, AcceptSlotLoss: true} // the plan judges the slots after a new health check
-	leader := in.nodeAt(in.Decree.Leader)
-	if s := Next(trial); leader == nil || s.Do == Refuse {
-		return nil
-	}
-	trial.Decree.Change = in.newLeaderChange(Switchover, "")
-	trial.Decree.Change.Want = wish.To
-	if target := trial.switchoverTarget(); target != nil {
-		wish.To = target.Address
-		needsNames := in.Sync && trial.syncStandbyNamesForNewLeader(target) != target.Names
-		if err := errors.Join(r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, needsNames)); err != nil {
-			return err
-		}
-	}
-	if leader.CanShutDown {
-		r.checkpointBeforeShutdown(ctx, leader)
-	}
-	return nil
-}
-
-// maxReloadWait is how long a server has to reload before a switchover. PostgreSQL does not report that it refuses.
-const maxReloadWait = 5 * time.Second
-
-// checkAppliesSettings fails if the server ignores a reload, or is a follower that refuses logins or has a
-// full disk. The plan can do without a setting that is refused otherwise, unless the server needs another
-// synchronous_standby_names in order to lead.
-func (r *Runner) checkAppliesSettings(ctx context.Context, n *Node, needsNames bool) error {
-	ctx, cancel := context.WithTimeout(ctx, maxReloadWait)
-	defer cancel()
-	err := r.withConn(ctx, n.Address, func(conn *pgx.Conn) error {
-		switch err := reloadConfig(ctx, conn); {
-		case err != nil || !n.Follower:
-			return err
-		case needsNames:
-			return rewriteSetting(ctx, conn, "synchronous_standby_names")
-		}
-		return rewriteSetting(ctx, conn, "default_transaction_read_only")
-	})
-	_, refusesLogin := errors.AsType[*pgconn.ConnectError](err)
-	if isTimeout(err) || n.Follower && (refusesLogin || isDiskFull(err)) || needsNames && err != nil {
-		return fmt.Errorf("%s cannot change its settings: %w", n.Address, err)
-	}
-	return nil
-}
-
-// rewriteSetting shows that ALTER SYSTEM works for a parameter, without changing its value.
-func rewriteSetting(ctx context.Context, conn *pgx.Conn, name string) error {
-	var stored any
-	var isOverridden bool
-	err := conn.QueryRow(ctx, `SELECT CASE WHEN sourcefile LIKE '%/postgresql.auto.conf' THEN setting END, source = 'command line'
- FROM pg_settings WHERE name = $1`, name).Scan(&stored, &isOverridden)
-	if err != nil {
-		return err
-	}
-	if isOverridden {
-		return fmt.Errorf("%s is set on its command line", name)
-	}
-	return alterSystem(ctx, conn, name, stored)
-}
-
-// checkpointBeforeShutdown makes the leader write its dirty pages, so that the shutdown checkpoint has little
-// left to do.
-func (r *Runner) checkpointBeforeShutdown(ctx context.Context, leader *Node) {
-	ctx, cancel := context.WithTimeout(ctx, maxCheckpointWait)
-	defer cancel()
-	err := r.withConn(ctx, leader.Address, func(conn *pgx.Conn) error {
-		return pgops.Checkpoint(ctx, conn, func() (*pgx.Conn, error) { return r.connect(ctx, leader.Address, "true") })
-	})
-	if err != nil {
-		r.o.Log.Warn("failover: could not run a checkpoint before the switchover; the shutdown may be slow", "node", leader.Address, "error", err)
 	}
 }
 
