@@ -64,6 +64,8 @@ type Failover struct {
 	OldLeaderUnseen bool `json:"old_leader_unseen,omitempty"`
 	// Unforeseen is the part of LostAtMost that no proxy knew of, until the former leader returned.
 	Unforeseen uint64 `json:"unforeseen,omitempty"`
+	// Expected is how much WAL the new leader seemed to have when it was chosen, if that is beyond Branch.
+	Expected lsn.LSN `json:"expected,omitempty"`
 }
 
 // Maintenance is a maintenance window for the servers. Each proxy compares the window's end with

@@ -75,6 +75,7 @@ func (in *Input) findRequiredWAL(leader *Node) (end lsn.LSN) {
 type recordedLoss struct {
 	From       uint32  `json:"from"`
 	Branch     lsn.LSN `json:"branch"`
+	Expected   lsn.LSN `json:"expected,omitempty"`
 	Bytes      uint64  `json:"bytes"`
 	PromotedAt int64   `json:"promoted_at"` // in Unix milliseconds
 }
@@ -91,7 +92,7 @@ func (in *Input) listRecordedLosses() (all []recordedLoss) {
 		if f.Timeline == f.From {
 			continue
 		}
-		loss := recordedLoss{f.From, f.Branch, f.LostAtMost - f.Unforeseen, f.PromotedAt.UnixMilli()}
+		loss := recordedLoss{f.From, f.Branch, f.Expected, f.LostAtMost - f.Unforeseen, f.PromotedAt.UnixMilli()}
 		all = append(slices.DeleteFunc(all, func(o recordedLoss) bool { return o.From == loss.From && o.Branch == loss.Branch }), loss)
 	}
 	return all[max(0, len(all)-maxRecordedLosses):]
@@ -102,7 +103,10 @@ func (in *Input) listRecordedLosses() (all []recordedLoss) {
 // synchronous replication no commit after the branch point was confirmed, however much WAL it took.
 func (in *Input) listLossesForAgent() (all []agentproto.Loss) {
 	for _, l := range in.listRecordedLosses() {
-		loss := agentproto.Loss{Timeline: l.From, Branch: l.Branch, Bytes: l.Bytes + min(in.MaxLost, ^l.Bytes), Age: time.Duration(in.Wall-l.PromotedAt) * time.Millisecond}
+		loss := agentproto.Loss{
+			Timeline: l.From, Branch: l.Branch, Expected: l.Expected, Bytes: l.Bytes + min(in.MaxLost, ^l.Bytes),
+			Age: time.Duration(in.Wall-l.PromotedAt) * time.Millisecond,
+		}
 		if in.Sync {
 			loss.Bytes = ^uint64(0)
 		}

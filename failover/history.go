@@ -48,6 +48,16 @@ var schema = []string{
 // recordLeaderChange adds a completed leader change to the failover history, which Raft replicates
 // among the proxies. A background goroutine later copies the entry to the database.
 func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
+	if err := r.decider.Record(ctx, in.newHistoryEntry()); err != nil {
+		return err
+	}
+	r.recorded = true
+	r.history.scheduleUpdate()
+	return nil
+}
+
+// newHistoryEntry describes the leader change in progress, whose new leader has been recorded.
+func (in *Input) newHistoryEntry() election.Failover {
 	c := in.Decree.Change
 	f := election.Failover{
 		Epoch: in.Decree.Epoch, Old: c.Old, New: in.Decree.Leader, Trigger: string(c.Trigger), Timeline: in.Decree.Timeline,
@@ -65,12 +75,10 @@ func (r *Runner) recordLeaderChange(ctx context.Context, in *Input) error {
 	} else if c.Trigger == Observed && f.Timeline != f.From {
 		f.Unplaced = true // the node's LSN before its promotion is unknown
 	}
-	if err := r.decider.Record(ctx, f); err != nil {
-		return err
+	if c.Trigger != Observed && f.Timeline != f.From && c.Position > f.Branch {
+		f.Expected = c.Position
 	}
-	r.recorded = true
-	r.history.scheduleUpdate()
-	return nil
+	return f
 }
 
 // reviseLostWAL returns the history entry with the loss as it is known now. A proxy may have reported

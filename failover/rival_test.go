@@ -215,6 +215,21 @@ func TestAgentsMayNotDiscardWhatOnlyTheFormerLeaderKnew(t *testing.T) {
 	}
 }
 
+func TestAgentsMayNotDiscardWhatTheNewLeaderSeemedToHave(t *testing.T) {
+	for _, c := range []struct {
+		trigger        Trigger
+		switched, want lsn.LSN
+	}{{Failover, 1000, 5000}, {Switchover, 1000, 5000}, {Failover, 5000, 0}, {Observed, 1000, 0}} {
+		in := newAgentInput()
+		in.Decree.Timeline, in.Decree.Change = 2, &Change{Trigger: c.trigger, Timeline: 1, Position: 5000, End: 5000}
+		in.nodeAt(in.Decree.Leader).Switched = c.switched
+		in.History = []election.Failover{in.newHistoryEntry()}
+		if got := in.listLossesForAgent()[0]; got.Expected != c.want || got.Branch != c.switched {
+			t.Errorf("%+v: the agents get %+v", c, got)
+		}
+	}
+}
+
 func TestLeaderWithARefusedAgentIsPromotedInAWindow(t *testing.T) {
 	in := newAgentInput()
 	in.Nodes[0].Follower = true

@@ -231,6 +231,7 @@ func (s *situation) planForFollower() (action, string) {
 // change gave up the commit. One failover.timeout allows for the difference between the hosts' clocks.
 func (s *state) mayDiscard(c rejoiner.DivergedCommit) bool {
 	return slices.ContainsFunc(s.order.Losses, func(l agentproto.Loss) bool {
-		return c.Branch == l.Branch && c.Timeline <= l.Timeline && uint64(c.End-c.Branch) <= l.Bytes && c.Time.Before(s.orderedAt.Add(s.timeout-l.Age))
+		return c.Branch == l.Branch && c.Timeline <= l.Timeline && c.End > l.Expected && uint64(c.End-c.Branch) <= l.Bytes &&
+			c.Time.Before(s.orderedAt.Add(s.timeout-l.Age))
 	})
 }

@@ -138,11 +138,13 @@ func TestPlanKeepsInvariants(t *testing.T) {
 func TestMayDiscard(t *testing.T) {
 	now := time.Now()
 	s := state{timeout: 3 * time.Second, orderedAt: now}
-	s.order.Losses = []agentproto.Loss{{Timeline: 2, Branch: 1000, Bytes: 500, Age: time.Minute}}
+	s.order.Losses = []agentproto.Loss{{Timeline: 2, Branch: 1000, Expected: 1050, Bytes: 500, Age: time.Minute}}
 	before := now.Add(-61 * time.Second)
 	for c, want := range map[rejoiner.DivergedCommit]bool{
 		{Timeline: 2, Branch: 1000, End: 1500, Time: before}: true,
 		{Timeline: 2, Branch: 1000, End: 1501, Time: before}: false,
+		{Timeline: 2, Branch: 1000, End: 1051, Time: before}: true,
+		{Timeline: 2, Branch: 1000, End: 1050, Time: before}: false,
 		{Timeline: 2, Branch: 999, End: 1100, Time: before}:  false,
 		{Timeline: 3, Branch: 1000, End: 1100, Time: before}: false,
 		{Timeline: 2, Branch: 1000, End: 1100, Time: now}:    false,

@@ -124,6 +124,8 @@ type Loss struct {
 	Branch   lsn.LSN       `json:"branch"`
 	Bytes    uint64        `json:"bytes"`
 	Age      time.Duration `json:"age"` // the time since the change; unlike a time of day, it means the same on every host
+	// Expected is how much WAL the new leader seemed to have when it was chosen. A commit up to there was not given up.
+	Expected lsn.LSN `json:"expected,omitempty"`
 }
 
 // ProofLease returns how long a leader may accept writes without the coordinator, counted from when
