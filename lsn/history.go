@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -25,8 +26,12 @@ type History struct {
 // ("Streaming Replication Protocol" in the manual): lines of parent timeline,
 // switch point and reason, with # comments. Like readTimeLineHistory in
 // access/transam/timeline.c it refuses timelines that do not increase.
+//
+// A recovery names its target timeline as the parent, even if it ends before that timeline begins.
+// The result omits such an ancestor, and ends the one before it where the recovery ended.
 func ParseHistory(timeline uint32, file []byte) (History, error) {
 	h := History{Timeline: timeline}
+	var previous uint64
 	lines := bufio.NewScanner(bytes.NewReader(file))
 	for lines.Scan() {
 		line := strings.TrimSpace(lines.Text())
@@ -45,9 +50,12 @@ func ParseHistory(timeline uint32, file []byte) (History, error) {
 		if err != nil {
 			return History{}, fmt.Errorf("history of timeline %d: line %q: %w", timeline, line, err)
 		}
-		if n := len(h.Ancestors); parent == 0 || parent >= uint64(timeline) ||
-			n > 0 && parent <= uint64(h.Ancestors[n-1].Timeline) {
+		if parent <= previous || parent >= uint64(timeline) {
 			return History{}, fmt.Errorf("history of timeline %d: line %q: timelines must increase", timeline, line)
+		}
+		previous = parent
+		if i := slices.IndexFunc(h.Ancestors, func(s Switch) bool { return s.End > end }); i >= 0 {
+			h.Ancestors, parent = h.Ancestors[:i], uint64(h.Ancestors[i].Timeline)
 		}
 		h.Ancestors = append(h.Ancestors, Switch{Timeline: uint32(parent), End: end})
 	}

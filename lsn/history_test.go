@@ -33,6 +33,19 @@ func TestParseHistory(t *testing.T) {
 	}
 }
 
+func TestParseHistoryOmitsWhatARecoveryDidNotReach(t *testing.T) {
+	for text, want := range map[string][]lsn.Switch{
+		"1 0/20\n2 0/10\n":                 {{Timeline: 1, End: 0x10}},
+		"1 0/20\n2 0/20\n":                 {{Timeline: 1, End: 0x20}, {Timeline: 2, End: 0x20}},
+		"1 0/20\n2 0/40\n3 0/30\n":         {{Timeline: 1, End: 0x20}, {Timeline: 2, End: 0x30}},
+		"1 0/20\n2 0/40\n3 0/10\n4 0/50\n": {{Timeline: 1, End: 0x10}, {Timeline: 4, End: 0x50}},
+	} {
+		if got, err := lsn.ParseHistory(5, []byte(text)); err != nil || !cmp.Equal(got.Ancestors, want) {
+			t.Errorf("%q: %v, %v; want %v", text, got.Ancestors, err, want)
+		}
+	}
+}
+
 func TestParseHistoryRefuses(t *testing.T) {
 	for name, text := range map[string]string{
 		"one field":             "1\n",
@@ -43,6 +56,7 @@ func TestParseHistoryRefuses(t *testing.T) {
 		"a later parent":        "4\t0/1\n",
 		"the same parent twice": "1\t0/1\n1\t0/2\n",
 		"parents going back":    "2\t0/1\n1\t0/2\n",
+		"an omitted one twice":  "1\t0/3\n2\t0/2\n2\t0/4\n",
 		"timeline too large":    "4294967296\t0/1\n",
 		"line without an end":   "1\t0/1\n#" + strings.Repeat("x", 1<<17) + "\n",
 	} {

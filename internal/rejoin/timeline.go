@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -36,25 +34,16 @@ func readHistory(timeline uint32, readFile func(name string) ([]byte, error)) (h
 	return parseHistory(timeline, string(text))
 }
 
-// parseHistory parses a timeline's history file. Each line names an ancestor and the LSN at which
-// it ended.
+// parseHistory parses a timeline's history file.
 func parseHistory(timeline uint32, text string) (history, error) {
+	parsed, err := lsn.ParseHistory(timeline, []byte(text))
+	if err != nil {
+		return nil, err
+	}
 	var h history
 	var last timelineSpan
-	for line := range strings.Lines(text) {
-		fields := strings.Fields(line)
-		if len(fields) == 0 || strings.HasPrefix(fields[0], "#") {
-			continue
-		}
-		id, err := strconv.ParseUint(fields[0], 10, 32)
-		var end lsn.LSN
-		if err == nil && len(fields) > 1 {
-			end, err = lsn.Parse(fields[1])
-		}
-		if err != nil || len(fields) < 2 || uint32(id) <= last.id || uint32(id) >= timeline {
-			return nil, fmt.Errorf("invalid line in %s: %q", historyFileName(timeline), line)
-		}
-		last = timelineSpan{uint32(id), last.end, end}
+	for _, s := range parsed.Ancestors {
+		last = timelineSpan{s.Timeline, last.end, s.End}
 		h = append(h, last)
 	}
 	return append(h, timelineSpan{timeline, last.end, noEnd}), nil
