@@ -313,6 +313,8 @@ func (in *Input) findWarnings() (all []Concern) {
 			all = append(all, Concern{n.Address, "the health check fails: " + n.Failed, servers.AdviceForHealthCheckError(n.Failed)})
 		case n.Failed != "":
 			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, in.adviseOnUnreachableNode(n, leader.Address)})
+		case in.explainLimitPause(n) != "":
+			all = append(all, Concern{n.Address, in.explainLimitPause(n), "raise the setting there, and restart that server"})
 		case n.Held && !n.Streaming:
 			all = append(all, Concern{n.Address, "cannot reconnect while its replay is paused", "run SELECT pg_wal_replay_resume() on it"})
 		case !n.Streaming && n.restoreTime > max(in.Timeout, in.Now.Since(n.lastProgress())/2):

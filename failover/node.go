@@ -97,6 +97,8 @@ type Node struct {
 
 	Awaited string // synchronized_standby_slots (PostgreSQL 17): slots that logical replication waits for
 
+	limits standbyLimits
+
 	Fenced bool   // default_transaction_read_only was set by ALTER SYSTEM
 	Names  string // synchronous_standby_names
 

@@ -333,7 +333,7 @@ const restoreCondition = `EXISTS (SELECT FROM pg_stat_activity WHERE backend_typ
 
 // A health check runs these two queries in order. If the first finds no WAL receiver, the LSNs from
 // the second are final.
-const (
+var (
 	receiverQuery = `SELECT r.pid IS NOT NULL AND r.status IS DISTINCT FROM 'connecting', r.status IS NOT DISTINCT FROM 'streaming',
  COALESCE(r.sender_host, ''), COALESCE(r.sender_port, 0), COALESCE(r.received_tli, 0),
  COALESCE(EXTRACT(EPOCH FROM clock_timestamp() - r.last_msg_receipt_time), 0)::float8,
@@ -349,7 +349,7 @@ const (
  EXTRACT(EPOCH FROM current_setting('wal_receiver_timeout')::interval)::float8,
  concat(current_setting('recovery_target'), current_setting('recovery_target_lsn'), current_setting('recovery_target_name'),
   current_setting('recovery_target_time'), current_setting('recovery_target_xid')) <> '', pg_is_in_recovery() AND ` + conflictCondition + `,
- pg_is_in_recovery() AND ` + restoreCondition + `
+ pg_is_in_recovery() AND ` + restoreCondition + `, ` + formatLimitsExpression() + `
  FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true`
 
 	positionQuery = `SELECT follower, system_identifier,
@@ -377,7 +377,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	var info, cluster string
 	err := conn.QueryRow(ctx, receiverQuery).Scan(&n.Receiving, &n.Streaming, &n.Sender, &senderPort, &receiverTimeline,
 		&messageAge, &info, &cluster, &n.Names, &n.Held, &n.Delayed, &n.Fenced, &n.Slot, &n.Unused,
-		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget, &n.Conflicted, &n.Restoring)
+		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited, &receiverTimeout, &n.HasTarget, &n.Conflicted, &n.Restoring, &n.limits)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
 // keptWAL describes diverged WAL that holds commits which the leader lacks.
@@ -109,10 +111,10 @@ func (k keptWAL) formatBackupLabel() string {
 // formatConfig returns the configuration of a private server that replays the kept WAL.
 func (k keptWAL) formatConfig(leaderLimits map[string]int) string {
 	text := fmt.Sprintf("recovery_target_timeline = '%d'\nlisten_addresses = ''\nport = 5499\nunix_socket_permissions = 0700\n", k.history.current())
-	for _, l := range standbyLimits {
+	for _, l := range pgops.StandbyLimits {
 		var ours int
-		_, _ = fmt.Sscan(k.control.fields[l.controlField], &ours) // if it is missing, the leader's value applies
-		text += fmt.Sprintf("%s = %d\n", l.name, max(ours, leaderLimits[l.name]))
+		_, _ = fmt.Sscan(k.control.fields[l.ControlField], &ours) // if it is missing, the leader's value applies
+		text += fmt.Sprintf("%s = %d\n", l.Name, max(ours, leaderLimits[l.Name]))
 	}
 	return text
 }

@@ -17,23 +17,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
-// standbyLimits are the settings that must not be lower on a standby than on its primary
-// ("Administrator's Overview" of hot standby in the manual), with their names in pg_controldata.
-var standbyLimits = []struct{ name, controlField string }{
-	{"max_connections", "max_connections setting"},
-	{"max_worker_processes", "max_worker_processes setting"},
-	{"max_wal_senders", "max_wal_senders setting"},
-	{"max_prepared_transactions", "max_prepared_xacts setting"},
-	{"max_locks_per_transaction", "max_locks_per_xact setting"},
-}
-
 // leaderConn is the connection to the leader that the server will follow.
 type leaderConn struct {
 	*Rejoin
 	info           pgops.Conninfo // the connection string, completed from the environment
 	conn           *pgx.Conn      // open during the whole rejoin, because a temporary slot ends with it
 	history        history        // the leader's timeline and its ancestors
-	limits         map[string]int // the leader's values of standbyLimits
+	limits         map[string]int // the leader's values of pgops.StandbyLimits
 	tablespaceDirs []string       // the leader's tablespace directories
 	checksums      bool           // the leader has data checksums
 	sameHost       bool           // the leader runs on this host
@@ -210,11 +200,11 @@ func (s *leaderConn) ensureTimelineCheckpoint(ctx context.Context, major int) er
 	return pgops.WaitUntil(ctx, s.conn, timelineIsCurrent, s.history.current())
 }
 
-// settingsToRaise returns configuration lines that raise the standbyLimits to the leader's values
+// settingsToRaise returns configuration lines that raise the pgops.StandbyLimits to the leader's values
 // where the server's are lower.
 func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more []string, err error) {
-	for _, limit := range standbyLimits {
-		name := limit.name
+	for _, limit := range pgops.StandbyLimits {
+		name := limit.Name
 		var theirs int
 		if err := s.conn.QueryRow(ctx, "SELECT current_setting($1)::int", name).Scan(&theirs); err != nil {
 			return nil, err
