@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 const autoConf = "postgresql.auto.conf"
@@ -158,8 +160,8 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 		args = append(args, "--no-sync")
 	}
 	out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", args...)
-	if err == nil && strings.Contains(out, "no rewind required") {
-		err = errors.New("pg_rewind did not detect that the server has diverged")
+	if err == nil {
+		err = checkRewoundTo(out, d.branch)
 	}
 	switch {
 	case err == nil:
@@ -179,6 +181,20 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 		return err
 	}
 	return j.endRewind(j.writeStandbyConfig)
+}
+
+// rewoundTo matches the branch point in the output of pg_rewind.
+var rewoundTo = regexp.MustCompile(`servers diverged at WAL location (\S+) `)
+
+// checkRewoundTo checks that pg_rewind has undone all changes after the branch point. It takes the history
+// files literally, so it begins too late if a recovery ended before its target timeline began.
+func checkRewoundTo(output string, branch lsn.LSN) error {
+	if m := rewoundTo.FindStringSubmatch(output); m != nil && !strings.Contains(output, "no rewind required") {
+		if at, err := lsn.Parse(m[1]); err == nil && at <= branch {
+			return nil
+		}
+	}
+	return fmt.Errorf("pg_rewind did not detect that the server has diverged at %v", branch)
 }
 
 // removeDiscardedTimelines removes the segments that pg_rewind leaves of timelines outside the leader's history.

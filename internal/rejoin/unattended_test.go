@@ -327,3 +327,30 @@ func TestRejoinDiscardsIncompleteRecord(t *testing.T) {
 	must(t, os.Remove(filepath.Join(old.DataDir(), "pg_wal", last)))
 	u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
 }
+
+// The leader's history names timeline 2 as its parent, although its recovery ended before that began.
+func TestRejoinToALeaderThatDidNotReachItsTargetTimeline(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, nil)
+	old, second, early := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	query(t, old, "CREATE TABLE kept AS SELECT 1")
+	query(t, old, "VACUUM FREEZE kept") // or a hint bit would send the leader's page
+	u.insert(old, "frozen")
+	u.awaitRows(early, old)
+	must(t, errors.Join(early.Set(soon(t), "primary_conninfo", ""), early.Stop(pgcluster.Fast)))
+	query(t, old, "DELETE FROM kept")
+	query(t, old, "CHECKPOINT")
+	u.insert(old, "deleted")
+	u.awaitRows(second, old)
+	u.promote(second)
+	u.insert(old, "alone")
+
+	const history = "pg_wal/00000002.history"
+	must(t, early.WriteFile(history, mustValue(os.ReadFile(filepath.Join(second.DataDir(), history)))))
+	must(t, early.Start(soon(t)))
+	u.promote(early)
+	u.rejoin(u.newRejoin(old, early), old, early, "pg_rewind did not detect")
+	if got := query(t, old, "SELECT count(*) FROM kept"); got != "1" {
+		t.Errorf("the server has %s rows, and the leader has 1", got)
+	}
+}
