@@ -75,8 +75,7 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 	if settled && in.needsRejoin(n) || n.isReachable() && n.Timeline > in.Decree.Timeline && in.Now.Since(n.Calm) > in.Timeout && in.hasLeaderAnsweredSince(n.Calm) {
 		return fmt.Sprintf("the server has WAL of timeline %d that the leader lacks", n.Timeline)
 	}
-	paused := n.Held && in.explainLimitPause(n) == "" // a rejoin raises the limit
-	if !n.isReachable() || !n.Follower || n.Streaming || paused || n.Delayed || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
+	if !n.isReachable() || !n.Follower || n.Streaming || n.Held || n.Delayed || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
 		return ""
 	}
 	limit := stalledFollowerTimeouts * in.Timeout

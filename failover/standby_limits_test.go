@@ -15,7 +15,7 @@ func TestFollowerThatALimitHasPaused(t *testing.T) {
 		n := &in.Nodes[1]
 		n.Streaming, n.Alone, n.Held = false, secondsAfterStart(60), c.held
 		in.Nodes[0].limits[2], n.limits[2] = 20, c.limit
-		if why := in.explainAgentRejoin(n); (why != "") != (c.want || !c.held) {
+		if why := in.explainAgentRejoin(n); (why == "") != c.held { // an operator may have paused it
 			t.Errorf("%+v: the reason for a rejoin is %q", c, why)
 		}
 		in.Decree.Change = in.newLeaderChange(Failover, "")
