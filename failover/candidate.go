@@ -22,7 +22,7 @@ const (
 	healthy    health = iota
 	doubtful          // it restarted recently, its replay is stalled, or it refused ALTER SYSTEM
 	crashing          // it restarted more than once
-	outOfSpace        // a promotion would crash it
+	wouldCrash        // a promotion would crash it
 )
 
 // How long restarts count against a candidate, as multiples of Settings.Timeout. With the default
@@ -43,7 +43,9 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 	}
 	switch {
 	case strings.Contains(n.Refused[StopReceiver], "SQLSTATE 53100"): // disk_full
-		return outOfSpace, "has a full disk"
+		return wouldCrash, "has a full disk"
+	case in.explainLimitPause(n) != "":
+		return wouldCrash, in.explainLimitPause(n)
 	case restartedWithin(1, repeatedRestartTimeouts):
 		return crashing, "has crashed or restarted repeatedly"
 	case restartedWithin(0, singleRestartTimeouts) && n.Address != in.Decree.Change.Old: // the former leader had to restart to become a follower
@@ -120,7 +122,7 @@ func (in *Input) rankCandidates() []*Node {
 	}
 	isWanted := func(n *Node) bool {
 		grade, _ := in.assessCandidate(n)
-		return n.Address == c.Want && grade != outOfSpace && !n.isReplayStalled(in.Timeout)
+		return n.Address == c.Want && grade != wouldCrash && !n.isReplayStalled(in.Timeout)
 	}
 	slices.SortStableFunc(all, func(a, b *Node) int {
 		return cmp.Or(

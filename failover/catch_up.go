@@ -37,7 +37,7 @@ func (in *Input) findCatchUpSource() (source *Node) {
 func (in *Input) planCatchUpAndChoice(candidates []*Node, source *Node, lostBytes uint64) Step {
 	bestHealth, _ := in.assessCandidate(candidates[0])
 	for _, n := range candidates {
-		if h, _ := in.assessCandidate(n); h == outOfSpace && h > bestHealth {
+		if h, _ := in.assessCandidate(n); h == wouldCrash && h > bestHealth {
 			break // a promotion would crash it, and then no other follower could get its WAL
 		}
 		if n.Received < source.Received {

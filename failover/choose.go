@@ -187,10 +187,9 @@ func (in *Input) endsBeforeTimeline(n *Node) bool {
 }
 
 // isPromotable reports whether n may be promoted. It must have usable WAL, must not have refused
-// promotion, and must not be excluded by its priority, a recovery target, a low limit or the Patroni tag nofailover.
+// promotion, and must not be excluded by its priority, a recovery target or the Patroni tag nofailover.
 func (in *Input) isPromotable(n *Node) bool {
-	return in.hasUsableWAL(n) && !in.wasAheadOfLeader(n) && n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover &&
-		n.Refused[PromoteNode] == "" && in.explainLimitPause(n) == ""
+	return in.hasUsableWAL(n) && !in.wasAheadOfLeader(n) && n.Priority != NeverPromote && !n.HasTarget && !n.NoFailover && n.Refused[PromoteNode] == ""
 }
 
 // explainUnpromotableNodes lists the nodes, each with the reason that it cannot be promoted.
@@ -216,8 +215,6 @@ func (in *Input) explainUnpromotableNode(n *Node) string {
 		return "has the priority never"
 	case n.HasTarget:
 		return "has a recovery target, after which it would replay nothing"
-	case in.explainLimitPause(n) != "":
-		return in.explainLimitPause(n)
 	case n.NoFailover:
 		return "has the Patroni tag nofailover"
 	case n.Refused[PromoteNode] != "":

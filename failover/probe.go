@@ -53,6 +53,7 @@ type probe struct {
 		began    topology.Instant // when the probe started
 		recorded topology.Instant // when the node last became the recorded leader
 		history  timelineOnServer // the timeline whose history has been queried
+		retryAt  topology.Instant // when to repeat that query; 0 if it succeeded, or would fail again
 		woken    topology.Instant // see Node.Woken
 		timedOut topology.Instant // see Node.TimedOut
 		// syncs holds the synchronous replication state with which the node last led its latest timeline, and the

@@ -2,10 +2,15 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // correctTimeline sets a follower's timeline to that of its replay LSN. The WAL of a newer one is of no
@@ -25,7 +30,7 @@ func (p *probe) correctTimeline(ctx context.Context, n *Node) {
 func (p *probe) updateTimelineHistory(ctx context.Context) {
 	n := p.snapshot()
 	p.mu.Lock()
-	known := p.mu.history == n.timelineOnServer()
+	known := p.mu.history == n.timelineOnServer() && (p.mu.retryAt == 0 || topology.Now() < p.mu.retryAt)
 	p.mu.Unlock()
 	if n.Timeline < 2 || known || p.readsHistory.Swap(true) {
 		return
@@ -48,15 +53,28 @@ func (p *probe) readTimelineHistory(ctx context.Context, n *Node) {
 	if isTimeout(err) || err == errOtherServer || ctx.Err() != nil {
 		return // retried after the next check
 	}
-	if err != nil && !n.Follower {
+	p.mu.Lock()
+	isFirst := p.mu.history != n.timelineOnServer()
+	if p.mu.timelineOnServer() == n.timelineOnServer() {
+		p.mu.history, p.mu.retryAt = n.timelineOnServer(), 0
+		p.mu.setHistory(h, true)
+		if isTransient(err) {
+			p.mu.retryAt = topology.Now() + topology.Instant(p.r.o.Timeout/3)
+		}
+	}
+	p.mu.Unlock()
+	if err != nil && isFirst && !n.Follower {
 		p.r.o.Log.Warn("could not read the timeline history", "node", p.address, "error", err)
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.timelineOnServer() == n.timelineOnServer() {
-		p.mu.history = n.timelineOnServer()
-		p.mu.setHistory(h, true)
+}
+
+// isTransient reports whether err is a failure of the connection, a lack of resources such as WAL
+// senders (class 53), or an operator's intervention (class 57).
+func isTransient(err error) bool {
+	if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return strings.HasPrefix(refused.Code, "53") || strings.HasPrefix(refused.Code, "57")
 	}
+	return err != nil
 }
 
 // setHistory sets the node's timeline history, and what follows from it.

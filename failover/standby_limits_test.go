@@ -20,9 +20,9 @@ func TestFollowerThatALimitHasPaused(t *testing.T) {
 		}
 		in.Decree.Change = in.newLeaderChange(Failover, "")
 		in.Decree.Leader = ""
-		why := in.explainUnpromotableNode(n)
-		if in.isPromotable(n) == c.want || strings.Contains(why, "max_wal_senders is 10") != c.want || !in.hasUsableWAL(n) {
-			t.Errorf("%+v: promotable = %v (%s)", c, in.isPromotable(n), why)
+		grade, why := in.assessCandidate(n)
+		if (grade == wouldCrash) != c.want || strings.Contains(why, "max_wal_senders is 10") != c.want {
+			t.Errorf("%+v: health %v (%s)", c, grade, why)
 		}
 	}
 }
