@@ -22,16 +22,29 @@ type History struct {
 	Ancestors []Switch // must not be changed once published
 }
 
-// ParseHistory reads a timeline history file, as TIMELINE_HISTORY returns it
+// ParseHistory returns the history that a timeline history file describes. A recovery names its
+// target timeline as the parent, even if it ends before that timeline begins. The result omits such
+// an ancestor, and ends the one before it where the recovery ended.
+func ParseHistory(timeline uint32, file []byte) (History, error) {
+	stated, err := ParseSwitches(timeline, file)
+	if err != nil {
+		return History{}, err
+	}
+	h := History{Timeline: timeline}
+	for _, next := range stated {
+		if i := slices.IndexFunc(h.Ancestors, func(s Switch) bool { return s.End > next.End }); i >= 0 {
+			h.Ancestors, next.Timeline = h.Ancestors[:i], h.Ancestors[i].Timeline
+		}
+		h.Ancestors = append(h.Ancestors, next)
+	}
+	return h, nil
+}
+
+// ParseSwitches reads a timeline history file, as TIMELINE_HISTORY returns it
 // ("Streaming Replication Protocol" in the manual): lines of parent timeline,
 // switch point and reason, with # comments. Like readTimeLineHistory in
 // access/transam/timeline.c it refuses timelines that do not increase.
-//
-// A recovery names its target timeline as the parent, even if it ends before that timeline begins.
-// The result omits such an ancestor, and ends the one before it where the recovery ended.
-func ParseHistory(timeline uint32, file []byte) (History, error) {
-	h := History{Timeline: timeline}
-	var previous uint64
+func ParseSwitches(timeline uint32, file []byte) (all []Switch, err error) {
 	lines := bufio.NewScanner(bytes.NewReader(file))
 	for lines.Scan() {
 		line := strings.TrimSpace(lines.Text())
@@ -40,29 +53,25 @@ func ParseHistory(timeline uint32, file []byte) (History, error) {
 		}
 		fields := strings.Fields(line)
 		if len(fields) < 2 {
-			return History{}, fmt.Errorf("history of timeline %d: line %q", timeline, line)
+			return nil, fmt.Errorf("history of timeline %d: line %q", timeline, line)
 		}
 		parent, err := strconv.ParseUint(fields[0], 10, 32)
 		if err != nil {
-			return History{}, fmt.Errorf("history of timeline %d: line %q: %w", timeline, line, err)
+			return nil, fmt.Errorf("history of timeline %d: line %q: %w", timeline, line, err)
 		}
 		end, err := Parse(fields[1])
 		if err != nil {
-			return History{}, fmt.Errorf("history of timeline %d: line %q: %w", timeline, line, err)
+			return nil, fmt.Errorf("history of timeline %d: line %q: %w", timeline, line, err)
 		}
-		if parent <= previous || parent >= uint64(timeline) {
-			return History{}, fmt.Errorf("history of timeline %d: line %q: timelines must increase", timeline, line)
+		if n := len(all); parent == 0 || parent >= uint64(timeline) || n > 0 && parent <= uint64(all[n-1].Timeline) {
+			return nil, fmt.Errorf("history of timeline %d: line %q: timelines must increase", timeline, line)
 		}
-		previous = parent
-		if i := slices.IndexFunc(h.Ancestors, func(s Switch) bool { return s.End > end }); i >= 0 {
-			h.Ancestors, parent = h.Ancestors[:i], uint64(h.Ancestors[i].Timeline)
-		}
-		h.Ancestors = append(h.Ancestors, Switch{Timeline: uint32(parent), End: end})
+		all = append(all, Switch{Timeline: uint32(parent), End: end})
 	}
 	if err := lines.Err(); err != nil {
-		return History{}, fmt.Errorf("history of timeline %d: %w", timeline, err)
+		return nil, fmt.Errorf("history of timeline %d: %w", timeline, err)
 	}
-	return h, nil
+	return all, nil
 }
 
 // Known reports whether the ancestors are known. Only timeline 1 has none. For any other timeline,

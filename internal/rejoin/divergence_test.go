@@ -30,7 +30,7 @@ func TestChooseMethod(t *testing.T) {
 	} {
 		d := divergence{
 			control: controlData{state: c.state, checkpoint: 100, checkpointTimeline: c.checkpointTimeline, minRecovery: c.minRecovery},
-			history: history{{1, 0, 200}, {2, 200, noEnd}}, last: walRecord{end: c.end}, commonTimeline: 2, branch: 500,
+			history: history{{id: 1, end: 200}, {id: 2, begin: 200, end: noEnd}}, last: walRecord{end: c.end}, commonTimeline: 2, branch: 500,
 		}
 		if c.minRecovery != 0 {
 			d.control.minRecoveryTimeline = 2
@@ -117,4 +117,18 @@ func FuzzWALReader(f *testing.F) {
 		wal[int(position)%len(wal)] ^= change
 		read()
 	})
+}
+
+func TestCheckRewoundTo(t *testing.T) {
+	for output, ok := range map[string]bool{
+		"servers diverged at WAL location 0/500 on timeline 1":                     true,
+		"servers diverged at WAL location 0/00000400 on timeline 1":                true,
+		"servers diverged at WAL location 0/508 on timeline 1":                     false,
+		"servers diverged at WAL location 0/500 on timeline 1\nno rewind required": false,
+		"Done!": false,
+	} {
+		if err := checkRewoundTo(output, 0x500); (err == nil) != ok {
+			t.Errorf("%q: %v", output, err)
+		}
+	}
 }

@@ -50,6 +50,9 @@ func (j *job) rewind(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == d.commonTimeline && s.overstated }) {
+		return cannotRewind(fmt.Errorf("the leader's history file overstates the end of timeline %d, as after a point-in-time recovery", d.commonTimeline))
+	}
 	how := "no rewind required"
 	switch method := d.chooseMethod(); method {
 	case changeNothing, truncateWAL:
@@ -186,8 +189,8 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 // rewoundTo matches the branch point in the output of pg_rewind.
 var rewoundTo = regexp.MustCompile(`servers diverged at WAL location (\S+) `)
 
-// checkRewoundTo checks that pg_rewind has undone all changes after the branch point. It takes the history
-// files literally, so it begins too late if a recovery ended before its target timeline began.
+// checkRewoundTo checks that pg_rewind has undone all changes after the branch point. It finds that
+// point in its own way, and reports success even if it began too late.
 func checkRewoundTo(output string, branch lsn.LSN) error {
 	if m := rewoundTo.FindStringSubmatch(output); m != nil && !strings.Contains(output, "no rewind required") {
 		if at, err := lsn.Parse(m[1]); err == nil && at <= branch {

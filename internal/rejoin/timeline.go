@@ -15,6 +15,9 @@ const noEnd = lsn.LSN(math.MaxUint64)
 type timelineSpan struct {
 	id         uint32
 	begin, end lsn.LSN
+	// overstated is set if the history file has a later end, because a recovery did not reach its target
+	// timeline. WAL senders and pg_rewind go by that end.
+	overstated bool
 }
 
 // history lists a timeline's ancestors, oldest first, and then the timeline itself.
@@ -40,13 +43,14 @@ func parseHistory(timeline uint32, text string) (history, error) {
 	if err != nil {
 		return nil, err
 	}
+	stated, _ := lsn.ParseSwitches(timeline, []byte(text)) // ParseHistory has accepted it
 	var h history
 	var last timelineSpan
 	for _, s := range parsed.Ancestors {
-		last = timelineSpan{s.Timeline, last.end, s.End}
+		last = timelineSpan{s.Timeline, last.end, s.End, !slices.Contains(stated, s)}
 		h = append(h, last)
 	}
-	return append(h, timelineSpan{timeline, last.end, noEnd}), nil
+	return append(h, timelineSpan{timeline, last.end, noEnd, false}), nil
 }
 
 func (h history) current() uint32 { return h[len(h)-1].id }

@@ -349,7 +349,7 @@ func TestRejoinToALeaderThatDidNotReachItsTargetTimeline(t *testing.T) {
 	must(t, early.WriteFile(history, mustValue(os.ReadFile(filepath.Join(second.DataDir(), history)))))
 	must(t, early.Start(soon(t)))
 	u.promote(early)
-	u.rejoin(u.newRejoin(old, early), old, early, "pg_rewind did not detect")
+	u.rejoin(u.newRejoin(old, early), old, early, "overstates the end of timeline 1")
 	if got := query(t, old, "SELECT count(*) FROM kept"); got != "1" {
 		t.Errorf("the server has %s rows, and the leader has 1", got)
 	}
