@@ -50,8 +50,10 @@ func (j *job) rewind(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == d.commonTimeline && s.overstated }) {
-		return cannotRewind(fmt.Errorf("the leader's history file overstates the end of timeline %d, as after a point-in-time recovery", d.commonTimeline))
+	for _, s := range slices.Concat(d.history, j.leader.history) {
+		if s.overstated && s.id >= d.commonTimeline {
+			return cannotRewind(fmt.Errorf("a history file overstates the end of timeline %d, as after a point-in-time recovery", s.id))
+		}
 	}
 	how := "no rewind required"
 	switch method := d.chooseMethod(); method {

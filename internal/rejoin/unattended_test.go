@@ -328,8 +328,14 @@ func TestRejoinDiscardsIncompleteRecord(t *testing.T) {
 	u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
 }
 
-// The leader's history names timeline 2 as its parent, although its recovery ended before that began.
-func TestRejoinToALeaderThatDidNotReachItsTargetTimeline(t *testing.T) {
+// One server's history names timeline 2 as its parent, although its recovery ended before that began.
+func TestRejoinAfterARecoveryThatDidNotReachItsTargetTimeline(t *testing.T) {
+	t.Parallel()
+	t.Run("of the leader", func(t *testing.T) { testRejoinAfterShortRecovery(t, true) })
+	t.Run("of the server", func(t *testing.T) { testRejoinAfterShortRecovery(t, false) })
+}
+
+func testRejoinAfterShortRecovery(t *testing.T, recoveredLeads bool) {
 	t.Parallel()
 	u := newUnattended(t, 2, nil)
 	old, second, early := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
@@ -349,8 +355,12 @@ func TestRejoinToALeaderThatDidNotReachItsTargetTimeline(t *testing.T) {
 	must(t, early.WriteFile(history, mustValue(os.ReadFile(filepath.Join(second.DataDir(), history)))))
 	must(t, early.Start(soon(t)))
 	u.promote(early)
-	u.rejoin(u.newRejoin(old, early), old, early, "overstates the end of timeline 1")
-	if got := query(t, old, "SELECT count(*) FROM kept"); got != "1" {
-		t.Errorf("the server has %s rows, and the leader has 1", got)
+	n, leader, want := early, second, "0"
+	if recoveredLeads {
+		n, leader, want = old, early, "1"
+	}
+	u.rejoin(u.newRejoin(n, leader), n, leader, "overstates the end of timeline 1")
+	if got := query(t, n, "SELECT count(*) FROM kept"); got != want {
+		t.Errorf("the server has %s rows, and the leader has %s", got, want)
 	}
 }
