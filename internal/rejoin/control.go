@@ -81,9 +81,3 @@ func (c controlData) timeline() uint32 { return max(c.checkpointTimeline, c.minR
 func (c controlData) isFollower() bool {
 	return c.minRecovery != 0 && (c.state == "shut down in recovery" || c.state == "in archive recovery")
 }
-
-// getLimit returns the value that the server's WAL needs for one of pgops.StandbyLimits, or 0 if the field is missing.
-func (c controlData) getLimit(field string) int {
-	limit, _ := strconv.Atoi(c.fields[field])
-	return limit
-}

@@ -112,7 +112,9 @@ func (k keptWAL) formatBackupLabel() string {
 func (k keptWAL) formatConfig(leaderLimits map[string]int) string {
 	text := fmt.Sprintf("recovery_target_timeline = '%d'\nlisten_addresses = ''\nport = 5499\nunix_socket_permissions = 0700\n", k.history.current())
 	for _, l := range pgops.StandbyLimits {
-		text += fmt.Sprintf("%s = %d\n", l.Name, max(k.control.getLimit(l.ControlField), leaderLimits[l.Name]))
+		var ours int
+		_, _ = fmt.Sscan(k.control.fields[l.ControlField], &ours) // if it is missing, the leader's value applies
+		text += fmt.Sprintf("%s = %d\n", l.Name, max(ours, leaderLimits[l.Name]))
 	}
 	return text
 }

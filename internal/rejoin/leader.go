@@ -200,9 +200,9 @@ func (s *leaderConn) ensureTimelineCheckpoint(ctx context.Context, major int) er
 	return pgops.WaitUntil(ctx, s.conn, timelineIsCurrent, s.history.current())
 }
 
-// settingsToRaise returns configuration lines that raise the pgops.StandbyLimits where
-// the server's are too low.
-func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer, control controlData) (more []string, err error) {
+// settingsToRaise returns configuration lines that raise the pgops.StandbyLimits to the leader's values
+// where the server's are lower.
+func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more []string, err error) {
 	for _, limit := range pgops.StandbyLimits {
 		name := limit.Name
 		var theirs int
@@ -214,10 +214,9 @@ func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer, contro
 		if err != nil {
 			return nil, err
 		}
-		needed := max(theirs, control.getLimit(limit.ControlField))
-		if ours, err := strconv.Atoi(text); err == nil && ours < needed {
-			s.Log.Warn("raising a setting to a leader's value", "name", name, "from", ours, "to", needed)
-			more = append(more, fmt.Sprintf("%s = '%d'", name, needed))
+		if ours, err := strconv.Atoi(text); err == nil && ours < theirs {
+			s.Log.Warn("raising a setting to the leader's value", "name", name, "from", ours, "to", theirs)
+			more = append(more, fmt.Sprintf("%s = '%d'", name, theirs))
 		}
 	}
 	return more, nil

@@ -265,7 +265,7 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 			return nil, fmt.Errorf("cannot follow the leader: %w", err)
 		}
 	}
-	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h, control)
+	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
 	if err == nil && j.hasArchive {
 		if found := h.checkArchivedTimeline(ctx, j.leader.history.current(), BriefArchiveCheck); errors.Is(found, ErrForeignWAL) {
 			err = found
