@@ -478,6 +478,10 @@ func TestChoicePlanFindsBugs(t *testing.T) {
 	for seed := 0; seed < 2000 && found.first == ""; seed++ {
 		rapid.Custom(func(rt *rapid.T) int {
 			runRandomChoiceHistory(rt, found, func(in *Input) {
+				if c := in.Decree.Change; c != nil && c.Phase == Promotion { // or the check of the promoted server hides the bug
+					unchecked := *c
+					unchecked.Complete, in.Decree.Change = 0, &unchecked
+				}
 				if in.Decree.Change == nil || in.Decree.Change.Phase != Fence {
 					return
 				}

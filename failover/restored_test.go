@@ -210,6 +210,10 @@ func TestTargetMustKeepTheRecordsThatItHadNotReplayed(t *testing.T) {
 		if change.Complete != c.want || change.isTargetBehind(target) {
 			t.Errorf("%+v: complete up to %d, behind without a restart: %v", c, change.Complete, change.isTargetBehind(target))
 		}
+		promoted := *target
+		if promoted.Follower = false; change.isTargetBehind(&promoted) != (c.want > 500) {
+			t.Errorf("%+v: behind after a promotion: %v", c, change.isTargetBehind(&promoted))
+		}
 		if target.Identity.Run++; change.isTargetBehind(target) != (c.want > 500) {
 			t.Errorf("%+v: behind after a restart: %v", c, change.isTargetBehind(target))
 		}

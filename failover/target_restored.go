@@ -6,8 +6,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// An operator may restore the target from a backup after it was chosen. If it became the leader, the
-// recorded loss would allow the agents to discard the WAL that it lacks on the other servers.
+// An operator may restore the target from a backup after it was chosen, and its promotion ends early at WAL
+// that is missing or damaged. If it then became the leader, clients would miss commits that the other servers have.
 
 // minWALPageSize divides every wal_block_size.
 const minWALPageSize = 1024
@@ -31,12 +31,12 @@ func (in *Input) findCompleteWAL(follower *Node) lsn.LSN {
 	return end
 }
 
-// isTargetBehind reports whether the target has restarted, and lacks WAL that it had when it was chosen.
+// isTargetBehind reports whether the target has restarted or been promoted, and lacks WAL that it had when it was chosen.
 func (c *Change) isTargetBehind(target *Node) bool {
 	switch {
 	case c.TargetRestored:
 		return true
-	case target.Identity.Run == c.Run || c.Complete == 0:
+	case target.Follower && target.Identity.Run == c.Run || c.Complete == 0:
 		return false
 	case target.Timeline > c.Timeline && target.History.Known():
 		return !target.History.Contains(lsn.Position{Timeline: c.Timeline, LSN: c.Complete})
@@ -48,7 +48,7 @@ func (c *Change) isTargetBehind(target *Node) bool {
 // If it accepts writes, its own WAL would soon hide that, so the finding is stored.
 func (in *Input) planForRestoredTarget(target *Node) Step {
 	c := *in.Decree.Change
-	why := fmt.Sprintf("%s lacks WAL up to %v that it had when it was chosen, as after a restore", target.Address, c.Complete)
+	why := fmt.Sprintf("%s lacks WAL up to %v that it had when it was chosen, as after a restore or with damaged WAL", target.Address, c.Complete)
 	if c.mayDelayHideWAL(target) {
 		why = fmt.Sprintf("%s has restarted, and its apply delay hides whether it still has the WAL up to %v", target.Address, c.Complete)
 	}
