@@ -174,8 +174,6 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		case WakeFollower:
 			p.recordWake()
 			return reloadConfig(ctx, conn)
-		case ExtendWAL:
-			return extendWAL(ctx, conn, s.To)
 		case EndConflict:
 			return r.endConflict(ctx, conn, s.Node)
 		case SetStandbySlots:

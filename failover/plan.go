@@ -267,11 +267,10 @@ const (
 	RunFenceHook    // start the fence hook for the node; Step.To is the target
 	WakeFollower    // reload the follower's configuration, which ends its waits between two attempts
 	EndConflict     // terminate the transactions that block the follower's replay
-	ExtendWAL       // write WAL on the leader toward the LSN in Step.To
 )
 
 func (d Do) String() string {
-	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist", "catch up", "fence hook", "wake", "end conflict", "extend WAL"}[d]
+	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist", "catch up", "fence hook", "wake", "end conflict"}[d]
 }
 
 // Step is the next action of the plan, with the reason for it.

@@ -133,9 +133,6 @@ func (in *Input) planRoutineMaintenance() Step {
 	if s, ok := in.planWakeAfterRestart(); ok {
 		return s
 	}
-	if s, ok := in.planWALExtension(); ok {
-		return s
-	}
 	if s, ok := in.planSlotDrop(); ok {
 		return s
 	}
