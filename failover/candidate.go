@@ -21,7 +21,7 @@ type health uint8
 const (
 	healthy    health = iota
 	doubtful          // it restarted recently, its replay is stalled, or it refused ALTER SYSTEM
-	crashing          // it restarted more than once
+	crashing          // it restarted more than once, or cannot catch up
 	wouldCrash        // a promotion would crash it
 )
 
@@ -46,6 +46,8 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 		return wouldCrash, "has a full disk"
 	case in.explainLimitPause(n) != "":
 		return wouldCrash, in.explainLimitPause(n)
+	case n.insideRecord:
+		return crashing, "waits inside a WAL record, and cannot catch up"
 	case restartedWithin(1, repeatedRestartTimeouts):
 		return crashing, "has crashed or restarted repeatedly"
 	case restartedWithin(0, singleRestartTimeouts) && n.Address != in.Decree.Change.Old: // the former leader had to restart to become a follower

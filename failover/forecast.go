@@ -313,7 +313,7 @@ func (in *Input) findWarnings() (all []Concern) {
 			all = append(all, Concern{n.Address, "the health check fails: " + n.Failed, servers.AdviceForHealthCheckError(n.Failed)})
 		case n.Failed != "":
 			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, in.adviseOnUnreachableNode(n, leader.Address)})
-		case in.waitsInsideRecord(n, leader):
+		case n.insideRecord:
 			all = append(all, Concern{n.Address, "waits for the rest of a WAL record that the former leader archived only in part", splitRecordAdvice})
 		case in.explainLimitPause(n) != "":
 			all = append(all, Concern{n.Address, in.explainLimitPause(n), "raise the setting there, and restart that server"})

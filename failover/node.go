@@ -77,6 +77,7 @@ type Node struct {
 	Conflicted    bool             // replay waits for a transaction on the follower
 	Restoring     bool             // replay waits for restore_command
 	restoreTime   time.Duration    // how long it has done so since lastProgress
+	insideRecord  bool             // replay waits for the rest of a record that no leader has; see markSplitRecords
 	Delayed       bool             // recovery_min_apply_delay is set
 	Upstream      string           // host:port in primary_conninfo; "" if unknown
 	upstreamSince uint32           // the node's timeline when it was first seen with that Upstream

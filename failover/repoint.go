@@ -41,6 +41,14 @@ func (in *Input) hasMissedLeaderChange(n *Node) bool {
 	})
 }
 
+// findLatestLeader returns the recorded leader, or the one that is being replaced, or nil.
+func (in *Input) findLatestLeader() *Node {
+	if c := in.Decree.Change; in.Decree.Leader == "" && c != nil {
+		return in.nodeAt(c.Old)
+	}
+	return in.nodeAt(in.Decree.Leader)
+}
+
 func (in *Input) formerLeader() string {
 	if c := in.Decree.Change; c != nil && c.Old != in.Decree.Leader {
 		return c.Old

@@ -388,6 +388,7 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 			n.Regressed, n.WasAhead = n.Regressed || seen.Regressed && !n.Follower, seen.WasAhead
 		}
 	}
+	in.markSplitRecords()
 	if r.o.Committed != nil {
 		in.Committed = r.o.Committed()
 	}

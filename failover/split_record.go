@@ -11,8 +11,19 @@ const minWALSegmentSize = 1 << 20
 
 const splitRecordAdvice = "remove its restore_command, run lsnproxy rejoin on its host, and then set restore_command again"
 
-// waitsInsideRecord reports whether n is such a follower. Its receive LSN is then the start of the segment that it asks for.
-func (in *Input) waitsInsideRecord(n, leader *Node) bool {
-	isAtBranch := in.isNowFollower(n) && leader.Switched != 0 && n.Replayed == leader.Switched && !n.isReplayHeld()
-	return isAtBranch && n.Received%minWALSegmentSize == 0 && n.Received > leader.Received && leader.Seen > n.Still
+// markSplitRecords finds such followers. Their receive LSN is only the start of the segment that they ask for,
+// and would win the next failover, so it is replaced by their replay LSN.
+func (in *Input) markSplitRecords() {
+	leader := in.findLatestLeader()
+	if leader == nil || len(leader.History.Ancestors) == 0 {
+		return
+	}
+	branch := leader.History.Ancestors[len(leader.History.Ancestors)-1].End
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		isAtBranch := n.Follower && n.Replayed == branch && !n.isReplayHeld()
+		if isAtBranch && n.Received%minWALSegmentSize == 0 && n.Received > leader.Received && leader.Seen > n.Still {
+			n.insideRecord, n.Received = true, n.Replayed
+		}
+	}
 }

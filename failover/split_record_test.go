@@ -1,6 +1,11 @@
 package failover
 
-import "testing"
+import (
+	"slices"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
 
 func TestFollowerWaitsInsideRecord(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -16,10 +21,20 @@ func TestFollowerWaitsInsideRecord(t *testing.T) {
 	} {
 		in := newAgentInput()
 		leader, n := &in.Nodes[0], &in.Nodes[1]
-		leader.Switched, leader.Received, n.Replayed, n.Received, n.Still = 1000, 2000, 1000, 16<<20, leader.Seen-1
+		leader.History.Ancestors = []lsn.Switch{{Timeline: 1, End: 1000}}
+		leader.Received, n.Replayed, n.Received, n.Still = 2000, 1000, 16<<20, leader.Seen-1
 		c.prepare(leader, n)
-		if got := in.waitsInsideRecord(n, leader); got != c.want {
-			t.Errorf("%s: %v", name, got)
+		steady, failing := *in, *in
+		steady.Nodes, failing.Nodes = slices.Clone(in.Nodes), slices.Clone(in.Nodes)
+		failing.Decree.Leader, failing.Decree.Change = "", &Change{Old: leader.Address}
+		for _, in := range []Input{steady, failing} {
+			in.markSplitRecords()
+			if got := in.Nodes[1]; got.insideRecord != c.want || (got.Received == got.Replayed) != c.want {
+				t.Errorf("%s, with the leader %q: %v, received %v", name, in.Decree.Leader, got.insideRecord, got.Received)
+			}
+		}
+		if grade, why := failing.assessCandidate(&failing.Nodes[1]); c.want && grade <= doubtful {
+			t.Errorf("%s: health %v (%s)", name, grade, why)
 		}
 	}
 }

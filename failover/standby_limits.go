@@ -24,10 +24,7 @@ func formatLimitsExpression() string {
 
 // explainLimitPause says which limit has paused the follower's replay, or returns "".
 func (in *Input) explainLimitPause(n *Node) string {
-	leader := in.nodeAt(in.Decree.Leader)
-	if c := in.Decree.Change; leader == nil && c != nil {
-		leader = in.nodeAt(c.Old)
-	}
+	leader := in.findLatestLeader()
 	if !n.Held || leader == nil {
 		return ""
 	}
