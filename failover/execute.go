@@ -348,10 +348,14 @@ func awaitEndOfRecovery(ctx context.Context, conn *pgx.Conn) error {
  AND has_function_privilege('pg_reload_conf()', 'EXECUTE')`).Scan(&summarizes); err != nil {
 		return err
 	}
-	if summarizes {
-		return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery() FROM pg_reload_conf(), pg_sleep(0.2)")
+	if !summarizes {
+		return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
 	}
-	return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
+	for done := false; ; time.Sleep(200 * time.Millisecond) { // pg_sleep would hold a snapshot, which blocks replay
+		if err := conn.QueryRow(ctx, "SELECT NOT pg_is_in_recovery() FROM pg_reload_conf()").Scan(&done); err != nil || done {
+			return err
+		}
+	}
 }
 
 // prepareLeaderForWrites sets synchronous_standby_names to the given value and resets

@@ -381,3 +381,16 @@ func TestLeaderMayResumeBesideAFollowerThatWasAhead(t *testing.T) {
 		}
 	}
 }
+
+// A recovery conflict can cancel the query that waits for the promotion, which goes on.
+func TestOldLeaderIsNotRestoredAfterARequestThatMayHavePromoted(t *testing.T) {
+	for _, requested := range []int64{0, 7} {
+		in := newAgentInput()
+		in.setChange(Failover, Promotion, in.Nodes[1].Address)
+		in.Voters, in.Sights = 1, []Sight{{Leader: in.Decree.Change.Old}}
+		in.Nodes[1].Refused, in.Requests.Run = map[Do]string{PromoteNode: "cancelled"}, requested
+		if s := in.planPromotion(); (s.Do == Decide) != (requested == 0) {
+			t.Errorf("request to run %d: %v (%s)", requested, s.Do, s.Why)
+		}
+	}
+}
