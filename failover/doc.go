@@ -58,6 +58,8 @@
 //	target_restored.go  a target that has lost WAL since it was chosen
 //	repoint.go      finding the followers that must be repointed
 //	upstream.go     finding where a follower gets its WAL
+//	split_record.go  a follower that waits for the rest of a record
+//	standby_limits.go  a follower that a low max_connections has paused
 //	rejoin_advice.go  advice on servers that must rejoin
 //	leader_unlisted.go  a leader that is no longer among the nodes
 //	aliases.go      one server under several addresses

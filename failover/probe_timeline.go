@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -68,11 +67,10 @@ func (p *probe) readTimelineHistory(ctx context.Context, n *Node) {
 	}
 }
 
-// isTransient reports whether err is a failure of the connection, a lack of resources such as WAL
-// senders (class 53), or an operator's intervention (class 57).
+// isTransient reports whether err is a failure of the connection, or a refusal that may pass.
 func isTransient(err error) bool {
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return strings.HasPrefix(refused.Code, "53") || strings.HasPrefix(refused.Code, "57")
+		return pgops.IsTransientRefusal(refused)
 	}
 	return err != nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
@@ -99,7 +100,7 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 // report servers that are down or busy.
 func isConfigurationError(err error) bool {
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return !strings.HasPrefix(refusal.Code, "57") && !strings.HasPrefix(refusal.Code, "53")
+		return !pgops.IsTransientRefusal(refusal)
 	}
 	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return false // the text may mention TLS, but the server has only gone away
