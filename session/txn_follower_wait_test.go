@@ -253,6 +253,8 @@ func TestClosedPortalCausesNoWaitForLeader(t *testing.T) {
 func TestUnusedUnnamedPortalIsGivenUp(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, "create table changed as select 0 v from generate_series(1, 5)", nil)
+	// Otherwise the leader may prune the dropped table's catalog rows, and the portal then blocks the control's replay.
+	mustExec(t, connectDirect(t, c.Leader()), "begin isolation level repeatable read; select 1")
 	const read = "select max(v) from changed"
 	writer, fetch := p.dialRaw(t, nil), messageTurn(execute("", 1), sync)
 	for name, requests := range map[string][]turn{
