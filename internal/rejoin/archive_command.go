@@ -36,7 +36,7 @@ func (r *Rejoin) ArchiveKeptWAL(ctx context.Context) error {
 	if err != nil {
 		return nil // another process is archiving them
 	}
-	defer lock.Close()
+	defer lock.release()
 	h, err := r.locateServer(ctx)
 	if err != nil {
 		return err

@@ -465,6 +465,6 @@ func TestTwoTestsOfTheLockDoNotSeeEachOther(t *testing.T) {
 		if r.IsBusy() != want {
 			t.Errorf("beside lock mode %d, want busy = %v", how, want)
 		}
-		must(t, lock.Close())
+		lock.release()
 	}
 }

@@ -15,11 +15,21 @@ import (
 // ErrBusy means that another process is rejoining, copying or starting the server.
 var ErrBusy = errors.New("another lsnproxy process is working on the data directory")
 
-// lockDir locks a directory until the result is closed. On a file system without such locks it
-// protects nothing.
-func lockDir(path string) (*os.File, error) { return flockDir(path, syscall.LOCK_EX) }
+// dirLock is a lock on a directory. On a file system without such locks it protects nothing.
+type dirLock struct{ dir *os.File }
 
-func flockDir(path string, how int) (*os.File, error) {
+// release does nothing for a nil lock.
+func (l *dirLock) release() {
+	if l != nil {
+		// Closing is not enough: a child process that has not reached exec yet shares the lock.
+		_ = syscall.Flock(int(l.dir.Fd()), syscall.LOCK_UN)
+		_ = l.dir.Close() // it was only read
+	}
+}
+
+func lockDir(path string) (*dirLock, error) { return flockDir(path, syscall.LOCK_EX) }
+
+func flockDir(path string, how int) (*dirLock, error) {
 	dir, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -27,7 +37,7 @@ func flockDir(path string, how int) (*os.File, error) {
 	if err := syscall.Flock(int(dir.Fd()), how|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return nil, errors.Join(fmt.Errorf("%w %s", ErrBusy, path), dir.Close())
 	}
-	return dir, nil
+	return &dirLock{dir}, nil
 }
 
 // withLock calls f while it holds the lock on the data directory. It always waits a moment, because the agent
@@ -44,16 +54,14 @@ func (r *Rejoin) withLock(f func() error) error {
 	} else if err != nil {
 		return err
 	}
-	defer lock.Close()
+	defer lock.release()
 	return f()
 }
 
 // IsBusy reports whether another process is working on the data directory.
 func (r *Rejoin) IsBusy() bool {
 	lock, err := flockDir(r.Data, syscall.LOCK_SH) // two such tests must not see each other
-	if err == nil {
-		_ = lock.Close() // it was only read
-	}
+	lock.release()
 	return errors.Is(err, ErrBusy)
 }
 

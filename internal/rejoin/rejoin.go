@@ -188,7 +188,7 @@ type job struct {
 	unmarked     map[string]uint64 // listUnmarkedSegments, before the server was stopped
 	leftToServer []string          // the files that the server will archive itself as a follower
 
-	newDirLock *os.File // the lock on the base backup that has replaced the data directory, or nil
+	newDirLock *dirLock // the lock on the base backup that has replaced the data directory, or nil
 
 	reserveAfterStop  bool // the leader does not retain WAL for the server yet
 	wasLeader         bool // the server has been a leader since it last followed one
@@ -298,7 +298,7 @@ func (r *Rejoin) newJob(ctx context.Context, h *localServer, leader pgops.Connin
 func (j *job) close() {
 	j.removeWorkDir()
 	j.leader.close()
-	_ = j.newDirLock.Close() // a nil file only returns an error
+	j.newDirLock.release()
 }
 
 // run stops the server and makes it a follower.
