@@ -196,16 +196,19 @@ func TestRestoredTargetDoesNotBecomeTheLeader(t *testing.T) {
 }
 
 func TestTargetMustKeepTheRecordsThatItHadNotReplayed(t *testing.T) {
-	for _, c := range []struct{ received, otherReplayed, want lsn.LSN }{
-		{9000, 100, 9000},
-		{8192, 8000, 8000}, // the last record may be incomplete
-		{8192, 100, 500},
-		{8192, 9000, 500},
+	for _, c := range []struct{ received, otherReplayed, acked, want lsn.LSN }{
+		{9000, 100, 0, 9000},
+		{8192, 8000, 0, 8000}, // the last record may be incomplete
+		{8192, 100, 0, 500},
+		{8192, 9000, 0, 500},
+		{8192, 100, 8000, 8000},
+		{8192, 100, 9000, 500},
 	} {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
 		target := &in.Nodes[1]
 		target.Received, target.Replayed, in.Nodes[2].Replayed = c.received, 500, c.otherReplayed
+		in.Acked = []lsn.Position{{Timeline: in.Decree.Change.Timeline, LSN: c.acked}}
 		change := in.planSavePromotionTarget(target, 0).Decree.Change
 		if change.Complete != c.want || change.isTargetBehind(target) {
 			t.Errorf("%+v: complete up to %d, behind without a restart: %v", c, change.Complete, change.isTargetBehind(target))

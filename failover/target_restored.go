@@ -16,13 +16,16 @@ const minWALPageSize = 1024
 // record only at a page boundary.
 func isRecordEnd(flushed lsn.LSN) bool { return flushed%minWALPageSize != 0 }
 
-// findCompleteWAL returns the end of the last record that a follower is known to have received. A replay LSN
-// is never inside one.
+// findCompleteWAL returns the end of the last record that a follower is known to have received. Neither a replay LSN
+// nor a token is ever inside one.
 func (in *Input) findCompleteWAL(follower *Node) lsn.LSN {
 	if isRecordEnd(follower.Received) {
 		return follower.Received
 	}
 	end := follower.Replayed
+	if acked := in.highestAckedCommitLSN(in.Decree.Change.Timeline); acked <= follower.Received {
+		end = max(end, acked)
+	}
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; in.hasUsableWAL(n) && n.Replayed <= follower.Received {
 			end = max(end, n.Replayed)
