@@ -68,6 +68,9 @@ func (j *job) rewind(ctx context.Context) error {
 			j.mayHaveUniqueData = false
 			err = errors.Join(j.markBranchSegment(d), j.removeDivergedWAL(d))
 		}
+		if err == nil {
+			err = j.startNextTimeline(ctx, d)
+		}
 		if err == nil && j.wasLeader {
 			err = j.removeLogicalSlots()
 		}
@@ -253,43 +256,6 @@ func classifyRewindFailure(output string, err error) error {
 		return err
 	}
 	return cannotRewind(err)
-}
-
-// removeDivergedWAL removes the timelines that the leader does not share, and the WAL after the
-// branch point. The server has replayed none of it, but would do so at startup. Even an incomplete
-// record must go: the server would ask the leader for the rest of it forever.
-func (j *job) removeDivergedWAL(d divergence) error {
-	files, err := os.ReadDir(j.path("pg_wal"))
-	if err != nil {
-		return err
-	}
-	branchSegment := uint64(d.branch) / j.segmentSize
-	for i := len(files) - 1; i >= 0; i-- { // newest first, so that an interruption leaves no gap
-		name := files[i].Name()
-		path := j.path("pg_wal/" + name)
-		n, isSegment := parseSegmentName(name, j.segmentSize)
-		switch {
-		case !isSegment && !strings.HasSuffix(name, ".history"):
-		case parseTimelineOfFile(name) > d.commonTimeline, isSegment && n > branchSegment:
-			err = os.Remove(path)
-		case isSegment && n == branchSegment:
-			err = j.zeroFileFrom(path, uint64(d.branch)%j.segmentSize)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return j.sync(j.path("pg_wal"))
-}
-
-// zeroFileFrom overwrites a WAL segment with zeros from the given offset to its end.
-func (j *job) zeroFileFrom(path string, offset uint64) error {
-	f, err := os.OpenFile(path, os.O_WRONLY, 0)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteAt(make([]byte, j.segmentSize-offset), int64(offset))
-	return errors.Join(err, f.Close(), j.sync(path))
 }
 
 // writeStandbyConfig writes postgresql.auto.conf and standby.signal in the given data directory, so

@@ -328,6 +328,25 @@ func TestRejoinDiscardsIncompleteRecord(t *testing.T) {
 	u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
 }
 
+// The follower has restored a segment that ends inside a record, and would restore it again.
+func TestRejoinPassesAnIncompleteRecordInTheArchive(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, map[string]string{"restore_command": "cp ../archive/%f %p"})
+	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	u.insert(old, "shared")
+	u.awaitRows(leader, old)
+	u.awaitRows(n, old)
+	must(t, n.Stop(pgcluster.Fast))
+	u.promote(leader)
+	segment := query(t, old, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+	query(t, old, "SELECT pg_logical_emit_message(true, '', repeat('x', 17000000))")
+	must(t, old.Kill())
+	archive := filepath.Join(n.DataDir(), "../archive")
+	must(t, errors.Join(os.Mkdir(archive, 0o755), os.WriteFile(filepath.Join(archive, segment), mustValue(os.ReadFile(filepath.Join(old.DataDir(), "pg_wal", segment))), 0o644)))
+	must(t, n.Start(soon(t)))
+	u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server")
+}
+
 // One server's history names timeline 2 as its parent, although its recovery ended before that began.
 func TestRejoinAfterARecoveryThatDidNotReachItsTargetTimeline(t *testing.T) {
 	t.Parallel()
