@@ -75,6 +75,9 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 	if settled && in.needsRejoin(n) || n.isReachable() && n.Timeline > in.Decree.Timeline && in.Now.Since(n.Calm) > in.Timeout && in.hasLeaderAnsweredSince(n.Calm) {
 		return fmt.Sprintf("the server has WAL of timeline %d that the leader lacks", n.Timeline)
 	}
+	if n.insideRecord && n.isReachable() { // its WAL receiver may count as streaming
+		return "the server " + splitRecordProblem
+	}
 	if !n.isReachable() || !n.Follower || n.Streaming || n.Held || n.Delayed || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
 		return ""
 	}

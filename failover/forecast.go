@@ -314,7 +314,7 @@ func (in *Input) findWarnings() (all []Concern) {
 		case n.Failed != "":
 			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, in.adviseOnUnreachableNode(n, leader.Address)})
 		case n.insideRecord:
-			all = append(all, Concern{n.Address, "waits for the rest of a WAL record that the former leader archived only in part", splitRecordAdvice})
+			all = append(all, Concern{n.Address, splitRecordProblem, in.adviseOnRejoin(n, leader.Address)})
 		case in.explainLimitPause(n) != "":
 			all = append(all, Concern{n.Address, in.explainLimitPause(n), "raise the setting there, and restart that server"})
 		case n.Held && !n.Streaming:
