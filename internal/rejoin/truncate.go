@@ -44,11 +44,11 @@ func (j *job) zeroFileFrom(path string, offset uint64) error {
 	return errors.Join(err, f.Close(), j.sync(path))
 }
 
-// startNextTimeline gives a follower whose WAL reaches the branch point the next timeline's first segment, as far as
+// startNextTimeline gives a server whose WAL reaches the branch point the next timeline's first segment, as far as
 // it is the same. PostgreSQL prefers that file to the old timeline's in the archive, which may have the incomplete record.
 func (j *job) startNextTimeline(ctx context.Context, d divergence) error {
 	last, ok := j.findBranchSegment(d)
-	if !ok || !j.hasArchive || j.wasLeader || d.last.end < d.branch {
+	if !ok || !j.hasArchive || d.last.end < d.branch {
 		return nil
 	}
 	next := j.leader.history.timelineAt(d.branch)
