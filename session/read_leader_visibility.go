@@ -226,8 +226,14 @@ func isFollowerGone(v *topology.View, need *lagwatch.Need) bool {
 	return need.Node != noNode && !isLiveFollower(&v.Nodes[need.Node])
 }
 
+// isLiveFollower excludes a follower with other WAL than the leader's, because its commits never become visible there.
 func isLiveFollower(n *topology.Node) bool {
-	return n.Role == topology.RoleFollower && n.State != topology.Down && n.State != topology.Rejecting
+	switch n.State {
+	case topology.Down, topology.Rejecting, topology.Diverged, topology.Foreign:
+		return false
+	default:
+		return n.Role == topology.RoleFollower
+	}
 }
 
 // awaitLeaderBeforeTokenReport waits, before the session's token is reported to the client, until the

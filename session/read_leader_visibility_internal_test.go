@@ -1,0 +1,17 @@
+package session
+
+import (
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+func TestLeaderDoesNotWaitForCommitsOfOtherWAL(t *testing.T) {
+	for state, want := range map[topology.State]bool{topology.Usable: false, topology.Lagging: false, topology.Diverged: true, topology.Foreign: true} {
+		v := &topology.View{Nodes: []topology.Node{{Role: topology.RoleLeader}, {ID: 1, Role: topology.RoleFollower, State: state}}}
+		if got := isVisibleOnLeader(v, &lagwatch.Need{Followers: true, Node: noNode, Shown: 1}); got != want {
+			t.Errorf("beside a follower that is %v: %v, want %v", state, got, want)
+		}
+	}
+}
