@@ -111,10 +111,12 @@ func (r *Runner) AnswerAgent(request agentproto.Request) (agentproto.Response, e
 	if n == nil {
 		return agentproto.Response{}, fmt.Errorf("agent.node %q is not one of this proxy's nodes", request.Node)
 	}
+	record := a.records[n.Address]
 	if system := in.Decree.System; system != 0 && request.System != 0 && request.System != system {
+		record.foreignAt = topology.Now()
+		a.records[n.Address] = record
 		return agentproto.Response{}, fmt.Errorf("the data directory has system identifier %d, but the cluster has %d", request.System, system)
 	}
-	record := a.records[n.Address]
 	if record.recordRequest(request, topology.Now(), in.Timeout) {
 		r.wakeMainLoop()
 	}

@@ -98,6 +98,7 @@ type agentRecord struct {
 	latest  agentproto.Request // that request
 
 	refusedAt     topology.Instant // when a request for the node last came with a wrong token
+	foreignAt     topology.Instant // when one last came from a data directory of another cluster
 	seenOnServer  topology.Instant // when a session of the agent was last seen on the server
 	writableSince topology.Instant // when the agent first reported latest.Timeline
 	resumedAt     topology.Instant // see Node.Resumed
@@ -125,6 +126,8 @@ func (r *agentRecord) describeAgent(n *Node, now topology.Instant, timeout time.
 		}
 	case recent(r.refusedAt):
 		n.AgentProblem = "its agent does not have this proxy's http_token, so it gets no orders"
+	case recent(r.foreignAt):
+		n.AgentProblem = "its agent's data directory belongs to another cluster, so it gets no orders; check agent.data"
 	case recent(r.seenOnServer) && r.serverLeaseUntil > now:
 		n.AgentProblem = "its agent runs but does not reach this proxy, so it gets no orders; check agent.proxies"
 	}

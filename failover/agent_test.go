@@ -212,6 +212,11 @@ func TestAnswerAgent(t *testing.T) {
 			t.Errorf("%+v: %v, want %q", request, err, want)
 		}
 	}
+	var n Node
+	record := agentRecord{foreignAt: r.agents.records["n1:5432"].foreignAt}
+	if record.describeAgent(&n, topology.Now(), time.Hour); !strings.Contains(n.AgentProblem, "agent.data") {
+		t.Errorf("the agent of another cluster's directory has the problem %q", n.AgentProblem)
+	}
 }
 
 // An agent restarts a crashed leader as a follower, which is then promoted at the same address. The
