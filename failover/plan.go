@@ -456,27 +456,22 @@ func (in *Input) newLeaderRecordStep(phase Phase, leader string, timeline uint32
 	return Step{Do: Decide, Phase: phase, Node: leader, Decree: d, Why: fmt.Sprintf(why, args...)}
 }
 
-// systemID returns the system identifier in the leader record or, if the record has none, the most
-// common one among the nodes.
+// systemID returns the system identifier in the leader record or, if the record has none, the one
+// that [topology.ChooseSystem] finds.
 func (in *Input) systemID() uint64 {
 	if in.Decree.System != 0 {
 		return in.Decree.System
 	}
-	count := make(map[uint64]int)
-	best := uint64(0)
-	for _, n := range in.Nodes {
-		if n.System == 0 {
-			continue
-		}
-		count[n.System]++
-		if count[n.System] > count[best] {
-			best = n.System
-		}
+	votes := make([]topology.SystemVote, len(in.Nodes))
+	for i := range in.Nodes {
+		votes[i] = topology.SystemVote{System: in.Nodes[i].System, Leader: !in.Nodes[i].Follower}
 	}
-	return best
+	if in.Stored != nil {
+		return topology.ChooseSystem(votes, in.Stored.System)
+	}
+	return topology.ChooseSystem(votes, 0)
 }
 
-// inCluster reports whether n has been seen and has the cluster's system identifier.
 func (in *Input) inCluster(n *Node) bool { return n.Seen != 0 && n.System == in.systemID() }
 
 func (in *Input) nodeAt(address string) *Node {

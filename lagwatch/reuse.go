@@ -42,6 +42,9 @@ func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
 // in doubt once it is a follower again, even while there is no leader. The argument is the latest leader's timeline.
 func (r *nodeRecord) recordRole(s *sample, timeline uint32) {
 	if s.leader {
+		if !r.leader || r.position.Timeline != s.position.Timeline {
+			r.primarySince = max(s.begun, s.ended)
+		}
 		r.primaryTimeline = s.position.Timeline
 	} else if timeline != 0 && r.primaryTimeline >= timeline && r.ledTimeline != r.primaryTimeline {
 		r.primaryTimeline, r.doubt = 0, doubt{active: true, wasAhead: r.doubt.wasAhead}

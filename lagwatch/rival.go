@@ -1,6 +1,7 @@
 package lagwatch
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -28,7 +29,7 @@ func (b *viewBuilder) updateHighestTimeline(v *topology.View) {
 			continue
 		}
 		if !b.isLeaderKept(v, leader, r) {
-			leader = nil
+			leader, r.highestTimeline = nil, max(r.highestTimeline, r.position.Timeline)
 			break
 		}
 		b.rivalTimeline, hasRival = max(b.rivalTimeline, r.position.Timeline), true
@@ -131,7 +132,11 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	if !leader.leadership.regressed && (leader.up || rival.outlived) && (leader.leadership.followed || own.Followed || slices.ContainsFunc(b.nodes, isBehind)) {
 		own.End = end
 	}
-	return topology.KeepsLeader(own, other, leader.commits)
+	committed := leader.commits
+	if leader.up && leader.begun <= rival.primarySince { // it may have committed between its sample and the promotion
+		committed = math.MaxUint64
+	}
+	return topology.KeepsLeader(own, other, committed)
 }
 
 func (b *viewBuilder) describePrimary(v *topology.View, r *nodeRecord) topology.Primary {

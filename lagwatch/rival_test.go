@@ -40,7 +40,35 @@ func TestHealthyLeaderIsKeptUnlessTheRivalHasItsCommits(t *testing.T) {
 
 	c = newHealthyFakeCluster(t)
 	c.sampleLeader(2, 2, 9000, 500)
+	c.sampleLeader(0, 1, 500)
 	c.expectView("leader 2: superseded usable usable")
+}
+
+func TestLeaderIsSampledAgainBeforeARivalReplacesIt(t *testing.T) {
+	c := newHealthyFakeCluster(t)
+	c.sampleLeader(2, 2, 9000, 500)
+	c.expectView("leader 0: usable usable superseded")
+	first := c.now
+	c.sampleLeader(0, 1, 600)
+	c.sampleLeader(2, 2, 9000, 500)
+	c.expectView("leader 0: usable usable superseded")
+	if since := c.builder.nodes[2].primarySince; since != first {
+		t.Errorf("the rival is a primary since %v, want %v", since, first)
+	}
+}
+
+func TestDisputeEndsWhenTheEarlierLeaderIsAFollower(t *testing.T) {
+	c := newHealthyFakeCluster(t)
+	c.failNode(0)
+	c.sampleLeader(2, 2, 9000, 300)
+	c.sampleLeader(1, 2, 600, 500)
+	c.failNode(2)
+	c.expectView("no leader: down superseded down")
+	first := c.board.View().History.Timeline
+	c.sampleFollower(2, 2, 600)
+	if v := c.board.View(); v.Leader != 1 || v.History.Contains(lsn.Position{Timeline: first, LSN: 550}) {
+		t.Errorf("leader %d, with the history %v", v.Leader, v.History)
+	}
 }
 
 func TestRebuiltRivalIsForgotten(t *testing.T) {
@@ -85,6 +113,7 @@ func TestLeaderIsKeptBesideACopyWhileItsFollowerIsDown(t *testing.T) {
 		c.sampleLeader(0, 1, 500)
 		c.failNode(1)
 		c.sampleLeader(2, 2, 9000, 8000)
+		c.sampleLeader(0, 1, 500)
 		if got := c.board.View().Leader; got != leader {
 			t.Errorf("streamed %v: the leader is %d, want %d", streamed, got, leader)
 		}
@@ -157,7 +186,7 @@ func TestLeaderWaitsWhileAFollowersTimelineIsUnexplained(t *testing.T) {
 	for want, explain := range map[string]func(c *fakeCluster){
 		"no leader: superseded down down":  func(c *fakeCluster) { c.failNode(2) },
 		"leader 0: usable down superseded": func(c *fakeCluster) { c.sampleLeader(2, 2, 9000, 300) },
-		"leader 2: superseded down usable": func(c *fakeCluster) { c.sampleLeader(2, 2, 9000, 500) },
+		"leader 2: superseded down usable": func(c *fakeCluster) { c.sampleLeader(2, 2, 9000, 500); c.sampleLeader(0, 1, 500) },
 		"leader 0: usable usable unknown": func(c *fakeCluster) {
 			for range 3 {
 				c.applySample(1, sample{position: lsn.Position{Timeline: 1, LSN: 500}, received: 500, hasWALSource: true})

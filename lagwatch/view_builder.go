@@ -64,6 +64,7 @@ type nodeRecord struct {
 	followedTimeline uint32           // highest timeline on which the server has been seen as a follower since it started
 	ledTimeline      uint32           // the latest timeline on which the node was accepted as the leader
 	primaryTimeline  uint32           // the latest timeline on which it has accepted writes
+	primarySince     topology.Instant // when a sample first showed it as a primary on its timeline
 	earlier          lsn.Position     // its position in the sample before the latest
 	streamedEarlier  bool             // it was streaming in that sample
 	receivedAt       topology.Instant // when a sample last found a higher receive LSN
@@ -369,25 +370,14 @@ func (b *viewBuilder) advanceEpoch(v *topology.View) {
 	}
 }
 
-// chooseSystemID sets v.System to the system identifier that most servers report. A tie goes to a
-// system that has a leader, and then to the node listed first. So a single address that points into
-// another cluster is outvoted, even if it points to a leader.
 func (b *viewBuilder) chooseSystemID(v *topology.View) {
-	most := 0
+	var votes []topology.SystemVote
 	for i := range b.nodes {
-		system, weight, claim := b.nodes[i].system, 0, 0
-		for j := range b.nodes {
-			if b.nodes[j].system == system && b.nodes[j].canonicalID == j {
-				weight += 2
-				if b.nodes[j].leader {
-					claim = 1
-				}
-			}
-		}
-		if system != 0 && weight+claim > most {
-			most, v.System = weight+claim, system
+		if r := &b.nodes[i]; r.canonicalID == i {
+			votes = append(votes, topology.SystemVote{System: r.system, Leader: r.leader})
 		}
 	}
+	v.System = cmp.Or(topology.ChooseSystem(votes, b.initialTimeline.System), v.System)
 }
 
 // chooseLeader returns the ID of the leader, or NoLeader. If the proxies have no agreed leader
@@ -409,7 +399,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 			leader = i
 			// A history that differs from that of an earlier leader of this timeline counts as a
 			// second claim, even if that leader is unreachable.
-			if !b.historySource.isInferred() && r.hasConflictingHistory(v.NumberedHistory()) {
+			if !b.historySource.isInferred() && r.hasConflictingHistory(v.NumberedHistory()) && !b.isFormerLeaderAFollower() {
 				claims++
 			}
 		}
@@ -419,6 +409,11 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 		return topology.NoLeader
 	}
 	return leader
+}
+
+// isFormerLeaderAFollower reports whether a node that has led the highest timeline runs as a follower.
+func (b *viewBuilder) isFormerLeaderAFollower() bool {
+	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.up && !r.leader && r.ledTimeline == b.highestTimeline })
 }
 
 // hasConflictingHistory reports whether the node has the same timeline ID as h but different

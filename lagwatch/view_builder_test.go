@@ -239,6 +239,20 @@ func TestApplyLoginError(t *testing.T) {
 	c.expectView("no leader: down down")
 }
 
+func TestRememberedSystemYieldsOnlyToOneWithALeader(t *testing.T) {
+	const other = ourSystem + 1
+	for hasLeader, want := range map[bool]uint64{false: ourSystem, true: other} {
+		c := newFakeCluster(t, 3, lagLimits{})
+		c.builder.initialTimeline = Timeline{ourSystem, 1}
+		c.sampleFollower(0, 1, 500)
+		c.applySample(1, sample{system: other, position: lsn.Position{Timeline: 1, LSN: 500}})
+		c.applySample(2, sample{system: other, position: lsn.Position{Timeline: 1, LSN: 500}, leader: hasLeader})
+		if got := c.board.View().System; got != want {
+			t.Errorf("the other system has a leader: %v; chose %d, want %d", hasLeader, got, want)
+		}
+	}
+}
+
 func TestTwoLeadersOnOneTimeline(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{})
 	c.sampleLeader(0, 1, 500)
