@@ -203,7 +203,7 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 		return err
 	}
 	size := control.segmentSize
-	history, err := readHistory(timeline, func(name string) ([]byte, error) { return os.ReadFile(h.path("pg_wal/" + name)) })
+	history, err := readHistory(timeline, h.readWALFile)
 	if err != nil {
 		return err
 	}

@@ -108,8 +108,7 @@ func explainMissingWAL(err error, where string) error {
 // from a timeline that it has not begun to replay. A history file alone proves nothing, because a
 // diverged server also fetches the leader's.
 func (j *job) readLocalHistory(c controlData) (history, error) {
-	readFile := func(name string) ([]byte, error) { return os.ReadFile(j.path("pg_wal/" + name)) }
-	newest, err := readHistory(c.timeline(), readFile)
+	newest, err := readHistory(c.timeline(), j.readWALFile)
 	if err != nil || !c.isFollower() {
 		return newest, err
 	}
@@ -117,7 +116,7 @@ func (j *job) readLocalHistory(c controlData) (history, error) {
 	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	for name := range segments {
 		if id := parseTimelineOfFile(name); id > newest.current() {
-			if h, err := readHistory(id, readFile); err == nil {
+			if h, err := readHistory(id, j.readWALFile); err == nil {
 				if common, at := findBranch(replayed, h); common == c.timeline() && at >= c.minRecovery {
 					newest = h
 				}

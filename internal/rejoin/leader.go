@@ -178,13 +178,11 @@ func (s *leaderConn) readHistory(ctx context.Context, _ *localServer) (err error
 	if err := s.conn.QueryRow(ctx, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())").Scan(&segment); err != nil {
 		return err
 	}
-	s.history, err = readHistory(parseTimelineOfFile(segment), func(name string) ([]byte, error) { return s.readWALFile(ctx, name) })
+	s.history, err = readHistory(parseTimelineOfFile(segment), func(name string) (text []byte, err error) {
+		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1)", "pg_wal/"+name).Scan(&text)
+		return text, err
+	})
 	return err
-}
-
-func (s *leaderConn) readWALFile(ctx context.Context, name string) (text []byte, err error) {
-	err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1)", "pg_wal/"+name).Scan(&text)
-	return text, err
 }
 
 // ensureTimelineCheckpoint makes the leader's control file show its current timeline. Before

@@ -69,7 +69,7 @@ func (j *job) rewind(ctx context.Context) error {
 			err = errors.Join(j.markBranchSegment(d), j.removeDivergedWAL(d))
 		}
 		if err == nil {
-			err = j.startNextTimeline(ctx, d)
+			err = j.startNextTimeline(d)
 		}
 		if err == nil && j.wasLeader {
 			err = j.removeLogicalSlots()

@@ -1,7 +1,6 @@
 package rejoin
 
 import (
-	"context"
 	"errors"
 	"os"
 	"strings"
@@ -21,7 +20,7 @@ func (j *job) removeDivergedWAL(d divergence) error {
 		path := j.path("pg_wal/" + name)
 		n, isSegment := parseSegmentName(name, j.segmentSize)
 		switch {
-		case !isSegment && !strings.HasSuffix(name, ".history"):
+		case !isSegment && (!strings.HasSuffix(name, ".history") || j.isLeadersHistory(name)):
 		case parseTimelineOfFile(name) > d.commonTimeline, isSegment && n > branchSegment:
 			err = os.Remove(path)
 		case isSegment && n == branchSegment:
@@ -32,6 +31,16 @@ func (j *job) removeDivergedWAL(d divergence) error {
 		}
 	}
 	return j.sync(j.path("pg_wal"))
+}
+
+// isLeadersHistory reports whether a history file in pg_wal describes the leader's timeline or one of its ancestors.
+func (j *job) isLeadersHistory(name string) bool {
+	own, err := readHistory(parseTimelineOfFile(name), j.readWALFile)
+	if err != nil {
+		return false
+	}
+	common, _ := findBranch(own, j.leader.history)
+	return common == own.current()
 }
 
 // zeroFileFrom overwrites a WAL segment with zeros from the given offset to its end.
@@ -46,18 +55,11 @@ func (j *job) zeroFileFrom(path string, offset uint64) error {
 
 // startNextTimeline gives a server whose WAL reaches the branch point the next timeline's first segment, as far as
 // it is the same. PostgreSQL prefers that file to the old timeline's in the archive, which may have the incomplete record.
-func (j *job) startNextTimeline(ctx context.Context, d divergence) error {
+func (j *job) startNextTimeline(d divergence) error {
 	last, ok := j.findBranchSegment(d)
 	if !ok || !j.hasArchive || d.last.end < d.branch {
 		return nil
 	}
-	next := j.leader.history.timelineAt(d.branch)
-	history, err := j.leader.readWALFile(ctx, historyFileName(next))
-	if err != nil {
-		return err
-	}
-	if err := j.writeFile(j.path("pg_wal/"+historyFileName(next)), history); err != nil {
-		return err
-	}
-	return j.copyFile(j.path("pg_wal/"+last), j.path("pg_wal/"+formatSegmentName(next, uint64(d.branch)/j.segmentSize, j.segmentSize)))
+	next := formatSegmentName(j.leader.history.timelineAt(d.branch), uint64(d.branch)/j.segmentSize, j.segmentSize)
+	return j.copyFile(j.path("pg_wal/"+last), j.path("pg_wal/"+next))
 }

@@ -344,6 +344,8 @@ func TestRejoinPassesAnIncompleteRecordInTheArchive(t *testing.T) {
 	archive := filepath.Join(n.DataDir(), "../archive")
 	must(t, errors.Join(os.Mkdir(archive, 0o755), os.WriteFile(filepath.Join(archive, segment), mustValue(os.ReadFile(filepath.Join(old.DataDir(), "pg_wal", segment))), 0o644)))
 	must(t, n.Start(soon(t)))
+	const history = "pg_wal/00000002.history" // its WAL receiver would fetch that; the archive lacks it
+	must(t, n.WriteFile(history, mustValue(os.ReadFile(filepath.Join(leader.DataDir(), history)))))
 	u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server")
 }
 

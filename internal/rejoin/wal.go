@@ -58,6 +58,10 @@ func listSegments(dir string, size uint64) (map[string]uint64, error) {
 	return all, err
 }
 
+func (h *localServer) readWALFile(name string) ([]byte, error) {
+	return os.ReadFile(h.path("pg_wal/" + name))
+}
+
 func (h *localServer) savedWALDir() string { return filepath.Join(h.workDir(), "pg_wal") }
 
 // saveWAL links the current WAL files into the work directory. A shutdown ends with a checkpoint
