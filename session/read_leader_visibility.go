@@ -226,14 +226,9 @@ func isFollowerGone(v *topology.View, need *lagwatch.Need) bool {
 	return need.Node != noNode && !isLiveFollower(&v.Nodes[need.Node])
 }
 
-// isLiveFollower excludes a follower with other WAL than the leader's, because its commits never become visible there.
+// isLiveFollower reports whether n may serve reads. Another follower may have commits that the leader will never show.
 func isLiveFollower(n *topology.Node) bool {
-	switch n.State {
-	case topology.Down, topology.Rejecting, topology.Diverged, topology.Foreign:
-		return false
-	default:
-		return n.Role == topology.RoleFollower
-	}
+	return n.Role == topology.RoleFollower && (n.State == topology.Usable || n.State == topology.Lagging)
 }
 
 // awaitLeaderBeforeTokenReport waits, before the session's token is reported to the client, until the

@@ -8,7 +8,7 @@ import (
 )
 
 func TestLeaderDoesNotWaitForCommitsOfOtherWAL(t *testing.T) {
-	for state, want := range map[topology.State]bool{topology.Usable: false, topology.Lagging: false, topology.Diverged: true, topology.Foreign: true} {
+	for state, want := range map[topology.State]bool{topology.Usable: false, topology.Lagging: false, topology.Diverged: true, topology.Unknown: true} {
 		v := &topology.View{Nodes: []topology.Node{{Role: topology.RoleLeader}, {ID: 1, Role: topology.RoleFollower, State: state}}}
 		if got := isVisibleOnLeader(v, &lagwatch.Need{Followers: true, Node: noNode, Shown: 1}); got != want {
 			t.Errorf("beside a follower that is %v: %v, want %v", state, got, want)
