@@ -188,9 +188,12 @@ func (in *Input) adviseOnMissingOrDuplicateLeader() string {
 			leaders, denied = leaders+1, denied || n.Denial != ""
 		}
 	}
+	sole, _ := in.findSoleLeader()
 	switch {
 	case leaders > 1:
 		return in.adviseOnSeveralLeaders()
+	case sole != nil && in.isClaimDisputed(sole):
+		return fmt.Sprintf("promote %[1]s if its data is right; otherwise: %[2]s", in.Decree.Change.Old, in.adviseOnRejoin(in.nodeAt(in.Decree.Change.Old), sole.Address))
 	case denied:
 		return "run patronictl list to see what Patroni is waiting for"
 	}

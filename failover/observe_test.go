@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -45,6 +46,26 @@ func TestObserve(t *testing.T) {
 	w.awaitBlocked("both claim to be the leader on timeline 2")
 	if err := w.Switchover(soon(t), ""); err == nil || !strings.Contains(err.Error(), "observe") {
 		t.Errorf("switchover while observing: %v", err)
+	}
+}
+
+func TestDisputeOutlastsTheFormerLeadersRecovery(t *testing.T) {
+	for branch, disputed := range map[lsn.LSN]bool{500: true, 300: false, 0: true} {
+		in := newAgentInput()
+		in.Mode = Observe
+		in.setChange(Observed, Fence, "")
+		old, claimant := &in.Nodes[0], &in.Nodes[2]
+		old.Follower, old.History = true, lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: branch}}}
+		if branch == 0 { // its history has not been read yet
+			old.History.Ancestors = nil
+		}
+		claimant.Follower, claimant.History = false, lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: 300}}}
+		if s := in.planAdoptExternalLeader(); s.Blocked != disputed {
+			t.Errorf("the former leader's timeline began at %v: %+v", branch, s)
+		}
+		if advice := in.adviseOnMissingOrDuplicateLeader(); strings.HasPrefix(advice, "promote n1") != disputed {
+			t.Errorf("the former leader's timeline began at %v: the advice is %q", branch, advice)
+		}
 	}
 }
 

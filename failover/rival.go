@@ -184,6 +184,9 @@ func (in *Input) planAdoptExternalLeader() Step {
 		return Step{Phase: Choose, Blocked: true, Why: why}
 	}
 	c := *in.Decree.Change
+	if in.isClaimDisputed(leader) {
+		return Step{Phase: Choose, Blocked: true, Why: fmt.Sprintf("%s has led timeline %d, and has not been rejoined to %s, which also claims it", c.Old, c.Timeline, leader.Address)}
+	}
 	c.Phase, c.Target, c.Position, c.Promoted = Repoint, leader.Address, leader.Replayed, in.Wall
 	if leader.Address == c.Old && leader.Timeline == c.Timeline {
 		c.Trigger = Returned
@@ -191,6 +194,17 @@ func (in *Input) planAdoptExternalLeader() Step {
 		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), leader.Switched)
 	}
 	return in.newLeaderRecordStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
+}
+
+// isClaimDisputed reports whether n leads a timeline with the number of the former leader's, while that server
+// is a follower that is not known to have n's history. It may only be recovering from a crash.
+func (in *Input) isClaimDisputed(n *Node) bool {
+	c := in.Decree.Change
+	if c == nil || n.Timeline != c.Timeline || !n.History.Known() {
+		return false
+	}
+	old := in.nodeAt(c.Old)
+	return old != nil && old.Follower && !old.Dead && (old.Timeline != n.Timeline || !old.History.Known() || old.History.ConflictsWith(n.History))
 }
 
 // planRivalFence returns the Step that makes a rival of a healthy leader read-only, or a former
