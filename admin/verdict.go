@@ -115,7 +115,8 @@ func (f *healthReportInputs) notReadyVerdict() Verdict {
 }
 
 // otherClusterAdvice is for servers that all have another system identifier than the proxy knows.
-const otherClusterAdvice = "If that is intended, as after pg_upgrade, run RELOAD between PAUSE and RESUME, or restart the proxy."
+const otherClusterAdvice = "If that is intended, as after pg_upgrade, run RELOAD between PAUSE and RESUME, " +
+	"or restart the proxy without its monitor.memory file and with an empty cluster.data."
 
 // hasOnlyForeignServers reports whether some server belongs to another cluster, and none that responds
 // belongs to the proxy's.

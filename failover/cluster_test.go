@@ -417,6 +417,21 @@ func TestStallIsNotLeaderSilence(t *testing.T) {
 	}
 }
 
+func TestAnotherClusterDoesNotAnswerForTheLeader(t *testing.T) {
+	for system, answers := range map[uint64]bool{1: true, 2: false} {
+		p := newProbe(New(nil, fastOptions()), "n1:5432", "")
+		p.mu.reported = clusterTimeline{1, 1}
+		if p.recordHealthCheck(Node{Address: "n1:5432", Seen: 1, System: system, Timeline: 1}); (p.mu.answered != 0) != answers {
+			t.Errorf("system %d has answered at %v", system, p.mu.answered)
+		}
+		in := newAgentInput()
+		in.Sights, in.Voters, in.Nodes[0].System = []Sight{{}}, 1, system
+		if s := in.planStepWithKnownLeader(); (s.Phase != Suspect) != answers {
+			t.Errorf("system %d: %+v", system, s)
+		}
+	}
+}
+
 // A follower that could not be repointed to the lost leader is repointed to the new one before the
 // change ends. Until then it could not replace the new leader.
 func TestRepointedAtOnce(t *testing.T) {

@@ -410,6 +410,9 @@ func (in *Input) planStepWithKnownLeader() Step {
 	if s, lost := in.detectLeaderLoss(); lost {
 		return s
 	}
+	if leader.isReachable() && !in.inCluster(leader) { // nothing may be changed there
+		return Step{Phase: Suspect, Node: leader.Address, Why: "the server at " + leader.Address + " belongs to another cluster"}
+	}
 	if in.Decree.Change != nil {
 		return in.finishLeaderChange()
 	}

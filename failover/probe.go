@@ -478,7 +478,7 @@ func (p *probe) recordHealthCheck(n Node) {
 		p.mu.syncs[on] = last.After(&n, was.Led, others)
 	}
 	p.mu.Node = next
-	if !n.Follower {
+	if !n.Follower && (p.mu.reported.system == 0 || n.System == p.mu.reported.system) { // another cluster may have taken the address
 		p.mu.answered = topology.Now()
 	}
 }

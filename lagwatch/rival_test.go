@@ -57,7 +57,7 @@ func TestLeaderIsSampledAgainBeforeARivalReplacesIt(t *testing.T) {
 	}
 }
 
-func TestDisputeEndsWhenTheEarlierLeaderIsAFollower(t *testing.T) {
+func TestDisputeEndsWhenTheEarlierLeaderIsRejoined(t *testing.T) {
 	c := newHealthyFakeCluster(t)
 	c.failNode(0)
 	c.sampleLeader(2, 2, 9000, 300)
@@ -65,7 +65,13 @@ func TestDisputeEndsWhenTheEarlierLeaderIsAFollower(t *testing.T) {
 	c.failNode(2)
 	c.expectView("no leader: down superseded down")
 	first := c.board.View().History.Timeline
-	c.sampleFollower(2, 2, 600)
+	follow := func(branch lsn.LSN) {
+		c.applySample(2, sample{position: lsn.Position{Timeline: 2, LSN: 600}, history: lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: branch}}}})
+	}
+	if follow(300); c.board.View().Leader != topology.NoLeader {
+		t.Error("the dispute has ended while the earlier leader recovers")
+	}
+	follow(500)
 	if v := c.board.View(); v.Leader != 1 || v.History.Contains(lsn.Position{Timeline: first, LSN: 550}) {
 		t.Errorf("leader %d, with the history %v", v.Leader, v.History)
 	}

@@ -148,6 +148,7 @@ type leaderTerm struct {
 // Ruling is the leader record: the proxies' agreement on which node is the leader.
 type Ruling struct {
 	Epoch    uint64 // epoch of the leader record
+	System   uint64 // the cluster's system identifier; 0 if none is recorded
 	Leader   string // the leader's address; "" if there is no leader
 	Timeline uint32 // the leader's timeline
 	Promotes bool   // the proxies replace a leader that has failed
@@ -371,9 +372,13 @@ func (b *viewBuilder) advanceEpoch(v *topology.View) {
 }
 
 func (b *viewBuilder) chooseSystemID(v *topology.View) {
+	if b.ruling != nil && b.ruling.System != 0 {
+		v.System = b.ruling.System
+		return
+	}
 	var votes []topology.SystemVote
 	for i := range b.nodes {
-		if r := &b.nodes[i]; r.canonicalID == i {
+		if r := &b.nodes[i]; r.canonicalID == i && !r.removed {
 			votes = append(votes, topology.SystemVote{System: r.system, Leader: r.leader})
 		}
 	}
@@ -399,7 +404,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 			leader = i
 			// A history that differs from that of an earlier leader of this timeline counts as a
 			// second claim, even if that leader is unreachable.
-			if !b.historySource.isInferred() && r.hasConflictingHistory(v.NumberedHistory()) && !b.isFormerLeaderAFollower() {
+			if !b.historySource.isInferred() && r.hasConflictingHistory(v.NumberedHistory()) && !b.isFollowedByFormerLeader(r) {
 				claims++
 			}
 		}
@@ -411,9 +416,13 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	return leader
 }
 
-// isFormerLeaderAFollower reports whether a node that has led the highest timeline runs as a follower.
-func (b *viewBuilder) isFormerLeaderAFollower() bool {
-	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return r.up && !r.leader && r.ledTimeline == b.highestTimeline })
+// isFollowedByFormerLeader reports whether a node that has led a timeline with the claimant's number has been
+// rejoined to the claimant. Being a follower is not enough, because a crashed leader may recover as one.
+func (b *viewBuilder) isFollowedByFormerLeader(claimant *nodeRecord) bool {
+	timeline := claimant.position.Timeline
+	return slices.ContainsFunc(b.nodes, func(r nodeRecord) bool {
+		return r.up && !r.leader && r.ledTimeline == timeline && r.history.Timeline == timeline && r.history.Known() && !r.history.ConflictsWith(claimant.history)
+	})
 }
 
 // hasConflictingHistory reports whether the node has the same timeline ID as h but different

@@ -239,16 +239,19 @@ func TestApplyLoginError(t *testing.T) {
 	c.expectView("no leader: down down")
 }
 
-func TestRememberedSystemYieldsOnlyToOneWithALeader(t *testing.T) {
-	const other = ourSystem + 1
-	for hasLeader, want := range map[bool]uint64{false: ourSystem, true: other} {
+func TestKnownSystemOutlastsAnEmptyClusterThatStartsFirst(t *testing.T) {
+	for name, know := range map[string]func(b *viewBuilder){
+		"memory":        func(b *viewBuilder) { b.initialTimeline = Timeline{ourSystem, 1} },
+		"leader record": func(b *viewBuilder) { b.ruling = &Ruling{Epoch: 1, System: ourSystem, Leader: "n0:5432", Timeline: 1} },
+		"control":       func(*viewBuilder) {},
+	} {
 		c := newFakeCluster(t, 3, lagLimits{})
-		c.builder.initialTimeline = Timeline{ourSystem, 1}
-		c.sampleFollower(0, 1, 500)
-		c.applySample(1, sample{system: other, position: lsn.Position{Timeline: 1, LSN: 500}})
-		c.applySample(2, sample{system: other, position: lsn.Position{Timeline: 1, LSN: 500}, leader: hasLeader})
-		if got := c.board.View().System; got != want {
-			t.Errorf("the other system has a leader: %v; chose %d, want %d", hasLeader, got, want)
+		know(c.builder)
+		c.failNode(1)
+		c.failNode(2)
+		c.applySample(0, sample{system: ourSystem + 1, position: lsn.Position{Timeline: 1, LSN: 500}, leader: true})
+		if leader := c.board.View().Leader; (leader == 0) != (name == "control") {
+			t.Errorf("%s: the leader is %d", name, leader)
 		}
 	}
 }

@@ -73,7 +73,7 @@ func (p *Proxy) forwardAgreedLeaderToWatcher() {
 			p.watcher.SetDead(dead)
 		}
 		d := s.Decree
-		p.watcher.Rule(lagwatch.Ruling{Epoch: d.Epoch, Leader: d.Leader, Timeline: d.Timeline, Promotes: promotes})
+		p.watcher.Rule(lagwatch.Ruling{Epoch: d.Epoch, System: d.SystemID, Leader: d.Leader, Timeline: d.Timeline, Promotes: promotes})
 		select {
 		case <-changed:
 		case <-p.lease.stop:
