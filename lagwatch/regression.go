@@ -15,8 +15,9 @@ import (
 // LSNs that its followers know. If a failover can replace it, no client may use it meanwhile: their
 // writes would be lost, and would hide that it is behind.
 
-// leadership is what is known about a node as the accepted leader of its current timeline.
+// leadership is what is known about a node as the accepted leader of the last timeline that it led.
 type leadership struct {
+	system    uint64
 	flushed   lsn.Position // the highest flush LSN
 	flushedIn int64        // the run of the server that reported it
 	lastRun   int64        // the run in the previous sample
@@ -24,11 +25,21 @@ type leadership struct {
 	followed  bool         // a follower has streamed its timeline without being ahead of it
 }
 
-// update applies the node's sample.
+// record applies a sample of the accepted leader.
+func (l *leadership) record(s *sample, followed bool) {
+	l.followed = followed || l.followed && l.isLedBy(s)
+	l.system, l.flushed, l.flushedIn = s.system, lsn.Position{Timeline: s.position.Timeline, LSN: s.received}, s.run
+}
+
+func (l *leadership) isLedBy(s *sample) bool {
+	return s.leader && s.system == l.system && s.position.Timeline == l.flushed.Timeline
+}
+
+// update applies any sample of the node.
 func (l *leadership) update(s *sample) {
 	switch {
-	case !s.leader || s.position.Timeline != l.flushed.Timeline:
-		*l = leadership{}
+	case !l.isLedBy(s): // the flush LSN is kept, because a restore may pass through such a state
+		l.regressed = false
 	case s.run != l.lastRun: // the address may also have led to another server for a while
 		l.regressed = s.run != l.flushedIn && cmp.Or(s.checkpoint, s.received) < l.flushed.LSN
 	}

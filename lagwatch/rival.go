@@ -132,8 +132,9 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	if !leader.leadership.regressed && (leader.up || rival.outlived) && (leader.leadership.followed || own.Followed || slices.ContainsFunc(b.nodes, isBehind)) {
 		own.End = end
 	}
+	// The leader may have committed between its sample and the promotion. If it refuses logins, no new sample comes.
 	committed := leader.commits
-	if leader.up && leader.begun <= rival.primarySince { // it may have committed between its sample and the promotion
+	if leader.up && leader.begun <= rival.primarySince && rival.begun.Since(rival.primarySince) < restartGrace {
 		committed = math.MaxUint64
 	}
 	return topology.KeepsLeader(own, other, committed)

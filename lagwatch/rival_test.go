@@ -57,6 +57,14 @@ func TestLeaderIsSampledAgainBeforeARivalReplacesIt(t *testing.T) {
 	}
 }
 
+func TestRivalReplacesALeaderThatCannotBeSampled(t *testing.T) {
+	c := newHealthyFakeCluster(t)
+	c.sampleLeader(2, 2, 9000, 500)
+	c.now += topology.Instant(restartGrace)
+	c.sampleLeader(2, 2, 9000, 500)
+	c.expectView("leader 2: superseded usable usable")
+}
+
 func TestDisputeEndsWhenTheEarlierLeaderIsRejoined(t *testing.T) {
 	c := newHealthyFakeCluster(t)
 	c.failNode(0)
@@ -282,6 +290,20 @@ func TestRestoredLeaderIsNotUsedIfAFailoverCanReplaceIt(t *testing.T) {
 		c.sampleLeaderRun(1, 9000, 0) // direct clients have written since
 		if v := c.board.View(); v.Leader != s.leader || v.Nodes[0].Regressed != (s.leader != 0) {
 			t.Errorf("%+v: leader %d, %s", s, v.Leader, v.Nodes[0].Detail)
+		}
+	}
+}
+
+func TestRestoreIsSeenAfterTheServerWasSomethingElse(t *testing.T) {
+	at := lsn.Position{Timeline: 1, LSN: 300}
+	for name, between := range map[string]sample{"a follower": {run: 1, position: at}, "another cluster": {run: 1, position: at, leader: true, system: ourSystem + 1}} {
+		for restartAt, leader := range map[lsn.LSN]int{300: topology.NoLeader, 500: 0} {
+			c := newHealthyFakeCluster(t)
+			c.builder.ruling = &Ruling{Epoch: 1, Leader: "n0:5432", Timeline: 1, Promotes: true}
+			c.applySample(0, between)
+			if c.sampleLeaderRun(2, restartAt, 0); c.board.View().Leader != leader {
+				t.Errorf("%s, and then a primary at %v: the leader is %d", name, restartAt, c.board.View().Leader)
+			}
 		}
 	}
 }

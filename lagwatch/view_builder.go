@@ -184,7 +184,6 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	}
 	if r.system != s.system {
 		r.highestTimeline, r.ledTimeline, r.primaryTimeline, r.wasFollower, r.doubt = 0, 0, 0, false, doubt{}
-		r.leadership = leadership{}
 	}
 	if r.leadership.update(&s); b.isRegressedLeader(r) {
 		r.doubt = doubt{active: true} // it may restart as a follower
@@ -232,8 +231,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	n.Lag, n.LagBytes, n.Fresh, n.LagAssumed, n.Unreachable = 0, 0, 0, false, 0
 	was := r.state
 	if v.Leader == id {
-		r.leadership.flushed, r.leadership.flushedIn = lsn.Position{Timeline: s.position.Timeline, LSN: s.received}, s.run
-		r.leadership.followed = r.leadership.followed || b.hasFollowerBehind(v, r)
+		r.leadership.record(&s, b.hasFollowerBehind(v, r))
 		b.flushHistory.recordFlushLSN(s.begun, s.received)
 		b.unobserved = unobservedLeader{node: id}
 		b.leaderHistory.recordInsertLSN(id, s.begun, s.position.LSN)
