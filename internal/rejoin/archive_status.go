@@ -43,6 +43,19 @@ func (h *localServer) markArchived(name string) error {
 	return errors.Join(h.writeFile(status+".done", nil), os.RemoveAll(status+".ready"))
 }
 
+// markReceived marks a file as a WAL receiver would.
+func (j *job) markReceived(name string) error {
+	if j.archiveMode == "always" {
+		return j.markReady(name)
+	}
+	return j.markArchived(name)
+}
+
+func (h *localServer) markReady(name string) error {
+	status := h.path("pg_wal/archive_status/" + name)
+	return errors.Join(h.writeFile(status+".ready", nil), os.RemoveAll(status+".done"))
+}
+
 // markCopiedWAL marks the segments of a new base backup, which the leader archives. pg_basebackup may omit the last one.
 func (h *localServer) markCopiedWAL() error {
 	files, err := os.ReadDir(h.path("pg_wal"))
@@ -67,8 +80,7 @@ func (j *job) markBranchSegment(d divergence) error {
 // archive_mode on, all WAL counts as archived, because the leader archives its own files.
 func (j *job) markRewoundWAL(d divergence) (err error) {
 	for _, name := range j.leftToServer {
-		status := j.path("pg_wal/archive_status/" + name)
-		err = errors.Join(err, j.writeFile(status+".ready", nil), os.RemoveAll(status+".done"))
+		err = errors.Join(err, j.markReady(name))
 	}
 	if j.archiveMode != "on" {
 		return err

@@ -23,6 +23,7 @@ type leaderConn struct {
 	info           pgops.Conninfo // the connection string, completed from the environment
 	conn           *pgx.Conn      // open during the whole rejoin, because a temporary slot ends with it
 	history        history        // the leader's timeline and its ancestors
+	historyText    []byte         // the file that history was read from
 	limits         map[string]int // the leader's values of pgops.StandbyLimits
 	tablespaceDirs []string       // the leader's tablespace directories
 	checksums      bool           // the leader has data checksums
@@ -178,9 +179,9 @@ func (s *leaderConn) readHistory(ctx context.Context, _ *localServer) (err error
 	if err := s.conn.QueryRow(ctx, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())").Scan(&segment); err != nil {
 		return err
 	}
-	s.history, err = readHistory(parseTimelineOfFile(segment), func(name string) (text []byte, err error) {
-		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1)", "pg_wal/"+name).Scan(&text)
-		return text, err
+	s.history, err = readHistory(parseTimelineOfFile(segment), func(name string) ([]byte, error) {
+		err := s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1)", "pg_wal/"+name).Scan(&s.historyText)
+		return s.historyText, err
 	})
 	return err
 }

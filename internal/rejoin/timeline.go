@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 	"slices"
@@ -51,6 +52,19 @@ func parseHistory(timeline uint32, text string) (history, error) {
 		h = append(h, last)
 	}
 	return append(h, timelineSpan{timeline, last.end, noEnd, false}), nil
+}
+
+// cutHistoryAfter returns the history file of the timeline that followed the given one. PostgreSQL begins each history
+// file with a copy of its parent's. The leader may lack that file, because a base backup has only the newest.
+func cutHistoryAfter(text []byte, parent uint32) []byte {
+	end := 0
+	for line := range bytes.Lines(text) {
+		end += len(line)
+		if fields := bytes.Fields(line); len(fields) > 0 && string(fields[0]) == fmt.Sprint(parent) {
+			break
+		}
+	}
+	return text[:end]
 }
 
 func (h history) current() uint32 { return h[len(h)-1].id }

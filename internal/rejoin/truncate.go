@@ -20,7 +20,7 @@ func (j *job) removeDivergedWAL(d divergence) error {
 		path := j.path("pg_wal/" + name)
 		n, isSegment := parseSegmentName(name, j.segmentSize)
 		switch {
-		case !isSegment && (!strings.HasSuffix(name, ".history") || j.isLeadersHistory(name)):
+		case !isSegment && !strings.HasSuffix(name, ".history"):
 		case parseTimelineOfFile(name) > d.commonTimeline, isSegment && n > branchSegment:
 			err = os.Remove(path)
 		case isSegment && n == branchSegment:
@@ -31,16 +31,6 @@ func (j *job) removeDivergedWAL(d divergence) error {
 		}
 	}
 	return j.sync(j.path("pg_wal"))
-}
-
-// isLeadersHistory reports whether a history file in pg_wal describes the leader's timeline or one of its ancestors.
-func (j *job) isLeadersHistory(name string) bool {
-	own, err := readHistory(parseTimelineOfFile(name), j.readWALFile)
-	if err != nil {
-		return false
-	}
-	common, _ := findBranch(own, j.leader.history)
-	return common == own.current()
 }
 
 // zeroFileFrom overwrites a WAL segment with zeros from the given offset to its end.
@@ -60,6 +50,13 @@ func (j *job) startNextTimeline(d divergence) error {
 	if !ok || !j.hasArchive || d.last.end < d.branch {
 		return nil
 	}
-	next := formatSegmentName(j.leader.history.timelineAt(d.branch), uint64(d.branch)/j.segmentSize, j.segmentSize)
-	return j.copyFile(j.path("pg_wal/"+last), j.path("pg_wal/"+next))
+	next := j.leader.history.timelineAt(d.branch)
+	// Without the history file the segment is ignored, and the archive may lack that file.
+	if err := j.markReceived(historyFileName(next)); err != nil {
+		return err
+	}
+	if err := j.writeFile(j.path("pg_wal/"+historyFileName(next)), cutHistoryAfter(j.leader.historyText, d.commonTimeline)); err != nil {
+		return err
+	}
+	return j.copyFile(j.path("pg_wal/"+last), j.path("pg_wal/"+formatSegmentName(next, uint64(d.branch)/j.segmentSize, j.segmentSize)))
 }

@@ -344,9 +344,25 @@ func TestRejoinPassesAnIncompleteRecordInTheArchive(t *testing.T) {
 	archive := filepath.Join(n.DataDir(), "../archive")
 	must(t, errors.Join(os.Mkdir(archive, 0o755), os.WriteFile(filepath.Join(archive, segment), mustValue(os.ReadFile(filepath.Join(old.DataDir(), "pg_wal", segment))), 0o644)))
 	must(t, n.Start(soon(t)))
-	const history = "pg_wal/00000002.history" // its WAL receiver would fetch that; the archive lacks it
-	must(t, n.WriteFile(history, mustValue(os.ReadFile(filepath.Join(leader.DataDir(), history)))))
 	u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server")
+}
+
+// The leader is two timelines ahead, and lacks the history file of the first, as after a base backup.
+func TestRejoinWritesTheNextHistoryFileAsPostgreSQLDid(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, map[string]string{"restore_command": "false", "archive_mode": "always"})
+	old, second, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	must(t, old.Stop(pgcluster.Fast))
+	u.promote(second)
+	u.rejoin(u.newRejoin(leader, second), leader, second, "rewound the server")
+	u.promote(leader)
+	const history = "00000002.history"
+	must(t, os.Remove(filepath.Join(leader.DataDir(), "pg_wal", history)))
+	must(t, u.newRejoin(old, leader).Run(soon(t)))
+	h, original := localServer{data: old.DataDir()}, localServer{data: second.DataDir()}
+	if got, want := mustValue(h.readWALFile(history)), mustValue(original.readWALFile(history)); string(got) != string(want) || !h.hasArchiveStatus(history, ".ready") {
+		t.Errorf("the file has %q, want %q; ready for the archive: %v", got, want, h.hasArchiveStatus(history, ".ready"))
+	}
 }
 
 // One server's history names timeline 2 as its parent, although its recovery ended before that began.
