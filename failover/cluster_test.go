@@ -417,6 +417,15 @@ func TestStallIsNotLeaderSilence(t *testing.T) {
 	}
 }
 
+func TestRememberedClusterOutlastsAnEmptyOne(t *testing.T) {
+	for remembered, want := range map[uint64]uint64{0: 2, 1: 1} {
+		in := Input{Nodes: []Node{{}, {}, {System: 2}}, rememberedSystem: remembered}
+		if got := in.systemID(); got != want {
+			t.Errorf("remembered %d: chose %d, want %d", remembered, got, want)
+		}
+	}
+}
+
 func TestAnotherClusterDoesNotAnswerForTheLeader(t *testing.T) {
 	for system, answers := range map[uint64]bool{1: true, 2: false} {
 		p := newProbe(New(nil, fastOptions()), "n1:5432", "")

@@ -237,6 +237,8 @@ type Input struct {
 	Stored *StoredSync   // the stored synchronous replication state; nil if there is none
 	Dead   []Declaration // the servers that an operator has declared dead
 
+	rememberedSystem uint64 // see Options.RememberedSystem
+
 	// atLoss is the failover as it would have begun when the leader stopped answering every proxy and
 	// follower, or nil. It can be postponed for long.
 	atLoss *Change
@@ -472,7 +474,7 @@ func (in *Input) systemID() uint64 {
 	if in.Stored != nil {
 		return topology.ChooseSystem(votes, in.Stored.System)
 	}
-	return topology.ChooseSystem(votes, 0)
+	return topology.ChooseSystem(votes, in.rememberedSystem)
 }
 
 func (in *Input) inCluster(n *Node) bool { return n.Seen != 0 && n.System == in.systemID() }

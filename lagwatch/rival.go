@@ -129,12 +129,12 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	isBehind := func(r nodeRecord) bool {
 		return r.up && !r.leader && r.belongsToCluster(v) && r.position.Timeline == leader.position.Timeline && r.position.LSN <= end
 	}
-	if !leader.leadership.regressed && (leader.up || rival.outlived) && (leader.leadership.followed || own.Followed || slices.ContainsFunc(b.nodes, isBehind)) {
+	isSampledSince := leader.begun > rival.primarySince // one that refuses logins stays up with its old sample
+	if !leader.leadership.regressed && (leader.up && isSampledSince || rival.outlived) && (leader.leadership.followed || own.Followed || slices.ContainsFunc(b.nodes, isBehind)) {
 		own.End = end
 	}
-	// The leader may have committed between its sample and the promotion. If it refuses logins, no new sample comes.
 	committed := leader.commits
-	if leader.up && leader.begun <= rival.primarySince && rival.begun.Since(rival.primarySince) < restartGrace {
+	if leader.up && !isSampledSince && rival.begun.Since(rival.primarySince) < restartGrace { // it may have committed before the promotion
 		committed = math.MaxUint64
 	}
 	return topology.KeepsLeader(own, other, committed)

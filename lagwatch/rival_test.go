@@ -59,9 +59,9 @@ func TestLeaderIsSampledAgainBeforeARivalReplacesIt(t *testing.T) {
 
 func TestRivalReplacesALeaderThatCannotBeSampled(t *testing.T) {
 	c := newHealthyFakeCluster(t)
-	c.sampleLeader(2, 2, 9000, 500)
+	c.sampleLeader(2, 2, 9000, 600) // the leader has written since its last sample
 	c.now += topology.Instant(restartGrace)
-	c.sampleLeader(2, 2, 9000, 500)
+	c.sampleLeader(2, 2, 9000, 600)
 	c.expectView("leader 2: superseded usable usable")
 }
 
