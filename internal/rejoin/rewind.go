@@ -66,10 +66,7 @@ func (j *job) rewind(ctx context.Context) error {
 		}
 		if err == nil {
 			j.mayHaveUniqueData = false
-			err = errors.Join(j.markBranchSegment(d), j.removeDivergedWAL(d))
-		}
-		if err == nil {
-			err = j.startNextTimeline(d)
+			err = j.truncateAtBranch(d)
 		}
 		if err == nil && j.wasLeader {
 			err = j.removeLogicalSlots()

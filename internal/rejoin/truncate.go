@@ -3,8 +3,18 @@ package rejoin
 import (
 	"errors"
 	"os"
+	"slices"
 	"strings"
 )
+
+// truncateAtBranch makes the WAL of a server that has replayed nothing beyond the branch point end there.
+func (j *job) truncateAtBranch(d divergence) error {
+	mayRestoreSplitRecord := j.hasArchive && j.hasFullBranchSegment(d)
+	if err := errors.Join(j.markBranchSegment(d), j.removeDivergedWAL(d)); err != nil || !mayRestoreSplitRecord {
+		return err
+	}
+	return j.startNextTimeline(d)
+}
 
 // removeDivergedWAL removes the timelines that the leader does not share, and the WAL after the
 // branch point. The server has replayed none of it, but would do so at startup. Even an incomplete
@@ -43,20 +53,32 @@ func (j *job) zeroFileFrom(path string, offset uint64) error {
 	return errors.Join(err, f.Close(), j.sync(path))
 }
 
-// startNextTimeline gives a server whose WAL reaches the branch point the next timeline's first segment, as far as
-// it is the same. PostgreSQL prefers that file to the old timeline's in the archive, which may have the incomplete record.
-func (j *job) startNextTimeline(d divergence) error {
-	last, ok := j.findBranchSegment(d)
-	if !ok || !j.hasArchive || d.last.end < d.branch {
-		return nil
+// hasFullBranchSegment reports whether the server has written or received the last page of the segment in which the
+// leader left its timeline. Only then can the archive have a record there that ends in the next segment.
+func (j *job) hasFullBranchSegment(d divergence) bool {
+	if _, ok := j.findBranchSegment(d); !ok || d.last.end < d.branch {
+		return false
 	}
-	next := j.leader.history.timelineAt(d.branch)
-	// Without the history file the segment is ignored, and the archive may lack that file.
-	if err := j.markReceived(historyFileName(next)); err != nil {
+	wal, closeWAL := j.openLocalWAL(d.history)
+	defer closeWAL()
+	return wal.loadPage((uint64(d.branch)/j.segmentSize+1)*j.segmentSize-j.pageSize) == nil
+}
+
+// startNextTimeline copies the shortened branch segment to the next timeline. PostgreSQL prefers that file to the
+// old timeline's in the archive, from which it would restore an incomplete record again.
+func (j *job) startNextTimeline(d divergence) error {
+	history := j.leader.history
+	next := history[slices.IndexFunc(history, func(s timelineSpan) bool { return s.id == d.commonTimeline })+1].id
+	name := func(timeline uint32) string {
+		return formatSegmentName(timeline, uint64(d.branch)/j.segmentSize, j.segmentSize)
+	}
+	// The copy must not be archived. With archive_mode always, the server marks the name again once it has the whole segment.
+	if err := errors.Join(j.markArchived(name(next)), j.markReceived(historyFileName(next))); err != nil {
 		return err
 	}
+	// Without the history file the copy is ignored, and the archive may lack that file.
 	if err := j.writeFile(j.path("pg_wal/"+historyFileName(next)), cutHistoryAfter(j.leader.historyText, d.commonTimeline)); err != nil {
 		return err
 	}
-	return j.copyFile(j.path("pg_wal/"+last), j.path("pg_wal/"+formatSegmentName(next, uint64(d.branch)/j.segmentSize, j.segmentSize)))
+	return j.copyFile(j.path("pg_wal/"+name(d.commonTimeline)), j.path("pg_wal/"+name(next)))
 }

@@ -347,21 +347,40 @@ func TestRejoinPassesAnIncompleteRecordInTheArchive(t *testing.T) {
 	u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server")
 }
 
-// The leader is two timelines ahead, and lacks the history file of the first, as after a base backup.
-func TestRejoinWritesTheNextHistoryFileAsPostgreSQLDid(t *testing.T) {
+// The leader is two timelines ahead, and lacks the history file of the first, as after a base backup. In the
+// control, no record goes beyond the branch segment.
+func TestRejoinStartsTheNextTimelineAsPostgreSQLDid(t *testing.T) {
 	t.Parallel()
-	u := newUnattended(t, 2, map[string]string{"restore_command": "false", "archive_mode": "always"})
-	old, second, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
-	must(t, old.Stop(pgcluster.Fast))
-	u.promote(second)
-	u.rejoin(u.newRejoin(leader, second), leader, second, "rewound the server")
-	u.promote(leader)
-	const history = "00000002.history"
-	must(t, os.Remove(filepath.Join(leader.DataDir(), "pg_wal", history)))
-	must(t, u.newRejoin(old, leader).Run(soon(t)))
-	h, original := localServer{data: old.DataDir()}, localServer{data: second.DataDir()}
-	if got, want := mustValue(h.readWALFile(history)), mustValue(original.readWALFile(history)); string(got) != string(want) || !h.hasArchiveStatus(history, ".ready") {
-		t.Errorf("the file has %q, want %q; ready for the archive: %v", got, want, h.hasArchiveStatus(history, ".ready"))
+	for size, started := range map[string]bool{"17000000": true, "100000": false} {
+		u := newUnattended(t, 2, map[string]string{"restore_command": "false", "archive_mode": "always"})
+		old, second, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+		u.awaitRows(second, old)
+		must(t, leader.Stop(pgcluster.Fast))
+		u.promote(second)
+		segment := query(t, second, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+		last := query(t, old, "SELECT pg_walfile_name(pg_logical_emit_message(true, '', repeat('x', "+size+")))")
+		must(t, old.Kill())
+		if path := filepath.Join(old.DataDir(), "pg_wal", last); started {
+			must(t, os.Remove(path))
+		} else {
+			wal := mustValue(os.ReadFile(path))
+			clear(wal[strings.LastIndex(string(wal), "xxxxxxxx"):])
+			must(t, os.WriteFile(path, wal, 0o600))
+		}
+		u.rejoin(u.newRejoin(leader, second), leader, second, "rewound the server")
+		u.promote(leader)
+		const history = "00000002.history"
+		must(t, os.Remove(filepath.Join(leader.DataDir(), "pg_wal", history)))
+		must(t, u.newRejoin(old, leader).Run(soon(t)))
+
+		h, original := localServer{data: old.DataDir()}, localServer{data: second.DataDir()}
+		got, _ := h.readWALFile(history)
+		if same := string(got) == string(mustValue(original.readWALFile(history))); same != started {
+			t.Errorf("after a record of %s bytes, the history file has %q", size, got)
+		}
+		if h.hasArchiveStatus(history, ".ready") != started || h.hasArchiveStatus(segment, ".done") != started {
+			t.Errorf("after a record of %s bytes, the server would archive %v", size, listReadyFiles(h.path("pg_wal")))
+		}
 	}
 }
 
