@@ -333,6 +333,7 @@ func TestRejoinPassesAnIncompleteRecordInTheArchive(t *testing.T) {
 	t.Parallel()
 	u := newUnattended(t, 2, map[string]string{"restore_command": "cp ../archive/%f %p"})
 	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	t.Cleanup(mustValue(old.Hush(soon(t)))) // a record after the promotion would need a rewind
 	u.insert(old, "shared")
 	u.awaitRows(leader, old)
 	u.awaitRows(n, old)
@@ -354,6 +355,7 @@ func TestRejoinStartsTheNextTimelineAsPostgreSQLDid(t *testing.T) {
 	for size, started := range map[string]bool{"17000000": true, "100000": false} {
 		u := newUnattended(t, 2, map[string]string{"restore_command": "false", "archive_mode": "always"})
 		old, second, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+		t.Cleanup(mustValue(old.Hush(soon(t)))) // a record after the promotion would need a rewind
 		u.awaitRows(second, old)
 		must(t, leader.Stop(pgcluster.Fast))
 		u.promote(second)
