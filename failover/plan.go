@@ -477,6 +477,7 @@ func (in *Input) systemID() uint64 {
 	return topology.ChooseSystem(votes, in.rememberedSystem)
 }
 
+// inCluster reports whether n has been seen and has the cluster's system identifier.
 func (in *Input) inCluster(n *Node) bool { return n.Seen != 0 && n.System == in.systemID() }
 
 func (in *Input) nodeAt(address string) *Node {
