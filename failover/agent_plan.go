@@ -33,8 +33,8 @@ func (in *Input) explainAgentFence(n *Node, timeline uint32, since topology.Inst
 		return fmt.Sprintf("%s is the leader on timeline %d", d.Leader, d.Timeline)
 	case timeline == 0 || d.Leader != "":
 		// Someone else has promoted the server, and the leader may have failed. The plan decides.
-	case timeline < max(d.Timeline, in.storedTimeline()):
-		return fmt.Sprintf("the server is on timeline %d, but the cluster is on timeline %d", timeline, max(d.Timeline, in.storedTimeline()))
+	case timeline < in.newestRecordedTimeline():
+		return fmt.Sprintf("the server is on timeline %d, but the cluster is on timeline %d", timeline, in.newestRecordedTimeline())
 	case c == nil && in.storedTimeline() == 0 && !in.hasStreamingFollowerOn(timeline) &&
 		slices.ContainsFunc(in.Nodes, func(o Node) bool { return in.inCluster(&o) && !o.Dead && o.Timeline > timeline }):
 		return fmt.Sprintf("another server is on a timeline after %d", timeline)

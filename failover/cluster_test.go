@@ -419,7 +419,7 @@ func TestStallIsNotLeaderSilence(t *testing.T) {
 
 func TestRememberedClusterOutlastsAnEmptyOne(t *testing.T) {
 	for remembered, want := range map[uint64]uint64{0: 2, 1: 1} {
-		in := Input{Nodes: []Node{{}, {}, {System: 2}}, rememberedSystem: remembered}
+		in := Input{Nodes: []Node{{}, {}, {System: 2}}, remembered: clusterTimeline{system: remembered}}
 		if got := in.systemID(); got != want {
 			t.Errorf("remembered %d: chose %d, want %d", remembered, got, want)
 		}

@@ -237,7 +237,7 @@ type Input struct {
 	Stored *StoredSync   // the stored synchronous replication state; nil if there is none
 	Dead   []Declaration // the servers that an operator has declared dead
 
-	rememberedSystem uint64 // see Options.RememberedSystem
+	remembered clusterTimeline // see Options.RememberedSystem; it counts only until a leader is recorded
 
 	// atLoss is the failover as it would have begun when the leader stopped answering every proxy and
 	// follower, or nil. It can be postponed for long.
@@ -333,8 +333,11 @@ func (in *Input) adoptExistingLeader() Step {
 		return Step{Phase: Choose, Blocked: why != reasonNotChecked, Why: why}
 	}
 	if older := in.findOlderLeaderInUse(leader); older != nil {
-		return in.newBlockedStep("%s leads timeline %d without a follower, %s leads timeline %d with one, and no record says which is the leader",
-			leader.Address, leader.Timeline, older.Address, older.Timeline)
+		if !in.wasLeaderBeforeRestart(older) || !in.hasStreamingFollowerOn(older.Timeline) {
+			return in.newBlockedStep("%s leads timeline %d without a follower, %s still leads timeline %d, and no record says which is the leader",
+				leader.Address, leader.Timeline, older.Address, older.Timeline)
+		}
+		leader = older
 	}
 	if !in.Fenced && in.Decree.Epoch > 0 {
 		return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
@@ -348,13 +351,22 @@ func (in *Input) hasUncheckedNode() bool {
 	return slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.Seen == 0 && n.Failed == "" })
 }
 
+// newestRecordedTimeline returns the newest timeline that is known to have had this cluster's leader.
+func (in *Input) newestRecordedTimeline() uint32 {
+	newest := max(in.Decree.Timeline, in.storedTimeline())
+	if in.Decree.Timeline == 0 && in.remembered.system == in.systemID() {
+		return max(newest, in.remembered.timeline)
+	}
+	return newest
+}
+
 // findSoleLeader returns the only node that is a leader on the newest timeline, or else nil and the
 // reason.
 func (in *Input) findSoleLeader() (*Node, string) {
 	if in.hasUncheckedNode() {
 		return nil, reasonNotChecked
 	}
-	newest := max(in.Decree.Timeline, in.storedTimeline())
+	newest := in.newestRecordedTimeline()
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; in.inCluster(n) {
 			newest = max(newest, n.Timeline)
@@ -474,7 +486,7 @@ func (in *Input) systemID() uint64 {
 	if in.Stored != nil {
 		return topology.ChooseSystem(votes, in.Stored.System)
 	}
-	return topology.ChooseSystem(votes, in.rememberedSystem)
+	return topology.ChooseSystem(votes, in.remembered.system)
 }
 
 // inCluster reports whether n has been seen and has the cluster's system identifier.

@@ -91,17 +91,22 @@ func (in *Input) streamsTimeline(n *Node, timeline uint32) bool {
 	return n.isReachable() && in.inCluster(n) && n.Streaming && n.Timeline == timeline
 }
 
-// findOlderLeaderInUse returns a leader on an older timeline than n's that has a follower while n
-// has none, or nil. Without a leader record, nothing then shows which of the two is right.
+// findOlderLeaderInUse returns a leader on an older timeline than n's that has a follower or was the leader
+// before this proxy restarted, while n has no follower; or nil. The newer timeline then proves no leader change.
 func (in *Input) findOlderLeaderInUse(n *Node) *Node {
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
-		if o.isReachable() && in.inCluster(o) && !o.Follower && !o.Dead && o.Timeline < n.Timeline && o.Timeline >= max(in.Decree.Timeline, in.storedTimeline()) &&
-			in.hasStreamingFollowerOn(o.Timeline) && !in.hasStreamingFollowerOn(n.Timeline) {
+		if o.isReachable() && in.inCluster(o) && !o.Follower && !o.Dead && o.Timeline < n.Timeline && o.Timeline >= in.newestRecordedTimeline() &&
+			(in.hasStreamingFollowerOn(o.Timeline) || in.wasLeaderBeforeRestart(o)) && !in.hasStreamingFollowerOn(n.Timeline) {
 			return o
 		}
 	}
 	return nil
+}
+
+// wasLeaderBeforeRestart reports whether the primary n has the remembered timeline, and Patroni has not given it up.
+func (in *Input) wasLeaderBeforeRestart(n *Node) bool {
+	return in.remembered == clusterTimeline{n.System, n.Timeline} && n.Denial == ""
 }
 
 // detectExternalPromotion applies in mode Observe. If a rival may be the next leader, it returns a

@@ -201,6 +201,43 @@ func TestRivalAfterARestartOfTheProxy(t *testing.T) {
 	}
 }
 
+func TestRememberedTimelineDecidesTheFirstLeader(t *testing.T) {
+	for name, c := range map[string]struct {
+		remembered uint32
+		down       []int
+		denied     bool
+		leader     string
+	}{
+		"only the former leader answers":           {2, []int{1, 2}, false, ""},
+		"control: nothing is remembered":           {0, []int{1, 2}, false, "n1:5432"},
+		"the newer timeline is remembered":         {2, nil, false, "n3:5432"},
+		"the leader has a follower":                {1, nil, false, "n1:5432"},
+		"control: only a follower speaks for it":   {0, nil, false, ""},
+		"the leader has no follower":               {1, []int{1}, false, ""},
+		"control: nothing speaks for the leader":   {0, []int{1}, false, "n3:5432"},
+		"Patroni has given the former leader up":   {1, []int{1}, true, "n3:5432"},
+		"the remembered leader is no longer there": {1, []int{0}, false, "n3:5432"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorldWithStaleFollower(t)
+			w.promoteByHand(w.servers[2])
+			for _, mode := range []Mode{Observe, Promote} {
+				in := w.buildInput()
+				in.Mode, in.Decree, in.Stored, in.remembered = mode, Decree{}, nil, clusterTimeline{in.Nodes[0].System, c.remembered}
+				for _, i := range c.down {
+					in.Nodes[i] = Node{Address: in.Nodes[i].Address, Failed: "connection refused"}
+				}
+				if c.denied {
+					in.Nodes[0].Denial = "503"
+				}
+				if s := Next(in); s.Decree.Leader != c.leader || s.Blocked != (c.leader == "") {
+					t.Errorf("mode %v: %+v, want the leader %q", mode, s, c.leader)
+				}
+			}
+		})
+	}
+}
+
 func TestAgentsMayNotDiscardWhatOnlyTheFormerLeaderKnew(t *testing.T) {
 	in := newAgentInput()
 	in.Nodes[1].Timeline, in.Nodes[1].Replayed = 1, 9000

@@ -71,8 +71,9 @@ type Options struct {
 	Hooks       Hooks
 	HookTimeout time.Duration // default 30 seconds
 
-	// RememberedSystem is the cluster's system identifier from before this proxy's restart, or 0.
-	RememberedSystem uint64
+	// RememberedSystem and RememberedTimeline are those of the leader before this proxy's restart, or 0.
+	RememberedSystem   uint64
+	RememberedTimeline uint32
 
 	// Acknowledged returns, for each recent timeline, the highest position of a commit acknowledged
 	// to a client. It may be nil.
@@ -370,7 +371,8 @@ func (r *Runner) buildPlannerInput(state *election.State) (*Input, error) {
 	in := &Input{
 		Settings: r.o.Settings, Now: now, Wall: time.Now().UnixMilli(),
 		Decree: d, Fenced: fenced, Since: r.fencedAt, Voters: len(state.Voters),
-		Mark: r.mark, Recorded: r.recorded, Maintenance: inMaintenance(state), rememberedSystem: r.o.RememberedSystem,
+		Mark: r.mark, Recorded: r.recorded, Maintenance: inMaintenance(state),
+		remembered: clusterTimeline{r.o.RememberedSystem, r.o.RememberedTimeline},
 	}
 	for _, p := range r.allProbes() {
 		in.Nodes = append(in.Nodes, p.snapshot())

@@ -33,7 +33,7 @@ func (p *Proxy) startFailover(c config.Config) {
 			Repoint: f.Hooks.Repoint, Rejoin: f.Hooks.Rejoin,
 		},
 		HookTimeout: f.Hooks.Timeout, Acknowledged: p.server.Acknowledged, Unplaced: p.server.Unplaced, Log: p.log,
-		RememberedSystem: p.rememberedSystem,
+		RememberedSystem: p.remembered.System, RememberedTimeline: p.remembered.Number,
 	}
 	for _, n := range p.board.View().Nodes {
 		o.Nodes = append(o.Nodes, n.Address)

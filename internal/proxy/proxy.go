@@ -52,7 +52,7 @@ type Proxy struct {
 	failoverMode     failover.Mode
 	commitMonitor    atomic.Pointer[failover.CommitMonitor] // set only if the configuration needs no election
 	timelineFile     timelineFile
-	rememberedSystem uint64 // the system identifier in that file when the proxy started
+	remembered       lagwatch.Timeline // the timeline in that file when the proxy started
 	controls         controlState
 
 	active         atomic.Pointer[activeConfig] // read with currentConfig; replaced under reload.mu
@@ -144,7 +144,7 @@ func startOrTakeOver(old *oldProcessConn, c config.Config, options Options) (*Pr
 		return nil, err
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
-	p.rememberedSystem = newest.System
+	p.remembered = newest
 	watchOptions := p.currentWatcherOptions()
 	watchOptions.Newest, watchOptions.Newer = newest, p.timelineFile.notifyChanged
 	p.watcher = lagwatch.New(p.board, p.engine, watchOptions)
