@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -56,6 +57,10 @@ type Options struct {
 	// called on any goroutine and must not block.
 	Newest Timeline
 	Newer  func()
+
+	// Acknowledged, if not nil, returns the highest position of a commit that this proxy has acknowledged, for each
+	// of the latest timelines. It must not block or call the Watcher.
+	Acknowledged func() []lsn.Position
 
 	Log *slog.Logger // receives changes of roles, states and the leader; nil disables logging
 }
@@ -137,7 +142,7 @@ func New(board *topology.Board, engine *reactor.Engine, o Options) *Watcher {
 	w.nodes.Store(&nodes)
 	w.mu.builder = newViewBuilder(len(v.Nodes), o.lagLimits(), flushHistory{markInterval: o.lsnHistoryInterval()})
 	w.mu.builder.shares = o.loadBalancingSettings(v)
-	w.mu.builder.initialTimeline = o.Newest
+	w.mu.builder.initialTimeline, w.mu.builder.acknowledged = o.Newest, o.Acknowledged
 	w.walFlusher = walFlusher{w: w, wakeup: make(chan struct{}, 1)}
 	return w
 }

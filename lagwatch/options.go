@@ -10,7 +10,7 @@ import (
 func (w *Watcher) currentOptions() *Options { return w.options.Load() }
 
 // SetOptions replaces the options. Connection settings apply to new connections, and all other
-// settings apply immediately. The fields Newest, Newer and Log keep their old values.
+// settings apply immediately. The fields Newest, Newer, Acknowledged and Log keep their old values.
 func (w *Watcher) SetOptions(o Options) {
 	was := w.currentOptions()
 	o.Newest, o.Newer, o.Log = was.Newest, was.Newer, was.Log

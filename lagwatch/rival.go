@@ -136,6 +136,12 @@ func (b *viewBuilder) isLeaderKept(v *topology.View, leader, rival *nodeRecord) 
 	committed := leader.commits
 	if leader.up && !isSampledSince && rival.begun.Since(rival.primarySince) < restartGrace { // it may have committed before the promotion
 		committed = math.MaxUint64
+	} else if !isSampledSince && b.acknowledged != nil {
+		for _, p := range b.acknowledged() {
+			if p.Timeline == leader.position.Timeline {
+				committed = max(committed, p.LSN)
+			}
+		}
 	}
 	return topology.KeepsLeader(own, other, committed)
 }

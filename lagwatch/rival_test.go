@@ -57,12 +57,15 @@ func TestLeaderIsSampledAgainBeforeARivalReplacesIt(t *testing.T) {
 	}
 }
 
-func TestRivalReplacesALeaderThatCannotBeSampled(t *testing.T) {
-	c := newHealthyFakeCluster(t)
-	c.sampleLeader(2, 2, 9000, 600) // the leader has written since its last sample
-	c.now += topology.Instant(restartGrace)
-	c.sampleLeader(2, 2, 9000, 600)
-	c.expectView("leader 2: superseded usable usable")
+func TestRivalReplacesAnUnsampledLeaderIfItHasTheAcknowledgedCommits(t *testing.T) {
+	for acknowledged, want := range map[lsn.LSN]string{600: "leader 2: superseded usable usable", 601: "leader 0: usable usable superseded"} {
+		c := newHealthyFakeCluster(t)
+		c.builder.acknowledged = func() []lsn.Position { return []lsn.Position{{Timeline: 1, LSN: acknowledged}} }
+		c.sampleLeader(2, 2, 9000, 600) // the leader has written since its last sample
+		c.now += topology.Instant(restartGrace)
+		c.sampleLeader(2, 2, 9000, 600)
+		c.expectView(want)
+	}
 }
 
 func TestDisputeEndsWhenTheEarlierLeaderIsRejoined(t *testing.T) {

@@ -120,9 +120,10 @@ type viewBuilder struct {
 	// reported. A node that claims to lead an older timeline is a former leader regardless of its
 	// LSN, since it may have written more WAL than the new leader.
 	highestTimeline     uint32
-	rivalTimeline       uint32   // the highest timeline that is ignored because the leader is kept; see rival.go
-	unexplainedTimeline uint32   // a follower's timeline that keeps the leader from being used; see rival.go
-	initialTimeline     Timeline // the newest timeline seen before this Watcher was created
+	rivalTimeline       uint32                // the highest timeline that is ignored because the leader is kept; see rival.go
+	unexplainedTimeline uint32                // a follower's timeline that keeps the leader from being used; see rival.go
+	initialTimeline     Timeline              // the newest timeline seen before this Watcher was created
+	acknowledged        func() []lsn.Position // see Options.Acknowledged
 	// contested is set while nothing shows whether a rival has replaced the leader, because this proxy has
 	// started since.
 	contested bool

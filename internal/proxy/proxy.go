@@ -18,6 +18,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/session"
@@ -147,6 +148,7 @@ func startOrTakeOver(old *oldProcessConn, c config.Config, options Options) (*Pr
 	p.remembered = newest
 	watchOptions := p.currentWatcherOptions()
 	watchOptions.Newest, watchOptions.Newer = newest, p.timelineFile.notifyChanged
+	watchOptions.Acknowledged = func() []lsn.Position { return p.server.Acknowledged() } // the server exists before the watcher starts
 	p.watcher = lagwatch.New(p.board, p.engine, watchOptions)
 	p.pool = pool.New(poolOptions(c, log))
 	o := p.sessionOptions()
