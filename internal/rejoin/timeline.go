@@ -55,16 +55,19 @@ func parseHistory(timeline uint32, text string) (history, error) {
 }
 
 // cutHistoryAfter returns the history file of the timeline that followed the given one. PostgreSQL begins each history
-// file with a copy of its parent's. The leader may lack that file, because a base backup has only the newest.
+// file with a copy of its parent's and a newline. The leader may lack that file, because a base backup has only the newest.
 func cutHistoryAfter(text []byte, parent uint32) []byte {
-	end := 0
+	end, found := 0, false
 	for line := range bytes.Lines(text) {
-		end += len(line)
-		if fields := bytes.Fields(line); len(fields) > 0 && string(fields[0]) == fmt.Sprint(parent) {
-			break
+		if fields := bytes.Fields(line); len(fields) > 0 {
+			if found {
+				return bytes.TrimSuffix(text[:end], []byte("\n"))
+			}
+			found = string(fields[0]) == fmt.Sprint(parent)
 		}
+		end += len(line)
 	}
-	return text[:end]
+	return text
 }
 
 func (h history) current() uint32 { return h[len(h)-1].id }

@@ -9,8 +9,8 @@ import (
 
 // truncateAtBranch makes the WAL of a server that has replayed nothing beyond the branch point end there.
 func (j *job) truncateAtBranch(d divergence) error {
-	mayRestoreSplitRecord := j.hasArchive && j.hasFullBranchSegment(d)
-	if err := errors.Join(j.markBranchSegment(d), j.removeDivergedWAL(d)); err != nil || !mayRestoreSplitRecord {
+	mayRestoreIt := j.hasArchive && j.mayHaveArchivedBranchSegment(d)
+	if err := errors.Join(j.markBranchSegment(d), j.removeDivergedWAL(d)); err != nil || !mayRestoreIt {
 		return err
 	}
 	return j.startNextTimeline(d)
@@ -53,19 +53,19 @@ func (j *job) zeroFileFrom(path string, offset uint64) error {
 	return errors.Join(err, f.Close(), j.sync(path))
 }
 
-// hasFullBranchSegment reports whether the server has written or received the last page of the segment in which the
-// leader left its timeline. Only then can the archive have a record there that ends in the next segment.
-func (j *job) hasFullBranchSegment(d divergence) bool {
+// mayHaveArchivedBranchSegment reports whether the old timeline may have completed the segment in which the leader left it:
+// the server has records after the branch point, such as a segment switch, or the last page of an incomplete one.
+func (j *job) mayHaveArchivedBranchSegment(d divergence) bool {
 	if _, ok := j.findBranchSegment(d); !ok || d.last.end < d.branch {
 		return false
 	}
 	wal, closeWAL := j.openLocalWAL(d.history)
 	defer closeWAL()
-	return wal.loadPage((uint64(d.branch)/j.segmentSize+1)*j.segmentSize-j.pageSize) == nil
+	return d.last.end > d.branch || wal.loadPage((uint64(d.branch)/j.segmentSize+1)*j.segmentSize-j.pageSize) == nil
 }
 
 // startNextTimeline copies the shortened branch segment to the next timeline. PostgreSQL prefers that file to the
-// old timeline's in the archive, from which it would restore an incomplete record again.
+// old timeline's in the archive, from which it would restore the removed WAL again.
 func (j *job) startNextTimeline(d divergence) error {
 	history := j.leader.history
 	next := history[slices.IndexFunc(history, func(s timelineSpan) bool { return s.id == d.commonTimeline })+1].id

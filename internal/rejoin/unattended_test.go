@@ -328,24 +328,34 @@ func TestRejoinDiscardsIncompleteRecord(t *testing.T) {
 	u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
 }
 
-// The follower has restored a segment that ends inside a record, and would restore it again.
-func TestRejoinPassesAnIncompleteRecordInTheArchive(t *testing.T) {
+// The follower has restored a segment that ends inside a record or with a switch, and would restore it again.
+func TestRejoinPassesTheFormerLeadersLastSegmentInTheArchive(t *testing.T) {
 	t.Parallel()
-	u := newUnattended(t, 2, map[string]string{"restore_command": "cp ../archive/%f %p"})
-	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
-	t.Cleanup(mustValue(old.Hush(soon(t)))) // a record after the promotion would need a rewind
-	u.insert(old, "shared")
-	u.awaitRows(leader, old)
-	u.awaitRows(n, old)
-	must(t, n.Stop(pgcluster.Fast))
-	u.promote(leader)
-	segment := query(t, old, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
-	query(t, old, "SELECT pg_logical_emit_message(true, '', repeat('x', 17000000))")
-	must(t, old.Kill())
-	archive := filepath.Join(n.DataDir(), "../archive")
-	must(t, errors.Join(os.Mkdir(archive, 0o755), os.WriteFile(filepath.Join(archive, segment), mustValue(os.ReadFile(filepath.Join(old.DataDir(), "pg_wal", segment))), 0o644)))
-	must(t, n.Start(soon(t)))
-	u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server")
+	for name, last := range map[string]string{"incomplete record": "pg_logical_emit_message(true, '', repeat('x', 17000000))", "switch": "pg_switch_wal()"} {
+		t.Run(name, func(t *testing.T) {
+			u := newUnattended(t, 2, map[string]string{"restore_command": "cp ../archive/%f %p"})
+			old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+			t.Cleanup(mustValue(old.Hush(soon(t)))) // a record after the promotion would need a rewind
+			u.insert(old, "shared")
+			u.awaitRows(leader, old)
+			u.awaitRows(n, old)
+			must(t, n.Stop(pgcluster.Fast))
+			u.promote(leader)
+			segment := query(t, old, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+			query(t, old, "SELECT "+last)
+			must(t, old.Kill())
+			archive := filepath.Join(n.DataDir(), "../archive")
+			must(t, errors.Join(os.Mkdir(archive, 0o755), os.WriteFile(filepath.Join(archive, segment), mustValue(os.ReadFile(filepath.Join(old.DataDir(), "pg_wal", segment))), 0o644)))
+			must(t, n.Start(soon(t)))
+			if name == "switch" { // a normal shutdown would record the replay, which then needs a rewind
+				eventually(t, "the switch is replayed", func() bool {
+					return query(t, n, "SELECT (pg_last_wal_replay_lsn() - '0/0') % 16777216") == "0"
+				})
+				must(t, n.Kill())
+			}
+			u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server")
+		})
+	}
 }
 
 // The leader is two timelines ahead, and lacks the history file of the first, as after a base backup. In the
@@ -420,5 +430,21 @@ func testRejoinAfterShortRecovery(t *testing.T, recoveredLeads bool) {
 	u.rejoin(u.newRejoin(n, leader), n, leader, "overstates the end of timeline 1")
 	if got := query(t, n, "SELECT count(*) FROM kept"); got != want {
 		t.Errorf("the server has %s rows, and the leader has %s", got, want)
+	}
+}
+
+// PostgreSQL ends the reason with a newline of its own after a recovery to a time or an LSN.
+func TestHistoryIsCutWhereTheNextFileContinued(t *testing.T) {
+	for _, second := range []string{"1\t0/3000000\tno recovery target specified\n", "1\t0/3000000\tbefore LSN 0/3000000\n\n"} {
+		third := second + "\n2\t0/5000000\tafter LSN 0/4FFFF00\n\n"
+		for _, c := range []struct {
+			text   string
+			parent uint32
+			want   string
+		}{{second, 1, second}, {third, 1, second}, {third, 2, third}} {
+			if got := string(cutHistoryAfter([]byte(c.text), c.parent)); got != c.want {
+				t.Errorf("%q after timeline %d: %q, want %q", c.text, c.parent, got, c.want)
+			}
+		}
 	}
 }
