@@ -89,7 +89,7 @@ func (p *Proxy) saveStandaloneRecord() error {
 // failover.
 func (p *Proxy) trySaveStandaloneRecord() {
 	if err := p.saveStandaloneRecord(); err != nil {
-		p.log.Warn("could not save the failover state; it will be out of date after a restart", "file", p.timelineFile.path, "error", err)
+		p.log.Warn("could not save the failover state; trying again every second", "file", p.timelineFile.path, "error", err)
 	}
 }
 

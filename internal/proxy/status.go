@@ -54,6 +54,9 @@ func (p *Proxy) Status() admin.Status {
 		s.Failover = failoverStateInObserveMode(v)
 		adaptObserveModeState(s.Failover, s.Commits, p.isManagedByPatroni(), p.currentLeaderAddress())
 	}
+	if s.Failover != nil {
+		s.Failover.Concerns = append(s.Failover.Concerns, p.timelineFile.concerns()...)
+	}
 	return s
 }
 

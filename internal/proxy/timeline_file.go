@@ -10,7 +10,9 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -26,12 +28,12 @@ type timelineFile struct {
 	changed    chan struct{} // capacity 1; signals that the proxy may know a newer timeline than the file
 	handedOver atomic.Bool   // set once the new process of a take-over writes the file
 	writer     sync.WaitGroup
+	outdated   atomic.Pointer[error] // why the last write failed, or nil; status reads it while a write hangs
 
 	mu struct {
 		sync.Mutex
 		timeline lagwatch.Timeline
 		record   []byte
-		failed   bool // the last write failed, so the file may differ from these fields
 	}
 }
 
@@ -62,14 +64,25 @@ func (m *timelineFile) savedRecord() []byte {
 }
 
 // startWriter starts a goroutine that writes the newest known timeline to the file whenever a
-// change is signaled.
+// change is signaled, and repeats a write that has failed.
 func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 	if m.path == "" {
 		return
 	}
 	// this goroutine runs until the timelineFile is closed
 	m.writer.Go(func() {
-		for range m.changed {
+		retry := time.NewTicker(time.Second)
+		defer retry.Stop()
+		for {
+			select {
+			case <-retry.C:
+				m.repeatFailedWrite()
+				continue
+			case _, open := <-m.changed:
+				if !open {
+					return
+				}
+			}
 			if m.handedOver.Load() {
 				continue
 			}
@@ -79,6 +92,26 @@ func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 			}
 		}
 	})
+}
+
+func (m *timelineFile) repeatFailedWrite() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.outdated.Load() != nil && !m.handedOver.Load() {
+		_ = m.replaceFile() // concerns reports it
+	}
+}
+
+// concerns returns a warning while the file is out of date.
+func (m *timelineFile) concerns() []admin.Concern {
+	err := m.outdated.Load()
+	if err == nil {
+		return nil
+	}
+	return []admin.Concern{{
+		Why:    fmt.Sprintf("%s is out of date, so this proxy may use a former leader after a restart: %v", m.path, *err),
+		Remedy: "make the file writable or free space on its disk; the proxy tries again every second",
+	}}
 }
 
 // notifyChanged tells the goroutine that writes the file that there is a newer timeline. It does
@@ -110,7 +143,7 @@ func (m *timelineFile) writeRecord(current func() []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	record := current()
-	if m.path == "" || m.handedOver.Load() || bytes.Equal(record, m.mu.record) && !m.mu.failed {
+	if m.path == "" || m.handedOver.Load() || bytes.Equal(record, m.mu.record) && m.outdated.Load() == nil {
 		return nil
 	}
 	m.mu.record = record
@@ -119,7 +152,13 @@ func (m *timelineFile) writeRecord(current func() []byte) error {
 
 // replaceFile atomically and durably replaces the file. The caller holds m.mu.
 func (m *timelineFile) replaceFile() (err error) {
-	defer func() { m.mu.failed = err != nil }()
+	defer func() {
+		if err != nil {
+			m.outdated.Store(&err)
+		} else {
+			m.outdated.Store(nil)
+		}
+	}()
 	text := fmt.Sprintf("system %d timeline %d\n", m.mu.timeline.System, m.mu.timeline.Number)
 	if len(m.mu.record) > 0 {
 		text += string(m.mu.record) + "\n"

@@ -9,6 +9,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -45,5 +46,23 @@ func TestOldLeaderAfterRestart(t *testing.T) {
 	if p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil {
 		p.Close(time.Second)
 		t.Error("an invalid timeline file was accepted")
+	}
+}
+
+func TestFailedWriteOfTheTimelineFileIsReportedAndRepeated(t *testing.T) {
+	t.Parallel()
+	obstacle := filepath.Join(t.TempDir(), "state")
+	pgtest.Must(t, os.WriteFile(obstacle, nil, 0o600))
+	m := timelineFile{path: filepath.Join(obstacle, "timeline"), changed: make(chan struct{}, 1)}
+	m.startWriter(nil, nil)
+	defer m.close()
+	want := lagwatch.Timeline{System: 7, Number: 2}
+	if err := m.writeTimeline(want); err == nil || len(m.concerns()) != 1 {
+		t.Fatalf("error %v, concerns %v", err, m.concerns())
+	}
+	pgtest.Must(t, os.Remove(obstacle))
+	pgtest.Eventually(t, "the warning ends", func() bool { return m.concerns() == nil })
+	if got, err := m.read(); got != want {
+		t.Errorf("the file has %v (%v), want %v", got, err, want)
 	}
 }
