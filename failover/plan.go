@@ -368,14 +368,14 @@ func (in *Input) findSoleLeader() (*Node, string) {
 	}
 	newest := in.newestRecordedTimeline()
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.inCluster(n) {
+		if n := &in.Nodes[i]; in.inCluster(n) && !in.isPassedOver(n) {
 			newest = max(newest, n.Timeline)
 		}
 	}
 	var leader *Node
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if !in.inCluster(n) || n.Follower || n.Timeline < newest {
+		if !in.inCluster(n) || n.Follower || n.Timeline < newest || in.isPassedOver(n) {
 			continue
 		}
 		if leader != nil && n.isSameServer(leader) {

@@ -109,6 +109,24 @@ func (in *Input) wasLeaderBeforeRestart(n *Node) bool {
 	return in.remembered == clusterTimeline{n.System, n.Timeline} && n.Denial == ""
 }
 
+// isPassedOver reports whether the timeline and role of n say nothing about the leader, because the latest leader has
+// remained one beside it: n is a primary that is down or that Patroni keeps denying, or a follower that streams nothing.
+func (in *Input) isPassedOver(n *Node) bool {
+	recorded, c := in.newestRecordedTimeline(), in.Decree.Change
+	return slices.ContainsFunc(in.Nodes, func(o Node) bool {
+		switch {
+		case !in.inCluster(&o) || o.Timeline != recorded || n.Timeline < recorded:
+			return false
+		case n.Timeline == recorded: // it had its own timeline with that number, before the leader did
+			return !n.Follower && !n.isReachable() && c != nil && o.Address == c.Old && n.Led < o.LedSince
+		case n.Follower:
+			return !in.hasStreamingFollowerOn(n.Timeline) && o.isReachable() && !o.Follower && in.hasStreamingFollowerOn(recorded)
+		}
+		denied := in.isLeadershipDeniedByPatroni(n) && in.Now.Since(n.LedSince) >= in.Timeout // Patroni denies every follower
+		return (!n.isReachable() || denied) && o.Led > n.LedSince
+	})
+}
+
 // detectExternalPromotion applies in mode Observe. If a rival may be the next leader, it returns a
 // Step that stops all writes and replaces any leader change in progress.
 func (in *Input) detectExternalPromotion() (Step, bool) {
@@ -118,7 +136,7 @@ func (in *Input) detectExternalPromotion() (Step, bool) {
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if !in.isRival(n) || in.isLeaderKeptDespite(n) {
+		if !in.isRival(n) || in.isPassedOver(n) || in.isLeaderKeptDespite(n) {
 			continue
 		}
 		why := fmt.Sprintf("%s leads timeline %d", n.Address, n.Timeline)
@@ -184,11 +202,13 @@ func (in *Input) planAdoptExternalLeader() Step {
 	if !in.Fenced {
 		return in.newWaitForFenceStep()
 	}
+	c := *in.Decree.Change
 	leader, why := in.findSoleLeader()
-	if leader == nil {
+	if n := in.nodeAt(c.Adopt); n != nil && in.isRival(n) && n.Denial == "" {
+		leader = n
+	} else if leader == nil {
 		return Step{Phase: Choose, Blocked: true, Why: why}
 	}
-	c := *in.Decree.Change
 	if in.isClaimDisputed(leader) {
 		return Step{Phase: Choose, Blocked: true, Why: fmt.Sprintf("%s has led timeline %d, and has not been rejoined to %s, which also claims it", c.Old, c.Timeline, leader.Address)}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // promoteByHand simulates pg_promote by an operator, or the end of a restore.
@@ -233,6 +234,51 @@ func TestRememberedTimelineDecidesTheFirstLeader(t *testing.T) {
 				if s := Next(in); s.Decree.Leader != c.leader || s.Blocked != (c.leader == "") {
 					t.Errorf("mode %v: %+v, want the leader %q", mode, s, c.leader)
 				}
+			}
+		})
+	}
+}
+
+func TestObservedLeaderIsChosenBesideAServerThatWasPassedOver(t *testing.T) {
+	const now = topology.Instant(time.Minute)
+	primary := func(address string, timeline uint32, since, until topology.Instant) Node {
+		n := Node{Address: address, System: 1, Timeline: timeline, Seen: until, LedSince: since, Led: until}
+		if until < now {
+			n.Failed = "connection refused"
+		}
+		return n
+	}
+	denied := func(n Node, since topology.Instant) Node { n.Denial, n.Denied = "503", since; return n }
+	follower := func(address string, timeline uint32, streaming bool) Node {
+		return Node{Address: address, System: 1, Timeline: timeline, Seen: now, Follower: true, Streaming: streaming}
+	}
+	for name, c := range map[string]struct {
+		recorded      uint32
+		adopt, leader string
+		nodes         []Node
+	}{
+		"a failover after the rival has stopped":    {1, "", "b", []Node{primary("a", 1, 1, 50), primary("b", 2, 60, now), primary("c", 2, 10, 20)}},
+		"control: it came after the leader":         {1, "", "", []Node{primary("a", 1, 1, 5), primary("b", 2, 60, now), primary("c", 2, 10, 20)}},
+		"an operator decides that":                  {1, "b", "b", []Node{primary("a", 1, 1, 5), primary("b", 2, 60, now), primary("c", 2, 10, 20)}},
+		"the leader returns":                        {1, "", "a", []Node{primary("a", 1, 1, now), primary("c", 2, 10, 20)}},
+		"the next leader returns":                   {2, "", "a", []Node{primary("a", 2, 60, now), primary("c", 2, 10, 20)}},
+		"control: the stopped one was the leader":   {2, "", "", []Node{primary("c", 2, 60, now), primary("a", 2, 10, 20)}},
+		"Patroni keeps denying the rival":           {1, "", "a", []Node{primary("a", 1, 1, now), denied(primary("c", 2, 10, now), 10)}},
+		"control: it has only just denied it":       {1, "", "", []Node{primary("a", 1, 1, now), denied(primary("c", 2, 10, now), now)}},
+		"control: it has only just been promoted":   {1, "", "", []Node{primary("a", 1, 1, now), denied(primary("c", 2, now-1, now), 10)}},
+		"the rival has become a follower":           {1, "", "a", []Node{primary("a", 1, 1, now), follower("b", 1, true), follower("c", 2, false)}},
+		"control: it streams the newer timeline":    {1, "", "", []Node{primary("a", 1, 1, now), follower("b", 1, true), follower("c", 2, true)}},
+		"control: the leader has lost its follower": {1, "", "", []Node{primary("a", 1, 1, now), follower("b", 1, false), follower("c", 2, false)}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			change := &Change{Trigger: Observed, Phase: Fence, Old: "a", Timeline: c.recorded, Adopt: c.adopt}
+			in := Input{Settings: Settings{Mode: Observe, Timeout: time.Second}, Now: now, Fenced: true, Nodes: c.nodes, Decree: Decree{System: 1, Timeline: c.recorded, Change: change}}
+			s := Next(in)
+			if s.Decree.Leader != c.leader || s.Blocked != (c.leader == "") {
+				t.Fatalf("%+v, want the leader %q", s, c.leader)
+			}
+			if in.Decree = s.Decree; c.leader != "" && Next(in).Phase == Fence {
+				t.Errorf("the next step is %+v", Next(in))
 			}
 		})
 	}
