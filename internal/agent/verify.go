@@ -129,10 +129,23 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 		return false
 	})
 	a.replaced.Store(false)
-	if record := (nodeRecord{Node: a.Node, Data: a.Data}); a.readNodeRecord() != record {
+	a.claimDirectory()
+	return nil
+}
+
+// claimDirectory records that the directory is the node's. A copy of another node's directory must not report
+// that node's timelines as archived, because their WAL may still wait on the other host.
+func (a *agent) claimDirectory() {
+	was, record := a.readNodeRecord(), nodeRecord{Node: a.Node, Data: a.Data}
+	if was.Node != "" && was.Node != a.Node {
+		if err := a.newRejoin("").ForgetFinishedTimelines(); err != nil {
+			a.Log.Warn("could not remove what the data directory records of another node", "error", err)
+			return
+		}
+	}
+	if was != record {
 		a.writeNodeRecord(record)
 	}
-	return nil
 }
 
 // verifyStoppedServer checks that the server is really stopped, and that the directory is the node's:

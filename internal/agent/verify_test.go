@@ -102,3 +102,15 @@ func TestChangeTimeInTheFutureIsIgnored(t *testing.T) {
 		}
 	}
 }
+
+func TestCopiedDirectoryReportsNoArchivedTimelines(t *testing.T) {
+	for copiedFrom, want := range map[string]int{"db1:5432": 0, "db3:5432": 1, "": 1} {
+		a := &agent{Options: Options{Node: "db3:5432", Data: t.TempDir(), Log: slog.New(slog.DiscardHandler)}}
+		a.writeNodeRecord(nodeRecord{Node: copiedFrom, Data: a.Data})
+		must(t, a.newRejoin("").RecordFinishedTimeline(1))
+		a.claimDirectory()
+		if got, _ := a.newRejoin("").FinishedTimelines(); len(got) != want || !a.wasVerifiedBefore() {
+			t.Errorf("a directory of %q reports %v; verified: %v", copiedFrom, got, a.wasVerifiedBefore())
+		}
+	}
+}

@@ -133,6 +133,11 @@ func (r *Rejoin) RecordFinishedTimeline(timeline uint32) error {
 	return h.writeFile(h.path(finishedFile), text)
 }
 
+// ForgetFinishedTimelines empties [Rejoin.FinishedTimelines].
+func (r *Rejoin) ForgetFinishedTimelines() error {
+	return os.RemoveAll(filepath.Join(r.Data, finishedFile))
+}
+
 // ArchiveRecordFile is where the agent records how far the archive is complete.
 const ArchiveRecordFile = OwnFilePrefix + "archive"
 
