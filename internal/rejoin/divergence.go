@@ -18,6 +18,8 @@ type divergence struct {
 	control controlData
 	history history   // of the server's newest WAL
 	last    walRecord // the server's last WAL record
+	// filesChanged is the end of the last record whose replay may have changed files without a trace in the control file.
+	filesChanged lsn.LSN
 
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
@@ -28,7 +30,7 @@ type rewindMethod int
 
 const (
 	changeNothing    rewindMethod = iota // the leader has all of the server's WAL
-	truncateWAL                          // the diverged WAL was received but never replayed
+	truncateWAL                          // the diverged WAL was received, but has changed no file
 	rewindDirectly                       // pg_rewind can tell what the server has replayed
 	recoverAndRewind                     // crash recovery must first replay all WAL and write a checkpoint
 )
@@ -45,6 +47,9 @@ func (d divergence) chooseMethod() rewindMethod {
 	case max(d.last.end, c.minRecovery) <= d.branch:
 		return changeNothing
 	case replayIsKnown && c.minRecovery <= d.branch && c.checkpoint < d.branch && c.timeline() <= d.commonTimeline:
+		if d.filesChanged > d.branch {
+			return recoverAndRewind
+		}
 		return truncateWAL
 	case c.state == "shut down", c.state == "shut down in recovery" && replayIsKnown && hasCheckpoint:
 		return rewindDirectly
@@ -65,6 +70,9 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	overwritten := false // replay always stops between two records
 	d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(r walRecord) {
 		overwritten = overwritten || d.control.isFollower() && r.start < d.control.minRecovery && d.control.minRecovery < r.end
+		if r.changesFilesDirectly() {
+			d.filesChanged = r.end
+		}
 	})
 	if err != nil {
 		return d, explainMissingWAL(err, "its last checkpoint")

@@ -448,3 +448,30 @@ func TestHistoryIsCutWhereTheNextFileContinued(t *testing.T) {
 		}
 	}
 }
+
+// The follower's replay has removed the transaction's file, although its minimum recovery point has not moved.
+func TestRejoinRestoresAPreparedTransaction(t *testing.T) {
+	t.Parallel()
+	for _, finish := range []string{"COMMIT", "ROLLBACK"} {
+		u := newUnattended(t, 2, map[string]string{"max_prepared_transactions": "2", "bgwriter_lru_maxpages": "0"})
+		old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+		query(t, old, "BEGIN; CREATE TABLE prepared (); PREPARE TRANSACTION 'p'")
+		query(t, old, "CHECKPOINT")
+		u.insert(old, "shared")
+		u.awaitRows(leader, old)
+		u.awaitRows(n, old)
+		query(t, n, "CHECKPOINT")
+		const countFiles = "SELECT count(*) FROM pg_ls_dir('pg_twophase')" // a follower shows nothing in pg_prepared_xacts
+		if got := query(t, n, countFiles); got != "1" {
+			t.Fatalf("the restartpoint has written %s files", got)
+		}
+		u.promote(leader)
+		query(t, old, finish+" PREPARED 'p'")
+		eventually(t, "the follower has finished the transaction", func() bool { return query(t, n, countFiles) == "0" })
+		must(t, errors.Join(n.Kill(), old.Kill()))
+		u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server")
+		if got := query(t, n, countFiles); got != "1" {
+			t.Errorf("after %s PREPARED, the follower has %s prepared transactions", finish, got)
+		}
+	}
+}

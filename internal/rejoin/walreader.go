@@ -54,6 +54,22 @@ func (r walRecord) isCommit() bool {
 	return r.resourceManager == 1 && (operation == 0x00 || operation == 0x10 || operation == 0x30)
 }
 
+// changesFilesDirectly reports whether the record's replay removes or overwrites files, and need not advance the
+// minimum recovery point first, as the write of a buffer does.
+func (r walRecord) changesFilesDirectly() bool {
+	switch r.resourceManager {
+	case 1: // COMMIT PREPARED and ROLLBACK PREPARED remove a file in pg_twophase
+		return r.kind&0x70 == 0x30 || r.kind&0x70 == 0x40
+	case 3, 18: // a truncation of pg_xact or pg_commit_ts
+		return r.kind == 0x10
+	case 6: // a truncation of pg_multixact
+		return r.kind == 0x30
+	case 4, 5, 7: // databases, tablespaces and the relation map
+		return true
+	}
+	return false
+}
+
 // isEmptyMessage reports whether the record is a logical message without content.
 func (r walRecord) isEmptyMessage() bool { return r.resourceManager == 21 && r.size <= 64 }
 
