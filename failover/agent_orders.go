@@ -21,10 +21,14 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		in = &undecided
 	}
 	d, c := &in.Decree, in.Decree.Change
+	timeline := request.Timeline
+	if request.System != 0 && request.System != in.systemID() { // the timelines of two clusters cannot be compared
+		timeline = 0
+	}
 	shuttingDown := c != nil && c.Phase == Fence && c.ShutDownAt != 0
 	response := agentproto.Response{
 		Coordinator: true, Promote: true, Timeout: in.Timeout, Maintenance: in.Maintenance,
-		Epoch: d.Epoch, Timeline: d.Timeline, Fence: in.explainAgentFence(n, request.Timeline, writableSince), Dead: n.Dead,
+		Epoch: d.Epoch, Timeline: d.Timeline, Fence: in.explainAgentFence(n, timeline, writableSince), Dead: n.Dead,
 		ShutDown: shuttingDown && in.isServerAt(n, c.Old),
 	}
 	for i := range in.Nodes {

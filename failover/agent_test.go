@@ -342,3 +342,12 @@ func TestLeaderWithAnAgentLosesItsUpstream(t *testing.T) {
 		}
 	}
 }
+
+func TestRememberedTimelineFencesNoServerOfAnotherCluster(t *testing.T) {
+	for system, fenced := range map[uint64]bool{1: true, 2: false} {
+		in := Input{Settings: Settings{Mode: Promote}, Nodes: []Node{{Address: "a", System: system, Timeline: 1, Seen: 1}, {}, {}}, remembered: clusterTimeline{1, 2}}
+		if r := in.buildAgentResponse(&in.Nodes[0], agentproto.Request{System: system, Timeline: 1}, 0); (r.Fence != "") != fenced {
+			t.Errorf("system %d: fence %q", system, r.Fence)
+		}
+	}
+}
