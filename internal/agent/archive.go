@@ -135,8 +135,8 @@ func (a *agent) archiveKeptWAL(ctx context.Context, limit time.Duration) error {
 func (r *archiver) report(takenOver uint32) {
 	job := r.newRejoin("")
 	timelines, kept := job.FinishedTimelines()
-	if kept && job.IsArchivingPostponed() {
-		timelines = nil // a rewind can take long, so the leader must not wait for this agent
+	if kept && job.IsArchivingPostponed() || r.isCopiedDirectory() { // a rewind can take long
+		timelines = nil // the leader must not wait for this agent
 	}
 	r.update(func(s *state) bool {
 		if s.archiving, s.archivedBefore = (agentproto.Archiving{Done: timelines}), takenOver; kept {

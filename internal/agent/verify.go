@@ -133,17 +133,22 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	return nil
 }
 
-// claimDirectory records that the directory is the node's. A copy of another node's directory must not report
-// that node's timelines as archived, because their WAL may still wait on the other host.
+// isCopiedDirectory reports whether the directory comes from another node or path. It must not report its
+// timelines as archived, because their WAL may have stayed behind in DATA.unarchived.
+func (a *agent) isCopiedDirectory() bool {
+	r := a.readNodeRecord()
+	return r.Node != "" && (r.Node != a.Node || r.Data != a.Data)
+}
+
+// claimDirectory records that the directory is the node's.
 func (a *agent) claimDirectory() {
-	was, record := a.readNodeRecord(), nodeRecord{Node: a.Node, Data: a.Data}
-	if was.Node != "" && was.Node != a.Node {
+	if a.isCopiedDirectory() {
 		if err := a.newRejoin("").ForgetFinishedTimelines(); err != nil {
-			a.Log.Warn("could not remove what the data directory records of another node", "error", err)
+			a.Log.Warn("could not remove what the data directory records of its former place", "error", err)
 			return
 		}
 	}
-	if was != record {
+	if record := (nodeRecord{Node: a.Node, Data: a.Data}); a.readNodeRecord() != record {
 		a.writeNodeRecord(record)
 	}
 }

@@ -104,13 +104,22 @@ func TestChangeTimeInTheFutureIsIgnored(t *testing.T) {
 }
 
 func TestCopiedDirectoryReportsNoArchivedTimelines(t *testing.T) {
-	for copiedFrom, want := range map[string]int{"db1:5432": 0, "db3:5432": 1, "": 1} {
+	for _, c := range []struct {
+		node, moved string
+		want        int
+	}{{"db1:5432", "", 0}, {"db3:5432", ".old", 0}, {"db3:5432", "", 1}, {"", "", 1}} {
 		a := &agent{Options: Options{Node: "db3:5432", Data: t.TempDir(), Log: slog.New(slog.DiscardHandler)}}
-		a.writeNodeRecord(nodeRecord{Node: copiedFrom, Data: a.Data})
+		a.writeNodeRecord(nodeRecord{Node: c.node, Data: a.Data + c.moved})
 		must(t, a.newRejoin("").RecordFinishedTimeline(1))
-		a.claimDirectory()
-		if got, _ := a.newRejoin("").FinishedTimelines(); len(got) != want || !a.wasVerifiedBefore() {
-			t.Errorf("a directory of %q reports %v; verified: %v", copiedFrom, got, a.wasVerifiedBefore())
+		for _, when := range []string{"before", "after"} {
+			(&archiver{agent: a}).report(0)
+			if s, _ := a.snapshot(); len(s.archiving.Done) != c.want {
+				t.Errorf("%+v reports %v %s the claim", c, s.archiving.Done, when)
+			}
+			a.claimDirectory()
+		}
+		if !a.wasVerifiedBefore() {
+			t.Errorf("%+v is not claimed", c)
 		}
 	}
 }
