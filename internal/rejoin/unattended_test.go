@@ -475,3 +475,19 @@ func TestRejoinRestoresAPreparedTransaction(t *testing.T) {
 		}
 	}
 }
+
+func TestRejoinRemovesTheInitForkOfALostTable(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 2, map[string]string{"bgwriter_lru_maxpages": "0"})
+	old, leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1], u.cluster.Nodes()[2]
+	u.awaitRows(leader, old)
+	u.promote(leader)
+	query(t, old, "CREATE UNLOGGED TABLE lost (n int)")
+	fork := filepath.Join(n.DataDir(), query(t, old, "SELECT pg_relation_filepath('lost')")+"_init")
+	exists := func() bool { _, err := os.Stat(fork); return err == nil }
+	eventually(t, "the follower has created the fork", exists)
+	must(t, errors.Join(n.Kill(), old.Kill()))
+	if u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server"); exists() {
+		t.Error("the fork is still there")
+	}
+}

@@ -54,12 +54,14 @@ func (r walRecord) isCommit() bool {
 	return r.resourceManager == 1 && (operation == 0x00 || operation == 0x10 || operation == 0x30)
 }
 
-// changesFilesDirectly reports whether the record's replay removes or overwrites files, and need not advance the
+// changesFilesDirectly reports whether the record's replay removes, overwrites or resets files, and need not advance the
 // minimum recovery point first, as the write of a buffer does.
 func (r walRecord) changesFilesDirectly() bool {
 	switch r.resourceManager {
 	case 1: // COMMIT PREPARED and ROLLBACK PREPARED remove a file in pg_twophase
 		return r.kind&0x70 == 0x30 || r.kind&0x70 == 0x40
+	case 2: // an init fork empties any later table with the same file number; the fork number follows three OIDs
+		return r.kind == 0x10 && binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+12:]) == 3
 	case 3, 18: // a truncation of pg_xact or pg_commit_ts
 		return r.kind == 0x10
 	case 6: // a truncation of pg_multixact
@@ -73,11 +75,9 @@ func (r walRecord) changesFilesDirectly() bool {
 // isEmptyMessage reports whether the record is a logical message without content.
 func (r walRecord) isEmptyMessage() bool { return r.resourceManager == 21 && r.size <= 64 }
 
-// commitTime returns the time in a record for which isCommit is true.
-func (r walRecord) commitTime() time.Time {
-	// Such a record refers to no block. Its main data follows the optional replication origin (253) and
-	// top-level transaction (252), and a short (255) or long (254) length.
-	at := 0
+// mainDataOffset returns where in prefix the main data of a record without block references begins. It follows the
+// optional replication origin (253) and top-level transaction (252), and a short (255) or long (254) length.
+func (r walRecord) mainDataOffset() (at int) {
 	for _, part := range []struct {
 		id   byte
 		size int
@@ -88,6 +88,12 @@ func (r walRecord) commitTime() time.Time {
 			}
 		}
 	}
+	return at
+}
+
+// commitTime returns the time in a record for which isCommit is true.
+func (r walRecord) commitTime() time.Time {
+	at := r.mainDataOffset()
 	if r.kind&0x70 == 0x10 { // xl_xact_prepare
 		at += 16
 	}
