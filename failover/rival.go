@@ -104,27 +104,32 @@ func (in *Input) findOlderLeaderInUse(n *Node) *Node {
 	return nil
 }
 
-// wasLeaderBeforeRestart reports whether the primary n has the remembered timeline, and Patroni has not given it up.
+// wasLeaderBeforeRestart reports whether n is a primary on the remembered timeline that Patroni has not given up.
 func (in *Input) wasLeaderBeforeRestart(n *Node) bool {
-	return in.remembered == clusterTimeline{n.System, n.Timeline} && n.Denial == ""
+	return n.Seen != 0 && !n.Follower && in.remembered == clusterTimeline{n.System, n.Timeline} && n.Denial == ""
 }
 
 // isPassedOver reports whether the timeline and role of n say nothing about the leader, because the latest leader has
 // remained one beside it: n is a primary that is down or that Patroni keeps denying, or a follower that streams nothing.
 func (in *Input) isPassedOver(n *Node) bool {
-	recorded, c := in.newestRecordedTimeline(), in.Decree.Change
-	return slices.ContainsFunc(in.Nodes, func(o Node) bool {
-		switch {
-		case !in.inCluster(&o) || o.Timeline != recorded || n.Timeline < recorded:
-			return false
-		case n.Timeline == recorded: // it had its own timeline with that number, before the leader did
-			return !n.Follower && !n.isReachable() && c != nil && o.Address == c.Old && n.Led < o.LedSince
-		case n.Follower:
-			return !in.hasStreamingFollowerOn(n.Timeline) && o.isReachable() && !o.Follower && in.hasStreamingFollowerOn(recorded)
-		}
-		denied := in.isLeadershipDeniedByPatroni(n) && in.Now.Since(n.LedSince) >= in.Timeout // Patroni denies every follower
-		return (!n.isReachable() || denied) && o.Led > n.LedSince
-	})
+	recorded, address := in.newestRecordedTimeline(), in.Decree.Leader
+	if c := in.Decree.Change; address == "" && c != nil {
+		address = c.Old
+	}
+	leader := in.nodeAt(address)
+	if i := slices.IndexFunc(in.Nodes, func(o Node) bool { return in.wasLeaderBeforeRestart(&o) }); address == "" && i >= 0 && n.Timeline > recorded {
+		leader = &in.Nodes[i]
+	}
+	switch {
+	case leader == nil || in.isServerAt(n, leader.Address) || n.Timeline < recorded:
+		return false
+	case n.Timeline == recorded && (n.Follower || n.LedSince >= leader.LedSince): // it disputes the leader's timeline
+		return false
+	case n.Follower:
+		return !in.hasStreamingFollowerOn(n.Timeline) && leader.isReachable() && !leader.Follower && in.hasStreamingFollowerOn(recorded)
+	}
+	denied := in.isLeadershipDeniedByPatroni(n) && in.Now.Since(n.LedSince) >= in.Timeout // Patroni denies every follower
+	return (!n.isReachable() || denied) && leader.Led > n.LedSince
 }
 
 // detectExternalPromotion applies in mode Observe. If a rival may be the next leader, it returns a
