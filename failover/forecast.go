@@ -192,6 +192,8 @@ func (in *Input) adviseOnMissingOrDuplicateLeader() string {
 	switch {
 	case leaders > 1:
 		return in.adviseOnSeveralLeaders()
+	case sole != nil && in.isClaimDisputed(sole) && in.nodeAt(in.Decree.Change.Old).Seen == 0:
+		return fmt.Sprintf("start %[1]s; if it is permanently lost and %[2]s has the right data, remove it from nodes on every proxy", in.Decree.Change.Old, sole.Address)
 	case sole != nil && in.isClaimDisputed(sole):
 		return fmt.Sprintf("promote %[1]s if its data is right; otherwise: %[2]s", in.Decree.Change.Old, in.adviseOnRejoin(in.nodeAt(in.Decree.Change.Old), sole.Address))
 	case denied:

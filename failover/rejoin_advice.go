@@ -38,7 +38,7 @@ func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
 // adviseOnSeveralLeaders says how to get back to one leader.
 func (in *Input) adviseOnSeveralLeaders() string {
 	if in.isManagedByPatroni() {
-		return "run patronictl list to see which server Patroni has chosen, and stop the others"
+		return "run patronictl list to see which server Patroni has chosen, and make the others its replicas, with patronictl reinit if necessary"
 	}
 	return "stop all but the intended leader, and run lsnproxy rejoin on the hosts of the stopped servers"
 }

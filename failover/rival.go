@@ -120,15 +120,15 @@ func (in *Input) isPassedOver(n *Node) bool {
 	if i := slices.IndexFunc(in.Nodes, func(o Node) bool { return in.wasLeaderBeforeRestart(&o) }); address == "" && i >= 0 && n.Timeline > recorded {
 		leader = &in.Nodes[i]
 	}
+	denied := in.isLeadershipDeniedByPatroni(n) && in.Now.Since(n.LedSince) >= in.Timeout // Patroni denies every follower
 	switch {
 	case leader == nil || in.isServerAt(n, leader.Address) || n.Timeline < recorded:
 		return false
-	case n.Timeline == recorded && (n.Follower || n.LedSince >= leader.LedSince): // it disputes the leader's timeline
+	case n.Timeline == recorded && (n.Follower || n.LedSince >= leader.LedSince && !denied): // it disputes the leader's timeline
 		return false
 	case n.Follower:
 		return !in.hasStreamingFollowerOn(n.Timeline) && leader.isReachable() && !leader.Follower && in.hasStreamingFollowerOn(recorded)
 	}
-	denied := in.isLeadershipDeniedByPatroni(n) && in.Now.Since(n.LedSince) >= in.Timeout // Patroni denies every follower
 	return (!n.isReachable() || denied) && leader.Led > n.LedSince
 }
 
@@ -227,14 +227,17 @@ func (in *Input) planAdoptExternalLeader() Step {
 }
 
 // isClaimDisputed reports whether n leads a timeline with the number of the former leader's, while that server
-// is a follower that is not known to have n's history. It may only be recovering from a crash.
+// has not been seen, or is a follower that is not known to have n's history. It may only be recovering from a crash.
 func (in *Input) isClaimDisputed(n *Node) bool {
 	c := in.Decree.Change
-	if c == nil || n.Timeline != c.Timeline || !n.History.Known() {
+	if c == nil || n.Timeline != c.Timeline {
 		return false
 	}
 	old := in.nodeAt(c.Old)
-	return old != nil && old.Follower && !old.Dead && (old.Timeline != n.Timeline || !old.History.Known() || old.History.ConflictsWith(n.History))
+	if old == nil || old.Dead {
+		return false
+	}
+	return old.Seen == 0 || n.History.Known() && old.Follower && (old.Timeline != n.Timeline || !old.History.Known() || old.History.ConflictsWith(n.History))
 }
 
 // planRivalFence returns the Step that makes a rival of a healthy leader read-only, or a former
