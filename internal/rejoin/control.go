@@ -20,6 +20,7 @@ type controlData struct {
 
 	checkpoint, redo   lsn.LSN // the checkpoint from which the server will replay
 	checkpointTimeline uint32
+	nextOID            uint32 // as of that checkpoint
 
 	minRecovery         lsn.LSN // on a follower, no data file holds a later change
 	minRecoveryTimeline uint32
@@ -68,6 +69,7 @@ func parseControlData(text, backupLabel string) (c controlData, err error) {
 	c.state = c.fields["Database cluster state"]
 	c.checkpoint, c.redo = location("Latest checkpoint location"), location("Latest checkpoint's REDO location")
 	c.checkpointTimeline = uint32(number("Latest checkpoint's TimeLineID", 1))
+	c.nextOID = uint32(number("Latest checkpoint's NextOID", 0))
 	c.minRecovery = location("Minimum recovery ending location")
 	c.minRecoveryTimeline = uint32(number("Min recovery ending loc's timeline", 0))
 	return c, err

@@ -20,6 +20,7 @@ type divergence struct {
 	last    walRecord // the server's last WAL record
 	// filesChanged is the end of the last record whose replay may have changed files without a trace in the control file.
 	filesChanged lsn.LSN
+	hasOrphans   bool // see orphans.go
 
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
@@ -44,6 +45,8 @@ func (d divergence) chooseMethod() rewindMethod {
 	hasCheckpoint := c.checkpointTimeline == c.minRecoveryTimeline
 	replayIsKnown := c.isFollower() && (hasCheckpoint || d.history.current() > c.timeline())
 	switch {
+	case d.hasOrphans:
+		return recoverAndRewind
 	case max(d.last.end, c.minRecovery) <= d.branch:
 		return changeNothing
 	case replayIsKnown && c.minRecovery <= d.branch && c.checkpoint < d.branch && c.timeline() <= d.commonTimeline:
@@ -67,17 +70,23 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	}
 	wal, closeWAL := j.openLocalWAL(d.history)
 	defer closeWAL()
+	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
+	nextOID := d.control.nextOID
 	overwritten := false // replay always stops between two records
 	d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(r walRecord) {
 		overwritten = overwritten || d.control.isFollower() && r.start < d.control.minRecovery && d.control.minRecovery < r.end
 		if r.changesFilesDirectly() {
 			d.filesChanged = r.end
 		}
+		if r.reservesOIDs() && r.end <= d.branch {
+			nextOID = r.nextOID()
+		}
 	})
 	if err != nil {
 		return d, explainMissingWAL(err, "its last checkpoint")
 	}
-	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
+	// A former leader with more WAL is rewound anyway.
+	d.hasOrphans = d.last.end == d.branch && d.control.state != "shut down" && j.hasOrphanedFiles(nextOID)
 	if overwritten {
 		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
 	}

@@ -39,6 +39,7 @@
 //	archive_command.go  running archive_command and restore_command
 //	leftovers.go    a former leader's logical slots
 //	rewind.go       pg_rewind
+//	orphans.go      files that a crash has left without WAL
 //	truncate.go     removing WAL that was not replayed
 //	guard.go        crash recovery; keeping a half-changed server from starting
 //	backup.go       pg_basebackup

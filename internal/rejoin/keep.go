@@ -24,6 +24,9 @@ type keptWAL struct {
 // DATA.diverged, unless nothing was committed after the branch point. It never changes or removes
 // an earlier copy.
 func (j *job) keepDivergedWAL(ctx context.Context, d divergence) error {
+	if d.last.end == d.branch {
+		return nil
+	}
 	wal, closeWAL := j.openLocalWAL(d.history)
 	defer closeWAL()
 	k := keptWAL{divergence: d}

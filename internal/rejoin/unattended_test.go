@@ -491,3 +491,26 @@ func TestRejoinRemovesTheInitForkOfALostTable(t *testing.T) {
 		t.Error("the fork is still there")
 	}
 }
+
+// The former leader has created a file, but has not flushed the WAL that reserves its number. In the control,
+// an earlier record has reserved it, so the new leader will not use it.
+func TestRejoinRemovesAFileThatNoWALMentions(t *testing.T) {
+	t.Parallel()
+	for offset, rewound := range map[int]bool{0: true, -1: false} {
+		u := newUnattended(t, 1, nil)
+		old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		t.Cleanup(mustValue(old.Hush(soon(t)))) // a record after the promotion would need a rewind
+		query(t, old, "CREATE TABLE reserves ()")
+		u.insert(old, "shared")
+		u.awaitRows(leader, old)
+		must(t, old.Kill())
+		u.promote(leader)
+		query(t, leader, "CREATE TABLE next ()")
+		file := query(t, leader, fmt.Sprintf("SELECT rtrim(pg_relation_filepath('next'), '0123456789') || pg_relation_filenode('next')::int + %d || '_init'", offset))
+		must(t, old.WriteFile(file, nil))
+		u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
+		if _, err := os.Stat(filepath.Join(old.DataDir(), file)); (err != nil) != rewound {
+			t.Errorf("%s: %v, want a rewind: %v", file, err, rewound)
+		}
+	}
+}

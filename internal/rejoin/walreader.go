@@ -47,6 +47,10 @@ type walRecord struct {
 
 func (r walRecord) isCheckpoint() bool { return r.resourceManager == 0 && r.kind <= 0x10 }
 func (r walRecord) isSwitch() bool     { return r.resourceManager == 0 && r.kind == 0x40 }
+func (r walRecord) reservesOIDs() bool { return r.resourceManager == 0 && r.kind == 0x30 }
+
+// nextOID returns the first OID after those that the record reserves.
+func (r walRecord) nextOID() uint32 { return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset():]) }
 
 // isCommit reports whether the record is a COMMIT, a PREPARE TRANSACTION or a COMMIT PREPARED.
 func (r walRecord) isCommit() bool {
