@@ -70,7 +70,6 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	}
 	wal, closeWAL := j.openLocalWAL(d.history)
 	defer closeWAL()
-	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
 	nextOID := d.control.nextOID
 	overwritten := false // replay always stops between two records
 	d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(r walRecord) {
@@ -78,15 +77,16 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		if r.changesFilesDirectly() {
 			d.filesChanged = r.end
 		}
-		if r.reservesOIDs() && r.end <= d.branch {
-			nextOID = r.nextOID()
+		if oid, ok := r.nextOID(j.major); ok {
+			nextOID = oid
 		}
 	})
 	if err != nil {
 		return d, explainMissingWAL(err, "its last checkpoint")
 	}
+	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
 	// A former leader with more WAL is rewound anyway.
-	d.hasOrphans = d.last.end == d.branch && d.control.state != "shut down" && j.hasOrphanedFiles(nextOID)
+	d.hasOrphans = d.last.end == d.branch && j.hasOrphanedFiles(nextOID)
 	if overwritten {
 		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
 	}

@@ -514,3 +514,18 @@ func TestRejoinRemovesAFileThatNoWALMentions(t *testing.T) {
 		}
 	}
 }
+
+func TestWALGivesTheSameNextOIDAsTheControlFile(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	n := u.cluster.Nodes()[0]
+	query(t, n, "CREATE TABLE reserves ()")
+	must(t, n.Stop(pgcluster.Fast))
+	h := mustValue(u.newRejoin(n, u.cluster.Nodes()[1]).findDataDir())
+	control := mustValue(h.readControlData(soon(t)))
+	wal, closeWAL := (&job{localServer: h, walFormat: control.walFormat}).openLocalWAL(mustValue(parseHistory(1, "")))
+	defer closeWAL()
+	if got, ok := mustValue(wal.readRecord(control.checkpoint)).nextOID(h.major); !ok || got != control.nextOID {
+		t.Errorf("the shutdown checkpoint has %d (%v), want %d", got, ok, control.nextOID)
+	}
+}

@@ -42,15 +42,26 @@ type walRecord struct {
 	size, xid, checksum  uint32
 	resourceManager      byte
 	kind                 byte     // the resource manager's bits of xl_info
-	prefix               [40]byte // the first bytes after the header
+	prefix               [48]byte // the first bytes after the header
 }
 
 func (r walRecord) isCheckpoint() bool { return r.resourceManager == 0 && r.kind <= 0x10 }
 func (r walRecord) isSwitch() bool     { return r.resourceManager == 0 && r.kind == 0x40 }
-func (r walRecord) reservesOIDs() bool { return r.resourceManager == 0 && r.kind == 0x30 }
 
-// nextOID returns the first OID after those that the record reserves.
-func (r walRecord) nextOID() uint32 { return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset():]) }
+// nextOID returns the OID with which a server goes on that is promoted after this record, if the record
+// sets that: a reservation of OIDs, or a shutdown checkpoint, which gives up the rest of one.
+func (r walRecord) nextOID(major int) (oid uint32, ok bool) {
+	offset := 0
+	switch {
+	case r.resourceManager != 0 || r.kind != 0x00 && r.kind != 0x30:
+		return 0, false
+	case r.kind == 0x00 && major >= 19: // CheckPoint in pg_control.h
+		offset = 40
+	case r.kind == 0x00:
+		offset = 32
+	}
+	return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+offset:]), true
+}
 
 // isCommit reports whether the record is a COMMIT, a PREPARE TRANSACTION or a COMMIT PREPARED.
 func (r walRecord) isCommit() bool {
