@@ -136,12 +136,15 @@ func (in *Input) planSavePromotionTarget(n *Node, lostBytes uint64) Step {
 
 // oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. It uses
 // the proxies' health checks, their acknowledged commits, and every follower's receive LSN,
-// including those of unreachable followers.
+// including those of unreachable followers. While the former leader has not been seen, a primary on its
+// timeline counts too, because it may be that server at another address.
 func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
 	end := max(c.End, in.Mark, in.highestAckedCommitLSN(c.Timeline))
+	old := in.nodeAt(c.Old)
+	unseen := c.End == 0 && old != nil && old.Seen == 0
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) {
+		if n := &in.Nodes[i]; in.inCluster(n) && (n.Follower || unseen && n.isReachable() && !n.Dead) && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) {
 			end = max(end, n.Received)
 		}
 	}

@@ -237,7 +237,10 @@ func (in *Input) isClaimDisputed(n *Node) bool {
 	if old == nil || old.Dead {
 		return false
 	}
-	return old.Seen == 0 || n.History.Known() && old.Follower && (old.Timeline != n.Timeline || !old.History.Known() || old.History.ConflictsWith(n.History))
+	if old.Seen == 0 { // n may be that server at another address, which a follower with its history suggests
+		return !slices.ContainsFunc(in.Nodes, func(f Node) bool { return f.History.Known() && isOnTimelineOf(&f, n) })
+	}
+	return n.History.Known() && old.Follower && (old.Timeline != n.Timeline || !old.History.Known() || old.History.ConflictsWith(n.History))
 }
 
 // planRivalFence returns the Step that makes a rival of a healthy leader read-only, or a former

@@ -249,6 +249,10 @@ func TestObservedLeaderIsChosenBesideAServerThatWasPassedOver(t *testing.T) {
 		return n
 	}
 	denied := func(n Node, since topology.Instant) Node { n.Denial, n.Denied = "503", since; return n }
+	branched := func(n Node, at lsn.LSN) Node {
+		n.History = lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: at}}}
+		return n
+	}
 	follower := func(address string, timeline uint32, streaming bool) Node {
 		return Node{Address: address, System: 1, Timeline: timeline, Seen: now, Follower: true, Streaming: streaming}
 	}
@@ -273,6 +277,8 @@ func TestObservedLeaderIsChosenBesideAServerThatWasPassedOver(t *testing.T) {
 		"Patroni denies one that began later":       {2, "", "a", []Node{primary("a", 2, 60, now), denied(primary("c", 2, 65, now), 10)}},
 		"the leader has not been seen":              {2, "", "", []Node{{Address: "a", Failed: "connection refused"}, primary("c", 2, 10, now)}},
 		"control: it has left the nodes":            {2, "", "c", []Node{primary("c", 2, 10, now)}},
+		"a follower has the other's history":        {2, "", "c", []Node{{Address: "a", Failed: "connection refused"}, branched(follower("b", 2, false), 5), branched(primary("c", 2, 10, now), 5)}},
+		"control: it has another history":           {2, "", "", []Node{{Address: "a", Failed: "connection refused"}, branched(follower("b", 2, false), 6), branched(primary("c", 2, 10, now), 5)}},
 		"the rival has become a follower":           {1, "", "a", []Node{primary("a", 1, 1, now), follower("b", 1, true), follower("c", 2, false)}},
 		"control: it streams the newer timeline":    {1, "", "", []Node{primary("a", 1, 1, now), follower("b", 1, true), follower("c", 2, true)}},
 		"control: the leader has lost its follower": {1, "", "", []Node{primary("a", 1, 1, now), follower("b", 1, false), follower("c", 2, false)}},
@@ -507,6 +513,19 @@ func TestRivalThatNeverFollowedIsNotStored(t *testing.T) {
 		w.storeSync(new(w.buildInput()))
 		if in := w.buildInput(); in.Stored == nil || in.isKnownServer(&in.Nodes[2]) != followed {
 			t.Errorf("followed %v: stored %+v", followed, in.Stored)
+		}
+	}
+}
+
+func TestPrimaryCountsTowardTheLossWhileTheFormerLeaderIsUnseen(t *testing.T) {
+	for seen, want := range map[topology.Instant]lsn.LSN{0: 900, 1: 100} {
+		in := Input{Decree: Decree{System: 1, Timeline: 1, Change: &Change{Old: "a", Timeline: 1}}, Nodes: []Node{
+			{Address: "a", Seen: seen, Failed: "connection refused"},
+			{Address: "b", Seen: 1, System: 1, Timeline: 1, Received: 900},
+			{Address: "c", Seen: 1, System: 1, Timeline: 1, Received: 100, Follower: true},
+		}}
+		if got := in.oldLeaderEndLSN(); got != want {
+			t.Errorf("seen at %v: the WAL ends at %v, want %v", seen, got, want)
 		}
 	}
 }
