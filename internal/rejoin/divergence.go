@@ -20,7 +20,7 @@ type divergence struct {
 	last    walRecord // the server's last WAL record
 	// filesChanged is the end of the last record whose replay may have changed files without a trace in the control file.
 	filesChanged lsn.LSN
-	hasOrphans   bool // see orphans.go
+	orphans      []string // see orphans.go
 
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
@@ -45,7 +45,7 @@ func (d divergence) chooseMethod() rewindMethod {
 	hasCheckpoint := c.checkpointTimeline == c.minRecoveryTimeline
 	replayIsKnown := c.isFollower() && (hasCheckpoint || d.history.current() > c.timeline())
 	switch {
-	case d.hasOrphans:
+	case len(d.orphans) > 0:
 		return recoverAndRewind
 	case max(d.last.end, c.minRecovery) <= d.branch:
 		return changeNothing
@@ -70,25 +70,24 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	}
 	wal, closeWAL := j.openLocalWAL(d.history)
 	defer closeWAL()
-	nextOID := d.control.nextOID
 	overwritten := false // replay always stops between two records
 	d.last, err = wal.readToEnd(ctx, d.control.checkpoint, func(r walRecord) {
 		overwritten = overwritten || d.control.isFollower() && r.start < d.control.minRecovery && d.control.minRecovery < r.end
 		if r.changesFilesDirectly() {
 			d.filesChanged = r.end
 		}
-		if oid, ok := r.nextOID(j.major); ok {
-			nextOID = oid
-		}
 	})
 	if err != nil {
 		return d, explainMissingWAL(err, "its last checkpoint")
 	}
 	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
-	// A former leader with more WAL is rewound anyway.
-	d.hasOrphans = d.last.end == d.branch && j.hasOrphanedFiles(nextOID)
 	if overwritten {
 		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
+	}
+	if d.last.end == d.branch { // a former leader with more WAL is rewound anyway
+		if d.orphans, err = j.findOrphanedFiles(ctx, wal, d.control); err != nil {
+			return d, err
+		}
 	}
 	shared := d.last
 	if d.last.end > d.branch {

@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"context"
 	"io/fs"
 	"os"
 	"path"
@@ -10,22 +11,35 @@ import (
 
 // A server creates a relation's file before it flushes the WAL about it, so a crash can leave a file that no
 // record mentions. If the record that reserved its number is lost too, the new leader gives that number to another
-// relation, and replay would take the old file for it. Only pg_rewind removes such a file.
+// relation, and replay would take the old file for it. After an OID wraparound, a valid file looks the same. So
+// such files are removed only as part of a rewind, which copies those that the leader has.
 
-// orphanRange is how many OIDs after the last reserved one are searched. It covers eight reservations, and is
-// limited because the numbers beyond it may be in use since before a wraparound.
+// orphanRange is how many OIDs after the last reserved one are searched: eight reservations.
 const orphanRange = 8 * 8192
 
-// hasOrphanedFiles reports whether a relation's file has a number that the shared WAL has not reserved.
-func (h *localServer) hasOrphanedFiles(nextOID uint32) bool {
+// findOrphanedFiles returns the relations' files with a number that the server's WAL has not reserved.
+func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c controlData) (orphans []string, err error) {
+	next, from := c.nextOID, c.redo                 // a checkpoint takes its value at the redo point
+	if _, err := wal.readRecord(from); err != nil { // after a rewind, that WAL may be only in the archive
+		from = c.checkpoint
+	}
+	_, err = wal.readToEnd(ctx, from, func(r walRecord) {
+		if oid, ok := r.nextOID(h.major); ok {
+			next = oid
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
 	for _, pattern := range []string{"global/*", "base/*/*", "pg_tblspc/*/*/*/*"} {
 		files, _ := fs.Glob(os.DirFS(h.data), pattern) // the pattern is valid
 		for _, file := range files {
-			name, _, _ := strings.Cut(path.Base(file), "_") // a fork follows the number
-			if number, err := strconv.ParseUint(name, 10, 32); err == nil && uint32(number)-nextOID < orphanRange {
-				return true
+			name, _, _ := strings.Cut(path.Base(file), ".") // a segment number
+			name, _, _ = strings.Cut(name, "_")             // a fork
+			if number, err := strconv.ParseUint(name, 10, 32); err == nil && uint32(number)-next < orphanRange {
+				orphans = append(orphans, h.path(file))
 			}
 		}
 	}
-	return false
+	return orphans, nil
 }

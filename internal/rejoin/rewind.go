@@ -160,6 +160,11 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	if err := j.beginRewind(); err != nil {
 		return err
 	}
+	for _, file := range d.orphans { // pg_rewind would keep the blocks that the leader's WAL does not mention
+		if err := os.RemoveAll(file); err != nil {
+			return cannotRewind(err)
+		}
+	}
 	args := []string{"--target-pgdata=" + j.data, "--progress", "--no-ensure-shutdown"}
 	if j.NoSync {
 		args = append(args, "--no-sync")
@@ -170,7 +175,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	}
 	switch {
 	case err == nil:
-	case rewindChangedNothing(out, j.major):
+	case rewindChangedNothing(out, j.major) && len(d.orphans) == 0:
 		return errors.Join(classifyRewindFailure(out, err), j.endRewind(j.restoreStandbySignal))
 	default:
 		return cannotRewind(err)

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -527,5 +528,27 @@ func TestWALGivesTheSameNextOIDAsTheControlFile(t *testing.T) {
 	defer closeWAL()
 	if got, ok := mustValue(wal.readRecord(control.checkpoint)).nextOID(h.major); !ok || got != control.nextOID {
 		t.Errorf("the shutdown checkpoint has %d (%v), want %d", got, ok, control.nextOID)
+	}
+}
+
+// A checkpoint records the next OID as of its redo point, so the reservation can precede its record.
+func TestFileCreatedDuringACheckpointIsNoOrphan(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	n := u.cluster.Nodes()[0]
+	must(t, errors.Join(n.Stop(pgcluster.Fast), n.Start(soon(t)))) // gives up the reserved OIDs
+	h := mustValue(u.newRejoin(n, u.cluster.Nodes()[1]).findDataDir())
+	before := mustValue(h.readControlData(soon(t)))
+	query(t, n, "CREATE TABLE valid ()")
+	query(t, n, "CHECKPOINT")
+	control := mustValue(h.readControlData(soon(t)))
+	wal, closeWAL := (&job{localServer: h, walFormat: control.walFormat}).openLocalWAL(mustValue(parseHistory(1, "")))
+	defer closeWAL()
+	control.nextOID = before.nextOID
+	for redo, want := range map[lsn.LSN]int{before.redo: 0, control.redo: 1} {
+		control.redo = redo
+		if got := mustValue(h.findOrphanedFiles(soon(t), wal, control)); len(got) != want {
+			t.Errorf("from %v: %v, want %d files", redo, got, want)
+		}
 	}
 }
