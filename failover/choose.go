@@ -142,7 +142,7 @@ func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
 	end := max(c.End, in.Mark, in.highestAckedCommitLSN(c.Timeline))
 	old := in.nodeAt(c.Old)
-	unseen := c.End == 0 && old != nil && old.Seen == 0
+	unseen := c.End == 0 && (old == nil || old.Seen == 0)
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; in.inCluster(n) && (n.Follower || unseen && n.isReachable() && !n.Dead) && n.Timeline == c.Timeline && !in.hasConflictingHistory(n) {
 			end = max(end, n.Received)
