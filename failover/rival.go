@@ -238,7 +238,7 @@ func (in *Input) isClaimDisputed(n *Node) bool {
 		return false
 	}
 	if old.Seen == 0 { // n may be that server at another address, which a follower with its history suggests
-		return !slices.ContainsFunc(in.Nodes, func(f Node) bool { return f.History.Known() && isOnTimelineOf(&f, n) })
+		return !n.History.Known() || !slices.ContainsFunc(in.Nodes, func(f Node) bool { return f.History.Known() && isOnTimelineOf(&f, n) })
 	}
 	return n.History.Known() && old.Follower && (old.Timeline != n.Timeline || !old.History.Known() || old.History.ConflictsWith(n.History))
 }

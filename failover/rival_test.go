@@ -279,6 +279,7 @@ func TestObservedLeaderIsChosenBesideAServerThatWasPassedOver(t *testing.T) {
 		"control: it has left the nodes":            {2, "", "c", []Node{primary("c", 2, 10, now)}},
 		"a follower has the other's history":        {2, "", "c", []Node{{Address: "a", Failed: "connection refused"}, branched(follower("b", 2, false), 5), branched(primary("c", 2, 10, now), 5)}},
 		"control: it has another history":           {2, "", "", []Node{{Address: "a", Failed: "connection refused"}, branched(follower("b", 2, false), 6), branched(primary("c", 2, 10, now), 5)}},
+		"control: the other's history is unknown":   {2, "", "", []Node{{Address: "a", Failed: "connection refused"}, branched(follower("b", 2, false), 6), primary("c", 2, 10, now)}},
 		"the rival has become a follower":           {1, "", "a", []Node{primary("a", 1, 1, now), follower("b", 1, true), follower("c", 2, false)}},
 		"control: it streams the newer timeline":    {1, "", "", []Node{primary("a", 1, 1, now), follower("b", 1, true), follower("c", 2, true)}},
 		"control: the leader has lost its follower": {1, "", "", []Node{primary("a", 1, 1, now), follower("b", 1, false), follower("c", 2, false)}},
