@@ -31,7 +31,8 @@ func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c c
 	if err != nil {
 		return nil, err
 	}
-	for _, pattern := range []string{"global/*", "base/*/*", "pg_tblspc/*/*/*/*"} {
+	tablespaces := "pg_tblspc/*/PG_" + strconv.Itoa(h.major) + "_*/*/*" // a cluster of another version may share the directory
+	for _, pattern := range []string{"global/*", "base/*/*", tablespaces} {
 		files, _ := fs.Glob(os.DirFS(h.data), pattern) // the pattern is valid
 		for _, file := range files {
 			name, _, _ := strings.Cut(path.Base(file), ".") // a segment number

@@ -545,7 +545,11 @@ func TestFileCreatedDuringACheckpointIsNoOrphan(t *testing.T) {
 	wal, closeWAL := (&job{localServer: h, walFormat: control.walFormat}).openLocalWAL(mustValue(parseHistory(1, "")))
 	defer closeWAL()
 	control.nextOID = before.nextOID
-	for redo, want := range map[lsn.LSN]int{before.redo: 0, control.redo: 1} {
+	for _, major := range []int{h.major, h.major + 1} { // only the first belongs to this cluster
+		dir := h.path(fmt.Sprintf("pg_tblspc/1/PG_%d_1/5", major))
+		must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, fmt.Sprint(before.nextOID+8192)), nil, 0o600)))
+	}
+	for redo, want := range map[lsn.LSN]int{before.redo: 1, control.redo: 2} {
 		control.redo = redo
 		if got := mustValue(h.findOrphanedFiles(soon(t), wal, control)); len(got) != want {
 			t.Errorf("from %v: %v, want %d files", redo, got, want)
