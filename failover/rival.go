@@ -112,13 +112,11 @@ func (in *Input) wasLeaderBeforeRestart(n *Node) bool {
 // isPassedOver reports whether the timeline and role of n say nothing about the leader, because the latest leader has
 // remained one beside it: n is a primary that is down or that Patroni keeps denying, or a follower that streams nothing.
 func (in *Input) isPassedOver(n *Node) bool {
-	recorded, address := in.newestRecordedTimeline(), in.Decree.Leader
-	if c := in.Decree.Change; address == "" && c != nil {
-		address = c.Old
-	}
-	leader := in.nodeAt(address)
-	if i := slices.IndexFunc(in.Nodes, func(o Node) bool { return in.wasLeaderBeforeRestart(&o) }); address == "" && i >= 0 && n.Timeline > recorded {
-		leader = &in.Nodes[i]
+	recorded, leader := in.newestRecordedTimeline(), in.findLatestLeader()
+	if in.Decree.Leader == "" && in.formerLeader() == "" && n.Timeline > recorded {
+		if i := slices.IndexFunc(in.Nodes, func(o Node) bool { return in.wasLeaderBeforeRestart(&o) }); i >= 0 {
+			leader = &in.Nodes[i]
+		}
 	}
 	denied := in.isLeadershipDeniedByPatroni(n) && in.Now.Since(n.LedSince) >= in.Timeout // Patroni denies every follower
 	switch {
