@@ -84,8 +84,8 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	if overwritten {
 		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
 	}
-	if d.last.end == d.branch { // a former leader with more WAL is rewound anyway
-		if d.orphans, err = j.findOrphanedFiles(ctx, wal, d.control); err != nil {
+	if d.last.end == d.branch || d.last.end > d.branch && j.wasLeader { // a follower creates files only from WAL that it has
+		if d.orphans, err = j.findOrphanedFiles(ctx, wal, d.control, d.branch); err != nil {
 			return d, err
 		}
 	}

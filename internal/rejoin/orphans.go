@@ -2,11 +2,14 @@ package rejoin
 
 import (
 	"context"
+	"errors"
 	"io/fs"
 	"os"
 	"path"
 	"strconv"
 	"strings"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // A server creates a relation's file before it flushes the WAL about it, so a crash can leave a file that no
@@ -17,14 +20,19 @@ import (
 // orphanRange is how many OIDs after the last reserved one are searched: eight reservations.
 const orphanRange = 8 * 8192
 
-// findOrphanedFiles returns the relations' files with a number that the server's WAL has not reserved.
-func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c controlData) (orphans []string, err error) {
-	next, from := c.nextOID, c.redo                 // a checkpoint takes its value at the redo point
+// findOrphanedFiles returns the relations' files with a number that the server's WAL before the branch point has not reserved.
+func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c controlData, branch lsn.LSN) (orphans []string, err error) {
+	next, from, checkpoint := c.nextOID, c.redo, c.checkpoint // a checkpoint takes its value at the redo point
+	if checkpoint >= branch {
+		if shared, err := wal.findCheckpointBefore(ctx, branch); err == nil {
+			next, from, checkpoint = shared.checkpointOID(h.major), shared.redo(), shared.start
+		}
+	}
 	if _, err := wal.readRecord(from); err != nil { // after a rewind, that WAL may be only in the archive
-		from = c.checkpoint
+		from = checkpoint
 	}
 	_, err = wal.readToEnd(ctx, from, func(r walRecord) {
-		if oid, ok := r.nextOID(h.major); ok {
+		if oid, ok := r.nextOID(h.major); ok && r.end <= branch {
 			next = oid
 		}
 	})
@@ -43,4 +51,24 @@ func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c c
 		}
 	}
 	return orphans, nil
+}
+
+// hideOrphans renames the files, so that pg_rewind removes them. It would otherwise keep the blocks that no WAL mentions.
+// They can hold diverged commits, so undo puts them back if pg_rewind has changed nothing.
+func (h *localServer) hideOrphans(files []string) (undo func() error, err error) {
+	const suffix = ".orphan"
+	var hidden []string
+	for _, file := range files {
+		if err := os.Rename(file, file+suffix); err == nil {
+			hidden = append(hidden, file)
+		} else if !errors.Is(err, os.ErrNotExist) { // crash recovery may have removed it
+			return nil, err
+		}
+	}
+	return func() (err error) {
+		for _, file := range hidden {
+			err = errors.Join(err, os.Rename(file+suffix, file), h.sync(path.Dir(file)))
+		}
+		return err
+	}, nil
 }

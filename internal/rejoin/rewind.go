@@ -160,10 +160,9 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	if err := j.beginRewind(); err != nil {
 		return err
 	}
-	for _, file := range d.orphans { // pg_rewind would keep the blocks that the leader's WAL does not mention
-		if err := os.RemoveAll(file); err != nil {
-			return cannotRewind(err)
-		}
+	showOrphans, err := j.hideOrphans(d.orphans)
+	if err != nil {
+		return cannotRewind(err)
 	}
 	args := []string{"--target-pgdata=" + j.data, "--progress", "--no-ensure-shutdown"}
 	if j.NoSync {
@@ -175,7 +174,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	}
 	switch {
 	case err == nil:
-	case rewindChangedNothing(out, j.major) && len(d.orphans) == 0:
+	case rewindChangedNothing(out, j.major) && showOrphans() == nil:
 		return errors.Join(classifyRewindFailure(out, err), j.endRewind(j.restoreStandbySignal))
 	default:
 		return cannotRewind(err)

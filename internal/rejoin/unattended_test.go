@@ -516,6 +516,41 @@ func TestRejoinRemovesAFileThatNoWALMentions(t *testing.T) {
 	}
 }
 
+// pg_rewind keeps the blocks that the former leader's WAL does not mention, if the leader has a file of that name.
+func TestRewindReplacesAFileWhoseNumberTheLeaderHasReused(t *testing.T) {
+	t.Parallel()
+	for _, lost := range []string{"INSERT INTO reserves DEFAULT VALUES", "SELECT count(lo_create(0)) FROM generate_series(1, 9000); CHECKPOINT"} {
+		u := newUnattended(t, 1, nil)
+		old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		query(t, old, "CREATE TABLE reserves ()")
+		u.insert(old, "shared")
+		u.awaitRows(leader, old)
+		u.promote(leader)
+		for statement := range strings.SplitSeq(lost, "; ") {
+			query(t, old, statement)
+		}
+		must(t, old.Kill())
+		query(t, leader, "CREATE TABLE next ()")
+		file, block := query(t, leader, "SELECT pg_relation_filepath('next')"), bytes.Repeat([]byte{1}, 8192)
+		must(t, errors.Join(old.WriteFile(file, block), leader.WriteFile(file, make([]byte, 8192)))) // a bulk load leaves empty blocks
+		hasBlock := func() bool { return bytes.Equal(mustValue(os.ReadFile(filepath.Join(old.DataDir(), file))), block) }
+		r := u.newRejoin(old, leader)
+		r.Command = func(program string, args ...string) *exec.Cmd {
+			if filepath.Base(program) == "pg_rewind" {
+				args[len(args)-1] += " port=" + old.ServerAddr()[len("127.0.0.1:"):] // refuses connections
+			}
+			return old.Command(program, args...)
+		}
+		if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "is unchanged") || !hasBlock() {
+			t.Fatalf("after %s, a rewind that cannot begin must keep the block: %v", lost, err)
+		}
+		u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
+		if left, _ := filepath.Glob(old.DataDir() + "/base/*/*.orphan"); hasBlock() || len(left) > 0 {
+			t.Errorf("after %s, the former leader has kept its block, or the files %q", lost, left)
+		}
+	}
+}
+
 func TestWALGivesTheSameNextOIDAsTheControlFile(t *testing.T) {
 	t.Parallel()
 	u := newUnattended(t, 1, nil)
@@ -551,7 +586,7 @@ func TestFileCreatedDuringACheckpointIsNoOrphan(t *testing.T) {
 	}
 	for redo, want := range map[lsn.LSN]int{before.redo: 1, control.redo: 2} {
 		control.redo = redo
-		if got := mustValue(h.findOrphanedFiles(soon(t), wal, control)); len(got) != want {
+		if got := mustValue(h.findOrphanedFiles(soon(t), wal, control, noEnd)); len(got) != want {
 			t.Errorf("from %v: %v, want %d files", redo, got, want)
 		}
 	}

@@ -51,16 +51,22 @@ func (r walRecord) isSwitch() bool     { return r.resourceManager == 0 && r.kind
 // nextOID returns the OID with which a server goes on that is promoted after this record, if the record
 // sets that: a reservation of OIDs, or a shutdown checkpoint, which gives up the rest of one.
 func (r walRecord) nextOID(major int) (oid uint32, ok bool) {
-	offset := 0
 	switch {
-	case r.resourceManager != 0 || r.kind != 0x00 && r.kind != 0x30:
-		return 0, false
-	case r.kind == 0x00 && major >= 19: // CheckPoint in pg_control.h
-		offset = 40
-	case r.kind == 0x00:
-		offset = 32
+	case r.resourceManager == 0 && r.kind == 0x00:
+		return r.checkpointOID(major), true
+	case r.resourceManager == 0 && r.kind == 0x30:
+		return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset():]), true
 	}
-	return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+offset:]), true
+	return 0, false
+}
+
+// checkpointOID returns the next OID as of a checkpoint's redo point (CheckPoint in pg_control.h).
+func (r walRecord) checkpointOID(major int) uint32 {
+	offset := 32
+	if major >= 19 {
+		offset = 40
+	}
+	return binary.NativeEndian.Uint32(r.prefix[r.mainDataOffset()+offset:])
 }
 
 // isCommit reports whether the record is a COMMIT, a PREPARE TRANSACTION or a COMMIT PREPARED.
