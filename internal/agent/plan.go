@@ -197,6 +197,9 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return s.planForReplacedLeader()
 	case hasLeader && s.startFailed:
 		return rejoin, "the server does not start, or could not be rejoined"
+	case hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline:
+		// A start would follow the leader even if the server has changed files for WAL that the leader lacks.
+		return rejoin, "the server crashed before it followed " + s.order.OtherLeader
 	case s.guard.Rival:
 		return needPerson, "the server has accepted writes beside the leader, so it is started only after it has rejoined one"
 	case current || s.hasGuard:
