@@ -78,6 +78,13 @@ func parseControlData(text, backupLabel string) (c controlData, err error) {
 // timeline returns the newest timeline from which the data files may hold changes.
 func (c controlData) timeline() uint32 { return max(c.checkpointTimeline, c.minRecoveryTimeline) }
 
+func (c controlData) hasChecksums() bool { return c.fields["Data page checksum version"] != "0" }
+
+// allowsRewind reports whether the server has logged the changes of hint bits, as pg_rewind requires.
+func (c controlData) allowsRewind() bool {
+	return c.hasChecksums() || c.fields["wal_log_hints setting"] == "on"
+}
+
 // isFollower reports whether the server last ran as a follower. A crashed leader that was started
 // with standby.signal counts only after it has finished crash recovery.
 func (c controlData) isFollower() bool {

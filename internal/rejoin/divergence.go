@@ -45,7 +45,7 @@ func (d divergence) chooseMethod() rewindMethod {
 	hasCheckpoint := c.checkpointTimeline == c.minRecoveryTimeline
 	replayIsKnown := c.isFollower() && (hasCheckpoint || d.history.current() > c.timeline())
 	switch {
-	case len(d.orphans) > 0:
+	case len(d.orphans) > 0 && (c.allowsRewind() || c.state != "shut down"): // the files may be valid, and a switchover must not need a base backup
 		return recoverAndRewind
 	case max(d.last.end, c.minRecovery) <= d.branch:
 		return changeNothing

@@ -41,6 +41,27 @@ func TestChooseMethod(t *testing.T) {
 	}
 }
 
+func TestOrphansNeedARewindUnlessACleanShutdownWouldCostABaseBackup(t *testing.T) {
+	for _, c := range []struct {
+		state, hints, checksums string
+		want                    rewindMethod
+	}{
+		{"shut down", "on", "0", recoverAndRewind},
+		{"shut down", "off", "1", recoverAndRewind},
+		{"in production", "off", "0", recoverAndRewind},
+		{"shut down", "off", "0", changeNothing},
+	} {
+		fields := map[string]string{"wal_log_hints setting": c.hints, "Data page checksum version": c.checksums}
+		d := divergence{
+			control: controlData{state: c.state, fields: fields}, orphans: []string{"base/5/16384"},
+			history: history{{id: 1, end: noEnd}}, last: walRecord{end: 500}, branch: 500,
+		}
+		if got := d.chooseMethod(); got != c.want {
+			t.Errorf("%+v: method %d", c, got)
+		}
+	}
+}
+
 func TestFindSegmentAfter(t *testing.T) {
 	h := mustValue(parseHistory(4, "1 0/5000100\n3 0/9000000\n"))
 	for name, want := range map[string]uint64{

@@ -109,7 +109,7 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 	if d.control.timeline() == j.leader.history.current() {
 		return cannotRewind(fmt.Errorf("the server and the leader each started a timeline %d", d.control.timeline()))
 	}
-	if j.leader.checksums && d.control.fields["Data page checksum version"] == "0" { // pg_rewind copies the leader's control file
+	if j.leader.checksums && !d.control.hasChecksums() { // pg_rewind copies the leader's control file
 		return cannotRewind(errors.New("only the leader has data checksums, so this server's pages would count as corrupt"))
 	}
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, "")
