@@ -53,22 +53,34 @@ func (h *localServer) findOrphanedFiles(ctx context.Context, wal *walReader, c c
 	return orphans, nil
 }
 
-// hideOrphans renames the files, so that pg_rewind removes them. It would otherwise keep the blocks that no WAL mentions.
-// They can hold diverged commits, so undo puts them back if pg_rewind has changed nothing.
-func (h *localServer) hideOrphans(files []string) (undo func() error, err error) {
-	const suffix = ".orphan"
-	var hidden []string
+// hiddenFiles are files to whose names hiddenSuffix was added.
+type hiddenFiles []string
+
+const hiddenSuffix = ".orphan"
+
+// hideOrphans renames the files, so that pg_rewind removes them. It would otherwise keep the blocks that no WAL
+// mentions. They may be valid or hold diverged commits, so they are needed until pg_rewind begins to write.
+func hideOrphans(files []string) (hidden hiddenFiles, err error) {
 	for _, file := range files {
-		if err := os.Rename(file, file+suffix); err == nil {
+		if err := os.Rename(file, file+hiddenSuffix); err == nil {
 			hidden = append(hidden, file)
 		} else if !errors.Is(err, os.ErrNotExist) { // crash recovery may have removed it
 			return nil, err
 		}
 	}
-	return func() (err error) {
-		for _, file := range hidden {
-			err = errors.Join(err, os.Rename(file+suffix, file), h.sync(path.Dir(file)))
-		}
-		return err
-	}, nil
+	return hidden, nil
+}
+
+func (hidden hiddenFiles) putBack(syncDir func(string) error) (err error) {
+	for _, file := range hidden {
+		err = errors.Join(err, os.Rename(file+hiddenSuffix, file), syncDir(path.Dir(file)))
+	}
+	return err
+}
+
+// freeSpace empties the files, because pg_rewind removes them only after it has copied the leader's.
+func (hidden hiddenFiles) freeSpace() {
+	for _, file := range hidden {
+		_ = os.Truncate(file+hiddenSuffix, 0) // pg_rewind may have removed it
+	}
 }

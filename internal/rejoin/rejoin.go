@@ -203,9 +203,20 @@ func (r *Rejoin) withJob(ctx context.Context, do func(*job, context.Context) err
 	return r.withLock(func() error { return r.runJob(ctx, do) })
 }
 
+// NotBegunError is why a rejoin ended before it had stopped the server or read its WAL.
+type NotBegunError struct{ error }
+
+func (e NotBegunError) Unwrap() error { return e.error }
+
 // runJob prepares a job and calls do with it. The context that do receives is canceled if the leader
 // stops answering.
-func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) error) error {
+func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) error) (err error) {
+	begun := false
+	defer func() {
+		if err != nil && !begun {
+			err = NotBegunError{err}
+		}
+	}()
 	h, err := r.findServer(ctx)
 	if err != nil {
 		return err
@@ -224,6 +235,7 @@ func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) erro
 		return addCancelCause(ctx, err)
 	}
 	defer j.close()
+	begun = true
 	return addCancelCause(ctx, do(j, ctx))
 }
 

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -160,7 +161,7 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	if err := j.beginRewind(); err != nil {
 		return err
 	}
-	showOrphans, err := j.hideOrphans(d.orphans)
+	hidden, err := hideOrphans(d.orphans)
 	if err != nil {
 		return cannotRewind(err)
 	}
@@ -168,13 +169,19 @@ func (j *job) runPgRewind(ctx context.Context, d divergence) error {
 	if j.NoSync {
 		args = append(args, "--no-sync")
 	}
+	report, free := j.Progress, sync.OnceFunc(hidden.freeSpace)
+	j.Progress = func(copied, total uint64) { // the first report follows the point after which nothing is undone
+		if free(); report != nil {
+			report(copied, total)
+		}
+	}
 	out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", args...)
-	if err == nil {
+	if j.Progress = report; err == nil {
 		err = checkRewoundTo(out, d.branch)
 	}
 	switch {
 	case err == nil:
-	case rewindChangedNothing(out, j.major) && showOrphans() == nil:
+	case rewindChangedNothing(out, j.major) && hidden.putBack(j.sync) == nil:
 		return errors.Join(classifyRewindFailure(out, err), j.endRewind(j.restoreStandbySignal))
 	default:
 		return cannotRewind(err)

@@ -541,10 +541,22 @@ func TestRewindReplacesAFileWhoseNumberTheLeaderHasReused(t *testing.T) {
 			}
 			return old.Command(program, args...)
 		}
-		if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "is unchanged") || !hasBlock() {
+		if err := r.Run(soon(t)); err == nil || errors.As(err, new(NotBegunError)) || !strings.Contains(err.Error(), "is unchanged") || !hasBlock() {
 			t.Fatalf("after %s, a rewind that cannot begin must keep the block: %v", lost, err)
 		}
-		u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
+		if err := u.newRejoin(old, old).Run(soon(t)); !errors.As(err, new(NotBegunError)) {
+			t.Errorf("without a leader: %v", err)
+		}
+		r = u.newRejoin(old, leader)
+		r.Command = func(program string, args ...string) *exec.Cmd {
+			if filepath.Base(program) != "pg_rewind" {
+				return old.Command(program, args...)
+			}
+			// A large rewind reports progress long before it removes files, and needs their space meanwhile.
+			const script = `echo '0/1 kB (0%) copied' >&2; while [ -s "$0" ]; do sleep 0.01; done; exec "$@"`
+			return old.Command("/bin/sh", append([]string{"-c", script, filepath.Join(old.DataDir(), file+hiddenSuffix), program}, args...)...)
+		}
+		u.rejoin(r, old, leader, "rewound the server")
 		if left, _ := filepath.Glob(old.DataDir() + "/base/*/*.orphan"); hasBlock() || len(left) > 0 {
 			t.Errorf("after %s, the former leader has kept its block, or the files %q", lost, left)
 		}
