@@ -40,6 +40,7 @@ type situation struct {
 	interrupted bool // an unfinished rejoin forbids starting the server
 
 	startFailed  bool         // the latest attempt to start or rejoin the server failed
+	cannotRejoin bool         // that attempt was a rejoin that could not begin, for example without a free connection
 	resumeFailed bool         // the server cannot start as the leader of its timeline again
 	stoppedByUs  bool         // the agent has stopped the server
 	repairedAt   time.Time    // when the agent last started or rejoined the server
@@ -174,6 +175,8 @@ func (s *situation) wantsToResume() bool {
 func (s *situation) planForStoppedServer() (action, string) {
 	current := s.hasCurrentOrder(s.now)
 	hasLeader := current && s.order.OtherLeader != ""
+	// A start would follow the leader even if the server has changed files for WAL that the leader lacks.
+	crashedEarlier := hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline
 	switch {
 	case s.server.isStoppedLeader() && !s.interrupted && !s.tampered:
 		return s.planForStoppingLeader()
@@ -195,10 +198,11 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the follower has no standby.signal; create that file, or start the server yourself"
 	case hasLeader && s.hasGuard:
 		return s.planForReplacedLeader()
+	case crashedEarlier && s.cannotRejoin: // commits that wait for this server may hold all of the leader's connections
+		return startServer, "it could not be rejoined"
 	case hasLeader && s.startFailed:
 		return rejoin, "the server does not start, or could not be rejoined"
-	case hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline:
-		// A start would follow the leader even if the server has changed files for WAL that the leader lacks.
+	case crashedEarlier:
 		return rejoin, "the server crashed before it followed " + s.order.OtherLeader
 	case s.guard.Rival:
 		return needPerson, "the server has accepted writes beside the leader, so it is started only after it has rejoined one"

@@ -79,7 +79,7 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 	}
 	s.tampered = r.detectTampering()
 	if s.server.ready && !s.isSuspended() {
-		s.startFailed, s.stoppedByUs = false, false
+		s.startFailed, s.cannotRejoin, s.stoppedByUs = false, false, false
 		s.resumeFailed = s.resumeFailed && !s.server.writable
 	}
 	if s.server.pid != was.pid {
@@ -173,7 +173,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	if next == resumeLeader {
 		s.resumeFailed, s.resumedAt = err != nil, [2]time.Time{s.repairedAt, s.resumedAt[0]}
 	} else {
-		s.startFailed = err != nil
+		s.startFailed, s.cannotRejoin = err != nil, errors.As(err, new(rejoiner.NotBegunError)) && !errors.Is(err, rejoiner.ErrForeignWAL)
 	}
 	if err != nil && mayStillLead {
 		return fmt.Errorf("%w; %s", err, startByHandAdvice)
