@@ -266,13 +266,12 @@ func (r *Runner) ensureSlotOnLeader(ctx context.Context, conn *pgx.Conn, leader 
 }
 
 // ensureSlot creates a physical replication slot unless it exists. An invalidated slot is
-// recreated, because PostgreSQL does not allow streaming from it. The slot retains WAL at once,
-// because a delayed standby connects only after its delay.
+// recreated, because PostgreSQL does not allow streaming from it.
 func ensureSlot(ctx context.Context, conn *pgx.Conn, name string) error {
 	_, err := conn.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
  WHERE slot_name = $1 AND slot_type = 'physical' AND wal_status = 'lost' AND NOT active`, name)
 	if err == nil {
-		_, err = conn.Exec(ctx, `SELECT pg_create_physical_replication_slot($1, true)
+		_, err = conn.Exec(ctx, `SELECT pg_create_physical_replication_slot($1)
  WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1)`, name)
 	}
 	return err

@@ -121,12 +121,15 @@ func TestEnsureSlot(t *testing.T) {
 		}
 	}
 	must(t, ensureSlot(soon(t), conn, "own"))
+	makes("unused", "unused")
+	w.exec(0, "SELECT pg_drop_replication_slot('own')")
+	w.exec(0, "SELECT slot_name FROM pg_create_physical_replication_slot('own', true)")
 	makes("reserved", "reserved")
 	for range 4 {
 		w.exec(0, "SELECT pg_logical_emit_message(false, '', repeat('x', 100)), pg_switch_wal()")
 	}
 	w.exec(0, "CHECKPOINT")
-	makes("lost", "reserved")
+	makes("lost", "unused")
 }
 
 // A leader's own former slot is removed from its synchronized_standby_slots.

@@ -327,10 +327,11 @@ func (in *Input) findWarnings() (all []Concern) {
 		case !n.Streaming && n.restoreTime > max(in.Timeout, in.Now.Since(n.lastProgress())/2):
 			all = append(all, Concern{n.Address, "waits for restore_command, and does not stream meanwhile", "check the WAL archive, and end the command if it hangs"})
 		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:
-			all = append(all, Concern{
-				n.Address, fmt.Sprintf("not streaming timeline %d", in.Decree.Timeline),
-				"point its primary_conninfo to " + leader.Address + " and check its log",
-			})
+			advice := "point its primary_conninfo to " + leader.Address + " and check its log"
+			if n.Delayed && n.Upstream == leader.Address {
+				advice = "wait until its delay has passed; if its log then says that the leader has removed WAL, run lsnproxy rejoin on its host"
+			}
+			all = append(all, Concern{n.Address, fmt.Sprintf("not streaming timeline %d", in.Decree.Timeline), advice})
 		case in.inCluster(n) && in.seemsToStreamFromOutside(n):
 			all = append(all, Concern{
 				n.Address, "streams from " + n.Sender + ", but no node sends it WAL",

@@ -96,6 +96,10 @@ func TestConcerns(t *testing.T) {
 		"one follows nobody, or another": {func(in *Input) {
 			in.Decree.Timeline, in.Nodes[0].Timeline, in.Nodes[1].Timeline, in.Nodes[2].Streaming = 2, 2, 2, false
 		}, []string{"point its primary_conninfo to n1:5432"}},
+		"a delayed standby has not reconnected": {func(in *Input) {
+			in.Decree.Timeline, in.Nodes[0].Timeline, in.Nodes[1].Timeline, in.Nodes[2].Streaming = 2, 2, 2, false
+			in.Nodes[2].Delayed, in.Nodes[2].Upstream = true, "n1:5432"
+		}, []string{"wait until its delay has passed"}},
 		"a right is missing": {func(in *Input) {
 			in.Nodes[1].Refused = map[Do]string{PromoteNode: "permission denied for function pg_promote"}
 		}, []string{"GRANT EXECUTE ON FUNCTION pg_promote"}},
