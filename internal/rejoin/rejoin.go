@@ -190,6 +190,7 @@ type job struct {
 
 	newDirLock *dirLock // the lock on the base backup that has replaced the data directory, or nil
 
+	begun             bool // see NotBegunError
 	reserveAfterStop  bool // the leader does not retain WAL for the server yet
 	wasLeader         bool // the server has been a leader since it last followed one
 	mayHaveUniqueData bool // the data directory may hold data that no other server has
@@ -203,7 +204,7 @@ func (r *Rejoin) withJob(ctx context.Context, do func(*job, context.Context) err
 	return r.withLock(func() error { return r.runJob(ctx, do) })
 }
 
-// NotBegunError is why a rejoin ended before it had stopped the server or read its WAL.
+// NotBegunError is why a rejoin ended before it had compared the server's WAL with the leader's.
 type NotBegunError struct{ error }
 
 func (e NotBegunError) Unwrap() error { return e.error }
@@ -211,9 +212,9 @@ func (e NotBegunError) Unwrap() error { return e.error }
 // runJob prepares a job and calls do with it. The context that do receives is canceled if the leader
 // stops answering.
 func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) error) (err error) {
-	begun := false
+	var j *job
 	defer func() {
-		if err != nil && !begun {
+		if err != nil && (j == nil || !j.begun) {
 			err = NotBegunError{err}
 		}
 	}()
@@ -230,12 +231,10 @@ func (r *Rejoin) runJob(ctx context.Context, do func(*job, context.Context) erro
 		return fmt.Errorf("cannot follow the leader: %w", err)
 	}
 	defer stopWatching()
-	j, err := r.newJob(ctx, h, info)
-	if err != nil {
+	if j, err = r.newJob(ctx, h, info); err != nil {
 		return addCancelCause(ctx, err)
 	}
 	defer j.close()
-	begun = true
 	return addCancelCause(ctx, do(j, ctx))
 }
 
@@ -347,6 +346,7 @@ func (j *job) run(ctx context.Context) error {
 			return j.addServerStateToError(err)
 		}
 	}
+	j.begun = true
 	err := j.copyReason
 	if err == nil {
 		err = j.rewind(ctx)
