@@ -84,7 +84,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	if overwritten {
 		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
 	}
-	if d.last.end == d.branch || d.last.end > d.branch && j.wasLeader { // a follower creates files only from WAL that it has
+	if d.last.end >= d.branch {
 		if d.orphans, err = j.findOrphanedFiles(ctx, wal, d.control, d.branch); err != nil {
 			return d, err
 		}

@@ -77,7 +77,7 @@ func (j *job) rewind(ctx context.Context) error {
 		}
 	case rewindDirectly, recoverAndRewind:
 		how = "pg_rewind to " + d.branch.String()
-		if err = j.prepareRewind(ctx, d, method); err == nil {
+		if err = j.prepareRewind(ctx, &d, method); err == nil {
 			err = j.runPgRewind(ctx, d)
 		}
 	}
@@ -98,11 +98,12 @@ func (j *job) rewind(ctx context.Context) error {
 }
 
 // prepareRewind keeps the diverged WAL, and brings both servers into the state that pg_rewind needs.
-func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMethod) error {
+// It updates d.orphans if it has to restore WAL.
+func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMethod) error {
 	if d.control.minRecovery > d.last.end {
 		return cannotRewind(errors.New("the server needs WAL from an earlier leader to become consistent"))
 	}
-	err := j.keepDivergedWAL(ctx, d)
+	err := j.keepDivergedWAL(ctx, *d)
 	useArchive := errors.Is(err, errNoRecord) && j.hasArchive && (!j.hasExternalConfig() || j.major >= 15)
 	if err != nil && !useArchive {
 		return err
@@ -142,13 +143,15 @@ func (j *job) prepareRewind(ctx context.Context, d divergence, method rewindMeth
 	if out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", args...); err != nil {
 		return classifyRewindFailure(out, err)
 	}
-	if _, err := j.findDivergence(ctx); err != nil { // compares the restored WAL with the leader's
+	restored, err := j.findDivergence(ctx) // compares the restored WAL with the leader's
+	if err != nil {
 		return err
 	}
-	if err := j.checkDivergedCommits(ctx, d); err != nil {
+	d.orphans = restored.orphans
+	if err := j.checkDivergedCommits(ctx, *d); err != nil {
 		return err
 	}
-	return j.keepDivergedWAL(ctx, d)
+	return j.keepDivergedWAL(ctx, *d)
 }
 
 // runPgRewind runs pg_rewind. It preserves the server's own configuration files, and its WAL before

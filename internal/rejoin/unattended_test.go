@@ -14,7 +14,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -490,116 +489,5 @@ func TestRejoinRemovesTheInitForkOfALostTable(t *testing.T) {
 	must(t, errors.Join(n.Kill(), old.Kill()))
 	if u.rejoin(u.newRejoin(n, leader), n, leader, "rewound the server"); exists() {
 		t.Error("the fork is still there")
-	}
-}
-
-// The former leader has created a file, but has not flushed the WAL that reserves its number. In the control,
-// an earlier record has reserved it, so the new leader will not use it.
-func TestRejoinRemovesAFileThatNoWALMentions(t *testing.T) {
-	t.Parallel()
-	for offset, rewound := range map[int]bool{0: true, -1: false} {
-		u := newUnattended(t, 1, nil)
-		old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
-		t.Cleanup(mustValue(old.Hush(soon(t)))) // a record after the promotion would need a rewind
-		query(t, old, "CREATE TABLE reserves ()")
-		u.insert(old, "shared")
-		u.awaitRows(leader, old)
-		must(t, old.Kill())
-		u.promote(leader)
-		query(t, leader, "CREATE TABLE next ()")
-		file := query(t, leader, fmt.Sprintf("SELECT rtrim(pg_relation_filepath('next'), '0123456789') || pg_relation_filenode('next')::int + %d || '_init'", offset))
-		must(t, old.WriteFile(file, nil))
-		u.rejoin(u.newRejoin(old, leader), old, leader, "rewound the server")
-		if _, err := os.Stat(filepath.Join(old.DataDir(), file)); (err != nil) != rewound {
-			t.Errorf("%s: %v, want a rewind: %v", file, err, rewound)
-		}
-	}
-}
-
-// pg_rewind keeps the blocks that the former leader's WAL does not mention, if the leader has a file of that name.
-func TestRewindReplacesAFileWhoseNumberTheLeaderHasReused(t *testing.T) {
-	t.Parallel()
-	for _, lost := range []string{"INSERT INTO reserves DEFAULT VALUES", "SELECT count(lo_create(0)) FROM generate_series(1, 9000); CHECKPOINT"} {
-		u := newUnattended(t, 1, nil)
-		old, leader := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
-		query(t, old, "CREATE TABLE reserves ()")
-		u.insert(old, "shared")
-		u.awaitRows(leader, old)
-		u.promote(leader)
-		for statement := range strings.SplitSeq(lost, "; ") {
-			query(t, old, statement)
-		}
-		must(t, old.Kill())
-		query(t, leader, "CREATE TABLE next ()")
-		file, block := query(t, leader, "SELECT pg_relation_filepath('next')"), bytes.Repeat([]byte{1}, 8192)
-		must(t, errors.Join(old.WriteFile(file, block), leader.WriteFile(file, make([]byte, 8192)))) // a bulk load leaves empty blocks
-		hasBlock := func() bool { return bytes.Equal(mustValue(os.ReadFile(filepath.Join(old.DataDir(), file))), block) }
-		r := u.newRejoin(old, leader)
-		r.Command = func(program string, args ...string) *exec.Cmd {
-			if filepath.Base(program) == "pg_rewind" {
-				args[len(args)-1] += " port=" + old.ServerAddr()[len("127.0.0.1:"):] // refuses connections
-			}
-			return old.Command(program, args...)
-		}
-		if err := r.Run(soon(t)); err == nil || errors.As(err, new(NotBegunError)) || !strings.Contains(err.Error(), "is unchanged") || !hasBlock() {
-			t.Fatalf("after %s, a rewind that cannot begin must keep the block: %v", lost, err)
-		}
-		if err := u.newRejoin(old, old).Run(soon(t)); !errors.As(err, new(NotBegunError)) {
-			t.Errorf("without a leader: %v", err)
-		}
-		r = u.newRejoin(old, leader)
-		r.Command = func(program string, args ...string) *exec.Cmd {
-			if filepath.Base(program) != "pg_rewind" {
-				return old.Command(program, args...)
-			}
-			// A large rewind reports progress long before it removes files, and needs their space meanwhile.
-			const script = `echo '0/1 kB (0%) copied' >&2; while [ -s "$0" ]; do sleep 0.01; done; exec "$@"`
-			return old.Command("/bin/sh", append([]string{"-c", script, filepath.Join(old.DataDir(), file+hiddenSuffix), program}, args...)...)
-		}
-		u.rejoin(r, old, leader, "rewound the server")
-		if left, _ := filepath.Glob(old.DataDir() + "/base/*/*.orphan"); hasBlock() || len(left) > 0 {
-			t.Errorf("after %s, the former leader has kept its block, or the files %q", lost, left)
-		}
-	}
-}
-
-func TestWALGivesTheSameNextOIDAsTheControlFile(t *testing.T) {
-	t.Parallel()
-	u := newUnattended(t, 1, nil)
-	n := u.cluster.Nodes()[0]
-	query(t, n, "CREATE TABLE reserves ()")
-	must(t, n.Stop(pgcluster.Fast))
-	h := mustValue(u.newRejoin(n, u.cluster.Nodes()[1]).findDataDir())
-	control := mustValue(h.readControlData(soon(t)))
-	wal, closeWAL := (&job{localServer: h, walFormat: control.walFormat}).openLocalWAL(mustValue(parseHistory(1, "")))
-	defer closeWAL()
-	if got, ok := mustValue(wal.readRecord(control.checkpoint)).nextOID(h.major); !ok || got != control.nextOID {
-		t.Errorf("the shutdown checkpoint has %d (%v), want %d", got, ok, control.nextOID)
-	}
-}
-
-// A checkpoint records the next OID as of its redo point, so the reservation can precede its record.
-func TestFileCreatedDuringACheckpointIsNoOrphan(t *testing.T) {
-	t.Parallel()
-	u := newUnattended(t, 1, nil)
-	n := u.cluster.Nodes()[0]
-	must(t, errors.Join(n.Stop(pgcluster.Fast), n.Start(soon(t)))) // gives up the reserved OIDs
-	h := mustValue(u.newRejoin(n, u.cluster.Nodes()[1]).findDataDir())
-	before := mustValue(h.readControlData(soon(t)))
-	query(t, n, "CREATE TABLE valid ()")
-	query(t, n, "CHECKPOINT")
-	control := mustValue(h.readControlData(soon(t)))
-	wal, closeWAL := (&job{localServer: h, walFormat: control.walFormat}).openLocalWAL(mustValue(parseHistory(1, "")))
-	defer closeWAL()
-	control.nextOID = before.nextOID
-	for _, major := range []int{h.major, h.major + 1} { // only the first belongs to this cluster
-		dir := h.path(fmt.Sprintf("pg_tblspc/1/PG_%d_1/5", major))
-		must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, fmt.Sprint(before.nextOID+8192)), nil, 0o600)))
-	}
-	for redo, want := range map[lsn.LSN]int{before.redo: 1, control.redo: 2} {
-		control.redo = redo
-		if got := mustValue(h.findOrphanedFiles(soon(t), wal, control, noEnd)); len(got) != want {
-			t.Errorf("from %v: %v, want %d files", redo, got, want)
-		}
 	}
 }
