@@ -38,6 +38,7 @@ type situation struct {
 	busy        bool // an operator's lsnproxy command is working on the data directory
 	tampered    bool // another program has changed the stopped server's files
 	interrupted bool // an unfinished rejoin forbids starting the server
+	refused     bool // a rejoin has found commits that it may not discard, and nobody has started the server since
 
 	startFailed  bool         // the latest attempt to start or rejoin the server failed
 	cannotRejoin bool         // that attempt was a rejoin that could not begin, for example without a free connection
@@ -175,8 +176,6 @@ func (s *situation) wantsToResume() bool {
 func (s *situation) planForStoppedServer() (action, string) {
 	current := s.hasCurrentOrder(s.now)
 	hasLeader := current && s.order.OtherLeader != ""
-	// A start would follow the leader even if the server has changed files for WAL that the leader lacks.
-	crashedEarlier := hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline
 	switch {
 	case s.server.isStoppedLeader() && !s.interrupted && !s.tampered:
 		return s.planForStoppingLeader()
@@ -198,11 +197,16 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the follower has no standby.signal; create that file, or start the server yourself"
 	case hasLeader && s.hasGuard:
 		return s.planForReplacedLeader()
-	case crashedEarlier && s.cannotRejoin: // commits that wait for this server may hold all of the leader's connections
+	case s.refused && hasLeader:
+		return rejoin, "the latest rejoin was refused"
+	case s.refused: // it could follow a newer timeline from the archive, and remove its own WAL
+		return needPerson, "the server has commits that the last leader lacked, so it is started only after it has rejoined one; to keep them, start it yourself"
+	case hasLeader && s.cannotRejoin: // commits that wait for this server may hold all of the leader's connections
 		return startServer, "it could not be rejoined"
 	case hasLeader && s.startFailed:
 		return rejoin, "the server does not start, or could not be rejoined"
-	case crashedEarlier:
+	case hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline:
+		// A start would follow the leader even if the server has changed files for WAL that the leader lacks.
 		return rejoin, "the server crashed before it followed " + s.order.OtherLeader
 	case s.guard.Rival:
 		return needPerson, "the server has accepted writes beside the leader, so it is started only after it has rejoined one"

@@ -23,6 +23,7 @@ func TestPlanRepair(t *testing.T) {
 	replaced := func(s *situation) { s.order.OtherLeader, s.order.Timeline, s.order.Fence = "n2:1", 2, "replaced" }
 	unguarded := func(s *situation) { s.hasGuard, s.server.hasStandbySignal = false, false }
 	follower := func(s *situation) { s.hasGuard = false }
+	refused := func(s *situation) { s.refused = true }
 	suspended := func(s *situation) { s.suspendedAt = now.Add(-time.Second) }
 	isolated := func(s *situation) { s.orderedAt = now.Add(-time.Minute) }
 	bystander := func(s *situation) { s.order.Bystander, s.order.Timeline = true, 1 }
@@ -72,11 +73,15 @@ func TestPlanRepair(t *testing.T) {
 		{"the same, after a failed rejoin", changes{stopped, follower, replaced, func(s *situation) { s.startFailed = true }}, rejoin},
 		{"the same, if no rejoin can begin", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.cannotRejoin = true, true }}, startServer},
 		{"a replaced leader, if no rejoin can begin", changes{stopped, replaced, func(s *situation) { s.startFailed, s.cannotRejoin = true, true }}, rejoin},
+		{"the same after a refusal", changes{stopped, follower, replaced, refused, func(s *situation) { s.startFailed, s.cannotRejoin = true, true }}, rejoin},
+		{"a refused follower without a leader", changes{stopped, follower, refused}, needPerson},
+		{"a refused former leader without a coordinator", changes{stopped, refused, isolated}, needPerson},
 		{"a follower that crashed after it", changes{stopped, follower, replaced, func(s *situation) { s.server.timeline = 2 }}, startServer},
 		{"a crashed follower without a leader", changes{stopped, follower, func(s *situation) { s.order.Timeline = 2 }}, startServer},
 		{"a stopped follower that was ahead", changes{stopped, follower, replaced, func(s *situation) { s.order.WasAhead = true }}, needPerson},
 		{"a follower that was ahead", changes{running, follower, replaced, func(s *situation) { s.order.WasAhead, s.order.Rejoin = true, "stuck" }}, needPerson},
 		{"a follower that does not start", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.server.timeline = true, 2 }}, rejoin},
+		{"a follower that neither starts nor rejoins", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.cannotRejoin, s.server.timeline = true, true, 2 }}, startServer},
 		{"a diverged follower", changes{running, follower, replaced, func(s *situation) { s.order.Rejoin = "diverged" }}, rejoin},
 		{"advice from before the last rejoin", changes{running, follower, replaced, func(s *situation) { s.order.Rejoin, s.repairedAt = "diverged", now }}, doNothing},
 		{"an interrupted rejoin without a leader", changes{stopped, func(s *situation) { s.interrupted = true }}, doNothing},
@@ -108,7 +113,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 	for range 200_000 {
 		s := &situation{
 			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
-			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(),
+			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(), refused: unlikely(), cannotRejoin: unlikely(),
 			state: state{
 				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1,
 				server: serverState{
@@ -129,6 +134,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"only the node's directory is changed":   s.active && !s.verified && next != verify && next != doNothing,
 			"someone else's directory is left alone": usesData && (s.busy || s.server.isRestoring && !s.interrupted || s.tampered && s.server.pid == 0),
 			"only a leader with a lease resumes":     next == resumeLeader && (!s.hasLease(now) || s.order.Resume == 0 || !s.hasGuard || s.guard.Rival),
+			"a refused server stays stopped":         next == startServer && s.refused,
 			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
 		} {
 			if broken {

@@ -73,7 +73,7 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
 	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
 	s.busy = s.active && !s.server.writable && job.IsBusy()
-	s.interrupted = false
+	s.interrupted, s.refused = false, rejoiner.WasRefused(r.Data)
 	if s.server.pid == 0 && s.active {
 		s.interrupted, _ = job.Interrupted(ctx) // starting the server checks this again
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -73,6 +75,16 @@ func (j *job) refuseOverwrittenWAL(replayed lsn.LSN) error {
 
 // refusedFile records ErrRefused until the server has rejoined.
 const refusedFile = OwnFilePrefix + "refused"
+
+// WasRefused reports whether a rejoin has ended with ErrRefused since the server was last started.
+func WasRefused(data string) bool {
+	refusal, err := os.Stat(filepath.Join(data, refusedFile))
+	if err != nil {
+		return false
+	}
+	start, err := os.Stat(filepath.Join(data, "postmaster.opts"))
+	return err != nil || !start.ModTime().After(refusal.ModTime())
+}
 
 // recallRefusal applies when the leader has removed the WAL that the server's would be compared with.
 // The server then looks like a follower that has only fallen behind, unless an earlier attempt found more.

@@ -219,6 +219,12 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) {
 		t.Fatalf("at first: %v", err)
 	}
+	refused := WasRefused(n.DataDir())
+	later := time.Now().Add(time.Second)
+	must(t, os.Chtimes(filepath.Join(n.DataDir(), "postmaster.opts"), later, later))
+	if !refused || WasRefused(n.DataDir()) || WasRefused(leader.DataDir()) {
+		t.Errorf("only a refusal since the last start counts, and that gave %v", refused)
+	}
 	query(t, leader, "SELECT count(pg_drop_replication_slot(slot_name)) FROM pg_replication_slots")
 	for range 3 {
 		query(t, leader, "SELECT pg_switch_wal()")
