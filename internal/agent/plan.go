@@ -200,7 +200,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case s.refused && hasLeader:
 		return rejoin, "the latest rejoin was refused"
 	case s.refused: // it could follow a newer timeline from the archive, and remove its own WAL
-		return needPerson, "the server has commits that the last leader lacked, so it is started only after it has rejoined one; to keep them, start it yourself"
+		return needPerson, "the server has commits that the last leader lacked, and a start can discard them: copy its data directory before you start it yourself"
 	case hasLeader && s.cannotRejoin: // commits that wait for this server may hold all of the leader's connections
 		return startServer, "it could not be rejoined"
 	case hasLeader && s.startFailed:

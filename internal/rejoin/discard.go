@@ -55,8 +55,7 @@ func (j *job) checkDivergedCommits(ctx context.Context, d divergence) error {
 	})
 	switch {
 	case refused > 0:
-		err := fmt.Errorf("%w: %d after %v on timeline %d, the first at %s", ErrRefused, refused, d.branch, first.Timeline, first.Time.UTC().Format(time.RFC3339))
-		return errors.Join(err, j.writeFile(j.path(refusedFile), []byte(err.Error()+"\n")))
+		return j.recordRefusal(fmt.Errorf("%w: %d after %v on timeline %d, the first at %s", ErrRefused, refused, d.branch, first.Timeline, first.Time.UTC().Format(time.RFC3339)))
 	case errors.Is(err, errNoRecord):
 		return nil
 	}
@@ -68,13 +67,17 @@ func (j *job) checkDivergedCommits(ctx context.Context, d divergence) error {
 func (j *job) refuseOverwrittenWAL(replayed lsn.LSN) error {
 	err := fmt.Errorf("the WAL that the server has replayed up to %v has been overwritten", replayed)
 	if j.MayDiscard != nil {
-		return fmt.Errorf("%w: %w", ErrRefused, err)
+		return j.recordRefusal(fmt.Errorf("%w: %w", ErrRefused, err))
 	}
 	return cannotRewind(err)
 }
 
 // refusedFile records ErrRefused until the server has rejoined.
 const refusedFile = OwnFilePrefix + "refused"
+
+func (j *job) recordRefusal(err error) error {
+	return errors.Join(err, j.writeFile(j.path(refusedFile), []byte(err.Error()+"\n")))
+}
 
 // WasRefused reports whether a rejoin has ended with ErrRefused since the server was last started.
 func WasRefused(data string) bool {
@@ -86,14 +89,14 @@ func WasRefused(data string) bool {
 	return err != nil || !start.ModTime().After(refusal.ModTime())
 }
 
-// recallRefusal applies when the leader has removed the WAL that the server's would be compared with.
+// recallRefusal applies when either server lacks the WAL to compare.
 // The server then looks like a follower that has only fallen behind, unless an earlier attempt found more.
 func (j *job) recallRefusal() error {
 	switch {
 	case len(ReadOwnFile(j.data, refusedFile)) == 0:
 		return nil
 	case j.MayDiscard != nil:
-		return fmt.Errorf("%w, as an earlier attempt has found", ErrRefused)
+		return j.recordRefusal(fmt.Errorf("%w, as an earlier attempt has found", ErrRefused))
 	}
 	return cannotRewind(errors.New("an earlier attempt has found commits that the leader lacks"))
 }

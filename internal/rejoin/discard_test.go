@@ -220,8 +220,8 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 		t.Fatalf("at first: %v", err)
 	}
 	refused := WasRefused(n.DataDir())
-	later := time.Now().Add(time.Second)
-	must(t, os.Chtimes(filepath.Join(n.DataDir(), "postmaster.opts"), later, later))
+	earlier := time.Now().Add(-time.Hour)
+	must(t, os.Chtimes(filepath.Join(n.DataDir(), refusedFile), earlier, earlier))
 	if !refused || WasRefused(n.DataDir()) || WasRefused(leader.DataDir()) {
 		t.Errorf("only a refusal since the last start counts, and that gave %v", refused)
 	}
@@ -230,7 +230,7 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 		query(t, leader, "SELECT pg_switch_wal()")
 		query(t, leader, "CHECKPOINT")
 	}
-	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "earlier attempt") {
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "earlier attempt") || !WasRefused(n.DataDir()) {
 		t.Fatalf("after the leader has removed that WAL: %v", err)
 	}
 
@@ -279,8 +279,12 @@ func TestFollowerWithOverwrittenWALIsRefused(t *testing.T) {
 
 	r := u.newRejoin(n, leader)
 	r.MayDiscard = func(DivergedCommit) bool { return true }
-	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "overwritten") {
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "overwritten") || !WasRefused(n.DataDir()) {
 		t.Error(err)
+	}
+	must(t, n.WriteFile("pg_wal/"+segment, nil))
+	if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "earlier attempt") {
+		t.Errorf("without its last checkpoint: %v", err)
 	}
 }
 

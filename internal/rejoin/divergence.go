@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -78,7 +79,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		}
 	})
 	if err != nil {
-		return d, explainMissingWAL(err, "its last checkpoint")
+		return d, cmp.Or(j.recallRefusal(), explainMissingWAL(err, "its last checkpoint"))
 	}
 	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
 	if overwritten {
