@@ -73,7 +73,7 @@ func TestPlanRepair(t *testing.T) {
 		{"the same, after a failed rejoin", changes{stopped, follower, replaced, func(s *situation) { s.startFailed = true }}, rejoin},
 		{"the same, if no rejoin can begin", changes{stopped, follower, replaced, func(s *situation) { s.startFailed, s.cannotRejoin = true, true }}, startServer},
 		{"a replaced leader, if no rejoin can begin", changes{stopped, replaced, func(s *situation) { s.startFailed, s.cannotRejoin = true, true }}, rejoin},
-		{"the same after a refusal", changes{stopped, follower, replaced, refused, func(s *situation) { s.startFailed, s.cannotRejoin = true, true }}, rejoin},
+		{"a refused follower, if no rejoin can begin", changes{stopped, follower, replaced, refused, func(s *situation) { s.startFailed, s.cannotRejoin = true, true }}, rejoin},
 		{"a refused follower without a leader", changes{stopped, follower, refused}, needPerson},
 		{"a refused former leader without a coordinator", changes{stopped, refused, isolated}, needPerson},
 		{"a follower that crashed after it", changes{stopped, follower, replaced, func(s *situation) { s.server.timeline = 2 }}, startServer},

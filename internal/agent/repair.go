@@ -73,9 +73,10 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
 	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
 	s.busy = s.active && !s.server.writable && job.IsBusy()
-	s.interrupted, s.refused = false, rejoiner.WasRefused(r.Data)
+	s.interrupted, s.refused = false, false
 	if s.server.pid == 0 && s.active {
 		s.interrupted, _ = job.Interrupted(ctx) // starting the server checks this again
+		s.refused = rejoiner.WasRefused(r.Data)
 	}
 	s.tampered = r.detectTampering()
 	if s.server.ready && !s.isSuspended() {
