@@ -173,7 +173,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	if n != nil {
 		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it, and then lsnproxy server adopt %[1]s --accept-data-loss", n.Address))
 	}
-	return strings.Join(advice, "; ")
+	return strings.TrimPrefix(strings.Join(advice, "; "), "or ") // the last remedy may be the only one
 }
 
 // adviseOnMissingOrDuplicateLeader returns advice on how to get exactly one leader, for setups in which the proxy

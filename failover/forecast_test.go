@@ -179,3 +179,19 @@ func TestLogLastingProblems(t *testing.T) {
 		t.Errorf("without the leader: %+v", o)
 	}
 }
+
+// With the old leader declared dead, accepting the loss is the only remedy.
+func TestSoleRemedyIsNoAlternative(t *testing.T) {
+	w := newWorld(t, 3, 3)
+	w.settings.MaxLost = 100
+	w.write(1000)
+	w.checkServers()
+	w.servers[0].up = false
+	last := w.runUntilStable()
+	w.expectBlocked(last, "", "; or accept the loss")
+	in := w.buildInput()
+	in.Nodes[0].Dead = true
+	if advice := in.adviseOnBlockedStep(last); !strings.HasPrefix(advice, "accept the loss") {
+		t.Errorf("the advice is %q", advice)
+	}
+}
