@@ -96,7 +96,7 @@ func queryInitializationTime(ctx context.Context, conn *pgx.Conn) (micros int64,
 	return micros, err
 }
 
-// comparePreference orders two candidates by health and then by priority, the better one first. In
+// comparePreference orders two candidates by health, priority and failover slots, the better one first. In
 // mode Observe all candidates are equal, because the proxy cannot make one of them catch up.
 func (in *Input) comparePreference(a, b *Node) int {
 	if in.Mode == Observe {
@@ -104,11 +104,11 @@ func (in *Input) comparePreference(a, b *Node) int {
 	}
 	healthA, _ := in.assessCandidate(a)
 	healthB, _ := in.assessCandidate(b)
-	return cmp.Or(cmp.Compare(healthA, healthB), cmp.Compare(b.Priority, a.Priority))
+	return cmp.Or(cmp.Compare(healthA, healthB), cmp.Compare(b.Priority, a.Priority), cmp.Compare(in.countFailoverSlots(b), in.countFailoverSlots(a)))
 }
 
 // rankCandidates returns the promotable nodes, the best one first. That is the target of an unfinished
-// switchover, whose slots were checked. Then come health, priority, the highest receive LSN, being the
+// switchover, whose slots were checked. Then come comparePreference, the highest receive LSN, being the
 // former leader, being a synchronous standby, having no apply delay, and the highest replay LSN.
 func (in *Input) rankCandidates() []*Node {
 	c := in.Decree.Change

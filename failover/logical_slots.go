@@ -59,6 +59,20 @@ func (in *Input) listMissingSlots(leader, follower *Node) []string {
 	return MissingSlots(leader.LogicalSlots, copies)
 }
 
+// countFailoverSlots returns the number of failover slots that count in a candidate's favour. Unlike listMissingSlots,
+// it works for a coordinator that has never seen the failed leader, and does not change during a catch-up.
+func (in *Input) countFailoverSlots(n *Node) (count int) {
+	if n.Delayed { // its promotion would wait for the delay
+		return 0
+	}
+	for _, s := range n.LogicalSlots {
+		if s.Synced || s.Failover && n.Address == in.Decree.Change.Old {
+			count++
+		}
+	}
+	return count
+}
+
 func describeSlots(names []string) string {
 	if len(names) == 1 {
 		return "the logical replication slot " + names[0]

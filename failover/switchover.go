@@ -58,8 +58,8 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 // blocked while the target catches up.
 const maxSwitchoverLag = 16 << 20
 
-// switchoverTarget returns the requested follower or, if none was requested, the best one by health,
-// priority and replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync
+// switchoverTarget returns the requested follower or, if none was requested, the best one by
+// comparePreference and replay LSN. It returns nil unless that follower is streaming and, if Settings.Sync
 // is set, is a synchronous standby.
 func (in *Input) switchoverTarget() *Node {
 	want := in.Decree.Change.Want
