@@ -50,12 +50,13 @@ func (r *Runner) decideLeaseOnServer(n *Node) time.Duration {
 	return length
 }
 
-// isSilent reports whether the node's agent has sent no request for the given time.
+// isSilent reports whether the node's agent has sent no request for the given time. One that
+// cannot fence may be another server's, and must not hide that.
 func (a *agentRegistry) isSilent(address string, limit time.Duration) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	heardAt := a.records[address].heardAt
-	return a.input != nil && (heardAt == 0 || topology.Now().Since(heardAt) > limit)
+	r := a.records[address]
+	return a.input != nil && (r.heardAt == 0 || topology.Now().Since(r.heardAt) > limit || r.latest.CannotFence)
 }
 
 // detectAgentSession records and returns whether an agent has a session on the server. It finds an

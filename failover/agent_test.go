@@ -331,6 +331,15 @@ func TestAgentSeesLeaderRunning(t *testing.T) {
 	}
 }
 
+func TestAgentOfAnotherServerDoesNotHideASilentOne(t *testing.T) {
+	for _, cannotFence := range []bool{false, true} {
+		a := agentRegistry{input: &Input{}, records: map[string]agentRecord{"n1:5432": {latest: agentproto.Request{CannotFence: cannotFence}, heardAt: topology.Now()}}}
+		if got := a.isSilent("n1:5432", time.Hour); got != cannotFence {
+			t.Errorf("CannotFence = %t: silent = %t", cannotFence, got)
+		}
+	}
+}
+
 func TestLeaderWithAnAgentLosesItsUpstream(t *testing.T) {
 	for _, hasAgent := range []bool{false, true} {
 		w := newWorld(t, 3, 3)
