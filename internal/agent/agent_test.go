@@ -81,6 +81,7 @@ func (s *site) awaitLeader(i int) {
 // testAgent is a running agent whose connection to the proxy can be cut.
 type testAgent struct {
 	cut      atomic.Bool
+	refused  atomic.Bool // the proxy has another token
 	answered atomic.Int64
 	stop     func()
 }
@@ -94,6 +95,10 @@ func (s *site) startAgent(i, claimed int) *testAgent {
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if a.cut.Load() {
 			http.Error(w, "cut", http.StatusBadGateway)
+			return
+		}
+		if a.refused.Load() {
+			http.Error(w, "wrong token", http.StatusUnauthorized)
 			return
 		}
 		handler.ServeHTTP(w, r)
@@ -210,6 +215,40 @@ func TestLeaderSurvivesWithAnAgentThatReachesNoProxy(t *testing.T) {
 	must(t, s.nodes[0].Network().Heal())
 	a.cut.Store(false)
 	eventually(t, "the leader accepts a write again", func() bool { return s.succeeds(0, write) })
+}
+
+func TestAgentThatHasNoWayToGetALeaseDoesNotFence(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	a := s.startAgent(0, 0)
+	s.awaitGuard(0)
+	a.refused.Store(true)
+	s.awaitConcern("check agent.proxies")
+	s.nodes[0].Network().Blackhole()
+	s.runner.Close()
+	time.Sleep(2 * testTimeout)
+	pid := readServerState(s.nodes[0].DataDir()).pid
+	if isProcessSuspended(pid) {
+		t.Fatal("the leader was suspended")
+	}
+
+	// Without an answer from a proxy, it may be cut off.
+	a.cut.Store(true)
+	eventually(t, "the leader is suspended", func() bool { return isProcessSuspended(pid) })
+}
+
+func TestSelfTestFailsIfTheRunningServerIsUnreachable(t *testing.T) {
+	t.Parallel()
+	cluster := pgtest.Start(t, pgcluster.Options{})
+	n := cluster.Nodes()[0]
+	for node, problem := range map[string]bool{n.Addr(): false, t.TempDir() + ":5432": true} {
+		a, err := newAgent(Options{Node: node, Data: n.DataDir(), Bin: filepath.Dir(cluster.Program("postgres")), Connection: "user=postgres", Command: n.Command})
+		must(t, err)
+		a.observeServer()
+		s, _ := a.snapshot()
+		if err := a.testSelf(t.Context(), &s); (err != nil) != problem || problem && !strings.Contains(err.Error(), "from its own host") {
+			t.Errorf("%s: %v", node, err)
+		}
+	}
 }
 
 func TestCrashedLeaderRestartsAsFollower(t *testing.T) {

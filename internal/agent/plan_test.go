@@ -175,7 +175,7 @@ func TestAgentThatCanGetNoLeaseDoesNotFence(t *testing.T) {
 			s.unprovenAt = now
 		}
 		if c.loginRefused {
-			s.refusedAt = now
+			s.unreadableAt = now
 		}
 		if why, _ := s.explainFence(now); (why != "") != c.fences {
 			t.Errorf("%+v: %q", c, why)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
@@ -85,8 +84,8 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 			return err
 		})
 		cancel()
-		if _, refused := errors.AsType[*pgconn.PgError](err); refused || isConfigurationError(err) || !isAgentRole {
-			a.update(func(s *state) bool { s.refusedAt = time.Now(); return false })
+		if err != nil || !isAgentRole {
+			a.update(func(s *state) bool { s.unreadableAt = time.Now(); return false })
 		}
 		if err != nil { // the prover logs the same errors
 			sleep(ctx, s.pollInterval(), nil)

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"time"
 
@@ -29,7 +30,10 @@ func (a *agent) pollProxy(ctx context.Context, url string) {
 		cancel()
 		if errors.Is(err, agentproto.ErrUnproven) {
 			a.update(func(s *state) bool { s.unprovenAt = time.Now(); return false })
-			token = a.reloadToken(token)
+			var unreadable error
+			if token, unreadable = a.reloadToken(token); unreadable != nil {
+				err = fmt.Errorf("%w; could not read the token again: %w", err, unreadable)
+			}
 		}
 		switch {
 		case err == nil:
@@ -50,13 +54,13 @@ func (a *agent) pollProxy(ctx context.Context, url string) {
 
 // reloadToken returns the token that is configured now. It keeps the given one if there is none,
 // since the file may be in the middle of a change.
-func (a *agent) reloadToken(token string) string {
+func (a *agent) reloadToken(token string) (string, error) {
 	if a.ReloadToken == nil {
-		return token
+		return token, nil
 	}
 	next, err := a.ReloadToken()
 	if err != nil || next == "" {
-		return token
+		return token, err
 	}
-	return next
+	return next, nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os/exec"
 	"strings"
 	"syscall"
@@ -63,6 +64,8 @@ func (a *agent) runSelfTests(ctx context.Context) {
 func (a *agent) testSelf(ctx context.Context, s *state) error {
 	if err := a.verifyNode(ctx); err != nil && (s.server.pid == 0 || isConfigurationError(err)) {
 		return err
+	} else if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Op == "dial" || errors.As(err, new(*net.DNSError)) {
+		return fmt.Errorf("the server runs, but agent.node does not lead to it from its own host: %w", err)
 	}
 	job := a.newRejoin("")
 	if now, _ := a.snapshot(); now.verified && now.server.ready {

@@ -42,9 +42,9 @@ type state struct {
 	revokedAt   time.Time
 	suspendedAt time.Time // zero unless the server's processes are suspended
 
-	trusted    bool      // a proxy has proved that it knows the token, or has granted a lease on the server
-	unprovenAt time.Time // when something last answered a request without that proof
-	refusedAt  time.Time // when the login for reading a lease was last refused, or had a role that gets none
+	trusted      bool      // a proxy has proved that it knows the token, or has granted a lease on the server
+	unprovenAt   time.Time // when something last answered a request without that proof
+	unreadableAt time.Time // when the lease on the server last could not be read, or only with a role that gets none
 
 	resume   uint32 // see agentproto.Request.Resume
 	wasRival bool
@@ -153,7 +153,7 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 		return "", s.timeout
 	case s.order.Fence != "" && s.orderedAt.After(s.serverChanged):
 		return s.order.Fence, 0
-	case now.Sub(s.unprovenAt) < s.timeout && (!s.trusted || now.Sub(s.refusedAt) < s.timeout && !s.isSuspended()):
+	case now.Sub(s.unprovenAt) < s.timeout && (!s.trusted || now.Sub(s.unreadableAt) < s.timeout && !s.isSuspended()):
 		// The proxies run, but this agent can get no lease from them. They do not count on its fence.
 		return "", s.pollInterval()
 	}
