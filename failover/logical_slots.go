@@ -65,8 +65,11 @@ func (in *Input) countFailoverSlots(n *Node) (count int) {
 	if n.Delayed { // its promotion would wait for the delay
 		return 0
 	}
+	old := in.nodeAt(in.Decree.Change.Old)
 	for _, s := range n.LogicalSlots {
-		if s.Synced || s.Failover && n.Address == in.Decree.Change.Old {
+		// A follower that has stopped synchronizing keeps its copy of a dropped slot.
+		dropped := old != nil && old.Seen != 0 && !slices.ContainsFunc(old.LogicalSlots, func(o LogicalSlot) bool { return o.Name == s.Name })
+		if s.Synced && !dropped || s.Failover && n.Address == in.Decree.Change.Old {
 			count++
 		}
 	}

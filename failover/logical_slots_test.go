@@ -96,24 +96,27 @@ func TestSwitchoverIsAbortedForAnOutdatedSlot(t *testing.T) {
 // n2 has more WAL in the failover, so n3 has to catch up.
 func TestFollowerWithFailoverSlotsIsPreferred(t *testing.T) {
 	for name, c := range map[string]struct {
+		slot         string
 		synced       bool
 		priorityOfN2 int
 		leader       string
 	}{
-		"a synchronized slot":   {true, 1, "n3:5432"},
-		"left from when it led": {false, 1, "n2:5432"},
-		"a higher priority":     {true, 10, "n2:5432"},
+		"a synchronized slot":   {"cdc", true, 1, "n3:5432"},
+		"a dropped slot":        {"dropped", true, 1, "n2:5432"},
+		"left from when it led": {"cdc", false, 1, "n2:5432"},
+		"a higher priority":     {"cdc", true, 10, "n2:5432"},
 	} {
 		for _, trigger := range []Trigger{Switchover, Failover} {
 			t.Run(name+"/"+string(trigger), func(t *testing.T) {
 				w := newWorld(t, 3, 3)
 				w.injectBug = func(in *Input) {
 					in.Nodes[1].Priority, in.Nodes[2].Priority = c.priorityOfN2, 1
-					in.Nodes[2].LogicalSlots = []LogicalSlot{{Name: "cdc", Failover: true, Synced: c.synced}}
+					in.Nodes[0].LogicalSlots = []LogicalSlot{{Name: "cdc", Failover: true}}
+					in.Nodes[2].LogicalSlots = []LogicalSlot{{Name: c.slot, Failover: true, Synced: c.synced}}
 				}
 				if trigger == Switchover {
 					in := w.buildInput()
-					in.Wish = &Wish{}
+					in.Wish = &Wish{AcceptSlotLoss: c.leader == "n2:5432"}
 					w.apply(Next(in))
 				} else {
 					w.write(1000)
@@ -132,6 +135,9 @@ func TestFailoverSlotsOfFormerLeaderAndDelayedStandby(t *testing.T) {
 	old.LogicalSlots, follower.LogicalSlots = []LogicalSlot{{Name: "cdc", Failover: true}}, []LogicalSlot{{Name: "cdc", Failover: true, Synced: true}}
 	if got := in.comparePreference(old, follower); got != 0 {
 		t.Errorf("the slot compares to its copy as %d", got)
+	}
+	if old.Seen, old.LogicalSlots = 0, nil; in.comparePreference(follower, &in.Nodes[2]) >= 0 {
+		t.Error("a copy does not count if the leader's slots are unknown")
 	}
 	if follower.Delayed = true; in.comparePreference(follower, &in.Nodes[2]) != 0 {
 		t.Error("a delayed standby is preferred for its slot")
