@@ -84,9 +84,11 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 			return err
 		})
 		cancel()
+		var unreadableAt time.Time
 		if err != nil || !isAgentRole {
-			a.update(func(s *state) bool { s.unreadableAt = time.Now(); return false })
+			unreadableAt = time.Now()
 		}
+		a.update(func(s *state) bool { s.unreadableAt = unreadableAt; return false })
 		if err != nil { // the prover logs the same errors
 			sleep(ctx, s.pollInterval(), nil)
 		}

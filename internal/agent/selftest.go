@@ -62,10 +62,9 @@ func (a *agent) runSelfTests(ctx context.Context) {
 
 // testSelf returns the first problem that it finds.
 func (a *agent) testSelf(ctx context.Context, s *state) error {
-	if err := a.verifyNode(ctx); err != nil && (s.server.pid == 0 || isConfigurationError(err)) {
-		return err
-	} else if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Op == "dial" || errors.As(err, new(*net.DNSError)) {
-		return fmt.Errorf("the server runs, but agent.node does not lead to it from its own host: %w", err)
+	nodeErr := a.verifyNode(ctx)
+	if nodeErr != nil && (s.server.pid == 0 || isConfigurationError(nodeErr)) {
+		return nodeErr
 	}
 	job := a.newRejoin("")
 	if now, _ := a.snapshot(); now.verified && now.server.ready {
@@ -95,6 +94,9 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 		if isConfigurationError(err) {
 			return fmt.Errorf("agent.connection does not work on %s: %w", address, err)
 		}
+	}
+	if failed, ok := errors.AsType[*net.OpError](nodeErr); ok && failed.Op == "dial" || errors.As(nodeErr, new(*net.DNSError)) {
+		return fmt.Errorf("the server runs, but agent.node does not lead to it from its own host: %w", nodeErr)
 	}
 	return nil
 }

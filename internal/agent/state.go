@@ -44,7 +44,7 @@ type state struct {
 
 	trusted      bool      // a proxy has proved that it knows the token, or has granted a lease on the server
 	unprovenAt   time.Time // when something last answered a request without that proof
-	unreadableAt time.Time // when the lease on the server last could not be read, or only with a role that gets none
+	unreadableAt time.Time // when the latest read of the lease on the server failed, or had a role that gets none; otherwise zero
 
 	resume   uint32 // see agentproto.Request.Resume
 	wasRival bool
