@@ -217,7 +217,21 @@ func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(pgops.
 	if c.String() == text {
 		return nil
 	}
-	return alterSystem(ctx, conn, "primary_conninfo", c.String())
+	if err := alterSystem(ctx, conn, "primary_conninfo", c.String()); err != nil {
+		return err
+	}
+	return terminateOutdatedSlotSync(ctx, conn)
+}
+
+// terminateOutdatedSlotSync ends a slot synchronization worker that has the former primary_conninfo. It would exit by itself,
+// but not while it waits for a vanished leader, and then it can block a promotion. Only a superuser may terminate it.
+func terminateOutdatedSlotSync(ctx context.Context, conn *pgx.Conn) error {
+	if conn.PgConn().ParameterStatus("is_superuser") != "on" {
+		return nil
+	}
+	_, err := conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+ WHERE backend_type = 'slotsync worker' AND backend_start < pg_conf_load_time()`)
+	return err
 }
 
 // alterSystem sets a parameter with ALTER SYSTEM and waits until the server has reloaded it. A nil

@@ -146,3 +146,32 @@ func TestSetStandbySlots(t *testing.T) {
 		t.Errorf("nothing is wrong: %+v", s)
 	}
 }
+
+// The worker of some PostgreSQL versions would block a promotion, and that of the others would never follow the new leader.
+func TestChangeOfUpstreamEndsAHungSlotSyncWorker(t *testing.T) {
+	t.Parallel()
+	w := &testCluster{t: t, cluster: pgtest.Start(t, pgcluster.Options{
+		Followers: 1, Faults: true, FaultReplication: true, Settings: map[string]string{"wal_level": "logical", "hot_standby_feedback": "on"},
+	})}
+	w.nodes = w.cluster.Nodes()
+	conn, err := pgx.Connect(soon(t), w.nodes[1].URL("postgres"))
+	must(t, err)
+	defer pgops.CloseConn(conn)
+	var supported bool
+	if must(t, conn.QueryRow(soon(t), "SELECT current_setting('sync_replication_slots', true) IS NOT NULL").Scan(&supported)); !supported {
+		t.Skip("needs PostgreSQL 17")
+	}
+	setUpstream := func(name, value string) {
+		must(t, editPrimaryConninfo(soon(t), conn, func(c pgops.Conninfo) (pgops.Conninfo, error) {
+			return append(c, pgops.Keyword{Name: name, Value: value}), nil
+		}))
+	}
+	setUpstream("dbname", "postgres")
+	must(t, alterSystem(soon(t), conn, "sync_replication_slots", "on"))
+	const worker = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'"
+	w.awaitValue(1, worker+" AND wait_event = 'ReplicationSlotsyncMain'", "1")
+	w.nodes[0].Network().Blackhole()
+	w.awaitValue(1, worker+" AND wait_event = 'LibpqwalreceiverReceive'", "1")
+	setUpstream("host", pgops.UnreachableHostForEpoch(1))
+	w.awaitValue(1, worker, "0")
+}

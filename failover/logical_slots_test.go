@@ -139,7 +139,9 @@ func TestFailoverSlotsOfFormerLeaderAndDelayedStandby(t *testing.T) {
 	if old.Seen, old.LogicalSlots = 0, nil; in.comparePreference(follower, &in.Nodes[2]) >= 0 {
 		t.Error("a copy does not count if the leader's slots are unknown")
 	}
-	if follower.Delayed = true; in.comparePreference(follower, &in.Nodes[2]) != 0 {
-		t.Error("a delayed standby is preferred for its slot")
+	for _, delayed := range []bool{false, true} {
+		if follower.Delayed, follower.Held = delayed, !delayed; in.comparePreference(follower, &in.Nodes[2]) != 0 {
+			t.Errorf("a follower that does not replay is preferred for its slot; delayed = %t", delayed)
+		}
 	}
 }
