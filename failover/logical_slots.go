@@ -62,8 +62,8 @@ func (in *Input) listMissingSlots(leader, follower *Node) []string {
 // countFailoverSlots returns the number of failover slots that count in a candidate's favour. Unlike listMissingSlots,
 // it works for a coordinator that has never seen the failed leader, and does not change during a catch-up.
 func (in *Input) countFailoverSlots(n *Node) (count int) {
-	if n.Delayed || n.Held { // its promotion can take long
-		return 0
+	if n.Delayed || n.Held || bytesBehind(max(in.Decree.Change.End, n.Received), n.Replayed) > maxSwitchoverLag {
+		return 0 // its promotion can take long
 	}
 	old := in.nodeAt(in.Decree.Change.Old)
 	for _, s := range n.LogicalSlots {

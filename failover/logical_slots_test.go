@@ -139,9 +139,16 @@ func TestFailoverSlotsOfFormerLeaderAndDelayedStandby(t *testing.T) {
 	if old.Seen, old.LogicalSlots = 0, nil; in.comparePreference(follower, &in.Nodes[2]) >= 0 {
 		t.Error("a copy does not count if the leader's slots are unknown")
 	}
-	for _, delayed := range []bool{false, true} {
-		if follower.Delayed, follower.Held = delayed, !delayed; in.comparePreference(follower, &in.Nodes[2]) != 0 {
-			t.Errorf("a follower that does not replay is preferred for its slot; delayed = %t", delayed)
+	for name, slowDown := range map[string]func(*Node, *Change){
+		"delayed":           func(n *Node, _ *Change) { n.Delayed = true },
+		"paused":            func(n *Node, _ *Change) { n.Held = true },
+		"behind in replay":  func(n *Node, _ *Change) { n.Received = n.Replayed + maxSwitchoverLag + 1 },
+		"behind the leader": func(n *Node, c *Change) { c.End = n.Replayed + maxSwitchoverLag + 1 },
+	} {
+		slow := *follower
+		in.Decree.Change.End = 0
+		if slowDown(&slow, in.Decree.Change); in.countFailoverSlots(&slow) != 0 {
+			t.Errorf("the slot of a follower that is %s counts", name)
 		}
 	}
 }
