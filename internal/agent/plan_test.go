@@ -183,6 +183,19 @@ func TestAgentThatCanGetNoLeaseDoesNotFence(t *testing.T) {
 	}
 }
 
+func TestNewAgentWaitsLongerForItsFirstLease(t *testing.T) {
+	now := time.Now()
+	for _, promoted := range []bool{false, true} {
+		s := state{active: true, verified: true, timeout: 3 * time.Second}
+		s.recordServerState(serverState{pid: 9, writable: !promoted}, now)
+		s.recordServerState(serverState{pid: 9, writable: true}, now)
+		early, _ := s.explainFence(now.Add(1200 * time.Millisecond))
+		if late, _ := s.explainFence(now.Add(1500 * time.Millisecond)); (early != "") != promoted || late == "" {
+			t.Errorf("promoted = %t: %q, then %q", promoted, early, late)
+		}
+	}
+}
+
 func TestOnlyPromotedServerWaitsForItsFirstLease(t *testing.T) {
 	now := time.Now()
 	s := state{active: true, verified: true, timeout: 3 * time.Second, server: serverState{pid: 9, writable: true}, serverChanged: now}

@@ -72,7 +72,7 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 		err := p.useConn(limited, a.Node, "", func(conn *pgx.Conn) error {
 			var age, length int64
 			err := conn.QueryRow(limited, agentproto.ServerLeaseQuery).Scan(&age, &length)
-			if err == nil && age >= 0 { // a negative age means that the server's clock was set back
+			if err == nil && age >= 0 && age < length { // a negative age means that the server's clock was set back
 				a.update(func(s *state) bool {
 					s.recordServerLease(begun.Add(-time.Duration(age)*time.Microsecond), time.Duration(length)*time.Microsecond)
 					return false
@@ -84,11 +84,10 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 			return err
 		})
 		cancel()
-		var unreadableAt time.Time
+		// A successful read does not clear this, because the coordinator has yet to notice the session.
 		if err != nil || !isAgentRole {
-			unreadableAt = time.Now()
+			a.update(func(s *state) bool { s.unreadableAt = time.Now(); return false })
 		}
-		a.update(func(s *state) bool { s.unreadableAt = unreadableAt; return false })
 		if err != nil { // the prover logs the same errors
 			sleep(ctx, s.pollInterval(), nil)
 		}

@@ -30,6 +30,7 @@ type state struct {
 	server        serverState
 	serverReadAt  time.Time // when the reading of server began
 	serverChanged time.Time // when the server last started, stopped or became writable
+	firstSeen     bool      // the server has not changed since the agent started
 	lastPID       int       // the postmaster that was last seen
 	leaderPID     int       // the postmaster that was last seen to accept writes
 
@@ -44,7 +45,7 @@ type state struct {
 
 	trusted      bool      // a proxy has proved that it knows the token, or has granted a lease on the server
 	unprovenAt   time.Time // when something last answered a request without that proof
-	unreadableAt time.Time // when the latest read of the lease on the server failed, or had a role that gets none; otherwise zero
+	unreadableAt time.Time // when a read of the lease on the server last failed, or had a role that gets none
 
 	resume   uint32 // see agentproto.Request.Resume
 	wasRival bool
@@ -85,7 +86,7 @@ func (s *state) recordServerState(server serverState, readAt time.Time) bool {
 	}
 	was := s.server
 	if s.serverChanged.IsZero() || server.pid != was.pid || server.writable != was.writable {
-		s.serverChanged = readAt
+		s.serverChanged, s.firstSeen = readAt, s.serverChanged.IsZero()
 	}
 	s.lastPID = cmp.Or(server.pid, s.lastPID)
 	if server.writable && server.ready {
@@ -160,6 +161,9 @@ func (s *state) explainFence(now time.Time) (why string, recheck time.Duration) 
 	// A server that has just been promoted needs a moment to get its first lease. It cannot count
 	// as failed that early. A leader that resumes can, and has had its lease.
 	deadline := s.serverChanged.Add(s.timeout / 3)
+	if s.firstSeen { // before it publishes a lease, the coordinator must also notice that the previous agent is silent
+		deadline = s.serverChanged.Add(s.timeout / 2)
+	}
 	if s.leaseUntil.After(deadline) || s.isSuspended() || s.order.Resume != 0 {
 		deadline = s.leaseUntil
 	}
