@@ -48,6 +48,8 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 		return wouldCrash, in.explainLimitPause(n)
 	case n.insideRecord:
 		return crashing, "waits inside a WAL record, and cannot catch up"
+	case n.Address == in.Decree.Change.Old && slices.ContainsFunc(in.Nodes, func(o Node) bool { return in.hasUsableWAL(&o) && o.Received > n.Received }):
+		return crashing, "lacks WAL that it had sent as the leader" // it may have been restored, and have other WAL instead
 	case restartedWithin(1, repeatedRestartTimeouts):
 		return crashing, "has crashed or restarted repeatedly"
 	case restartedWithin(0, singleRestartTimeouts) && n.Address != in.Decree.Change.Old: // the former leader had to restart to become a follower

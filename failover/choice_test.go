@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -544,6 +545,18 @@ func TestHungFollowerCountsAsUnreachable(t *testing.T) {
 			if needed && (w.decree.Leader != "" || last.Node != "n2:5432") || !needed && w.decree.Leader != "n3:5432" {
 				t.Errorf("%s, needed %v: leader %q after %+v", name, needed, w.decree.Leader, last)
 			}
+		}
+	}
+}
+
+func TestFormerLeaderThatLacksWALIsPassedOver(t *testing.T) {
+	for missing, first := range map[lsn.LSN]string{0: "n1:5432", 1: "n2:5432"} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Nodes[0], in.Nodes[0].Address, in.Nodes[0].Priority = in.Nodes[1], "n1:5432", 10
+		in.Nodes[0].Received, in.Nodes[1].Received = 900-missing, 900
+		if got := in.rankCandidates()[0].Address; got != first {
+			t.Errorf("it lacks %d bytes: %s is first", missing, got)
 		}
 	}
 }

@@ -96,9 +96,9 @@ func TestSyncRebuilt(t *testing.T) {
 	})
 	w.awaitBlocked("may be only with node3")
 	must(t, w.nodes[2].Start(soon(t)))
-	w.awaitLeader(0, 2) // node3 has just restarted, so it only passes on its WAL
-	w.awaitValue(0, "SELECT count(*) FROM kept", "51")
-	w.awaitValue(0, "SELECT current_setting('synchronous_standby_names')", `ANY 1 ("node1", "node3")`)
+	w.awaitLeader(1, 2) // node3 has just restarted, so it only passes on its WAL; node1 lacks WAL that it had sent
+	w.awaitValue(1, "SELECT count(*) FROM kept", "51")
+	w.awaitValue(1, "SELECT current_setting('synchronous_standby_names')", `ANY 1 ("node1", "node3")`)
 }
 
 // A second server with the name of a synchronous standby does not count as that standby.
