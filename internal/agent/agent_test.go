@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"net/http"
@@ -271,6 +272,26 @@ func TestAgentWithWrongNodeLeavesServerAlone(t *testing.T) {
 	if isProcessSuspended(readServerState(s.nodes[0].DataDir()).pid) {
 		t.Error("the leader was suspended")
 	}
+}
+
+// A follower that is a copy of the leader's host has the leader's guard and proof.
+func TestAgentOnACopyOfTheLeadersHostLeavesItAlone(t *testing.T) {
+	s := startSite(t, failover.Promote)
+	original := s.startAgent(0, 0)
+	s.awaitGuard(0)
+	g, _ := readGuard(s.nodes[0].DataDir(), s.nodes[0].Addr())
+	text, err := json.Marshal(g)
+	must(t, err)
+	must(t, writeStandbySignal(s.nodes[1].DataDir(), text, false))
+	copied := &agent{Options: Options{Node: s.nodes[0].Addr(), Data: s.nodes[1].DataDir(), Log: s.log}}
+	copied.claimDirectory()
+	s.startAgent(1, 0)
+	eventually(t, "the proof is void", func() bool { return !copied.wasVerifiedBefore() })
+	original.stop()
+	must(t, s.nodes[0].Kill())
+	s.awaitLeader(1)
+	time.Sleep(2 * testTimeout)
+	eventually(t, "the new leader accepts a write", func() bool { return s.succeeds(1, write) })
 }
 
 func TestAgentDoesNothingInObserveMode(t *testing.T) {

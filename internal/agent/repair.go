@@ -138,6 +138,13 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 				return errServerChanged
 			}
 		}
+	case next == resumeLeader: // a copy of the leader's host has its guard, and may not have been tested yet
+		limited, cancel := context.WithTimeout(ctx, s.pollInterval())
+		defer cancel()
+		if err := r.verifyRunningServer(limited); errors.As(err, new(mismatchError)) {
+			r.update(func(s *state) bool { s.verified, s.cannotFence = false, true; return true })
+			return err
+		}
 	}
 	mayStillLead := next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline
 	// As a follower, it would replace its WAL with that in the archive, which may or may not be a new leader's.

@@ -50,6 +50,9 @@ func (a *agent) writeNodeRecord(r nodeRecord) {
 // wasVerifiedBefore reports whether an earlier agent has left proof that the directory is the node's.
 // Older releases left only the guard.
 func (a *agent) wasVerifiedBefore() bool {
+	if a.replaced.Load() {
+		return false
+	}
 	if r := a.readNodeRecord(); r.Node == a.Node {
 		return r.Data == a.Data && !r.Replaced
 	}
@@ -112,6 +115,7 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 		if err := conn.Ping(ctx); err != nil {
 			return err // the backend has ended
 		}
+		a.recordOtherServer()
 		return mismatchError{fmt.Errorf("the server at %s is not the one in %s: check agent.node and agent.data", a.Node, a.Data)}
 	}
 	if err := syscall.Kill(pid, 0); errors.Is(err, syscall.EPERM) {
@@ -210,17 +214,21 @@ func (a *agent) runOtherServerChecks(ctx context.Context) {
 // data directory was last seen in use. That directory would lack the other's commits.
 func (a *agent) checkNoOtherServer(ctx context.Context, timeout time.Duration) error {
 	answered, err := a.checkNodeIsDown(ctx, timeout)
-	r := a.readNodeRecord()
-	if answered && r == (nodeRecord{Node: a.Node, Data: a.Data}) { // without that proof, the directory must not be changed
-		a.writeNodeRecord(nodeRecord{Node: a.Node, Data: a.Data, Replaced: true})
-	}
 	if answered {
-		a.replaced.Store(true)
+		a.recordOtherServer()
 	}
-	if err == nil && (a.replaced.Load() || r.Replaced && r.Node == a.Node) {
+	if r := a.readNodeRecord(); err == nil && (a.replaced.Load() || r.Replaced && r.Node == a.Node) {
 		return mismatchError{fmt.Errorf("a server has run at %s without being seen in %s: check agent.data and restart the agent, or start this server yourself once", a.Node, a.Data)}
 	}
 	return err
+}
+
+// recordOtherServer voids the proof that the directory is the node's, which a copy of the host has too.
+func (a *agent) recordOtherServer() {
+	if a.readNodeRecord() == (nodeRecord{Node: a.Node, Data: a.Data}) { // without that proof, the directory must not be changed
+		a.writeNodeRecord(nodeRecord{Node: a.Node, Data: a.Data, Replaced: true})
+	}
+	a.replaced.Store(true)
 }
 
 // checkNodeIsDown fails if a server may be running at the node's address. A port that accepts a
