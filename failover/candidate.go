@@ -22,7 +22,7 @@ const (
 	healthy    health = iota
 	doubtful          // it restarted recently, its replay is stalled, or it refused ALTER SYSTEM
 	crashing          // it restarted more than once, or cannot catch up
-	wouldCrash        // a promotion would crash it
+	wouldCrash        // a promotion can crash it
 )
 
 // How long restarts count against a candidate, as multiples of Settings.Timeout. With the default
@@ -46,10 +46,10 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 		return wouldCrash, "has a full disk"
 	case in.explainLimitPause(n) != "":
 		return wouldCrash, in.explainLimitPause(n)
+	case n.Address == in.Decree.Change.Old && in.isBehindAFollower(n):
+		return wouldCrash, "lacks WAL that it had sent as the leader" // it may have been restored, and have other WAL instead
 	case n.insideRecord:
 		return crashing, "waits inside a WAL record, and cannot catch up"
-	case n.Address == in.Decree.Change.Old && slices.ContainsFunc(in.Nodes, func(o Node) bool { return in.hasUsableWAL(&o) && o.Received > n.Received }):
-		return crashing, "lacks WAL that it had sent as the leader" // it may have been restored, and have other WAL instead
 	case restartedWithin(1, repeatedRestartTimeouts):
 		return crashing, "has crashed or restarted repeatedly"
 	case restartedWithin(0, singleRestartTimeouts) && n.Address != in.Decree.Change.Old: // the former leader had to restart to become a follower
@@ -60,6 +60,11 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 		return doubtful, "has stopped replaying WAL"
 	}
 	return healthy, ""
+}
+
+// isBehindAFollower reports whether another follower has received or replayed more WAL than n.
+func (in *Input) isBehindAFollower(n *Node) bool {
+	return slices.ContainsFunc(in.Nodes, func(o Node) bool { return in.hasUsableWAL(&o) && (o.Received > n.Received || o.Replayed > n.Replayed) })
 }
 
 // isReplayStalled reports whether the follower has replayed nothing for the given time, although it

@@ -550,13 +550,19 @@ func TestHungFollowerCountsAsUnreachable(t *testing.T) {
 }
 
 func TestFormerLeaderThatLacksWALIsPassedOver(t *testing.T) {
-	for missing, first := range map[lsn.LSN]string{0: "n1:5432", 1: "n2:5432"} {
+	for _, c := range []struct {
+		received, replayed lsn.LSN
+		first              string
+	}{{900, 800, "n1:5432"}, {899, 800, "n2:5432"}, {900, 799, "n2:5432"}} {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
 		in.Nodes[0], in.Nodes[0].Address, in.Nodes[0].Priority = in.Nodes[1], "n1:5432", 10
-		in.Nodes[0].Received, in.Nodes[1].Received = 900-missing, 900
-		if got := in.rankCandidates()[0].Address; got != first {
-			t.Errorf("it lacks %d bytes: %s is first", missing, got)
+		in.Nodes[0].Received, in.Nodes[0].Replayed, in.Nodes[1].Received, in.Nodes[1].Replayed = c.received, c.replayed, 900, 800
+		for i := 1; i < len(in.Nodes); i++ {
+			in.Nodes[i].Restarts = [2]topology.Instant{in.Now, in.Now}
+		}
+		if got := in.rankCandidates()[0].Address; got != c.first {
+			t.Errorf("%+v: %s is first", c, got)
 		}
 	}
 }

@@ -68,7 +68,7 @@ func (in *Input) countFailoverSlots(n *Node) (count int) {
 	old := in.nodeAt(in.Decree.Change.Old)
 	for _, s := range n.LogicalSlots {
 		// A follower that has stopped synchronizing keeps its copy of a dropped slot.
-		dropped := old != nil && old.Seen != 0 && !slices.ContainsFunc(old.LogicalSlots, func(o LogicalSlot) bool { return o.Name == s.Name })
+		dropped := old != nil && old.Seen != 0 && !old.Follower && !slices.ContainsFunc(old.LogicalSlots, func(o LogicalSlot) bool { return o.Name == s.Name })
 		if s.Synced && !dropped || s.Failover && n.Address == in.Decree.Change.Old {
 			count++
 		}

@@ -136,7 +136,10 @@ func TestFailoverSlotsOfFormerLeaderAndDelayedStandby(t *testing.T) {
 	if got := in.comparePreference(old, follower); got != 0 {
 		t.Errorf("the slot compares to its copy as %d", got)
 	}
-	if old.Seen, old.LogicalSlots = 0, nil; in.comparePreference(follower, &in.Nodes[2]) >= 0 {
+	if old.Follower, old.LogicalSlots = true, nil; in.countFailoverSlots(follower) != 1 {
+		t.Error("a copy does not count if the leader was restored without its slots")
+	}
+	if old.Seen, old.Follower = 0, false; in.comparePreference(follower, &in.Nodes[2]) >= 0 {
 		t.Error("a copy does not count if the leader's slots are unknown")
 	}
 	for name, slowDown := range map[string]func(*Node, *Change){
