@@ -22,7 +22,8 @@ const (
 	healthy    health = iota
 	doubtful          // it restarted recently, its replay is stalled, or it refused ALTER SYSTEM
 	crashing          // it restarted more than once, or cannot catch up
-	wouldCrash        // a promotion can crash it
+	lacksWAL          // it is the former leader, and behind a follower: it crashed inside a record, or was restored
+	wouldCrash        // a promotion would crash it
 )
 
 // How long restarts count against a candidate, as multiples of Settings.Timeout. With the default
@@ -47,7 +48,7 @@ func (in *Input) assessCandidate(n *Node) (health, string) {
 	case in.explainLimitPause(n) != "":
 		return wouldCrash, in.explainLimitPause(n)
 	case n.Address == in.Decree.Change.Old && in.isBehindAFollower(n):
-		return wouldCrash, "lacks WAL that it had sent as the leader" // it may have been restored, and have other WAL instead
+		return lacksWAL, "lacks WAL that it had sent as the leader"
 	case n.insideRecord:
 		return crashing, "waits inside a WAL record, and cannot catch up"
 	case restartedWithin(1, repeatedRestartTimeouts):

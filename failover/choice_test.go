@@ -564,5 +564,9 @@ func TestFormerLeaderThatLacksWALIsPassedOver(t *testing.T) {
 		if got := in.rankCandidates()[0].Address; got != c.first {
 			t.Errorf("%+v: %s is first", c, got)
 		}
+		in.Nodes[0].Priority, in.Nodes[1].Refused, in.Nodes[2].Priority = 0, map[Do]string{StopReceiver: diskFull}, NeverPromote
+		if got := in.rankCandidates()[0].Address; got != "n1:5432" {
+			t.Errorf("%+v: %s is first, although its disk is full", c, got)
+		}
 	}
 }
