@@ -31,8 +31,8 @@ func (a *agent) pollProxy(ctx context.Context, url string) {
 		if errors.Is(err, agentproto.ErrUnproven) {
 			a.update(func(s *state) bool { s.unprovenAt = time.Now(); return false })
 			var unreadable error
-			if token, unreadable = a.reloadToken(token); unreadable != nil {
-				err = fmt.Errorf("%w; could not read the token again: %w", err, unreadable)
+			if token, unreadable = a.reloadToken(token); unreadable != nil { // a syntax error can quote the token
+				err = fmt.Errorf("%w; could not read the token again: check the syntax and the permissions of the agent's files", err)
 			}
 		}
 		switch {

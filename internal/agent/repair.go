@@ -139,11 +139,10 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 			}
 		}
 	case next == resumeLeader: // a copy of the leader's host has its guard, and may not have been tested yet
-		limited, cancel := context.WithTimeout(ctx, s.pollInterval())
+		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
 		defer cancel()
-		if err := r.verifyRunningServer(limited); errors.As(err, new(mismatchError)) {
-			r.update(func(s *state) bool { s.verified, s.cannotFence = false, true; return true })
-			return err
+		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) {
+			return fmt.Errorf("another server may be running at %s: %w", r.Node, err)
 		}
 	}
 	mayStillLead := next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline

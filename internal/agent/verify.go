@@ -15,9 +15,12 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // The agent must prove that Options.Data is the directory of the server at Options.Node, and that it
@@ -135,6 +138,14 @@ func (a *agent) verifyRunningServer(ctx context.Context) error {
 	a.replaced.Store(false)
 	a.claimDirectory()
 	return nil
+}
+
+// mayBeOtherServer reports whether an error of verifyRunningServer may come from a server that accepts writes.
+func mayBeOtherServer(err error) bool {
+	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return refusal.Code != sqlstate.CannotConnectNow
+	}
+	return isConfigurationError(err) || pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // isCopiedDirectory reports whether the directory comes from another node or path. It must not report its

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 func TestDirectoryIsNotTheNodesAfterAnotherServerHasRun(t *testing.T) {
@@ -91,6 +93,17 @@ func TestLockFileOfAnUnreachableNodeMayBeARunningServers(t *testing.T) {
 	a.state.lastPID = 0
 	must(t, os.Chtimes(lock, time.Time{}, time.Unix(1, 0)))
 	check("after a reboot", true)
+}
+
+func TestOnlyAServerThatIsDownOrStartingIsNoOtherPrimary(t *testing.T) {
+	for err, want := range map[error]bool{
+		nil: false, syscall.ECONNREFUSED: false, syscall.ECONNRESET: false, &pgconn.PgError{Code: "57P03"}: false,
+		&pgconn.PgError{Code: "28000"}: true, &pgconn.PgError{Code: "53300"}: true, context.DeadlineExceeded: true, mismatchError{os.ErrNotExist}: true,
+	} {
+		if got := mayBeOtherServer(err); got != want {
+			t.Errorf("%v: %t", err, got)
+		}
+	}
 }
 
 func TestChangeTimeInTheFutureIsIgnored(t *testing.T) {
