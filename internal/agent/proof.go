@@ -72,7 +72,8 @@ func (a *agent) runServerLeaseReader(ctx context.Context) {
 		err := p.useConn(limited, a.Node, "", func(conn *pgx.Conn) error {
 			var age, length int64
 			err := conn.QueryRow(limited, agentproto.ServerLeaseQuery).Scan(&age, &length)
-			if err == nil && age >= 0 && age < length { // a negative age means that the server's clock was set back
+			// A negative age means that the server's clock was set back. An expired lease does not show that this agent can get one.
+			if err == nil && age >= 0 && age < length {
 				a.update(func(s *state) bool {
 					s.recordServerLease(begun.Add(-time.Duration(age)*time.Microsecond), time.Duration(length)*time.Microsecond)
 					return false

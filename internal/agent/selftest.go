@@ -101,6 +101,10 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 	return nil
 }
 
+func isTimeout(err error) bool {
+	return pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded)
+}
+
 // isConfigurationError reports whether an error will last until someone corrects it. The proxies
 // report servers that are down or busy.
 func isConfigurationError(err error) bool {
@@ -112,5 +116,5 @@ func isConfigurationError(err error) bool {
 	}
 	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)
 	return isSyntax || errors.Is(err, rejoiner.ErrPrivileges) || errors.As(err, new(mismatchError)) ||
-		err != nil && !pgconn.Timeout(err) && !errors.Is(err, context.DeadlineExceeded) && (strings.Contains(err.Error(), "tls error") || strings.Contains(err.Error(), "tls: "))
+		err != nil && !isTimeout(err) && (strings.Contains(err.Error(), "tls error") || strings.Contains(err.Error(), "tls: "))
 }

@@ -145,7 +145,7 @@ func mayBeOtherServer(err error) bool {
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return refusal.Code != sqlstate.CannotConnectNow
 	}
-	return isConfigurationError(err) || pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded)
+	return isConfigurationError(err) || isTimeout(err)
 }
 
 // isCopiedDirectory reports whether the directory comes from another node or path. It must not report its
