@@ -16,7 +16,7 @@ import (
 
 // A follower does not archive, unless archive_mode is always, and it deletes WAL that it had not
 // archived as a leader. Nor does the new leader archive the WAL that it received. Such files are
-// copied to DATA.unarchived, which has the layout of a data directory's pg_wal because some archive
+// kept in DATA.unarchived, which has the layout of a data directory's pg_wal because some archive
 // tools look at archive_status. ArchiveKeptWAL then runs the server's archive_command on them.
 
 func (h *localServer) unarchivedDir() string { return filepath.Join(h.data+".unarchived", "pg_wal") }
@@ -55,7 +55,7 @@ func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
 			if free, _ := findFreeSpace(filepath.Dir(h.data)); ctx.Err() != nil || !hasRoomForCopy(waiting+i, free, uint64(file.Size())) { // 0 if unknown
 				return cmp.Or(ctx.Err(), ErrNoRoom)
 			}
-			if err := h.keepForArchive(name); err != nil {
+			if err := h.keepForArchive(name, h.copyFile); err != nil {
 				return err
 			}
 			if err := h.markArchived(name); err != nil {
@@ -75,8 +75,8 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	}
 	names := listReadyFiles(j.path("pg_wal"))
 	for name, n := range j.unmarked {
-		complete := (n+1)*j.segmentSize <= uint64(min(d.last.end, d.branch))
-		if j.wasLeader && complete && name == d.history.segmentName(n, j.segmentSize) && !j.hasArchiveStatus(name, ".done") && !slices.Contains(names, name) {
+		full := (n+1)*j.segmentSize <= uint64(min(d.last.end, d.branch))
+		if j.wasLeader && full && name == d.history.segmentName(n, j.segmentSize) && !j.hasArchiveStatus(name, ".done") && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
@@ -84,6 +84,7 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	if err != nil {
 		return err
 	}
+	firstCopied, complete := j.findFirstSegmentToCopy(ctx, d, names), true
 	for _, name := range names {
 		n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], j.segmentSize)
 		if parseTimelineOfFile(name) <= d.commonTimeline && (!isSegment || (n+1)*j.segmentSize <= uint64(d.branch)) {
@@ -91,7 +92,13 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 				j.leftToServer = append(j.leftToServer, name)
 				continue
 			}
-			if err := j.keepForArchive(name); err != nil && !errors.Is(err, os.ErrNotExist) {
+			transfer := j.copyFile
+			if isSegment && n < firstCopied {
+				transfer = j.moveWALFile
+			}
+			if err := j.keepForArchive(name, transfer); errors.Is(err, os.ErrNotExist) {
+				complete = false // someone has deleted it, but the leader may have received it
+			} else if err != nil {
 				if archiveErr := j.archiveFile(ctx, j.path("pg_wal/"+name)); archiveErr != nil {
 					return fmt.Errorf("could neither keep nor archive %s: %w; %w", name, err, archiveErr)
 				}
@@ -103,7 +110,7 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	}
 	// A restored copy of the leader lacks the end of the timeline.
 	timeline := d.history.current()
-	if timeline == j.LedTimeline && slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == timeline && s.end <= min(d.last.end, d.branch) }) {
+	if complete && timeline == j.LedTimeline && slices.ContainsFunc(j.leader.history, func(s timelineSpan) bool { return s.id == timeline && s.end <= min(d.last.end, d.branch) }) {
 		return j.RecordFinishedTimeline(timeline)
 	}
 	return nil
@@ -147,34 +154,6 @@ func (j *job) resetArchiveRecords(newDir string) error {
 	timelines, _ := (&Rejoin{Data: newDir}).FinishedTimelines()
 	text, _ := json.Marshal(slices.DeleteFunc(timelines, func(t uint32) bool { return t >= j.leader.history.current() })) // numbers always encode
 	return errors.Join(os.RemoveAll(filepath.Join(newDir, ArchiveRecordFile)), j.writeFile(filepath.Join(newDir, finishedFile), text))
-}
-
-// keepForArchive copies a file from pg_wal to DATA.unarchived. A link would not do, because the server
-// reuses old segments.
-func (h *localServer) keepForArchive(name string) error {
-	if err := h.tryToKeepForArchive(name); !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return h.tryToKeepForArchive(name) // ArchiveKeptWAL may have removed the empty directories meanwhile
-}
-
-func (h *localServer) tryToKeepForArchive(name string) error {
-	status := filepath.Join(h.unarchivedDir(), "archive_status")
-	to := filepath.Join(h.unarchivedDir(), name)
-	if _, err := os.Stat(filepath.Join(status, name+".ready")); err == nil {
-		return nil
-	}
-	err := h.mkdir(status)
-	if err == nil {
-		err = h.copyFile(h.path("pg_wal/"+name), to)
-	}
-	if err == nil { // the directories may be new
-		err = errors.Join(h.sync(filepath.Dir(h.unarchivedDir())), h.sync(filepath.Dir(h.data)))
-	}
-	if err != nil {
-		return errors.Join(err, os.RemoveAll(to))
-	}
-	return h.writeFile(filepath.Join(status, name+".ready"), nil)
 }
 
 // ErrArchiveGap means that WAL which the archive may lack is no longer on this server.
@@ -240,7 +219,7 @@ func (r *Rejoin) KeepReceivedWAL(ctx context.Context, lastArchived string, timel
 		if free, _ := findFreeSpace(filepath.Dir(h.data)); !hasRoomForCopy(waiting, free, size) { // 0 if unknown
 			return ErrNoRoom
 		}
-		switch err := h.keepForArchive(name); {
+		switch err := h.keepForArchive(name, h.copyFile); {
 		case errors.Is(err, os.ErrNotExist):
 			gone = append(gone, name)
 		case err != nil:

@@ -35,6 +35,7 @@
 //	keep.go         keeping the diverged WAL
 //	archive.go      WAL that a former leader has not archived
 //	archive_check.go    another server's WAL in the archive
+//	archive_keep.go     copying or moving a file to DATA.unarchived
 //	archive_status.go   PostgreSQL's marks on archived and waiting files
 //	archive_command.go  running archive_command and restore_command
 //	leftovers.go    a former leader's logical slots
