@@ -549,6 +549,23 @@ func TestHungFollowerCountsAsUnreachable(t *testing.T) {
 	}
 }
 
+func TestReceiverThatWaitsForARestoredLeaderIsNotSkipped(t *testing.T) {
+	for replayed, want := range map[lsn.LSN]Phase{800: Choose, 799: Measure} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		in.Nodes[0], in.Nodes[0].Address = in.Nodes[1], "n1:5432"
+		in.Fenced, in.MaxLost, in.Now = true, 1<<20, in.Now+topology.Instant(hungReceiverTimeouts*in.Timeout)
+		for i := range in.Nodes {
+			n := &in.Nodes[i]
+			n.Quieted, n.Receiving, n.Seen, n.Received, n.Replayed = true, i > 0, in.Now, 900, 800
+		}
+		in.Nodes[0].Received, in.Nodes[0].Replayed = replayed, replayed
+		if step := in.planFailover(); step.Phase != want || step.Blocked {
+			t.Errorf("the former leader has replayed %v: %+v", replayed, step)
+		}
+	}
+}
+
 func TestFormerLeaderThatLacksWALIsPassedOver(t *testing.T) {
 	for _, c := range []struct {
 		received, replayed lsn.LSN

@@ -71,6 +71,9 @@ func (in *Input) skipIfHung(i int, step Step) Step {
 	hung := n.TimedOut > max(in.Since, n.Recovered, n.Began)
 	if n.Quieted {
 		hung = n.Receiving && !n.Unread && !n.Conflicted && in.Now.Since(max(in.Since, n.Recovered, n.Began, n.Still)) >= hungReceiverTimeouts*in.Timeout
+		if old := in.nodeAt(in.Decree.Change.Old); old != nil && in.hasUsableWAL(old) && n.Replayed > old.Replayed {
+			hung = false // on PostgreSQL 15, it waits for a restored leader to catch up, until wal_receiver_timeout
+		}
 	}
 	if !hung {
 		return step
