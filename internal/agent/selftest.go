@@ -115,6 +115,6 @@ func isConfigurationError(err error) bool {
 		return false // the text may mention TLS, but the server has only gone away
 	}
 	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)
-	return isSyntax || errors.Is(err, rejoiner.ErrPrivileges) || errors.As(err, new(mismatchError)) ||
+	return isSyntax || errors.Is(err, rejoiner.ErrPrivileges) || errors.Is(err, rejoiner.ErrConninfo) || errors.As(err, new(mismatchError)) ||
 		err != nil && !isTimeout(err) && (strings.Contains(err.Error(), "tls error") || strings.Contains(err.Error(), "tls: "))
 }

@@ -161,7 +161,8 @@ func (r *Rejoin) CheckSource(ctx context.Context) error {
 		return err
 	}
 	defer pgops.CloseConn(s.conn)
-	return s.checkPrivileges(ctx, nil)
+	libpqErr := s.checkWithLibpq(ctx) // it counts only if the server is still there afterwards
+	return cmp.Or(s.checkPrivileges(ctx, nil), libpqErr)
 }
 
 // ReadSetting returns the value that a setting has when the server starts. It changes nothing.

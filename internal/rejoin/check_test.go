@@ -1,11 +1,13 @@
 package rejoin
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -25,5 +27,23 @@ func TestCheckHostNoticesWhatALeaderIgnores(t *testing.T) {
 		expect("promote_trigger_file = 'trigger'", "")
 		must(t, os.WriteFile(filepath.Join(s.node.DataDir(), "trigger"), nil, 0o600))
 		expect("promote_trigger_file = 'trigger'", "would promote itself")
+	}
+}
+
+func TestConnectionStringThatOnlyPgxAcceptsIsNoticed(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, follower := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	r := u.newRejoin(follower, leader)
+	source := mustValue(pgops.ParseConninfo(r.Source)).String()
+	for option, valid := range map[string]bool{"keepalives_idle=5": true, "keepalive_idle=5": false, "keepalives_idle=5s": false} {
+		r.Source = source + " " + option
+		if err := r.CheckSource(soon(t)); valid && err != nil || !valid && (!errors.Is(err, ErrConninfo) || !strings.Contains(err.Error(), "_idle")) {
+			t.Errorf("%s: %v", option, err)
+		}
+		s := leaderConn{Rejoin: r, info: mustValue(parseLeaderConninfo(source))}
+		if got := s.choosePrimaryConninfo(soon(t), r.Source).String(); strings.Contains(got, "_idle") != valid {
+			t.Errorf("%s: primary_conninfo becomes %s", option, got)
+		}
 	}
 }

@@ -29,6 +29,7 @@
 //	program.go      running PostgreSQL's programs
 //	process.go      the server's process and its lock files
 //	leader.go       checks and slots on the leader
+//	conninfo.go     the connection strings for the leader
 //	watch.go        noticing that the leader is lost
 //	divergence.go   comparing the server's WAL with the leader's; choosing what to do
 //	discard.go      asking whether the diverged commits may be discarded

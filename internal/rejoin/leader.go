@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -242,109 +241,4 @@ func (s *leaderConn) listWALFiles(ctx context.Context) ([]string, error) {
 		return nil, err
 	}
 	return pgx.CollectRows(rows, pgx.RowTo[string])
-}
-
-// runClientProgram runs a PostgreSQL client program against the leader, passing the connection string in
-// the given command-line option. The password goes in the environment, where other users cannot see
-// it.
-func (s *leaderConn) runClientProgram(ctx context.Context, program, conninfoFlag string, args ...string) (string, error) {
-	env := []string{"LC_ALL=C"}
-	if password := s.conn.Config().Password; password != "" {
-		env = append(env, "PGPASSWORD="+password)
-	}
-	c := s.info.Without("password", "application_name")
-	for _, k := range networkTimeouts {
-		if c.Get(k.Name) == "" {
-			c = append(c, k)
-		}
-	}
-	out, err := s.runProgramWithEnv(ctx, env, program, append(args, conninfoFlag+"="+c.String())...)
-	return out.combined, err
-}
-
-// buildPrimaryConninfo returns the primary_conninfo to write. It prefers the server's existing value,
-// with the address changed to the leader's, if the leader accepts that connection string. Otherwise
-// it uses Rejoin.Source. The server's application_name is kept unless Source sets one.
-//
-// From PostgreSQL 17 on, the result names a database, in which the server synchronizes failover slots.
-func (s *leaderConn) buildPrimaryConninfo(ctx context.Context, existingConninfo string, major int) pgops.Conninfo {
-	c := s.choosePrimaryConninfo(ctx, existingConninfo)
-	if name := c.Get("dbname"); major >= 17 && (name == "" || name == "replication") {
-		return append(c.Without("dbname"), pgops.Keyword{Name: "dbname", Value: s.info.Get("dbname")})
-	}
-	return c
-}
-
-func (s *leaderConn) choosePrimaryConninfo(ctx context.Context, existingConninfo string) pgops.Conninfo {
-	next := s.info.Without("dbname")
-	was, err := pgops.ParseConninfo(existingConninfo)
-	if err != nil || len(was) == 0 {
-		return next
-	}
-	if name := was.Get("application_name"); name != "" && next.Get("application_name") == "" {
-		next = append(next, pgops.Keyword{Name: "application_name", Value: name})
-	}
-	if host := s.info.Get("host"); host != "" && !strings.Contains(host, ",") && s.info.Get("hostaddr") == "" && was.Get("user") != "" {
-		was = was.WithHost(host, s.info.Get("port"))
-		if conn, err := connect(ctx, was, "true"); err == nil {
-			pgops.CloseConn(conn)
-			if name := next.Get("application_name"); name != "" {
-				was = append(was.Without("application_name"), pgops.Keyword{Name: "application_name", Value: name})
-			}
-			return was
-		}
-	}
-	return next
-}
-
-// parseLeaderConninfo parses a connection string and adds the values that libpq would take from the
-// environment, because the server will not inherit this environment. The database defaults to
-// postgres, since libpq's default, the user's name, rarely exists.
-func parseLeaderConninfo(text string) (pgops.Conninfo, error) {
-	c, err := pgops.ParseConninfo(text)
-	if err != nil {
-		return nil, errors.New(strings.Replace(err.Error(), "primary_conninfo", "the connection string", 1))
-	}
-	if u, err := url.Parse(text); err == nil && strings.Contains(u.Host, ",") { // a URI with several hosts
-		var hosts, ports []string
-		for one := range strings.SplitSeq(u.Host, ",") {
-			host, port, _ := strings.Cut(one, ":")
-			hosts, ports = append(hosts, host), append(ports, port)
-		}
-		c = append(c, pgops.Keyword{Name: "host", Value: strings.Join(hosts, ",")}, pgops.Keyword{Name: "port", Value: strings.Join(ports, ",")})
-	}
-	for _, d := range []struct{ name, variable, value string }{
-		{"host", "PGHOST", ""},
-		{"port", "PGPORT", ""},
-		{"user", "PGUSER", ""},
-		{"password", "PGPASSWORD", ""},
-		{"passfile", "PGPASSFILE", ""},
-		{"dbname", "PGDATABASE", "postgres"},
-		{"sslmode", "PGSSLMODE", ""},
-		{"sslcert", "PGSSLCERT", ""},
-		{"sslkey", "PGSSLKEY", ""},
-		{"sslrootcert", "PGSSLROOTCERT", ""},
-		{"sslcrl", "PGSSLCRL", ""},
-		{"sslnegotiation", "PGSSLNEGOTIATION", ""},
-		{"channel_binding", "PGCHANNELBINDING", ""},
-	} {
-		value := os.Getenv(d.variable)
-		if value == "" {
-			value = d.value
-		}
-		if value != "" && c.Get(d.name) == "" && (d.name != "host" || c.Get("hostaddr") == "") {
-			c = append(c, pgops.Keyword{Name: d.name, Value: value})
-		}
-	}
-	home, err := os.UserHomeDir()
-	if file := filepath.Join(home, ".pgpass"); err == nil && c.Get("password") == "" && c.Get("passfile") == "" {
-		if _, err := os.Stat(file); err == nil {
-			c = append(c, pgops.Keyword{Name: "passfile", Value: file})
-		}
-	}
-	return c, nil
-}
-
-func connect(ctx context.Context, c pgops.Conninfo, replication string) (*pgx.Conn, error) {
-	return pgops.Connect(ctx, c, "lsnproxy-rejoin", replication)
 }
