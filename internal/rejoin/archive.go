@@ -73,22 +73,31 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	if j.archiveMode == "off" {
 		return nil
 	}
-	names := listReadyFiles(j.path("pg_wal"))
 	for name, n := range j.unmarked {
 		full := (n+1)*j.segmentSize <= uint64(min(d.last.end, d.branch))
-		if j.wasLeader && full && name == d.history.segmentName(n, j.segmentSize) && !j.hasArchiveStatus(name, ".done") && !slices.Contains(names, name) {
-			names = append(names, name)
+		if j.wasLeader && full && name == d.history.segmentName(n, j.segmentSize) && !j.hasArchiveStatus(name, ".done") {
+			if err := j.markReady(name); err != nil {
+				return err
+			}
 		}
 	}
 	command, err := j.readSetting(ctx, "archive_command")
 	if err != nil {
 		return err
 	}
-	firstCopied, complete := j.findFirstSegmentToCopy(ctx, d, names), true
+	names, complete := listReadyFiles(j.path("pg_wal")), true
+	leaveToServer := j.archiveMode == "always" && command == "" // only the server can use its archive_library
+	var firstCopied uint64
+	if !leaveToServer {
+		firstCopied = j.findFirstSegmentToCopy(ctx, d, names)
+	}
+	if err := j.removeArchivedSegments(firstCopied); err != nil {
+		return err
+	}
 	for _, name := range names {
 		n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], j.segmentSize)
 		if parseTimelineOfFile(name) <= d.commonTimeline && (!isSegment || (n+1)*j.segmentSize <= uint64(d.branch)) {
-			if j.archiveMode == "always" && command == "" { // only the server can use its archive_library
+			if leaveToServer {
 				j.leftToServer = append(j.leftToServer, name)
 				continue
 			}
@@ -99,6 +108,9 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 			if err := j.keepForArchive(name, transfer); errors.Is(err, os.ErrNotExist) {
 				complete = false // someone has deleted it, but the leader may have received it
 			} else if err != nil {
+				if _, gone := os.Stat(j.path("pg_wal/" + name)); gone != nil {
+					return err // the next attempt finds the moved file by its mark in pg_wal
+				}
 				if archiveErr := j.archiveFile(ctx, j.path("pg_wal/"+name)); archiveErr != nil {
 					return fmt.Errorf("could neither keep nor archive %s: %w; %w", name, err, archiveErr)
 				}

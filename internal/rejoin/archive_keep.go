@@ -46,7 +46,8 @@ func (j *job) findFirstSegmentToCopy(ctx context.Context, d divergence, backlog 
 	for _, name := range backlog {
 		size += findSize(j.path("pg_wal/" + name))
 	}
-	if free, _ := findFreeSpace(filepath.Dir(j.data)); !j.wasLeader || free >= minFreeSpace+2*size { // 0 if unknown
+	free, _ := findFreeSpace(filepath.Dir(j.data)) // 0 if unknown
+	if size == 0 || free >= minFreeSpace+2*size || !j.wasLeader || !j.canLinkToWorkDir(j.path("pg_wal")) {
 		return 0
 	}
 	redo := d.control.redo
@@ -62,9 +63,26 @@ func (j *job) findFirstSegmentToCopy(ctx context.Context, d divergence, backlog 
 	return uint64(redo) / j.segmentSize
 }
 
+// removeArchivedSegments removes the segments before the given one that do not wait for the archiver. PostgreSQL
+// assumes that pg_wal has no hole: its WAL summarizer would stop at one, and then block a promotion.
+func (j *job) removeArchivedSegments(before uint64) error {
+	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
+	for name, n := range segments {
+		if n < before && !j.hasArchiveStatus(name, ".ready") {
+			err = errors.Join(err, j.forgetSavedWAL(name), os.Remove(j.path("pg_wal/"+name)), os.RemoveAll(j.path("pg_wal/archive_status/"+name+".done")))
+		}
+	}
+	return err
+}
+
+// forgetSavedWAL keeps restoreWAL from putting a segment back.
+func (j *job) forgetSavedWAL(name string) error {
+	return os.RemoveAll(filepath.Join(j.savedWALDir(), name))
+}
+
 // moveWALFile moves a file out of pg_wal, or copies it if that fails, as it does to another mount.
 func (j *job) moveWALFile(from, to string) error {
-	if err := os.RemoveAll(filepath.Join(j.savedWALDir(), filepath.Base(from))); err != nil { // restoreWAL would copy it back
+	if err := j.forgetSavedWAL(filepath.Base(from)); err != nil {
 		return err
 	}
 	if os.Rename(from, to) != nil {

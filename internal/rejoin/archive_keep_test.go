@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -11,12 +12,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// replaceLeaderWithBacklog returns a former leader that has diverged, and two of the segments that it has not
-// archived: one from before the last common checkpoint, and one from after it.
-func replaceLeaderWithBacklog(t *testing.T, stop pgcluster.Mode) (u *unattended, before, after string) {
+// replaceLeaderWithBacklog returns a former leader that has diverged, an archived segment, and two later ones
+// that are not archived: one from before the last common checkpoint, and one from after it.
+func replaceLeaderWithBacklog(t *testing.T, stop pgcluster.Mode) (u *unattended, archived, before, after string) {
 	t.Helper()
 	u = newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false", "wal_keep_size": "0"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	archived = query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(old, "earlier")
 	before = query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
 	query(t, old, "CHECKPOINT")
 	after = query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
@@ -29,7 +32,9 @@ func replaceLeaderWithBacklog(t *testing.T, stop pgcluster.Mode) (u *unattended,
 		query(t, old, "SELECT pg_switch_wal()")
 	}
 	must(t, old.Stop(stop))
-	return u, before, after
+	status := filepath.Join(old.DataDir(), "pg_wal/archive_status", archived)
+	must(t, os.Rename(status+".ready", status+".done"))
+	return u, archived, before, after
 }
 
 func TestBacklogIsMovedIfSpaceIsShort(t *testing.T) {
@@ -40,7 +45,7 @@ func TestBacklogIsMovedIfSpaceIsShort(t *testing.T) {
 	}{"crash": {pgcluster.Immediate, true}, "shutdown": {pgcluster.Fast, true}, "enough space": {pgcluster.Immediate, false}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			u, before, after := replaceLeaderWithBacklog(t, c.stop)
+			u, archived, before, after := replaceLeaderWithBacklog(t, c.stop)
 			old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 			h := localServer{data: old.DataDir()}
 			if c.short { // a sparse file of another timeline counts toward the backlog, but is not kept
@@ -55,7 +60,14 @@ func TestBacklogIsMovedIfSpaceIsShort(t *testing.T) {
 				files[segment], contents[segment] = mustValue(f.Stat()), mustValue(h.readWALFile(segment))
 			}
 
-			u.rejoin(u.newRejoin(old, next), old, next, "pg_rewind to")
+			r := u.newRejoin(old, next)
+			r.Command = func(program string, args ...string) *exec.Cmd {
+				if _, err := h.readWALFile(archived); filepath.Base(program) == "pg_rewind" && len(args) > 1 && (err != nil) != c.short {
+					t.Errorf("the archived segment before the backlog: %v", err)
+				}
+				return old.Command(program, args...)
+			}
+			u.rejoin(r, old, next, "pg_rewind to")
 			for segment, wantMoved := range map[string]bool{before: c.short, after: false} {
 				kept := filepath.Join(h.unarchivedDir(), segment)
 				if !slices.Contains(listReadyFiles(h.unarchivedDir()), segment) || !bytes.Equal(mustValue(os.ReadFile(kept)), contents[segment]) {
@@ -74,7 +86,7 @@ func TestSegmentThatHasLeftPgWAL(t *testing.T) {
 	for name, deleted := range map[string]bool{"deleted by an operator": true, "moved by an interrupted rejoin": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			u, segment, _ := replaceLeaderWithBacklog(t, pgcluster.Immediate)
+			u, _, segment, _ := replaceLeaderWithBacklog(t, pgcluster.Immediate)
 			old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 			h := localServer{data: old.DataDir()}
 			to := filepath.Join(h.unarchivedDir(), segment)
@@ -90,5 +102,23 @@ func TestSegmentThatHasLeftPgWAL(t *testing.T) {
 				t.Errorf("kept: %v, finished timelines: %v", kept, finished)
 			}
 		})
+	}
+}
+
+func TestMovedSegmentThatCannotBeMarkedIsFoundAgain(t *testing.T) {
+	t.Parallel()
+	u, _, segment, _ := replaceLeaderWithBacklog(t, pgcluster.Immediate)
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	h := localServer{data: old.DataDir()}
+	to, mark := filepath.Join(h.unarchivedDir(), segment), filepath.Join(h.unarchivedDir(), "archive_status", segment+".ready")
+	must(t, errors.Join(os.MkdirAll(filepath.Dir(mark), 0o700), os.Rename(h.path("pg_wal/"+segment), to)))
+	obstacle := mark + ".new" // see writeFile
+	must(t, os.MkdirAll(obstacle+"/not-empty", 0o700))
+	if u.newRejoin(old, next).Run(soon(t)) == nil {
+		t.Fatal("the rejoin has ignored the failure")
+	}
+	must(t, errors.Join(os.RemoveAll(obstacle), u.newRejoin(old, next).Run(soon(t))))
+	if !slices.Contains(listReadyFiles(h.unarchivedDir()), segment) {
+		t.Errorf("%s does not wait for the archive", segment)
 	}
 }
