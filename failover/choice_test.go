@@ -549,19 +549,31 @@ func TestHungFollowerCountsAsUnreachable(t *testing.T) {
 	}
 }
 
-func TestReceiverThatWaitsForARestoredLeaderIsNotSkipped(t *testing.T) {
-	for replayed, want := range map[lsn.LSN]Phase{800: Choose, 799: Measure} {
+func TestHungReceiverIsNotSkippedIfNoOtherFollowerHasItsWAL(t *testing.T) {
+	for name, c := range map[string]struct {
+		old, third lsn.LSN // the former leader is no follower if 0
+		thirdHangs bool
+		want       Phase
+	}{
+		"the former leader has all":          {800, 800, true, Choose},
+		"both wait for a restored leader":    {799, 800, true, Measure},
+		"a restored leader, a good follower": {799, 800, false, Choose},
+		"the other follower is behind":       {0, 799, false, Measure},
+		"the other follower has all":         {0, 800, false, Choose},
+	} {
 		in := newAgentInput()
 		in.setChange(Failover, Fence, "")
-		in.Nodes[0], in.Nodes[0].Address = in.Nodes[1], "n1:5432"
-		in.Fenced, in.MaxLost, in.Now = true, 1<<20, in.Now+topology.Instant(hungReceiverTimeouts*in.Timeout)
-		for i := range in.Nodes {
+		in.MaxLost, in.Now = 1<<20, in.Now+topology.Instant(hungReceiverTimeouts*in.Timeout)
+		for i, end := range []lsn.LSN{c.old, 800, c.third} {
 			n := &in.Nodes[i]
-			n.Quieted, n.Receiving, n.Seen, n.Received, n.Replayed = true, i > 0, in.Now, 900, 800
+			n.Follower, n.Quieted, n.Seen, n.Received, n.Replayed = end != 0, true, in.Now, end, end
+			n.Receiving = i == 1 || i == 2 && c.thirdHangs
 		}
-		in.Nodes[0].Received, in.Nodes[0].Replayed = replayed, replayed
-		if step := in.planFailover(); step.Phase != want || step.Blocked {
-			t.Errorf("the former leader has replayed %v: %+v", replayed, step)
+		if c.old == 0 {
+			in.Nodes[0].Failed = "it was restored"
+		}
+		if step := in.planFailover(); step.Phase != c.want || step.Blocked {
+			t.Errorf("%s: %+v", name, step)
 		}
 	}
 }

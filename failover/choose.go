@@ -71,9 +71,8 @@ func (in *Input) skipIfHung(i int, step Step) Step {
 	hung := n.TimedOut > max(in.Since, n.Recovered, n.Began)
 	if n.Quieted {
 		hung = n.Receiving && !n.Unread && !n.Conflicted && in.Now.Since(max(in.Since, n.Recovered, n.Began, n.Still)) >= hungReceiverTimeouts*in.Timeout
-		if old := in.nodeAt(in.Decree.Change.Old); old != nil && in.hasUsableWAL(old) && n.Replayed > old.Replayed {
-			hung = false // on PostgreSQL 15, it waits for a restored leader to catch up, until wal_receiver_timeout
-		}
+		// On PostgreSQL 15, a healthy WAL receiver waits for a restored leader to catch up, until wal_receiver_timeout.
+		hung = hung && !in.hasReplayedUniqueWAL(n)
 	}
 	if !hung {
 		return step
@@ -88,6 +87,13 @@ func (in *Input) skipIfHung(i int, step Step) Step {
 		step.Why += ", which has timed out; " + reloadAdvice
 	}
 	return step
+}
+
+// hasReplayedUniqueWAL reports whether n has usable WAL that no other follower has received.
+func (in *Input) hasReplayedUniqueWAL(n *Node) bool {
+	return in.hasUsableWAL(n) && !slices.ContainsFunc(in.Nodes, func(o Node) bool {
+		return o.Address != n.Address && in.hasUsableWAL(&o) && o.Received >= n.Replayed
+	})
 }
 
 // selectPromotionTarget returns a Step toward recording the best follower as the one to promote. It
