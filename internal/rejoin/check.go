@@ -161,8 +161,13 @@ func (r *Rejoin) CheckSource(ctx context.Context) error {
 		return err
 	}
 	defer pgops.CloseConn(s.conn)
-	libpqErr := s.checkWithLibpq(ctx) // it counts only if the server is still there afterwards
-	return cmp.Or(s.checkPrivileges(ctx, nil), libpqErr)
+	if err := s.checkPrivileges(ctx, nil); err != nil {
+		return err
+	}
+	if err := s.checkWithLibpq(ctx); err != nil {
+		return cmp.Or(s.conn.Ping(ctx), err) // the server may have gone away
+	}
+	return nil
 }
 
 // ReadSetting returns the value that a setting has when the server starts. It changes nothing.
