@@ -85,28 +85,23 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	if err != nil {
 		return err
 	}
-	names, complete := listReadyFiles(j.path("pg_wal")), true
 	leaveToServer := j.archiveMode == "always" && command == "" // only the server can use its archive_library
-	var firstCopied uint64
 	if !leaveToServer {
-		firstCopied = j.findFirstSegmentToCopy(ctx, d, names)
+		if err := j.moveBacklog(j.findFirstSegmentToCopy(ctx, d)); err != nil {
+			j.Log.Warn("could not move the WAL that is not archived", "error", err)
+		}
 	}
-	if err := j.removeArchivedSegments(firstCopied); err != nil {
-		return err
-	}
-	for _, name := range names {
+	complete := true
+	for _, name := range listReadyFiles(j.path("pg_wal")) {
 		n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], j.segmentSize)
 		if parseTimelineOfFile(name) <= d.commonTimeline && (!isSegment || (n+1)*j.segmentSize <= uint64(d.branch)) {
 			if leaveToServer {
 				j.leftToServer = append(j.leftToServer, name)
 				continue
 			}
-			transfer := j.copyFile
-			if isSegment && n < firstCopied {
-				transfer = j.moveWALFile
-			}
-			if err := j.keepForArchive(name, transfer); errors.Is(err, os.ErrNotExist) {
+			if err := j.keepForArchive(name, j.copyFile); errors.Is(err, os.ErrNotExist) {
 				complete = false // someone has deleted it, but the leader may have received it
+				continue         // its mark tells a later attempt
 			} else if err != nil {
 				if _, gone := os.Stat(j.path("pg_wal/" + name)); gone != nil {
 					return err // the next attempt finds the moved file by its mark in pg_wal

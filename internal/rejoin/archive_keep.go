@@ -3,8 +3,10 @@ package rejoin
 import (
 	"context"
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 )
 
 // keepForArchive copies or moves a file from pg_wal to DATA.unarchived. A link would not do, because the
@@ -41,9 +43,9 @@ func (h *localServer) tryToKeepForArchive(name string, transfer func(from, to st
 // findFirstSegmentToCopy returns the segment before which a stopped server's backlog is moved instead of
 // copied. That happens only if copies would leave too little space for the rewind, because the server may lead
 // again and have a follower that needs those segments. A follower may need them for its logical slots.
-func (j *job) findFirstSegmentToCopy(ctx context.Context, d divergence, backlog []string) uint64 {
+func (j *job) findFirstSegmentToCopy(ctx context.Context, d divergence) uint64 {
 	var size uint64
-	for _, name := range backlog {
+	for _, name := range listReadyFiles(j.path("pg_wal")) {
 		size += findSize(j.path("pg_wal/" + name))
 	}
 	free, _ := findFreeSpace(filepath.Dir(j.data)) // 0 if unknown
@@ -63,30 +65,35 @@ func (j *job) findFirstSegmentToCopy(ctx context.Context, d divergence, backlog 
 	return uint64(redo) / j.segmentSize
 }
 
-// removeArchivedSegments removes the segments before the given one that do not wait for the archiver. PostgreSQL
-// assumes that pg_wal has no hole: its WAL summarizer would stop at one, and then block a promotion.
-func (j *job) removeArchivedSegments(before uint64) error {
-	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
-	for name, n := range segments {
-		if n < before && !j.hasArchiveStatus(name, ".ready") {
-			err = errors.Join(err, j.forgetSavedWAL(name), os.Remove(j.path("pg_wal/"+name)), os.RemoveAll(j.path("pg_wal/archive_status/"+name+".done")))
-		}
+// moveBacklog takes the segments before the given one out of pg_wal, and keeps those that wait for the archiver.
+//
+// PostgreSQL assumes that a slot's WAL exists, so the slots go first, as in a rewind. It also assumes that pg_wal
+// has no hole, so the oldest segments go first: the WAL summarizer would stop at one, and block a promotion.
+func (j *job) moveBacklog(before uint64) error {
+	if before == 0 {
+		return nil
 	}
-	return err
-}
-
-// forgetSavedWAL keeps restoreWAL from putting a segment back.
-func (j *job) forgetSavedWAL(name string) error {
-	return os.RemoveAll(filepath.Join(j.savedWALDir(), name))
-}
-
-// moveWALFile moves a file out of pg_wal, or copies it if that fails, as it does to another mount.
-func (j *job) moveWALFile(from, to string) error {
-	if err := j.forgetSavedWAL(filepath.Base(from)); err != nil {
+	segments, err := listSegments(j.path("pg_wal"), j.segmentSize)
+	maps.DeleteFunc(segments, func(_ string, n uint64) bool { return n >= before })
+	if err != nil || len(segments) == 0 {
 		return err
 	}
-	if os.Rename(from, to) != nil {
-		return j.copyFile(from, to)
+	if err := j.removeSlots(listSlots(j.data)); err != nil {
+		return err
 	}
-	return j.sync(filepath.Dir(from))
+	for _, name := range slices.Sorted(maps.Keys(segments)) {
+		err := os.RemoveAll(filepath.Join(j.savedWALDir(), name)) // restoreWAL would put it back
+		if err == nil && j.hasArchiveStatus(name, ".ready") {
+			err = j.keepForArchive(name, os.Rename)
+		}
+		for _, file := range []string{name, "archive_status/" + name + ".ready", "archive_status/" + name + ".done"} {
+			if err == nil {
+				err = os.RemoveAll(j.path("pg_wal/" + file))
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return j.sync(j.path("pg_wal"))
 }

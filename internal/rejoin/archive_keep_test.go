@@ -18,6 +18,7 @@ func replaceLeaderWithBacklog(t *testing.T, stop pgcluster.Mode) (u *unattended,
 	t.Helper()
 	u = newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false", "wal_keep_size": "0"})
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	query(t, old, "SELECT pg_create_physical_replication_slot('stopped', true)")
 	archived = query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
 	u.insert(old, "earlier")
 	before = query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
@@ -62,8 +63,10 @@ func TestBacklogIsMovedIfSpaceIsShort(t *testing.T) {
 
 			r := u.newRejoin(old, next)
 			r.Command = func(program string, args ...string) *exec.Cmd {
-				if _, err := h.readWALFile(archived); filepath.Base(program) == "pg_rewind" && len(args) > 1 && (err != nil) != c.short {
-					t.Errorf("the archived segment before the backlog: %v", err)
+				if filepath.Base(program) == "pg_rewind" && len(args) > 1 {
+					if _, err := h.readWALFile(archived); (err != nil) != c.short || (len(listSlots(h.data)) == 0) != c.short {
+						t.Errorf("the slots are %v, and the archived segment before the backlog: %v", listSlots(h.data), err)
+					}
 				}
 				return old.Command(program, args...)
 			}
@@ -96,7 +99,11 @@ func TestSegmentThatHasLeftPgWAL(t *testing.T) {
 			}
 			r := u.newRejoin(old, next)
 			r.LedTimeline = 1
-			must(t, r.Run(soon(t)))
+			must(t, os.WriteFile(h.data+".diverged", nil, 0o600))
+			if r.Run(soon(t)) == nil {
+				t.Fatal("the first attempt should have failed to keep the diverged WAL")
+			}
+			must(t, errors.Join(os.Remove(h.data+".diverged"), r.Run(soon(t))))
 			finished, _ := r.FinishedTimelines()
 			if kept := slices.Contains(listReadyFiles(h.unarchivedDir()), segment); kept == deleted || slices.Contains(finished, 1) == deleted {
 				t.Errorf("kept: %v, finished timelines: %v", kept, finished)
