@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -49,6 +50,9 @@ func TestResetConnectionIsNoConfigurationError(t *testing.T) {
 	refused := errors.New("tls error: server refused TLS connection")
 	if !isConfigurationError(refused) || isConfigurationError(errors.Join(refused, fmt.Errorf("read: %w", syscall.ECONNRESET))) {
 		t.Error("only the refusal of TLS is one")
+	}
+	if !isConfigurationError(fmt.Errorf("write failed: %w", x509.UnknownAuthorityError{})) {
+		t.Error("a certificate that sslmode=verify-ca rejects is none")
 	}
 	if isConfigurationError(fmt.Errorf("tls error: %w", io.EOF)) {
 		t.Error("a forwarder in front of a stopped server is one")

@@ -7,7 +7,7 @@ import (
 	"io"
 	"net"
 	"os/exec"
-	"strings"
+	"regexp"
 	"syscall"
 	"time"
 
@@ -116,5 +116,7 @@ func isConfigurationError(err error) bool {
 	}
 	_, isSyntax := errors.AsType[*pgconn.ParseConfigError](err)
 	return isSyntax || errors.Is(err, rejoiner.ErrPrivileges) || errors.Is(err, rejoiner.ErrConninfo) || errors.As(err, new(mismatchError)) ||
-		err != nil && !isTimeout(err) && (strings.Contains(err.Error(), "tls error") || strings.Contains(err.Error(), "tls: "))
+		err != nil && !isTimeout(err) && tlsFailure.MatchString(err.Error())
 }
+
+var tlsFailure = regexp.MustCompile(`tls error|tls: |x509: `)
