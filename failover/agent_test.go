@@ -34,6 +34,7 @@ func (in *Input) setChange(trigger Trigger, phase Phase, target string) {
 
 func TestAgentFence(t *testing.T) {
 	chosen := func(in *Input) { in.setChange(Failover, Promotion, "n2:5432") }
+	restored := func(in *Input) { in.setChange(Failover, Fence, ""); in.Decree.Change.Restored = restoreSeen }
 	for _, c := range []struct {
 		name     string
 		prepare  func(in *Input)
@@ -49,6 +50,10 @@ func TestAgentFence(t *testing.T) {
 		{"promoted by hand after the leader's last answer", func(in *Input) { in.Nodes[0].Seen = secondsAfterStart(89) }, 1, 3, false},
 		{"declared dead", func(in *Input) { in.Nodes[1].Dead = true }, 1, 3, true},
 		{"before a target is chosen", func(in *Input) { in.setChange(Failover, Fence, "") }, 0, 2, false},
+		{"a restored leader", restored, 0, 2, true},
+		{"a restored leader that has begun a timeline", restored, 0, 3, false},
+		{"a restored leader whose followers are dead", func(in *Input) { restored(in); in.Nodes[1].Dead, in.Nodes[2].Dead = true, true }, 0, 2, false},
+		{"a disputed leader", func(in *Input) { restored(in); in.Decree.Change.Restored = restoreDisputed }, 0, 2, false},
 		{"after a target is chosen", chosen, 0, 2, true},
 		{"after a target is chosen, while stopped", chosen, 0, 0, true},
 		{"the target", chosen, 1, 3, false},

@@ -72,7 +72,10 @@ func (in *Input) skipIfHung(i int, step Step) Step {
 	if n.Quieted {
 		hung = n.Receiving && !n.Unread && !n.Conflicted && in.Now.Since(max(in.Since, n.Recovered, n.Began, n.Still)) >= hungReceiverTimeouts*in.Timeout
 		// On PostgreSQL 15, a healthy WAL receiver waits for a restored leader to catch up, until wal_receiver_timeout.
-		hung = hung && !in.hasReplayedUniqueWAL(n)
+		if hung && in.hasReplayedUniqueWAL(n) {
+			step.Why += ", whose WAL receiver does not stop; to lose the WAL that only it has instead of waiting, run lsnproxy server dead " + n.Address
+			return step
+		}
 	}
 	if !hung {
 		return step
