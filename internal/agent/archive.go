@@ -18,13 +18,6 @@ import (
 // A new leader archives the WAL that it received as a follower, unless the former leader's agent does.
 // Only one of them may, because an archive_command may refuse a file that the archive has.
 
-// archiveRecord is the contents of rejoiner.ArchiveRecordFile.
-type archiveRecord struct {
-	Complete string `json:"complete"` // the archive has all WAL up to this segment
-	// TakenOver is the latest timeline as whose leader the server has kept the earlier WAL for archiving.
-	TakenOver uint32 `json:"taken_over"`
-}
-
 // predecessorTimeouts is how many times failover.timeout a former leader has to return.
 const predecessorTimeouts = 5
 
@@ -149,10 +142,9 @@ func (r *archiver) report(takenOver uint32) {
 	})
 }
 
-// updateRecord stores how far the archive is complete, and returns archiveRecord.TakenOver.
+// updateRecord stores how far the archive is complete, and returns rejoiner.ArchiveRecord.TakenOver.
 func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32, err error) {
-	var was archiveRecord
-	_ = json.Unmarshal(rejoiner.ReadOwnFile(r.Data, rejoiner.ArchiveRecordFile), &was) // missing at first
+	was := rejoiner.ReadArchiveRecord(r.Data)
 	if !s.server.ready {
 		return was.TakenOver, nil
 	}
@@ -178,7 +170,7 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 
 // isArchiveCompleteAsOrdered reports whether the record may advance to the order's segment. The progress of
 // a leader does not show that its predecessor has left no gap.
-func (s *state) isArchiveCompleteAsOrdered(was archiveRecord) bool {
+func (s *state) isArchiveCompleteAsOrdered(was rejoiner.ArchiveRecord) bool {
 	const timelineDigits = 8
 	if s.order.ArchivedUnchecked && len(was.Complete) > timelineDigits {
 		return strings.HasPrefix(s.order.Archived, was.Complete[:timelineDigits])

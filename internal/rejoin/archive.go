@@ -155,6 +155,19 @@ func (r *Rejoin) ForgetFinishedTimelines() error {
 // ArchiveRecordFile is where the agent records how far the archive is complete.
 const ArchiveRecordFile = OwnFilePrefix + "archive"
 
+// ArchiveRecord is the contents of ArchiveRecordFile.
+type ArchiveRecord struct {
+	Complete string `json:"complete"` // the archive has all WAL up to this segment
+	// TakenOver is the latest timeline as whose leader the server has kept the earlier WAL for archiving.
+	TakenOver uint32 `json:"taken_over"`
+}
+
+// ReadArchiveRecord returns the record in a data directory, which is empty until an agent has written it.
+func ReadArchiveRecord(data string) (r ArchiveRecord) {
+	_ = json.Unmarshal(ReadOwnFile(data, ArchiveRecordFile), &r)
+	return r
+}
+
 // resetArchiveRecords removes from a new base backup what the old directory knew of WAL that the leader
 // may yet write. A leader that was restored uses those segment names and timelines again.
 func (j *job) resetArchiveRecords(newDir string) error {

@@ -52,6 +52,9 @@ func (j *job) findFirstSegmentToCopy(ctx context.Context, d divergence) uint64 {
 	if size == 0 || free >= minFreeSpace+2*size || !j.wasLeader || !j.canLinkToWorkDir(j.path("pg_wal")) {
 		return 0
 	}
+	if r := ReadArchiveRecord(j.data); r.Complete != "" && r.TakenOver != d.history.current() {
+		return 0 // the WAL that it received is marked as archived, but the archive may lack it
+	}
 	redo := d.control.redo
 	if d.control.checkpoint >= d.branch {
 		wal, closeWAL := j.openLocalWAL(d.history)

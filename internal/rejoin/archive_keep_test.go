@@ -41,14 +41,21 @@ func replaceLeaderWithBacklog(t *testing.T, stop pgcluster.Mode) (u *unattended,
 func TestBacklogIsMovedIfSpaceIsShort(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		stop  pgcluster.Mode
-		short bool
-	}{"crash": {pgcluster.Immediate, true}, "shutdown": {pgcluster.Fast, true}, "enough space": {pgcluster.Immediate, false}} {
+		takenOver    string
+		stop         pgcluster.Mode
+		short, moved bool
+	}{
+		"crash":                {"1", pgcluster.Immediate, true, true},
+		"shutdown":             {"1", pgcluster.Fast, true, true},
+		"enough space":         {"1", pgcluster.Immediate, false, false},
+		"unfinished take-over": {"0", pgcluster.Immediate, true, false},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			u, archived, before, after := replaceLeaderWithBacklog(t, c.stop)
 			old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 			h := localServer{data: old.DataDir()}
+			must(t, old.WriteFile(ArchiveRecordFile, []byte(`{"complete":"0","taken_over":`+c.takenOver+"}")))
 			if c.short { // a sparse file of another timeline counts toward the backlog, but is not kept
 				filler, free := "pg_wal/000000FF0000000000000000.partial", mustValue(findFreeSpace(h.data))
 				must(t, errors.Join(old.WriteFile(filler, nil), os.Truncate(h.path(filler), int64(free)),
@@ -64,14 +71,14 @@ func TestBacklogIsMovedIfSpaceIsShort(t *testing.T) {
 			r := u.newRejoin(old, next)
 			r.Command = func(program string, args ...string) *exec.Cmd {
 				if filepath.Base(program) == "pg_rewind" && len(args) > 1 {
-					if _, err := h.readWALFile(archived); (err != nil) != c.short || (len(listSlots(h.data)) == 0) != c.short {
+					if _, err := h.readWALFile(archived); (err != nil) != c.moved || (len(listSlots(h.data)) == 0) != c.moved {
 						t.Errorf("the slots are %v, and the archived segment before the backlog: %v", listSlots(h.data), err)
 					}
 				}
 				return old.Command(program, args...)
 			}
 			u.rejoin(r, old, next, "pg_rewind to")
-			for segment, wantMoved := range map[string]bool{before: c.short, after: false} {
+			for segment, wantMoved := range map[string]bool{before: c.moved, after: false} {
 				kept := filepath.Join(h.unarchivedDir(), segment)
 				if !slices.Contains(listReadyFiles(h.unarchivedDir()), segment) || !bytes.Equal(mustValue(os.ReadFile(kept)), contents[segment]) {
 					t.Errorf("%s is not kept", segment)
