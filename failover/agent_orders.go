@@ -29,7 +29,7 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	response := agentproto.Response{
 		Coordinator: true, Promote: true, Timeout: in.Timeout, Maintenance: in.Maintenance,
 		Epoch: d.Epoch, Timeline: d.Timeline, Fence: in.explainAgentFence(n, timeline, writableSince), Dead: n.Dead,
-		ShutDown: shuttingDown && in.isServerAt(n, c.Old),
+		ShutDown: shuttingDown && in.isServerAt(n, c.Old), Restored: in.isRestoredOldLeader(n),
 	}
 	for i := range in.Nodes {
 		if o := &in.Nodes[i]; o != n && o.needsProof() {

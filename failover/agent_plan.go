@@ -29,7 +29,7 @@ func (in *Input) explainAgentFence(n *Node, timeline uint32, since topology.Inst
 			return ""
 		}
 		return c.Target + " is about to be promoted"
-	case d.Leader == "" && c != nil && c.Restored == restoreSeen && in.isServerAt(n, c.Old) && timeline == c.Timeline && in.hasNodeBesides(n):
+	case in.isRestoredOldLeader(n) && timeline == c.Timeline:
 		return "the server was restored, and its new WAL would replace that of a follower that connects to it"
 	case d.Leader != "" && (timeline <= d.Timeline || in.hasLeaderAnsweredSince(since)):
 		return fmt.Sprintf("%s is the leader on timeline %d", d.Leader, d.Timeline)

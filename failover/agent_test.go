@@ -69,6 +69,23 @@ func TestAgentFence(t *testing.T) {
 	}
 }
 
+func TestRestoredLeaderStaysStoppedUntilItIsReplaced(t *testing.T) {
+	in := newAgentInput()
+	in.setChange(Failover, Fence, "")
+	expect := func(when string, node int, want bool) {
+		t.Helper()
+		if got := in.buildAgentResponse(&in.Nodes[node], agentproto.Request{}, 0).Restored; got != want {
+			t.Errorf("%s: Restored is %v", when, got)
+		}
+	}
+	expect("an ordinary failover", 0, false)
+	in.Decree.Change.Restored = restoreSeen
+	expect("the restored leader", 0, true)
+	expect("a follower", 1, false)
+	in.Decree.Leader = "n2:5432"
+	expect("after the promotion", 0, false)
+}
+
 func TestPromotionWaitsForAgent(t *testing.T) {
 	leased := agentRecord{heardAt: secondsAfterStart(99), leaseUntil: secondsAfterStart(102)}
 	confirmed, confirmedEarlier := leased, leased

@@ -76,6 +76,12 @@ func (in *Input) isOldLeaderDisputed() bool {
 	return old != nil && !old.Dead && in.hasNodeBesides(old)
 }
 
+// isRestoredOldLeader reports whether n is the restored leader that the current failover will replace with another server.
+func (in *Input) isRestoredOldLeader(n *Node) bool {
+	c := in.Decree.Change
+	return in.Decree.Leader == "" && c != nil && c.Restored == restoreSeen && in.isServerAt(n, c.Old) && in.hasNodeBesides(n)
+}
+
 // isRestoredFollower reports whether n is a restored leader that has since restarted as a follower.
 func (in *Input) isRestoredFollower(n *Node) bool {
 	c := in.Decree.Change

@@ -187,6 +187,8 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the data directory has no readable control file; lsnproxy clone fills an empty one"
 	case s.tampered:
 		return needPerson, "another program has changed the stopped server's files; when it has finished, start the server yourself"
+	case s.order.Restored:
+		return needPerson, "the server was restored, and its WAL could replace a follower's: do not start it before another server is the leader"
 	case s.interrupted && hasLeader:
 		return rejoin, "an earlier rejoin was interrupted"
 	case s.interrupted:

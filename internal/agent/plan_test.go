@@ -120,7 +120,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 					pid: random.IntN(2), system: 1, writable: unlikely(), ready: either(), stopping: unlikely(), clean: either(), hasStandbySignal: likely(), isRestoring: unlikely(),
 					wasFollower: either(),
 				},
-				order: agentproto.Response{Coordinator: likely(), Maintenance: unlikely(), Dead: unlikely(), ShutDown: unlikely(), Following: either(), Resume: lsn.LSN(random.IntN(2))},
+				order: agentproto.Response{Coordinator: likely(), Maintenance: unlikely(), Dead: unlikely(), Restored: unlikely(), ShutDown: unlikely(), Following: either(), Resume: lsn.LSN(random.IntN(2))},
 			},
 		}
 		if either() {
@@ -135,6 +135,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"someone else's directory is left alone": usesData && (s.busy || s.server.isRestoring && !s.interrupted || s.tampered && s.server.pid == 0),
 			"only a leader with a lease resumes":     next == resumeLeader && (!s.hasLease(now) || s.order.Resume == 0 || !s.hasGuard || s.guard.Rival),
 			"a refused server stays stopped":         next == startServer && s.refused,
+			"a restored leader stays stopped":        next == startServer && s.order.Restored,
 			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
 		} {
 			if broken {

@@ -91,6 +91,8 @@ type Response struct {
 
 	ShutDown bool `json:"shut_down,omitempty"` // a switchover waits until the server has shut down
 	WasAhead bool `json:"was_ahead,omitempty"` // the follower had more of the leader's timeline than the leader
+	// Restored is set for a restored leader until it is replaced. Even as a follower, it would send its own WAL to the others.
+	Restored bool `json:"restored,omitempty"`
 	// Bystander is set during a leader change, unless the server is its former leader or its target.
 	Bystander bool `json:"bystander,omitempty"`
 	// Resume, if not 0, answers Request.Resume: the server may start as the leader if it still has its
