@@ -43,8 +43,9 @@ func (s *leaderConn) checkWithLibpq(ctx context.Context) error {
 		return nil // it would appear in the list of processes
 	}
 	out, err := s.runClientProgram(ctx, "psql", "--dbname", "--no-psqlrc", "--no-password", "--file="+os.DevNull)
-	reason := failureReason(out)                                                                                                           // of the first attempt; libpq may try again without TLS
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == connectionFailed && !strings.Contains(reason, "FATAL:") { // the server may be full
+	// Only the first attempt counts, because libpq may try again without TLS. A server that refuses it may be full.
+	reason := failureReason(out)
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == connectionFailed && !strings.Contains(reason, "FATAL:") {
 		return fmt.Errorf("%w: %s", ErrConninfo, reason)
 	}
 	return nil
