@@ -43,6 +43,8 @@ type guard struct {
 	Rival bool `json:"rival,omitempty"`
 	// Promoted is set if such a server had a timeline after the leader's.
 	Promoted bool `json:"promoted,omitempty"`
+	// Restored keeps agentproto.Response.Restored for an agent that restarts while no coordinator answers.
+	Restored bool `json:"restored,omitempty"`
 	// Dormant is set if only guardTarget exists, so that the server recovers as the leader. As a follower,
 	// it would replace its WAL with another server's from the archive.
 	Dormant bool `json:"dormant,omitempty"`
@@ -74,6 +76,7 @@ func (s *state) buildGuard(was guard) guard {
 	g := guard{Timeline: s.server.timeline, Timeout: s.timeout, Others: s.others, Led: was.Led, Rival: was.Rival, Promoted: was.Promoted}
 	g.Dormant = s.foreignWALOn != 0 && s.foreignWALOn == g.Timeline && s.order.OtherLeader == "" && !s.order.ShutDown
 	g.isLink = s.linkGuard && !g.Dormant
+	g.Restored = s.order.Restored || was.Restored && !s.order.Coordinator
 	switch {
 	case s.order.RulesOutLeading():
 		g.Rival, g.Promoted = g.Rival || g.Timeline >= s.order.Timeline, g.Promoted || g.Timeline > s.order.Timeline
@@ -85,7 +88,7 @@ func (s *state) buildGuard(was guard) guard {
 
 func (g guard) isSame(o guard) bool {
 	return g.Timeline == o.Timeline && g.Timeout == o.Timeout && g.Led == o.Led && g.Rival == o.Rival && g.Promoted == o.Promoted &&
-		g.Dormant == o.Dormant && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
+		g.Restored == o.Restored && g.Dormant == o.Dormant && g.isLink == o.isLink && slices.Equal(g.Others, o.Others)
 }
 
 // writeGuard creates or updates the guard.

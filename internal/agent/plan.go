@@ -19,6 +19,7 @@ const (
 	emptyGuard   action = "clear standby.signal" // the server has become an ordinary follower
 	removeSignal action = "remove a signal file"
 	stopLeader   action = "stop the server"
+	stopFollower action = "stop the follower"
 	shutDown     action = "shut the server down"
 	startServer  action = "start the server as a follower"
 	resumeLeader action = "start the server as the leader"
@@ -187,7 +188,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the data directory has no readable control file; lsnproxy clone fills an empty one"
 	case s.tampered:
 		return needPerson, "another program has changed the stopped server's files; when it has finished, start the server yourself"
-	case s.order.Restored:
+	case s.order.Restored, s.guard.Restored && !current:
 		return needPerson, "the server was restored, and its WAL could replace a follower's: do not start it before another server is the leader"
 	case s.interrupted && hasLeader:
 		return rejoin, "an earlier rejoin was interrupted"
@@ -229,6 +230,8 @@ func (s *situation) planForReplacedLeader() (action, string) {
 
 func (s *situation) planForFollower() (action, string) {
 	switch {
+	case s.hasCurrentOrder(s.now) && s.order.Restored && !s.server.isRestoring:
+		return stopFollower, "it is a restored leader, whose WAL could replace a follower's"
 	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead || s.order.Recording || s.server.isRestoring:
 	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival:
 		return emptyGuard, "the server follows " + s.order.OtherLeader

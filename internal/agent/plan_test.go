@@ -112,7 +112,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 	ago := func() time.Time { return now.Add(-[]time.Duration{0, time.Second, time.Hour}[random.IntN(3)]) }
 	for range 200_000 {
 		s := &situation{
-			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
+			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely(), Restored: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
 			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(), refused: unlikely(), cannotRejoin: unlikely(),
 			state: state{
 				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1,
@@ -135,7 +135,8 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"someone else's directory is left alone": usesData && (s.busy || s.server.isRestoring && !s.interrupted || s.tampered && s.server.pid == 0),
 			"only a leader with a lease resumes":     next == resumeLeader && (!s.hasLease(now) || s.order.Resume == 0 || !s.hasGuard || s.guard.Rival),
 			"a refused server stays stopped":         next == startServer && s.refused,
-			"a restored leader stays stopped":        next == startServer && s.order.Restored,
+			"a restored leader stays stopped":        next == startServer && (s.order.Restored || s.guard.Restored && !s.hasCurrentOrder(now)),
+			"only a restored follower is stopped":    next == stopFollower && (!s.order.Restored || s.server.writable),
 			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
 		} {
 			if broken {
@@ -143,8 +144,19 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			}
 		}
 	}
-	if !seen[startServer] || !seen[resumeLeader] || !seen[rejoin] {
+	if !seen[startServer] || !seen[resumeLeader] || !seen[rejoin] || !seen[stopFollower] {
 		t.Errorf("some repairs were never planned: %v", seen)
+	}
+}
+
+func TestGuardRemembersARestoreUntilACoordinatorAnswers(t *testing.T) {
+	var s state
+	g := guard{}
+	for _, step := range []struct{ coordinator, restored, want bool }{{true, true, true}, {false, false, true}, {true, false, false}} {
+		s.order = agentproto.Response{Coordinator: step.coordinator, Restored: step.restored}
+		if g = s.buildGuard(g); g.Restored != step.want {
+			t.Errorf("%+v: %+v", step, g)
+		}
 	}
 }
 

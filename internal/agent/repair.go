@@ -166,6 +166,9 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case stopLeader:
 		s.stoppedByUs = true
 		return r.stopLeader(&s.state)
+	case stopFollower:
+		s.stoppedByUs = true
+		return killServer(r.Data)
 	case shutDown:
 		s.stoppedByUs = true
 		return r.shutDownLeader(ctx, &s.state)
