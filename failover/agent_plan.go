@@ -83,6 +83,10 @@ func (in *Input) explainAgentRejoin(n *Node) string {
 	if !n.isReachable() || !n.Follower || n.Streaming || n.Held || n.Delayed || n.Conflicted && !in.areCommitsWaitingFor(n) || n.Upstream != in.Decree.Leader {
 		return ""
 	}
+	// A leader that has refused this proxy's login may have been restored, and must not be copied over its followers.
+	if leader := in.nodeAt(in.Decree.Leader); leader == nil || !in.hasLeaderAnsweredSince(leader.Recovered+topology.Instant(in.Timeout/3)) {
+		return ""
+	}
 	limit := stalledFollowerTimeouts * in.Timeout
 	if n.Timeline < in.Decree.Timeline {
 		limit = 2 * in.Timeout // it may have diverged from a timeline before the latest

@@ -177,6 +177,23 @@ func TestAgentRejoinAdvice(t *testing.T) {
 	}
 }
 
+func TestStalledFollowerIsRejoinedOnlyToALeaderThatWasChecked(t *testing.T) {
+	for name, prepare := range map[string]func(leader *Node){
+		"it refuses the login": func(n *Node) { n.Failed = "password authentication failed" },
+		"it has just answered": func(n *Node) { n.Recovered = n.Seen },
+		"it has lost WAL":      func(n *Node) { n.Regressed = true },
+	} {
+		in := newAgentInput()
+		n := &in.Nodes[1]
+		n.Streaming, n.Alone = false, secondsAfterStart(60)
+		control := in.explainAgentRejoin(n)
+		prepare(&in.Nodes[0])
+		if why := in.explainAgentRejoin(n); why != "" || control == "" {
+			t.Errorf("%s: %q, and without that %q", name, why, control)
+		}
+	}
+}
+
 type fixedDecider struct {
 	Decider
 	state election.State
