@@ -82,6 +82,9 @@ func TestRestoredLeaderStaysStoppedUntilItIsReplaced(t *testing.T) {
 	in.Decree.Change.Restored = restoreSeen
 	expect("the restored leader", 0, true)
 	expect("a follower", 1, false)
+	in.Decree.Change.Target = "n1:5432"
+	expect("chosen while the others were declared dead", 0, false)
+	in.Decree.Change.Target = "n2:5432"
 	in.Decree.Leader = "n2:5432"
 	expect("after the promotion", 0, false)
 }

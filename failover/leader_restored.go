@@ -79,7 +79,7 @@ func (in *Input) isOldLeaderDisputed() bool {
 // isRestoredOldLeader reports whether n is the restored leader that the current failover will replace with another server.
 func (in *Input) isRestoredOldLeader(n *Node) bool {
 	c := in.Decree.Change
-	return in.Decree.Leader == "" && c != nil && c.Restored == restoreSeen && in.isServerAt(n, c.Old) && in.hasNodeBesides(n)
+	return in.Decree.Leader == "" && c != nil && c.Restored == restoreSeen && in.isServerAt(n, c.Old) && c.Target != c.Old && in.hasNodeBesides(n)
 }
 
 // isRestoredFollower reports whether n is a restored leader that has since restarted as a follower.
