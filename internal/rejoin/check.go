@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -49,7 +50,15 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 	} else if err := h.checkDestinations(nil, true); err != nil {
 		return err
 	}
-	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx))
+	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx))
+}
+
+func (h *localServer) checkArchiveCommand(ctx context.Context) error {
+	command, err := h.readSetting(ctx, "archive_command")
+	if strings.Contains(command, "standby.signal") {
+		return errors.New("archive_command must not depend on standby.signal, which the agent keeps on the leader too")
+	}
+	return err
 }
 
 // checkFollowerSettings fails for a setting that a leader ignores, but that keeps it from being a follower.

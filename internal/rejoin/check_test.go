@@ -23,6 +23,7 @@ func TestCheckHostNoticesWhatALeaderIgnores(t *testing.T) {
 	}
 	expect("", "")
 	expect("hot_standby = off", "set hot_standby = on")
+	expect("archive_mode = on\narchive_command = 'test -e standby.signal || cp %p /archive'", "must not depend on standby.signal")
 	if mustValue(r.locateServer(soon(t))).major < 16 {
 		expect("promote_trigger_file = 'trigger'", "")
 		must(t, os.WriteFile(filepath.Join(s.node.DataDir(), "trigger"), nil, 0o600))
