@@ -52,7 +52,7 @@ func TestAgentFence(t *testing.T) {
 		{"before a target is chosen", func(in *Input) { in.setChange(Failover, Fence, "") }, 0, 2, false},
 		{"a restored leader", restored, 0, 2, true},
 		{"a restored leader that has begun a timeline", restored, 0, 3, false},
-		{"a restored leader whose followers are dead", func(in *Input) { restored(in); in.Nodes[1].Dead, in.Nodes[2].Dead = true, true }, 0, 2, false},
+		{"a restored leader whose followers are dead", func(in *Input) { restored(in); in.Nodes[1].Dead, in.Nodes[2].Dead = true, true }, 0, 2, true},
 		{"a disputed leader", func(in *Input) { restored(in); in.Decree.Change.Restored = restoreDisputed }, 0, 2, false},
 		{"after a target is chosen", chosen, 0, 2, true},
 		{"after a target is chosen, while stopped", chosen, 0, 0, true},
@@ -82,9 +82,8 @@ func TestRestoredLeaderStaysStoppedUntilItIsReplaced(t *testing.T) {
 	in.Decree.Change.Restored = restoreSeen
 	expect("the restored leader", 0, true)
 	expect("a follower", 1, false)
-	in.Decree.Change.Target = "n1:5432"
-	expect("chosen while the others were declared dead", 0, false)
-	in.Decree.Change.Target = "n2:5432"
+	in.Nodes[1].Dead, in.Nodes[2].Dead = true, true
+	expect("the others are declared dead", 0, true)
 	in.Decree.Leader = "n2:5432"
 	expect("after the promotion", 0, false)
 }

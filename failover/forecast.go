@@ -106,6 +106,8 @@ func (in *Input) adviseOnBlockedForecast() string {
 	return strings.Join(advice, "; ")
 }
 
+const seeRestoreRecipe = `see "The servers were restored from a backup" in docs/disaster-recovery.md`
+
 // adviseOnBlockedStep returns what an operator can do to unblock the step, or "" if it is not blocked.
 func (in *Input) adviseOnBlockedStep(s Step) string {
 	c := in.Decree.Change
@@ -118,7 +120,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 		return in.adviseOnUnlistedLeader()
 	case in.isOldLeaderDisputed():
 		return fmt.Sprintf("if %s was restored by mistake, stop it and run lsnproxy server dead %[1]s; "+
-			"if it was restored on purpose, or another server has written to the WAL archive, run lsnproxy server dead for every follower", c.Old)
+			"if on purpose, %s; if another server has written to the WAL archive instead, run lsnproxy server dead for every follower", c.Old, seeRestoreRecipe)
 	case s.Phase == Unled:
 		if advice := in.nodeAt(s.Node).adviseOnFailedHealthCheck(); advice != "" {
 			return advice
@@ -150,7 +152,8 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	}
 	var advice []string
 	if c.Restored != "" {
-		advice = append(advice, c.Old+` has lost WAL; to keep it anyway, see "The servers were restored from a backup" in docs/disaster-recovery.md`)
+		advice = append(advice, c.Old+" has lost WAL; to keep it anyway, "+seeRestoreRecipe,
+			"otherwise stop it and its agent before you start any follower, because its WAL can replace theirs")
 	} else if old := in.nodeAt(c.Old); old == nil || !old.Dead {
 		advice = append(advice, fmt.Sprintf("start %s, which then remains the leader", c.Old))
 	}

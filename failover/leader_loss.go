@@ -142,7 +142,7 @@ func (in *Input) isOldLeaderBack() bool {
 	if old == nil || !old.isReachable() || old.Follower || old.Regressed || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
 		return false
 	}
-	if c.Restored != "" && in.hasNodeBesides(old) || in.seemsRestored(old, true) {
+	if in.holdsRestoreAgainst(old) || in.seemsRestored(old, true) {
 		return false
 	}
 	answered := 0

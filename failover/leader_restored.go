@@ -66,6 +66,14 @@ func (in *Input) findLateRestoreEvidence() RestoreEvidence {
 	return ""
 }
 
+// holdsRestoreAgainst reports whether the current failover may not keep its former leader. Declaring all other servers
+// dead ends only a dispute. A leader that was seen to lose WAL has since written other WAL at the same LSNs, so even a
+// new timeline would make the tokens of lost writes look valid.
+func (in *Input) holdsRestoreAgainst(old *Node) bool {
+	evidence := in.Decree.Change.Restored
+	return evidence == restoreSeen || evidence != "" && in.hasNodeBesides(old)
+}
+
 // isOldLeaderDisputed reports whether the proxies wait for an operator to declare one side of a dispute dead.
 func (in *Input) isOldLeaderDisputed() bool {
 	c := in.Decree.Change
@@ -76,17 +84,16 @@ func (in *Input) isOldLeaderDisputed() bool {
 	return old != nil && !old.Dead && in.hasNodeBesides(old)
 }
 
-// isRestoredOldLeader reports whether n is the restored leader that the current failover will replace with another server.
+// isRestoredOldLeader reports whether n is the restored leader that the current failover must replace.
 func (in *Input) isRestoredOldLeader(n *Node) bool {
 	c := in.Decree.Change
-	return in.Decree.Leader == "" && c != nil && c.Restored == restoreSeen && in.isServerAt(n, c.Old) && c.Target != c.Old && in.hasNodeBesides(n)
+	return in.Decree.Leader == "" && c != nil && c.Restored == restoreSeen && in.isServerAt(n, c.Old)
 }
 
 // isRestoredFollower reports whether n is a restored leader that has since restarted as a follower.
 func (in *Input) isRestoredFollower(n *Node) bool {
 	c := in.Decree.Change
-	recorded := c != nil && c.Restored != "" && n.Address == c.Old && n.Timeline == c.Timeline
-	return n.Follower && (n.Regressed || recorded) && in.hasNodeBesides(n)
+	return n.Follower && (n.Regressed || c != nil && n.Address == c.Old && n.Timeline == c.Timeline && in.holdsRestoreAgainst(n))
 }
 
 // wasAheadOfLeader reports whether a follower and the former leader had different WAL, and nothing shows

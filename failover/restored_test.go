@@ -51,9 +51,16 @@ func TestLeaderBehindItsFollowers(t *testing.T) {
 		if in.isOldLeaderBack() {
 			t.Errorf("%s: it returns while its followers are unreachable", name)
 		}
-		for i, back := range []bool{false, true} {
+		if advice := in.adviseOnBlockedStep(Step{Phase: Choose, Blocked: true}); !strings.Contains(strings.Split(advice, "start n2")[0], "stop it") {
+			t.Errorf("%s: a follower is to be started beside it: %s", name, advice)
+		}
+		for i, back := range []bool{false, disputed} {
 			if in.Nodes[1+i].Dead = true; in.isOldLeaderBack() != back || in.isOldLeaderDisputed() != (disputed && !back) {
 				t.Errorf("%s: with %d followers dead, want back = %v", name, i+1, back)
+			}
+			restarted := *leader
+			if restarted.Follower = true; in.hasUsableWAL(&restarted) != back {
+				t.Errorf("%s: with %d followers dead, want a candidate = %v", name, i+1, back)
 			}
 		}
 		follower := &in.Nodes[1]
