@@ -230,7 +230,7 @@ func (s *situation) planForReplacedLeader() (action, string) {
 
 func (s *situation) planForFollower() (action, string) {
 	switch {
-	case s.hasCurrentOrder(s.now) && s.order.Restored && !s.server.isRestoring:
+	case s.hasCurrentOrder(s.now) && s.order.Restored && s.server.hasStandbySignal && !s.server.isRestoring:
 		return stopFollower, "it is a restored leader, whose WAL could replace a follower's"
 	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead || s.order.Recording || s.server.isRestoring:
 	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival:

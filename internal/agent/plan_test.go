@@ -136,7 +136,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"only a leader with a lease resumes":     next == resumeLeader && (!s.hasLease(now) || s.order.Resume == 0 || !s.hasGuard || s.guard.Rival),
 			"a refused server stays stopped":         next == startServer && s.refused,
 			"a restored leader stays stopped":        next == startServer && (s.order.Restored || s.guard.Restored && !s.hasCurrentOrder(now)),
-			"only a restored follower is stopped":    next == stopFollower && (!s.order.Restored || s.server.writable),
+			"only a restored follower is stopped":    next == stopFollower && (!s.order.Restored || s.server.writable || !s.server.hasStandbySignal),
 			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
 		} {
 			if broken {
