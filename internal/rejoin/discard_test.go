@@ -246,6 +246,35 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 	}
 }
 
+// With a restore_command, a server can follow a leader that has removed the WAL to compare. A copy of the former
+// leader may have changes of its own, although its WAL ends before the branch point.
+func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
+	t.Parallel()
+	for _, isCopy := range []bool{false, true} {
+		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "0", "restore_command": "false"})
+		old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		restore := u.backUp(old)
+		query(t, old, "SELECT pg_switch_wal()")
+		u.insert(old, "later")
+		u.awaitRows(next, old)
+		must(t, old.Stop(pgcluster.Fast))
+		u.promote(next)
+		for range 3 {
+			query(t, next, "SELECT pg_switch_wal()")
+			query(t, next, "CHECKPOINT")
+		}
+		if isCopy {
+			must(t, old.Start(soon(t)))
+			restore()
+			u.insert(old, "alone")
+		}
+		must(t, u.newRejoin(old, next).Run(soon(t)))
+		if kept, _ := filepath.Glob(old.DataDir() + ".*" + oldDataDirMark); (len(kept) == 1) != isCopy {
+			t.Errorf("a copy: %v; old directories: %v; log:\n%s", isCopy, kept, &u.log)
+		}
+	}
+}
+
 // The branch point of the restored leader's new timeline lies inside one of the follower's records.
 func TestCommitsBeforeAForeignBranchPointAreChecked(t *testing.T) {
 	t.Parallel()

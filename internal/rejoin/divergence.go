@@ -109,6 +109,10 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		d.branch = j.findEndOfSharedWAL(ctx, wal, shared)
 	} else if err == nil && !compared && d.last.end <= d.branch {
 		j.uncompared, err = true, j.recallRefusal()
+		// The real former leader has WAL up to the branch point. A copy would replay archived WAL over its own changes.
+		if err == nil && j.wasLeader && d.last.end < d.branch {
+			err = cannotRewind(errors.New("the server has been a primary, and the leader has removed the WAL to compare it with"))
+		}
 	}
 	return d, err
 }
