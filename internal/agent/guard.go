@@ -111,6 +111,9 @@ func (a *agent) writeGuard(s *state) error {
 func writeStandbySignal(data string, text []byte, asLink bool) error {
 	signal, target := filepath.Join(data, guardFile), filepath.Join(data, guardTarget)
 	writeErr := writeFile(target, text)
+	if _, err := os.Stat(signal); err == nil && writeErr != nil {
+		return writeErr // an outdated guard still shows that the server has led
+	}
 	if !asLink {
 		return errors.Join(writeErr, os.Rename(target, signal), syncDir(data))
 	}
@@ -127,17 +130,29 @@ func writeStandbySignal(data string, text []byte, asLink bool) error {
 	return errors.Join(writeErr, err, syncDir(data))
 }
 
+// removeStandbySignal leaves a blank guardTarget, whose disk block the next guard can use when the disk is full.
 func removeStandbySignal(data string) error {
-	return errors.Join(os.RemoveAll(filepath.Join(data, guardFile)), os.RemoveAll(filepath.Join(data, guardTarget)), syncDir(data))
+	signal, target := filepath.Join(data, guardFile), filepath.Join(data, guardTarget)
+	var err error
+	if st, statErr := os.Lstat(signal); statErr != nil || !st.Mode().IsRegular() || os.Rename(signal, target) != nil {
+		err = os.RemoveAll(signal)
+	}
+	if writeFile(target, []byte("\n")) != nil {
+		err = errors.Join(err, os.RemoveAll(target))
+	}
+	return errors.Join(err, syncDir(data))
 }
 
-// writeFile writes a file in the data directory in place, and syncs it.
+// writeFile writes a file in the data directory in place, and syncs it. It does not begin by truncating the
+// file, because another process could take the freed space.
 func writeFile(path string, text []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(text)
+	if _, err = f.Write(text); err == nil {
+		err = f.Truncate(int64(len(text)))
+	}
 	return errors.Join(err, f.Chmod(rejoiner.FileMode(filepath.Dir(path))), copyOwner(f, filepath.Dir(path)), f.Sync(), f.Close())
 }
 
