@@ -154,7 +154,7 @@ func (f *healthReportInputs) readOnlyVerdict() Verdict {
 	switch {
 	case len(leaders) > 1:
 	case failover.inProgress():
-		v.Why = "This usually takes a few seconds. Writes wait, and reads continue."
+		v.Why = strings.TrimSpace("This usually takes a few seconds. Writes wait, and reads continue. " + toSentence(failover.Why))
 	case failover.Why != "":
 		v.Why = toSentence(failover.Why)
 	}
