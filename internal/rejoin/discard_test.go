@@ -247,31 +247,43 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 }
 
 // With a restore_command, a server can follow a leader that has removed the WAL to compare. A copy of the former
-// leader may have changes of its own, although its WAL ends before the branch point.
+// leader has changes of its own, wherever its WAL ends.
 func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
 	t.Parallel()
-	for _, isCopy := range []bool{false, true} {
-		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "0", "restore_command": "false"})
-		old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
-		restore := u.backUp(old)
-		query(t, old, "SELECT pg_switch_wal()")
-		u.insert(old, "later")
-		u.awaitRows(next, old)
-		must(t, old.Stop(pgcluster.Fast))
-		u.promote(next)
-		for range 3 {
-			query(t, next, "SELECT pg_switch_wal()")
-			query(t, next, "CHECKPOINT")
-		}
-		if isCopy {
-			must(t, old.Start(soon(t)))
-			restore()
-			u.insert(old, "alone")
-		}
-		must(t, u.newRejoin(old, next).Run(soon(t)))
-		if kept, _ := filepath.Glob(old.DataDir() + ".*" + oldDataDirMark); (len(kept) == 1) != isCopy {
-			t.Errorf("a copy: %v; old directories: %v; log:\n%s", isCopy, kept, &u.log)
-		}
+	for name, c := range map[string]struct{ switches, restarts int }{"the original": {0, 1}, "a shorter copy": {1, 0}, "an equal copy": {0, 0}, "a longer copy": {0, 1}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			u := newUnattended(t, 1, map[string]string{
+				"wal_keep_size": "0", "archive_mode": "on", "restore_command": "cp ../../archived-%f %p",
+				"archive_command": "test -f ../../archived-%f || cp %p ../../archived-%f",
+			})
+			old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+			restore := u.backUp(old)
+			for range c.switches {
+				u.insert(old, "later")
+				query(t, old, "SELECT pg_switch_wal()")
+			}
+			u.insert(old, "last")
+			u.awaitRows(next, old)
+			must(t, old.Stop(pgcluster.Fast))
+			u.promote(next)
+			for range 3 {
+				u.insert(next, "new")
+				segment := query(t, next, "SELECT pg_walfile_name(pg_switch_wal())")
+				eventually(t, "the segment is archived", func() bool { return (&localServer{data: next.DataDir()}).hasArchiveStatus(segment, ".done") })
+				query(t, next, "CHECKPOINT")
+			}
+			want := "pg_rewind"
+			if must(t, old.Start(soon(t))); name != "the original" {
+				want = "neither the leader nor the archive"
+				restore()
+				u.insert(old, "alone")
+			}
+			for range c.restarts {
+				must(t, errors.Join(old.Stop(pgcluster.Fast), old.Start(soon(t))))
+			}
+			u.rejoin(u.newRejoin(old, next), old, next, want)
+		})
 	}
 }
 

@@ -109,12 +109,30 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		d.branch = j.findEndOfSharedWAL(ctx, wal, shared)
 	} else if err == nil && !compared && d.last.end <= d.branch {
 		j.uncompared, err = true, j.recallRefusal()
-		// The real former leader has WAL up to the branch point. A copy would replay archived WAL over its own changes.
-		if err == nil && j.wasLeader && d.last.end < d.branch {
-			err = cannotRewind(errors.New("the server has been a primary, and the leader has removed the WAL to compare it with"))
-		}
+	}
+	// An older copy of the former leader has changes of its own before the branch point, which no rewind undoes.
+	if err == nil && !compared && j.wasLeader && !j.archiveHasRecord(ctx, shared) {
+		err = cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
 	}
 	return d, err
+}
+
+// archiveHasRecord reports whether restore_command finds the record in the WAL of the leader's history.
+func (j *job) archiveHasRecord(ctx context.Context, r walRecord) bool {
+	var name string
+	var segment []byte
+	wal := &walReader{walFormat: j.walFormat, readPage: func(address uint64) (_ []byte, err error) {
+		if next := j.leader.history.segmentName(address/j.segmentSize, j.segmentSize); next != name {
+			name = next
+			segment, err = j.sampleArchive(ctx, name, j.Timeout)
+		}
+		if offset := address % j.segmentSize; offset+j.pageSize <= uint64(len(segment)) {
+			return segment[offset : offset+j.pageSize], nil
+		}
+		return nil, err
+	}}
+	found, err := wal.readRecord(r.start)
+	return err == nil && found == r
 }
 
 // explainMissingWAL turns errNoRecord into a reason for a base backup.
