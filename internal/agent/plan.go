@@ -43,6 +43,7 @@ type situation struct {
 
 	startFailed  bool         // the latest attempt to start or rejoin the server failed
 	cannotRejoin bool         // that attempt was a rejoin that could not begin, for example without a free connection
+	lacksRoom    bool         // it found the disk full, while the server has WAL that is not archived
 	resumeFailed bool         // the server cannot start as the leader of its timeline again
 	stoppedByUs  bool         // the agent has stopped the server
 	repairedAt   time.Time    // when the agent last started or rejoined the server
@@ -235,6 +236,8 @@ func (s *situation) planForFollower() (action, string) {
 	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead || s.order.Recording || s.server.isRestoring:
 	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival:
 		return emptyGuard, "the server follows " + s.order.OtherLeader
+	case s.hasGuard && s.lacksRoom:
+		return stopFollower, "the disk is too full for a rejoin, and a restartpoint would delete WAL that is not archived"
 	case s.hasGuard:
 		return s.planForReplacedLeader()
 	case s.order.Rejoin != "" && s.orderedAt.Sub(s.repairedAt) > s.timeout: // the coordinator has checked the server since

@@ -63,6 +63,8 @@ func TestPlanRepair(t *testing.T) {
 		{"just crashed", changes{stopped, func(s *situation) { s.serverChanged = now }}, doNothing},
 		{"a replaced leader", changes{stopped, replaced}, rejoin},
 		{"a replaced leader that runs as a follower", changes{running, replaced}, rejoin},
+		{"the same, with a backlog on a full disk", changes{running, replaced, func(s *situation) { s.lacksRoom = true }}, stopFollower},
+		{"the same, once it is stopped", changes{stopped, replaced, func(s *situation) { s.lacksRoom, s.cannotRejoin = true, true }}, rejoin},
 		{"a replaced leader that already follows", changes{running, replaced, func(s *situation) { s.order.Following = true }}, emptyGuard},
 		{"replaced by an older timeline", changes{stopped, replaced, func(s *situation) { s.guard.Timeline = 3 }}, needPerson},
 		{"promoted by hand before a leader change", changes{stopped, replaced, func(s *situation) { s.guard.Promoted = true }}, needPerson},

@@ -84,6 +84,7 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 		s.resumeFailed = s.resumeFailed && !s.server.writable
 	}
 	if s.server.pid != was.pid {
+		s.lacksRoom = false
 		delete(r.attempts, verify)
 		delete(r.attempts, needPerson)
 	}
@@ -184,6 +185,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.resumeFailed, s.resumedAt = err != nil, [2]time.Time{s.repairedAt, s.resumedAt[0]}
 	} else {
 		s.startFailed, s.cannotRejoin = err != nil, errors.As(err, new(rejoiner.NotBegunError)) && !errors.Is(err, rejoiner.ErrForeignWAL)
+		s.lacksRoom = errors.Is(err, syscall.ENOSPC) && r.newRejoin("").HasUnarchivedWAL()
 	}
 	if err != nil && mayStillLead {
 		return fmt.Errorf("%w; %s", err, startByHandAdvice)
