@@ -349,6 +349,9 @@ func (in *Input) findWarnings() (all []Concern) {
 	if c, ok := in.warnOfSlotLoss(leader); ok {
 		all = append(all, c)
 	}
+	if c, ok := leader.warnOfPromotionFile(); ok {
+		all = append(all, c)
+	}
 	if in.isLimitReached() {
 		all = append(all, Concern{leader.Address, in.describeLimit(), limitRemedy})
 	}

@@ -60,8 +60,9 @@ type Node struct {
 
 	ledHistory lsn.History // History when the node last led Timeline
 
-	Archived     string        // the last file that the node has archived; "" if unknown
-	LogicalSlots []LogicalSlot // the valid, permanent logical replication slots
+	Archived       string        // the last file that the node has archived; "" if unknown
+	archiveFailure string        // the file that it has failed to archive since; "" if there is none
+	LogicalSlots   []LogicalSlot // the valid, permanent logical replication slots
 
 	// The following fields apply to followers.
 	Unread        bool             // the follower has not reached the end of its local WAL since it started
