@@ -255,7 +255,7 @@ func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
 			t.Parallel()
 			u := newUnattended(t, 1, map[string]string{
 				"wal_keep_size": "0", "archive_mode": "on", "restore_command": "cp ../../archived-%f %p",
-				"archive_command": "test -f ../../archived-%f || cp %p ../../archived-%f",
+				"archive_command": "test ! -f ../../archived-%f && cp %p ../../archived-%f",
 			})
 			old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 			restore := u.backUp(old)
@@ -278,11 +278,15 @@ func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
 				want = "neither the leader nor the archive"
 				restore()
 				u.insert(old, "alone")
+				u.insert(old, "again") // within one second, equally long WAL would end in the same checkpoint record
 			}
 			for range c.restarts {
 				must(t, errors.Join(old.Stop(pgcluster.Fast), old.Start(soon(t))))
 			}
 			u.rejoin(u.newRejoin(old, next), old, next, want)
+			if kept := listReadyFiles((&localServer{data: old.DataDir()}).unarchivedDir()); len(kept) > 0 {
+				t.Errorf("these files would replace the archive's: %v", kept)
+			}
 		})
 	}
 }

@@ -25,6 +25,7 @@ type divergence struct {
 
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
+	isCopy         bool    // they part at an unknown LSN before that, so none of the server's WAL may be archived
 }
 
 // rewindMethod is what must be done to a data directory before it can follow the leader.
@@ -111,14 +112,18 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		j.uncompared, err = true, j.recallRefusal()
 	}
 	// An older copy of the former leader has changes of its own before the branch point, which no rewind undoes.
-	if err == nil && !compared && j.wasLeader && !j.archiveHasRecord(ctx, shared) {
-		err = cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
+	if err == nil && !compared && j.wasLeader {
+		if found, same := j.compareWithArchive(ctx, shared); !same {
+			d.isCopy = found || d.last.end < d.branch
+			err = cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
+		}
 	}
 	return d, err
 }
 
-// archiveHasRecord reports whether restore_command finds the record in the WAL of the leader's history.
-func (j *job) archiveHasRecord(ctx context.Context, r walRecord) bool {
+// compareWithArchive reports whether restore_command finds the segment of the leader's history in which
+// the record begins, and whether that WAL has the same record.
+func (j *job) compareWithArchive(ctx context.Context, r walRecord) (found, same bool) {
 	var name string
 	var segment []byte
 	wal := &walReader{walFormat: j.walFormat, readPage: func(address uint64) (_ []byte, err error) {
@@ -131,8 +136,11 @@ func (j *job) archiveHasRecord(ctx context.Context, r walRecord) bool {
 		}
 		return nil, err
 	}}
-	found, err := wal.readRecord(r.start)
-	return err == nil && found == r
+	if _, _ = wal.readPage(uint64(r.start)); len(segment) == 0 { // an unreachable archive shows nothing
+		return false, false
+	}
+	theirs, err := wal.readRecord(r.start)
+	return true, err == nil && theirs == r
 }
 
 // explainMissingWAL turns errNoRecord into a reason for a base backup.
