@@ -164,6 +164,7 @@ func TestRestoredLeaderIsNoCandidateAsAFollower(t *testing.T) {
 func TestLeaderThatRefusesLoginsAsAFollowerIsReplaced(t *testing.T) {
 	for code, alive := range map[string]bool{
 		"53300": true, "58P01": true, "XX000 cache lookup failed": true, "57P03": false, "53100": false, "XX000 could not write init file": false,
+		"58P01 could not resize shared memory segment": false,
 	} {
 		if sqlstate, message, _ := strings.Cut(code, " "); isServerAlive(&pgconn.PgError{Code: sqlstate, Message: message}) != alive {
 			t.Errorf("%s: want alive = %v", code, alive)
