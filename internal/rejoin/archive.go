@@ -73,6 +73,9 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	if j.archiveMode == "off" {
 		return nil
 	}
+	if d.mayBeCopy {
+		d.branch = min(d.branch, d.history[len(d.history)-1].begin)
+	}
 	for name, n := range j.unmarked {
 		full := (n+1)*j.segmentSize <= uint64(min(d.last.end, d.branch))
 		if j.wasLeader && full && name == d.history.segmentName(n, j.segmentSize) && !j.hasArchiveStatus(name, ".done") {

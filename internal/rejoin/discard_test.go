@@ -291,6 +291,33 @@ func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
 	}
 }
 
+// Only the newest timeline of a server that cannot be compared may be a copy's own.
+func TestUncomparedFollowerKeepsOnlyTheBacklogOfEarlierTimelines(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	backlog := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	must(t, old.Stop(pgcluster.Fast))
+	u.promote(next)
+	u.rejoin(u.newRejoin(old, next), old, next, "no rewind")
+	doubtful := query(t, next, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(next, "later")
+	u.awaitRows(old, next)
+	h := &localServer{data: old.DataDir()}
+	must(t, errors.Join(old.Stop(pgcluster.Immediate), os.RemoveAll(old.DataDir()+".unarchived")))
+	for _, name := range []string{backlog, doubtful} {
+		must(t, os.Rename(h.path("pg_wal/archive_status/"+name+".done"), h.path("pg_wal/archive_status/"+name+".ready")))
+	}
+	removed := query(t, next, "SELECT pg_walfile_name(pg_switch_wal())")
+	query(t, next, "CHECKPOINT")
+	must(t, os.Remove(filepath.Join(next.DataDir(), "pg_wal", removed)))
+
+	must(t, u.newRejoin(old, next).Run(soon(t)))
+	if kept := listReadyFiles(h.unarchivedDir()); !slices.Equal(kept, []string{backlog}) {
+		t.Errorf("kept %v, want %s", kept, backlog)
+	}
+}
+
 // The branch point of the restored leader's new timeline lies inside one of the follower's records.
 func TestCommitsBeforeAForeignBranchPointAreChecked(t *testing.T) {
 	t.Parallel()

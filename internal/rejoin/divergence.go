@@ -25,7 +25,7 @@ type divergence struct {
 
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
-	isCopy         bool    // they part at an unknown LSN before that, so none of the server's WAL may be archived
+	mayBeCopy      bool    // they may part anywhere on the server's newest timeline, because it was restored
 }
 
 // rewindMethod is what must be done to a data directory before it can follow the leader.
@@ -112,9 +112,10 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		j.uncompared, err = true, j.recallRefusal()
 	}
 	// An older copy of the former leader has changes of its own before the branch point, which no rewind undoes.
+	d.mayBeCopy = !compared && d.last.end < d.branch
 	if err == nil && !compared && j.wasLeader {
 		if found, same := j.compareWithArchive(ctx, shared); !same {
-			d.isCopy = found || d.last.end < d.branch
+			d.mayBeCopy = d.mayBeCopy || found
 			err = cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
 		}
 	}

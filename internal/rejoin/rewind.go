@@ -38,9 +38,6 @@ func (j *job) examineWAL(ctx context.Context) (d divergence, err error) {
 		if err := j.checkDivergedCommits(ctx, d); err != nil {
 			return d, err
 		}
-		if d.isCopy {
-			return d, err
-		}
 		if err := j.keepUnarchivedWAL(ctx, d); err != nil {
 			return d, err
 		}
