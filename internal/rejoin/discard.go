@@ -101,25 +101,6 @@ func (j *job) recallRefusal() error {
 	return cannotRewind(errors.New("an earlier attempt has found commits that the leader lacks"))
 }
 
-// findEndOfSharedWAL returns where the server's WAL parts from the leader's, given a record that
-// differs although the timeline histories agree. Without a shared record, that is where its WAL begins.
-func (j *job) findEndOfSharedWAL(ctx context.Context, ours *walReader, different walRecord) lsn.LSN {
-	theirs, _ := j.leader.openWAL(ctx, j.walFormat)
-	missing := ^uint64(0) // a page that the leader lacks; asking again for each record would be slow
-	for {
-		r, err := ours.readRecord(different.previous)
-		if err != nil || r.start >= different.start || ctx.Err() != nil {
-			return different.start
-		}
-		if page := uint64(r.start) / j.pageSize; page == missing || theirs.loadPage(uint64(r.start)) != nil {
-			missing = page
-		} else if theirs.hasRecord(r) {
-			return r.end
-		}
-		different = r
-	}
-}
-
 // HasWALUpTo reports whether the server's newest timeline is the given one, and has all WAL up to
 // end. It changes nothing.
 func (r *Rejoin) HasWALUpTo(ctx context.Context, timeline uint32, end lsn.LSN) (bool, error) {

@@ -291,6 +291,36 @@ func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
 	}
 }
 
+// The copy's last record before the branch point equals the leader's, or that point lies in its padding.
+func TestCopyThatSwitchesSegmentsIsReplaced(t *testing.T) {
+	t.Parallel()
+	for _, inPadding := range []bool{false, true} {
+		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "restore_command": "false", "archive_mode": "on", "archive_command": "true"})
+		old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		restore := u.backUp(old)
+		write := func(notes ...string) {
+			for _, note := range notes {
+				u.insert(old, note)
+				query(t, old, "SELECT pg_switch_wal()")
+			}
+		}
+		if write("real 1", "real 2"); inPadding {
+			query(t, old, "INSERT INTO orders SELECT 'real' FROM generate_series(1, 1000)")
+		}
+		end := query(t, old, "SELECT pg_current_wal_flush_lsn()")
+		eventually(t, "the follower has all WAL", func() bool { return tryQuery(next, "SELECT pg_last_wal_replay_lsn() >= '"+end+"'") == "t" })
+		u.promote(next)
+		restore()
+		write("copy 1", "copy 2", "copy 3", "copy 4")
+
+		r := u.newRejoin(old, next)
+		r.MayDiscard = func(c DivergedCommit) bool { return c.Branch.String() >= end }
+		if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) {
+			t.Errorf("in padding: %v: got %v, and the log:\n%s", inPadding, err, &u.log)
+		}
+	}
+}
+
 // Only the newest timeline of a server that cannot be compared may be a copy's own.
 func TestUncomparedFollowerKeepsOnlyTheBacklogOfEarlierTimelines(t *testing.T) {
 	t.Parallel()

@@ -95,7 +95,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	if d.last.end > d.branch {
 		if shared, err = wal.readRecord(d.branch); err == nil {
 			shared, err = wal.readRecord(shared.previous)
-		} else if errors.Is(err, errNoRecord) && wal.loadPage(uint64(d.branch)) == nil { // it has other WAL there
+		} else if errors.Is(err, errNoRecord) && wal.loadPage(uint64(d.branch)/j.segmentSize*j.segmentSize) == nil { // it has other WAL there, or padding
 			d.branch = min(d.branch, j.findEndOfSharedWAL(ctx, wal, d.last))
 			return d, explainMissingWAL(err, "the branch point")
 		}
@@ -105,43 +105,8 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 			return d, explainMissingWAL(err, "the branch point")
 		}
 	}
-	compared, err := j.leader.checkHasRecord(ctx, j.walFormat, shared)
-	if needsBackup(err) {
-		d.branch = j.findEndOfSharedWAL(ctx, wal, shared)
-	} else if err == nil && !compared && d.last.end <= d.branch {
-		j.uncompared, err = true, j.recallRefusal()
-	}
-	// An older copy of the former leader has changes of its own before the branch point, which no rewind undoes.
-	d.mayBeCopy = !compared && d.last.end < d.branch
-	if err == nil && !compared && j.wasLeader {
-		if found, same := j.compareWithArchive(ctx, shared); !same {
-			d.mayBeCopy = d.mayBeCopy || found
-			err = cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
-		}
-	}
+	err = j.compareWAL(ctx, wal, &d, shared)
 	return d, err
-}
-
-// compareWithArchive reports whether restore_command finds the segment of the leader's history in which
-// the record begins, and whether that WAL has the same record.
-func (j *job) compareWithArchive(ctx context.Context, r walRecord) (found, same bool) {
-	var name string
-	var segment []byte
-	wal := &walReader{walFormat: j.walFormat, readPage: func(address uint64) (_ []byte, err error) {
-		if next := j.leader.history.segmentName(address/j.segmentSize, j.segmentSize); next != name {
-			name = next
-			segment, err = j.sampleArchive(ctx, name, j.Timeout)
-		}
-		if offset := address % j.segmentSize; offset+j.pageSize <= uint64(len(segment)) {
-			return segment[offset : offset+j.pageSize], nil
-		}
-		return nil, err
-	}}
-	if _, _ = wal.readPage(uint64(r.start)); len(segment) == 0 { // an unreachable archive shows nothing
-		return false, false
-	}
-	theirs, err := wal.readRecord(r.start)
-	return true, err == nil && theirs == r
 }
 
 // explainMissingWAL turns errNoRecord into a reason for a base backup.
@@ -203,35 +168,4 @@ func (j *job) openLocalWAL(h history) (*walReader, func()) {
 		return page[:n], err
 	}
 	return &walReader{walFormat: j.walFormat, readPage: readPage}, func() { _ = file.Close() }
-}
-
-// checkHasRecord fails if the leader has other WAL where the timeline histories say that it has the
-// given record. This happens if two servers were promoted at the same LSN and chose the same
-// timeline, which pg_rewind does not detect. WAL that the leader has removed cannot be compared.
-func (s *leaderConn) checkHasRecord(ctx context.Context, f walFormat, ours walRecord) (compared bool, err error) {
-	var written bool
-	if err := s.conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn", ours.end.String()).Scan(&written); err != nil {
-		return false, err
-	}
-	wal, removed := s.openWAL(ctx, f)
-	theirs, err := wal.readRecord(ours.start)
-	switch {
-	case err != nil && !errors.Is(err, errNoRecord):
-		return false, err
-	case written && (*removed || theirs == ours):
-		return !*removed, nil
-	}
-	return true, cannotRewind(fmt.Errorf("the server and the leader have different WAL at %s on timeline %d", ours.start, s.history.timelineAt(ours.start)))
-}
-
-// openWAL returns a reader of the leader's WAL, and a flag that tells whether the file of the latest
-// page is missing.
-func (s *leaderConn) openWAL(ctx context.Context, f walFormat) (_ *walReader, removed *bool) {
-	removed = new(bool)
-	return &walReader{walFormat: f, readPage: func(address uint64) (page []byte, err error) {
-		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)",
-			"pg_wal/"+s.history.segmentName(address/f.segmentSize, f.segmentSize), address%f.segmentSize, f.pageSize).Scan(&page)
-		*removed = page == nil
-		return page, err
-	}}, removed
 }

@@ -31,7 +31,8 @@
 //	leader.go       checks and slots on the leader
 //	conninfo.go     the connection strings for the leader
 //	watch.go        noticing that the leader is lost
-//	divergence.go   comparing the server's WAL with the leader's; choosing what to do
+//	divergence.go   finding where the server's WAL parts from the leader's; choosing what to do
+//	compare.go      checking that both have the same WAL before that point
 //	discard.go      asking whether the diverged commits may be discarded
 //	keep.go         keeping the diverged WAL
 //	archive.go      WAL that a former leader has not archived

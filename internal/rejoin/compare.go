@@ -1,0 +1,137 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// Timeline histories do not show that two servers have the same WAL. A restored copy of a leader has changes
+// of its own before the branch point, which no rewind undoes.
+
+// compareWAL checks that the leader has the server's WAL up to the last record that the histories say they share.
+// Otherwise it asks for a base backup, and corrects d as far as it can.
+func (j *job) compareWAL(ctx context.Context, wal *walReader, d *divergence, shared walRecord) error {
+	different, dated := shared, shared
+	if j.wasLeader {
+		dated = findDatedRecord(ctx, wal, shared)
+	}
+	compared, err := j.leader.checkHasRecord(ctx, j.walFormat, shared)
+	if err == nil && dated != shared {
+		different = dated
+		_, err = j.leader.checkHasRecord(ctx, j.walFormat, dated)
+	}
+	if needsBackup(err) {
+		d.branch = j.findEndOfSharedWAL(ctx, wal, different)
+	}
+	if err != nil || compared {
+		return err
+	}
+	d.mayBeCopy = d.last.end < d.branch
+	if j.uncompared = d.last.end <= d.branch; j.uncompared {
+		err = j.recallRefusal()
+	}
+	if err != nil || !j.wasLeader {
+		return err
+	}
+	found, same := j.compareWithArchive(ctx, shared)
+	if same && dated != shared {
+		hasDated, sameDated := j.compareWithArchive(ctx, dated)
+		same = sameDated || !hasDated
+	}
+	if same {
+		return nil
+	}
+	d.mayBeCopy = d.mayBeCopy || found
+	return cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
+}
+
+// findDatedRecord returns the last commit or checkpoint up to r, or else the oldest record. Those have a timestamp.
+// Others, such as a segment switch, can be equal on two servers by chance.
+func findDatedRecord(ctx context.Context, wal *walReader, r walRecord) walRecord {
+	for !r.isCommit() && !r.isCheckpoint() && ctx.Err() == nil {
+		previous, err := wal.readRecord(r.previous)
+		if err != nil || previous.start >= r.start {
+			break
+		}
+		r = previous
+	}
+	return r
+}
+
+// findEndOfSharedWAL returns where the server's WAL parts from the leader's, given a record that
+// differs although the timeline histories agree. Without a shared record, that is where its WAL begins.
+func (j *job) findEndOfSharedWAL(ctx context.Context, ours *walReader, different walRecord) lsn.LSN {
+	theirs, _ := j.leader.openWAL(ctx, j.walFormat)
+	missing := ^uint64(0) // a page that the leader lacks; asking again for each record would be slow
+	for {
+		r, err := ours.readRecord(different.previous)
+		if err != nil || r.start >= different.start || ctx.Err() != nil {
+			return different.start
+		}
+		if page := uint64(r.start) / j.pageSize; page == missing || theirs.loadPage(uint64(r.start)) != nil {
+			missing = page
+		} else if theirs.hasRecord(r) {
+			end := r.end
+			if r = findDatedRecord(ctx, ours, r); theirs.loadPage(uint64(r.start)) != nil || theirs.hasRecord(r) {
+				return end
+			}
+		}
+		different = r
+	}
+}
+
+// compareWithArchive reports whether restore_command finds the segment of the leader's history in which
+// the record begins, and whether that WAL has the same record.
+func (j *job) compareWithArchive(ctx context.Context, r walRecord) (found, same bool) {
+	var name string
+	var segment []byte
+	wal := &walReader{walFormat: j.walFormat, readPage: func(address uint64) (_ []byte, err error) {
+		if next := j.leader.history.segmentName(address/j.segmentSize, j.segmentSize); next != name {
+			name = next
+			segment, err = j.sampleArchive(ctx, name, j.Timeout)
+		}
+		if offset := address % j.segmentSize; offset+j.pageSize <= uint64(len(segment)) {
+			return segment[offset : offset+j.pageSize], nil
+		}
+		return nil, err
+	}}
+	if _, _ = wal.readPage(uint64(r.start)); len(segment) == 0 { // an unreachable archive shows nothing
+		return false, false
+	}
+	theirs, err := wal.readRecord(r.start)
+	return true, err == nil && theirs == r
+}
+
+// checkHasRecord fails if the leader has other WAL where the timeline histories say that it has the
+// given record. This happens if two servers were promoted at the same LSN and chose the same
+// timeline, which pg_rewind does not detect. WAL that the leader has removed cannot be compared.
+func (s *leaderConn) checkHasRecord(ctx context.Context, f walFormat, ours walRecord) (compared bool, err error) {
+	var written bool
+	if err := s.conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn", ours.end.String()).Scan(&written); err != nil {
+		return false, err
+	}
+	wal, removed := s.openWAL(ctx, f)
+	theirs, err := wal.readRecord(ours.start)
+	switch {
+	case err != nil && !errors.Is(err, errNoRecord):
+		return false, err
+	case written && (*removed || theirs == ours):
+		return !*removed, nil
+	}
+	return true, cannotRewind(fmt.Errorf("the server and the leader have different WAL at %s on timeline %d", ours.start, s.history.timelineAt(ours.start)))
+}
+
+// openWAL returns a reader of the leader's WAL, and a flag that tells whether the file of the latest
+// page is missing.
+func (s *leaderConn) openWAL(ctx context.Context, f walFormat) (_ *walReader, removed *bool) {
+	removed = new(bool)
+	return &walReader{walFormat: f, readPage: func(address uint64) (page []byte, err error) {
+		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)",
+			"pg_wal/"+s.history.segmentName(address/f.segmentSize, f.segmentSize), address%f.segmentSize, f.pageSize).Scan(&page)
+		*removed = page == nil
+		return page, err
+	}}, removed
+}
