@@ -83,26 +83,24 @@ func (j *job) findEndOfSharedWAL(ctx context.Context, ours *walReader, different
 	}
 }
 
-// compareWithArchive reports whether restore_command finds the segment of the leader's history in which
-// the record begins, and whether that WAL has the same record.
+// compareWithArchive reports whether restore_command finds the WAL of the leader's history at the record's LSNs, and
+// whether that has the same record. An unreachable archive or a short file shows nothing.
 func (j *job) compareWithArchive(ctx context.Context, r walRecord) (found, same bool) {
 	var name string
 	var segment []byte
-	wal := &walReader{walFormat: j.walFormat, readPage: func(address uint64) (_ []byte, err error) {
+	wal := &walReader{walFormat: j.walFormat, readPage: func(address uint64) ([]byte, error) {
 		if next := j.leader.history.segmentName(address/j.segmentSize, j.segmentSize); next != name {
 			name = next
-			segment, err = j.sampleArchive(ctx, name, j.Timeout)
+			segment, _ = j.sampleArchive(ctx, name, j.Timeout)
 		}
-		if offset := address % j.segmentSize; offset+j.pageSize <= uint64(len(segment)) {
-			return segment[offset : offset+j.pageSize], nil
+		offset := address % j.segmentSize
+		if found = offset+j.pageSize <= uint64(len(segment)); !found {
+			return nil, nil
 		}
-		return nil, err
+		return segment[offset : offset+j.pageSize], nil
 	}}
-	if _, _ = wal.readPage(uint64(r.start)); len(segment) == 0 { // an unreachable archive shows nothing
-		return false, false
-	}
 	theirs, err := wal.readRecord(r.start)
-	return true, err == nil && theirs == r
+	return found, err == nil && theirs == r
 }
 
 // checkHasRecord fails if the leader has other WAL where the timeline histories say that it has the

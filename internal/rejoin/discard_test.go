@@ -580,3 +580,26 @@ func TestTwoTestsOfTheLockDoNotSeeEachOther(t *testing.T) {
 		lock.release()
 	}
 }
+
+func TestShortFileInTheArchiveShowsNothing(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(n, leader)
+	for size, want := range map[string]bool{"16M": true, "8K": false} {
+		must(t, n.Set(soon(t), "restore_command", "head -c "+size+" pg_wal/%f > %p"))
+		r := u.newRejoin(n, leader)
+		r.setDefaults()
+		must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
+			control, err := j.readControlData(ctx)
+			must(t, err)
+			wal, closeWAL := j.openLocalWAL(j.leader.history)
+			defer closeWAL()
+			record, err := wal.readToEnd(ctx, control.checkpoint, func(walRecord) {})
+			if found, same := j.compareWithArchive(ctx, record); found != want || same != want {
+				t.Errorf("%s: found %v, the same %v", size, found, same)
+			}
+			return err
+		}))
+	}
+}
