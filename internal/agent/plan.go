@@ -212,6 +212,9 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline:
 		// A start would follow the leader even if the server has changed files for WAL that the leader lacks.
 		return rejoin, "the server crashed before it followed " + s.order.OtherLeader
+	case hasLeader && s.server.clean && !s.server.wasFollower:
+		// A restored copy can follow the leader by chance, and skip the WAL in place of which it has its own.
+		return rejoin, "the server last ran as a primary"
 	case s.guard.Rival:
 		return needPerson, "the server has accepted writes beside the leader, so it is started only after it has rejoined one"
 	case current || s.hasGuard:
