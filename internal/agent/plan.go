@@ -39,7 +39,7 @@ type situation struct {
 	busy        bool // an operator's lsnproxy command is working on the data directory
 	tampered    bool // another program has changed the stopped server's files
 	interrupted bool // an unfinished rejoin forbids starting the server
-	refused     bool // a rejoin has found commits that it may not discard, and nobody has started the server since
+	refused     bool // see rejoiner.WasRefused
 
 	startFailed  bool         // the latest attempt to start or rejoin the server failed
 	cannotRejoin bool         // that attempt was a rejoin that could not begin, for example without a free connection
@@ -202,9 +202,9 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case hasLeader && s.hasGuard:
 		return s.planForReplacedLeader()
 	case s.refused && hasLeader:
-		return rejoin, "the latest rejoin was refused"
+		return rejoin, "the latest rejoin was refused or has failed"
 	case s.refused: // it could follow a newer timeline from the archive, and remove its own WAL
-		return needPerson, "the server has commits that the last leader lacked, and a start can discard them: copy its data directory before you start it yourself"
+		return needPerson, "the server may have commits that the last leader lacked, and a start can discard them: copy its data directory before you start it yourself"
 	case hasLeader && s.cannotRejoin: // commits that wait for this server may hold all of the leader's connections
 		return startServer, "it could not be rejoined"
 	case hasLeader && s.startFailed:
@@ -212,9 +212,6 @@ func (s *situation) planForStoppedServer() (action, string) {
 	case hasLeader && !s.server.clean && s.server.timeline < s.order.Timeline:
 		// A start would follow the leader even if the server has changed files for WAL that the leader lacks.
 		return rejoin, "the server crashed before it followed " + s.order.OtherLeader
-	case hasLeader && s.server.clean && !s.server.wasFollower:
-		// A restored copy can follow the leader by chance, and skip the WAL in place of which it has its own.
-		return rejoin, "the server last ran as a primary"
 	case s.guard.Rival:
 		return needPerson, "the server has accepted writes beside the leader, so it is started only after it has rejoined one"
 	case current || s.hasGuard:

@@ -603,3 +603,24 @@ func TestShortFileInTheArchiveShowsNothing(t *testing.T) {
 		}))
 	}
 }
+
+func TestFailedRejoinOfAPrimaryIsRemembered(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(next, old)
+	u.promote(next)
+	r := u.newRejoin(old, next)
+	r.Command = func(program string, args ...string) *exec.Cmd {
+		if name := filepath.Base(program); name == "pg_rewind" || name == "pg_basebackup" {
+			return old.Command("false")
+		}
+		return old.Command(program, args...)
+	}
+	if err := r.Run(soon(t)); err == nil || !WasRefused(old.DataDir()) {
+		t.Fatalf("it is not remembered, after %v", err)
+	}
+	if must(t, u.newRejoin(old, next).Run(soon(t))); WasRefused(old.DataDir()) {
+		t.Error("it is remembered after a rejoin")
+	}
+}

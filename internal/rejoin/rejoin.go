@@ -326,6 +326,11 @@ func (j *job) run(ctx context.Context) error {
 	if err := j.disableRecoveryTargets(ctx); err != nil {
 		return err
 	}
+	if j.wasLeader && len(j.standbySignal) == 0 {
+		if err := j.recordUncheckedPrimary(); err != nil {
+			return err
+		}
+	}
 	if st, err := os.Lstat(j.path("standby.signal")); err != nil || !st.Mode().IsRegular() {
 		if err := j.restoreStandbySignal(j.data); err != nil {
 			return err
