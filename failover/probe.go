@@ -255,7 +255,7 @@ func isServerAlive(err error) bool {
 func isDiskFull(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	// Older servers have no SQLSTATE for the first message. With dynamic_shared_memory_type = mmap, the second has a wrong one.
-	return ok && (refused.Code == "53100" || strings.HasPrefix(refused.Message, "could not write init file") ||
+	return ok && (refused.Code == "53100" || refused.Code == "XX000" && strings.HasPrefix(refused.Message, "could not write init file") ||
 		refused.Code == "58P01" && strings.HasPrefix(refused.Message, "could not resize shared memory segment"))
 }
 

@@ -25,7 +25,7 @@ type divergence struct {
 
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
-	mayBeCopy      bool    // they may part anywhere on the server's newest timeline, because it was restored
+	mayBeCopy      bool    // they may part anywhere on the server's newest timeline, as they would if it was restored
 }
 
 // rewindMethod is what must be done to a data directory before it can follow the leader.
