@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -337,6 +338,10 @@ func identifyByName(s *Sync) {
 func TestNonCoordinatorSeesSilence(t *testing.T) {
 	r := New(nonCoordinator{}, Options{Nodes: []string{"n1:5432"}, Settings: Settings{Timeout: 60 * time.Millisecond}})
 	r.allProbes()[0].mu.began = topology.Now()
+	// Without its ticker, the stall detector takes each pause between two late polls for a stall.
+	var ticker sync.WaitGroup
+	t.Cleanup(ticker.Wait)
+	ticker.Go(func() { r.stalls.run(t.Context()) })
 	eventually(t, "the leader is silent", func() bool {
 		r.planAndExecuteStep(t.Context())
 		in, err := r.buildPlannerInput(r.decider.State())
