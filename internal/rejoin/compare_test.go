@@ -1,0 +1,138 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+// With a restore_command, a server can follow a leader that has removed the WAL to compare. A copy of the former
+// leader has changes of its own, wherever its WAL ends.
+func TestUncomparedCopyOfALeaderIsReplaced(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ switches, restarts int }{"the original": {0, 1}, "a shorter copy": {1, 0}, "an equal copy": {0, 0}, "a longer copy": {0, 1}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			u := newUnattended(t, 1, map[string]string{
+				"wal_keep_size": "0", "archive_mode": "on", "restore_command": "cp ../../archived-%f %p",
+				"archive_command": "test ! -f ../../archived-%f && cp %p ../../archived-%f",
+			})
+			old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+			restore := u.backUp(old)
+			for range c.switches {
+				u.insert(old, "later")
+				query(t, old, "SELECT pg_switch_wal()")
+			}
+			u.insert(old, "last")
+			u.awaitRows(next, old)
+			must(t, old.Stop(pgcluster.Fast))
+			u.promote(next)
+			for range 3 {
+				u.insert(next, "new")
+				segment := query(t, next, "SELECT pg_walfile_name(pg_switch_wal())")
+				eventually(t, "the segment is archived", func() bool { return (&localServer{data: next.DataDir()}).hasArchiveStatus(segment, ".done") })
+				query(t, next, "CHECKPOINT")
+			}
+			want := "pg_rewind"
+			if must(t, old.Start(soon(t))); name != "the original" {
+				want = "neither the leader nor the archive"
+				restore()
+				u.insert(old, "alone")
+				u.insert(old, "again") // within one second, equally long WAL would end in the same checkpoint record
+			}
+			for range c.restarts {
+				must(t, errors.Join(old.Stop(pgcluster.Fast), old.Start(soon(t))))
+			}
+			u.rejoin(u.newRejoin(old, next), old, next, want)
+			if kept := listReadyFiles((&localServer{data: old.DataDir()}).unarchivedDir()); len(kept) > 0 {
+				t.Errorf("these files would replace the archive's: %v", kept)
+			}
+		})
+	}
+}
+
+// The copy's last record before the branch point equals the leader's, or that point lies in its padding.
+func TestCopyThatSwitchesSegmentsIsReplaced(t *testing.T) {
+	t.Parallel()
+	for _, inPadding := range []bool{false, true} {
+		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "restore_command": "false", "archive_mode": "on", "archive_command": "true"})
+		old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		restore := u.backUp(old)
+		write := func(notes ...string) {
+			for _, note := range notes {
+				u.insert(old, note)
+				query(t, old, "SELECT pg_switch_wal()")
+			}
+		}
+		if write("real 1", "real 2"); inPadding {
+			query(t, old, "INSERT INTO orders SELECT 'real' FROM generate_series(1, 1000)")
+		}
+		end := query(t, old, "SELECT pg_current_wal_flush_lsn()")
+		eventually(t, "the follower has all WAL", func() bool { return tryQuery(next, "SELECT pg_last_wal_replay_lsn() >= '"+end+"'") == "t" })
+		u.promote(next)
+		restore()
+		write("copy 1", "copy 2", "copy 3", "copy 4")
+
+		r := u.newRejoin(old, next)
+		r.MayDiscard = func(c DivergedCommit) bool { return c.Branch >= mustValue(lsn.Parse(end)) }
+		if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) {
+			t.Errorf("in padding: %v: got %v, and the log:\n%s", inPadding, err, &u.log)
+		}
+	}
+}
+
+// Only the newest timeline of a server that cannot be compared may be a copy's own.
+func TestUncomparedFollowerKeepsOnlyTheBacklogOfEarlierTimelines(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	backlog := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	must(t, old.Stop(pgcluster.Fast))
+	u.promote(next)
+	u.rejoin(u.newRejoin(old, next), old, next, "no rewind")
+	doubtful := query(t, next, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(next, "later")
+	u.awaitRows(old, next)
+	h := &localServer{data: old.DataDir()}
+	must(t, errors.Join(old.Stop(pgcluster.Immediate), os.RemoveAll(old.DataDir()+".unarchived")))
+	for _, name := range []string{backlog, doubtful} {
+		must(t, os.Rename(h.path("pg_wal/archive_status/"+name+".done"), h.path("pg_wal/archive_status/"+name+".ready")))
+	}
+	removed := query(t, next, "SELECT pg_walfile_name(pg_switch_wal())")
+	query(t, next, "CHECKPOINT")
+	must(t, os.Remove(filepath.Join(next.DataDir(), "pg_wal", removed)))
+
+	must(t, u.newRejoin(old, next).Run(soon(t)))
+	if kept := listReadyFiles(h.unarchivedDir()); !slices.Equal(kept, []string{backlog}) {
+		t.Errorf("kept %v, want %s", kept, backlog)
+	}
+}
+
+func TestShortFileInTheArchiveShowsNothing(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(n, leader)
+	for size, want := range map[string]bool{"16M": true, "8K": false} {
+		must(t, n.Set(soon(t), "restore_command", "head -c "+size+" pg_wal/%f > %p"))
+		r := u.newRejoin(n, leader)
+		r.setDefaults()
+		must(t, r.withJob(soon(t), func(j *job, ctx context.Context) error {
+			control, err := j.readControlData(ctx)
+			must(t, err)
+			wal, closeWAL := j.openLocalWAL(j.leader.history)
+			defer closeWAL()
+			record, err := wal.readToEnd(ctx, control.checkpoint, func(walRecord) {})
+			if found, same := j.compareWithArchive(ctx, record); found != want || same != want {
+				t.Errorf("%s: found %v, the same %v", size, found, same)
+			}
+			return err
+		}))
+	}
+}
