@@ -47,11 +47,11 @@ func (a *agentRegistry) describeArchiving(response *agentproto.Response, timeout
 	}
 }
 
-// warnOfPromotionFile reports a leader that cannot archive a file that its promotion wrote. The archive can have
-// that name from an earlier promotion, and the archiver then never gets past it.
-func (n *Node) warnOfPromotionFile() (Concern, bool) {
+// warnOfArchiveFailure reports a leader whose latest attempt to archive has failed. The archive can have the
+// file's name from an earlier promotion, and the archiver then never gets past it.
+func (n *Node) warnOfArchiveFailure() (Concern, bool) {
 	return Concern{
 		n.Address, "cannot archive " + n.archiveFailure + ", so no later WAL is archived",
 		`read the server's log; if the archive has a file of that name, see "The archive has the files of an abandoned promotion" in docs/disaster-recovery.md`,
-	}, strings.HasSuffix(n.archiveFailure, ".history") || strings.HasSuffix(n.archiveFailure, ".partial")
+	}, n.archiveFailure != ""
 }

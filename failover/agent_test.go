@@ -402,8 +402,8 @@ func TestRememberedTimelineFencesNoServerOfAnotherCluster(t *testing.T) {
 	}
 }
 
-func TestWarningOfAPromotionFileThatIsNotArchived(t *testing.T) {
-	for file, want := range map[string]int{"": 0, "000000020000000000000003": 0, "00000002.history": 1, "000000010000000000000003.partial": 1} {
+func TestWarningOfAFileThatTheLeaderCannotArchive(t *testing.T) {
+	for file, want := range map[string]int{"": 0, "000000020000000000000003": 1, "00000002.history": 1, "000000010000000000000003.partial": 1} {
 		in := newAgentInput()
 		in.Nodes[0].archiveFailure, in.Nodes[1].archiveFailure = file, "00000001.history"
 		if got := in.findWarnings(); len(got) != want || want > 0 && !strings.Contains(got[0].Why, file) {

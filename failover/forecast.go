@@ -349,7 +349,7 @@ func (in *Input) findWarnings() (all []Concern) {
 	if c, ok := in.warnOfSlotLoss(leader); ok {
 		all = append(all, c)
 	}
-	if c, ok := leader.warnOfPromotionFile(); ok {
+	if c, ok := leader.warnOfArchiveFailure(); ok {
 		all = append(all, c)
 	}
 	if in.isLimitReached() {
