@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -84,6 +85,32 @@ func TestCopyThatSwitchesSegmentsIsReplaced(t *testing.T) {
 		if err := r.Run(soon(t)); !errors.Is(err, ErrRefused) {
 			t.Errorf("in padding: %v: got %v, and the log:\n%s", inPadding, err, &u.log)
 		}
+	}
+}
+
+func TestCopyDoesNotStartUntilItIsReplaced(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	restore := u.backUp(old)
+	u.insert(old, "the copy lacks this")
+	u.awaitRows(next, old)
+	u.promote(next)
+	restore()
+
+	r, gone := u.newRejoin(old, next), errors.New("the base backup has failed")
+	r.MayGoOn = func() error { return gone }
+	for range 2 {
+		if err := r.Run(soon(t)); !errors.Is(err, gone) {
+			t.Fatal(err)
+		}
+	}
+	checkCannotStart(t, r.Bin, old, "has found other WAL")
+
+	u.rejoin(u.newRejoin(old, next), old, next, "different WAL")
+	kept := mustValue(filepath.Glob(old.DataDir() + ".*" + oldDataDirMark + "/" + autoConf))
+	if len(kept) != 1 || strings.Contains(string(mustValue(os.ReadFile(kept[0]))), "hba_file") {
+		t.Errorf("want one old directory that can start: %v", kept)
 	}
 }
 

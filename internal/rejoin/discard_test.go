@@ -235,8 +235,11 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 	}
 
 	must(t, n.WriteFile(autoConf, []byte("recovery_target_name = 'before the mistake'\n")))
-	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "recovery_target_name") {
-		t.Errorf("with a recovery target: %v", err)
+	for _, signal := range []string{"the guard in a snapshot of a leader", ""} {
+		must(t, os.WriteFile(filepath.Join(n.DataDir(), "standby.signal"), []byte(signal), 0o600))
+		if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "recovery_target_name") {
+			t.Errorf("with a recovery target and the signal %q: %v", signal, err)
+		}
 	}
 
 	// Without the earlier attempt, it looks like a follower that has fallen behind. Its data is still kept.

@@ -26,6 +26,7 @@ type divergence struct {
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
 	mayBeCopy      bool    // they may part anywhere on the server's newest timeline, as they would if it was restored
+	differs        bool    // their WAL differs where the histories say that they share it
 }
 
 // rewindMethod is what must be done to a data directory before it can follow the leader.
@@ -96,7 +97,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		if shared, err = wal.readRecord(d.branch); err == nil {
 			shared, err = wal.readRecord(shared.previous)
 		} else if errors.Is(err, errNoRecord) && wal.loadPage(uint64(d.branch)/j.segmentSize*j.segmentSize) == nil { // it has other WAL there, or padding
-			d.branch = min(d.branch, j.findEndOfSharedWAL(ctx, wal, d.last))
+			d.branch, d.differs = min(d.branch, j.findEndOfSharedWAL(ctx, wal, d.last)), true
 			return d, explainMissingWAL(err, "the branch point")
 		}
 		if errors.Is(err, errNoRecord) && j.hasArchive {

@@ -23,6 +23,25 @@ const recoveryGuard = "\nhba_file = '/lsnproxy rejoin was interrupted, run it ag
 // every other file. PostgreSQL quotes the text when it refuses to start.
 const rewindGuard = "0-lsnproxy-rejoin-was-interrupted-"
 
+// otherWALGuard is in postgresql.auto.conf of a former primary whose WAL differs from the leader's before their
+// timelines part. As a follower it could stream by chance, and a later rejoin would see only the streamed WAL.
+const otherWALGuard = "\nhba_file = '/lsnproxy rejoin has found other WAL than on the leader, run it again'\n"
+
+// setOtherWALGuard adds or removes otherWALGuard in the given data directory.
+func (h *localServer) setOtherWALGuard(data string, on bool) error {
+	path := filepath.Join(data, autoConf)
+	conf, err := os.ReadFile(path)
+	switch {
+	case err != nil && !errors.Is(err, os.ErrNotExist):
+		return err
+	case strings.Contains(string(conf), otherWALGuard) == on:
+		return nil
+	case on:
+		return h.writeFile(path, append(conf, otherWALGuard...))
+	}
+	return h.writeFile(path, []byte(strings.ReplaceAll(string(conf), otherWALGuard, "\n")))
+}
+
 // restoreStandbySignal writes standby.signal as it was before the rejoin. The agent stores its state
 // in that file. The result is a regular file, because pg_rewind fails on the agent's link.
 func (h *localServer) restoreStandbySignal(data string) error {

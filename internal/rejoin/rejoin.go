@@ -314,8 +314,6 @@ func (j *job) close() {
 
 // run stops the server and makes it a follower.
 func (j *job) run(ctx context.Context) error {
-	j.standbySignal, _ = os.ReadFile(j.path("standby.signal")) // missing on a leader without an agent
-	j.wasLeader = j.wasLeader || len(j.standbySignal) > 0
 	if j.MayDiscard != nil && !j.wasLeader && !j.interruptedRewind {
 		if targets, err := j.listRecoveryTargets(ctx); err != nil {
 			return err
@@ -323,6 +321,8 @@ func (j *job) run(ctx context.Context) error {
 			return fmt.Errorf("someone has set %s on the follower: remove it, or run lsnproxy rejoin on this host", targets[0])
 		}
 	}
+	j.standbySignal, _ = os.ReadFile(j.path("standby.signal")) // missing on a leader without an agent
+	j.wasLeader = j.wasLeader || len(j.standbySignal) > 0
 	if err := j.disableRecoveryTargets(ctx); err != nil {
 		return err
 	}

@@ -34,7 +34,12 @@ func (j *job) examineWAL(ctx context.Context) (d divergence, err error) {
 	if err := j.restoreWAL(math.MaxUint64); err != nil {
 		return d, err
 	}
-	if d, err = j.findDivergence(ctx); d.last.end != 0 && (err == nil || needsBackup(err)) {
+	if d, err = j.findDivergence(ctx); d.differs && j.wasLeader {
+		if err := j.setOtherWALGuard(j.data, true); err != nil {
+			return d, err
+		}
+	}
+	if d.last.end != 0 && (err == nil || needsBackup(err)) {
 		if err := j.checkDivergedCommits(ctx, d); err != nil {
 			return d, err
 		}
@@ -286,5 +291,8 @@ func (j *job) writeStandbyConfig(data string) error {
 	if err := errors.Join(j.markRejoined(data), os.RemoveAll(filepath.Join(data, "recovery.signal"))); err != nil {
 		return err
 	}
-	return j.writeFile(filepath.Join(data, "standby.signal"), nil)
+	if err := j.writeFile(filepath.Join(data, "standby.signal"), nil); err != nil {
+		return err
+	}
+	return j.setOtherWALGuard(data, false)
 }
