@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -54,4 +55,21 @@ func (n *Node) warnOfArchiveFailure() (Concern, bool) {
 		n.Address, "cannot archive " + n.archiveFailure + ", so no later WAL is archived",
 		`read the server's log; if the archive has a file of that name, see "The archive has the files of an abandoned promotion" in docs/disaster-recovery.md`,
 	}, n.archiveFailure != ""
+}
+
+// warnOfArchiveModeOff reports the nodes that would not archive as the leader, although another node would.
+func (in *Input) warnOfArchiveModeOff(leader *Node) (all []Concern) {
+	isMember := func(n *Node) bool { return n.isReachable() && in.inCluster(n) && !n.Dead }
+	if !slices.ContainsFunc(in.Nodes, func(n Node) bool { return isMember(&n) && n.archives }) {
+		return nil
+	}
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; isMember(n) && !n.archives && (n == leader || n.Follower && n.Priority != NeverPromote) {
+			all = append(all, Concern{
+				n.Address, "has archive_mode off, unlike another server, so it archives no WAL as the leader",
+				"correct the setting in its configuration or on its command line, and restart it; if it has led meanwhile, take a new base backup",
+			})
+		}
+	}
+	return all
 }

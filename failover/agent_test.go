@@ -411,3 +411,25 @@ func TestWarningOfAFileThatTheLeaderCannotArchive(t *testing.T) {
 		}
 	}
 }
+
+func TestWarningOfAServerThatWouldNotArchive(t *testing.T) {
+	for name, c := range map[string]struct {
+		leader, follower bool
+		priority, want   int
+	}{
+		"none archives":               {false, false, 1, 0},
+		"all archive":                 {true, true, 1, 0},
+		"a follower would not":        {true, false, 1, 1},
+		"a follower that cannot lead": {true, false, NeverPromote, 0},
+		"the leader does not":         {false, true, 1, 1},
+	} {
+		in := newAgentInput()
+		for i := range in.Nodes {
+			in.Nodes[i].archives = c.leader || c.follower
+		}
+		in.Nodes[0].archives, in.Nodes[1].archives, in.Nodes[1].Priority = c.leader, c.follower, c.priority
+		if got := in.findWarnings(); len(got) != c.want || c.want > 0 && !strings.Contains(got[0].Why, "archive_mode") {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}

@@ -352,6 +352,7 @@ func (in *Input) findWarnings() (all []Concern) {
 	if c, ok := leader.warnOfArchiveFailure(); ok {
 		all = append(all, c)
 	}
+	all = append(all, in.warnOfArchiveModeOff(leader)...)
 	if in.isLimitReached() {
 		all = append(all, Concern{leader.Address, in.describeLimit(), limitRemedy})
 	}

@@ -62,6 +62,7 @@ type Node struct {
 
 	Archived       string        // the last file that the node has archived; "" if unknown
 	archiveFailure string        // the file that it has failed to archive since; "" if there is none
+	archives       bool          // archive_mode is not off
 	LogicalSlots   []LogicalSlot // the valid, permanent logical replication slots
 
 	// The following fields apply to followers.

@@ -365,7 +365,8 @@ var (
   'Replayed', COALESCE(replay_lsn - '0/0', 0),  'Sync', COALESCE(sync_state IN ('sync', 'quorum'), false))) FROM pg_stat_replication
   WHERE state IS DISTINCT FROM 'backup' AND (application_name <> '` + servers.StreamName + `' OR flush_lsn IS NOT NULL)), '[]')::text,
  COALESCE((SELECT last_archived_wal FROM pg_stat_archiver), ''),
- COALESCE((SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > GREATEST(last_archived_time, pg_postmaster_start_time())), ''), (` + LogicalSlotsQuery + `)
+ COALESCE((SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > GREATEST(last_archived_time, pg_postmaster_start_time())), ''),
+ current_setting('archive_mode') <> 'off', (` + LogicalSlotsQuery + `)
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system()`
 )
 
@@ -385,7 +386,7 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 	var senders, slots string
-	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders, &n.Archived, &n.archiveFailure, &slots)
+	err = conn.QueryRow(ctx, positionQuery).Scan(&n.Follower, &system, &timeline, &received, &replayed, &n.Unread, &n.Clock, &senders, &n.Archived, &n.archiveFailure, &n.archives, &slots)
 	if err != nil {
 		return err
 	}

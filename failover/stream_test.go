@@ -24,7 +24,7 @@ func TestWALStreamIsNotListedAsStandby(t *testing.T) {
 	pgtest.Must(t, err)
 	defer conn.Close(ctx)
 	var text string
-	pgtest.Must(t, conn.QueryRow(ctx, positionQuery).Scan(nil, nil, nil, nil, nil, nil, nil, &text, nil, nil, nil))
+	pgtest.Must(t, conn.QueryRow(ctx, positionQuery).Scan(nil, nil, nil, nil, nil, nil, nil, &text, nil, nil, nil, nil))
 	var senders []Sender
 	pgtest.Must(t, json.Unmarshal([]byte(text), &senders))
 	if len(senders) != 1 || senders[0].Name != "other" {
