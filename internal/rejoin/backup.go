@@ -257,9 +257,7 @@ func (j *job) swapDataDir(newDir, oldDirPath string) (err error) {
 	if j.isRedundant() && !(j.uncompared && j.KeepAll) { // the leader may have been restored, or had its WAL reset
 		return j.removeOldDataDir(oldDirPath)
 	}
-	if err := j.setOtherWALGuard(oldDirPath, false); err != nil {
-		j.Log.Warn("to start the old data directory, remove hba_file from its "+autoConf, "error", err)
-	}
+	_ = os.Remove(filepath.Join(oldDirPath, otherWALGuard)) // otherwise PostgreSQL names the file
 	if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {
 		return err
 	}

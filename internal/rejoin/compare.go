@@ -44,7 +44,7 @@ func (j *job) compareWAL(ctx context.Context, wal *walReader, d *divergence, sha
 	if same {
 		return nil
 	}
-	d.mayBeCopy, d.differs = d.mayBeCopy || found, found
+	d.mayBeCopy, d.differs = d.mayBeCopy || found, d.differs || found
 	return cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
 }
 

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -90,27 +89,34 @@ func TestCopyThatSwitchesSegmentsIsReplaced(t *testing.T) {
 
 func TestCopyDoesNotStartUntilItIsReplaced(t *testing.T) {
 	t.Parallel()
-	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB"})
-	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
-	restore := u.backUp(old)
-	u.insert(old, "the copy lacks this")
-	u.awaitRows(next, old)
-	u.promote(next)
-	restore()
-
-	r, gone := u.newRejoin(old, next), errors.New("the base backup has failed")
-	r.MayGoOn = func() error { return gone }
-	for range 2 {
-		if err := r.Run(soon(t)); !errors.Is(err, gone) {
-			t.Fatal(err)
+	for _, reason := range []string{"different WAL", "each started a timeline"} {
+		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB"})
+		old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+		restore := u.backUp(old)
+		if reason != "different WAL" {
+			must(t, errors.Join(old.WriteFile("standby.signal", nil), os.Rename(old.DataDir()+"/standby.signal", old.DataDir()+".copy/standby.signal")))
 		}
-	}
-	checkCannotStart(t, r.Bin, old, "has found other WAL")
+		u.insert(old, "the copy lacks this")
+		u.awaitRows(next, old)
+		u.promote(next)
+		if restore(); reason != "different WAL" {
+			u.promote(old)
+		}
 
-	u.rejoin(u.newRejoin(old, next), old, next, "different WAL")
-	kept := mustValue(filepath.Glob(old.DataDir() + ".*" + oldDataDirMark + "/" + autoConf))
-	if len(kept) != 1 || strings.Contains(string(mustValue(os.ReadFile(kept[0]))), "hba_file") {
-		t.Errorf("want one old directory that can start: %v", kept)
+		r, gone := u.newRejoin(old, next), errors.New("the base backup has failed")
+		r.MayGoOn = func() error { return gone }
+		for range 2 {
+			if err := r.Run(soon(t)); !errors.Is(err, gone) {
+				t.Fatal(reason, err)
+			}
+		}
+		checkCannotStart(t, r.Bin, old, otherWALGuard)
+
+		u.rejoin(u.newRejoin(old, next), old, next, reason)
+		kept := mustValue(filepath.Glob(old.DataDir() + ".*" + oldDataDirMark))
+		if _, err := os.Stat(filepath.Join(kept[0], otherWALGuard)); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("%s: the old directory cannot start: %v", reason, err)
+		}
 	}
 }
 

@@ -26,7 +26,7 @@ type divergence struct {
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
 	mayBeCopy      bool    // they may part anywhere on the server's newest timeline, as they would if it was restored
-	differs        bool    // their WAL differs where the histories say that they share it
+	differs        bool    // it has a timeline of its own, or other WAL where the histories agree
 }
 
 // rewindMethod is what must be done to a data directory before it can follow the leader.
@@ -84,6 +84,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		return d, cmp.Or(j.recallRefusal(), explainMissingWAL(err, "its last checkpoint"))
 	}
 	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
+	d.differs = d.commonTimeline != d.history.current()
 	if overwritten {
 		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
 	}

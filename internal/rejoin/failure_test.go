@@ -162,6 +162,7 @@ func TestRejoinLeavesServerThatSomeoneStarts(t *testing.T) {
 			r.Command = func(path string, args ...string) *exec.Cmd {
 				if _, err := os.Stat(s.path("postmaster.pid")); err != nil && !started && filepath.Base(path) == program {
 					started = true
+					must(t, os.RemoveAll(s.path(otherWALGuard)))
 					s.start()
 				}
 				return s.node.Command(path, args...)
@@ -200,6 +201,7 @@ func TestRejoinEndsWhereItMayNotGoOn(t *testing.T) {
 			t.Fatal("before a copy replaces the directory:", err)
 		}
 	}
+	must(t, os.Remove(s.path(otherWALGuard)))
 	s.start()
 	if got := tryQuery(s.node, "SELECT count(*) FROM alone"); got != "1000" {
 		t.Errorf("the directory that was to be replaced has %s rows", got)

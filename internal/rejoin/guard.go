@@ -23,24 +23,14 @@ const recoveryGuard = "\nhba_file = '/lsnproxy rejoin was interrupted, run it ag
 // every other file. PostgreSQL quotes the text when it refuses to start.
 const rewindGuard = "0-lsnproxy-rejoin-was-interrupted-"
 
-// otherWALGuard is in postgresql.auto.conf of a former primary whose WAL differs from the leader's before their
-// timelines part. As a follower it could stream by chance, and a later rejoin would see only the streamed WAL.
-const otherWALGuard = "\nhba_file = '/lsnproxy rejoin has found other WAL than on the leader, run it again'\n"
+// otherWALGuard is a file in a former primary whose WAL the leader may have under the same timeline and LSNs, now or
+// later. As a follower it could stream by chance, and a later rejoin would see only the streamed WAL. PostgreSQL
+// refuses to start beside a file of this name, whatever its options are.
+const otherWALGuard = "recovery.conf"
 
-// setOtherWALGuard adds or removes otherWALGuard in the given data directory.
-func (h *localServer) setOtherWALGuard(data string, on bool) error {
-	path := filepath.Join(data, autoConf)
-	conf, err := os.ReadFile(path)
-	switch {
-	case err != nil && !errors.Is(err, os.ErrNotExist):
-		return err
-	case strings.Contains(string(conf), otherWALGuard) == on:
-		return nil
-	case on:
-		return h.writeFile(path, append(conf, otherWALGuard...))
-	}
-	return h.writeFile(path, []byte(strings.ReplaceAll(string(conf), otherWALGuard, "\n")))
-}
+const otherWALGuardText = `# lsnproxy rejoin has found that this server has other WAL than the leader, so it must not start as a follower.
+# To make it one, run lsnproxy rejoin again. To use its own data instead, see "Errors" in docs/rejoin.md.
+`
 
 // restoreStandbySignal writes standby.signal as it was before the rejoin. The agent stores its state
 // in that file. The result is a regular file, because pg_rewind fails on the agent's link.
@@ -57,7 +47,7 @@ func (h *localServer) recoverFromCrash(ctx context.Context, c controlData) error
 	if err := h.writeFile(h.path(autoConf), append(conf, recoveryGuard...)); err != nil {
 		return err
 	}
-	for _, name := range []string{"recovery.signal", "standby.signal"} {
+	for _, name := range []string{otherWALGuard, "recovery.signal", "standby.signal"} {
 		if err := os.RemoveAll(h.path(name)); err != nil {
 			return errors.Join(err, h.removeRecoveryGuard())
 		}

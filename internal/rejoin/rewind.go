@@ -35,7 +35,7 @@ func (j *job) examineWAL(ctx context.Context) (d divergence, err error) {
 		return d, err
 	}
 	if d, err = j.findDivergence(ctx); d.differs && j.wasLeader {
-		if err := j.setOtherWALGuard(j.data, true); err != nil {
+		if err := j.writeFile(j.path(otherWALGuard), []byte(otherWALGuardText)); err != nil {
 			return d, err
 		}
 	}
@@ -294,5 +294,5 @@ func (j *job) writeStandbyConfig(data string) error {
 	if err := j.writeFile(filepath.Join(data, "standby.signal"), nil); err != nil {
 		return err
 	}
-	return j.setOtherWALGuard(data, false)
+	return os.RemoveAll(filepath.Join(data, otherWALGuard))
 }
