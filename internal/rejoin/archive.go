@@ -97,21 +97,23 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	complete := true
 	for _, name := range listReadyFiles(j.path("pg_wal")) {
 		n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], j.segmentSize)
-		if parseTimelineOfFile(name) <= d.commonTimeline && (!isSegment || (n+1)*j.segmentSize <= uint64(d.branch)) {
-			if leaveToServer {
-				j.leftToServer = append(j.leftToServer, name)
-				continue
+		if parseTimelineOfFile(name) > d.commonTimeline || isSegment && (n+1)*j.segmentSize > uint64(d.branch) {
+			j.unshared = append(j.unshared, name) // if the rejoin fails and the server is made the leader, it must archive them
+			continue
+		}
+		if leaveToServer {
+			j.leftToServer = append(j.leftToServer, name)
+			continue
+		}
+		if err := j.keepForArchive(name, j.copyFile); errors.Is(err, os.ErrNotExist) {
+			complete = false // someone has deleted it, but the leader may have received it
+			continue         // its mark tells a later attempt
+		} else if err != nil {
+			if _, gone := os.Stat(j.path("pg_wal/" + name)); gone != nil {
+				return err // the next attempt finds the moved file by its mark in pg_wal
 			}
-			if err := j.keepForArchive(name, j.copyFile); errors.Is(err, os.ErrNotExist) {
-				complete = false // someone has deleted it, but the leader may have received it
-				continue         // its mark tells a later attempt
-			} else if err != nil {
-				if _, gone := os.Stat(j.path("pg_wal/" + name)); gone != nil {
-					return err // the next attempt finds the moved file by its mark in pg_wal
-				}
-				if archiveErr := j.archiveFile(ctx, j.path("pg_wal/"+name)); archiveErr != nil {
-					return fmt.Errorf("could neither keep nor archive %s: %w; %w", name, err, archiveErr)
-				}
+			if archiveErr := j.archiveFile(ctx, j.path("pg_wal/"+name)); archiveErr != nil {
+				return fmt.Errorf("could neither keep nor archive %s: %w; %w", name, err, archiveErr)
 			}
 		}
 		if err := j.markArchived(name); err != nil {

@@ -67,6 +67,14 @@ func (h *localServer) markCopiedWAL() error {
 	return err
 }
 
+// markUnsharedWAL keeps PostgreSQL from archiving WAL that the rejoin discards. pg_rewind removes those marks itself.
+func (j *job) markUnsharedWAL() (err error) {
+	for _, name := range j.unshared {
+		err = errors.Join(err, j.markArchived(name))
+	}
+	return err
+}
+
 // markBranchSegment keeps PostgreSQL from archiving the old timeline's last segment, whose end a rejoin removes.
 // The archive may have the whole segment, and the next timeline's first segment has the part that is still valid.
 func (j *job) markBranchSegment(d divergence) error {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -117,6 +119,40 @@ func TestCopyDoesNotStartUntilItIsReplaced(t *testing.T) {
 		if _, err := os.Stat(filepath.Join(kept[0], otherWALGuard)); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s: the old directory cannot start: %v", reason, err)
 		}
+	}
+}
+
+func TestFailedRewindKeepsTheGuardAndTheMarksOfAPromotedServer(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
+	leader, n := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.insert(leader, "shared")
+	u.awaitRows(n, leader)
+	u.promote(n)
+	u.insert(n, "alone")
+	own := query(t, n, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(n, "again")
+	must(t, n.Stop(pgcluster.Immediate))
+
+	r := u.newRejoin(n, leader)
+	r.Command = func(path string, args ...string) *exec.Cmd {
+		if filepath.Base(path) == "pg_rewind" {
+			return exec.Command("sh", "-c", "echo 'pg_rewind: error: could not connect' >&2; exit 1")
+		}
+		return n.Command(path, args...)
+	}
+	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "could not connect") {
+		t.Fatal(err)
+	}
+	checkCannotStart(t, r.Bin, n, otherWALGuard)
+	walDir := filepath.Join(n.DataDir(), "pg_wal")
+	if ready := listReadyFiles(walDir); !slices.Contains(ready, own) || !slices.Contains(ready, historyFileName(2)) {
+		t.Errorf("as the leader, it would archive only %v", ready)
+	}
+
+	u.rejoin(u.newRejoin(n, leader), n, leader, "pg_rewind")
+	if ready := listReadyFiles(walDir); len(ready) > 0 {
+		t.Errorf("it would archive %v", ready)
 	}
 }
 

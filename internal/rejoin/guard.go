@@ -23,14 +23,35 @@ const recoveryGuard = "\nhba_file = '/lsnproxy rejoin was interrupted, run it ag
 // every other file. PostgreSQL quotes the text when it refuses to start.
 const rewindGuard = "0-lsnproxy-rejoin-was-interrupted-"
 
-// otherWALGuard is a file in a former primary whose WAL the leader may have under the same timeline and LSNs, now or
-// later. As a follower it could stream by chance, and a later rejoin would see only the streamed WAL. PostgreSQL
+// otherWALGuard is a file in a former primary that may have other WAL than the leader under the same timeline and LSNs, now
+// or later. As a follower it could stream by chance, and a later rejoin would see only the streamed WAL. PostgreSQL
 // refuses to start beside a file of this name, whatever its options are.
 const otherWALGuard = "recovery.conf"
 
-const otherWALGuardText = `# lsnproxy rejoin has found that this server has other WAL than the leader, so it must not start as a follower.
+const otherWALGuardText = `# lsnproxy rejoin has found that this server may have other WAL than the leader, so it must not start as a follower.
 # To make it one, run lsnproxy rejoin again. To use its own data instead, see "Errors" in docs/rejoin.md.
 `
+
+// suspendedGuard is the name of otherWALGuard while recoveryGuard stands in for it. Single-user mode refuses the file too.
+const suspendedGuard = OwnFilePrefix + "suspended"
+
+// findDivergenceAndGuard is like findDivergence, and writes otherWALGuard if the result calls for it.
+func (j *job) findDivergenceAndGuard(ctx context.Context) (divergence, error) {
+	d, err := j.findDivergence(ctx)
+	if j.wasLeader && (needsBackup(err) || len(d.history) > 0 && d.history.current() != d.commonTimeline) {
+		if err := j.writeFile(j.path(otherWALGuard), []byte(otherWALGuardText)); err != nil {
+			return d, err
+		}
+	}
+	return d, err
+}
+
+func (h *localServer) renameIfPresent(from, to string) error {
+	if err := os.Rename(h.path(from), h.path(to)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
 
 // restoreStandbySignal writes standby.signal as it was before the rejoin. The agent stores its state
 // in that file. The result is a regular file, because pg_rewind fails on the agent's link.
@@ -47,10 +68,9 @@ func (h *localServer) recoverFromCrash(ctx context.Context, c controlData) error
 	if err := h.writeFile(h.path(autoConf), append(conf, recoveryGuard...)); err != nil {
 		return err
 	}
-	for _, name := range []string{otherWALGuard, "recovery.signal", "standby.signal"} {
-		if err := os.RemoveAll(h.path(name)); err != nil {
-			return errors.Join(err, h.removeRecoveryGuard())
-		}
+	err = errors.Join(h.renameIfPresent(otherWALGuard, suspendedGuard), os.RemoveAll(h.path("recovery.signal")), os.RemoveAll(h.path("standby.signal")))
+	if err != nil {
+		return errors.Join(err, h.removeRecoveryGuard())
 	}
 	args := append([]string{"--single", "-D", h.startDir}, h.serverArgs(h.options...)...)
 	_, err = h.runProgram(ctx, "postgres", append(args,
@@ -63,13 +83,13 @@ func (h *localServer) recoverFromCrash(ctx context.Context, c controlData) error
 	return errors.Join(err, h.removeRecoveryGuard())
 }
 
-// removeRecoveryGuard replaces recoveryGuard, if it is present, with standby.signal.
+// removeRecoveryGuard replaces recoveryGuard, if it is present, with the files that it stands in for.
 func (h *localServer) removeRecoveryGuard() error {
 	conf, _ := os.ReadFile(h.path(autoConf)) // the file is optional
 	if !strings.Contains(string(conf), recoveryGuard) {
 		return nil
 	}
-	if err := h.restoreStandbySignal(h.data); err != nil {
+	if err := errors.Join(h.renameIfPresent(suspendedGuard, otherWALGuard), h.restoreStandbySignal(h.data)); err != nil {
 		return err
 	}
 	return h.writeFile(h.path(autoConf), []byte(strings.ReplaceAll(string(conf), recoveryGuard, "")))

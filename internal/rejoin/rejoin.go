@@ -187,6 +187,7 @@ type job struct {
 
 	unmarked     map[string]uint64 // listUnmarkedSegments, before the server was stopped
 	leftToServer []string          // the files that the server will archive itself as a follower
+	unshared     []string          // the files that wait for the archiver, and that the leader may not share
 
 	newDirLock *dirLock // the lock on the base backup that has replaced the data directory, or nil
 

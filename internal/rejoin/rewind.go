@@ -34,12 +34,7 @@ func (j *job) examineWAL(ctx context.Context) (d divergence, err error) {
 	if err := j.restoreWAL(math.MaxUint64); err != nil {
 		return d, err
 	}
-	if d, err = j.findDivergence(ctx); d.differs && j.wasLeader {
-		if err := j.writeFile(j.path(otherWALGuard), []byte(otherWALGuardText)); err != nil {
-			return d, err
-		}
-	}
-	if d.last.end != 0 && (err == nil || needsBackup(err)) {
+	if d, err = j.findDivergenceAndGuard(ctx); d.last.end != 0 && (err == nil || needsBackup(err)) {
 		if err := j.checkDivergedCommits(ctx, d); err != nil {
 			return d, err
 		}
@@ -69,6 +64,9 @@ func (j *job) rewind(ctx context.Context) error {
 		}
 		if err == nil {
 			err = j.checkStillStopped()
+		}
+		if err == nil {
+			err = j.markUnsharedWAL()
 		}
 		if err == nil {
 			j.mayHaveUniqueData = false
@@ -148,7 +146,7 @@ func (j *job) prepareRewind(ctx context.Context, d *divergence, method rewindMet
 	if out, err := j.leader.runClientProgram(ctx, "pg_rewind", "--source-server", args...); err != nil {
 		return classifyRewindFailure(out, err)
 	}
-	restored, err := j.findDivergence(ctx) // compares the restored WAL with the leader's
+	restored, err := j.findDivergenceAndGuard(ctx) // compares the restored WAL with the leader's
 	if err != nil {
 		return err
 	}
