@@ -24,7 +24,7 @@ func (j *job) compareWAL(ctx context.Context, wal *walReader, d *divergence, sha
 		_, err = j.leader.checkHasRecord(ctx, j.walFormat, dated)
 	}
 	if needsBackup(err) {
-		d.branch = j.findEndOfSharedWAL(ctx, wal, different)
+		d.branch, d.differs = j.findEndOfSharedWAL(ctx, wal, different), true
 	}
 	if err != nil || compared {
 		return err
@@ -44,7 +44,7 @@ func (j *job) compareWAL(ctx context.Context, wal *walReader, d *divergence, sha
 	if same {
 		return nil
 	}
-	d.mayBeCopy = d.mayBeCopy || found
+	d.mayBeCopy, d.differs = d.mayBeCopy || found, d.differs || found
 	return cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
 }
 

@@ -122,6 +122,30 @@ func TestCopyDoesNotStartUntilItIsReplaced(t *testing.T) {
 	}
 }
 
+func TestUncomparedPrimaryIsGuardedUnlessItHasLed(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "0"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	must(t, old.Stop(pgcluster.Fast))
+	u.promote(next)
+	for range 3 {
+		u.insert(next, "new")
+		query(t, next, "SELECT pg_switch_wal()")
+		query(t, next, "CHECKPOINT")
+	}
+	r, gone := u.newRejoin(old, next), errors.New("the base backup has failed")
+	r.MayGoOn = func() error { return gone }
+	must(t, old.WriteFile("standby.signal", []byte(`{"led":1}`)))
+	for _, r.LedTimeline = range []uint32{1, 0} {
+		if err := r.Run(soon(t)); !errors.Is(err, gone) {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(filepath.Join(old.DataDir(), otherWALGuard)); (err == nil) != (r.LedTimeline == 0) {
+			t.Errorf("after leading timeline %d: %v", r.LedTimeline, err)
+		}
+	}
+}
+
 func TestFailedRewindKeepsTheGuardAndTheMarksOfAPromotedServer(t *testing.T) {
 	t.Parallel()
 	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})

@@ -235,7 +235,7 @@ func TestFollowerOfARestoredLeaderIsRefusedForGood(t *testing.T) {
 	}
 
 	must(t, n.WriteFile(autoConf, []byte("recovery_target_name = 'before the mistake'\n")))
-	for _, signal := range []string{"the guard in a snapshot of a leader", ""} {
+	for _, signal := range []string{`{"led":1}`, "# a comment"} { // a snapshot of a leader has the first
 		must(t, os.WriteFile(filepath.Join(n.DataDir(), "standby.signal"), []byte(signal), 0o600))
 		if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "recovery_target_name") {
 			t.Errorf("with a recovery target and the signal %q: %v", signal, err)

@@ -26,6 +26,7 @@ type divergence struct {
 	commonTimeline uint32  // the last timeline that the server shares with the leader
 	branch         lsn.LSN // where they part, or noEnd
 	mayBeCopy      bool    // they may part anywhere on the server's newest timeline, as they would if it was restored
+	differs        bool    // it has a timeline of its own, or other WAL where the histories agree
 }
 
 // rewindMethod is what must be done to a data directory before it can follow the leader.
@@ -83,6 +84,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		return d, cmp.Or(j.recallRefusal(), explainMissingWAL(err, "its last checkpoint"))
 	}
 	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
+	d.differs = d.commonTimeline != d.history.current()
 	if overwritten {
 		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
 	}
@@ -96,7 +98,7 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 		if shared, err = wal.readRecord(d.branch); err == nil {
 			shared, err = wal.readRecord(shared.previous)
 		} else if errors.Is(err, errNoRecord) && wal.loadPage(uint64(d.branch)/j.segmentSize*j.segmentSize) == nil { // it has other WAL there, or padding
-			d.branch = min(d.branch, j.findEndOfSharedWAL(ctx, wal, d.last))
+			d.branch, d.differs = min(d.branch, j.findEndOfSharedWAL(ctx, wal, d.last)), true
 			return d, explainMissingWAL(err, "the branch point")
 		}
 		if errors.Is(err, errNoRecord) && j.hasArchive {

@@ -38,7 +38,8 @@ const suspendedGuard = OwnFilePrefix + "suspended"
 // findDivergenceAndGuard is like findDivergence, and writes otherWALGuard if the result calls for it.
 func (j *job) findDivergenceAndGuard(ctx context.Context) (divergence, error) {
 	d, err := j.findDivergence(ctx)
-	if j.wasLeader && (needsBackup(err) || len(d.history) > 0 && d.history.current() != d.commonTimeline) {
+	// A recorded leader that only cannot be compared must be able to start: the next failover may wait for it.
+	if j.wasLeader && (d.differs || needsBackup(err) && j.LedTimeline == 0) {
 		if err := j.writeFile(j.path(otherWALGuard), []byte(otherWALGuardText)); err != nil {
 			return d, err
 		}

@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -322,12 +323,13 @@ func (j *job) run(ctx context.Context) error {
 			return fmt.Errorf("someone has set %s on the follower: remove it, or run lsnproxy rejoin on this host", targets[0])
 		}
 	}
-	j.standbySignal, _ = os.ReadFile(j.path("standby.signal")) // missing on a leader without an agent
-	j.wasLeader = j.wasLeader || len(j.standbySignal) > 0
+	j.standbySignal, _ = os.ReadFile(j.path("standby.signal"))      // missing on a leader without an agent
+	hasAgentsGuard := bytes.HasPrefix(j.standbySignal, []byte("{")) // other text is someone's comment
+	j.wasLeader = j.wasLeader || hasAgentsGuard
 	if err := j.disableRecoveryTargets(ctx); err != nil {
 		return err
 	}
-	if j.wasLeader && len(j.standbySignal) == 0 {
+	if j.wasLeader && !hasAgentsGuard {
 		if err := j.recordUncheckedPrimary(); err != nil {
 			return err
 		}
