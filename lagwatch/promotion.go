@@ -1,6 +1,7 @@
 package lagwatch
 
 import (
+	"cmp"
 	"errors"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -94,6 +95,10 @@ func (b *viewBuilder) updateTimelineHistory(v *topology.View) {
 	// One run of a server has one history, however it was learned. Inferred ancestors prove no conflict.
 	if (leader.ledTimeline != next.Timeline || leader.run != b.historyRun) && (leader.history.Known() || next.Timeline == previous.Timeline) {
 		reused = findReusedTimeline(previous, next, leader)
+	}
+	// A server that has missed a failover is promoted until its number is new, so the reused one is an ancestor.
+	if own := leader.ownTimeline; own > 1 && own <= previous.Timeline && own < next.Timeline {
+		reused = min(own, cmp.Or(reused, own))
 	}
 	b.historyRun = leader.run
 	v.SetHistory(next, reused, leader.begun)

@@ -28,7 +28,7 @@ func (b *viewBuilder) recordLeadership(v *topology.View, reused uint32) {
 	for i := range b.nodes {
 		switch r := &b.nodes[i]; {
 		case r == leader || r.isSameServer(leader):
-			r.ledTimeline, r.doubt, r.outlived = leader.position.Timeline, doubt{}, false
+			r.ledTimeline, r.ownTimeline, r.doubt, r.outlived = leader.position.Timeline, 0, doubt{}, false
 			if r.up && r.leader && v.Nodes[i].Position.Timeline != 0 {
 				v.Nodes[i].Position.Timeline = v.History.Timeline
 			}
@@ -46,8 +46,13 @@ func (r *nodeRecord) recordRole(s *sample, timeline uint32) {
 			r.primarySince = max(s.begun, s.ended)
 		}
 		r.primaryTimeline = s.position.Timeline
+		if r.ownTimeline == 0 && r.primaryTimeline >= timeline && r.ledTimeline != r.primaryTimeline {
+			r.ownTimeline = r.primaryTimeline
+		}
 	} else if timeline != 0 && r.primaryTimeline >= timeline && r.ledTimeline != r.primaryTimeline {
 		r.primaryTimeline, r.doubt = 0, doubt{active: true, wasAhead: r.doubt.wasAhead}
+	} else if !r.doubt.active {
+		r.ownTimeline = 0
 	}
 }
 

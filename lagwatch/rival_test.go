@@ -246,6 +246,32 @@ func TestReusedTimelineNumber(t *testing.T) {
 	}
 }
 
+func TestReusedTimelineNumberAsAnAncestor(t *testing.T) {
+	for _, c := range []struct{ promoted, rejoined, lost bool }{{false, false, false}, {true, false, true}, {true, true, false}} {
+		f := newHealthyFakeCluster(t)
+		decide := func(r Ruling) { f.board.Update(func(v *topology.View) { f.builder.applyLeaderDecision(v, r) }) }
+		f.failNode(0)
+		f.failNode(2)
+		decide(Ruling{Epoch: 2, Leader: "n1:5432", Timeline: 2})
+		f.sampleLeader(1, 2, 800, 500)
+		written := f.board.View().Nodes[1].Position
+		if c.promoted {
+			f.sampleLeader(2, 2, 700, 500)
+		}
+		for range 3 {
+			f.applySample(2, sample{position: written, received: 800, timelineFromReceiver: true, hasWALSource: c.rejoined || !c.promoted})
+		}
+		f.failNode(1)
+		f.sampleLeader(2, 3, 9500, 500, 9000)
+		decide(Ruling{Epoch: 3, Leader: "n2:5432", Timeline: 3})
+		f.sampleLeader(2, 3, 9500, 500, 9000)
+		f.expectView("leader 2: down down usable")
+		if h := f.board.View().History; h.Contains(written) == c.lost || !h.Contains(lsn.Position{Timeline: 1, LSN: 500}) {
+			t.Errorf("%+v: the history is %v", c, h)
+		}
+	}
+}
+
 func TestRestartedProxyDoesNotMoveToARival(t *testing.T) {
 	c := newFakeCluster(t, 2, lagLimits{})
 	c.builder.initialTimeline = Timeline{ourSystem, 1}

@@ -68,6 +68,7 @@ type nodeRecord struct {
 	earlier          lsn.Position     // its position in the sample before the latest
 	streamedEarlier  bool             // it was streaming in that sample
 	receivedAt       topology.Instant // when a sample last found a higher receive LSN
+	ownTimeline      uint32           // the first timeline on which it has accepted writes without being the leader, until it has rejoined
 	wasFollower      bool             // the node has been seen as a follower
 	outlived         bool             // the leader was sampled while the node was its rival
 	stray            bool             // see isStrayFollower
@@ -184,7 +185,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		return
 	}
 	if r.system != s.system {
-		r.highestTimeline, r.ledTimeline, r.primaryTimeline, r.wasFollower, r.doubt = 0, 0, 0, false, doubt{}
+		r.highestTimeline, r.ledTimeline, r.primaryTimeline, r.ownTimeline, r.wasFollower, r.doubt = 0, 0, 0, 0, false, doubt{}
 	}
 	if r.leadership.update(&s); b.isRegressedLeader(r) {
 		r.doubt = doubt{active: true} // it may restart as a follower
