@@ -43,6 +43,13 @@ func (h *localServer) markArchived(name string) error {
 	return errors.Join(h.writeFile(status+".done", nil), os.RemoveAll(status+".ready"))
 }
 
+func (h *localServer) markAllArchived(names []string) (err error) {
+	for _, name := range names {
+		err = errors.Join(err, h.markArchived(name))
+	}
+	return err
+}
+
 // markReceived marks a file as a WAL receiver would.
 func (j *job) markReceived(name string) error {
 	if j.archiveMode == "always" {
@@ -63,14 +70,6 @@ func (h *localServer) markCopiedWAL() error {
 		if len(f.Name()) == pgops.SegmentNameLength && !h.hasArchiveStatus(f.Name(), ".done") {
 			err = errors.Join(err, h.markArchived(f.Name()))
 		}
-	}
-	return err
-}
-
-// markUnsharedWAL keeps PostgreSQL from archiving WAL that the rejoin discards. pg_rewind removes those marks itself.
-func (j *job) markUnsharedWAL() (err error) {
-	for _, name := range j.unshared {
-		err = errors.Join(err, j.markArchived(name))
 	}
 	return err
 }
@@ -100,8 +99,5 @@ func (j *job) markRewoundWAL(d divergence) (err error) {
 			names = append(names, name)
 		}
 	}
-	for _, name := range names {
-		err = errors.Join(err, j.markArchived(name))
-	}
-	return err
+	return errors.Join(err, j.markAllArchived(names))
 }

@@ -257,7 +257,10 @@ func (j *job) swapDataDir(newDir, oldDirPath string) (err error) {
 	if j.isRedundant() && !(j.uncompared && j.KeepAll) { // the leader may have been restored, or had its WAL reset
 		return j.removeOldDataDir(oldDirPath)
 	}
-	_ = os.Remove(filepath.Join(oldDirPath, otherWALGuard)) // otherwise PostgreSQL names the file
+	old := &localServer{Rejoin: j.Rejoin, data: oldDirPath}
+	if err := errors.Join(old.markAllArchived(j.unshared), os.RemoveAll(old.path(otherWALGuard))); err != nil {
+		j.Log.Warn("could not prepare the old data directory for a start", "error", err)
+	}
 	if err := j.pruneOldDataDirs(max(j.Keep, 0)); err != nil {
 		return err
 	}

@@ -91,17 +91,17 @@ func TestCopyThatSwitchesSegmentsIsReplaced(t *testing.T) {
 
 func TestCopyDoesNotStartUntilItIsReplaced(t *testing.T) {
 	t.Parallel()
-	for _, reason := range []string{"different WAL", "each started a timeline"} {
-		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB"})
+	for _, reason := range []string{"cannot rewind", "each started a timeline"} {
+		u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
 		old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 		restore := u.backUp(old)
-		if reason != "different WAL" {
+		if reason != "cannot rewind" {
 			must(t, errors.Join(old.WriteFile("standby.signal", nil), os.Rename(old.DataDir()+"/standby.signal", old.DataDir()+".copy/standby.signal")))
 		}
 		u.insert(old, "the copy lacks this")
 		u.awaitRows(next, old)
 		u.promote(next)
-		if restore(); reason != "different WAL" {
+		if restore(); reason != "cannot rewind" {
 			u.promote(old)
 		}
 
@@ -119,6 +119,19 @@ func TestCopyDoesNotStartUntilItIsReplaced(t *testing.T) {
 		if _, err := os.Stat(filepath.Join(kept[0], otherWALGuard)); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s: the old directory cannot start: %v", reason, err)
 		}
+		if ready := listReadyFiles(filepath.Join(kept[0], "pg_wal")); len(ready) > 0 {
+			t.Errorf("%s: the old directory would archive %v", reason, ready)
+		}
+	}
+}
+
+func TestRunningServerGetsNoGuard(t *testing.T) {
+	t.Parallel()
+	n := newUnattended(t, 1, nil).cluster.Nodes()[1]
+	h := &localServer{Rejoin: &Rejoin{NoSync: true}, data: n.DataDir()}
+	err := h.writeOtherWALGuard()
+	if _, gone := os.Stat(h.path(otherWALGuard)); !errors.Is(err, errStarted) || gone == nil {
+		t.Errorf("got %v, and for the file %v", err, gone)
 	}
 }
 

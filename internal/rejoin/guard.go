@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,11 +41,22 @@ func (j *job) findDivergenceAndGuard(ctx context.Context) (divergence, error) {
 	d, err := j.findDivergence(ctx)
 	// A recorded leader that only cannot be compared must be able to start: the next failover may wait for it.
 	if j.wasLeader && (d.differs || needsBackup(err) && j.LedTimeline == 0) {
-		if err := j.writeFile(j.path(otherWALGuard), []byte(otherWALGuardText)); err != nil {
-			return d, err
-		}
+		err = cmp.Or(j.writeOtherWALGuard(), err)
 	}
 	return d, err
+}
+
+// writeOtherWALGuard leaves no guard in a server that someone has started, because its backups would not start.
+func (h *localServer) writeOtherWALGuard() error {
+	path := h.path(otherWALGuard)
+	writeErr := os.WriteFile(path, []byte(otherWALGuardText), FileMode(h.data))
+	if err := h.checkStillStopped(); err != nil {
+		return errors.Join(err, os.RemoveAll(path))
+	}
+	if _, err := os.Stat(path); err != nil { // on a full disk, the empty file will do
+		return cmp.Or(writeErr, err)
+	}
+	return errors.Join(h.chown(path), h.sync(h.data))
 }
 
 func (h *localServer) renameIfPresent(from, to string) error {

@@ -66,7 +66,7 @@ func (j *job) rewind(ctx context.Context) error {
 			err = j.checkStillStopped()
 		}
 		if err == nil {
-			err = j.markUnsharedWAL()
+			err = j.markAllArchived(j.unshared) // pg_rewind removes those marks itself
 		}
 		if err == nil {
 			j.mayHaveUniqueData = false

@@ -86,6 +86,9 @@ func keptDirs(n *pgcluster.Node) []string {
 // configuration file, as on a host that keeps it outside the data directory.
 func checkCannotStart(t *testing.T, bin string, n *pgcluster.Node, want string) {
 	t.Helper()
+	if options, err := os.ReadFile(filepath.Join(n.DataDir(), "postmaster.opts")); err == nil {
+		defer func() { must(t, os.WriteFile(filepath.Join(n.DataDir(), "postmaster.opts"), options, 0o600)) }() // a later rejoin reads them
+	}
 	out, err := n.Command("timeout", "20", filepath.Join(bin, "postgres"), "-D", n.DataDir(), "-c", "config_file=/dev/null",
 		"-c", "listen_addresses=", "-k", filepath.Dir(n.DataDir())).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), want) {
