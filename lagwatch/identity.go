@@ -71,7 +71,7 @@ func (w *Watcher) Watches(node int, server servers.Identity) bool {
 	v := w.board.View()
 	n := &v.Nodes[node]
 	if p := server.Physical; p != nil {
-		return n.Run != 0 && p.System == v.System && p.Timeline == n.Position.Timeline && !(p.Standby && n.Role == topology.RoleLeader)
+		return n.Run != 0 && p.System == v.System && p.Timeline == v.TimelineNumber(n.Position.Timeline) && !(p.Standby && n.Role == topology.RoleLeader)
 	}
 	return n.Run != 0 && n.Run == server.Run && n.Port == server.Port
 }

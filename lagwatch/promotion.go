@@ -97,7 +97,7 @@ func (b *viewBuilder) updateTimelineHistory(v *topology.View) {
 		reused = findReusedTimeline(previous, next, leader)
 	}
 	// A server that has missed a failover is promoted until its number is new, so the reused one is an ancestor.
-	if own := leader.ownTimeline; own > 1 && own <= previous.Timeline && own < next.Timeline {
+	if own := leader.ownTimeline; own != 0 && own <= previous.Timeline && own < next.Timeline {
 		reused = min(own, cmp.Or(reused, own))
 	}
 	b.historyRun = leader.run

@@ -46,12 +46,12 @@ func (r *nodeRecord) recordRole(s *sample, timeline uint32) {
 			r.primarySince = max(s.begun, s.ended)
 		}
 		r.primaryTimeline = s.position.Timeline
-		if r.ownTimeline == 0 && r.primaryTimeline >= timeline && r.ledTimeline != r.primaryTimeline {
+		if r.ownTimeline == 0 && r.ledTimeline != r.primaryTimeline {
 			r.ownTimeline = r.primaryTimeline
 		}
 	} else if timeline != 0 && r.primaryTimeline >= timeline && r.ledTimeline != r.primaryTimeline {
 		r.primaryTimeline, r.doubt = 0, doubt{active: true, wasAhead: r.doubt.wasAhead}
-	} else if !r.doubt.active {
+	} else if !r.doubt.active && (s.isStreaming() || s.position.Timeline >= timeline) {
 		r.ownTimeline = 0
 	}
 }

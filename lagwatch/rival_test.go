@@ -3,6 +3,7 @@ package lagwatch
 import (
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -247,27 +248,47 @@ func TestReusedTimelineNumber(t *testing.T) {
 }
 
 func TestReusedTimelineNumberAsAnAncestor(t *testing.T) {
-	for _, c := range []struct{ promoted, rejoined, lost bool }{{false, false, false}, {true, false, true}, {true, true, false}} {
+	ends := []lsn.LSN{500, 9000, 9100}
+	for _, c := range []struct {
+		latest, own uint32 // the timeline of the last leader, and the first on which the other server is a primary
+		rejoined    bool
+	}{{2, 0, true}, {2, 2, false}, {2, 2, true}, {1, 1, false}, {3, 2, false}} {
 		f := newHealthyFakeCluster(t)
-		decide := func(r Ruling) { f.board.Update(func(v *topology.View) { f.builder.applyLeaderDecision(v, r) }) }
-		f.failNode(0)
+		lead := func(node int, timeline uint32, at lsn.LSN) {
+			f.board.Update(func(v *topology.View) {
+				f.builder.applyLeaderDecision(v, Ruling{Epoch: uint64(timeline) + 1, Leader: v.Nodes[node].Address, Timeline: timeline})
+			})
+			f.sampleLeader(node, timeline, at, ends[:timeline-1]...)
+		}
 		f.failNode(2)
-		decide(Ruling{Epoch: 2, Leader: "n1:5432", Timeline: 2})
-		f.sampleLeader(1, 2, 800, 500)
-		written := f.board.View().Nodes[1].Position
-		if c.promoted {
-			f.sampleLeader(2, 2, 700, 500)
+		lead(0, 1, 500)
+		written := f.board.View().Nodes[0].Position
+		if c.latest > 1 {
+			f.failNode(0)
+			lead(1, 2, 800)
+			written = f.board.View().Nodes[1].Position
+		}
+		if c.latest > 2 {
+			lead(1, 3, 9050)
+		}
+		if c.own != 0 {
+			f.sampleLeader(2, c.own, 700, ends[:c.own-1]...)
 		}
 		for range 3 {
-			f.applySample(2, sample{position: written, received: 800, timelineFromReceiver: true, hasWALSource: c.rejoined || !c.promoted})
+			f.applySample(2, sample{position: written, received: written.LSN, timelineFromReceiver: true, hasWALSource: c.rejoined})
 		}
+		f.failNode(0)
 		f.failNode(1)
-		f.sampleLeader(2, 3, 9500, 500, 9000)
-		decide(Ruling{Epoch: 3, Leader: "n2:5432", Timeline: 3})
-		f.sampleLeader(2, 3, 9500, 500, 9000)
+		f.sampleLeader(2, c.latest+1, 9500, ends[:c.latest]...)
+		lead(2, c.latest+1, 9500)
 		f.expectView("leader 2: down down usable")
-		if h := f.board.View().History; h.Contains(written) == c.lost || !h.Contains(lsn.Position{Timeline: 1, LSN: 500}) {
+		if h := f.board.View().History; h.Contains(written) != c.rejoined || c.own != 1 && !h.Contains(lsn.Position{Timeline: 1, LSN: 500}) {
 			t.Errorf("%+v: the history is %v", c, h)
+		}
+		f.board.Update(func(v *topology.View) { v.Nodes[2].Run = 1 })
+		w := &Watcher{board: f.board}
+		if v := f.board.View(); !w.Watches(2, servers.Identity{Physical: &servers.Physical{System: v.System, Timeline: c.latest + 1}}) {
+			t.Errorf("%+v: a replication connection to the leader is refused", c)
 		}
 	}
 }
