@@ -96,13 +96,19 @@ func runOnServer(cmd *cobra.Command, r *failover.Rejoin, run func(context.Contex
 		defer stopHangup()
 	}
 	defer stop()
-	if err := run(ctx); err != nil {
+	return runAndArchive(ctx, r, run)
+}
+
+// runAndArchive archives the kept WAL after a failure too, because the server takes it for archived from then on.
+func runAndArchive(ctx context.Context, r *failover.Rejoin, run func(context.Context) error) error {
+	err := run(ctx)
+	if _, missing := os.Stat(r.Data); missing != nil { // a clone has failed
 		return err
 	}
 	if err := r.ArchiveKeptWAL(ctx); err != nil {
-		r.Log.Warn("the server has rejoined, but could not archive the WAL that it had left", "error", err)
+		r.Log.Warn("the archive may lack the WAL in DATA.unarchived until an agent or this command has archived it", "data", r.Data, "error", err)
 	}
-	return nil
+	return err
 }
 
 // newProgressDisplay returns a function that prints a line whenever a copy has advanced by a percent.
