@@ -105,6 +105,12 @@ func runAndArchive(ctx context.Context, r *failover.Rejoin, run func(context.Con
 	if _, missing := os.Stat(r.Data); missing != nil { // a clone has failed
 		return err
 	}
+	defer time.AfterFunc(2*time.Second, func() {
+		if err != nil {
+			r.Log.Error("the command has failed", "error", err)
+		}
+		r.Log.Info("waiting for archive_command on the WAL in DATA.unarchived; a server that has rejoined may be started meanwhile")
+	}).Stop()
 	if err := r.ArchiveKeptWAL(ctx); err != nil {
 		r.Log.Warn("the archive may lack the WAL in DATA.unarchived until an agent or this command has archived it", "data", r.Data, "error", err)
 	}

@@ -136,3 +136,24 @@ func TestMovedSegmentThatCannotBeMarkedIsFoundAgain(t *testing.T) {
 		t.Errorf("%s does not wait for the archive", segment)
 	}
 }
+
+func TestReplacingAServerNeedsItsBacklogKept(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"wal_keep_size": "1GB", "archive_mode": "on", "archive_command": "false"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	query(t, old, "SELECT pg_switch_wal()")
+	u.insert(old, "later")
+	u.awaitRows(next, old)
+	must(t, old.Stop(pgcluster.Immediate))
+	u.promote(next)
+	must(t, os.WriteFile(old.DataDir()+".unarchived", nil, 0o600)) // no directory can be made there
+
+	if err := u.newRejoin(old, next).Clone(soon(t), CloneOptions{Replace: true}); !errors.Is(err, errBacklogNotKept) {
+		t.Fatalf("got %v, and the log:\n%s", err, &u.log)
+	}
+	must(t, os.Remove(old.DataDir()+".unarchived"))
+	must(t, u.newRejoin(old, next).Clone(soon(t), CloneOptions{Replace: true, NoStart: true}))
+	if len(listReadyFiles((&localServer{data: old.DataDir()}).unarchivedDir())) == 0 {
+		t.Error("the backlog is gone")
+	}
+}

@@ -360,7 +360,7 @@ func (j *job) run(ctx context.Context) error {
 		err = j.rewind(ctx)
 	} else if !j.interruptedRewind {
 		// Damaged WAL does not prevent a copy.
-		if _, err := j.examineWAL(ctx); errors.Is(err, ErrRefused) {
+		if _, err := j.examineWAL(ctx); errors.Is(err, ErrRefused) || errors.Is(err, errBacklogNotKept) {
 			return j.addServerStateToError(err)
 		} else if err != nil && !needsBackup(err) {
 			j.Log.Warn("could not look for WAL that is not archived", "error", err)

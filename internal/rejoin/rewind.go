@@ -28,6 +28,8 @@ func cannotRewind(reason error) error { return needsBackupError{reason} }
 
 func needsBackup(err error) bool { return errors.As(err, new(needsBackupError)) }
 
+var errBacklogNotKept = errors.New("could not keep the WAL that is not archived")
+
 // examineWAL compares the stopped server's WAL with the leader's, checks that the difference may be
 // discarded, and keeps what the archive lacks.
 func (j *job) examineWAL(ctx context.Context) (d divergence, err error) {
@@ -39,7 +41,7 @@ func (j *job) examineWAL(ctx context.Context) (d divergence, err error) {
 			return d, err
 		}
 		if err := j.keepUnarchivedWAL(ctx, d); err != nil {
-			return d, err
+			return d, fmt.Errorf("%w: %w", errBacklogNotKept, err)
 		}
 	}
 	return d, err
