@@ -160,7 +160,7 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 		return in.newLeaderAddressStep(n), fmt.Sprintf("%s is now the address of the leader %s.", n.Address, in.Decree.Leader), nil
 	case n.Timeline <= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader):
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is on timeline %d, and needs one after %d. Each promotion gives it the next: "+
-			"create standby.signal, restart it, run SELECT pg_promote(), and try again", address, n.Timeline, in.Decree.Timeline)
+			"empty its primary_conninfo and restore_command, create standby.signal, restart it, run SELECT pg_promote(), put those settings back, and try again", address, n.Timeline, in.Decree.Timeline)
 	case !in.isRival(n):
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is the leader already, or a failover is promoting it", address)
 	}
