@@ -53,7 +53,7 @@ func (h *localServer) writeOtherWALGuard() error {
 	if err := h.checkStillStopped(); err != nil {
 		return errors.Join(err, os.RemoveAll(path))
 	}
-	if _, err := os.Stat(path); err != nil { // on a full disk, the empty file will do
+	if _, err := os.Stat(path); err != nil { // a full disk leaves the file empty, which also prevents a start
 		return cmp.Or(writeErr, err)
 	}
 	return errors.Join(h.chown(path), h.sync(h.data))
