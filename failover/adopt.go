@@ -126,6 +126,9 @@ func (in *Input) adviseOnUnadoptedRival(rival *Node) string {
 		"to make it the leader and lose what it lacks, run lsnproxy server adopt %[1]s --accept-data-loss", rival.Address)
 }
 
+// takeClusterBackAdvice is for a server whose WAL has the same file names as other WAL in the followers and in the archive.
+const takeClusterBackAdvice = `Do not promote it again; to keep its data, see "The servers were restored from a backup" in docs/disaster-recovery.md`
+
 // planAdoptCommand returns the Step with which an operator makes the server at address the leader,
 // and a description of the effect.
 func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string, error) {
@@ -159,8 +162,9 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 	case in.mayBeMovedLeader(n):
 		return in.newLeaderAddressStep(n), fmt.Sprintf("%s is now the address of the leader %s.", n.Address, in.Decree.Leader), nil
 	case n.Timeline <= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader):
-		return Step{}, "", fmt.Errorf("cannot adopt %s: it is on timeline %d, and needs one after %d. Each promotion gives it the next: "+
-			"empty its primary_conninfo and restore_command, create standby.signal, restart it, run SELECT pg_promote(), put those settings back, and try again", address, n.Timeline, in.Decree.Timeline)
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it is on timeline %d, and needs one after %d. %s", address, n.Timeline, in.Decree.Timeline, takeClusterBackAdvice)
+	case in.hasConflictingHistory(n):
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it has used the number of one of the leader's timelines for another. %s", address, takeClusterBackAdvice)
 	case !in.isRival(n):
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is the leader already, or a failover is promoting it", address)
 	}

@@ -51,8 +51,8 @@ func (in *Input) findBranch(rival *Node) (lsn.LSN, bool) {
 	return rival.History.Ancestors[i].End, true
 }
 
-// hasConflictingHistory reports whether n is known to have a timeline with the recorded number that
-// is not the recorded or former leader's.
+// hasConflictingHistory reports whether n is known to use the number of one of the recorded or former
+// leader's timelines for another timeline.
 func (in *Input) hasConflictingHistory(n *Node) bool {
 	if in.isRestoredFollower(n) {
 		return true
@@ -70,7 +70,7 @@ func (in *Input) hasConflictingHistory(n *Node) bool {
 	if c := in.Decree.Change; c != nil && c.Restored != "" && in.Decree.Leader == "" {
 		return ledAnother // the former leader's history is now that of the restored copy
 	}
-	return ledAnother || leader.Timeline == in.Decree.Timeline && n.Timeline >= leader.Timeline && leader.History.ConflictsWith(n.History)
+	return ledAnother || leader.Timeline == in.Decree.Timeline && leader.History.ConflictsWith(n.History)
 }
 
 // describeRival says what is known about a rival.

@@ -89,6 +89,25 @@ func TestAdoptCommand(t *testing.T) {
 	}
 }
 
+func TestReusedAncestorNeedsARejoinAndPreventsAnAdoption(t *testing.T) {
+	for branch, reused := range map[lsn.LSN]bool{100: false, 90: true} {
+		second := lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: 100}}}
+		third := lsn.History{Timeline: 3, Ancestors: []lsn.Switch{{Timeline: 1, End: branch}, {Timeline: 2, End: 1 << 30}}}
+		in := newAgentInput()
+		leader, other := &in.Nodes[0], &in.Nodes[1]
+
+		in.Decree.Timeline, leader.Timeline, leader.History, other.Timeline, other.History = 3, 3, third, 2, second
+		if in.needsRejoin(other) != reused {
+			t.Errorf("branch at %v: want a rejoin = %v", branch, reused)
+		}
+
+		in.Decree.Timeline, leader.Timeline, leader.History, other.Timeline, other.History, other.Follower = 2, 2, second, 3, third, false
+		if _, _, err := in.planAdoptCommand(other.Address, true); (err != nil) != reused {
+			t.Errorf("branch at %v: the adoption gives %v", branch, err)
+		}
+	}
+}
+
 func TestRestoredLeaderIsReplacedIfItWasWatched(t *testing.T) {
 	for watched, want := range map[bool]string{true: "n2:5432", false: ""} {
 		w := newWorldWithStaleFollower(t)
