@@ -225,18 +225,48 @@ func TestRecoverLostRow(t *testing.T) {
 		t.Errorf("summary.txt:\n%s", summary)
 	}
 
-	manual := string(mustValue(os.ReadFile("../../docs/disaster-recovery.md")))
-	recipe := regexp.MustCompile("(?s)```sh syntax\n(pg_basebackup .*?)```").FindStringSubmatch(manual)
-	if recipe == nil {
-		t.Fatal("the manual has no recipe")
-	}
 	scratch := filepath.Join(old.DataDir(), "../copy")
 	t.Cleanup(func() { _ = old.Command(u.cluster.Program("pg_ctl"), "stop", "-m", "immediate", "-D", scratch).Run() })
-	cmd := old.Command("timeout", "60", "sh", "-ec", recipe[1])
+	cmd := old.Command("timeout", "60", "sh", "-ec", readRecipe(t, "pg_basebackup"))
 	cmd.Env = append(cmd.Env, "PATH="+r.Bin+":/usr/bin:/bin", "leader="+r.Source, "kept="+kept[0], "copy="+scratch, "PGUSER=postgres")
 	out, err := cmd.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), " lost\n") || !strings.Contains(string(out), " shared\n") {
 		t.Errorf("%v: %s", err, out)
+	}
+}
+
+// readRecipe returns the commands in docs/disaster-recovery.md that begin with the given word.
+func readRecipe(t *testing.T, word string) string {
+	t.Helper()
+	manual := string(mustValue(os.ReadFile("../../docs/disaster-recovery.md")))
+	recipe := regexp.MustCompile("(?s)```sh syntax\n(" + word + "\\b.*?)```").FindStringSubmatch(manual)
+	if recipe == nil {
+		t.Fatalf("the manual has no recipe that begins with %s", word)
+	}
+	return recipe[1]
+}
+
+func TestRecipeGivesAServerAnUnusedTimeline(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, nil)
+	leader, follower := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	u.awaitRows(follower, leader)
+	must(t, follower.Stop(pgcluster.Fast))
+	u.insert(leader, "later")
+	query(t, leader, "ALTER SYSTEM SET default_transaction_read_only = on")
+	must(t, leader.Stop(pgcluster.Immediate))
+	for n, want := range map[*pgcluster.Node]string{leader: "later new shared", follower: "new shared"} {
+		cmd := n.Command("timeout", "60", "sh", "-ec", readRecipe(t, "used"))
+		cmd.Env = append(cmd.Env, "PATH="+filepath.Dir(u.cluster.Program("postgres"))+":/usr/bin:/bin", "TMPDIR="+filepath.Dir(n.DataDir()),
+			"data="+n.DataDir(), "config="+n.DataDir()+"/postgresql.conf", "newest=10")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		must(t, n.Start(soon(t)))
+		u.insert(n, "new")
+		if rows, timeline := query(t, n, listOrders), query(t, n, "SELECT timeline_id::text FROM pg_control_checkpoint()"); rows != want || timeline != "11" {
+			t.Errorf("%s has the rows %q on timeline %s", n.Name(), rows, timeline)
+		}
 	}
 }
 
