@@ -127,7 +127,7 @@ func (in *Input) adviseOnUnadoptedRival(rival *Node) string {
 }
 
 // takeClusterBackAdvice is for a server whose WAL has the same file names as other WAL in the followers and in the archive.
-const takeClusterBackAdvice = `Do not promote it again; to keep its data, see "The servers were restored from a backup" in docs/disaster-recovery.md`
+const takeClusterBackAdvice = `Do not promote it again; to keep its data, see "Keep the data of one server" in docs/disaster-recovery.md`
 
 // planAdoptCommand returns the Step with which an operator makes the server at address the leader,
 // and a description of the effect.

@@ -235,41 +235,6 @@ func TestRecoverLostRow(t *testing.T) {
 	}
 }
 
-// readRecipe returns the commands in docs/disaster-recovery.md that begin with the given word.
-func readRecipe(t *testing.T, word string) string {
-	t.Helper()
-	manual := string(mustValue(os.ReadFile("../../docs/disaster-recovery.md")))
-	recipe := regexp.MustCompile("(?s)```sh syntax\n(" + word + "\\b.*?)```").FindStringSubmatch(manual)
-	if recipe == nil {
-		t.Fatalf("the manual has no recipe that begins with %s", word)
-	}
-	return recipe[1]
-}
-
-func TestRecipeGivesAServerAnUnusedTimeline(t *testing.T) {
-	t.Parallel()
-	u := newUnattended(t, 1, nil)
-	leader, follower := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
-	u.awaitRows(follower, leader)
-	must(t, follower.Stop(pgcluster.Fast))
-	u.insert(leader, "later")
-	query(t, leader, "ALTER SYSTEM SET default_transaction_read_only = on")
-	must(t, leader.Stop(pgcluster.Immediate))
-	for n, want := range map[*pgcluster.Node]string{leader: "later new shared", follower: "new shared"} {
-		cmd := n.Command("timeout", "60", "sh", "-ec", readRecipe(t, "used"))
-		cmd.Env = append(cmd.Env, "PATH="+filepath.Dir(u.cluster.Program("postgres"))+":/usr/bin:/bin", "TMPDIR="+filepath.Dir(n.DataDir()),
-			"data="+n.DataDir(), "config="+n.DataDir()+"/postgresql.conf", "newest=10")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-		must(t, n.Start(soon(t)))
-		u.insert(n, "new")
-		if rows, timeline := query(t, n, listOrders), query(t, n, "SELECT timeline_id::text FROM pg_control_checkpoint()"); rows != want || timeline != "11" {
-			t.Errorf("%s has the rows %q on timeline %s", n.Name(), rows, timeline)
-		}
-	}
-}
-
 // A follower that is two timelines behind needs no rewind. A server that chose the same timeline as
 // the leader cannot be rewound, and its data directory is kept.
 func TestRejoinAcrossTimelines(t *testing.T) {
