@@ -32,6 +32,7 @@ func TestRecipeKeepsTheDataOfOneServer(t *testing.T) {
 	eventually(t, "replay has paused", func() bool { return query(t, paused, "SELECT pg_get_wal_replay_pause_state()") == "paused" })
 	target := query(t, paused, "SELECT pg_last_wal_replay_lsn()::text")
 	u.insert(first, "later")
+	query(t, first, "SELECT pg_create_physical_replication_slot('consumer')::text")
 	query(t, first, "ALTER SYSTEM SET default_transaction_read_only = on")
 	query(t, first, "ALTER SYSTEM SET recovery_target_time = '2000-01-01'")
 	must(t, first.Stop(pgcluster.Fast))
@@ -63,6 +64,9 @@ func TestRecipeKeepsTheDataOfOneServer(t *testing.T) {
 		u.insert(n, "new")
 		if rows, timeline := query(t, n, listOrders), query(t, n, "SELECT timeline_id::text FROM pg_control_checkpoint()"); rows != c.rows || timeline != "11" {
 			t.Errorf("%s has the rows %q on timeline %s", n.Name(), rows, timeline)
+		}
+		if slots := query(t, n, "SELECT count(*)::text FROM pg_replication_slots"); slots != "0" {
+			t.Errorf("%s has %s slots", n.Name(), slots)
 		}
 	}
 }
