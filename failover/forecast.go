@@ -222,7 +222,11 @@ func (n *Node) adviseOnFailedHealthCheck() string {
 // appendAdviceToStartFollowers appends the advice to start each unreachable follower.
 func (in *Input) appendAdviceToStartFollowers(advice []string) []string {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.isReachable() && !n.Dead {
+		switch n := &in.Nodes[i]; {
+		case n.Address == in.Decree.Change.Old || n.isReachable() || n.Dead:
+		case in.wasRival(n):
+			advice = append(advice, n.Address+" has accepted writes beside the leader, so rejoin it before it starts as a follower")
+		default:
 			advice = append(advice, cmp.Or(n.adviseOnFailedHealthCheck(), "start "+n.Address))
 		}
 	}

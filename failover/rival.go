@@ -24,6 +24,13 @@ func (in *Input) isRival(n *Node) bool {
 	return n.Timeline > d.Timeline || n.Address != d.Leader && !in.mayBeLeaderAlias(n)
 }
 
+// wasRival reports whether n, which is unreachable, was a rival. Started as a follower, it could stream by chance.
+func (in *Input) wasRival(n *Node) bool {
+	lastSeen := *n
+	lastSeen.Failed = ""
+	return n.Agent && n.WasRival || in.isRival(&lastSeen)
+}
+
 // findPromotedRival returns a rival that has a newer timeline than the recorded one, or nil.
 func (in *Input) findPromotedRival() *Node {
 	for i := range in.Nodes {
@@ -262,7 +269,7 @@ func (in *Input) warnOfRival(n *Node) Concern {
 	unattended := *n
 	unattended.Agent = false // an agent may leave a rival to the operator
 	remedy := "make it a follower: " + in.adviseOnRejoin(&unattended, in.Decree.Leader)
-	if n.Timeline > in.Decree.Timeline {
+	if n.Timeline > in.Decree.Timeline && !in.hasConflictingHistory(n) {
 		remedy += "; or, to make it the leader instead, run lsnproxy server adopt " + n.Address
 	}
 	return Concern{n.Address, in.describeRival(n) + "; " + in.Decree.Leader + " remains the leader", remedy}

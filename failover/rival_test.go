@@ -108,6 +108,24 @@ func TestReusedAncestorNeedsARejoinAndPreventsAnAdoption(t *testing.T) {
 	}
 }
 
+func TestNoAdviceStartsAFormerRival(t *testing.T) {
+	for name, c := range map[string]struct{ agent, reported, follower, start bool }{
+		"the proxy saw it":     {},
+		"its agent reports it": {agent: true, reported: true, follower: true},
+		"control: a follower":  {follower: true, start: true},
+	} {
+		in := newAgentInput()
+		n := &in.Nodes[2]
+		n.Failed, n.Timeline, n.Agent, n.WasRival, n.Follower = "connection refused", in.Decree.Timeline+1, c.agent, c.reported, c.follower
+		own := in.adviseOnUnreachableNode(n, in.Decree.Leader)
+		in.setChange(Failover, Fence, "")
+		blocked := strings.Join(in.appendAdviceToStartFollowers(nil), "; ")
+		if strings.HasPrefix(own, "start") != c.start || strings.Contains(blocked, "start "+n.Address) != c.start {
+			t.Errorf("%s: the advice is %q, and during a failover %q", name, own, blocked)
+		}
+	}
+}
+
 func TestRestoredLeaderIsReplacedIfItWasWatched(t *testing.T) {
 	for watched, want := range map[bool]string{true: "n2:5432", false: ""} {
 		w := newWorldWithStaleFollower(t)
