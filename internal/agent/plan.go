@@ -236,6 +236,8 @@ func (s *situation) planForFollower() (action, string) {
 	case !s.hasCurrentOrder(s.now) || s.order.OtherLeader == "" || s.order.Dead || s.order.Recording || s.server.isRestoring:
 	case s.hasGuard && s.order.Following && !s.hasLeftovers && !s.guard.Rival:
 		return emptyGuard, "the server follows " + s.order.OtherLeader
+	case s.hasGuard && s.guard.Promoted && s.server.hasStandbySignal:
+		return stopFollower, "someone has promoted or restored the server, and its WAL could pass for the leader's"
 	case s.hasGuard && s.lacksRoom:
 		return stopFollower, "the disk is too full for a rejoin, and a restartpoint would delete WAL that is not archived"
 	case s.hasGuard:

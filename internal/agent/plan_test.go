@@ -68,6 +68,7 @@ func TestPlanRepair(t *testing.T) {
 		{"a replaced leader that already follows", changes{running, replaced, func(s *situation) { s.order.Following = true }}, emptyGuard},
 		{"replaced by an older timeline", changes{stopped, replaced, func(s *situation) { s.guard.Timeline = 3 }}, needPerson},
 		{"promoted by hand before a leader change", changes{stopped, replaced, func(s *situation) { s.guard.Promoted = true }}, needPerson},
+		{"the same, started as a follower", changes{running, replaced, func(s *situation) { s.guard.Promoted, s.guard.Rival, s.order.Following = true, true, true }}, stopFollower},
 		{"a follower whose files are being deleted", changes{stopped, unguarded, replaced, func(s *situation) { s.server.wasFollower = true }}, needPerson},
 		{"declared dead", changes{stopped, replaced, func(s *situation) { s.order.Dead = true }}, doNothing},
 		{"a follower that was shut down before a leader change", changes{stopped, follower, replaced, func(s *situation) { s.server.clean = true }}, startServer},
@@ -114,7 +115,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 	ago := func() time.Time { return now.Add(-[]time.Duration{0, time.Second, time.Hour}[random.IntN(3)]) }
 	for range 200_000 {
 		s := &situation{
-			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely(), Restored: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
+			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely(), Promoted: unlikely(), Restored: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
 			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(), refused: unlikely(), cannotRejoin: unlikely(),
 			state: state{
 				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1,
@@ -138,7 +139,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"only a leader with a lease resumes":     next == resumeLeader && (!s.hasLease(now) || s.order.Resume == 0 || !s.hasGuard || s.guard.Rival),
 			"a refused server stays stopped":         next == startServer && s.refused,
 			"a restored leader stays stopped":        next == startServer && (s.order.Restored || s.guard.Restored && !s.hasCurrentOrder(now)),
-			"only a restored follower is stopped":    next == stopFollower && (!s.order.Restored || s.server.writable || !s.server.hasStandbySignal),
+			"only a suspect follower is stopped":     next == stopFollower && (!s.order.Restored && !s.guard.Promoted || s.server.writable || !s.server.hasStandbySignal),
 			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
 		} {
 			if broken {
