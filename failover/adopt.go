@@ -122,12 +122,15 @@ func (in *Input) hasAdoptableRival() bool {
 
 // adviseOnUnadoptedRival returns the commands that end a failover which a rival blocks.
 func (in *Input) adviseOnUnadoptedRival(rival *Node) string {
-	return fmt.Sprintf("to continue without %s, stop it or run lsnproxy server dead %[1]s; "+
-		"to make it the leader and lose what it lacks, run lsnproxy server adopt %[1]s --accept-data-loss", rival.Address)
+	without := fmt.Sprintf("to continue without %s, stop it or run lsnproxy server dead %[1]s", rival.Address)
+	if in.hasConflictingHistory(rival) {
+		return without + "; " + takeClusterBackAdvice
+	}
+	return without + "; to make it the leader and lose what it lacks, run lsnproxy server adopt " + rival.Address + " --accept-data-loss"
 }
 
 // takeClusterBackAdvice is for a server whose WAL has the same file names as other WAL in the followers and in the archive.
-const takeClusterBackAdvice = `Do not promote it again; to keep its data, see "Keep the data of one server" in docs/disaster-recovery.md`
+const takeClusterBackAdvice = `to keep its data, do not promote it again, but see "Keep the data of one server" in docs/disaster-recovery.md`
 
 // planAdoptCommand returns the Step with which an operator makes the server at address the leader,
 // and a description of the effect.
@@ -162,9 +165,9 @@ func (in Input) planAdoptCommand(address string, acceptLoss bool) (Step, string,
 	case in.mayBeMovedLeader(n):
 		return in.newLeaderAddressStep(n), fmt.Sprintf("%s is now the address of the leader %s.", n.Address, in.Decree.Leader), nil
 	case n.Timeline <= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader):
-		return Step{}, "", fmt.Errorf("cannot adopt %s: it is on timeline %d, and needs one after %d. %s", address, n.Timeline, in.Decree.Timeline, takeClusterBackAdvice)
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it is on timeline %d, and needs one after %d; %s", address, n.Timeline, in.Decree.Timeline, takeClusterBackAdvice)
 	case in.hasConflictingHistory(n):
-		return Step{}, "", fmt.Errorf("cannot adopt %s: it has used the number of one of the leader's timelines for another. %s", address, takeClusterBackAdvice)
+		return Step{}, "", fmt.Errorf("cannot adopt %s: it has used the number of one of the leader's timelines for another; %s", address, takeClusterBackAdvice)
 	case !in.isRival(n):
 		return Step{}, "", fmt.Errorf("cannot adopt %s: it is the leader already, or a failover is promoting it", address)
 	}

@@ -191,7 +191,7 @@ func (t *commitTracker) currentProblem(now topology.Instant) CommitProblem {
 		if _, _, needed := s.confirmedLSNs(); len(s.standbyFlushed) < needed {
 			why = fmt.Sprintf("it has %d of the %d synchronous standbys that it needs (synchronous_standby_names is %s)", len(s.standbyFlushed), needed, s.names)
 		}
-		return CommitProblem{CauseStandbys, s.at.Since(t.unconfirmed), why, "start the standbys, and check their logs and their network path to the leader"}
+		return CommitProblem{CauseStandbys, s.at.Since(t.unconfirmed), why, "bring the standbys back, and check their logs and their network path to the leader"}
 	case hasLasted(t.unreplayed):
 		return CommitProblem{
 			CauseReplay, s.at.Since(t.unreplayed), "synchronous_commit is remote_apply, and its synchronous standbys do not replay WAL",

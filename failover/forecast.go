@@ -106,7 +106,10 @@ func (in *Input) adviseOnBlockedForecast() string {
 	return strings.Join(advice, "; ")
 }
 
-const seeRestoreRecipe = `see "The servers were restored from a backup" in docs/disaster-recovery.md`
+const (
+	seeRestoreRecipe   = `see "The servers were restored from a backup" in docs/disaster-recovery.md`
+	seePromotionRecipe = `see "A server was promoted by hand or restored" in docs/disaster-recovery.md`
+)
 
 // adviseOnBlockedStep returns what an operator can do to unblock the step, or "" if it is not blocked.
 func (in *Input) adviseOnBlockedStep(s Step) string {
@@ -156,6 +159,11 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 			"otherwise stop it and its agent before you start any follower, because its WAL can replace theirs")
 	} else if old := in.nodeAt(c.Old); old == nil || !old.Dead {
 		advice = append(advice, fmt.Sprintf("start %s, which then remains the leader", c.Old))
+	}
+	for i := range in.Nodes {
+		if n := &in.Nodes[i]; n.isReachable() && n.Follower && !n.Dead && n.Timeline > c.Timeline && (n.WasRival || n.Wrote != 0) {
+			advice = append(advice, n.Address+" was promoted and may have the most commits; to make it the leader, "+seePromotionRecipe)
+		}
 	}
 	advice = append(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges()...)
 	if declare := in.adviseDeclaringDead(); declare != "" {
@@ -225,7 +233,7 @@ func (in *Input) appendAdviceToStartFollowers(advice []string) []string {
 		switch n := &in.Nodes[i]; {
 		case n.Address == in.Decree.Change.Old || n.isReachable() || n.Dead:
 		case in.wasRival(n):
-			advice = append(advice, n.Address+" has accepted writes beside the leader, so rejoin it before it starts as a follower")
+			advice = append(advice, n.Address+" has accepted writes and must not start as a follower; to rejoin it or make it the leader, "+seePromotionRecipe)
 		default:
 			advice = append(advice, cmp.Or(n.adviseOnFailedHealthCheck(), "start "+n.Address))
 		}
@@ -376,7 +384,7 @@ func (in *Input) missingStandbyWarning(leader *Node) (Concern, bool) {
 	}
 	absent := slices.DeleteFunc(r.missingStandbyNames(sync.Now), func(name string) bool { return strings.EqualFold(name, leader.Name) })
 	why := fmt.Sprintf("synchronous_standby_names is %s, but no standby streams as %s", sync.Names, strings.Join(absent, ", "))
-	remedy := "start that standby, or set its cluster_name or application_name to that name"
+	remedy := "bring that standby back, or set its cluster_name or application_name to that name"
 	if len(sync.Now) < r.count {
 		if len(absent) == 0 {
 			why = fmt.Sprintf("synchronous_standby_names is %s, but the number of synchronous standbys is only %d", sync.Names, len(sync.Now))

@@ -28,7 +28,7 @@ func (in *Input) adviseOnUnreachableNode(n *Node, leader string) string {
 	case in.isManagedByPatroni():
 		return "check its host and patronictl list; Patroni starts the server and makes it a follower"
 	case in.wasRival(n):
-		return "it has accepted writes beside the leader, so do not start it as a follower; " + RejoinCommand(n.Address, leader)
+		return "it has accepted writes beside the leader, so start it as a follower only after a rejoin; " + RejoinCommand(n.Address, leader)
 	case n.Agent && in.Mode == Promote:
 		return "its agent will start the server and rejoin it; if that does not happen, check the agent's log"
 	}

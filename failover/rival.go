@@ -24,11 +24,9 @@ func (in *Input) isRival(n *Node) bool {
 	return n.Timeline > d.Timeline || n.Address != d.Leader && !in.mayBeLeaderAlias(n)
 }
 
-// wasRival reports whether n, which is unreachable, was a rival. Started as a follower, it could stream by chance.
+// wasRival reports whether n, which is unreachable and not the leader, was a rival. Started as a follower, it could stream by chance.
 func (in *Input) wasRival(n *Node) bool {
-	lastSeen := *n
-	lastSeen.Failed = ""
-	return n.Agent && n.WasRival || in.isRival(&lastSeen)
+	return n.WasRival || n.Seen != 0 && !n.Follower && in.inCluster(n) && n.Timeline >= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader)
 }
 
 // findPromotedRival returns a rival that has a newer timeline than the recorded one, or nil.

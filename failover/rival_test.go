@@ -112,11 +112,12 @@ func TestNoAdviceStartsAFormerRival(t *testing.T) {
 	for name, c := range map[string]struct{ agent, reported, follower, start bool }{
 		"the proxy saw it":     {},
 		"its agent reports it": {agent: true, reported: true, follower: true},
+		"its agent is gone":    {reported: true, follower: true},
 		"control: a follower":  {follower: true, start: true},
 	} {
 		in := newAgentInput()
 		n := &in.Nodes[2]
-		n.Failed, n.Timeline, n.Agent, n.WasRival, n.Follower = "connection refused", in.Decree.Timeline+1, c.agent, c.reported, c.follower
+		n.Failed, n.Timeline, n.Agent, n.WasRival, n.Follower = "connection refused", in.Decree.Timeline, c.agent, c.reported, c.follower
 		own := in.adviseOnUnreachableNode(n, in.Decree.Leader)
 		in.setChange(Failover, Fence, "")
 		blocked := strings.Join(in.appendAdviceToStartFollowers(nil), "; ")

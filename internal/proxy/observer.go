@@ -40,7 +40,7 @@ func failoverStateInObserveMode(v *topology.View) *admin.FailoverState {
 	for i := range v.Nodes {
 		switch n := &v.Nodes[i]; n.State {
 		case topology.Down:
-			remedy := cmp.Or(servers.AdviceForHealthCheckError(n.Detail), "start the server")
+			remedy := cmp.Or(servers.AdviceForHealthCheckError(n.Detail), "start the server; but if it has accepted writes, "+failover.RejoinCommand(n.Address, leader))
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: remedy})
 		case topology.Ambiguous:
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "list each server in nodes under its own address"})
