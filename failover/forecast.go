@@ -160,12 +160,7 @@ func (in *Input) adviseOnBlockedStep(s Step) string {
 	} else if old := in.nodeAt(c.Old); old == nil || !old.Dead {
 		advice = append(advice, fmt.Sprintf("start %s, which then remains the leader", c.Old))
 	}
-	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.isReachable() && n.Follower && !n.Dead && n.Timeline > c.Timeline && (n.WasRival || n.Wrote != 0) {
-			advice = append(advice, n.Address+" was promoted and may have the most commits; to make it the leader, "+seePromotionRecipe)
-		}
-	}
-	advice = append(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges()...)
+	advice = slices.Concat(in.appendAdviceToStartFollowers(advice), in.adviseMissingPrivileges(), in.adviseOnRestartedRivals())
 	if declare := in.adviseDeclaringDead(); declare != "" {
 		advice = append(advice, declare)
 	}

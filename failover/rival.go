@@ -26,7 +26,7 @@ func (in *Input) isRival(n *Node) bool {
 
 // wasRival reports whether n, which is unreachable and not the leader, was a rival. Started as a follower, it could stream by chance.
 func (in *Input) wasRival(n *Node) bool {
-	return n.WasRival || n.Seen != 0 && !n.Follower && in.inCluster(n) && n.Timeline >= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader)
+	return n.Agent && n.WasRival || n.Seen != 0 && !n.Follower && in.inCluster(n) && n.Timeline >= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader)
 }
 
 // findPromotedRival returns a rival that has a newer timeline than the recorded one, or nil.
@@ -260,6 +260,21 @@ func (in *Input) planRivalFence() (Step, bool) {
 		}
 	}
 	return Step{}, false
+}
+
+// adviseOnRestartedRivals names each promoted server that has restarted as a follower, unless another follower is known
+// to have more WAL. A failover does not count such a server.
+func (in *Input) adviseOnRestartedRivals() (advice []string) {
+	for i := range in.Nodes {
+		n := &in.Nodes[i]
+		branch, known := in.findBranch(n)
+		hasMore := func(o Node) bool { return o.Follower && o.Timeline == in.Decree.Timeline && o.Received > branch }
+		if known && n.isReachable() && n.Follower && !n.Dead && (n.WasRival || n.Wrote != 0) && !slices.ContainsFunc(in.Nodes, hasMore) {
+			advice = append(advice, fmt.Sprintf("%s was promoted, and lacks at least %d bytes of the leader's WAL; to accept that and make it the leader, %s",
+				n.Address, bytesBehind(in.oldLeaderEndLSN(), branch), seePromotionRecipe))
+		}
+	}
+	return advice
 }
 
 // warnOfRival returns the warning about a rival of the recorded leader.

@@ -112,7 +112,7 @@ func TestNoAdviceStartsAFormerRival(t *testing.T) {
 	for name, c := range map[string]struct{ agent, reported, follower, start bool }{
 		"the proxy saw it":     {},
 		"its agent reports it": {agent: true, reported: true, follower: true},
-		"its agent is gone":    {reported: true, follower: true},
+		"an outdated report":   {reported: true, follower: true, start: true},
 		"control: a follower":  {follower: true, start: true},
 	} {
 		in := newAgentInput()
@@ -123,6 +123,20 @@ func TestNoAdviceStartsAFormerRival(t *testing.T) {
 		blocked := strings.Join(in.appendAdviceToStartFollowers(nil), "; ")
 		if strings.HasPrefix(own, "start") != c.start || strings.Contains(blocked, "start "+n.Address) != c.start {
 			t.Errorf("%s: the advice is %q, and during a failover %q", name, own, blocked)
+		}
+	}
+}
+
+func TestRestartedRivalIsOfferedUnlessAFollowerHasMore(t *testing.T) {
+	for received, offered := range map[lsn.LSN]bool{100: true, 101: false} {
+		in := newAgentInput()
+		in.setChange(Failover, Fence, "")
+		other, n := &in.Nodes[1], &in.Nodes[2]
+		other.Failed, other.Received = "connection refused", received
+		n.WasRival, n.Timeline = true, in.Decree.Timeline+1
+		n.History = lsn.History{Timeline: n.Timeline, Ancestors: []lsn.Switch{{Timeline: in.Decree.Timeline, End: 100}}}
+		if advice := in.adviseOnRestartedRivals(); (len(advice) == 1) != offered {
+			t.Errorf("the other follower has received %v: the advice is %q", received, advice)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"cmp"
+	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/admin"
@@ -59,7 +60,7 @@ func adaptObserveModeState(f *admin.FailoverState, commits *admin.CommitProblem,
 		f.Why = commits.Node + " cannot commit: " + commits.Why + "; no failover starts, because failover.mode is observe"
 	}
 	for i := range f.Concerns {
-		if c := &f.Concerns[i]; patroni && c.Remedy == failover.RejoinCommand(c.Node, leader) {
+		if c := &f.Concerns[i]; patroni && strings.HasSuffix(c.Remedy, failover.RejoinCommand(c.Node, leader)) {
 			c.Remedy = failover.PatroniRejoinAdvice
 		}
 	}
