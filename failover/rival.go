@@ -24,9 +24,16 @@ func (in *Input) isRival(n *Node) bool {
 	return n.Timeline > d.Timeline || n.Address != d.Leader && !in.mayBeLeaderAlias(n)
 }
 
+// isReportedAsRival reports whether the agent of n says that n has accepted writes beside the leader.
+// The report of an agent that is gone may be outdated.
+func (n *Node) isReportedAsRival() bool { return n.Agent && n.WasRival }
+
+// hasLed reports whether n is known to have accepted writes on its present timeline.
+func (n *Node) hasLed() bool { return n.Wrote != 0 || n.isReportedAsRival() }
+
 // wasRival reports whether n, which is unreachable and not the leader, was a rival. Started as a follower, it could stream by chance.
 func (in *Input) wasRival(n *Node) bool {
-	return n.Agent && n.WasRival || n.Seen != 0 && !n.Follower && in.inCluster(n) && n.Timeline >= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader)
+	return n.isReportedAsRival() || n.Seen != 0 && !n.Follower && in.inCluster(n) && n.Timeline >= in.Decree.Timeline && !in.isServerAt(n, in.Decree.Leader)
 }
 
 // findPromotedRival returns a rival that has a newer timeline than the recorded one, or nil.
@@ -70,8 +77,7 @@ func (in *Input) hasConflictingHistory(n *Node) bool {
 		return false
 	}
 	// Two timelines that began at the same LSN have equal histories, but each has only one leader.
-	led := n.Wrote != 0 || n.Agent && n.WasRival
-	ledAnother := n.Follower && !n.Streaming && led && n.Timeline == in.Decree.Timeline && !in.isServerAt(n, leader.Address)
+	ledAnother := n.Follower && !n.Streaming && n.hasLed() && n.Timeline == in.Decree.Timeline && !in.isServerAt(n, leader.Address)
 	if c := in.Decree.Change; c != nil && c.Restored != "" && in.Decree.Leader == "" {
 		return ledAnother // the former leader's history is now that of the restored copy
 	}
@@ -269,7 +275,7 @@ func (in *Input) adviseOnRestartedRivals() (advice []string) {
 		n := &in.Nodes[i]
 		branch, known := in.findBranch(n)
 		hasMore := func(o Node) bool { return o.Follower && o.Timeline == in.Decree.Timeline && o.Received > branch }
-		if known && n.isReachable() && n.Follower && !n.Dead && (n.WasRival || n.Wrote != 0) && !slices.ContainsFunc(in.Nodes, hasMore) {
+		if known && n.isReachable() && n.Follower && !n.Dead && n.hasLed() && !slices.ContainsFunc(in.Nodes, hasMore) {
 			advice = append(advice, fmt.Sprintf("%s was promoted, and lacks at least %d bytes of the leader's WAL; to accept that and make it the leader, %s",
 				n.Address, bytesBehind(in.oldLeaderEndLSN(), branch), seePromotionRecipe))
 		}

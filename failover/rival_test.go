@@ -133,7 +133,7 @@ func TestRestartedRivalIsOfferedUnlessAFollowerHasMore(t *testing.T) {
 		in.setChange(Failover, Fence, "")
 		other, n := &in.Nodes[1], &in.Nodes[2]
 		other.Failed, other.Received = "connection refused", received
-		n.WasRival, n.Timeline = true, in.Decree.Timeline+1
+		n.Agent, n.WasRival, n.Timeline = true, true, in.Decree.Timeline+1
 		n.History = lsn.History{Timeline: n.Timeline, Ancestors: []lsn.Switch{{Timeline: in.Decree.Timeline, End: 100}}}
 		if advice := in.adviseOnRestartedRivals(); (len(advice) == 1) != offered {
 			t.Errorf("the other follower has received %v: the advice is %q", received, advice)
