@@ -66,7 +66,7 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	}
 	v := p.board.View()
 	if p.stage.Load() != stageStarting && p.failover == nil && v.Servers() > 1 {
-		f := failoverStateInObserveMode(v)
+		f := failoverStateInObserveMode(v, p.isManagedByPatroni())
 		s.Changes.Foreseen, s.Changes.Stuck, s.Changes.Concerns = f.Forecast != nil, f.Forecast != nil && f.Forecast.Blocked, len(f.Concerns)
 	}
 	leader, now := v.Leader, topology.Now()

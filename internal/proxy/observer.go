@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"cmp"
-	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/admin"
@@ -15,7 +14,7 @@ import (
 // failoverStateInObserveMode returns the failover section of `lsnproxy status` for a single proxy with
 // failover.mode observe, which runs no failovers itself. It lists problems with the servers and
 // names the follower to promote if the leader fails.
-func failoverStateInObserveMode(v *topology.View) *admin.FailoverState {
+func failoverStateInObserveMode(v *topology.View, patroni bool) *admin.FailoverState {
 	f := &admin.FailoverState{Coordinates: true, Phase: string(failover.Steady)}
 	next := mostAdvancedFollower(v)
 	if v.Leader == topology.NoLeader {
@@ -39,30 +38,29 @@ func failoverStateInObserveMode(v *topology.View) *admin.FailoverState {
 		f.Forecast = &admin.Forecast{Blocked: true, Why: "no follower has the leader's WAL", Remedy: "start a follower, or make a server follow " + leader}
 	}
 	for i := range v.Nodes {
-		switch n := &v.Nodes[i]; n.State {
+		n := &v.Nodes[i]
+		rejoin := failover.RejoinCommand(n.Address, leader)
+		start := "start the server; but if it has accepted writes, " + rejoin
+		if patroni {
+			rejoin, start = failover.PatroniRejoinAdvice, failover.PatroniRejoinAdvice
+		}
+		switch n.State {
 		case topology.Down:
-			remedy := cmp.Or(servers.AdviceForHealthCheckError(n.Detail), "start the server; but if it has accepted writes, "+failover.RejoinCommand(n.Address, leader))
-			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: remedy})
+			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: cmp.Or(servers.AdviceForHealthCheckError(n.Detail), start)})
 		case topology.Ambiguous:
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "list each server in nodes under its own address"})
 		case topology.Diverged, topology.Superseded:
-			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: failover.RejoinCommand(n.Address, leader)})
+			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: rejoin})
 		}
 	}
 	return f
 }
 
-// adaptObserveModeState adds what the commit monitor knows to a result of failoverStateInObserveMode:
-// that the leader cannot commit, and that Patroni rejoins the servers.
-func adaptObserveModeState(f *admin.FailoverState, commits *admin.CommitProblem, patroni bool, leader string) {
+// addCommitProblem marks a result of failoverStateInObserveMode as stalled if the leader cannot commit.
+func addCommitProblem(f *admin.FailoverState, commits *admin.CommitProblem) {
 	if commits != nil && commits.Blocked && !f.Blocked {
 		f.Phase = string(failover.Stalled)
 		f.Why = commits.Node + " cannot commit: " + commits.Why + "; no failover starts, because failover.mode is observe"
-	}
-	for i := range f.Concerns {
-		if c := &f.Concerns[i]; patroni && strings.HasSuffix(c.Remedy, failover.RejoinCommand(c.Node, leader)) {
-			c.Remedy = failover.PatroniRejoinAdvice
-		}
 	}
 }
 

@@ -23,15 +23,18 @@ func TestObservedFailoverState(t *testing.T) {
 			}
 		}
 	})
-	if f := failoverStateInObserveMode(v); f.Blocked || f.Forecast.Leader != "n3:1" || f.Concerns != nil {
+	if f := failoverStateInObserveMode(v, false); f.Blocked || f.Forecast.Leader != "n3:1" || f.Concerns != nil {
 		t.Errorf("%+v, %+v", f, f.Forecast)
 	}
 	v = b.Update(func(v *topology.View) { v.Nodes[1].State, v.Nodes[2].State = topology.Diverged, topology.Down })
-	if f := failoverStateInObserveMode(v); !f.Forecast.Blocked || len(f.Concerns) != 2 || !strings.Contains(f.Concerns[0].Remedy, "lsnproxy rejoin") {
+	if f := failoverStateInObserveMode(v, false); !f.Forecast.Blocked || len(f.Concerns) != 2 || !strings.Contains(f.Concerns[0].Remedy, "lsnproxy rejoin") {
 		t.Errorf("%+v, %+v", f, f.Forecast)
 	}
+	if f := failoverStateInObserveMode(v, true); len(f.Concerns) != 2 || strings.Contains(f.Concerns[0].Remedy+f.Concerns[1].Remedy, "lsnproxy rejoin") {
+		t.Errorf("with Patroni: %+v", f.Concerns)
+	}
 	v = b.Update(func(v *topology.View) { v.Leader, v.Nodes[1].State = topology.NoLeader, topology.Usable })
-	if f := failoverStateInObserveMode(v); !f.Blocked || !strings.Contains(f.Remedy, "promote n2:1") || f.Forecast != nil {
+	if f := failoverStateInObserveMode(v, false); !f.Blocked || !strings.Contains(f.Remedy, "promote n2:1") || f.Forecast != nil {
 		t.Errorf("%+v, %+v", f, f.Forecast)
 	}
 }

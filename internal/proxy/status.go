@@ -51,8 +51,8 @@ func (p *Proxy) Status() admin.Status {
 		s.Cluster = toAdminCluster(p.election.State(), time.Now())
 		s.Failover = p.failoverState()
 	case v.Servers() > 1:
-		s.Failover = failoverStateInObserveMode(v)
-		adaptObserveModeState(s.Failover, s.Commits, p.isManagedByPatroni(), p.currentLeaderAddress())
+		s.Failover = failoverStateInObserveMode(v, p.isManagedByPatroni())
+		addCommitProblem(s.Failover, s.Commits)
 	}
 	if s.Failover != nil {
 		s.Failover.Concerns = append(s.Failover.Concerns, p.timelineFile.concerns()...)
