@@ -214,6 +214,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return rejoin, "the server crashed before it followed " + s.order.OtherLeader
 	case s.guard.Rival:
 		return needPerson, "the server has accepted writes beside the leader, so it is started only after it has rejoined one"
+	case !current && s.order.Timeline > s.guard.Timeline: // a former leader could follow that timeline from the archive, and remove its own WAL
 	case current || s.hasGuard:
 		return startServer, "it is stopped"
 	}
