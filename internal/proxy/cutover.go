@@ -60,7 +60,7 @@ func (p *Proxy) applyReloadedNodes(next *activeConfig, servers []string) error {
 // agreed record of the leader. That record, the write lease and the LSNs that proxies exchange do
 // not say which cluster they refer to.
 var errCutoverWithElection = errors.New("with cluster.bind, failover.mode promote or failover.patroni, the recorded leader belongs to the old cluster: " +
-	"stop all proxies, empty their cluster.data directories, and start them with the new nodes")
+	"the proxies must restart, which ends the pause: see the blue-green cutover in docs/maintenance.md")
 
 // planSwitchToOtherCluster returns the PostgreSQL cluster to switch to, given the system identifiers that the
 // new servers reported. It returns nil if any server belongs to the current cluster, or if none has
