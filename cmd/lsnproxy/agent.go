@@ -4,8 +4,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"os"
-	"os/signal"
-	"syscall"
 
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/spf13/cobra"
@@ -56,7 +54,7 @@ exits, the server keeps running. See docs/agent.md and configs/agent.yaml.`,
 					return err
 				}
 			}
-			ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
+			ctx, stop := notifyOnExitSignal(cmd.Context())
 			defer stop()
 			return agent.Run(ctx, o)
 		},

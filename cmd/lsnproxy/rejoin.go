@@ -7,8 +7,6 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"os/signal"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -89,12 +87,7 @@ func runOnServer(cmd *cobra.Command, r *failover.Rejoin, run func(context.Contex
 	r.Log = config.NewLogger(config.Defaults().Log, slog.LevelInfo, cmd.ErrOrStderr())
 	r.LockWait = 10 * time.Second // the agent may be repeating an attempt that fails
 	r.Progress = newProgressDisplay(cmd.ErrOrStderr())
-	ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
-	if !signal.Ignored(syscall.SIGHUP) { // nohup keeps the command running
-		var stopHangup context.CancelFunc
-		ctx, stopHangup = signal.NotifyContext(ctx, syscall.SIGHUP)
-		defer stopHangup()
-	}
+	ctx, stop := notifyOnExitSignal(cmd.Context())
 	defer stop()
 	return runAndArchive(ctx, r, run)
 }
