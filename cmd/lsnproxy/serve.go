@@ -24,7 +24,10 @@ Signals:
   SIGINT, SIGTERM  stop accepting clients, and exit after running transactions
                    finish or shutdown_grace expires; a second signal exits at once`,
 		Args: acceptConfigFileArg(&s),
-		RunE: func(*cobra.Command, []string) error { return proxy.Run(s, o) },
+		RunE: func(*cobra.Command, []string) error {
+			surviveBrokenPipe()
+			return proxy.Run(s, o)
+		},
 	}
 	addSourceFlags(cmd, &s)
 	cmd.Flags().StringVar(&o.TakeOver, proxy.TakeOverFlag, "", "replace the proxy that runs at the same address and take over its clients; `SOCKET` optionally names the old process's take-over socket")
