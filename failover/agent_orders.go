@@ -40,7 +40,6 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	case d.Leader == "":
 		// The promotion waits for the target's agent, so a switchover tells it during the shutdown.
 		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target) && !(shuttingDown && in.isServerAt(n, c.Want))
-		response.Losses = in.listLossesForAgent()
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" {
 			response.Resume = in.findRequiredWAL(n)

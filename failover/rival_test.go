@@ -9,7 +9,6 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/lsnproxy/lsnproxy/election"
-	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -362,15 +361,6 @@ func TestAgentsMayNotDiscardWhatOnlyTheFormerLeaderKnew(t *testing.T) {
 		if got := in.listLossesForAgent()[0].Bytes; got != step.want || f.LostAtMost != 8000 {
 			t.Errorf("%+v: agents may discard %d of %d bytes", step, got, f.LostAtMost)
 		}
-	}
-}
-
-func TestAgentsGetTheBranchPointsDuringALaterFailover(t *testing.T) {
-	in := newAgentInput()
-	in.History = []election.Failover{{Old: "n2:5432", From: 1, Timeline: 2, Branch: 1000}}
-	in.setChange(Failover, Fence, "")
-	if got := in.buildAgentResponse(&in.Nodes[1], agentproto.Request{}, 0).Losses; len(got) != 1 || got[0].Branch != 1000 {
-		t.Errorf("the agent gets %+v", got)
 	}
 }
 

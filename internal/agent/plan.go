@@ -6,7 +6,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
-	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // action is a repair.
@@ -248,15 +247,6 @@ func (s *situation) planForFollower() (action, string) {
 		return rejoin, s.order.Rejoin
 	}
 	return doNothing, ""
-}
-
-// findSuccessorBranch returns the point at which a recorded leader change left the timeline that the server has led.
-func (s *situation) findSuccessorBranch() (branch lsn.Switch, replaced bool) {
-	i := slices.IndexFunc(s.order.Losses, func(l agentproto.Loss) bool { return l.Timeline == s.guard.Led })
-	if !s.hasGuard || s.guard.Led == 0 || i < 0 {
-		return lsn.Switch{}, false
-	}
-	return lsn.Switch{Timeline: s.guard.Led, End: s.order.Losses[i].Branch}, true
 }
 
 // mayDiscard is the agent's last check before a rewind or a copy. It reports whether a recorded leader

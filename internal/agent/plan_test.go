@@ -389,13 +389,3 @@ func TestRejoinEndsInAWindow(t *testing.T) {
 		t.Error("it goes on")
 	}
 }
-
-func TestFindSuccessorBranch(t *testing.T) {
-	for led, want := range map[uint32]lsn.LSN{0: 0, 1: 100, 2: 200, 3: 0} {
-		s := situation{hasGuard: true, guard: guard{Timeline: 3, Led: led}}
-		s.order.Losses = []agentproto.Loss{{Branch: 50}, {Timeline: 1, Branch: 100}, {Timeline: 2, Branch: 200}}
-		if got, replaced := s.findSuccessorBranch(); got.End != want || replaced != (want != 0) {
-			t.Errorf("after leading timeline %d: %+v, %v", led, got, replaced)
-		}
-	}
-}

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -175,7 +174,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.stoppedByUs = true
 		return r.shutDownLeader(ctx, &s.state)
 	}
-	run := map[action]func(context.Context, string) error{startServer: r.startAsFollower, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
+	run := map[action]func(context.Context, string) error{startServer: r.start, resumeLeader: r.resumeLeader, rejoin: r.rejoinLeader}[next]
 	err := r.runWhileLeaderIs(ctx, s.order.OtherLeader, run)
 	s.repairedAt = time.Now()
 	r.processes = !errors.Is(err, errServerChanged) // otherwise detectTampering must see that change
@@ -267,20 +266,6 @@ func (a *agent) newRejoin(source string) *rejoiner.Rejoin {
 		Data: a.Data, Source: source, Bin: a.Bin, Config: a.ServerConfig, KeepAll: true, DeleteRedundant: true,
 		Env: s.serverEnv, Log: a.Log, NoSync: a.NoSync, Command: a.Command,
 	}
-}
-
-// startAsFollower starts the stopped server without a rejoin. A former leader may then follow its successors from
-// the archive, and its restartpoints delete the WAL that it has not archived. So that WAL is kept first.
-func (r *repairer) startAsFollower(ctx context.Context, leader string) error {
-	if branch, replaced := r.situation.findSuccessorBranch(); replaced {
-		if err := r.newRejoin("").KeepLedWALBefore(ctx, branch); err != nil { // a failover may be waiting for the server
-			r.Log.Warn("could not keep all WAL that is not archived", "error", err)
-		}
-		if err := cmp.Or(context.Cause(ctx), r.checkNoWindow()); err != nil {
-			return err
-		}
-	}
-	return r.start(ctx, leader)
 }
 
 // start starts the stopped server.

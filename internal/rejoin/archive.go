@@ -7,13 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
-	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // A follower does not archive, unless archive_mode is always, and it deletes WAL that it had not
@@ -37,11 +35,6 @@ func (h *localServer) holdsUnarchivedWALAsFollower(ctx context.Context) bool {
 // KeepLedWAL is for a former leader whose successor has all its WAL. It keeps the files that wait for the
 // archiver for [Rejoin.ArchiveKeptWAL], or returns ErrNoRoom. With archive_mode always, it leaves them to the server.
 func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
-	return r.KeepLedWALBefore(ctx, lsn.Switch{Timeline: math.MaxUint32, End: math.MaxUint64})
-}
-
-// KeepLedWALBefore is like [Rejoin.KeepLedWAL] for a successor that left the server's timeline at the given point.
-func (r *Rejoin) KeepLedWALBefore(ctx context.Context, branch lsn.Switch) error {
 	if !r.HasUnarchivedWAL() {
 		return nil
 	}
@@ -52,16 +45,9 @@ func (r *Rejoin) KeepLedWALBefore(ctx context.Context, branch lsn.Switch) error 
 	if mode, err := h.readSetting(ctx, "archive_mode"); err != nil || mode != "on" {
 		return err
 	}
-	control, err := h.readControlData(ctx)
-	if err != nil {
-		return err
-	}
 	return r.withLock(func() error {
 		waiting := len(listReadyFiles(h.unarchivedDir()))
 		for i, name := range listReadyFiles(h.path("pg_wal")) {
-			if isPastBranch(name, branch, control.segmentSize) {
-				continue
-			}
 			file, err := os.Stat(h.path("pg_wal/" + name))
 			if err != nil {
 				continue // the server has deleted it
@@ -78,12 +64,6 @@ func (r *Rejoin) KeepLedWALBefore(ctx context.Context, branch lsn.Switch) error 
 		}
 		return nil
 	})
-}
-
-// isPastBranch reports whether a file in pg_wal may have WAL from after the branch point.
-func isPastBranch(name string, branch lsn.Switch, segmentSize uint64) bool {
-	n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], segmentSize)
-	return parseTimelineOfFile(name) > branch.Timeline || isSegment && (n+1)*segmentSize > uint64(branch.End)
 }
 
 // keepUnarchivedWAL takes over the stopped server's files that wait for the archiver, as far as the
@@ -116,7 +96,8 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	}
 	complete := true
 	for _, name := range listReadyFiles(j.path("pg_wal")) {
-		if isPastBranch(name, lsn.Switch{Timeline: d.commonTimeline, End: d.branch}, j.segmentSize) {
+		n, isSegment := parseSegmentName(name[:min(len(name), pgops.SegmentNameLength)], j.segmentSize)
+		if parseTimelineOfFile(name) > d.commonTimeline || isSegment && (n+1)*j.segmentSize > uint64(d.branch) {
 			j.unshared = append(j.unshared, name) // if the rejoin fails and the server is made the leader, it must archive them
 			continue
 		}

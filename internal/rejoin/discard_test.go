@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -124,24 +123,6 @@ func testUnarchivedWALOfARunningFollower(t *testing.T, keep func(*Rejoin, contex
 	kept, left := listReadyFiles(old.DataDir()+".unarchived/pg_wal"), listReadyFiles(old.DataDir()+"/pg_wal")
 	if !slices.Contains(kept, segment) || len(left) > 0 {
 		t.Errorf("kept %v and left %v, want %s kept", kept, left, segment)
-	}
-}
-
-func TestOnlyWALBeforeTheBranchIsKept(t *testing.T) {
-	t.Parallel()
-	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false"})
-	old := u.cluster.Nodes()[0]
-	shared := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
-	u.insert(old, "shared")
-	branch, err := lsn.Parse(query(t, old, "SELECT pg_current_wal_insert_lsn()"))
-	u.insert(old, "alone")
-	diverged := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
-	must(t, errors.Join(err, old.Stop(pgcluster.Immediate)))
-
-	must(t, u.newRejoin(old, u.cluster.Nodes()[1]).KeepLedWALBefore(soon(t), lsn.Switch{Timeline: 1, End: branch}))
-	kept, left := listReadyFiles(old.DataDir()+".unarchived/pg_wal"), listReadyFiles(old.DataDir()+"/pg_wal")
-	if !slices.Contains(kept, shared) || !slices.Equal(left, []string{diverged}) {
-		t.Errorf("kept %v and left %v, want %s kept and %s left", kept, left, shared, diverged)
 	}
 }
 
