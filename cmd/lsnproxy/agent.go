@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"os"
+	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/spf13/cobra"
@@ -37,6 +38,8 @@ exits, the server keeps running. See docs/agent.md and configs/agent.yaml.`,
 			if os.Geteuid() == 0 {
 				return errors.New("run this command as the owner of the data directory: PostgreSQL's programs refuse to run as root")
 			}
+			log := newLogQueue(cmd.ErrOrStderr())
+			defer log.close(time.Second)
 			c := &f.Agent
 			o := agent.Options{
 				Node: c.Node, Data: c.Data, Bin: c.Bin, ServerConfig: c.ServerConfig, Connection: c.Connection, StartCommand: c.StartCommand,
@@ -45,7 +48,7 @@ exits, the server keeps running. See docs/agent.md and configs/agent.yaml.`,
 					f, err := config.LoadAgent(s.File)
 					return f.HTTPToken, err
 				},
-				Log: config.NewLogger(config.Log{Format: f.Log.Format}, f.Log.Level, cmd.ErrOrStderr()),
+				Log: config.NewLogger(config.Log{Format: f.Log.Format}, f.Log.Level, log),
 				// If the notification fails, systemd restarts the agent and logs why.
 				Alive: func() { _, _ = daemon.SdNotify(false, daemon.SdNotifyReady+"\n"+daemon.SdNotifyWatchdog) },
 			}
