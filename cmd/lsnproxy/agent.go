@@ -25,7 +25,8 @@ starts a stopped server, and rejoins a former leader. It does nothing in observe
 mode.
 
 Run one agent for each server, as the owner of the data directory. When the agent
-exits, the server keeps running. See docs/agent.md and configs/agent.yaml.`,
+exits, the server keeps running, unless it is fenced or the agent is starting it
+as the leader. See docs/agent.md and configs/agent.yaml.`,
 		Args: acceptConfigFileArg(&s),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if s.File == "" {

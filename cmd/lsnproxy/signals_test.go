@@ -22,9 +22,7 @@ func TestHangupAndBrokenPipeDoNotEndTheProcess(t *testing.T) {
 		}
 		return
 	}
-	if signal.Ignored(syscall.SIGHUP) {
-		t.Skip("the tests run under nohup")
-	}
+	underNohup := signal.Ignored(syscall.SIGHUP)
 	ctx, stop := notifyOnExitSignal(t.Context())
 	defer stop()
 	reader, writer, err := os.Pipe()
@@ -34,5 +32,7 @@ func TestHangupAndBrokenPipeDoNotEndTheProcess(t *testing.T) {
 		t.Fatalf("the write returned %v, and the context has %v", err, ctx.Err())
 	}
 	pgtest.Must(t, syscall.Kill(os.Getpid(), syscall.SIGHUP))
-	<-ctx.Done()
+	if !underNohup {
+		<-ctx.Done()
+	}
 }
