@@ -29,7 +29,7 @@ type archiver struct {
 	*agent
 	gap string // what the archive lacks for good
 
-	kept   map[string]bool // the files that takeOver has copied as the leader of keptOn
+	kept   map[string]bool // the files that the agent has kept as the leader of keptOn
 	keptOn uint32
 }
 
@@ -155,10 +155,12 @@ func (r *archiver) updateRecord(ctx context.Context, s *state) (takenOver uint32
 	if !s.server.writable && s.order.OtherLeader != "" {
 		record.Complete = max(record.Complete, rejoiner.NothingArchived)
 	}
-	if timeline := s.server.timeline; s.isRunningLeader() && s.hasCurrentOrder(time.Now()) && s.order.Timeline == timeline && was.TakenOver != timeline {
-		var done bool
-		if done, err = r.takeOver(ctx, s, record.Complete); done {
-			record.TakenOver = timeline
+	if timeline := s.server.timeline; s.isRunningLeader() && s.hasCurrentOrder(time.Now()) && s.order.Timeline == timeline {
+		if err = r.keepCopiedBacklog(ctx, timeline); err == nil && was.TakenOver != timeline {
+			var done bool
+			if done, err = r.takeOver(ctx, s, record.Complete); done {
+				record.TakenOver = timeline
+			}
 		}
 	}
 	if record != was {
@@ -179,17 +181,30 @@ func (s *state) isArchiveCompleteAsOrdered(was rejoiner.ArchiveRecord) bool {
 	return !s.server.writable || was.TakenOver == s.server.timeline || s.order.Archived < fmt.Sprintf("%08X", s.server.timeline)
 }
 
+func (r *archiver) keptFiles(timeline uint32) map[string]bool {
+	if r.keptOn != timeline {
+		r.kept, r.keptOn = map[string]bool{}, timeline
+	}
+	return r.kept
+}
+
+// keepCopiedBacklog is for a former leader that leads again without having rejoined.
+func (r *archiver) keepCopiedBacklog(ctx context.Context, timeline uint32) error {
+	names, err := r.newRejoin("").KeepCopiedBacklog(ctx, timeline)
+	for _, name := range names {
+		r.keptFiles(timeline)[name] = true // takeOver must not report a gap
+	}
+	return err
+}
+
 // takeOver keeps the WAL after the given segment that no former leader archives. It returns false
 // while one of them is at work or may yet return, and while there is no room for the rest.
 func (r *archiver) takeOver(ctx context.Context, s *state, complete string) (done bool, err error) {
 	if complete == "" {
 		return true, nil // the server led before it had this agent
 	}
-	if r.keptOn != s.server.timeline {
-		r.kept, r.keptOn = map[string]bool{}, s.server.timeline
-	}
 	p, waiting := s.order.Predecessors, false
-	err = r.newRejoin("").KeepReceivedWAL(ctx, complete, s.server.timeline, r.kept, func(timeline uint32) bool {
+	err = r.newRejoin("").KeepReceivedWAL(ctx, complete, s.server.timeline, r.keptFiles(s.server.timeline), func(timeline uint32) bool {
 		if slices.Contains(p.Done, timeline) {
 			return false
 		}

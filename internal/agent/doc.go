@@ -37,4 +37,5 @@
 //	changes.go  noticing that another program works on it
 //	selftest.go the self-test
 //	archive.go  archiving the WAL that a former leader has not
+//	backlog.go  copying that WAL before the server can delete it
 package agent

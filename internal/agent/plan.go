@@ -36,6 +36,8 @@ type situation struct {
 	hasGuard     bool  // the server is or was a leader, and has not followed another since
 	hasLeftovers bool  // such a server may have files that only a rejoin deals with
 
+	backlogCopied bool // copyBacklog has finished since the server last accepted writes
+
 	busy        bool // an operator's lsnproxy command is working on the data directory
 	tampered    bool // another program has changed the stopped server's files
 	interrupted bool // an unfinished rejoin forbids starting the server
@@ -214,12 +216,15 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return rejoin, "the server crashed before it followed " + s.order.OtherLeader
 	case s.guard.Rival:
 		return needPerson, "the server has accepted writes beside the leader, so it is started only after it has rejoined one"
-	case !current && s.order.Timeline > s.guard.Timeline: // a former leader could follow that timeline from the archive, and remove its own WAL
+	case !current && s.knowsLaterTimeline(): // a former leader could follow that timeline from the archive, and remove its own WAL
 	case current || s.hasGuard:
 		return startServer, "it is stopped"
 	}
 	return doNothing, ""
 }
+
+// knowsLaterTimeline reports whether a coordinator has named a timeline after the one that the server has led.
+func (s *situation) knowsLaterTimeline() bool { return s.order.Timeline > s.guard.Timeline }
 
 // planForReplacedLeader does not undo a promotion or a point-in-time recovery, even one without commits.
 func (s *situation) planForReplacedLeader() (action, string) {

@@ -23,9 +23,11 @@ const startByHandAdvice = `if it should lead, see "Start the leader yourself" in
 // repairer is the state of the goroutine that carries out repairs.
 type repairer struct {
 	*agent
-	situation situation
-	attempts  map[action]attempt
-	epoch     uint64 // the epoch in which the attempts were made
+	situation        situation
+	situationChanged <-chan struct{} // closed when its state is outdated
+
+	attempts map[action]attempt
+	epoch    uint64 // the epoch in which the attempts were made
 
 	// quietSince is when a server process or lsnproxy last had a reason to change the server's files.
 	quietSince time.Time
@@ -44,14 +46,17 @@ type attempt struct {
 func (a *agent) runRepairs(ctx context.Context) {
 	r := repairer{agent: a, attempts: map[action]attempt{}, processes: true}
 	for ctx.Err() == nil {
-		changed := r.updateSituation(ctx)
+		r.updateSituation(ctx)
 		s := &r.situation
 		next, why := planRepair(s)
 		if next == doNothing && s.problem != "" && (s.server.ready || !s.active) {
 			r.setProblem("")
 		}
 		if next == doNothing || s.now.Before(r.attempts[next].notBefore) {
-			sleep(ctx, s.pollInterval()/2, changed)
+			if s.needsBacklogCopy(doNothing) {
+				r.copyBacklog(ctx)
+			}
+			sleep(ctx, s.pollInterval()/2, r.situationChanged)
 			continue
 		}
 		err := r.carryOut(ctx, next, why)
@@ -65,13 +70,14 @@ func (a *agent) runRepairs(ctx context.Context) {
 }
 
 // updateSituation refreshes the input of planRepair.
-func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}) {
+func (r *repairer) updateSituation(ctx context.Context) {
 	s, job := &r.situation, r.newRejoin("")
 	was := s.server
-	s.state, changed = r.snapshot()
+	s.state, r.situationChanged = r.snapshot()
 	s.now = time.Now()
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
 	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
+	s.backlogCopied = s.backlogCopied && s.hasGuard && !s.server.writable
 	s.busy = s.active && !s.server.writable && job.IsBusy()
 	s.interrupted, s.refused = false, false
 	if s.server.pid == 0 && s.active {
@@ -99,7 +105,6 @@ func (r *repairer) updateSituation(ctx context.Context) (changed <-chan struct{}
 	if wasRival := s.guard.Rival; resume != s.resume || wasRival != s.wasRival {
 		r.update(func(s *state) bool { s.resume, s.wasRival = resume, wasRival; return true })
 	}
-	return changed
 }
 
 // detectTampering reports whether another program has changed the files of the stopped server, as it
@@ -146,10 +151,13 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 			return fmt.Errorf("another server may be running at %s: %w", r.Node, err)
 		}
 	}
-	mayStillLead := next == startServer && s.hasGuard && s.order.Timeline <= s.guard.Timeline
+	mayStillLead := next == startServer && s.hasGuard && !s.knowsLaterTimeline()
 	// As a follower, it would replace its WAL with that in the archive, which may or may not be a new leader's.
 	if mayStillLead && errors.Is(r.newRejoin("").CheckArchive(ctx, s.guard.Timeline, true, rejoiner.BriefArchiveCheck), rejoiner.ErrForeignWAL) {
 		return errors.New("the archive has WAL that the server did not write, so it waits until the proxies know the leader; " + startByHandAdvice)
+	}
+	if s.needsBacklogCopy(next) && r.copyBacklog(ctx) {
+		return errServerChanged
 	}
 	r.Log.Info("agent: "+string(next), "why", why)
 	switch next {

@@ -61,6 +61,9 @@ func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
 			if err := h.markArchived(name); err != nil {
 				return err
 			}
+			if r.HasBacklogCopy() {
+				_ = os.Remove(filepath.Join(h.backlogDir(), name)) // otherwise it is offered to the archive twice
+			}
 		}
 		return nil
 	})
@@ -76,9 +79,11 @@ func (j *job) keepUnarchivedWAL(ctx context.Context, d divergence) error {
 	if d.mayBeCopy {
 		d.branch = min(d.branch, d.history[len(d.history)-1].begin)
 	}
+	if _, err := j.keepCopiedBacklog(ctx, d); err != nil {
+		return err
+	}
 	for name, n := range j.unmarked {
-		full := (n+1)*j.segmentSize <= uint64(min(d.last.end, d.branch))
-		if j.wasLeader && full && name == d.history.segmentName(n, j.segmentSize) && !j.hasArchiveStatus(name, ".done") {
+		if j.wasLeader && d.history.hasSegmentBefore(name, n, j.segmentSize, min(d.last.end, d.branch)) && !j.hasArchiveStatus(name, ".done") {
 			if err := j.markReady(name); err != nil {
 				return err
 			}

@@ -63,14 +63,20 @@ func (h *localServer) checkArchivedSegments(ctx context.Context, timeline uint32
 		}
 		theirs, err := h.sampleArchive(ctx, name, limit)
 		unknown = cmp.Or(unknown, err)
-		// The archive may have the beginning of the server's own segment: from the archiver, or from pg_receivewal.
-		if theirs = bytes.TrimRight(theirs, "\x00"); len(theirs) > 0 {
-			if ours, err := os.ReadFile(h.path("pg_wal/" + name)); err == nil && !bytes.HasPrefix(ours, theirs) {
-				return fmt.Errorf("%w: restore_command finds other contents for %s; see %s", ErrForeignWAL, name, foreignWALSection)
-			}
+		if differsFromArchived(h.path("pg_wal/"+name), theirs) {
+			return fmt.Errorf("%w: restore_command finds other contents for %s; see %s", ErrForeignWAL, name, foreignWALSection)
 		}
 	}
 	return unknown
+}
+
+// differsFromArchived allows for an archive that has only the beginning of the segment: from the archiver, or from pg_receivewal.
+func differsFromArchived(path string, archived []byte) bool {
+	if archived = bytes.TrimRight(archived, "\x00"); len(archived) == 0 {
+		return false
+	}
+	ours, err := os.ReadFile(path)
+	return err == nil && !bytes.HasPrefix(ours, archived)
 }
 
 // maxRestoreExitCode is the highest exit code that PostgreSQL takes for a missing file.

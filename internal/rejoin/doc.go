@@ -40,6 +40,7 @@
 //	archive_keep.go     copying or moving a file to DATA.unarchived
 //	archive_status.go   PostgreSQL's marks on archived and waiting files
 //	archive_command.go  running archive_command and restore_command
+//	backlog.go      copies of that WAL, for a former leader that runs before its rejoin
 //	leftovers.go    a former leader's logical slots
 //	rewind.go       pg_rewind
 //	orphans.go      files that a crash has left without WAL

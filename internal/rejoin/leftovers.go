@@ -11,7 +11,7 @@ import (
 // HasLeftovers reports whether a former leader holds something that only a rejoin deals with: WAL
 // that waits for the archiver, or logical replication slots. It runs no program.
 func (r *Rejoin) HasLeftovers() bool {
-	return r.HasUnarchivedWAL() || len(listLogicalSlots(r.Data)) > 0
+	return r.HasUnarchivedWAL() || r.HasBacklogCopy() || len(listLogicalSlots(r.Data)) > 0
 }
 
 // HasUnarchivedWAL reports whether files in pg_wal wait for the server's archiver.

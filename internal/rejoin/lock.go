@@ -86,7 +86,8 @@ const rejoinedFile = OwnFilePrefix + "rejoined"
 
 func (h *localServer) markRejoined(data string) error {
 	label, _ := os.ReadFile(filepath.Join(data, "backup_label")) // missing if nothing was rewound or copied
-	return errors.Join(h.writeFile(filepath.Join(data, rejoinedFile), label), os.RemoveAll(filepath.Join(data, refusedFile)))
+	return errors.Join(h.writeFile(filepath.Join(data, rejoinedFile), label),
+		os.RemoveAll(filepath.Join(data, refusedFile)), os.RemoveAll(filepath.Join(data, backlogFile)))
 }
 
 // RejoinedAt returns when a rejoin last made the data directory ready to start, or the zero time.

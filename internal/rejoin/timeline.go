@@ -88,6 +88,11 @@ func (h history) segmentName(number, size uint64) string {
 	return formatSegmentName(h.timelineAt(lsn.LSN((number+1)*size-1)), number, size)
 }
 
+// hasSegmentBefore reports whether the named segment belongs to the history, and ends no later than end.
+func (h history) hasSegmentBefore(name string, number, size uint64, end lsn.LSN) bool {
+	return (number+1)*size <= uint64(end) && name == h.segmentName(number, size)
+}
+
 func formatSegmentName(timeline uint32, number, size uint64) string {
 	perID := 1 << 32 / size
 	return fmt.Sprintf("%08X%08X%08X", timeline, number/perID, number%perID)
