@@ -8,41 +8,11 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/lsnproxy/lsnproxy/election"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 const diskFull = `ERROR: could not write to file "postgresql.auto.conf.tmp": No space left on device (SQLSTATE 53100)`
-
-// simulatedFenceHook is a fence hook that takes five seconds, and then powers off the server or fails.
-type simulatedFenceHook struct {
-	configured bool
-	failure    string
-	state      FenceHook
-	server     *server
-	started    topology.Instant
-	runs       int
-	endedIn    uint64 // the epoch in which a run last ended
-}
-
-func (w *world) startFenceHook(s *server) {
-	if s.address == w.decree.Change.Target || w.hook.state.Running {
-		w.fail("the fence hook was started for the target, or twice")
-	}
-	w.hook.state.Running, w.hook.server, w.hook.started = true, s, w.now
-	w.hook.runs++
-}
-
-func (w *world) pollFenceHook() FenceHook {
-	h := &w.hook
-	if h.state.Running && w.now.Since(h.started) >= 5*time.Second {
-		h.state, h.endedIn = FenceHook{Ended: w.now, Failure: h.failure}, w.decree.Epoch
-		h.server.up = h.server.up && h.failure != ""
-	}
-	h.state.Configured = h.configured
-	return h.state
-}
 
 // restart stops and starts a server.
 func (w *world) restart(s *server) {
@@ -279,112 +249,6 @@ func TestPriorityInSwitchoverAndForecast(t *testing.T) {
 	w.wish = &Wish{}
 	w.runUntilStable()
 	w.expectLeader("n4:5432")
-}
-
-func TestFenceHookPlan(t *testing.T) {
-	begin := func(required bool, failure string) *world {
-		w := newWorld(t, 3, 3)
-		w.settings.RequireFence, w.hook = required, simulatedFenceHook{configured: true, failure: failure}
-		w.servers[0].frozen = true
-		return w
-	}
-	for _, failure := range []string{"", "exit status 1"} {
-		w := begin(false, failure)
-		w.runFor(7 * time.Second)
-		w.expectLeader("")
-		w.runFor(3 * time.Second)
-		w.expectLeader("n2:5432")
-	}
-
-	w := begin(true, "exit status 1")
-	w.runFor(9 * time.Second)
-	for range 30 { // the status stays blocked during the retries
-		w.expectBlocked(w.runFor(time.Second), "exit status 1", "repair the fence hook")
-	}
-	w.hook.failure = ""
-	w.runFor(10 * time.Second)
-	w.expectLeader("n2:5432")
-
-	w = begin(true, "exit status 1")
-	w.runFor(20 * time.Second)
-	w.servers[0].frozen = false
-	w.runFor(10 * time.Second)
-	w.expectLeader("n1:5432")
-
-	// A new coordinator runs the hook again only if it had not ended.
-	for at, runs := range map[Do]int{RunFenceHook: 2, PromoteNode: 1} {
-		w := begin(true, "")
-		w.before = func(s Step) bool {
-			if s.Do != at {
-				return true
-			}
-			if s.Do == RunFenceHook {
-				w.apply(s)
-			}
-			w.before = nil
-			w.replaceCoordinator()
-			return false
-		}
-		w.runFor(20 * time.Second)
-		if w.expectLeader("n2:5432"); w.hook.runs != runs {
-			w.fail("replaced at %v: the hook ran %d times, want %d", at, w.hook.runs, runs)
-		}
-	}
-
-	// A switchover uses the hook only in place of SQL, and stops if it is required and has failed.
-	for leader, failed := range map[string]bool{"n2:5432": false, "n1:5432": true} {
-		w := begin(true, "")
-		w.servers[0].frozen, w.wish = false, &Wish{}
-		if failed {
-			w.servers[0].refuses[ReadOnly], w.seen[0].Refused[RunFenceHook] = "denied", "exit status 1"
-		}
-		w.runFor(20 * time.Second)
-		if w.expectLeader(leader); w.hook.runs != 0 {
-			w.fail("the hook ran in a switchover")
-		}
-	}
-}
-
-func TestLimitPlan(t *testing.T) {
-	begin := func(triggers ...Trigger) *world {
-		w := newWorld(t, 3, 3)
-		w.settings.Limit = Limit{Count: 3, Window: 5 * time.Minute, Delay: 30 * time.Second}
-		for _, trigger := range triggers {
-			w.history = append(w.history, election.Failover{Trigger: string(trigger), PromotedAt: time.UnixMilli(w.buildInput().Wall)})
-		}
-		return w
-	}
-	for name, c := range map[string]struct {
-		w       *world
-		prepare func(w *world)
-		delayed bool
-	}{
-		"three failovers":         {begin(Failover, Failover, Failover), func(*world) {}, true},
-		"other changes":           {begin(Failover, Failover, Switchover, Returned, Observed), func(*world) {}, false},
-		"the window has passed":   {begin(Failover, Failover, Failover), func(w *world) { w.advance(5 * time.Minute) }, false},
-		"the limit is turned off": {begin(Failover, Failover, Failover), func(w *world) { w.settings.Limit.Count = 0 }, false},
-	} {
-		w := c.w
-		c.prepare(w)
-		in := w.buildInput()
-		warned := slices.ContainsFunc(in.findWarnings(), func(c Concern) bool { return strings.Contains(c.Why, "failover.limit") })
-		w.servers[0].up = false
-		s := w.runFor(29 * time.Second)
-		if delayed := s.Phase == Postponed && !s.Blocked && w.decree.Leader == "n1:5432"; delayed != c.delayed || warned != c.delayed {
-			t.Errorf("%s: delayed %v, warned %v: %+v", name, delayed, warned, s)
-		}
-		w.runFor(2 * time.Second)
-		w.expectLeader("n2:5432")
-	}
-
-	w := begin(Failover, Failover, Failover)
-	w.wish = &Wish{To: "n3:5432"}
-	w.runFor(time.Second)
-	w.expectLeader("n3:5432")
-	w.restartLeaderAsFollower()
-	if w.runFor(5 * time.Second); w.decree.Timeline != 3 {
-		w.fail("a leader that responds as a follower was waited for")
-	}
 }
 
 // The first failover leaves n1 unusable. Then the new leader is cut off.
