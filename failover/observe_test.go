@@ -142,12 +142,11 @@ func (b *lockedBuffer) String() string {
 	return b.Builder.String()
 }
 
-// A Patroni agent can prevent a node from being the leader, but cannot make it the leader.
-func TestObservePatroni(t *testing.T) {
-	t.Parallel()
-	answers := make([]atomic.Int32, 3) // each agent's HTTP status; 0 for no response
+// startUnderPatroni returns a cluster that node 0 leads, and each Patroni agent's HTTP status, which is 0 for no response.
+func startUnderPatroni(t *testing.T, timeout time.Duration) (*testCluster, []atomic.Int32) {
+	answers := make([]atomic.Int32, 3)
 	o := fastOptions()
-	o.Mode, o.Patroni = Observe, make(map[string]string)
+	o.Mode, o.Timeout, o.Patroni = Observe, timeout, make(map[string]string)
 	agent := func(i int) string {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			status := int(answers[i].Load())
@@ -169,7 +168,14 @@ func TestObservePatroni(t *testing.T) {
 	w.awaitBlocked("claims to be the leader, but Patroni denies it")
 	answers[0].Store(http.StatusOK)
 	w.awaitLeader(0, 1)
-	answers[0].Store(0) // an unreachable agent denies nothing
+	return w, answers
+}
+
+// A Patroni agent can prevent a node from being the leader, but cannot make it the leader.
+func TestObservePatroni(t *testing.T) {
+	t.Parallel()
+	w, answers := startUnderPatroni(t, time.Hour) // a server that is denied for this long is passed over
+	answers[0].Store(0)                           // an unreachable agent denies nothing
 	must(t, w.nodes[1].Promote(soon(t)))
 	w.awaitBlocked(w.nodes[1].Addr() + " claims to be the leader, but Patroni denies it")
 	answers[1].Store(http.StatusOK)
@@ -177,14 +183,19 @@ func TestObservePatroni(t *testing.T) {
 	if f := w.decider.Node.State().Failovers; len(f) != 1 || f[0].Trigger != string(Observed) {
 		t.Errorf("failover history: %+v", f)
 	}
-	answers[1].Store(http.StatusServiceUnavailable)
+}
+
+func TestLeaderThatPatroniDeniesReturns(t *testing.T) {
+	t.Parallel()
+	w, answers := startUnderPatroni(t, time.Second)
+	answers[0].Store(http.StatusServiceUnavailable)
 	w.awaitBlocked("denies")
 	if d := w.decider.Node.State().Decree; d.Leader != "" {
 		t.Errorf("Patroni denies that anybody leads, and the decree is %+v", d)
 	}
-	answers[1].Store(0)
-	w.awaitLeader(1, 2)
-	if f := w.decider.Node.State().Failovers; len(f) != 2 || f[1].Trigger != string(Returned) || f[1].LostAtMost != 0 {
+	answers[0].Store(0)
+	w.awaitLeader(0, 1)
+	if f := w.decider.Node.State().Failovers; len(f) != 1 || f[0].Trigger != string(Returned) || f[0].LostAtMost != 0 {
 		t.Errorf("failover history: %+v", f)
 	}
 }
