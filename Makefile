@@ -119,10 +119,10 @@ race:
 # These tests never run with the race detector. The simulations are single-threaded computation, and
 # the detector's own allocations would distort the allocation counts. The tests of memory limits send
 # hundreds of megabytes, which takes minutes with it.
-SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Linear$$|SettledEffects)
+SIMULATIONS := ^Test((Lease)?Simulation|(Sync|Choice)?Plan(Holds|FindsBugs)|Linear$$|SettledEffects)
 ALLOCATIONS := ^Test(Steady|ClientCannotFillMemory|SharedStatementsCountOnce|SearchPathDoesNotCopy|BindsOfLongStatement|LongParseOfNameInUse)
 test-simulations:
-	GOGC=400 nice $(TEST) $(TESTFLAGS) -run '$(SIMULATIONS)' ./election ./failover
+	GOGC=400 nice $(TEST) $(TESTFLAGS) -run '$(SIMULATIONS)' ./election ./failover ./lagwatch
 	go test -vet=off -run '$(ALLOCATIONS)' ./reactor
 
 # The session tests that depend most on socket I/O run a second time on io_uring.
