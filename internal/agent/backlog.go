@@ -7,19 +7,34 @@ import (
 	rejoiner "github.com/lsnproxy/lsnproxy/internal/rejoin"
 )
 
-// needsBacklogCopy reports whether the server is a former leader that may follow a later timeline before its
-// rejoin, and so delete the WAL that it has not archived. next is the repair that is due.
-func (s *situation) needsBacklogCopy(next action) bool {
+// backlogState is about the WAL that a former leader has not archived. It is reset when the server leads or has rejoined.
+type backlogState struct {
+	marked  bool // files in pg_wal are marked as waiting for the archiver
+	stopped bool // the agent has stopped the server as a follower
+	copied  bool // copyBacklog has finished, with or without success
+}
+
+// mayLoseBacklog reports whether the server is a former leader that may follow a later timeline before its
+// rejoin, and so delete the WAL that it has not archived.
+func (s *situation) mayLoseBacklog() bool {
 	switch {
-	case !s.active || !s.verified || s.busy || s.backlogCopied:
+	case !s.active || !s.verified || s.busy || s.backlog.copied:
 		return false
-	case !s.hasGuard || s.guard.Led == 0 || s.guard.Rival || s.guard.Restored || s.server.isRestoring:
-		return false
-	case s.hasCurrentOrder(s.now) && !s.knowsLaterTimeline():
+	case !s.hasGuard || s.guard.Rival || s.guard.Restored || s.server.isRestoring:
 		return false
 	}
-	runsAsFollower := s.server.pid != 0 && !s.server.writable && !s.server.stopping && s.server.hasStandbySignal
-	return next == startServer || next == doNothing && runsAsFollower
+	return !s.hasCurrentOrder(s.now) || s.knowsLaterTimeline()
+}
+
+// needsBacklogCopy reports whether copyBacklog comes before next, the repair that is due.
+func (s *situation) needsBacklogCopy(next action) bool {
+	return s.mayLoseBacklog() && (next == startServer || next == doNothing && s.server.runsAsFollower())
+}
+
+// needsStopForBacklog reports whether the server must stop before the checks of its rejoin, during which it could
+// catch up and reach a restartpoint. Synchronous commits may need one that streams. If someone starts it again, it gets a copy.
+func (s *situation) needsStopForBacklog() bool {
+	return s.mayLoseBacklog() && s.backlog.marked && !s.backlog.stopped && s.server.runsAsFollower() && !s.order.Following
 }
 
 // copyBacklog ends early if the state changes, because any other repair is more urgent. A failure is not
@@ -34,7 +49,7 @@ func (r *repairer) copyBacklog(ctx context.Context) (outdated bool) {
 		case <-ctx.Done():
 		}
 	}(r.situationChanged)
-	added, err := r.newRejoin("").CopyBacklog(ctx, r.situation.guard.Led)
+	added, err := r.newRejoin("").CopyBacklog(ctx, r.situation.guard.Timeline)
 	switch {
 	case ctx.Err() != nil || errors.Is(err, rejoiner.ErrBusy):
 		return true
@@ -43,6 +58,6 @@ func (r *repairer) copyBacklog(ctx context.Context) (outdated bool) {
 	case added > 0:
 		r.Log.Info("copied the WAL that is not archived", "directory", r.Data+".backlog", "files", added)
 	}
-	r.situation.backlogCopied = true
+	r.situation.backlog.copied = true
 	return added > 0
 }

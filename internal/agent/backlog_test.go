@@ -25,10 +25,10 @@ func TestNeedsBacklogCopy(t *testing.T) {
 		"has not been replaced":     {func(s *situation) { s.order.Timeline = 1 }, doNothing, false},
 		"archives as it shuts down": {func(s *situation) { s.server.stopping = true }, doNothing, false},
 		"leads":                     {func(s *situation) { s.server.writable = true }, doNothing, false},
-		"was never the leader":      {func(s *situation) { s.guard.Led = 0 }, doNothing, false},
+		"was stopped in a window":   {func(s *situation) { s.guard.Led = 0 }, doNothing, true},
 		"was a rival":               {func(s *situation) { s.guard.Rival = true }, doNothing, false},
 		"may be another directory":  {func(s *situation) { s.verified = false }, doNothing, false},
-		"a copy has been attempted": {func(s *situation) { s.backlogCopied = true }, startServer, false},
+		"a copy has been attempted": {func(s *situation) { s.backlog.copied = true }, startServer, false},
 	} {
 		s := situation{now: now, hasGuard: true, guard: guard{Timeline: 1, Led: 1}, state: state{
 			active: true, verified: true, timeout: time.Second, orderedAt: now,

@@ -35,8 +35,7 @@ type situation struct {
 	guard        guard // valid if hasGuard is set
 	hasGuard     bool  // the server is or was a leader, and has not followed another since
 	hasLeftovers bool  // such a server may have files that only a rejoin deals with
-
-	backlogCopied bool // copyBacklog has finished since the server last accepted writes
+	backlog      backlogState
 
 	busy        bool // an operator's lsnproxy command is working on the data directory
 	tampered    bool // another program has changed the stopped server's files
@@ -246,6 +245,8 @@ func (s *situation) planForFollower() (action, string) {
 		return stopFollower, "someone has promoted or restored the server, and its WAL could pass for the leader's"
 	case s.hasGuard && s.lacksRoom:
 		return stopFollower, "the disk is too full for a rejoin, and a restartpoint would delete WAL that is not archived"
+	case s.needsStopForBacklog():
+		return stopFollower, "it needs a rejoin, and a restartpoint would delete WAL that is not archived"
 	case s.hasGuard:
 		return s.planForReplacedLeader()
 	case s.order.Rejoin != "" && s.orderedAt.Sub(s.repairedAt) > s.timeout: // the coordinator has checked the server since

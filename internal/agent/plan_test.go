@@ -31,6 +31,7 @@ func TestPlanRepair(t *testing.T) {
 	foreignWAL := func(s *situation) { s.foreignWALOn = 1 }
 	dormant := func(s *situation) { s.guard.Dormant, s.server.hasStandbySignal = true, false }
 	observe := func(s *situation) { s.active, s.order.Promote = false, false }
+	backlog := func(s *situation) { s.backlog.marked = true }
 	type changes []func(*situation)
 	for _, c := range []struct {
 		name    string
@@ -51,6 +52,10 @@ func TestPlanRepair(t *testing.T) {
 		{"foreign WAL and a stopped leader", changes{foreignWAL, stopped, dormant}, doNothing},
 		{"foreign WAL and a replaced leader", changes{foreignWAL, stopped, dormant, replaced}, writeGuard},
 		{"foreign WAL is gone", changes{dormant}, writeGuard},
+		{"catches up with a backlog", changes{running, replaced, backlog}, stopFollower},
+		{"streams with a backlog", changes{running, replaced, backlog, func(s *situation) { s.order.Following, s.hasLeftovers = true, true }}, rejoin},
+		{"started again with a backlog", changes{running, replaced, backlog, func(s *situation) { s.backlog.stopped = true }}, rejoin},
+		{"a backlog in a maintenance window", changes{running, replaced, backlog, maintenance}, doNothing},
 		{"suspended briefly", changes{suspended, isolated}, doNothing},
 		{"suspended for long", changes{isolated, func(s *situation) { s.suspendedAt = now.Add(-10 * time.Second) }}, stopLeader},
 		{"suspended and replaced", changes{suspended, replaced}, stopLeader},

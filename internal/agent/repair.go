@@ -77,7 +77,11 @@ func (r *repairer) updateSituation(ctx context.Context) {
 	s.now = time.Now()
 	s.guard, s.hasGuard = readGuard(r.Data, r.Node)
 	s.hasLeftovers = s.hasGuard && !s.server.writable && (s.archives || job.HasLeftovers())
-	s.backlogCopied = s.backlogCopied && s.hasGuard && !s.server.writable
+	if s.hasGuard && !s.server.writable {
+		s.backlog.marked = job.HasUnarchivedWAL()
+	} else {
+		s.backlog = backlogState{}
+	}
 	s.busy = s.active && !s.server.writable && job.IsBusy()
 	s.interrupted, s.refused = false, false
 	if s.server.pid == 0 && s.active {
@@ -176,7 +180,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 		s.stoppedByUs = true
 		return r.stopLeader(&s.state)
 	case stopFollower:
-		s.stoppedByUs = true
+		s.stoppedByUs, s.backlog.stopped = true, true
 		return killServer(r.Data)
 	case shutDown:
 		s.stoppedByUs = true

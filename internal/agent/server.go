@@ -55,6 +55,10 @@ func (s serverState) isStoppedLeader() bool {
 	return s.pid == 0 && s.system != 0 && !s.wasFollower && !s.hasStandbySignal && !s.isRestoring
 }
 
+func (s serverState) runsAsFollower() bool {
+	return s.pid != 0 && !s.writable && !s.stopping && s.hasStandbySignal
+}
+
 // Values of DBState in PostgreSQL's pg_control.h.
 const (
 	controlShutDown           = 1

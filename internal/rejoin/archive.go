@@ -61,7 +61,7 @@ func (r *Rejoin) KeepLedWAL(ctx context.Context) error {
 			if err := h.markArchived(name); err != nil {
 				return err
 			}
-			if r.HasBacklogCopy() {
+			if h.hasBacklogCopyOf(name) {
 				_ = os.Remove(filepath.Join(h.backlogDir(), name)) // otherwise it is offered to the archive twice
 			}
 		}

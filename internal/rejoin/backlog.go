@@ -26,6 +26,11 @@ func (r *Rejoin) HasBacklogCopy() bool {
 	return err == nil
 }
 
+func (h *localServer) hasBacklogCopyOf(name string) bool {
+	_, err := os.Stat(filepath.Join(h.backlogDir(), name))
+	return err == nil && h.HasBacklogCopy()
+}
+
 // CopyBacklog is for the former leader of the given timeline. It copies the segments that are not archived to
 // DATA.backlog, and returns how many it has added. It leaves the room that a rejoin needs, or returns ErrNoRoom.
 func (r *Rejoin) CopyBacklog(ctx context.Context, timeline uint32) (added int, err error) {
@@ -47,7 +52,7 @@ func (r *Rejoin) CopyBacklog(ctx context.Context, timeline uint32) (added int, e
 		reserved := minFreeSpace + findSize(h.path("pg_wal")+"/") // the slash follows a link
 		for _, name := range names {
 			from, to := h.path("pg_wal/"+name), filepath.Join(h.backlogDir(), name)
-			if _, err := os.Stat(to); err == nil {
+			if h.hasBacklogCopyOf(name) {
 				continue
 			}
 			if free, _ := findFreeSpace(h.backlogDir()); ctx.Err() != nil || free < reserved+findSize(from) { // 0 if unknown

@@ -15,8 +15,9 @@ import (
 // A former leader follows its successor before its rejoin, and a restartpoint deletes its backlog.
 func TestCopiedBacklogOutlastsARestartpoint(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ noCopy, leadsAgain, restored, contradicted, kept bool }{
+	for name, c := range map[string]struct{ noCopy, killedRejoin, leadsAgain, restored, contradicted, kept bool }{
 		"rejoin":                      {kept: true},
+		"after a killed rejoin":       {killedRejoin: true, kept: true},
 		"promotion":                   {leadsAgain: true, kept: true},
 		"control without a copy":      {noCopy: true},
 		"copy of another directory":   {restored: true},
@@ -36,6 +37,10 @@ func TestCopiedBacklogOutlastsARestartpoint(t *testing.T) {
 			must(t, os.Remove(h.path("pg_wal/archive_status/"+unmarked+".ready"))) // as after a power cut
 			u.promote(next)
 			contents := map[string][]byte{marked: mustValue(h.readWALFile(marked)), unmarked: mustValue(h.readWALFile(unmarked))}
+			if c.killedRejoin {
+				server := mustValue(r.locateServer(soon(t)))
+				must(t, (&job{localServer: server, walFormat: mustValue(server.readControlData(soon(t))).walFormat}).saveWAL())
+			}
 			if !c.noCopy {
 				mustValue(r.CopyBacklog(soon(t), 1))
 			}

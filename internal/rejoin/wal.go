@@ -98,7 +98,11 @@ func (j *job) restoreWAL(endSegment uint64) error {
 		}
 		// Its archive status was removed with it. keepUnarchivedWAL decides about those that had none.
 		if _, unmarked := j.unmarked[name]; j.archiveMode != "off" && !(unmarked && j.wasLeader) {
-			if err := j.markArchived(name); err != nil {
+			mark := j.markArchived
+			if j.hasBacklogCopyOf(name) {
+				mark = j.markReady
+			}
+			if err := mark(name); err != nil {
 				return err
 			}
 		}
