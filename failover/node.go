@@ -105,6 +105,9 @@ type Node struct {
 	Fenced bool   // default_transaction_read_only was set by ALTER SYSTEM
 	Names  string // synchronous_standby_names
 
+	namesPending bool             // commits may still ignore Names; see sync_pending.go
+	namesSince   topology.Instant // the first health check with namesPending
+
 	// Denial holds the response of the node's Patroni agent if the agent says that the node is not
 	// the primary, and is "" otherwise. The field Denied holds the time at which the agent first
 	// said so.

@@ -393,6 +393,15 @@ func (p *probe) runHealthCheck(ctx context.Context, conn *pgx.Conn) error {
 	if err := errors.Join(json.Unmarshal([]byte(senders), &n.Senders), json.Unmarshal([]byte(slots), &n.LogicalSlots)); err != nil {
 		return err
 	}
+	if p.r.o.Sync {
+		err := n.checkNamesPending(new(p.snapshot()), func() (busy bool, err error) {
+			err = conn.QueryRow(ctx, checkpointerBusyQuery).Scan(&busy)
+			return busy, err
+		})
+		if err != nil {
+			return err
+		}
+	}
 	n.System = uint64(system) // PostgreSQL returns the identifier as a signed bigint
 	n.Timeline = uint32(max(timeline, receiverTimeline))
 	n.Received, n.Replayed = lsn.LSN(received), lsn.LSN(replayed)

@@ -79,6 +79,9 @@ func (in *Input) publishLeader(n *Node) Step {
 	if in.Sync && names != n.Names {
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: "durability is sync, and synchronous_standby_names cannot be set: " + n.Refused[PrepareLeader]}
 	}
+	if in.Sync && n.namesPending {
+		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until its checkpointer has applied synchronous_standby_names"}
+	}
 	c.Phase, c.Promoted = Repoint, in.Wall
 	if n.Switched != 0 {
 		c.Lost = bytesBehind(max(c.End, in.highestAckedCommitLSN(c.Timeline)), n.Switched)

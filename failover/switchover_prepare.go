@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
-// maxCheckpointWait is how long a switchover waits for its checkpoint. It is less than the time for
+// maxCheckpointWait is how long a switchover waits for the servers' checkpointers. It is less than the time for
 // which "lsnproxy switchover" waits for the result.
 const maxCheckpointWait = 40 * time.Second
 
@@ -30,13 +30,20 @@ func (r *Runner) prepareSwitchover(ctx context.Context, wish *Wish) error {
 	if s := Next(trial); leader == nil || s.Do == Refuse {
 		return nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, maxCheckpointWait)
+	defer cancel()
 	trial.Decree.Change = in.newLeaderChange(Switchover, "")
 	trial.Decree.Change.Want = wish.To
 	if target := trial.switchoverTarget(); target != nil {
 		wish.To = target.Address
-		needsNames := in.Sync && trial.syncStandbyNamesForNewLeader(target) != target.Names
-		if err := errors.Join(r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, needsNames)); err != nil {
+		names := trial.syncStandbyNamesForNewLeader(target)
+		if err := errors.Join(r.checkAppliesSettings(ctx, leader, false), r.checkAppliesSettings(ctx, target, names != target.Names)); err != nil {
 			return err
+		}
+		if in.Sync && names != "" {
+			if err := r.presetSyncStandbyNames(ctx, target, names); err != nil {
+				return err
+			}
 		}
 	}
 	if leader.CanShutDown {
@@ -88,8 +95,6 @@ func rewriteSetting(ctx context.Context, conn *pgx.Conn, name string) error {
 // checkpointBeforeShutdown makes the leader write its dirty pages, so that the shutdown checkpoint has little
 // left to do.
 func (r *Runner) checkpointBeforeShutdown(ctx context.Context, leader *Node) {
-	ctx, cancel := context.WithTimeout(ctx, maxCheckpointWait)
-	defer cancel()
 	err := r.withConn(ctx, leader.Address, func(conn *pgx.Conn) error {
 		return pgops.Checkpoint(ctx, conn, func() (*pgx.Conn, error) { return r.connect(ctx, leader.Address, "true") })
 	})
