@@ -80,7 +80,7 @@ func (in *Input) publishLeader(n *Node) Step {
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: "durability is sync, and synchronous_standby_names cannot be set: " + n.Refused[PrepareLeader]}
 	}
 	if in.Sync && n.namesPending {
-		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until its checkpointer has applied synchronous_standby_names"}
+		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until its checkpointer has applied synchronous_standby_names; if archive_cleanup_command hangs there, end it"}
 	}
 	c.Phase, c.Promoted = Repoint, in.Wall
 	if n.Switched != 0 {

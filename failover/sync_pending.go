@@ -14,8 +14,9 @@ import (
 // not while it syncs files or is behind its schedule.
 
 // checkpointerBusyQuery returns false without pg_monitor, which durability sync needs in any case.
+// Before PostgreSQL 14.3, the sleep between two writes has no wait event.
 const checkpointerBusyQuery = `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'checkpointer'
- AND COALESCE(wait_event, '') NOT IN ('CheckpointerMain', 'CheckpointWriteDelay'))`
+ AND COALESCE(wait_event NOT IN ('CheckpointerMain', 'CheckpointWriteDelay'), current_setting('server_version_num')::int >= 140003))`
 
 // checkNamesPending sets n.namesSince and n.namesPending, given the previous health check.
 func (n *Node) checkNamesPending(was *Node, isCheckpointerBusy func() (bool, error)) (err error) {
