@@ -31,6 +31,20 @@ func (h *localServer) hasBacklogCopyOf(name string) bool {
 	return err == nil && h.HasBacklogCopy()
 }
 
+// listWaitingFiles returns the paths of the copies, and then those of the files that wait for the archiver, each oldest first.
+func (h *localServer) listWaitingFiles() (paths []string) {
+	if h.HasBacklogCopy() {
+		copies, _ := os.ReadDir(h.backlogDir()) // keepCopiedBacklog reports that
+		for _, c := range copies {
+			paths = append(paths, filepath.Join(h.backlogDir(), c.Name()))
+		}
+	}
+	for _, name := range listReadyFiles(h.path("pg_wal")) {
+		paths = append(paths, h.path("pg_wal/"+name))
+	}
+	return paths
+}
+
 // CopyBacklog is for the former leader of the given timeline. It copies the segments that are not archived to
 // DATA.backlog, and returns how many it has added. It leaves the room that a rejoin needs, or returns ErrNoRoom.
 func (r *Rejoin) CopyBacklog(ctx context.Context, timeline uint32) (added int, err error) {
@@ -167,8 +181,8 @@ func (h *localServer) keepCopiedBacklog(ctx context.Context, d divergence) (kept
 	return kept, os.Remove(h.path(backlogFile))
 }
 
-// archiveContradictsCopy can reveal a restored copy of the leader that has streamed by chance. The WAL that
-// such a server still has is the same as the leader's.
+// archiveContradictsCopy can reveal a restored copy of the leader that has streamed by chance, if the
+// leader no longer has the WAL for compareBacklog.
 func (h *localServer) archiveContradictsCopy(ctx context.Context, name string) bool {
 	theirs, _ := h.sampleArchive(ctx, name, BriefArchiveCheck) // an unreachable archive shows nothing
 	return differsFromArchived(filepath.Join(h.backlogDir(), name), theirs)

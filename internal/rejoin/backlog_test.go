@@ -110,3 +110,30 @@ func TestOnlyCompleteAndSharedSegmentsOfABacklogAreKept(t *testing.T) {
 		t.Errorf("kept %v, want %s", kept, before)
 	}
 }
+
+// One changed byte stands for the WAL of a restored copy that has streamed by chance.
+func TestBacklogOfAServerThatHasFollowedIsCompared(t *testing.T) {
+	t.Parallel()
+	u := newUnattended(t, 1, map[string]string{"archive_mode": "on", "archive_command": "false"})
+	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
+	h := localServer{data: old.DataDir()}
+	segment := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	must(t, old.Stop(pgcluster.Fast))
+	u.promote(next)
+	conf := append(mustValue(os.ReadFile(h.path(autoConf))), formatSetting("primary_conninfo", next.URL("postgres"))...)
+	must(t, errors.Join(old.WriteFile(autoConf, conf), old.WriteFile("standby.signal", []byte("{}")), old.Start(soon(t))))
+	u.insert(next, "later")
+	u.awaitRows(old, next)
+
+	r := u.newRejoin(old, next)
+	r.MayDiscard = func(DivergedCommit) bool { return true }
+	contents := mustValue(h.readWALFile(segment))
+	for _, want := range []error{ErrRefused, nil} {
+		contents[100_000] ^= 1
+		must(t, old.WriteFile("pg_wal/"+segment, contents))
+		err := r.Run(soon(t))
+		if kept := slices.Contains(listReadyFiles(h.unarchivedDir()), segment); !errors.Is(err, want) || kept != (want == nil) {
+			t.Fatalf("got %v, want %v; the segment is kept: %v", err, want, kept)
+		}
+	}
+}

@@ -1,9 +1,13 @@
 package rejoin
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -46,6 +50,46 @@ func (j *job) compareWAL(ctx context.Context, wal *walReader, d *divergence, sha
 	}
 	d.mayBeCopy, d.differs = d.mayBeCopy || found, d.differs || found
 	return cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
+}
+
+// compareBacklog is for a former leader that has followed a later timeline. If it is a restored copy that has streamed
+// by chance, only the WAL that it wrote itself differs, so the last such segment that is not archived is compared.
+func (j *job) compareBacklog(ctx context.Context, d *divergence) error {
+	if !j.wasLeader {
+		return nil
+	}
+	for _, path := range slices.Backward(j.listWaitingFiles()) {
+		name := filepath.Base(path)
+		n, isSegment := parseSegmentName(name, j.segmentSize)
+		if !isSegment || !d.history.hasSegmentBefore(name, n, j.segmentSize, min(d.branch, d.history[len(d.history)-1].begin)) {
+			continue
+		}
+		ours, _ := os.ReadFile(path) // keepUnarchivedWAL reports that
+		if differs, err := j.leader.hasOtherPages(ctx, j.walFormat, n, ours); err != nil || !differs {
+			return err
+		}
+		d.branch, d.differs = 0, true
+		return j.refuseMixedWAL(fmt.Errorf("the server and the leader have different WAL in %s", name))
+	}
+	return nil
+}
+
+// hasOtherPages compares a complete segment as far as both servers have written it. The leader may have removed
+// it, or may not have received the padding after a segment switch.
+func (s *leaderConn) hasOtherPages(ctx context.Context, f walFormat, number uint64, ours []byte) (bool, error) {
+	wal, _ := s.openWAL(ctx, f)
+	address := number * f.segmentSize
+	for page := range slices.Chunk(ours, int(f.pageSize)) {
+		theirs, err := wal.readPage(address)
+		if err != nil || !hasPageAddress(page, address) || !hasPageAddress(theirs, address) {
+			return false, err
+		}
+		if !bytes.Equal(page, theirs) {
+			return true, nil
+		}
+		address += f.pageSize
+	}
+	return false, nil
 }
 
 // findDatedRecord returns the last commit or checkpoint up to r, or else the oldest record. Those have a timestamp.

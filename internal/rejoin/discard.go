@@ -62,10 +62,9 @@ func (j *job) checkDivergedCommits(ctx context.Context, d divergence) error {
 	return err
 }
 
-// refuseOverwrittenWAL applies to a follower that has streamed other WAL over what it had replayed, as from
-// a restored leader. Its tables have changes that no WAL shows, so only a copy repairs it.
-func (j *job) refuseOverwrittenWAL(replayed lsn.LSN) error {
-	err := fmt.Errorf("the WAL that the server has replayed up to %v has been overwritten", replayed)
+// refuseMixedWAL applies to a follower that has streamed WAL which does not continue what it had replayed, as after a
+// restore of either server. No rewind undoes the earlier changes, so only a copy repairs it.
+func (j *job) refuseMixedWAL(err error) error {
 	if j.MayDiscard != nil {
 		return j.recordRefusal(fmt.Errorf("%w: %w", ErrRefused, err))
 	}

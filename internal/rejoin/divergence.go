@@ -86,7 +86,10 @@ func (j *job) findDivergence(ctx context.Context) (d divergence, err error) {
 	d.commonTimeline, d.branch = findBranch(d.history, j.leader.history)
 	d.differs = d.commonTimeline != d.history.current()
 	if overwritten {
-		return d, j.refuseOverwrittenWAL(d.control.minRecovery)
+		return d, j.refuseMixedWAL(fmt.Errorf("the WAL that the server has replayed up to %v has been overwritten", d.control.minRecovery))
+	}
+	if err := j.compareBacklog(ctx, &d); err != nil {
+		return d, err
 	}
 	if d.last.end >= d.branch {
 		if d.orphans, err = j.findOrphanedFiles(ctx, wal, d.control, d.branch); err != nil {

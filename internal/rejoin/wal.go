@@ -40,7 +40,11 @@ func isSegmentInUse(path string, number, size uint64) bool {
 	defer f.Close()
 	var header [16]byte
 	_, err = io.ReadFull(f, header[:])
-	return err == nil && binary.NativeEndian.Uint64(header[8:]) == number*size
+	return err == nil && hasPageAddress(header[:], number*size)
+}
+
+func hasPageAddress(page []byte, address uint64) bool {
+	return len(page) >= 16 && binary.NativeEndian.Uint64(page[8:]) == address
 }
 
 // listSegments maps the names of the written WAL files in dir to their segment numbers.
