@@ -9,9 +9,9 @@ import (
 
 // backlogState is about the WAL that a former leader has not archived. It is reset when the server leads or has rejoined.
 type backlogState struct {
-	marked  bool // files in pg_wal are marked as waiting for the archiver
-	stopped bool // the agent has stopped the server as a follower
-	copied  bool // copyBacklog has finished, with or without success
+	marked     bool // files in pg_wal are marked as waiting for the archiver
+	stoppedPID int  // the postmaster that stopForBacklog has ended, or 0
+	copied     bool // copyBacklog has finished, with or without success
 }
 
 // mayLoseBacklog reports whether the server is a former leader that may follow a later timeline before its
@@ -34,7 +34,12 @@ func (s *situation) needsBacklogCopy(next action) bool {
 // needsStopForBacklog reports whether the server must stop before the checks of its rejoin, during which it could
 // catch up and reach a restartpoint. Synchronous commits may need one that streams. If someone starts it again, it gets a copy.
 func (s *situation) needsStopForBacklog() bool {
-	return s.mayLoseBacklog() && s.backlog.marked && !s.backlog.stopped && s.server.runsAsFollower() && !s.order.Following
+	return s.mayLoseBacklog() && s.backlog.marked && s.backlog.stoppedPID == 0 && s.server.runsAsFollower() && !s.order.Following
+}
+
+// mustUndoStop reports whether stopForBacklog was in vain. Commits that wait for the server may hold all of the leader's connections.
+func (s *situation) mustUndoStop() bool {
+	return s.backlog.stoppedPID != 0 && s.backlog.stoppedPID == s.lastPID && s.cannotRejoin && !s.lacksRoom && !s.refused
 }
 
 // copyBacklog ends early if the state changes, because any other repair is more urgent. A failure is not

@@ -12,19 +12,20 @@ import (
 type action string
 
 const (
-	doNothing    action = ""
-	verify       action = "verify the server's address"
-	writeGuard   action = "update standby.signal"
-	removeGuard  action = "remove standby.signal"
-	emptyGuard   action = "clear standby.signal" // the server has become an ordinary follower
-	removeSignal action = "remove a signal file"
-	stopLeader   action = "stop the server"
-	stopFollower action = "stop the follower"
-	shutDown     action = "shut the server down"
-	startServer  action = "start the server as a follower"
-	resumeLeader action = "start the server as the leader"
-	rejoin       action = "rejoin the server"
-	needPerson   action = "leave the server to an operator"
+	doNothing      action = ""
+	verify         action = "verify the server's address"
+	writeGuard     action = "update standby.signal"
+	removeGuard    action = "remove standby.signal"
+	emptyGuard     action = "clear standby.signal" // the server has become an ordinary follower
+	removeSignal   action = "remove a signal file"
+	stopLeader     action = "stop the server"
+	stopFollower   action = "stop the follower"
+	stopForBacklog action = "stop the former leader"
+	shutDown       action = "shut the server down"
+	startServer    action = "start the server as a follower"
+	resumeLeader   action = "start the server as the leader"
+	rejoin         action = "rejoin the server"
+	needPerson     action = "leave the server to an operator"
 )
 
 // situation is the input of planRepair.
@@ -200,7 +201,7 @@ func (s *situation) planForStoppedServer() (action, string) {
 		return needPerson, "the data directory has backup_label or recovery.signal; when the backup is restored, start the server yourself"
 	case !s.server.hasStandbySignal:
 		return needPerson, "the follower has no standby.signal; create that file, or start the server yourself"
-	case hasLeader && s.hasGuard:
+	case hasLeader && s.hasGuard && !s.mustUndoStop():
 		return s.planForReplacedLeader()
 	case s.refused && hasLeader:
 		return rejoin, "the latest rejoin was refused or has failed"
@@ -246,7 +247,7 @@ func (s *situation) planForFollower() (action, string) {
 	case s.hasGuard && s.lacksRoom:
 		return stopFollower, "the disk is too full for a rejoin, and a restartpoint would delete WAL that is not archived"
 	case s.needsStopForBacklog():
-		return stopFollower, "it needs a rejoin, and a restartpoint would delete WAL that is not archived"
+		return stopForBacklog, "it needs a rejoin, and a restartpoint would delete WAL that is not archived"
 	case s.hasGuard:
 		return s.planForReplacedLeader()
 	case s.order.Rejoin != "" && s.orderedAt.Sub(s.repairedAt) > s.timeout: // the coordinator has checked the server since

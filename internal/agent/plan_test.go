@@ -32,6 +32,7 @@ func TestPlanRepair(t *testing.T) {
 	dormant := func(s *situation) { s.guard.Dormant, s.server.hasStandbySignal = true, false }
 	observe := func(s *situation) { s.active, s.order.Promote = false, false }
 	backlog := func(s *situation) { s.backlog.marked = true }
+	stoppedForBacklog := func(s *situation) { s.backlog.stoppedPID, s.lastPID = 7, 7 }
 	type changes []func(*situation)
 	for _, c := range []struct {
 		name    string
@@ -52,9 +53,13 @@ func TestPlanRepair(t *testing.T) {
 		{"foreign WAL and a stopped leader", changes{foreignWAL, stopped, dormant}, doNothing},
 		{"foreign WAL and a replaced leader", changes{foreignWAL, stopped, dormant, replaced}, writeGuard},
 		{"foreign WAL is gone", changes{dormant}, writeGuard},
-		{"catches up with a backlog", changes{running, replaced, backlog}, stopFollower},
+		{"catches up with a backlog", changes{running, replaced, backlog}, stopForBacklog},
+		{"stopped for its backlog", changes{stopped, replaced, stoppedForBacklog}, rejoin},
+		{"stopped for a rejoin that cannot begin", changes{stopped, replaced, stoppedForBacklog, func(s *situation) { s.cannotRejoin = true }}, startServer},
+		{"the same, but it has run since", changes{stopped, replaced, stoppedForBacklog, func(s *situation) { s.cannotRejoin, s.lastPID = true, 8 }}, rejoin},
+		{"the same on a full disk", changes{stopped, replaced, stoppedForBacklog, func(s *situation) { s.cannotRejoin, s.lacksRoom = true, true }}, rejoin},
 		{"streams with a backlog", changes{running, replaced, backlog, func(s *situation) { s.order.Following, s.hasLeftovers = true, true }}, rejoin},
-		{"started again with a backlog", changes{running, replaced, backlog, func(s *situation) { s.backlog.stopped = true }}, rejoin},
+		{"started again with a backlog", changes{running, replaced, backlog, stoppedForBacklog}, rejoin},
 		{"a backlog in a maintenance window", changes{running, replaced, backlog, maintenance}, doNothing},
 		{"suspended briefly", changes{suspended, isolated}, doNothing},
 		{"suspended for long", changes{isolated, func(s *situation) { s.suspendedAt = now.Add(-10 * time.Second) }}, stopLeader},

@@ -179,8 +179,11 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case stopLeader:
 		s.stoppedByUs = true
 		return r.stopLeader(&s.state)
+	case stopForBacklog:
+		s.backlog.stoppedPID = s.server.pid
+		fallthrough
 	case stopFollower:
-		s.stoppedByUs, s.backlog.stopped = true, true
+		s.stoppedByUs = true
 		return killServer(r.Data)
 	case shutDown:
 		s.stoppedByUs = true
