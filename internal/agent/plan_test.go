@@ -129,8 +129,9 @@ func TestPlanKeepsInvariants(t *testing.T) {
 		s := &situation{
 			now: now, hasGuard: either(), guard: guard{Timeline: 1, Rival: unlikely(), Promoted: unlikely(), Restored: unlikely()}, busy: unlikely(), tampered: unlikely(), interrupted: unlikely(),
 			startFailed: unlikely(), resumeFailed: unlikely(), stoppedByUs: unlikely(), hasLeftovers: either(), refused: unlikely(), cannotRejoin: unlikely(),
+			backlog: backlogState{marked: either(), stoppedPID: random.IntN(2)},
 			state: state{
-				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1,
+				active: likely(), verified: likely(), timeout: 3 * time.Second, orderedAt: ago(), serverChanged: ago(), leaseUntil: ago().Add(time.Second), leaderPID: 1, lastPID: 1,
 				server: serverState{
 					pid: random.IntN(2), system: 1, writable: unlikely(), ready: either(), stopping: unlikely(), clean: either(), hasStandbySignal: likely(), isRestoring: unlikely(),
 					wasFollower: either(),
@@ -141,6 +142,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 		if either() {
 			s.order.OtherLeader, s.order.Fence, s.order.Rejoin = "n2:1", "replaced", "diverged"
 		}
+		s.order.Timeline = 1 + random.Uint32N(2)
 		next, why := planRepair(s)
 		seen[next] = true
 		usesData := next == startServer || next == resumeLeader || next == rejoin
@@ -153,6 +155,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			"a replaced leader waits for an order":   next == startServer && !s.hasCurrentOrder(now) && s.order.Timeline > s.guard.Timeline,
 			"a restored leader stays stopped":        next == startServer && (s.order.Restored || s.guard.Restored && !s.hasCurrentOrder(now)),
 			"only a suspect follower is stopped":     next == stopFollower && (!s.order.Restored && !s.guard.Promoted || s.server.writable || !s.server.hasStandbySignal),
+			"a stop for a backlog precedes a rejoin": next == stopForBacklog && (s.order.OtherLeader == "" || s.order.Maintenance || s.order.Following || s.server.writable),
 			"a follower never starts writable":       next == startServer && !s.server.hasStandbySignal,
 		} {
 			if broken {
@@ -160,7 +163,7 @@ func TestPlanKeepsInvariants(t *testing.T) {
 			}
 		}
 	}
-	if !seen[startServer] || !seen[resumeLeader] || !seen[rejoin] || !seen[stopFollower] {
+	if !seen[startServer] || !seen[resumeLeader] || !seen[rejoin] || !seen[stopFollower] || !seen[stopForBacklog] {
 		t.Errorf("some repairs were never planned: %v", seen)
 	}
 }
