@@ -148,6 +148,10 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 				return errServerChanged
 			}
 		}
+	case next == stopForBacklog, next == rejoin: // commits may need the running server
+		if err := r.newRejoin("").CheckRestart(ctx); err != nil {
+			return err
+		}
 	case next == resumeLeader: // a copy of the leader's host has its guard, and may not have been tested yet
 		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
 		defer cancel()

@@ -53,6 +53,16 @@ func (r *Rejoin) CheckHost(ctx context.Context) error {
 	return cmp.Or(h.checkRoomInWorkDir(), h.checkRewindable(), h.checkFollowerSettings(ctx), h.checkArchiveCommand(ctx))
 }
 
+// CheckRestart fails if the server could not be started again, because the program postgres is missing, has
+// another version or refuses the configuration. It is much quicker than [Rejoin.CheckHost].
+func (r *Rejoin) CheckRestart(ctx context.Context) error {
+	h, err := r.locateServer(ctx)
+	if err != nil {
+		return err
+	}
+	return r.checkProgram(ctx, "postgres", h.major)
+}
+
 func (h *localServer) checkArchiveCommand(ctx context.Context) error {
 	command, err := h.readSetting(ctx, "archive_command")
 	if strings.Contains(command, "standby.signal") {
