@@ -51,7 +51,7 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 		return nil
 	}
 	if j.isRunning() { // otherwise an operator may be working on its files, so no copy may replace them
-		if next, segmentErr := j.firstNeededSegment(ctx); segmentErr == nil && errors.Is(j.leader.checkHasSegment(ctx, next, j.segmentSize), errWALRemoved) {
+		if next, segmentErr := j.firstNeededSegment(ctx); segmentErr == nil && j.leader.lacksWALFrom(ctx, next, j.segmentSize) {
 			return errWALRemoved
 		}
 	}

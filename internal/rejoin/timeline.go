@@ -93,6 +93,15 @@ func (h history) hasSegmentBefore(name string, number, size uint64, end lsn.LSN)
 	return (number+1)*size <= uint64(end) && name == h.segmentName(number, size)
 }
 
+// lacksBranchSegment reports whether a timeline begins and ends within the given segment or the next, and has no file. A WAL
+// sender reads the end of the previous timeline from that file, but with archiving, the next promotion renames it to .partial.
+func (h history) lacksBranchSegment(files []string, number, size uint64) bool {
+	return slices.ContainsFunc(h[1:], func(s timelineSpan) bool {
+		n := uint64(s.begin) / size
+		return (n == number || n == number+1) && n == uint64(s.end)/size && !slices.Contains(files, formatSegmentName(s.id, n, size))
+	})
+}
+
 func formatSegmentName(timeline uint32, number, size uint64) string {
 	perID := 1 << 32 / size
 	return fmt.Sprintf("%08X%08X%08X", timeline, number/perID, number%perID)

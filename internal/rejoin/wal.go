@@ -174,3 +174,9 @@ func (s *leaderConn) checkHasSegment(ctx context.Context, number, size uint64) e
 	}
 	return errWALRemoved
 }
+
+// lacksWALFrom is for a server that has failed to stream. It reports whether the leader cannot send the given segment or the next.
+func (s *leaderConn) lacksWALFrom(ctx context.Context, number, size uint64) bool {
+	names, err := s.listWALFiles(ctx)
+	return err == nil && s.history.lacksBranchSegment(names, number, size) || errors.Is(s.checkHasSegment(ctx, number, size), errWALRemoved)
+}
