@@ -31,16 +31,19 @@ func (h *localServer) hasBacklogCopyOf(name string) bool {
 	return err == nil && h.HasBacklogCopy()
 }
 
-// listWaitingFiles returns the paths of the copies, and then those of the files that wait for the archiver, each oldest first.
-func (h *localServer) listWaitingFiles() (paths []string) {
-	if h.HasBacklogCopy() {
-		copies, _ := os.ReadDir(h.backlogDir()) // keepCopiedBacklog reports that
+// listWaitingFiles returns the paths of the copies, and then those of the files in pg_wal that are not archived, each oldest first.
+func (j *job) listWaitingFiles() (paths []string) {
+	if j.HasBacklogCopy() {
+		copies, _ := os.ReadDir(j.backlogDir()) // keepCopiedBacklog reports that
 		for _, c := range copies {
-			paths = append(paths, filepath.Join(h.backlogDir(), c.Name()))
+			paths = append(paths, filepath.Join(j.backlogDir(), c.Name()))
 		}
 	}
-	for _, name := range listReadyFiles(h.path("pg_wal")) {
-		paths = append(paths, h.path("pg_wal/"+name))
+	files, _ := os.ReadDir(j.path("pg_wal")) // findDivergence has read it
+	for _, f := range files {
+		if !j.hasArchiveStatus(f.Name(), ".done") {
+			paths = append(paths, j.path("pg_wal/"+f.Name()))
+		}
 	}
 	return paths
 }

@@ -118,6 +118,8 @@ func TestBacklogOfAServerThatHasFollowedIsCompared(t *testing.T) {
 	old, next := u.cluster.Nodes()[0], u.cluster.Nodes()[1]
 	h := localServer{data: old.DataDir()}
 	segment := query(t, old, "SELECT pg_walfile_name(pg_switch_wal())")
+	u.insert(old, "in a segment that is the same")
+	query(t, old, "SELECT pg_switch_wal()")
 	must(t, old.Stop(pgcluster.Fast))
 	u.promote(next)
 	conf := append(mustValue(os.ReadFile(h.path(autoConf))), formatSetting("primary_conninfo", next.URL("postgres"))...)
@@ -128,8 +130,9 @@ func TestBacklogOfAServerThatHasFollowedIsCompared(t *testing.T) {
 	r := u.newRejoin(old, next)
 	r.MayDiscard = func(DivergedCommit) bool { return true }
 	contents := mustValue(h.readWALFile(segment))
+	must(t, os.Remove(h.path("pg_wal/archive_status/"+segment+".ready"))) // the copy has run with archive_mode off
 	for _, want := range []error{ErrRefused, nil} {
-		contents[100_000] ^= 1
+		contents[5<<20+100] ^= 1
 		must(t, old.WriteFile("pg_wal/"+segment, contents))
 		err := r.Run(soon(t))
 		if kept := slices.Contains(listReadyFiles(h.unarchivedDir()), segment); !errors.Is(err, want) || kept != (want == nil) {

@@ -52,42 +52,52 @@ func (j *job) compareWAL(ctx context.Context, wal *walReader, d *divergence, sha
 	return cannotRewind(errors.New("the server has been a primary, and neither the leader nor the archive shows that it wrote the same WAL"))
 }
 
-// compareBacklog is for a former leader that has followed a later timeline. If it is a restored copy that has streamed
-// by chance, only the WAL that it wrote itself differs, so the last such segment that is not archived is compared.
+// compareBacklog is for a former leader that has run as a follower. If it is a restored copy that has streamed
+// by chance, only the WAL that it wrote itself differs, so the last segments that are not archived are compared.
 func (j *job) compareBacklog(ctx context.Context, d *divergence) error {
-	if !j.wasLeader {
+	if !j.wasLeader || !d.control.isFollower() || d.differs || j.archiveMode == "off" {
 		return nil
 	}
+	remaining := 2 // the last one may have been received, and not marked yet
 	for _, path := range slices.Backward(j.listWaitingFiles()) {
 		name := filepath.Base(path)
 		n, isSegment := parseSegmentName(name, j.segmentSize)
-		if !isSegment || !d.history.hasSegmentBefore(name, n, j.segmentSize, min(d.branch, d.history[len(d.history)-1].begin)) {
+		if !isSegment || !d.history.hasSegmentBefore(name, n, j.segmentSize, min(d.branch, d.last.end)) {
 			continue
 		}
 		ours, _ := os.ReadFile(path) // keepUnarchivedWAL reports that
-		if differs, err := j.leader.hasOtherPages(ctx, j.walFormat, n, ours); err != nil || !differs {
+		if differs, err := j.leader.hasOtherPages(ctx, j.walFormat, n, ours); err != nil {
 			return err
+		} else if differs {
+			d.branch, d.differs = 0, true
+			return j.refuseMixedWAL(fmt.Errorf("the server and the leader have different WAL in %s", name))
 		}
-		d.branch, d.differs = 0, true
-		return j.refuseMixedWAL(fmt.Errorf("the server and the leader have different WAL in %s", name))
+		if remaining--; remaining == 0 {
+			break
+		}
 	}
 	return nil
 }
 
 // hasOtherPages compares a complete segment as far as both servers have written it. The leader may have removed
 // it, or may not have received the padding after a segment switch.
-func (s *leaderConn) hasOtherPages(ctx context.Context, f walFormat, number uint64, ours []byte) (bool, error) {
-	wal, _ := s.openWAL(ctx, f)
+func (s *leaderConn) hasOtherPages(ctx context.Context, f walFormat, number uint64, ours []byte) (_ bool, err error) {
+	const readSize = 4 << 20 // commits may wait for the server, so a query for each page would take too long
+	var theirs []byte
 	address := number * f.segmentSize
 	for page := range slices.Chunk(ours, int(f.pageSize)) {
-		theirs, err := wal.readPage(address)
-		if err != nil || !hasPageAddress(page, address) || !hasPageAddress(theirs, address) {
-			return false, err
+		if len(theirs) == 0 {
+			if theirs, err = s.readWAL(ctx, f, address, readSize); err != nil {
+				return false, err
+			}
 		}
-		if !bytes.Equal(page, theirs) {
+		if len(theirs) < len(page) || !hasPageAddress(page, address) || !hasPageAddress(theirs, address) {
+			break
+		}
+		if !bytes.HasPrefix(theirs, page) {
 			return true, nil
 		}
-		address += f.pageSize
+		address, theirs = address+f.pageSize, theirs[len(page):]
 	}
 	return false, nil
 }
@@ -171,9 +181,15 @@ func (s *leaderConn) checkHasRecord(ctx context.Context, f walFormat, ours walRe
 func (s *leaderConn) openWAL(ctx context.Context, f walFormat) (_ *walReader, removed *bool) {
 	removed = new(bool)
 	return &walReader{walFormat: f, readPage: func(address uint64) (page []byte, err error) {
-		err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)",
-			"pg_wal/"+s.history.segmentName(address/f.segmentSize, f.segmentSize), address%f.segmentSize, f.pageSize).Scan(&page)
+		page, err = s.readWAL(ctx, f, address, f.pageSize)
 		*removed = page == nil
 		return page, err
 	}}, removed
+}
+
+// readWAL returns up to length bytes from one of the leader's segments, or nil if its file is missing.
+func (s *leaderConn) readWAL(ctx context.Context, f walFormat, address, length uint64) (wal []byte, err error) {
+	err = s.conn.QueryRow(ctx, "SELECT pg_read_binary_file($1, $2, $3, true)",
+		"pg_wal/"+s.history.segmentName(address/f.segmentSize, f.segmentSize), address%f.segmentSize, length).Scan(&wal)
+	return wal, err
 }

@@ -39,6 +39,9 @@ const suspendedGuard = OwnFilePrefix + "suspended"
 // findDivergenceAndGuard is like findDivergence, and writes otherWALGuard if the result calls for it.
 func (j *job) findDivergenceAndGuard(ctx context.Context) (divergence, error) {
 	d, err := j.findDivergence(ctx)
+	if err == nil || needsBackup(err) {
+		err = cmp.Or(j.compareBacklog(ctx, &d), err)
+	}
 	// A recorded leader that only cannot be compared must be able to start: the next failover may wait for it.
 	if j.wasLeader && (d.differs || needsBackup(err) && j.LedTimeline == 0) {
 		err = cmp.Or(j.writeOtherWALGuard(), err)
