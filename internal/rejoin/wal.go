@@ -164,19 +164,23 @@ func (j *job) checkSegmentAvailable(ctx context.Context, number uint64) error {
 // it. PostgreSQL removes the oldest segments first.
 func (s *leaderConn) checkHasSegment(ctx context.Context, number, size uint64) error {
 	names, err := s.listWALFiles(ctx)
-	if err != nil {
-		return err
+	if err == nil && !hasSegmentUpTo(names, number, size) {
+		return errWALRemoved
 	}
+	return err
+}
+
+func hasSegmentUpTo(names []string, number, size uint64) bool {
 	for _, name := range names {
 		if n, ok := parseSegmentName(name, size); ok && n <= number {
-			return nil
+			return true
 		}
 	}
-	return errWALRemoved
+	return false
 }
 
 // lacksWALFrom is for a server that has failed to stream. It reports whether the leader cannot send the given segment or the next.
 func (s *leaderConn) lacksWALFrom(ctx context.Context, number, size uint64) bool {
 	names, err := s.listWALFiles(ctx)
-	return err == nil && s.history.lacksBranchSegment(names, number, size) || errors.Is(s.checkHasSegment(ctx, number, size), errWALRemoved)
+	return err == nil && (!hasSegmentUpTo(names, number, size) || s.history.lacksBranchSegment(names, number, size))
 }
