@@ -37,7 +37,8 @@ func (s *situation) needsStopForBacklog() bool {
 	return s.mayLoseBacklog() && s.backlog.marked && s.backlog.stoppedPID == 0 && s.server.runsAsFollower() && !s.order.Following
 }
 
-// mustUndoStop reports whether stopForBacklog was in vain. Commits that wait for the server may hold all of the leader's connections.
+// mustUndoStop reports whether the agent has stopped the server for a rejoin that cannot begin, and must start it
+// again. Synchronous commits that wait for this standby may hold all of the leader's connections.
 func (s *situation) mustUndoStop() bool {
 	return s.backlog.stoppedPID != 0 && s.backlog.stoppedPID == s.lastPID && s.cannotRejoin && !s.lacksRoom && !s.refused
 }
