@@ -151,7 +151,7 @@ func (r *Rejoin) KeepCopiedBacklog(ctx context.Context, timeline uint32) (kept [
 }
 
 // keepCopiedBacklog moves the copies of deleted segments to DATA.unarchived, as far as the leader shares them.
-// It removes DATA.backlog, unless those may be the only copy of other WAL.
+// It removes DATA.backlog, unless that has other deleted segments, of which it may be the only copy.
 func (h *localServer) keepCopiedBacklog(ctx context.Context, d divergence) (kept []string, err error) {
 	if !h.HasBacklogCopy() {
 		return nil, nil
@@ -160,15 +160,16 @@ func (h *localServer) keepCopiedBacklog(ctx context.Context, d divergence) (kept
 	if err != nil {
 		return nil, err
 	}
-	maps.DeleteFunc(copies, func(name string, n uint64) bool {
+	maps.DeleteFunc(copies, func(name string, _ uint64) bool {
 		_, missing := os.Stat(h.path("pg_wal/" + name))
-		return missing == nil || !d.history.hasSegmentBefore(name, n, d.control.segmentSize, d.branch)
+		return missing == nil
 	})
-	kept = slices.Sorted(maps.Keys(copies))
+	kept = slices.DeleteFunc(slices.Sorted(maps.Keys(copies)), func(name string) bool {
+		return !d.history.hasSegmentBefore(name, copies[name], d.control.segmentSize, d.branch)
+	})
 	// If the WAL differs, the search for the branch point has not seen these segments.
 	if len(kept) > 0 && (d.differs || h.archiveContradictsCopy(ctx, kept[len(kept)-1])) {
-		h.Log.Warn("not archiving WAL that may differ from the leader's", "directory", h.backlogDir())
-		return nil, os.Remove(h.path(backlogFile))
+		kept = nil
 	}
 	for _, name := range kept {
 		link := func(_, to string) error { // the copy must stay until the file is marked as ready
@@ -178,7 +179,9 @@ func (h *localServer) keepCopiedBacklog(ctx context.Context, d divergence) (kept
 			return nil, err
 		}
 	}
-	if err := errors.Join(os.RemoveAll(h.backlogDir()), h.sync(filepath.Dir(h.data))); err != nil {
+	if len(kept) < len(copies) {
+		h.Log.Warn("not archiving WAL that may differ from the leader's", "directory", h.backlogDir(), "files", len(copies)-len(kept))
+	} else if err := errors.Join(os.RemoveAll(h.backlogDir()), h.sync(filepath.Dir(h.data))); err != nil {
 		return nil, err
 	}
 	return kept, os.Remove(h.path(backlogFile))

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -100,14 +101,24 @@ func TestOnlyCompleteAndSharedSegmentsOfABacklogAreKept(t *testing.T) {
 	}
 	must(t, errors.Join(os.Remove(h.path("pg_wal/"+before)), os.Remove(h.path("pg_wal/"+after))))
 
-	d := divergence{control: control, history: history{{id: 1, end: noEnd}}, branch: control.checkpoint, differs: true}
-	if kept := mustValue(h.keepCopiedBacklog(soon(t), d)); len(kept) > 0 {
-		t.Errorf("kept %v of a server whose WAL differs", kept)
-	}
-	must(t, old.WriteFile(backlogFile, nil))
-	d.differs = false
-	if kept := mustValue(h.keepCopiedBacklog(soon(t), d)); !slices.Equal(kept, []string{before}) {
-		t.Errorf("kept %v, want %s", kept, before)
+	for _, c := range []struct {
+		branch  lsn.LSN
+		differs bool
+		want    []string
+	}{
+		{0, true, nil},
+		{control.checkpoint, true, nil},
+		{0, false, nil},
+		{control.checkpoint, false, []string{before}},
+	} {
+		must(t, old.WriteFile(backlogFile, nil))
+		d := divergence{control: control, history: history{{id: 1, end: noEnd}}, branch: c.branch, differs: c.differs}
+		if kept := mustValue(h.keepCopiedBacklog(soon(t), d)); !slices.Equal(kept, c.want) || r.HasBacklogCopy() {
+			t.Errorf("%+v: kept %v; the copies still count: %v", c, kept, r.HasBacklogCopy())
+		}
+		if _, err := os.Stat(filepath.Join(h.backlogDir(), after)); err != nil {
+			t.Fatalf("%+v: the only copy of a segment is gone: %v", c, err)
+		}
 	}
 }
 
