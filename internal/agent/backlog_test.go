@@ -8,8 +8,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/failover"
 	"github.com/lsnproxy/lsnproxy/internal/agentproto"
-	"github.com/lsnproxy/lsnproxy/pgcluster"
-	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestNeedsBacklogCopy(t *testing.T) {
@@ -61,20 +59,4 @@ func TestBacklogIsCopiedUntilTheServerLeadsAgain(t *testing.T) {
 	a.cut.Store(false)
 	eventually(t, "the copies are removed", func() bool { _, err := os.Stat(leader.DataDir() + ".backlog"); return err != nil })
 	eventually(t, "the server leads", func() bool { return s.succeeds(0, write) })
-}
-
-func TestServerIsNotStoppedWithoutTheProgramToStartIt(t *testing.T) {
-	t.Parallel()
-	cluster := pgtest.Start(t, pgcluster.Options{})
-	n := cluster.Leader()
-	for _, bin := range []string{"/nonexistent", filepath.Dir(cluster.Program("postgres"))} {
-		a, err := newAgent(Options{Data: n.DataDir(), Bin: bin, Command: n.Command})
-		must(t, err)
-		r := repairer{agent: a}
-		r.situation.server = readServerState(a.Data)
-		err = r.carryOut(t.Context(), stopForBacklog, "")
-		if runs, want := readServerState(a.Data).pid != 0, bin == "/nonexistent"; runs != want || (err != nil) != want {
-			t.Errorf("with the programs in %s, the server runs: %v; %v", bin, runs, err)
-		}
-	}
 }

@@ -36,6 +36,7 @@
 //	verify.go   proving that the data directory is the node's
 //	changes.go  noticing that another program works on it
 //	selftest.go the self-test
+//	restart.go  finding out whether the server would start again
 //	archive.go  archiving the WAL that a former leader has not
 //	backlog.go  copying that WAL before the server can delete it
 package agent

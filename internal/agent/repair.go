@@ -149,7 +149,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 			}
 		}
 	case next == stopForBacklog, next == rejoin: // commits may need the running server
-		if err := r.newRejoin("").CheckRestart(ctx); err != nil {
+		if err := r.checkRestart(ctx, &s.state); err != nil {
 			return err
 		}
 	case next == resumeLeader: // a copy of the leader's host has its guard, and may not have been tested yet

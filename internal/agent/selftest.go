@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os/exec"
 	"regexp"
 	"syscall"
 	"time"
@@ -78,10 +77,8 @@ func (a *agent) testSelf(ctx context.Context, s *state) error {
 	if err := job.CheckHost(ctx); err != nil {
 		return err
 	}
-	if len(a.StartCommand) > 0 {
-		if _, err := exec.LookPath(a.StartCommand[0]); err != nil {
-			return fmt.Errorf("agent.start_command: %w", err)
-		}
+	if err := a.checkRestart(ctx, s); err != nil {
+		return err
 	}
 	for _, address := range s.others { // each of them can become the leader
 		source, err := a.conninfoFor(address)

@@ -23,7 +23,7 @@ GRANT ALTER SYSTEM ON PARAMETER primary_conninfo, default_transaction_read_only,
 GRANT CREATE ON DATABASE postgres TO lsnproxy;
 CREATE ROLE rewind LOGIN REPLICATION PASSWORD 'secret' IN ROLE pg_monitor, pg_checkpoint;
 GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), pg_read_binary_file(text),
-	pg_read_binary_file(text, bigint, bigint, boolean) TO rewind;
+	pg_read_binary_file(text, bigint, bigint, boolean), pg_hba_file_rules() TO rewind;
 
 CREATE ROLE app LOGIN PASSWORD 'secret';
 CREATE ROLE direct LOGIN;
