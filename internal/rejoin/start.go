@@ -9,7 +9,6 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -38,12 +37,12 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 			return nil
 		}
 		replayed := j.watchReplay()
-		err = j.waitWhileProgressing(ctx, func() (bool, string, error) {
+		err = j.waitWhileProgressing(ctx, func() (bool, progress, error) {
 			if !j.isRunning() {
-				return false, "", errors.New("it has stopped")
+				return false, progress{}, errors.New("it has stopped")
 			}
 			at, err := j.receivedLSN(ctx, since)
-			return at >= end, at.String() + " " + replayed(), err
+			return at >= end, progress{at, replayed()}, err
 		})
 	}
 	if err == nil {
@@ -82,12 +81,12 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 		_, err = h.runProgramWithEnv(ctx, h.Env, "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
 	}()
 	replayed := h.watchReplay()
-	return h.waitWhileProgressing(ctx, func() (bool, string, error) {
+	return h.waitWhileProgressing(ctx, func() (bool, progress, error) {
 		select {
 		case <-ended:
-			return true, "", err
+			return true, progress{}, err
 		default:
-			return false, replayed(), nil
+			return false, progress{segments: replayed()}, nil
 		}
 	})
 }
@@ -96,13 +95,13 @@ var segmentInTitle = regexp.MustCompile(`\b[0-9A-F]{8}([0-9A-F]{16})\b`)
 
 // watchReplay returns a function that says how many WAL segments the server has been seen to ask for.
 // The process title itself also changes while the server tries one segment again and again.
-func (h *localServer) watchReplay() func() string {
+func (h *localServer) watchReplay() func() int {
 	seen := make(map[string]bool)
-	return func() string {
+	return func() int {
 		if m := segmentInTitle.FindStringSubmatch(h.processTitle("startup")); m != nil {
 			seen[m[1]] = true
 		}
-		return strconv.Itoa(len(seen))
+		return len(seen)
 	}
 }
 
@@ -117,18 +116,23 @@ func dropServicePriority() {
 	}
 }
 
+// progress is how far a starting server has come.
+type progress struct {
+	received lsn.LSN // 0 between its attempts to stream
+	segments int     // see watchReplay
+}
+
 // waitWhileProgressing polls the given function until it returns true. It fails if that function
-// fails, or if the progress text that the function returns stays the same for longer than the
-// configured timeout.
-func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (yes bool, progress string, err error)) error {
-	last, changed := "", time.Now()
+// fails, or if the server comes no further than before for longer than the configured timeout.
+func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (bool, progress, error)) error {
+	best, changed := progress{}, time.Now()
 	for {
-		yes, progress, err := done()
+		yes, now, err := done()
 		if err == nil && yes {
 			return nil
 		}
-		if progress != last {
-			last, changed = progress, time.Now()
+		if next := (progress{max(best.received, now.received), max(best.segments, now.segments)}); next != best {
+			best, changed = next, time.Now()
 		}
 		if err == nil && time.Since(changed) > h.Timeout {
 			err = fmt.Errorf("no progress for %v", h.Timeout)

@@ -1,0 +1,32 @@
+package rejoin
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+func TestOnlyAServerThatComesFurtherIsWaitedFor(t *testing.T) {
+	for name, c := range map[string]struct {
+		at      func(poll int) progress
+		givesUp bool
+	}{
+		"receives":                {at: func(poll int) progress { return progress{received: lsn.LSN(poll)} }},
+		"replays after it failed": {at: func(poll int) progress { return progress{lsn.LSN(1000 / poll), poll} }},
+		"stands still":            {func(int) progress { return progress{7, 1} }, true},
+		"fails again and again":   {func(poll int) progress { return progress{lsn.LSN(poll % 2), 1} }, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h, poll := localServer{Rejoin: &Rejoin{Timeout: time.Second}, data: t.TempDir()}, 0
+			err := h.waitWhileProgressing(t.Context(), func() (bool, progress, error) {
+				poll++
+				return poll == 500, c.at(poll), nil
+			})
+			if (err != nil) != c.givesUp {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
+	}
+}
