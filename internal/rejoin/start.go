@@ -1,6 +1,7 @@
 package rejoin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -118,21 +119,21 @@ func dropServicePriority() {
 
 // progress is how far a starting server has come.
 type progress struct {
-	received lsn.LSN // 0 between its attempts to stream
+	received lsn.LSN // 0 between its attempts to stream; a new slot shows a higher LSN until the server's first reply
 	segments int     // see watchReplay
 }
 
 // waitWhileProgressing polls the given function until it returns true. It fails if that function
-// fails, or if the server comes no further than before for longer than the configured timeout.
+// fails, or if the server makes no progress for longer than the configured timeout.
 func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (bool, progress, error)) error {
-	best, changed := progress{}, time.Now()
+	last, changed := progress{}, time.Now()
 	for {
 		yes, now, err := done()
 		if err == nil && yes {
 			return nil
 		}
-		if next := (progress{max(best.received, now.received), max(best.segments, now.segments)}); next != best {
-			best, changed = next, time.Now()
+		if now.received = cmp.Or(now.received, last.received); now != last {
+			last, changed = now, time.Now()
 		}
 		if err == nil && time.Since(changed) > h.Timeout {
 			err = fmt.Errorf("no progress for %v", h.Timeout)

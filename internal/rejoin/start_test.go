@@ -13,10 +13,11 @@ func TestOnlyAServerThatComesFurtherIsWaitedFor(t *testing.T) {
 		at      func(poll int) progress
 		givesUp bool
 	}{
-		"receives":                {at: func(poll int) progress { return progress{received: lsn.LSN(poll)} }},
-		"replays after it failed": {at: func(poll int) progress { return progress{lsn.LSN(1000 / poll), poll} }},
-		"stands still":            {func(int) progress { return progress{7, 1} }, true},
-		"fails again and again":   {func(poll int) progress { return progress{lsn.LSN(poll % 2), 1} }, true},
+		"receives":                 {at: func(poll int) progress { return progress{received: lsn.LSN(poll)} }},
+		"replays after it failed":  {at: func(poll int) progress { return progress{lsn.LSN(1000 / poll), poll} }},
+		"catches up with its slot": {at: func(poll int) progress { return progress{received: lsn.LSN((poll + 998) % 1000)} }},
+		"stands still":             {func(int) progress { return progress{7, 1} }, true},
+		"fails again and again":    {func(poll int) progress { return progress{lsn.LSN(poll % 2), 1} }, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h, poll := localServer{Rejoin: &Rejoin{Timeout: time.Second}, data: t.TempDir()}, 0
