@@ -27,9 +27,10 @@ func (a *agent) checkRestart(ctx context.Context, s *state) error {
 }
 
 // hbaProblemQuery skips a rule that has both a type and an error, such as hostssl without ssl, which PostgreSQL accepts.
+// The column file_name exists from PostgreSQL 16 on.
 const hbaProblemQuery = `SELECT CASE WHEN count(*) = 0 THEN 'no entries'
- ELSE COALESCE(min('an error in line ' || line_number || COALESCE(': ' || error, '')) FILTER (WHERE type IS NULL), '') END
- FROM pg_catalog.pg_hba_file_rules()`
+ ELSE COALESCE(min(concat('an error in line ', line_number, ' of ' || (to_json(r) ->> 'file_name'), ': ' || error)) FILTER (WHERE type IS NULL), '') END
+ FROM pg_catalog.pg_hba_file_rules() AS r`
 
 // findHBAProblem returns why PostgreSQL would refuse its pg_hba.conf, which a reload only logs. It finds nothing without the privilege.
 func (a *agent) findHBAProblem(ctx context.Context) (problem string, err error) {
