@@ -40,6 +40,9 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 	case d.Leader == "":
 		// The promotion waits for the target's agent, so a switchover tells it during the shutdown.
 		response.Bystander = c != nil && c.Old != "" && !in.isServerAt(n, c.Old) && !in.isServerAt(n, c.Target) && !(shuttingDown && in.isServerAt(n, c.Want))
+		if in.mayResumeDuringFailover(n, request) {
+			response.Resume = in.oldLeaderEndLSN()
+		}
 	case in.isServerAt(n, d.Leader):
 		if request.Resume == d.Timeline && response.Fence == "" {
 			response.Resume = in.findRequiredWAL(n)
@@ -50,6 +53,19 @@ func (in *Input) buildAgentResponse(n *Node, request agentproto.Request, writabl
 		response.Losses, response.WasAhead = in.listLossesForAgent(), n.WasAhead
 	}
 	return response
+}
+
+// mayResumeDuringFailover reports whether a former leader that allows no login may start as the leader again. Its
+// followers usually hold the same lock, so that no server can be promoted. A promotion would wait for its lease.
+func (in *Input) mayResumeDuringFailover(n *Node, request agentproto.Request) bool {
+	c := in.Decree.Change
+	switch {
+	case !request.LoginsLocked || n.isReachable() || c == nil || !in.isServerAt(n, c.Old) || request.Resume != c.Timeline:
+		return false
+	case c.Phase != Fence || c.End == 0 || c.Adopt != "" || in.findPromotedRival() != nil: // without End, its WAL cannot be checked
+		return false
+	}
+	return in.explainAgentFence(n, c.Timeline, in.Now) == ""
 }
 
 // findRequiredWAL returns how much WAL the recorded leader must still have in order to start as the

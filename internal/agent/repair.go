@@ -102,12 +102,12 @@ func (r *repairer) updateSituation(ctx context.Context) {
 		r.epoch = s.order.Epoch
 		clear(r.attempts)
 	}
-	resume := uint32(0)
+	resume, locked := uint32(0), false
 	if s.wantsToResume() {
-		resume = s.guard.Timeline
+		resume, locked = s.guard.Timeline, hasLockedLogin(s.server.pid)
 	}
-	if wasRival := s.guard.Rival; resume != s.resume || wasRival != s.wasRival {
-		r.update(func(s *state) bool { s.resume, s.wasRival = resume, wasRival; return true })
+	if wasRival := s.guard.Rival; resume != s.resume || locked != s.loginsLocked || wasRival != s.wasRival {
+		r.update(func(s *state) bool { s.resume, s.loginsLocked, s.wasRival = resume, locked, wasRival; return true })
 	}
 }
 
@@ -155,7 +155,7 @@ func (r *repairer) carryOut(ctx context.Context, next action, why string) error 
 	case next == resumeLeader: // a copy of the leader's host has its guard, and may not have been tested yet
 		limited, cancel := context.WithTimeout(ctx, s.timeout/3)
 		defer cancel()
-		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) {
+		if err := r.verifyRunningServer(limited); mayBeOtherServer(err) && !(isTimeout(err) && hasLockedLogin(s.server.pid)) {
 			return fmt.Errorf("another server may be running at %s: %w", r.Node, err)
 		}
 	}

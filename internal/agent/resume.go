@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"regexp"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -68,4 +71,15 @@ func (r *repairer) recoverInPlace(ctx context.Context) bool {
 		}
 	}
 	return false
+}
+
+var lockedLoginTitle = regexp.MustCompile(`[)\]] (authentication|startup) waiting[ \x00]*$`)
+
+// hasLockedLogin reports whether a login waits for a lock on a catalog. A crashed leader that recovers as a
+// follower keeps the locks of its unfinished transactions, because it waits for the WAL that would end them.
+func hasLockedLogin(postmaster int) bool {
+	return slices.ContainsFunc(listChildren(postmaster), func(child string) bool {
+		title, _ := os.ReadFile("/proc/" + child + "/cmdline") // empty if the process has exited
+		return lockedLoginTitle.Match(title)
+	})
 }
